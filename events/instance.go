@@ -58,6 +58,8 @@ type Traits struct {
 	URL string `json:"url,omitempty"`
 	// FailureTimeout is zero unless the site's NATS is a cluster, and up to release 0.2.0.
 	FailureTimeout FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
+	// Authority is the certificate, in PEM, of the site's own authority, if that has signed the certificate at URL.
+	Authority string `json:"authority,omitempty"`
 }
 
 // ReasonSilent is the reason for removing an instance whose heartbeats have stopped.

@@ -80,6 +80,9 @@ type PeerAdded struct {
 	// SameSite is set if the other pool belongs to this site. The pool that follows has the site itself as its peer. The
 	// pool that is followed identifies the other one by [CopyPeer].
 	SameSite bool `json:"same_site,omitempty"`
+	// Authority is the certificate, in PEM, of the peer's own authority. It is trusted for this peer alone, and no other
+	// is. Like URL it may change. Releases 0.1.0 and 0.2.0 ignore it.
+	Authority string `json:"authority,omitempty"`
 }
 
 // PoolThere returns the pool's name at the peer.

@@ -147,7 +147,7 @@ func (s *Service) Run(ctx context.Context) error {
 	})
 	group.Go(func() error { return s.followSettings(inner) })
 	group.Go(func() error { return s.followMappings(inner) })
-	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[string]*nats.Conn{}}
+	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[api.Endpoint]*nats.Conn{}}
 	group.Go(func() error { return peerWatch.run(inner) })
 	return group.Wait()
 }

@@ -35,13 +35,13 @@ type splitBrainWatch struct {
 	deps        Deps
 	clients     *host.Clients
 	directories func() []*directory
-	conns       map[string]*nats.Conn // by URL
+	conns       map[api.Endpoint]*nats.Conn
 	// settled has the directories that needed no query, each with a channel that is closed when that may have changed.
 	settled map[*directory]<-chan struct{}
 }
 
 func (w *splitBrainWatch) run(ctx context.Context) error {
-	defer w.closeConnsIf(func(string) bool { return true })
+	defer w.closeConnsIf(func(api.Endpoint) bool { return true })
 	for {
 		select {
 		case <-wait.Tick(watchInterval):
@@ -61,8 +61,8 @@ type survey struct {
 // poll queries every peer once. A peer that does not reply changes nothing.
 func (w *splitBrainWatch) poll(ctx context.Context) {
 	surveys := w.surveys(ctx)
-	w.closeConnsIf(func(url string) bool {
-		return !slices.ContainsFunc(surveys, func(s survey) bool { return s.peer.URL == url })
+	w.closeConnsIf(func(at api.Endpoint) bool {
+		return !slices.ContainsFunc(surveys, func(s survey) bool { return peers.EndpointOf(s.peer) == at })
 	})
 	var group errgroup.Group
 	group.SetLimit(watchConcurrency)
@@ -134,7 +134,7 @@ func (w *splitBrainWatch) updateCurrent(ctx context.Context, directories []*dire
 
 // connect returns a connection to a peer, or nil if there is none yet.
 func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
-	if conn := w.conns[peer.URL]; conn != nil {
+	if conn := w.conns[peers.EndpointOf(peer)]; conn != nil {
 		return conn
 	}
 	log := w.deps.Log.With("site", peer.Site)
@@ -155,16 +155,16 @@ func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 		log.Debug("peer not watched", "error", err)
 		return nil
 	}
-	w.conns[peer.URL] = conn
+	w.conns[peers.EndpointOf(peer)] = conn
 	return conn
 }
 
-// closeConnsIf closes and forgets the peer connections whose URL matches.
-func (w *splitBrainWatch) closeConnsIf(matches func(url string) bool) {
-	for url, conn := range w.conns {
-		if matches(url) {
+// closeConnsIf closes and forgets the peer connections whose endpoint matches.
+func (w *splitBrainWatch) closeConnsIf(matches func(api.Endpoint) bool) {
+	for at, conn := range w.conns {
+		if matches(at) {
 			conn.Close()
-			delete(w.conns, url)
+			delete(w.conns, at)
 		}
 	}
 }

@@ -1,5 +1,7 @@
 // Package certificate loads a listener's TLS certificate, and reloads it when its files change, so that it can be
 // renewed while the process serves. It also warns before a certificate expires.
+//
+// A listener without files gets its certificate from the site's own [Authority], and the process renews it.
 package certificate
 
 import (
@@ -37,11 +39,12 @@ type Certificate struct {
 	current  atomic.Pointer[content]
 }
 
-// content is the result of the last successful read of the files.
+// content is the result of the last successful read of the files, or of the last renewal.
 type content struct {
 	config   *tls.Config
 	validity Validity
-	digest   [sha256.Size]byte
+	digest   [sha256.Size]byte // of the files
+	issuer   *issuer           // nil if it is from files
 }
 
 // Open reads the certificate of a listener.
@@ -171,8 +174,8 @@ type reloader struct {
 	failures int // consecutive failed reloads, counted up to 2
 }
 
-// Watch reloads certificates whenever their files change, and logs their problems, until ctx ends. The first check runs
-// at once.
+// Watch reloads certificates whenever their files change, renews those of [Issue], and logs their problems, until ctx
+// ends. The first check runs at once.
 func Watch(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 	reloaders := make([]*reloader, len(all))
 	for i, c := range all {
@@ -195,7 +198,7 @@ func Watch(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 // check reloads the files and logs the certificate's problems. The files may be read while they are being replaced, so
 // a failed reload is logged only if the next check fails too.
 func (r *reloader) check(now time.Time) {
-	changed, err := r.Reload()
+	changed, err := r.refresh(now)
 	switch {
 	case err == nil:
 		r.failures = 0

@@ -208,7 +208,7 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 func (a *agent) heartbeat(leaving bool, renewer *lease.Renewer, log *slog.Logger) (sent bool) {
 	err := a.bus.Send(&events.Heartbeat{
 		Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Data: a.node.DataID,
-		Traits: events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, URL: a.address(), FailureTimeout: a.node.FailureTimeout},
+		Traits: a.traits(),
 		Lease:  renewer.State(), Leaving: leaving, At: events.InstantOf(time.Now()),
 	})
 	if err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
@@ -283,13 +283,14 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 	_ = group.Wait() // each has logged its own error
 }
 
-// address returns where other sites reach this node. Nodes that share one server report none: the address by which a
-// second machine reaches that server may be useless elsewhere.
-func (a *agent) address() string {
-	if a.bus.Replicas() == 1 {
-		return ""
+// traits describes this node. Nodes that share one server report no address: the one by which a second machine reaches
+// that server may be useless elsewhere.
+func (a *agent) traits() events.Traits {
+	t := events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, FailureTimeout: a.node.FailureTimeout}
+	if a.bus.Replicas() > 1 {
+		t.URL, t.Authority = redact.URL(a.node.URL), a.node.Authority
 	}
-	return redact.URL(a.node.URL)
+	return t
 }
 
 // Leasing is a [Host] that serves its directories only while its incarnation's lease is valid.

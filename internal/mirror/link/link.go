@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 // Links are the links of one service to its peers.
@@ -38,8 +39,8 @@ func New(name string, dialer peers.Dialer, log *slog.Logger) *Links {
 
 // key identifies a link: a peer that has moved gets another.
 type key struct {
-	peer, url string
-	auth      bool
+	peer string
+	at   api.Endpoint
 }
 
 // pending is the result of dialling a link, or a dial in progress.
@@ -108,7 +109,7 @@ const idleTimeout = 5 * time.Second
 
 // Join returns a link to a peer, and connects if there is none. The caller must call Leave.
 func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) {
-	at := key{peer.Peer, peer.URL, peer.Auth}
+	at := key{peer.Peer, peers.EndpointOf(peer)}
 	for {
 		p := l.findOrDial(at, peer)
 		select {

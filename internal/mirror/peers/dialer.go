@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"tidemark/events"
+	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
@@ -29,7 +30,7 @@ import (
 type Dialer struct {
 	// Key is the site's own, the same for all its nodes; nil: it has none.
 	Key *keys.Key
-	// Trust verifies a peer's certificate; nil: the system's authorities.
+	// Trust verifies the certificate of a peer that has no authority of its own; nil: the system's authorities.
 	Trust *tls.Config
 	// Home is the site's own NATS, used when a pool follows another pool of the same site. The address that peers are
 	// given may not be reachable from here.
@@ -56,21 +57,34 @@ func (d Dialer) Route(peer events.PeerAdded) (url string, options []nats.Option,
 // Options returns what a connection to a peer needs besides its address.
 func (d Dialer) Options(peer events.PeerAdded) ([]nats.Option, error) {
 	if !peer.Auth {
-		return d.With(nil), nil
+		return d.With(nil, peer.Authority)
 	}
 	if d.Key == nil {
 		return nil, fault.New(fault.Denied, "site %s admits only known users, and this process has no key of this site: name it with --site-key", peer.Site)
 	}
-	return d.With(d.Key), nil
+	return d.With(d.Key, peer.Authority)
 }
 
 // With returns the options for a connection to another site that authenticates with key, or not at all if key is nil.
-func (d Dialer) With(key *keys.Key) []nats.Option {
+// If that site has an authority, in PEM, the connection needs TLS and trusts no other.
+func (d Dialer) With(key *keys.Key, authority string) ([]nats.Option, error) {
 	options := key.Options()
+	if authority != "" {
+		trust, err := certificate.Only(authority)
+		if err != nil {
+			return nil, fault.New(fault.Denied, "TLS: %w", err)
+		}
+		return append(options, nats.Secure(trust)), nil
+	}
 	if d.Trust != nil {
 		options = append(options, keys.Trusting(d.Trust))
 	}
-	return options
+	return options, nil
+}
+
+// EndpointOf returns where and how a peer is reached. Connections to equal endpoints are interchangeable.
+func EndpointOf(peer events.PeerAdded) api.Endpoint {
+	return api.Endpoint{URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority}
 }
 
 // ClassifyDialError classifies a failure to reach another site's NATS by what an operator must do about it. whose
@@ -86,7 +100,7 @@ func ClassifyDialError(err error, whose string) *fault.Error {
 		errors.Is(err, nats.ErrNkeysNotSupported):
 		return fault.New(fault.Denied, "its NATS refuses %s: %w", whose, err)
 	case errors.As(err, &authority):
-		return fault.New(fault.Denied, "TLS: its certificate is not trusted here (--nats-ca names the trusted authorities): %w", err)
+		return fault.New(fault.Denied, "TLS: its certificate is not trusted here (a peer's own authority comes with its token; --nats-ca names those for other peers): %w", err)
 	case errors.As(err, &record), errors.Is(err, nats.ErrSecureConnWanted), errors.Is(err, nats.ErrSecureConnRequired):
 		return fault.New(fault.Denied, "TLS: %w", err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):

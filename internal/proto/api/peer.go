@@ -12,6 +12,8 @@ import (
 type PeerTokenRequest struct {
 	Pool    string        `json:"pool"`
 	Expires time.Duration `json:"expires"` // nanoseconds; zero is 24 hours
+	// OmitAuthority asks for a token that releases 0.1.0 and 0.2.0 can read. They reject the field.
+	OmitAuthority bool `json:"omit_authority,omitempty"`
 }
 
 // PeerTokenReply carries a bootstrap token: a secret, one line of text.
@@ -48,6 +50,8 @@ type JoinRequest struct {
 	Auth bool `json:"auth,omitempty"`
 	// RemotePool is the pool's name at the importing site, if that differs. Release 0.1.0 rejects the field.
 	RemotePool string `json:"remote_pool,omitempty"`
+	// Authority is that of [Endpoint], for URL. Releases 0.1.0 and 0.2.0 reject the field.
+	Authority string `json:"authority,omitempty"`
 }
 
 // JoinReply identifies the joined site, and lists the site numbers that are taken.
@@ -163,6 +167,8 @@ type Address struct {
 	Node string `json:"node"` // the node that reports it
 	URL  string `json:"url,omitempty"`
 	Auth bool   `json:"auth,omitempty"` // it requires authentication
+	// Authority is that of [Endpoint].
+	Authority string `json:"authority,omitempty"`
 }
 
 // Hello is the body of [SharedHello]. With it a site announces its presence and its address.

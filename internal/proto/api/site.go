@@ -44,6 +44,8 @@ type LogInfoReply struct {
 	FullDisk string `json:"full_disk,omitempty"`
 	// RefusedFrontLogs are files with acknowledged writes that could not be applied.
 	RefusedFrontLogs []string `json:"refused_front_logs,omitempty"`
+	// Endpoint is how other hosts reach this server. It is set only with `serve --listen`.
+	Endpoint Endpoint `json:"endpoint,omitzero"`
 }
 
 // Certificates asks each process for the certificates that it presents. Nothing -> []Certificate

@@ -46,6 +46,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
+	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/redact"
@@ -63,7 +64,7 @@ type Config struct {
 	Name  string // of the connection, as the server's monitoring shows it
 	URL   string // empty for an in-process server, which is set through Options
 	Creds string // path of a credentials file, or empty; see [keys.Credentials]
-	CA    string // path of the CA certificates that verify the server; empty: the system's
+	CA    string // path of the CA certificates that verify the server; empty: the site's own beside Creds, or the system's
 	// Key authenticates at an in-process server; nil if that needs no authentication.
 	Key    *keys.Key
 	Syncer Syncer // nil is Unsynced
@@ -181,6 +182,13 @@ func connectOptions(cfg Config) ([]nats.Option, error) {
 			return nil, err
 		}
 		opts = append(opts, keys.Trusting(trust))
+	} else if cfg.Creds != "" {
+		// TLS is required even on loopback, where another user could hold the port and pass the key's signature on.
+		if trust, err := certificate.Beside(cfg.Creds); err != nil {
+			return nil, err
+		} else if trust != nil {
+			opts = append(opts, nats.Secure(trust))
+		}
 	}
 	return opts, nil
 }

@@ -361,6 +361,10 @@ type Keyring struct {
 	InUse bool `json:"in_use"`
 	// Given is set if the operator specified one of the keys.
 	Given bool `json:"given,omitempty"`
+	// Proposed are the seeds that a node has generated because it requires keys for the first time. They are not in use.
+	Proposed map[string]string `json:"proposed,omitempty"`
+	// Authority is the certificate of the site's authority, in PEM; empty if the node has none.
+	Authority string `json:"authority,omitempty"`
 }
 
 // Offer sets the keys that this node offers to the other members.
@@ -376,6 +380,9 @@ func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 		return Keyring{}, err
 	}
 	chosen, ok := chooseKeyring(offers, all && len(offers) >= m.meta().Size)
+	if own := m.offered.Load(); ok && own != nil {
+		chosen, ok = completeKeyring(chosen, *own, offers, all)
+	}
 	if !ok {
 		return Keyring{}, fault.New(fault.Timeout, "not all nodes have said which keys they have")
 	}
@@ -386,8 +393,7 @@ func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 // by name that was given a key, or else of the first node. A nil offer comes from a node that has made none yet.
 func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 	complete = complete && !slices.Contains(offers, nil)
-	offers = slices.DeleteFunc(offers, func(k *Keyring) bool { return k == nil })
-	slices.SortFunc(offers, func(a, b *Keyring) int { return cmp.Compare(a.Node, b.Node) })
+	offers = byNode(offers)
 	if i := slices.IndexFunc(offers, func(k *Keyring) bool { return k.InUse }); i >= 0 {
 		return *offers[i], true
 	}
@@ -395,4 +401,37 @@ func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 		return Keyring{}, false
 	}
 	return *offers[max(slices.IndexFunc(offers, func(k *Keyring) bool { return k.Given }), 0)], true
+}
+
+// byNode returns the offers that have been made, in the order of the nodes' names.
+func byNode(offers []*Keyring) []*Keyring {
+	made := slices.DeleteFunc(slices.Clone(offers), func(k *Keyring) bool { return k == nil })
+	return slices.SortedFunc(slices.Values(made), func(a, b *Keyring) int { return cmp.Compare(a.Node, b.Node) })
+}
+
+// completeKeyring adds what the chosen keyring lacks because its node requires no keys yet, as when a cluster begins to
+// require them node by node. It prefers keys that are in use. Otherwise all connected nodes must have made their offers,
+// so that those that start together choose the same.
+func completeKeyring(chosen, own Keyring, offers []*Keyring, answered bool) (Keyring, bool) {
+	seeds := map[string]string{}
+	add := func(more map[string]string) {
+		for name, seed := range more {
+			seeds[name] = cmp.Or(seeds[name], seed)
+		}
+	}
+	add(chosen.Seeds)
+	for _, k := range byNode(offers) {
+		if k.InUse {
+			add(k.Seeds)
+			chosen.Authority = cmp.Or(chosen.Authority, k.Authority)
+		}
+	}
+	inUse := len(seeds)
+	for _, k := range append(byNode(offers), &own) {
+		add(k.Seeds)
+		add(k.Proposed)
+	}
+	chosen.Seeds = seeds
+	undecided := len(seeds) > inUse && (!own.InUse || len(own.Proposed) > 0)
+	return chosen, !undecided || answered && !slices.Contains(offers, nil)
 }

@@ -125,6 +125,8 @@ type Config struct {
 	Listen string // HOST:PORT; port 0 takes a free one
 	Sync   SyncMode
 	Log    *slog.Logger
+	// Advertise is the HOST:PORT that a cluster tells its clients for this server; empty: where it listens.
+	Advertise string
 	// Auth admits only Users. Without it any client that reaches the address may do everything.
 	Auth  bool
 	Users []grants.User
@@ -173,7 +175,8 @@ type Server struct {
 	limit  int             // of connections
 	lost   map[string]bool // streams that were not recovered at the start
 
-	stopRestarter func() // nil if there is none
+	stopRestarter func()       // nil if there is none
+	endpoint      api.Endpoint // see SetEndpoint
 }
 
 func (s *Server) srv() *server.Server { return s.server.Load() }
@@ -279,7 +282,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 		return nil, fmt.Errorf("configure NATS server: %w", err)
 	}
 	opts.ServerName = cfg.Name
-	opts.Host, opts.Port = host, int(number)
+	opts.Host, opts.Port, opts.ClientAdvertise = host, int(number), cfg.Advertise
 	if number == 0 {
 		opts.Port = server.RANDOM_PORT
 	}
@@ -381,6 +384,9 @@ func (s *Server) lostStreams() map[string]bool {
 	return lost
 }
 
+// SetEndpoint sets what the server's report says about how other hosts reach it. It must be called before Handlers.
+func (s *Server) SetEndpoint(e api.Endpoint) { s.endpoint = e }
+
 // Handlers returns the request handlers for processes that use this server over the network: to sync a stream, to
 // report on the server and, in a cluster, to list and remove servers. The report includes siteKey, the public half of
 // the site's key, which those processes must have.
@@ -406,7 +412,7 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown
 			return api.LogInfoReply{
 				Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
-				Limits:   diskspace.Limits(s.cfg.Dir),
+				Limits: diskspace.Limits(s.cfg.Dir), Endpoint: s.endpoint,
 				FullDisk: diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
 			}, nil
 		}),

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -114,11 +115,15 @@ func attentionRows(t *term.Table, url string, warnings []overview.Warning) {
 
 func newTokenCreate(c *cli) *cobra.Command {
 	expires := defaultTokenExpiry
-	var out string
+	var out, authorityFile string
 	cmd := &cobra.Command{
 		Use: "create-token POOL", Short: "Create a secret token that lets another site become a peer", Args: takes(1, 1),
 		Long: `Creates a token for one other site, and enables mirroring of the pool. The token is a
-secret: --out writes it to a file that only you can read, and replaces an existing file.`,
+secret: --out writes it to a file that only you can read, and replaces an existing file.
+
+At a site that serves with --listen, the token also carries the site's authority, so the
+other site needs nothing else. Release 0.2.0 cannot read such a token: --ca-out writes
+the authority to a file instead, which that site's serve takes as --nats-ca.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			pool, err := admin.ParsePool(args[0])
 			if err != nil {
@@ -127,7 +132,12 @@ secret: --out writes it to a file that only you can read, and replaces an existi
 			if expires <= 0 {
 				return fault.New(fault.Usage, "expires %s: it must be more than zero", expires)
 			}
-			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires}
+			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires, OmitAuthority: authorityFile != ""}
+			if request.OmitAuthority {
+				if err := c.saveAuthority(ctx, s, authorityFile, out); err != nil {
+					return err
+				}
+			}
 			if out != "-" {
 				return c.saveToken(ctx, s, request, out)
 			}
@@ -143,7 +153,30 @@ secret: --out writes it to a file that only you can read, and replaces an existi
 	}
 	cmd.Flags().Var((*flagvalue.Expiry)(&expires), "expires", "how long the token can be imported, or until when")
 	cmd.Flags().StringVar(&out, "out", "-", "`file` to write the token to, with mode 0600; - for standard output")
+	cmd.Flags().StringVar(&authorityFile, "ca-out", "", "`file` to write the site's authority to, in place of the token: for a peer of release 0.2.0")
 	return cmd
+}
+
+// saveAuthority writes the certificate of the site's authority to path, which must differ from the token's.
+func (c *cli) saveAuthority(ctx context.Context, s *admin.Client, path, tokenPath string) error {
+	if info, err := os.Lstat(path); path == "-" || filepath.Clean(path) == filepath.Clean(tokenPath) || err == nil && !info.Mode().IsRegular() {
+		return fault.New(fault.Usage, "--ca-out %q: name a regular file, and not the token's", path)
+	}
+	site, err := admin.Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	if err != nil {
+		return err
+	}
+	if site.Endpoint.Authority == "" {
+		return fault.New(fault.Usage, "--ca-out: site %s has no authority of its own, so every release can read its tokens: leave the flag out", site.Name)
+	}
+	if err = fileio.Replace(path, site.Endpoint.Authority); err == nil {
+		err = os.Chmod(path, 0o644) // it is no secret
+	}
+	if err != nil {
+		return fault.New(fault.Usage, "--ca-out %s: %w", path, fileio.WithoutPath(err))
+	}
+	c.Infof("authority written to %s: the other site's serve needs it as --nats-ca", path)
+	return nil
 }
 
 func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
@@ -180,7 +213,8 @@ func newTokenImport(c *cli) *cobra.Command {
 	direction := string(events.ReceiveAndSend)
 	cmd := &cobra.Command{
 		Use: "import-token POOL", Short: "Become a peer of the site that a token comes from", Args: takes(1, 1),
-		Long: `Makes this site a peer of the one that created a token, for one pool.
+		Long: `Makes this site a peer of the one that created a token, for one pool. A token
+from a site that serves with --listen also creates the pool, if it is missing.
 
 With --remote-pool the pool here follows a pool of another name. That one may be of this very site:
 the pool here must then be new, it only receives, and its replicas cannot be promoted.`,

@@ -55,7 +55,7 @@ type authFlags struct {
 }
 
 func (a *authFlags) register(f *pflag.FlagSet) {
-	f.BoolVar(&a.required, "auth", false, "require a key from DATA/*.nk or a peer's key at the embedded NATS server (implied by --nats-tls-cert beyond loopback)")
+	f.BoolVar(&a.required, "auth", false, "require a key from DATA/*.nk or a peer's key at the embedded NATS server (implied by --listen, and by --nats-tls-cert beyond loopback)")
 	f.StringVar(&a.siteKey, "site-key", "", "`file` with this site's key for its peers, the same at all its nodes (default: DATA/site.nk, made if missing)")
 	f.StringVar(&a.guestbook, "guestbook", "", "`file` that records which users have access, to detect a restored backup (default: DATA.guests)")
 	f.StringVar(&a.httpToken, "http-token-file", "", "`file` with the token that HTTP requires for everything but health checks")
@@ -89,14 +89,14 @@ func (cfg *Config) httpNames() []string {
 	return names
 }
 
-// requiresAuth reports whether the embedded NATS server requires a user's key: with --auth, or with TLS on a
-// non-loopback address.
+// requiresAuth reports whether the embedded NATS server requires a user's key: with --auth or --listen, or with TLS
+// on a non-loopback address.
 func (cfg *Config) requiresAuth() bool {
 	if cfg.NATSURL != "" {
 		return false
 	}
 	host, err := SplitAddress(cfg.natsListen)
-	return cfg.auth.required || err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured()
+	return cfg.auth.required || cfg.public.configured() || err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured()
 }
 
 // credentials are what a process needs to authenticate its clients, and itself to its peers.
@@ -105,6 +105,9 @@ type credentials struct {
 	httpToken        string
 	dialer           peers.Dialer
 	own              map[string]*keys.Key // the keys of the site's own users at the embedded server, by name
+	// proposed is set while own are only in memory, because the other nodes of the cluster may have such keys already.
+	proposed  bool
+	authority *certificate.Authority // nil unless it has signed natsTLS
 }
 
 // readCredentials reads the files that the flags name. It creates nothing.
@@ -135,9 +138,12 @@ func openCredentials(cfg *Config) (c credentials, err error) {
 		return c, err
 	}
 	if cfg.requiresAuth() {
-		c.own, err = ownKeys(cfg.data)
+		c.proposed = cfg.cluster.listen != "" && !hasOwnKeys(cfg.data)
+		if c.own, err = ownKeys(cfg.data, c.proposed); err != nil {
+			return c, err
+		}
 	}
-	return c, err
+	return c, c.deriveAuthority(cfg, "")
 }
 
 func openSiteKey(cfg *Config) (*keys.Key, error) {
@@ -155,17 +161,34 @@ func openSiteKey(cfg *Config) (*keys.Key, error) {
 }
 
 // ownKeys loads or creates the keys of the site's own users at its embedded server. Their seeds are in the data folder,
-// where operators find them.
-func ownKeys(data string) (map[string]*keys.Key, error) {
+// where operators find them. With inMemory it only generates them.
+func ownKeys(data string, inMemory bool) (map[string]*keys.Key, error) {
+	open := keys.LoadOrCreate
+	if inMemory {
+		open = func(string) (*keys.Key, error) { return keys.New() }
+	}
 	own := map[string]*keys.Key{}
-	for _, name := range append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway) {
-		key, err := keys.LoadOrCreate(filepath.Join(data, name+keyExtension))
+	for _, name := range ownUsers() {
+		key, err := open(filepath.Join(data, name+keyExtension))
 		if err != nil {
 			return nil, fmt.Errorf("key of %s: %w", name, err)
 		}
 		own[name] = key
 	}
 	return own, nil
+}
+
+// ownUsers names the site's own users at its embedded server.
+func ownUsers() []string {
+	return append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway)
+}
+
+// hasOwnKeys reports whether a data folder has the key of one of the site's own users.
+func hasOwnKeys(data string) bool {
+	return slices.ContainsFunc(ownUsers(), func(name string) bool {
+		_, err := os.Lstat(filepath.Join(data, name+keyExtension))
+		return !errors.Is(err, fs.ErrNotExist)
+	})
 }
 
 func readHTTPToken(file string) (string, error) {
@@ -243,19 +266,24 @@ func (c *credentials) keyring() map[string]*keys.Key {
 // offerKeys makes this node's keys available to the other nodes of the cluster.
 func (p *process) offerKeys(inUse bool) error {
 	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.auth.siteKey != ""}
+	ring.Proposed, ring.Authority = map[string]string{}, p.creds.authority.PEM()
 	for name, key := range p.creds.keyring() {
 		seed, err := key.Seed()
 		if err != nil {
 			return fmt.Errorf("key of %s: %w", name, err)
 		}
-		ring.Seeds[name] = seed
+		if inUse && p.creds.proposed && name != siteKey {
+			ring.Proposed[name] = seed
+		} else {
+			ring.Seeds[name] = seed
+		}
 	}
 	p.member().Offer(ring)
 	return nil
 }
 
-// adoptSiteKeys replaces the generated keys of a node that joins for the first time with the site's keys. If a
-// differing key is already in use or was given with --site-key, it stays, with a warning.
+// adoptSiteKeys replaces the generated keys of a node that joins, or requires keys, for the first time with the site's
+// keys. If a differing key is already in use or was given with --site-key, it stays, with a warning.
 func (p *process) adoptSiteKeys(ctx context.Context) error {
 	ring, err := p.member().SiteKeyring(ctx)
 	if err != nil {
@@ -270,6 +298,7 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return fmt.Errorf("key of %s at node %s: %w", name, ring.Node, err)
+		case p.creds.proposed && name != siteKey: // it has no file yet
 		case key.Public() == own.Public():
 			continue
 		case p.evidence.Founded() || name == siteKey && p.cfg.auth.siteKey != "":
@@ -284,6 +313,10 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 		} else {
 			p.creds.own[name] = key
 		}
+	}
+	p.creds.proposed = false
+	if err := p.creds.deriveAuthority(&p.cfg, ring.Authority); err != nil {
+		return err
 	}
 	return p.offerKeys(true)
 }

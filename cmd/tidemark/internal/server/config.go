@@ -62,6 +62,7 @@ type Config struct {
 	data, site, node string
 	services         []string
 	natsListen       string
+	public           publicFlags
 	natsMonitor      string
 	nbd              []string
 	http             string // empty: none
@@ -86,12 +87,13 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	f.BoolVar(&cfg.newSite, "new-site", false, "create a new site in an empty data folder, although one has been there before")
 	f.StringVar(&cfg.node, "node", "", "name of this node (default: the host's)")
 	f.StringSliceVar(&cfg.services, "services", AllServices(), "services to run")
-	f.StringVar(&cfg.natsListen, "nats-listen", defaultNATSListen, "where the embedded NATS server listens")
+	f.StringVar(&cfg.public.given, "listen", "", "`HOST[:PORT]` at which other hosts reach NATS, with TLS and keys (default port: that of --nats-listen)")
+	f.StringVar(&cfg.natsListen, "nats-listen", defaultNATSListen, "where the embedded NATS server listens; with --listen, where it does so for this host")
 	f.StringVar(&cfg.natsMonitor, "nats-monitor", "", "HTTP monitoring `URL` of an outside NATS server, which proves that it syncs; of each server of a cluster, with commas")
 	f.StringArrayVar(&cfg.nbd, "nbd", []string{defaultNBD}, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated")
 	f.IntVar(&cfg.nbdConnections, "nbd-max-connections", nbd.ConnectionsDefault, "how many NBD connections may be open at a time: a disk may have several")
 	f.StringVar(&cfg.http, "http", DefaultHTTP, "address for metrics, health checks and the dashboard; empty for none")
-	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one, or several with commas (default: where it listens)")
+	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one, or several with commas (default: --listen, or where it listens)")
 	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync, quorum or relaxed; in a cluster sync means quorum")
 	f.Var(&cfg.journalBytesMax, "journal-max-bytes", "size limit of each directory's journal, at least 64MiB")
 	cfg.journal.register(f)
@@ -105,6 +107,7 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 // Validate completes and validates the configuration. flags has the parsed flags of [Config.Register]. Validate reads
 // the files that they name, and writes none.
 func (cfg *Config) Validate(flags *pflag.FlagSet) error {
+	cfg.public.localGiven = flags.Changed("nats-listen")
 	if err := cfg.check(); err != nil {
 		return err
 	}
@@ -167,7 +170,7 @@ func (cfg *Config) check() error {
 			return fmt.Errorf("--advertise: %w", err)
 		}
 	}
-	return cfg.checkAddresses()
+	return cmp.Or(cfg.checkPublic(), cfg.checkAddresses())
 }
 
 func hostName() string {
@@ -211,8 +214,8 @@ func (cfg *Config) checkAddresses() error {
 	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
 		cfg.nbd = nil // the process has no images to serve
 	}
-	if cfg.NATSURL == "" {
-		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.auth.natsTLS.configured()); err != nil {
+	if cfg.NATSURL == "" && !cfg.public.configured() {
+		if err := checkListener("nats-listen", cfg.natsListen, "--listen HOST in its place, or with --nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.auth.natsTLS.configured()); err != nil {
 			return err
 		}
 	}
@@ -357,6 +360,9 @@ func (cfg *Config) checkListeners() error {
 	listeners := [][2]string{{"http", cfg.http}}
 	if cfg.NATSURL == "" {
 		listeners = append(listeners, [2]string{"nats-listen", cfg.natsListen})
+	}
+	if f := cfg.public; f.configured() && net.JoinHostPort(f.host, f.port) != cfg.natsListen && cfg.planAddresses(nil).relayed != "" {
+		listeners = append(listeners, [2]string{"listen", net.JoinHostPort(f.host, f.port)})
 	}
 	if cfg.cluster.listen != "" {
 		listeners = append(listeners, [2]string{"cluster-listen", cfg.cluster.listen})

@@ -7,6 +7,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -99,6 +100,9 @@ type process struct {
 	replicasReady   chan struct{} // closed when the wait for its replicas has ended
 	stopLogRequests func()        // stops serving requests about the embedded server
 
+	localURL   string // with --listen, where this host's commands connect; empty if they cannot
+	closeLocal func() // nil if localURL is empty
+
 	clusterWait clusterWait
 	// cancel stops the process from within: with an error during startup, or cleanly with nil.
 	cancel context.CancelCauseFunc
@@ -178,28 +182,29 @@ func (p *process) startNATS(ctx context.Context) error {
 	if p.cfg.NATSURL != "" {
 		return nil
 	}
-	if err := checkAddressFree(ctx, p.cfg.natsListen); err != nil {
+	addresses, err := p.natsAddresses(ctx)
+	if err != nil {
 		return err
 	}
 	natsd.TimeElections(p.cfg.failureTimeout())
 	server, err := growAndStart(ctx, natsd.Config{
 		Name:   p.cfg.node,
 		Dir:    p.natsDir(),
-		Listen: p.cfg.natsListen,
+		Listen: addresses.bound,
 		Sync:   p.cfg.syncMode(),
 		Auth:   p.cfg.requiresAuth(),
 		TLS:    p.creds.natsTLS.Config(),
 		Log:    p.log.With("part", "nats"),
 
-		Cluster: p.natsCluster(),
+		Cluster: p.natsCluster(), Advertise: p.cfg.gossipAddress(),
 	}, p.cfg.data)
 	if err != nil {
 		return err
 	}
 	p.nats = server
 	p.undo = append(p.undo, server.Stop)
-	if p.member() == nil {
-		return nil
+	if err := p.openLocal(ctx, addresses); err != nil || p.member() == nil {
+		return err
 	}
 	p.watchCluster(ctx)
 	return p.offerKeys(p.evidence.Founded())
@@ -247,8 +252,15 @@ func (p *process) connect(ctx context.Context) error {
 	return p.serveLogRequests(ctx)
 }
 
-// serveLogRequests serves requests about the embedded server.
+// serveLogRequests publishes the site's authority, and serves requests about the embedded server. The node must have the
+// site's key.
 func (p *process) serveLogRequests(ctx context.Context) (err error) {
+	if err := p.storeAuthority(); err != nil {
+		return err
+	}
+	if p.cfg.public.configured() {
+		p.nats.SetEndpoint(p.ownEndpoint())
+	}
 	// The site's other processes need these answers until they have stopped, so this process's stop signal must not end
 	// them.
 	p.stopLogRequests, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.creds.dialer.Public())...)
@@ -295,16 +307,21 @@ func (p *process) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	endpoint := p.endpoint(ctx)
 	p.node = site.Node{
 		Site: identity, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
-		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.requiresAuth() || p.nats == nil && p.cfg.Creds != "",
+		URL: endpoint.URL, Auth: endpoint.Auth, Authority: endpoint.Authority,
 		FailureTimeout: p.cfg.failureTimeout(),
 	}
 	p.log.Info("joined the site", "site", identity.Name, "uuid", identity.UUID, "node", p.node.Name, "incarnation", incarnation)
 	return nil
 }
 
+// natsURL returns where commands at this host reach the site.
 func (p *process) natsURL() string {
+	if p.cfg.public.configured() {
+		return cmp.Or(p.localURL, p.publicURL())
+	}
 	if p.nats != nil {
 		return p.nats.URL()
 	}
@@ -338,6 +355,9 @@ func (p *process) actors(out io.Writer) []actor {
 		actors = append(actors, actor{"answers about the log", atEnd(p.stopLogRequests), p.cfg.Timeouts.OtherStop})
 	}
 	actors = append(actors, actor{"bus", atEnd(p.bus.Close), p.cfg.Timeouts.OtherStop})
+	if p.closeLocal != nil {
+		actors = append(actors, actor{"local listener", atEnd(p.closeLocal), p.cfg.Timeouts.OtherStop})
+	}
 	if p.nats != nil {
 		actors = append(actors, actor{"NATS", atEnd(p.nats.Stop), p.cfg.Timeouts.ServiceStop})
 	}
@@ -377,6 +397,9 @@ func (p *process) announce(ctx context.Context, out io.Writer) error {
 
 func (p *process) readyLine() string {
 	line := []string{"ready", "site=" + quoted(p.node.Site.Name), "node=" + quoted(p.node.Name), "nats=" + redact.URL(p.natsURL())}
+	if p.cfg.public.configured() {
+		line = append(line, "listen="+p.publicURL())
+	}
 	if len(p.nbd) > 0 {
 		line = append(line, "nbd="+addresses(p.nbd))
 	}

@@ -109,6 +109,15 @@ func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error)
 	return c.describePool(r.Pool), nil
 }
 
+// EnsurePool creates a pool unless it exists.
+func (c *Commands) EnsurePool(ctx context.Context, pool string) error {
+	if statelog.Get(c.stateLog, func(st *state.State) bool { return st.Pools[pool] != nil }) {
+		return nil
+	}
+	_, err := c.poolCreate(ctx, api.Pool{Pool: pool})
+	return err
+}
+
 func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
 	empty := func(st *state.State, _ events.PeerAdded) bool { return st.DirectoriesIn(r.Pool) == 0 }
 	if err := c.UnpairLocalPools(ctx, r.Pool, empty); err != nil {

@@ -18,6 +18,10 @@
 // A site with a NATS cluster announces the addresses of all its nodes as one list, in tokens and hellos alike. A peer
 // accepts a list that shares an address with the known one.
 //
+// A site with an authority of its own sends that along with its address: in tokens, join requests and hellos. The other
+// site stores it in the peer's record, and trusts it for that peer alone. A hello changes it only like an address: if
+// the peer has signed it, and answers under the new authority.
+//
 // An import contacts the other site first, and adds the peer last. If it is interrupted, it can be repeated with the
 // same token, and adds nothing twice.
 //

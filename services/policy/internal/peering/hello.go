@@ -58,7 +58,19 @@ func (m *Monitor) ownAddress() api.Address {
 	if state.CheckURL(m.node.URL) != nil {
 		return api.Address{Node: m.node.Name}
 	}
-	return api.Address{Node: m.node.Name, URL: m.stateLog.SiteAddress(m.node.URL), Auth: m.node.Auth}
+	own := m.stateLog.Endpoint(m.node)
+	return api.Address{Node: m.node.Name, URL: own.URL, Auth: own.Auth, Authority: own.Authority}
+}
+
+// recordedAddress returns the address in a peer's record.
+func recordedAddress(peer events.PeerAdded) api.Address {
+	return api.Address{URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority}
+}
+
+// movedTo returns a peer's record with another address.
+func movedTo(peer events.PeerAdded, a api.Address) events.PeerAdded {
+	peer.URL, peer.Auth, peer.Authority = a.URL, a.Auth, a.Authority
+	return peer
 }
 
 // handleHello answers another site's hello with this site's address, the peerings that this site has ended, and whether
@@ -152,7 +164,7 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 	c := m.contacts.get(r.Peer)
 	before, known := c.announced[a.Node]
 	switch {
-	case a.URL == r.Peer.URL && a.Auth == r.Peer.Auth:
+	case movedTo(r.Peer, a) == r.Peer:
 	case known && before == a && c.State == api.Reachable:
 	case a.URL != r.Peer.URL && peers.Overlap(a.URL, r.Peer.URL): // a node has joined or left
 		if _, err = m.probeAddress(ctx, r, a); err == nil {
@@ -186,13 +198,13 @@ func (m *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address,
 	oldCtx, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
 	defer cancel()
 	go func() {
-		there, err := m.probeAddress(oldCtx, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+		there, err := m.probeAddress(oldCtx, r, recordedAddress(r.Peer))
 		old <- answer{there, err}
 	}()
 	_, err := m.probeAddress(ctx, r, a)
 	known := <-old
 	if known.err != nil && err == nil && oldCtx.Err() == nil { // the site may have been starting, and be up by now
-		known.Address, known.err = m.probeAddress(oldCtx, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+		known.Address, known.err = m.probeAddress(oldCtx, r, recordedAddress(r.Peer))
 	}
 	switch {
 	case known.err != nil:
@@ -210,7 +222,7 @@ func (m *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Addr
 	if err := state.CheckURL(a.URL); err != nil {
 		return announced, err
 	}
-	r.Peer.URL, r.Peer.Auth = a.URL, a.Auth
+	r.Peer = movedTo(r.Peer, a)
 	err = m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
 		reply, err := m.sendHello(ctx, conn, true)
 		announced = reply.Address
@@ -224,11 +236,11 @@ func (m *Monitor) updateAddress(ctx context.Context, r state.Relation, a api.Add
 	for _, pool := range r.Shared {
 		err := m.stateLog.ChangePool(ctx, "record the address of a peer of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
 			peer, ok := p.Peers[r.Site]
-			if !ok || peer.URL == "" || peer.URL == a.URL && peer.Auth == a.Auth {
+			if !ok || peer.URL == "" || movedTo(peer, a) == peer {
 				return nil, nil
 			}
 			m.log.Info("a peer has moved", "pool", pool, "site", peer.Site, "from", redact.URL(peer.URL), "to", redact.URL(a.URL))
-			peer.URL, peer.Auth = a.URL, a.Auth
+			peer = movedTo(peer, a)
 			return &peer, nil
 		})
 		if err != nil {

@@ -3,6 +3,7 @@ package peering
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
@@ -55,6 +57,8 @@ type Pairing struct {
 
 // Pools changes a site's pools on behalf of [Pairing].
 type Pools interface {
+	// EnsurePool creates a pool unless it exists.
+	EnsurePool(ctx context.Context, pool string) error
 	// EnableMirroring enables mirroring of a pool, and reports whether it was off.
 	EnableMirroring(ctx context.Context, pool string) (enabled bool, err error)
 	// UnpairLocalPools removes a pool from the peers of the selected other pools of this site.
@@ -96,7 +100,11 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
-	public, seed, err := c.newTokenKey()
+	endpoint := c.stateLog.Endpoint(c.node)
+	if r.OmitAuthority {
+		endpoint.Authority = ""
+	}
+	public, seed, err := newTokenKey(endpoint.Auth)
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
@@ -117,8 +125,8 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 		return api.PeerTokenReply{}, err
 	}
 	token, err := bootstrap{
-		Version: tokenVersion, Pool: r.Pool, Site: self.Name, UUID: self.UUID, URL: c.stateLog.SiteAddress(c.node.URL),
-		Token: id, Secret: text, Expires: expires, Seed: seed,
+		Version: tokenVersion, Pool: r.Pool, Site: self.Name, UUID: self.UUID, URL: endpoint.URL,
+		Token: id, Secret: text, Expires: expires, Seed: seed, Authority: endpoint.Authority,
 	}.encode()
 	return api.PeerTokenReply{Token: token, Expires: expires, Enabled: enabled}, err
 }
@@ -155,6 +163,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		added := &events.PeerAdded{
 			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
 			Number: r.Number, Token: r.Token, At: statelog.Now(), Key: r.Key, Auth: r.Auth, RemotePool: remotePoolField(r.RemotePool, r.Pool),
+			Authority: r.Authority,
 		}
 		if known, ok := st.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
@@ -176,11 +185,11 @@ func checkJoin(r api.JoinRequest) error {
 	}
 	switch r.Direction {
 	case events.ReceiveOnly:
-		if r.URL != "" {
+		if r.URL != "" || r.Authority != "" {
 			return fault.New(fault.Usage, "a peer that only receives has no address")
 		}
 	case events.ReceiveAndSend:
-		if err := state.CheckURL(r.URL); err != nil {
+		if err := cmp.Or(state.CheckURL(r.URL), checkAuthority(r.Authority)); err != nil {
 			return fault.New(fault.Usage, "the joining site cannot be reached: %w", err)
 		}
 	default:
@@ -332,13 +341,22 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		if err := state.CheckURL(c.node.URL); err != nil {
 			return api.Peer{}, fault.New(fault.NotReady, "this site cannot be reached by a peer (--direction %s needs no address): %w", events.ReceiveOnly, err)
 		}
-		join.URL, join.Auth = c.stateLog.SiteAddress(c.node.URL), c.node.Auth
+		own := c.stateLog.Endpoint(c.node)
+		join.URL, join.Auth = own.URL, own.Auth
+		if token.Authority != "" { // otherwise the site may refuse the field; if not, it takes it from the first hello
+			join.Authority = own.Authority
+		}
 	}
 	reply, err := c.join(ctx, token, join)
 	if err != nil {
 		return api.Peer{}, err
 	}
 	// The peer is added last, so that an interrupted import can be repeated with the same token.
+	if token.createsPool(r.Pool) {
+		if err := c.pools.EnsurePool(ctx, r.Pool); err != nil {
+			return api.Peer{}, err
+		}
+	}
 	if _, err := c.pools.EnableMirroring(ctx, r.Pool); err != nil {
 		return api.Peer{}, err
 	}
@@ -349,7 +367,7 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		}
 		added = &events.PeerAdded{
 			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: statelog.Now(),
-			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: remotePoolField(token.Pool, r.Pool),
+			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: remotePoolField(token.Pool, r.Pool), Authority: token.Authority,
 		}
 		return added, nil
 	})
@@ -361,11 +379,13 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 
 // checkImport makes the checks that need no contact with the other site.
 func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstrap, error) {
-	p := st.Pools[r.Pool]
-	if p == nil {
-		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
-	}
 	token, err := decodeToken(r.Token)
+	p := st.Pools[r.Pool]
+	if p == nil && !token.createsPool(r.Pool) {
+		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
+	} else if p == nil { // it is created once the other site has accepted the token
+		p, err = &state.Pool{}, confusable.Check(r.Pool, maps.Keys(st.Pools))
+	}
 	if err != nil {
 		return token, err
 	}
@@ -456,13 +476,20 @@ func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Con
 	if err != nil {
 		return nil, fault.New(fault.Usage, "the token's key: %w", err)
 	}
-	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(c.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
+	options, err := c.dialer.With(key, token.Authority)
+	if err != nil {
+		return nil, err
+	}
+	options = append(options, nats.Name("tidemark join"), nats.Timeout(c.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 	nc, err := peers.Reach(token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.timeouts.NewToken; {
 		if !wait.Sleep(ctx, tokenRetryDelay) {
 			return nil, ctx.Err()
 		}
 		nc, err = peers.Reach(token.URL, options...)
+	}
+	if token.Authority != "" && errors.As(err, new(*tls.CertificateVerificationError)) {
+		return nil, fault.New(fault.Denied, "TLS: its certificate does not match the token: another site answers at this address, or a clock is wrong: %w", err)
 	}
 	if err != nil {
 		return nil, peers.ClassifyDialError(err, "the token: it was used, has expired or was revoked, or that site's NATS server was replaced")

@@ -2,6 +2,7 @@ package peering
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
@@ -11,6 +12,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/services/policy/internal/state"
@@ -42,6 +44,8 @@ type bootstrap struct {
 	// Seed is the seed of the key with which the bearer connects, if the site's NATS requires authentication. It is
 	// separate from Secret, because Secret is sent over the wire.
 	Seed secret `json:"seed,omitempty"`
+	// Authority is that of [api.Endpoint]. Releases 0.1.0 and 0.2.0 refuse a token that has one.
+	Authority string `json:"authority,omitempty"`
 }
 
 // secret is text that logs and errors must not show.
@@ -103,7 +107,7 @@ func decodeToken(text string) (bootstrap, error) {
 	case events.CheckName(b.Pool) != nil, events.CheckName(b.Site) != nil, !state.IsID(b.UUID), !state.IsID(b.Token), b.Secret == "", b.Expires <= 0:
 		return bad("a field is missing or wrong")
 	}
-	if err := state.CheckURL(b.URL); err != nil {
+	if err := cmp.Or(state.CheckURL(b.URL), checkAuthority(b.Authority)); err != nil {
 		return bad(err.Error())
 	}
 	if _, err := b.key(); err != nil {
@@ -120,9 +124,13 @@ func (b bootstrap) key() (*keys.Key, error) {
 	return keys.Parse([]byte(b.Seed))
 }
 
+// createsPool reports whether importing the token creates a pool that is missing. For tokens without an authority,
+// scripts rely on the error.
+func (b bootstrap) createsPool(pool string) bool { return b.Authority != "" && b.Pool == pool }
+
 // newTokenKey generates a token's key, if the site's NATS requires authentication.
-func (c *Pairing) newTokenKey() (public string, seed secret, err error) {
-	if !c.node.Auth {
+func newTokenKey(auth bool) (public string, seed secret, err error) {
+	if !auth {
 		return "", "", nil
 	}
 	key, err := keys.New()
@@ -138,3 +146,12 @@ func (c *Pairing) newTokenKey() (public string, seed secret, err error) {
 
 // isKey reports whether s is a public key or empty.
 func isKey(s string) bool { return s == "" || keys.IsPublic(s) }
+
+// checkAuthority returns an error unless text is the certificate of an authority, or empty.
+func checkAuthority(text string) error {
+	if text == "" {
+		return nil
+	}
+	_, err := certificate.Only(text)
+	return err
+}

@@ -375,7 +375,7 @@ func (s *State) hasOnlyCopies(pool, of string) bool {
 
 // CheckShareable refuses further peers for a pool that follows another pool of this site.
 func (p *Pool) CheckShareable(name string) error {
-	if p.CopyOf == "" {
+	if p == nil || p.CopyOf == "" { // an import may be about to create the pool
 		return nil
 	}
 	return fault.New(fault.Busy, "the pool %q is a copy of the pool %q at the same site, and has no other peers: share that one", name, p.CopyOf)

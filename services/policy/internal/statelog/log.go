@@ -226,14 +226,10 @@ func CodeOf(err error) fault.Code {
 	return fault.CodeOf(err)
 }
 
-// SiteAddress is [state.State.SiteAddress] at the current time.
-func (l *Log) SiteAddress(own string) string {
-	return Get(l, func(st *state.State) string { return st.SiteAddress(own, Now()) })
-}
-
 // Endpoint returns how other hosts reach the site of a node. The caller must not hold the lock.
 func (l *Log) Endpoint(node site.Node) api.Endpoint {
-	return api.Endpoint{URL: l.SiteAddress(node.URL), Auth: node.Auth, Authority: node.Authority}
+	own := api.Endpoint{URL: node.URL, Auth: node.Auth, Authority: node.Authority}
+	return Get(l, func(st *state.State) api.Endpoint { return st.Endpoint(node.Name, own, Now()) })
 }
 
 // Now returns the wall-clock time, for the timestamps of facts and for decisions. The clock may be stepped and may

@@ -1,0 +1,158 @@
+// Package localsite lets a command at a server's own host work without flags, although the server requires keys.
+//
+// `serve --listen` opens an abstract unix socket that is named after its loopback address. There it tells every caller
+// where the operator's key is, and which certificate the server shows. Neither is a secret. The command reads the key
+// with its own permissions, so the data folder's mode decides which users may use it.
+//
+// Any local user can take a free socket name or port, and could pass a signature of the key on to the real server. So a
+// command uses a key only if the socket's process runs as the key's owner or as root, and only over TLS with the
+// certificate that this process has named.
+//
+// Only Linux has abstract sockets. Elsewhere commands need --creds.
+package localsite
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/textfile"
+)
+
+const (
+	// exchangeTimeout bounds one answer, at both ends.
+	exchangeTimeout  = 5 * time.Second
+	acceptRetryDelay = 100 * time.Millisecond
+	bytesMax         = 64 << 10 // of an answer, and of a key's file
+)
+
+// Announcement is what a server tells the commands at its host.
+type Announcement struct {
+	Key        string `json:"key"`         // the absolute path of the operator's key
+	Trusted    string `json:"trusted"`     // a certificate in PEM that verifies the server's
+	ServerName string `json:"server_name"` // a name in the server's certificate
+}
+
+// ErrNone means that no server announces itself for an address.
+var ErrNone = errors.New("no site announces itself at this address")
+
+// socketName returns the name of the socket for HOST:PORT. ok is false unless that is on loopback.
+func socketName(address string) (name string, ok bool) {
+	at, err := netip.ParseAddrPort(strings.Replace(strings.ToLower(address), "localhost:", "127.0.0.1:", 1))
+	return "@tidemark/nats/" + at.String(), supported && err == nil && at.Addr().IsLoopback()
+}
+
+// Announce answers the commands that address a loopback HOST:PORT, until stop is called. The caller must be listening
+// at that address.
+func Announce(ctx context.Context, address string, current func() Announcement) (stop func(), err error) {
+	name, ok := socketName(address)
+	if !ok {
+		return func() {}, nil
+	}
+	l, err := new(net.ListenConfig).Listen(ctx, "unix", name)
+	if err != nil {
+		return func() {}, err
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for {
+			conn, err := l.Accept()
+			if errors.Is(err, net.ErrClosed) {
+				return
+			} else if err != nil { // the process has no free descriptor
+				time.Sleep(acceptRetryDelay)
+				continue
+			}
+			// The answer fits the socket's buffer, so no caller delays the next. A failure is the caller's to report.
+			_ = conn.SetDeadline(time.Now().Add(exchangeTimeout))
+			_ = json.NewEncoder(conn).Encode(current())
+			_ = conn.Close()
+		}
+	}()
+	return func() { _ = l.Close(); <-done }, nil
+}
+
+// Find returns the options with which a command connects as the operator to a URL like nats://127.0.0.1:4222. It
+// returns [ErrNone] for any other kind of URL, and if no server announces itself there.
+func Find(ctx context.Context, natsURL string) ([]nats.Option, error) {
+	u, err := url.Parse(natsURL)
+	if err != nil || u.Scheme != "nats" || u.User != nil {
+		return nil, ErrNone
+	}
+	if u.Port() == "" {
+		u.Host += fmt.Sprint(":", nats.DefaultPort)
+	}
+	name, ok := socketName(u.Host)
+	if !ok {
+		return nil, ErrNone
+	}
+	conn, err := (&net.Dialer{Timeout: exchangeTimeout}).DialContext(ctx, "unix", name)
+	if err != nil {
+		return nil, ErrNone
+	}
+	defer func() { _ = conn.Close() }() // only read
+	announcer, err := peerUser(conn)
+	if err != nil {
+		return nil, fmt.Errorf("identify the process at %s: %w", name, err)
+	}
+	var a Announcement
+	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout)) // fails only if reading does
+	if err := json.NewDecoder(io.LimitReader(conn, bytesMax)).Decode(&a); err != nil {
+		return nil, fmt.Errorf("ask the process at %s for its data folder: %w", name, err)
+	}
+	return a.options(announcer)
+}
+
+// options returns the options for an announcement that a process of the given user has made.
+func (a Announcement) options(announcer uint32) ([]nats.Option, error) {
+	trusted := x509.NewCertPool()
+	if !trusted.AppendCertsFromPEM([]byte(a.Trusted)) || strings.ContainsFunc(a.Key, func(r rune) bool { return r < ' ' }) {
+		return nil, errors.New("the announcement of the local site cannot be read")
+	}
+	key, err := readKey(a.Key, announcer)
+	if err != nil {
+		return nil, err
+	}
+	return append(key.Options(), nats.Secure(&tls.Config{RootCAs: trusted, ServerName: a.ServerName, MinVersion: tls.VersionTLS12})), nil
+}
+
+// readKey reads a key that belongs to the announcer. It checks the open file, because the path may lead elsewhere at
+// any moment.
+func readKey(path string, announcer uint32) (*keys.Key, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0) // a pipe must not block
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = f.Close() }() // only read
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || !info.Mode().IsRegular() || announcer != 0 && announcer != stat.Uid {
+		return nil, fmt.Errorf("a process of user %d names the key %s, which is no file of that user", announcer, path)
+	}
+	text, err := textfile.Read(f, bytesMax)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	key, err := keys.Parse([]byte(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return key, nil
+}

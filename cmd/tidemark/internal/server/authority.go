@@ -1,0 +1,84 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/internal/auth/certificate"
+	"tidemark/internal/base/textfile"
+)
+
+// authorityBytesMax is far above the size of the authority's file.
+const authorityBytesMax = 64 << 10
+
+// hasAuthority reports whether the site's own authority signs the certificate of NATS.
+func (cfg *Config) hasAuthority() bool {
+	return cfg.public.configured() && !cfg.auth.natsTLS.configured()
+}
+
+func (cfg *Config) authorityFile() string { return filepath.Join(cfg.data, certificate.AuthorityFile) }
+
+// storedAuthority returns the content of the authority's file, or "" if it cannot be read. It is then written again.
+func (cfg *Config) storedAuthority() string {
+	text, _ := textfile.File(cfg.authorityFile(), authorityBytesMax)
+	return text
+}
+
+// certificateHosts returns the names and addresses under which clients may reach the embedded server.
+func (cfg *Config) certificateHosts() []string {
+	local, _, _ := net.SplitHostPort(cfg.natsListen) // checked with the flags
+	hosts := append(cfg.advertisedHosts(), cfg.public.host, local, "localhost", "127.0.0.1", "::1")
+	return slices.Compact(slices.Sorted(slices.Values(slices.DeleteFunc(hosts, isWildcard))))
+}
+
+// deriveAuthority derives the authority from the site's key, and has it sign the certificate of NATS. offered is the
+// authority's certificate at another node, or empty.
+func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
+	if !cfg.hasAuthority() {
+		return nil
+	}
+	seed, err := c.dialer.Key.Seed()
+	if err != nil {
+		return fmt.Errorf("key of the site: %w", err)
+	}
+	now := time.Now()
+	if c.authority, err = certificate.NewAuthority([]byte(seed), now, cfg.storedAuthority(), offered); err != nil {
+		return err
+	}
+	if c.natsTLS != nil {
+		return c.natsTLS.Reissue(c.authority, now)
+	}
+	c.natsTLS, err = certificate.Issue("nats", c.authority, cfg.certificateHosts(), now)
+	return err
+}
+
+// storeAuthority writes the authority's certificate next to the users' keys, where clients look for it. Without an
+// authority it removes the file, which would make them refuse the server.
+func (p *process) storeAuthority() error {
+	file, text := p.cfg.authorityFile(), p.creds.authority.PEM()
+	if text == "" {
+		if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("remove the certificate of the site's authority: %w", err)
+		}
+		return nil
+	}
+	if stored, _ := os.ReadFile(file); string(stored) == text { // a full disk must not prevent a restart
+		return nil
+	}
+	err := fileio.Replace(file, text)
+	if err == nil {
+		err = os.Chmod(file, 0o644) // it is no secret
+	}
+	if err != nil {
+		return fmt.Errorf("write the certificate of the site's authority: %w", err)
+	}
+	p.log.Info("the certificate of the site's authority was written", "file", file, "authority", p.creds.authority.String())
+	return nil
+}

@@ -1,0 +1,273 @@
+package server
+
+// This file has the flag --listen, which opens NATS to other hosts with TLS and keys. authority.go has the certificates.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"tidemark/cmd/tidemark/internal/localsite"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// publicFlags are the value of --listen, and its parts once it is checked.
+type publicFlags struct {
+	given      string
+	host, port string // host is empty without --listen
+	// localGiven is set if --nats-listen was given. Its default may belong to another site on this host.
+	localGiven bool
+}
+
+func (f publicFlags) configured() bool { return f.given != "" }
+
+// parseListen splits HOST[:PORT]. An IPv6 address needs brackets only if a port follows.
+func parseListen(given, defaultPort string) (host, port string, err error) {
+	host, port = given, defaultPort
+	if h, p, err := net.SplitHostPort(given); err == nil {
+		host, port = h, p
+	} else if strings.HasPrefix(given, "[") && strings.HasSuffix(given, "]") {
+		host = given[1 : len(given)-1]
+	}
+	const label = `[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?`
+	ip, notIP := netip.ParseAddr(host)
+	switch number, err := strconv.ParseUint(port, 10, 16); {
+	case strings.Contains(given, "://"):
+		return "", "", errors.New("it is a host, not a URL")
+	case err != nil:
+		return "", "", errors.New("its port is no number up to 65535")
+	case notIP == nil && ip.Zone() != "":
+		return "", "", errors.New("other hosts cannot use an address with a zone")
+	case notIP == nil:
+		return ip.Unmap().String(), fmt.Sprint(number), nil
+	case len(host) > 253 || !regexp.MustCompile(`(?i)^(`+label+`\.)*`+label+`\.?$`).MatchString(host) || strings.Trim(host, "0123456789.") == "":
+		return "", "", errors.New("it names no host")
+	default:
+		return strings.ToLower(host), fmt.Sprint(number), nil
+	}
+}
+
+func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }
+
+// checkPublic validates --listen, together with the flags that it depends on.
+func (cfg *Config) checkPublic() (err error) {
+	f := &cfg.public
+	if f.given = strings.TrimSpace(f.given); !f.configured() {
+		return nil
+	}
+	if cfg.NATSURL != "" {
+		return fault.New(fault.Usage, "--listen opens the embedded NATS server, --nats-url uses an outside one: give one of them")
+	}
+	if err := checkListener("nats-listen", cfg.natsListen, "", true); err != nil {
+		return err
+	}
+	localHost, localPort, _ := net.SplitHostPort(cfg.natsListen) // just checked
+	if f.host, f.port, err = parseListen(f.given, localPort); err != nil {
+		return fault.New(fault.Usage, "--listen %q: %w: write it like east.example.org, 10.0.0.1:4222 or [fd00::1]:4222", f.given, err)
+	}
+	if isWildcard(f.host) && cfg.advertise == "" {
+		return fault.New(fault.Usage,
+			"--listen %s is every address of this host, and a token must name one: give the name or address at which others reach it, or add --advertise tls://HOST:%s", f.given, f.port)
+	}
+	if same := localPort == f.port && (localHost == f.host || isWildcard(localHost)); !same && !isLoopback(localHost) {
+		return fault.New(fault.Usage, "--nats-listen %s: with --listen it is only for this host: leave it out, or give an address like %s", cfg.natsListen, defaultNATSListen)
+	}
+	for _, host := range cfg.advertisedHosts() {
+		if _, _, err := parseListen(host, "0"); err != nil || isWildcard(host) {
+			return fault.New(fault.Usage, "--advertise: other hosts cannot connect to %q: write it like tls://east.example.org:%s", host, f.port)
+		}
+	}
+	return nil
+}
+
+// advertisedHosts returns the hosts of --advertise.
+func (cfg *Config) advertisedHosts() (hosts []string) {
+	if cfg.advertise == "" {
+		return nil
+	}
+	for _, address := range peers.Addresses(cfg.advertise) {
+		if u, err := url.Parse(address); err == nil { // checked with the other flags
+			hosts = append(hosts, u.Hostname())
+		}
+	}
+	return hosts
+}
+
+// natsAddresses say where the embedded server's clients connect.
+type natsAddresses struct {
+	bound string // HOST:PORT of the server's own listener
+	// relayed is the HOST:PORT of a second listener for this host; empty if the first one takes those clients too.
+	relayed string
+}
+
+// planAddresses decides where to listen, given the addresses that the host of --listen resolves to.
+func (cfg *Config) planAddresses(resolved []netip.Addr) natsAddresses {
+	f := cfg.public
+	localHost, localPort, _ := net.SplitHostPort(cfg.natsListen) // checked with the flags
+	host := f.host
+	if _, err := netip.ParseAddr(host); err != nil {
+		host = bindHost(host, resolved)
+	}
+	if isWildcard(localHost) {
+		host = localHost
+	}
+	plan := natsAddresses{bound: net.JoinHostPort(host, f.port), relayed: cfg.natsListen}
+	same := strings.Replace(localHost, "localhost", "127.0.0.1", 1) == host
+	if !isLoopback(localHost) || localPort == f.port && (same || isWildcard(host)) {
+		plan.relayed = ""
+	}
+	return plan
+}
+
+// bindHost returns the address at which to listen for a name. Many systems resolve their own name to loopback, such as
+// 127.0.1.1, while other hosts get its real address. That one is unknown here, so the answer is "": all addresses.
+func bindHost(name string, resolved []netip.Addr) string {
+	if name == "localhost" {
+		return "127.0.0.1"
+	}
+	var best netip.Addr
+	for _, ip := range resolved {
+		if ip = ip.Unmap(); ip.IsGlobalUnicast() && (!best.IsValid() || ip.Is4() && !best.Is4()) {
+			best = ip
+		}
+	}
+	if !best.IsValid() {
+		return ""
+	}
+	return best.String()
+}
+
+// natsAddresses resolves --listen, and checks that the addresses are free.
+func (p *process) natsAddresses(ctx context.Context) (plan natsAddresses, err error) {
+	f := p.cfg.public
+	if !f.configured() {
+		return natsAddresses{bound: p.cfg.natsListen}, checkAddressFree(ctx, p.cfg.natsListen)
+	}
+	var resolved []netip.Addr
+	if net.ParseIP(f.host) == nil && f.host != "localhost" {
+		if resolved, err = net.DefaultResolver.LookupNetIP(ctx, "ip", f.host); err != nil {
+			return plan, fault.New(fault.Usage, "--listen %s: %w: give a name that this host knows, or its address", f.given, err)
+		}
+		if bindHost(f.host, resolved) == "" {
+			p.log.Info("the name of --listen leads to loopback at this host, so NATS listens on all addresses", "name", f.host, "addresses", resolved)
+		}
+	}
+	plan = p.cfg.planAddresses(resolved)
+	if err = checkAddressFree(ctx, plan.bound); errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return plan, fault.New(fault.Usage, "--listen %s: this host does not have the address %s; if a router forwards it here, say --listen 0.0.0.0 --advertise tls://%s",
+			f.given, plan.bound, net.JoinHostPort(f.host, f.port))
+	}
+	if err == nil && plan.relayed != "" && f.localGiven {
+		err = checkAddressFree(ctx, plan.relayed)
+	}
+	return plan, err
+}
+
+// gossipAddress returns the HOST:PORT that a cluster tells its clients for this node, so that they find it when theirs
+// fails. The host must be in the certificate. It is empty without --listen.
+func (cfg *Config) gossipAddress() string {
+	if f := cfg.public; !f.configured() {
+		return ""
+	} else if !isWildcard(f.host) {
+		return net.JoinHostPort(f.host, f.port)
+	}
+	u, _ := url.Parse(peers.Addresses(cfg.advertise)[0]) // checked with the flags
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
+}
+
+// openLocal opens the way for this host's commands: the listener at --nats-listen, and the announcement that leads
+// them to the operator's key.
+func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
+	if !p.cfg.public.configured() {
+		return nil
+	}
+	address, _, _ := net.SplitHostPort(p.cfg.natsListen) // checked with the flags
+	if isWildcard(address) {
+		address = "127.0.0.1"
+	}
+	address = net.JoinHostPort(address, p.natsPort())
+	stopRelay := func() {}
+	if plan.relayed != "" {
+		l, err := listen(ctx, plan.relayed)
+		if err != nil && !p.cfg.public.localGiven {
+			p.log.Warn("commands at this host need --nats-url and --creds, unless --nats-listen names a free address", "error", err)
+			return nil
+		} else if err != nil {
+			return err
+		}
+		address, stopRelay = l.Addr().String(), p.nats.Relay(l)
+	}
+	key, err := filepath.Abs(filepath.Join(p.cfg.data, userOperator+keyExtension))
+	stopAnnouncing := func() {}
+	if err == nil {
+		stopAnnouncing, err = localsite.Announce(ctx, address, func() localsite.Announcement {
+			trusted, name := p.creds.natsTLS.Anchor()
+			return localsite.Announcement{Key: key, Trusted: trusted, ServerName: name}
+		})
+	}
+	if err != nil {
+		p.log.Warn("commands at this host need --creds", "error", err)
+	}
+	p.localURL, p.closeLocal = "nats://"+address, func() { stopAnnouncing(); stopRelay() }
+	p.undo = append(p.undo, p.closeLocal)
+	return nil
+}
+
+// natsPort returns the port of the embedded server, which the system may have chosen.
+func (p *process) natsPort() string {
+	address := p.nats.URL()
+	return address[strings.LastIndexByte(address, ':')+1:]
+}
+
+// publicURL returns the URL of --listen.
+func (p *process) publicURL() string {
+	return "tls://" + net.JoinHostPort(p.cfg.public.host, p.natsPort())
+}
+
+// ownEndpoint returns how other hosts reach the NATS server that this process embeds.
+func (p *process) ownEndpoint() api.Endpoint {
+	if !p.cfg.public.configured() {
+		return api.Endpoint{URL: p.cfg.advertised(p.nats.URL()), Auth: p.cfg.requiresAuth()}
+	}
+	return api.Endpoint{URL: withTLS(cmp.Or(p.cfg.advertise, p.publicURL())), Auth: true, Authority: p.creds.authority.PEM()}
+}
+
+// withTLS gives the addresses of a list the scheme with which clients insist on TLS.
+func withTLS(list string) string {
+	all := slices.Clone(peers.Addresses(list))
+	for i, address := range all {
+		if rest, plain := strings.CutPrefix(address, "nats://"); plain {
+			all[i] = "tls://" + rest
+		}
+	}
+	return strings.Join(all, ",")
+}
+
+// endpoint returns how other hosts reach this process's NATS server. A process that embeds none takes that from the one
+// that does, if that has --listen.
+func (p *process) endpoint(ctx context.Context) api.Endpoint {
+	if p.nats != nil {
+		return p.ownEndpoint()
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.ConnectTimeout)
+	defer cancel()
+	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
+	if err != nil || info.Endpoint.URL == "" { // an outside server does not answer
+		return api.Endpoint{URL: p.cfg.advertised(p.cfg.NATSURL), Auth: p.cfg.Creds != ""}
+	}
+	info.Endpoint.URL = withTLS(cmp.Or(p.cfg.advertise, info.Endpoint.URL))
+	return info.Endpoint
+}

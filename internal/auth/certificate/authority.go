@@ -1,0 +1,220 @@
+package certificate
+
+import (
+	"crypto/ed25519"
+	"crypto/hkdf"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/hex"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/big"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/fault"
+)
+
+const (
+	// AuthorityFile is the file in a data folder with the certificate of the site's own authority.
+	AuthorityFile = "site-ca.pem"
+
+	authorityYears = 30
+	// authorityBytesMax bounds the certificate of another site's authority, which is stored with the peer.
+	authorityBytesMax = 2 << 10
+
+	oneDay = 24 * time.Hour
+	// clockSlack is how long before it is made a certificate is valid, for clients whose clocks are slow.
+	clockSlack = oneDay
+	// A leaf is replaced after leafInterval, long before [Validity.Due].
+	leafValidity, leafInterval = 90 * oneDay, 30 * oneDay
+)
+
+// Authority is a site's own certificate authority. Its key is derived from a secret that all nodes of the site have, so
+// they need not agree on it or store it. All certificates for one key have the same subject, and each of them verifies
+// the same leaves.
+type Authority struct {
+	key         ed25519.PrivateKey
+	certificate *x509.Certificate
+}
+
+// NewAuthority returns the authority that belongs to a secret. Its certificate is the first of known, in PEM, that is
+// for its key and has not expired. If there is none it gets a new one.
+func NewAuthority(secret []byte, now time.Time, known ...string) (*Authority, error) {
+	// Nodes of all versions must agree on these words, and on the subject below.
+	seed, err := hkdf.Key(sha256.New, secret, []byte("tidemark site"), "certificate authority", ed25519.SeedSize)
+	if err != nil {
+		return nil, fmt.Errorf("derive the key of the site's authority: %w", err)
+	}
+	key := ed25519.NewKeyFromSeed(seed)
+	public := ed25519.PublicKey(key[ed25519.SeedSize:])
+	for _, text := range known {
+		if c, err := parseAuthority(text); err == nil && public.Equal(c.PublicKey) && now.Before(c.NotAfter) {
+			return &Authority{key, c}, nil
+		}
+	}
+	id, today := sha256.Sum256(public), now.UTC().Truncate(oneDay)
+	template := &x509.Certificate{
+		Subject:      pkix.Name{Organization: []string{"Tidemark"}, CommonName: "site " + hex.EncodeToString(id[:8])},
+		SubjectKeyId: id[:20], SerialNumber: big.NewInt(today.Unix()/int64(oneDay/time.Second) + 1),
+		NotBefore: today.Add(-clockSlack), NotAfter: today.AddDate(authorityYears, 0, 1),
+		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	c, err := sign(template, template, public, key)
+	if err != nil {
+		return nil, err
+	}
+	return &Authority{key, c}, nil
+}
+
+func sign(template, parent *x509.Certificate, public ed25519.PublicKey, key ed25519.PrivateKey) (*x509.Certificate, error) {
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, public, key)
+	if err != nil {
+		return nil, fmt.Errorf("sign a certificate: %w", err)
+	}
+	return x509.ParseCertificate(der)
+}
+
+// PEM returns the authority's certificate, which is no secret. It is empty for a nil Authority.
+func (a *Authority) PEM() string {
+	if a == nil {
+		return ""
+	}
+	return encode(a.certificate)
+}
+
+// String names the authority, so that its key is never printed.
+func (a *Authority) String() string { return a.certificate.Subject.CommonName }
+
+// GoString is String.
+func (a *Authority) GoString() string { return a.String() }
+
+func encode(c *x509.Certificate) string {
+	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
+}
+
+func parseAuthority(text string) (*x509.Certificate, error) {
+	if len(text) > authorityBytesMax {
+		return nil, errors.New("its authority is too long")
+	}
+	block, rest := pem.Decode([]byte(text))
+	if block == nil || strings.TrimSpace(string(rest)) != "" {
+		return nil, errors.New("its authority is not one certificate")
+	}
+	c, err := x509.ParseCertificate(block.Bytes)
+	if err != nil || !c.IsCA {
+		return nil, errors.New("its authority cannot be read")
+	}
+	return c, nil
+}
+
+// Only returns a client's TLS configuration that trusts one site's authority, given in PEM, and no other.
+func Only(authority string) (*tls.Config, error) {
+	c, err := parseAuthority(authority)
+	if err != nil {
+		return nil, err
+	}
+	trusted := x509.NewCertPool()
+	trusted.AddCert(c)
+	return &tls.Config{RootCAs: trusted, MinVersion: tls.VersionTLS12}, nil
+}
+
+// Beside returns a client's TLS configuration that trusts the [AuthorityFile] in the folder of a user's key. It returns
+// nil if there is no such file.
+func Beside(keyFile string) (*tls.Config, error) {
+	trusted, err := Authorities(filepath.Join(filepath.Dir(keyFile), AuthorityFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil //nolint:nilnil // the site has no authority of its own
+	} else if err != nil {
+		return nil, fault.New(fault.Usage, "the site's authority: %w", err)
+	}
+	return &tls.Config{RootCAs: trusted, MinVersion: tls.VersionTLS12}, nil
+}
+
+// issuer makes the leaves of one listener.
+type issuer struct {
+	authority *Authority
+	hosts     []string // names and addresses
+}
+
+// Issue returns a listener's certificate for some host names and addresses. [Watch] renews it. Its key is only in
+// memory.
+func Issue(listener string, a *Authority, hosts []string, now time.Time) (*Certificate, error) {
+	c := &Certificate{Listener: listener}
+	return c, c.issue(&issuer{a, hosts}, now)
+}
+
+// Reissue replaces a certificate of [Issue] by one of another authority. It must not be called during [Watch].
+func (c *Certificate) Reissue(a *Authority, now time.Time) error {
+	return c.issue(&issuer{a, c.current.Load().issuer.hosts}, now)
+}
+
+func (c *Certificate) issue(by *issuer, now time.Time) error {
+	public, private, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		return fmt.Errorf("generate the key of a certificate: %w", err)
+	}
+	template := &x509.Certificate{
+		Subject:   pkix.Name{Organization: []string{"Tidemark"}, CommonName: c.Listener},
+		NotBefore: now.Add(-clockSlack), NotAfter: now.Add(leafValidity),
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	if end := by.authority.certificate.NotAfter; end.Before(template.NotAfter) {
+		template.NotAfter = end // so that the authority's expiry is announced like any other
+	}
+	for _, host := range by.hosts {
+		if ip, err := netip.ParseAddr(host); err == nil {
+			template.IPAddresses = append(template.IPAddresses, ip.AsSlice())
+		} else {
+			template.DNSNames = append(template.DNSNames, strings.TrimSuffix(host, "."))
+		}
+	}
+	leaf, err := sign(template, by.authority.certificate, public, by.authority.key)
+	if err != nil {
+		return err
+	}
+	pair := tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: private, Leaf: leaf}
+	c.current.Store(&content{
+		config:   &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12},
+		validity: Validity{leaf.NotBefore, leaf.NotAfter}, issuer: by,
+	})
+	return nil
+}
+
+// refresh renews a certificate of [Issue] if that is due or the clock was set back, and reloads any other.
+func (c *Certificate) refresh(now time.Time) (changed bool, err error) {
+	current := c.current.Load()
+	if current.issuer == nil {
+		return c.Reload()
+	}
+	age := now.Sub(current.validity.From)
+	extendable := current.validity.Until.Before(current.issuer.authority.certificate.NotAfter)
+	if age >= 0 && (age < leafInterval || !extendable) {
+		return false, nil
+	}
+	err = c.issue(current.issuer, now)
+	return err == nil, err
+}
+
+// Anchor returns a certificate in PEM and a server name with which a client verifies this listener, at whichever
+// address it reaches it: the site's authority, or else the listener's own certificate.
+func (c *Certificate) Anchor() (trusted, serverName string) {
+	current := c.current.Load()
+	leaf := current.config.Certificates[0].Leaf
+	if len(leaf.DNSNames) > 0 {
+		serverName = strings.Replace(leaf.DNSNames[0], "*", "any", 1)
+	} else if len(leaf.IPAddresses) > 0 {
+		serverName = leaf.IPAddresses[0].String()
+	}
+	if current.issuer != nil {
+		return current.issuer.authority.PEM(), serverName
+	}
+	return encode(leaf), serverName
+}

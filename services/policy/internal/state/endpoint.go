@@ -1,0 +1,30 @@
+package state
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+)
+
+// Endpoint returns how other hosts reach the site, given how they reach one node. While only some nodes of a cluster
+// show a certificate of the site's authority, all nodes name those, because a bearer of the authority insists on TLS.
+func (s *State) Endpoint(node string, own api.Endpoint, at events.Instant) api.Endpoint {
+	all := api.Endpoint{URL: s.SiteAddress(own.URL, at), Auth: own.Auth, Authority: own.Authority}
+	listed := peers.Addresses(all.URL)
+	for _, other := range slices.Sorted(maps.Keys(s.Addresses)) {
+		for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
+			if t := s.Traits[Key{other, service}]; all.Authority == "" && other != node && peers.Overlap(t.URL, all.URL) {
+				all.Authority = t.Authority
+			}
+		}
+	}
+	secure := slices.DeleteFunc(listed, func(address string) bool { return !strings.HasPrefix(address, "tls://") })
+	if all.Authority != "" && len(secure) > 0 {
+		all.URL, all.Auth = peers.List(secure, urlBytesMax), true
+	}
+	return all
+}
