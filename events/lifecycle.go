@@ -158,6 +158,8 @@ type LifecycleNoted struct {
 	Detail string  `json:"detail,omitempty"`
 	Cause  *Cause  `json:"cause,omitempty"` // nil if the event is not derived from a stored message
 	At     Instant `json:"at"`
+	// Condition is set in [ConditionBegan] and [ConditionEnded].
+	Condition *ConditionNote `json:"condition,omitempty"`
 }
 
 // Kind implements [Fact].

@@ -1,12 +1,14 @@
 package notifier
 
 import (
+	"context"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
 	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
 )
 
 type metrics struct {
@@ -63,11 +65,22 @@ func (c silenceCollector) Collect(out chan<- prometheus.Metric) {
 		silent := 0.0
 		switch {
 		case i.Alive:
-		case i.Silent != 0 && now.Sub(i.Silent) < overview.SilenceRetention:
+		case i.Silent != 0 && now.Sub(i.Silent) < overview.SilenceRetention && !c.service.removed[k.Node]:
 			silent = 1
 		default:
-			continue // it left cleanly, or fell silent long ago
+			continue // it left cleanly, was removed, or fell silent long ago
 		}
 		out <- prometheus.MustNewConstMetric(c.silent, prometheus.GaugeValue, silent, k.Node, k.Service)
 	}
+}
+
+// followRemovals records the nodes that were removed from the site, which are not reported as silent. It has a fold of
+// its own, because only the metrics depend on it.
+func (s *Service) followRemovals(ctx context.Context) error {
+	fold := bus.NewFold(s.bus, &s.mu, bus.FoldConfig{Recovery: bus.Skip, Quiet: true, Log: s.log})
+	return fold.Follow(ctx, bus.Source{Stream: events.StreamPools, Evolve: func(_ uint64, fact events.Fact) {
+		if f, ok := fact.(*events.NodeRetired); ok {
+			s.removed[f.Node] = true
+		}
+	}})
 }

@@ -16,7 +16,9 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/notifier/monitor"
 	"tidemark/services/notifier/webhook"
 )
 
@@ -49,6 +51,7 @@ type Service struct {
 	timeouts Timeouts
 	ready    chan struct{}
 	webhooks *webhook.Service
+	monitor  *monitor.Monitor
 	// livenessChanged wakes watchLiveness when an instance has appeared or left.
 	livenessChanged chan struct{}
 	// work wakes dispatch when a seat has a request to deliver.
@@ -66,6 +69,7 @@ type Service struct {
 	fresh       map[events.SeatID]bool // seats that got a request since the last dispatch
 	delivering  map[events.SeatID]bool // seats that have a delivering goroutine
 	pendingAcks map[events.Assignment]*pendingAck
+	removed     map[string]bool // nodes that have left the site for good
 	// reconnects is the connection's reconnect count at the last check.
 	reconnects uint64
 }
@@ -82,12 +86,19 @@ func New(d Deps) *Service {
 		leased:          make(chan struct{}, 1),
 		pendingAcks:     map[events.Assignment]*pendingAck{},
 		state:           NewState(),
+		removed:         map[string]bool{},
 		fresh:           map[events.SeatID]bool{},
 		delivering:      map[events.SeatID]bool{},
 	}
 	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Log: s.log, OnUnreadable: s.metrics.unreadable.Inc})
 	s.webhooks = webhook.New(webhook.Deps{
 		Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks, Timeouts: s.timeouts.Webhook,
+	})
+	s.monitor = monitor.New(monitor.Deps{
+		Bus: d.Bus, Node: d.Node, Log: s.log, Metrics: d.Metrics, Timeouts: s.timeouts.Monitor,
+		Survey: func(ctx context.Context) (overview.Survey, error) {
+			return overview.FetchSurvey(ctx, d.Bus.Conn(), false)
+		},
 	})
 	if d.Metrics != nil {
 		d.Metrics.MustRegister(newSilenceCollector(s))
@@ -107,7 +118,7 @@ func (s *Service) Ready() <-chan struct{} { return s.ready }
 //	heartbeats ──► Detector ───► watchLiveness ─► INSTANCES      │
 //	                                                 NOTIFICATIONS ◄─ acknowledgement
 //
-// In addition, an [eventPublisher] publishes lifecycle events.
+// In addition, an [eventPublisher] publishes lifecycle events, and a [monitor.Monitor] reports conditions.
 func (s *Service) Run(ctx context.Context) error {
 	if err := s.bus.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		return fmt.Errorf("notifier: %w", err)
@@ -117,8 +128,10 @@ func (s *Service) Run(ctx context.Context) error {
 		return s.fold.Follow(gctx,
 			bus.Source{Stream: events.StreamInstances, Evolve: s.evolve}, bus.Source{Stream: events.StreamNotifications, Evolve: s.evolve})
 	})
+	g.Go(func() error { return s.followRemovals(gctx) })
 	g.Go(func() error { return s.serve(gctx) })
 	g.Go(func() error { publishEvents(gctx, s.bus, s.log); return nil })
+	g.Go(func() error { s.monitor.Run(gctx); return nil })
 	g.Go(func() error { return s.webhooks.Run(gctx) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("notifier: %w", err)
@@ -191,6 +204,7 @@ type Timeouts struct {
 	LogRequest time.Duration `expires:"normally"`
 
 	Webhook webhook.Timeouts
+	Monitor monitor.Timeouts
 }
 
 // DefaultTimeouts returns the production timeouts.
@@ -200,6 +214,7 @@ func DefaultTimeouts() Timeouts {
 		Delivery:   10 * time.Second,
 		LogRequest: time.Second,
 		Webhook:    webhook.DefaultTimeouts(),
+		Monitor:    monitor.DefaultTimeouts(),
 	}
 }
 

@@ -3,6 +3,7 @@ package policy
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
+	"tidemark/events"
 	"tidemark/services/policy/internal/state"
 )
 
@@ -33,9 +34,10 @@ type stateCollector struct {
 	copies, bytes                *prometheus.Desc
 	quorums, seats               *prometheus.Desc
 	count                        func() state.Counts
+	quorumLost                   func() bool
 }
 
-func newStateCollector(count func() state.Counts) stateCollector {
+func newStateCollector(count func() state.Counts, quorumLost func() bool) stateCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(prometheus.BuildFQName("tidemark", "policy", name), help, labels, nil)
 	}
@@ -49,6 +51,7 @@ func newStateCollector(count func() state.Counts) stateCollector {
 		quorums:     desc("quorums", "Directories with copies at several nodes, by the outcome of their masters.", "outcome"),
 		seats:       desc("copies", "Copies of those directories, the owners' too, by state.", "state"),
 		count:       count,
+		quorumLost:  quorumLost,
 	}
 }
 
@@ -62,6 +65,13 @@ func (c stateCollector) Describe(out chan<- *prometheus.Desc) {
 // Collect implements [prometheus.Collector].
 func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	counts := c.count()
+	if c.quorumLost() { // the state is frozen, and no directory is written whatever its masters agreed on last
+		all := 0
+		for outcome, n := range counts.Outcomes {
+			all, counts.Outcomes[outcome] = all+n, 0
+		}
+		counts.Outcomes[string(events.OutcomeNoQuorum)] = all
+	}
 	gauge := func(d *prometheus.Desc, n int, label string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n), label)
 	}

@@ -85,7 +85,7 @@ func New(d Deps) *Service {
 		count := func() state.Counts {
 			return statelog.Get(l, func(st *state.State) state.Counts { return st.Count(statelog.Now()) })
 		}
-		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.joinsDenied, s.monitor.Collector(), newStateCollector(count))
+		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.joinsDenied, s.monitor.Collector(), newStateCollector(count, l.Frozen))
 	}
 	return s
 }

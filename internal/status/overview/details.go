@@ -20,6 +20,9 @@ import (
 // connectionsWarnPercent is the share of a server's connection limit from which it needs attention.
 const connectionsWarnPercent = 80
 
+// natsSubject is the subject of the warnings about the resources of the embedded NATS servers.
+const natsSubject = "nats"
+
 // Details are what a site reports about its peers, its processes and its NATS servers.
 type Details struct {
 	Contacts     api.Contacts
@@ -150,7 +153,7 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 
 // logWarnings warns if an embedded NATS server is running out of connections or disk space, or has refused a front log.
 func logWarnings(info api.LogInfoReply) (found []Warning) {
-	warn := func(c condition.Name, message, do string) { found = append(found, Warn(c, "nats", message, do)) }
+	warn := func(c condition.Name, message, do string) { found = append(found, Warn(c, natsSubject, message, do)) }
 	if info.FullDisk != "" {
 		warn(condition.DiskFull, info.FullDisk+"; nothing starts, and nothing changes", "free space on that disk, or enlarge it")
 	}

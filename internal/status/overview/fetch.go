@@ -33,7 +33,7 @@ type Map struct {
 	Pools       []api.Pool
 	Peers       []PoolPeer
 	Directories []api.Directory
-	Webhooks    []api.Webhook // as the notifier has them
+	Webhooks    []api.Webhook // as the notifier has them; nil if it did not answer
 }
 
 // FetchOutline fetches the map without its directories.

@@ -80,7 +80,7 @@ func (m Map) DeadLetters() []Warning {
 	return found
 }
 
-// fetchWebhooks returns the notifier's webhooks, or none if it does not reply. Silent nodes are reported separately,
+// fetchWebhooks returns the notifier's webhooks, or nil if it does not reply. Silent nodes are reported separately,
 // and the rest of the status must not wait for the notifier.
 func fetchWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
 	within, cancel := context.WithTimeout(ctx, reportTimeout)
@@ -89,7 +89,7 @@ func fetchWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
 	if err != nil {
 		return nil
 	}
-	return hooks
+	return append([]api.Webhook{}, hooks...)
 }
 
 // PeerWarnings reports peers that are unreachable or cannot reach this site, which a fail-over or fail-back would

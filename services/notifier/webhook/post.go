@@ -102,9 +102,9 @@ type Event struct {
 	ID string `json:"id"`
 	// Source is /tidemark/sites/UUID.
 	Source string `json:"source"`
-	// Type is tidemark.directory.promoted and the like, or tidemark.instance.lost.
+	// Type is tidemark.directory.promoted and the like, tidemark.instance.lost, or tidemark.condition.began.
 	Type string `json:"type"`
-	// Subject is POOL/DIR, or NODE/SERVICE of an instance.
+	// Subject is POOL/DIR, NODE/SERVICE of an instance, or the subject of a condition.
 	Subject string `json:"subject"`
 	Time    string `json:"time"` // RFC 3339
 	// Site is the site's name: an extension attribute.
@@ -125,6 +125,9 @@ func Encode(uuid, site string, sequence uint64, event events.LifecycleNoted) ([]
 	}
 	if what, ok := strings.CutPrefix(string(event.What), "instance_"); ok {
 		e.Type, e.Subject = "tidemark.instance."+what, event.Node+"/"+event.With
+	}
+	if what, ok := strings.CutPrefix(string(event.What), "condition_"); ok && event.Condition != nil {
+		e.Type, e.Subject = "tidemark.condition."+what, event.Condition.Subject
 	}
 	body, err := json.Marshal(e)
 	if err != nil {

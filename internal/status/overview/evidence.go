@@ -1,0 +1,69 @@
+package overview
+
+import (
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+)
+
+// Covers reports whether the survey would show a warning if its condition still held. If it does not, the warning may be
+// missing only because a report is. A subject that was removed is covered.
+func (s Survey) Covers(w Warning) bool {
+	if s.Map.Site.NoQuorum { // the map is stale
+		return w.Condition == condition.MonitoringBlind
+	}
+	from := w.Condition.Row().From
+	switch {
+	case from == condition.Map:
+		return true
+	case from == condition.Webhooks:
+		return s.Map.Webhooks != nil
+	case slices.Contains(s.Details.Failed, from):
+		return false
+	case from == condition.Peers:
+		return !slices.ContainsFunc(s.Details.Contacts.Peers, func(p api.Contact) bool {
+			return p.State == api.ContactUnknown && siteName(p.Site) == w.What
+		})
+	case s.lacksNode(w):
+		return false
+	case from == condition.Nodes:
+		return true
+	case w.What == natsSubject:
+		return !slices.Contains(s.Details.Failed, condition.Nodes)
+	}
+	return len(s.Reports.Silent) == 0 && !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.isUnsettled() && s.dependsOn(w, row) })
+}
+
+// lacksNode reports whether a node is silent that may be the only one to know of a warning.
+func (s Survey) lacksNode(w Warning) bool {
+	atAnyNode := w.What == natsSubject || w.Condition == condition.WritesStranded
+	return slices.ContainsFunc(s.Map.Site.Silent, func(i api.Instance) bool {
+		return (atAnyNode || i.Node == w.What) && events.InstantOf(s.At).Sub(i.Since) < SilenceRetention
+	})
+}
+
+// dependsOn reports whether a warning may come from a directory's report.
+func (s Survey) dependsOn(w Warning, row Row) bool {
+	if w.Directory != "" {
+		return w.Directory == row.Directory
+	}
+	if site, ok := strings.CutPrefix(w.What, "site "); ok {
+		return slices.ContainsFunc(s.Map.Peers, func(p PoolPeer) bool { return p.Site == site && p.Pool == row.Pool() })
+	}
+	return w.What == "pool "+row.Pool()
+}
+
+// isUnsettled reports whether a directory's report is missing or incomplete: it is being moved or opened, or its
+// replicas have not had the time to connect.
+func (row Row) isUnsettled() bool {
+	return row.Mapping != Mapped || row.Role == events.Master && !row.isOpen() ||
+		slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaAwaited })
+}
+
+// isOpen reports whether a primary's host has it open, and so describes its replicas, clients and jobs.
+func (m Mirror) isOpen() bool {
+	return slices.Contains([]string{primaryReady, "importing", "full", string(events.OutcomeNoQuorum)}, m.primaryState())
+}

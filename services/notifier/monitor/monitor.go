@@ -1,0 +1,158 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
+)
+
+const (
+	// After a slow assessment the monitor pauses costFactor times as long as it took, but at most intervalsMax intervals.
+	costFactor   = 10
+	intervalsMax = 3
+	// restartDelay is the delay before LIFECYCLE is read again after an error.
+	restartDelay = time.Second
+)
+
+// Timeouts are the time limits of the monitor.
+type Timeouts struct {
+	// Interval is the pause between assessments, and Survey bounds one.
+	Interval time.Duration `expires:"normally"`
+	Survey   time.Duration `expires:"normally"`
+	// Settle is how long a problem must be present, or absent, before an event says so.
+	Settle time.Duration
+}
+
+// DefaultTimeouts returns the production timeouts.
+func DefaultTimeouts() Timeouts {
+	return Timeouts{Interval: 5 * time.Second, Survey: 20 * time.Second, Settle: 10 * time.Second}
+}
+
+// Deps are the dependencies of the monitor.
+type Deps struct {
+	Bus      *bus.Bus
+	Node     site.Node
+	Log      *slog.Logger
+	Metrics  prometheus.Registerer // may be nil
+	Timeouts Timeouts
+	// Survey surveys the site.
+	Survey func(context.Context) (overview.Survey, error)
+}
+
+// Monitor assesses the site, and reports its conditions.
+type Monitor struct {
+	deps     Deps
+	assessed chan struct{} // wakes the publisher
+
+	mu        sync.Mutex // protects the fields below; never held during I/O
+	tracker   *tracker
+	succeeded float64 // the Unix time of the last assessment that did not fail
+}
+
+// New returns a monitor that does nothing before Run.
+func New(d Deps) *Monitor {
+	m := &Monitor{deps: d, assessed: make(chan struct{}, 1), tracker: newTracker(d.Node.Name, d.Timeouts.Settle)}
+	if d.Metrics != nil {
+		d.Metrics.MustRegister(newCollector(d.Node.Site.Name, m.last))
+	}
+	return m
+}
+
+func (m *Monitor) last() ([]finding, float64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.tracker.holding(), m.succeeded
+}
+
+// Run runs the monitor until ctx ends. Assessing does not wait for publishing, which blocks while there is no quorum.
+func (m *Monitor) Run(ctx context.Context) {
+	var running sync.WaitGroup
+	running.Go(func() {
+		for err := m.publish(ctx); ctx.Err() == nil; err = m.publish(ctx) {
+			m.deps.Log.Warn("the publisher of conditions restarts", "error", err)
+			wait.Sleep(ctx, restartDelay)
+		}
+	})
+	interval := m.deps.Timeouts.Interval
+	for pause := interval; wait.Sleep(ctx, pause); { // the first pause lets the other services start
+		began := time.Now()
+		m.assess(ctx)
+		pause = min(max(interval, costFactor*time.Since(began)), intervalsMax*interval)
+	}
+	running.Wait()
+}
+
+// assess surveys the site once.
+func (m *Monitor) assess(ctx context.Context) {
+	within, cancel := context.WithTimeout(ctx, m.deps.Timeouts.Survey)
+	defer cancel()
+	survey, err := m.deps.Survey(within)
+	if ctx.Err() != nil {
+		return
+	}
+	warnings, covers := survey.Warnings(), survey.Covers
+	if err != nil {
+		warnings = []overview.Warning{overview.Unassessed("the site cannot be assessed: " + err.Error())}
+		covers = func(overview.Warning) bool { return false }
+	}
+	now := time.Now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err == nil {
+		m.succeeded, m.tracker.alive = float64(now.UnixMilli())/1000, survey.Map.Site.Instances
+	}
+	m.tracker.observe(now, warnings, covers)
+	select {
+	case m.assessed <- struct{}{}:
+	default: // already signalled
+	}
+}
+
+// publish folds LIFECYCLE from its start, and appends the events that are due, until an error occurs or ctx ends.
+func (m *Monitor) publish(ctx context.Context) error {
+	m.mu.Lock()
+	clear(m.tracker.open)
+	m.mu.Unlock()
+	fold := bus.NewFold(m.deps.Bus, &m.mu, bus.FoldConfig{Recovery: bus.Abort, Quiet: true})
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return fold.Follow(ctx, bus.Source{Stream: events.StreamLifecycle, Evolve: m.evolve}) })
+	g.Go(func() error {
+		err := fold.Known(ctx)
+		for err == nil {
+			select {
+			case <-m.assessed:
+				err = fold.Reconcile(ctx, events.StreamLifecycle, m.next)
+			case <-ctx.Done():
+				err = ctx.Err()
+			}
+		}
+		return err
+	})
+	return fmt.Errorf("publish conditions: %w", g.Wait())
+}
+
+// evolve applies a fact of LIFECYCLE. It runs under the lock.
+func (m *Monitor) evolve(_ uint64, fact events.Fact) {
+	if event, ok := fact.(*events.LifecycleNoted); ok {
+		m.tracker.evolve(*event)
+	}
+}
+
+// next returns the event that is due, or nil. It runs under the lock.
+func (m *Monitor) next() events.Fact {
+	if event := m.tracker.next(); event != nil {
+		return event
+	}
+	return nil
+}

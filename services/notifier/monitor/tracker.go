@@ -1,0 +1,190 @@
+package monitor
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// subjectsMax bounds the series and the open problems of one condition.
+	subjectsMax = 100
+	// settlesMax bounds the wait before a problem begins, in units of Timeouts.Settle.
+	settlesMax = 30
+	// foreignSettles is the wait, in the same unit, before a problem is ended that another live node began.
+	foreignSettles = 60
+	// textMax bounds a message or a remedy in an event.
+	textMax = 2000
+)
+
+// problem identifies a condition of a subject.
+type problem struct {
+	condition condition.Name
+	subject   string
+}
+
+func problemOf(w overview.Warning) problem { return problem{w.Condition, w.What} }
+
+func compareProblems(a, b problem) int {
+	return cmp.Or(cmp.Compare(a.condition, b.condition), cmp.Compare(a.subject, b.subject))
+}
+
+// finding is a problem that every assessment has found since some time.
+type finding struct {
+	overview.Warning
+	since time.Time
+}
+
+// openProblem is a problem that has begun in LIFECYCLE.
+type openProblem struct {
+	began events.LifecycleNoted
+	// absent is since when every assessment has covered it and not found it, or zero.
+	absent time.Time
+}
+
+func (o openProblem) warning() overview.Warning {
+	note, directory := o.began.Condition, ""
+	if o.began.Pool != "" {
+		directory = events.DirectoryName{Pool: o.began.Pool, Path: o.began.Path}.String()
+	}
+	return overview.Warn(condition.Name(note.Name), note.Subject, note.Message, note.Do).In(directory, o.began.Directory)
+}
+
+// tracker decides which problems hold, and which events are due. It does no I/O.
+type tracker struct {
+	node   string
+	settle time.Duration
+
+	assessed time.Time // when the last assessment ended, whether or not it succeeded
+	alive    []api.Instance
+	found    map[problem]finding
+	open     map[problem]openProblem
+}
+
+func newTracker(node string, settle time.Duration) *tracker {
+	return &tracker{node: node, settle: settle, found: map[problem]finding{}, open: map[problem]openProblem{}}
+}
+
+// observe records an assessment: its warnings, the worst first, and which other warnings it would have shown.
+func (t *tracker) observe(at time.Time, warnings []overview.Warning, covers func(overview.Warning) bool) {
+	found := make(map[problem]finding, len(warnings))
+	for _, w := range warnings {
+		p := problemOf(w)
+		if _, twice := found[p]; !twice {
+			found[p] = finding{w, cmp.Or(t.found[p].since, at)}
+		}
+	}
+	t.assessed, t.found = at, found
+	for p, o := range t.open {
+		if _, holds := found[p]; holds || !covers(o.warning()) {
+			o.absent = time.Time{}
+		} else {
+			o.absent = cmp.Or(o.absent, at)
+		}
+		t.open[p] = o
+	}
+}
+
+// evolve applies an event of LIFECYCLE. It skips the conditions of a later release, which this one cannot assess.
+func (t *tracker) evolve(event events.LifecycleNoted) {
+	if event.Condition == nil {
+		return
+	}
+	p := problem{condition.Name(event.Condition.Name), event.Condition.Subject}
+	switch {
+	case p.condition.Row().Alert == "":
+	case event.What == events.ConditionBegan:
+		t.open[p] = openProblem{began: event}
+	case event.What == events.ConditionEnded:
+		delete(t.open, p)
+		if f, holds := t.found[p]; holds { // this monitor's assessment may be the older one, so it must settle again
+			t.found[p] = finding{f.Warning, t.assessed}
+		}
+	}
+}
+
+// next returns an event that is due, or nil. Ends come first, because they make room.
+func (t *tracker) next() *events.LifecycleNoted {
+	opened := map[condition.Name]int{}
+	for _, p := range slices.SortedFunc(maps.Keys(t.open), compareProblems) {
+		o := t.open[p]
+		if !o.absent.IsZero() && t.assessed.Sub(o.absent) >= t.endDelay(o) {
+			event := o.began
+			event.What, event.Node, event.At = events.ConditionEnded, t.node, events.InstantOf(t.assessed)
+			event.Detail = p.subject + ": no longer holds: " + event.Condition.Message
+			return &event
+		}
+		opened[p.condition]++
+	}
+	var due []problem
+	delays := t.beginDelays()
+	for p, f := range t.found {
+		if _, isOpen := t.open[p]; !isOpen && opened[p.condition] < subjectsMax && t.assessed.Sub(f.since) >= delays[p.condition] {
+			due = append(due, p)
+		}
+	}
+	if len(due) == 0 {
+		return nil
+	}
+	return t.beginning(t.found[slices.MinFunc(due, compareProblems)].Warning)
+}
+
+// beginDelays returns how long each condition must last before it begins: one Timeouts.Settle for each minute that its
+// alert waits.
+func (t *tracker) beginDelays() map[condition.Name]time.Duration {
+	delays := map[condition.Name]time.Duration{}
+	for _, c := range condition.All() {
+		delays[c.Name] = t.settle * min(max(c.For/time.Minute, 1), settlesMax)
+	}
+	return delays
+}
+
+func (t *tracker) endDelay(o openProblem) time.Duration {
+	if by := o.began.Node; by != t.node && slices.ContainsFunc(t.alive, func(i api.Instance) bool { return i.Node == by }) {
+		return t.settle * foreignSettles
+	}
+	return t.settle
+}
+
+func (t *tracker) beginning(w overview.Warning) *events.LifecycleNoted {
+	note := &events.ConditionNote{
+		Name: string(w.Condition), Subject: w.What, Severity: string(w.Severity),
+		Message: shorten(w.Message), Do: shorten(cmp.Or(w.Do, w.Condition.Row().Do)),
+	}
+	event := &events.LifecycleNoted{
+		Node: t.node, What: events.ConditionBegan, With: note.Name, Condition: note,
+		Detail: w.What + ": " + note.Message + ". What to do: " + note.Do, At: events.InstantOf(t.assessed),
+	}
+	if name, err := events.ParseDirectory(w.Directory); err == nil {
+		event.Directory, event.Pool, event.Path = w.ID, name.Pool, name.Path
+	}
+	return event
+}
+
+func shorten(text string) string {
+	if runes := []rune(text); len(runes) > textMax {
+		return string(runes[:textMax]) + "…"
+	}
+	return text
+}
+
+// holding returns the problems that the last assessment found, and the open ones that it did not cover. The oldest come
+// first, so that a bound on their number keeps the same ones from one scrape to the next.
+func (t *tracker) holding() []finding {
+	all := slices.Collect(maps.Values(t.found))
+	for p, o := range t.open {
+		if _, found := t.found[p]; !found && o.absent.IsZero() {
+			all = append(all, finding{o.warning(), o.began.At.Time()})
+		}
+	}
+	slices.SortFunc(all, func(a, b finding) int {
+		return cmp.Or(a.since.Compare(b.since), compareProblems(problemOf(a.Warning), problemOf(b.Warning)))
+	})
+	return all
+}
