@@ -68,7 +68,7 @@ const unnamed = `(() => {
 func (b *browser) check(when string) {
 	b.t.Helper()
 	for _, scheme := range []string{"light", "dark"} {
-		for _, width := range []int64{1280, 800, 360} {
+		for _, width := range []int64{1440, 850, 390, 360} {
 			b.look(width, scheme)
 			where := fmt.Sprintf("%s, %s, %d wide", when, scheme, width)
 			if wide := ask[[]string](b, wideParts); len(wide) > 0 {

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -32,6 +34,24 @@ const (
 	retryDelay = time.Second
 	// eventPollDelay is how soon after a lifecycle event the site is polled again.
 	eventPollDelay = 200 * time.Millisecond
+	// A poll is taken to cost the site at most pollBaseCost, and directoryCost for each directory. Any further time is
+	// spent waiting for a node that does not answer, which must not make the page slow to show its return.
+	pollBaseCost  = 5 * time.Millisecond
+	directoryCost = 200 * time.Microsecond
+
+	// Measuring the space reads the size of every file. It is repeated after usageFactor times as long as it took, but
+	// not within usageInterval, and only after pollIntervalMax while no page is loaded.
+	usageInterval = 10 * time.Second
+	usageFactor   = 200
+	usageTimeout  = 30 * time.Second
+
+	// detailsWorkers fetch the details of directories. After a fetch each pauses for as long as it took, and at least
+	// for detailsPause.
+	detailsWorkers = 2
+	detailsPause   = 100 * time.Millisecond
+	detailsTimeout = pollTimeout
+	// detailsWait is how long a page waits for fresh details before it shows the old ones.
+	detailsWait = time.Second
 )
 
 // Deps are the dependencies of the service.
@@ -49,14 +69,16 @@ type Deps struct {
 type Service struct {
 	deps      Deps
 	renderer  *renderer
-	streams   chan struct{} // a slot for each streaming browser
-	ended     chan struct{} // closed when Run returns
-	eventSeen chan struct{} // signals a lifecycle event: poll soon
-	visited   chan struct{} // signals a page load: poll sooner
+	streams   chan struct{}       // a slot for each streaming browser
+	ended     chan struct{}       // closed when Run returns
+	eventSeen chan struct{}       // signals a lifecycle event: poll soon
+	visited   chan struct{}       // signals a page load: poll sooner
+	wanted    chan detailsRequest // has room for every pending fetch
 	fold      *bus.Fold
 
-	mu    sync.Mutex // protects state; never held during I/O
+	mu    sync.Mutex // protects what follows; never held during I/O
 	state *State
+	shown time.Time // when a page was last built
 }
 
 // New returns a service that shows nothing before Run.
@@ -67,7 +89,7 @@ func New(d Deps) (*Service, error) {
 	}
 	s := &Service{
 		deps: d, renderer: r, streams: make(chan struct{}, streamsMax), ended: make(chan struct{}), eventSeen: make(chan struct{}, 1), visited: make(chan struct{}, 1),
-		state: NewState(time.Now()),
+		wanted: make(chan detailsRequest, detailsMax), state: NewState(time.Now()),
 	}
 	// Unreadable messages are skipped, because nothing depends on the page.
 	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Recovery: bus.Skip, Pause: retryDelay, Quiet: true, Log: d.Log})
@@ -77,8 +99,9 @@ func New(d Deps) (*Service, error) {
 // Run updates the page until ctx ends, which is not an error.
 //
 //	poll: policy and hosts, periodically ────────┐
-//	LIFECYCLE ─► follow ─────────────────────────┼─► State ─► changed ─► streams
-//	INSTANCES ─► follow ─────────────────────────┘
+//	usage: all hosts, rarely ────────────────────┤
+//	details: a directory's host, on demand ──────┼─► State ─► changed ─► streams
+//	LIFECYCLE ─► follow ─────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	defer close(s.ended)
 	where := rpc.On(api.Dashboard, func(context.Context, api.Nothing) (api.DashboardAddress, error) {
@@ -91,10 +114,12 @@ func (s *Service) Run(ctx context.Context) error {
 	defer stop()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { s.pollLoop(ctx); return nil })
+	g.Go(func() error { s.usageLoop(ctx); return nil })
+	for range detailsWorkers {
+		g.Go(func() error { s.detailsLoop(ctx); return nil })
+	}
 	g.Go(func() error {
-		return s.fold.Follow(ctx,
-			bus.Source{Stream: events.StreamLifecycle, Tail: eventsMax, Evolve: s.applyEvent},
-			bus.Source{Stream: events.StreamInstances, Evolve: func(_ uint64, fact events.Fact) { s.state.ApplyInstance(fact) }})
+		return s.fold.Follow(ctx, bus.Source{Stream: events.StreamLifecycle, Tail: eventsMax, Evolve: s.applyEvent})
 	})
 	return g.Wait()
 }
@@ -102,9 +127,14 @@ func (s *Service) Run(ctx context.Context) error {
 func (s *Service) pollLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		start := time.Now()
-		s.poll(ctx)
-		s.awaitNextPoll(ctx, time.Since(start))
+		directories := s.poll(ctx)
+		s.awaitNextPoll(ctx, pollCost(time.Since(start), directories))
 	}
+}
+
+// pollCost returns how much of a poll's duration was work for the site.
+func pollCost(took time.Duration, directories int) time.Duration {
+	return min(took, pollBaseCost+time.Duration(directories)*directoryCost)
 }
 
 // pollDelay returns the delay after a poll of the given duration. A duration above pollTimeout means that this process
@@ -146,33 +176,106 @@ func (s *Service) awaitNextPoll(ctx context.Context, took time.Duration) {
 	}
 }
 
-// poll queries the site once, and updates the state.
-func (s *Service) poll(ctx context.Context) {
+// poll queries the site once, and updates the state. It returns how many directories are known.
+func (s *Service) poll(ctx context.Context) (directories int) {
 	pollCtx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	snapshot, err := s.fetchSnapshot(pollCtx)
+	survey, err := overview.Survey{}, errNotConnected
+	if nc := s.deps.Bus.Conn(); nc.IsConnected() {
+		survey, err = overview.FetchSurvey(pollCtx, nc, true)
+	}
 	if ctx.Err() != nil {
-		return
+		return 0
 	}
 	s.change(func(state *State) {
 		if err != nil {
 			state.ApplyFailure(time.Now(), failureText(err))
-			return
+		} else {
+			state.ApplySnapshot(Snapshot{survey, s.deps.Node.URL})
 		}
-		state.ApplySnapshot(snapshot)
+		directories = len(state.rows)
 	})
+	return directories
 }
 
-func (s *Service) fetchSnapshot(ctx context.Context) (Snapshot, error) {
-	nc := s.deps.Bus.Conn()
-	if !nc.IsConnected() {
-		return Snapshot{}, errNotConnected
+// usageLoop measures the site's space when that is due, after a poll that has succeeded.
+func (s *Service) usageLoop(ctx context.Context) {
+	var ended time.Time
+	var took time.Duration
+	for {
+		var m overview.Map
+		due := func() bool {
+			if !s.state.failed.IsZero() {
+				return false
+			}
+			m = s.state.last.Map
+			return len(m.Site.Instances) > 0 && time.Since(ended) >= usageDelay(took, s.shown.After(ended))
+		}
+		if s.fold.Await(ctx, bus.AnyStream, due) != nil {
+			return
+		}
+		start := time.Now()
+		within, cancel := context.WithTimeout(ctx, usageTimeout)
+		measured := overview.FetchUsage(within, s.deps.Bus.Conn(), m, "")
+		cancel()
+		ended, took = time.Now(), time.Since(start)
+		s.change(func(state *State) { state.ApplyUsage(measured, ended) })
 	}
-	survey, err := overview.FetchSurvey(ctx, nc, true)
-	if err != nil {
-		return Snapshot{}, err
+}
+
+// usageDelay returns the delay after a measurement of the given duration.
+func usageDelay(took time.Duration, watched bool) time.Duration {
+	if !watched {
+		return pollIntervalMax
 	}
-	return Snapshot{At: survey.At, Map: survey.Map, Details: survey.Details, Lines: survey.Rows, Reports: survey.Reports, URL: s.deps.Node.URL}, nil
+	return min(max(usageInterval, usageFactor*took), pollIntervalMax)
+}
+
+// detailsLoop fetches the details that pages have asked for.
+func (s *Service) detailsLoop(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case request := <-s.wanted:
+			wait.Sleep(ctx, max(detailsPause, s.fetch(ctx, request)))
+		}
+	}
+}
+
+// fetch fetches a directory's details, stores them, and returns how long that took.
+func (s *Service) fetch(ctx context.Context, request detailsRequest) time.Duration {
+	start, failure := time.Now(), ""
+	ctx, cancel := context.WithTimeout(ctx, detailsTimeout)
+	defer cancel()
+	fetched, err := fetchDetails(ctx, s.deps.Bus.Conn(), request)
+	if rpc.IsNoResponder(err) {
+		failure = "no node has the directory open"
+	} else if err != nil {
+		failure = err.Error()
+	}
+	took := time.Since(start)
+	s.change(func(state *State) { state.details.store(request.id, fetched, failure, time.Now(), took) })
+	return took
+}
+
+// requestDetails has a directory's details fetched, unless they are recent or already being fetched.
+func (s *Service) requestDetails(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if request, due := s.state.useDetails(name, time.Now()); due {
+		s.wanted <- request
+	}
+}
+
+// awaitDetails waits briefly for a pending fetch of a directory's details.
+func (s *Service) awaitDetails(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, detailsWait)
+	defer cancel()
+	_ = s.fold.Await(ctx, bus.AnyStream, func() bool { // without fresh details the page shows the old ones
+		r := s.state.row(name)
+		return r == nil || !s.state.details.isPending(r.ID)
+	})
 }
 
 var errNotConnected = errors.New("there is no connection to NATS")
@@ -202,15 +305,26 @@ func (s *Service) applyEvent(_ uint64, fact events.Fact) {
 // change modifies the state and wakes the streams.
 func (s *Service) change(f func(*State)) { s.fold.Update(func() { f(s.state) }) }
 
-// currentPage builds the page from the current state.
+// currentPage builds the overview from the current state.
 func (s *Service) currentPage(q Query) Page {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.state.Page(q, time.Now())
-	p.Node, p.Version = s.deps.Node.Name, s.deps.Version
-	if p.Site == "" {
-		p.Site = s.deps.Node.Site.Name
-	}
-	p.Assets = s.renderer.version
+	s.complete(&p.Frame)
 	return p
+}
+
+// currentDirectory builds a directory's page from the current state.
+func (s *Service) currentDirectory(name string) DirectoryPage {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := s.state.DirectoryPage(name, time.Now())
+	s.complete(&p.Frame)
+	return p
+}
+
+// complete adds what only the service knows to a page, and records that one is shown. It runs under the lock.
+func (s *Service) complete(f *Frame) {
+	f.Site, f.Node, f.Version, f.Assets = cmp.Or(f.Site, s.deps.Node.Site.Name), s.deps.Node.Name, s.deps.Version, s.renderer.version
+	s.shown = time.Now()
 }

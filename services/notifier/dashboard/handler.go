@@ -11,9 +11,11 @@ import (
 	"html/template"
 	"mime"
 	"net/http"
+	"net/url"
 	"path"
 	"time"
 
+	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/bus"
 )
 
@@ -22,6 +24,8 @@ const (
 	streamsMax = 64
 	// keepAliveInterval is the longest time between two messages of a stream.
 	keepAliveInterval = 5 * time.Second
+	// updatePause is how long a stream gathers changes, so that a burst of events is rendered once.
+	updatePause = 100 * time.Millisecond
 	// writeTimeout is how long a browser may take to read a message.
 	writeTimeout = 10 * time.Second
 	// contentPolicy restricts the page to this server's files, and forbids inline scripts.
@@ -29,10 +33,11 @@ const (
 		"base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
 )
 
-// Handler serves the page, the files that it loads and the stream of its changes.
+// Handler serves the pages, the files that they load and the stream of their changes.
 func (s *Service) Handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", s.servePage)
+	mux.HandleFunc("GET /directory", s.serveDirectory)
 	mux.HandleFunc("GET /dashboard/stream", s.serveStream)
 	mux.HandleFunc("GET /dashboard/{file}", s.serveFile)
 	return mux
@@ -54,7 +59,32 @@ func (s *Service) signalVisit() {
 
 func (s *Service) servePage(w http.ResponseWriter, r *http.Request) {
 	s.signalVisit() // a browser without scripts has no stream, and reloads the page instead
-	html, err := s.renderer.renderPage(s.currentPage(ParseQuery(r.URL.Query())))
+	s.send(w, http.StatusOK, "page", s.currentPage(ParseQuery(r.URL.Query())))
+}
+
+func (s *Service) serveDirectory(w http.ResponseWriter, r *http.Request) {
+	name := requestedDirectory(r.URL.Query())
+	if name == "" {
+		http.Redirect(w, r, "/", http.StatusFound)
+		return
+	}
+	s.signalVisit()
+	s.requestDetails(name)
+	s.awaitDetails(r.Context(), name)
+	p, status := s.currentDirectory(name), http.StatusOK
+	switch {
+	case p.Found:
+	case p.Headline.Title == notFound:
+		status = http.StatusNotFound
+	default: // the site has not said whether it exists
+		status = http.StatusServiceUnavailable
+	}
+	s.send(w, status, "directory", p)
+}
+
+// send answers with a whole page.
+func (s *Service) send(w http.ResponseWriter, status int, name string, page any) {
+	html, err := s.renderer.render(name, page)
 	if err != nil {
 		s.deps.Log.Error("page not rendered", "error", err)
 		http.Error(w, "the page could not be rendered", http.StatusInternalServerError)
@@ -63,6 +93,7 @@ func (s *Service) servePage(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w.Header())
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(status)
 	_, _ = w.Write(html) // fails only if the browser is gone
 }
 
@@ -95,7 +126,7 @@ func (s *Service) serveStream(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	out := http.NewResponseController(w)
 	_ = out.SetReadDeadline(time.Time{}) // the server's deadline would end the stream; if unsupported, there is none
-	if err := s.sendUpdates(r.Context(), w, out, ParseQuery(r.URL.Query())); err != nil && r.Context().Err() == nil {
+	if err := s.sendUpdates(r.Context(), w, out, r.URL.Query()); err != nil && r.Context().Err() == nil {
 		s.deps.Log.Debug("stream ended", "error", err)
 	}
 }
@@ -107,7 +138,7 @@ type update struct {
 }
 
 // sendUpdates sends the live parts of the page whenever they change, and a keep-alive event otherwise.
-func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *http.ResponseController, q Query) error {
+func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *http.ResponseController, query url.Values) error {
 	write := func(event string, data []byte) error {
 		_ = out.SetWriteDeadline(time.Now().Add(writeTimeout)) // if unsupported, there is no deadline
 		if _, err := fmt.Fprintf(w, "event: %s\nretry: 2000\ndata: %s\n\n", event, data); err != nil {
@@ -118,10 +149,9 @@ func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *h
 	alive := time.NewTicker(keepAliveInterval)
 	defer alive.Stop()
 	var sent string
-	for {
+	for pause := time.Duration(0); wait.Sleep(ctx, pause); pause = updatePause {
 		changed := s.fold.Changed(bus.AnyStream)
-		p := s.currentPage(q)
-		html, err := s.renderer.renderLive(p)
+		title, html, err := s.renderLive(query)
 		if err != nil {
 			return err
 		}
@@ -130,7 +160,7 @@ func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *h
 		} else {
 			sent = string(html)
 			var data []byte
-			if data, err = json.Marshal(update{p.Headline.Title + " – " + p.Site, sent}); err == nil {
+			if data, err = json.Marshal(update{title, sent}); err == nil {
 				err = write("page", data)
 			}
 		}
@@ -146,6 +176,20 @@ func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *h
 			return nil
 		}
 	}
+	return nil
+}
+
+// renderLive renders the parts that change: of the directory's page if the query names one, and else of the overview.
+func (s *Service) renderLive(query url.Values) (title string, html []byte, err error) {
+	if name := requestedDirectory(query); name != "" {
+		s.requestDetails(name)
+		p := s.currentDirectory(name)
+		html, err = s.renderer.render("directory-live", p)
+		return p.Title(), html, err
+	}
+	p := s.currentPage(ParseQuery(query))
+	html, err = s.renderer.render("page-live", p)
+	return p.Title(), html, err
 }
 
 //go:embed assets
@@ -159,7 +203,7 @@ type renderer struct {
 }
 
 func newRenderer() (*renderer, error) {
-	pages, err := template.ParseFS(assets, "assets/page.html")
+	pages, err := template.New("").Funcs(template.FuncMap{"count": count}).ParseFS(assets, "assets/*.html")
 	if err != nil {
 		return nil, fmt.Errorf("dashboard: %w", err)
 	}
@@ -175,12 +219,7 @@ func newRenderer() (*renderer, error) {
 	return r, nil
 }
 
-// renderPage renders the entire page, and renderLive only the parts that change.
-func (r *renderer) renderPage(p Page) ([]byte, error) { return r.render("page", p) }
-
-func (r *renderer) renderLive(p Page) ([]byte, error) { return r.render("live", p) }
-
-func (r *renderer) render(name string, p Page) ([]byte, error) {
+func (r *renderer) render(name string, p any) ([]byte, error) {
 	var out bytes.Buffer
 	if err := r.pages.ExecuteTemplate(&out, name, p); err != nil {
 		return nil, fmt.Errorf("render the dashboard: %w", err)

@@ -21,6 +21,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/status/overview"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
@@ -41,9 +42,8 @@ const hostile = `vms/<script>alert(1)</script>"'`
 func TestPageIsAsItWas(t *testing.T) {
 	s := NewState(noon())
 	for i := range 4 {
-		s.ApplySnapshot(snapshot(at(5*i), replica("vms/a", lagging), replica(hostile), replica("vms/c", owned, followed)))
+		s.ApplySnapshot(withSilentNode(snapshot(at(5*i), replica("vms/a", lagging), replica(hostile), replica("vms/c", owned, followed))))
 	}
-	s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
 	s.ApplyEvent(events.LifecycleNoted{Pool: "vms", Path: "/c", Node: "n1", What: events.Promoted, Detail: "forced", At: instant(3)})
 	s.ApplyEvent(events.LifecycleNoted{Node: "n2", What: events.InstanceLost, At: instant(9)})
 	r, err := newRenderer()
@@ -52,7 +52,7 @@ func TestPageIsAsItWas(t *testing.T) {
 	}
 	p := s.Page(Query{Page: 1}, at(20))
 	p.Node, p.Version, p.Assets = "n1", "v1", "1234"
-	html, err := r.renderPage(p)
+	html, err := r.render("page", p)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,13 +189,14 @@ func TestStreamsAreBounded(t *testing.T) {
 // The page of 10,000 directories is made in a moment, and is small.
 func TestManyDirectories(t *testing.T) {
 	s := newService(t)
-	of := snapshot(time.Now())
+	var rows []overview.Row
 	for i := range 10_000 {
-		of.Lines = append(of.Lines, replica(fmt.Sprintf("vms/d%05d", i)))
+		rows = append(rows, replica(fmt.Sprintf("vms/d%05d", i)))
 	}
 	for i := range 100 {
-		of.Lines[i*100] = replica(of.Lines[i*100].Directory, failing)
+		rows[i*100] = replica(rows[i*100].Directory, failing)
 	}
+	of := snapshot(time.Now(), rows...)
 	for range 2 {
 		start := time.Now()
 		s.change(func(state *State) { state.ApplySnapshot(of) })

@@ -2,364 +2,186 @@ package dashboard
 
 import (
 	"cmp"
-	"net/url"
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/status/hints"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
 
 const (
 	rowsMax      = 50
-	concernsMax  = 12
-	eventsShown  = 15
-	queryMax     = 200
 	nodesShown   = 100
 	peersShown   = 100
+	namesShown   = 3
 	lagFullScale = 10 // seconds; the smallest scale of a chart
 )
 
-// Query is the filter and page number that a reader requested.
-type Query struct {
-	Text string // part of a name
-	Pool string
-	Page int // from 1
-}
-
-// ParseQuery parses a query, and ignores invalid values.
-func ParseQuery(v url.Values) Query {
-	q := Query{Text: v.Get("q"), Pool: v.Get("pool")}
-	if len(q.Text) > queryMax {
-		q.Text = q.Text[:queryMax]
-	}
-	q.Page, _ = strconv.Atoi(v.Get("page"))
-	q.Page = max(1, q.Page)
-	return q
-}
-
-// URL returns the link to a page of the query's results.
-func (q Query) URL(page int) string {
-	v := url.Values{}
-	if q.Text != "" {
-		v.Set("q", q.Text)
-	}
-	if q.Pool != "" {
-		v.Set("pool", q.Pool)
-	}
-	if page > 1 {
-		v.Set("page", strconv.Itoa(page))
-	}
-	if len(v) == 0 {
-		return "/"
-	}
-	return "/?" + v.Encode()
-}
-
-// Search returns the query string for the stream's URL.
-func (q Query) Search() string { return strings.TrimPrefix(q.URL(q.Page), "/") }
-
-// Page is the input of the template in assets/page.html, which refers to its fields and methods by name.
-type Page struct {
+// Frame is what all pages have. The templates in assets refer to the fields and methods of pages by name.
+type Frame struct {
 	Site, Node, Version string
 	Assets              string // version of the files that the page loads
+	Directory           string // empty in the overview
+	Search              string // the query string of the page's stream
 	Headline            Headline
 	Concerns            []Concern
 	MoreConcerns        int
 	Figures             []Figure
 	Lag                 *Chart
-	Nodes               []NodeRow
-	Query               Query
-	Pools               []string
-	Rows                []DirectoryRow
-	Directories         string // how many of how many are shown
-	Older, Newer        string // links to the next and the previous page; empty for none
-	Peers               []PeerRow
+	Space               SpacePanel
+	Gateways, Jobs      Table
 	Events              []EventRow
 	Updated             Timestamp
 }
 
-// Level is the severity of an item. It is also a CSS class name.
-type Level string
+// Title returns the title of the page's window.
+func (f Frame) Title() string {
+	where := cmp.Or(f.Site, "Tidemark")
+	if f.Directory != "" {
+		where = f.Directory + " – " + where
+	}
+	return f.Headline.Title + " – " + where
+}
 
-// The levels. Each has its own shape and word, so that the page does not rely on colour.
-const (
-	Good    Level = "good"
-	Notice  Level = "notice"
-	Warning Level = "warning"
-	Alarm   Level = "alarm"
-	Unknown Level = "unknown"
-	Plain   Level = "plain" // purely informational
-)
+// Page is the overview of the site.
+type Page struct {
+	Frame
+	Query        Query
+	Pools        []string
+	Rows         []DirectoryRow
+	Directories  string // how many of how many are shown
+	Older, Newer string // links to the next and the previous page; empty for none
+	Nodes, Peers Table
+}
 
-// Headline is the one-sentence summary of the site.
+// Headline is the one-sentence summary of a page.
 type Headline struct {
 	Level       Level
 	Title, More string
 }
 
-// Concern is one thing that needs attention.
-type Concern struct {
-	Level         Level
-	What, Message string
-	Do            []string // alternative commands
-	Since         Timestamp
-}
-
-// Timestamp is a time and its age.
-type Timestamp struct {
-	At  time.Time
-	Age string
-}
-
-// Known reports whether the time is set.
-func (m Timestamp) Known() bool { return !m.At.IsZero() && m.At.Unix() != 0 }
-
-// Stamp returns the time in RFC 3339 format.
-func (m Timestamp) Stamp() string { return m.At.UTC().Format(time.RFC3339) }
-
-// Clock returns the time of day in UTC.
-func (m Timestamp) Clock() string { return m.At.UTC().Format("15:04:05") }
-
-// Figure is a key number of the site.
-type Figure struct{ Name, Value, More string }
-
-// NodeRow is a node.
-type NodeRow struct {
-	Node, Services string
-	Directories    string
-	Level          Level
-	State          string
-	Since          Timestamp
+// Figure is a key number.
+type Figure struct {
+	Name, Value, More string
+	Level             Level
 }
 
 // DirectoryRow is a directory.
 type DirectoryRow struct {
-	Name, Role, State, Primary, Node string
-	Remark                           string // on the replicas of a primary
-	Level                            Level
-	Lag, Backlog                     string
-	Chart                            *Chart
-	Journal                          string
-	JournalPercent                   int // of its limit; 0 to 100
+	Name, Link, Role, State, Node string
+	Remark                        string // on the replicas of a primary
+	Level                         Level
+	Images, Space                 string
+	Lag, Backlog                  string
+	Chart                         *Chart
+	Journal                       string
+	JournalMeter                  *Meter
 }
 
-// PeerRow is a site that shares a pool.
-type PeerRow struct{ Site, Pool, Direction string }
-
-// EventRow is a lifecycle event.
-type EventRow struct {
-	When                     Timestamp
-	Level                    Level
-	What, Of, Detail, AtNode string
-}
-
-func timestamp(at, now time.Time) Timestamp { return Timestamp{at, age(now.Sub(at))} }
-
-// Page builds the page for a query.
+// Page builds the overview for a query.
 func (s *State) Page(q Query, now time.Time) Page {
-	p := Page{Query: q, Headline: s.headline(now)}
-	p.Events = s.eventRows(now)
+	p := Page{
+		Frame: s.frame("", now), Query: q,
+		Nodes: newTable("nodes", "Nodes", "No node is known.", "Node", "State", "#Directories", "#Free space"),
+		Peers: newTable("peers", "Peer sites", "No other site shares a pool.", "Site", "State", "Mirrors"),
+	}
+	p.Search = q.Search()
+	p.Gateways = newTable("gateways", "Gateways", "No gateway uses a directory here.", "Gateway", "State", "Directories", "#Open images")
+	s.fillConcerns(&p.Frame, s.concerns, now)
 	if s.last == nil {
 		return p
 	}
-	p.Site, p.Updated = s.last.Map.Site.Name, timestamp(s.last.At, now)
-	concerns := s.concerns(now)
-	p.Concerns = concerns[:min(len(concerns), concernsMax)]
-	p.MoreConcerns = len(concerns) - len(p.Concerns)
-	p.Figures, p.Lag = s.figures(), s.worst.chart(lagFullScale)
-	p.Nodes = s.nodes(now)
+	if s.failed.IsZero() {
+		p.Headline = s.headline()
+	}
+	p.Figures, p.Lag, p.Space = s.figures(), s.worst.chart(lagFullScale), s.usage.panel(s.usage.sum, now)
 	for _, pool := range s.last.Map.Pools {
 		p.Pools = append(p.Pools, pool.Pool)
 	}
 	s.fillRows(&p)
-	for _, peer := range s.last.Map.Peers[:min(len(s.last.Map.Peers), peersShown)] {
-		p.Peers = append(p.Peers, PeerRow{peer.Site, peer.Pool, string(peer.Direction)})
+	s.fillNodes(&p.Nodes, now)
+	s.fillPeers(&p.Peers, now)
+	s.fillGateways(&p.Gateways)
+	for _, j := range s.summary.jobs.items {
+		p.Jobs.add(s.jobCells(j.Job, Cell{Text: j.Name, Link: directoryURL(j.directory)}, now)...)
 	}
+	p.Jobs.limit(s.summary.jobs.total, s.command("job", "list"))
 	return p
 }
 
-// headline returns the summary at the top of the page.
-func (s *State) headline(now time.Time) Headline {
-	switch {
-	case s.last == nil:
-		return Headline{Unknown, "Not known yet", "The site has not answered: " + s.failure}
-	case !s.failed.IsZero():
-		return Headline{
+// frame begins the page of a directory, or the overview. It has a headline only if the site does not answer.
+func (s *State) frame(directory string, now time.Time) Frame {
+	f := Frame{
+		Directory: directory, Events: s.eventRows(directory, now),
+		Jobs: newTable("jobs", "Jobs", "No job is running.", "Job", "State", "#Progress"),
+	}
+	if s.last == nil {
+		f.Headline = Headline{Unknown, "Not known yet", "The site has not answered: " + s.failure}
+		return f
+	}
+	f.Site, f.Updated = s.last.Map.Site.Name, timestamp(s.last.At, now)
+	if since := timestamp(s.failed, now); since.Known() {
+		f.Headline = Headline{
 			Unknown, "The site does not answer",
-			"Since " + timestamp(s.failed, now).Clock() + " UTC, " + age(now.Sub(s.failed)) + " ago: " + s.failure +
-				". Showing data from " + timestamp(s.last.At, now).Clock() + " UTC.",
+			"Since " + since.Clock() + " UTC, " + since.Age + " ago: " + s.failure + ". Showing data from " + f.Updated.Clock() + " UTC.",
 		}
 	}
-	all := s.concerns(now)
+	return f
+}
+
+// headline sums up a site that answers.
+func (s *State) headline() Headline {
 	n := len(s.rows)
-	if len(all) == 0 {
-		if n == 0 {
-			return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
-		}
-		if unprotected := s.countUnprotected(); unprotected > 0 {
-			return Headline{Notice, "Nothing needs attention", plural(unprotected, "directory is", "directories are") + " unprotected: not mirrored, paused or still being copied."}
-		}
-		return Headline{Good, "Everything is safe", plural(n, "directory is", "directories are") + " served, and replicas keep up."}
+	switch {
+	case len(s.concerns) > 0:
+		return attentionHeadline(s.concerns, "Of "+plural(n, "directory", "directories")+", "+plural(s.summary.unhealthy, "is", "are")+" affected.")
+	case n == 0:
+		return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
+	case s.summary.unprotected > 0:
+		return Headline{Notice, "Nothing needs attention", plural(s.summary.unprotected, "directory is", "directories are") + unprotectedText}
 	}
-	worst := all[0].Level
-	return Headline{
-		worst, plural(len(all), "thing needs", "things need") + " attention",
-		"Of " + plural(n, "directory", "directories") + ", " + plural(s.countUnhealthy(), "is", "are") + " affected.",
-	}
+	return Headline{Good, "Everything is safe", plural(n, "directory is", "directories are") + " served, and replicas keep up."}
 }
 
-// countUnprotected counts the directories that have no known replica and are not replaying, such as primaries in an
-// unmirrored pool, and replicas that are paused or still syncing.
-func (s *State) countUnprotected() (n int) {
-	for _, r := range s.rows {
-		if len(r.Replicas) == 0 && r.State != overview.Replaying {
-			n++
-		}
-	}
-	return n
-}
-
-func (s *State) countUnhealthy() int {
-	n := 0
-	for _, r := range s.rows {
-		if r.rank == healthy {
-			break // healthy rows come last
-		}
-		n++
-	}
-	return n
-}
-
-func levelOf(r overview.Rank) Level {
-	switch r {
-	case overview.Grave, overview.Broken:
-		return Alarm
-	case overview.Lagging, overview.Undelivered:
-		return Warning
-	default:
-		return Notice
-	}
-}
-
-// concerns lists what needs attention, the worst first.
-func (s *State) concerns(now time.Time) []Concern {
-	type ranked struct {
-		overview.Rank
-		Concern
-	}
-	var all []ranked
-	added := map[overview.Warning]bool{} // several directories may raise the same warning
-	add := func(w overview.Warning, since time.Time) {
-		if added[w] {
-			return
-		}
-		added[w] = true
-		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.WithSite(s.last.URL, w.Do)), timestamp(since, now)}})
-	}
-	for at, since := range s.silent {
-		if now.Sub(since) < overview.SilenceRetention {
-			add(overview.FellSilent(at.Node, at.Service), since)
-		}
-	}
-	survey := overview.Survey{At: s.last.At, Map: s.last.Map, Rows: s.last.Lines, Reports: s.last.Reports, Details: s.last.Details}
-	for _, w := range survey.Warnings() {
-		add(w, s.since[w.Directory])
-	}
-	slices.SortStableFunc(all, func(a, b ranked) int {
-		return cmp.Or(cmp.Compare(a.Rank, b.Rank), strings.Compare(a.What, b.What), strings.Compare(a.Message, b.Message))
-	})
-	out := make([]Concern, len(all))
-	for i, r := range all {
-		out[i] = r.Concern
-	}
-	return out
-}
-
-// choices splits a hint into its alternative commands.
-func choices(do string) []string {
-	if do == "" {
-		return nil
-	}
-	return strings.Split(do, overview.Or)
-}
+const unprotectedText = " unprotected: not mirrored to another site, paused or still being copied."
 
 // figures returns the key numbers of the whole site.
 func (s *State) figures() []Figure {
-	primaries, worst, backlog := 0, 0.0, uint64(0)
-	laggard := ""
-	for _, r := range s.rows {
-		if r.Role == events.Master {
-			primaries++
-		}
-		lag := r.lag()
-		backlog += lag.Bytes
-		if lag.Seconds > worst {
-			worst, laggard = lag.Seconds, r.Directory
-		}
+	sum := s.summary
+	images := Figure{Name: "Images", Value: count(sum.images), More: size(sum.imageBytes) + " provisioned"}
+	if sum.uncounted > 0 {
+		images.More = plural(sum.uncounted, "directory", "directories") + " not counted"
 	}
-	nodes := map[string]bool{}
-	for _, i := range s.last.Map.Site.Instances {
-		nodes[i.Node] = true
-	}
-	sites := map[string]bool{}
-	for _, p := range s.last.Map.Peers {
-		sites[p.Site] = true
+	lag := Figure{Name: "Worst lag", Value: shortSeconds(sum.worstLag), More: cmp.Or(sum.laggard, "nothing lags")}
+	if sum.unheard > 0 {
+		lag.More, lag.Level = plural(sum.unheard, "directory", "directories")+" out of contact", Alarm
 	}
 	return []Figure{
-		{"Directories", count(len(s.rows)), count(primaries) + " primary, " + count(len(s.rows)-primaries) + " replica"},
-		{"Worst lag", shortSeconds(worst), cmp.Or(laggard, "nothing lags")},
-		{"Backlog", overview.Size(backlog), "not at the replicas yet"},
-		{"Nodes alive", count(len(nodes)), plural(len(s.silent), "service is silent", "services are silent")},
-		{"Peer sites", count(len(sites)), plural(len(s.last.Map.Pools), "pool", "pools")},
+		{Name: "Directories", Value: count(len(s.rows)), More: count(sum.primaries) + " primary, " + count(len(s.rows)-sum.primaries) + " replica"},
+		images,
+		s.usage.free(),
+		{Name: "Backlog", Value: size(sum.backlog), More: "not at the replicas yet"},
+		lag,
 	}
-}
-
-// nodes lists the silent nodes and then the live ones, by name.
-func (s *State) nodes(now time.Time) []NodeRow {
-	held, alive := map[string]int{}, map[string][]string{}
-	since := map[string]time.Time{}
-	for _, r := range s.rows {
-		held[r.Node]++
-	}
-	for _, i := range s.last.Map.Site.Instances {
-		alive[i.Node] = append(alive[i.Node], i.Service)
-		if at := i.Since.Time(); since[i.Node].IsZero() || at.Before(since[i.Node]) {
-			since[i.Node] = at
-		}
-	}
-	var rows []NodeRow
-	for at, from := range s.silent {
-		if now.Sub(from) < overview.SilenceRetention {
-			rows = append(rows, NodeRow{at.Node, at.Service, count(held[at.Node]), Alarm, "silent", timestamp(from, now)})
-		}
-	}
-	for node, services := range alive {
-		slices.Sort(services)
-		rows = append(rows, NodeRow{node, strings.Join(services, ", "), count(held[node]), Good, "alive", timestamp(since[node], now)})
-	}
-	slices.SortFunc(rows, func(a, b NodeRow) int {
-		return cmp.Or(strings.Compare(string(a.Level), string(b.Level)), strings.Compare(a.Node, b.Node), strings.Compare(a.Services, b.Services))
-	})
-	return rows[:min(len(rows), nodesShown)]
 }
 
 // fillRows fills in the page's rows that match the query, and its pagination.
 func (s *State) fillRows(p *Page) {
-	q, text := p.Query, strings.ToLower(p.Query.Text)
-	var found []row
-	for _, r := range s.rows {
-		if (q.Pool == "" || r.Pool() == q.Pool) && (text == "" || strings.Contains(strings.ToLower(r.Directory), text)) {
+	q, part := p.Query, strings.ToLower(p.Query.Text)
+	var found []*row
+	for i := range s.rows {
+		r := &s.rows[i]
+		if (q.Pool == "" || r.Pool() == q.Pool) && (part == "" || strings.Contains(strings.ToLower(r.Directory), part)) {
 			found = append(found, r)
 		}
 	}
 	pages := max(1, (len(found)+rowsMax-1)/rowsMax)
 	page := max(1, min(q.Page, pages))
 	from := (page - 1) * rowsMax
-	for _, r := range found[from:min(from+rowsMax, len(found))] {
+	for _, r := range first(found[from:], rowsMax) {
 		p.Rows = append(p.Rows, s.directoryRow(r))
 	}
 	p.Query.Page = page
@@ -375,117 +197,174 @@ func (s *State) fillRows(p *Page) {
 	}
 }
 
-func (s *State) directoryRow(r row) DirectoryRow {
+func (s *State) directoryRow(r *row) DirectoryRow {
 	d := DirectoryRow{
-		Name: r.Directory, Role: overview.RoleName(r.Role), State: words(r.ShownState()), Primary: r.Primary, Node: r.Node, Level: Good,
-		Lag: shortSeconds(r.lag().Seconds), Backlog: overview.Size(r.lag().Bytes), Journal: overview.Size(r.Bytes),
+		Name: r.Directory, Link: directoryURL(r.Directory), Role: overview.RoleName(r.Role), State: words(r.ShownState()), Node: r.Node,
+		Level: s.current(levelOf(r.rank)), Images: none, Space: s.usage.usedBy(r.Directory),
+		Lag: shortSeconds(r.lag().Seconds), Backlog: size(r.lag().Bytes), Journal: size(r.Bytes), JournalMeter: fillMeter(r.Bytes, r.BytesLimit),
+	}
+	if r.Role != events.Master && r.Primary != "" {
+		d.Role += " of " + r.Primary
+	}
+	if r.contents != nil {
+		d.Images = count(r.contents.Images)
 	}
 	if len(r.Replicas) > 0 {
 		d.Remark = r.ReplicaRemark()
 	}
-	if r.Role == events.Master && len(r.Replicas) == 0 {
-		d.Lag, d.Backlog = "–", "no replica"
-	} else if lagSamples := s.lags[r.Directory]; lagSamples != nil {
-		d.Chart = lagSamples.chart(lagFullScale)
-	}
-	if r.rank != healthy {
-		d.Level = levelOf(r.rank)
-	}
-	if r.BytesLimit > 0 {
-		d.JournalPercent = int(min(100, r.Bytes*100/r.BytesLimit))
+	switch {
+	case !r.reported && r.Error != "":
+		d.Lag, d.Backlog, d.Journal, d.JournalMeter = none, none, none, nil
+	case r.Role == events.Master && len(r.Replicas) == 0:
+		d.Lag, d.Backlog = none, "no replica"
+	default:
+		d.Chart = s.lags[r.Directory].chart(lagFullScale)
 	}
 	return d
 }
 
-func (s *State) eventRows(now time.Time) []EventRow {
-	var rows []EventRow
-	for _, f := range s.recent[:min(len(s.recent), eventsShown)] {
-		of := events.DirectoryName{Pool: f.Pool, Path: f.Path}.String()
-		if f.Pool == "" {
-			of = ""
-		}
-		rows = append(rows, EventRow{timestamp(f.At.Time(), now), eventLevel(f.What), words(string(f.What)), of, detailOf(f), f.Node})
+// fillNodes lists the nodes with a silent service and then the others, by name.
+func (s *State) fillNodes(t *Table, now time.Time) {
+	type services struct {
+		names []string
+		since events.Instant // the earliest
 	}
-	return rows
+	group := func(instances []api.Instance) map[string]services {
+		nodes := map[string]services{}
+		for _, i := range instances {
+			n := nodes[i.Node]
+			nodes[i.Node] = services{append(n.names, i.Service), min(cmp.Or(n.since, i.Since), i.Since)}
+		}
+		return nodes
+	}
+	site := s.last.Map.Site
+	alive := group(site.Instances)
+	silent := group(slices.DeleteFunc(slices.Clone(site.Silent), func(i api.Instance) bool { return now.Sub(i.Since.Time()) >= overview.SilenceRetention }))
+	add := func(nodes map[string]services, level Level, state string) {
+		for _, name := range first(slices.Sorted(maps.Keys(nodes)), nodesShown-len(t.Rows)) {
+			n := nodes[name]
+			slices.Sort(n.names)
+			t.add(Cell{Text: name, More: strings.Join(n.names, ", ")}, Cell{Mark: s.current(level), Text: state, More: "since " + clock(n.since, now)},
+				text(count(s.summary.held[name])), s.usage.disk(name))
+		}
+	}
+	add(silent, Alarm, "silent")
+	add(alive, Good, "alive")
+	t.limit(len(silent)+len(alive), s.command("status"))
 }
 
-// detailOf returns an event's detail with the role names that operators see. The event itself uses master and slave,
-// because programs read it too.
-func detailOf(f events.LifecycleNoted) string {
-	for _, role := range []events.Role{events.Master, events.Slave} {
-		if rest, ok := strings.CutPrefix(f.Detail, "as "+string(role)); ok {
-			return "as " + overview.RoleName(role) + rest
+// fillPeers lists the other sites, the worst first.
+func (s *State) fillPeers(t *Table, now time.Time) {
+	pools := map[string][]string{}
+	for _, p := range s.last.Map.Peers {
+		name := p.Pool
+		if p.Direction != events.ReceiveAndSend {
+			name += " (" + string(p.Direction) + ")"
 		}
+		pools[p.Site] = append(pools[p.Site], name)
 	}
-	return f.Detail
+	for _, site := range slices.Sorted(maps.Keys(pools)) {
+		var contact api.Contact
+		if i := slices.IndexFunc(s.last.Details.Contacts.Peers, func(c api.Contact) bool { return c.Site == site }); i >= 0 {
+			contact = s.last.Details.Contacts.Peers[i]
+		}
+		seen := cmp.Or(s.summary.peers[site], &peerSummary{})
+		state := peerState(contact, seen, now)
+		state.Mark = s.current(state.Mark)
+		t.add(Cell{Text: site, More: "pool " + overview.Some(pools[site], namesShown)}, state, seen.mirrors())
+	}
+	slices.SortStableFunc(t.Rows, func(a, b TableRow) int { return b.Level.severity() - a.Level.severity() })
+	t.Rows = first(t.Rows, peersShown)
+	t.limit(len(pools), s.command("status"))
 }
 
-// eventLevel returns the severity of a lifecycle event.
-func eventLevel(what events.Lifecycle) Level {
-	switch what {
-	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside, events.ReadFailed,
-		events.SynchronousWaiting, events.SynchronousDegraded:
-		return Alarm
-	case events.Disconnected, events.Duplicated, events.RPOExceeded, events.Stalled, events.Lagging, events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JournalFilling, events.Unassigned,
-		events.JobHitError, events.HistoryFilling, events.Evicted, events.WritesKept:
+// peerState describes another site. Policy's contact with it and the directories each notice failures that the other
+// does not, so the worse view counts.
+func peerState(c api.Contact, seen *peerSummary, now time.Time) Cell {
+	replicas := func(state api.ReplicaState) string { return plural(seen.replicas[state], "replica", "replicas") }
+	switch silent := seen.outages + seen.replicas[api.ReplicaSilent]; {
+	case c.State == api.Unreachable:
+		return Cell{Mark: Alarm, Text: "unreachable", More: "since " + clock(c.StateSince, now)}
+	case silent > 0:
+		return Cell{Mark: Alarm, Text: "unheard", More: plural(silent, "directory", "directories") + ", for " + age(duration(seen.silentFor))}
+	case c.BackError != "":
+		return Cell{Mark: Alarm, Text: "cannot reach this site"}
+	case c.State == api.Reachable && c.Error != "":
+		return Cell{Mark: Alarm, Text: "reachable, with an error"}
+	case seen.replicas[api.ReplicaDisconnected] > 0:
+		return Cell{Mark: Alarm, Text: "disconnected", More: replicas(api.ReplicaDisconnected)}
+	case seen.replicas[api.ReplicaLagging] > 0:
+		return Cell{Mark: Warning, Text: "lagging", More: replicas(api.ReplicaLagging)}
+	case seen.replicas[api.ReplicaSyncing] > 0:
+		return Cell{Mark: Notice, Text: "copying", More: replicas(api.ReplicaSyncing)}
+	case c.State == api.Reachable:
+		return Cell{Mark: Good, Text: "reachable", More: "since " + clock(c.StateSince, now)}
+	case seen.replicas[api.ReplicaFollowing] > 0:
+		return Cell{Mark: Good, Text: "following"}
+	}
+	return Cell{Mark: Unknown, Text: "not known"}
+}
+
+// mirrors says how many directories are mirrored in each direction.
+func (p *peerSummary) mirrors() Cell {
+	there := 0
+	for _, n := range p.replicas {
+		there += n
+	}
+	return Cell{Text: plural(there, "replica", "replicas") + " there", More: plural(p.followed, "replica", "replicas") + " here"}
+}
+
+func (s *State) fillGateways(t *Table) {
+	for _, g := range s.summary.gateways.items {
+		where := Cell{Text: g.directory, Link: directoryURL(g.directory)}
+		if g.directories > 1 {
+			where.More = "and " + count(g.directories-1) + " more"
+		}
+		t.add(text(cmp.Or(g.Name, g.ID.String())), Cell{Mark: s.current(clientLevel(g.State)), Text: g.State}, where, text(count(g.Images)))
+	}
+	t.limit(s.summary.gateways.total, "")
+	if s.summary.uncounted > 0 && len(t.Rows) == 0 {
+		t.Empty = "None is reported. A directory's page asks its node."
+	}
+}
+
+func clientLevel(state string) Level {
+	switch state {
+	case api.ClientConnected:
+		return Good
+	case api.ClientEvicted, api.ClientDelayed:
 		return Warning
-	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady, events.Recovering:
-		return Notice
-	default:
-		return Plain
 	}
+	return Notice
 }
 
-// count formats a number with commas between thousands.
-func count(n int) string {
-	digits := strconv.Itoa(n)
-	for i := len(digits) - 3; i > 0 && digits[i-1] != '-'; i -= 3 {
-		digits = digits[:i] + "," + digits[i:]
-	}
-	return digits
-}
-
-// plural formats a number with its noun.
-func plural(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return count(n) + " " + many
-}
-
-// shortSeconds formats a duration in seconds compactly.
-func shortSeconds(s float64) string {
-	switch d := time.Duration(s * float64(time.Second)); {
-	case s < 0.05:
-		return "0 s"
-	case s < 10:
-		return strconv.FormatFloat(s, 'f', 1, 64) + " s"
-	default:
-		return age(d)
-	}
-}
-
-// age formats a duration in seconds or, from a minute on, in its two largest units.
-func age(d time.Duration) string {
-	d = max(0, d).Round(time.Second)
+func jobLevel(j api.Job) Level {
 	switch {
-	case d < time.Minute:
-		return strconv.Itoa(int(d/time.Second)) + " s"
-	case d < time.Hour:
-		return twoUnits(int(d/time.Minute), "min", int(d%time.Minute/time.Second), "s")
-	case d < 24*time.Hour:
-		return twoUnits(int(d/time.Hour), "h", int(d%time.Hour/time.Minute), "min")
+	case j.PausedByError(), j.Ending == events.JobFailed:
+		return Warning
+	case j.Ending != "":
+		return Plain
+	case j.State == events.JobIsRunning, j.State == events.JobIsFinalizing:
+		return Good
 	}
-	return twoUnits(int(d/(24*time.Hour)), "d", int(d%(24*time.Hour)/time.Hour), "h")
+	return Notice
 }
 
-func twoUnits(n int, unit string, rest int, restUnit string) string {
-	s := strconv.Itoa(n) + " " + unit
-	if rest > 0 {
-		s += " " + strconv.Itoa(rest) + " " + restUnit
+// jobCells returns a row of the table of jobs. of names what the job works on.
+func (s *State) jobCells(j api.Job, of Cell, now time.Time) []Cell {
+	of.More = string(j.Type)
+	state := Cell{Mark: s.current(jobLevel(j)), Text: string(j.State), More: cut(j.Error, detailMax)}
+	if j.Ending != "" {
+		state.Text = string(j.Ending)
+		return []Cell{of, state, text(clock(j.Ended, now))}
 	}
-	return s
+	if j.Bandwidth > 0 && state.More == "" {
+		state.More = "at most " + size(j.Bandwidth) + "/s"
+	}
+	done := percent(j.Cur, j.End)
+	progress := Cell{Text: count(done) + "%", Meter: &Meter{done, Plain}}
+	if j.End > 1 { // a job whose size is not known yet has an end of 1
+		progress.More = size(j.Cur) + " of " + size(j.End)
+	}
+	return []Cell{of, state, progress}
 }
-
-// words turns a name in snake case into words.
-func words(s string) string { return strings.ReplaceAll(s, "_", " ") }

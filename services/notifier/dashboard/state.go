@@ -2,9 +2,7 @@ package dashboard
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,19 +13,9 @@ import (
 
 // Snapshot is the result of one poll of the site.
 type Snapshot struct {
-	At      time.Time
-	Map     overview.Map
-	Lines   []overview.Row
-	Reports overview.Reports
-	Details overview.Details
-	URL     string // where commands reach the site
+	overview.Survey
+	URL string // where commands reach the site
 }
-
-// eventsMax is how many recent events are retained.
-const eventsMax = 40
-
-// instance names a service of a node.
-type instance struct{ Node, Service string }
 
 // healthy sorts after every rank.
 const healthy overview.Rank = 1 << 10
@@ -35,68 +23,109 @@ const healthy overview.Rank = 1 << 10
 // row is a directory, and how much attention it needs.
 type row struct {
 	overview.Row
-	rank  overview.Rank // of its worst warning, or healthy
-	since time.Time     // when that was first seen
+	rank     overview.Rank // of its worst warning, or healthy
+	reported bool          // its host has answered the poll
+	contents *api.Contents // nil if its host has not counted them
 }
 
 // lag returns the lag of a replica, or of a primary's worst replica.
-func (r row) lag() api.Lag { return overview.WorstLag(r.Lag, r.Replicas) }
+func (r *row) lag() api.Lag { return overview.WorstLag(r.Lag, r.Replicas) }
+
+// protected reports whether two sites have a current copy, as far as the roles tell. A primary in a pool that is not
+// mirrored needs no attention, but is not safe either.
+func (r *row) protected() bool {
+	return r.State == overview.Replaying && !r.Unpromotable || slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return !p.SameSite })
+}
+
+// unheard reports whether the directory's primary or one of its replicas is silent, so that its lag may be greater than
+// is known.
+func (r *row) unheard() bool {
+	return r.Outage != nil || slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.State == api.ReplicaSilent })
+}
+
+// clients returns the directory's gateways and programs. A host of release 0.2.0 reports only the absent ones.
+func (r *row) clients() (all []api.ClientSummary) {
+	if r.contents != nil {
+		return r.contents.Gateways
+	}
+	for _, c := range r.AbsentClients {
+		all = append(all, api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open)})
+	}
+	return all
+}
 
 // State is the fold of the site's snapshots and events.
 type State struct {
-	last    *Snapshot
-	rows    []row // sorted by rank, then by name
-	failure string
-	failed  time.Time // since when polls fail; zero while they succeed
+	last     *Snapshot
+	rows     []row          // sorted by rank, then by name
+	index    map[string]int // into rows, by name
+	summary  summary
+	concerns []concern // the worst first
+	failure  string
+	failed   time.Time // since when polls fail; zero while they succeed
 
 	lags    map[string]*series // of each directory, by name
 	worst   series             // the greatest lag of any directory
 	sampled time.Time
-	since   map[string]time.Time // when a directory was first seen to need attention
 
-	silent map[instance]time.Time
-	recent []events.LifecycleNoted // newest first
+	usage   usage
+	details detailsCache
+	recent  []events.LifecycleNoted // oldest first
 }
+
+// notAsked is the failure before the first poll.
+const notAsked = "it was not asked yet"
 
 // NewState returns the state before the first poll.
 func NewState(now time.Time) *State {
-	return &State{
-		failed: now, failure: "it was not asked yet",
-		lags: map[string]*series{}, since: map[string]time.Time{}, silent: map[instance]time.Time{},
-	}
+	return &State{failed: now, failure: notAsked, details: detailsCache{}}
 }
 
 // ApplySnapshot applies the result of a successful poll.
 func (s *State) ApplySnapshot(snapshot Snapshot) {
 	s.last, s.failed, s.failure = &snapshot, time.Time{}, ""
-	slot := snapshot.At.Truncate(sampleInterval)
-	passed := int(slot.Sub(s.sampled) / sampleInterval)
-	s.sampled = slot
-	since, lags, worst := map[string]time.Time{}, make(map[string]*series, len(snapshot.Lines)), 0.0
-	s.rows = make([]row, 0, len(snapshot.Lines))
-	for _, l := range snapshot.Lines {
-		r := row{Row: l, rank: healthy}
+	s.rows = rowsOf(snapshot)
+	s.index = make(map[string]int, len(s.rows))
+	for i := range s.rows {
+		s.index[s.rows[i].Directory] = i
+	}
+	s.summary = summarize(s.rows)
+	s.concerns = concernsOf(snapshot.Warnings(), snapshot.At, s.concerns)
+	s.sampleLags(snapshot.At)
+}
+
+// rowsOf returns a snapshot's directories, the worst first.
+func rowsOf(snapshot Snapshot) []row {
+	rows := make([]row, len(snapshot.Rows))
+	for i, l := range snapshot.Rows {
+		status, reported := snapshot.Reports.Statuses[l.ID]
+		rows[i] = row{Row: l, rank: healthy, reported: reported, contents: status.Contents}
 		if rank, wrong := l.Worst(); wrong {
-			r.rank, r.since = rank, snapshot.At
-			if known, ok := s.since[l.Directory]; ok {
-				r.since = known
-			}
-			since[l.Directory] = r.since
+			rows[i].rank = rank
 		}
-		s.rows = append(s.rows, r)
-		worst = max(worst, r.lag().Seconds)
-		kept := s.lags[l.Directory]
+	}
+	slices.SortFunc(rows, func(a, b row) int {
+		return cmp.Or(cmp.Compare(a.rank, b.rank), strings.Compare(a.Directory, b.Directory))
+	})
+	return rows
+}
+
+// sampleLags adds the rows' lags to their series, and drops the series of removed directories.
+func (s *State) sampleLags(at time.Time) {
+	slot := at.Truncate(sampleInterval)
+	passed := int(slot.Sub(s.sampled) / sampleInterval)
+	lags := make(map[string]*series, len(s.rows))
+	for i := range s.rows {
+		r := &s.rows[i]
+		kept := s.lags[r.Directory]
 		if kept == nil {
 			kept = &series{}
 		}
 		kept.advance(passed, r.lag().Seconds)
-		lags[l.Directory] = kept
+		lags[r.Directory] = kept
 	}
-	s.worst.advance(passed, worst)
-	s.since, s.lags = since, lags // drops the entries of removed directories
-	slices.SortStableFunc(s.rows, func(a, b row) int {
-		return cmp.Or(cmp.Compare(a.rank, b.rank), strings.Compare(a.Directory, b.Directory))
-	})
+	s.worst.advance(passed, s.summary.worstLag)
+	s.sampled, s.lags = slot, lags
 }
 
 // ApplyFailure records that a poll failed, and why.
@@ -107,107 +136,31 @@ func (s *State) ApplyFailure(at time.Time, why string) {
 	s.failure = why
 }
 
-// ApplyEvent records a lifecycle event.
-func (s *State) ApplyEvent(f events.LifecycleNoted) {
-	s.recent = append([]events.LifecycleNoted{f}, s.recent[:min(len(s.recent), eventsMax-1)]...)
+// blind reports whether the last poll has failed.
+func (s *State) blind() bool { return !s.failed.IsZero() && s.failure != notAsked }
+
+// row returns a directory, or nil if the last poll has not found it.
+func (s *State) row(name string) *row {
+	if i, ok := s.index[name]; ok {
+		return &s.rows[i]
+	}
+	return nil
 }
 
-// ApplyInstance applies a fact of INSTANCES.
-func (s *State) ApplyInstance(fact events.Fact) {
-	switch f := fact.(type) {
-	case *events.InstanceAdded:
-		delete(s.silent, instance{f.Node, f.Service})
-	case *events.InstanceRemoved:
-		delete(s.silent, instance{f.Node, f.Service})
-		if f.Reason == events.ReasonSilent {
-			s.silent[instance{f.Node, f.Service}] = f.At.Time()
-		}
+// current returns the level to show: old data does not prove that anything is good.
+func (s *State) current(l Level) Level {
+	if l == Good && (!s.failed.IsZero() || s.last.Map.Site.NoQuorum) {
+		return Unknown
 	}
+	return l
 }
 
-const (
-	// A series retains samplesMax samples, one for each sampleInterval: ten minutes.
-	samplesMax     = 120
-	sampleInterval = 5 * time.Second
-	// drawnMin is the number of samples that a chart needs.
-	drawnMin = 4
-)
-
-// series is a ring of n samples. next is the index at which the next one is written.
-type series struct {
-	samples [samplesMax]float32
-	next, n int
-}
-
-func (s *series) add(v float64) {
-	s.samples[s.next] = float32(v)
-	s.next = (s.next + 1) % samplesMax
-	s.n = min(s.n+1, samplesMax)
-}
-
-// advance adds a value that was measured the given number of intervals after the last sample, and fills the gap by
-// repeating that sample. Within the same interval it adds nothing.
-func (s *series) advance(intervals int, v float64) {
-	if intervals >= samplesMax {
-		s.n = 0
+// useDetails records that a page shows a directory, and returns the fetch that is due for it, if any. A host that has
+// not answered the last poll is not asked.
+func (s *State) useDetails(name string, now time.Time) (detailsRequest, bool) {
+	r := s.row(name)
+	if r == nil || !r.reported || !s.failed.IsZero() || !s.details.use(r.ID, now) {
+		return detailsRequest{}, false
 	}
-	for ; intervals > 1 && s.n > 0; intervals-- {
-		s.add(float64(s.samples[(s.next+samplesMax-1)%samplesMax]))
-	}
-	if intervals > 0 {
-		s.add(v)
-	}
-}
-
-// values returns the samples, oldest first.
-func (s *series) values() []float32 {
-	out := make([]float32, 0, s.n)
-	for i := range s.n {
-		out = append(out, s.samples[(s.next-s.n+i+samplesMax)%samplesMax])
-	}
-	return out
-}
-
-// The chart's size, in the units of its view box.
-const (
-	chartWidth  = 120
-	chartHeight = 24
-)
-
-// Chart is a small picture of a series.
-type Chart struct {
-	Points string // of a polyline
-	Area   string // of the polygon under it
-	Label  string // what it shows, in words
-}
-
-// chart draws a series, scaled to its maximum or to floor seconds, whichever is greater. It returns nil for fewer than
-// drawnMin samples.
-func (s *series) chart(floor float64) *Chart {
-	values := s.values()
-	if len(values) < drawnMin {
-		return nil
-	}
-	highest := values[0]
-	for _, v := range values {
-		highest = max(highest, v)
-	}
-	scale := max(float64(highest), floor)
-	var points strings.Builder
-	first := samplesMax - len(values)
-	for i, v := range values {
-		x := float64(first+i) * chartWidth / (samplesMax - 1)
-		y := (chartHeight - 2) - float64(v)/scale*(chartHeight-4) + 1
-		if i > 0 {
-			points.WriteByte(' ')
-		}
-		points.WriteString(strconv.FormatFloat(x, 'f', 1, 64) + "," + strconv.FormatFloat(y, 'f', 1, 64))
-	}
-	left := strconv.FormatFloat(float64(first)*chartWidth/(samplesMax-1), 'f', 1, 64)
-	span := time.Duration(len(values)-1) * sampleInterval
-	return &Chart{
-		Points: points.String(),
-		Area:   left + "," + strconv.Itoa(chartHeight) + " " + points.String() + " " + strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight),
-		Label:  fmt.Sprintf("lag over the last %s: at most %s, now %s", age(span), shortSeconds(float64(highest)), shortSeconds(float64(values[len(values)-1]))),
-	}
+	return detailsRequest{r.ID, r.Role == events.Master, s.details[r.ID].details}, true
 }

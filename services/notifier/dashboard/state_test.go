@@ -25,7 +25,7 @@ func replica(name string, change ...func(*api.Status)) overview.Row {
 	for _, c := range change {
 		c(&s)
 	}
-	return overview.RowOf(api.Directory{Name: name, Role: s.Role, Node: s.Node, State: overview.Mapped}, &s)
+	return overview.RowOf(api.Directory{ID: events.DirectoryID(name), Name: name, Role: s.Role, Node: s.Node, State: overview.Mapped}, &s)
 }
 
 func failing(s *api.Status)   { s.State, s.Error = "error", "the disk is full" }
@@ -38,15 +38,25 @@ func followed(s *api.Status) {
 func at(s int) time.Time           { return noon().Add(time.Duration(s) * time.Second) }
 func instant(s int) events.Instant { return events.InstantOf(at(s)) }
 
-func snapshot(when time.Time, lines ...overview.Row) Snapshot {
-	return Snapshot{
-		At: when, Lines: lines,
+func snapshot(when time.Time, rows ...overview.Row) Snapshot {
+	statuses := map[events.DirectoryID]api.ReportedStatus{}
+	for _, r := range rows {
+		statuses[r.ID] = api.ReportedStatus{Status: api.Status{Contents: &api.Contents{Images: 2, Size: 3 << 30}}}
+	}
+	return Snapshot{Survey: overview.Survey{
+		At: when, Rows: rows, Reports: overview.Reports{Statuses: statuses},
 		Map: overview.Map{
 			Site:  api.Site{Name: "east", Instances: []api.Instance{{Node: "n1", Service: "replayer", Since: instant(-3600)}, {Node: "n1", Service: "journal", Since: instant(-3700)}}},
 			Pools: []api.Pool{{Pool: "vms"}, {Pool: "web"}},
 			Peers: []overview.PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", Direction: events.ReceiveAndSend}}},
 		},
-	}
+	}}
+}
+
+// withSilentNode returns a snapshot in which the journal service of n2 has been silent since noon.
+func withSilentNode(s Snapshot) Snapshot {
+	s.Map.Site.Silent = []api.Instance{{Node: "n2", Service: "journal", Since: instant(0)}}
+	return s
 }
 
 // What a person reads first says how bad the worst is, and how old what is shown is.
@@ -63,13 +73,13 @@ func TestHeadline(t *testing.T) {
 		},
 		"a primary alone": {
 			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/b", owned))) },
-			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored, paused or still being copied."},
+			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored to another site, paused or still being copied."},
 		},
 		"a first sync": {
 			func(s *State) {
 				s.ApplySnapshot(snapshot(at(0), replica("vms/b", func(s *api.Status) { s.State = "syncing" })))
 			},
-			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored, paused or still being copied."},
+			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored to another site, paused or still being copied."},
 		},
 		"mirrored, and nobody follows": {
 			func(s *State) {
@@ -115,8 +125,7 @@ func TestHeadline(t *testing.T) {
 		},
 		"a node fell silent": {
 			func(s *State) {
-				s.ApplySnapshot(snapshot(at(0), replica("vms/a")))
-				s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
+				s.ApplySnapshot(withSilentNode(snapshot(at(0), replica("vms/a"))))
 			},
 			Headline{Alarm, "1 thing needs attention", "Of 1 directory, 0 are affected."},
 		},
@@ -128,18 +137,16 @@ func TestHeadline(t *testing.T) {
 			},
 			Headline{Warning, "1 thing needs attention", "Of 1 directory, 0 are affected."},
 		},
-		"a node left": {
+		"the only replica is at the same site": {
 			func(s *State) {
-				s.ApplySnapshot(snapshot(at(0), replica("vms/a")))
-				s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "left", At: instant(0)})
+				s.ApplySnapshot(snapshot(at(0), replica("vms/b", owned, followed, func(s *api.Status) { s.Replicas[0].SameSite = true })))
 			},
-			Headline{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
+			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored to another site, paused or still being copied."},
 		},
 		"and a silent one is back": {
 			func(s *State) {
-				s.ApplySnapshot(snapshot(at(0), replica("vms/a")))
-				s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
-				s.ApplyInstance(&events.InstanceAdded{Node: "n2", Service: "journal"})
+				s.ApplySnapshot(withSilentNode(snapshot(at(0), replica("vms/a"))))
+				s.ApplySnapshot(snapshot(at(2), replica("vms/a")))
 			},
 			Headline{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
 		},
@@ -176,8 +183,8 @@ func TestConcernsAndTheirAge(t *testing.T) {
 		t.Errorf("rows %s", got)
 	}
 	s.ApplySnapshot(snapshot(at(62), replica("vms/c")))
-	if len(s.lags) != 1 || len(s.since) != 0 {
-		t.Errorf("%d series and %d worries of one directory that is well", len(s.lags), len(s.since))
+	if len(s.lags) != 1 || len(s.concerns) != 0 {
+		t.Errorf("%d series and %d concerns of one directory that is well", len(s.lags), len(s.concerns))
 	}
 	s.ApplySnapshot(snapshot(at(64), replica("vms/c"), replica("vms/b", lagging)))
 	if age := s.Page(Query{}, at(65)).Concerns[0].Since.Age; age != "1 s" {
@@ -252,6 +259,9 @@ func TestListing(t *testing.T) {
 	}
 	if q := ParseQuery(url.Values{"q": {strings.Repeat("x", 1000)}}); len(q.Text) != queryMax {
 		t.Errorf("a query of %d bytes", len(q.Text))
+	}
+	if q := ParseQuery(url.Values{"q": {strings.Repeat("€", 100)}}); q.Text != strings.Repeat("€", queryMax/3) {
+		t.Errorf("a character was cut: %q", q.Text)
 	}
 }
 

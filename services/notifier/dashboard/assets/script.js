@@ -21,6 +21,10 @@ function busy(part) {
 
 function replace(html) {
   const fresh = new DOMParser().parseFromString(html, "text/html");
+  for (const group of fresh.querySelectorAll("[data-shape]")) {
+    const shown = document.getElementById(group.id);
+    if (shown && shown.dataset.shape !== group.dataset.shape) shown.replaceWith(group);
+  }
   for (const part of fresh.querySelectorAll("[data-part]")) {
     const shown = document.getElementById(part.id);
     if (!shown || shown.outerHTML === part.outerHTML || busy(shown)) continue;

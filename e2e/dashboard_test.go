@@ -1,0 +1,152 @@
+//go:build long
+
+package e2e_test
+
+import (
+	"bytes"
+	"flag"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+)
+
+var updateScreenshot = flag.Bool("update", false, "write docs/images/dashboard.png again")
+
+const screenshotBytesMax = 200_000
+
+// writeMegabytes writes the first megabytes of an image over NBD, and leaves it open.
+func writeMegabytes(t *testing.T, at *site, image string, megabytes int) {
+	t.Helper()
+	conn, data := at.dial(image), bytes.Repeat([]byte{0x5a}, 1<<20)
+	t.Cleanup(func() { hangUp(conn) })
+	for i := range megabytes {
+		if err := conn.WriteAt(t.Context(), data, uint64(i)<<20, i == megabytes-1); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// showcase starts two sites in everyday use: both are primary of something, and east has gateways, snapshots, a mark
+// and a running job.
+func showcase(t *testing.T) (east, west *site) {
+	east, west = pair(t)
+	for _, i := range [][2]string{
+		{"prod/db/system", "16GiB"},
+		{"prod/db/data", "200GiB"},
+		{"prod/db/wal", "32GiB"},
+		{"prod/web/system", "16GiB"},
+		{"prod/web/uploads", "80GiB"},
+		{"staging/app/base", "16GiB"},
+	} {
+		east.createImage("vms/"+i[0], i[1])
+	}
+	west.createImage("vms/office/mail/system", "64GiB")
+	east.must("mirror", "add", "vms/office/mail")
+	dirs := []string{"vms/prod/db", "vms/prod/web", "vms/staging/app"}
+	for _, dir := range dirs {
+		west.must("mirror", "add", dir)
+	}
+	east.must("history", "set", "vms/prod/db", "--keep", "24h")
+	kvm1 := startGateway(t, []string{east.url()}, "--name", "kvm1").exports()
+	kvm2 := startGateway(t, []string{east.url()}, "--name", "kvm2").exports()
+	writeMegabytes(t, west, "vms/office/mail/system", 11)
+	writeMegabytes(t, kvm1, "vms/prod/db/system", 9)
+	writeMegabytes(t, kvm1, "vms/prod/db/data", 30)
+	writeMegabytes(t, kvm2, "vms/prod/web/system", 9)
+	writeMegabytes(t, kvm2, "vms/prod/web/uploads", 14)
+	east.must("snap", "create", "vms/prod/db@nightly")
+	writeMegabytes(t, kvm1, "vms/prod/db/data", 12)
+	east.must("mark", "vms/prod/db", "before-upgrade")
+	writeMegabytes(t, kvm1, "vms/prod/db/data", 7)
+	writeMegabytes(t, kvm1, "vms/prod/db/wal", 5)
+	east.must("snap", "create", "vms/staging/app/base@v41")
+	east.must("snap", "protect", "vms/staging/app/base@v41")
+	east.must("clone", "vms/staging/app/base@v41", "next")
+	writeMegabytes(t, east, "vms/staging/app/next", 24)
+	for _, dir := range dirs {
+		awaitLevel(t, east, west, dir)
+	}
+	awaitLevel(t, west, east, "vms/office/mail")
+	east.must("commit", "vms/staging/app/next", "--active", "--bandwidth", "128KiB")
+	return east, west
+}
+
+// TestDashboardScreenshot finds the images, gateways, jobs and space of a site in its pages, and then the death of its
+// peer. With -update it writes the picture that the README shows:
+//
+//	go test -tags long ./e2e -run TestDashboardScreenshot -update
+func TestDashboardScreenshot(t *testing.T) {
+	t.Parallel()
+	b := startBrowser(t)
+	east, west := showcase(t)
+
+	run(b, chromedp.Navigate("http://"+east.http+"/"))
+	for _, want := range [][2]string{
+		{"#feed", "live"},
+		{"#facts", "440 GiB provisioned"},
+		{"#facts", "Lag in the last"},
+		{"#gateways", "kvm2"},
+		{"#jobs", "active-commit"},
+		{"#peers", "3 replicas there"},
+		{"#space", "snapshots"},
+		{".title", "Everything is safe"},
+	} {
+		b.awaitText(want[0], want[1])
+	}
+	if *updateScreenshot {
+		b.saveScreenshot("../docs/images/dashboard.png", east.dir)
+	}
+	b.check("overview")
+
+	link := ask[string](b, `[...document.querySelectorAll("#rows a")].find((a) => a.innerText === "vms/prod/db").href`)
+	run(b, chromedp.Navigate(link))
+	for _, want := range [][2]string{
+		{".title", "This directory is safe"},
+		{"#images", "kvm1"},
+		{"#snapshots", "nightly"},
+		{"#history", "before-upgrade"},
+		{"#history", "keeps 1 d"},
+		{"#copies", "following"},
+		{"#gateways", "connected"},
+		{"#space", "history"},
+	} {
+		b.awaitText(want[0], want[1])
+	}
+	b.check("directory")
+	east.must("snap", "create", "vms/prod/db/data@manual")
+	b.awaitText("#snapshots", "manual")
+
+	west.terminate()
+	b.awaitText("#copies", "unheard")
+	b.awaitText(`[data-condition="replica_unheard"]`, "vms/prod/db")
+	b.check("directory-alone")
+	run(b, chromedp.Navigate("http://"+east.http+"/"))
+	b.awaitText("#peers tr.alarm", "west")
+	b.awaitText("#verdict", "stalled here: vms/office/mail")
+	b.check("overview-alone")
+	b.calm("with both sites, and with one")
+
+	run(b, chromedp.Navigate("http://"+east.http+"/directory?name=vms/new"))
+	b.awaitText(".title", "There is no such directory")
+	east.createImage("vms/new/disk", "1GiB")
+	b.awaitText("#images", "disk")
+}
+
+// saveScreenshot writes a picture of the page, which must not show the folder or the host name of this machine.
+func (b *browser) saveScreenshot(file, folder string) {
+	b.t.Helper()
+	b.look(1280, "light")
+	host, err := os.Hostname()
+	if shown := b.text("body"); err != nil || strings.Contains(shown, folder) || strings.Contains(shown, host+":") {
+		b.t.Fatalf("the page names this machine (%v):\n%s", err, shown)
+	}
+	picture := run(b, chromedp.FullScreenshot(100))
+	if len(picture) > screenshotBytesMax {
+		b.t.Fatalf("the picture has %d bytes", len(picture))
+	}
+	if err := os.WriteFile(file, picture, 0o600); err != nil {
+		b.t.Fatal(err)
+	}
+}

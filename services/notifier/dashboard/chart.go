@@ -1,0 +1,95 @@
+package dashboard
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	// A series retains samplesMax samples, one for each sampleInterval: ten minutes.
+	samplesMax     = 120
+	sampleInterval = 5 * time.Second
+	// drawnMin is the number of samples that a chart needs.
+	drawnMin = 4
+)
+
+// series is a ring of n samples. next is the index at which the next one is written.
+type series struct {
+	samples [samplesMax]float32
+	next, n int
+}
+
+func (s *series) add(v float64) {
+	s.samples[s.next] = float32(v)
+	s.next = (s.next + 1) % samplesMax
+	s.n = min(s.n+1, samplesMax)
+}
+
+// advance adds a value that was measured the given number of intervals after the last sample, and fills the gap by
+// repeating that sample. Within the same interval it adds nothing.
+func (s *series) advance(intervals int, v float64) {
+	if intervals >= samplesMax {
+		s.n = 0
+	}
+	for ; intervals > 1 && s.n > 0; intervals-- {
+		s.add(float64(s.samples[(s.next+samplesMax-1)%samplesMax]))
+	}
+	if intervals > 0 {
+		s.add(v)
+	}
+}
+
+// values returns the samples, oldest first.
+func (s *series) values() []float32 {
+	out := make([]float32, 0, s.n)
+	for i := range s.n {
+		out = append(out, s.samples[(s.next-s.n+i+samplesMax)%samplesMax])
+	}
+	return out
+}
+
+// The chart's size, in the units of its view box.
+const (
+	chartWidth  = 120
+	chartHeight = 24
+)
+
+// Chart is a small picture of a series.
+type Chart struct {
+	Points  string // of a polyline
+	Area    string // of the polygon under it
+	Label   string // what it shows, in words
+	Caption string // the same, shorter
+}
+
+// chart draws a series, scaled to its maximum or to floor seconds, whichever is greater. It returns nil for fewer than
+// drawnMin samples.
+func (s *series) chart(floor float64) *Chart {
+	values := s.values()
+	if len(values) < drawnMin {
+		return nil
+	}
+	highest := values[0]
+	for _, v := range values {
+		highest = max(highest, v)
+	}
+	scale := max(float64(highest), floor)
+	var points strings.Builder
+	for i, v := range values {
+		x := float64(i) * chartWidth / float64(len(values)-1)
+		y := (chartHeight - 2) - float64(v)/scale*(chartHeight-4) + 1
+		if i > 0 {
+			points.WriteByte(' ')
+		}
+		points.WriteString(strconv.FormatFloat(x, 'f', 1, 64) + "," + strconv.FormatFloat(y, 'f', 1, 64))
+	}
+	span := time.Duration(len(values)-1) * sampleInterval
+	return &Chart{
+		Points:  points.String(),
+		Area:    "0," + strconv.Itoa(chartHeight) + " " + points.String() + " " + strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight),
+		Caption: "Lag in the last " + age(span) + ": at most " + shortSeconds(float64(highest)),
+		Label:   fmt.Sprintf("lag over the last %s: at most %s, now %s", age(span), shortSeconds(float64(highest)), shortSeconds(float64(values[len(values)-1]))),
+	}
+}

@@ -1,0 +1,126 @@
+package dashboard
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// concernsMax is how many concerns a page lists, unless more than that many conditions hold.
+const concernsMax = 12
+
+// Concern is one thing that needs attention.
+type Concern struct {
+	Level               Level
+	Condition           condition.Name
+	What, Link, Message string
+	Do                  []string // alternative commands
+	Since               Timestamp
+}
+
+// concern is a warning, and when a poll first found it.
+type concern struct {
+	overview.Warning
+	since time.Time
+}
+
+// concernsOf returns the warnings of a survey. Those that are among known keep their time.
+func concernsOf(warnings []overview.Warning, at time.Time, known []concern) []concern {
+	type key struct {
+		condition condition.Name
+		what      string
+	}
+	since := make(map[key]time.Time, len(warnings))
+	for _, w := range warnings {
+		since[key{w.Condition, w.What}] = at
+	}
+	for _, c := range known {
+		if _, holds := since[key{c.Condition, c.What}]; holds {
+			since[key{c.Condition, c.What}] = c.since
+		}
+	}
+	all := make([]concern, len(warnings))
+	for i, w := range warnings {
+		all[i] = concern{w, since[key{w.Condition, w.What}]}
+	}
+	return all
+}
+
+// concernsAbout assesses the site as if it had only one directory, so that a warning that several directories share
+// names this one, and its commands affect no other. Of the rest it keeps what endangers the directory.
+func (s *State) concernsAbout(r *row) []concern {
+	survey := s.last.Survey
+	survey.Rows, survey.Details.Contacts = nil, survey.Details.Contacts.Of(r.Pool())
+	general := map[overview.Warning]bool{}
+	for _, w := range survey.Warnings() {
+		general[w] = true
+	}
+	survey.Rows = []overview.Row{r.Row}
+	warnings := slices.DeleteFunc(survey.Warnings(), func(w overview.Warning) bool {
+		if w.Directory != "" {
+			return w.Directory != r.Directory
+		}
+		shared := w.What == r.Node || w.What == "nats" || w.What == "site" || strings.HasPrefix(w.What, "site ")
+		return general[w] && (!shared || !w.Rank.Critical())
+	})
+	return concernsOf(warnings, survey.At, s.concerns)
+}
+
+// fillConcerns lists the worst concerns, and at least one of each condition. While polls fail, that comes first.
+func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
+	if s.blind() {
+		all = append([]concern{{overview.Unassessed(s.failure), s.failed}}, all...)
+	}
+	unlisted := map[condition.Name]bool{}
+	for _, c := range all {
+		unlisted[c.Condition] = true
+	}
+	for _, c := range all {
+		if !unlisted[c.Condition] && len(f.Concerns)+len(unlisted) >= concernsMax {
+			continue
+		}
+		delete(unlisted, c.Condition)
+		shown := Concern{Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: c.Message, Since: timestamp(c.since, now)}
+		if c.Do != "" {
+			shown.Do = strings.Split(s.withSite(c.Do), overview.Or)
+		}
+		if f.Directory == "" && s.row(c.Directory) != nil {
+			shown.Link = directoryURL(c.Directory)
+		}
+		f.Concerns = append(f.Concerns, shown)
+	}
+	f.MoreConcerns = len(all) - len(f.Concerns)
+}
+
+// attentionHeadline sums up concerns, of which the first is the worst.
+func attentionHeadline(all []concern, more string) Headline {
+	return Headline{levelOf(all[0].Rank), plural(len(all), "thing needs", "things need") + " attention", more}
+}
+
+func levelOf(r overview.Rank) Level {
+	switch r {
+	case healthy:
+		return Good
+	case overview.Grave, overview.Broken:
+		return Alarm
+	case overview.Lagging, overview.Undelivered:
+		return Warning
+	default:
+		return Notice
+	}
+}
+
+// withSite makes the commands in a text address this site.
+func (s *State) withSite(text string) string {
+	if s.last == nil {
+		return text
+	}
+	return hints.WithSite(s.last.URL, text)
+}
+
+// command returns a command that addresses this site.
+func (s *State) command(words ...string) string { return s.withSite(hints.Command(words...)) }

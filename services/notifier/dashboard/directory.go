@@ -1,0 +1,329 @@
+package dashboard
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	copiesShown = 50
+	// notFound is the headline for a name that the site does not know.
+	notFound = "There is no such directory"
+)
+
+// DirectoryPage is the page of one directory.
+type DirectoryPage struct {
+	Frame
+	// Found is false if the site has no such directory, or has never answered.
+	Found bool
+	// Outdated says why the details are missing or old, or is empty.
+	Outdated                           string
+	Images, Snapshots, Copies, History Table
+}
+
+// DirectoryPage builds the page of a directory.
+func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
+	p := DirectoryPage{
+		Frame:     s.frame(name, now),
+		Images:    newTable("images", "Images", "There is no image.", "Image", "State", "#Size", "#Allocated", "#Snapshots", "Open at"),
+		Snapshots: newTable("snapshots", "Snapshots", "There is no snapshot.", "Snapshot", "Made", "#Position", "#Keeps"),
+		Copies:    newTable("copies", "Copies and replicas", "No copy is known.", "Copy", "State", "#Position", "#Lag"),
+		History:   newTable("history", "History and marks", "There is no mark.", "Mark", "Made", "#Position"),
+	}
+	p.Search = directorySearch(name)
+	p.Gateways = newTable("gateways", "Gateways", "No gateway uses this directory.", "Gateway", "State", "#Last write")
+	r := s.row(name)
+	if r == nil {
+		if p.Headline.Title == "" {
+			p.Headline = Headline{Unknown, notFound, "Site " + p.Site + " has no directory of this name. It may have been removed."}
+		}
+		s.fillConcerns(&p.Frame, nil, now)
+		return p
+	}
+	concerns := s.concernsAbout(r)
+	if p.Found = true; s.failed.IsZero() {
+		p.Headline = directoryHeadline(r, concerns)
+	}
+	s.fillConcerns(&p.Frame, concerns, now)
+	shown := s.directoryRow(r)
+	p.Figures, p.Lag, p.Space = directoryFigures(r, shown), shown.Chart, s.usage.panel(s.usage.directories[name], now)
+	s.fillCopies(&p.Copies, r, shown)
+	for _, j := range first(r.Jobs, jobsShown) {
+		p.Jobs.add(s.jobCells(j, text(cmp.Or(j.Image, name)), now)...)
+	}
+	p.Jobs.limit(len(r.Jobs), s.command("job", "list"))
+	s.fillDetails(&p, r, now)
+	return p
+}
+
+func directoryHeadline(r *row, concerns []concern) Headline {
+	place := "This site is its primary."
+	if r.Role != events.Master {
+		place = "This site keeps a replica of " + cmp.Or(r.Primary, "another site") + "'s directory."
+	}
+	switch {
+	case len(concerns) > 0:
+		return attentionHeadline(concerns, place)
+	case !r.protected():
+		return Headline{Notice, "Nothing needs attention", "It is" + unprotectedText}
+	case r.Role == events.Master:
+		return Headline{Good, "This directory is safe", "This site is its primary, and its replicas keep up."}
+	}
+	return Headline{Good, "This directory is safe", place}
+}
+
+func directoryFigures(r *row, shown DirectoryRow) []Figure {
+	images := Figure{Name: "Images", Value: shown.Images}
+	if r.contents != nil {
+		images.More = size(r.contents.Size) + " provisioned"
+	}
+	journal := Figure{Name: "Journal", Value: shown.Journal}
+	if r.BytesLimit > 0 {
+		journal.More, journal.Level = "of "+size(r.BytesLimit), shown.JournalMeter.Level
+	}
+	lag := Figure{Name: "Lag", Value: shown.Lag, More: "at most " + shortSeconds(r.LagAllowed()) + " expected"}
+	if r.unheard() {
+		lag.More, lag.Level = "out of contact", Alarm
+	} else if shown.Lag == none {
+		lag.More = shown.Backlog
+	}
+	role := Figure{Name: "Role", Value: overview.RoleName(r.Role), More: "at no node"}
+	if r.Node != "" {
+		role.More = "at node " + r.Node
+	}
+	position := Figure{Name: "Position", Value: positionText(r.Position)}
+	if r.Durability != "" {
+		position.More = "durability " + r.Durability
+	}
+	return []Figure{role, images, position, journal, lag}
+}
+
+func positionText(p events.Position) string {
+	if p == 0 {
+		return none
+	}
+	return p.String()
+}
+
+// fillCopies lists the host's own copy, its primary or its replicas at other sites, and the site's standbys.
+func (s *State) fillCopies(t *Table, r *row, shown DirectoryRow) {
+	site := s.last.Map.Site.Name
+	own := []Cell{
+		{Text: "node " + cmp.Or(r.Node, none), More: overview.RoleName(r.Role) + ", this site"},
+		{Mark: s.current(ownLevel(r)), Text: shown.State}, text(positionText(r.Position)), text(none),
+	}
+	if r.Progress != nil {
+		own[1].More = overview.ProgressText(r.Progress)
+	}
+	if r.Role != events.Master && r.reported {
+		own[3] = lagCell(r.Lag)
+		primary := Cell{Mark: s.current(Good), Text: "in contact"}
+		if r.Outage != nil {
+			primary = Cell{Mark: Alarm, Text: "unheard", More: "for " + age(s.last.At.Sub(r.Outage.Since.Time()))}
+		} else if r.Demoted {
+			primary = Cell{Mark: Warning, Text: "demoted"}
+		} else if r.State != overview.Replaying {
+			primary = Cell{Mark: Unknown, Text: "not followed"}
+		}
+		t.add(Cell{Text: "site " + cmp.Or(r.Primary, none), More: "primary"}, primary, text(none), text(none))
+	}
+	t.add(own...)
+	if r.Cluster != nil {
+		t.Note = "quorum: " + words(r.ShownQuorum())
+		for _, m := range r.Cluster.Nodes {
+			if m.Node != r.Node {
+				t.add(Cell{Text: "node " + m.Node, More: "standby, " + words(string(m.Role))},
+					Cell{Mark: s.current(memberLevel(m.State)), Text: memberState(m.State), More: cut(m.Error, detailMax)}, text(positionText(m.Position)), text(none))
+			}
+		}
+	}
+	for _, replica := range r.Replicas {
+		t.add(s.replicaCells(replica, r.Nodes, site)...)
+	}
+	total := len(t.Rows)
+	t.Rows = first(t.Rows, copiesShown)
+	t.limit(total, s.command("mirror", "status", r.Directory))
+}
+
+// ownLevel returns the level of the host's own copy, whatever the state of the others.
+func ownLevel(r *row) Level {
+	switch {
+	case r.Error != "", r.FullDisk != "", r.Outage != nil:
+		return Alarm
+	case r.Role == events.Master, r.State == overview.Replaying:
+		return Good
+	}
+	return Notice
+}
+
+// replicaCells describes a site's best copy. copies are the clients of the journal, which have the positions.
+func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here string) []Cell {
+	name := Cell{Text: "site " + replica.Site, More: "replica"}
+	var position events.Position
+	for _, c := range copies {
+		if node, ok := strings.CutPrefix(c.Node, replica.Site+"."); ok && replica.Site != here && c.Position >= position {
+			position, name.More = c.Position, "replica, node "+node
+		}
+	}
+	state := Cell{Mark: Notice, Text: string(replica.State)}
+	switch replica.State {
+	case api.ReplicaFollowing:
+		state.Mark = s.current(Good)
+	case api.ReplicaLagging:
+		state.Mark, state.Text = Warning, "lagging"
+	case api.ReplicaSilent:
+		state.Mark, state.More = Alarm, "for "+age(duration(replica.SilentFor))
+	case api.ReplicaDisconnected:
+		state.Mark = Alarm
+	case api.ReplicaSyncing, api.ReplicaAwaited:
+	}
+	return []Cell{name, state, text(positionText(position)), lagCell(replica.Lag)}
+}
+
+func lagCell(l api.Lag) Cell {
+	c := text(shortSeconds(l.Seconds))
+	if l.Entries > 0 {
+		c.More = size(l.Bytes)
+	}
+	return c
+}
+
+func memberLevel(state api.MemberState) Level {
+	switch state {
+	case api.MemberHealthy:
+		return Good
+	case api.MemberFaulty, api.MemberGone:
+		return Alarm
+	default:
+		return Notice
+	}
+}
+
+func memberState(state api.MemberState) string {
+	switch state {
+	case api.MemberHealthy:
+		return "healthy"
+	case api.MemberAbsent:
+		return "being made"
+	default:
+		return string(state)
+	}
+}
+
+// fillDetails fills in what the directory's host has told, and says so if that is missing or old.
+func (s *State) fillDetails(p *DirectoryPage, r *row, now time.Time) {
+	d := cmp.Or(s.details[r.ID], &cachedDetails{})
+	why := d.failure
+	if !s.failed.IsZero() {
+		why = s.failure
+	} else if !r.reported {
+		why = "no node reports on the directory"
+	}
+	const what = "Images, snapshots, gateways and marks "
+	switch at := timestamp(d.at, now); {
+	case !at.Known():
+		p.Outdated = what + "are not known yet: " + cmp.Or(why, "the node is being asked") + "."
+		for _, t := range []*Table{&p.Images, &p.Snapshots, &p.Gateways, &p.History} {
+			t.Empty = "Not known yet."
+		}
+	case why != "" || now.Sub(d.at) > time.Minute:
+		p.Outdated = what + "are those of " + at.Clock() + " UTC, " + at.Age + " ago: " + cmp.Or(why, "the node is being asked") + "."
+	}
+	if r.Role == events.Master {
+		s.fillClients(&p.Gateways, d.gateways, r.Directory)
+	} else {
+		p.Gateways.Empty = "Gateways write at the primary."
+	}
+	s.fillImages(&p.Images, d.details, r.Directory)
+	s.fillSnapshots(&p.Snapshots, d.snapshots, r.Directory, now)
+	for _, j := range d.ended.items {
+		if !slices.ContainsFunc(r.Jobs, func(open api.Job) bool { return open.ID == j.ID }) {
+			p.Jobs.add(s.jobCells(j, text(cmp.Or(j.Image, r.Directory)), now)...)
+		}
+	}
+	for _, m := range d.marks.items {
+		p.History.add(text(m.Name), text(clock(m.Time, now)), text(positionText(m.Position)))
+	}
+	p.History.limit(d.marks.total, s.command("history", r.Directory))
+	if !d.at.IsZero() {
+		p.History.Note = historyText(d.history, now)
+	}
+}
+
+func (s *State) fillClients(t *Table, clients part[api.KnownClient], directory string) {
+	for _, c := range clients.items {
+		state := Cell{Mark: s.current(clientLevel(c.State)), Text: c.State, More: cut(c.Reason, detailMax)}
+		if c.SecondsAway > 0 && state.More == "" {
+			state.More = "away for " + age(duration(c.SecondsAway))
+		}
+		t.add(Cell{Text: cmp.Or(c.Name, c.ID.String()), More: c.ID.String()}, state, text(positionText(c.LastCommitted)))
+	}
+	t.limit(clients.total, s.command("client", "list", directory))
+}
+
+func (s *State) fillImages(t *Table, d details, directory string) {
+	for _, i := range d.images.items {
+		name, state := text(i.Image), Cell{Mark: s.current(imageLevel(i)), Text: "writable"}
+		if i.Parent != "" {
+			name.More = "clone of " + i.Parent
+		} else if slices.Contains(i.Features, events.FeatureLocal) {
+			name.More = "local: not mirrored"
+		}
+		switch {
+		case i.Quarantine != nil:
+			state.Text, state.More = "quarantined", cut(i.Quarantine.Cause, detailMax)
+		case i.ConflictOf != "":
+			state.Text, state.More = "conflict image", "of "+i.ConflictOf
+		case i.ReadOnly:
+			state.Text = "read-only"
+		}
+		t.add(name, state, text(size(i.Size)), Cell{Text: size(i.UsedBytes), Meter: &Meter{percent(i.UsedBytes, i.Size), Plain}},
+			text(count(i.Snapshots)), text(cmp.Or(overview.Some(d.openAt[i.Image], namesShown), none)))
+	}
+	t.limit(d.images.total, s.command("image", "list", directory))
+}
+
+func imageLevel(i api.Image) Level {
+	switch {
+	case i.Quarantine != nil:
+		return Alarm
+	case i.ConflictOf != "":
+		return Warning
+	}
+	return Good
+}
+
+func (s *State) fillSnapshots(t *Table, groups part[snapshotGroup], directory string, now time.Time) {
+	for _, g := range groups.items {
+		about := []string{g.Image}
+		if g.images > 1 {
+			about[0] = count(g.images) + " images"
+		}
+		if g.Protected {
+			about = append(about, "protected")
+		}
+		if g.Children > 0 {
+			about = append(about, plural(g.Children, "clone", "clones"))
+		}
+		t.add(Cell{Text: g.Snapshot.Snapshot, More: strings.Join(about, ", ")}, text(clock(g.Created, now)), text(positionText(g.Position)), text(size(g.UsedBytes)))
+	}
+	t.limit(groups.total, s.command("snap", "list", directory))
+}
+
+// historyText says how far back a directory can be restored.
+func historyText(h api.RetainedHistory, now time.Time) string {
+	if h.KeepSeconds == 0 {
+		return "no history is kept"
+	}
+	kept := "keeps " + age(duration(h.KeepSeconds))
+	if h.Reaches != nil {
+		kept += ", reaches back to " + clock(h.Reaches.Time, now)
+	}
+	return kept + ", takes " + size(h.Bytes)
+}

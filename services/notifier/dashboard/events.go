@@ -1,0 +1,131 @@
+package dashboard
+
+import (
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// eventsMax is how many recent events are retained. A directory's page shows its own among them.
+	eventsMax   = 4096
+	eventsShown = 10
+	// detailMax bounds the bytes of an event's detail.
+	detailMax = 500
+)
+
+// EventRow is a lifecycle event.
+type EventRow struct {
+	When                           Timestamp
+	Level                          Level
+	What, Of, Link, Detail, AtNode string
+}
+
+// ApplyEvent records a lifecycle event.
+func (s *State) ApplyEvent(f events.LifecycleNoted) {
+	f.Detail = strings.Clone(cut(f.Detail, detailMax))
+	s.recent = append(s.recent[max(0, len(s.recent)-eventsMax+1):], f)
+}
+
+// eventRows returns the newest events of a directory, or of the whole site if the name is empty.
+func (s *State) eventRows(directory string, now time.Time) (rows []EventRow) {
+	pool, path, _ := strings.Cut(directory, "/")
+	path = "/" + path
+	for i := len(s.recent) - 1; i >= 0 && len(rows) < eventsShown; i-- {
+		f := s.recent[i]
+		if directory != "" && (f.Pool != pool || f.Path != path) {
+			continue
+		}
+		r := EventRow{When: timestamp(f.At.Time(), now), Level: eventLevel(f.What), What: eventText(f.What), Detail: detailOf(f), AtNode: f.Node}
+		if f.Pool != "" && directory == "" {
+			r.Of = events.DirectoryName{Pool: f.Pool, Path: f.Path}.String()
+			if _, exists := s.index[r.Of]; exists {
+				r.Link = directoryURL(r.Of)
+			}
+		}
+		rows = append(rows, r)
+	}
+	return rows
+}
+
+// detailOf returns the party that an event concerns, and its detail. It has the role names that operators see: the
+// event itself uses master and slave, because programs read it too.
+func detailOf(f events.LifecycleNoted) string {
+	detail := f.Detail
+	for _, role := range []events.Role{events.Master, events.Slave} {
+		if rest, ok := strings.CutPrefix(detail, "as "+string(role)); ok {
+			detail = "as " + overview.RoleName(role) + rest
+		}
+	}
+	switch {
+	case strings.Contains(detail, f.With), len(f.With) == 36 && strings.Count(f.With, "-") == 4: // a UUID tells a reader nothing
+		return detail
+	case detail == "":
+		return f.With
+	}
+	return f.With + ": " + detail
+}
+
+// eventText names a kind of event. Most kinds read well as they are, which must also do for those of a later release.
+func eventText(what events.Lifecycle) string {
+	switch what {
+	case events.Created, events.Removed, events.Opened, events.Closed, events.Assigned, events.Released:
+		return "directory " + string(what)
+	case events.Tracked:
+		return "replica added"
+	case events.InstanceJoined:
+		return "service started"
+	case events.InstanceLeft:
+		return "service stopped"
+	case events.InstanceLost:
+		return "service lost"
+	case events.InstanceDuplicated:
+		return "service duplicated"
+	case events.Diverged:
+		return "split brain"
+	case events.Reunited:
+		return "split brain resolved"
+	case events.RPOExceeded:
+		return "RPO exceeded"
+	case events.RPORestored:
+		return "RPO restored"
+	case events.JournalRoom:
+		return "journal has room again"
+	case events.HistoryRoom:
+		return "history has room again"
+	case events.ImageAside:
+		return "image quarantined"
+	case events.ImageWhole:
+		return "image intact again"
+	case events.CopyMended:
+		return "copy repaired"
+	default:
+		return words(string(what))
+	}
+}
+
+// eventLevel returns the severity of a lifecycle event.
+func eventLevel(what events.Lifecycle) Level {
+	switch what {
+	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside, events.ReadFailed,
+		events.SynchronousWaiting, events.SynchronousDegraded, events.QuorumLost:
+		return Alarm
+	case events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JobHitError, events.Evicted, events.WritesKept:
+		return Warning
+	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady,
+		events.Recovering, events.TakenOver:
+		return Notice
+	case events.Assigned: // it ends a condition only rarely
+		return Plain
+	default:
+		if _, lasts := what.EndedBy(); lasts {
+			return Warning
+		}
+		if _, ends := what.Ends(); ends {
+			return Good
+		}
+		return Plain
+	}
+}

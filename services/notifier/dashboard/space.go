@@ -1,0 +1,128 @@
+package dashboard
+
+import (
+	"cmp"
+	"strconv"
+	"time"
+
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// A meter is coloured from these shares on. What needs attention is decided elsewhere.
+	meterWarningPercent = 80
+	meterAlarmPercent   = 95
+)
+
+// usage is the last measurement of the site's space.
+type usage struct {
+	at          time.Time // zero before the first
+	nodes       map[string]overview.NodeUsage
+	directories map[string]api.Space
+	sum         api.Space
+	missing     []string            // the nodes that are not or not wholly in the sums
+	fullest     *overview.NodeUsage // the node with the least free space
+}
+
+// ApplyUsage records a measurement of the site's space. One that no node has answered does not replace a better one.
+func (s *State) ApplyUsage(measured overview.Usage, at time.Time) {
+	u := usage{at: at, nodes: map[string]overview.NodeUsage{}, directories: make(map[string]api.Space, len(measured.Directories))}
+	for _, n := range measured.Nodes {
+		u.nodes[n.Node] = n
+		u.sum.Add(n.Space)
+		if n.Error != "" {
+			u.missing = append(u.missing, n.Node)
+		}
+		if n.TotalBytes > 0 && (u.fullest == nil || n.FreeBytes < u.fullest.FreeBytes) {
+			u.fullest = &n
+		}
+	}
+	for _, d := range measured.Directories {
+		u.directories[d.Directory] = d.Space
+	}
+	if u.sum.UsedBytes > 0 || s.usage.sum.UsedBytes == 0 {
+		s.usage = u
+	}
+}
+
+// usedBy formats the space that a directory takes.
+func (u usage) usedBy(directory string) string {
+	if used := u.directories[directory].UsedBytes; used > 0 {
+		return size(used)
+	}
+	return none
+}
+
+// free returns the key figure of the node that has the least free space.
+func (u usage) free() Figure {
+	n := u.fullest
+	if n == nil {
+		return Figure{Name: "Free space", Value: none, More: "not measured"}
+	}
+	f := Figure{Name: "Free space", Value: size(n.FreeBytes), More: cmp.Or(fullIn(n.Disk), "of "+size(n.TotalBytes)), Level: diskMeter(n.Disk).Level}
+	if len(u.nodes) > 1 {
+		f.More += " at " + n.Node
+	}
+	return f
+}
+
+// disk describes a node's disk.
+func (u usage) disk(node string) Cell {
+	n := u.nodes[node]
+	if n.TotalBytes == 0 {
+		return text(none)
+	}
+	return Cell{Text: size(n.FreeBytes), More: cmp.Or(fullIn(n.Disk), "of "+size(n.TotalBytes)), Meter: diskMeter(n.Disk)}
+}
+
+func fullIn(d api.Disk) string {
+	const horizon = 365 * 24 * time.Hour
+	if d.FullIn <= 0 || d.FullIn > horizon.Seconds() {
+		return ""
+	}
+	return "full in " + age(duration(d.FullIn))
+}
+
+func diskMeter(d api.Disk) *Meter {
+	return fillMeter(d.TotalBytes-min(d.FreeBytes, d.TotalBytes), d.TotalBytes)
+}
+
+// fillMeter shows how full something is.
+func fillMeter(used, limit uint64) *Meter {
+	m := &Meter{percent(used, limit), Plain}
+	switch {
+	case m.Percent >= meterAlarmPercent:
+		m.Level = Alarm
+	case m.Percent >= meterWarningPercent:
+		m.Level = Warning
+	}
+	return m
+}
+
+// SpacePanel shows what takes the space of a site or of a directory.
+type SpacePanel struct {
+	Used    string
+	Shares  []Share
+	Missing string // the nodes that are not counted
+	At      Timestamp
+}
+
+// Share is one use of space. X and Width place it in a bar that is 100 wide.
+type Share struct{ Name, Size, X, Width string }
+
+// panel breaks a sum of this measurement down.
+func (u usage) panel(of api.Space, now time.Time) SpacePanel {
+	p := SpacePanel{Used: size(of.UsedBytes), Missing: overview.Some(u.missing, namesShown), At: timestamp(u.at, now)}
+	if of.UsedBytes == 0 {
+		return p
+	}
+	bytes := []uint64{of.ImageBytes, of.SnapshotBytes, of.HistoryBytes, of.JournalBytes, of.TrashBytes, of.OtherBytes}
+	x := 0.0
+	for i, name := range []string{"images", "snapshots", "history", "journals", "trash", "other"} {
+		width := 100 * float64(bytes[i]) / float64(of.UsedBytes)
+		p.Shares = append(p.Shares, Share{name, size(bytes[i]), strconv.FormatFloat(x, 'f', 2, 64), strconv.FormatFloat(width, 'f', 2, 64)})
+		x += width
+	}
+	return p
+}
