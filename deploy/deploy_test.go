@@ -30,7 +30,9 @@ func program(t *testing.T) string {
 	return built
 }
 
-func TestMain(m *testing.M) { os.Exit(buildAndRun(m)) }
+func TestMain(m *testing.M) {
+	os.Exit(sitetest.WithoutContexts(func() int { return buildAndRun(m) }))
+}
 
 func buildAndRun(m *testing.M) int {
 	if !sitetest.MediumRun() {

@@ -258,12 +258,12 @@ func (c *commandLine) at(t *testing.T, path []string) command {
 		if title, ok := strings.CutSuffix(strings.TrimSpace(line), ":"); ok && !strings.HasPrefix(line, " ") {
 			section = title
 		}
-		switch section {
-		case "Available Commands":
+		switch {
+		case strings.HasSuffix(strings.ToLower(section), " commands"):
 			if m := subLine.FindStringSubmatch(line); m != nil {
 				found.subs = append(found.subs, m[1])
 			}
-		case "Flags", "Global Flags":
+		case section == "Flags", section == "Global Flags":
 			if m := flagLine.FindStringSubmatch(line); m != nil {
 				found.flags = append(found.flags, m[1], m[2])
 			}
@@ -287,7 +287,7 @@ func (c *commandLine) check(t *testing.T, words []string) string {
 				return "tidemark " + strings.Join(path, " ") + " has no flag " + flag
 			}
 			// Of the flags that stand where a command could, these take a value.
-			if !hasValue && slices.Contains([]string{"--nats-url", "--creds", "-o", "--output", "--timeout", "--data", "--nbd"}, flag) {
+			if !hasValue && slices.Contains([]string{"--nats-url", "--creds", "--nats-ca", "--context", "--only-at", "-o", "--output", "--timeout", "--data", "--nbd"}, flag) {
 				i++
 			}
 		case slices.Contains(node.subs, word):

@@ -28,7 +28,9 @@ const testsPerProcessor = 4
 var tidemark string
 
 // TestMain builds the program once for all tests.
-func TestMain(m *testing.M) { os.Exit(buildAndRun(m)) }
+func TestMain(m *testing.M) {
+	os.Exit(sitetest.WithoutContexts(func() int { return buildAndRun(m) }))
+}
 
 func buildAndRun(m *testing.M) int {
 	if err := errors.Join(sitetest.SetParallelism(testsPerProcessor), sitetest.DisableRaceExitDelay(), reseedLongCourse()); err != nil {

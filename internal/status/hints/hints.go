@@ -1,11 +1,14 @@
 // Package hints builds the shell commands that repair a directory. The operator running them is under pressure, and
 // may be at any of the sites. So each command names the site that it addresses, and any other site rejects it. Data
 // that a command discards is preserved. After the last command there is one primary, which all other sites follow.
+//
+// A service knows neither the reader's keys nor the reader's contexts. The program that shows a text adds them with
+// [Redirect].
 package hints
 
 import (
 	"cmp"
-	"regexp"
+	"slices"
 	"strings"
 
 	"tidemark/events"
@@ -71,36 +74,32 @@ func ResetLocal(name events.DirectoryName) string {
 	return Command("journal", "reset", "--local", name.String())
 }
 
-// Command returns a command that names no site. See [WithSite].
+// Command returns a command that names no site. It is meant for the site that prints it: see [Redirect].
 func Command(words ...string) string { return Place{}.Command(words...) }
 
-// siteCommand matches the commands that address a site without naming it.
-var siteCommand = regexp.MustCompile(`\btidemark (access compare|clone|cluster(?: rescue)?|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
-
-// WithSite adds --nats-url to the commands in a text, because the operator may have another URL in TIDEMARK_NATS_URL.
-// It returns the text unchanged if url is empty or has a password.
-func WithSite(url, text string) string {
-	if url == "" || redact.URL(url) != url {
-		return text
-	}
-	return siteCommand.ReplaceAllStringFunc(text, func(command string) string {
-		if strings.HasSuffix(command, " rescue") { // it works on a folder
-			return command
-		}
-		return "tidemark --nats-url " + quoted(url) + strings.TrimPrefix(command, "tidemark")
-	})
+// Command returns a command that addresses the site. Without an address, it is one that every other site rejects.
+func (p Place) Command(words ...string) string {
+	return strings.Join(slices.DeleteFunc([]string{"tidemark", p.Flags(), Words(words...)}, func(s string) bool { return s == "" }), " ")
 }
 
-// Command returns a command that addresses the site.
-func (p Place) Command(words ...string) string {
-	line := "tidemark"
-	if p.URL != "" {
-		line += " --nats-url " + quoted(redact.URL(p.URL))
+// Flags returns the flags with which a command addresses the site, for a shell. They are empty for the zero Place.
+func (p Place) Flags() string {
+	switch {
+	case p.URL != "":
+		return Words(urlFlag, redact.URL(p.URL))
+	case p.Site != "":
+		return Words(siteFlag, p.Site)
 	}
-	for _, w := range words {
-		line += " " + quoted(w)
+	return ""
+}
+
+// Words quotes words for a shell, and joins them.
+func Words(words ...string) string {
+	all := make([]string, len(words))
+	for i, w := range words {
+		all[i] = quoted(w)
 	}
-	return line
+	return strings.Join(all, " ")
 }
 
 // quoted quotes a word for a shell, if necessary.

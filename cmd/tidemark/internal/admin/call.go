@@ -140,12 +140,15 @@ type Answer[Reply any] struct {
 }
 
 // CallHosts sends a request without a body to the hosts of several directories concurrently. The answers are in the
-// order of the directories. There are none if the client cannot connect.
+// order of the directories. If the client cannot connect, each has that error.
 func CallHosts[Reply any](ctx context.Context, c *Client, dirs []api.Directory, request string) []Answer[Reply] {
 	answers := make([]Answer[Reply], len(dirs))
 	b, err := c.Connect()
-	if err != nil || len(dirs) == 0 {
-		return answers[:0]
+	if err != nil {
+		for i, d := range dirs {
+			answers[i] = Answer[Reply]{Directory: d, Err: err}
+		}
+		return answers
 	}
 	slots := make(chan struct{}, ConcurrentCallsMax)
 	var calls sync.WaitGroup

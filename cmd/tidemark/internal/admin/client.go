@@ -7,9 +7,11 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -37,6 +39,8 @@ const (
 	DefaultURL = "nats://127.0.0.1:4222"
 	// RetryDelay is the pause before a request is sent again.
 	RetryDelay = 100 * time.Millisecond
+	// InviteAdvice says how to get a site's key and authority.
+	InviteAdvice = "get a token from `access invite` at the site, and store it with `tidemark context add NAME --token-file FILE`"
 	// untilDeadline is a timeout so long that only the context limits the wait.
 	untilDeadline = 24 * time.Hour
 	// ConcurrentCallsMax bounds the directories that [CallHosts] queries at a time.
@@ -50,6 +54,13 @@ type Config struct {
 	CA       string // the file with trusted CA certificates; empty: the system's
 	Options  []nats.Option
 	Timeouts program.Timeouts
+
+	// Context names the stored context that URL, Creds and CA come from, or is empty.
+	Context string
+	// OnlyAt, if set, is the name or UUID that the site must have.
+	OnlyAt string
+	// Err says why it is not known how to reach the site. A command that never connects does not notice it.
+	Err error
 }
 
 // Client sends requests to one site. It connects on first use, so that a command reports a malformed name before a
@@ -85,14 +96,21 @@ func (c *Client) Connect() (*bus.Bus, error) {
 	if c.bus != nil {
 		return c.bus, nil
 	}
-	if err := CheckURL(c.cfg.URL); err != nil {
+	if err := cmp.Or(c.cfg.Err, CheckURL(c.cfg.URL)); err != nil {
 		return nil, err
 	}
 	b, err := bus.Connect(bus.Config{
 		Name: "tidemark command", URL: c.cfg.URL, Creds: c.cfg.Creds, CA: c.cfg.CA, Options: c.cfg.Options, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
-		return nil, connectError(c.cfg.URL, c.cfg.Creds, err)
+		if err = connectError(c.cfg.URL, c.cfg.Creds, err); c.cfg.Context != "" {
+			err = fmt.Errorf("context %s: %w", c.cfg.Context, err)
+		}
+		return nil, err
+	}
+	if err := c.checkSite(b); err != nil {
+		b.Close()
+		return nil, err
 	}
 	c.bus = b
 	return b, nil
@@ -124,9 +142,9 @@ func connectError(address, creds string, err error) error {
 		if creds != "" {
 			creds = " in " + creds
 		}
-		return fault.New(fault.Denied, "NATS at %s refuses the credentials%s: give others with --creds", redact.URL(address), creds)
+		return fault.New(fault.Denied, "NATS at %s refuses the credentials%s: give others with --creds, or %s", redact.URL(address), creds, InviteAdvice)
 	case errors.As(err, &untrusted):
-		return fault.New(fault.Denied, "NATS at %s shows a certificate that is not trusted (%w): name its CA with --nats-ca", redact.URL(address), err)
+		return fault.New(fault.Denied, "NATS at %s shows a certificate that is not trusted (%w): name its CA with --nats-ca, or %s", redact.URL(address), err, InviteAdvice)
 	case errors.As(err, &file):
 		return fault.New(fault.Usage, "%w", err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):

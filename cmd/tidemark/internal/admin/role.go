@@ -135,7 +135,7 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
-		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.WithSite(c.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
+		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+back+"` takes it back (with --force while a peer cannot be reached)")
 	}
 	return notes
 }
@@ -190,7 +190,7 @@ func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, k
 		return api.Directory{}, err
 	}
 	if site.Name != keep {
-		return api.Directory{}, fault.New(fault.Busy, "this is site %s, and the content of %s at site %s is to be kept: set --nats-url to that site", site.Name, name, keep)
+		return api.Directory{}, fault.New(fault.Busy, "this is site %s, and the content of %s at site %s is to be kept: set --context or --nats-url to that site", site.Name, name, keep)
 	}
 	return c.Resolve(ctx, name)
 }
@@ -203,7 +203,7 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 		return err
 	}
 	if site.Name == keep {
-		return fault.New(fault.Busy, "this is site %s, whose content of %s is to be kept: set --nats-url to the site that discards its changes", keep, name)
+		return fault.New(fault.Busy, "this is site %s, whose content of %s is to be kept: set --context or --nats-url to the site that discards its changes", keep, name)
 	}
 	d, err := c.Resolve(ctx, name)
 	if err != nil {
@@ -268,7 +268,7 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, follo
 	case role == events.Slave && !open && !slices.ContainsFunc(copies, owns):
 		return nil
 	}
-	there := hints.Place{URL: copies[i].URL, Pool: copies[i].RemotePool}
+	there := hints.Place{Site: keep, URL: copies[i].URL, Pool: copies[i].RemotePool}
 	promote := there.Command("mirror", "promote", "--keep", keep, there.NameOf(name))
 	return fault.New(fault.Busy, "site %s is not primary of %s, so no site could follow it: `%s` makes it primary", keep, name, promote)
 }

@@ -235,7 +235,11 @@ type usersUpdater struct {
 // run updates the file until ctx ends.
 func (u *usersUpdater) run(ctx context.Context, c *cli, own []grants.User) error {
 	u.log = c.Logger(slog.LevelInfo)
-	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, PeerUser: true}
+	to, err := c.target()
+	if err != nil {
+		return err
+	}
+	credentials := bus.Config{Name: "tidemark access", URL: to.URL(), Creds: to.Creds, CA: to.CA, Log: u.log, PeerUser: true}
 	b, err := admin.ConnectRetry(ctx, credentials, c.timeout)
 	if err != nil {
 		return err

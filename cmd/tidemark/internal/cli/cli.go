@@ -2,11 +2,11 @@
 //
 // cli.go executes one command line and has the helpers that wrap each command. Most other files are named after a noun
 // (pool.go, image.go, mirror.go) and hold its commands. The commands of mirror continue in failover.go, placement.go,
-// trash.go and peer.go. examples.txt has the examples of the help texts.
+// trash.go and peer.go. site.go decides which site a command reaches, and advice.go completes the commands that
+// messages quote. examples.txt has the examples of the help texts.
 package cli
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -31,7 +31,6 @@ import (
 	"tidemark/internal/daemon/gctuner"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/hints"
 )
 
 // Main runs the command line of this process and exits.
@@ -52,8 +51,13 @@ func runCommand(ctx context.Context, args []string, in io.Reader, out, messages 
 // runLine runs a command line, reports its error and returns the exit code.
 func (c *cli) runLine(ctx context.Context, args []string) int {
 	root := newRoot(c)
+	advice := &advice{cli: c, root: root}
+	c.Redirect = func(text string) string { return advice.redirect(ctx, text) }
 	err := c.execute(ctx, root, args)
 	if err == nil {
+		if note := advice.note(); note != "" {
+			c.Infof("%s", note)
+		}
 		return 0
 	}
 	if hasNagiosFlag(args) {
@@ -61,6 +65,9 @@ func (c *cli) runLine(ctx context.Context, args []string) int {
 	}
 	if !c.started { // cobra rejected the command line
 		err = fault.New(fault.Usage, "%w; see `tidemark help`", err)
+	}
+	if fault.CodeOf(err) != fault.Usage && !errors.Is(err, context.Canceled) { // a usage error is about syntax, not about a site
+		err = advice.redirectError(ctx, err)
 	}
 	c.printError(err, args)
 	return fault.ExitCode(err)
@@ -98,6 +105,7 @@ type cli struct {
 	natsCA  string
 	timeout time.Duration
 	version bool
+	site    siteChoice
 
 	natsOptions []nats.Option // for every connection; set by runUntilDenied
 	timeouts    server.Timeouts
@@ -125,14 +133,16 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 	root.SetOut(c.Out)
 	root.SetErr(c.Messages)
 	c.register(root.PersistentFlags())
+	c.site.register(root)
 	root.Flags().BoolVar(&c.version, "version", false, "show the program's version")
 	root.AddCommand(
 		newServe(c), newGateway(c), newClient(c), newConfig(c), newDemo(c), newStatus(c),
 		newPool(c), newDir(c), newImage(c), newSnap(c), newClone(c), newFlatten(c), newJournal(c), newMirror(c), newCluster(c),
 		newCommit(c), newJob(c), newHistory(c), newMark(c), newRestore(c),
 		newWebhook(c), newEvents(c), newDecode(c), newBench(c), newAccess(c), newHealth(c), newMend(c), newVersion(c), newMan(c),
+		newContext(c),
 	)
-	addHelp(root)
+	addHelp(c, root)
 	return root
 }
 
@@ -218,6 +228,12 @@ func (c *cli) checkFlags() (err error) {
 	case c.timeout <= 0:
 		return fault.New(fault.Usage, "--timeout %s: it must be more than zero", c.timeout)
 	}
+	if c.site.changed(contextFlag) {
+		return c.site.checkAlone()
+	}
+	if file, ok := strings.CutPrefix(c.natsURL, "@"); ok {
+		c.site.urlFile = file
+	}
 	c.natsURL, err = admin.ExpandURL(c.natsURL)
 	return err
 }
@@ -248,8 +264,13 @@ func takes(least, most int) cobra.PositionalArgs {
 	}
 }
 
+// clientConfig returns how the command reaches its site. Only a command that calls it depends on the stored contexts.
 func (c *cli) clientConfig() admin.Config {
-	return admin.Config{URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts}
+	to, err := c.target()
+	return admin.Config{
+		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name, OnlyAt: c.site.onlyAt, Err: err,
+		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts,
+	}
 }
 
 func (c *cli) client() *admin.Client { return admin.New(c.clientConfig()) }
@@ -260,9 +281,6 @@ func (c *cli) printError(err error, args []string) {
 	if errors.Is(err, context.Canceled) {
 		message = "interrupted"
 	}
-	if fault.CodeOf(err) != fault.Usage { // a usage error is about syntax, not about a site
-		message = hints.WithSite(c.natsURL, message)
-	}
 	if c.JSON() || hasJSONFlag(args) {
 		line, _ := json.Marshal(map[string]any{ // strings always encode
 			"error": map[string]string{"code": string(fault.CodeOf(err)), "message": message},
@@ -270,7 +288,7 @@ func (c *cli) printError(err error, args []string) {
 		_, _ = fmt.Fprintf(c.Messages, "%s\n", line)
 		return
 	}
-	_, _ = fmt.Fprintf(c.Messages, "tidemark: %s\n", message)
+	c.Print("tidemark: " + message)
 }
 
 // hasJSONFlag searches for -o json in a command line that may have been parsed only in part.
@@ -301,8 +319,8 @@ func (c *cli) runUntilDenied(ctx context.Context, command func(context.Context) 
 			return
 		}
 		detail := strings.TrimPrefix(err.Error(), nats.ErrPermissionViolation.Error()+": ")
-		denied := fault.New(fault.Denied, "the user of %s has no permission for this command (NATS: %s): set --creds to the operator's key",
-			cmp.Or(c.creds, "--nats-url"), detail)
+		denied := fault.New(fault.Denied, "the user of %s has no permission for this command (NATS: %s): set --creds to the operator's key, "+
+			"or --context to a context from `access invite operator`", c.keyName(), detail)
 		_, subject, _ := strings.Cut(detail, `Publish to "`)
 		if subject, _, _ = strings.Cut(subject, `"`); strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">")) {
 			denials.Deny(subject, denied)

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
@@ -30,6 +31,9 @@ func (c *cli) addCompletion(root *cobra.Command) {
 			kind, f.Usage = pflag.UnquoteUsage(f) // the shell would show the backquotes
 			// This fails only for a flag that has its own function already.
 			_ = cmd.RegisterFlagCompletionFunc(f.Name, func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+				if f.Name == contextFlag { // also the gateway's own
+					return c.complete(cmd, "CONTEXT", args, typed)
+				}
 				if words := flagWords(f.Name); words != nil {
 					return matching(words, typed, f.Value.Type() == "stringSlice")
 				}
@@ -81,6 +85,9 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 		return nil, cobra.ShellCompDirectiveDefault
 	case kind == "DIR", kind == "folder":
 		return nil, cobra.ShellCompDirectiveFilterDirs
+	case strings.Trim(kind, "[]") == "CONTEXT":
+		names, _ := contexts.UserStore().Names()
+		return matching(names, typed, false)
 	case kind == "FEATURE":
 		return matching(events.Features(), typed, false)
 	case c.checkFlags() != nil:

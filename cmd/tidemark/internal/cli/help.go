@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"errors"
@@ -35,10 +36,49 @@ func examples() map[string]string {
 	return all
 }
 
+// task is a group of top-level commands in the help.
+type task struct{ title, commands string }
+
+// tasks returns the groups in the order in which a new user meets them. A title ends in "commands".
+func tasks() []task {
+	return []task{
+		{"Server commands", "demo serve gateway config"},
+		{"Access commands", "access context"},
+		{"Image commands", "pool dir image client"},
+		{"Snapshot and history commands", "snap clone flatten commit job history mark restore"},
+		{"Mirroring and cluster commands", "mirror cluster"},
+		{"Monitoring commands", "status df health events webhook"},
+		{"Diagnosis and repair commands", "journal decode mend bench"},
+		{"Other commands", "version completion help"},
+	}
+}
+
+// addTasks puts the top-level commands into their groups.
+func addTasks(root *cobra.Command) {
+	for _, t := range tasks() {
+		root.AddGroup(&cobra.Group{ID: t.title, Title: t.title + ":"})
+		for _, cmd := range root.Commands() {
+			if slices.Contains(strings.Fields(t.commands), cmd.Name()) {
+				cmd.GroupID = t.title
+			}
+		}
+	}
+}
+
+// helpText returns a command's help, for a terminal of any width.
+func helpText(cmd *cobra.Command) string {
+	for _, name := range []string{contextFlag, onlyAtFlag} {
+		cmd.Root().Flag(name).Hidden = isServe(cmd)
+	}
+	return strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short)) + "\n\n" + cmd.UsageString()
+}
+
 // addHelp gives every command its examples, aliases and suggestions, cobra's own commands included.
-func addHelp(root *cobra.Command) {
+func addHelp(c *cli, root *cobra.Command) {
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
+	addTasks(root)
+	root.SetHelpFunc(func(cmd *cobra.Command, _ []string) { c.PrintHelp(helpText(cmd)) })
 	root.SetFlagErrorFunc(suggestFlag)
 	all := examples()
 	eachCommand(root, func(cmd *cobra.Command) {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/status/hints"
 )
 
 func TestEveryCommandHasExamplesThatParse(t *testing.T) {
@@ -45,6 +46,26 @@ func parseExample(t *testing.T, words []string) {
 	for word := range strings.FieldsSeq(cmd.Use) {
 		if strings.HasPrefix(word, "--") && !slices.Contains(words, word) && !slices.Contains(words, "--config") {
 			t.Errorf("%q lacks %s", words, word)
+		}
+	}
+}
+
+func TestEveryTopLevelCommandIsInAGroup(t *testing.T) {
+	for _, cmd := range newRoot(&cli{}).Commands() {
+		if cmd.GroupID == "" && !cmd.Hidden {
+			t.Errorf("%s is in no group: add it to one in tasks", cmd.Name())
+		}
+	}
+	_, out, _ := tidemark(t, "", "help")
+	if !strings.Contains(out, "\nAccess commands:\n  access ") || strings.Contains(out, "Additional Commands") {
+		t.Errorf("the help is\n%s", out)
+	}
+}
+
+func TestLocalCommandsExist(t *testing.T) {
+	for _, local := range hints.Local() {
+		if cmd, _, _ := newRoot(&cli{}).Find(strings.Fields(local)); cmd.CommandPath() != "tidemark "+local {
+			t.Errorf("hints.Local names %q, which is no command", local)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func (s sideBySide) Run() int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	return s.m.Run()
+	return sitetest.WithoutContexts(s.m.Run)
 }
 
 // scriptCommands adds commands to the scripts: `exits CODE COMMAND…` runs a command and

@@ -90,7 +90,11 @@ func newSettings(cmd *cobra.Command) *settings {
 // settable returns the flags of a command that a file can set, global flags included.
 func settable(cmd *cobra.Command) *pflag.FlagSet {
 	flags := pflag.NewFlagSet(cmd.Name(), pflag.ContinueOnError)
-	flags.AddFlagSet(cmd.InheritedFlags())
+	cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) {
+		if f.Name != contextFlag && f.Name != onlyAtFlag { // they are for commands that use a site
+			flags.AddFlag(f)
+		}
+	})
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		if f.Name != "help" && f.Name != "config" {
 			flags.AddFlag(f)

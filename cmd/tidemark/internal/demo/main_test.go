@@ -17,5 +17,9 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	testscript.Main(m, map[string]func(){"tidemark": cli.Main})
+	testscript.Main(withoutContexts{m}, map[string]func(){"tidemark": cli.Main})
 }
+
+type withoutContexts struct{ m *testing.M }
+
+func (w withoutContexts) Run() int { return sitetest.WithoutContexts(w.m.Run) }

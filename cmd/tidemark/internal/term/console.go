@@ -26,8 +26,10 @@ type Console struct {
 	Messages   io.Writer // everything else
 	Format     string    // of results: [FormatTable] or [FormatJSON]
 	NoProgress bool
+	// Redirect, if set, completes the commands that results and messages quote, so that they can be pasted.
+	Redirect func(text string) string
 
-	mu sync.Mutex // serializes Infof
+	mu sync.Mutex // serializes Print
 }
 
 // JSON reports whether results are printed as JSON.
@@ -41,6 +43,15 @@ const (
 
 // Show prints a result as JSON, or as the table that fill writes.
 func (c *Console) Show(result any, fill func(t *Table)) error {
+	return c.show(result, fill, c.Redirect)
+}
+
+// ShowVerbatim is [Console.Show] for a result with users' own text, in which a command is not advice.
+func (c *Console) ShowVerbatim(result any, fill func(t *Table)) error {
+	return c.show(result, fill, nil)
+}
+
+func (c *Console) show(result any, fill func(t *Table), redirect func(string) string) error {
 	var text bytes.Buffer
 	if c.JSON() {
 		enc := json.NewEncoder(&text)
@@ -49,8 +60,12 @@ func (c *Console) Show(result any, fill func(t *Table)) error {
 		if err := enc.Encode(result); err != nil {
 			return fmt.Errorf("encode the result: %w", err)
 		}
+		if redirect != nil {
+			text = *bytes.NewBufferString(redirectJSON(text.String(), redirect))
+		}
 	} else {
 		t := NewTable(&text, terminalWidth(c.Out))
+		t.redirect = redirect
 		fill(t)
 		if err := t.Flush(); err != nil {
 			return err
@@ -73,10 +88,24 @@ func (c *Console) ShowDone(what, name string) error {
 // Infof prints a message for the user, unless the format is JSON. It is safe for concurrent use.
 func (c *Console) Infof(format string, args ...any) {
 	if !c.JSON() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		_, _ = fmt.Fprintf(c.Messages, format+"\n", args...) // messages are best effort
+		text := fmt.Sprintf(format, args...)
+		if c.Redirect != nil {
+			text = c.Redirect(text)
+		}
+		c.Print(text)
 	}
+}
+
+// Print prints a message in any format, wrapped if it goes to a terminal. It is safe for concurrent use.
+func (c *Console) Print(message string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, _ = fmt.Fprintln(c.Messages, wrapMessage(message, terminalWidth(c.Messages))) // messages are best effort
+}
+
+// PrintHelp prints a help text, wrapped if it goes to a terminal.
+func (c *Console) PrintHelp(text string) {
+	_, _ = io.WriteString(c.Out, wrapHelp(text, terminalWidth(c.Out))) // best effort, as in cobra
 }
 
 // List replaces a nil slice with an empty one, so that JSON shows [] instead of null.
@@ -95,7 +124,7 @@ func (c *Console) Confirm(question string) bool {
 	if !onTerminal(c.In) {
 		return false
 	}
-	_, _ = fmt.Fprintf(c.Messages, "%s [y/N] ", question)
+	_, _ = fmt.Fprintf(c.Messages, "%s ", wrapMessage(question+" [y/N]", terminalWidth(c.Messages)))
 	answer, err := bufio.NewReader(io.LimitReader(c.In, 16)).ReadString('\n')
 	return err == nil && strings.HasPrefix(strings.ToLower(strings.TrimSpace(answer)), "y")
 }

@@ -21,14 +21,16 @@ type Table struct {
 		io.Writer
 		Flush() error
 	}
+	width    int
+	redirect func(string) string // see [Console.Redirect]; may be nil
 }
 
 // NewTable returns a table for a terminal of the given width. Width 0 is a pipe or a file: nothing is cut.
 func NewTable(out io.Writer, width int) *Table {
 	if width > 0 {
-		return &Table{columns.NewWriter(out, width)}
+		return &Table{w: columns.NewWriter(out, width), width: width}
 	}
-	return &Table{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)}
+	return &Table{w: tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)}
 }
 
 // Row writes one line. An empty cell shows as "-", so that columns stay countable.
@@ -38,14 +40,27 @@ func (t *Table) Row(cells ...any) {
 		if role, ok := cell.(events.Role); ok {
 			cell = overview.RoleName(role)
 		}
-		texts[i] = cmp.Or(OneLine(fmt.Sprint(cell)), "-")
+		texts[i] = cmp.Or(t.redirected(OneLine(fmt.Sprint(cell))), "-")
 	}
 	_, _ = io.WriteString(t.w, strings.Join(texts, "\t")+"\n") // into memory
 }
 
 // Line writes a line that keeps its spaces and is never cut. The rows after it have columns of their own.
-func (t *Table) Line(text string) {
-	_, _ = io.WriteString(t.w, strings.NewReplacer("\t", " ", "\n", " ").Replace(text)+"\n") // into memory
+func (t *Table) Line(text string) { t.line(text, 0) }
+
+// Message is [Table.Line] for sentences, which a terminal shows wrapped.
+func (t *Table) Message(text string) { t.line(text, t.width) }
+
+func (t *Table) line(text string, width int) {
+	text = t.redirected(strings.NewReplacer("\t", " ", "\n", " ").Replace(text))
+	_, _ = io.WriteString(t.w, wrapMessage(text, width)+"\n") // into memory
+}
+
+func (t *Table) redirected(text string) string {
+	if t.redirect == nil {
+		return text
+	}
+	return t.redirect(text)
 }
 
 // Gap writes an empty line.

@@ -1,0 +1,188 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// advice completes the commands that a site's answers quote, so that they work when they are pasted.
+//
+// A command for this site gets what has reached it. A command for another site gets a stored context of that site. If
+// there is none and keys are in use, it gets --only-at, which works at that site and is refused at every other.
+type advice struct {
+	cli  *cli
+	root *cobra.Command
+
+	mu        sync.Mutex
+	known     *knownSites // nil until a command names a site
+	elsewhere []string    // the sites that commands with --only-at name
+}
+
+// redirect returns a text with its commands completed. It changes nothing for a command that uses no site.
+func (a *advice) redirect(ctx context.Context, text string) string {
+	if !strings.Contains(text, "tidemark ") {
+		return text
+	}
+	to, ok := a.cli.site.used()
+	if !ok {
+		return text
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return hints.Redirect(text, func(command string, at hints.Place) string {
+		if !slices.ContainsFunc(a.root.Commands(), func(cmd *cobra.Command) bool { return cmd.Name() == command }) {
+			return ""
+		}
+		if at == (hints.Place{}) || at.URL == redact.URL(to.URL()) {
+			return a.cli.flagsOf(to)
+		}
+		if a.known == nil {
+			a.known = a.cli.lookUpSites(ctx, to)
+		}
+		if a.known.isHere(at) {
+			return a.cli.flagsOf(to)
+		}
+		flags, onlyAt := a.known.flagsFor(at)
+		if onlyAt != "" && !slices.Contains(a.elsewhere, onlyAt) {
+			a.elsewhere = append(a.elsewhere, onlyAt)
+		}
+		return flags
+	})
+}
+
+// redirectError returns an error of the same code with its commands completed.
+func (a *advice) redirectError(ctx context.Context, err error) error {
+	message := a.redirect(ctx, err.Error())
+	if note := a.note(); note != "" {
+		message += "; " + note
+	}
+	if message == err.Error() {
+		return err
+	}
+	return fault.New(fault.CodeOf(err), "%s", message)
+}
+
+// note says where to run the commands that cannot be run here, or is empty.
+func (a *advice) note() string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.elsewhere) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("run each command with --only-at at the site that it names (%s), or first store a token from `access invite operator` there "+
+		"with `tidemark context add NAME --token-file FILE` here", strings.Join(a.elsewhere, ", "))
+}
+
+// flagsOf returns the flags with which another command reaches this command's site, quoted for a shell.
+func (c *cli) flagsOf(to contexts.Context) string {
+	if to.Name != "" {
+		return hints.Words("--"+contextFlag, to.Name)
+	}
+	flags := hints.Place{URL: to.URL()}.Flags()
+	if c.site.urlFile != "" {
+		flags = hints.Words("--nats-url", "@"+absolute(c.site.urlFile))
+	} else if redact.URL(to.URL()) != to.URL() && !c.site.changed("nats-url") { // the password is not printed
+		flags = `--nats-url "$TIDEMARK_NATS_URL"`
+	}
+	if to.Creds != "" {
+		flags += " " + hints.Words("--creds", absolute(to.Creds))
+	}
+	if to.CA != "" {
+		flags += " " + hints.Words("--nats-ca", absolute(to.CA))
+	}
+	return flags
+}
+
+// knownSites is what identifies the site that a command names.
+type knownSites struct {
+	here    overview.Map // zero if the site did not answer
+	stored  []contexts.Context
+	secured bool // this site needs a key or an authority, and so its peers probably do
+}
+
+// lookUpSites asks the site for its peers, on a connection of its own: the command's may be closed already.
+func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites {
+	known := &knownSites{secured: to.Creds != "" || to.CA != ""}
+	s := c.client()
+	defer s.Close()
+	if here, err := s.Outline(ctx); err == nil { // else commands keep the address that they have
+		known.here, known.secured = here, known.secured || here.Site.Endpoint.Auth
+	}
+	store := contexts.UserStore()
+	names, _ := store.Names() // advice does without contexts that cannot be read
+	for _, name := range names {
+		if one, err := store.Load(name); err == nil {
+			known.stored = append(known.stored, one)
+		}
+	}
+	return known
+}
+
+// peer returns the other site that a place names. It fails if that could be either of two.
+func (k *knownSites) peer(at hints.Place) (found overview.PoolPeer, ok bool) {
+	for _, p := range k.here.Peers {
+		if p.SameSite || at.Site != p.Site && !shareAddress(at.URL, p.URL) {
+			continue
+		}
+		if ok && found.Peer.Peer != p.Peer.Peer {
+			return overview.PoolPeer{}, false
+		}
+		found, ok = p, true
+	}
+	return found, ok
+}
+
+// isHere reports whether a place is this site, under the name or an address that it gives itself.
+func (k *knownSites) isHere(at hints.Place) bool {
+	site := k.here.Site
+	switch {
+	case site.UUID == "", slices.ContainsFunc(k.here.Peers, func(p overview.PoolPeer) bool {
+		return !p.SameSite && (at.Site == p.Site || shareAddress(at.URL, p.URL))
+	}):
+		return false
+	case at.URL == "":
+		return at.Site == site.Name
+	}
+	// Releases 0.1.0 and 0.2.0 do not report their addresses, and quote no others than their own and their peers'.
+	return site.Endpoint.URL == "" || shareAddress(at.URL, site.Endpoint.URL)
+}
+
+// flagsFor returns the flags of a command for another site, or "" if it keeps its own. If the command has to be run at
+// that site, onlyAt names it.
+func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
+	p, ok := k.peer(at)
+	if !ok {
+		return "", at.Site
+	}
+	for _, c := range k.stored {
+		same := c.SiteUUID == p.Peer.Peer || c.SiteUUID == "" && shareAddress(c.URL(), p.URL)
+		if same && (c.Role == "" || c.Role == "operator") { // other keys may not repair anything
+			return hints.Words("--"+contextFlag, c.Name), ""
+		}
+	}
+	if at.URL != "" && !k.secured && !strings.Contains(at.URL, "tls://") {
+		return "", ""
+	}
+	onlyAt = p.Site
+	if _, unique := k.peer(hints.Place{Site: p.Site}); !unique || p.Site == k.here.Site.Name {
+		onlyAt = p.Peer.Peer
+	}
+	return hints.Place{Site: onlyAt}.Flags(), onlyAt
+}
+
+// shareAddress reports whether two lists of URLs have one in common, whatever their passwords.
+func shareAddress(a, b string) bool {
+	others := strings.Split(redact.URL(b), ",")
+	return a != "" && slices.ContainsFunc(strings.Split(redact.URL(a), ","), func(url string) bool { return slices.Contains(others, url) })
+}

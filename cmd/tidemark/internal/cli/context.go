@@ -1,0 +1,308 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/auth/invite"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/status/hints"
+)
+
+func newContext(c *cli) *cobra.Command {
+	cmd := group("context", "Store how to reach sites, and choose one",
+		newContextAdd(c), newContextUse(c), newContextList(c), newContextRemove(c), newContextExport(c))
+	cmd.Long = `A context holds a site's addresses, a key and the authority of its certificates under a
+name. Contexts are stored in $XDG_CONFIG_HOME/tidemark, or else in ~/.config/tidemark,
+where only you can read them.
+
+A command uses the first of these, and never a mix of two:
+
+  1. --context NAME
+  2. --nats-url, --creds and --nats-ca, or their variables
+  3. the context that TIDEMARK_CONTEXT names
+  4. the context that 'tidemark context use' has selected
+  5. the site on this machine
+
+The commands serve and demo use no context.`
+	return cmd
+}
+
+// shownContext is a context without its secrets.
+type shownContext struct {
+	Name     string   `json:"name"`
+	Selected bool     `json:"selected"`
+	Site     string   `json:"site,omitempty"`
+	SiteUUID string   `json:"site_uuid,omitempty"`
+	Role     string   `json:"role,omitempty"`
+	URLs     []string `json:"urls"`
+	Creds    string   `json:"creds,omitempty"` // the file's name
+	CA       string   `json:"ca,omitempty"`
+	Error    string   `json:"error,omitempty"` // why it cannot be used
+}
+
+func showContext(store contexts.Store, name string) shownContext {
+	selected, _ := store.Selected() // `context list` reports that error
+	one, err := store.Load(name)
+	shown := shownContext{
+		Name: name, Selected: name == selected, Site: one.Site, SiteUUID: one.SiteUUID, Role: one.Role, URLs: []string{}, Creds: one.Creds, CA: one.CA,
+	}
+	if err != nil {
+		shown.Error = err.Error()
+	} else {
+		shown.URLs = strings.Split(redact.URL(one.URL()), ",")
+	}
+	return shown
+}
+
+func newContextAdd(c *cli) *cobra.Command {
+	var tokenFile string
+	var force bool
+	cmd := &cobra.Command{
+		Use: "add NAME", Short: "Store a context, from a token or from flags", Args: takes(1, 1), SuggestFor: []string{"create", "new", "save"},
+		Long: `Stores a context from the token that 'tidemark access invite' printed. The token's file
+is not needed afterwards. The context is not selected.
+
+For a site with certificates and keys of your own, give --nats-url, --creds and --nats-ca
+instead. The context then refers to those files, and the site is asked for its identity.`,
+		RunE: c.action(func(ctx context.Context, args []string) error {
+			name, store := args[0], contexts.UserStore()
+			if err := contexts.CheckName(name); err != nil {
+				return err
+			}
+			draft, err := c.draftContext(ctx, tokenFile)
+			if err != nil {
+				return err
+			}
+			draft.Name = name
+			if err := store.Add(draft, force); err != nil {
+				return err
+			}
+			if err := refreshExport(store, name); err != nil {
+				return err
+			}
+			shown := showContext(store, name)
+			err = c.Show(shown, func(t *term.Table) {
+				t.Message("added context " + name + ": " + strings.TrimSpace(shown.Role+" at site "+cmp.Or(shown.Site, "unknown")) + ", " + strings.Join(shown.URLs, ","))
+			})
+			if !shown.Selected {
+				c.Infof("give commands --context %s, or select it with `%s`", name, hints.Command("context", "use", name))
+			}
+			return err
+		}),
+	}
+	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` with the token; - is standard input")
+	cmd.Flags().BoolVar(&force, "force", false, "replace a context of that name")
+	return cmd
+}
+
+// refreshExport exports a context again if it was exported before, because the inbox prefix depends on the key.
+func refreshExport(store contexts.Store, name string) error {
+	if !store.IsExported(name) {
+		return nil
+	}
+	one, err := store.Load(name)
+	if err == nil {
+		_, err = store.Export(one, false)
+	}
+	return err
+}
+
+// draftContext returns the context that a token or the connection flags describe.
+func (c *cli) draftContext(ctx context.Context, tokenFile string) (contexts.Draft, error) {
+	switch {
+	case tokenFile != "" && slices.ContainsFunc(connectionFlags(), c.site.changed):
+		return contexts.Draft{}, fault.New(fault.Usage, "a token has its own addresses, key and authority: give --token-file without --nats-url, --creds and --nats-ca")
+	case tokenFile == "" && !c.site.changed("nats-url"):
+		return contexts.Draft{}, fault.New(fault.Usage, "give --token-file with a token from `tidemark access invite`, or --nats-url with any --creds and --nats-ca")
+	case tokenFile == "":
+		return c.draftFromFlags(ctx)
+	case invite.Is(tokenFile):
+		return contexts.Draft{}, fault.New(fault.Usage, "--token-file takes the name of a file, or - for standard input, and not the token itself")
+	}
+	text, err := c.ReadText(tokenFile, invite.TextBytesMax)
+	if err != nil {
+		return contexts.Draft{}, err
+	}
+	token, err := invite.Parse(text)
+	if err != nil {
+		return contexts.Draft{}, err
+	}
+	return contexts.Draft{
+		Context: contexts.Context{URLs: token.URLs, Site: token.Site, SiteUUID: token.UUID, Role: token.Role},
+		Seed:    string(token.Seed), Authority: token.Authority,
+	}, nil
+}
+
+// draftFromFlags ignores the flags' variables, which may hold the key of another site. A site that does not answer is
+// stored without its identity, so that a machine can be prepared first.
+func (c *cli) draftFromFlags(ctx context.Context) (d contexts.Draft, err error) {
+	if err := admin.CheckURL(c.natsURL); err != nil {
+		return d, err
+	}
+	d.URLs = strings.Split(strings.Join(strings.Fields(c.natsURL), ""), ",")
+	if c.site.changed("creds") && c.creds != "" {
+		d.Creds = absolute(c.creds)
+		_, err = keys.Credentials(d.Creds)
+	}
+	if c.site.changed("nats-ca") && c.natsCA != "" && err == nil {
+		d.CA = absolute(c.natsCA)
+		_, err = keys.Trust(d.CA)
+	}
+	if err != nil {
+		return d, fault.New(fault.Usage, "%w", err)
+	}
+	s := admin.New(admin.Config{URL: d.URL(), Creds: d.Creds, CA: d.CA, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts})
+	defer s.Close()
+	site, err := s.Identity(ctx)
+	if err != nil {
+		c.Infof("warning: the site could not be asked for its identity: %v", err)
+	}
+	d.Site, d.SiteUUID = site.Name, site.UUID
+	return d, nil
+}
+
+func newContextUse(c *cli) *cobra.Command {
+	var none bool
+	cmd := &cobra.Command{
+		Use: "use [CONTEXT]", Short: "Select the context that commands use by default", Args: takes(0, 1), SuggestFor: []string{"select", "switch", "unselect"},
+		RunE: c.action(func(_ context.Context, args []string) (err error) {
+			name := strings.Join(args, "")
+			switch {
+			case none == (len(args) == 1):
+				return fault.New(fault.Usage, "name a context, or select none with --none: `tidemark context list` shows them")
+			case none:
+				err = contexts.UserStore().SelectNone()
+			default:
+				err = contexts.UserStore().Select(name)
+			}
+			if err != nil {
+				return err
+			}
+			c.warnOfVariables()
+			return c.Show(map[string]string{"selected": name}, func(t *term.Table) { t.Row("selected " + cmp.Or(name, "no context")) })
+		}),
+	}
+	cmd.Flags().BoolVar(&none, "none", false, "select no context: commands go to the site on this machine")
+	return cmd
+}
+
+// warnOfVariables names the variables that make commands ignore the selection.
+func (c *cli) warnOfVariables() {
+	for _, name := range []string{"TIDEMARK_NATS_URL", "TIDEMARK_CREDS", "TIDEMARK_NATS_CA", contexts.Variable} {
+		if envOr(name, "") != "" {
+			c.Infof("warning: %s is set, and overrides the selection", name)
+		}
+	}
+}
+
+func newContextList(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "list", Short: "List the stored contexts", Args: takes(0, 0),
+		RunE: c.action(func(context.Context, []string) error {
+			store := contexts.UserStore()
+			names, err := store.Names()
+			if err != nil {
+				return err
+			}
+			if selected, err := store.LoadSelected(); err != nil {
+				c.Infof("warning: %v", err)
+			} else if selected.Name != "" {
+				c.warnOfVariables()
+			}
+			all := []shownContext{}
+			for _, name := range names {
+				all = append(all, showContext(store, name))
+			}
+			return c.Show(all, func(t *term.Table) {
+				t.Row("NAME", "SELECTED", "SITE", "ROLE", "URL")
+				for _, one := range all {
+					t.Row(one.Name, yesNo(one.Selected), one.Site, one.Role, cmp.Or(one.Error, strings.Join(one.URLs, ",")))
+				}
+			})
+		}),
+	}
+}
+
+func newContextRemove(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "remove CONTEXT", Short: "Delete a context and the key that it stores", Args: takes(1, 1),
+		Long: `Deletes a context, the key that came with its token, and its export for the nats command.
+The site accepts that key until 'tidemark access revoke' is run there. If the context was
+selected, none is selected afterwards.`,
+		RunE: c.action(func(_ context.Context, args []string) error {
+			name, store := args[0], contexts.UserStore()
+			if err := store.Remove(name); err != nil {
+				return err
+			}
+			if selected, _ := store.Selected(); selected == name { // a damaged selection names no context
+				if err := store.SelectNone(); err != nil {
+					return err
+				}
+				c.Infof("no context is selected now: commands go to the site on this machine")
+			}
+			if err := store.RemoveExport(name); err != nil {
+				return err
+			}
+			return c.ShowRemoved(name)
+		}),
+	}
+}
+
+func newContextExport(c *cli) *cobra.Command {
+	var forNATS, force bool
+	cmd := &cobra.Command{
+		Use: "export [CONTEXT] --nats", Short: "Write a context for the nats command", Args: takes(0, 1),
+		Long: `Writes a context of the same name where the nats command looks for it, so that nats can
+read the site's streams. It has the addresses, the files of key and authority, and the
+inbox prefix without which the site sends that key no replies.
+
+Without CONTEXT it exports what other commands would use. If that is no stored context,
+the export is called tidemark.`,
+		RunE: c.action(func(_ context.Context, args []string) error {
+			if !forNATS {
+				return fault.New(fault.Usage, "say which program the context is for: --nats")
+			}
+			from, err := c.exportedContext(args)
+			if err != nil {
+				return err
+			}
+			file, err := contexts.UserStore().Export(from, force)
+			if err != nil {
+				return err
+			}
+			nats := hints.Words("nats", "--context", from.Name, "stream")
+			return c.ShowVerbatim(map[string]string{"context": from.Name, "file": file}, func(t *term.Table) {
+				t.Line("wrote " + file)
+				t.Line("use it like this:")
+				t.Line("  " + nats + " ls")
+				t.Line("  " + nats + " view LIFECYCLE --translate 'tidemark decode'")
+			})
+		}),
+	}
+	cmd.Flags().BoolVar(&forNATS, "nats", false, "write it for the nats command")
+	cmd.Flags().BoolVar(&force, "force", false, "replace a context of that name that was not exported from here")
+	return cmd
+}
+
+// exportedContext returns the context that args name, or else what a command would use.
+func (c *cli) exportedContext(args []string) (contexts.Context, error) {
+	if len(args) > 0 {
+		return contexts.Load(args[0])
+	}
+	from, err := c.target()
+	if err != nil {
+		return from, err
+	}
+	from.Name, from.Creds, from.CA = cmp.Or(from.Name, "tidemark"), absolute(from.Creds), absolute(from.CA)
+	return from, admin.CheckURL(from.URL())
+}

@@ -1,0 +1,137 @@
+package cli
+
+import (
+	"cmp"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/internal/base/fault"
+)
+
+// The flags that every command but serve has.
+const (
+	contextFlag = "context"
+	onlyAtFlag  = "only-at"
+)
+
+// connectionFlags returns the flags that replace a context.
+func connectionFlags() []string { return []string{"nats-url", "creds", "nats-ca"} }
+
+// siteChoice is what a command line says about its site, besides the connection flags.
+type siteChoice struct {
+	flags   *pflag.FlagSet // those that all commands share
+	own     *pflag.FlagSet // those of the command, which may replace shared ones, as the gateway's do
+	context string
+	onlyAt  string
+	urlFile string // of --nats-url @FILE
+
+	mu     sync.Mutex
+	chosen *contexts.Context // nil until the command needs a site
+	err    error
+}
+
+func (s *siteChoice) register(root *cobra.Command) {
+	s.flags = root.PersistentFlags()
+	s.flags.StringVar(&s.context, contextFlag, "", "`name` of the stored context to use (env "+contexts.Variable+"; default: the selected one)")
+	s.flags.StringVar(&s.onlyAt, onlyAtFlag, "", "refuse to run unless the command reaches this `site`, given by name or UUID")
+	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		s.own = cmd.LocalFlags()
+		if isServe(cmd) && (s.changed(contextFlag) || s.changed(onlyAtFlag)) {
+			return fault.New(fault.Usage, "serve runs a site, and takes neither --context nor --only-at")
+		}
+		if s.changed(onlyAtFlag) && s.onlyAt == "" {
+			return fault.New(fault.Usage, "--only-at is empty: name a site")
+		}
+		return nil
+	}
+}
+
+func isServe(cmd *cobra.Command) bool { return cmd.CommandPath() == "tidemark serve" }
+
+func (s *siteChoice) changed(flag string) bool { return s.flags != nil && s.flags.Changed(flag) }
+
+// checkAlone rejects connection flags next to --context: the result would mix the addresses and keys of two sites.
+func (s *siteChoice) checkAlone() error {
+	if i := slices.IndexFunc(connectionFlags(), s.changed); i >= 0 {
+		return fault.New(fault.Usage, "--context and --%s both say how to reach the site: give one of them", connectionFlags()[i])
+	}
+	return nil
+}
+
+// overridden reports whether a connection flag or its variable is set.
+func (s *siteChoice) overridden() bool {
+	return s.flags == nil || slices.ContainsFunc(connectionFlags(), func(flag string) bool {
+		return s.changed(flag) || s.own != nil && s.own.Changed(flag) || envOr(config.Variable(flag), "") != ""
+	})
+}
+
+// used returns what [cli.target] has returned, and false if it has failed or has not been called.
+func (s *siteChoice) used() (contexts.Context, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.chosen == nil || s.err != nil {
+		return contexts.Context{}, false
+	}
+	return *s.chosen, true
+}
+
+// target returns how the command reaches its site, the same at every call. Its Name is empty unless it is stored.
+func (c *cli) target() (contexts.Context, error) {
+	c.site.mu.Lock()
+	defer c.site.mu.Unlock()
+	if c.site.chosen == nil {
+		to, err := c.chooseTarget()
+		c.site.chosen, c.site.err = &to, err
+	}
+	return *c.site.chosen, c.site.err
+}
+
+// chooseTarget takes the first of: --context, the connection flags and their variables, TIDEMARK_CONTEXT, the selected
+// context, and the flags' defaults. It never combines two of them, so a context's key goes only to its own addresses.
+func (c *cli) chooseTarget() (contexts.Context, error) {
+	switch named := envOr(contexts.Variable, ""); {
+	case c.site.changed(contextFlag):
+		return contexts.Load(c.site.context)
+	case c.site.overridden():
+		return c.flagTarget(), nil
+	case named != "":
+		to, err := contexts.Load(named)
+		if err != nil {
+			err = fault.New(fault.CodeOf(err), "%s: %w", contexts.Variable, err)
+		}
+		return to, err
+	}
+	if to, err := contexts.UserStore().LoadSelected(); err != nil || to.Name != "" {
+		return to, err
+	}
+	return c.flagTarget(), nil
+}
+
+// flagTarget returns what the connection flags and their variables say.
+func (c *cli) flagTarget() contexts.Context {
+	return contexts.Context{URLs: strings.Split(c.natsURL, ","), Creds: c.creds, CA: c.natsCA}
+}
+
+// keyName says where the command's key comes from.
+func (c *cli) keyName() string {
+	to, _ := c.site.used()
+	if to.Name != "" {
+		return "context " + to.Name
+	}
+	return cmp.Or(to.Creds, c.creds, "--nats-url")
+}
+
+// absolute returns a path that means the same in every folder. An empty path stays empty.
+func absolute(path string) string {
+	if full, err := filepath.Abs(path); err == nil && path != "" {
+		return full
+	}
+	return path
+}

@@ -1,0 +1,106 @@
+package term
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/mattn/go-runewidth"
+)
+
+const (
+	// descriptionWidthMin is the narrowest column for descriptions. With less room they go below their names.
+	descriptionWidthMin = 32
+	stackedIndent       = "        "
+)
+
+var (
+	// unbroken matches the spaces before a word, and the word. A span in backquotes, a quoted command or name, and a
+	// command without quotes count as one word. The last ends at an alternative, at a parenthesis or with the text.
+	unbroken = regexp.MustCompile(`^( *)(\(?tidemark [a-z-].*?(?:, or |[;)] |$)|(?:` + "`[^`]*`" + `|'tidemark [^']*'|"[^"]*"|\S)+)`)
+	// nameColumn matches the indented name of a flag or command, up to its description.
+	nameColumn = regexp.MustCompile(`^ +\S+(?: \S+)*  +`)
+	listItem   = regexp.MustCompile(`^(-|\d+\.) `)
+)
+
+// wrap breaks text between words. The first line begins with first, and the others with indent. A word that is longer
+// than a line gets one of its own, and is left to the terminal, which keeps it in one piece when it is copied.
+func wrap(text, first, indent string, width int) string {
+	var out strings.Builder
+	line, empty := first, true
+	for m := unbroken.FindStringSubmatch(text); m != nil; m = unbroken.FindStringSubmatch(text) {
+		word := strings.TrimSuffix(strings.TrimSuffix(m[2], " "), " or")
+		text = text[len(m[1])+len(word):]
+		if !empty && runewidth.StringWidth(line+m[1]+word) > width {
+			out.WriteString(line + "\n")
+			line = indent + word
+		} else {
+			line, empty = line+m[1]+word, false
+		}
+	}
+	return out.String() + line + text
+}
+
+// wrapMessage wraps each line of a message. Width 0 is a pipe or a file, for which nothing changes.
+func wrapMessage(message string, width int) string {
+	if width <= 0 {
+		return message
+	}
+	lines := strings.Split(message, "\n")
+	for i, line := range lines {
+		lines[i] = wrap(line, "", "  ", width)
+	}
+	return strings.Join(lines, "\n")
+}
+
+// wrapHelp fits a help text to a width: paragraphs are filled again, and indented lists keep their columns. Examples
+// stay whole, except for their comments. Width 0 changes nothing.
+func wrapHelp(text string, width int) string {
+	if width <= 0 {
+		return text
+	}
+	indented := func(line string) bool { return strings.HasPrefix(line, " ") || strings.HasPrefix(line, "\t") }
+	var out []string
+	for lines := strings.Split(text, "\n"); len(lines) > 0; {
+		n := 1
+		for n < len(lines) && lines[0] != "" && lines[n] != "" && indented(lines[n]) == indented(lines[0]) && !listItem.MatchString(lines[n]) {
+			n++
+		}
+		block := lines[:n]
+		switch lines = lines[n:]; {
+		case !slices.ContainsFunc(block, func(line string) bool { return runewidth.StringWidth(line) > width }):
+			out = append(out, block...)
+		case indented(block[0]):
+			out = append(out, wrapList(block, width)...)
+		default:
+			out = append(out, wrap(strings.Join(block, " "), "", "", width))
+		}
+	}
+	return strings.Join(out, "\n")
+}
+
+// wrapList wraps indented lines: names with descriptions, or code with comments.
+func wrapList(lines []string, width int) (out []string) {
+	column := 0 // of the descriptions; a single space may follow the longest name
+	for _, line := range lines {
+		column = max(column, len(nameColumn.FindString(line)))
+	}
+	for _, line := range lines {
+		text := strings.TrimLeft(line, " \t")
+		switch comment, isComment := strings.CutPrefix(text, "# "); {
+		case isComment:
+			start := strings.TrimSuffix(line, comment)
+			line = wrap(comment, start, start, width)
+		case strings.HasPrefix(text, "tidemark "), column == 0, len(line) <= column, line[column-1] != ' ':
+		case width-column >= descriptionWidthMin:
+			line = wrap(line[column:], line[:column], strings.Repeat(" ", column), width)
+		default:
+			name := strings.TrimSpace(line[:column])
+			if line = wrap(line[column:], stackedIndent, stackedIndent, width); name != "" {
+				line = "  " + name + "\n" + line
+			}
+		}
+		out = append(out, line)
+	}
+	return out
+}

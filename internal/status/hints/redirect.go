@@ -1,0 +1,97 @@
+package hints
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/redact"
+)
+
+// The flags with which a [Place] names its site.
+const (
+	urlFlag  = "--nats-url"
+	siteFlag = "--only-at"
+)
+
+// Local returns the commands that need no running site. Every other command does.
+func Local() []string {
+	return []string{
+		"serve", "gateway", "demo", "config", "context", "health", "mend", "decode", "bench", "version", "completion", "help",
+		"access key", "access users", "cluster rescue",
+	}
+}
+
+// shellWord matches what [quoted] returns.
+const shellWord = `(?:[\w@%+=:,./-]|'[^']*'|\\')+`
+
+var (
+	// commandStart matches the program's name, the flag and value that name a site, and the command's first word.
+	commandStart = regexp.MustCompile("(?:^|[ `(])(tidemark)(?: (" + urlFlag + "|" + siteFlag + ") (" + shellWord + "))? ([a-z][a-z-]*)")
+	nextWord     = regexp.MustCompile("^ (" + shellWord + ")")
+	// insideName matches a text that ends in the middle of the name of a directory or image, which may contain spaces.
+	insideName = regexp.MustCompile(`/\S*[^\s:,;.] $`)
+)
+
+// Redirect replaces the flags that name the site of each command in a text. flags gets the command's first word and the
+// place that it names, which is zero for the site that printed it. It returns the new flags, quoted for a shell, or ""
+// to leave the command as it is. Commands that are [Local], or have a context or address among their arguments, stay.
+func Redirect(text string, flags func(command string, at Place) string) string {
+	var out strings.Builder
+	for strings.Contains(text, "tidemark ") {
+		m := commandStart.FindStringSubmatchIndex(text)
+		if m == nil {
+			break
+		}
+		start, first := m[2], m[8]
+		words, end := wordsFrom(text, first-1)
+		var at Place
+		if m[4] >= 0 {
+			value := strings.NewReplacer(`\'`, "'", "'", "").Replace(text[m[6]:m[7]])
+			if text[m[4]:m[5]] == urlFlag {
+				at.URL = value
+			} else {
+				at.Site = value
+			}
+		}
+		replacement := ""
+		if needsSite(words) && !insideName.MatchString(text[:start]) {
+			replacement = flags(text[first:m[9]], at)
+		}
+		if replacement == "" {
+			out.WriteString(text[:end])
+		} else {
+			out.WriteString(text[:start] + "tidemark " + replacement + " " + text[first:end])
+		}
+		text = text[end:]
+	}
+	return out.String() + text
+}
+
+// wordsFrom returns the words that follow the space at an offset, up to the next command, and where they end.
+func wordsFrom(text string, offset int) (words []string, end int) {
+	for end = offset; ; {
+		m := nextWord.FindStringSubmatch(text[end:])
+		if m == nil || m[1] == "tidemark" && len(words) > 0 {
+			return words, end
+		}
+		words, end = append(words, strings.TrimRight(m[1], ",.:")), end+len(m[0])
+	}
+}
+
+func needsSite(words []string) bool {
+	line := strings.Join(words, " ") + " "
+	return !slices.ContainsFunc(Local(), func(local string) bool { return strings.HasPrefix(line, local+" ") }) &&
+		!slices.Contains(words, "--context") && !slices.Contains(words, urlFlag)
+}
+
+// WithSite adds --nats-url to the commands in a text that name no site, because the operator may have selected another.
+// It returns the text unchanged if url is empty or has a password.
+func WithSite(url, text string) string {
+	return Redirect(text, func(_ string, at Place) string {
+		if at != (Place{}) || redact.URL(url) != url {
+			return ""
+		}
+		return Place{URL: url}.Flags()
+	})
+}
