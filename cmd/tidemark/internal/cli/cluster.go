@@ -206,7 +206,7 @@ master), SUP (super-root), CA (cache), DU (dummy) and NONE. A position is a numb
 or - for a copy that holds nothing. It may be followed by ! (faulty), (inv) (of another
 history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
 		Args: takes(1, resolveNodesMax),
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: c.action(func(_ context.Context, args []string) error {
 			if masters < 0 || masters > resolveNodesMax {
 				return fault.New(fault.Usage, "--masters %d: it is 0 to %d", masters, resolveNodesMax)
 			}
@@ -220,7 +220,7 @@ history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
 			}
 			shown := resolutionOf(r)
 			return c.Show(shown, shown.rows)
-		},
+		}),
 	}
 	cmd.Flags().IntVar(&masters, "masters", 0, "how many masters the directory is to have (default: those that are given)")
 	return cmd
