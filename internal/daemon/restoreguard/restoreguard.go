@@ -30,6 +30,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -222,7 +223,8 @@ func load(file string) (b guestbook, err error) {
 	return b, nil
 }
 
-// store replaces the file atomically, after syncing its content.
+// store replaces the file atomically and durably. If a power cut brought the old file back, a backup of the same age
+// could be restored unnoticed.
 func (b guestbook) store(file string) error {
 	text, err := json.MarshalIndent(b, "", "  ")
 	if err != nil {
@@ -237,7 +239,10 @@ func (b guestbook) store(file string) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	return os.Rename(f.Name(), file)
+	if err := os.Rename(f.Name(), file); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(filepath.Dir(file))
 }
 
 // identity returns the fields of a user that stay the same when its key is replaced.
