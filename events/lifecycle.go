@@ -99,6 +99,28 @@ const (
 	HistoryRoom    Lifecycle = "history_room"        // there is space again
 )
 
+// Events about operations. Each is published once, by the site that was primary, when the operation is safe. Mark has
+// its position and time. With is the name that the image, the snapshot (IMAGE@SNAPSHOT) or the mark has afterwards, or
+// had last.
+const (
+	ImageWasCreated  Lifecycle = "image_created" // also as a clone
+	ImageWasResized  Lifecycle = "image_resized"
+	ImageWasRenamed  Lifecycle = "image_renamed"
+	ImageWasLinked   Lifecycle = "image_linked"   // it has a further name
+	ImageWasUnlinked Lifecycle = "image_unlinked" // it has lost one of its names
+	ImageWasRestored Lifecycle = "image_restored" // a restore of its directory has reset it, or brought it back
+	ImageWasRemoved  Lifecycle = "image_removed"
+
+	SnapshotWasCreated    Lifecycle = "snapshot_created" // With is @SNAPSHOT for a snapshot of the whole directory
+	SnapshotWasRenamed    Lifecycle = "snapshot_renamed"
+	SnapshotWasRolledBack Lifecycle = "snapshot_rolled_back" // its image has its content again
+	SnapshotWasRemoved    Lifecycle = "snapshot_removed"
+
+	MarkWasCreated       Lifecycle = "mark_created"
+	MarkWasRemoved       Lifecycle = "mark_removed"
+	HistoryWasConfigured Lifecycle = "history_configured" // Detail has the new and the old settings
+)
+
 // lastingEvents maps each event that begins a lasting condition to the event that ends it.
 func lastingEvents() map[Lifecycle]Lifecycle {
 	return map[Lifecycle]Lifecycle{

@@ -350,7 +350,7 @@ func (od *openDirectory) finishOperations(ctx context.Context) error {
 	group.Go(func() error { return od.writer.Run(writing) })
 	group.Go(func() error {
 		defer stop()
-		return ops.NewRunner(inner, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow}).Recover(inner)
+		return ops.NewRunner(inner, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Announce: true}).Recover(inner)
 	})
 	return group.Wait()
 }
@@ -358,11 +358,11 @@ func (od *openDirectory) finishOperations(ctx context.Context) error {
 // recallLeases makes clients deliver their cached writes, and cache no more until release is called. A client that is
 // away keeps its lease, and delivers to the next primary. A failure only causes a warning.
 func (d *directory) recallLeases(ctx context.Context) (release func()) {
-	od, err := d.current()
-	if err != nil {
+	clients := d.admitting.Load()
+	if clients == nil {
 		return func() {}
 	}
-	release, err = od.clientServer.RecallConnected(ctx)
+	release, err := clients.RecallConnected(ctx)
 	if err != nil {
 		d.dir.Log.Warn("the directory is released although clients may still have cached writes", "error", err)
 		return func() {}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
@@ -20,6 +21,7 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/attach"
 	"tidemark/services/journal/internal/ops"
 	"tidemark/services/journal/internal/writer"
 )
@@ -37,6 +39,8 @@ type directory struct {
 	reason events.TagReason // for the first claim
 	rescue rescue
 	health health
+	// admitting is set while an opening admits gateways and programs, which begins before it is ready.
+	admitting atomic.Pointer[attach.Server]
 	// closeErr is why closing could not make the accepted changes safe. It is valid once the directory has ended.
 	closeErr error
 

@@ -293,6 +293,8 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 			return err
 		}
 		od.resumeSessions()
+		d.admitting.Store(od.clientServer)
+		defer d.admitting.Store(nil)
 		receive, err := od.clientServer.Listen(inner)
 		if err != nil {
 			return err
@@ -318,7 +320,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	before := func(ctx context.Context, op ops.Operation) (func(), error) {
 		return od.clientServer.BeforeOperation(ctx, op)
 	}
-	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Before: before, After: od.local.afterOperation})
+	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Before: before, After: od.local.afterOperation, Announce: true})
 	od.local.main = mainJournal{writer: od.writer, operations: od.operations, checks: od.checks, session: od.mirroredSession}
 	od.images, od.snapshots = ops.NewImages(od.operations, od.local), ops.NewSnapshots(od.operations, od.catalog(), od.local)
 	od.jobs = jobs.NewManager(jobs.Config{

@@ -199,7 +199,7 @@ func ErrHeld(c *host.Copy, h clienttable.ClientHold, what string) error {
 }
 
 // WrapWithDirectory prefixes an error with the name of its directory, and returns nil for nil. It keeps an explicit
-// code. Otherwise the code is NotFound for [store.ErrNotFound], and Internal for any other error.
+// code. Otherwise the code is NotFound for [store.ErrNotFound], and that of [fault.CodeOf] for any other error.
 func WrapWithDirectory(name events.DirectoryName, err error) error {
 	var coded *fault.Error
 	switch {
@@ -210,7 +210,7 @@ func WrapWithDirectory(name events.DirectoryName, err error) error {
 	case errors.Is(err, store.ErrNotFound):
 		return fault.New(fault.NotFound, "%s: %w", name, err)
 	}
-	return fault.New(fault.Internal, "%s: %w", name, err)
+	return fault.New(fault.CodeOf(err), "%s: %w", name, err)
 }
 
 // SessionKey identifies what a session has open, and for which client.

@@ -9,6 +9,7 @@
 //	OperationStarted     logged and safe
 //	Operation.Work       only a flatten has any; it runs without the lock, and store.Check validates again
 //	OperationFinished    logged and safe; applying it makes the intent take effect
+//	lifecycle event      queued, and not waited for
 //
 // There are three levels of [Isolation]. A snapshot is Ordered. A resize, a rollback, a removal and a change of
 // features are Exclusive. Most others are Shared.

@@ -88,7 +88,7 @@ type Runner struct {
 	running sync.WaitGroup
 }
 
-// Hooks connect a [Runner] to the other parts of an open directory. Each may be nil.
+// Hooks connect a [Runner] to the other parts of an open directory. Each is optional.
 type Hooks struct {
 	// Allow returns an error if the owner objects to an intent; see [Checks].
 	Allow func(intent events.Event) error
@@ -96,6 +96,9 @@ type Hooks struct {
 	Before func(context.Context, Operation) (after func(), err error)
 	// After is called each time before the lock is released, and so before the caller gets its reply.
 	After func(context.Context)
+	// Announce makes operations emit lifecycle events. It is not set for the journal of local images, which only repeats
+	// operations of the directory's journal.
+	Announce bool
 }
 
 // NewRunner returns a runner that appends through w, the writer of c. Operations run under ctx.
@@ -298,6 +301,7 @@ func (r *Runner) executeInSteps(start events.Entry, intent events.Event, work fu
 // executeAtOnce journals the start and the finish together, without pausing the writer. The start need not be safe
 // first: only the finish changes the store, and it cannot become safe before the start.
 func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before []events.Position) (Outcome, error) {
+	announce := r.announcer(intent, start.Version)
 	started, finish, err := r.writer.LogPair(start, func(started events.Position) events.Entry {
 		return events.Entry{Version: start.Version, Before: before, Event: events.OperationFinished{Started: started}}
 	})
@@ -305,13 +309,16 @@ func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before [
 		r.logFailureLater(started.Position, err)
 		return Outcome{}, err
 	}
-	r.recordFinish(finish)
-	return Outcome{intent, finish.Position, finish.At}, nil
+	return r.recordFinish(intent, finish, announce), nil
 }
 
-func (r *Runner) recordFinish(finish writer.LoggedEntry) {
+// recordFinish follows a finish that is safe. A replay of the journal does not pass here, and so announces nothing.
+func (r *Runner) recordFinish(intent events.Event, finish writer.LoggedEntry, announce func(Outcome)) Outcome {
 	r.lastFinish.Store(uint64(finish.Position))
 	wait.Wake(r.checkpointDue)
+	out := Outcome{intent, finish.Position, finish.At}
+	announce(out)
+	return out
 }
 
 // finish validates the intent again and journals the operation's finish, which makes it take effect. version is zero
@@ -321,12 +328,12 @@ func (r *Runner) finish(started events.Position, intent events.Event, version ev
 	if err != nil {
 		return Outcome{}, err
 	}
+	announce := r.announcer(intent, version)
 	finish, err := r.writer.LogSafe(events.Entry{Version: version, Before: before, Event: events.OperationFinished{Started: started}})
 	if err != nil {
 		return Outcome{}, err
 	}
-	r.recordFinish(finish)
-	return Outcome{intent, finish.Position, finish.At}, nil
+	return r.recordFinish(intent, finish, announce), nil
 }
 
 // AwaitApplied returns when the entry at a position is applied. If that fails, the writer rejects all further changes:

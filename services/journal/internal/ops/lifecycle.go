@@ -1,0 +1,134 @@
+package ops
+
+import (
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
+)
+
+// imagesNamed bounds the images that the event of a directory's snapshot names.
+const imagesNamed = 8
+
+// announcement is a lifecycle event about an operation, without its time and position.
+type announcement struct {
+	what         events.Lifecycle
+	with, detail string
+}
+
+// announcer returns the function that emits an intent's lifecycle events, given its finish. It reads the names now,
+// because the finish may remove them. version is nonzero if a client replays the operation: that was announced when it
+// was first done. The caller holds the operation lock, and has validated the intent.
+func (r *Runner) announcer(intent events.Event, version events.Position) func(Outcome) {
+	var all []announcement
+	if r.hooks.Announce && version == 0 {
+		all = slices.Concat(imageAnnouncements(r.copy.Store, intent), snapshotAnnouncements(r.copy.Store, intent), historyAnnouncements(r.copy.Store, intent))
+	}
+	return func(out Outcome) {
+		for _, a := range all {
+			r.copy.Dir.EmitAt(a.with, a.what, events.Mark{Position: out.Position, Time: out.At}, a.detail)
+		}
+	}
+}
+
+func announce(what events.Lifecycle, with, format string, args ...any) []announcement {
+	return []announcement{{what, with, fmt.Sprintf(format, args...)}}
+}
+
+func imageAnnouncements(st *store.Store, intent events.Event) []announcement {
+	switch e := intent.(type) {
+	case events.ImageCreated:
+		return announce(events.ImageWasCreated, e.Name, "%s", overview.Size(e.Size))
+	case events.ImageCloned:
+		return announce(events.ImageWasCreated, e.Name, "a clone of %s", snapshotName(st, e.Parent, e.Snapshot))
+	case events.ImageResized:
+		if image, ok := st.Image(e.Image); ok && image.Size() != e.Size {
+			return announce(events.ImageWasResized, image.Name(), "from %s to %s", overview.Size(image.Size()), overview.Size(e.Size))
+		}
+	case events.ImageRenamed:
+		return announce(events.ImageWasRenamed, e.To, "from %s", e.From)
+	case events.ImageLinked:
+		return announce(events.ImageWasLinked, e.Name, "to %s", imageName(st, e.Image))
+	case events.ImageUnlinked:
+		return announce(events.ImageWasUnlinked, e.Name, "")
+	case events.ImageRemoved:
+		return announce(events.ImageWasRemoved, imageName(st, e.Image), "")
+	case events.ImageRestored:
+		return announce(events.ImageWasRestored, e.Names[0], "%s", overview.Size(e.Size))
+	}
+	return nil
+}
+
+func snapshotAnnouncements(st *store.Store, intent events.Event) []announcement {
+	switch e := intent.(type) {
+	case events.SnapshotsCreated:
+		names := make([]string, len(e.Images))
+		for i, id := range e.Images {
+			names[i] = imageName(st, id)
+		}
+		if !e.Group && len(names) == 1 {
+			return announce(events.SnapshotWasCreated, names[0]+"@"+e.Name, "")
+		}
+		return announce(events.SnapshotWasCreated, "@"+e.Name, "of %s", overview.Some(names, imagesNamed))
+	case events.SnapshotRenamed:
+		return announce(events.SnapshotWasRenamed, imageName(st, e.Image)+"@"+e.Name, "from %s", snapshotName(st, e.Image, e.Snapshot))
+	case events.SnapshotRolledBack:
+		return announce(events.SnapshotWasRolledBack, snapshotName(st, e.Image, e.Snapshot), "")
+	case events.SnapshotRemoved:
+		return announce(events.SnapshotWasRemoved, snapshotName(st, e.Image, e.Snapshot), "")
+	}
+	return nil
+}
+
+// historyAnnouncements ignores the restore points without a name, which come and go by themselves.
+func historyAnnouncements(st *store.Store, intent events.Event) (all []announcement) {
+	keep, points, _ := st.RestorePoints().Points()
+	switch e := intent.(type) {
+	case events.HistoryConfigured:
+		if e != keep {
+			return announce(events.HistoryWasConfigured, "", "keeps %s; before: %s", retentionText(e), retentionText(keep))
+		}
+	case events.RestorePointSet:
+		if e.Name != "" {
+			return announce(events.MarkWasCreated, e.Name, "")
+		}
+	case events.RestorePointsDropped:
+		for _, p := range points {
+			if p.Name != "" && slices.Contains(e.Points, p.Position) {
+				all = append(all, announce(events.MarkWasRemoved, p.Name, "it was at %v", p.Position)...)
+			}
+		}
+	}
+	return all
+}
+
+func retentionText(h events.HistoryConfigured) string {
+	switch {
+	case h.Keep == 0:
+		return "nothing"
+	case h.KeepBytes == 0:
+		return h.Keep.String()
+	}
+	return fmt.Sprintf("%v, up to %s", h.Keep, overview.Size(h.KeepBytes))
+}
+
+func imageName(st *store.Store, id events.ImageID) string {
+	if image, ok := st.Image(id); ok {
+		return image.Name()
+	}
+	return ""
+}
+
+// snapshotName returns IMAGE@SNAPSHOT.
+func snapshotName(st *store.Store, id events.ImageID, snapshot events.SnapshotID) string {
+	if image, ok := st.Image(id); ok {
+		for _, s := range image.Snapshots() {
+			if s.ID == snapshot {
+				return image.Name() + "@" + s.Name
+			}
+		}
+	}
+	return ""
+}
