@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -25,15 +26,44 @@ const conflictMarkerFile = "refused.json"
 // conflictInfix separates an image's name from the position at which its copy ended.
 const conflictInfix = ".conflict-"
 
-// Metadata keys of an image that stores a client's refused writes: the name of the intended image, and the client.
+// Metadata keys of an image that stores a client's refused writes: the name of the intended image, and the client's ID
+// and name.
 const (
-	ConflictOfKey     = "conflict-of"
-	ConflictClientKey = "conflict-client"
+	ConflictOfKey         = "conflict-of"
+	ConflictClientKey     = "conflict-client"
+	ConflictClientNameKey = "conflict-client-name"
 )
 
 // ConflictName returns the name of the conflict image for the writes to an image that were refused at a position.
 func ConflictName(image string, at events.Position) string {
 	return events.DeriveName(image, conflictInfix+at.String())
+}
+
+// isConflictName reports whether [ConflictName] can have returned a name.
+func isConflictName(name string) bool {
+	i := strings.LastIndex(name, conflictInfix)
+	if i < 0 {
+		return false
+	}
+	_, err := events.ParsePosition(name[i+len(conflictInfix):])
+	return err == nil
+}
+
+// RefusedWrites returns the store's images with refused writes of clients, sorted by name. An operator who renames one
+// has adopted it, so it no longer counts.
+func RefusedWrites(st *store.Store) (all []api.ConflictImage) {
+	for name, image := range st.Named(isConflictName) {
+		if m := image.Metadata(); m[ConflictOfKey] != "" {
+			all = append(all, api.ConflictImage{Image: name, Of: m[ConflictOfKey], Client: cmp.Or(m[ConflictClientNameKey], m[ConflictClientKey])})
+		}
+	}
+	slices.SortFunc(all, func(a, b api.ConflictImage) int { return strings.Compare(a.Image, b.Image) })
+	return all
+}
+
+// AddConflicts adds conflict images to a status, as far as it has room for them.
+func AddConflicts(s *api.Status, images []api.ConflictImage) {
+	s.Conflicts = append(s.Conflicts, images[:min(len(images), api.ConflictImagesMax-len(s.Conflicts))]...)
 }
 
 // conflictMarker is the content of conflictMarkerFile.
@@ -200,6 +230,21 @@ func (c *Conflicts) Names() []string {
 		names = append(names, k.name())
 	}
 	return names
+}
+
+// keptByResync returns the conflict images, except those that [Service.reportDiverged] reports.
+func (c *Conflicts) keptByResync() (all []api.ConflictImage) {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, k := range c.all() {
+		if k.copy.marker.Diverged == nil {
+			all = append(all, api.ConflictImage{Image: k.name(), Of: k.image.Name(), Resync: true})
+		}
+	}
+	return all
 }
 
 // Has reports whether the name belongs to a conflict image or to an image in the trash.

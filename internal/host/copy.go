@@ -198,6 +198,7 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Since = c.Journal.Since()
 	s.Damage, s.Contents = DamageOf(c.Store), &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
+	AddConflicts(s, c.Conflicts.keptByResync())
 	if c.History != nil {
 		s.Retained = c.History.latest.Load()
 	}

@@ -77,7 +77,8 @@ func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
 	s.Tag, s.Jobs = od.claim.Load().Tag, od.jobs.API().Open()
 	clients := od.journalClients()
-	s.Clients = od.res.describeClients(clients, s.Position)
+	s.Clients = od.describeClients(clients, s.Position)
+	host.AddConflicts(s, host.RefusedWrites(od.Store)) // replicas have them too, but cannot remove them
 	s.Replication = od.replication(clients, s.Position)
 	s.Synchronous, s.ClientsStatus = od.syncMirror.Describe(), od.clientServer.Status()
 	for _, c := range od.clientServer.List() {
@@ -89,17 +90,28 @@ func (od *openDirectory) describe(s *api.Status, h *health) {
 }
 
 // describeClients describes the clients of a journal that ends at head.
-func (d *dirResources) describeClients(known []events.PositionCommitted, head events.Mark) []api.Client {
+func (od *openDirectory) describeClients(known []events.PositionCommitted, head events.Mark) []api.Client {
 	clients := []api.Client{}
 	for _, f := range known {
 		clients = append(clients, api.Client{
 			ID: f.Client, Role: f.Role, State: f.State, Position: f.Mark.Position,
 			Entries: head.Entries - min(f.Mark.Entries, head.Entries),
 			Bytes:   head.Bytes - min(f.Mark.Bytes, head.Bytes), Seen: f.At,
-			FullDisk: d.peerCopies.fullDiskAt(f.Site),
+			FullDisk: od.res.peerCopies.fullDiskAt(f.Site), SilentFor: od.silentFor(f),
 		})
 	}
 	return clients
+}
+
+// silentFor returns for how many seconds a client of the journal has been silent, if that is unusually long. It is zero
+// for the copies at this site, which read the journal without contacting its owner.
+func (od *openDirectory) silentFor(f events.PositionCommitted) float64 {
+	if f.Site == od.res.deps.Node.Site.UUID {
+		return 0
+	}
+	now := time.Now()
+	v, _ := od.roster.stats(f.Client, now)
+	return v.seenAt(od.Heads.Journal().LastSeen(f.Client)).silentFor(now, od.timeouts().ReplicaSilence)
 }
 
 // journalView returns the object that answers queries about the directory's journal.
@@ -150,11 +162,10 @@ func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handl
 	})
 	return rpc.Amended(handlers, api.HostSubject(id, api.JournalStatus), func(j *api.JournalState) {
 		config, _ := s.journalConfig(id)
-		clients := s.clients.Others(id)
-		for i := range j.Clients {
-			j.Clients[i].NeverDisconnect = slices.ContainsFunc(clients, func(f events.PositionCommitted) bool {
-				return f.Client == j.Clients[i].ID && config.waitsFor(f.Site)
-			})
+		for _, f := range s.clients.Others(id) {
+			if i := slices.IndexFunc(j.Clients, func(c api.JournalClient) bool { return c.ID == f.Client }); i >= 0 {
+				j.Clients[i].NeverDisconnect, j.Clients[i].SilentFor = config.waitsFor(f.Site), od.silentFor(f)
+			}
 		}
 	})
 }
@@ -307,9 +318,7 @@ func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now
 		r.Bytes = head.Bytes - min(f.Mark.Bytes, head.Bytes)
 		r.Seconds = lag.Seconds()
 	}
-	if quiet := now.Sub(cmp.Or(v.lastSeen, v.watched)); quiet > silence {
-		r.SilentFor = quiet.Seconds()
-	}
+	r.SilentFor = v.silentFor(now, silence)
 	switch {
 	case f.State == events.ClientDisconnected:
 		r.State = api.ReplicaDisconnected
@@ -323,6 +332,14 @@ func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now
 		r.State = api.ReplicaLagging
 	}
 	return r
+}
+
+// silentFor returns the seconds since a client's last contact, or else since its first check. It is zero within silence.
+func (v replicaStats) silentFor(now time.Time, silence time.Duration) float64 {
+	if quiet := now.Sub(cmp.Or(v.lastSeen, v.watched)); quiet > silence {
+		return quiet.Seconds()
+	}
+	return 0
 }
 
 // lag returns an upper bound for the age of the oldest entry that a client lacks.

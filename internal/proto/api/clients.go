@@ -104,6 +104,8 @@ type KnownClient struct {
 	Reason        string          `json:"reason,omitempty"`
 	// RefusedSites are from its [SiteReport], while it is connected.
 	RefusedSites []RefusedSite `json:"refused_sites,omitempty"`
+	// EvictedFrom are the images that it was evicted from, and has not opened since.
+	EvictedFrom []string `json:"evicted_from,omitempty"`
 }
 
 // Gap describes the requests of a client that the journal may lack: those from FromRequest on, which came after a
@@ -136,6 +138,16 @@ type ClientsStatus struct {
 	AbsentClients []KnownClient `json:"absent_clients,omitempty"`
 	// RefusedClients are the connected clients that cannot use another of their sites.
 	RefusedClients []KnownClient `json:"refused_clients,omitempty"`
+	// Evictions are those of the clients that are not evicted as a whole.
+	Evictions []Eviction `json:"evictions,omitempty"`
+}
+
+// Eviction is an image that a client has lost and has not opened since, so that its guest gets errors.
+type Eviction struct {
+	Image  string          `json:"image"`
+	Client events.ClientID `json:"client"`
+	Name   string          `json:"name"`   // of the client
+	Reason string          `json:"reason"` // of the client's latest eviction or refusal
 }
 
 // ClientSetRequest changes the settings that are not nil.

@@ -62,6 +62,8 @@ type JournalClient struct {
 	Seen    events.Instant     `json:"seen"`
 	// NeverDisconnect is set if the journal retains entries for the client at any lag.
 	NeverDisconnect bool `json:"never_disconnect,omitempty"`
+	// SilentFor is as in [Client].
+	SilentFor float64 `json:"seconds_unheard,omitempty"`
 }
 
 // TagEntry is a position in its two parts.

@@ -206,6 +206,8 @@ type Status struct {
 	Since events.Instant `json:"journal_since,omitempty"`
 	// Contents is nil while the copy is not open. Release 0.2.0 sends none.
 	Contents *Contents `json:"contents,omitempty"`
+	// Conflicts are the first [ConflictImagesMax] conflict images that this host can remove.
+	Conflicts []ConflictImage `json:"conflict_images,omitempty"`
 	Replication
 	Damage
 	ClientsStatus
@@ -253,4 +255,15 @@ type Client struct {
 	Seen     events.Instant     `json:"seen"`
 	// FullDisk is [Status.FullDisk] of the client's site, if it is known here.
 	FullDisk string `json:"full_disk,omitempty"`
+	// SilentFor is the time in seconds since a replica's last contact, if that is unusually long.
+	SilentFor float64 `json:"seconds_unheard,omitempty"`
+}
+
+// ShownState returns the state that users see for a client of a journal. The journal waits for a silent client as for
+// any other, so its stored state remains [events.ClientConnected].
+func ShownState(stored events.ClientState, silentFor float64) events.ClientState {
+	if silentFor > 0 && stored != events.ClientDisconnected {
+		return events.ClientState(ReplicaSilent)
+	}
+	return stored
 }

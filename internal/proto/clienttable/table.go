@@ -51,6 +51,9 @@ type Client struct {
 	EvictedAt events.Position `json:"evicted_at,omitzero"`
 	Reason    string          `json:"reason,omitempty"`
 	Refused   uint64          `json:"refused,omitempty"` // requests
+	// EvictedFrom has the version of its eviction from each image. An element lasts until the client opens that image
+	// again, or an operator clears the image. It only informs, so a copy that an older release maintained may lack it.
+	EvictedFrom map[events.ImageID]events.Position `json:"evicted_from,omitempty"`
 }
 
 // Outcome is the result of a request, with the versions that a replay must name.
@@ -119,6 +122,7 @@ func (c *Client) Clone() *Client {
 	}
 	clone := *c
 	clone.Outcomes, clone.Holds = slices.Clone(c.Outcomes), slices.Clone(c.Holds)
+	clone.EvictedFrom = maps.Clone(c.EvictedFrom)
 	return &clone
 }
 
@@ -233,6 +237,9 @@ func (t *Table) applyNotice(n *events.Notice, version events.Position, requested
 			t.Cleared = map[events.ImageID]events.Position{}
 		}
 		t.Cleared[n.Image] = version
+		for _, c := range t.Clients {
+			c.endEviction(n.Image, version)
+		}
 	case events.ClientJoined:
 		if t.Clients == nil {
 			t.Clients = map[events.ClientID]*Client{}
@@ -255,7 +262,7 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 		c.Gap = 0
 	case events.ClientEvicted:
 		c.Evicted, c.EvictedAt, c.Reason, c.Spoiled = true, version, n.Text, c.Spoiled && n.Image != 0
-		c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool { return n.Image == 0 || h.Image == n.Image })
+		c.evict(n.Image, version)
 	case events.RequestRefused:
 		c.Reason, c.Spoiled = n.Text, c.Spoiled || n.Image == 0
 		for i := range c.Holds {
@@ -264,7 +271,37 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 	case events.ImageHeld:
 		c.setHold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version, HandedOver: !requested && n.Mode == events.Reserving})
 		c.Evicted = c.Evicted && (!requested || version < c.EvictedAt || n.Mode == events.Unheld)
+		if requested && n.Mode != events.Unheld && n.Snapshot == 0 {
+			c.endEviction(n.Image, version)
+		}
 	default:
+	}
+}
+
+// evict ends the holds on an image, or on all images if that is zero, and records the images that the client has lost.
+func (c *Client) evict(image events.ImageID, version events.Position) {
+	lost := []events.ImageID{image} // even without a hold: the journal may have lost that
+	c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool {
+		if image == 0 && h.Snapshot == 0 {
+			lost = append(lost, h.Image)
+		}
+		return image == 0 || h.Image == image
+	})
+	for _, id := range slices.DeleteFunc(lost, func(id events.ImageID) bool { return id == 0 }) {
+		if c.EvictedFrom == nil {
+			c.EvictedFrom = map[events.ImageID]events.Position{}
+		}
+		c.EvictedFrom[id] = version
+	}
+}
+
+// endEviction forgets an eviction from an image, unless it came after version, as it does for a replayed request.
+func (c *Client) endEviction(image events.ImageID, version events.Position) {
+	if version >= c.EvictedFrom[image] {
+		delete(c.EvictedFrom, image)
+	}
+	if len(c.EvictedFrom) == 0 {
+		c.EvictedFrom = nil // as after it was stored and loaded
 	}
 }
 
@@ -302,5 +339,8 @@ func (t *Table) Prune(exists func(events.ImageID) bool) {
 	maps.DeleteFunc(t.Cleared, gone)
 	for _, c := range t.Clients {
 		c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool { return !exists(h.Image) })
+		if maps.DeleteFunc(c.EvictedFrom, gone); len(c.EvictedFrom) == 0 {
+			c.EvictedFrom = nil
+		}
 	}
 }

@@ -105,3 +105,32 @@ func TestUnknownClientsAndNoticesChangeNothing(t *testing.T) {
 		t.Errorf("%+v", j.Table)
 	}
 }
+
+func TestEvictionFromAnImageLastsUntilThatImageIsOpenedOrCleared(t *testing.T) {
+	hold := func(j *journal, image events.ImageID, version events.Position) {
+		e := events.Notice{What: events.ImageHeld, Client: me, Image: image, Mode: events.Reserving}.Entry()
+		e.Version, e.Request = version, events.Request{Client: me, Number: j.Clients[me].Last + 1}
+		j.log(e)
+	}
+	for name, c := range map[string]struct {
+		then  func(*journal)
+		lasts bool
+	}{
+		"another image is opened":      {func(j *journal) { hold(j, 3, 0) }, true},
+		"an older opening is replayed": {func(j *journal) { hold(j, 1, events.At(1, 2)) }, true},
+		"another image is cleared":     {func(j *journal) { j.note(events.Notice{What: events.ImageCleared, Image: 2}) }, true},
+		"a clone forgets it":           {func(j *journal) { clone := j.Clone(); clear(clone.Clients[me].EvictedFrom) }, true},
+		"it is opened":                 {func(j *journal) { hold(j, 1, 0) }, false},
+		"it is cleared":                {func(j *journal) { j.note(events.Notice{What: events.ImageCleared, Image: 1}) }, false},
+		"it is removed":                {func(j *journal) { j.Prune(func(id events.ImageID) bool { return id != 1 }) }, false},
+	} {
+		j := joined()
+		hold(j, 1, 0)
+		hold(j, 2, 0)
+		at := j.note(events.Notice{What: events.ClientEvicted, Image: 1})
+		c.then(j)
+		if from := j.Clients[me].EvictedFrom; c.lasts && (len(from) != 1 || from[1] != at) || !c.lasts && from != nil {
+			t.Errorf("%s: %v", name, from)
+		}
+	}
+}

@@ -51,6 +51,8 @@ type Mirror struct {
 	Demoted      bool        `json:"demoted,omitempty"`
 	Outage       *api.Outage `json:"outage,omitempty"`
 	Unpromotable bool        `json:"unpromotable,omitempty"`
+	// Conflicts is as in [api.Status].
+	Conflicts []api.ConflictImage `json:"conflict_images,omitempty"`
 	api.Replication
 	api.Damage
 	api.ClientsStatus
@@ -66,6 +68,8 @@ type Copy struct {
 	Bytes    uint64             `json:"bytes_behind"`
 	Seen     events.Instant     `json:"seen"`
 	FullDisk string             `json:"full_disk,omitempty"` // as in [api.Client]
+	// SilentFor is as in [api.Client].
+	SilentFor float64 `json:"seconds_unheard,omitempty"`
 }
 
 // The states that this package distinguishes.
@@ -157,6 +161,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Clients)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
+		Conflicts: s.Conflicts,
 	}
 	if s.Role == events.Master {
 		m.Description = primaryPrefix + s.State
@@ -177,7 +182,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		m.Description = untilResumed(m.Directory)
 	}
 	for _, c := range s.Clients {
-		m.Nodes = append(m.Nodes, Copy{c.ID, c.Role, c.State, c.Position, c.Entries, c.Bytes, c.Seen, c.FullDisk})
+		m.Nodes = append(m.Nodes, Copy{c.ID, c.Role, api.ShownState(c.State, c.SilentFor), c.Position, c.Entries, c.Bytes, c.Seen, c.FullDisk, c.SilentFor})
 	}
 	if s.Role == events.Slave && len(m.Nodes) == 0 { // a follower lists only its own copy
 		m.Nodes = append(m.Nodes, Copy{

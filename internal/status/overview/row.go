@@ -89,7 +89,7 @@ func (row Row) Warnings() []Warning {
 	if w, unhealthy := row.stateWarning(); unhealthy {
 		found = append(found, w)
 	}
-	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings())
+	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))

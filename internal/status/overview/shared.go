@@ -225,7 +225,7 @@ func (m Mirror) ReplicaRemark() string {
 		if t.state == missing {
 			return "no replica"
 		}
-		all = append(all, "replica "+t.of+" is "+string(t.state))
+		all = append(all, "replica "+t.of+" is "+string(t.state)+m.silenceOf(t))
 	}
 	return strings.Join(all, ", ")
 }

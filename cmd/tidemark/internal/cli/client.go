@@ -61,7 +61,8 @@ name CLIENT. Programs that speak NBD to a node directly are not among them.
   evicted     its rights have ended; writes that it still delivers are refused
 
 COMMITTED is the position of its newest request that is safe. GAP names the
-requests that it may have answered and that the journal lacks.`,
+requests that it may have answered and that the journal lacks. OPEN shows
+IMAGE:evicted for an image that it has lost, and has not opened since.`,
 		RunE: requestClients(c, func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
 			all, err := admin.CallByName[[]api.KnownClient](ctx, s, name, api.ClientList, api.Nothing{})
 			if err != nil {
@@ -88,7 +89,13 @@ func clientRows(t *term.Table, all []api.KnownClient) {
 		if k.LastCommitted != 0 {
 			committed = k.LastCommitted.String()
 		}
-		t.Row(k.ID, k.Name, k.State, away, committed, overview.GapText(k.Gap), overview.OpenImagesText(k.Open), k.Refused, k.Reason)
+		open := slices.Clone(k.Open)
+		if k.State != api.ClientEvicted {
+			for _, image := range k.EvictedFrom {
+				open = append(open, api.OpenImage{Image: image, Mode: api.ClientEvicted})
+			}
+		}
+		t.Row(k.ID, k.Name, k.State, away, committed, overview.GapText(k.Gap), overview.OpenImagesText(open), k.Refused, k.Reason)
 	}
 }
 

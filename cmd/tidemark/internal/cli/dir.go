@@ -46,17 +46,46 @@ func newDirRemove(c *cli) *cobra.Command {
 		Use: "remove POOL/DIR", Short: "Remove a directory that has no images, or a drill", Args: takes(1, 1),
 		Long: `Removes a directory that has no images. A drill, which is the clone of a replica,
 is removed with all that it holds; with --force, so is any directory that
-'tidemark clone --at' has made. Neither is while an NBD client has it open.`,
+'tidemark clone --at' has made. Neither is while an NBD client has it open.
+The directory's marks and history are deleted with it, and the marks are named.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+			marks := c.markNames(ctx, s, name)
 			if _, err := admin.Call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
 				return err
 			}
-			return c.ShowRemoved(name.String())
+			return c.Show(removedDirectory{name.String(), marks}, func(t *term.Table) {
+				t.Row("removed " + name.String())
+				for _, mark := range marks {
+					t.Row("removed its mark " + mark)
+				}
+			})
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove a clone with all its images and snapshots")
 	abandonFlag(cmd, &abandon)
 	return cmd
+}
+
+// removedDirectory is the output of `dir remove`.
+type removedDirectory struct {
+	Removed string   `json:"removed"`
+	Marks   []string `json:"marks,omitempty"`
+}
+
+// markNames returns the marks of a directory that is about to be removed. It leaves half of --timeout for the removal,
+// and ignores errors: the removal reports those that matter, and a directory that no node can open is still removable.
+func (c *cli) markNames(ctx context.Context, s *admin.Client, name events.DirectoryName) (names []string) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout/2)
+	defer cancel()
+	d, err := s.Resolve(ctx, name)
+	if err != nil || d.Role != events.Master {
+		return nil
+	}
+	history, _ := admin.CallHost[api.RetainedHistory](ctx, s, d, api.PastInfo, api.Nothing{})
+	for _, mark := range history.Marks {
+		names = append(names, mark.Name)
+	}
+	return names
 }
 
 func abandonFlag(cmd *cobra.Command, abandon *bool) {
@@ -123,6 +152,9 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 	switch {
 	case err == nil:
 		info.Host = &status
+		for i, client := range status.Clients {
+			status.Clients[i].State = api.ShownState(client.State, client.SilentFor)
+		}
 	case !admin.IsNoResponder(err):
 		return err
 	}
@@ -156,7 +188,7 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("durability:", status.Durability)
 		t.Row("journal:", status.Stream, overview.Size(status.Bytes)+" of "+overview.Size(status.BytesLimit))
 		for _, client := range status.Clients {
-			t.Row("client:", client.ID, client.State, client.Position, overview.Size(client.Bytes)+" behind")
+			t.Row("client:", client.ID, overview.ClientStateText(client.State, client.SilentFor), client.Position, overview.Size(client.Bytes)+" behind")
 		}
 	})
 }

@@ -32,6 +32,14 @@ func newJournal(c *cli) *cobra.Command {
 		},
 		&cobra.Command{
 			Use: "status POOL/DIR", Short: "Show the positions of a journal and its clients", Args: takes(1, 1),
+			Long: `Shows how far a journal reaches, and how far each copy that follows it has
+committed. A client is in one of these states:
+
+  connected     the journal retains the entries that it lacks
+  unheard       the same, but it is a replica that is down, cut off or paused
+  disconnected  the journal no longer waits for it: it needs a resync
+
+SEEN is when the client last reported its position.`,
 			RunE: c.requestDirectory(c.journalStatus),
 		},
 		&cobra.Command{
@@ -85,6 +93,9 @@ func (c *cli) journalStatus(ctx context.Context, s *admin.Client, name events.Di
 		return err
 	}
 	j.Clients = term.List(j.Clients)
+	for i, client := range j.Clients {
+		j.Clients[i].State = api.ShownState(client.State, client.SilentFor)
+	}
 	return c.Show(j, func(t *term.Table) {
 		t.Row("state:", j.State, j.Error)
 		t.Row("minimum:", j.Minimum)
@@ -294,10 +305,11 @@ func describeJournalSettings(t *term.Table, j api.Journal) {
 
 // clientStateText formats a client's state, and whether it is exempt from disconnection.
 func clientStateText(client api.JournalClient) string {
+	text := overview.ClientStateText(client.State, client.SilentFor)
 	if client.NeverDisconnect {
-		return string(client.State) + ", never disconnected"
+		text += ", never disconnected"
 	}
-	return string(client.State)
+	return text
 }
 
 // The following functions parse settings. Zero resets a setting, so they return -1 for "none", "never" and "false": see

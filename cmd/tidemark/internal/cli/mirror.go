@@ -221,11 +221,15 @@ A primary that is set to be synchronous is also synchronous, waiting (its flushe
 
 BEHIND has the entries and bytes that the primary had logged at the last contact. SECONDS is
 the time since this copy was last up to date, which keeps growing while there is no contact.
+At a primary both describe its worst replica, and are 0 while all replicas keep up.
 A first sync or a resync shows what is copied, how fast, and how long the rest takes.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			states, err := s.MirrorStates(ctx, args)
 			if err != nil {
 				return err
+			}
+			for i, m := range states {
+				states[i].Lag = m.ShownLag()
 			}
 			if s.FromLog() {
 				c.Infof("the policy service does not answer: which directories there are was read from the log")

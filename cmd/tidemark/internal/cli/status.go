@@ -181,7 +181,7 @@ func (s siteStatus) directoryRows(t *term.Table) {
 	t.Row(head...)
 	for _, d := range shown {
 		cells := []any{
-			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.Lag), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
+			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
 		}
 		t.Row(cells[:len(head)]...)
 	}

@@ -40,6 +40,12 @@ func (srv *Server) List() []api.KnownClient {
 		for _, h := range c.Holds {
 			known.Open = append(known.Open, api.OpenImage{Image: ops.SubjectName(srv.cfg.Copy, h.Subject), Mode: h.Mode.String()})
 		}
+		for lost := range c.EvictedFrom {
+			if image, ok := srv.cfg.Store.Image(lost); ok {
+				known.EvictedFrom = append(known.EvictedFrom, image.Name())
+			}
+		}
+		slices.Sort(known.EvictedFrom)
 		all = append(all, known)
 	}
 	slices.SortFunc(all, func(a, b api.KnownClient) int {
@@ -63,7 +69,8 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 	return api.ClientDelayed
 }
 
-// Status describes the recovery and the absent clients. It omits clients that were disconnected only a moment ago.
+// Status describes the recovery, the absent clients and the evictions. A client that was disconnected only a moment ago
+// is not absent yet.
 func (srv *Server) Status() (s api.ClientsStatus) {
 	if w := srv.window; w.isOpen.Load() {
 		left := func(t time.Time) float64 { return max(0, time.Until(t).Round(time.Millisecond).Seconds()) }
@@ -78,6 +85,11 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 			s.AbsentClients = append(s.AbsentClients, c)
 		case len(c.RefusedSites) > 0:
 			s.RefusedClients = append(s.RefusedClients, c)
+		}
+		if c.State != api.ClientEvicted { // which covers all its images
+			for _, image := range c.EvictedFrom {
+				s.Evictions = append(s.Evictions, api.Eviction{Image: image, Client: c.ID, Name: c.Name, Reason: c.Reason})
+			}
 		}
 	}
 	return s

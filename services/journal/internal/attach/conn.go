@@ -29,6 +29,7 @@ import (
 type clientConn struct {
 	server      *Server
 	id          events.ClientID
+	name        string
 	incarnation string
 	known       []clientproto.Description // see [api.AttachState]
 	admitted    events.Position           // the journal's end at admission, which the client stores before it sends anything
@@ -64,7 +65,7 @@ type clientConn struct {
 
 func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *clientConn {
 	return &clientConn{
-		server: srv, id: c.ID, incarnation: req.Incarnation, known: req.State.Images, last: c.Last, ended: make(chan struct{}),
+		server: srv, id: c.ID, name: c.Name, incarnation: req.Incarnation, known: req.State.Images, last: c.Last, ended: make(chan struct{}),
 		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
 	}
 }

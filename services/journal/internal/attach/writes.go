@@ -361,6 +361,9 @@ func (cc *clientConn) createConflictImage(ctx context.Context, target clientprot
 		func() (events.Event, error) {
 			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientKey, Value: cc.id.String()}, nil
 		},
+		func() (events.Event, error) { // the client may have left the table when an operator looks
+			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientNameKey, Value: cmp.Or(cc.name, cc.id.String())}, nil
+		},
 	}
 	for _, intend := range intents {
 		if _, err := cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Recovers: true, Intend: intend}); err != nil {

@@ -270,7 +270,7 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 	delay := config.RetryBackoffMin
 	deliverer := softlog.Deliverer{
 		Log: l, Conn: w.cfg.Service.Bus.Conn(), Directory: w.id,
-		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
+		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: api.SoftMasterPrefix + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
 			w.mu.Lock()
 			defer w.mu.Unlock()

@@ -1,0 +1,48 @@
+package overview
+
+import (
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// ShownLag returns a replica's own lag, or at a primary that of its worst replica. A primary sees only checkpoints, so
+// a replica that follows counts only beyond [DefaultRPO]. As at a replica, the seconds grow while there is no contact.
+func (m Mirror) ShownLag() api.Lag {
+	worst := m.Lag
+	for _, r := range m.Replicas {
+		r.Seconds = max(r.Seconds, r.SilentFor)
+		if r.Seconds > worst.Seconds && (r.State != api.ReplicaFollowing || r.Seconds > DefaultRPO.Seconds()) {
+			worst = r.Lag
+		}
+	}
+	return worst
+}
+
+// ClientStateText describes the state of a journal's client, and how long it has been silent.
+func ClientStateText(stored events.ClientState, silentFor float64) string {
+	state := api.ShownState(stored, silentFor)
+	if state == events.ClientDisconnected && silentFor > 0 {
+		state += ", " + events.ClientState(api.ReplicaSilent)
+	}
+	return string(state) + silenceSuffix(silentFor)
+}
+
+// silenceSuffix returns the words that follow "unheard", or "" if there is no silence.
+func silenceSuffix(seconds float64) string {
+	if seconds == 0 {
+		return ""
+	}
+	return " for " + time.Duration(seconds*float64(time.Second)).Round(time.Second).String()
+}
+
+// silenceOf is [silenceSuffix] for a cause that is a silent replica, and "" for any other.
+func (m Mirror) silenceOf(c sharedCause) string {
+	for _, r := range m.Replicas {
+		if r.Site == c.of && r.State == api.ReplicaSilent {
+			return silenceSuffix(r.SilentFor)
+		}
+	}
+	return ""
+}
