@@ -106,7 +106,10 @@ func withTimeouts(t testing.TB, clustered bool) []string {
 		"Notifier": sitetest.Timeouts(t, notifier.DefaultTimeouts()),
 	}
 	if clustered {
-		delete(all, "Notifier") // a take-over needs the default if a node dies before its first lease is stored
+		// A take-over needs the defaults if a node dies before its first lease is stored.
+		notifying := notifier.DefaultTimeouts()
+		notifying.Monitor = sitetest.Timeouts(t, notifying).Monitor
+		all["Notifier"] = notifying
 	}
 	text, _ := json.Marshal(all) // only numbers
 	return append(os.Environ(), "TEST_TIMEOUTS="+string(text))

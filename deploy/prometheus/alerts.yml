@@ -1,5 +1,8 @@
 # Alert rules of Tidemark for Prometheus. What each means and what to do: docs/MONITORING.md, "Alerts".
 # They need no settings: a copy's target is a metric, set with `tidemark mirror set --target-rpo`.
+#
+# Each condition that `tidemark status` can show has a rule at the end. Where a rule before it reports the same cause
+# from a host's own metrics, it yields to that rule through the series ALERTS. So keep all rules in one group, in order.
 groups:
   - name: tidemark
     rules:
@@ -149,4 +152,487 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "the certificate of the {{ $labels.listener }} listener at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook: docs/MONITORING.md#alerts
+      # A target counts as Tidemark's if it has exported tidemark_build_info, or if the name of its job says so. One that
+      # vanishes from Prometheus' targets is reported for an hour.
+      - alert: ProcessDown
+        expr: |-
+          group by (job, instance) (
+            (up == 0 and on (job, instance) last_over_time(tidemark_build_info[7d]))
+            or up{job=~"(?i).*tidemark.*"} == 0
+            or (last_over_time(tidemark_build_info[1h]) unless on (job, instance) up))
+        for: 1m
+        labels: { severity: critical, condition: process_down }
+        annotations:
+          summary: "the node or gateway at {{ $labels.instance }} does not answer"
+          description: "Start the process, or remove it from Prometheus' targets."
+          runbook: docs/MONITORING.md#alerts
+      # A monitor that has stopped assessing, or no notifier at all. One that fails says so itself, as a condition.
+      - alert: MonitoringBlind
+        expr: |-
+          (group by (job, site) (time() - tidemark_conditions_assessed_timestamp_seconds > 90)
+            unless on (job) tidemark_condition{condition="monitoring_blind"})
+          or ((group(tidemark_policy_directories) unless group(tidemark_notifier_instances))
+            unless on () ALERTS{alertname="ProcessDown"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "no notifier assesses the site, so other problems go unreported"
+          description: "Start the notifier service of a node, have Prometheus scrape it, and check its log."
+          runbook: docs/MONITORING.md#alerts
+      - alert: GatewayLoss
+        expr: tidemark_gateway_losses > 0
+        labels: { severity: critical, condition: gateway_loss }
+        annotations:
+          summary: "the gateway at {{ $labels.instance }} has lost writes of {{ $value }} images, whose guests get errors"
+          description: "Check the guests' file systems, then run `tidemark client clear`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: GatewayRefused
+        expr: tidemark_gateway_site_state{state=~"key_refused|certificate_refused"} == 1
+        for: 1m
+        labels: { severity: critical, condition: gateway_refused }
+        annotations:
+          summary: "the gateway at {{ $labels.instance }} cannot use the site at {{ $labels.url }}: {{ $labels.state }}"
+          description: "Give the gateway a key that this site admits, and the site's certificate authority."
+          runbook: docs/MONITORING.md#alerts
+      - alert: GatewayCutOff
+        expr: tidemark_gateway_site_state{state="unreachable"} == 1
+        for: 1m
+        labels: { severity: critical, condition: gateway_cut_off }
+        annotations:
+          summary: "the gateway at {{ $labels.instance }} cannot reach the site at {{ $labels.url }}"
+          description: "Check that site, and the network between them."
+          runbook: docs/MONITORING.md#alerts
+      # The rest is generated from internal/status/condition: go test ./deploy -run TestAlertRules -update
+      - alert: QuorumLost
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="quorum_lost"})
+          unless on () last_over_time(ALERTS{alertname=~"QuorumLost",condition!="quorum_lost"}[1m])
+        for: 30s
+        labels: { severity: critical, condition: quorum_lost }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: too few nodes or masters vote, so nothing is written"
+          description: "Start the missing nodes, or repair the network between them."
+          runbook: docs/MONITORING.md#alerts
+      - alert: MonitoringBlind
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="monitoring_blind"})
+          unless on () last_over_time(ALERTS{alertname=~"MonitoringBlind",condition!="monitoring_blind"}[1m])
+        for: 1m
+        labels: { severity: critical, condition: monitoring_blind }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site cannot be assessed, so other problems go unreported"
+          description: "Start the policy service of a node, and check that the notifier reaches NATS."
+          runbook: docs/MONITORING.md#alerts
+      - alert: SiteRestored
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="site_restored"})
+        labels: { severity: critical, condition: site_restored }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site is older than it was, as after a backup was restored"
+          description: "Run `tidemark access compare`, and undo or accept what it lists."
+          runbook: docs/MONITORING.md#alerts
+      - alert: StoreDamaged
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="store_damaged"})
+        labels: { severity: critical, condition: store_damaged }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: blocks of a NATS store were damaged"
+          description: "Check that node's disk, then remove the folder that status names."
+          runbook: docs/MONITORING.md#alerts
+      - alert: LimitReached
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="limit_reached"})
+        for: 1m
+        labels: { severity: critical, condition: limit_reached }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a process is running out of open files or connections"
+          description: "Raise its limit of open files, and start it again."
+          runbook: docs/MONITORING.md#alerts
+      - alert: CertificateRefused
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="certificate_refused"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_refused"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_refused"}[1m])))
+        labels: { severity: critical, condition: certificate_refused }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: clients refuse a listener's certificate"
+          description: "Replace the certificate's files."
+          runbook: docs/MONITORING.md#alerts
+      - alert: NodeSilent
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="node_silent"})
+          unless on () last_over_time(ALERTS{alertname=~"NodeSilent",condition!="node_silent"}[1m])
+        for: 1m
+        labels: { severity: warning, condition: node_silent }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a service of a node does not answer"
+          description: "Check the host and its log. The node rejoins by itself."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ServerNotVoting
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_not_voting"})
+        for: 1m
+        labels: { severity: critical, condition: server_not_voting }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a node's NATS server does not vote or does not catch up, so one more fault can stop the site"
+          description: "Start all other nodes, and check this node's disk and log."
+          runbook: docs/MONITORING.md#alerts
+      - alert: DiskFull
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="disk_full"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"DirectoryNotServed|ReplicaStalled",condition!="disk_full"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"DirectoryNotServed|ReplicaStalled",condition!="disk_full"}[1m])))
+        for: 30s
+        labels: { severity: critical, condition: disk_full }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a disk is full"
+          description: "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space."
+          runbook: docs/MONITORING.md#alerts
+      - alert: DiskFilling
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="disk_filling"})
+        for: 5m
+        labels: { severity: warning, condition: disk_filling }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a disk is nearly full, or will be soon at the present rate"
+          description: "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space."
+          runbook: docs/MONITORING.md#alerts
+      - alert: TimeoutsDiffer
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="timeouts_differ"})
+        for: 30m
+        labels: { severity: warning, condition: timeouts_differ }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the nodes have different failure timeouts"
+          description: "Restart them one by one with the same --failure-timeout."
+          runbook: docs/MONITORING.md#alerts
+      - alert: CertificateExpires
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="certificate_expires"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_expires"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_expires"}[1m])))
+        labels: { severity: warning, condition: certificate_expires }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a listener's certificate needs renewal"
+          description: "Replace the certificate's files."
+          runbook: docs/MONITORING.md#alerts
+      - alert: DeadLetters
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="dead_letters"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"DeadLetters",condition!="dead_letters"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"DeadLetters",condition!="dead_letters"}[1m])))
+        labels: { severity: warning, condition: dead_letters }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: events could not be delivered to a webhook"
+          description: "Fix the receiver, then run `tidemark webhook dead retry --all`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: OldStore
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="old_store"})
+        for: 1h
+        labels: { severity: info, condition: old_store }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a node started from an older data folder, and has kept that NATS store"
+          description: "Delete the folder that status names, once the node is current."
+          runbook: docs/MONITORING.md#alerts
+      - alert: DirectoryNotServed
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_not_served"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"DirectoryNotServed",condition!="directory_not_served"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"DirectoryNotServed",condition!="directory_not_served"}[1m])))
+        for: 1m
+        labels: { severity: critical, condition: directory_not_served }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory takes no writes at its primary"
+          description: "Follow the advice of `tidemark status`, and check the disk and the log of its node."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ImageSetAside
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="image_quarantined"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ImageSetAside",condition!="image_quarantined"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ImageSetAside",condition!="image_quarantined"}[1m])))
+        labels: { severity: critical, condition: image_quarantined }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: an image is quarantined: this copy can apply no more entries to it"
+          description: "Fix the cause that status names, then resync this copy."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ReadErrors
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="image_unreadable"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ReadErrors",condition!="image_unreadable"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ReadErrors",condition!="image_unreadable"}[1m])))
+        labels: { severity: critical, condition: image_unreadable }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a part of an image cannot be read"
+          description: "Check the disk, then repair the image from another copy."
+          runbook: docs/MONITORING.md#alerts
+      - alert: VerifyMismatch
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="verify_mismatch"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"VerifyMismatch",condition!="verify_mismatch"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"VerifyMismatch",condition!="verify_mismatch"}[1m])))
+        labels: { severity: critical, condition: verify_mismatch }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy differs from its source"
+          description: "Check disks and memory, then run `tidemark mirror verify --repair`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: WritesStranded
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="writes_stranded"})
+        for: 1m
+        labels: { severity: critical, condition: writes_stranded }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: acknowledged writes are missing from their directory, and only one node has them"
+          description: "Copy what you need from the place that status names, then remove it."
+          runbook: docs/MONITORING.md#alerts
+      - alert: DirectoryStalled
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_stalled"})
+          unless on () last_over_time(ALERTS{alertname=~"DirectoryStalled",condition!="directory_stalled"}[1m])
+        for: 1m
+        labels: { severity: critical, condition: directory_stalled }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: no node hosts a directory"
+          description: "Start a node that has its copy."
+          runbook: docs/MONITORING.md#alerts
+      - alert: DirectoryError
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_error"})
+        for: 1m
+        labels: { severity: critical, condition: directory_error }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory is in use but reports an error, such as two copies that follow under one name"
+          description: "Follow the advice of `tidemark status`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: CopyFaulty
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="copy_faulty"})
+          unless on () last_over_time(ALERTS{alertname=~"CopyFaulty",condition!="copy_faulty"}[1m])
+        for: 5m
+        labels: { severity: warning, condition: copy_faulty }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy inside the site is faulty or its node is gone, so one more fault may stop writes"
+          description: "Bring the node or its disk back. `tidemark cluster status` says what is wrong."
+          runbook: docs/MONITORING.md#alerts
+      - alert: DirectoryMoving
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_moving"})
+        for: 10m
+        labels: { severity: warning, condition: directory_moving }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory or one of its copies is not where it should be yet"
+          description: "Wait. If it lasts, `tidemark mirror dirmap` says what it waits for."
+          runbook: docs/MONITORING.md#alerts
+      - alert: JobPaused
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="job_paused"})
+        for: 1m
+        labels: { severity: warning, condition: job_paused }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: an error has paused a job"
+          description: "Fix the cause, then resume or cancel the job."
+          runbook: docs/MONITORING.md#alerts
+      - alert: JournalNearlyFull
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="journal_nearly_full"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"JournalNearlyFull",condition!="journal_nearly_full"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"JournalNearlyFull",condition!="journal_nearly_full"}[1m])))
+        for: 1m
+        labels: { severity: critical, condition: journal_nearly_full }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a journal is nearly full"
+          description: "Run `tidemark journal status` to see which copy it waits for."
+          runbook: docs/MONITORING.md#alerts
+      - alert: HistoryShrinking
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="history_nearly_full"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"HistoryShrinking",condition!="history_nearly_full"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"HistoryShrinking",condition!="history_nearly_full"}[1m])))
+        for: 10m
+        labels: { severity: warning, condition: history_nearly_full }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a history is short of space, so its oldest part is dropped early"
+          description: "Give it more space, or keep less, with `tidemark history set`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: StrayFiles
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="stray_files"})
+        for: 1m
+        labels: { severity: warning, condition: stray_files }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy has files that its metadata do not know"
+          description: "Put the newer meta.db back, or delete the files if all images are as they should be."
+          runbook: docs/MONITORING.md#alerts
+      - alert: SplitBrain
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="split_brain"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"SplitBrain",condition!="split_brain"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"SplitBrain",condition!="split_brain"}[1m])))
+        labels: { severity: critical, condition: split_brain }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: two sites hold different histories of a directory"
+          description: "Choose a history. `tidemark status` prints the commands for each choice."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ReplicaUnheard
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_unheard"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaUnheard",condition!="replica_unheard"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ReplicaUnheard",condition!="replica_unheard"}[1m])))
+        for: 1m
+        labels: { severity: critical, condition: replica_unheard }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a site that holds replicas is silent"
+          description: "Start that site, repair the link, or resume the replica if it is paused."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ReplicaStalled
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_stalled"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaStalled",condition!="replica_stalled"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ReplicaStalled",condition!="replica_stalled"}[1m])))
+        for: 1m
+        labels: { severity: critical, condition: replica_stalled }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica here does not follow its primary"
+          description: "Check the link and each site up to the primary. Take over if the primary is gone for good."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ReplicaDisconnected
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_disconnected"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaDisconnected|ReplicaStalled",condition!="replica_disconnected"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ReplicaDisconnected|ReplicaStalled",condition!="replica_disconnected"}[1m])))
+        for: 30s
+        labels: { severity: critical, condition: replica_disconnected }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the journal no longer keeps what a replica needs"
+          description: "Run `tidemark mirror resync` at the replica's site."
+          runbook: docs/MONITORING.md#alerts
+      - alert: PeerUnreachable
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="peer_unreachable"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaUnheard|ReplicaStalled",condition!="peer_unreachable"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ReplicaUnheard|ReplicaStalled",condition!="peer_unreachable"}[1m])))
+        for: 1m
+        labels: { severity: critical, condition: peer_unreachable }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: this site and a peer cannot reach each other in both directions"
+          description: "Check that the peer runs, the network, and the address that each site advertises."
+          runbook: docs/MONITORING.md#alerts
+      - alert: SynchronousWaiting
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="synchronous_waiting"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"SynchronousWaiting",condition!="synchronous_waiting"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"SynchronousWaiting",condition!="synchronous_waiting"}[1m])))
+        for: 30s
+        labels: { severity: critical, condition: synchronous_waiting }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: flushes wait for another site"
+          description: "Bring a replica back, or let the directory degrade."
+          runbook: docs/MONITORING.md#alerts
+      - alert: SynchronousDegraded
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="synchronous_degraded"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"SynchronousDegraded",condition!="synchronous_degraded"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"SynchronousDegraded",condition!="synchronous_degraded"}[1m])))
+        for: 30s
+        labels: { severity: critical, condition: synchronous_degraded }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: flushes of a synchronous directory are safe at one site only"
+          description: "Bring a replica back."
+          runbook: docs/MONITORING.md#alerts
+      - alert: CopySyncing
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="copy_syncing"})
+        for: 6h
+        labels: { severity: warning, condition: copy_syncing }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy is being made, and cannot take over yet"
+          description: "Wait. If it lasts, check the link, the disk and the bandwidth limit."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ReplicaBehind
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_lagging"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaBehind|RPOExceeded",condition!="replica_lagging"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ReplicaBehind|RPOExceeded",condition!="replica_lagging"}[1m])))
+        for: 1m
+        labels: { severity: warning, condition: replica_lagging }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica lags more than is allowed"
+          description: "Check the link and the replica's disk."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ReplicaMissing
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_missing"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaMissing",condition!="replica_missing"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"ReplicaMissing",condition!="replica_missing"}[1m])))
+        for: 5m
+        labels: { severity: warning, condition: replica_missing }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory of a mirrored pool has no replica"
+          description: "Run `tidemark mirror add` at the site that is to keep the replica."
+          runbook: docs/MONITORING.md#alerts
+      - alert: PrimaryMissing
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="primary_missing"})
+        for: 5m
+        labels: { severity: warning, condition: primary_missing }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory was demoted, and no site is its primary"
+          description: "Run `tidemark mirror promote` at the site that is to take writes."
+          runbook: docs/MONITORING.md#alerts
+      - alert: MirroringEnded
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="mirroring_ended"})
+        labels: { severity: warning, condition: mirroring_ended }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a peer has ended the mirroring of a pool"
+          description: "Import a new token, or remove the peer here too."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ClientAwaited
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_awaited"})
+        for: 5m
+        labels: { severity: warning, condition: client_awaited }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway is away, and may hold answered writes that the directory lacks"
+          description: "Start the gateway, or evict it if it is gone for good."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ClientEvicted
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_evicted"})
+        for: 1m
+        labels: { severity: warning, condition: client_evicted }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a running gateway was evicted from an image, so its guest gets errors"
+          description: "Have the guest reopen the image, or run `tidemark client clear`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: WritesRefused
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="writes_refused"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"WritesRefused",condition!="writes_refused"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"WritesRefused",condition!="writes_refused"}[1m])))
+        labels: { severity: warning, condition: writes_refused }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: writes of a gateway or a soft master were refused, and kept in a conflict image"
+          description: "Copy what you need from the conflict image, then remove it and clear the client."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ConflictImage
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="conflict_image"})
+          unless on (directory) (last_over_time(ALERTS{alertname=~"WritesRefused",condition!="conflict_image"}[1m])
+            or count(last_over_time(ALERTS{alertname=~"WritesRefused",condition!="conflict_image"}[1m])))
+        for: 1m
+        labels: { severity: warning, condition: conflict_image }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a conflict image holds writes that its image lacks"
+          description: "Copy what you need from it, then remove it."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ClientAway
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_away"})
+        for: 1d
+        labels: { severity: info, condition: client_away }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway is away, and holds no writes"
+          description: "Start it, or evict and clear it if it is gone for good."
           runbook: docs/MONITORING.md#alerts

@@ -80,7 +80,7 @@ func All() []Condition {
 
 func siteRows() []Condition {
 	return []Condition{{
-		Name: QuorumLost, Rank: Grave, From: Map, Alert: "QuorumLost", For: 30 * time.Second, Overlaps: []string{"DirectoryNotServed"},
+		Name: QuorumLost, Rank: Grave, From: Map, Alert: "QuorumLost", For: 30 * time.Second,
 		Summary: "too few nodes or masters vote, so nothing is written",
 		Do:      "Start the missing nodes, or repair the network between them.",
 	}, {
@@ -281,8 +281,8 @@ func processRows() []Condition {
 		Do:      "Check the guests' file systems, then run `tidemark client clear`.",
 	}, {
 		Name: GatewayRefused, Rank: Broken, From: Scrapes, Alert: "GatewayRefused", For: time.Minute,
-		Summary: "a site refuses a gateway's key",
-		Do:      "Give the gateway a key that this site admits.",
+		Summary: "a site refuses a gateway's key, or the gateway refuses the site's certificate",
+		Do:      "Give the gateway a key that this site admits, and the site's certificate authority.",
 	}, {
 		Name: GatewayCutOff, Rank: Broken, From: Scrapes, Alert: "GatewayCutOff", For: time.Minute,
 		Summary: "a gateway cannot reach one of its sites",

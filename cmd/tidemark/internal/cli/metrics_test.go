@@ -91,7 +91,14 @@ func (s scrape) checkExpression(t *testing.T, where, expression string) {
 }
 
 func (s scrape) selects(v *parser.VectorSelector) bool {
-	for _, series := range s[v.Name] {
+	name := v.Name
+	switch {
+	case name == "up", name == "ALERTS", strings.HasPrefix(name, "tidemark_gateway_"): // not of a site
+		return true
+	case name == "tidemark_condition": // a healthy site exports only the counts
+		name = "tidemark_conditions"
+	}
+	for _, series := range s[name] {
 		all := true
 		for _, m := range v.LabelMatchers {
 			all = all && (m.Name == model.MetricNameLabel || m.Matches(series.Get(m.Name)))
@@ -190,12 +197,15 @@ func deployed(t *testing.T, path ...string) []byte {
 	return text
 }
 
-// checkRules checks every alert rule, and that the handbook says what to do about it.
+// checkRules checks every alert rule, and that it or the handbook says what to do about it.
 func checkRules(t *testing.T, all scrape) {
 	t.Helper()
 	var file struct {
 		Groups []struct {
-			Rules []struct{ Alert, Expr, For string }
+			Rules []struct {
+				Alert, Expr, For string
+				Annotations      struct{ Description string }
+			}
 		}
 	}
 	if err := yaml.Unmarshal(deployed(t, "prometheus", "alerts.yml"), &file); err != nil {
@@ -213,7 +223,7 @@ func checkRules(t *testing.T, all scrape) {
 			if _, err := time.ParseDuration(r.For); r.For != "" && err != nil {
 				t.Errorf("%s: %v", r.Alert, err)
 			}
-			if !strings.Contains(string(handbook), r.Alert) {
+			if r.Annotations.Description == "" && !strings.Contains(string(handbook), r.Alert) {
 				t.Errorf("docs/MONITORING.md does not say what to do about %s", r.Alert)
 			}
 		}
@@ -227,7 +237,7 @@ func checkRules(t *testing.T, all scrape) {
 		}
 	}
 	for _, m := range regexp.MustCompile("`(tidemark_[a-z_]+)`").FindAllStringSubmatch(string(handbook), -1) {
-		if len(all[m[1]]) == 0 && len(all[m[1]+"_count"]) == 0 {
+		if !all.selects(&parser.VectorSelector{Name: m[1]}) && len(all[m[1]+"_count"]) == 0 {
 			t.Errorf("docs/MONITORING.md names %s, which is not exported", m[1])
 		}
 	}
