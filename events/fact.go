@@ -23,7 +23,7 @@ const factFields = 3
 func allFacts() []Fact {
 	return []Fact{
 		&PoolCreated{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{},
-		&TokenCreated{}, &PeerAdded{}, &PeerRemoved{}, &SiteNumbered{},
+		&TokenCreated{}, &PeerAdded{}, &PeerRemoved{}, &SiteNumbered{}, &KeyInvited{}, &KeyRevoked{},
 		&DirectoryCreated{}, &DirectoryTracked{}, &DirectoryRemoved{}, &DirectoryMapped{},
 		&PromotionRequested{}, &DemotionRequested{}, &RoleChangeRefused{}, &DirectoryForgotten{},
 		&DirectoryConfigured{}, &ResyncRequested{}, &PromotionProposed{}, &PromotionWithdrawn{}, &RemovalRefused{},

@@ -22,6 +22,8 @@ func sampleFacts() []Fact {
 	return []Fact{
 		&PoolCreated{Pool: "vms", At: sampleInstant},
 		&PoolRemoved{Pool: "vms", At: sampleInstant},
+		&KeyInvited{Name: "gateway-1", Role: "gateway", Key: "UABC", At: sampleInstant},
+		&KeyRevoked{Name: "gateway-1", Key: "UABC", At: sampleInstant},
 		&MirrorEnabled{Pool: "vms", At: sampleInstant},
 		&MirrorDisabled{Pool: "vms", At: sampleInstant},
 		&TokenCreated{Pool: "vms", Token: "t1", SecretHash: []byte{0, 1, 0xfe, 0xff}, Expires: sampleInstant + 1, At: sampleInstant},

@@ -124,6 +124,23 @@ var attempts = []struct {
 		append(ofHolder(api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ImageRemove, api.DirectoryStatus),
 			api.SiteInfo, api.DirectoryCreate, "$JS.API.STREAM.NAMES", "tidemark.journal.east."+mine+".entries", "_INBOX.x.y"),
 	},
+	{
+		grants.Driver("east"),
+		append(ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ImageCreate, api.ImageRemove), api.DirectoryCreate, api.DirectoryClone),
+		append(ofHolder(api.JournalReset, api.SyncBegin, api.PastRestore, api.ClientSet),
+			api.PeerToken, api.MirrorPromote, api.MirrorDemote, api.PoolRemove, api.AccessInvite, api.AccessList, api.AccessRevoke, api.AccessAdmitted,
+			"$JS.API.STREAM.INFO.POOLS", "$JS.API.CONSUMER.CREATE.JOURNAL_a.c", "tidemark.pool.key_invited", "_INBOX.x.y"),
+	},
+	{grants.Monitor("east"), nil, []string{api.AccessInvite, api.AccessList, api.AccessRevoke, api.AccessAdmitted}},
+	{
+		grants.Operator("east"),
+		[]string{ // what the stock nats command requests to list, describe and view streams
+			"$JS.API.STREAM.LIST", "$JS.API.STREAM.NAMES", "$JS.API.STREAM.INFO.POOLS", "$JS.API.STREAM.MSG.GET.POOLS", "$JS.API.DIRECT.GET.POOLS",
+			"$JS.API.CONSUMER.NAMES.POOLS", "$JS.API.CONSUMER.LIST.POOLS", "$JS.API.CONSUMER.CREATE.POOLS.pager.tidemark.pool.x",
+			"$JS.API.CONSUMER.MSG.NEXT.POOLS.pager", "$JS.ACK.POOLS.pager.1.1.1.1.1", "$JS.API.CONSUMER.DELETE.POOLS.pager",
+		},
+		[]string{"tidemark.pool.key_invited", "$JS.API.STREAM.PURGE.POOLS", "$JS.API.STREAM.MSG.DELETE.POOLS"},
+	},
 	{grants.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientList)},
 	{grants.Service("east", grants.Journal), ofHolder(api.PastClone), ofHolder(api.PastRestore, api.PastSet)},
 	{grants.Service("east", grants.Policy), ofHolder(api.SessionList), ofHolder(api.PastClone)},

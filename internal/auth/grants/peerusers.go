@@ -22,12 +22,13 @@ const joinGrace = 10 * time.Second
 // joinGrace.
 const formerPeerRetention = 30 * 24 * time.Hour
 
-// PeerUsers are the users admitted from outside: peers and the bearers of open tokens. It is a fold of the streams
-// POOLS and DIRECTORIES, which may interleave in any way.
+// PeerUsers are the users admitted from outside: peers, the bearers of open tokens, and invited keys. It is a fold of
+// the streams POOLS and DIRECTORIES, which may interleave in any way.
 type PeerUsers struct {
 	site        string
 	pools       map[string]*poolUsers
 	directories map[events.DirectoryID]events.DirectoryName
+	invited     Invited
 }
 
 type poolUsers struct {
@@ -89,6 +90,7 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 		delete(u.directories, f.Directory)
 	default:
 		u.evolvePeers(fact)
+		u.invited.Evolve(fact)
 	}
 }
 
@@ -221,15 +223,21 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 			}
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(in)) {
-		users = append(users, in[key].user(key))
+	all := u.invited.users(u.site)
+	for key, g := range in {
+		if _, invited := all[key]; !invited { // a peer that names an invited key must not change that key's grant
+			all[key] = g.user(key)
+		}
 	}
-	return users, next
+	return slices.SortedFunc(maps.Values(all), func(a, b User) int { return cmp.Compare(a.Key, b.Key) }), next
 }
 
-// List returns the peers and the tokens that are open at a time, with or without a key.
+// List returns the invited keys, and the peers and the tokens that are open at a time, with or without a key.
 func (u *PeerUsers) List(now events.Instant) []api.Principal {
 	var all []api.Principal
+	for _, k := range u.invited.List() {
+		all = append(all, api.Principal{Kind: api.KindInvited, Name: k.Name, Key: k.Key})
+	}
 	for _, name := range slices.Sorted(maps.Keys(u.pools)) {
 		p := u.pools[name]
 		for _, id := range slices.Sorted(maps.Keys(p.peers)) {

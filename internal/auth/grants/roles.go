@@ -169,6 +169,7 @@ func Operator(string) Grant {
 		Name: "operator",
 		Publish: slices.Concat(readSubjects(anyStream), []string{
 			jsAPI + "STREAM.NAMES", jsAPI + "STREAM.LIST", jsAPI + "INFO",
+			jsAPI + "CONSUMER.NAMES.*", jsAPI + "CONSUMER.LIST.*", jsAPI + "DIRECT.GET.>", // for the stock nats command
 			api.Requests, rpc.PaceSubjects,
 		}),
 		DenyPublish: []string{api.LogSync, api.PeerJoin},
@@ -187,7 +188,7 @@ func Monitor(string) Grant {
 }
 
 // UserSync returns the grant of the process that keeps the users of an external NATS server up to date (package
-// usersync). It reads the peers of each pool, and publishes no fact.
+// usersync). It reads the peers of each pool and the invited keys, and publishes no fact.
 func UserSync(string) Grant {
 	return Grant{
 		Name: "gate", Publish: each(restrictedRead, events.StreamPools, events.StreamDirectories),
@@ -205,6 +206,22 @@ func Gateway(string) Grant {
 			api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientConn+"*"),
 		},
 	}
+}
+
+// Driver returns the grant of a volume driver: that of a gateway, and the requests that manage directories, images and
+// snapshots, and evict clients. It reads no stream, and changes no pool, peer, key or role.
+func Driver(site string) Grant {
+	volumes := Grant{Publish: []string{api.SiteInfo, api.PoolList, api.DirectoryCreate, api.DirectoryClone, api.DirectoryRemove}}
+	for _, request := range []string{
+		api.DirectoryStatus, api.ImageCreate, api.ImageInfo, api.ImageResize, api.ImageRemove, api.ImageClone, api.ImageFlatten,
+		api.MetadataList, api.MetadataSet, api.MetadataUnset,
+		api.SnapCreate, api.SnapList, api.SnapRemove, api.SnapProtect, api.SnapUnprotect,
+		api.PastInfo, api.PastFind, api.JobList, api.JobInfo, api.JobWait, // for clones
+		api.ClientList, api.ClientEvict,
+	} {
+		volumes.Publish = append(volumes.Publish, api.HostSubject("*", request))
+	}
+	return Join(RoleDriver, Gateway(site), volumes)
 }
 
 // Directory is a directory that a peer may follow.

@@ -53,7 +53,8 @@ type Token struct {
 	// Authority holds the certificates in PEM that are trusted for this site alone. If it is empty, the site uses no TLS,
 	// or certificates that the system trusts.
 	Authority string `json:"authority,omitempty"`
-	Seed      Secret `json:"seed"` // of the key
+	// Seed is that of the key. It is empty if the site requires no keys.
+	Seed Secret `json:"seed,omitempty"`
 }
 
 // Secret is text that logs and errors must not show.
@@ -68,8 +69,13 @@ func (Secret) GoString() string { return "(hidden)" }
 // URL returns all addresses in the form that a NATS client takes.
 func (t Token) URL() string { return strings.Join(t.URLs, ",") }
 
-// Key returns the token's key.
-func (t Token) Key() (*keys.Key, error) { return keys.Parse([]byte(t.Seed)) }
+// Key returns the token's key, or nil if it has none.
+func (t Token) Key() (*keys.Key, error) {
+	if t.Seed == "" {
+		return nil, nil //nolint:nilnil // the site requires no key
+	}
+	return keys.Parse([]byte(t.Seed))
+}
 
 // Encode returns the token as one line, without a newline. It refuses a token that [Parse] would refuse.
 func (t Token) Encode() (string, error) {
@@ -99,7 +105,7 @@ func Is(text string) bool { return marker().MatchString(unwrap(text)) }
 func marker() *regexp.Regexp { return regexp.MustCompile(family + `[0-9]{1,3}\.`) }
 
 // Parse finds the token in a text as people paste and save it: wrapped, indented, quoted, between other lines, or in
-// the output of --json. Its errors have the code [fault.Usage].
+// the output of -o json. Its errors have the code [fault.Usage].
 func Parse(text string) (Token, error) {
 	t, err := parse(text)
 	if err != nil {

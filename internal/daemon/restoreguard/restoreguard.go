@@ -287,6 +287,10 @@ func newChange(g api.Principal, change string) api.AccessChange {
 		do = "stop the process, delete the file of the key in its data folder, and start it; its peers do not know the new one: remove each peer at both sites, and import a new token"
 	case g.Kind == api.KindOwnUser:
 		do = "stop the process, delete the file of the key in its data folder, and start it"
+	case g.Kind == api.KindInvited && change == api.AccessMissing:
+		do = "invite it again, or leave it out"
+	case g.Kind == api.KindInvited:
+		do = hints.Command("access", "revoke", g.Name)
 	case g.Kind == api.KindToken:
 		do = "its bearer can join until it expires: then check " + hints.Command("mirror", "peer", "list", g.Pool)
 	case change == api.AccessAdded:

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -316,10 +317,12 @@ func (rem remnant) describeLoss() string {
 // directory. If a pool's creation is lost, its surviving facts are repeated after the new one.
 func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instant) []events.Fact {
 	rem := s.streams[events.StreamPools]
-	p.addLost("%s of stream %s: peers, tokens, mirroring and placement that were set there, and whether peers or tokens were taken back", rem.describeLoss(), rem.Name)
+	p.addLost("%s of stream %s: peers, tokens, invited keys, mirroring and placement that were set there, and whether peers, tokens or keys were taken back", rem.describeLoss(), rem.Name)
 	facts := []events.Fact{self}
 	exists, surviving := map[string]bool{}, map[string][]events.Fact{}
+	var invited grants.Invited
 	rem.facts(func(fact events.Fact) {
+		invited.Evolve(fact)
 		switch f := fact.(type) {
 		case *events.PoolCreated:
 			exists[f.Pool] = true
@@ -342,6 +345,9 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 		}
 		facts = append(append(facts, &events.PoolCreated{Pool: pool, At: now}), surviving[pool]...)
 		p.addRestored("pool %s, with %s", pool, cmp.Or(map[bool]string{true: "what can still be read of its settings"}[len(surviving[pool]) > 0], "no peers"))
+	}
+	for _, k := range invited.List() {
+		p.addRestored("invited key %s, unless it had been revoked: see `tidemark access list`", k.Name)
 	}
 	for name := range s.peers() {
 		p.addRestored("peer %s, unless it had been removed: see `tidemark mirror peer list`", name)

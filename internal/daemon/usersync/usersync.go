@@ -1,6 +1,6 @@
 // Package usersync keeps the users of a running NATS server in step with the site's control streams. A peer is admitted
-// while it is a peer, and the bearer of a token until the token is used, expires or is revoked. Package grants decides
-// the permissions.
+// while it is a peer, and the bearer of a token until the token is used, expires or is revoked. An invited key is
+// admitted until it is revoked. Package grants decides the permissions.
 package usersync
 
 import (
@@ -36,13 +36,11 @@ const (
 // retryDelay is the wait after the server has rejected an update.
 const retryDelay = time.Second
 
-// Run admits the site's own users at once, and then keeps its peer users in step with the control streams until ctx
-// ends. It returns an error if the first update fails or a stream cannot be followed. Later updates are retried.
+// Run keeps the server's users in step with the control streams until ctx ends: own, and the users that the streams
+// admit. It leaves the server as it is until it has read them. It returns an error if a stream cannot be followed, and
+// retries an update that fails.
 func Run(ctx context.Context, b *bus.Bus, server Server, site string, own []grants.User, log *slog.Logger) error {
 	s := &syncer{server: server, own: own, log: log, peerUsers: grants.NewPeerUsers(site), changed: make(chan struct{}, 1)}
-	if err := server.SetUsers(own); err != nil {
-		return err
-	}
 	var caughtUp sync.WaitGroup
 	group, inner := errgroup.WithContext(ctx)
 	for _, stream := range []string{events.StreamPools, events.StreamDirectories} {
@@ -116,7 +114,7 @@ func (s *syncer) update() time.Duration {
 	s.mu.Unlock()
 	if !s.synced || !reflect.DeepEqual(users, s.users) {
 		if err := s.server.SetUsers(s.withOwnUsers(users)); err != nil {
-			s.log.Error("the users of the NATS server were not changed: new peers may be refused, and removed ones admitted", "error", err)
+			s.log.Error("the users of the NATS server were not changed: new peers and keys may be refused, and removed ones admitted", "error", err)
 			return retryDelay
 		}
 		s.log.Info("the users of the NATS server were changed", "guests", len(users))

@@ -88,3 +88,28 @@ func TestKeep(t *testing.T) {
 	say(&events.PeerRemoved{Pool: "vms", Peer: "w"})
 	sitetest.Eventually(t, "the peer is removed, and the operator as it was", d.has(self))
 }
+
+// The first update has the invited keys already. An earlier one would disconnect them from an external server.
+func TestFirstUpdateIsComplete(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	publish := func(f events.Fact) {
+		t.Helper()
+		if _, err := at.Bus.Publish(t.Context(), events.StreamPools, f); err != nil {
+			t.Fatal(err)
+		}
+	}
+	operator, invited := draw(t), draw(t)
+	publish(&events.KeyInvited{Name: "hv1", Role: "gateway", Key: invited})
+	d := &door{}
+	own := []grants.User{grants.Operator("east").User(operator)}
+	sitetest.Run(t, func(ctx context.Context) error { return usersync.Run(ctx, at.Bus, d, "east", own, at.Log) })
+	sitetest.Eventually(t, "the key is admitted", d.has("operator "+operator, "hv1, invited as gateway "+invited))
+	d.mu.Lock()
+	if d.told != 1 {
+		t.Errorf("%d updates", d.told)
+	}
+	d.mu.Unlock()
+	publish(&events.KeyRevoked{Name: "hv1", Key: invited})
+	sitetest.Eventually(t, "the key is revoked", d.has("operator "+operator))
+}

@@ -130,6 +130,8 @@ type Config struct {
 	// Auth admits only Users. Without it any client that reaches the address may do everything.
 	Auth  bool
 	Users []grants.User
+	// UsersPending is set if the users are not known at the start. No key is then refused before [Server.SetUsers].
+	UsersPending bool
 	// TLS configures the listener; nil is plain text.
 	TLS *tls.Config
 	// Fsync syncs an open file or folder; nil uses the operating system's.

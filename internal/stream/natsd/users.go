@@ -50,13 +50,15 @@ type authenticator struct {
 	server *server.Server // nil until it runs
 	users  map[string]grants.User
 	conns  map[uint64]server.ClientAuthentication // by connection id
+	// complete is set once users has all users; see Config.UsersPending.
+	complete bool
 	// changing is held while the users change. That takes a while, and other clients connect meanwhile.
 	changing sync.Mutex
 }
 
 func newAuthenticator(cfg Config, own *keys.Key) *authenticator {
 	a := &authenticator{own: own.Public(), conns: map[uint64]server.ClientAuthentication{}}
-	a.users = byKey(cfg.Users)
+	a.users, a.complete = byKey(cfg.Users), !cfg.UsersPending
 	if cfg.member != nil {
 		a.member = cfg.member.key.Public()
 	}
@@ -88,6 +90,12 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	if c.Kind() != server.CLIENT || !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
 		return false
 	}
+	if srv := a.undecided(opts.Nkey); srv != nil {
+		// A client takes a refusal as final, and a gateway then fails its guests. After a closed connection it tries again,
+		// or tries another node. The server cannot send its refusal over a connection that is closed.
+		_ = srv.DisconnectClientByID(c.GetID()) // fails only if it is closed already
+		return false
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.server != nil && opts.Nkey == a.member {
@@ -110,6 +118,17 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	a.pruneClosed()
 	a.conns[c.GetID()] = c
 	return true
+}
+
+// undecided returns the server if it cannot tell yet whether a key is a user's, and otherwise nil. In a cluster that
+// lasts until the starting node has found a quorum.
+func (a *authenticator) undecided(key string) *server.Server {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if _, known := a.users[key]; known || a.complete || key == a.own || key == a.member {
+		return nil
+	}
+	return a.server
 }
 
 // pruneClosed forgets closed connections, which the server does not report. It scans only when more than half are
@@ -159,16 +178,25 @@ func (s *Server) SetUsers(users []grants.User) error {
 	if !s.cfg.Auth {
 		return nil
 	}
-	return s.auth.set(byKey(users))
+	return s.auth.set(byKey(users), true)
+}
+
+// SetFirstUsers admits some users of a server that has started with Config.UsersPending. Until SetUsers is called, a
+// client with another key is not refused, but only disconnected.
+func (s *Server) SetFirstUsers(users []grants.User) error {
+	if !s.cfg.Auth {
+		return nil
+	}
+	return s.auth.set(byKey(users), false)
 }
 
 // set replaces the users, and updates or closes the open connections; see [Server.SetUsers].
-func (a *authenticator) set(users map[string]grants.User) error {
+func (a *authenticator) set(users map[string]grants.User, complete bool) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
 	a.mu.Lock()
 	before, conns := a.users, maps.Clone(a.conns) // later connections are checked against users
-	a.users = users
+	a.users, a.complete = users, complete
 	a.mu.Unlock()
 	actions := map[connection]action{}
 	var failed error

@@ -36,8 +36,8 @@ import (
 
 // newAccess returns the commands for keys, the users of an external NATS server, and access after a restore.
 func newAccess(c *cli) *cobra.Command {
-	return group("access", "Manage keys and the users of an external NATS server",
-		newAccessKey(c), newAccessUsers(c), newAccessCompare(c),
+	return group("access", "Invite, list and revoke the keys that may use the site",
+		newAccessInvite(c), newAccessList(c), newAccessRevoke(c), newAccessKey(c), newAccessUsers(c), newAccessCompare(c),
 	)
 }
 
@@ -84,12 +84,12 @@ func newAccessUsers(c *cli) *cobra.Command {
 their permissions for an account in the NATS server's configuration; see
 deploy/nats. USER is journal, replayer, policy, notifier, node (all four),
 operator (all commands), monitor (status and lists), gateway (reads and writes
-images) or gate (this command with --follow). A user may have several lines. KEY
-is a public key, U….
+images), driver (also manages them) or gate (this command with --follow). A user
+may have several lines. KEY is a public key, U….
 
-Peers and tokens come from the site's log. With --follow FILE the command keeps
-FILE up to date until SIGTERM. After each change it reloads the NATS server
-whose process ID is in the --reload file.`,
+Peers, tokens and invited keys come from the site's log. With --follow FILE the
+command keeps FILE up to date until SIGTERM. After each change it reloads the
+NATS server whose process ID is in the --reload file.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
 		users, err := listedUsers(c, site, args[0])
@@ -105,7 +105,7 @@ whose process ID is in the --reload file.`,
 	})
 	f := cmd.Flags()
 	f.StringVar(&site, "site", "", "name of the site")
-	f.StringVar(&updater.file, "follow", "", "`file` to keep up to date, peers and tokens included")
+	f.StringVar(&updater.file, "follow", "", "`file` to keep up to date, with peers, tokens and invited keys")
 	f.StringVar(&updater.pidFile, "reload", "", "`file` with the process id of the NATS server")
 	return cmd
 }
@@ -227,7 +227,6 @@ type usersUpdater struct {
 	site     string
 	file     string
 	pidFile  string // empty: the operator reloads the server
-	logRead  bool   // the first call of SetUsers is past; later calls include the peer users
 	reloaded bool   // the server has reloaded the file's current content
 	log      *slog.Logger
 }
@@ -269,13 +268,8 @@ func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...
 	return nil
 }
 
-// SetUsers implements [usersync.Server]. It ignores the first call, which has only the site's own users: the peer users
-// in the file must keep their access until the control streams have been read.
+// SetUsers implements [usersync.Server].
 func (u *usersUpdater) SetUsers(users []grants.User) error {
-	if !u.logRead {
-		u.logRead = true
-		return nil
-	}
 	text := usersFile(u.site, users)
 	have, err := os.ReadFile(u.file)
 	if err == nil && string(have) == text && u.reloaded {

@@ -23,7 +23,7 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// TestFollowedUsers: the file has the users once the log has been read. The server is signalled once for each change,
+// TestFollowedUsers: the file has the users. The server is signalled once for each change,
 // and a failed signal is repeated.
 func TestFollowedUsers(t *testing.T) {
 	told := make(chan os.Signal, 16)
@@ -69,8 +69,6 @@ func TestFollowedUsers(t *testing.T) {
 		}
 	}
 
-	set(false, own) // the log was not read
-	holds(true, "what was there")
 	write(u.pidFile, "nobody")
 	set(true, own, guest)
 	holds(true, "UGUEST")

@@ -16,6 +16,7 @@ import (
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/auth/invite"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
@@ -190,12 +191,9 @@ func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.Peer
 // saveToken creates a token and writes it to path. It prepares the file first, so that no token is created if the path
 // is wrong.
 func (c *cli) saveToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest, path string) error {
-	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
-		return fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)
-	}
-	file, err := fileio.NewPrivate(path)
+	file, err := prepareTokenFile(path)
 	if err != nil {
-		return fault.New(fault.Usage, "--out %s: %w", path, fileio.WithoutPath(err))
+		return err
 	}
 	defer file.Discard()
 	reply, err := c.createToken(ctx, s, request)
@@ -250,6 +248,9 @@ func readToken(c *cli, file string) (string, error) {
 	token, err := c.ReadWord(file, tokenBytesMax)
 	if err != nil {
 		return "", fault.New(fault.Usage, "%w: the token is the one line that `mirror peer create-token` printed", err)
+	}
+	if invite.Is(token) {
+		return "", fault.New(fault.Usage, "this is an access token, which is for `tidemark context add`: a peer needs the token that `mirror peer create-token` prints")
 	}
 	return token, nil
 }

@@ -225,7 +225,7 @@ func (p *process) syncUsers(ctx context.Context) error {
 		}
 		own = append(own, grant.User(key.Public()))
 	}
-	return usersync.Run(ctx, p.bus, p.nats, p.node.Site.Name, own, p.log.With("part", "gate"))
+	return usersync.RunEmbedded(ctx, p.bus, p.nats, p.node.Site.Name, p.node.Name, own, p.log.With("part", "gate"))
 }
 
 // The site's own users, besides its services.
@@ -238,18 +238,14 @@ const (
 
 // GrantOf returns the permissions of one of a site's own users.
 func GrantOf(site, user string) (grants.Grant, error) {
-	switch user {
-	case userOperator:
-		return grants.Operator(site), nil
-	case userMonitor:
-		return grants.Monitor(site), nil
-	case userGateway:
-		return grants.Gateway(site), nil
-	case userGate:
+	if grant, known := grants.Role(site, user); known {
+		return grant, nil
+	}
+	if user == userGate {
 		return grants.UserSync(site), nil
 	}
 	if names := append(grants.Services(), grants.Node); !slices.Contains(names, user) {
-		names = append(names, userOperator, userMonitor, userGate, userGateway)
+		names = append(names, userOperator, userMonitor, userGate, userGateway, grants.RoleDriver)
 		return grants.Grant{}, fault.New(fault.Usage, "user %q: the users are %s", user, strings.Join(names, ", "))
 	}
 	return grants.Service(site, user), nil

@@ -197,6 +197,8 @@ func (p *process) startNATS(ctx context.Context) error {
 		Log:    p.log.With("part", "nats"),
 
 		Cluster: p.natsCluster(), Advertise: p.cfg.gossipAddress(),
+
+		UsersPending: true, // see syncUsers
 	}, p.cfg.data)
 	if err != nil {
 		return err

@@ -1,5 +1,5 @@
-// Package command answers the requests for pools, directories, roles and copies. A command checks the latest state and
-// records an intent as a fact, which policy's controller then carries out.
+// Package command answers the requests for pools, directories, roles, copies and keys. A command checks the latest
+// state and records an intent as a fact, which policy's controller then carries out.
 //
 // Queries change nothing. While the log has no quorum, only operators get replies, from the last folded state. Peers do
 // not, because they act on the reply.
@@ -83,6 +83,10 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.On(api.ClusterSet, c.clusterSet),
 		rpc.On(api.ClusterStatus, c.clusterStatus),
 		rpc.On(api.NodeRetire, c.nodeRetire),
+
+		rpc.On(api.AccessInvite, c.accessInvite),
+		rpc.On(api.AccessList, c.accessList),
+		rpc.On(api.AccessRevoke, c.accessRevoke),
 	}
 }
 

@@ -239,6 +239,15 @@ func (s *State) CheckSeatSupport() error {
 	return nil
 }
 
+// CheckInvitationSupport returns an error if a live node of a cluster would refuse invited keys. Up to release 0.2.0 a
+// node skips their facts, and reports no failure timeout.
+func (s *State) CheckInvitationSupport() error {
+	if node := s.nodeLacking(func(t events.Traits) bool { return t.FailureTimeout != 0 }); node != "" {
+		return fault.New(fault.NotReady, "node %s runs a version that would refuse an invited key: upgrade all nodes first", node)
+	}
+	return nil
+}
+
 // clusterOf returns the cluster view of any directory, even one without a configured cluster.
 func (s *State) clusterOf(id events.DirectoryID, at events.Instant) *clusterView {
 	return newClusterView(newView(s, id, at, ""))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 )
 
@@ -21,6 +22,8 @@ type State struct {
 	Pools map[string]*Pool
 	// Removed are former pools, with the peers that have yet to be notified.
 	Removed map[string]*Pool
+	// Invited are the keys that `access invite` has admitted.
+	Invited grants.Invited
 	// DIRECTORIES
 	Directories map[events.DirectoryID]*Directory
 	Names       map[events.DirectoryName]events.DirectoryID
@@ -281,6 +284,8 @@ func (s *State) evolvePool(fact events.Fact) {
 		s.changePool(f.Pool, func(p *Pool) { p.addPeer(f) })
 	case *events.PeerRemoved:
 		s.changePool(f.Pool, func(p *Pool) { p.removePeer(f) })
+	case *events.KeyInvited, *events.KeyRevoked:
+		s.Invited.Evolve(fact)
 	case *events.PeerRemovalTold:
 		if p := s.PoolOrFormer(f.Pool); p != nil {
 			delete(p.Departed, f.Peer)

@@ -1,0 +1,274 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/invite"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/bus"
+)
+
+// Invitation is a key that the site admits, with the token that holds its seed.
+type Invitation struct {
+	api.AccessKey
+	Token invite.Token
+	Line  invite.Secret // the encoded token
+	// Failures say why the token did not work at some of its addresses.
+	Failures []string
+}
+
+// Invite generates a key, has the site admit it, and calls deliver once a connection with the token has succeeded. If
+// that or deliver fails, it revokes the key.
+func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Invitation) error) error {
+	if err := grants.CheckInvitation(role, name); err != nil {
+		return err
+	}
+	key, err := keys.New()
+	if err != nil {
+		return err
+	}
+	reply, err := callAccess[api.InviteReply](ctx, c, api.AccessInvite, api.InviteRequest{Role: role, Name: name, Key: key.Public()})
+	if err != nil {
+		return err
+	}
+	invitation, err := c.invitation(reply, key)
+	if err == nil {
+		invitation.Failures, err = c.awaitToken(ctx, invitation)
+	}
+	if err == nil {
+		err = deliver(invitation)
+	}
+	if err == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.Timeouts.Settle)
+	defer cancel()
+	if _, otherErr := Call[api.AccessKey](ctx, c, api.AccessRevoke, api.RevokeRequest{Name: reply.Name}); otherErr != nil {
+		return fmt.Errorf("%w; remove the unused key with `tidemark access revoke %s`", err, reply.Name)
+	}
+	return fmt.Errorf("%w; the key %s was revoked", err, reply.Name)
+}
+
+// callAccess is [Call] for a request that releases up to 0.2.0 do not answer.
+func callAccess[Reply any](ctx context.Context, c *Client, subject string, request any) (Reply, error) {
+	reply, err := Call[Reply](ctx, c, subject, request)
+	if IsNoResponder(err) {
+		if site, otherErr := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{}); otherErr == nil && site.Endpoint.URL == "" {
+			return reply, fault.New(fault.VersionMismatch, "site %s runs a version that has no invited keys: upgrade all its nodes first", site.Name)
+		}
+	}
+	return reply, err
+}
+
+// invitation builds the token. For a site that requires no keys it has no seed, because NATS refuses a key that it does
+// not know even then.
+func (c *Client) invitation(r api.InviteReply, key *keys.Key) (Invitation, error) {
+	t := invite.Token{Site: r.Site, UUID: r.UUID, Role: r.Role, Name: r.Name, Authority: r.Endpoint.Authority}
+	for address := range strings.SplitSeq(r.Endpoint.URL, ",") {
+		if address = strings.TrimSpace(address); invite.IsURL(address) {
+			t.URLs = append(t.URLs, address)
+		}
+	}
+	if len(t.URLs) == 0 {
+		t.URLs = []string{c.connectedURL()}
+	}
+	if state, err := c.bus.Conn().TLSConnectionState(); err == nil && t.Authority == "" && c.cfg.CA != "" {
+		if t.Authority, err = authorityIn(c.cfg.CA, state); err != nil {
+			return Invitation{}, fault.New(fault.Usage, "--nats-ca: %w", err)
+		}
+	}
+	if r.Endpoint.Auth {
+		seed, err := key.Seed()
+		if err != nil {
+			return Invitation{}, fmt.Errorf("read the new key: %w", err)
+		}
+		t.Seed = invite.Secret(seed)
+	}
+	line, err := t.Encode()
+	return Invitation{AccessKey: r.AccessKey, Token: t, Line: invite.Secret(line)}, err
+}
+
+// connectedURL returns the address of the server that the client is connected to, without a password.
+func (c *Client) connectedURL() string {
+	u, err := url.Parse(c.bus.Conn().ConnectedUrl())
+	if err != nil {
+		return ""
+	}
+	u.User = nil
+	return u.String()
+}
+
+// authorityBytesMax bounds a file of authorities that a token carries whole.
+const authorityBytesMax = 16 << 10
+
+// authorityIn returns the certificates of a PEM file, without the private key that it may hold too. Of a long file,
+// such as a system's bundle, it returns only the authority that the connection has relied on.
+func authorityIn(file string, state tls.ConnectionState) (string, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = f.Close() }() // only read
+	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), authorityBytesMax+1))
+	if err != nil {
+		return "", err
+	}
+	const kind = "CERTIFICATE"
+	if len(text) > authorityBytesMax && len(state.VerifiedChains) > 0 {
+		chain := state.VerifiedChains[0]
+		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: chain[len(chain)-1].Raw})), nil
+	}
+	var all []byte
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == kind {
+			all = append(all, pem.EncodeToMemory(block)...)
+		}
+	}
+	return string(all), nil
+}
+
+// awaitToken waits until the token works at each of its addresses that answers, and returns what failed at the others.
+// If none answers, as from the far side of an address translation, the key must work at the client's own address.
+func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []string, err error) {
+	options, err := tokenOptions(in.Token)
+	if err != nil {
+		return nil, err
+	}
+	// A server logs each refused connection as an error, so the first attempt waits for the servers that can be asked.
+	settle, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
+	defer cancel()
+	_ = c.awaitServers(settle, in.Key, true) // the connections decide
+	results := make([]error, len(in.Token.URLs))
+	var attempts sync.WaitGroup
+	for i, address := range in.Token.URLs {
+		attempts.Go(func() { results[i] = awaitAdmission(ctx, address, options) })
+	}
+	attempts.Wait()
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return nil, ctx.Err()
+	}
+	for i, err := range results {
+		if err != nil {
+			failures = append(failures, fmt.Sprintf("%s (%v)", in.Token.URLs[i], err))
+		}
+	}
+	if len(failures) < len(results) {
+		return failures, nil
+	}
+	switch err := awaitAdmission(ctx, c.connectedURL(), options); {
+	case errors.Is(err, nats.ErrAuthorization):
+		return nil, fault.New(fault.Timeout, "NATS at %s has not admitted the new key in time: an external server needs a running "+
+			"`tidemark access users --follow`, and that or the process that embeds NATS must be of this version", c.connectedURL())
+	case err != nil:
+		return nil, fault.New(fault.Timeout, "the token does not work at %s: %w", c.connectedURL(), err)
+	}
+	return failures, nil
+}
+
+// tokenOptions returns the options of one attempt to connect to one server with nothing but a token.
+func tokenOptions(t invite.Token) ([]nats.Option, error) {
+	key, err := t.Key()
+	if err != nil {
+		return nil, err
+	}
+	options := append(key.Options(), nats.Name("tidemark invitation"), nats.NoReconnect(), nats.IgnoreDiscoveredServers())
+	if pool := x509.NewCertPool(); pool.AppendCertsFromPEM([]byte(t.Authority)) {
+		options = append(options, keys.Trusting(&tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}))
+	}
+	return options, nil
+}
+
+// awaitAdmission connects to a server, and tries again until ctx ends while the server refuses the key.
+func awaitAdmission(ctx context.Context, address string, options []nats.Option) error {
+	for {
+		nc, err := bus.Reach(address, options...)
+		if err == nil {
+			nc.Close()
+		}
+		if !errors.Is(err, nats.ErrAuthorization) || !wait.Sleep(ctx, RetryDelay) {
+			return err
+		}
+	}
+}
+
+// awaitServers waits until every embedded NATS server that answers admits a key, or until none does.
+func (c *Client) awaitServers(ctx context.Context, key string, admitted bool) error {
+	var lagging error
+	for {
+		all, err := rpc.CallEach[api.Admitted](ctx, c.bus.Conn(), api.AccessAdmitted, api.AdmittedRequest{Key: key})
+		if err != nil {
+			return cmp.Or(lagging, err)
+		}
+		i := slices.IndexFunc(all, func(a api.Admitted) bool { return a.Admitted != admitted })
+		if i < 0 {
+			return nil
+		}
+		lagging = fault.New(fault.Timeout, "node %s has not applied that yet", all[i].Node)
+		if !wait.Sleep(ctx, RetryDelay) {
+			return lagging
+		}
+	}
+}
+
+// Revoke revokes an invited key, and waits until the embedded NATS servers have closed its connections.
+func (c *Client) Revoke(ctx context.Context, name string) error {
+	if err := grants.CheckKeyName(name); err != nil {
+		return err
+	}
+	b, err := c.Connect()
+	if err != nil {
+		return err
+	}
+	was, err := callAccess[api.AccessKey](ctx, c, api.AccessRevoke, api.RevokeRequest{Name: name, Sender: b.Conn().Opts.Nkey})
+	if err != nil {
+		return err
+	}
+	if err := c.awaitServers(ctx, was.Key, false); err != nil {
+		return fmt.Errorf("the key %s is revoked, but may still be connected: %w", name, err)
+	}
+	return nil
+}
+
+// AccessKeys returns the invited keys, and then the built-in keys of the embedded NATS servers, each sorted by name.
+func (c *Client) AccessKeys(ctx context.Context) ([]api.AccessKey, error) {
+	invited, err := callAccess[[]api.AccessKey](ctx, c, api.AccessList, api.Nothing{})
+	if err != nil {
+		return nil, err
+	}
+	servers, err := rpc.CallEach[api.Admitted](ctx, c.bus.Conn(), api.AccessAdmitted, api.AdmittedRequest{})
+	if err != nil {
+		return nil, err
+	}
+	var builtIn []api.AccessKey
+	for _, s := range servers {
+		builtIn = append(builtIn, s.BuiltIn...)
+	}
+	slices.SortFunc(builtIn, func(a, b api.AccessKey) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Key, b.Key)) })
+	return append(invited, slices.Compact(builtIn)...), nil
+}
+
+// RequiresNoKeys reports whether the site is known to admit clients without a key.
+func (c *Client) RequiresNoKeys(ctx context.Context) bool {
+	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	return err == nil && site.Endpoint.URL != "" && !site.Endpoint.Auth
+}

@@ -1,0 +1,177 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+const noKeysWarning = "warning: this site requires no keys, so invited keys protect nothing: every client that reaches it may do everything"
+
+// invitation is the result of `access invite`. It has the token, or the file that holds it.
+type invitation struct {
+	api.AccessKey
+	Site    string   `json:"site"`
+	URLs    []string `json:"urls"`
+	Token   string   `json:"token,omitempty"`
+	Written string   `json:"written,omitempty"`
+	// Warnings are the messages that the table format prints to standard error.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+func newAccessInvite(c *cli) *cobra.Command {
+	var name, out string
+	cmd := &cobra.Command{
+		Use: "invite ROLE", Short: "Create a secret token for a gateway, driver, operator or monitor", Args: takes(1, 1),
+		ValidArgs: grants.Roles(),
+		Long: `Creates a key that the site admits until it is revoked, and prints a token with that
+key, the site's addresses and its certificate authority. 'tidemark context add'
+stores the token on the host that is to use it. ROLE is one of:
+
+  gateway   reads and writes the images of all primary directories
+  driver    also creates and removes directories and images, and evicts clients
+  operator  runs every command, and reads every stream
+  monitor   runs the commands that change nothing
+
+The token is a secret, and cannot be shown again. --out writes it to a file that
+only you can read, and replaces an existing file.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			if out == "-" {
+				return s.Invite(ctx, args[0], name, func(in admin.Invitation) error { return c.showInvitation(in, "") })
+			}
+			file, err := prepareTokenFile(out)
+			if err != nil {
+				return err
+			}
+			defer file.Discard()
+			return s.Invite(ctx, args[0], name, func(in admin.Invitation) error {
+				if err := file.Commit(string(in.Line) + "\n"); err != nil {
+					return fmt.Errorf("--out %s: %w", out, err)
+				}
+				return c.showInvitation(in, out)
+			})
+		}),
+	}
+	cmd.Flags().StringVar(&name, "name", "", "`name` of the key, such as its host's (default: ROLE-N)")
+	cmd.Flags().StringVar(&out, "out", "-", "`file` to write the token to, with mode 0600; - for standard output")
+	return cmd
+}
+
+// prepareTokenFile prepares the file of --out, so that no token is created if the path is wrong.
+func prepareTokenFile(path string) (*fileio.Private, error) {
+	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
+		return nil, fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)
+	}
+	file, err := fileio.NewPrivate(path)
+	if err != nil {
+		return nil, fault.New(fault.Usage, "--out %s: %w", path, fileio.WithoutPath(err))
+	}
+	return file, nil
+}
+
+// showInvitation prints the token, or that it is in file, and then what to do with it.
+func (c *cli) showInvitation(in admin.Invitation, file string) error {
+	result := invitation{AccessKey: in.AccessKey, Site: in.Token.Site, URLs: in.Token.URLs, Written: file, Warnings: invitationWarnings(in)}
+	line, source := "token written to "+file, filepath.Base(file)
+	if file == "" {
+		result.Token, line, source = string(in.Line), string(in.Line), "-"
+		if fileio.IsPublic(c.Out) {
+			result.Warnings = append(result.Warnings, "warning: the token goes to a file that every user can read; --out FILE writes it with mode 0600")
+		}
+	}
+	if err := c.Show(result, func(t *term.Table) { t.Line(line) }); err != nil {
+		return err
+	}
+	for _, warning := range result.Warnings {
+		c.Infof("%s", warning)
+	}
+	stored := in.Token.Site
+	if contexts.CheckName(stored) != nil {
+		stored = "site"
+	}
+	c.Infof("invited %s as %s; on its host, give the token to:", in.Name, in.Role)
+	c.Infof("  %s", hints.Command("context", "add", stored, "--token-file", source))
+	return nil
+}
+
+func invitationWarnings(in admin.Invitation) (warnings []string) {
+	if in.Token.Seed == "" {
+		warnings = append(warnings, noKeysWarning+"; once it requires them, invite again")
+	}
+	if !slices.ContainsFunc(in.Token.URLs, isBeyondHost) {
+		warnings = append(warnings, "warning: the site has only loopback addresses, so the token works on its host alone: see --listen of serve")
+	}
+	for _, failure := range in.Failures {
+		warnings = append(warnings, "warning: from this host the token does not work at "+failure+": is that node running, and its --advertise right?")
+	}
+	return warnings
+}
+
+// isBeyondHost reports whether another host could use a NATS address.
+func isBeyondHost(address string) bool {
+	u, err := url.Parse(address)
+	return err == nil && u.Hostname() != "localhost" && !net.ParseIP(u.Hostname()).IsLoopback()
+}
+
+func newAccessList(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "list", Short: "List the invited and the built-in keys", Args: takes(0, 0),
+		Long: `Lists the keys that were invited and not revoked, and then the built-in keys, which
+are the files DATA/NAME.nk. It omits the site's own users at an external NATS
+server, and peers, which 'tidemark mirror peer list' shows.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+			all, err := s.AccessKeys(ctx)
+			if err != nil {
+				return err
+			}
+			if s.RequiresNoKeys(ctx) {
+				c.Infof(noKeysWarning)
+			}
+			return c.Show(term.List(all), func(t *term.Table) {
+				t.Row("NAME", "ROLE", "INVITED", "PUBLIC KEY")
+				for _, k := range all {
+					since := "built in"
+					if !k.BuiltIn {
+						since = k.Since.Time().Format(time.RFC3339)
+					}
+					t.Row(k.Name, k.Role, since, k.Key)
+				}
+			})
+		}),
+	}
+}
+
+func newAccessRevoke(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "revoke NAME", Short: "Revoke an invited key, and close its connections", Args: takes(1, 1),
+		Long: `Revokes a key for good. Every node closes the key's connections at once, so a
+gateway that uses it can no longer serve its guests. An external NATS server does
+so when 'tidemark access users --follow' has reloaded it. The name can then be
+given to a new key. Built-in keys cannot be revoked.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			if err := s.Revoke(ctx, args[0]); err != nil {
+				return err
+			}
+			if s.RequiresNoKeys(ctx) {
+				c.Infof(noKeysWarning)
+			}
+			return c.ShowDone("revoked", args[0])
+		}),
+	}
+}

@@ -1,0 +1,174 @@
+package grants
+
+import (
+	"cmp"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nkeys"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// The roles in which a key can be invited.
+const (
+	RoleGateway  = "gateway"
+	RoleDriver   = "driver"
+	RoleOperator = "operator"
+	RoleMonitor  = "monitor"
+)
+
+// Roles names the roles in which a key can be invited.
+func Roles() []string { return []string{RoleGateway, RoleDriver, RoleOperator, RoleMonitor} }
+
+// Role returns the grant of a role, and whether there is such a role.
+func Role(site, role string) (Grant, bool) {
+	switch role {
+	case RoleGateway:
+		return Gateway(site), true
+	case RoleDriver:
+		return Driver(site), true
+	case RoleOperator:
+		return Operator(site), true
+	case RoleMonitor:
+		return Monitor(site), true
+	}
+	return Grant{}, false
+}
+
+// isBuiltIn reports whether a name is that of a key that a site has without an invitation.
+func isBuiltIn(name string) bool {
+	return slices.Contains(append(Services(), Node, RoleGateway, RoleOperator, RoleMonitor, "gate", "site"), name)
+}
+
+// InvitedKeysMax bounds the invited keys that a site admits at a time. Their list fits into one message.
+const InvitedKeysMax = 4096
+
+// Invited is the fold of the facts in POOLS about invited keys. Policy decides on it, and each NATS server admits the
+// keys in it. The zero value is the fold of an empty stream.
+type Invited struct {
+	admitted map[string]events.KeyInvited // by name
+	// names and keys are all that were ever used, including revoked ones.
+	names, keys map[string]bool
+}
+
+// Evolve applies one fact. After a repair of the stream any fact may be missing, so a revocation needs no invitation,
+// and an invitation replaces an earlier one of its name.
+func (v *Invited) Evolve(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.KeyInvited:
+		if CheckKeyName(f.Name) == nil && nkeys.IsValidPublicUserKey(f.Key) && !v.keys[f.Key] {
+			v.use(f.Name, f.Key)
+			v.admitted[f.Name] = *f
+		}
+	case *events.KeyRevoked:
+		v.use(f.Name, f.Key)
+		delete(v.admitted, f.Name)
+	}
+}
+
+func (v *Invited) use(name, key string) {
+	if v.admitted == nil {
+		v.admitted, v.names, v.keys = map[string]events.KeyInvited{}, map[string]bool{}, map[string]bool{}
+	}
+	v.names[name], v.keys[key] = true, true
+}
+
+// List returns the admitted keys, sorted by name.
+func (v *Invited) List() []api.AccessKey {
+	all := make([]api.AccessKey, 0, len(v.admitted))
+	for _, name := range slices.Sorted(maps.Keys(v.admitted)) {
+		all = append(all, Describe(v.admitted[name]))
+	}
+	return all
+}
+
+// Describe returns an invited key as replies show it.
+func Describe(f events.KeyInvited) api.AccessKey {
+	return api.AccessKey{Name: f.Name, Role: f.Role, Key: f.Key, Since: f.At}
+}
+
+// users returns a user for each admitted key. A key in a role of a later release has none.
+func (v *Invited) users(site string) map[string]User {
+	all := map[string]User{}
+	for _, f := range v.admitted {
+		if g, known := Role(site, f.Role); known {
+			g.Name = f.Name + ", invited as " + f.Role
+			all[f.Key] = g.User(f.Key)
+		}
+	}
+	return all
+}
+
+var keyName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}$`)
+
+// CheckKeyName returns an error unless a name suits an invited key. Such a name needs no quotes in a shell.
+func CheckKeyName(name string) error {
+	if !keyName.MatchString(name) {
+		// It is cut short, because it may be a token in the wrong place.
+		return fault.New(fault.Usage, "key name %.24q: use at most 64 letters, digits and . - _ @, and begin with a letter or digit", name)
+	}
+	return nil
+}
+
+// CheckInvitation returns an error for an unknown role, or a name that is neither valid nor empty.
+func CheckInvitation(role, name string) error {
+	if !slices.Contains(Roles(), role) {
+		return fault.New(fault.Usage, "role %.24q: it is one of %s", role, strings.Join(Roles(), ", "))
+	}
+	return CheckKeyName(cmp.Or(name, role))
+}
+
+// Invite returns the fact that admits a key, or why it cannot be admitted.
+func (v *Invited) Invite(r api.InviteRequest, at events.Instant) (*events.KeyInvited, error) {
+	if err := CheckInvitation(r.Role, r.Name); err != nil {
+		return nil, err
+	}
+	_, taken := v.admitted[r.Name]
+	switch {
+	case !nkeys.IsValidPublicUserKey(r.Key):
+		return nil, fault.New(fault.Usage, "the key is not the public half of a user's key (U…)")
+	case isBuiltIn(r.Name):
+		return nil, fault.New(fault.Exists, "%s is the name of a built-in key: choose another --name", r.Name)
+	case taken:
+		return nil, fault.New(fault.Exists, "a key named %s exists already: choose another --name, or run `tidemark access revoke %[1]s` first", r.Name)
+	case v.keys[r.Key]:
+		return nil, fault.New(fault.Exists, "this key was invited before: each invitation needs a new one")
+	case len(v.admitted) >= InvitedKeysMax:
+		return nil, fault.New(fault.Busy, "the site has %d invited keys, which is the limit: revoke unused ones, see `tidemark access list`", InvitedKeysMax)
+	}
+	return &events.KeyInvited{Name: cmp.Or(r.Name, v.nextName(r.Role)), Role: r.Role, Key: r.Key, At: at}, nil
+}
+
+// nextName returns the first name ROLE-N that no key has had, so that a repeated revocation never hits a new key.
+func (v *Invited) nextName(role string) string {
+	for n := 1; ; n++ {
+		if name := role + "-" + strconv.Itoa(n); !v.names[name] {
+			return name
+		}
+	}
+}
+
+// Revocable returns the invitation that a request revokes, or why there is none.
+func (v *Invited) Revocable(r api.RevokeRequest) (events.KeyInvited, error) {
+	f, admitted := v.admitted[r.Name]
+	switch err := CheckKeyName(r.Name); {
+	case err != nil:
+		return f, err
+	case admitted && f.Key == r.Sender:
+		return f, fault.New(fault.Denied, "%s is the key that this command uses: revoke it with another operator's key", r.Name)
+	case admitted:
+		return f, nil
+	case isBuiltIn(r.Name):
+		return f, fault.New(fault.Denied, "%s is a built-in key, which cannot be revoked, only replaced: stop all nodes, delete %[1]s.nk in each data folder, and start them; "+
+			"with an external NATS server, change the list that `tidemark access users` reads", r.Name)
+	case v.names[r.Name]:
+		return f, fault.New(fault.NotFound, "the key %s was revoked already", r.Name)
+	}
+	return f, fault.New(fault.NotFound, "there is no key named %s: see `tidemark access list`", r.Name)
+}

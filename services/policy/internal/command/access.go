@@ -1,0 +1,60 @@
+package command
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// accessInvite records a key. The NATS servers admit it when they have read the fact, which may be after the reply.
+func (c *Commands) accessInvite(ctx context.Context, r api.InviteRequest) (api.InviteReply, error) {
+	var reply api.InviteReply
+	if err := c.stateLog.CatchUp(ctx, c.timeouts.Quorum, events.StreamInstances); err != nil { // for the nodes' addresses and versions
+		return reply, err
+	}
+	_, err := c.stateLog.Change(ctx, "invite a key", events.StreamPools, func(st *state.State) (events.Fact, error) {
+		f, err := st.Invited.Invite(r, statelog.Now())
+		if err != nil {
+			return nil, err
+		}
+		if c.node.Auth && c.node.FailureTimeout != 0 { // a cluster that requires keys
+			if err := st.CheckInvitationSupport(); err != nil {
+				return nil, err
+			}
+		}
+		id := st.Identity(c.node.Site)
+		reply = api.InviteReply{AccessKey: grants.Describe(*f), Site: id.Name, UUID: id.UUID}
+		return f, nil
+	})
+	if err != nil {
+		return api.InviteReply{}, err
+	}
+	c.log.Info("a key was invited", "name", reply.Name, "role", reply.Role, "key", reply.Key)
+	reply.Endpoint = c.stateLog.Endpoint(c.node)
+	return reply, nil
+}
+
+func (c *Commands) accessList(ctx context.Context, _ api.Nothing) ([]api.AccessKey, error) {
+	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, _ bool) ([]api.AccessKey, error) {
+		return st.Invited.List(), nil
+	})
+}
+
+func (c *Commands) accessRevoke(ctx context.Context, r api.RevokeRequest) (api.AccessKey, error) {
+	var was events.KeyInvited
+	_, err := c.stateLog.Change(ctx, "revoke a key", events.StreamPools, func(st *state.State) (_ events.Fact, err error) {
+		if was, err = st.Invited.Revocable(r); err != nil {
+			return nil, err
+		}
+		return &events.KeyRevoked{Name: was.Name, Key: was.Key, At: statelog.Now()}, nil
+	})
+	if err != nil {
+		return api.AccessKey{}, err
+	}
+	c.log.Info("a key was revoked", "name", was.Name, "role", was.Role, "key", was.Key)
+	return grants.Describe(was), nil
+}
