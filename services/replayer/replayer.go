@@ -256,6 +256,9 @@ func (s *Service) statuses() []api.ReportedStatus {
 			Delay: settings.Delay.Seconds(), TargetRPO: settings.TargetRPO.Seconds(), Limit: settings.SyncRate,
 			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved.Seconds(),
 		}}
+		if last := f.Verifier.Last(); last != nil {
+			all[i].Mismatches = last.Mismatches
+		}
 	}
 	return all
 }

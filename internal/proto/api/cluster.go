@@ -77,6 +77,8 @@ type Member struct {
 	Error    string          `json:"error"`
 	// Leaving is set if its copy will be removed once another has replaced it.
 	Leaving bool `json:"leaving,omitempty"`
+	// Removed is set if its node was removed from the site, and can never return.
+	Removed bool `json:"removed,omitempty"`
 	// Age is the lag of a soft copy in seconds, if the node replied.
 	Age *float64 `json:"age_seconds,omitempty"`
 }

@@ -115,6 +115,8 @@ type Damage struct {
 	// StrayFiles names the files in the copy's folder "layers" that its metadata do not list. They may still contain image
 	// data.
 	StrayFiles []string `json:"stray_files,omitempty"`
+	// Mismatches counts the differences that the last comparison with the source found, and did not repair.
+	Mismatches uint64 `json:"verify_mismatches,omitempty"`
 }
 
 // ImageRepair is answered after the whole image was read; see [rpc.OnLong].

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 
 	"tidemark/events"
@@ -72,16 +73,21 @@ func (row Row) clusterWarnings() (found []Warning) {
 	statusCommand := hints.Command("cluster", "status", row.Directory)
 	if row.lacksMasters() {
 		do := "bring the masters back" + Or + "ask for fewer: " + hints.Command("cluster", "set", row.Directory, "--masters", "1")
-		if c.Masters == 1 {
+		switch {
+		case slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.Role == events.Master && m.Removed }):
+			do = row.fewerCopiesHint()
+		case c.Masters == 1:
 			do = "bring node " + c.Owner + " back" + Or + "if it is lost for good, have a slave take its place: " + hints.Command("cluster", "remove", c.Owner)
 		}
 		found = append(found, row.warning(condition.QuorumLost, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
 	for _, m := range c.Nodes {
 		switch {
+		case m.State == api.MemberGone && m.Removed:
+			found = append(found, row.warning(condition.CopyFaulty, row.fewerCopiesHint(), "node %s was removed from the site, and its copy is not replaced yet", m.Node))
 		case m.State == api.MemberGone:
 			found = append(found, Warn(condition.CopyFaulty,
-				m.Node, "it is gone, and its copies are not updated", "start it"+Or+"remove it from the site"))
+				m.Node, "it is gone, and its copies are not updated", "start it"+Or+"if it is lost for good: "+hints.Command("cluster", "remove", m.Node)))
 		case m.State == api.MemberFaulty:
 			found = append(found, row.warning(condition.CopyFaulty, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
@@ -92,6 +98,19 @@ func (row Row) clusterWarnings() (found []Warning) {
 		found = append(found, row.warning(condition.DirectoryMoving, statusCommand, "%s", c.Pending))
 	}
 	return found
+}
+
+// fewerCopiesHint returns the remedy for copies at nodes that were removed from the site.
+func (row Row) fewerCopiesHint() string {
+	left := map[events.Role]int{}
+	for _, m := range row.Cluster.Nodes {
+		if !m.Removed {
+			left[m.Role]++
+		}
+	}
+	masters, slaves := min(max(left[events.Master], 1), row.Cluster.Masters), min(left[events.Slave], row.Cluster.Slaves)
+	return "add a node to the site" + Or + "ask for fewer copies: " +
+		hints.Command("cluster", "set", row.Directory, "--masters", strconv.Itoa(masters), "--slaves", strconv.Itoa(slaves))
 }
 
 // ClientName formats a client's id and name.
@@ -136,11 +155,14 @@ func (row Row) clientWarnings() (found []Warning) {
 	}
 	for _, a := range order {
 		clients := alike[a]
-		subject, command := "client", hints.Command("client", a.verb, row.Directory, clients[0].ID.String())
-		if len(clients) > 1 { // a placeholder: without a CLIENT the command would affect other clients too
-			subject, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, row.Directory, "CLIENT")
+		subject, commands := "client", make([]string, len(clients))
+		if len(clients) > 1 {
+			subject = fmt.Sprint(len(clients), " clients")
 		}
-		found = append(found, row.warning(a.condition, a.hintPrefix+command, "%s %s: %s", subject, a.what, describeClients(clients)))
+		for i, c := range clients { // without a client the command would affect other clients too
+			commands[i] = hints.Command("client", a.verb, row.Directory, c.ID.String())
+		}
+		found = append(found, row.warning(a.condition, a.hintPrefix+inTurn(commands), "%s %s: %s", subject, a.what, describeClients(clients)))
 	}
 	return found
 }

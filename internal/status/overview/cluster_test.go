@@ -118,3 +118,20 @@ func TestClientsThatAreAlikeAreOneLine(t *testing.T) {
 		t.Errorf("%+v", found)
 	}
 }
+
+func TestRemovedNodeIsNotToBeStarted(t *testing.T) {
+	row := Row{Mapping: Mapped, Mirror: Mirror{Directory: "vms/a", Cluster: &api.Cluster{Masters: 2, Slaves: 1, Owner: "n1", Reason: "n2 is gone", Nodes: []api.Member{
+		{Node: "n1", Role: events.Master, State: api.MemberHealthy},
+		{Node: "n2", Role: events.Master, State: api.MemberGone, Removed: true},
+		{Node: "n3", Role: events.Slave, State: api.MemberHealthy},
+	}}}}
+	found := row.Warnings()
+	for _, w := range found {
+		if w.Do != "add a node to the site, or ask for fewer copies: tidemark cluster set vms/a --masters 1 --slaves 1" {
+			t.Errorf("%+v", w)
+		}
+	}
+	if len(found) != 2 {
+		t.Errorf("%+v", found)
+	}
+}

@@ -222,7 +222,7 @@ func sortRows(rows []Row) {
 	slices.SortFunc(rows, func(a, b Row) int { return strings.Compare(a.Directory, b.Directory) })
 }
 
-// damageWarnings reports the quarantined images, unreadable ranges and stray files of a directory's copy.
+// damageWarnings reports the quarantined images, unreadable ranges, mismatches and stray files of a directory's copy.
 func (row Row) damageWarnings() []Warning {
 	var found []Warning
 	for _, a := range row.Quarantined {
@@ -239,6 +239,10 @@ func (row Row) damageWarnings() []Warning {
 		}
 		found = append(found, row.warning(condition.ImageUnreadable, row.unreadableHint(first), "image %s cannot be read at %d (%s)%s: %s",
 			first.Image, first.Offset, Size(first.Length), more, first.Cause))
+	}
+	if row.Mismatches > 0 {
+		found = append(found, row.warning(condition.VerifyMismatch, "check disks and memory, then: "+hints.Command("mirror", "verify", "--repair", row.Directory),
+			"its copy here differs from its source (differences: %d)", row.Mismatches))
 	}
 	if n := len(row.StrayFiles); n > 0 {
 		found = append(found, row.warning(condition.StrayFiles, "put the newer meta.db back if there is one; delete them if all images are as they should be",

@@ -69,7 +69,7 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 
 // SharedWarnings reports each site and pool with a problem once, with the directories that depend on it. rows may omit
 // the healthy directories.
-func SharedWarnings(rows []Row, pools []api.Pool, contacts api.Contacts, now time.Time) []Warning {
+func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []Warning {
 	affected := map[sharedCause][]Row{}
 	var causes []sharedCause
 	for _, d := range rows {
@@ -81,7 +81,7 @@ func SharedWarnings(rows []Row, pools []api.Pool, contacts api.Contacts, now tim
 	}
 	var found []Warning
 	for _, t := range causes {
-		found = append(found, t.warning(affected[t], pools, now))
+		found = append(found, t.warning(affected[t], m, now))
 	}
 	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
 		return affected[sharedCause{api.ReplicaSilent, p.Site}] != nil && p.BackError == ""
@@ -89,32 +89,32 @@ func SharedWarnings(rows []Row, pools []api.Pool, contacts api.Contacts, now tim
 	return append(found, PeerWarnings(contacts, now)...)
 }
 
-func (c sharedCause) warning(rows []Row, pools []api.Pool, now time.Time) Warning {
+func (c sharedCause) warning(rows []Row, m Map, now time.Time) Warning {
 	site, first := siteName(c.of), rows[0]
 	switch c.state {
 	case api.ReplicaSilent:
-		return silenceWarning(c.of, rows, pools, now)
+		return silenceWarning(c.of, rows, m, now)
 	case api.ReplicaDisconnected:
 		return Warn(c.condition(), site, "disconnected from "+directoryNames(rows)+": the journal no longer keeps what its replica needs",
-			"run `mirror resync` at "+site+Or+"give the site up: "+hints.Command("mirror", "peer", "remove", first.Pool(), c.of))
+			m.commandsAt(c.of, rows, "mirror", "resync")+Or+"give the site up: "+hints.Command("mirror", "peer", "remove", first.Pool(), c.of))
 	case api.ReplicaSyncing:
 		return Warn(c.condition(), site, "still copying "+directoryNames(rows)+": it cannot take over yet", "nothing: it goes on by itself")
 	case api.ReplicaAwaited:
 		return Warn(c.condition(), site, "has not connected yet for "+directoryNames(rows), "wait a few seconds")
 	case orphaned:
-		return Warn(c.condition(), "pool "+c.of, "no site is primary of "+directoryNames(rows), "run `mirror promote` at the site that is to take writes")
+		return Warn(c.condition(), "pool "+c.of, "no site is primary of "+directoryNames(rows),
+			"promote it at the site that is to take writes"+Or+"take them here: "+m.commandsAt("", rows, "mirror", "promote"))
 	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
 		return Warn(c.condition(), site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), Seconds(worst.Seconds), LagText(worst)),
 			"check the link to "+site+", and its disk")
 	default:
-		return Warn(c.condition(), "pool "+c.of, "mirrored, but no replica follows "+directoryNames(rows),
-			"run `mirror add` at the site that is to keep the replica, unless it is queued there")
+		return Warn(c.condition(), "pool "+c.of, "mirrored, but no replica follows "+directoryNames(rows), m.replicaHint(c.of, rows))
 	}
 }
 
 // silenceWarning describes a silent site: since when, which directories depend on it, and how to take them over.
-func silenceWarning(site string, rows []Row, pools []api.Pool, now time.Time) Warning {
+func silenceWarning(site string, rows []Row, m Map, now time.Time) Warning {
 	var stalled, unreplicated []Row
 	var outage api.Outage
 	for _, d := range rows {
@@ -137,7 +137,7 @@ func silenceWarning(site string, rows []Row, pools []api.Pool, now time.Time) Wa
 		a.Message += " or longer"
 	}
 	if outage.Relay != "" {
-		a.Do = "run `status` at site " + outage.Relay
+		a.Do = "look at site " + outage.Relay + ": " + m.placeOf(outage.Relay, stalled[0].Pool()).Command("status")
 	}
 	if len(unreplicated) > 0 {
 		a.Message += "; its replica does not follow " + directoryNames(unreplicated)
@@ -147,7 +147,7 @@ func silenceWarning(site string, rows []Row, pools []api.Pool, now time.Time) Wa
 		return a
 	}
 	a.Message += "; stalled here: " + directoryNames(stalled)
-	if commands := takeOverCommands(site, rows, pools); commands != "" {
+	if commands := takeOverCommands(site, rows, m.Pools); commands != "" {
 		a.Do += Or + "take over if it is gone for good: " + commands
 	}
 	return a
@@ -191,10 +191,46 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) string {
 			commands = append(commands, hints.Command("mirror", "promote", "--force", target))
 		}
 	}
+	return inTurn(commands)
+}
+
+// inTurn joins the first commands into one line for a shell, and counts the rest in a comment.
+func inTurn(commands []string) string {
 	if more := len(commands) - namesShown; more > 0 {
 		return fmt.Sprintf("%s # and %d more", strings.Join(commands[:namesShown], " && "), more)
 	}
 	return strings.Join(commands, " && ")
+}
+
+// placeOf returns where commands reach a peer of a pool. An empty site is this one.
+func (m Map) placeOf(site, pool string) hints.Place {
+	for _, p := range m.Peers {
+		if p.Site == site && p.Pool == pool {
+			return hints.Place{Site: site, URL: p.URL, Pool: p.RemotePool}
+		}
+	}
+	return hints.Place{Site: site}
+}
+
+// commandsAt returns a line that runs a command at a site, for each directory.
+func (m Map) commandsAt(site string, rows []Row, words ...string) string {
+	commands := make([]string, len(rows))
+	for i, row := range rows {
+		at := m.placeOf(site, row.Pool())
+		_, path, _ := strings.Cut(row.Directory, "/") // a pool's name alone would mean the whole pool
+		commands[i] = at.Command(append(slices.Clip(words), cmp.Or(at.Pool, row.Pool())+"/"+path)...)
+	}
+	return inTurn(commands)
+}
+
+// replicaHint returns the commands that give a pool's directories a replica.
+func (m Map) replicaHint(pool string, rows []Row) string {
+	for _, p := range m.Peers {
+		if p.Pool == pool && p.Direction != events.ReceiveOnly {
+			return "unless it is queued at site " + p.Site + ": " + m.commandsAt(p.Site, rows, "mirror", "add")
+		}
+	}
+	return "pair it with a site that is to keep the replica: " + hints.Command("mirror", "peer", "create-token", pool)
 }
 
 func replicasAt(site string, rows []Row) (all []api.Replica) {

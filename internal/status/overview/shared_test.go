@@ -31,7 +31,7 @@ func TestDeadSiteIsOneLine(t *testing.T) {
 		rows = append(rows, stalledBy("east", fmt.Sprint("vms/d", i), now.Add(-time.Minute)))
 	}
 	contacts := api.Contacts{Peers: []api.Contact{{Site: "east", Reach: api.Reach{State: api.Unreachable}}}}
-	got := SharedWarnings(rows, []api.Pool{{Pool: "vms", Directories: 6}}, contacts, now)
+	got := SharedWarnings(rows, Map{Pools: []api.Pool{{Pool: "vms", Directories: 6}}}, contacts, now)
 	for _, d := range rows {
 		if got = append(got, d.Warnings()...); d.Healthy() {
 			t.Errorf("%s is well", d.Directory)
@@ -76,9 +76,27 @@ func TestPrimaryIsWellOnlyIfItsReplicasFollow(t *testing.T) {
 	for state, critical := range map[api.ReplicaState]bool{
 		api.ReplicaLagging: false, api.ReplicaSyncing: false, api.ReplicaSilent: true, api.ReplicaDisconnected: true,
 	} {
-		got := SharedWarnings([]Row{primaryWith("vms/a", following, api.Replica{Site: "west", State: state})}, nil, api.Contacts{}, time.Now())
+		got := SharedWarnings([]Row{primaryWith("vms/a", following, api.Replica{Site: "west", State: state})}, Map{}, api.Contacts{}, time.Now())
 		if len(got) != 1 || got[0].What != "site west" || got[0].Rank.Critical() != critical || !strings.Contains(got[0].Message, "vms/a") {
 			t.Errorf("%s: %+v", state, got)
+		}
+	}
+}
+
+func TestSharedHintsAreWholeCommands(t *testing.T) {
+	peered := Map{Peers: []PoolPeer{
+		{"vms", api.Peer{Site: "north", Direction: events.ReceiveOnly}},
+		{"vms", api.Peer{Site: "west", URL: "nats://w:4222", RemotePool: "dr"}},
+	}}
+	demoted := Row{Mirror: Mirror{Directory: "vms", State: Replaying, Demoted: true}}
+	for want, got := range map[string][]Warning{
+		"tidemark --nats-url nats://w:4222 mirror add dr/a":    SharedWarnings([]Row{primaryWith("vms/a")}, peered, api.Contacts{}, time.Now()),
+		"tidemark mirror peer create-token vms":                SharedWarnings([]Row{primaryWith("vms/a")}, Map{}, api.Contacts{}, time.Now()),
+		"tidemark mirror promote vms/":                         SharedWarnings([]Row{demoted}, peered, api.Contacts{}, time.Now()),
+		"tidemark --nats-url nats://w:4222 mirror resync dr/a": SharedWarnings([]Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaDisconnected})}, peered, api.Contacts{}, time.Now()),
+	} {
+		if len(got) != 1 || !strings.Contains(got[0].Do, want) {
+			t.Errorf("%+v, want %q", got, want)
 		}
 	}
 }

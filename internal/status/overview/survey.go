@@ -49,7 +49,7 @@ func (s Survey) Warnings() []Warning {
 	found := slices.Concat(
 		s.Map.Warnings(s.At),
 		s.Reports.Warnings(),
-		SharedWarnings(s.Rows, s.Map.Pools, s.Details.Contacts, s.At),
+		SharedWarnings(s.Rows, s.Map, s.Details.Contacts, s.At),
 		s.Details.warnings(),
 	)
 	if len(s.Map.Site.Instances) == 0 {

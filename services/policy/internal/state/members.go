@@ -184,7 +184,7 @@ func (c *clusterView) apiMembers() []api.Member {
 	for i, m := range c.members {
 		all[i] = api.Member{
 			Node: m.node, Client: c.v.s.clientName(m.node), Zone: c.v.s.zone(m.node), Role: m.role,
-			Position: m.position, State: m.state, Error: m.err, Leaving: m.leaving,
+			Position: m.position, State: m.state, Error: m.err, Leaving: m.leaving, Removed: c.v.s.Retired[m.node],
 		}
 	}
 	return all
