@@ -10,6 +10,9 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/services/journal"
 )
 
 var updateScreenshot = flag.Bool("update", false, "write docs/images/dashboard.png again")
@@ -61,15 +64,15 @@ func showcase(t *testing.T) (east, west *site) {
 	east.must("mark", "vms/prod/db", "before-upgrade")
 	writeMegabytes(t, kvm1, "vms/prod/db/data", 7)
 	writeMegabytes(t, kvm1, "vms/prod/db/wal", 5)
+	writeMegabytes(t, east, "vms/staging/app/base", 24)
 	east.must("snap", "create", "vms/staging/app/base@v41")
 	east.must("snap", "protect", "vms/staging/app/base@v41")
 	east.must("clone", "vms/staging/app/base@v41", "next")
-	writeMegabytes(t, east, "vms/staging/app/next", 24)
 	for _, dir := range dirs {
 		awaitLevel(t, east, west, dir)
 	}
 	awaitLevel(t, west, east, "vms/office/mail")
-	east.must("commit", "vms/staging/app/next", "--active", "--bandwidth", "128KiB")
+	east.must("flatten", "vms/staging/app/next", "--async", "--bandwidth", "128KiB")
 	return east, west
 }
 
@@ -79,6 +82,7 @@ func showcase(t *testing.T) (east, west *site) {
 //	go test -tags long ./e2e -run TestDashboardScreenshot -update
 func TestDashboardScreenshot(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ReplicaSilence = journal.DefaultTimeouts().ReplicaSilence })
 	b := startBrowser(t)
 	east, west := showcase(t)
 
@@ -88,7 +92,7 @@ func TestDashboardScreenshot(t *testing.T) {
 		{"#facts", "440 GiB provisioned"},
 		{"#facts", "Lag in the last"},
 		{"#gateways", "kvm2"},
-		{"#jobs", "active-commit"},
+		{"#jobs", "MiB of"},
 		{"#peers", "3 replicas there"},
 		{"#space", "snapshots"},
 		{".title", "Everything is safe"},

@@ -89,7 +89,7 @@ func (s *series) chart(floor float64) *Chart {
 	return &Chart{
 		Points:  points.String(),
 		Area:    "0," + strconv.Itoa(chartHeight) + " " + points.String() + " " + strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight),
-		Caption: "Lag in the last " + age(span) + ": at most " + shortSeconds(float64(highest)),
+		Caption: "Lag in the last " + age(span) + ", peak " + shortSeconds(float64(highest)),
 		Label:   fmt.Sprintf("lag over the last %s: at most %s, now %s", age(span), shortSeconds(float64(highest)), shortSeconds(float64(values[len(values)-1]))),
 	}
 }

@@ -114,12 +114,22 @@ func levelOf(r overview.Rank) Level {
 	}
 }
 
-// withSite makes the commands in a text address this site.
+// withSite makes the commands in a text address this site. Where a key is required they name the site and no address,
+// which would override the reader's context, and the key with it.
 func (s *State) withSite(text string) string {
 	if s.last == nil {
 		return text
 	}
-	return hints.WithSite(s.last.URL, text)
+	site := s.last.Map.Site
+	if !site.Endpoint.Auth {
+		return hints.WithSite(s.last.URL, text)
+	}
+	return hints.Redirect(text, func(_ string, at hints.Place) string {
+		if at != (hints.Place{}) {
+			return ""
+		}
+		return hints.Place{Site: site.Name}.Flags()
+	})
 }
 
 // command returns a command that addresses this site.

@@ -31,8 +31,8 @@ type DirectoryPage struct {
 func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 	p := DirectoryPage{
 		Frame:     s.frame(name, now),
-		Images:    newTable("images", "Images", "There is no image.", "Image", "State", "#Size", "#Allocated", "#Snapshots", "Open at"),
-		Snapshots: newTable("snapshots", "Snapshots", "There is no snapshot.", "Snapshot", "Made", "#Position", "#Keeps"),
+		Images:    newTable("images", "Images", "There is no image.", "Image", "State", "#Size", "#Used", "#Snapshots", "Open at"),
+		Snapshots: newTable("snapshots", "Snapshots", "There is no snapshot.", "Snapshot", "Made", "#Position", "#Used"),
 		Copies:    newTable("copies", "Copies and replicas", "No copy is known.", "Copy", "State", "#Position", "#Lag"),
 		History:   newTable("history", "History and marks", "There is no mark.", "Mark", "Made", "#Position"),
 	}
@@ -85,7 +85,7 @@ func directoryFigures(r *row, shown DirectoryRow) []Figure {
 	}
 	journal := Figure{Name: "Journal", Value: shown.Journal}
 	if r.BytesLimit > 0 {
-		journal.More, journal.Level = "of "+size(r.BytesLimit), shown.JournalMeter.Level
+		journal.More, journal.Level = "of "+size(r.BytesLimit), fillMeter(r.Bytes, r.BytesLimit).Level
 	}
 	lag := Figure{Name: "Lag", Value: shown.Lag, More: "at most " + shortSeconds(r.LagAllowed()) + " expected"}
 	if r.unheard() {
@@ -236,7 +236,7 @@ func (s *State) fillDetails(p *DirectoryPage, r *row, now time.Time) {
 		p.Outdated = what + "are those of " + at.Clock() + " UTC, " + at.Age + " ago: " + cmp.Or(why, "the node is being asked") + "."
 	}
 	if r.Role == events.Master {
-		s.fillClients(&p.Gateways, d.gateways, r.Directory)
+		s.fillClients(&p.Gateways, d.gateways, r)
 	} else {
 		p.Gateways.Empty = "Gateways write at the primary."
 	}
@@ -256,15 +256,16 @@ func (s *State) fillDetails(p *DirectoryPage, r *row, now time.Time) {
 	}
 }
 
-func (s *State) fillClients(t *Table, clients part[api.KnownClient], directory string) {
+func (s *State) fillClients(t *Table, clients part[api.KnownClient], r *row) {
 	for _, c := range clients.items {
+		c.State = r.clientState(c.ID, c.State)
 		state := Cell{Mark: s.current(clientLevel(c.State)), Text: c.State, More: cut(c.Reason, detailMax)}
 		if c.SecondsAway > 0 && state.More == "" {
 			state.More = "away for " + age(duration(c.SecondsAway))
 		}
 		t.add(Cell{Text: cmp.Or(c.Name, c.ID.String()), More: c.ID.String()}, state, text(positionText(c.LastCommitted)))
 	}
-	t.limit(clients.total, s.command("client", "list", directory))
+	t.limit(clients.total, s.command("client", "list", r.Directory))
 }
 
 func (s *State) fillImages(t *Table, d details, directory string) {
@@ -283,8 +284,11 @@ func (s *State) fillImages(t *Table, d details, directory string) {
 		case i.ReadOnly:
 			state.Text = "read-only"
 		}
-		t.add(name, state, text(size(i.Size)), Cell{Text: size(i.UsedBytes), Meter: &Meter{percent(i.UsedBytes, i.Size), Plain}},
+		t.add(name, state, text(size(i.Size)), text(size(i.UsedBytes)),
 			text(count(i.Snapshots)), text(cmp.Or(overview.Some(d.openAt[i.Image], namesShown), none)))
+	}
+	if d.snapshots.total > 0 {
+		t.Note = "used: written since the last snapshot or mark"
 	}
 	t.limit(d.images.total, s.command("image", "list", directory))
 }

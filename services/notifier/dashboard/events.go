@@ -1,17 +1,20 @@
 package dashboard
 
 import (
+	"slices"
 	"strings"
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
 
 const (
 	// eventsMax is how many recent events are retained. A directory's page shows its own among them.
 	eventsMax   = 4096
-	eventsShown = 10
+	eventsShown = 8
 	// detailMax bounds the bytes of an event's detail.
 	detailMax = 500
 )
@@ -25,6 +28,9 @@ type EventRow struct {
 
 // ApplyEvent records a lifecycle event.
 func (s *State) ApplyEvent(f events.LifecycleNoted) {
+	if c := f.Condition; c != nil { // its remedy is shown only while it holds
+		f.Detail, f.Condition = c.Message, &events.ConditionNote{Name: c.Name, Subject: c.Subject, Severity: c.Severity}
+	}
 	f.Detail = strings.Clone(cut(f.Detail, detailMax))
 	s.recent = append(s.recent[max(0, len(s.recent)-eventsMax+1):], f)
 }
@@ -38,16 +44,42 @@ func (s *State) eventRows(directory string, now time.Time) (rows []EventRow) {
 		if directory != "" && (f.Pool != pool || f.Path != path) {
 			continue
 		}
-		r := EventRow{When: timestamp(f.At.Time(), now), Level: eventLevel(f.What), What: eventText(f.What), Detail: detailOf(f), AtNode: f.Node}
+		r := eventRow(f, now)
 		if f.Pool != "" && directory == "" {
 			r.Of = events.DirectoryName{Pool: f.Pool, Path: f.Path}.String()
-			if _, exists := s.index[r.Of]; exists {
+			if s.row(r.Of) != nil {
 				r.Link = directoryURL(r.Of)
 			}
+		}
+		if f.Pool != "" && s.hasOnlyNode(f.Node) {
+			r.AtNode = ""
 		}
 		rows = append(rows, r)
 	}
 	return rows
+}
+
+// hasOnlyNode reports whether the site has no other node.
+func (s *State) hasOnlyNode(node string) bool {
+	other := func(i api.Instance) bool { return i.Node != node }
+	return s.last != nil && !slices.ContainsFunc(s.last.Map.Site.Instances, other) && !slices.ContainsFunc(s.last.Map.Site.Silent, other)
+}
+
+// eventRow describes an event, without its directory.
+func eventRow(f events.LifecycleNoted, now time.Time) EventRow {
+	r := EventRow{When: timestamp(f.At.Time(), now), Level: eventLevel(f.What), What: eventText(f.What), Detail: detailOf(f), AtNode: f.Node}
+	c := f.Condition
+	if c == nil {
+		return r
+	}
+	r.Level, r.What, r.Detail, r.AtNode = levelOf(condition.Name(c.Name).Row().Rank), words(c.Name), f.Detail, "" // the node has only observed it
+	if f.Pool == "" {
+		r.Of = c.Subject
+	}
+	if f.What == events.ConditionEnded {
+		r.Level, r.What, r.Detail = Good, "ended: "+r.What, ""
+	}
+	return r
 }
 
 // detailOf returns the party that an event concerns, and its detail. It has the role names that operators see: the
@@ -59,13 +91,18 @@ func detailOf(f events.LifecycleNoted) string {
 			detail = "as " + overview.RoleName(role) + rest
 		}
 	}
+	if detail == string(f.What) {
+		detail = ""
+	}
 	switch {
-	case strings.Contains(detail, f.With), len(f.With) == 36 && strings.Count(f.With, "-") == 4: // a UUID tells a reader nothing
+	case f.With == "", slices.Contains(strings.Fields(detail), f.With):
+		return detail
+	case len(f.With) == 16 && strings.Trim(f.With, "0123456789abcdef") == "" && detail != "": // the id of a site or a client
 		return detail
 	case detail == "":
 		return f.With
 	}
-	return f.With + ": " + detail
+	return f.With + ", " + detail
 }
 
 // eventText names a kind of event. Most kinds read well as they are, which must also do for those of a later release.
@@ -99,6 +136,12 @@ func eventText(what events.Lifecycle) string {
 		return "image quarantined"
 	case events.ImageWhole:
 		return "image intact again"
+	case events.HistoryWasConfigured:
+		return "history settings changed"
+	case events.ImageWasLinked:
+		return "image name added"
+	case events.ImageWasUnlinked:
+		return "image name removed"
 	case events.CopyMended:
 		return "copy repaired"
 	default:
@@ -115,7 +158,7 @@ func eventLevel(what events.Lifecycle) Level {
 	case events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JobHitError, events.Evicted, events.WritesKept:
 		return Warning
 	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady,
-		events.Recovering, events.TakenOver:
+		events.Recovering, events.TakenOver, events.ImageWasRemoved, events.ImageWasRestored, events.SnapshotWasRolledBack:
 		return Notice
 	case events.Assigned: // it ends a condition only rarely
 		return Plain

@@ -201,7 +201,10 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 	d := DirectoryRow{
 		Name: r.Directory, Link: directoryURL(r.Directory), Role: overview.RoleName(r.Role), State: words(r.ShownState()), Node: r.Node,
 		Level: s.current(levelOf(r.rank)), Images: none, Space: s.usage.usedBy(r.Directory),
-		Lag: shortSeconds(r.lag().Seconds), Backlog: size(r.lag().Bytes), Journal: size(r.Bytes), JournalMeter: fillMeter(r.Bytes, r.BytesLimit),
+		Lag: shortSeconds(r.lag().Seconds), Backlog: size(r.lag().Bytes), Journal: size(r.Bytes),
+	}
+	if m := fillMeter(r.Bytes, r.BytesLimit); m.Percent >= meterShownPercent {
+		d.JournalMeter = m
 	}
 	if r.Role != events.Master && r.Primary != "" {
 		d.Role += " of " + r.Primary
@@ -214,7 +217,7 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 	}
 	switch {
 	case !r.reported && r.Error != "":
-		d.Lag, d.Backlog, d.Journal, d.JournalMeter = none, none, none, nil
+		d.Lag, d.Backlog, d.Journal = none, none, none
 	case r.Role == events.Master && len(r.Replicas) == 0:
 		d.Lag, d.Backlog = none, "no replica"
 	default:
@@ -332,7 +335,7 @@ func clientLevel(state string) Level {
 	switch state {
 	case api.ClientConnected:
 		return Good
-	case api.ClientEvicted, api.ClientDelayed:
+	case api.ClientEvicted, api.ClientDelayed, clientPartlyEvicted, clientRefused:
 		return Warning
 	}
 	return Notice
@@ -357,6 +360,10 @@ func (s *State) jobCells(j api.Job, of Cell, now time.Time) []Cell {
 	if j.Ending != "" {
 		state.Text = string(j.Ending)
 		return []Cell{of, state, text(clock(j.Ended, now))}
+	}
+	if j.Ready {
+		state.More = cmp.Or(state.More, "waits for a pivot or a cancel")
+		return []Cell{of, state, {Text: "100%", Meter: &Meter{100, Plain}}}
 	}
 	if j.Bandwidth > 0 && state.More == "" {
 		state.More = "at most " + size(j.Bandwidth) + "/s"

@@ -163,8 +163,44 @@ func TestEvents(t *testing.T) {
 		t.Errorf("links %q and %q", all[0].Link, all[2].Link)
 	}
 	own := s.DirectoryPage("vms/a", at(0)).Events
-	if len(own) != 1 || own[0].What != "of a later release" || own[0].Detail != "disk: why" || own[0].When.Clock() != "2027-01-14 12:00:00" {
+	if len(own) != 1 || own[0].What != "of a later release" || own[0].Detail != "disk, why" || own[0].When.Clock() != "2027-01-14 12:00:00" {
 		t.Errorf("a directory's events: %+v", own)
+	}
+}
+
+func TestEventsOfConditions(t *testing.T) {
+	s := NewState(noon())
+	note := &events.ConditionNote{Name: string(condition.ReplicaUnheard), Subject: "site west", Message: "has not been heard", Do: "look"}
+	for _, what := range []events.Lifecycle{events.ConditionBegan, events.ConditionEnded} {
+		s.ApplyEvent(events.LifecycleNoted{What: what, Node: "n1", With: note.Name, Condition: note, Detail: "a long text", At: instant(0)})
+	}
+	when := timestamp(instant(0).Time(), at(0))
+	want := []EventRow{
+		{When: when, Level: Good, What: "ended: replica unheard", Of: "site west"},
+		{When: when, Level: Alarm, What: "replica unheard", Of: "site west", Detail: "has not been heard"},
+	}
+	if got := s.Page(Query{}, at(0)).Events; !slices.Equal(got, want) {
+		t.Errorf("%+v", got)
+	}
+}
+
+// A connected gateway does not look healthy while one of its guests gets errors.
+func TestPartlyEvictedGateway(t *testing.T) {
+	heard := snapshot(at(0), replica("vms/a", owned, func(s *api.Status) { s.Evictions = []api.Eviction{{Image: "disk", Client: 1}} }))
+	heard.Reports.Statuses["vms/a"].Contents.Gateways = []api.ClientSummary{{ID: 1, Name: "kvm1", State: api.ClientConnected, Images: 1}}
+	s := NewState(noon())
+	s.ApplySnapshot(heard)
+	expectLines(t, s.Page(Query{}, at(0)).Gateways, "kvm1 | warning partly evicted | vms/a | 1")
+}
+
+// At a site that requires a key, a pasted command must keep the reader's context.
+func TestCommandsNameTheSite(t *testing.T) {
+	for keys, want := range map[bool]string{false: "tidemark --nats-url nats://127.0.0.1:4222 status", true: "tidemark --only-at east status"} {
+		s, heard := NewState(noon()), snapshot(at(0))
+		heard.URL, heard.Map.Site.Endpoint.Auth = "nats://127.0.0.1:4222", keys
+		if s.ApplySnapshot(heard); s.command("status") != want {
+			t.Errorf("%q, want %q", s.command("status"), want)
+		}
 	}
 }
 

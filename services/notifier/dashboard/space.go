@@ -10,6 +10,8 @@ import (
 )
 
 const (
+	// A journal has a meter from this share of its limit on.
+	meterShownPercent = 25
 	// A meter is coloured from these shares on. What needs attention is decided elsewhere.
 	meterWarningPercent = 80
 	meterAlarmPercent   = 95

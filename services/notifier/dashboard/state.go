@@ -46,12 +46,34 @@ func (r *row) unheard() bool {
 // clients returns the directory's gateways and programs. A host of release 0.2.0 reports only the absent ones.
 func (r *row) clients() (all []api.ClientSummary) {
 	if r.contents != nil {
-		return r.contents.Gateways
+		for _, c := range r.contents.Gateways {
+			c.State = r.clientState(c.ID, c.State)
+			all = append(all, c)
+		}
+		return all
 	}
 	for _, c := range r.AbsentClients {
 		all = append(all, api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open)})
 	}
 	return all
+}
+
+// The states that are shown for a connected client that has a problem.
+const (
+	clientPartlyEvicted = "partly evicted"
+	clientRefused       = "refused by a site"
+)
+
+// clientState returns the state to show for one of the directory's clients.
+func (r *row) clientState(id events.ClientID, state string) string {
+	switch {
+	case state != api.ClientConnected:
+	case slices.ContainsFunc(r.Evictions, func(e api.Eviction) bool { return e.Client == id }):
+		return clientPartlyEvicted
+	case slices.ContainsFunc(r.RefusedClients, func(c api.KnownClient) bool { return c.ID == id }):
+		return clientRefused
+	}
+	return state
 }
 
 // State is the fold of the site's snapshots and events.
