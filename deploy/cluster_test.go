@@ -16,6 +16,7 @@ import (
 )
 
 // TestNodeUnitsFormASite runs three times what the unit of a node runs, with its folders and ports moved.
+// With the README's variables, another host reaches each of them.
 func TestNodeUnitsFormASite(t *testing.T) {
 	sitetest.Medium(t)
 	m := newMachine(t)
@@ -28,7 +29,11 @@ func TestNodeUnitsFormASite(t *testing.T) {
 	if err := os.Link(m.root+secret, filepath.Join(credentials, "cluster.secret")); err != nil {
 		t.Fatal(err)
 	}
+	if variables, err := os.ReadFile(m.root + "/etc/tidemark/east.env"); err != nil || !strings.Contains(string(variables), "TIDEMARK_LISTEN=n1.") {
+		t.Errorf("the node listens on loopback (%v):\n%s", err, variables)
+	}
 	var nodes []*run
+	folders := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 	for i, node := range []string{"n1", "n2", "n3"} {
 		words, err := u.Command(map[string]string{"i": "east", "d": credentials}, map[string]string{
 			"TIDEMARK_CLUSTER_LISTEN": routes[i], "TIDEMARK_CLUSTER_JOIN": strings.Join(routes, ","),
@@ -37,13 +42,20 @@ func TestNodeUnitsFormASite(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		words[slices.Index(words, "--data")+1] = t.TempDir()
-		nodes = append(nodes, start(t, exec.Command(program(t), words[1:]...)))
+		words[slices.Index(words, "--data")+1] = folders[i]
+		cmd := exec.Command(program(t), words[1:]...)
+		cmd.Env = append(os.Environ(), "TIDEMARK_LISTEN=127.0.0.1:0")
+		nodes = append(nodes, start(t, cmd))
 	}
 	for _, node := range nodes {
-		if got := valueOf(node.awaitReady(t), "site"); got != "east" {
+		ready := node.awaitReady(t)
+		if got := valueOf(ready, "site"); got != "east" {
 			t.Errorf("the site is %q", got)
 		}
+		sitetest.Eventually(t, "the first node's key works at "+valueOf(ready, "listen"), func() bool {
+			key := filepath.Join(folders[0], "operator.nk")
+			return exec.CommandContext(bounded(t), program(t), "pool", "list", "--nats-url", valueOf(ready, "listen"), "--creds", key).Run() == nil
+		})
 	}
 	nodes[0].stop(t)
 }

@@ -5,7 +5,7 @@
 #   data/n1, n2, n3       each node's data folder
 #   data/run              sockets for NBD clients on this host, one for each node
 #
-# All of it belongs to 65532, the user of the containers.
+# All of it belongs to 65532, the user of the containers. Gateways in the network "site" reach NATS at n1, n2 and n3.
 x-node: &node
   image: ${TIDEMARK_IMAGE:-tidemark:latest}
   build:
@@ -28,19 +28,19 @@ services:
   n1:
     <<: *node
     command: ["serve", "--data", "/data", "--site", "${TIDEMARK_SITE:?the name of the site}", "--node", "n1",
-      "--cluster-listen", "n1:6222", "--nbd", "unix:/run/tidemark/n1"]
+      "--listen", "n1", "--cluster-listen", "n1:6222", "--nbd", "unix:/run/tidemark/n1"]
     volumes: [{type: bind, source: ./data/n1, target: /data}, {type: bind, source: ./data/run, target: /run/tidemark}]
 
   n2:
     <<: *node
     command: ["serve", "--data", "/data", "--site", "${TIDEMARK_SITE:?the name of the site}", "--node", "n2",
-      "--cluster-listen", "n2:6222", "--nbd", "unix:/run/tidemark/n2"]
+      "--listen", "n2", "--cluster-listen", "n2:6222", "--nbd", "unix:/run/tidemark/n2"]
     volumes: [{type: bind, source: ./data/n2, target: /data}, {type: bind, source: ./data/run, target: /run/tidemark}]
 
   n3:
     <<: *node
     command: ["serve", "--data", "/data", "--site", "${TIDEMARK_SITE:?the name of the site}", "--node", "n3",
-      "--cluster-listen", "n3:6222", "--nbd", "unix:/run/tidemark/n3"]
+      "--listen", "n3", "--cluster-listen", "n3:6222", "--nbd", "unix:/run/tidemark/n3"]
     volumes: [{type: bind, source: ./data/n3, target: /data}, {type: bind, source: ./data/run, target: /run/tidemark}]
 
 networks:

@@ -13,7 +13,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"net"
 	"net/url"
 	"slices"
@@ -99,11 +98,9 @@ func (c *Client) Connect() (*bus.Bus, error) {
 	if err := cmp.Or(c.cfg.Err, CheckURL(c.cfg.URL)); err != nil {
 		return nil, err
 	}
-	b, err := bus.Connect(bus.Config{
-		Name: "tidemark command", URL: c.cfg.URL, Creds: c.cfg.Creds, CA: c.cfg.CA, Options: c.cfg.Options, Log: slog.New(slog.DiscardHandler),
-	})
+	b, err := c.cfg.dial()
 	if err != nil {
-		if err = connectError(c.cfg.URL, c.cfg.Creds, err); c.cfg.Context != "" {
+		if c.cfg.Context != "" {
 			err = fmt.Errorf("context %s: %w", c.cfg.Context, err)
 		}
 		return nil, err

@@ -215,8 +215,8 @@ func (cfg *Config) checkAddresses() error {
 		cfg.nbd = nil // the process has no images to serve
 	}
 	if cfg.NATSURL == "" && !cfg.public.configured() {
-		if err := checkListener("nats-listen", cfg.natsListen, "--listen HOST in its place, or with --nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.auth.natsTLS.configured()); err != nil {
-			return err
+		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.auth.natsTLS.configured()); err != nil {
+			return fmt.Errorf("%w (--listen HOST opens NATS to other hosts, and makes certificates and keys itself)", err)
 		}
 	}
 	if cfg.http != "" {

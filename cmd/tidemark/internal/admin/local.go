@@ -1,0 +1,41 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/cmd/tidemark/internal/localsite"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/stream/bus"
+)
+
+// dial connects to the site. A command without a key takes the operator's from the data folder of a site that serves on
+// this host with --listen, if it addresses that site's loopback listener and may read the folder.
+func (cfg Config) dial() (*bus.Bus, error) {
+	to := bus.Config{Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler)}
+	noKey := localsite.ErrNone
+	if cfg.Creds == "" && cfg.Context == "" {
+		var operator []nats.Option
+		if operator, noKey = localsite.Find(context.Background(), cfg.URL); noKey == nil {
+			to.Options, to.CA = slices.Concat(cfg.Options, operator), ""
+		}
+	}
+	b, err := bus.Connect(to)
+	if err == nil {
+		return b, nil
+	}
+	err = connectError(cfg.URL, cfg.Creds, err)
+	switch {
+	case cfg.Creds != "" || noKey == nil || fault.CodeOf(err) != fault.Denied:
+		return nil, err
+	case errors.Is(noKey, localsite.ErrNone):
+		return nil, fault.New(fault.Denied, "%w; at the site's own host, give --creds DATA/operator.nk", err)
+	}
+	return nil, fault.New(fault.Denied, "NATS at %s requires a key, and the operator's cannot be used (%w): run the command as a user that may read the data folder, or %s",
+		redact.URL(cfg.URL), noKey, InviteAdvice)
+}
