@@ -17,6 +17,8 @@ const (
 type DamagedBlocks struct {
 	Node    string   `json:"node"`
 	Folders []string `json:"folders,omitempty"`
+	// Log describes this node's server, because only one node answers [LogInfo]. Release 0.2.0 sends none.
+	Log *LogInfoReply `json:"log,omitempty"`
 }
 
 // LogSyncRequest asks for a stream to be synced. With Trimmed it syncs the files that a purge rewrote, and with

@@ -87,7 +87,26 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 
 func (d Details) warnings() []Warning {
 	return slices.Concat(certificateWarnings(d.Certificates), restoreWarnings(d.Access), damagedBlockWarnings(d.Damaged),
-		troubleWarnings(d.Troubles), logWarnings(d.Log))
+		troubleWarnings(d.Troubles), d.serverWarnings())
+}
+
+// serverWarnings reports the resources of each embedded NATS server, or of the one that answered for an earlier release.
+func (d Details) serverWarnings() (found []Warning) {
+	if !slices.ContainsFunc(d.Damaged, func(node api.DamagedBlocks) bool { return node.Log != nil }) {
+		return logWarnings(d.Log)
+	}
+	for _, node := range d.Damaged {
+		if node.Log == nil {
+			continue
+		}
+		for _, w := range logWarnings(*node.Log) {
+			if len(d.Damaged) > 1 {
+				w.Message = "at node " + node.Node + ": " + w.Message
+			}
+			found = append(found, w)
+		}
+	}
+	return found
 }
 
 // certificateWarnings reports the certificates that need renewal.

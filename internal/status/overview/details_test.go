@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"strings"
 	"testing"
 
 	"tidemark/internal/proto/api"
@@ -18,5 +19,17 @@ func TestWarningsAboutConnections(t *testing.T) {
 		if got := len(logWarnings(*info)) > 0; got != warn {
 			t.Errorf("%+v: %v, want %v", info, got, warn)
 		}
+	}
+}
+
+func TestFullDiskOfAnotherNodeNeedsAttention(t *testing.T) {
+	found := Details{Damaged: []api.DamagedBlocks{
+		{Node: "n1", Log: &api.LogInfoReply{}}, {Node: "n2", Log: &api.LogInfoReply{FullDisk: "full"}}, {Node: "older"},
+	}}.warnings()
+	if len(found) != 1 || !strings.HasPrefix(found[0].Message, "at node n2: full") {
+		t.Errorf("%+v", found)
+	}
+	if found = (Details{Log: api.LogInfoReply{FullDisk: "full"}, Damaged: []api.DamagedBlocks{{Node: "older"}}}).warnings(); len(found) != 1 {
+		t.Errorf("at release 0.2.0: %+v", found)
 	}
 }

@@ -407,16 +407,10 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
 		rpc.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
-			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir)}, nil
+			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir), Log: new(s.info(""))}, nil
 		}),
 		rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
-			open, limit := s.Connections()
-			free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown
-			return api.LogInfoReply{
-				Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
-				Limits: diskspace.Limits(s.cfg.Dir), Endpoint: s.endpoint,
-				FullDisk: diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
-			}, nil
+			return s.info(siteKey), nil
 		}),
 	}
 	if m := s.Member(); m != nil {
@@ -429,4 +423,15 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			}))
 	}
 	return handlers
+}
+
+// info describes the server and its resources.
+func (s *Server) info(siteKey string) api.LogInfoReply {
+	open, limit := s.Connections()
+	free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown
+	return api.LogInfoReply{
+		Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
+		Limits: diskspace.Limits(s.cfg.Dir), Endpoint: s.endpoint,
+		FullDisk: diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
+	}
 }
