@@ -95,6 +95,8 @@ func TestConfigErrorsNameFileLineAndKey(t *testing.T) {
 		{"c.yaml", "data: d\nnbd: unix:/missing/s", "c.yaml:2: --nbd unix:/missing/s: there is no folder"},
 		{"c.yaml", "data: d\nnats-url: nats://127.0.0.1:1\nnats-monitor: localhost:2", "c.yaml:3: --nats-monitor"},
 		{"c.yaml", "data: d\nnats-url: nats://u:SEC,RET@127.0.0.1:1", `NATS URL "nats://u:xxxxx@127.0.0.1:1"`},
+		{"c.yaml", "data: d\nnbd: [::1]:10809", "c.yaml:2: put the value in quotes"},
+		{"c.yaml", "data: d\nwebhook:\n  - @hooks", "c.yaml:3: put the value in quotes"},
 		{"c.conf", "data: d", "must end in .yaml, .yml or .toml"},
 		{"c.yaml", strings.Repeat("#", 65<<10), "longer than 65536 bytes"},
 	} {

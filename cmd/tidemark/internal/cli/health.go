@@ -58,7 +58,7 @@ answer.`,
 		}
 		return healthError(parts)
 	})
-	cmd.Flags().StringVar(&address, "http", server.DefaultHTTP, "the `address` that serve was given with --http")
+	cmd.Flags().StringVar(&address, "http", server.DefaultHTTP, "the `address` that serve or gateway was given with --http")
 	cmd.Flags().BoolVar(&live, "live", false, "check liveness instead of readiness")
 	return cmd
 }
@@ -95,7 +95,7 @@ func fetchHealth(ctx context.Context, url string) ([]partHealth, error) {
 func unreachableError(url string, err error) error {
 	var refused *net.OpError
 	if errors.As(err, &refused) && refused.Op == "dial" {
-		return fault.New(fault.Timeout, "no process answers at %s: does `tidemark serve` run with --http there?", url)
+		return fault.New(fault.Timeout, "no process answers at %s: does serve or gateway run with --http there?", url)
 	}
 	return fault.New(fault.Timeout, "ask %s: %w", url, err)
 }

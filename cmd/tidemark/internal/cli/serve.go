@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"net/url"
 	"slices"
@@ -12,14 +11,12 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/config"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/daemon/telemetry"
-	"tidemark/internal/gateway"
 )
 
 func newServe(c *cli) *cobra.Command {
@@ -44,9 +41,7 @@ is 1. A second signal ends the process at once, with 1.`,
 			return err
 		}
 		log := c.Logger(s.logLevel)
-		for _, warning := range s.origins.Overrides() {
-			log.Warn("the environment overrides the configuration file", "detail", warning)
-		}
+		s.warn(log, s.cfg.Doubts())
 		s.cfg.Timeouts = c.timeouts
 		return server.Run(cmd.Context(), s.cfg, log, c.Out)
 	}
@@ -70,12 +65,10 @@ func newVersion(c *cli) *cobra.Command {
 
 // settings are serve's flags, completed from the environment and a configuration file.
 type settings struct {
+	sources
 	cfg      server.Config
 	level    string
 	logLevel slog.Level // parsed from level
-	file     string
-	flags    *pflag.FlagSet // the flags that a file can set
-	origins  config.Origins
 }
 
 // newSettings gives a command the flags of serve.
@@ -96,50 +89,28 @@ func settable(cmd *cobra.Command) *pflag.FlagSet {
 		}
 	})
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		if f.Name != "help" && f.Name != "config" {
+		if f.Name != "help" && f.Name != "config" && f.Name != gatewayFlag {
 			flags.AddFlag(f)
 		}
 	})
 	return flags
 }
 
-// load sets flags from the environment and the configuration file. The file is named by the argument, --config or
-// TIDEMARK_CONFIG.
-func (s *settings) load(cmd *cobra.Command, args []string) (err error) {
-	named := cmd.Flags().Changed("config")
-	switch {
-	case len(args) > 0 && named:
-		return fault.New(fault.Usage, "name the file once: as an argument or with --config")
-	case len(args) > 0:
-		s.file = args[0]
-	case !named:
-		s.file = envOr(config.Variable("config"), "")
-	}
-	var file config.File
-	if s.file != "" || len(args) > 0 {
-		if file, err = readSettings(s.file); err != nil {
-			return fault.New(fault.Usage, "%w", err)
-		}
-	}
-	s.flags = settable(cmd)
-	if s.origins, err = config.Apply(s.flags, func(key string) string { return s.variableFor(key, file) }, file); err != nil {
-		return fault.New(fault.Usage, "%w", err)
-	}
-	return nil
+// scratchServe returns a command with the flags of serve, which is never run.
+func scratchServe() *cobra.Command {
+	cmd := &cobra.Command{}
+	new(cli).register(cmd.Flags())
+	newSettings(cmd)
+	return cmd
 }
 
-// readSettings reads a configuration file and applies it to a scratch flag set, so that a malformed value is an error
-// even if a flag overrides it.
-func readSettings(name string) (config.File, error) {
-	file, err := config.Read(name)
+// load sets flags from the environment and the configuration file.
+func (s *settings) load(cmd *cobra.Command, args []string) error {
+	file, err := s.read(cmd, args, config.Variable("config"), scratchServe())
 	if err != nil {
-		return file, err
+		return err
 	}
-	scratch := &cobra.Command{}
-	new(cli).register(scratch.Flags())
-	newSettings(scratch)
-	_, err = config.Apply(settable(scratch), func(string) string { return "" }, file)
-	return file, err
+	return s.apply(cmd, file, func(key string) (name, value string) { return config.Variable(key), s.variableFor(key, file) })
 }
 
 // variableFor returns the value of a key's environment variable, or "" if the variable does not apply.
@@ -163,17 +134,6 @@ func (s *settings) resolve(c *cli, cmd *cobra.Command, args []string) error {
 	return s.locate(s.check(c))
 }
 
-// locate prefixes err with the file line or environment variable that set the flag which err names.
-func (s *settings) locate(err error) error {
-	if err == nil {
-		return nil
-	}
-	if where := s.origins.Locate(err.Error(), s.file); where != "" {
-		return fmt.Errorf("%s: %w", where, err)
-	}
-	return err
-}
-
 // check completes and validates the configuration. It reads the files that the configuration names, and writes none.
 func (s *settings) check(c *cli) (err error) {
 	if err := c.checkFlags(); err != nil {
@@ -193,7 +153,7 @@ func (s *settings) check(c *cli) (err error) {
 }
 
 func newConfig(c *cli) *cobra.Command {
-	cmd := group("config", "Check and show the configuration of serve", newConfigCheck(c), newConfigShow(c))
+	cmd := group("config", "Check and show the configuration of serve or gateway", newConfigCheck(c), newConfigShow(c))
 	cmd.Long = `A configuration file is YAML (.yaml, .yml) or TOML (.toml), of at most 64 KiB. Its keys
 are the flags of serve, with - or _ between words. A flag that can be repeated takes a
 list. Relative paths start at the file's folder.
@@ -207,30 +167,98 @@ Flags go first, then environment variables, then the file. The variable for --lo
 is TIDEMARK_LOG_LEVEL, and so on; commas separate the items of a list.
 TIDEMARK_NATS_URL, TIDEMARK_NATS_LISTEN, TIDEMARK_NATS_MONITOR and TIDEMARK_NODE only
 override a key that the file sets, because other programs use them too.
-TIDEMARK_SITE applies only together with a file.`
+TIDEMARK_SITE applies only together with a file.
+
+A gateway's file has the flags of gateway, and its variables begin with
+TIDEMARK_GATEWAY_. TIDEMARK_NATS_URL, TIDEMARK_CREDS and TIDEMARK_NATS_CA are only
+its defaults. These commands recognize such a file by its keys, or by a name like
+gateway.yaml. Where both are missing, say --gateway.
+
+    data: /var/lib/tidemark-gateway
+    context: [east, west]
+    http: 127.0.0.1:8081`
 	return cmd
+}
+
+// gatewayFlag tells `config check` and `config show` which command a file is for.
+const gatewayFlag = "gateway"
+
+// loaded is the settings of serve or gateway.
+type loaded struct {
+	*sources
+	command string
+	check   func() error   // as the command does before it starts
+	doubts  func() []error // after check
+}
+
+// newConfigLoader gives a command the flags of serve, and returns the function that loads the settings it is about.
+func newConfigLoader(c *cli, cmd *cobra.Command) func(args []string) (loaded, error) {
+	s := newSettings(cmd)
+	forGateway := cmd.Flags().Bool(gatewayFlag, false, "the settings are those of gateway (default: as the file's keys or name suggest)")
+	return func(args []string) (loaded, error) {
+		if !cmd.Flags().Changed(gatewayFlag) {
+			*forGateway = isGatewayFile(cmp.Or(strings.Join(args, ""), s.file))
+		}
+		if !*forGateway {
+			check := func() error {
+				if err := s.check(c); err != nil {
+					return err
+				}
+				return s.cfg.CheckStart()
+			}
+			return loaded{&s.sources, "serve", check, s.cfg.Doubts}, s.load(cmd, args)
+		}
+		g, err := loadAsGateway(cmd, args)
+		if err != nil {
+			return loaded{}, err
+		}
+		return loaded{&g.sources, "gateway", g.check, g.cfg.Doubts}, nil
+	}
+}
+
+// firstError returns the first error or doubt. A misread value goes first, because it may cause the others.
+func (s loaded) firstError() error {
+	if err := cmp.Or(s.origins.Doubts(s.flags)...); err != nil {
+		return err
+	}
+	if err := s.check(); err != nil {
+		return err
+	}
+	return cmp.Or(s.doubts()...)
 }
 
 func newConfigCheck(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "check FILE", Short: "Check a configuration file without starting anything", Args: takes(1, 1),
 		SuggestFor: []string{"validate", "verify", "test"},
-		Long: `Validates FILE as serve does, together with the environment and any flags. It reads the
-certificates, keys and secrets that they name. It does not listen, connect or create
-anything, so it can run beside the site. Exits with 2 at the first error.`,
+		Long: `Validates FILE as serve or gateway does, together with the environment and any flags. It
+reads the certificates, keys and secrets that they name. It does not listen, connect or
+create anything, so it can run beside the site. Exits with 2 at the first error.
+
+It also refuses values that serve and gateway only warn about, because they cannot be
+meant: an address that no other host can use, a ${VARIABLE} that nothing expands, a
+number with a leading zero.`,
 	}
-	s := newSettings(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := c.preserveFormat(func() error { return s.resolve(c, cmd, args) }); err != nil {
+	load := newConfigLoader(c, cmd)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		c.started = true
+		var s loaded
+		if err := c.preserveFormat(func() (err error) {
+			if s, err = load(args); err == nil {
+				err = s.locate(s.firstError())
+			}
 			return err
+		}); err != nil {
+			return fault.New(fault.Usage, "%w", err)
 		}
 		for _, warning := range s.origins.Overrides() {
 			c.Infof("warning: %s", warning)
 		}
-		if err := s.cfg.CheckStart(); err != nil {
-			return s.locate(err)
+		line := s.file + " is valid"
+		if s.command != "serve" {
+			line += " for " + s.command
 		}
-		return c.Show(map[string]string{"checked": s.file}, func(t *term.Table) { t.Line(s.file + " is valid") })
+		return c.Show(map[string]string{"checked": s.file, "command": s.command}, func(t *term.Table) { t.Line(line) })
 	}
 	return cmd
 }
@@ -251,20 +279,20 @@ type shownSetting struct {
 
 func newConfigShow(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show [FILE]", Short: "Show each setting of serve and where its value comes from", Args: takes(0, 1),
-		Long: `Shows the values that serve gets from the same flags, environment and file. It does not
-ask a running site. Passwords and the paths of webhook URLs are hidden. For a setting
-without a value, the flag's description below says what applies.`,
+		Use: "show [FILE]", Short: "Show each setting of serve or gateway, and where its value comes from", Args: takes(0, 1),
+		Long: `Shows the values that serve or gateway gets from the same flags, environment and file. It
+does not ask a running site. Passwords and the paths of webhook URLs are hidden. For a
+setting without a value, the flag's description says what applies.`,
 	}
-	s := newSettings(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	load := newConfigLoader(c, cmd)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		c.started = true
 		if err := c.checkFlags(); err != nil {
 			return err
 		}
 		var all []shownSetting
 		if err := c.preserveFormat(func() error {
-			err := s.load(cmd, args)
+			s, err := load(args)
 			if err == nil {
 				s.flags.VisitAll(func(f *pflag.Flag) { all = append(all, showSetting(f, s.origins[f.Name])) })
 			}
@@ -311,60 +339,4 @@ func withoutSecret(key, value string) string {
 		return redact.URL(value)
 	}
 	return value
-}
-
-func newGateway(c *cli) *cobra.Command {
-	var cfg server.Gateway
-	cmd := &cobra.Command{
-		Use: "gateway --data DIR", Short: "Serve images next to their guests, through restarts and fail-overs", Args: takes(0, 0),
-		Long: `Runs an NBD server for the images of a site, whichever node holds them. When that
-node restarts or is replaced, guests see a pause. They get errors only after
---patience. Prints one line that starts with "ready" when it listens.
-
-Each --nats-url names one site, with commas between the servers of a cluster. Name
-two for guests to follow a directory that is demoted at one and promoted at the
-other.
-
-Writes that were answered stay in DIR until they are safe, and are delivered after
-a restart of the gateway. With --cache writeback they are answered before the owner
-has them. A flush is always answered by the owner.
-
-Sockets that a service manager passes (LISTEN_FDS) are served too.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			c.started = true
-			return cfg.Run(cmd.Context(), c.clientConfig(), c.Logger, c.Out)
-		},
-	}
-	cfg.Register(cmd.Flags())
-	cmd.AddCommand(newGatewayForget(c))
-	return cmd
-}
-
-func newGatewayForget(c *cli) *cobra.Command {
-	var data string
-	cmd := &cobra.Command{
-		Use: "forget POOL/DIR --data DIR", Short: "Let a gateway serve an older history of a directory", Args: takes(1, 1),
-		Long: `A gateway refuses a site that lacks the last tag under which it has served a
-directory, such as a replaced primary. This command ends that refusal.
-Shut the directory's guests down first, because their disks go back in time.
-
-The gateway may be running, unless it has the directory open or writes to deliver
-to it. Such writes are moved to DIR/refused. Run the command as the gateway's user.`,
-		RunE: func(_ *cobra.Command, args []string) error {
-			c.started = true
-			name, err := admin.ParseDirectory(args[0])
-			if err != nil {
-				return err
-			}
-			if data == "" {
-				return fault.New(fault.Usage, "name the gateway's folder with --data")
-			}
-			if err := gateway.Forget(data, name, c.Logger(slog.LevelInfo)); err != nil {
-				return err
-			}
-			return c.Show(map[string]string{"forgotten": name.String()}, func(t *term.Table) { t.Row("forgotten:", name) })
-		},
-	}
-	cmd.Flags().StringVar(&data, "data", "", "the gateway's `folder`")
-	return cmd
 }

@@ -34,6 +34,9 @@ type Origin struct {
 	Where  string `json:"where,omitempty"` // a variable's name, or FILE:LINE
 	// Overrides is the FILE:LINE of a different value that a variable replaces.
 	Overrides string `json:"overrides,omitempty"`
+
+	written []string // the values as the variable or the file has them
+	tag     string   // see [entry]
 }
 
 // Origins has the origin of each setting, by key.
@@ -44,8 +47,9 @@ func Variable(key string) string {
 	return "TIDEMARK_" + strings.ToUpper(strings.ReplaceAll(key, "-", "_"))
 }
 
-// Apply sets the flags that the command line has not set. env returns the value of a key's variable, or "".
-func Apply(flags *pflag.FlagSet, env func(key string) string, file File) (Origins, error) {
+// Apply sets the flags that the command line has not set. env returns the name of a key's variable, and its value
+// or "". It may be nil.
+func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file File) (Origins, error) {
 	var keys []string
 	flags.VisitAll(func(f *pflag.Flag) { keys = append(keys, f.Name) })
 	for _, e := range file.entries {
@@ -59,7 +63,11 @@ func Apply(flags *pflag.FlagSet, env func(key string) string, file File) (Origin
 	}
 	origins := Origins{}
 	for _, key := range keys {
-		origin, err := applyOne(flags.Lookup(key), env(key), file)
+		var name, value string
+		if env != nil {
+			name, value = env(key)
+		}
+		origin, err := applyOne(flags.Lookup(key), name, value, file)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %s: %w", origin.Where, key, err)
 		}
@@ -69,7 +77,7 @@ func Apply(flags *pflag.FlagSet, env func(key string) string, file File) (Origin
 }
 
 // applyOne sets one flag from the source with the highest precedence, and returns that source.
-func applyOne(f *pflag.Flag, variable string, file File) (Origin, error) {
+func applyOne(f *pflag.Flag, name, variable string, file File) (Origin, error) {
 	e, inFile := file.find(f.Name)
 	switch {
 	case f.Changed:
@@ -79,13 +87,13 @@ func applyOne(f *pflag.Flag, variable string, file File) (Origin, error) {
 		if _, repeated := f.Value.(pflag.SliceValue); repeated {
 			values = regexp.MustCompile(`\s*,\s*`).Split(variable, -1)
 		}
-		origin := Origin{Source: FromEnvironment, Where: Variable(f.Name)}
+		origin := Origin{Source: FromEnvironment, Where: name, written: values}
 		if inFile && !slices.Equal(values, e.values) {
 			origin.Overrides = file.location(e)
 		}
 		return origin, set(f, values)
 	case inFile:
-		origin := Origin{Source: FromFile, Where: file.location(e)}
+		origin := Origin{Source: FromFile, Where: file.location(e), written: e.values, tag: e.tag}
 		values := make([]string, len(e.values))
 		for i, value := range e.values {
 			var err error
@@ -126,26 +134,29 @@ func set(f *pflag.Flag, values []string) error {
 	return nil
 }
 
-// resolvePath resolves a relative path against the configuration file's folder, so that the file means the same to a
-// service manager and to a shell. The flag's usage text determines whether its value can be a path.
-func resolvePath(f *pflag.Flag, value, folder string) (string, error) {
-	prefix := ""
+// pathIn returns the path with which a value ends, if it has one. The flag's usage text determines whether it can.
+func pathIn(f *pflag.Flag, value string) (string, bool) {
 	switch kind, usage := pflag.UnquoteUsage(f); {
 	case strings.Contains(usage, "unix:PATH"):
-		prefix = "unix:"
+		return strings.CutPrefix(value, "unix:")
 	case strings.Contains(usage, "@FILE"):
-		prefix = "@"
-	case kind != "file" && kind != "folder":
-		return value, nil
+		return strings.CutPrefix(value, "@")
+	default:
+		return value, kind == "file" || kind == "folder"
 	}
-	path, ok := strings.CutPrefix(value, prefix)
+}
+
+// resolvePath resolves a relative path against the configuration file's folder, so that the file means the same to a
+// service manager and to a shell.
+func resolvePath(f *pflag.Flag, value, folder string) (string, error) {
+	path, ok := pathIn(f, value)
 	switch {
 	case !ok || path == "" || filepath.IsAbs(path):
 		return value, nil
 	case path[0] == '~' || path[0] == '$':
 		return "", fmt.Errorf("%q: ~ and $ are not expanded: write the full path", path)
 	}
-	return prefix + filepath.Join(folder, path), nil
+	return strings.TrimSuffix(value, path) + filepath.Join(folder, path), nil
 }
 
 // Overrides returns a warning for each variable that replaces a different value of the file.

@@ -32,6 +32,7 @@ type entry struct {
 	key    string
 	line   int
 	values []string
+	tag    string // a YAML tag of another program, such as !env, which has no effect here
 }
 
 // Read parses a file in the format that its extension names.
@@ -62,6 +63,12 @@ func (f *File) Has(key string) bool {
 	return ok
 }
 
+// Count returns how many values the file has for a key.
+func (f *File) Count(key string) int {
+	e, _ := f.find(key)
+	return len(e.values)
+}
+
 func (f *File) find(key string) (entry, bool) {
 	if i := slices.IndexFunc(f.entries, func(e entry) bool { return e.key == key }); i >= 0 {
 		return f.entries[i], true
@@ -90,7 +97,7 @@ func (f *File) parseYAML(text string) error {
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
-			return fmt.Errorf("%s: %w", f.name, err)
+			return f.yamlError(text, err)
 		}
 		top := document.Content[0]
 		if top.Kind != yaml.MappingNode && top.Tag != "!!null" {
@@ -102,6 +109,15 @@ func (f *File) parseYAML(text string) error {
 			}
 		}
 	}
+}
+
+// yamlError explains the parser's error if a value begins with a character that YAML reserves, as an IPv6 address and
+// @FILE do.
+func (f *File) yamlError(text string, err error) error {
+	if at := regexp.MustCompile(`(?m)^[ \t]*([\w-]+:|-)[ \t]+\[?(\[[0-9a-fA-F:.]+\]:|[@%])`).FindStringIndex(text); at != nil {
+		return fmt.Errorf("%s:%d: put the value in quotes, because YAML reserves its first character", f.name, 1+strings.Count(text[:at[0]], "\n"))
+	}
+	return fmt.Errorf("%s: %w", f.name, err)
 }
 
 func (f *File) addYAML(key, value *yaml.Node) error {
@@ -119,6 +135,9 @@ func (f *File) addYAML(key, value *yaml.Node) error {
 			return f.errorAt(e, noSections)
 		case item.Tag == "!!null":
 			return f.errorAt(e, `the value is missing: write "" for an empty one, or remove the line`)
+		}
+		if !strings.HasPrefix(item.Tag, "!!") {
+			e.tag = item.Tag
 		}
 		e.values = append(e.values, item.Value)
 	}

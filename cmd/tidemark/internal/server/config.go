@@ -341,45 +341,13 @@ func (n flagNeed) matches(flag string) bool {
 // CheckStart predicts the errors that serve would meet during startup. Only `config check` calls it: serve reports them
 // itself, with exit codes that scripts rely on.
 func (cfg *Config) CheckStart() error {
-	return cmp.Or(cfg.checkData(), cfg.checkListeners(), cfg.checkMonitor())
+	return cmp.Or(cfg.checkData(), cfg.checkMonitor())
 }
 
 func (cfg *Config) checkData() error {
-	if info, err := os.Stat(cfg.data); err == nil && !info.IsDir() {
-		return fault.New(fault.Usage, "--data: %s is not a folder", cfg.data)
-	}
 	// An error is inconclusive: often only the service's user can read the folder.
 	if home, err := site.ReadHome(cfg.data); err == nil && cfg.site != "" && home.Name != "" && home.Name != cfg.site {
 		return fault.New(fault.Usage, "--site %q: %s belongs to site %q", cfg.site, cfg.data, home.Name)
-	}
-	return nil
-}
-
-// checkListeners rejects two listeners on one address, and a unix socket in a missing folder.
-func (cfg *Config) checkListeners() error {
-	listeners := [][2]string{{"http", cfg.http}}
-	if cfg.NATSURL == "" {
-		listeners = append(listeners, [2]string{"nats-listen", cfg.natsListen})
-	}
-	if f := cfg.public; f.configured() && net.JoinHostPort(f.host, f.port) != cfg.natsListen && cfg.planAddresses(nil).relayed != "" {
-		listeners = append(listeners, [2]string{"listen", net.JoinHostPort(f.host, f.port)})
-	}
-	if cfg.cluster.listen != "" {
-		listeners = append(listeners, [2]string{"cluster-listen", cfg.cluster.listen})
-	}
-	for _, address := range cfg.nbd {
-		listeners = append(listeners, [2]string{"nbd", address})
-		if path, ok := strings.CutPrefix(address, UnixPrefix); ok && cfg.lacksFolder(filepath.Dir(path)) {
-			return fault.New(fault.Usage, "--nbd %s: there is no folder %s", address, filepath.Dir(path))
-		}
-	}
-	taken := map[string]string{}
-	for _, l := range listeners {
-		flag, address := l[0], strings.Replace(l[1], "localhost:", "127.0.0.1:", 1)
-		if first, ok := taken[address]; ok && !strings.HasSuffix(address, ":0") {
-			return fault.New(fault.Usage, "--%s and --%s both listen on %s", first, flag, address)
-		}
-		taken[address] = flag
 	}
 	return nil
 }

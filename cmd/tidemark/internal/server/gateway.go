@@ -10,15 +10,15 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/redact"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/gateway"
@@ -36,13 +36,18 @@ const gatewayHandshakesMax = 1024
 
 // Gateway is the process of `tidemark gateway`, as its flags configure it.
 type Gateway struct {
-	timeouts program.Timeouts
-
 	data, name, cache, level string
-	nbd, urls, creds         []string
+	nbd                      []string
+	sites                    siteFlags
 	ownerTimeout             time.Duration
 	nbdTLS                   tlsFlags
+	http                     gatewayHTTP
 	insecure                 bool
+
+	// Validate sets these.
+	client         gateway.Config
+	logLevel       slog.Level
+	nbdCertificate *certificate.Certificate // nil: none
 }
 
 // Register defines the flags of gateway.
@@ -50,31 +55,46 @@ func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	f.StringVar(&cfg.data, "data", "", "`folder` for the gateway's identity and front logs")
 	f.StringVar(&cfg.name, "name", "", "what 'tidemark client list' calls it (default: host and folder)")
 	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
-	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+admin.DefaultURL+")")
-	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
+	cfg.sites.register(f)
 	flagvalue.DurationVar(f, &cfg.ownerTimeout, "patience", gateway.TimeoutDefault, "how long a request waits for an owner, or for an idle writer")
 	f.StringVar(&cfg.cache, "cache", CacheNone, "none, or writeback to answer writes from the front log")
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)
-	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
+	cfg.http.register(f)
+	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without a token or TLS")
 }
 
-// Run validates the flags and serves until ctx ends. It prints the ready line to out. It uses the URL and credentials
-// in defaults unless the gateway's own flags name others.
-func (cfg *Gateway) Run(ctx context.Context, defaults admin.Config, newLogger func(slog.Level) *slog.Logger, out io.Writer) error {
-	level, err := telemetry.ParseLevel(cfg.level)
-	if err != nil {
+// Validate completes and validates the configuration. flags has the parsed flags of [Gateway.Register]. Validate reads
+// the contexts and files that they name, and writes none.
+func (cfg *Gateway) Validate(flags *pflag.FlagSet) (err error) {
+	if cfg.logLevel, err = telemetry.ParseLevel(cfg.level); err != nil {
 		return fault.New(fault.Usage, "--log-level: %w", err)
 	}
-	client, err := cfg.clientConfig(defaults)
-	if err != nil {
+	cfg.client = gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Timeout: cfg.ownerTimeout, Writeback: strings.EqualFold(cfg.cache, CacheWriteback)}
+	switch {
+	case cfg.data == "":
+		return fault.New(fault.Usage, "say where to keep the front logs: --data DIR, or the key data in a configuration file")
+	case !cfg.client.Writeback && !strings.EqualFold(cfg.cache, CacheNone):
+		return fault.New(fault.Usage, "--cache %q: it is none or writeback", cfg.cache)
+	case cfg.ownerTimeout <= 0:
+		return fault.New(fault.Usage, "--patience %s: it must be more than zero", cfg.ownerTimeout)
+	}
+	if cfg.client.Sites, err = cfg.sites.resolve(); err != nil {
 		return err
 	}
-	client.Log = newLogger(level)
-	limitProcessors()
-	cfg.timeouts = defaults.Timeouts
-	return cfg.run(ctx, client, out)
+	err = cmp.Or(cfg.client.Check(), cfg.nbdTLS.check())
+	for _, address := range cfg.nbd {
+		err = cmp.Or(err, checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()))
+	}
+	if err = cmp.Or(err, cfg.http.check(flags, cfg.insecure)); err != nil {
+		return err
+	}
+	cfg.nbdCertificate, err = cfg.nbdTLS.open()
+	return err
 }
+
+// LogLevel returns the level of --log-level, after [Gateway.Validate].
+func (cfg *Gateway) LogLevel() slog.Level { return cfg.logLevel }
 
 // limitProcessors restricts a gateway to half of the processors, unless GOMAXPROCS is set. Its guests need the rest,
 // and with more the scheduler wakes threads for work that is finished before they run.
@@ -84,47 +104,16 @@ func limitProcessors() {
 	}
 }
 
-// clientConfig validates the flags, and returns the configuration for connecting to the sites.
-func (cfg *Gateway) clientConfig(defaults admin.Config) (gateway.Config, error) {
-	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Timeout: cfg.ownerTimeout, Writeback: strings.EqualFold(cfg.cache, CacheWriteback)}
-	if cfg.urls == nil {
-		cfg.urls = []string{defaults.URL}
-	}
-	if cfg.creds == nil {
-		cfg.creds = []string{defaults.Creds}
-	}
-	switch {
-	case cfg.data == "":
-		return client, fault.New(fault.Usage, "say where to keep the front logs: --data DIR")
-	case !client.Writeback && !strings.EqualFold(cfg.cache, CacheNone):
-		return client, fault.New(fault.Usage, "--cache %q: it is none or writeback", cfg.cache)
-	case cfg.ownerTimeout <= 0:
-		return client, fault.New(fault.Usage, "--patience %s: it must be more than zero", cfg.ownerTimeout)
-	case len(cfg.creds) != 1 && len(cfg.creds) != len(cfg.urls):
-		return client, fault.New(fault.Usage, "%d --creds for %d --nats-url: give one for all, or one for each", len(cfg.creds), len(cfg.urls))
-	}
-	for i, given := range cfg.urls {
-		url, err := admin.ExpandURL(given)
-		if err = cmp.Or(err, admin.CheckURL(url)); err != nil {
-			return client, err
-		}
-		client.Sites = append(client.Sites, gateway.Site{URL: url, Creds: cfg.creds[i%len(cfg.creds)], CA: defaults.CA})
-	}
-	return client, cfg.nbdTLS.check()
-}
-
 // listen returns the sockets that the service manager passed, and opens those of --nbd.
 func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) {
 	if all, err = passedListeners(); err == nil && len(all)+len(cfg.nbd) == 0 {
 		cfg.nbd = []string{UnixPrefix + filepath.Join(cfg.data, "nbd.sock")}
+		err = checkNBD(cfg.nbd[0], false)
 	}
 	for _, l := range all {
 		if l.Addr().Network() != "unix" {
 			err = cmp.Or(err, checkNBD(l.Addr().String(), cfg.insecure || cfg.nbdTLS.configured()))
 		}
-	}
-	for _, address := range cfg.nbd {
-		err = cmp.Or(err, checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()))
 	}
 	for i := 0; i < len(cfg.nbd) && err == nil; i++ {
 		var l net.Listener
@@ -140,39 +129,58 @@ func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) 
 	return all, err
 }
 
-func (cfg *Gateway) run(ctx context.Context, config gateway.Config, out io.Writer) error {
-	certificate, err := cfg.nbdTLS.open()
+// Run serves until ctx ends, after [Gateway.Validate]. It prints the ready line to out.
+func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, out io.Writer) error {
+	limitProcessors()
+	cfg.client.Log = log
+	client, err := gateway.Open(cfg.client)
 	if err != nil {
 		return err
 	}
-	client, err := gateway.Open(config)
+	defer closeGateway(ctx, client, log)
+	web, err := cfg.http.listen(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeGateway(ctx, client, config.Log)
+	if web != nil {
+		defer func() { _ = web.Close() }() // its server has closed it, unless the start fails
+	}
 	listeners, err := cfg.listen(ctx)
 	if err != nil {
 		return err
 	}
+	metrics := telemetry.NewRegistry(Version().Version)
+	metrics.MustRegister(client.Collector())
 	server := nbd.New(nbd.Config{
-		Exports: client.Exports(), Log: config.Log.With("part", "nbd"), TLS: certificate.Config(), HangsUp: true,
-		Limits: nbd.Limits{DrainTimeout: cfg.timeouts.NBDDrain, HandshakeTimeout: cfg.timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
+		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics, TLS: cfg.nbdCertificate.Config(), HangsUp: true,
+		Limits: nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 	var actors []actor
 	for _, l := range listeners {
-		actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, cfg.timeouts.NBDStop})
+		actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, timeouts.NBDStop})
 	}
-	var sites []string
-	for _, s := range config.Sites {
-		sites = append(sites, "nats="+redact.URL(s.URL))
+	certificates := slices.DeleteFunc([]*certificate.Certificate{cfg.nbdCertificate, cfg.http.tls}, func(c *certificate.Certificate) bool { return c == nil })
+	if len(certificates) > 0 {
+		certificate.Register(metrics, certificates)
+		actors = append(actors, actor{"certificates", func(ctx context.Context) error {
+			return certificate.Watch(ctx, log.With("part", "certificates"), certificates)
+		}, timeouts.OtherStop})
 	}
-	if _, err := fmt.Fprintf(out, "ready client=%v nbd=%s %s\n", client.ID(), addresses(listeners), strings.Join(sites, " ")); err != nil {
+	line := fmt.Sprintf("ready client=%v nbd=%s", client.ID(), addresses(listeners))
+	for _, s := range client.Sites() {
+		line += " nats=" + s.URL
+	}
+	if web != nil {
+		line += " http=" + web.Addr().String()
+		actors = append(actors, actor{"HTTP", func(ctx context.Context) error { return cfg.http.serve(ctx, web, client, metrics, log) }, timeouts.OtherStop})
+	}
+	if _, err := fmt.Fprintln(out, line); err != nil {
 		return fmt.Errorf("print the ready line: %w", err)
 	}
 	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		config.Log.Warn("could not notify the service manager of readiness", "error", err)
+		log.Warn("could not notify the service manager of readiness", "error", err)
 	}
-	return runActors(ctx, config.Log, actors)
+	return runActors(ctx, log, actors)
 }
 
 // closeGateway closes the client. Undelivered writes stay in the front log, so they are not an error.

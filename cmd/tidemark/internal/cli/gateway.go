@@ -1,0 +1,193 @@
+package cli
+
+import (
+	"cmp"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/gateway"
+)
+
+func newGateway(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "gateway --data DIR", Short: "Serve images next to their guests, through restarts and fail-overs", Args: takes(0, 0),
+		Long: `Runs an NBD server for the images of a site, whichever node holds them. When that
+node restarts or is replaced, guests see a pause. They get errors only after
+--patience. Prints one line that starts with "ready" when it listens, even if no
+site answers yet.
+
+Each --context names one site. So does each --nats-url, with commas between the
+servers of a cluster. Name two sites for guests to follow a directory that is
+demoted at one and promoted at the other. Without these flags, TIDEMARK_NATS_URL
+or else the selected context applies.
+
+Writes that were answered stay in DIR until they are safe, and are delivered after
+a restart of the gateway. With --cache writeback they are answered before the owner
+has them. A flush is always answered by the owner.
+
+With --http it serves /metrics, /healthz and /readyz. It is ready while a site is
+connected and no key or certificate is refused. It logs each refusal, and keeps
+trying.
+
+Every flag can also be set in a --config file: see 'tidemark help config'.
+Sockets that a service manager passes (LISTEN_FDS) are served too.`,
+	}
+	s := newGatewaySettings(cmd)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		c.started = true
+		if cmd.Flags().Changed(onlyAtFlag) {
+			return fault.New(fault.Usage, "a gateway takes no --only-at: name its sites with --context or --nats-url")
+		}
+		if err := s.load(cmd, nil); err != nil {
+			return err
+		}
+		if err := s.check(); err != nil {
+			return s.locate(err)
+		}
+		log := c.Logger(s.cfg.LogLevel())
+		s.warn(log, s.cfg.Doubts())
+		return s.cfg.Run(cmd.Context(), c.timeouts.Timeouts, log, c.Out)
+	}
+	cmd.AddCommand(newGatewayForget(c))
+	return cmd
+}
+
+// gatewaySettings are the gateway's flags, completed from the environment and a configuration file.
+type gatewaySettings struct {
+	sources
+	cfg server.Gateway
+}
+
+// newGatewaySettings gives a command the flags of gateway.
+func newGatewaySettings(cmd *cobra.Command) *gatewaySettings {
+	s := &gatewaySettings{}
+	s.cfg.Register(cmd.Flags())
+	cmd.Flags().StringVar(&s.file, "config", "", "YAML or TOML `file` with values for the other flags (env "+gatewayVariable("config")+")")
+	return s
+}
+
+// gatewayVariable returns the name of a key's variable. It differs from that of serve, because the systemd units of both
+// read one environment file.
+func gatewayVariable(key string) string { return config.Variable("gateway-" + key) }
+
+// scratchGateway returns a command with the flags of gateway, which is never run.
+func scratchGateway() (*cobra.Command, *gatewaySettings) {
+	root, cmd := &cobra.Command{}, &cobra.Command{}
+	new(cli).register(root.PersistentFlags())
+	root.AddCommand(cmd)
+	return cmd, newGatewaySettings(cmd)
+}
+
+// load sets flags from the environment and the configuration file.
+func (s *gatewaySettings) load(cmd *cobra.Command, args []string) error {
+	scratch, _ := scratchGateway()
+	file, err := s.read(cmd, args, gatewayVariable("config"), scratch)
+	if err != nil {
+		return err
+	}
+	if err := s.apply(cmd, file, func(key string) (name, value string) { return gatewayVariable(key), envOr(gatewayVariable(key), "") }); err != nil {
+		return err
+	}
+	// Sites that are named in one way replace all that a weaker source names in the other.
+	strength := func(key string) int {
+		return slices.Index([]config.Source{config.FromDefault, config.FromFile, config.FromEnvironment, config.FromFlag}, s.origins[key].Source)
+	}
+	for _, pair := range [][2]string{{contextFlag, "nats-url"}, {contextFlag, "creds"}, {contextFlag, "nats-ca"}, {"nats-url", contextFlag}} {
+		if list, ok := s.flags.Lookup(pair[1]).Value.(pflag.SliceValue); ok && strength(pair[0]) > strength(pair[1]) {
+			s.origins[pair[1]], err = config.Origin{Source: config.FromDefault}, cmp.Or(err, list.Replace(nil))
+		}
+	}
+	return err
+}
+
+func (s *gatewaySettings) check() error { return s.cfg.Validate(s.flags) }
+
+// loadAsGateway loads the settings that a gateway would get from the flags and the file of `config check` or `config
+// show`.
+func loadAsGateway(cmd *cobra.Command, args []string) (_ *gatewaySettings, err error) {
+	scratch, s := scratchGateway()
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		values := []string{f.Value.String()}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			values = list.GetSlice()
+		}
+		switch own := scratch.Flag(f.Name); {
+		case f.Name == gatewayFlag, f.Name == "output":
+		case own == nil:
+			err = fault.New(fault.Usage, "--%s is not a flag of gateway", f.Name)
+		default:
+			own.Changed = true
+			for _, value := range values {
+				err = cmp.Or(err, own.Value.Set(value))
+			}
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s, s.load(scratch, args)
+}
+
+// isGatewayFile reports whether a file has more signs of a gateway than of serve: keys that only one of them has, several
+// sites, or the name gateway.
+func isGatewayFile(name string) bool {
+	file, err := config.Read(name)
+	if err != nil {
+		return false // loading it reports that
+	}
+	gateway, _ := scratchGateway()
+	ofGateway, ofServe, signs := settable(gateway), settable(scratchServe()), 0
+	ofGateway.VisitAll(func(f *pflag.Flag) {
+		if file.Has(f.Name) && ofServe.Lookup(f.Name) == nil || slices.Contains(connectionFlags(), f.Name) && file.Count(f.Name) > 1 {
+			signs++
+		}
+	})
+	ofServe.VisitAll(func(f *pflag.Flag) {
+		if file.Has(f.Name) && ofGateway.Lookup(f.Name) == nil {
+			signs--
+		}
+	})
+	if strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)) == "gateway" {
+		signs++
+	}
+	return signs > 0
+}
+
+func newGatewayForget(c *cli) *cobra.Command {
+	var data string
+	cmd := &cobra.Command{
+		Use: "forget POOL/DIR --data DIR", Short: "Let a gateway serve an older history of a directory", Args: takes(1, 1),
+		Long: `A gateway refuses a site that lacks the last tag under which it has served a
+directory, such as a replaced primary. This command ends that refusal.
+Shut the directory's guests down first, because their disks go back in time.
+
+The gateway may be running, unless it has the directory open or writes to deliver
+to it. Such writes are moved to DIR/refused. Run the command as the gateway's user.`,
+		RunE: func(_ *cobra.Command, args []string) error {
+			c.started = true
+			name, err := admin.ParseDirectory(args[0])
+			if err != nil {
+				return err
+			}
+			if data == "" {
+				return fault.New(fault.Usage, "name the gateway's folder with --data")
+			}
+			if err := gateway.Forget(data, name, c.Logger(slog.LevelInfo)); err != nil {
+				return err
+			}
+			return c.Show(map[string]string{"forgotten": name.String()}, func(t *term.Table) { t.Row("forgotten:", name) })
+		},
+	}
+	cmd.Flags().StringVar(&data, "data", "", "the gateway's `folder`")
+	return cmd
+}

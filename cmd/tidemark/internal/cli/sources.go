@@ -1,0 +1,73 @@
+package cli
+
+import (
+	"fmt"
+	"log/slog"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/internal/base/fault"
+)
+
+// sources records where the settings of serve or gateway come from.
+type sources struct {
+	file    string
+	flags   *pflag.FlagSet // the flags that a file can set
+	origins config.Origins
+}
+
+// read reads the file that the argument, --config or a variable names, if there is one. It applies the file to the flags
+// of scratch, so that a malformed value is an error even if a flag overrides it.
+func (s *sources) read(cmd *cobra.Command, args []string, variable string, scratch *cobra.Command) (file config.File, err error) {
+	named := cmd.Flags().Changed("config")
+	switch {
+	case len(args) > 0 && named:
+		return file, fault.New(fault.Usage, "name the file once: as an argument or with --config")
+	case len(args) > 0:
+		s.file = args[0]
+	case !named:
+		s.file = envOr(variable, "")
+	}
+	if s.file == "" && len(args) == 0 {
+		return file, nil
+	}
+	if file, err = config.Read(s.file); err == nil {
+		_, err = config.Apply(settable(scratch), nil, file)
+	}
+	if err != nil {
+		return file, fault.New(fault.Usage, "%w", err)
+	}
+	return file, nil
+}
+
+// apply sets the command's flags from the environment and the file.
+func (s *sources) apply(cmd *cobra.Command, file config.File, env func(key string) (name, value string)) (err error) {
+	s.flags = settable(cmd)
+	if s.origins, err = config.Apply(s.flags, env, file); err != nil {
+		return fault.New(fault.Usage, "%w", err)
+	}
+	return nil
+}
+
+// locate prefixes err with the file line or environment variable that set the flag which err names.
+func (s *sources) locate(err error) error {
+	if err == nil {
+		return nil
+	}
+	if where := s.origins.Locate(err.Error(), s.file); where != "" {
+		return fmt.Errorf("%s: %w", where, err)
+	}
+	return err
+}
+
+// warn logs what a process starts with although it is probably not meant: overridden values, and doubts.
+func (s *sources) warn(log *slog.Logger, doubts []error) {
+	for _, warning := range s.origins.Overrides() {
+		log.Warn("the environment overrides the configuration file", "detail", warning)
+	}
+	for _, doubt := range append(s.origins.Doubts(s.flags), doubts...) {
+		log.Warn("a setting is probably wrong, and `tidemark config check` refuses it", "detail", s.locate(doubt))
+	}
+}

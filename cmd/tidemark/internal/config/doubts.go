@@ -1,0 +1,85 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/internal/base/redact"
+)
+
+// Doubts returns an error for each value that its flag has accepted, but reads otherwise than its author meant. Each
+// begins with the flag. Values are not quoted, because they may hold secrets.
+func (o Origins) Doubts(flags *pflag.FlagSet) (all []error) {
+	flags.VisitAll(func(f *pflag.Flag) {
+		origin := o[f.Name]
+		values := origin.written
+		if list, ok := f.Value.(pflag.SliceValue); ok && origin.Source == FromFlag {
+			values = list.GetSlice()
+		} else if origin.Source == FromFlag {
+			values = []string{f.Value.String()}
+		}
+		if origin.tag != "" {
+			all = append(all, fmt.Errorf("--%s: the YAML tag %.40s is ignored: write the value itself", f.Name, origin.tag))
+		}
+		for _, value := range values {
+			if why := cmp.Or(unexpanded(f, value), misread(f, value)); why != "" {
+				all = append(all, fmt.Errorf("--%s: %s", f.Name, why))
+			}
+		}
+	})
+	return all
+}
+
+// unexpanded describes a placeholder that a shell, a template or systemd was meant to replace, or returns "".
+func unexpanded(f *pflag.Flag, value string) string {
+	pattern := `\$\{\w+[^}]{0,40}\}|\$\(\w[^)]{0,40}\)|\{\{[^}]{0,40}\}\}|\$[A-Za-z_]\w{0,40}|%[A-Z_]{4,40}%`
+	switch isURL := strings.Contains(value, "://"); {
+	case isURL && f.Name == "webhook": // its path and query may have any character
+		pattern = `\$\{[A-Z_]{1,40}\}`
+	case isURL:
+		value = redact.URL(value)
+	default:
+		pattern += `|%[Hhi]\b`
+	}
+	if found := regexp.MustCompile(pattern).FindString(value); found != "" {
+		return found + " is not expanded: write the value itself"
+	}
+	if path, ok := pathIn(f, value); ok && (path == "~" || strings.HasPrefix(path, "~/")) {
+		return "~ is not expanded: write the full path"
+	}
+	return ""
+}
+
+// misread describes another way in which a value differs from what it looks like, or returns "".
+func misread(f *pflag.Flag, value string) string {
+	path, isPath := pathIn(f, value)
+	switch {
+	case f.Value.Type() == "int":
+		read, _ := strconv.ParseInt(value, 0, 64) // as the flag has done
+		if meant, err := strconv.ParseInt(strings.ReplaceAll(value, "_", ""), 10, 64); err == nil && meant != read {
+			return fmt.Sprintf("%s is read as the octal number %d: write %d without the leading zero", value, read, meant)
+		}
+	case strings.ContainsFunc(value, unicode.IsControl):
+		return "the value has a line break or another control character: write it on one line"
+	case regexp.MustCompile(`^(["'].*["']|[“”„‘’].*)$`).MatchString(value):
+		return "the quotes are part of the value: write one pair of plain quotes, or none"
+	case isPath && strings.TrimSpace(path) != path:
+		return "the path begins or ends with a blank"
+	case isPath && isSwitch(path):
+		return fmt.Sprintf("%s is read as a path, not as a switch: remove the setting, or write ./%s", path, path)
+	case f.Name == "listen" && isSwitch(value):
+		return value + " is read as a name, not as a switch: write this host's name or address, or remove the setting"
+	}
+	return ""
+}
+
+func isSwitch(word string) bool {
+	return slices.Contains([]string{"true", "false", "yes", "no", "on", "off", "none", "null"}, strings.ToLower(word))
+}

@@ -1,0 +1,116 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/gateway"
+)
+
+// siteFlags name the sites of a gateway: by contexts, or by URLs with their keys and authorities.
+type siteFlags struct{ contexts, urls, creds, cas []string }
+
+func (s *siteFlags) register(f *pflag.FlagSet) {
+	f.StringArrayVar(&s.contexts, "context", nil, "`name` of the context with a site's addresses, key and authority; once for each site (default: the selected one)")
+	f.StringArrayVar(&s.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+admin.DefaultURL+")")
+	f.StringArrayVar(&s.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
+	f.StringArrayVar(&s.cas, "nats-ca", nil, "PEM `file` with CA certificates: one for all sites, or one for each (env TIDEMARK_NATS_CA; default: the system's)")
+}
+
+// resolve returns the sites. A context is never mixed with flags or variables, so that no key goes to another site than
+// its own. Named contexts go before the variables that all commands share, because the systemd units set those.
+func (s siteFlags) resolve() ([]gateway.Site, error) {
+	variable := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
+	url, creds, ca := variable("TIDEMARK_NATS_URL"), variable("TIDEMARK_CREDS"), variable("TIDEMARK_NATS_CA")
+	switch direct := len(s.urls)+len(s.creds)+len(s.cas) > 0; {
+	case len(s.contexts) > 0 && direct:
+		return nil, fault.New(fault.Usage, "--context has a site's addresses, key and authority: give it for each site, or give --nats-url, --creds and --nats-ca, but not both")
+	case len(s.contexts) > 0:
+		return sitesOfContexts(s.contexts)
+	case direct || url+creds+ca != "":
+	case variable(contexts.Variable) != "":
+		return sitesOfContexts([]string{variable(contexts.Variable)})
+	default:
+		if selected, err := contexts.UserStore().LoadSelected(); err != nil {
+			return nil, err
+		} else if selected.Name != "" {
+			return sitesOfContexts([]string{selected.Name})
+		}
+	}
+	or := func(given []string, otherwise string) []string {
+		if len(given) == 0 {
+			return []string{otherwise}
+		}
+		return given
+	}
+	return sitesOfURLs(or(s.urls, cmp.Or(url, admin.DefaultURL)), or(s.creds, creds), or(s.cas, ca))
+}
+
+func sitesOfURLs(urls, creds, cas []string) (all []gateway.Site, _ error) {
+	switch {
+	case len(creds) != 1 && len(creds) != len(urls):
+		return nil, fault.New(fault.Usage, "%d --creds for %d --nats-url: give one for all, or one for each", len(creds), len(urls))
+	case len(cas) != 1 && len(cas) != len(urls):
+		return nil, fault.New(fault.Usage, "%d --nats-ca for %d --nats-url: give one for all, or one for each", len(cas), len(urls))
+	}
+	for i, given := range urls {
+		url, err := admin.ExpandURL(given)
+		if err != nil {
+			return nil, err
+		}
+		site := gateway.Site{URL: url, Creds: creds[i%len(creds)], CA: cas[i%len(cas)]}
+		if flag, err := checkSite(site); err != nil {
+			return nil, fault.New(fault.Usage, "--%s: %w", flag, err)
+		}
+		all = append(all, site)
+	}
+	return all, nil
+}
+
+func sitesOfContexts(names []string) (all []gateway.Site, _ error) {
+	for i, name := range names {
+		if strings.Contains(name, ",") {
+			return nil, fault.New(fault.Usage, "--context takes one name: give it once for each site, or as a list in a file")
+		}
+		c, err := contexts.Load(name)
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("--context: %w", err)
+		case slices.Contains(names[:i], name):
+			return nil, fault.New(fault.Usage, "--context %s is given twice: name each site once", name)
+		case c.Role == userMonitor:
+			return nil, fault.New(fault.Usage, "--context %s has a monitor's key, which cannot open images: get a token with `tidemark access invite gateway`", name)
+		}
+		site := gateway.Site{URL: c.URL(), Creds: c.Creds, CA: c.CA}
+		if _, err := checkSite(site); err != nil {
+			return nil, fault.New(fault.Usage, "--context %s: %w", name, err)
+		}
+		all = append(all, site)
+	}
+	return all, nil
+}
+
+// checkSite validates a site's URL and reads its files. flag is the one that an error is about.
+func checkSite(s gateway.Site) (flag string, err error) {
+	if err := admin.CheckURL(s.URL); err != nil {
+		return "nats-url", err
+	}
+	if s.Creds != "" {
+		if _, err := keys.Credentials(s.Creds); err != nil {
+			return "creds", err
+		}
+	}
+	if s.CA != "" {
+		_, err = keys.Trust(s.CA)
+	}
+	return "nats-ca", err
+}
