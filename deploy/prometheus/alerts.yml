@@ -627,6 +627,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a conflict image holds writes that its image lacks"
           description: "Copy what you need from it, then remove it."
           runbook: docs/MONITORING.md#alerts
+      - alert: ClientRefused
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_refused"})
+        for: 5m
+        labels: { severity: warning, condition: client_refused }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway cannot use another of its sites, so its guests would not survive a fail-over"
+          description: "Give the gateway a key and the authority of that site. Its log has the cause."
+          runbook: docs/MONITORING.md#alerts
       - alert: ClientAway
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_away"})

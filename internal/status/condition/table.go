@@ -62,6 +62,7 @@ const (
 	ClientEvicted Name = "client_evicted"
 	WritesRefused Name = "writes_refused"
 	ConflictImage Name = "conflict_image"
+	ClientRefused Name = "client_refused"
 	ClientAway    Name = "client_away"
 )
 
@@ -263,6 +264,10 @@ func clientRows() []Condition {
 		Name: ConflictImage, Rank: Lagging, From: Hosts, Alert: "ConflictImage", For: time.Minute, Overlaps: []string{"WritesRefused"},
 		Summary: "a conflict image holds writes that its image lacks",
 		Do:      "Copy what you need from it, then remove it.",
+	}, {
+		Name: ClientRefused, Rank: Lagging, From: Hosts, Alert: "ClientRefused", For: 5 * time.Minute,
+		Summary: "a gateway cannot use another of its sites, so its guests would not survive a fail-over",
+		Do:      "Give the gateway a key and the authority of that site. Its log has the cause.",
 	}, {
 		Name: ClientAway, Rank: Noted, From: Hosts, Alert: "ClientAway", For: 24 * time.Hour,
 		Summary: "a gateway is away, and holds no writes",

@@ -1,0 +1,32 @@
+package overview
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+)
+
+// refusedSiteWarnings reports the connected clients that could not follow a fail-over, with one warning for each site
+// and cause.
+func (row Row) refusedSiteWarnings() (found []Warning) {
+	alike := map[api.RefusedSite][]api.KnownClient{}
+	for _, c := range row.RefusedClients {
+		for _, site := range c.RefusedSites {
+			alike[site] = append(alike[site], c)
+		}
+	}
+	byText := func(a, b api.RefusedSite) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) }
+	for _, site := range slices.SortedFunc(maps.Keys(alike), byText) {
+		cause, do := "it refuses their key", "give them a gateway's key of that site: their logs say how"
+		if site.Certificate {
+			cause, do = "they refuse its certificate", "give them the authority of that site, or renew its certificate: their logs have the cause"
+		}
+		found = append(found, row.warning(condition.ClientRefused, do,
+			"clients cannot follow a fail-over to %s, because %s: %s", site.URL, cause, describeClients(alike[site])))
+	}
+	return found
+}
