@@ -54,7 +54,9 @@ func isConflictName(name string) bool {
 func RefusedWrites(st *store.Store) (all []api.ConflictImage) {
 	for name, image := range st.Named(isConflictName) {
 		if m := image.Metadata(); m[ConflictOfKey] != "" {
-			all = append(all, api.ConflictImage{Image: name, Of: m[ConflictOfKey], Client: cmp.Or(m[ConflictClientNameKey], m[ConflictClientKey])})
+			all = append(all, api.ConflictImage{
+				Image: name, Of: m[ConflictOfKey], Client: cmp.Or(m[ConflictClientNameKey], m[ConflictClientKey]), HasSnapshots: image.HasSnapshots(),
+			})
 		}
 	}
 	slices.SortFunc(all, func(a, b api.ConflictImage) int { return strings.Compare(a.Image, b.Image) })
@@ -247,6 +249,17 @@ func (c *Conflicts) keptByResync() (all []api.ConflictImage) {
 	return all
 }
 
+// ReportAtStandby adds the images that resyncs have kept to a report, which has no status of a standby.
+func (c *Conflicts) ReportAtStandby(d *Directory, to *api.Report) {
+	kept := api.DivergedCopy{Name: d.Name.String(), Node: d.Service.Node.Name, Resync: true}
+	for _, image := range c.keptByResync() {
+		kept.Images = append(kept.Images, image.Image)
+	}
+	if len(kept.Images) > 0 {
+		to.Diverged = append(to.Diverged, kept)
+	}
+}
+
 // Has reports whether the name belongs to a conflict image or to an image in the trash.
 func (c *Conflicts) Has(name string) bool {
 	if c == nil {
@@ -394,6 +407,9 @@ func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err er
 func (s Service) reportDiverged(to *api.Report) {
 	if s.Name != events.ServiceReplayer { // the node's services share the folder, so only one reports it
 		return
+	}
+	if s.ReportStandbys != nil {
+		s.ReportStandbys(to)
 	}
 	parent := filepath.Clean(s.Node.ReplicaDir(""))
 	names, err := s.FS.ReadDir(parent)

@@ -43,6 +43,8 @@ type Service struct {
 	Needed func(ctx context.Context, r api.OldCopyRequest) error
 	// SoftLogs describes the logs of soft masters, from local state only. It is nil in a service without them.
 	SoftLogs func() []api.SoftLog
+	// ReportStandbys adds to a report what only standbys know. It is nil in a service without them.
+	ReportStandbys func(*api.Report)
 	// Ended receives the incarnation whose fencing token was found revoked. It has a buffer of one, and may be nil.
 	Ended chan string
 }

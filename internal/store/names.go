@@ -13,3 +13,6 @@ func (st *Store) Named(match func(name string) bool) map[string]*Image {
 	}
 	return found
 }
+
+// HasSnapshots reports whether the image has any snapshot. It does not wait for the applier.
+func (img *Image) HasSnapshots() bool { return len(img.currentAttributes().snapshots) > 0 }

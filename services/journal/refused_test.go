@@ -78,6 +78,10 @@ func TestRefusedWritesAreInTheStatusUntilTheirImageIsRenamed(t *testing.T) {
 	if len(c) != 1 || c[0].Of != "disk0" || c[0].Client != "soft" {
 		t.Fatalf("%+v", c)
 	}
+	must[any](t, at, d, api.SnapCreate, snapRequest("", "all"))
+	if wantNil(t, d.opened.operations.AwaitSettled(t.Context())); c[0].HasSnapshots || !d.localStatus().Conflicts[0].HasSnapshots {
+		t.Error("the status does not show whether the image can be removed")
+	}
 	must[any](t, at, d, api.ImageRename, api.ImageNameRequest{Image: c[0].Image, NewName: "disk0.conflict-seen"})
 	if c := d.localStatus().Conflicts; len(c) > 0 {
 		t.Errorf("after it was renamed: %+v", c)

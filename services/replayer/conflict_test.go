@@ -57,6 +57,9 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 		if len(names) != len(kept) {
 			t.Fatalf("%s: %v are listed, want %d", when, names, len(kept))
 		}
+		if reported := west.status().Conflicts; len(reported) != len(kept) || len(reported) > 0 && !reported[0].Resync {
+			t.Errorf("%s: the status has %+v", when, reported)
+		}
 		listed, err := west.exports().List(t.Context())
 		if err != nil {
 			t.Fatal(err)

@@ -98,6 +98,7 @@ func New(deps Deps) *Service {
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
 	s.shared.Statuses, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
+	s.shared.ReportStandbys = s.reportStandbys
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
 }

@@ -133,6 +133,13 @@ func (s *Service) softLogs() []api.SoftLog {
 	return all
 }
 
+// reportStandbys adds the conflict images next to the node's standbys to a report.
+func (s *Service) reportStandbys(to *api.Report) {
+	for _, sb := range s.standbys.All() {
+		sb.Kept().ReportAtStandby(sb.Directory(), to)
+	}
+}
+
 // exported returns all directories that the node exports.
 func (s *Service) exported() (all []host.Hosted) {
 	for _, f := range s.followers.All() {

@@ -14,6 +14,8 @@ type ConflictImage struct {
 	Of    string `json:"conflict_of"` // the image that the writes were meant for
 	// Client is the name, or else the ID, of the client whose writes were refused. It is empty if Resync is set.
 	Client string `json:"client,omitempty"`
+	// HasSnapshots is set if snapshots prevent its removal.
+	HasSnapshots bool `json:"has_snapshots,omitempty"`
 	// Resync is set for an image of a copy that a resync has replaced. It exists at one node, and cannot be renamed.
 	Resync bool `json:"kept_by_resync,omitempty"`
 }

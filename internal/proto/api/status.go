@@ -83,6 +83,9 @@ type DivergedCopy struct {
 	Images []string        `json:"images"` // the names of its conflict images
 	// Partial is set if it had applied writes after its last checkpoint, which it may not show.
 	Partial bool `json:"partial,omitempty"`
+	// Resync is set for a copy that an operator's resync has replaced, at a node that has only a standby by now. Common is
+	// then zero. The owner's node lists such images in [Status.Conflicts].
+	Resync bool `json:"kept_by_resync,omitempty"`
 }
 
 // ReportedStatus is a directory's status together with its settings for following. The journal's size in it is the last

@@ -13,7 +13,7 @@ import (
 // one that an operator has left alone does not hide the next.
 func (row Row) refusalWarnings() (found []Warning) {
 	for _, e := range row.Evictions {
-		image := row.imageName(e.Image)
+		image := imagePath(row.Directory, e.Image)
 		found = append(found, Warn(condition.ClientEvicted, image,
 			fmt.Sprintf("client %v (%s) was evicted from it, so its guest gets errors: %s", e.Client, e.Name, e.Reason),
 			"restart the guest"+Or+"stop it and accept the loss: "+hints.Command("client", "clear", image)).In(row.Directory, row.ID))
@@ -25,20 +25,37 @@ func (row Row) refusalWarnings() (found []Warning) {
 }
 
 func (row Row) conflictWarning(c api.ConflictImage) Warning {
-	image := row.imageName(c.Image)
-	do := "copy what you need from it, then: " + hints.Command("image", "remove", image)
+	image := imagePath(row.Directory, c.Image)
 	if c.Resync {
-		return Warn(condition.ConflictImage, image,
-			fmt.Sprintf("a conflict image at node %s: it shows %s as it was before a resync gave up this site's changes", row.Node, c.Of), do)
+		return resyncWarning(image, row.Node)
 	}
-	do += Or + "keep it under another name: " + hints.Command("image", "rename", image, strings.ReplaceAll(c.Image, ".conflict-", ".kept-"))
+	do := "keep it under another name: " + hints.Command("image", "rename", image, strings.ReplaceAll(c.Image, ".conflict-", ".kept-"))
+	if !c.HasSnapshots { // as after a snapshot of its directory, which prevents its removal
+		do = removeHint(image) + Or + do
+	}
 	if strings.HasPrefix(c.Client, api.SoftMasterPrefix) {
 		return Warn(condition.WritesRefused, image, fmt.Sprintf("a conflict image: it has the refused writes of the %s to %s", c.Client, c.Of), do)
 	}
 	return Warn(condition.ConflictImage, image, fmt.Sprintf("a conflict image: it has the refused writes of client %s to %s", c.Client, c.Of), do)
 }
 
-// imageName returns POOL/DIR/IMAGE.
-func (row Row) imageName(image string) string {
-	return strings.TrimSuffix(row.Directory, "/") + "/" + image
+// resyncWarnings reports the conflict images that a resync has left at a standby's node.
+func resyncWarnings(c api.DivergedCopy) (found []Warning) {
+	for _, image := range c.Images {
+		found = append(found, resyncWarning(imagePath(c.Name, image), c.Node).In(c.Name, ""))
+	}
+	return found
+}
+
+func resyncWarning(image, node string) Warning {
+	return Warn(condition.ConflictImage, image, "a conflict image at node "+node+": it has this site's changes that a resync gave up", removeHint(image))
+}
+
+func removeHint(image string) string {
+	return "copy what you need from it, then: " + hints.Command("image", "remove", image)
+}
+
+// imagePath returns POOL/DIR/IMAGE.
+func imagePath(directory, image string) string {
+	return strings.TrimSuffix(directory, "/") + "/" + image
 }

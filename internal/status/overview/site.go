@@ -128,6 +128,10 @@ func PeerWarnings(c api.Contacts, now time.Time) []Warning {
 // divergedWarnings reports each image with acknowledged writes that only a replaced copy has.
 func (r Reports) divergedWarnings() (found []Warning) {
 	for _, c := range r.Diverged {
+		if c.Resync {
+			found = append(found, resyncWarnings(c)...)
+			continue
+		}
 		has := "has"
 		if c.Partial {
 			has = "may have some of the"

@@ -31,7 +31,26 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
 			return f.Verifier.Verify(ctx, own, r, progress)
 		})
-	return slices.Concat(images.Handlers(), images.Refusals(), own.History.Handlers(images), source.Handlers(), own.Reports().Handlers(), []rpc.Handler{verifyHandler})
+	queries := rpc.Amended(images.Handlers(), api.HostSubject(f.Dir.ID, api.JournalStatus), f.addSilence(own, time.Now()))
+	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), source.Handlers(), own.Reports().Handlers(), []rpc.Handler{verifyHandler})
+}
+
+// addSilence returns a function that adds for how long the replicas that follow this copy have been silent, at most
+// since the copy was opened. It skips the primary, whose record is from its time as a replica, and replicas of release
+// 0.1.0, which use no feed.
+func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.JournalState) {
+	return func(j *api.JournalState) {
+		s := f.Dir.Service
+		for _, c := range s.Clients.Others(f.Dir.ID) {
+			i := slices.IndexFunc(j.Clients, func(listed api.JournalClient) bool { return listed.ID == c.Client })
+			if i < 0 || c.Site == s.Node.Site.UUID || c.Site == f.Status.Primary.SiteID() || c.Reads == 0 {
+				continue
+			}
+			if quiet := min(time.Since(opened), time.Since(own.Heads.Journal().LastSeen(c.Client))); quiet > f.Dir.Timeouts.Stall {
+				j.Clients[i].SilentFor = quiet.Seconds()
+			}
+		}
+	}
 }
 
 // Directory implements [host.Hosted].
