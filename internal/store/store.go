@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/bits"
 	"slices"
 	"strings"
 
@@ -397,22 +398,25 @@ func (st *Store) Outline() (Outline, error) {
 	return st.catalogue.outline(st.operations.unfinished), nil
 }
 
-// ChangedSince counts the objects of images that changed after a position of this history. It examines only each
-// image's own layer, so changes before its last snapshot do not count.
+// ChangedSince counts the objects of images that changed after a position of this history, also before a snapshot. What
+// a clone inherits counts only for its parent.
 func (st *Store) ChangedSince(p events.Position) (objects uint64) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
 	for _, img := range st.catalogue.images {
-		changed := map[uint64]bool{}
-		for _, l := range st.catalogue.layerGroup(img, img.active) {
+		changed := map[uint64]uint64{} // a bit for each object, by word
+		for l, end := img.active, img.active.objects.count; l != nil && l.owner == img.id; l = l.parent {
 			l.objects.each(0, func(index uint64, o *object) bool {
-				if o.version > p {
-					changed[index] = true
+				if index < end && o.version > p {
+					changed[index/64] |= 1 << (index % 64)
 				}
-				return true
+				return index < end
 			})
+			end = min(end, objectCount(l.overlap, l.objectSize))
 		}
-		objects += uint64(len(changed))
+		for _, word := range changed {
+			objects += uint64(bits.OnesCount64(word))
+		}
 	}
 	return objects
 }

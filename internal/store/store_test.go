@@ -345,6 +345,28 @@ func TestChangedSince(t *testing.T) {
 	}
 }
 
+// The count tells an operator what each side of a split brain has written, and policy how large a replica is.
+func TestChangesBeforeASnapshotCount(t *testing.T) {
+	o := newOwner(t, rand.New(rand.NewPCG(1, 1)), create1(t, vfs.OS(), newDir(t)), newModel())
+	want := func(what string, since events.Position, objects uint64) {
+		t.Helper()
+		if got := o.r.ChangedSince(since); got != objects {
+			t.Errorf("%s: %d objects changed, want %d", what, got, objects)
+		}
+	}
+	o.write(events.ImageCreated{Image: 1, Name: "a", Size: 32 * BlockSize, ObjectSize: BlockSize}, fillBlocks(1, 0, 2, 1))
+	common := o.j.mark.Position
+	o.write(fillBlocks(1, 8, 4, 2), events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}})
+	want("after a snapshot", common, 4)
+	want("in the whole history", 0, 6)
+	o.write(fillBlocks(1, 11, 2, 3))
+	want("with an object in both layers", common, 5)
+	o.write(events.SnapshotProtected{Image: 1, Snapshot: 1}, events.ImageCloned{Image: 2, Name: "c", Parent: 1, Snapshot: 1})
+	want("with a clone", common, 5)
+	o.write(events.ImageResized{Image: 1, Size: 10 * BlockSize})
+	want("after a shrink", common, 2)
+}
+
 // Backups outlive releases.
 func TestUUIDsNeverChange(t *testing.T) {
 	t.Parallel()
