@@ -1,12 +1,10 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"regexp"
-	"strings"
 	"time"
 
 	"tidemark/events"
@@ -15,7 +13,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -246,178 +243,4 @@ func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onP
 		return api.Nothing{}, err
 	}
 	return api.Nothing{}, errors.Join(fork.Install(ctx, at), fork.Discard())
-}
-
-const (
-	// activitySpanMax bounds how far before and after a time the journal is read.
-	activitySpanMax = 24 * time.Hour
-	// operationsMax bounds the operations in one reply.
-	operationsMax = 10_000
-)
-
-// activity serves [api.PastAround].
-func (hm *HistoryManager) activity(ctx context.Context, r api.ActivityRequest, onProgress func(rpc.Progress)) (api.Activity, error) {
-	if r.Span <= 0 || r.Span > activitySpanMax {
-		return api.Activity{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
-	}
-	from, log := r.Time-events.Instant(r.Span), hm.copy.Journal
-	last, err := applier.LocateTime(ctx, log, r.Time+events.Instant(r.Span))
-	if err != nil {
-		return api.Activity{}, hm.explainUnreachable(ctx, err)
-	}
-	first, err := applier.LocateTime(ctx, log, from)
-	if errors.Is(err, applier.ErrTrimmed) {
-		state, stateErr := log.State(ctx)
-		first, err = state.First, stateErr
-	}
-	if err != nil {
-		return api.Activity{}, err
-	}
-	summary := newActivitySummary(hm.copy.Store)
-	err = hm.read(ctx, first, last, func(m events.JournalMessage) error {
-		onProgress(rpc.Progress{})
-		if b, ok := m.(*events.Batch); ok {
-			summary.add(b, b.End.Time >= from)
-		}
-		if len(summary.Operations) > operationsMax {
-			return fault.New(fault.Usage, "more than %d operations happened then: ask for a shorter span", operationsMax)
-		}
-		return nil
-	})
-	return summary.Activity, err
-}
-
-// activitySummary summarizes journal messages for an operator.
-type activitySummary struct {
-	api.Activity
-	images    map[events.ImageID]string
-	snapshots map[events.SnapshotID]string
-	jobs      map[events.Position]string
-	started   map[events.Position]events.Event
-}
-
-// newActivitySummary collects names from the store's jobs, restore points and current state. The newest name wins.
-func newActivitySummary(st *store.Store) *activitySummary {
-	summary := &activitySummary{
-		Activity: api.Activity{Minutes: []api.Minute{}, Operations: []api.Operation{}},
-		images:   map[events.ImageID]string{}, snapshots: map[events.SnapshotID]string{},
-		jobs: map[events.Position]string{}, started: map[events.Position]events.Event{},
-	}
-	collect := func(images []store.ImageRecord, snapshots []store.SnapshotRecord) {
-		for _, image := range images {
-			summary.images[image.ID] = image.Name
-		}
-		for _, s := range snapshots {
-			summary.snapshots[s.ID] = s.Name
-		}
-	}
-	jobs, _ := st.Jobs().All()
-	for _, job := range jobs {
-		summary.jobs[job.ID()] = strings.TrimSpace(string(job.Intent.Type) + " " + job.Name)
-		summary.images[job.Intent.Image] = job.Name
-		if job.Parent != 0 {
-			summary.images[job.Parent] = job.Base
-		}
-	}
-	_, points, _ := st.RestorePoints().Points()
-	for _, point := range points {
-		collect(point.Images, point.Snapshots)
-	}
-	if now, err := st.Outline(); err == nil {
-		collect(now.Images, now.Snapshots)
-	}
-	return summary
-}
-
-// add processes the next batch. counts is false for a batch before the span, which may only supply names and start
-// operations.
-func (a *activitySummary) add(b *events.Batch, counts bool) {
-	for i, entry := range b.Entries {
-		switch e := entry.Event.(type) {
-		case events.OperationStarted:
-			a.started[b.Position(i)] = e.Intent
-		case events.OperationFinished:
-			intent := a.started[e.Started]
-			delete(a.started, e.Started)
-			if what := a.describe(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
-				at := api.ResolvedPoint{Time: b.End.Time, Position: b.Position(i)}
-				a.Operations = append(a.Operations, api.Operation{ResolvedPoint: at, Before: at.Position - 1, What: what})
-			}
-		default:
-			if counts {
-				a.count(e, b.Position(i), b.End.Time)
-			}
-		}
-	}
-}
-
-// count adds a change of data to the totals of its minute, and ignores other events.
-func (a *activitySummary) count(e events.Event, position events.Position, at events.Instant) {
-	_, _, length, changes := events.Range(e)
-	if !changes {
-		return
-	}
-	begins := at - at%events.Instant(time.Minute)
-	if n := len(a.Minutes); n == 0 || a.Minutes[n-1].Time != begins {
-		a.Minutes = append(a.Minutes, api.Minute{Time: begins, Before: position - 1})
-	}
-	minute := &a.Minutes[len(a.Minutes)-1]
-	minute.Writes++
-	switch e.(type) {
-	case events.Discarded, events.Zeroed:
-		minute.Discarded += length
-	default:
-		minute.Bytes += length
-	}
-}
-
-// describe returns a description of an operation and records the names that it assigned. It returns "" for bookkeeping
-// operations.
-func (a *activitySummary) describe(intent events.Event, position events.Position) string {
-	image := ""
-	if ids := store.ImagesOf(intent); len(ids) > 0 {
-		image = cmp.Or(a.images[ids[0]], fmt.Sprint("#", ids[0]))
-	}
-	switch e := intent.(type) {
-	case events.ImageCreated:
-		a.images[e.Image] = e.Name
-		return "image " + e.Name + " created"
-	case events.ImageCloned:
-		a.images[e.Image] = e.Name
-		return "image " + e.Name + " cloned from " + a.images[e.Parent] + "@" + a.snapshots[e.Snapshot]
-	case events.ImageRenamed:
-		a.images[e.Image] = e.To
-		return "image " + e.From + " renamed to " + e.To
-	case events.ImageResized:
-		return "image " + image + " resized to " + overview.Size(e.Size)
-	case events.ImageRemoved:
-		return "image " + image + " removed"
-	case events.SnapshotsCreated:
-		for i := range e.Images {
-			a.snapshots[e.First+events.SnapshotID(i)] = e.Name
-		}
-		if e.Group {
-			return "snapshot " + e.Name + " taken of all images"
-		}
-		return "snapshot " + image + "@" + e.Name + " taken"
-	case events.SnapshotRemoved:
-		return "snapshot " + image + "@" + a.snapshots[e.Snapshot] + " removed"
-	case events.SnapshotRolledBack:
-		return "image " + image + " rolled back to " + a.snapshots[e.Snapshot]
-	case events.RestorePointSet:
-		if e.Name != "" {
-			return "mark " + e.Name + " set"
-		}
-	case events.JobCreated:
-		a.jobs[position] = cmp.Or(a.jobs[position], strings.TrimSpace(string(e.Type)+" "+a.images[e.Image]))
-		return "job " + a.jobs[position] + " created"
-	case events.JobBecameReady:
-		return "job " + a.jobs[e.Job] + " ready"
-	case events.JobDecided:
-		return fmt.Sprintf("job %s %s", a.jobs[e.Job], e.Ending)
-	}
-	if image != "" {
-		return "names or settings of image " + image + " changed"
-	}
-	return ""
 }

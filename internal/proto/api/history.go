@@ -47,9 +47,11 @@ type RetainedHistory struct {
 	KeepBytes   uint64  `json:"keep_bytes"`   // 0: as much as the disk can spare
 	// Reaches is the oldest point from which every position can be shown, or null.
 	Reaches *ResolvedPoint `json:"reaches"`
-	// Bytes is the approximate size of the history: its journal, and the blocks that only restore points use.
-	Bytes  uint64 `json:"bytes"`
-	Points int    `json:"restore_points"`
+	// Bytes is the approximate size of the history: its journal, and the blocks that only restore points and marks
+	// use. MarkBytes is the marks' part of it, which KeepBytes does not limit, and which a [Status] leaves out.
+	Bytes     uint64 `json:"bytes"`
+	MarkBytes uint64 `json:"mark_bytes"`
+	Points    int    `json:"restore_points"`
 	// Rate is the history's growth in bytes per second, and CapacitySeconds how much time fits into its space at that
 	// rate. Both are 0 while nothing is written.
 	Rate            float64      `json:"bytes_per_second"`
@@ -72,15 +74,21 @@ type MarkRequest struct {
 type ActivityRequest struct {
 	Time events.Instant `json:"time"`
 	Span time.Duration  `json:"span"` // nanoseconds
+	// Step replaces the minute by which writes are summed, and Image selects the image that has or had that name. Releases
+	// up to 0.2.0 refuse both.
+	Step  time.Duration `json:"step,omitempty"` // nanoseconds; whole seconds
+	Image string        `json:"image,omitempty"`
 }
 
 // Activity lists what happened in a span of time, oldest first.
 type Activity struct {
 	Minutes    []Minute    `json:"minutes"` // those without writes are left out
 	Operations []Operation `json:"operations"`
+	// StepSeconds is the length of each of Minutes, if the request has set it.
+	StepSeconds float64 `json:"step_seconds,omitempty"`
 }
 
-// Minute counts the changes of data in one minute.
+// Minute counts the changes of data in one minute, or in one step.
 type Minute struct {
 	Time      events.Instant  `json:"time"`   // its beginning
 	Before    events.Position `json:"before"` // the last position before its first change

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,7 +23,7 @@ import (
 
 func newHistory(c *cli) *cobra.Command {
 	var around flagvalue.PointInTime
-	var span time.Duration
+	var request api.ActivityRequest
 	cmd := &cobra.Command{
 		Use: "history POOL/DIR", Short: "Show how far back a directory can be reached, and what happened when", Args: takes(1, 1),
 		Long: `Shows the oldest moment that 'tidemark clone --at' and 'tidemark restore --at'
@@ -30,25 +31,27 @@ reach at this site, what the history takes, and the marks.
 
 With --around it lists the writes of each minute and the operations near a
 moment. Give a line's BEFORE to --at to get the directory just before it.
+--step 1s lists each second instead, and --image only one image, by a name that
+it has or had.
 
 ` + momentHelp,
 	}
 	cmd.Flags().Var(&around, "around", "list what happened near this moment")
-	flagvalue.DurationVar(cmd.Flags(), &span, "span", 10*time.Minute, "how far --around looks to either side")
+	flagvalue.DurationVar(cmd.Flags(), &request.Span, "span", 10*time.Minute, "how far --around looks to either side")
+	flagvalue.DurationVar(cmd.Flags(), &request.Step, "step", 0, "sum the writes of --around by this time, like 1s or 10m, instead of by the minute")
+	cmd.Flags().StringVar(&request.Image, "image", "", "with --around, list only this image of the directory")
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
 		name, err := admin.ParseDirectory(args[0])
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case span <= 0:
-			return fault.New(fault.Usage, "--span %s: it must be more than zero", span)
-		case around.String() == "" && cmd.Flags().Changed("span"):
-			return fault.New(fault.Usage, "--span would be ignored: there is no --around")
+		}
+		if request, err = checkAround(cmd, name, request); err != nil {
+			return err
 		}
 		s := c.client()
 		defer s.Close()
 		if around.String() != "" {
-			return showAround(ctx, c, s, name, around.PointInTime, span)
+			return showAround(ctx, c, s, name, around.PointInTime, request)
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
@@ -56,6 +59,27 @@ moment. Give a line's BEFORE to --at to get the directory just before it.
 	})
 	cmd.AddCommand(newHistorySet(c))
 	return cmd
+}
+
+// checkAround checks the flags that go with --around, and returns the request with the image's short name.
+func checkAround(cmd *cobra.Command, name events.DirectoryName, r api.ActivityRequest) (api.ActivityRequest, error) {
+	given := cmd.Flags().Changed
+	switch {
+	case r.Span <= 0:
+		return r, fault.New(fault.Usage, "--span %s: it must be more than zero", r.Span)
+	case given("step") && (r.Step <= 0 || r.Step%time.Second != 0):
+		return r, fault.New(fault.Usage, "--step %s: it must be a whole number of seconds, at least one", r.Step)
+	}
+	for _, flag := range []string{"span", "step", "image"} {
+		if given(flag) && !given("around") {
+			return r, fault.New(fault.Usage, "--%s would be ignored: there is no --around", flag)
+		}
+	}
+	r.Image = strings.TrimPrefix(r.Image, name.String()+"/")
+	if err := events.CheckName(r.Image); err != nil && given("image") {
+		return r, fault.New(fault.Usage, "--image takes the name of an image in %s: %w", name, err)
+	}
+	return r, nil
 }
 
 func newHistorySet(c *cli) *cobra.Command {
@@ -112,8 +136,14 @@ func historyRows(t *term.Table, history api.RetainedHistory) {
 		capacity += " at today's " + overview.Size(uint64(history.Rate)) + "/s"
 	}
 	takes := overview.Size(history.Bytes)
-	if history.KeepBytes > 0 {
+	switch {
+	case history.KeepBytes > 0 && history.MarkBytes > 0: // the limit does not count marks
+		takes += fmt.Sprintf(": %s for marks, and %s of %s",
+			overview.Size(history.MarkBytes), overview.Size(history.Bytes-history.MarkBytes), overview.Size(history.KeepBytes))
+	case history.KeepBytes > 0:
 		takes += " of " + overview.Size(history.KeepBytes)
+	case history.MarkBytes > 0:
+		takes += ", of which marks hold " + overview.Size(history.MarkBytes)
 	}
 	t.Row("directory:", history.Name)
 	t.Row("keep:", cmp.Or(settingText(history.KeepSeconds), "off"))
@@ -128,7 +158,7 @@ func historyRows(t *term.Table, history api.RetainedHistory) {
 }
 
 // showAround prints the activity near a point in time. --timeout bounds the time between the host's progress reports.
-func showAround(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.PointInTime, span time.Duration) error {
+func showAround(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.PointInTime, request api.ActivityRequest) error {
 	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(reqCtx, name)
@@ -142,9 +172,11 @@ func showAround(ctx context.Context, c *cli, s *admin.Client, name events.Direct
 		}
 		at.Time = found.Time
 	}
-	request := api.ActivityRequest{Time: cmp.Or(at.Time, events.InstantOf(time.Now())), Span: span}
+	request.Time = cmp.Or(at.Time, events.InstantOf(time.Now()))
 	around, err := admin.CallLong[api.Activity](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
-	if err != nil {
+	if rpc.IsUnknownField(err) {
+		return fault.New(fault.VersionMismatch, "node %s runs release 0.2.0, which knows neither --step nor --image", d.Node)
+	} else if err != nil {
 		return err
 	}
 	around.Minutes, around.Operations = term.List(around.Minutes), term.List(around.Operations)
@@ -153,9 +185,17 @@ func showAround(ctx context.Context, c *cli, s *admin.Client, name events.Direct
 
 // aroundRows writes minutes and operations in the order of their times.
 func aroundRows(t *term.Table, around api.Activity) {
+	step := "this minute"
+	switch around.StepSeconds {
+	case 0, time.Minute.Seconds():
+	case 1:
+		step = "this second"
+	default:
+		step = "these " + overview.Seconds(around.StepSeconds)
+	}
 	var lines []api.Operation
 	for _, m := range around.Minutes {
-		what := fmt.Sprintf("writes in this minute: %d, %s", m.Writes, overview.Size(m.Bytes))
+		what := fmt.Sprintf("writes in %s: %d, %s", step, m.Writes, overview.Size(m.Bytes))
 		if m.Discarded > 0 {
 			what += "; " + overview.Size(m.Discarded) + " discarded or zeroed"
 		}
