@@ -91,7 +91,9 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 // and whether the safe mark is recorded.
 func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.RecordSafe = d.Service.Durability != bus.Relaxed
-	return assemble(d, st, journal, cfg)
+	c := assemble(d, st, journal, cfg)
+	d.Service.meter.add(c)
+	return c
 }
 
 // Borrow returns a staging copy that has no journal of its own. It borrows another copy's, at any site: it reads that
@@ -110,6 +112,7 @@ func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 	cfg.Batched = true
 	c := NewCopy(d, st, journal, cfg)
 	c.borrowed = true
+	d.Service.meter.add(c)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool { return d.Service.Bus.CheckSpace(diskspace.Recovery) == nil })
 	c.Compaction.wakeup = d.Wakeup
 	return c
@@ -128,6 +131,7 @@ func (c *Copy) Borrowed() bool { return c.borrowed }
 // OpenConflicts opens the copies that resyncs have replaced and preserved.
 func (c *Copy) OpenConflicts() {
 	c.Conflicts = OpenConflicts(c.Dir.Service.FS, c.Dir.Folder(), c.Dir.Log)
+	c.Dir.Service.meter.add(c)
 }
 
 // CatchUp applies the journal to the store, up to its current end.
@@ -212,6 +216,7 @@ func (c *Copy) Ended() <-chan struct{} { return c.ended }
 
 // Close closes the store. Followers can read the journal for a little longer.
 func (c *Copy) Close() error {
+	c.Dir.Service.meter.remove(c)
 	if c.Heads != nil {
 		c.Heads.Journal().Close()
 	}

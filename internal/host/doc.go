@@ -16,6 +16,7 @@
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs
+//	              meter, DiskMetrics           what takes the space of the data folder, and how full its disk is
 //
 // # Idle directories
 //

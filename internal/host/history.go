@@ -66,10 +66,18 @@ func (hm *HistoryManager) Handlers(c Catalog) []rpc.Handler {
 	}
 }
 
-// Info describes the current history.
+// Info describes the current history, with what its marks hold. The limits of a history do not count that.
 func (hm *HistoryManager) Info(ctx context.Context) (api.RetainedHistory, error) {
 	r, err := hm.retention(ctx)
-	return hm.describe(r), err
+	out := hm.describe(r)
+	if err != nil || len(out.Marks) == 0 {
+		return out, err
+	}
+	usage, err := hm.copy.Store.Usage(ctx)
+	out.MarkBytes = usage.Bytes(store.ForMark)
+	// The estimate for the other restore points may include blocks that a mark holds too.
+	out.Bytes += max(r.layers, out.MarkBytes+usage.Bytes(store.ForRestorePoint)) - r.layers
+	return out, err
 }
 
 // retention gathers the copy's current restore points, limits and journal bounds.

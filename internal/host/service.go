@@ -47,6 +47,8 @@ type Service struct {
 	ReportStandbys func(*api.Report)
 	// Ended receives the incarnation whose fencing token was found revoked. It has a buffer of one, and may be nil.
 	Ended chan string
+
+	meter *meter
 }
 
 // NewService returns the common part of a service that hosts nothing yet.
@@ -54,7 +56,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log),
+		Requests: rpc.NewMux(b.Conn(), log), meter: newMeter(node),
 	}
 	s.Feeds.Admissions = &s.Clients.admissions
 	return s
@@ -65,11 +67,12 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rpc.Handler) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
+	group.Go(func() error { s.sampleDisks(inner); return nil })
 	group.Go(func() error {
 		if err := s.Clients.AwaitLoaded(inner); err != nil {
 			return err
 		}
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.Needed, s.SoftLogs, s.reportDiverged),
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, s.reportDisk, s.reportDiverged),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)
@@ -84,18 +87,14 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 	return nil
 }
 
-// Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. It
-// also reports whether an old copy is needed; see [Service].
-func Reporting(node, service string, statuses func() []api.ReportedStatus, needed func(context.Context, api.OldCopyRequest) error,
+// Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. A
+// request that asks something else goes to answer, which may be nil.
+func Reporting(node, service string, statuses func() []api.ReportedStatus, answer func(context.Context, api.ReportRequest) (api.Report, error),
 	softLogs func() []api.SoftLog, more ...func(*api.Report),
 ) rpc.Handler {
 	return rpc.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
-		if r.OldCopy != nil && needed != nil {
-			out := api.Report{Node: node, Service: service}
-			if err := needed(ctx, *r.OldCopy); err != nil {
-				out.Needed = err.Error()
-			}
-			return out, nil
+		if answer != nil && (r.OldCopy != nil || r.Usage != nil) {
+			return answer(ctx, r)
 		}
 		all := statuses()
 		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all}
@@ -113,6 +112,20 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, neede
 		}
 		return out, nil
 	})
+}
+
+// answerQuestion reports the node's usage, or whether an old copy is needed.
+func (s Service) answerQuestion(ctx context.Context, r api.ReportRequest) (out api.Report, err error) {
+	out.Node, out.Service = s.Node.Name, s.Name
+	if r.Usage != nil {
+		out.Usage, err = s.meter.measure(ctx, *r.Usage)
+		s.reportDisk(&out)
+	} else if s.Needed != nil {
+		if why := s.Needed(ctx, *r.OldCopy); why != nil {
+			out.Needed = why.Error()
+		}
+	}
+	return out, err
 }
 
 // Replace replaces the node's copy with a resync's staging copy, if the resync has committed to it; see

@@ -83,11 +83,15 @@ type Disks struct {
 	refreshed time.Time
 	limits    [][]Limit // as of the last refresh, in the order of locations
 	err       error
+
+	gaugeOnce sync.Once
+	gauge     *Gauge
 }
 
 // location is a disk, or other storage such as a NATS server's.
 type location struct {
 	where   string // for users
+	folder  string // empty for the storage of another process
 	log     bool   // it holds journals and the site's control streams
 	images  bool
 	measure func() ([]Limit, error)
@@ -98,7 +102,7 @@ type location struct {
 func Watch(folders ...string) *Disks {
 	d := &Disks{now: time.Now}
 	for _, folder := range folders {
-		d.locations = append(d.locations, location{"the disk of " + folder, true, true, newFolderLimits(folder, false).measure})
+		d.locations = append(d.locations, location{"the disk of " + folder, folder, true, true, newFolderLimits(folder, false).measure})
 	}
 	return d
 }
@@ -121,13 +125,13 @@ func (d *Disks) AddImages(folder string) {
 	for i := range d.locations {
 		d.locations[i].images = false
 	}
-	d.locations = append(d.locations, location{"the disk of " + folder, false, true, newFolderLimits(folder, true).measure})
+	d.locations = append(d.locations, location{"the disk of " + folder, folder, false, true, newFolderLimits(folder, true).measure})
 }
 
 // AddLog adds storage that holds only logs, with its name for users and a function that returns its limits quickly. It
 // must be called before d is used.
 func (d *Disks) AddLog(where string, measure func() ([]Limit, error)) {
-	d.locations = append(d.locations, location{where, true, false, measure})
+	d.locations = append(d.locations, location{where, "", true, false, measure})
 }
 
 // Limits returns the limits of the disk of a folder with logs, or nil if they are unknown.

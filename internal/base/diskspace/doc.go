@@ -25,4 +25,7 @@
 // table. A file size limit that is too low for the files counts as a full disk.
 //
 // [Store.Admits] is the table, and limits.go applies it. [Disks] measures the file systems, through system.go.
+//
+// For operators, [Gauge] samples the same disks, [Predict] tells from the samples when one will be full, and [Walk] finds
+// the space that files take.
 package diskspace

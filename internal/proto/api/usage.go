@@ -46,6 +46,8 @@ type Disk struct {
 	// refused at that rate. Both are absent without steady growth, or with too few samples.
 	Growth float64 `json:"growth_bytes_per_second,omitempty"`
 	FullIn float64 `json:"full_in_seconds,omitempty"`
+	// Observed is over how many seconds Growth was measured.
+	Observed float64 `json:"observed_seconds,omitempty"`
 }
 
 // Usage is a host's reply to a [UsageRequest].
@@ -56,6 +58,8 @@ type Usage struct {
 	Copies []CopyUsage `json:"copies"`
 	// OtherBytes is what belongs to no directory.
 	OtherBytes uint64 `json:"other_bytes"`
+	// Streams has the sizes of the open journals as NATS counts them, in case its files are in no host's data folder.
+	Streams map[events.DirectoryID]uint64 `json:"streams,omitempty"`
 	// Items are those of the directory that the request names, if the host has it open.
 	Items []Removable `json:"items,omitempty"`
 }
@@ -72,19 +76,22 @@ const (
 	CopyStaging CopyKind = "staging" // being filled by a resync or a clone
 	CopyKept    CopyKind = "kept"    // replaced, and kept for its diverged writes or its trash
 	CopyClosed  CopyKind = "closed"  // no host has it open: an old copy, or that of a service that is down
-	CopyJournal CopyKind = "journal" // the directory's streams and logs
+	CopyJournal CopyKind = "journal" // the directory's streams and front logs
+	CopySoftLog CopyKind = "soft"    // the log of a soft master
 )
 
 // CopyUsage is the space that one copy of a directory takes at a node.
 type CopyUsage struct {
 	ID   events.DirectoryID `json:"id"`
-	Node string             `json:"node,omitempty"`
+	Node string             `json:"node,omitempty"` // empty for journals on a NATS server that is no host's
 	Kind CopyKind           `json:"kind"`
 	// Folder is relative to the data folder. It is empty for journals.
 	Folder string `json:"folder,omitempty"`
 	Space
-	// SharedBytes is what it also stands on, but counts for another directory: its source, or an older clone.
+	// SharedBytes is what it also stands on, but counts for another directory: its source, or a clone.
 	SharedBytes uint64 `json:"shared_bytes,omitempty"`
+	// Linked has, by inode, the files that another copy may have too. They are not in Space. Only a host's reply has it.
+	Linked map[uint64]Space `json:"linked,omitempty"`
 }
 
 // ItemKind is the kind of a [Removable].
@@ -101,7 +108,9 @@ const (
 // Removable is something that takes space in a directory, and that a user can remove.
 type Removable struct {
 	Kind ItemKind `json:"kind"`
-	Name string   `json:"name"` // IMAGE, IMAGE@SNAPSHOT, a mark's name, or the id of a trash entry
+	Name string   `json:"name"` // IMAGE, IMAGE@SNAPSHOT, a mark's name, or the name in the trash
 	// FreesBytes is what removing only this frees, once the layers are merged. An image counts with its snapshots.
 	FreesBytes uint64 `json:"frees_bytes"`
+	// Clones counts the clones that prevent its removal. FreesBytes is zero while there are any.
+	Clones int `json:"clones,omitempty"`
 }

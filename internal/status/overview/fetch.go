@@ -102,6 +102,7 @@ type Reports struct {
 	WorstLag float64 // of any replica, in seconds
 	SoftLogs []api.SoftLog
 	Diverged []api.DivergedCopy
+	Disks    map[string]api.Disk // by node
 }
 
 // Silence is a host that gave no report, and why.
@@ -131,6 +132,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		}
 		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
 		all.Diverged = append(all.Diverged, r.Diverged...)
+		all.addDisk(r)
 		all.Held[[2]string{hosts[i].Node, hosts[i].Service}] = r.Held
 		for _, d := range r.Directories {
 			all.add(d)
@@ -162,6 +164,7 @@ func (r Reports) Rows(directories []api.Directory) []Row {
 // Warnings reports diverged copies, stuck soft masters, and the hosts that received the request but gave no report.
 func (r Reports) Warnings() []Warning {
 	found := append(r.divergedWarnings(), r.softWarnings()...)
+	found = append(found, r.diskWarnings()...)
 	for _, s := range r.Silent {
 		if !rpc.IsNoResponder(s.Err) {
 			found = append(found, Warn(condition.NodeSilent,

@@ -3,11 +3,14 @@ package overview
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -48,16 +51,18 @@ type DirectoryUsage struct {
 // POOL/DIR, that one also lists what removals would free. The hosts look at every file, so do not call it more often
 // than about once a minute.
 func FetchUsage(ctx context.Context, nc *nats.Conn, m Map, items string) Usage {
-	hosts := slices.DeleteFunc(slices.Clone(m.Site.Instances), func(i api.Instance) bool {
-		return i.Service != events.ServiceJournal && i.Service != events.ServiceReplayer
-	})
+	hosts := slices.DeleteFunc(slices.Clone(m.Site.Instances), func(i api.Instance) bool { return !hostsDirectories(i) })
 	replies := make([]usageReply, len(hosts))
 	inParallel(len(hosts), func(i int) {
 		r := &replies[i]
 		r.Instance = hosts[i]
 		r.report, r.err = rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(r.Node, r.Service), api.ReportRequest{Usage: &api.UsageRequest{Items: items}})
 	})
-	return sumUsage(m, replies)
+	return sumUsage(m, replies, items)
+}
+
+func hostsDirectories(i api.Instance) bool {
+	return i.Service == events.ServiceJournal || i.Service == events.ServiceReplayer
 }
 
 // usageReply is what one host has answered.
@@ -67,19 +72,216 @@ type usageReply struct {
 	err    error
 }
 
-func sumUsage(m Map, replies []usageReply) Usage {
-	u := Usage{Nodes: []NodeUsage{}, Pools: []PoolUsage{}, Directories: []DirectoryUsage{}}
-	for _, r := range replies {
-		if !slices.ContainsFunc(u.Nodes, func(n NodeUsage) bool { return n.Node == r.Node }) {
-			u.Nodes = append(u.Nodes, NodeUsage{Node: r.Node, Error: "it does not report its usage"})
+// UsageUnsupported is the [NodeUsage].Error of a node of an earlier release.
+const UsageUnsupported = "it runs release 0.2.0 or earlier, which does not report its usage"
+
+// problem returns why the reply has no usage, or "".
+func (r usageReply) problem() string {
+	switch {
+	case r.err == nil && r.report.Usage != nil:
+		return ""
+	case r.err == nil, rpc.IsUnknownField(r.err):
+		return UsageUnsupported
+	case fault.CodeOf(r.err) == fault.Timeout:
+		return "its " + r.Service + " service does not answer"
+	}
+	return "its " + r.Service + " service: " + oneLine(r.err.Error())
+}
+
+// usageSum builds a [Usage].
+type usageSum struct {
+	nodes       map[string]*NodeUsage
+	directories map[events.DirectoryID]*DirectoryUsage
+	sources     map[events.DirectoryID]events.DirectoryID // of clones
+}
+
+// sumUsage combines the replies. items is as for [FetchUsage].
+func sumUsage(m Map, replies []usageReply, items string) Usage {
+	u := Usage{Nodes: []NodeUsage{}, Pools: []PoolUsage{}, Directories: make([]DirectoryUsage, len(m.Directories))}
+	sum := usageSum{map[string]*NodeUsage{}, map[events.DirectoryID]*DirectoryUsage{}, map[events.DirectoryID]events.DirectoryID{}}
+	for i, d := range m.Directories {
+		u.Directories[i] = DirectoryUsage{Directory: d.Name, Copies: []api.CopyUsage{}}
+		if sum.directories[d.ID] = &u.Directories[i]; d.ClonedFrom != nil {
+			sum.sources[d.ID] = d.ClonedFrom.Directory
+		}
+		if d.Name == items {
+			u.Directories[i].Items = sumItems(replies)
 		}
 	}
+	sum.addReplies(replies)
+	sum.addStreams(replies)
+	sum.addSilent(m)
+	for _, name := range slices.Sorted(maps.Keys(sum.nodes)) {
+		u.Nodes = append(u.Nodes, *sum.nodes[name])
+	}
+	pools := map[string]api.Space{}
+	for i, d := range m.Directories {
+		space := pools[d.Pool]
+		space.Add(u.Directories[i].Space)
+		pools[d.Pool] = space
+	}
 	for _, p := range m.Pools {
-		u.Pools = append(u.Pools, PoolUsage{Pool: p.Pool})
+		u.Pools = append(u.Pools, PoolUsage{p.Pool, pools[p.Pool]})
+	}
+	slices.SortFunc(u.Pools, func(a, b PoolUsage) int { return cmp.Compare(a.Pool, b.Pool) })
+	slices.SortFunc(u.Directories, func(a, b DirectoryUsage) int { return cmp.Compare(a.Directory, b.Directory) })
+	return u
+}
+
+func (s usageSum) node(name string) *NodeUsage {
+	if s.nodes[name] == nil {
+		s.nodes[name] = &NodeUsage{Node: name}
+	}
+	return s.nodes[name]
+}
+
+// addReplies adds each data folder once, however many services have measured it.
+func (s usageSum) addReplies(replies []usageReply) {
+	var order [][2]string
+	folders := map[[2]string][]*api.Usage{}
+	for _, r := range replies {
+		node := s.node(r.Node)
+		if problem := r.problem(); problem != "" {
+			node.Error = cmp.Or(node.Error, problem)
+			continue
+		}
+		if r.report.Disk != nil {
+			node.Disk = fullerDisk(node.Disk, *r.report.Disk)
+		}
+		key := [2]string{r.Node, r.report.Usage.Folder}
+		if folders[key] == nil {
+			order = append(order, key)
+		}
+		folders[key] = append(folders[key], r.report.Usage)
+	}
+	slices.SortStableFunc(order, func(a, b [2]string) int { return strings.Compare(a[0], b[0]) })
+	for _, key := range order {
+		node := s.node(key[0])
+		node.Add(api.Space{OtherBytes: folders[key][0].OtherBytes})
+		for _, c := range s.assignLinked(bestCopies(folders[key])) {
+			c.Node = node.Node
+			node.Add(c.Space)
+			s.addCopy(c)
+		}
+	}
+}
+
+// addCopy adds a copy to its directory. What is left of a removed directory counts only for its node.
+func (s usageSum) addCopy(c api.CopyUsage) {
+	if d := s.directories[c.ID]; d != nil {
+		d.Add(c.Space)
+		d.SharedBytes, d.Copies = d.SharedBytes+c.SharedBytes, append(d.Copies, c)
+	}
+}
+
+// explained returns the bytes whose use is known.
+func explained(s api.Space) uint64 { return s.UsedBytes - s.OtherBytes }
+
+// bestCopies returns each copy of a data folder once, as the service that has it open describes it.
+func bestCopies(replies []*api.Usage) (copies []api.CopyUsage) {
+	type place struct {
+		id     events.DirectoryID
+		folder string
+	}
+	known := func(c api.CopyUsage) (bytes uint64) {
+		for _, file := range c.Linked {
+			bytes += explained(file)
+		}
+		return bytes + explained(c.Space)
+	}
+	index := map[place]int{}
+	for _, reply := range replies {
+		for _, c := range reply.Copies {
+			i, seen := index[place{c.ID, c.Folder}]
+			switch {
+			case !seen:
+				index[place{c.ID, c.Folder}], copies = len(copies), append(copies, c)
+			case c.Kind != api.CopyClosed && (copies[i].Kind == api.CopyClosed || known(c) > known(copies[i])):
+				copies[i] = c
+			}
+		}
+	}
+	return copies
+}
+
+// assignLinked counts each file that several copies have for the one that shows most of it, and among equals for the
+// source of the others.
+func (s usageSum) assignLinked(copies []api.CopyUsage) []api.CopyUsage {
+	owners := map[uint64]int{}
+	for i, c := range copies {
+		for inode, file := range c.Linked {
+			best, seen := owners[inode]
+			if !seen || cmp.Or(cmp.Compare(explained(file), explained(copies[best].Linked[inode])), cmp.Compare(s.generation(copies[best].ID), s.generation(c.ID))) > 0 {
+				owners[inode] = i
+			}
+		}
+	}
+	for i := range copies {
+		c := &copies[i]
+		for inode, file := range c.Linked {
+			if owners[inode] == i {
+				c.Add(file)
+			} else {
+				c.SharedBytes += file.UsedBytes
+			}
+		}
+		c.Linked = nil
+	}
+	return copies
+}
+
+// generation returns through how many clones a directory descends from one that is none.
+func (s usageSum) generation(id events.DirectoryID) (n int) {
+	for ; s.sources[id] != "" && n < len(s.sources); id = s.sources[id] {
+		n++
+	}
+	return n
+}
+
+// addStreams adds the journals whose files no host has found, because NATS runs elsewhere.
+func (s usageSum) addStreams(replies []usageReply) {
+	for _, r := range replies {
+		if r.problem() != "" {
+			continue
+		}
+		for id, bytes := range r.report.Usage.Streams {
+			if d := s.directories[id]; d != nil && !slices.ContainsFunc(d.Copies, func(c api.CopyUsage) bool { return c.Kind == api.CopyJournal }) {
+				s.addCopy(api.CopyUsage{ID: id, Kind: api.CopyJournal, Space: api.Space{JournalBytes: bytes, UsedBytes: bytes}})
+			}
+		}
+	}
+}
+
+// addSilent adds the hosts that were not asked, because they have fallen silent or were stopped.
+func (s usageSum) addSilent(m Map) {
+	for _, i := range m.Site.Silent {
+		if hostsDirectories(i) {
+			node := s.node(i.Node)
+			node.Error = cmp.Or(node.Error, "its "+i.Service+" service fell silent")
+		}
 	}
 	for _, d := range m.Directories {
-		u.Directories = append(u.Directories, DirectoryUsage{Directory: d.Name})
+		if d.MappedTo != "" && s.nodes[d.MappedTo] == nil {
+			s.node(d.MappedTo).Error = "it does not run"
+		}
 	}
-	slices.SortFunc(u.Nodes, func(a, b NodeUsage) int { return cmp.Compare(a.Node, b.Node) })
-	return u
+}
+
+// sumItems adds up what a removal frees in all copies.
+func sumItems(replies []usageReply) (items []api.Removable) {
+	index := map[[2]string]int{}
+	for _, r := range replies {
+		if r.problem() != "" {
+			continue
+		}
+		for _, item := range r.report.Usage.Items {
+			key := [2]string{string(item.Kind), item.Name}
+			if i, seen := index[key]; seen {
+				items[i].FreesBytes += item.FreesBytes
+			} else {
+				index[key], items = len(items), append(items, item)
+			}
+		}
+	}
+	return items
 }

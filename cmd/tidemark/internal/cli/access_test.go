@@ -123,7 +123,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 			t.Errorf("%s: exit code %d after %s: %s", command, code, took, messages)
 		}
 	}
-	for _, command := range []string{"status", "mirror status", "image list", "journal tags vms/a", "mirror peer list vms", "access compare", "client list vms/a"} {
+	for _, command := range []string{"status", "mirror status", "image list", "journal tags vms/a", "mirror peer list vms", "access compare", "client list vms/a", "df vms/a"} {
 		if code, _, messages := as("monitor", command); code != 0 {
 			t.Errorf("%s: exit code %d: %s", command, code, messages)
 		}

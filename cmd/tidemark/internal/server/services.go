@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/daemon/program"
+	"tidemark/internal/host"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/internal/stream/natsd"
@@ -90,6 +91,7 @@ func (p *process) createServices(context.Context) error {
 		}
 		p.services = append(p.services, namedService{name, s})
 	}
+	p.metrics.MustRegister(host.NewDiskMetrics(p.bus.Gauge()))
 	return p.createDashboard()
 }
 

@@ -1,0 +1,167 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+func newDF(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "df [POOL[/DIR]]", Short: "Show what takes the space on the disks, and when they are full", Args: takes(0, 1),
+		Long: `Shows each node's free space and when its disk is full at today's rate, and what
+each node, pool and directory takes on disk. Pools and directories count all
+their copies at this site. Each byte counts once, in the first column that
+needs it:
+
+  IMAGES     what the images show now
+  SNAPSHOTS  what only snapshots show
+  HISTORY    what only marks and restore points show; MARKS is the marks' part
+  TRASH      removed images that a replica keeps
+  JOURNALS   the journals, with the entries that the history retains
+  OTHER      metadata, blocks that await a merge, old and unfinished copies
+
+With POOL/DIR it also lists the directory's copies, and what removing each
+image, snapshot, mark or trash entry would free. An image counts with its
+snapshots. Blocks that two of them share are freed by neither alone.
+
+If a node does not answer, the rest is shown and the exit code is 6.`,
+		RunE: c.action(func(ctx context.Context, args []string) error {
+			var only events.DirectoryName
+			if len(args) > 0 {
+				var err error
+				if only, err = admin.ParseDirectory(args[0]); err != nil {
+					return err
+				}
+			}
+			s := c.client()
+			defer s.Close()
+			detailed := len(args) > 0 && strings.Contains(args[0], "/")
+			usage, err := fetchUsage(ctx, c, s, only, detailed)
+			if err != nil {
+				return err
+			}
+			if err := c.Show(usage, func(t *term.Table) { usageRows(t, usage, detailed) }); err != nil {
+				return err
+			}
+			return incompleteUsage(usage.Nodes)
+		}),
+	}
+}
+
+// fetchUsage returns the usage of all nodes, and of one directory if detailed is set, or else of its pool, or of all pools
+// for the zero name.
+func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only events.DirectoryName, detailed bool) (overview.Usage, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	m, err := s.SiteMap(ctx)
+	if err != nil {
+		return overview.Usage{}, err
+	}
+	selected, items := map[string]bool{}, ""
+	for _, d := range m.Directories {
+		selected[d.Name] = only.Pool == "" || d.Pool == only.Pool && (!detailed || d.Path == only.Path)
+	}
+	if detailed {
+		items = only.String()
+	}
+	switch {
+	case only.Pool != "" && !slices.ContainsFunc(m.Pools, func(p api.Pool) bool { return p.Pool == only.Pool }):
+		return overview.Usage{}, fault.New(fault.NotFound, "pool %s does not exist", only.Pool)
+	case detailed && !selected[items]:
+		return overview.Usage{}, fault.New(fault.NotFound, "directory %s does not exist", items)
+	}
+	b, err := s.Connect()
+	if err != nil {
+		return overview.Usage{}, err
+	}
+	u := overview.FetchUsage(ctx, b.Conn(), m, items)
+	u.Pools = slices.DeleteFunc(u.Pools, func(p overview.PoolUsage) bool { return only.Pool != "" && p.Pool != only.Pool })
+	u.Directories = slices.DeleteFunc(u.Directories, func(d overview.DirectoryUsage) bool { return !selected[d.Directory] })
+	return u, nil
+}
+
+// incompleteUsage returns an error that names the nodes whose figures are missing, if there are any.
+func incompleteUsage(nodes []overview.NodeUsage) error {
+	var problems []string
+	code := fault.VersionMismatch
+	for _, n := range nodes {
+		if n.Error != "" {
+			problems = append(problems, "node "+n.Node+": "+n.Error)
+		}
+		if n.Error != "" && n.Error != overview.UsageUnsupported {
+			code = fault.Timeout
+		}
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return fault.New(code, "the figures are incomplete: %s", strings.Join(problems, "; "))
+}
+
+func usageRows(t *term.Table, u overview.Usage, detailed bool) {
+	t.Row("NODE", "SIZE", "FREE", "USE%", "FULL IN")
+	for _, n := range u.Nodes {
+		if n.TotalBytes == 0 {
+			t.Row(n.Node, "?", "?", "?", "?")
+			continue
+		}
+		percent := 100 * (1 - float64(n.FreeBytes)/float64(n.TotalBytes))
+		t.Row(n.Node, overview.Size(n.TotalBytes), overview.Size(n.FreeBytes), fmt.Sprintf("%.0f%%", percent), overview.FullInText(n.Disk))
+	}
+	t.Gap()
+	t.Row("USED BY", "TOTAL", "IMAGES", "SNAPSHOTS", "HISTORY", "(MARKS)", "TRASH", "JOURNALS", "OTHER")
+	for _, n := range u.Nodes {
+		if n.Error == "" || n.UsedBytes > 0 {
+			spaceRow(t, "node "+n.Node, n.Space)
+		}
+	}
+	for _, p := range u.Pools {
+		spaceRow(t, "pool "+p.Pool, p.Space)
+	}
+	for _, d := range u.Directories {
+		spaceRow(t, d.Directory, d.Space)
+	}
+	if detailed {
+		directoryUsageRows(t, u.Directories[0])
+	}
+}
+
+func spaceRow(t *term.Table, name string, s api.Space) {
+	cells := []any{name}
+	for _, bytes := range []uint64{s.UsedBytes, s.ImageBytes, s.SnapshotBytes, s.HistoryBytes, s.MarkBytes, s.TrashBytes, s.JournalBytes, s.OtherBytes} {
+		cells = append(cells, overview.Size(bytes))
+	}
+	t.Row(cells...)
+}
+
+// directoryUsageRows writes a directory's copies, and what can be removed.
+func directoryUsageRows(t *term.Table, d overview.DirectoryUsage) {
+	t.Gap()
+	t.Row("COPY", "NODE", "TOTAL", "SHARED", "FOLDER")
+	for _, c := range d.Copies {
+		t.Row(c.Kind, c.Node, overview.Size(c.UsedBytes), overview.Size(c.SharedBytes), c.Folder)
+	}
+	if len(d.Items) == 0 {
+		return
+	}
+	t.Gap()
+	t.Row("KIND", "NAME", "REMOVING IT FREES")
+	for _, item := range d.Items {
+		frees := overview.Size(item.FreesBytes)
+		if item.Clones > 0 {
+			frees = fmt.Sprintf("nothing while it has clones (%d)", item.Clones)
+		}
+		t.Row(item.Kind, item.Name, frees)
+	}
+}

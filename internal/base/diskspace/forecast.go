@@ -1,0 +1,111 @@
+package diskspace
+
+import (
+	"slices"
+	"time"
+)
+
+// Sample is the state of a disk at one time.
+type Sample struct {
+	At   time.Time
+	Free uint64
+	// Journals is the bytes of journals on the disk. They are set apart because a journal grows only up to its limit.
+	Journals uint64
+}
+
+// Forecast is when a disk will be full. The zero value means that it is not filling, or that this cannot be told yet.
+type Forecast struct {
+	Rate     float64 // bytes per second
+	FullIn   time.Duration
+	Observed time.Duration // how long the rate was observed
+}
+
+const (
+	// SampleInterval is how often a disk is sampled.
+	SampleInterval = 10 * time.Second
+	// The short window notices a new rate within minutes. The long one finds the growth of a whole day.
+	shortWindow = 20 * time.Minute
+	longWindow  = 24 * time.Hour
+	// windowMin is the least time, and growthMin the fewest bytes in it, that a forecast needs.
+	windowMin = time.Minute
+	growthMin = 16 << 20
+	// horizon is the furthest that a forecast reaches.
+	horizon = 365 * 24 * time.Hour
+	// thinning bounds the gap between two samples to that part of their age. So a day takes a few hundred samples.
+	thinning = 32
+)
+
+// record appends a sample to those before it, and drops those that are too old or too close for their age.
+func record(samples []Sample, now Sample) []Sample {
+	samples = append(samples, now)
+	kept := samples[:0]
+	for i, s := range samples {
+		age := now.At.Sub(s.At)
+		if age <= longWindow && (len(kept) == 0 || i == len(samples)-1 || samples[i+1].At.Sub(kept[len(kept)-1].At) > age/thinning) {
+			kept = append(kept, s)
+		}
+	}
+	return kept
+}
+
+// Predict returns when room bytes will be used up, at the rate of the samples, which are in order. The journals can take
+// at most journalRoom more bytes. Of the forecasts from the last minutes and from the last day it returns the earlier.
+func Predict(samples []Sample, room, journalRoom uint64) (earliest Forecast) {
+	for _, window := range []time.Duration{longWindow, shortWindow} {
+		first := slices.IndexFunc(samples, func(s Sample) bool { return samples[len(samples)-1].At.Sub(s.At) <= window })
+		if first < 0 || room == 0 {
+			break
+		}
+		if f := predictFrom(samples[first:], float64(room), float64(journalRoom)); f.FullIn > 0 && (earliest.FullIn == 0 || f.FullIn < earliest.FullIn) {
+			earliest = f
+		}
+	}
+	return earliest
+}
+
+func predictFrom(samples []Sample, room, journalRoom float64) Forecast {
+	observed := samples[len(samples)-1].At.Sub(samples[0].At)
+	if observed < windowMin || len(samples) <= rateParts {
+		return Forecast{}
+	}
+	rate := steadyRate(samples, func(s Sample) float64 { return -float64(s.Free) })
+	withoutJournals := min(rate, steadyRate(samples, func(s Sample) float64 { return -float64(s.Free) - float64(s.Journals) }))
+	if rate*observed.Seconds() < growthMin {
+		return Forecast{}
+	}
+	seconds := room / rate
+	if (rate-withoutJournals)*seconds > journalRoom { // the journals reach their limits first
+		if withoutJournals*observed.Seconds() < growthMin {
+			return Forecast{}
+		}
+		seconds = (room - journalRoom) / withoutJournals
+	}
+	if seconds > horizon.Seconds() {
+		return Forecast{}
+	}
+	return Forecast{Rate: rate, FullIn: max(time.Duration(seconds*float64(time.Second)), time.Second), Observed: observed}
+}
+
+// rateParts is the number of equal parts into which steadyRate divides the time.
+const rateParts = 4
+
+// steadyRate returns by how much a value grows per second: the median of its rates in the parts of the time, so that one
+// import or one removal does not count. It is zero unless the value has grown overall, and in all parts but one.
+func steadyRate(samples []Sample, value func(Sample) float64) float64 {
+	first, last := samples[0], samples[len(samples)-1]
+	part := last.At.Sub(first.At) / rateParts
+	at := func(t time.Time) float64 {
+		i := max(1, slices.IndexFunc(samples, func(s Sample) bool { return !s.At.Before(t) }))
+		a, b := samples[i-1], samples[i]
+		return value(a) + (value(b)-value(a))*t.Sub(a.At).Seconds()/b.At.Sub(a.At).Seconds()
+	}
+	var rates [rateParts]float64
+	for i := range rates {
+		from := first.At.Add(time.Duration(i) * part)
+		rates[i] = (at(from.Add(part)) - at(from)) / part.Seconds()
+	}
+	if slices.Sort(rates[:]); rates[1] <= 0 || value(last) <= value(first) {
+		return 0
+	}
+	return (rates[1] + rates[2]) / 2
+}

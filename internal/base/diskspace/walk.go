@@ -1,0 +1,87 @@
+package diskspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+)
+
+// File is a file or a folder with the space that it really takes.
+type File struct {
+	Path  string
+	Bytes uint64
+	// Inode is set only for a file that has further names.
+	Inode uint64
+}
+
+// Walk calls each for a path and everything below it, as du counts them. It follows only path itself if that is a
+// symbolic link, which may lead to another disk. It skips what disappears meanwhile or may not be read.
+func Walk(ctx context.Context, path string, each func(File)) error {
+	return walk(ctx, path, os.Stat, each)
+}
+
+// statBlockBytes is the unit of st_blocks.
+const statBlockBytes = 512
+
+func walk(ctx context.Context, path string, stat func(string) (fs.FileInfo, error), each func(File)) error {
+	file, isFolder, err := describe(path, stat)
+	if err != nil {
+		return unlessSkipped(err)
+	}
+	if each(file); !isFolder {
+		return nil
+	}
+	entries, err := list(path)
+	for _, entry := range entries {
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err == nil {
+			err = walk(ctx, entry, os.Lstat, each)
+		}
+	}
+	return err
+}
+
+func describe(path string, stat func(string) (fs.FileInfo, error)) (_ File, isFolder bool, _ error) {
+	info, err := stat(path)
+	if err != nil {
+		return File{}, false, err
+	}
+	file := File{Path: path}
+	if s, ok := info.Sys().(*syscall.Stat_t); ok {
+		if file.Bytes = uint64(s.Blocks) * statBlockBytes; s.Nlink > 1 && !info.IsDir() {
+			file.Inode = s.Ino
+		}
+	}
+	return file, info.IsDir(), nil
+}
+
+func unlessSkipped(err error) error {
+	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+		return nil
+	}
+	return fmt.Errorf("measure files: %w", err)
+}
+
+// List returns the paths in a folder, sorted, and the bytes that the folder itself takes. It skips what [Walk] skips.
+func List(folder string) (paths []string, bytes uint64, err error) {
+	self, _, err := describe(folder, os.Stat)
+	if err != nil {
+		return nil, 0, unlessSkipped(err)
+	}
+	paths, err = list(folder)
+	return paths, self.Bytes, err
+}
+
+func list(folder string) (paths []string, err error) {
+	entries, err := os.ReadDir(folder)
+	for _, entry := range entries {
+		paths = append(paths, filepath.Join(folder, entry.Name()))
+	}
+	return paths, unlessSkipped(err)
+}

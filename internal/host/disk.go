@@ -1,0 +1,90 @@
+package host
+
+import (
+	"context"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+// sampleDisks samples the node's disks until ctx ends, for the forecast of when they are full.
+func (s Service) sampleDisks(ctx context.Context) {
+	var before map[string]uint64 // the size of each journal at the last sample
+	for running := true; running; running = wait.Sleep(ctx, diskspace.SampleInterval) {
+		var sum diskspace.Journals
+		sizes := map[string]uint64{}
+		for folder, c := range s.meter.copies() {
+			if c.kind == api.CopyStandby { // the journal's files are at this node too, but its size is known only at the owner
+				continue
+			}
+			sizes[folder] = c.journal.Held()
+			if sum.Bytes += sizes[folder]; sizes[folder] != before[folder] {
+				sum.Room += journalRoom(c.journal.Size())
+			}
+		}
+		before = sizes
+		s.Bus.Gauge().Sample(s.Name, sum)
+	}
+}
+
+// journalRoom returns by how much a journal can grow. A limit of zero is none.
+func journalRoom(bytes, limit uint64) uint64 {
+	const unlimited = 1 << 46 // more than a disk has, and yet a sum of many does not overflow
+	if limit == 0 {
+		return unlimited
+	}
+	return limit - min(bytes, limit)
+}
+
+// reportDisk adds the node's disk to a report.
+func (s Service) reportDisk(r *api.Report) {
+	if l, known := s.Bus.Gauge().Level(); known {
+		r.Disk = &api.Disk{
+			TotalBytes: l.Total, FreeBytes: l.Free, ReserveBytes: l.Reserve, Growth: l.Rate, FullIn: l.FullIn.Seconds(), Observed: l.Observed.Seconds(),
+		}
+	}
+}
+
+// DiskMetrics exports the disk of a process that needs attention first.
+type DiskMetrics struct {
+	gauge                                *diskspace.Gauge
+	total, free, reserve, growth, fullIn *prometheus.Desc
+}
+
+// NewDiskMetrics returns the metrics of a gauge.
+func NewDiskMetrics(gauge *diskspace.Gauge) *DiskMetrics {
+	desc := func(name, help string) *prometheus.Desc { return prometheus.NewDesc(name, help, nil, nil) }
+	return &DiskMetrics{
+		gauge:   gauge,
+		total:   desc("tidemark_disk_size_bytes", "Size of the disk of this node's data folder; of the fuller one if there are two."),
+		free:    desc("tidemark_disk_free_bytes", "Free bytes of that disk."),
+		reserve: desc("tidemark_disk_reserve_bytes", "Writes to images wait while fewer bytes than these are free."),
+		growth:  desc("tidemark_disk_growth_bytes_per_second", "How fast the free space shrinks; absent without steady growth."),
+		fullIn:  desc("tidemark_disk_full_in_seconds", "When the free space reaches the reserve at that rate; absent without steady growth."),
+	}
+}
+
+// Describe implements [prometheus.Collector].
+func (m *DiskMetrics) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{m.total, m.free, m.reserve, m.growth, m.fullIn} {
+		ch <- d
+	}
+}
+
+// Collect implements [prometheus.Collector].
+func (m *DiskMetrics) Collect(ch chan<- prometheus.Metric) {
+	gauge := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }
+	l, known := m.gauge.Level()
+	if known {
+		gauge(m.total, float64(l.Total))
+		gauge(m.free, float64(l.Free))
+		gauge(m.reserve, float64(l.Reserve))
+	}
+	if l.FullIn > 0 {
+		gauge(m.growth, l.Rate)
+		gauge(m.fullIn, l.FullIn.Seconds())
+	}
+}

@@ -1,0 +1,336 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// applyTimeout is how long a measurement waits, in all, for acknowledged writes to reach the files of primaries.
+const applyTimeout = time.Second
+
+// meter finds what takes the space in a node's data folder. The files say how much, and the copies that the service has
+// open say what for. A nil *meter ignores copies.
+type meter struct {
+	node site.Node
+	turn chan struct{} // holds a value during a measurement, so that callers cannot multiply the work
+
+	mu   sync.Mutex
+	open map[string]meteredCopy // by folder
+}
+
+// meteredCopy is what a meter knows of an open [Copy].
+type meteredCopy struct {
+	id        events.DirectoryID
+	name      events.DirectoryName
+	kind      api.CopyKind
+	store     *store.Store
+	applier   *applier.Applier
+	journal   *bus.Log
+	conflicts *Conflicts // may be nil
+}
+
+func newMeter(node site.Node) *meter {
+	return &meter{node: node, turn: make(chan struct{}, 1), open: map[string]meteredCopy{}}
+}
+
+// add records a copy, or what has changed in it.
+func (m *meter) add(c *Copy) {
+	if m == nil {
+		return
+	}
+	kind := api.CopyReplica
+	switch {
+	case c.borrowed:
+		kind = api.CopyStandby
+	case c.Store.Folder() == store.LocalDir(c.Dir.Folder()):
+		kind = api.CopyLocal
+	case c.Dir.Service.Name == events.ServiceJournal:
+		kind = api.CopyPrimary
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.open[c.Store.Folder()] = meteredCopy{c.Dir.ID, c.Dir.Name, kind, c.Store, c.Applier, c.Journal, c.Conflicts}
+}
+
+// remove forgets a copy, unless a later opening has taken its place.
+func (m *meter) remove(c *Copy) {
+	if m == nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.open[c.Store.Folder()].store == c.Store {
+		delete(m.open, c.Store.Folder())
+	}
+}
+
+func (m *meter) copies() map[string]meteredCopy {
+	if m == nil {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.open)
+}
+
+// measure serves an [api.UsageRequest]. It returns when ctx ends, also if a disk hangs.
+func (m *meter) measure(ctx context.Context, r api.UsageRequest) (*api.Usage, error) {
+	select {
+	case m.turn <- struct{}{}:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	run := &measurement{node: m.node, items: r.Items, open: m.copies(), seen: map[uint64]bool{}, logs: map[logKey]uint64{}}
+	done := make(chan error, 1)
+	go func() {
+		defer func() { <-m.turn }()
+		done <- run.run(ctx)
+	}()
+	select {
+	case err := <-done:
+		return &run.Usage, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// measurement is one pass over a data folder.
+type measurement struct {
+	api.Usage
+	node  site.Node
+	items string
+	open  map[string]meteredCopy // by folder
+	seen  map[uint64]bool        // inodes with several names, outside of copies
+	logs  map[logKey]uint64      // bytes
+}
+
+type logKey struct {
+	id   events.DirectoryID
+	kind api.CopyKind
+}
+
+func (m *measurement) run(ctx context.Context) error {
+	m.Folder, m.Streams = cmp.Or(m.node.DataID, m.node.Data), map[events.DirectoryID]uint64{}
+	m.prepare(ctx)
+	paths, bytes, err := diskspace.List(m.node.Data)
+	m.OtherBytes += bytes
+	for _, path := range paths {
+		switch {
+		case err != nil:
+		case path == m.node.ReplicaDir(""):
+			err = m.addCopies(ctx, path)
+		case path == m.node.NATSDir():
+			err = m.addLogs(ctx, path, api.CopyJournal, `/(?:JOURNAL|LOCAL|KEPT)_[^/]*_([0-9a-f]{16})(?:[-./]|$)`)
+		default:
+			err = m.addLogs(ctx, path, api.CopySoftLog, `^/soft/([0-9a-f]{16})`)
+		}
+	}
+	for key, bytes := range m.logs {
+		c := api.CopyUsage{ID: key.id, Kind: key.kind, Space: api.Space{JournalBytes: bytes, UsedBytes: bytes}}
+		if key.kind == api.CopySoftLog {
+			c.Folder = m.relative(m.node.SoftDir(key.id))
+		}
+		m.Copies = append(m.Copies, c)
+	}
+	return err
+}
+
+// prepare waits briefly until primaries have applied what they have acknowledged, records the sizes of the journals, and
+// adds the replaced copies to the open ones.
+func (m *measurement) prepare(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+	for _, c := range slices.Collect(maps.Values(m.open)) {
+		if marks := c.applier.Marks(); (c.kind == api.CopyPrimary || c.kind == api.CopyLocal) && marks.Applied.Position < marks.Logged.Position {
+			_ = c.applier.AwaitApplied(ctx, marks.Logged.Position) // otherwise they count only in the journal
+		}
+		if c.kind != api.CopyStandby {
+			m.Streams[c.id] += c.journal.Held()
+		}
+		for _, st := range c.conflicts.stores() {
+			m.open[st.Folder()] = meteredCopy{id: c.id, name: c.name, kind: api.CopyKept, store: st, conflicts: c.conflicts}
+		}
+	}
+}
+
+func (m *measurement) relative(path string) string {
+	relative, _ := filepath.Rel(m.node.Data, path) // path was joined to it
+	return relative
+}
+
+// addLogs adds the files below a path. Those whose path in the data folder matches the pattern count as logs of the
+// directory whose id it captures.
+func (m *measurement) addLogs(ctx context.Context, path string, kind api.CopyKind, pattern string) error {
+	idIn, prefix := regexp.MustCompile(pattern), len(path)-len(filepath.Base(path))
+	return diskspace.Walk(ctx, path, func(f diskspace.File) {
+		if f.Inode != 0 && m.seen[f.Inode] {
+			return
+		}
+		m.seen[f.Inode] = true
+		if match := idIn.FindStringSubmatch("/" + f.Path[prefix:]); match != nil {
+			m.logs[logKey{events.DirectoryID(match[1]), kind}] += f.Bytes
+		} else {
+			m.OtherBytes += f.Bytes
+		}
+	})
+}
+
+func (m *measurement) addCopies(ctx context.Context, folder string) error {
+	paths, bytes, err := diskspace.List(folder)
+	m.OtherBytes += bytes
+	for _, path := range paths {
+		if err == nil {
+			err = m.addCopy(ctx, path)
+		}
+	}
+	return err
+}
+
+// addCopy adds the folder of one copy.
+func (m *measurement) addCopy(ctx context.Context, folder string) error {
+	id, _, _ := strings.Cut(filepath.Base(folder), ".")
+	out := api.CopyUsage{ID: events.DirectoryID(id), Kind: api.CopyClosed, Folder: m.relative(folder), Linked: map[uint64]api.Space{}}
+	if own := m.node.ReplicaDir(out.ID); folder == store.StagingDir(own) || folder == store.ForkDir(own) {
+		out.Kind = api.CopyStaging
+	} else if store.IsRefused(filepath.Base(folder)) {
+		out.Kind = api.CopyKept
+	}
+	c, open := m.open[folder]
+	var usage store.Usage
+	if open {
+		var err error
+		if c.name.String() == m.items {
+			usage, err = c.store.UsageAndRemovals(ctx)
+		} else {
+			usage, err = c.store.Usage(ctx)
+		}
+		if err == nil {
+			out.Kind = c.kind
+		} else if !errors.Is(err, store.ErrClosed) {
+			return err
+		}
+	}
+	layers := map[string]*store.LayerUsage{}
+	for i, l := range usage.Layers {
+		for _, file := range l.Files {
+			layers[file] = &usage.Layers[i]
+		}
+	}
+	own := uint64(0) // in files that no other copy has
+	err := diskspace.Walk(ctx, folder, func(f diskspace.File) {
+		space := takeUses(f.Bytes, layers[f.Path], out.Kind == api.CopyKept)
+		if f.Inode != 0 {
+			out.Linked[f.Inode] = space
+			return
+		}
+		out.Add(space)
+		own += space.UsedBytes - space.TrashBytes
+	})
+	m.Copies = append(m.Copies, out)
+	if open && c.name.String() == m.items {
+		m.addItems(c, usage.Removals, own)
+	}
+	return err
+}
+
+// takeUses divides a file's allocated bytes among the uses of its layer, and deducts them there: a layer may have several
+// files. l is nil for any other file. A kept copy's images are not the directory's, so there only the trash counts.
+func takeUses(allocated uint64, l *store.LayerUsage, kept bool) (space api.Space) {
+	take := func(use store.Use) (bytes uint64) {
+		if l != nil && (!kept || use == store.ForTrash) {
+			bytes = min(allocated, l.Bytes[use])
+			allocated, l.Bytes[use] = allocated-bytes, l.Bytes[use]-bytes
+		}
+		return bytes
+	}
+	parts := api.Space{ImageBytes: take(store.ForImage), SnapshotBytes: take(store.ForSnapshot), MarkBytes: take(store.ForMark)}
+	parts.HistoryBytes, parts.TrashBytes = parts.MarkBytes+take(store.ForRestorePoint), take(store.ForTrash)
+	parts.OtherBytes = allocated
+	space.Add(parts)
+	return space
+}
+
+// addItems adds the removals of a copy under the names that commands take. own is what the copy takes without its trash.
+func (m *measurement) addItems(c meteredCopy, removals []store.Removal, own uint64) {
+	for _, r := range removals {
+		item := api.Removable{Kind: api.ItemImage, Name: r.Name, FreesBytes: r.Bytes, Clones: r.Clones}
+		switch {
+		case r.Use == store.ForTrash:
+			item.Kind, item.Name = api.ItemTrash, events.DeriveName(r.Name, removedInfix+r.Removed.String())
+		case c.kind == api.CopyKept:
+			continue
+		case c.kind == api.CopyLocal:
+			if item.Name = m.localName(c.id, r.Name); item.Name == "" {
+				continue
+			}
+		case r.Use == store.ForSnapshot:
+			item.Kind, item.Name = api.ItemSnapshot, r.Name+"@"+r.Snapshot
+		case r.Use == store.ForMark:
+			item.Kind = api.ItemMark
+		}
+		m.Items = append(m.Items, item)
+	}
+	names := c.conflicts.namesIn(c.store)
+	if len(names) > 1 { // a replaced copy is deleted only with its last image
+		own = 0
+	}
+	for _, name := range names {
+		m.Items = append(m.Items, api.Removable{Kind: api.ItemImage, Name: name, FreesBytes: own})
+	}
+}
+
+// localName returns the name of the local image whose content has a name in the local store, which is its id.
+func (m *measurement) localName(id events.DirectoryID, content string) string {
+	number, err := strconv.ParseUint(content, 10, 32)
+	if primary, open := m.open[m.node.ReplicaDir(id)]; open && err == nil {
+		if image, ok := primary.store.Image(events.ImageID(number)); ok {
+			return image.Name()
+		}
+	}
+	return ""
+}
+
+// stores returns the stores of the replaced copies.
+func (c *Conflicts) stores() (all []*store.Store) {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, k := range c.replaced {
+		all = append(all, k.store)
+	}
+	return all
+}
+
+// namesIn returns the names of the conflict images in one store.
+func (c *Conflicts) namesIn(st *store.Store) (names []string) {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, k := range c.all() {
+		if k.copy.store == st {
+			names = append(names, k.name())
+		}
+	}
+	return names
+}

@@ -1,0 +1,93 @@
+package overview
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+const (
+	// fillingHorizon is how soon a disk must be full for a warning.
+	fillingHorizon = 24 * time.Hour
+	// fillingWindow is how long its growth must have lasted, so that a burst of writes raises none.
+	fillingWindow = 15 * time.Minute
+	// fillingReach bounds the warning's forecast to a multiple of the time that it is based on.
+	fillingReach = 24
+)
+
+// DiskFilling reports whether a disk needs attention: it is nearly full, or more than half full and will be full soon.
+func DiskFilling(d api.Disk) bool {
+	soon := d.FullIn > 0 && d.Observed >= fillingWindow.Seconds() && d.FullIn <= min(fillingHorizon.Seconds(), fillingReach*d.Observed)
+	return diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) || soon && d.FreeBytes < d.TotalBytes/2
+}
+
+// fullerDisk chooses between the disks that two services of a node report. a may be the zero value.
+func fullerDisk(a, b api.Disk) api.Disk {
+	switch {
+	case DiskFilling(a) != DiskFilling(b):
+		if DiskFilling(a) {
+			return a
+		}
+	case a.TotalBytes > 0 && a.FreeBytes <= b.FreeBytes:
+		return a
+	}
+	return b
+}
+
+// addDisk records the disk of a host's report.
+func (r *Reports) addDisk(report api.Report) {
+	if report.Disk == nil {
+		return
+	}
+	if r.Disks == nil {
+		r.Disks = map[string]api.Disk{}
+	}
+	r.Disks[report.Node] = fullerDisk(r.Disks[report.Node], *report.Disk)
+}
+
+// diskWarnings reports the nodes whose disk is filling, unless a directory there already reports that it is full.
+func (r Reports) diskWarnings() (found []Warning) {
+	full := map[string]bool{}
+	for _, s := range r.Statuses {
+		full[s.Node] = full[s.Node] || s.FullDisk != ""
+	}
+	for _, node := range slices.Sorted(maps.Keys(r.Disks)) {
+		d := r.Disks[node]
+		if full[node] || !DiskFilling(d) {
+			continue
+		}
+		state := "is nearly full"
+		if !diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) {
+			state = "will be full in " + FullInText(d)
+		}
+		found = append(found, Warn(condition.DiskFilling, node,
+			fmt.Sprintf("its disk %s: %s of %s are free, and writes stop at %s", state, Size(d.FreeBytes), Size(d.TotalBytes), Size(d.ReserveBytes)),
+			"enlarge it, or see what can be removed: "+hints.Command("df")))
+	}
+	return found
+}
+
+// FullInText formats when a disk will refuse writes, no more exactly than that is known. It is empty without a forecast.
+func FullInText(d api.Disk) string {
+	const minute, hour, day = 60, 60 * 60, 24 * 60 * 60
+	rate := " at " + Size(uint64(d.Growth)) + "/s"
+	switch {
+	case d.FreeBytes < d.ReserveBytes:
+		return "now"
+	case d.FullIn == 0:
+		return ""
+	case d.FullIn < 2*minute:
+		return fmt.Sprintf("%.0f s", d.FullIn) + rate
+	case d.FullIn < 2*hour:
+		return fmt.Sprintf("%.0f minutes", d.FullIn/minute) + rate
+	case d.FullIn < 2*day:
+		return fmt.Sprintf("%.0f hours", d.FullIn/hour) + rate
+	}
+	return fmt.Sprintf("%.0f days", d.FullIn/day) + rate
+}

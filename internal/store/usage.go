@@ -1,0 +1,396 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+
+	"tidemark/events"
+)
+
+// Use is a reason to retain a block. A block that has several counts for the first.
+type Use int
+
+// The uses.
+const (
+	ForImage Use = iota
+	ForSnapshot
+	ForMark
+	ForRestorePoint // one without a name
+	ForTrash
+	uses
+)
+
+// Usage tells what the blocks of a store's layers are retained for.
+type Usage struct {
+	Layers   []LayerUsage
+	Removals []Removal // only from [Store.UsageAndRemovals]
+}
+
+// LayerUsage is the bytes of one layer by use. Its files also hold blocks that nothing shows, until a merge frees them.
+type LayerUsage struct {
+	Files []string
+	Bytes [uses]uint64
+}
+
+// Bytes sums one use over all layers.
+func (u Usage) Bytes(use Use) (bytes uint64) {
+	for _, l := range u.Layers {
+		bytes += l.Bytes[use]
+	}
+	return bytes
+}
+
+// Removal is what removing one image with its snapshots, one snapshot, one mark or one image of the trash frees, once
+// the layers are merged. Files that another directory shares free nothing.
+type Removal struct {
+	Use      Use
+	Image    events.ImageID  // zero for a mark
+	Name     string          // of the image, or of the mark
+	Snapshot string          // empty but for a snapshot
+	Removed  events.Position // where an image in the trash was removed
+	// Clones counts the clones that prevent the removal, of a snapshot or of an image's snapshots.
+	Clones int
+	Bytes  uint64
+}
+
+// Folder returns the store's folder.
+func (st *Store) Folder() string { return st.dir }
+
+// Usage computes what each layer is retained for. It works on a copy of the layers' bitmaps, which it takes in short
+// steps, so entries are applied meanwhile. Blocks that they or a merge change in that time may be counted wrongly.
+func (st *Store) Usage(ctx context.Context) (Usage, error) {
+	c, err := st.copyLayout(ctx)
+	if err != nil {
+		return Usage{}, err
+	}
+	return Usage{Layers: c.usage()}, nil
+}
+
+// UsageAndRemovals is [Store.Usage] with the removals.
+func (st *Store) UsageAndRemovals(ctx context.Context) (Usage, error) {
+	c, err := st.copyLayout(ctx)
+	if err != nil {
+		return Usage{}, err
+	}
+	for _, l := range c.layers {
+		l.shared = l.source.shared()
+	}
+	u := Usage{Layers: c.usage()}
+	for _, r := range c.removals {
+		if err := ctx.Err(); err != nil {
+			return Usage{}, err
+		}
+		r.Bytes = c.freedBy(r.layers)
+		u.Removals = append(u.Removals, r.Removal)
+	}
+	return u, nil
+}
+
+// layoutCopy is a private copy of a store's layers without their data, and of what references them.
+type layoutCopy struct {
+	layers   []*layerCopy // children before their parents
+	removals []plannedRemoval
+	merged   map[[2]*layerCopy]uint64 // caches mergedBlocks
+}
+
+// plannedRemoval lists the references to layers that a removal drops.
+type plannedRemoval struct {
+	Removal
+	layers []*layerCopy
+}
+
+// layerCopy is one layer of a layoutCopy.
+type layerCopy struct {
+	source *layer
+	parent *layerCopy
+	tree   *layerTree
+
+	full          *bitmap
+	overlap, used uint64 // blocks
+	objects       []objectBlocks
+	refs          [uses]int
+	shared        bool
+
+	// The result of the last call of layerTree.prune.
+	children int
+	child    *layerCopy // one of them
+}
+
+// objectBlocks are the bitmaps of one object in one layer.
+type objectBlocks struct {
+	index          uint64
+	blocks, hidden *bitmap
+}
+
+// layerTree is a layer without a parent and all its descendants, children before their parents.
+type layerTree struct{ layers []*layerCopy }
+
+// copiedObjects is how many objects are copied while entries wait: about a millisecond of work.
+const copiedObjects = 8192
+
+func (st *Store) copyLayout(ctx context.Context) (*layoutCopy, error) {
+	c, err := st.copyStructure()
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range c.layers {
+		// A layer that stands alone is shown whole, or not at all.
+		for next, more := uint64(0), len(l.tree.layers) > 1; more; {
+			if err := ctx.Err(); err != nil {
+				return nil, err
+			}
+			st.core.applying.Lock()
+			next, more = l.copyObjects(next)
+			st.core.applying.Unlock()
+		}
+	}
+	return c, nil
+}
+
+// copyObjects copies one step of the layer's objects, from an index on. applying is held.
+func (l *layerCopy) copyObjects(first uint64) (next uint64, more bool) {
+	table, seen := l.source.objects, 0
+	table.each(first, func(index uint64, o *object) bool {
+		if o.blocks != nil || o.hidden != nil {
+			l.objects = append(l.objects, objectBlocks{index, table.copyOf(o.blocks), table.copyOf(o.hidden)})
+		}
+		seen++
+		next, more = index+1, seen == copiedObjects
+		return !more
+	})
+	return next, more
+}
+
+// copyStructure copies everything but the objects.
+func (st *Store) copyStructure() (*layoutCopy, error) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if err := st.core.usable(); errors.Is(err, ErrClosed) {
+		return nil, err
+	}
+	c, of := &layoutCopy{merged: map[[2]*layerCopy]uint64{}}, make(map[*layer]*layerCopy, len(st.layers.byID))
+	for _, id := range slices.Sorted(maps.Keys(st.layers.byID)) { // a parent is older than its children
+		l := st.layers.byID[id]
+		of[l] = &layerCopy{source: l, parent: of[l.parent], full: l.objects.full, overlap: l.overlap / BlockSize, used: l.used}
+		if of[l].tree = new(layerTree); of[l].parent != nil {
+			of[l].tree = of[l].parent.tree
+		}
+		c.layers = append(c.layers, of[l])
+	}
+	slices.Reverse(c.layers)
+	for _, l := range c.layers {
+		l.tree.layers = append(l.tree.layers, l)
+	}
+	c.addReferences(st.catalogue, of)
+	return c, nil
+}
+
+// addReferences counts the references to each layer, and plans the removals. applying is held.
+func (c *layoutCopy) addReferences(cat *catalogue, of map[*layer]*layerCopy) {
+	refer := func(l *layer, use Use) []*layerCopy {
+		of[l].refs[use]++
+		return []*layerCopy{of[l]}
+	}
+	clones := cat.children()
+	for _, img := range slices.SortedFunc(maps.Values(cat.images), func(a, b *Image) int { return cmp.Compare(a.names[0], b.names[0]) }) {
+		whole := plannedRemoval{Removal{Use: ForImage, Image: img.id, Name: img.names[0]}, refer(img.active, ForImage)}
+		var snapshots []plannedRemoval
+		for _, s := range img.snapshots {
+			one := plannedRemoval{Removal{Use: ForSnapshot, Image: img.id, Name: whole.Name, Snapshot: s.name, Clones: clones[s]}, refer(s.layer, ForSnapshot)}
+			if one.Clones > 0 {
+				one.layers = nil
+			}
+			whole.Clones, whole.layers = whole.Clones+one.Clones, append(whole.layers, one.layers...)
+			snapshots = append(snapshots, one)
+		}
+		if whole.Clones > 0 {
+			whole.layers = nil
+		}
+		c.removals = append(append(c.removals, whole), snapshots...)
+	}
+	for _, point := range cat.restorePoints.points {
+		mark := plannedRemoval{Removal: Removal{Use: ForMark, Name: point.Name}}
+		if point.Name == "" {
+			mark.Use = ForRestorePoint
+		}
+		for _, id := range point.layers() {
+			mark.layers = append(mark.layers, refer(cat.layers.byID[id], mark.Use)...)
+		}
+		if mark.Use == ForMark {
+			c.removals = append(c.removals, mark)
+		}
+	}
+	for _, t := range cat.trash.images {
+		c.removals = append(c.removals, plannedRemoval{Removal{Use: ForTrash, Image: t.Image.ID, Name: t.Image.Name, Removed: t.At}, refer(t.Content.layer, ForTrash)})
+	}
+}
+
+// usage returns for each use the bytes that it shows, less those that the uses before it show.
+func (c *layoutCopy) usage() []LayerUsage {
+	out, counted := make([]LayerUsage, len(c.layers)), make([]uint64, len(c.layers))
+	for i, l := range c.layers {
+		out[i].Files = l.source.file.Names()
+	}
+	for use := range uses {
+		if !slices.ContainsFunc(c.layers, func(l *layerCopy) bool { return l.refs[use] > 0 }) {
+			continue
+		}
+		above := map[*layerCopy]*coverage{} // what all children of a layer cover
+		for i, l := range c.layers {
+			cov := above[l]
+			if delete(above, l); slices.Max(l.refs[:use+1]) > 0 {
+				cov = newCoverage()
+			}
+			if cov == nil {
+				continue
+			}
+			shown := max(cov.shown(l), counted[i])
+			out[i].Bytes[use], counted[i] = (shown-counted[i])*BlockSize, shown
+			if l.parent != nil {
+				cov.add(l)
+				above[l.parent] = cov.intersect(above[l.parent], l.full)
+			}
+		}
+	}
+	return out
+}
+
+// freedBy returns the bytes that are freed if one reference to each of the layers is dropped.
+func (c *layoutCopy) freedBy(layers []*layerCopy) (bytes uint64) {
+	dropped := map[*layerTree]map[*layerCopy]int{}
+	for _, l := range layers {
+		if dropped[l.tree] == nil {
+			dropped[l.tree] = map[*layerCopy]int{}
+		}
+		dropped[l.tree][l]++
+	}
+	for tree, refs := range dropped {
+		before := c.blocksAfterMerges(tree, nil)
+		bytes += (before - min(c.blocksAfterMerges(tree, refs), before)) * BlockSize
+	}
+	return bytes
+}
+
+// blocksAfterMerges returns the blocks in a tree's own files once some references are dropped and compaction has ended.
+// It follows [Compactor.mergeable]: a layer that nothing references is merged with its child, if that is the only one.
+func (c *layoutCopy) blocksAfterMerges(tree *layerTree, dropped map[*layerCopy]int) (blocks uint64) {
+	referenced := func(l *layerCopy) bool {
+		n := 0
+		for _, refs := range l.refs {
+			n += refs
+		}
+		return n > dropped[l]
+	}
+	merges := func(l *layerCopy) bool {
+		return l != nil && l.children == 1 && !l.shared && !l.child.shared && !referenced(l)
+	}
+	tree.prune(referenced)
+	for _, top := range tree.layers {
+		if top.shared || merges(top) || top.children == 0 && !referenced(top) {
+			continue
+		}
+		bottom := top
+		for merges(bottom.parent) {
+			bottom = bottom.parent
+		}
+		blocks += c.mergedBlocks(top, bottom)
+	}
+	return blocks
+}
+
+// prune counts for each layer the children that remain, because they or their descendants are referenced.
+func (t *layerTree) prune(referenced func(*layerCopy) bool) {
+	for _, l := range t.layers {
+		l.children = 0
+	}
+	for _, l := range t.layers {
+		if l.parent != nil && (l.children > 0 || referenced(l)) {
+			l.parent.children, l.parent.child = l.parent.children+1, l
+		}
+	}
+}
+
+// mergedBlocks returns the blocks of the layer that results from merging those from top down to bottom.
+func (c *layoutCopy) mergedBlocks(top, bottom *layerCopy) uint64 {
+	if top == bottom {
+		return top.used
+	}
+	blocks, known := c.merged[[2]*layerCopy{top, bottom}]
+	for l, cov := top, newCoverage(); !known && l != bottom.parent; l = l.parent {
+		blocks += cov.shown(l)
+		cov.add(l)
+	}
+	c.merged[[2]*layerCopy{top, bottom}] = blocks
+	return blocks
+}
+
+// coverage is the blocks of a layer that do not show through the layers above it.
+type coverage struct {
+	objects map[uint64]*bitmap // by index; the bitmaps are never modified
+	end     uint64             // every block of the image from this one on is covered too
+}
+
+func newCoverage() *coverage { return &coverage{map[uint64]*bitmap{}, math.MaxUint64} }
+
+// of returns the covered blocks of an object, or nil. full has all its blocks.
+func (c *coverage) of(index uint64, full *bitmap) *bitmap {
+	blocks := uint64(full.count)
+	switch first := index * blocks; {
+	case c.end <= first:
+		return full
+	case c.end < first+blocks:
+		beyond := &bitmap{words: make([]uint64, len(full.words))}
+		beyond.set(c.end-first, blocks)
+		return beyond.union(c.objects[index])
+	}
+	return c.objects[index]
+}
+
+// shown counts the blocks of a layer that are not covered.
+func (c *coverage) shown(l *layerCopy) (blocks uint64) {
+	if len(c.objects) == 0 && c.end == math.MaxUint64 {
+		return l.used
+	}
+	for _, o := range l.objects {
+		switch covered := c.of(o.index, l.full); {
+		case o.blocks == nil:
+		case covered == nil:
+			blocks += uint64(o.blocks.count)
+		case covered.count < l.full.count:
+			blocks += uint64(o.blocks.except(covered, nil).count)
+		}
+	}
+	return blocks
+}
+
+// add adds what a layer covers of its parent.
+func (c *coverage) add(l *layerCopy) {
+	c.end = min(c.end, l.overlap)
+	for _, o := range l.objects {
+		if known := c.objects[o.index]; o.blocks != nil && o.hidden == nil && (known == nil || o.blocks.count == l.full.count) {
+			c.objects[o.index] = o.blocks
+		} else {
+			c.objects[o.index] = (*bitmap)(nil).union(known).union(o.blocks).union(o.hidden)
+		}
+	}
+}
+
+// intersect returns the blocks that both c and other cover, or c if other is nil.
+func (c *coverage) intersect(other *coverage, full *bitmap) *coverage {
+	if other == nil {
+		return c
+	}
+	both := &coverage{map[uint64]*bitmap{}, max(c.end, other.end)}
+	for _, objects := range []map[uint64]*bitmap{c.objects, other.objects} {
+		for index := range objects {
+			if a, b := c.of(index, full), other.of(index, full); a != nil && b != nil && both.objects[index] == nil {
+				both.objects[index] = a.except(a.except(b, nil), nil)
+			}
+		}
+	}
+	return both
+}
