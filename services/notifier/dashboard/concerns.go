@@ -18,8 +18,25 @@ type Concern struct {
 	Level               Level
 	Condition           condition.Name
 	What, Link, Message string
-	Do                  []string // alternative commands
+	Do                  []Remedy // alternatives
 	Since               Timestamp
+}
+
+// Remedy is advice, a command, or advice that ends with a command.
+type Remedy struct{ Text, Command string }
+
+// remedies splits a warning's hint into its alternatives.
+func remedies(do string) (all []Remedy) {
+	for one := range strings.SplitSeq(do, overview.Or) {
+		if strings.HasPrefix(one, "tidemark ") {
+			all = append(all, Remedy{Command: one})
+		} else if i := strings.Index(one, ": tidemark "); i >= 0 {
+			all = append(all, Remedy{one[:i+1], one[i+2:]})
+		} else if one != "" {
+			all = append(all, Remedy{Text: one})
+		}
+	}
+	return all
 }
 
 // concern is a warning, and when a poll first found it.
@@ -67,7 +84,16 @@ func (s *State) concernsAbout(r *row) []concern {
 		shared := w.What == r.Node || w.What == "nats" || w.What == "site" || strings.HasPrefix(w.What, "site ")
 		return general[w] && (!shared || !w.Rank.Critical())
 	})
-	return concernsOf(warnings, survey.At, s.concerns)
+	all := make([]concern, len(warnings))
+	for i, w := range warnings {
+		all[i].Warning = w
+		for _, c := range s.concerns { // the site's warning about the same subject may have another condition
+			if c.What == w.What && (c.Condition == w.Condition || all[i].since.IsZero()) {
+				all[i].since = c.since
+			}
+		}
+	}
+	return all
 }
 
 // fillConcerns lists the worst concerns, and at least one of each condition. While polls fail, that comes first.
@@ -85,9 +111,7 @@ func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 		}
 		delete(unlisted, c.Condition)
 		shown := Concern{Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: c.Message, Since: timestamp(c.since, now)}
-		if c.Do != "" {
-			shown.Do = strings.Split(s.withSite(c.Do), overview.Or)
-		}
+		shown.Do = remedies(s.withSite(c.Do))
 		if f.Directory == "" && s.row(c.Directory) != nil {
 			shown.Link = directoryURL(c.Directory)
 		}

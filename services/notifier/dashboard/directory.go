@@ -288,7 +288,7 @@ func (s *State) fillImages(t *Table, d details, directory string) {
 			text(count(i.Snapshots)), text(cmp.Or(overview.Some(d.openAt[i.Image], namesShown), none)))
 	}
 	if d.snapshots.total > 0 {
-		t.Note = "used: written since the last snapshot or mark"
+		t.Note = "used: without what snapshots keep"
 	}
 	t.limit(d.images.total, s.command("image", "list", directory))
 }

@@ -143,6 +143,7 @@ func TestHTTPAnswersUnderItsNames(t *testing.T) {
 		{"east.example:80", "/", http.StatusOK},
 		{"rebound.example", "/", http.StatusForbidden},
 		{"rebound.example", "/dashboard/stream", http.StatusForbidden},
+		{"rebound.example", "/directory?name=vms/prod", http.StatusForbidden},
 		{"rebound.example", "/metrics", http.StatusForbidden},
 		{"rebound.example", "/healthz", http.StatusOK},
 	} {
