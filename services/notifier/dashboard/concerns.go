@@ -138,21 +138,23 @@ func levelOf(r overview.Rank) Level {
 	}
 }
 
-// withSite makes the commands in a text address this site. Where a key is required they name the site and no address,
-// which would override the reader's context, and the key with it.
+// withSite makes the commands in a text address their sites. Where keys are required an address is not enough, and the
+// page does not know its reader's. There a command uses the reader's own context, and every other site refuses it.
 func (s *State) withSite(text string) string {
-	if s.last == nil {
+	switch {
+	case s.last == nil:
 		return text
-	}
-	site := s.last.Map.Site
-	if !site.Endpoint.Auth {
+	case !s.last.Map.Site.Endpoint.Auth:
 		return hints.WithSite(s.last.URL, text)
 	}
 	return hints.Redirect(text, func(_ string, at hints.Place) string {
-		if at != (hints.Place{}) {
-			return ""
+		if at == (hints.Place{}) || s.last.Map.IsHere(at) {
+			return hints.Place{Site: s.last.Map.NameOf(s.last.Map.Site.Name, s.last.Map.Site.UUID)}.Flags()
 		}
-		return hints.Place{Site: site.Name}.Flags()
+		if p, ok := s.last.Map.PeerAt(at); ok {
+			return hints.Place{Site: s.last.Map.NameOf(p.Site, p.Peer.Peer)}.Flags()
+		}
+		return ""
 	})
 }
 

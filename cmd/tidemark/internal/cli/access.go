@@ -30,7 +30,6 @@ import (
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/hints"
 	"tidemark/internal/stream/bus"
 )
 
@@ -196,14 +195,14 @@ current state.`,
 			if len(all) == 0 {
 				return fault.New(fault.Timeout, "no process answers: is `tidemark serve` with the policy service running at %s?", redact.URL(s.URL()))
 			}
-			return c.Show(term.List(all), func(t *term.Table) { accessRows(t, s.URL(), all) })
+			return c.Show(term.List(all), func(t *term.Table) { accessRows(t, all) })
 		}),
 	}
 	cmd.Flags().BoolVar(&accept, "accept", false, "accept the current peers, tokens and keys")
 	return cmd
 }
 
-func accessRows(t *term.Table, url string, all []api.AccessReport) {
+func accessRows(t *term.Table, all []api.AccessReport) {
 	if !slices.ContainsFunc(all, func(g api.AccessReport) bool { return g.Restored }) {
 		t.Row("the site is not older than it was")
 		return
@@ -211,10 +210,10 @@ func accessRows(t *term.Table, url string, all []api.AccessReport) {
 	t.Row("NODE", "WHO", "NAME", "POOL", "IS", "DO")
 	for _, g := range all {
 		for _, change := range g.Changes {
-			t.Row(g.Node, change.Kind, change.Name, change.Pool, change.Change, hints.WithSite(url, change.Do))
+			t.Row(g.Node, change.Kind, change.Name, change.Pool, change.Change, change.Do)
 		}
 		if g.Restored && len(g.Changes) == 0 {
-			t.Row(g.Node, "-", "-", "-", "the same as before", hints.WithSite(url, "tidemark access compare --accept"))
+			t.Row(g.Node, "-", "-", "-", "the same as before", "tidemark access compare --accept")
 		}
 	}
 }

@@ -50,7 +50,7 @@ func (a *advice) redirect(ctx context.Context, text string) string {
 		if a.known == nil {
 			a.known = a.cli.lookUpSites(ctx, to)
 		}
-		if a.known.isHere(at) {
+		if a.known.here.IsHere(at) {
 			return a.cli.flagsOf(to)
 		}
 		flags, onlyAt := a.known.flagsFor(at)
@@ -129,44 +129,15 @@ func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites 
 	return known
 }
 
-// peer returns the other site that a place names. It fails if that could be either of two.
-func (k *knownSites) peer(at hints.Place) (found overview.PoolPeer, ok bool) {
-	for _, p := range k.here.Peers {
-		if p.SameSite || at.Site != p.Site && !shareAddress(at.URL, p.URL) {
-			continue
-		}
-		if ok && found.Peer.Peer != p.Peer.Peer {
-			return overview.PoolPeer{}, false
-		}
-		found, ok = p, true
-	}
-	return found, ok
-}
-
-// isHere reports whether a place is this site, under the name or an address that it gives itself.
-func (k *knownSites) isHere(at hints.Place) bool {
-	site := k.here.Site
-	switch {
-	case site.UUID == "", slices.ContainsFunc(k.here.Peers, func(p overview.PoolPeer) bool {
-		return !p.SameSite && (at.Site == p.Site || shareAddress(at.URL, p.URL))
-	}):
-		return false
-	case at.URL == "":
-		return at.Site == site.Name
-	}
-	// Releases 0.1.0 and 0.2.0 do not report their addresses, and quote no others than their own and their peers'.
-	return site.Endpoint.URL == "" || shareAddress(at.URL, site.Endpoint.URL)
-}
-
 // flagsFor returns the flags of a command for another site, or "" if it keeps its own. If the command has to be run at
 // that site, onlyAt names it.
 func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
-	p, ok := k.peer(at)
+	p, ok := k.here.PeerAt(at)
 	if !ok {
 		return "", at.Site
 	}
 	for _, c := range k.stored {
-		same := c.SiteUUID == p.Peer.Peer || c.SiteUUID == "" && shareAddress(c.URL(), p.URL)
+		same := c.SiteUUID == p.Peer.Peer || c.SiteUUID == "" && overview.ShareAddress(c.URL(), p.URL)
 		if same && (c.Role == "" || c.Role == "operator") { // other keys may not repair anything
 			return hints.Words("--"+contextFlag, c.Name), ""
 		}
@@ -174,15 +145,6 @@ func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 	if at.URL != "" && !k.secured && !strings.Contains(at.URL, "tls://") {
 		return "", ""
 	}
-	onlyAt = p.Site
-	if _, unique := k.peer(hints.Place{Site: p.Site}); !unique || p.Site == k.here.Site.Name {
-		onlyAt = p.Peer.Peer
-	}
+	onlyAt = k.here.NameOf(p.Site, p.Peer.Peer)
 	return hints.Place{Site: onlyAt}.Flags(), onlyAt
-}
-
-// shareAddress reports whether two lists of URLs have one in common, whatever their passwords.
-func shareAddress(a, b string) bool {
-	others := strings.Split(redact.URL(b), ",")
-	return a != "" && slices.ContainsFunc(strings.Split(redact.URL(a), ","), func(url string) bool { return slices.Contains(others, url) })
 }

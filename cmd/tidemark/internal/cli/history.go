@@ -117,7 +117,7 @@ func showHistory(ctx context.Context, c *cli, s *admin.Client, name events.Direc
 		return err
 	}
 	if history.KeepSeconds == 0 && request == api.PastInfo {
-		c.Infof("no history is kept: `%s` begins one", hints.WithSite(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
+		c.Infof("no history is kept: `%s` begins one", hints.Command("history", "set", name.String(), "--keep", "48h"))
 	}
 	history.Marks = term.List(history.Marks)
 	return c.Show(history, func(t *term.Table) { historyRows(t, history) })

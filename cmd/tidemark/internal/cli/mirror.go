@@ -119,7 +119,7 @@ func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track
 	if err != nil {
 		return err
 	}
-	available := hints.WithSite(c.natsURL, hints.Command("mirror", "available", request.Pool))
+	available := hints.Command("mirror", "available", request.Pool)
 	if tree.Troubled > 0 {
 		c.Infof("in that tree but not followed: %d (`%s` says why)", tree.Troubled, available)
 	}
@@ -165,9 +165,6 @@ A peer that does not answer is listed with the reason.`,
 			found, err := s.Available(ctx, pool.Pool)
 			if err != nil {
 				return err
-			}
-			for i := range found.Directories {
-				found.Directories[i].Reason = hints.WithSite(c.natsURL, found.Directories[i].Reason)
 			}
 			return c.Show(term.List(found.Directories), func(t *term.Table) {
 				t.Row("DIRECTORY", "SITE", "FOLLOWED BY", "HERE")
@@ -237,7 +234,7 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 			return c.Show(term.List(states), func(t *term.Table) {
 				t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 				for _, m := range states {
-					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.LagText(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.WithSite(s.URL(), remark(m)))
+					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.LagText(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), remark(m))
 				}
 				for _, m := range states {
 					if m.Progress != nil {

@@ -20,7 +20,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
 
@@ -47,7 +46,7 @@ func newPeer(c *cli) *cobra.Command {
 				lines := peerStatuses(peers, known)
 				return c.Show(lines, func(t *term.Table) {
 					contactRows(t, lines, peers)
-					attentionRows(t, s.URL(), overview.PeerWarnings(known.Of(pool.Pool), time.Now()))
+					attentionRows(t, overview.PeerWarnings(known.Of(pool.Pool), time.Now()))
 				})
 			}),
 		},
@@ -105,12 +104,12 @@ func contactRows(t *term.Table, lines []peerStatus, peers []api.Peer) {
 }
 
 // attentionRows prints warnings and their remedies below a table.
-func attentionRows(t *term.Table, url string, warnings []overview.Warning) {
+func attentionRows(t *term.Table, warnings []overview.Warning) {
 	if len(warnings) > 0 {
 		t.Gap()
 	}
 	for _, w := range warnings {
-		t.Line(hints.WithSite(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
+		t.Message(strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  "))
 	}
 }
 

@@ -37,18 +37,18 @@ func newMirrorDirmap(c *cli) *cobra.Command {
 // showDirmap prints a directory's node, settings and old copies.
 func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) error {
 	s.CheckOldCopies(ctx, d)
-	return c.Show(d, func(t *term.Table) { dirmapRows(t, s.URL(), d) })
+	return c.Show(d, func(t *term.Table) { dirmapRows(t, d) })
 }
 
-func dirmapRows(t *term.Table, url string, d api.Directory) {
+func dirmapRows(t *term.Table, d api.Directory) {
 	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), hints.WithSite(url, cmp.Or(d.Reason, d.Error, overview.SettingsText(d))))
+	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), cmp.Or(d.Reason, d.Error, overview.SettingsText(d)))
 	for _, old := range d.OldCopies {
 		state := "old copy"
 		if !old.Alive {
 			state += ", node is gone"
 		}
-		discard := hints.WithSite(url, hints.Command("mirror", "discard", d.Name, "--node", old.Node))
+		discard := hints.Command("mirror", "discard", d.Name, "--node", old.Node)
 		t.Row(d.Name, "", old.Node, state, "", "", "", "", unixTimeText(old.Since), fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it")))
 	}
 }

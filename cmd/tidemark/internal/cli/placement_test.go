@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
@@ -51,7 +52,7 @@ func TestSizeOfOldCopies(t *testing.T) {
 	for size, want := range map[uint64]string{0: "of unknown size; ", 4 << 20: "about 4MiB; "} {
 		var out bytes.Buffer
 		rows := term.NewTable(&out, 0)
-		dirmapRows(rows, "", api.Directory{Name: "vms/a", OldCopies: []api.OldCopy{{Node: "n1", Bytes: size}}})
+		dirmapRows(rows, api.Directory{Name: "vms/a", OldCopies: []api.OldCopy{{Node: "n1", Bytes: size}}})
 		if err := rows.Flush(); err != nil {
 			t.Fatal(err)
 		}
@@ -65,9 +66,11 @@ func TestSizeOfOldCopies(t *testing.T) {
 // directory of that name too.
 func TestResumeIsSaidToItsSite(t *testing.T) {
 	var out bytes.Buffer
-	rows := term.NewTable(&out, 0)
-	dirmapRows(rows, "nats://west", api.Directory{Name: "vms/a", Role: events.Slave, Following: api.Following{Paused: true}})
-	if err := rows.Flush(); err != nil {
+	c := &cli{Console: term.Console{Out: &out}}
+	c.site.chosen = &contexts.Context{URLs: []string{"nats://west"}}
+	c.Redirect = func(text string) string { return (&advice{cli: c, root: newRoot(&cli{})}).redirect(t.Context(), text) }
+	d := api.Directory{Name: "vms/a", Role: events.Slave, Following: api.Following{Paused: true}}
+	if err := c.Show(d, func(rows *term.Table) { dirmapRows(rows, d) }); err != nil {
 		t.Fatal(err)
 	}
 	if want := "`tidemark --nats-url nats://west mirror resume vms/a`"; !strings.Contains(out.String(), want) {

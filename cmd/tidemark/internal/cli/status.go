@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
 
@@ -79,7 +78,7 @@ exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is a
 has no undelivered writes is listed, and does not count for a check.`, directoriesShown),
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, directoriesShown)
-			status := statusOf(survey, s.URL())
+			status := statusOf(survey)
 			if check != checkOff {
 				return c.showCheck(check, status, err)
 			}
@@ -94,7 +93,7 @@ has no undelivered writes is listed, and does not count for a check.`, directori
 	return cmd
 }
 
-func statusOf(survey admin.Survey, url string) siteStatus {
+func statusOf(survey admin.Survey) siteStatus {
 	m := survey.Map
 	status := siteStatus{
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
@@ -104,7 +103,7 @@ func statusOf(survey admin.Survey, url string) siteStatus {
 	for _, d := range survey.Rows {
 		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
-	status.setAttention(survey.Warnings(), url)
+	status.setAttention(survey.Warnings())
 	return status
 }
 
@@ -202,11 +201,10 @@ func (s siteStatus) jobRows(t *term.Table) {
 	}
 }
 
-// setAttention stores and counts the warnings, and points their commands at the site at url.
-func (s *siteStatus) setAttention(warnings []overview.Warning, url string) {
+// setAttention stores and counts the warnings.
+func (s *siteStatus) setAttention(warnings []overview.Warning) {
 	s.Attention = make([]overview.Attention, len(warnings))
 	for i, w := range warnings {
-		w.Message, w.Do = hints.WithSite(url, w.Message), hints.WithSite(url, w.Do)
 		s.Attention[i] = w.Attention
 		if w.Rank.Critical() {
 			s.critical++
@@ -228,7 +226,7 @@ func (s siteStatus) attentionRows(t *term.Table) {
 		if !strings.Contains(w.Message, w.Do) {
 			line += "  " + w.Do
 		}
-		t.Line(line)
+		t.Message(line)
 	}
 	if len(shown) > 0 {
 		t.Gap()

@@ -39,7 +39,7 @@ which it can also be read over NBD.`,
 				images = append(images, a.Reply.Images...)
 				unanswered = errors.Join(unanswered, a.Err)
 				if a.Err == nil && a.Reply.Keep == 0 && a.Directory.Role == events.Slave && len(dirs) == 1 {
-					keep := hints.WithSite(s.URL(), hints.Command("mirror", "set", "--keep-removed", "7d", a.Directory.Name))
+					keep := hints.Command("mirror", "set", "--keep-removed", "7d", a.Directory.Name)
 					c.Infof("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.Directory.Name, keep)
 				}
 			}

@@ -355,7 +355,7 @@ func (t *Tracker) Explain() string {
 		all = append(all, "replica "+f.Client+" "+explainClient(f, inContact, confirms, unfit))
 	}
 	if all == nil {
-		return "no other site follows it: run `" + hints.Command("mirror", "add", dir.Name.String()) + "` at one"
+		return "no other site follows it: run `" + hints.Words("mirror", "add", dir.Name.String()) + "` at one" // not a command for this site
 	}
 	return strings.Join(all, "; ")
 }

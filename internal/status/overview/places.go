@@ -1,0 +1,58 @@
+package overview
+
+import (
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/redact"
+	"tidemark/internal/status/hints"
+)
+
+// peersAt returns the other sites that have a place's name or address, each once.
+func (m Map) peersAt(at hints.Place) (found []PoolPeer) {
+	for _, p := range m.Peers {
+		known := slices.ContainsFunc(found, func(other PoolPeer) bool { return other.Peer.Peer == p.Peer.Peer })
+		if !known && !p.SameSite && (at.Site == p.Site || ShareAddress(at.URL, p.URL)) {
+			found = append(found, p)
+		}
+	}
+	return found
+}
+
+// PeerAt returns the other site that a command names. It fails if that could be either of two.
+func (m Map) PeerAt(at hints.Place) (PoolPeer, bool) {
+	if found := m.peersAt(at); len(found) == 1 {
+		return found[0], true
+	}
+	return PoolPeer{}, false
+}
+
+// IsHere reports whether a command names this site, by the name or an address that the site gives itself.
+func (m Map) IsHere(at hints.Place) bool {
+	switch {
+	case m.Site.UUID == "", len(m.peersAt(at)) > 0:
+		return false
+	case at.URL == "":
+		return at.Site == m.Site.Name
+	}
+	// Releases 0.1.0 and 0.2.0 do not report their addresses, and quote no others than their own and their peers'.
+	return m.Site.Endpoint.URL == "" || ShareAddress(at.URL, m.Site.Endpoint.URL)
+}
+
+// NameOf returns what identifies this site or a peer: its name, or its UUID if another site has the same name.
+func (m Map) NameOf(name, uuid string) string {
+	n := len(m.peersAt(hints.Place{Site: name}))
+	if m.Site.Name == name {
+		n++
+	}
+	if n > 1 {
+		return uuid
+	}
+	return name
+}
+
+// ShareAddress reports whether two lists of URLs have one in common, whatever their passwords.
+func ShareAddress(a, b string) bool {
+	others := strings.Split(redact.URL(b), ",")
+	return a != "" && slices.ContainsFunc(strings.Split(redact.URL(a), ","), func(url string) bool { return slices.Contains(others, url) })
+}
