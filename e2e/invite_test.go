@@ -143,7 +143,10 @@ func TestInvitedGatewaySurvivesRestartsUntilRevoked(t *testing.T) {
 	g := startGateway(t, []string{hv.URL()}, "--creds", hv.commands.creds, "--nats-ca", hv.commands.ca)
 	disk := g.dial("vms/prod/a")
 	defer hangUp(disk)
-	// A guest that only reads has no front log, so a refusal of the key would end its session.
+	refusedAtGateway := func() bool {
+		log, err := os.ReadFile(g.log)
+		return err == nil && bytes.Contains(log, []byte("a site refuses the key"))
+	}
 	read := func() error { return disk.ReadAt(t.Context(), make([]byte, 4096), 0) }
 	for _, stop := range []func(){east.terminate, func() { east.kill() }} {
 		stop()
@@ -152,18 +155,18 @@ func TestInvitedGatewaySurvivesRestartsUntilRevoked(t *testing.T) {
 			t.Fatalf("after a restart: %v", err)
 		}
 	}
-	if log, err := os.ReadFile(g.log); err != nil || bytes.Contains(bytes.ToLower(log), []byte("authorization violation")) {
-		t.Errorf("the starting site has refused the gateway (%v): %s", err, log)
+	if refusedAtGateway() {
+		t.Error("the starting site has refused the gateway")
 	}
 
-	restore := func() func() { east.terminate(); defer east.start(); return east.backUp(t) }()
+	east.terminate()
+	restore := east.backUp(t)
+	east.start()
 	if err := read(); err != nil {
 		t.Fatal(err)
 	}
 	east.must("access", "revoke", "hv1")
-	if err := read(); err == nil {
-		t.Error("a revoked gateway still reads")
-	}
+	await(t, waitTimeout, "the gateway is refused", func() error { return unless(refusedAtGateway(), "%s", g.lastWords()) })
 	east.terminate()
 	east.start()
 	if hv.awaitAnswer(t, east) {
@@ -241,6 +244,7 @@ func TestDeployedSiteAdmitsInvitedKeys(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east := installWithTLS(t, "east")
+	trustEachOther(east)
 	east.startAll()
 	monitor := east.invite(t, "monitor")
 	monitor.commands.must("pool", "list")
