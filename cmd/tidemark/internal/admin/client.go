@@ -160,14 +160,14 @@ func rejectionReason(err error) string {
 	case strings.Contains(err.Error(), nats.MAX_CONNECTIONS_ERR): // the client library has no error for it here
 		return "takes no more connections: all that it may have are in use (its log says how many)"
 	case bus.Hangup(err):
-		return "ends the connection at once: all that it may have may be in use (its log says so), or it is just stopping"
+		return "ends the connection at once: it is starting, waits for other nodes or is stopping, or has no connection to spare (its log says which)"
 	case errors.As(err, &broken) && broken.Op == "read" && broken.Timeout():
 		return "does not respond: its process hangs, or may open no more files (its log says so)"
 	}
 	return ""
 }
 
-// deniedRetriesMax is how often a denied connection is retried, once a second. A server that has just started admits no
+// deniedRetriesMax is how often a denied connection is retried, once a second. A server of release 0.2.0 refuses every
 // user until it has loaded its site.
 const deniedRetriesMax = 8
 

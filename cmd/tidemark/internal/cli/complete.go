@@ -158,6 +158,9 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	switch {
 	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
 		return n.journalClients(ctx)
+	case kind == "NAME" && n.command == "access revoke":
+		invited, _ := admin.Call[[]api.AccessKey](ctx, n.site, api.AccessList, api.Nothing{})
+		return namesOf(invited, func(k api.AccessKey) string { return k.Name })
 	case kind == "[CLIENT]":
 		return n.knownClients(ctx)
 	case kind == "layer" && len(n.args) > 0:
