@@ -213,6 +213,7 @@ func (hm *HistoryManager) Check(ctx context.Context, record Record) error {
 		return err
 	}
 	known := hm.describe(r)
+	known.NearlyFull = r.alarmOn(hm.alarmed)
 	if hm.latest.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
 		hm.latest.Store(nil)
 	}

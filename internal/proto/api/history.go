@@ -57,6 +57,8 @@ type RetainedHistory struct {
 	Rate            float64      `json:"bytes_per_second"`
 	CapacitySeconds float64      `json:"room_seconds"`
 	Marks           []NamedPoint `json:"marks"`
+	// NearlyFull is set in a directory's status while the history is so short of space that its oldest part goes early.
+	NearlyFull bool `json:"nearly_full,omitempty"`
 }
 
 // PastSetRequest changes the settings that are not nil.

@@ -26,6 +26,8 @@ type Row struct {
 	BytesLimit uint64             `json:"journal_limit_bytes"`
 	// Jobs are the jobs that are not concluded. `status` lists them for the whole site.
 	Jobs []api.Job `json:"-"`
+	// HistoryNearlyFull is as in [api.RetainedHistory].
+	HistoryNearlyFull bool `json:"history_nearly_full,omitempty"`
 }
 
 // errNoHost is the error of a directory that no report names.
@@ -43,6 +45,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 	return Row{
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
+		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull,
 	}
 }
 
@@ -103,6 +106,10 @@ func (row Row) Warnings() []Warning {
 	if row.BytesLimit > 0 && row.Bytes > row.BytesLimit/10*9 {
 		found = append(found, row.warning(condition.JournalNearlyFull, "see which client it waits for: "+hints.Command("journal", "status", row.Directory),
 			"its journal is almost full: %s of %s", Size(row.Bytes), Size(row.BytesLimit)))
+	}
+	if row.HistoryNearlyFull {
+		found = append(found, row.warning(condition.HistoryNearlyFull, "give it more space, or keep less; see what it takes: "+hints.Command("history", row.Directory),
+			"its history is short of space, so the oldest part is dropped early"))
 	}
 	for i, w := range found {
 		found[i] = mergeFileLimit(w)
@@ -166,6 +173,8 @@ func (row Row) stateWarning() (Warning, bool) {
 		return row.warning(row.errorCondition(), commandsIn(row.Error), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
 		return row.warning(condition.DirectoryMoving, "", "it is not where it should be yet: %s", row.Mapping), true
+	case row.primaryState() != "" && !row.isOpen():
+		return row.warning(condition.DirectoryMoving, "", "it takes no requests yet: %s", row.primaryState()), true
 	}
 	return Warning{}, false
 }
