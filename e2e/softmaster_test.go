@@ -87,6 +87,14 @@ func TestSoftMaster(t *testing.T) {
 		t.Fatalf("no conflict image among %+v", images)
 	}
 	demandTextAt(owner, images[kept].Name, first, "soft")
+	await(t, waitTimeout, "status names the refused writes, although the soft master was restarted", func() error {
+		status := owner.must("status")
+		return unless(contains(status, "refused writes of the soft master at "+soft.node()), "%s", status)
+	})
+	owner.must("image", "remove", images[kept].Name)
+	if status := owner.must("status"); contains(status, "refused writes") {
+		t.Error(status)
+	}
 }
 
 func awaitDelivered(soft *site, refused uint64) {

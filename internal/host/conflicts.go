@@ -49,8 +49,8 @@ func isConflictName(name string) bool {
 	return err == nil
 }
 
-// RefusedWrites returns the store's images with refused writes of clients, sorted by name. An operator who renames one
-// has adopted it, so it no longer counts.
+// RefusedWrites returns the store's images with refused writes of clients, sorted by name. One that an operator has
+// renamed no longer counts.
 func RefusedWrites(st *store.Store) (all []api.ConflictImage) {
 	for name, image := range st.Named(isConflictName) {
 		if m := image.Metadata(); m[ConflictOfKey] != "" {

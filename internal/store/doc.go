@@ -247,7 +247,7 @@
 // A [Store] applies entries and takes checkpoints itself. Its parts each hold one kind of state, and receive the parts
 // that they need (see newStore). All share the locks in core.go.
 //
-//	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go
+//	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go waiter.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
