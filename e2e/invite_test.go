@@ -109,7 +109,7 @@ func TestInvitedRolesHaveTheirLimits(t *testing.T) {
 			"image meta set vms/v1/disk format begun", "image info vms/v1/disk", "snap create vms/v1/disk@s", "snap protect vms/v1/disk@s",
 			"clone vms/v1/disk@s copy", "flatten vms/v1/copy", "image remove vms/v1/copy", "snap unprotect vms/v1/disk@s",
 			"snap list vms/v1/disk", "snap remove vms/v1/disk@s", "client list vms/v1", "dir list vms", "image remove vms/v1/disk", "dir remove vms/v1",
-		}, []string{"mirror peer list vms", "journal reset vms/prod"}},
+		}, []string{"mirror peer list vms", "journal reset vms/prod --no-progress"}},
 	} {
 		as := operator.commands.invite(t, role).commands
 		for _, command := range c.may {

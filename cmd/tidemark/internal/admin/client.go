@@ -160,7 +160,7 @@ func rejectionReason(err error) string {
 	case strings.Contains(err.Error(), nats.MAX_CONNECTIONS_ERR): // the client library has no error for it here
 		return "takes no more connections: all that it may have are in use (its log says how many)"
 	case bus.Hangup(err):
-		return "ends the connection at once: it is starting, waits for other nodes or is stopping, or has no connection to spare (its log says which)"
+		return "ends the connection at once: it is starting, waiting for other nodes or stopping, or all its connections may be in use (its log says which)"
 	case errors.As(err, &broken) && broken.Op == "read" && broken.Timeout():
 		return "does not respond: its process hangs, or may open no more files (its log says so)"
 	}
