@@ -10,6 +10,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/cmd/tidemark/internal/localsite"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
@@ -79,7 +80,7 @@ instead. The context then refers to those files, and the site is asked for its i
 			if err := contexts.CheckName(name); err != nil {
 				return err
 			}
-			draft, err := c.draftContext(ctx, tokenFile)
+			draft, err := c.draftContext(ctx, name, tokenFile)
 			if err != nil {
 				return err
 			}
@@ -92,7 +93,11 @@ instead. The context then refers to those files, and the site is asked for its i
 			}
 			shown := showContext(store, name)
 			err = c.Show(shown, func(t *term.Table) {
-				t.Message("added context " + name + ": " + strings.TrimSpace(shown.Role+" at site "+cmp.Or(shown.Site, "unknown")) + ", " + strings.Join(shown.URLs, ","))
+				about := ""
+				if shown.Site != "" {
+					about = strings.TrimPrefix(shown.Role+" at site "+shown.Site+", ", " at ")
+				}
+				t.Message("added context " + name + ": " + about + strings.Join(shown.URLs, ","))
 			})
 			if !shown.Selected {
 				c.Infof("give commands --context %s, or select it with `%s`", name, hints.Command("context", "use", name))
@@ -112,20 +117,20 @@ func refreshExport(store contexts.Store, name string) error {
 	}
 	one, err := store.Load(name)
 	if err == nil {
-		_, err = store.Export(one, false)
+		_, err = store.Export(contexts.Draft{Context: one}, false)
 	}
 	return err
 }
 
 // draftContext returns the context that a token or the connection flags describe.
-func (c *cli) draftContext(ctx context.Context, tokenFile string) (contexts.Draft, error) {
+func (c *cli) draftContext(ctx context.Context, name, tokenFile string) (contexts.Draft, error) {
 	switch {
 	case tokenFile != "" && slices.ContainsFunc(connectionFlags(), c.site.changed):
 		return contexts.Draft{}, fault.New(fault.Usage, "a token has its own addresses, key and authority: give --token-file without --nats-url, --creds and --nats-ca")
 	case tokenFile == "" && !c.site.changed("nats-url"):
 		return contexts.Draft{}, fault.New(fault.Usage, "give --token-file with a token from `tidemark access invite`, or --nats-url with any --creds and --nats-ca")
 	case tokenFile == "":
-		return c.draftFromFlags(ctx)
+		return c.draftFromFlags(ctx, name)
 	case invite.Is(tokenFile):
 		return contexts.Draft{}, fault.New(fault.Usage, "--token-file takes the name of a file, or - for standard input, and not the token itself")
 	}
@@ -145,7 +150,7 @@ func (c *cli) draftContext(ctx context.Context, tokenFile string) (contexts.Draf
 
 // draftFromFlags ignores the flags' variables, which may hold the key of another site. A site that does not answer is
 // stored without its identity, so that a machine can be prepared first.
-func (c *cli) draftFromFlags(ctx context.Context) (d contexts.Draft, err error) {
+func (c *cli) draftFromFlags(ctx context.Context, name string) (d contexts.Draft, err error) {
 	if err := admin.CheckURL(c.natsURL); err != nil {
 		return d, err
 	}
@@ -161,7 +166,7 @@ func (c *cli) draftFromFlags(ctx context.Context) (d contexts.Draft, err error) 
 	if err != nil {
 		return d, fault.New(fault.Usage, "%w", err)
 	}
-	s := admin.New(admin.Config{URL: d.URL(), Creds: d.Creds, CA: d.CA, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts})
+	s := admin.New(admin.Config{URL: d.URL(), Creds: d.Creds, CA: d.CA, Context: name, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts})
 	defer s.Close()
 	site, err := s.Identity(ctx)
 	if err != nil {
@@ -268,11 +273,11 @@ inbox prefix without which the site sends that key no replies.
 
 Without CONTEXT it exports what other commands would use. If that is no stored context,
 the export is called tidemark.`,
-		RunE: c.action(func(_ context.Context, args []string) error {
+		RunE: c.action(func(ctx context.Context, args []string) error {
 			if !forNATS {
 				return fault.New(fault.Usage, "say which program the context is for: --nats")
 			}
-			from, err := c.exportedContext(args)
+			from, err := c.exportedContext(ctx, args)
 			if err != nil {
 				return err
 			}
@@ -295,14 +300,24 @@ the export is called tidemark.`,
 }
 
 // exportedContext returns the context that args name, or else what a command would use.
-func (c *cli) exportedContext(args []string) (contexts.Context, error) {
+func (c *cli) exportedContext(ctx context.Context, args []string) (d contexts.Draft, err error) {
 	if len(args) > 0 {
-		return contexts.Load(args[0])
+		d.Context, err = contexts.Load(args[0])
+		return d, err
 	}
-	from, err := c.target()
-	if err != nil {
-		return from, err
+	if d.Context, err = c.target(); err != nil || d.Name != "" {
+		return d, err
 	}
-	from.Name, from.Creds, from.CA = cmp.Or(from.Name, "tidemark"), absolute(from.Creds), absolute(from.CA)
-	return from, admin.CheckURL(from.URL())
+	d.Name, d.Creds, d.CA = "tidemark", absolute(d.Creds), absolute(d.CA)
+	if d.Creds != "" {
+		return d, admin.CheckURL(d.URL())
+	}
+	// Nothing shows whether the site needs a key. At its own host a command finds one, but nats does not.
+	s := c.client()
+	defer s.Close()
+	site, err := s.Identity(ctx)
+	if key, noKey := localsite.KeyFile(ctx, d.URL()); err == nil && noKey == nil {
+		d.URLs, d.Creds, d.Authority = strings.Split(site.Endpoint.URL, ","), key, site.Endpoint.Authority
+	}
+	return d, err
 }

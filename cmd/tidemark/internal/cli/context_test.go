@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/status/hints"
 	"tidemark/services/replayer"
 )
 
@@ -176,6 +177,13 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 	both, atEast, atWest := user(), user(), user()
 	east := startSecure(t, "east", both, atEast)
 	startSecure(t, "west", both, atWest)
+	// At the site's own host there is a key to export without any context.
+	var exported map[string]string
+	err := json.Unmarshal([]byte(both.must("tidemark context export --nats --nats-url "+east.values["nats"]+` >&2 && cat "$XDG_CONFIG_HOME/nats/context/tidemark.json"`)), &exported)
+	if err != nil {
+		t.Fatal(err)
+	}
+	both.must("tidemark pool list " + hints.Words("--nats-url", exported["url"], "--creds", exported["nkey"], "--nats-ca", exported["ca"]))
 	atEast.must("tidemark context use at-east && tidemark pool create vms")
 	atWest.must("tidemark context use at-west && tidemark pool create vms")
 	both.must("tidemark --context at-east mirror peer create-token vms | tidemark --context at-west mirror peer import-token vms")

@@ -67,9 +67,8 @@ func addTasks(root *cobra.Command) {
 
 // helpText returns a command's help, for a terminal of any width.
 func helpText(cmd *cobra.Command) string {
-	for _, name := range []string{contextFlag, onlyAtFlag} {
-		cmd.Root().Flag(name).Hidden = isServe(cmd)
-	}
+	cmd.Root().Flag(contextFlag).Hidden = isServe(cmd)
+	cmd.Root().Flag(onlyAtFlag).Hidden = isServe(cmd) || cmd.CommandPath() == "tidemark gateway"
 	return strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short)) + "\n\n" + cmd.UsageString()
 }
 

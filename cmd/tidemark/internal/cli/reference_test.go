@@ -84,9 +84,6 @@ func linkTo(cmd *cobra.Command) string {
 	return fmt.Sprintf("[%s](#%s)", strings.TrimPrefix(cmd.CommandPath(), "tidemark "), strings.ReplaceAll(cmd.CommandPath(), " ", "-"))
 }
 
-// listed reports whether the reference has a command.
-func listed(cmd *cobra.Command) bool { return !cmd.Hidden }
-
 func commandsPage() string {
 	root, m := newRoot(&cli{}), newPage("Commands")
 	m.add("This page has what `tidemark help` says about each command. [Settings](settings.md) lists the keys of configuration files.")
@@ -102,7 +99,7 @@ func commandsPage() string {
 		index = append(index, []string{strings.TrimSuffix(g.ID, " commands"), strings.Join(links, ", ")})
 	}
 	m.table(index...)
-	m.add("## Flags of every command", "Only `serve` takes neither `--context` nor `--only-at`.")
+	m.add("## Flags of every command", "There are two exceptions: `serve` takes neither `--context` nor `--only-at`, and `gateway` takes no `--only-at`.")
 	m.flags(root.PersistentFlags())
 	for _, g := range root.Groups() {
 		m.add("## " + g.ID)
@@ -116,7 +113,7 @@ func commandsPage() string {
 }
 
 func (m *markdown) command(cmd *cobra.Command) {
-	if !listed(cmd) {
+	if cmd.Hidden {
 		return
 	}
 	level := "####"
@@ -135,7 +132,7 @@ func (m *markdown) command(cmd *cobra.Command) {
 	}
 	subs := [][]string{{"Command", "Purpose"}}
 	for _, sub := range cmd.Commands() {
-		if listed(sub) {
+		if !sub.Hidden {
 			subs = append(subs, []string{linkTo(sub), prose(sub.Short)})
 		}
 	}
@@ -169,7 +166,7 @@ func flagCells(f *pflag.Flag) []string {
 		form += " " + cmp.Or(map[string]string{"stringArray": "string", "strings": "list"}[kind], kind)
 	}
 	value := strings.TrimSuffix(strings.TrimPrefix(f.DefValue, "["), "]")
-	if value == "" || regexp.MustCompile(`^(false|0[sB]?)$`).MatchString(value) && (f.Value.Type() == "bool" || strings.Contains(meaning, "default")) {
+	if value == "" || value == "false" || value == "0" && strings.Contains(meaning, "default") {
 		value = ""
 	} else {
 		value = "`" + value + "`"

@@ -116,18 +116,18 @@ func TestExportForNATS(t *testing.T) {
 	d.Seed, _ = key.Seed()
 	must(t, s.Add(d, false))
 	c, _ := s.Load("east")
-	file, err := s.Export(c, false)
+	file, err := s.Export(Draft{Context: c}, false)
 	must(t, err)
 	var got map[string]string
 	must(t, json.Unmarshal([]byte(read(t, filepath.Join(s.Home, "nats/context/east.json"))), &got))
 	if got["url"] != c.URL() || got["nkey"] != c.Creds || got["ca"] != c.CA || got["inbox_prefix"] != "_INBOX."+key.Public() || got["creds"] != "" {
 		t.Errorf("it is %v", got)
 	}
-	_, err = s.Export(c, false)
+	_, err = s.Export(Draft{Context: c}, false)
 	must(t, err)
 
 	must(t, os.WriteFile(file, []byte(`{"url": "nats://mine"}`), 0o600))
-	_, err = s.Export(c, false)
+	_, err = s.Export(Draft{Context: c}, false)
 	if must(t, s.RemoveExport("east")); fault.CodeOf(err) != fault.Exists || !strings.Contains(read(t, file), "mine") {
 		t.Errorf("the user's own context is not left alone: %v", err)
 	}

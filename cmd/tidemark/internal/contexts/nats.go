@@ -42,8 +42,9 @@ func (s Store) IsExported(name string) bool {
 }
 
 // Export writes a context for the nats command, and returns its file. That refers to the files of key and authority, and
-// is not selected. A context of the user's own is replaced only if replace is set.
-func (s Store) Export(c Context, replace bool) (string, error) {
+// is not selected. An authority without a file is stored next to it. A context of the user's own is replaced only if
+// replace is set.
+func (s Store) Export(c Draft, replace bool) (string, error) {
 	if _, err := s.folderOf(c.Name); err != nil {
 		return "", err
 	}
@@ -62,9 +63,13 @@ func (s Store) Export(c Context, replace bool) (string, error) {
 			n.Creds, n.NKey = c.Creds, ""
 		}
 	}
-	text, _ := json.MarshalIndent(n, "", "  ") // strings always encode
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
+	if err == nil && c.Authority != "" {
+		n.CA = strings.TrimSuffix(file, "json") + caFile
+		err = fileio.Replace(n.CA, c.Authority)
+	}
 	if err == nil {
+		text, _ := json.MarshalIndent(n, "", "  ") // strings always encode
 		err = fileio.Replace(file, string(text)+"\n")
 	}
 	if err != nil {

@@ -90,32 +90,49 @@ func Announce(ctx context.Context, address string, current func() Announcement) 
 // Find returns the options with which a command connects as the operator to a URL like nats://127.0.0.1:4222. It
 // returns [ErrNone] for any other kind of URL, and if no server announces itself there.
 func Find(ctx context.Context, natsURL string) ([]nats.Option, error) {
+	a, announcer, err := ask(ctx, natsURL)
+	if err != nil {
+		return nil, err
+	}
+	return a.options(announcer)
+}
+
+// KeyFile returns the file of the key that [Find] uses.
+func KeyFile(ctx context.Context, natsURL string) (string, error) {
+	a, announcer, err := ask(ctx, natsURL)
+	if err == nil {
+		_, err = a.options(announcer)
+	}
+	return a.Key, err
+}
+
+// ask returns the announcement for a URL, and the user of the process that has made it.
+func ask(ctx context.Context, natsURL string) (a Announcement, announcer uint32, _ error) {
 	u, err := url.Parse(natsURL)
 	if err != nil || u.Scheme != "nats" || u.User != nil {
-		return nil, ErrNone
+		return a, 0, ErrNone
 	}
 	if u.Port() == "" {
 		u.Host += fmt.Sprint(":", nats.DefaultPort)
 	}
 	name, ok := socketName(u.Host)
 	if !ok {
-		return nil, ErrNone
+		return a, 0, ErrNone
 	}
 	conn, err := (&net.Dialer{Timeout: exchangeTimeout}).DialContext(ctx, "unix", name)
 	if err != nil {
-		return nil, ErrNone
+		return a, 0, ErrNone
 	}
 	defer func() { _ = conn.Close() }() // only read
-	announcer, err := peerUser(conn)
+	announcer, err = peerUser(conn)
 	if err != nil {
-		return nil, fmt.Errorf("identify the process at %s: %w", name, err)
+		return a, 0, fmt.Errorf("identify the process at %s: %w", name, err)
 	}
-	var a Announcement
 	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout)) // fails only if reading does
 	if err := json.NewDecoder(io.LimitReader(conn, bytesMax)).Decode(&a); err != nil {
-		return nil, fmt.Errorf("ask the process at %s for its data folder: %w", name, err)
+		return a, 0, fmt.Errorf("ask the process at %s for its data folder: %w", name, err)
 	}
-	return a.options(announcer)
+	return a, announcer, nil
 }
 
 // options returns the options for an announcement that a process of the given user has made.
