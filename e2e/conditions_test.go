@@ -3,7 +3,12 @@
 package e2e_test
 
 import (
+	"bytes"
+	"errors"
+	"io/fs"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -11,6 +16,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/status/condition"
 	"tidemark/services/journal"
+	"tidemark/services/replayer"
 )
 
 // Each test here raises conditions for real, and finds them in status, the dashboard, the metrics, an alert and
@@ -96,6 +102,118 @@ func TestConditionOfADeadProcess(t *testing.T) {
 	}
 	east.kill()
 	if firing := o.expectAlert(condition.ProcessDown); len(firing) != 1 || firing[0]["instance"] != east.http {
+		t.Errorf("%v", firing)
+	}
+}
+
+// A fail-over, first planned and then forced, as the site that takes over sees it.
+func TestConditionsOfAFailOver(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	sitetest.SetTimeouts(t, func(to *replayer.Timeouts) { *to = replayer.DefaultTimeouts() })
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ReplicaSilence = 4 * time.Second })
+	east, west := followedPair(t)
+	o := observe(t, west)
+	east.must("mirror", "demote", "vms/b")
+	o.expect(condition.PrimaryMissing, "pool vms")
+	east.promote("vms/b")
+	o.expectEnded(condition.PrimaryMissing, "pool vms")
+
+	east.kill()
+	o.expect(condition.ReplicaStalled, "site east")
+	west.must("mirror", "promote", "--force", "vms/a")
+	west.put("vms/a/disk", 0, []byte("west"))
+	west.terminate()
+	east.start()
+	east.put("vms/a/disk", 0, []byte("east"))
+	west.start()
+	o.expect(condition.SplitBrain, "vms/a")
+	o.expectEnded(condition.ReplicaStalled, "site east")
+}
+
+// The notifier has only its own key, and a program of release 0.2.0 reads its events.
+func TestConditionOfASiteWithoutPolicy(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	s := newSite(t, "east")
+	s.creds = filepath.Join(s.data(), "operator.nk")
+	s.serve("hosts", "--services", "journal,replayer", "--nats-listen", s.nats, "--auth", "--nbd", "unix:"+s.socket, "--http", "").awaitReady(t)
+	start := func(service, http string) *process {
+		p := s.serve(service, "--services", service, "--nats-url", s.url(), "--creds", filepath.Join(s.data(), service+".nk"), "--http", http)
+		p.awaitReady(t)
+		return p
+	}
+	s.process = start("notifier", s.http)
+	o := observe(t, s)
+	o.expect(condition.MonitoringBlind, "policy")
+	start("policy", "")
+	o.expectEnded(condition.MonitoringBlind, "policy")
+
+	older := *s
+	older.binary = secondRelease.program(t)
+	if got := older.lifecycle("condition_began"); len(got) == 0 || !contains(got[0], "policy: the site cannot be assessed") {
+		t.Errorf("release 0.2.0 reads %q", got)
+	}
+}
+
+// A copy that differs from its source ends its condition by being removed.
+func TestConditionOfAMismatch(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	east, west := followedPair(t)
+	o := observe(t, west)
+	content := filled(0x5a, 64<<10)
+	east.put("vms/a/disk", 0, content)
+	awaitLevel(t, east, west, "vms/a")
+	await(t, waitTimeout, "a layer of the replica is damaged", func() error {
+		damaged := false
+		err := filepath.WalkDir(west.data(), func(path string, d fs.DirEntry, err error) error {
+			if err != nil || d.IsDir() || !contains(path, "/layers/") {
+				return err
+			}
+			stored, err := os.ReadFile(path)
+			if at := bytes.Index(stored, content); at >= 0 {
+				stored[at], damaged = 0, true
+				return os.WriteFile(path, stored, 0o600)
+			}
+			return err
+		})
+		return errors.Join(err, unless(damaged, "none has the content"))
+	})
+	west.run("mirror", "verify", "vms/a")
+	o.expect(condition.VerifyMismatch, "vms/a")
+	west.must("mirror", "remove", "vms/a")
+	o.expectEnded(condition.VerifyMismatch, "vms/a")
+}
+
+func TestConditionOfAHistoryWithoutSpace(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	s := startSite(t, "east")
+	o := observe(t, s)
+	s.createImage("vms/a/disk", "4MiB")
+	s.must("history", "set", "vms/a", "--keep", "1d", "--keep-bytes", "16MiB")
+	await(t, waitTimeout, "the history is nearly full", func() error {
+		s.put("vms/a/disk", 0, incompressible(2<<20))
+		return unless(len(s.lifecycle("history_nearly_full")) > 0, "no alarm yet")
+	})
+	o.expect(condition.HistoryNearlyFull, "vms/a")
+	s.must("history", "set", "vms/a", "--keep", "0")
+	o.expectEnded(condition.HistoryNearlyFull, "vms/a")
+}
+
+// A gateway's conditions are in no site's status: a site that it cannot use does not know of it.
+func TestConditionsOfAGateway(t *testing.T) {
+	t.Parallel()
+	east, locked := startSite(t, "east"), startSite(t, "west", "--auth")
+	address := sitetest.FreeAddress(t)
+	g := startGateway(t, []string{east.url(), locked.url()}, "--http", address)
+	o := observe(t, east, address)
+	o.expectAlert(condition.GatewayRefused)
+	locked.kill()
+	o.expectAlert(condition.GatewayCutOff)
+	g.kill()
+	if firing := o.expectAlert(condition.ProcessDown); len(firing) != 1 || firing[0]["instance"] != address {
 		t.Errorf("%v", firing)
 	}
 }
