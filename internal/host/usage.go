@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -101,7 +100,7 @@ func (m *meter) measure(ctx context.Context, r api.UsageRequest) (*api.Usage, er
 	done := make(chan error, 1)
 	go func() {
 		defer func() { <-m.turn }()
-		done <- run.run(ctx)
+		done <- run.run(ctx, r.OpenOnly)
 	}()
 	select {
 	case err := <-done:
@@ -126,20 +125,27 @@ type logKey struct {
 	kind api.CopyKind
 }
 
-func (m *measurement) run(ctx context.Context) error {
+func (m *measurement) run(ctx context.Context, openOnly bool) error {
 	m.Folder, m.Streams = cmp.Or(m.node.DataID, m.node.Data), map[events.DirectoryID]uint64{}
 	m.prepare(ctx)
+	if openOnly {
+		return m.addCopies(ctx, slices.Sorted(maps.Keys(m.open)))
+	}
 	paths, bytes, err := diskspace.List(m.node.Data)
 	m.OtherBytes += bytes
 	for _, path := range paths {
 		switch {
 		case err != nil:
 		case path == m.node.ReplicaDir(""):
-			err = m.addCopies(ctx, path)
+			var copies []string
+			if copies, bytes, err = diskspace.List(path); err == nil {
+				m.OtherBytes += bytes
+				err = m.addCopies(ctx, copies)
+			}
 		case path == m.node.NATSDir():
-			err = m.addLogs(ctx, path, api.CopyJournal, `/(?:JOURNAL|LOCAL|KEPT)_[^/]*_([0-9a-f]{16})(?:[-./]|$)`)
+			err = m.addLogs(ctx, path, api.CopyJournal, directoryOfStream)
 		default:
-			err = m.addLogs(ctx, path, api.CopySoftLog, `^/soft/([0-9a-f]{16})`)
+			err = m.addLogs(ctx, path, api.CopySoftLog, m.directoryOfSoftLog)
 		}
 	}
 	for key, bytes := range m.logs {
@@ -175,32 +181,50 @@ func (m *measurement) relative(path string) string {
 	return relative
 }
 
-// addLogs adds the files below a path. Those whose path in the data folder matches the pattern count as logs of the
-// directory whose id it captures.
-func (m *measurement) addLogs(ctx context.Context, path string, kind api.CopyKind, pattern string) error {
-	idIn, prefix := regexp.MustCompile(pattern), len(path)-len(filepath.Base(path))
+// addLogs adds the files below a path. They count as logs of the directory that directoryOf finds in their path below the
+// data folder, if it finds one.
+func (m *measurement) addLogs(ctx context.Context, path string, kind api.CopyKind, directoryOf func(string) events.DirectoryID) error {
+	prefix := len(path) - len(filepath.Base(path))
 	return diskspace.Walk(ctx, path, func(f diskspace.File) {
 		if f.Inode != 0 && m.seen[f.Inode] {
 			return
 		}
 		m.seen[f.Inode] = true
-		if match := idIn.FindStringSubmatch("/" + f.Path[prefix:]); match != nil {
-			m.logs[logKey{events.DirectoryID(match[1]), kind}] += f.Bytes
+		if id := directoryOf(f.Path[prefix:]); id != "" {
+			m.logs[logKey{id, kind}] += f.Bytes
 		} else {
 			m.OtherBytes += f.Bytes
 		}
 	})
 }
 
-func (m *measurement) addCopies(ctx context.Context, folder string) error {
-	paths, bytes, err := diskspace.List(folder)
-	m.OtherBytes += bytes
-	for _, path := range paths {
-		if err == nil {
-			err = m.addCopy(ctx, path)
+// directoryOfStream returns the directory whose stream gives its name to a part of a path. That name ends with the id,
+// which a suffix follows in the names of torn blocks and refused front logs.
+func directoryOfStream(path string) events.DirectoryID {
+	for name := range strings.SplitSeq(path, "/") {
+		if events.TakesWrites(name) || events.IsKept(name) {
+			id := name[strings.LastIndexByte(name, '_')+1:]
+			return events.DirectoryID(id[:strings.IndexAny(id+"-", "-.")])
 		}
 	}
-	return err
+	return ""
+}
+
+func (m *measurement) directoryOfSoftLog(path string) events.DirectoryID {
+	below, soft := strings.CutPrefix(path, filepath.Base(m.node.SoftDir(""))+"/")
+	if !soft {
+		return ""
+	}
+	return events.DirectoryID(below[:strings.IndexAny(below+"/", "/.")])
+}
+
+func (m *measurement) addCopies(ctx context.Context, folders []string) error {
+	for _, folder := range folders {
+		if err := m.addCopy(ctx, folder); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // addCopy adds the folder of one copy.

@@ -6,6 +6,8 @@ import "tidemark/events"
 type UsageRequest struct {
 	// Items names a directory, as POOL/DIR, for whose images, snapshots, marks and trash the reply says what a removal frees.
 	Items string `json:"items,omitempty"`
+	// OpenOnly limits the reply to the copies that the host has open, because another host measures the same data folder.
+	OpenOnly bool `json:"open_only,omitempty"`
 }
 
 // Space is allocated bytes by what they hold. Each byte counts once, in the first field that needs it.
@@ -54,7 +56,7 @@ type Disk struct {
 type Usage struct {
 	// Folder identifies the data folder. The services of a node may share one, or have one each.
 	Folder string `json:"folder"`
-	// Copies are all of the data folder. Those that the host does not have open are not broken down.
+	// Copies are those in the data folder. Those that the host does not have open are not broken down.
 	Copies []CopyUsage `json:"copies"`
 	// OtherBytes is what belongs to no directory.
 	OtherBytes uint64 `json:"other_bytes"`

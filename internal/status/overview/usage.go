@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -56,8 +57,13 @@ func FetchUsage(ctx context.Context, nc *nats.Conn, m Map, items string) Usage {
 	inParallel(len(hosts), func(i int) {
 		r := &replies[i]
 		r.Instance = hosts[i]
-		r.report, r.err = rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(r.Node, r.Service), api.ReportRequest{Usage: &api.UsageRequest{Items: items}})
+		// The services of one process have the same data folder.
+		request := &api.UsageRequest{Items: items, OpenOnly: slices.ContainsFunc(hosts[:i], func(other api.Instance) bool {
+			return other.Node == r.Node && other.Incarnation == r.Incarnation
+		})}
+		r.report, r.err = rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(r.Node, r.Service), api.ReportRequest{Usage: request})
 	})
+	m.Site.Silent = slices.DeleteFunc(slices.Clone(m.Site.Silent), func(i api.Instance) bool { return time.Since(i.Since.Time()) >= SilenceRetention })
 	return sumUsage(m, replies, items)
 }
 
@@ -157,7 +163,7 @@ func (s usageSum) addReplies(replies []usageReply) {
 	slices.SortStableFunc(order, func(a, b [2]string) int { return strings.Compare(a[0], b[0]) })
 	for _, key := range order {
 		node := s.node(key[0])
-		node.Add(api.Space{OtherBytes: folders[key][0].OtherBytes})
+		node.Add(api.Space{OtherBytes: slices.MaxFunc(folders[key], func(a, b *api.Usage) int { return cmp.Compare(a.OtherBytes, b.OtherBytes) }).OtherBytes})
 		for _, c := range s.assignLinked(bestCopies(folders[key])) {
 			c.Node = node.Node
 			node.Add(c.Space)

@@ -35,7 +35,8 @@ With POOL/DIR it also lists the directory's copies, and what removing each
 image, snapshot, mark or trash entry would free. An image counts with its
 snapshots. Blocks that two of them share are freed by neither alone.
 
-If a node does not answer, the rest is shown and the exit code is 6.`,
+If a node does not answer, the rest is shown and the exit code is 6. It is 5 if
+a node runs a release that does not report its usage.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			var only events.DirectoryName
 			if len(args) > 0 {
@@ -110,14 +111,17 @@ func incompleteUsage(nodes []overview.NodeUsage) error {
 }
 
 func usageRows(t *term.Table, u overview.Usage, detailed bool) {
-	t.Row("NODE", "SIZE", "FREE", "USE%", "FULL IN")
+	t.Row("NODE", "SIZE", "FREE", "FREE%", "FULL IN")
 	for _, n := range u.Nodes {
 		if n.TotalBytes == 0 {
 			t.Row(n.Node, "?", "?", "?", "?")
 			continue
 		}
-		percent := 100 * (1 - float64(n.FreeBytes)/float64(n.TotalBytes))
+		percent := 100 * float64(n.FreeBytes) / float64(n.TotalBytes)
 		t.Row(n.Node, overview.Size(n.TotalBytes), overview.Size(n.FreeBytes), fmt.Sprintf("%.0f%%", percent), overview.FullInText(n.Disk))
+	}
+	if !slices.ContainsFunc(u.Nodes, func(n overview.NodeUsage) bool { return n.UsedBytes > 0 }) {
+		return // zeroes would say that nothing is stored
 	}
 	t.Gap()
 	t.Row("USED BY", "TOTAL", "IMAGES", "SNAPSHOTS", "HISTORY", "(MARKS)", "TRASH", "JOURNALS", "OTHER")
@@ -130,9 +134,13 @@ func usageRows(t *term.Table, u overview.Usage, detailed bool) {
 		spaceRow(t, "pool "+p.Pool, p.Space)
 	}
 	for _, d := range u.Directories {
-		spaceRow(t, d.Directory, d.Space)
+		if len(d.Copies) == 0 {
+			t.Row(d.Directory, "?", "?", "?", "?", "?", "?", "?", "?")
+		} else {
+			spaceRow(t, d.Directory, d.Space)
+		}
 	}
-	if detailed {
+	if detailed && len(u.Directories[0].Copies) > 0 {
 		directoryUsageRows(t, u.Directories[0])
 	}
 }
