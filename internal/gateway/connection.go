@@ -116,8 +116,8 @@ func (s *site) maintain(ctx context.Context, name string) {
 			nc.Close()
 		case err == nil:
 			if s.conn.Store(nc); old != nil {
-				old.Close()
 				s.lost.Notify() // old may have reconnected at the last moment, and be in use
+				old.Close()     // this waits for its attempt to end
 			}
 		case old == nil || old.IsClosed():
 			s.record(err, time.Now())

@@ -21,6 +21,11 @@
 //	serving     sends the queue and the calls
 //	leaving     has no users and nothing pending: the log is deleted, and the owner forgets the client
 //
+// # A site
+//
+// The client keeps one NATS connection to each site, and never gives it up. It logs each change of its [SiteState], and
+// reports a refused key or certificate to the owners that it reaches.
+//
 // # Invariants
 //
 //   - An acknowledged write is in the log, or is safe and counted in the spare file. The log is not synced, so only the
