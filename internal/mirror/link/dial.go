@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/stream/bus"
@@ -66,22 +67,26 @@ type address struct {
 // to the caller to name the address.
 func dial(ctx context.Context, to address) (*Wire, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	attempts := &attempts{ctx: ctx, to: to, won: make(chan *Wire), failed: make(chan error)}
+	attempts := &attempts{ctx: ctx, to: to, won: make(chan *Wire), failed: make(chan failedAttempt)}
 	defer attempts.running.Wait()
 	defer cancel()
 	attempts.begin()
 	underway := 1
 	var failure error
+	admitting := slices.Clone(to.urls) // the nodes that have not refused the key or been distrusted
 	next := time.NewTimer(wait.Jitter(dialInterval))
 	defer next.Stop()
 	for {
 		select {
 		case won := <-attempts.won:
 			return won, nil
-		case err := <-attempts.failed:
-			if failure = peers.MoreInformative(failure, err); attempts.started < len(to.urls) {
+		case failed := <-attempts.failed:
+			if peers.ClassifyDialError(failed.err, "").Code == fault.Denied {
+				admitting = slices.DeleteFunc(admitting, func(url string) bool { return url == failed.url })
+			}
+			if failure = peers.MoreInformative(failure, failed.err); attempts.started < len(to.urls) {
 				attempts.begin()
-			} else if underway--; underway == 0 { // all were refused: the caller waits before it retries
+			} else if underway--; underway == 0 || len(admitting) == 0 { // all were refused: the caller waits before it retries
 				return nil, peers.ClassifyDialError(failure, "the key of this site")
 			}
 		case <-ctx.Done():
@@ -99,9 +104,15 @@ type attempts struct {
 	ctx     context.Context //nolint:containedctx // of one call of dial
 	to      address
 	won     chan *Wire
-	failed  chan error
+	failed  chan failedAttempt
 	running sync.WaitGroup
 	started int
+}
+
+// failedAttempt is why an attempt at one node has failed.
+type failedAttempt struct {
+	url string
+	err error
 }
 
 // begin starts an attempt at the next node, which reports to won or failed.
@@ -112,7 +123,7 @@ func (a *attempts) begin() {
 		w, err := connect(a.ctx, a.to, url)
 		if err != nil {
 			select {
-			case a.failed <- err:
+			case a.failed <- failedAttempt{url, err}:
 			case <-a.ctx.Done():
 			}
 			return

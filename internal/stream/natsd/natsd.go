@@ -30,6 +30,10 @@
 // (torn.go), and then replays front logs into their journals (front.go). A single server restarts itself when a full
 // disk has frozen a stream and has space again (restart.go).
 //
+// # A second listener
+//
+// The server has one listener for clients. [Server.Relay] serves another over in-process connections (relay.go).
+//
 // # What the server would destroy
 //
 // The server deletes or truncates what it cannot read. Before it runs, storecheck.go refuses a store with system

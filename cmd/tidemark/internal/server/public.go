@@ -12,7 +12,6 @@ import (
 	"net/url"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -247,7 +246,7 @@ func (p *process) ownEndpoint() api.Endpoint {
 
 // withTLS gives the addresses of a list the scheme with which clients insist on TLS.
 func withTLS(list string) string {
-	all := slices.Clone(peers.Addresses(list))
+	all := peers.Addresses(list)
 	for i, address := range all {
 		if rest, plain := strings.CutPrefix(address, "nats://"); plain {
 			all[i] = "tls://" + rest

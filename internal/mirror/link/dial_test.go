@@ -1,0 +1,25 @@
+package link
+
+import (
+	"log/slog"
+	"testing"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/natsd"
+)
+
+// A refusal takes longer than dialInterval, so some attempt is always under way. Waiting for them all would hide the
+// cause, and keep a replica from a peer's new address for dialTimeout.
+func TestDialEndsWhenEveryNodeHasRefused(t *testing.T) {
+	sitetest.Medium(t)
+	log := slog.New(slog.DiscardHandler)
+	server, err := natsd.Start(t.Context(), natsd.Config{Name: "east", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Auth: true, Log: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Stop()
+	if _, err := dial(t.Context(), address{name: "west", urls: []string{server.URL()}, log: log}); fault.CodeOf(err) != fault.Denied {
+		t.Errorf("the dial ends with: %v", err)
+	}
+}
