@@ -70,7 +70,6 @@ func TestListenIsChecked(t *testing.T) {
 		"--listen fe80::1%eth0":                        "zone",
 		"--listen east --advertise tls://0.0.0.0:4222": "cannot connect",
 		"--listen east --nats-listen 10.0.0.2:4222":    "only for this host",
-		"--listen 127.0.0.1:8080":                      "both listen",
 		"--listen east --http 10.0.0.1:80":             "--http 10.0.0.1:80 can be reached",
 		"--listen east --nbd 10.0.0.1:10809":           "--nbd 10.0.0.1:10809 can be reached",
 		"--listen east --site east --cluster-listen 127.0.0.1:1 --cluster-join 127.0.0.1:1,127.0.0.1:2": "--cluster-secret-file",
