@@ -43,7 +43,7 @@ func Role(site, role string) (Grant, bool) {
 
 // isBuiltIn reports whether a name is that of a key that a site has without an invitation.
 func isBuiltIn(name string) bool {
-	return slices.Contains(append(Services(), Node, RoleGateway, RoleOperator, RoleMonitor, "gate", "site"), name)
+	return slices.Contains(append(Services(), Node, RoleGateway, RoleOperator, RoleMonitor, "gate"), name)
 }
 
 // InvitedKeysMax bounds the invited keys that a site admits at a time. Their list fits into one message.
@@ -165,7 +165,7 @@ func (v *Invited) Revocable(r api.RevokeRequest) (events.KeyInvited, error) {
 	case admitted:
 		return f, nil
 	case isBuiltIn(r.Name):
-		return f, fault.New(fault.Denied, "%s is a built-in key, which cannot be revoked, only replaced: stop all nodes, delete %[1]s.nk in each data folder, and start them; "+
+		return f, fault.New(fault.Denied, "%s is a built-in key, which cannot be revoked, only replaced: put the same new key into %[1]s.nk in the data folder of every node, and restart them; "+
 			"with an external NATS server, change the list that `tidemark access users` reads", r.Name)
 	case v.names[r.Name]:
 		return f, fault.New(fault.NotFound, "the key %s was revoked already", r.Name)
