@@ -192,18 +192,21 @@ func TestTokenHasAllThatASiteAsksFor(t *testing.T) {
 		defer dir.Close()
 		return dir.Check(t.Context())
 	}
+	withToken := func(text string) client.Site {
+		file := filepath.Join(t.TempDir(), "token")
+		must(t, os.WriteFile(file, []byte(text), 0o600))
+		return client.Site{Creds: file}
+	}
 	token := tokenOf(key)
-	if err := check(client.Site{Token: token}); !errors.Is(err, fs.ErrNotExist) {
+	if err := check(withToken(token)); !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), "vms/none") {
 		t.Errorf("the site has not answered: %v", err)
 	}
-	for _, site := range []client.Site{{Token: token[:len(token)/2]}, {Token: token, Creds: "key.nk"}} {
-		if err := check(site); !errors.Is(err, fs.ErrInvalid) || strings.Contains(err.Error(), token[20:40]) {
-			t.Errorf("a wrong token: %v", err)
-		}
+	if err := check(withToken(token[:len(token)/2])); !errors.Is(err, fs.ErrInvalid) || strings.Contains(err.Error(), token[20:40]) {
+		t.Errorf("half a token: %v", err)
 	}
 	other, err := keys.New()
 	must(t, err)
-	if err := check(client.Site{Token: tokenOf(other)}); !errors.Is(err, fs.ErrPermission) {
+	if err := check(withToken(tokenOf(other))); !errors.Is(err, fs.ErrPermission) {
 		t.Errorf("a key that is not admitted: %v", err)
 	}
 }

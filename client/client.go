@@ -23,7 +23,7 @@
 //	require tidemark v0.0.0
 //	replace tidemark => ../tidemark
 //
-// For a site that asks for keys, put the token of `tidemark access invite gateway` into [Site.Token].
+// For a site that asks for keys, name the file of `tidemark access invite gateway --out FILE` in [Site.Creds].
 package client
 
 import (
@@ -39,6 +39,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/gateway"
 	"tidemark/internal/nbd"
@@ -47,27 +48,24 @@ import (
 
 // Site is the address of a site, with the credentials for it.
 type Site struct {
-	URL   string // of its NATS server; separate the servers of a cluster with commas
-	Creds string // file with a user's seed, or .creds; empty: none
+	URL string // of its NATS server; separate the servers of a cluster with commas
+	// Creds is a file with a user's seed, a .creds file, or a file with the token of `tidemark access invite gateway`;
+	// empty: none. A token also has the site's addresses and authority, which URL and CA replace if they are set.
+	Creds string
 	CA    string // PEM file with the trusted certificate authorities; empty: the system's
-	// Token is the text that `tidemark access invite gateway` prints. It has the addresses, the key and the authority, so
-	// Creds and CA must be empty. A URL replaces its addresses. It is a secret.
-	Token string
 }
 
 func (s Site) resolve() (gateway.Site, error) {
-	if s.Token == "" {
-		return gateway.Site{URL: s.URL, Creds: s.Creds, CA: s.CA}, nil
+	text, err := textfile.File(s.Creds, invite.TextBytesMax)
+	if err != nil || !invite.Is(text) { // gateway.Open reports a file that it cannot read
+		return gateway.Site{URL: s.URL, Creds: s.Creds, CA: s.CA}, nil //nolint:nilerr // see above
 	}
-	if s.Creds != "" || s.CA != "" {
-		return gateway.Site{}, fault.New(fault.Usage, "a token has a key and an authority of its own: leave Creds and CA empty")
-	}
-	token, err := invite.Parse(s.Token)
+	token, err := invite.Parse(text)
 	if err != nil {
 		return gateway.Site{}, err
 	}
-	site := gateway.Site{URL: cmp.Or(s.URL, token.URL())}
-	if token.Authority != "" {
+	site := gateway.Site{URL: cmp.Or(s.URL, token.URL()), CA: s.CA}
+	if s.CA == "" && token.Authority != "" {
 		site.Trust = &tls.Config{RootCAs: x509.NewCertPool(), MinVersion: tls.VersionTLS12}
 		site.Trust.RootCAs.AppendCertsFromPEM([]byte(token.Authority)) // Parse has checked it
 	}
