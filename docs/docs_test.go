@@ -327,6 +327,9 @@ func TestCommandsExist(t *testing.T) {
 	line := build(t)
 	checked := 0
 	for name, text := range documents(t) {
+		if name == "../docs/reference/commands.md" { // TestEveryCommandHasExamplesThatParse gives these to the real parser
+			continue
+		}
 		prose, fences := splitFences(text)
 		script := strings.ReplaceAll(strings.Join(fences["sh"], "\n"), "\\\n", " ")
 		lines := strings.Split(script, "\n")

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/status/hints"
@@ -138,7 +139,7 @@ func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 	}
 	for _, c := range k.stored {
 		same := c.SiteUUID == p.Peer.Peer || c.SiteUUID == "" && overview.ShareAddress(c.URL(), p.URL)
-		if same && (c.Role == "" || c.Role == "operator") { // other keys may not repair anything
+		if same && (c.Role == "" || c.Role == grants.RoleOperator) { // other keys may not repair anything
 			return hints.Words("--"+contextFlag, c.Name), ""
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/cmd/tidemark/internal/localsite"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
@@ -284,6 +285,9 @@ the export is called tidemark.`,
 			file, err := contexts.UserStore().Export(from, force)
 			if err != nil {
 				return err
+			}
+			if from.Role != "" && from.Role != grants.RoleOperator {
+				c.Infof("warning: context %s has a %s's key, and only an operator's may read every stream", from.Name, from.Role)
 			}
 			nats := hints.Words("nats", "--context", from.Name, "stream")
 			return c.ShowVerbatim(map[string]string{"context": from.Name, "file": file}, func(t *term.Table) {
