@@ -220,7 +220,7 @@ func checkRules(t *testing.T, all scrape) {
 		for _, r := range g.Rules {
 			found[r.Alert] = true
 			all.checkExpression(t, r.Alert, r.Expr)
-			if _, err := time.ParseDuration(r.For); r.For != "" && err != nil {
+			if _, err := model.ParseDuration(r.For); r.For != "" && err != nil {
 				t.Errorf("%s: %v", r.Alert, err)
 			}
 			if r.Annotations.Description == "" && !strings.Contains(string(handbook), r.Alert) {
