@@ -94,6 +94,7 @@ func TestDashboardScreenshot(t *testing.T) {
 		{"#gateways", "kvm2"},
 		{"#jobs", "MiB of"},
 		{"#peers", "3 replicas there"},
+		{`#rows tr:last-child [data-label="Space"]`, "MiB"},
 		{"#space", "snapshots"},
 		{".title", "Everything is safe"},
 	} {

@@ -162,7 +162,7 @@ func (s *State) figures() []Figure {
 	return []Figure{
 		{Name: "Directories", Value: count(len(s.rows)), More: count(sum.primaries) + " primary, " + count(len(s.rows)-sum.primaries) + " replica"},
 		images,
-		s.usage.free(),
+		freeSpace(s.last.Reports.Disks),
 		{Name: "Backlog", Value: size(sum.backlog), More: "not at the replicas yet"},
 		lag,
 	}
@@ -248,7 +248,7 @@ func (s *State) fillNodes(t *Table, now time.Time) {
 			n := nodes[name]
 			slices.Sort(n.names)
 			t.add(Cell{Text: name, More: strings.Join(n.names, ", ")}, Cell{Mark: s.current(level), Text: state, More: "since " + clock(n.since, now)},
-				text(count(s.summary.held[name])), s.usage.disk(name))
+				text(count(s.summary.held[name])), diskCell(s.last.Reports.Disks[name]))
 		}
 	}
 	add(silent, Alarm, "silent")

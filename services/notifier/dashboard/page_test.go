@@ -122,12 +122,13 @@ func TestOverviewSumsDirectoriesUp(t *testing.T) {
 	heard.Reports.Statuses["vms/a"].Contents.Gateways = []api.ClientSummary{{ID: 1, Name: "kvm1", State: api.ClientConnected, Images: 2}}
 	heard.Reports.Statuses["vms/b"].Contents.Gateways = []api.ClientSummary{{ID: 1, Name: "kvm1", State: api.ClientDelayed, Images: 1}}
 	heard.Reports.Statuses["vms/c"] = api.ReportedStatus{} // as release 0.2.0 reports
+	heard.Reports.Disks = map[string]api.Disk{"n1": {TotalBytes: 100 << 30, FreeBytes: 4 << 30, FullIn: 7200}}
 	s := NewState(noon())
 	s.ApplySnapshot(heard)
 	var used api.Space
 	used.Add(api.Space{ImageBytes: 3 << 30, JournalBytes: 1 << 30})
 	s.ApplyUsage(overview.Usage{
-		Nodes:       []overview.NodeUsage{{Node: "n1", Space: used, Disk: api.Disk{TotalBytes: 100 << 30, FreeBytes: 4 << 30, FullIn: 7200}}},
+		Nodes:       []overview.NodeUsage{{Node: "n1", Space: used}},
 		Directories: []overview.DirectoryUsage{{Directory: "vms/a", Space: used}},
 	}, at(0))
 	s.ApplyUsage(overview.Usage{Nodes: []overview.NodeUsage{{Node: "n1", Error: "no answer"}}}, at(1))

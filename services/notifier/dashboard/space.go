@@ -2,6 +2,8 @@ package dashboard
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 	"strconv"
 	"time"
 
@@ -20,24 +22,18 @@ const (
 // usage is the last measurement of the site's space.
 type usage struct {
 	at          time.Time // zero before the first
-	nodes       map[string]overview.NodeUsage
 	directories map[string]api.Space
 	sum         api.Space
-	missing     []string            // the nodes that are not or not wholly in the sums
-	fullest     *overview.NodeUsage // the node with the least free space
+	missing     []string // the nodes that are not or not wholly in the sums
 }
 
 // ApplyUsage records a measurement of the site's space. One that no node has answered does not replace a better one.
 func (s *State) ApplyUsage(measured overview.Usage, at time.Time) {
-	u := usage{at: at, nodes: map[string]overview.NodeUsage{}, directories: make(map[string]api.Space, len(measured.Directories))}
+	u := usage{at: at, directories: make(map[string]api.Space, len(measured.Directories))}
 	for _, n := range measured.Nodes {
-		u.nodes[n.Node] = n
 		u.sum.Add(n.Space)
 		if n.Error != "" {
 			u.missing = append(u.missing, n.Node)
-		}
-		if n.TotalBytes > 0 && (u.fullest == nil || n.FreeBytes < u.fullest.FreeBytes) {
-			u.fullest = &n
 		}
 	}
 	for _, d := range measured.Directories {
@@ -56,26 +52,30 @@ func (u usage) usedBy(directory string) string {
 	return none
 }
 
-// free returns the key figure of the node that has the least free space.
-func (u usage) free() Figure {
-	n := u.fullest
-	if n == nil {
-		return Figure{Name: "Free space", Value: none, More: "not measured"}
+// freeSpace returns the key figure of the node that has the least free space.
+func freeSpace(disks map[string]api.Disk) Figure {
+	if len(disks) == 0 {
+		return Figure{Name: "Free space", Value: none, More: "not reported"}
 	}
-	f := Figure{Name: "Free space", Value: size(n.FreeBytes), More: cmp.Or(fullIn(n.Disk), "of "+size(n.TotalBytes)), Level: diskMeter(n.Disk).Level}
-	if len(u.nodes) > 1 {
-		f.More += " at " + n.Node
+	node := slices.MinFunc(slices.Sorted(maps.Keys(disks)), func(a, b string) int { return cmp.Compare(disks[a].FreeBytes, disks[b].FreeBytes) })
+	c := diskCell(disks[node])
+	if len(disks) > 1 {
+		c.More += " at " + node
+	}
+	f := Figure{Name: "Free space", Value: c.Text, More: c.More}
+	if c.Meter != nil {
+		f.Level = c.Meter.Level
 	}
 	return f
 }
 
-// disk describes a node's disk.
-func (u usage) disk(node string) Cell {
-	n := u.nodes[node]
-	if n.TotalBytes == 0 {
+// diskCell describes a node's disk, which is zero if the node has not reported it.
+func diskCell(d api.Disk) Cell {
+	if d.TotalBytes == 0 {
 		return text(none)
 	}
-	return Cell{Text: size(n.FreeBytes), More: cmp.Or(fullIn(n.Disk), "of "+size(n.TotalBytes)), Meter: diskMeter(n.Disk)}
+	used := d.TotalBytes - min(d.FreeBytes, d.TotalBytes)
+	return Cell{Text: size(d.FreeBytes), More: cmp.Or(fullIn(d), "of "+size(d.TotalBytes)), Meter: fillMeter(used, d.TotalBytes)}
 }
 
 func fullIn(d api.Disk) string {
@@ -84,10 +84,6 @@ func fullIn(d api.Disk) string {
 		return ""
 	}
 	return "full in " + age(duration(d.FullIn))
-}
-
-func diskMeter(d api.Disk) *Meter {
-	return fillMeter(d.TotalBytes-min(d.FreeBytes, d.TotalBytes), d.TotalBytes)
 }
 
 // fillMeter shows how full something is.
