@@ -5,7 +5,13 @@ package e2e_test
 import (
 	"bytes"
 	"flag"
+	"image"
+	"image/color"
+	"image/draw"
+	"image/png"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -20,9 +26,9 @@ var updateScreenshot = flag.Bool("update", false, "write docs/images/dashboard.p
 const screenshotBytesMax = 200_000
 
 // writeMegabytes writes the first megabytes of an image over NBD, and leaves it open.
-func writeMegabytes(t *testing.T, at *site, image string, megabytes int) {
+func writeMegabytes(t *testing.T, at *site, export string, megabytes int) {
 	t.Helper()
-	conn, data := at.dial(image), bytes.Repeat([]byte{0x5a}, 1<<20)
+	conn, data := at.dial(export), bytes.Repeat([]byte{0x5a}, 1<<20)
 	t.Cleanup(func() { hangUp(conn) })
 	for i := range megabytes {
 		if err := conn.WriteAt(t.Context(), data, uint64(i)<<20, i == megabytes-1); err != nil {
@@ -147,11 +153,29 @@ func (b *browser) saveScreenshot(file, folder string) {
 	if shown := b.text("body"); err != nil || strings.Contains(shown, folder) || strings.Contains(shown, host+":") {
 		b.t.Fatalf("the page names this machine (%v):\n%s", err, shown)
 	}
-	picture := run(b, chromedp.FullScreenshot(100))
-	if len(picture) > screenshotBytesMax {
-		b.t.Fatalf("the picture has %d bytes", len(picture))
-	}
-	if err := os.WriteFile(file, picture, 0o600); err != nil {
+	shot, err := png.Decode(bytes.NewReader(run(b, chromedp.FullScreenshot(100))))
+	if err != nil {
 		b.t.Fatal(err)
 	}
+	var picture bytes.Buffer
+	if err := png.Encode(&picture, withPalette(shot)); err != nil || picture.Len() > screenshotBytesMax {
+		b.t.Fatalf("the picture has %d bytes: %v", picture.Len(), err)
+	}
+	if err := os.WriteFile(file, picture.Bytes(), 0o644); err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// withPalette reduces a picture to its 256 most frequent colours, which halves its file.
+func withPalette(from image.Image) image.Image {
+	pixels, box := map[color.Color]int{}, from.Bounds()
+	for y := box.Min.Y; y < box.Max.Y; y++ {
+		for x := box.Min.X; x < box.Max.X; x++ {
+			pixels[from.At(x, y)]++
+		}
+	}
+	colours := slices.SortedFunc(maps.Keys(pixels), func(a, b color.Color) int { return pixels[b] - pixels[a] })
+	to := image.NewPaletted(box, colours[:min(len(colours), 256)])
+	draw.Draw(to, box, from, box.Min, draw.Src)
+	return to
 }

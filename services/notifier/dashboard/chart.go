@@ -19,6 +19,7 @@ const (
 type series struct {
 	samples [samplesMax]float32
 	next, n int
+	latest  float32 // it may be newer than the last sample
 }
 
 func (s *series) add(v float64) {
@@ -30,6 +31,7 @@ func (s *series) add(v float64) {
 // advance adds a value that was measured the given number of intervals after the last sample, and fills the gap by
 // repeating that sample. Within the same interval it adds nothing.
 func (s *series) advance(intervals int, v float64) {
+	s.latest = float32(v)
 	if intervals >= samplesMax {
 		s.n = 0
 	}
@@ -89,7 +91,7 @@ func (s *series) chart(floor float64) *Chart {
 	return &Chart{
 		Points:  points.String(),
 		Area:    "0," + strconv.Itoa(chartHeight) + " " + points.String() + " " + strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight),
-		Caption: "Lag in the last " + age(span) + ", peak " + shortSeconds(float64(highest)),
+		Caption: "Lag in the last " + age(span) + ", peak " + shortSeconds(float64(max(highest, s.latest))),
 		Label:   fmt.Sprintf("lag over the last %s: at most %s, now %s", age(span), shortSeconds(float64(highest)), shortSeconds(float64(values[len(values)-1]))),
 	}
 }

@@ -31,8 +31,8 @@ type DirectoryPage struct {
 func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 	p := DirectoryPage{
 		Frame:     s.frame(name, now),
-		Images:    newTable("images", "Images", "There is no image.", "Image", "State", "#Size", "#Used", "#Snapshots", "Open at"),
-		Snapshots: newTable("snapshots", "Snapshots", "There is no snapshot.", "Snapshot", "Made", "#Position", "#Used"),
+		Images:    newTable("images", "Images", "There is no image.", "Image", "State", "#Size", "#Written", "#Snapshots", "Open at"),
+		Snapshots: newTable("snapshots", "Snapshots", "There is no snapshot.", "Snapshot", "Made", "#Position", "#Written"),
 		Copies:    newTable("copies", "Copies and replicas", "No copy is known.", "Copy", "State", "#Position", "#Lag"),
 		History:   newTable("history", "History and marks", "There is no mark.", "Mark", "Made", "#Position"),
 	}
@@ -288,7 +288,7 @@ func (s *State) fillImages(t *Table, d details, directory string) {
 			text(count(i.Snapshots)), text(cmp.Or(overview.Some(d.openAt[i.Image], namesShown), none)))
 	}
 	if d.snapshots.total > 0 {
-		t.Note = "used: without what snapshots keep"
+		t.Note = "written: since the last snapshot"
 	}
 	t.limit(d.images.total, s.command("image", "list", directory))
 }
@@ -317,6 +317,9 @@ func (s *State) fillSnapshots(t *Table, groups part[snapshotGroup], directory st
 		}
 		t.add(Cell{Text: g.Snapshot.Snapshot, More: strings.Join(about, ", ")}, text(clock(g.Created, now)), text(positionText(g.Position)), text(size(g.UsedBytes)))
 	}
+	if groups.total > 0 {
+		t.Note = "written: since the snapshot before"
+	}
 	t.limit(groups.total, s.command("snap", "list", directory))
 }
 
@@ -329,5 +332,5 @@ func historyText(h api.RetainedHistory, now time.Time) string {
 	if h.Reaches != nil {
 		kept += ", reaches back to " + clock(h.Reaches.Time, now)
 	}
-	return kept + ", takes " + size(h.Bytes)
+	return kept
 }

@@ -195,13 +195,13 @@ func TestHistoryAndMarks(t *testing.T) {
 	}
 	s.useDetails("vms/a", at(0))
 	s.details.store("vms/a", details{
-		history: api.RetainedHistory{KeepSeconds: 3600, Bytes: 5 << 20, Reaches: &api.ResolvedPoint{Time: instant(-600)}},
+		history: api.RetainedHistory{KeepSeconds: 3600, Reaches: &api.ResolvedPoint{Time: instant(-600)}},
 		marks:   partOf([]api.NamedPoint{{Name: "upgrade", ResolvedPoint: api.ResolvedPoint{Time: instant(-60), Position: 1<<32 | 4}}}, marksShown),
 	}, "", at(0), 0)
 	s.ApplyFailure(at(5), "no policy service answers")
 	p := s.DirectoryPage("vms/a", at(20))
 	expectLines(t, p.History, "upgrade | 11:59:00 | 1.4")
-	if p.History.Note != "keeps 1 h, reaches back to 11:50:00, takes 5 MiB" || !strings.Contains(p.Outdated, "12:00:00 UTC, 20 s ago") {
+	if p.History.Note != "keeps 1 h, reaches back to 11:50:00" || !strings.Contains(p.Outdated, "12:00:00 UTC, 20 s ago") {
 		t.Errorf("%q, %q", p.History.Note, p.Outdated)
 	}
 	if _, due := s.useDetails("vms/a", at(20)); due {
