@@ -72,10 +72,15 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 // callAccess is [Call] for a request that releases up to 0.2.0 do not answer.
 func callAccess[Reply any](ctx context.Context, c *Client, subject string, request any) (Reply, error) {
 	reply, err := Call[Reply](ctx, c, subject, request)
-	if IsNoResponder(err) {
-		if site, otherErr := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{}); otherErr == nil && site.Endpoint.URL == "" {
-			return reply, fault.New(fault.VersionMismatch, "site %s runs a version that has no invited keys: upgrade all its nodes first", site.Name)
-		}
+	if !IsNoResponder(err) {
+		return reply, err
+	}
+	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	if err != nil {
+		return reply, err
+	}
+	if reply, err = Call[Reply](ctx, c, subject, request); IsNoResponder(err) { // asked again, because policy may have just started
+		return reply, fault.New(fault.VersionMismatch, "site %s runs a version that has no invited keys: upgrade all its nodes first", site.Name)
 	}
 	return reply, err
 }
