@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"context"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -330,10 +331,18 @@ func TestThreeNodesListen(t *testing.T) {
 	west.follow(c.nodes[0])
 	g := startGateway(t, []string{publicURLs(c.nodes...)}, "--creds", filepath.Join(c.nodes[0].data(), "gateway.nk"))
 	guest := g.dial(clusterImage)
+	write := func(text string) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		defer cancel()
+		if err := guest.WriteAt(ctx, textBlock(text), 0, true); err != nil {
+			t.Fatalf("write %q: %v", text, err)
+		}
+	}
 	for _, n := range c.nodes {
-		writeText(t, guest, 0, "before "+n.node())
+		write("before " + n.node())
 		n.kill()
-		writeText(t, guest, 0, "without "+n.node())
+		write("without " + n.node())
 		awaitLevel(t, c.owner(clusterImage, c.but(n)...), west, clusterDirectory)
 		west.demandHolds(clusterImage, "without "+n.node())
 		c.start(n)

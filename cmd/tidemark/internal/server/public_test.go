@@ -80,6 +80,14 @@ func TestListenIsChecked(t *testing.T) {
 	}
 }
 
+func TestListenClashesOnlyWithOtherListeners(t *testing.T) {
+	for flags, want := range map[string]int{"--listen 127.0.0.1:8080": 1, "--listen 127.0.0.1": 0, "--listen 127.0.0.2": 0} {
+		if cfg, err := validated(t, flags); err != nil || len(cfg.Doubts()) != want {
+			t.Errorf("%s: %v, %v", flags, err, cfg.Doubts())
+		}
+	}
+}
+
 func TestCertificateCoversBothAddresses(t *testing.T) {
 	cfg, err := validated(t, "--listen 10.0.0.1 --advertise nats://east.example:7,tls://[fd00::1]:7")
 	if err != nil {
