@@ -287,7 +287,7 @@ func (c *commandLine) check(t *testing.T, words []string) string {
 				return "tidemark " + strings.Join(path, " ") + " has no flag " + flag
 			}
 			// Of the flags that stand where a command could, these take a value.
-			if !hasValue && slices.Contains([]string{"--nats-url", "--creds", "--nats-ca", "--context", "--only-at", "-o", "--output", "--timeout", "--data", "--nbd"}, flag) {
+			if !hasValue && slices.Contains([]string{"--nats-url", "--creds", "--nats-ca", "--context", "--only-at", "-o", "--output", "--timeout", "--data", "--nbd", "--name", "--config"}, flag) {
 				i++
 			}
 		case slices.Contains(node.subs, word):
