@@ -253,13 +253,19 @@ func (i *installation) trust() []nats.Option {
 // writeCertificate makes a certificate for this host that is signed by itself.
 func writeCertificate(t *testing.T, file string) {
 	t.Helper()
+	writeCertificateFor(t, file, time.Now().Add(-time.Hour), time.Now().Add(24*time.Hour))
+}
+
+// writeCertificateFor is writeCertificate with a period of validity.
+func writeCertificateFor(t *testing.T, file string, from, until time.Time) {
+	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: filepath.Base(filepath.Dir(filepath.Dir(filepath.Dir(file))))},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+		NotBefore: from, NotAfter: until,
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
 		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 	}
