@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 )
@@ -131,4 +132,27 @@ func TestExportForNATS(t *testing.T) {
 	if must(t, s.RemoveExport("east")); fault.CodeOf(err) != fault.Exists || !strings.Contains(read(t, file), "mine") {
 		t.Errorf("the user's own context is not left alone: %v", err)
 	}
+}
+
+// Commands trust the authority next to a key in a data folder without being told. The nats command does not.
+func TestExportNamesTheAuthorityNextToTheKey(t *testing.T) {
+	s, data := Store{t.TempDir()}, t.TempDir()
+	c := Context{Name: "east", URLs: []string{"tls://127.0.0.1:1"}, Creds: filepath.Join(data, "operator.nk")}
+	_, err := keys.LoadOrCreate(c.Creds)
+	must(t, err)
+	check := func(want string) {
+		t.Helper()
+		file, err := s.Export(Draft{Context: c}, false)
+		must(t, err)
+		var got natsContext
+		if must(t, json.Unmarshal([]byte(read(t, file)), &got)); got.CA != want {
+			t.Errorf("the authority is %q, want %q", got.CA, want)
+		}
+	}
+	check("")
+	authority := filepath.Join(data, certificate.AuthorityFile)
+	must(t, os.WriteFile(authority, nil, 0o600))
+	check(authority)
+	c.CA = "/other.pem"
+	check(c.CA)
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
@@ -61,6 +62,10 @@ func (s Store) Export(c Draft, replace bool) (string, error) {
 		n.NKey, n.InboxPrefix = c.Creds, grants.Inbox(key.Public())
 		if text, _ := textfile.File(c.Creds, fileBytesMax); strings.Contains(text, "USER JWT") { // it has just been read
 			n.Creds, n.NKey = c.Creds, ""
+		}
+		beside := filepath.Join(filepath.Dir(c.Creds), certificate.AuthorityFile) // see [certificate.Beside]
+		if _, err := os.Stat(beside); err == nil && n.CA == "" {
+			n.CA = beside
 		}
 	}
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
