@@ -79,6 +79,8 @@ type Peer struct {
 	RemotePool string `json:"remote_pool,omitempty"`
 	// SameSite is set if that pool belongs to this site.
 	SameSite bool `json:"same_site,omitempty"`
+	// OwnAuthority is set if the peer's certificates are from its own authority, as with `serve --listen`.
+	OwnAuthority bool `json:"own_authority,omitempty"`
 }
 
 // PeerRemoveRequest names a peer by UUID or site name.

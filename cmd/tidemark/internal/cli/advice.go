@@ -20,7 +20,9 @@ import (
 // advice completes the commands that a site's answers quote, so that they work when they are pasted.
 //
 // A command for this site gets what has reached it. A command for another site gets a stored context of that site. If
-// there is none and keys are in use, it gets --only-at, which works at that site and is refused at every other.
+// there is none, it keeps that site's address where the variables or flags of this command may serve there too: scripts
+// run it with one TIDEMARK_CREDS for all sites. Otherwise it gets --only-at, which works at that site and is refused at
+// every other.
 type advice struct {
 	cli  *cli
 	root *cobra.Command
@@ -107,18 +109,21 @@ func (c *cli) flagsOf(to contexts.Context) string {
 
 // knownSites is what identifies the site that a command names.
 type knownSites struct {
-	here    overview.Map // zero if the site did not answer
-	stored  []contexts.Context
-	secured bool // this site needs a key or an authority, and so its peers probably do
+	here   overview.Map // zero if the site did not answer
+	stored []contexts.Context
+	// ownKey is set if the command's key or authority is for this site alone, or is not passed on to a command with
+	// --nats-url: it comes from a context, or from a site with --listen.
+	ownKey bool
 }
 
 // lookUpSites asks the site for its peers, on a connection of its own: the command's may be closed already.
 func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites {
-	known := &knownSites{secured: to.Creds != "" || to.CA != ""}
+	known := &knownSites{ownKey: to.Name != "" && to.Creds+to.CA != ""}
 	s := c.client()
 	defer s.Close()
 	if here, err := s.Outline(ctx); err == nil { // else commands keep the address that they have
-		known.here, known.secured = here, known.secured || here.Site.Endpoint.Auth
+		endpoint := here.Site.Endpoint
+		known.here, known.ownKey = here, known.ownKey || endpoint.Authority != "" || endpoint.Auth && to.Creds == ""
 	}
 	store := contexts.UserStore()
 	names, _ := store.Names() // advice does without contexts that cannot be read
@@ -143,7 +148,7 @@ func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 			return hints.Words("--"+contextFlag, c.Name), ""
 		}
 	}
-	if at.URL != "" && !k.secured && !strings.Contains(at.URL, "tls://") {
+	if at.URL != "" && !k.ownKey && !p.OwnAuthority {
 		return "", ""
 	}
 	onlyAt = k.here.NameOf(p.Site, p.Peer.Peer)

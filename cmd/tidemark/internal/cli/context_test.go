@@ -18,7 +18,9 @@ import (
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 	"tidemark/services/replayer"
 )
 
@@ -232,6 +234,40 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 	both.must("tidemark context use at-east")
 	both.must(both.await(flagsOf("at-west")+stored[1].URLs[0]+" status", `gone for good: (tidemark .* mirror promote --force vms)$`))
 	atWest.await("tidemark mirror status vms/c", `^vms/c +primary +west`)
+}
+
+// Scripts for release 0.2.0 run the commands of a status with one key for all sites.
+func TestPrintedCommandsWorkWithASharedKey(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	u, data := shellUser{t, t.TempDir()}, t.TempDir()
+	key := filepath.Join(data, "east", "operator.nk")
+	serve := func(site string) string {
+		s := startServe(t, "--data", filepath.Join(data, site), "--site", site, "--auth")
+		return "export " + hints.Words("TIDEMARK_CREDS="+key, "TIDEMARK_NATS_URL="+s.values["nats"]) + "; "
+	}
+	east := serve("east")
+	u.must("mkdir " + hints.Words(filepath.Join(data, "west")) + " && cp -p " + hints.Words(key, filepath.Join(data, "west")))
+	west := serve("west")
+	u.must(east + "tidemark pool create vms && tidemark image create vms/a/disk --size 1MiB")
+	u.must("(" + east + "tidemark mirror peer create-token vms) | (" + west + "tidemark pool create vms && tidemark mirror peer import-token vms)")
+	u.must(west + "tidemark mirror add vms/a")
+	u.await(west+"tidemark mirror status vms/a", `replica +east +replaying +\S+ +0 `)
+	u.must(west + "tidemark mirror promote --force vms/a && tidemark image meta set vms/a/disk by west")
+	u.must(east + "tidemark image meta set vms/a/disk by east")
+
+	u.must(east + u.await(east+"tidemark status -o json", `^ +"(tidemark .* # keeps the history of east)"`))
+	u.await(west+"tidemark image meta get vms/a/disk by", `^east$`)
+}
+
+func TestAPeerWithItsOwnAuthorityIsNotNamedByItsAddress(t *testing.T) {
+	for own, want := range map[bool]string{false: "", true: "--only-at west"} {
+		west := api.Peer{Peer: "beef", Site: "west", URL: "tls://127.0.0.1:1", OwnAuthority: own}
+		known := knownSites{here: overview.Map{Peers: []overview.PoolPeer{{Pool: "vms", Peer: west}}}}
+		if got, _ := known.flagsFor(hints.Place{URL: west.URL}); got != want {
+			t.Errorf("own authority %t: the flags are %q, want %q", own, got, want)
+		}
+	}
 }
 
 // abandonClient writes to a directory's image with a client that then leaves without a word.

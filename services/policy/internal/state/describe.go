@@ -234,7 +234,10 @@ func apiState(d Decision) string {
 
 // APIPeer returns a peer in the form of the API.
 func APIPeer(f events.PeerAdded) api.Peer {
-	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite}
+	return api.Peer{
+		Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite,
+		OwnAuthority: f.Authority != "",
+	}
 }
 
 // StallReason explains why no live node can host a directory.
