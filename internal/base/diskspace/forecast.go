@@ -89,8 +89,9 @@ func predictFrom(samples []Sample, room, journalRoom float64) Forecast {
 // rateParts is the number of equal parts into which steadyRate divides the time.
 const rateParts = 4
 
-// steadyRate returns by how much a value grows per second: the median of its rates in the parts of the time, so that one
-// import or one removal does not count. It is zero unless the value has grown overall, and in all parts but one.
+// steadyRate returns by how much a value grows per second: the rate that it has reached in all parts of the time but
+// one. So one removal does not count, and neither does one import, even if it spans two parts. It is zero unless the
+// value has grown overall.
 func steadyRate(samples []Sample, value func(Sample) float64) float64 {
 	first, last := samples[0], samples[len(samples)-1]
 	part := last.At.Sub(first.At) / rateParts
@@ -107,5 +108,5 @@ func steadyRate(samples []Sample, value func(Sample) float64) float64 {
 	if slices.Sort(rates[:]); rates[1] <= 0 || value(last) <= value(first) {
 		return 0
 	}
-	return (rates[1] + rates[2]) / 2
+	return rates[1]
 }

@@ -65,6 +65,18 @@ func TestWhenADiskIsFull(t *testing.T) {
 	}
 }
 
+// Something always grows a little on a real disk, and the parts of a window move across a burst as time passes.
+func TestABurstGivesNoForecastHoweverLongAgoItWas(t *testing.T) {
+	t.Parallel()
+	const begins, lasts = 30 * 60, 2 * 60
+	used := func(s uint64) (uint64, uint64) { return s*100 + min(max(s, begins)-begins, lasts)*100*mebibyte, 0 }
+	for observed := begins * time.Second; observed < 3*time.Hour; observed += time.Minute {
+		if got := Predict(sampled(observed, used), 70<<30, 0); got != (Forecast{}) {
+			t.Fatalf("after %v: %+v", observed, got)
+		}
+	}
+}
+
 func TestSamplesAreBoundedAndCoverADay(t *testing.T) {
 	t.Parallel()
 	samples := sampled(3*longWindow, func(uint64) (uint64, uint64) { return 0, 0 })
