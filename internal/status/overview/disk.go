@@ -15,16 +15,19 @@ import (
 const (
 	// fillingHorizon is how soon a disk must be full for a warning.
 	fillingHorizon = 24 * time.Hour
-	// fillingWindow is how long its growth must have lasted, so that a burst of writes raises none.
+	// fillingWindow is how long its growth must have been observed, so that a short burst of writes raises none.
 	fillingWindow = 15 * time.Minute
 	// fillingReach bounds the warning's forecast to a multiple of the time that it is based on.
 	fillingReach = 24
+	// fillingFreeDivisor gives the part of a disk that must no longer be free. A first sync can be steady for hours, and
+	// says nothing about the time after it.
+	fillingFreeDivisor = 5
 )
 
-// DiskFilling reports whether a disk needs attention: it is nearly full, or more than half full and will be full soon.
+// DiskFilling reports whether a disk needs attention: it is nearly full, or has little left and will be full soon.
 func DiskFilling(d api.Disk) bool {
 	soon := d.FullIn > 0 && d.Observed >= fillingWindow.Seconds() && d.FullIn <= min(fillingHorizon.Seconds(), fillingReach*d.Observed)
-	return diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) || soon && d.FreeBytes < d.TotalBytes/2
+	return diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) || soon && d.FreeBytes < d.TotalBytes/fillingFreeDivisor
 }
 
 // fullerDisk chooses between the disks that two services of a node report. a may be the zero value.

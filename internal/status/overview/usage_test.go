@@ -99,7 +99,7 @@ func TestWarningOfADiskThatFills(t *testing.T) {
 	}{
 		"99% full, and idle":        {disk(10, 0, 0), ""},
 		"a burst":                   {disk(10, minute, 10*minute), ""},
-		"more than half is free":    {disk(600, hour, hour), ""},
+		"a quarter is free":         {disk(250, hour, hour), ""},
 		"far beyond the evidence":   {disk(100, 20*hour, 20*minute), ""},
 		"next week":                 {disk(100, 7*24*hour, 24*hour), ""},
 		"tonight":                   {disk(100, 10*hour, hour), "its disk will be full in 10 hours at 1MiB/s: 100GiB of 1000GiB are free"},
