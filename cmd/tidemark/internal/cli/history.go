@@ -75,7 +75,7 @@ func checkAround(cmd *cobra.Command, name events.DirectoryName, r api.ActivityRe
 			return r, fault.New(fault.Usage, "--%s would be ignored: there is no --around", flag)
 		}
 	}
-	r.Image = strings.TrimPrefix(r.Image, name.String()+"/")
+	r.Image = strings.TrimPrefix(r.Image, name.Join(""))
 	if err := events.CheckName(r.Image); err != nil && given("image") {
 		return r, fault.New(fault.Usage, "--image takes the name of an image in %s: %w", name, err)
 	}
