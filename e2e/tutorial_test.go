@@ -20,8 +20,8 @@ import (
 // pageStep is a block of commands in a page, and the output that the page shows for it.
 type pageStep struct{ commands, shown string }
 
-// stepsOf returns the sh blocks of a page, each with the text block that follows it.
-func stepsOf(page string) (steps []pageStep) {
+// pageSteps returns the sh blocks of a page, each with the text block that follows it.
+func pageSteps(page string) (steps []pageStep) {
 	for _, m := range regexp.MustCompile("(?s)```(sh|text)\n(.*?)```").FindAllStringSubmatch(page, -1) {
 		if m[1] == "sh" {
 			steps = append(steps, pageStep{commands: m[2]})
@@ -32,16 +32,15 @@ func stepsOf(page string) (steps []pageStep) {
 	return steps
 }
 
-// check demands each shown line in an output. A word with a digit stands for any word, and "..." for any text.
+// check demands each shown line in an output. "..." stands for any text, and a word with a digit for any word, unless
+// it names the image.
 func (s pageStep) check(output string) error {
 	for line := range strings.Lines(s.shown) {
 		words := strings.Fields(line)
 		for i, word := range words {
-			switch before, _, _ := strings.Cut(word, `"pause"`); {
+			switch {
 			case word == "...":
 				words[i] = ".*"
-			case before != word:
-				words[i] = regexp.QuoteMeta(before) + `\S+`
 			case strings.ContainsAny(word, "0123456789") && !strings.Contains(word, "disk0"):
 				words[i] = `\S+`
 			default:
@@ -162,7 +161,7 @@ func TestTutorial(t *testing.T) {
 	})
 	count := func(file, text string) int { return strings.Count(textOf(filepath.Join(folder, file)), text) }
 	turningPoint, turns := regexp.MustCompile(`mirror demote|kill -9|mirror resync|touch stop|rm -r`), 0
-	for _, step := range stepsOf(strings.NewReplacer(ports...).Replace(page)) {
+	for _, step := range pageSteps(strings.NewReplacer(ports...).Replace(page)) {
 		switch turningPoint.FindString(step.commands) {
 		case "":
 		case "rm -r":
