@@ -28,7 +28,7 @@ type advice struct {
 	root *cobra.Command
 
 	mu        sync.Mutex
-	known     *knownSites // nil until a command names a site
+	known     *knownSites // nil until it is needed
 	elsewhere []string    // the sites that commands with --only-at name
 }
 
@@ -47,16 +47,10 @@ func (a *advice) redirect(ctx context.Context, text string) string {
 		if !slices.ContainsFunc(a.root.Commands(), func(cmd *cobra.Command) bool { return cmd.Name() == command }) {
 			return ""
 		}
-		if at == (hints.Place{}) || at.URL == redact.URL(to.URL()) {
-			return a.cli.flagsOf(to)
+		if at == (hints.Place{}) || at.URL == redact.URL(to.URL()) || a.sites(ctx, to).here.IsHere(at) {
+			return a.flagsOf(ctx, to)
 		}
-		if a.known == nil {
-			a.known = a.cli.lookUpSites(ctx, to)
-		}
-		if a.known.here.IsHere(at) {
-			return a.cli.flagsOf(to)
-		}
-		flags, onlyAt := a.known.flagsFor(at)
+		flags, onlyAt := a.sites(ctx, to).flagsFor(at)
 		if onlyAt != "" && !slices.Contains(a.elsewhere, onlyAt) {
 			a.elsewhere = append(a.elsewhere, onlyAt)
 		}
@@ -88,15 +82,17 @@ func (a *advice) note() string {
 }
 
 // flagsOf returns the flags with which another command reaches this command's site, quoted for a shell.
-func (c *cli) flagsOf(to contexts.Context) string {
-	if to.Name != "" {
+func (a *advice) flagsOf(ctx context.Context, to contexts.Context) (flags string) {
+	switch {
+	case to.Name != "":
 		return hints.Words("--"+contextFlag, to.Name)
-	}
-	flags := hints.Place{URL: to.URL()}.Flags()
-	if c.site.urlFile != "" {
-		flags = hints.Words("--nats-url", "@"+absolute(c.site.urlFile))
-	} else if redact.URL(to.URL()) != to.URL() && !c.site.changed("nats-url") { // the password is not printed
-		flags = `--nats-url "$TIDEMARK_NATS_URL"`
+	case a.cli.site.urlFile != "":
+		flags = hints.Words("--nats-url", "@"+absolute(a.cli.site.urlFile))
+	case redact.URL(to.URL()) != to.URL(): // a password is not printed: the reader gives the address again
+		here := a.sites(ctx, to).here
+		flags = hints.Place{Site: here.NameOf(here.Site.Name, here.Site.UUID)}.Flags()
+	default:
+		flags = hints.Place{URL: to.URL()}.Flags()
 	}
 	if to.Creds != "" {
 		flags += " " + hints.Words("--creds", absolute(to.Creds))
@@ -104,7 +100,15 @@ func (c *cli) flagsOf(to contexts.Context) string {
 	if to.CA != "" {
 		flags += " " + hints.Words("--nats-ca", absolute(to.CA))
 	}
-	return flags
+	return strings.TrimSpace(flags)
+}
+
+// sites looks the sites up once. The caller holds a.mu.
+func (a *advice) sites(ctx context.Context, to contexts.Context) *knownSites {
+	if a.known == nil {
+		a.known = a.cli.lookUpSites(ctx, to)
+	}
+	return a.known
 }
 
 // knownSites is what identifies the site that a command names.

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
+
 	library "tidemark/client"
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/internal/auth/invite"
@@ -258,6 +260,24 @@ func TestPrintedCommandsWorkWithASharedKey(t *testing.T) {
 
 	u.must(east + u.await(east+"tidemark status -o json", `^ +"(tidemark .* # keeps the history of east)"`))
 	u.await(west+"tidemark image meta get vms/a/disk by", `^east$`)
+}
+
+// The password is not printed, so the address has to come from the variable.
+func TestPrintedCommandsWorkWithAPassword(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	u := shellUser{t, t.TempDir()}
+	url := strings.Replace(startOutside(t, false, &server.User{Username: "ann", Password: "s3cret"}).ClientURL(), "//", "//ann:s3cret@", 1)
+	startServe(t, "--data", t.TempDir(), "--site", "east", "--nats-url", url, "--durability", "relaxed")
+	export := "export TIDEMARK_NATS_URL=" + url + "; "
+	u.must(export + "tidemark pool create vms && tidemark image create vms/a/disk --size 1MiB")
+	for _, start := range []string{export + "tidemark", "tidemark --nats-url " + url} {
+		line := u.await(start+" client evict vms/a nobody 2>&1", "see `(tidemark .*)`")
+		if strings.Contains(line, "s3cret") || !strings.Contains(line, "east") {
+			t.Errorf("%s advises %s", start, line)
+		}
+		u.must(export + "line=" + hints.Words(line) + "; $line")
+	}
 }
 
 func TestAPeerWithItsOwnAuthorityIsNotNamedByItsAddress(t *testing.T) {
