@@ -306,9 +306,10 @@ func (c *commandLine) check(t *testing.T, words []string) string {
 func commandsIn(lines []string) [][]string {
 	var all [][]string
 	separators := regexp.MustCompile(`\|\||&&|[|;&]|\s#`)
+	redirection := regexp.MustCompile(` 2?>>? `)
 	for _, line := range lines {
 		for _, part := range separators.Split(line, -1) {
-			part, _, _ = strings.Cut(part, " > ")
+			part = redirection.Split(part, 2)[0]
 			part = strings.Replace(strings.TrimSpace(part), "go run -v ./cmd/tidemark", "tidemark", 1)
 			words := strings.Fields(part)
 			for len(words) > 0 && strings.Contains(words[0], "=") { // environment
