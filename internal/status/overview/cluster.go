@@ -155,32 +155,49 @@ func (row Row) clientWarnings() (found []Warning) {
 	}
 	for _, a := range order {
 		clients := alike[a]
-		subject, commands := "client", make([]string, len(clients))
+		subject := "client"
 		if len(clients) > 1 {
 			subject = fmt.Sprint(len(clients), " clients")
 		}
-		for i, c := range clients { // without a client the command would affect other clients too
-			commands[i] = hints.Command("client", a.verb, row.Directory, c.ID.String())
-		}
-		found = append(found, row.warning(a.condition, a.hintPrefix+inTurn(commands), "%s %s: %s", subject, a.what, describeClients(clients)))
+		found = append(found, row.warning(a.condition, a.hint(row.Directory, clients), "%s %s: %s", subject, a.what, describeClients(clients)))
 	}
 	return found
 }
 
 // absence is the warning for a client that is not served. Its hint is hintPrefix followed by the command `client VERB`.
+// A client that is evicted and still runs has no verb: if it were cleared it would join again, and be evicted again.
 type absence struct {
 	condition              condition.Name
 	what, hintPrefix, verb string
+}
+
+func (a absence) hint(directory string, clients []api.KnownClient) string {
+	var commands []string
+	for _, c := range clients {
+		if a.verb != "" { // without a client the command would affect other clients too
+			commands = append(commands, hints.Command("client", a.verb, directory, c.ID.String()))
+			continue
+		}
+		for _, image := range c.EvictedFrom {
+			commands = append(commands, hints.Command("client", "clear", imagePath(directory, image)))
+		}
+	}
+	if a.verb == "" && len(commands) > 0 {
+		return a.hintPrefix + Or + "stop them and accept the loss: " + inTurn(commands)
+	}
+	return a.hintPrefix + inTurn(commands)
 }
 
 func absenceOf(c api.KnownClient) absence {
 	const start = "start it" + Or + "if it is gone for good: "
 	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
 	switch {
+	case c.State == api.ClientEvicted && c.Refused > 0 && c.SecondsAway == 0:
+		return absence{condition.WritesRefused, "evicted, with refused writes", "look at the conflict image, then restart its guests", ""}
 	case c.State == api.ClientEvicted && c.Refused > 0:
 		return absence{condition.WritesRefused, "evicted, with refused writes", "look at the conflict image, then: ", "clear"}
 	case c.State == api.ClientEvicted && c.SecondsAway == 0:
-		return absence{condition.ClientEvicted, "evicted, and still running", "have its guests reopen their images" + Or, "clear"}
+		return absence{condition.ClientEvicted, "evicted, and still running", "restart its guests", ""}
 	case c.State == api.ClientEvicted:
 		return absence{condition.ClientAway, "evicted", "if it is gone for good: ", "clear"}
 	case hasWrites:

@@ -97,7 +97,6 @@ func TestAbsentClientWarnsOnlyIfSomethingIsAtStake(t *testing.T) {
 		"missed a recovery":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Gap: &api.Gap{}}, Busy, "evict"},
 		"stale":              {api.KnownClient{State: api.ClientStale, SecondsAway: 9}, Noted, "clear"},
 		"evicted and away":   {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9}, Noted, "clear"},
-		"evicted and there":  {api.KnownClient{State: api.ClientEvicted}, Lagging, "clear"},
 		"its writes refused": {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9, Refused: 1}, Lagging, "clear"},
 	} {
 		c.client.ID = 7
@@ -133,5 +132,22 @@ func TestRemovedNodeIsNotToBeStarted(t *testing.T) {
 	}
 	if len(found) != 2 {
 		t.Errorf("%+v", found)
+	}
+}
+
+// To clear the client itself would end no guest's errors, and it would send its refused writes again.
+func TestEvictedClientThatRunsHasItsImagesCleared(t *testing.T) {
+	const advice = "restart its guests, or stop them and accept the loss: tidemark client clear vms/a/x && tidemark client clear vms/a/y"
+	for want, c := range map[string]api.KnownClient{
+		"restart its guests": {},
+		advice:               {EvictedFrom: []string{"x", "y"}},
+		"look at the conflict image, then " + advice: {EvictedFrom: []string{"x", "y"}, Refused: 1},
+	} {
+		row := Row{Mirror: Mirror{Directory: "vms/a"}}
+		c.State = api.ClientEvicted
+		row.AbsentClients = []api.KnownClient{c}
+		if got := row.clientWarnings(); len(got) != 1 || got[0].Rank != Lagging || got[0].Do != want {
+			t.Errorf("want %q: %+v", want, got)
+		}
 	}
 }
