@@ -185,7 +185,7 @@ groups:
         labels: { severity: critical, condition: gateway_loss }
         annotations:
           summary: "the gateway at {{ $labels.instance }} has lost writes of {{ $value }} images, whose guests get errors"
-          description: "Check the guests' file systems, then run `tidemark client clear`."
+          description: "Stop the guests, run `tidemark client clear` for each image, and check their file systems when they start."
           runbook: docs/MONITORING.md#alerts
       - alert: GatewayRefused
         expr: tidemark_gateway_site_state{state=~"key_refused|certificate_refused"} == 1
@@ -604,7 +604,7 @@ groups:
         labels: { severity: warning, condition: client_evicted }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a running gateway was evicted from an image, so its guest gets errors"
-          description: "Have the guest reopen the image, or run `tidemark client clear`."
+          description: "Restart the guest, or stop it and run `tidemark client clear` for the image."
           runbook: docs/MONITORING.md#alerts
       - alert: WritesRefused
         expr: |-
@@ -614,7 +614,7 @@ groups:
         labels: { severity: warning, condition: writes_refused }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: writes of a gateway or a soft master were refused, and kept in a conflict image"
-          description: "Copy what you need from the conflict image, then remove it and clear the client."
+          description: "Copy what you need from the conflict image, remove it, and follow the advice of `tidemark status`."
           runbook: docs/MONITORING.md#alerts
       - alert: ConflictImage
         expr: |-
@@ -634,7 +634,7 @@ groups:
         labels: { severity: warning, condition: client_refused }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway cannot use another of its sites, so its guests would not survive a fail-over"
-          description: "Give the gateway a key and the authority of that site. Its log has the cause."
+          description: "Let the gateway reach that site, with its key and its authority. The gateway's log has the cause."
           runbook: docs/MONITORING.md#alerts
       - alert: ClientAway
         expr: |-

@@ -64,10 +64,8 @@ type SiteStatus struct {
 }
 
 // Sites returns the state of each site, in the order of [Config.Sites]. It does not block.
-func (c *Client) Sites() []SiteStatus { return c.siteStatus() }
-
-func (env *clientEnv) siteStatus() (all []SiteStatus) {
-	for _, s := range env.sites {
+func (c *Client) Sites() (all []SiteStatus) {
+	for _, s := range c.sites {
 		state, _ := s.status()
 		all = append(all, SiteStatus{redact.URL(s.URL), state})
 	}
@@ -78,7 +76,7 @@ func (env *clientEnv) siteStatus() (all []SiteStatus) {
 type site struct {
 	Site
 	logger  *slog.Logger
-	changed *wait.Signal // notified when a refusal begins or ends
+	changed *wait.Signal // notified when an attempt ends differently from the last
 	conn    atomic.Pointer[nats.Conn]
 	lost    wait.Signal // notified when the connection is lost
 	// rejection is the last authorization error that conn has met, perhaps at a server that URL does not name.
@@ -243,9 +241,7 @@ func (s *site) record(err error, now time.Time) {
 	case CertificateRefused:
 		log.Error("a site's certificate is refused: its directories cannot be served, also after a fail-over", "error", err, "advice", s.remedy(err))
 	}
-	if state.Refused() || was.Refused() {
-		s.changed.Notify()
-	}
+	s.changed.Notify()
 }
 
 // status returns the state, and why the last attempt failed.

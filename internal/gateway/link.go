@@ -40,7 +40,7 @@ type clientEnv struct {
 	data      string
 	logger    *slog.Logger
 	losses    *loss.Tracker // nil unless it is a gateway
-	// refusalsChanged is notified when a site begins or ceases to refuse the client.
+	// refusalsChanged is notified when the client begins or ceases to be able to use a site.
 	refusalsChanged *wait.Signal
 }
 

@@ -13,8 +13,9 @@ type SiteReport struct {
 	Refused     []RefusedSite   `json:"refused"`
 }
 
-// RefusedSite is a site that refuses a client's key or, if Certificate is set, whose certificate the client refuses.
+// RefusedSite is a site that a client cannot use. Unless a field gives another cause, it refuses the client's key.
 type RefusedSite struct {
-	URL         string `json:"url"` // without secrets
-	Certificate bool   `json:"certificate,omitempty"`
+	URL         string `json:"url"`                   // without secrets
+	Certificate bool   `json:"certificate,omitempty"` // the client refuses its certificate
+	Unreachable bool   `json:"unreachable,omitempty"`
 }

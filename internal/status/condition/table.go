@@ -66,7 +66,8 @@ const (
 	ClientAway    Name = "client_away"
 )
 
-// The conditions that the site cannot report.
+// The conditions that a site cannot report. What it can know of a gateway's, it reports as one of the above: a loss as
+// ClientEvicted or WritesRefused, and a site that is cut off or refused as ClientAway, ClientAwaited or ClientRefused.
 const (
 	ProcessDown    Name = "process_down"
 	GatewayLoss    Name = "gateway_loss"
@@ -255,11 +256,11 @@ func clientRows() []Condition {
 	}, {
 		Name: ClientEvicted, Rank: Lagging, From: Hosts, Alert: "ClientEvicted", For: time.Minute,
 		Summary: "a running gateway was evicted from an image, so its guest gets errors",
-		Do:      "Have the guest reopen the image, or run `tidemark client clear`.",
+		Do:      "Restart the guest, or stop it and run `tidemark client clear` for the image.",
 	}, {
 		Name: WritesRefused, Rank: Lagging, From: Hosts, Alert: "WritesRefused",
 		Summary: "writes of a gateway or a soft master were refused, and kept in a conflict image",
-		Do:      "Copy what you need from the conflict image, then remove it and clear the client.",
+		Do:      "Copy what you need from the conflict image, remove it, and follow the advice of `tidemark status`.",
 	}, {
 		Name: ConflictImage, Rank: Lagging, From: Hosts, Alert: "ConflictImage", For: time.Minute, Overlaps: []string{"WritesRefused"},
 		Summary: "a conflict image holds writes that its image lacks",
@@ -267,7 +268,7 @@ func clientRows() []Condition {
 	}, {
 		Name: ClientRefused, Rank: Lagging, From: Hosts, Alert: "ClientRefused", For: 5 * time.Minute,
 		Summary: "a gateway cannot use another of its sites, so its guests would not survive a fail-over",
-		Do:      "Give the gateway a key and the authority of that site. Its log has the cause.",
+		Do:      "Let the gateway reach that site, with its key and its authority. The gateway's log has the cause.",
 	}, {
 		Name: ClientAway, Rank: Noted, From: Hosts, Alert: "ClientAway", For: 24 * time.Hour,
 		Summary: "a gateway is away, and holds no writes",
@@ -283,7 +284,7 @@ func processRows() []Condition {
 	}, {
 		Name: GatewayLoss, Rank: Grave, From: Scrapes, Alert: "GatewayLoss",
 		Summary: "a gateway has lost writes, so its guests get errors",
-		Do:      "Check the guests' file systems, then run `tidemark client clear`.",
+		Do:      "Stop the guests, run `tidemark client clear` for each image, and check their file systems when they start.",
 	}, {
 		Name: GatewayRefused, Rank: Broken, From: Scrapes, Alert: "GatewayRefused", For: time.Minute,
 		Summary: "a site refuses a gateway's key, or the gateway refuses the site's certificate",

@@ -11,12 +11,16 @@ import (
 )
 
 // refusedSiteWarnings reports the connected clients that could not follow a fail-over, with one warning for each site
-// and cause.
+// and cause. A site that they cannot reach is left out while a replica is silent or missing: that is most likely the
+// same cause, and is reported once for all directories.
 func (row Row) refusedSiteWarnings() (found []Warning) {
+	unfollowed := row.Missing() || slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaSilent })
 	alike := map[api.RefusedSite][]api.KnownClient{}
 	for _, c := range row.RefusedClients {
 		for _, site := range c.RefusedSites {
-			alike[site] = append(alike[site], c)
+			if !site.Unreachable || !unfollowed {
+				alike[site] = append(alike[site], c)
+			}
 		}
 	}
 	byText := func(a, b api.RefusedSite) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) }
@@ -24,6 +28,8 @@ func (row Row) refusedSiteWarnings() (found []Warning) {
 		cause, do := "it refuses their key", "give them a gateway's key of that site: their logs say how"
 		if site.Certificate {
 			cause, do = "they refuse its certificate", "give them the authority of that site, or renew its certificate: their logs have the cause"
+		} else if site.Unreachable {
+			cause, do = "they cannot reach it", "check that site, and the network between them: their logs have the cause"
 		}
 		found = append(found, row.warning(condition.ClientRefused, do,
 			"clients cannot follow a fail-over to %s, because %s: %s", site.URL, cause, describeClients(alike[site])))

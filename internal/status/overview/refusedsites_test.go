@@ -23,3 +23,14 @@ func TestClientsThatASiteRefusesShareAWarning(t *testing.T) {
 		t.Errorf("the warnings are %q", texts)
 	}
 }
+
+func TestSiteThatClientsCannotReachIsReportedUnlessItsReplicaIs(t *testing.T) {
+	for state, want := range map[api.ReplicaState]int{api.ReplicaFollowing: 1, api.ReplicaSilent: 0} {
+		var row Row
+		row.Replicas = []api.Replica{{Site: "west", State: state}}
+		row.RefusedClients = []api.KnownClient{{ID: 1, RefusedSites: []api.RefusedSite{{URL: "tls://west:4222", Unreachable: true}}}}
+		if got := row.refusedSiteWarnings(); len(got) != want || want > 0 && !strings.Contains(got[0].Message, "they cannot reach it") {
+			t.Errorf("with a replica that is %s: %+v", state, got)
+		}
+	}
+}

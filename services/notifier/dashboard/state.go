@@ -61,7 +61,7 @@ func (r *row) clients() (all []api.ClientSummary) {
 // The states that are shown for a connected client that has a problem.
 const (
 	clientPartlyEvicted = "partly evicted"
-	clientRefused       = "refused by a site"
+	clientRefused       = "cannot use a site"
 )
 
 // clientState returns the state to show for one of the directory's clients.
