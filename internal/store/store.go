@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/bits"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -112,7 +113,12 @@ func (st *Store) Tags() []events.TagClaimed {
 // Strays returns the files in the layers' folder that the metadata do not name, but that may hold the newest data of
 // images. Either the metadata are older than the files, or power was lost just before a checkpoint named them. They
 // stay until an operator deletes them, or restores metadata that name them.
-func (st *Store) Strays() []string { return slices.Clone(st.files.strays) }
+func (st *Store) Strays() []string {
+	return slices.DeleteFunc(slices.Clone(st.files.strays), func(name string) bool {
+		there, err := st.files.Exists(filepath.Join(st.files.dir, layersFolder, name))
+		return err == nil && !there // an operator has deleted it since the store was opened
+	})
+}
 
 // Markers returns the store's safe and due markers.
 func (st *Store) Markers() *Markers { return st.markers }
