@@ -25,11 +25,15 @@
 //	harness_proxy    a faultlink between sites, which can be cut, stalled and slowed down
 //	harness_network  a link between network namespaces, packet by packet (Linux, root)
 //	harness_browser  a headless Chromium with one page
+//	harness_conditions   an observer that finds a condition in status, the dashboard, the metrics, an alert and LIFECYCLE
 //	harness_stores   what earlier versions stored, unpacked and served
 //	harness_released the releases, built from the repository's history
 //	harness_tool     programs that are not ours: qemu-img, nbdcopy, fio
 //	harness_poll     waits with a deadline
 //	harness_main     builds the program under test, and sets how many tests run at a time
+//
+// The tests in conditions*_test.go raise each condition of package condition by a real cause.
+// TestEveryConditionIsRaised fails if one has no such test.
 //
 // Nothing sleeps: every wait is for an observable condition, with a deadline. The
 // processes run with the race detector when the tests do; a data race, a panic or a

@@ -1,0 +1,52 @@
+//go:build long
+
+package e2e_test
+
+import (
+	"testing"
+
+	"tidemark/internal/status/condition"
+)
+
+// A node comes back from a backup, and with another failure timeout.
+func TestConditionsOfAnOlderNode(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	c := newCluster(t, "east", "--failure-timeout", "4s")
+	c.startWithImage()
+	n3 := c.nodes[2]
+	o := observe(t, c.nodes[0])
+	c.awaitWhole(clusterDirectory)
+	n3.terminate()
+	restore := n3.backUp(t)
+	c.start(n3)
+	n3.terminate()
+	restore()
+	n3.flags = append(n3.flags, "--failure-timeout", "5s")
+	c.start(n3)
+	o.expect(condition.OldStore, "n3")
+	o.expect(condition.TimeoutsDiffer, "site")
+
+	c.awaitWhole(clusterDirectory)
+	removeAll(t, o.folderOf(condition.OldStore))
+	o.expectEnded(condition.OldStore, "n3")
+	n3.terminate()
+	n3.flags = append(n3.flags, "--failure-timeout", "4s")
+	c.start(n3)
+	o.expectEnded(condition.TimeoutsDiffer, "site")
+}
+
+// The site goes on from an older data folder while the only node with a flushed block is away.
+func TestConditionOfStrandedWrites(t *testing.T) {
+	monitorQuickly(t)
+	c, restore := loseMajority(t, false)
+	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	restore()
+	n1.removeStampFile()
+	c.start(n1, n3)
+	c.owner(clusterImage, n1, n3)
+	c.start(n2)
+	o := observe(t, n3)
+	o.expect(condition.WritesStranded, "n2")
+	o.expect(condition.WritesStranded, clusterDirectory)
+}

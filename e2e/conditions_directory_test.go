@@ -1,0 +1,127 @@
+//go:build long
+
+package e2e_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/status/condition"
+	"tidemark/services/journal"
+)
+
+// cutLayers empties the layer files of a directory's copy, as a faulty file system may.
+func (s *site) cutLayers(dir string) {
+	s.t.Helper()
+	layers, err := filepath.Glob(filepath.Join(s.data(), "replicas", s.idOf(dir), "layers", "*.img"))
+	if err != nil || len(layers) == 0 {
+		s.t.Fatal("no layers", err)
+	}
+	for _, file := range layers {
+		if err := os.Truncate(file, 0); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+}
+
+// writtenPair returns two sites with the content of vms/a/disk in their layer files.
+func writtenPair(t *testing.T) (east, west *site) {
+	t.Helper()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ReplicaSilence = journal.DefaultTimeouts().ReplicaSilence })
+	east, west = pair(t)
+	east.createImage("vms/a/disk", "1MiB")
+	east.put("vms/a/disk", 0, incompressible(64<<10))
+	west.must("mirror", "add", "vms/a")
+	awaitLevel(t, east, west, "vms/a")
+	return east, west
+}
+
+// A primary cannot read a block, and a replica cannot apply a write to a part of one.
+func TestConditionsOfDamagedLayers(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	east, west := writtenPair(t)
+	o := observe(t, east)
+	east.cutLayers("vms/a")
+	conn := east.dial("vms/a/disk")
+	if err := conn.ReadAt(t.Context(), make([]byte, 4096), 0); err == nil {
+		t.Fatal("a block that is gone was read")
+	}
+	hangUp(conn)
+	o.expect(condition.ImageUnreadable, "vms/a")
+	obey(t, advised(t, east, "vms/a"))
+	o = observe(t, east) // ten minutes later: for so long the alert reports the failed read
+	o.expectEnded(condition.ImageUnreadable, "vms/a")
+
+	o = observe(t, west)
+	east.must("snap", "create", "vms/a/disk@s")
+	awaitLevel(t, east, west, "vms/a")
+	west.cutLayers("vms/a")
+	east.put("vms/a/disk", 512, incompressible(512))
+	o.expect(condition.ImageQuarantined, "vms/a")
+	obey(t, advised(t, west, "vms/a"))
+	o.expectEnded(condition.ImageQuarantined, "vms/a")
+}
+
+// A copy of a replica's data folder is started beside it.
+func TestConditionOfADuplicateReplica(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	east, west := writtenPair(t)
+	o, twin := observe(t, east), newSite(t, "west")
+	west.terminate()
+	runTool(t, "", "cp", "-a", "--sparse=always", west.data(), twin.data())
+	west.start()
+	twin.start()
+	await(t, waitTimeout, "both copies have reported", func() error {
+		east.mark("vms/a", 1)
+		return unless(len(east.lifecycle("duplicated")) > 0, "no event yet")
+	})
+	o.expect(condition.DirectoryError, "vms/a")
+}
+
+// A copy has a layer file that only newer metadata can know.
+func TestConditionOfStrayFiles(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	s := startSite(t, "east")
+	s.createImage("vms/a/disk", "1MiB")
+	stray := filepath.Join(s.data(), "replicas", s.idOf("vms/a"), "layers", "99.img")
+	s.terminate()
+	if err := os.WriteFile(stray, incompressible(4096), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.start()
+	o := observe(t, s)
+	o.expect(condition.StrayFiles, "vms/a")
+	removeAll(t, stray+".stray")
+	o.expectEnded(condition.StrayFiles, "vms/a")
+}
+
+func TestConditionsOfADirectoryWithoutANode(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	s, owner := fencedSite(t)
+	s.createImage("vms/a/disk", "1MiB")
+	o := observe(t, s)
+	owner.stop(t)
+	o.expect(condition.DirectoryStalled, "vms/a")
+	s.serve("owner", "--services", "journal", "--nats-url", s.url(), "--nbd", "unix:"+s.socket, "--http", "").awaitReady(t)
+	o.expectEnded(condition.DirectoryStalled, "vms/a")
+}
+
+// A directory is to have a copy for which no node runs.
+func TestConditionOfACopyWithoutANode(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	s := newNodes(t, "east", "spare")
+	s.createImage("vms/a/disk", "1MiB")
+	o := observe(t, s.site)
+	s.parts["spare"].stop(t)
+	s.must("cluster", "set", "vms/a", "--slaves", "1")
+	o.expect(condition.DirectoryMoving, "vms/a")
+	s.must("cluster", "set", "vms/a", "--slaves", "0")
+	o.expectEnded(condition.DirectoryMoving, "vms/a")
+}
