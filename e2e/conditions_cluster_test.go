@@ -50,3 +50,21 @@ func TestConditionOfStrandedWrites(t *testing.T) {
 	o.expect(condition.WritesStranded, "n2")
 	o.expect(condition.WritesStranded, clusterDirectory)
 }
+
+// A node's NATS server can store nothing, while the others go on.
+func TestConditionOfAServerThatCannotStore(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	c := newCluster(t, "east")
+	for _, n := range c.nodes {
+		n.onDisk("200")
+	}
+	c.startWithImage()
+	owner := c.owner(clusterImage, c.nodes...)
+	o, full := observe(t, owner), c.but(owner)[0]
+	hog := full.fillDisk()
+	c.flushBlock(c.but(full)...)
+	o.expect(condition.ServerNotVoting, full.node())
+	removeAll(t, hog)
+	o.expectEnded(condition.ServerNotVoting, full.node())
+}
