@@ -11,7 +11,7 @@ import (
 	"tidemark/services/journal"
 )
 
-// observeRemote starts a gateway behind a link, and observes its site. Prometheus scrapes both.
+// observeRemote starts a gateway that reaches its site over a link, and observes that site. Prometheus scrapes both.
 func observeRemote(t *testing.T, flags ...string) (*remote, *observer) {
 	t.Helper()
 	monitorEagerly(t)

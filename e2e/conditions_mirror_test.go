@@ -109,7 +109,7 @@ func TestConditionsOfASynchronousDirectory(t *testing.T) {
 func TestConditionsOfAPeer(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
-	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.ContactLost = time.Second })
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.ContactLost, to.Hello = time.Second, time.Second })
 	east, west, wire := linkedPair(t)
 	atEast, atWest := observe(t, east), observe(t, west)
 	wire.Cut()
@@ -125,7 +125,7 @@ func TestConditionsOfAPeer(t *testing.T) {
 	atEast.expectEnded(condition.MirroringEnded, "pool vms")
 }
 
-// The old primary gives up its history, and keeps what it wrote until somebody has looked at it.
+// The old primary gives up its history, and keeps what it wrote until the operator has looked at it.
 func TestConditionsOfAResolvedSplitBrain(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)

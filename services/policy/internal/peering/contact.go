@@ -18,15 +18,12 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
+	"tidemark/services/policy/internal/timeouts"
 )
 
-const (
-	// helloInterval is the approximate interval between hellos to a reachable peer.
-	helloInterval = time.Minute
-	// reverseCheckDelay is the delay before the next hello to a peer that has not yet determined whether it reaches this
-	// site.
-	reverseCheckDelay = 5 * time.Second
-)
+// reverseCheckDelay is the delay before the next hello to a peer that has not yet determined whether it reaches this
+// site.
+const reverseCheckDelay = 5 * time.Second
 
 // contact is the known reachability of a peer, in both directions.
 type contact struct {
@@ -48,7 +45,7 @@ type contact struct {
 //
 //	unknown ──reached──► reachable ──fails for Timeouts.ContactLost: a failure──► unreachable ──reached: a recovery──► reachable
 //	unknown ──fails for Timeouts.ContactLost: a failure──► unreachable
-func (c *contact) recordAttempt(err error, at time.Time, lostAfter time.Duration) time.Duration {
+func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) time.Duration {
 	if err == nil {
 		if c.State == api.Unreachable {
 			c.Recoveries++
@@ -57,22 +54,22 @@ func (c *contact) recordAttempt(err error, at time.Time, lostAfter time.Duration
 		c.Error, c.failingSince, c.tries = "", time.Time{}, 0
 		switch {
 		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
-			return retryDelay(c.unanswered, helloInterval)
+			return retryDelay(c.unanswered, to.Hello)
 		case c.reverse == api.ContactUnknown:
 			return reverseCheckDelay
 		}
-		return helloInterval
+		return to.Hello
 	}
 	if c.failingSince.IsZero() {
 		c.failingSince = at
 	}
-	if c.State != api.Unreachable && at.Sub(c.failingSince) >= lostAfter {
+	if c.State != api.Unreachable && at.Sub(c.failingSince) >= to.ContactLost {
 		c.Failures++
 		c.setState(api.Unreachable, at)
 	}
 	c.Error = peers.Cause(err)
 	c.tries++
-	return retryDelay(c.tries, helloInterval)
+	return retryDelay(c.tries, to.Hello)
 }
 
 // retryDelay returns the delay after a number of failed attempts.

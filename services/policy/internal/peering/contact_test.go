@@ -27,16 +27,16 @@ func TestContactIsCounted(t *testing.T) {
 		next                 time.Duration
 	}{
 		{0, down, api.ContactUnknown, 0, 0, time.Second}, // as while a new peer is being admitted
-		{time.Second, nil, api.Reachable, 0, 0, helloInterval},
+		{time.Second, nil, api.Reachable, 0, 0, time.Minute},
 		{time.Minute, down, api.Reachable, 0, 0, time.Second},
 		{timeouts.Default().ContactLost, down, api.Unreachable, 1, 0, 2 * time.Second},
 		{time.Minute, down, api.Unreachable, 1, 0, 4 * time.Second},
-		{time.Minute, nil, api.Reachable, 1, 1, helloInterval},
-		{time.Minute, nil, api.Reachable, 1, 1, helloInterval},
+		{time.Minute, nil, api.Reachable, 1, 1, time.Minute},
+		{time.Minute, nil, api.Reachable, 1, 1, time.Minute},
 	} {
 		at = at.Add(step.after)
 		c := known.update(peer, func(c *contact) {
-			if next := c.recordAttempt(step.err, at, timeouts.Default().ContactLost); next != step.next {
+			if next := c.recordAttempt(step.err, at, timeouts.Default()); next != step.next {
 				t.Errorf("%+v: next after %s", step, next)
 			}
 		})

@@ -148,7 +148,7 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 	if first {
 		err := m.visit(ctx, r, true)
 		c = all.update(r.Peer, func(c *contact) {
-			_, c.answering = c.recordAttempt(err, statelog.Now().Time(), m.timeouts.ContactLost), false
+			_, c.answering = c.recordAttempt(err, statelog.Now().Time(), m.timeouts), false
 		})
 	}
 	return c.State, r.Peer.URL, c.Error

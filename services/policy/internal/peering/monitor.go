@@ -95,7 +95,7 @@ func (m *Monitor) monitorPeer(ctx context.Context, site string) {
 			leaveAttempts = 0
 			err := m.visit(ctx, r, false)
 			m.logVisit(r, err)
-			m.contacts.update(r.Peer, func(c *contact) { delay = c.recordAttempt(err, time.Now(), m.timeouts.ContactLost) })
+			m.contacts.update(r.Peer, func(c *contact) { delay = c.recordAttempt(err, time.Now(), m.timeouts) })
 		}
 		m.awaitChange(ctx, r, jittered(delay))
 	}

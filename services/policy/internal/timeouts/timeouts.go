@@ -47,6 +47,8 @@ type Timeouts struct {
 	// ContactLost is how long hellos must fail before contact counts as lost. It allows for a site that restarts or admits
 	// a new peer.
 	ContactLost time.Duration `expires:"normally"`
+	// Hello is the approximate interval between hellos to a reachable peer.
+	Hello time.Duration `expires:"normally"`
 	// List bounds the request to a peer for all its directories of a pool.
 	List time.Duration `expires:"normally"`
 	// Survey is how long a command waits for the lists of all peers. It is shorter than the caller's own timeout.
@@ -73,6 +75,7 @@ func Default() Timeouts {
 		Visit:         15 * time.Second,
 		ReturnVisit:   8 * time.Second,
 		ContactLost:   5 * time.Second,
+		Hello:         time.Minute,
 		List:          15 * time.Second,
 		Survey:        20 * time.Second,
 	}
