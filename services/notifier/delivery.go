@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/bits"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -177,10 +178,7 @@ func (s *Service) parseReply(r Request, body []byte) (events.Fact, error) {
 }
 
 func shorten(s string) string {
-	if len(s) > messageBytesMax {
-		return s[:messageBytesMax]
-	}
-	return s
+	return strings.ToValidUTF8(s[:min(len(s), messageBytesMax)], "")
 }
 
 const messageBytesMax = 1 << 10

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"time"
 
@@ -210,8 +211,5 @@ func (w *worker) abandon(ctx context.Context, tries uint64, l letter, o Outcome)
 }
 
 func shorten(s string) string {
-	if len(s) > errorBytesMax {
-		return s[:errorBytesMax]
-	}
-	return s
+	return strings.ToValidUTF8(s[:min(len(s), errorBytesMax)], "")
 }

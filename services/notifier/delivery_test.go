@@ -1,0 +1,13 @@
+package notifier
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestShortenCutsNoCharacter(t *testing.T) {
+	fits := strings.Repeat("a", messageBytesMax-1)
+	if got := shorten(fits + "ä"); got != fits {
+		t.Errorf("it ends with %q", strings.TrimPrefix(got, fits))
+	}
+}
