@@ -92,7 +92,7 @@ func TestAttention(t *testing.T) {
 		},
 		"more than the target": {
 			with(line("replaying", ""), func(l *Row) { l.TargetRPO, l.Lag = 1, api.Lag{Entries: 1, Bytes: 1, Seconds: 2} }),
-			[]want{{4, "lagging: 2s behind its primary (1 entries, 1B)", "tidemark mirror status vms/a"}},
+			[]want{{4, "lagging: 2s behind its primary (1 entry, 1B)", "tidemark mirror status vms/a"}},
 		},
 		"a full disk": {
 			with(line("stalled", "5 entries behind, and nothing is applied"), func(l *Row) {

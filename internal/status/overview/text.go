@@ -34,12 +34,20 @@ func Seconds(s float64) string {
 	return time.Duration(s * float64(time.Second)).Round(100 * time.Millisecond).String()
 }
 
+// Entries formats a number of entries.
+func Entries(n uint64) string {
+	if n == 1 {
+		return "1 entry"
+	}
+	return strconv.FormatUint(n, 10) + " entries"
+}
+
 // LagText formats a copy's lag.
 func LagText(l api.Lag) string {
 	if l.Entries == 0 {
 		return "0"
 	}
-	line := strconv.FormatUint(l.Entries, 10) + " entries, " + Size(l.Bytes)
+	line := Entries(l.Entries) + ", " + Size(l.Bytes)
 	if l.Left > 0 {
 		line += pace(l.Rate, l.Left)
 	}
@@ -83,8 +91,8 @@ func DivergedAt(s *api.Split) string {
 
 // splitError describes a primary's split brain in one line.
 func splitError(s *api.Split) string {
-	return fmt.Sprintf("split brain with site %s, diverged %s: %d entries since then here, %d there",
-		s.Peer, DivergedAt(s), s.Ours.Entries, s.Theirs.Entries)
+	return fmt.Sprintf("split brain with site %s, diverged %s: %s since then here, %d there",
+		s.Peer, DivergedAt(s), Entries(s.Ours.Entries), s.Theirs.Entries)
 }
 
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }

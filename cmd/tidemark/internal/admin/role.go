@@ -77,8 +77,8 @@ func (l Loss) String() string {
 	if !l.Known {
 		return "forced: gives up what the other site has logged and this one has not; how much is not known here"
 	}
-	return fmt.Sprintf("forced: gives up %d entries (%s, %s) that site %s had logged when last heard %s ago",
-		l.Entries, overview.Size(l.Bytes), overview.Seconds(l.Seconds), l.Site, overview.Seconds(l.Heard))
+	return fmt.Sprintf("forced: gives up %s (%s, %s) that site %s had logged when last heard %s ago",
+		overview.Entries(l.Entries), overview.Size(l.Bytes), overview.Seconds(l.Seconds), l.Site, overview.Seconds(l.Heard))
 }
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
@@ -122,8 +122,9 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
 	sessions, _ := CallHost[[]api.Session](ctx, c, d, api.SessionList, api.Nothing{}) // notes are best effort
+	clients, _ := CallHost[[]api.KnownClient](ctx, c, d, api.ClientList, api.Nothing{})
 	names := map[bool][]string{}
-	for _, one := range sessions {
+	for _, one := range withoutAbsent(sessions, clients) {
 		names[one.Gateway] = append(names[one.Gateway], one.Client+" on "+one.Image)
 	}
 	if direct := names[false]; len(direct) > 0 {
@@ -138,6 +139,19 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+back+"` takes it back (with --force while a peer cannot be reached)")
 	}
 	return notes
+}
+
+// withoutAbsent removes the sessions of gateways that are away. A primary that returns after a fail-over still lists
+// those that another site serves by now.
+func withoutAbsent(sessions []api.Session, clients []api.KnownClient) []api.Session {
+	connected := map[string]bool{} // several clients may have one name
+	for _, c := range clients {
+		connected[c.Name] = connected[c.Name] || c.SecondsAway == 0
+	}
+	return slices.DeleteFunc(sessions, func(s api.Session) bool {
+		isConnected, known := connected[s.Client]
+		return s.Gateway && known && !isConnected
+	})
 }
 
 // hasRemoteReplica reports whether a primary has a replica at another site that will receive its demotion.
