@@ -271,7 +271,11 @@ func jobProgress(job api.Job) string {
 	if job.End == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%d%% of %s", min(job.Cur, job.End)*100/job.End, overview.Size(job.End))
+	percent := fmt.Sprintf("%d%%", min(job.Cur, job.End)*100/job.End)
+	if job.End == 1 { // a job that has no data to copy, or whose size is not known yet
+		return percent
+	}
+	return percent + " of " + overview.Size(job.End)
 }
 
 func jobBandwidth(job api.Job) string {

@@ -469,7 +469,7 @@ func resetLossText(l api.JournalLost) string {
 		parts = append(parts, fmt.Sprintf("gives up what was written after %v, up to %v at least: the images continue like disks that lost power there", l.After, l.Until))
 	}
 	if l.Messages > 0 {
-		parts = append(parts, fmt.Sprintf("takes %s of history, since %s, out of the journal", overview.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
+		parts = append(parts, fmt.Sprintf("takes %s of entries, logged since %s, out of the journal", overview.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
 	}
 	if len(l.Clients) > 0 {
 		parts = append(parts, "needing a resync: "+strings.Join(l.Clients, ", "))

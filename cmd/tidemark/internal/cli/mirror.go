@@ -184,7 +184,7 @@ func followersOf(d api.AvailableDirectory) string {
 	if d.Error != "" {
 		return ""
 	}
-	return cmp.Or(strings.Join(d.Followers, ", "), "nobody")
+	return cmp.Or(strings.Join(d.Followers, ", "), "no site")
 }
 
 func localStateText(d api.AvailableDirectory) string {

@@ -30,7 +30,7 @@ func TestWholePoolIsFollowed(t *testing.T) {
 	t.Parallel()
 	n := startNamesakes(t)
 	n.must("east", "", "image", "create", "p/a/b/disk", "--size", "1MiB")
-	if got := n.line("p/a/b", "east"); got != "nobody not followed: it was not requested" {
+	if got := n.line("p/a/b", "east"); got != "no site not followed: it was not requested" {
 		t.Errorf("before anything was said: %q", got)
 	}
 	_, out, messages := n.run("west", "", "mirror", "add", "p", "--all")
