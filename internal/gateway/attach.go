@@ -76,7 +76,7 @@ func (l *link) runConn(ctx context.Context) error {
 		return err
 	}
 	l.route.chosen = true
-	go l.reportRefusals(ctx, l.route, conn.Done())
+	go l.keepReporting(ctx, l.route, conn.Done())
 	if err = l.receive(conn); errors.Is(err, transport.ErrSilent) {
 		l.sites[l.route.site].reconnectIfSilent()
 	}

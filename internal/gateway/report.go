@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"tidemark/internal/base/fault"
@@ -11,13 +12,16 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// reportRefusals keeps an owner informed of the other sites that the client cannot use, until the connection to it
-// ends. The owner shows them in its status: such a site is otherwise noticed only at a fail-over.
-func (l *link) reportRefusals(ctx context.Context, at route, ended <-chan struct{}) {
-	var reported []api.RefusedSite // a new connection begins without any
+// keepReporting keeps an owner informed of the other sites that the client cannot use, and of its losses, until the
+// connection to it ends. The owner shows them in its status: such a site is otherwise noticed only at a fail-over, and
+// a loss only by a guest.
+func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{}) {
+	var reported api.SiteReport // a new connection begins with an empty one
 	for !isClosed(ended) {
-		changed, now := l.refusalsChanged.Watch(), l.refusedSites(at)
-		if !slices.Equal(now, reported) {
+		sitesChanged := l.refusalsChanged.Watch()
+		losses, lossesChanged := l.watchLosses()
+		now := api.SiteReport{Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses}
+		if !slices.Equal(now.Refused, reported.Refused) || !slices.Equal(now.Losses, reported.Losses) {
 			switch err := l.report(ctx, at, now); {
 			case fault.CodeOf(err) == fault.Usage: // release 0.2.0 takes no reports
 				return
@@ -27,10 +31,26 @@ func (l *link) reportRefusals(ctx context.Context, at route, ended <-chan struct
 			reported = now
 		}
 		select {
-		case <-changed:
+		case <-sitesChanged:
+		case <-lossesChanged:
 		case <-ended:
 		}
 	}
+}
+
+// watchLosses returns the losses of the link's directory, and a channel that is closed when they may have changed.
+func (l *link) watchLosses() (all []api.ReportedLoss, changed <-chan struct{}) {
+	if l.losses == nil {
+		return nil, nil
+	}
+	l.mu.Lock()
+	history := l.state.History
+	l.unlock()
+	losses, changed := l.losses.Watch(history)
+	for _, image := range slices.Sorted(maps.Keys(losses)) {
+		all = append(all, api.ReportedLoss{Image: image, At: losses[image]})
+	}
+	return all[:min(len(all), api.ReportedLossesMax)], changed
 }
 
 // refusedSites returns the sites, other than the route's, at which the last attempt to connect has failed.
@@ -43,14 +63,13 @@ func (env *clientEnv) refusedSites(at route) (all []api.RefusedSite) {
 	return all
 }
 
-func (env *clientEnv) report(ctx context.Context, at route, refused []api.RefusedSite) error {
+func (env *clientEnv) report(ctx context.Context, at route, r api.SiteReport) error {
 	nc, err := env.sites[at.site].connection()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	req := api.AttachRequest{Report: &api.SiteReport{Client: env.hello.Client, Incarnation: env.hello.Incarnation, Refused: refused}}
-	_, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HostSubject(at.id, api.ClientAttach), req)
+	_, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HostSubject(at.id, api.ClientAttach), api.AttachRequest{Report: &r})
 	return err
 }

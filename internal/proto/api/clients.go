@@ -106,6 +106,8 @@ type KnownClient struct {
 	RefusedSites []RefusedSite `json:"refused_sites,omitempty"`
 	// EvictedFrom are the images that it was evicted from, and has not opened since.
 	EvictedFrom []string `json:"evicted_from,omitempty"`
+	// Losses are the images of its [SiteReport] that no operator has cleared since.
+	Losses []string `json:"losses,omitempty"`
 }
 
 // Gap describes the requests of a client that the journal may lack: those from FromRequest on, which came after a
@@ -140,6 +142,15 @@ type ClientsStatus struct {
 	RefusedClients []KnownClient `json:"refused_clients,omitempty"`
 	// Evictions are those of the clients that are not evicted as a whole.
 	Evictions []Eviction `json:"evictions,omitempty"`
+	// Losses are those that connected gateways report, unless an eviction explains them.
+	Losses []Loss `json:"losses,omitempty"`
+}
+
+// Loss is an image that lacks writes that a gateway has answered, so that its guest gets errors.
+type Loss struct {
+	Image  string          `json:"image"`
+	Client events.ClientID `json:"client"`
+	Name   string          `json:"name"` // of the client
 }
 
 // Eviction is an image that a client has lost and has not opened since, so that its guest gets errors.

@@ -5,12 +5,23 @@ import "tidemark/events"
 // RefusedSitesMax bounds the sites in a [SiteReport].
 const RefusedSitesMax = 8
 
-// SiteReport tells an owner which other sites a connected client cannot use. It replaces the last report, and lasts
-// as long as the client's connection.
+// SiteReport tells an owner which other sites a connected client cannot use, and of its losses. It replaces the last
+// report, and lasts as long as the client's connection.
 type SiteReport struct {
 	Client      events.ClientID `json:"client"`
 	Incarnation string          `json:"incarnation"`
 	Refused     []RefusedSite   `json:"refused"`
+	// Losses are the directory's images whose guests get errors from this gateway, at most [ReportedLossesMax].
+	Losses []ReportedLoss `json:"losses,omitempty"`
+}
+
+// ReportedLossesMax bounds the losses in a [SiteReport].
+const ReportedLossesMax = 16
+
+// ReportedLoss is an image that lacks writes that a gateway has answered. A clear after At ends the loss.
+type ReportedLoss struct {
+	Image events.ImageID  `json:"image"`
+	At    events.Position `json:"at"`
 }
 
 // RefusedSite is a site that a client cannot use. Unless a field gives another cause, it refuses the client's key.

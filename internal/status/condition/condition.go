@@ -19,9 +19,12 @@ type Condition struct {
 	// Alert is the name of its alert rule, which fires once the condition has lasted For.
 	Alert string
 	For   time.Duration
-	// Overlaps names other alerts that report the same cause from the hosts' own metrics. While one of them fires, this
-	// condition's alert does not.
+	// Overlaps names other alerts that report the same cause from the hosts' own metrics. While one of them fires for a
+	// directory at a site, this condition's alert does not.
 	Overlaps []string
+	// ShownAs is set for a condition from Scrapes. It has the conditions under which a site reports the same cause, where
+	// it can know of it.
+	ShownAs []Name
 	// Summary says what is wrong, and Do what helps, for any subject. A warning says both more exactly.
 	Summary, Do string
 }

@@ -58,6 +58,7 @@ const (
 
 // The conditions of gateways and programs, as their directories see them.
 const (
+	WritesLost    Name = "writes_lost"
 	ClientAwaited Name = "client_awaited"
 	ClientEvicted Name = "client_evicted"
 	WritesRefused Name = "writes_refused"
@@ -66,8 +67,7 @@ const (
 	ClientAway    Name = "client_away"
 )
 
-// The conditions that a site cannot report. What it can know of a gateway's, it reports as one of the above: a loss as
-// ClientEvicted or WritesRefused, and a site that is cut off or refused as ClientAway, ClientAwaited or ClientRefused.
+// The conditions that a site cannot report. See [Condition.ShownAs] for what it reports instead.
 const (
 	ProcessDown    Name = "process_down"
 	GatewayLoss    Name = "gateway_loss"
@@ -102,7 +102,7 @@ func siteRows() []Condition {
 		Summary: "a process is running out of open files or connections",
 		Do:      "Raise its limit of open files, and start it again.",
 	}, {
-		Name: CertificateRefused, Rank: Grave, From: Nodes, Alert: "CertificateRefused", Overlaps: []string{"CertificateExpires"},
+		Name: CertificateRefused, Rank: Grave, From: Nodes, Alert: "CertificateRefused",
 		Summary: "clients refuse a listener's certificate",
 		Do:      "Replace the certificate's files.",
 	}, {
@@ -214,7 +214,7 @@ func mirrorRows() []Condition {
 		Summary: "the journal no longer keeps what a replica needs",
 		Do:      "Run `tidemark mirror resync` at the replica's site.",
 	}, {
-		Name: PeerUnreachable, Rank: Broken, From: Peers, Alert: "PeerUnreachable", For: time.Minute, Overlaps: []string{"ReplicaUnheard", "ReplicaStalled"},
+		Name: PeerUnreachable, Rank: Broken, From: Peers, Alert: "PeerUnreachable", For: time.Minute,
 		Summary: "this site and a peer cannot reach each other in both directions",
 		Do:      "Check that the peer runs, the network, and the address that each site advertises.",
 	}, {
@@ -250,6 +250,10 @@ func mirrorRows() []Condition {
 
 func clientRows() []Condition {
 	return []Condition{{
+		Name: WritesLost, Rank: Grave, From: Hosts, Alert: "WritesLost",
+		Summary: "an image lacks writes that a gateway has answered, as after a forced fail-over, so its guest gets errors",
+		Do:      "Stop the guest, run `tidemark client clear` for the image, and check its file system when it starts.",
+	}, {
 		Name: ClientAwaited, Rank: Busy, From: Hosts, Alert: "ClientAwaited", For: 5 * time.Minute,
 		Summary: "a gateway is away, and may hold answered writes that the directory lacks",
 		Do:      "Start the gateway, or evict it if it is gone for good.",
@@ -279,18 +283,22 @@ func clientRows() []Condition {
 func processRows() []Condition {
 	return []Condition{{
 		Name: ProcessDown, Rank: Grave, From: Scrapes, Alert: "ProcessDown", For: time.Minute,
+		ShownAs: []Name{NodeSilent, ReplicaUnheard, ReplicaStalled, ClientAway, ClientAwaited},
 		Summary: "a node or gateway that Prometheus has scraped does not answer",
 		Do:      "Start the process, or remove it from Prometheus' targets.",
 	}, {
 		Name: GatewayLoss, Rank: Grave, From: Scrapes, Alert: "GatewayLoss",
+		ShownAs: []Name{WritesLost, ClientEvicted, WritesRefused},
 		Summary: "a gateway has lost writes, so its guests get errors",
 		Do:      "Stop the guests, run `tidemark client clear` for each image, and check their file systems when they start.",
 	}, {
 		Name: GatewayRefused, Rank: Broken, From: Scrapes, Alert: "GatewayRefused", For: time.Minute,
+		ShownAs: []Name{ClientRefused, ClientAway, ClientAwaited},
 		Summary: "a site refuses a gateway's key, or the gateway refuses the site's certificate",
 		Do:      "Give the gateway a key that this site admits, and the site's certificate authority.",
 	}, {
 		Name: GatewayCutOff, Rank: Broken, From: Scrapes, Alert: "GatewayCutOff", For: time.Minute,
+		ShownAs: []Name{ClientRefused, ClientAway, ClientAwaited},
 		Summary: "a gateway cannot reach one of its sites",
 		Do:      "Check that site, and the network between them.",
 	}}

@@ -9,13 +9,19 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// refusalWarnings reports each image whose guest was evicted, and each conflict image. The image is the subject, so that
+// refusalWarnings reports each image whose guest gets errors, and each conflict image. The image is the subject, so that
 // one that an operator has left alone does not hide the next.
 func (row Row) refusalWarnings() (found []Warning) {
 	for _, e := range row.Evictions {
 		image := imagePath(row.Directory, e.Image)
 		found = append(found, Warn(condition.ClientEvicted, image,
 			fmt.Sprintf("client %v (%s) was evicted from it, so its guest gets errors: %s", e.Client, e.Name, e.Reason),
+			"restart the guest"+Or+"stop it and accept the loss: "+hints.Command("client", "clear", image)).In(row.Directory, row.ID))
+	}
+	for _, l := range row.Losses {
+		image := imagePath(row.Directory, l.Image)
+		found = append(found, Warn(condition.WritesLost, image,
+			fmt.Sprintf("it lacks writes that client %v (%s) has answered, so its guest gets errors", l.Client, l.Name),
 			"restart the guest"+Or+"stop it and accept the loss: "+hints.Command("client", "clear", image)).In(row.Directory, row.ID))
 	}
 	for _, c := range row.Conflicts {

@@ -21,6 +21,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
 	"tidemark/internal/status/hints"
 )
@@ -47,9 +48,10 @@ type group struct {
 
 // Tracker stores the losses that are yet to be reported to guests. Its methods may be called concurrently.
 type Tracker struct {
-	fs   vfs.FS
-	file string
-	log  *slog.Logger
+	fs      vfs.FS
+	file    string
+	log     *slog.Logger
+	changed wait.Signal // notified when a loss begins or ends
 
 	mu      sync.Mutex
 	groups  map[Image]*group
@@ -135,6 +137,7 @@ func (t *Tracker) save() (err error) {
 	if !t.unsaved {
 		return nil
 	}
+	t.changed.Notify()
 	var all []*record
 	for _, g := range t.groups {
 		if r := g.loss.Load(); r != nil {

@@ -29,10 +29,11 @@ func (srv *Server) List() []api.KnownClient {
 		} else if recovering {
 			gap = srv.window.after
 		}
+		report := srv.connOf(id).lastReport()
 		known := api.KnownClient{
 			ID: id, Name: c.Name, State: clientState(c, recovering, isAway, away, keepFor), LastCommitted: c.Position, LastRequest: c.Last,
 			Open: []api.OpenImage{}, SecondsAway: away.Round(time.Millisecond).Seconds(), Refused: c.Refused, Reason: c.Reason,
-			RefusedSites: srv.connOf(id).reportedSites(),
+			RefusedSites: report.Refused, Losses: srv.unclearedImages(report.Losses),
 		}
 		if gap != 0 {
 			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
@@ -89,6 +90,11 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 		if c.State != api.ClientEvicted { // which covers all its images
 			for _, image := range c.EvictedFrom {
 				s.Evictions = append(s.Evictions, api.Eviction{Image: image, Client: c.ID, Name: c.Name, Reason: c.Reason})
+			}
+			for _, image := range c.Losses {
+				if !slices.Contains(c.EvictedFrom, image) {
+					s.Losses = append(s.Losses, api.Loss{Image: image, Client: c.ID, Name: c.Name})
+				}
 			}
 		}
 	}

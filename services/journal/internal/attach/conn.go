@@ -56,7 +56,7 @@ type clientConn struct {
 	calls       atomic.Int32
 	recallAcked atomic.Uint64 // the last lease recall that the client has acknowledged
 
-	refusedSites atomic.Pointer[[]api.RefusedSite] // of the client's last report
+	report atomic.Pointer[api.SiteReport] // the client's last
 
 	mu      sync.Mutex
 	handles map[clienttable.Subject]*handle

@@ -15,20 +15,33 @@ func (srv *Server) takeReport(r api.SiteReport) error {
 	switch {
 	case len(r.Refused) > api.RefusedSitesMax:
 		return fault.New(fault.Usage, "a report names at most %d sites", api.RefusedSitesMax)
+	case len(r.Losses) > api.ReportedLossesMax:
+		return fault.New(fault.Usage, "a report names at most %d losses", api.ReportedLossesMax)
 	case cc == nil || cc.incarnation != r.Incarnation:
 		return fault.New(fault.NotReady, "client %v is not connected", r.Client)
 	}
 	for i, s := range r.Refused {
 		r.Refused[i].URL = printable(s.URL[:min(len(s.URL), reportedURLMax)])
 	}
-	cc.refusedSites.Store(&r.Refused)
+	cc.report.Store(&r)
 	return nil
 }
 
-// reportedSites returns the refused sites of the client's last report. cc may be nil.
-func (cc *clientConn) reportedSites() []api.RefusedSite {
-	if cc == nil || wait.Fired(cc.ended) || cc.refusedSites.Load() == nil {
-		return nil
+// lastReport returns the client's last report, or an empty one. cc may be nil.
+func (cc *clientConn) lastReport() api.SiteReport {
+	if cc == nil || wait.Fired(cc.ended) || cc.report.Load() == nil {
+		return api.SiteReport{}
 	}
-	return *cc.refusedSites.Load()
+	return *cc.report.Load()
+}
+
+// unclearedImages returns the names of the images whose loss no operator has accepted. A gateway learns of a clear only
+// when the image is opened again.
+func (srv *Server) unclearedImages(losses []api.ReportedLoss) (names []string) {
+	for _, l := range losses {
+		if image, ok := srv.cfg.Store.Image(l.Image); ok && srv.table.Cleared(l.Image) <= l.At {
+			names = append(names, image.Name())
+		}
+	}
+	return names
 }
