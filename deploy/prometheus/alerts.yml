@@ -2,7 +2,7 @@
 # They need no settings: a copy's target is a metric, set with `tidemark mirror set --target-rpo`.
 #
 # Each condition that `tidemark status` can show has a rule at the end. Where a rule before it reports the same cause
-# from a host's own metrics, it yields to that rule through the series ALERTS. So keep all rules in one group, in order.
+# from a host of the same site, it yields to that rule through the series ALERTS. So keep all rules in one group, in order.
 groups:
   - name: tidemark
     rules:
@@ -171,9 +171,8 @@ groups:
       - alert: MonitoringBlind
         expr: |-
           (group by (job, site) (time() - tidemark_conditions_assessed_timestamp_seconds > 90)
-            unless on (job) tidemark_condition{condition="monitoring_blind"})
-          or ((group(tidemark_policy_directories) unless group(tidemark_notifier_instances))
-            unless on () ALERTS{alertname="ProcessDown"})
+            unless on (job, site) tidemark_condition{condition="monitoring_blind"})
+          or (group by (site) (tidemark_node_info) unless on (site) tidemark_conditions_assessed_timestamp_seconds)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -207,7 +206,6 @@ groups:
       - alert: QuorumLost
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="quorum_lost"})
-          unless on () last_over_time(ALERTS{alertname=~"QuorumLost",condition!="quorum_lost"}[1m])
         for: 30s
         labels: { severity: critical, condition: quorum_lost }
         annotations:
@@ -217,7 +215,6 @@ groups:
       - alert: MonitoringBlind
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="monitoring_blind"})
-          unless on () last_over_time(ALERTS{alertname=~"MonitoringBlind",condition!="monitoring_blind"}[1m])
         for: 1m
         labels: { severity: critical, condition: monitoring_blind }
         annotations:
@@ -252,8 +249,6 @@ groups:
       - alert: CertificateRefused
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="certificate_refused"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_refused"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_refused"}[1m])))
         labels: { severity: critical, condition: certificate_refused }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: clients refuse a listener's certificate"
@@ -262,7 +257,6 @@ groups:
       - alert: NodeSilent
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="node_silent"})
-          unless on () last_over_time(ALERTS{alertname=~"NodeSilent",condition!="node_silent"}[1m])
         for: 1m
         labels: { severity: warning, condition: node_silent }
         annotations:
@@ -281,8 +275,9 @@ groups:
       - alert: DiskFull
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="disk_full"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"DirectoryNotServed|ReplicaStalled",condition!="disk_full"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"DirectoryNotServed|ReplicaStalled",condition!="disk_full"}[1m])))
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"DirectoryNotServed|ReplicaStalled"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 30s
         labels: { severity: critical, condition: disk_full }
         annotations:
@@ -310,8 +305,12 @@ groups:
       - alert: CertificateExpires
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="certificate_expires"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_expires"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"CertificateExpires",condition!="certificate_expires"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"CertificateExpires"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"CertificateExpires"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: warning, condition: certificate_expires }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a listener's certificate needs renewal"
@@ -320,8 +319,6 @@ groups:
       - alert: DeadLetters
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="dead_letters"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"DeadLetters",condition!="dead_letters"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"DeadLetters",condition!="dead_letters"}[1m])))
         labels: { severity: warning, condition: dead_letters }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: events could not be delivered to a webhook"
@@ -339,8 +336,12 @@ groups:
       - alert: DirectoryNotServed
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_not_served"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"DirectoryNotServed",condition!="directory_not_served"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"DirectoryNotServed",condition!="directory_not_served"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"DirectoryNotServed"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"DirectoryNotServed"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 1m
         labels: { severity: critical, condition: directory_not_served }
         annotations:
@@ -350,8 +351,12 @@ groups:
       - alert: ImageSetAside
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="image_quarantined"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ImageSetAside",condition!="image_quarantined"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ImageSetAside",condition!="image_quarantined"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"ImageSetAside"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"ImageSetAside"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: critical, condition: image_quarantined }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: an image is quarantined: this copy can apply no more entries to it"
@@ -360,8 +365,12 @@ groups:
       - alert: ReadErrors
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="image_unreadable"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ReadErrors",condition!="image_unreadable"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ReadErrors",condition!="image_unreadable"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"ReadErrors"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"ReadErrors"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: critical, condition: image_unreadable }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a part of an image cannot be read"
@@ -370,8 +379,12 @@ groups:
       - alert: VerifyMismatch
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="verify_mismatch"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"VerifyMismatch",condition!="verify_mismatch"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"VerifyMismatch",condition!="verify_mismatch"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"VerifyMismatch"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"VerifyMismatch"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: critical, condition: verify_mismatch }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy differs from its source"
@@ -389,7 +402,6 @@ groups:
       - alert: DirectoryStalled
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_stalled"})
-          unless on () last_over_time(ALERTS{alertname=~"DirectoryStalled",condition!="directory_stalled"}[1m])
         for: 1m
         labels: { severity: critical, condition: directory_stalled }
         annotations:
@@ -408,7 +420,6 @@ groups:
       - alert: CopyFaulty
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="copy_faulty"})
-          unless on () last_over_time(ALERTS{alertname=~"CopyFaulty",condition!="copy_faulty"}[1m])
         for: 5m
         labels: { severity: warning, condition: copy_faulty }
         annotations:
@@ -436,8 +447,12 @@ groups:
       - alert: JournalNearlyFull
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="journal_nearly_full"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"JournalNearlyFull",condition!="journal_nearly_full"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"JournalNearlyFull",condition!="journal_nearly_full"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"JournalNearlyFull"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"JournalNearlyFull"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 1m
         labels: { severity: critical, condition: journal_nearly_full }
         annotations:
@@ -447,8 +462,12 @@ groups:
       - alert: HistoryShrinking
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="history_nearly_full"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"HistoryShrinking",condition!="history_nearly_full"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"HistoryShrinking",condition!="history_nearly_full"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"HistoryShrinking"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"HistoryShrinking"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 10m
         labels: { severity: warning, condition: history_nearly_full }
         annotations:
@@ -467,8 +486,12 @@ groups:
       - alert: SplitBrain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="split_brain"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"SplitBrain",condition!="split_brain"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"SplitBrain",condition!="split_brain"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"SplitBrain"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"SplitBrain"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: critical, condition: split_brain }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: two sites hold different histories of a directory"
@@ -477,8 +500,12 @@ groups:
       - alert: ReplicaUnheard
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_unheard"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaUnheard",condition!="replica_unheard"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ReplicaUnheard",condition!="replica_unheard"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"ReplicaUnheard"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"ReplicaUnheard"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 1m
         labels: { severity: critical, condition: replica_unheard }
         annotations:
@@ -488,8 +515,12 @@ groups:
       - alert: ReplicaStalled
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_stalled"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaStalled",condition!="replica_stalled"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ReplicaStalled",condition!="replica_stalled"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"ReplicaStalled"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"ReplicaStalled"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 1m
         labels: { severity: critical, condition: replica_stalled }
         annotations:
@@ -499,8 +530,12 @@ groups:
       - alert: ReplicaDisconnected
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_disconnected"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaDisconnected|ReplicaStalled",condition!="replica_disconnected"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ReplicaDisconnected|ReplicaStalled",condition!="replica_disconnected"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"ReplicaDisconnected"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"ReplicaDisconnected|ReplicaStalled"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 30s
         labels: { severity: critical, condition: replica_disconnected }
         annotations:
@@ -510,8 +545,6 @@ groups:
       - alert: PeerUnreachable
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="peer_unreachable"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaUnheard|ReplicaStalled",condition!="peer_unreachable"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ReplicaUnheard|ReplicaStalled",condition!="peer_unreachable"}[1m])))
         for: 1m
         labels: { severity: critical, condition: peer_unreachable }
         annotations:
@@ -521,8 +554,12 @@ groups:
       - alert: SynchronousWaiting
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="synchronous_waiting"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"SynchronousWaiting",condition!="synchronous_waiting"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"SynchronousWaiting",condition!="synchronous_waiting"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"SynchronousWaiting"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"SynchronousWaiting"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 30s
         labels: { severity: critical, condition: synchronous_waiting }
         annotations:
@@ -532,8 +569,12 @@ groups:
       - alert: SynchronousDegraded
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="synchronous_degraded"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"SynchronousDegraded",condition!="synchronous_degraded"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"SynchronousDegraded",condition!="synchronous_degraded"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"SynchronousDegraded"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"SynchronousDegraded"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 30s
         labels: { severity: critical, condition: synchronous_degraded }
         annotations:
@@ -552,8 +593,12 @@ groups:
       - alert: ReplicaBehind
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_lagging"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaBehind|RPOExceeded",condition!="replica_lagging"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ReplicaBehind|RPOExceeded",condition!="replica_lagging"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"ReplicaBehind"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"ReplicaBehind|RPOExceeded"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 1m
         labels: { severity: warning, condition: replica_lagging }
         annotations:
@@ -563,8 +608,12 @@ groups:
       - alert: ReplicaMissing
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_missing"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"ReplicaMissing",condition!="replica_missing"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"ReplicaMissing",condition!="replica_missing"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"ReplicaMissing"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"ReplicaMissing"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 5m
         labels: { severity: warning, condition: replica_missing }
         annotations:
@@ -588,6 +637,14 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a peer has ended the mirroring of a pool"
           description: "Import a new token, or remove the peer here too."
           runbook: docs/MONITORING.md#alerts
+      - alert: WritesLost
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="writes_lost"})
+        labels: { severity: critical, condition: writes_lost }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: an image lacks writes that a gateway has answered, as after a forced fail-over, so its guest gets errors"
+          description: "Stop the guest, run `tidemark client clear` for the image, and check its file system when it starts."
+          runbook: docs/MONITORING.md#alerts
       - alert: ClientAwaited
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_awaited"})
@@ -609,8 +666,12 @@ groups:
       - alert: WritesRefused
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="writes_refused"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"WritesRefused",condition!="writes_refused"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"WritesRefused",condition!="writes_refused"}[1m])))
+          unless on (job, site, directory) group by (job, site) (
+            last_over_time(ALERTS{alertname=~"WritesRefused"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"WritesRefused"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: warning, condition: writes_refused }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: writes of a gateway or a soft master were refused, and kept in a conflict image"
@@ -619,8 +680,9 @@ groups:
       - alert: ConflictImage
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="conflict_image"})
-          unless on (directory) (last_over_time(ALERTS{alertname=~"WritesRefused",condition!="conflict_image"}[1m])
-            or count(last_over_time(ALERTS{alertname=~"WritesRefused",condition!="conflict_image"}[1m])))
+          unless on (job, site, directory) (
+            last_over_time(ALERTS{alertname=~"WritesRefused"}[1m])
+              * on (job, instance) group_left (site) tidemark_node_info)
         for: 1m
         labels: { severity: warning, condition: conflict_image }
         annotations:

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/daemon/program"
+	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/host"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -91,7 +92,7 @@ func (p *process) createServices(context.Context) error {
 		}
 		p.services = append(p.services, namedService{name, s})
 	}
-	p.metrics.MustRegister(host.NewDiskMetrics(p.bus.Gauge()))
+	p.metrics.MustRegister(host.NewDiskMetrics(p.bus.Gauge()), telemetry.NodeInfo(p.node.Site.Name, p.node.Name))
 	return p.createDashboard()
 }
 
