@@ -26,6 +26,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
+
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // scrape is what a process exports, by the names of series.
@@ -93,7 +95,9 @@ func (s scrape) checkExpression(t *testing.T, where, expression string) {
 func (s scrape) selects(v *parser.VectorSelector) bool {
 	name := v.Name
 	switch {
-	case name == "up", name == "ALERTS", strings.HasPrefix(name, "tidemark_gateway_"): // not of a site
+	case name == "up", name == "ALERTS": // Prometheus makes them
+		return true
+	case name == "tidemark_disk_growth_bytes_per_second", name == "tidemark_disk_full_in_seconds": // only while a disk fills
 		return true
 	case name == "tidemark_condition": // a healthy site exports only the counts
 		name = "tidemark_conditions"
@@ -114,7 +118,6 @@ func (s scrape) selects(v *parser.VectorSelector) bool {
 // with those labels; counters only rise, gauges are what there is, and nothing is left of a
 // directory that is gone.
 func TestMetricsOfAPair(t *testing.T) {
-	t.Parallel()
 	takes := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer takes.Close()
 	secret := filepath.Join(t.TempDir(), "secret")
@@ -159,6 +162,13 @@ func TestMetricsOfAPair(t *testing.T) {
 			t.Errorf("east: tidemark_%s is %v", size, got)
 		}
 	}
+	gateway, _ := startGateway(t, "--nats-url", p.east.values["nats"], "--data", t.TempDir(), "--nbd", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	guest, err := nbdclient.Dial(t.Context(), "tcp", gateway["nbd"][0], "vms/prod/disk")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = guest.Close(t.Context()) }()
+	all.take(t, gateway["http"][0])
 	t.Run("rules", func(t *testing.T) { checkRules(t, all) })
 	t.Run("grafana", func(t *testing.T) { checkGrafana(t, all) })
 
@@ -197,24 +207,19 @@ func deployed(t *testing.T, path ...string) []byte {
 	return text
 }
 
-// checkRules checks every alert rule, and that it or the handbook says what to do about it.
+// checkRules checks every alert rule, that the handbook says what to do about it, and that the handbook names
+// exactly the metrics that are exported.
 func checkRules(t *testing.T, all scrape) {
 	t.Helper()
 	var file struct {
 		Groups []struct {
-			Rules []struct {
-				Alert, Expr, For string
-				Annotations      struct{ Description string }
-			}
+			Rules []struct{ Alert, Expr, For string }
 		}
 	}
 	if err := yaml.Unmarshal(deployed(t, "prometheus", "alerts.yml"), &file); err != nil {
 		t.Fatal(err)
 	}
-	handbook, err := os.ReadFile(filepath.Join("..", "..", "..", "..", "docs", "MONITORING.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	handbook := string(deployed(t, "..", "docs", "MONITORING.md")) + string(deployed(t, "..", "docs", "reference", "conditions.md"))
 	found := map[string]bool{}
 	for _, g := range file.Groups {
 		for _, r := range g.Rules {
@@ -223,7 +228,7 @@ func checkRules(t *testing.T, all scrape) {
 			if _, err := model.ParseDuration(r.For); r.For != "" && err != nil {
 				t.Errorf("%s: %v", r.Alert, err)
 			}
-			if r.Annotations.Description == "" && !strings.Contains(string(handbook), r.Alert) {
+			if !strings.Contains(handbook, "`"+r.Alert+"`") {
 				t.Errorf("docs/MONITORING.md does not say what to do about %s", r.Alert)
 			}
 		}
@@ -236,9 +241,15 @@ func checkRules(t *testing.T, all scrape) {
 			t.Errorf("there is no rule %s", name)
 		}
 	}
-	for _, m := range regexp.MustCompile("`(tidemark_[a-z_]+)`").FindAllStringSubmatch(string(handbook), -1) {
+	for _, m := range regexp.MustCompile("`(tidemark_[a-z_]+)`").FindAllStringSubmatch(handbook, -1) {
 		if !all.selects(&parser.VectorSelector{Name: m[1]}) && len(all[m[1]+"_count"]) == 0 {
 			t.Errorf("docs/MONITORING.md names %s, which is not exported", m[1])
+		}
+	}
+	histogramPart := regexp.MustCompile(`_(bucket|count|sum)$`)
+	for name := range all {
+		if name = histogramPart.ReplaceAllString(name, ""); strings.HasPrefix(name, "tidemark_") && !strings.Contains(handbook, "`"+name+"`") {
+			t.Errorf("docs/MONITORING.md does not explain %s", name)
 		}
 	}
 }
