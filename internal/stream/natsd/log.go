@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -39,6 +40,9 @@ func (l serverLog) Warnf(format string, v ...any) {
 
 func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
 
+// portOrID matches what differs between the log lines about one client's attempts to connect.
+var portOrID = regexp.MustCompile(`:\d+( |->|: )`)
+
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
 	if frozenByShortage(detail) {
@@ -51,7 +55,9 @@ func (l serverLog) Errorf(format string, v ...any) {
 		return
 	}
 	if strings.Contains(detail, "authentication error") || strings.Contains(detail, "TLS handshake error") {
-		l.log.Warn("nats server refused a connection", "detail", detail) // an unknown client is not a failure of this site
+		if l.limits.takeLogSlot(portOrID.ReplaceAllString(detail, "")) { // a client with a revoked key retries without end
+			l.log.Warn("nats server refused a connection", "detail", detail) // an unknown client is not a failure of this site
+		}
 		return
 	}
 	l.log.Error("nats server", "detail", detail)
@@ -114,12 +120,18 @@ func (l *limitLog) reportRoute(detail string) bool {
 	return true
 }
 
+// logReasonsMax bounds the reasons that are remembered, because clients choose some of them.
+const logReasonsMax = 1024
+
 // takeLogSlot returns true at most once per limitLogInterval for each reason, and records the time.
 func (l *limitLog) takeLogSlot(why string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	due := time.Since(l.logged[why]) >= limitLogInterval
 	if due {
+		if len(l.logged) >= logReasonsMax {
+			clear(l.logged)
+		}
 		l.logged[why] = time.Now()
 	}
 	return due
