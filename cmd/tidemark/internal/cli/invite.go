@@ -47,7 +47,7 @@ stores the token on the host that is to use it. ROLE is one of:
   gateway   reads and writes the images of all primary directories
   driver    also creates and removes directories and images, and evicts clients
   operator  runs every command, and reads every stream
-  monitor   runs the commands that change nothing
+  monitor   shows status and lists, but not events or keys
 
 The token is a secret, and cannot be shown again. --out writes it to a file that
 only you can read, and replaces an existing file.`,
