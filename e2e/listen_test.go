@@ -184,7 +184,7 @@ func TestAuthorityIsTrustedForItsSiteAlone(t *testing.T) {
 	if pools := query[[]api.Pool](west, "pool", "list"); len(pools) > 0 {
 		t.Errorf("a refused import has left %+v", pools)
 	}
-	refusedWith("no certificate", 3, "not_found", "create it first")
+	refusedWith("no certificate", 3, "not_found", "its authority")
 
 	west.follow(east)
 	refusedWith("no certificate", 2, "usage", "its authority")
@@ -424,4 +424,31 @@ func TestAuthorityOutlivesGrowthAndRescue(t *testing.T) {
 		return unless(r.code == 0, "%s", r)
 	})
 	demandMirrored(survivor, west, "rescued")
+}
+
+// TestListenBesideANodeOfTheSecondRelease lets any node answer a request, also the one that knows no authorities.
+func TestListenBesideANodeOfTheSecondRelease(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	c, _ := newClusterWithSecret(t)
+	c.nodes[2].binary = secondRelease.program(t)
+	first := c.nodes[0].listenAt(11)
+	c.start(c.nodes...)
+	first.createImage(clusterImage, "8MiB")
+	west := newSite(t, "west").listenAt(3)
+	west.start()
+	west.must("pool", "create", "vms")
+	foreign, _ := west.tokenFile()
+	for range 10 {
+		if _, token := first.tokenFile(); token["authority"] == nil || token["seed"] == nil {
+			t.Fatalf("a token for %v lacks the authority or the key", token["url"])
+		}
+		if _, token := first.tokenFile("--ca-out", filepath.Join(first.dir, "east.pem")); token["seed"] == nil {
+			t.Fatalf("a token for %v lacks the key", token["url"])
+		}
+		if r := first.run("mirror", "peer", "import-token", "vms", "--token-file", foreign); r.code == 0 || !strings.Contains(r.String(), "--ca-out") {
+			t.Fatalf("a node could not reach this peer: %s", r)
+		}
+	}
+	west.follow(first)
 }

@@ -12,8 +12,9 @@ import (
 type PeerTokenRequest struct {
 	Pool    string        `json:"pool"`
 	Expires time.Duration `json:"expires"` // nanoseconds; zero is 24 hours
-	// OmitAuthority asks for a token that releases 0.1.0 and 0.2.0 can read. They reject the field.
-	OmitAuthority bool `json:"omit_authority,omitempty"`
+	// OmitAuthority asks for a token that releases 0.1.0 and 0.2.0 can read. They reject the field, also if it is
+	// false.
+	OmitAuthority *bool `json:"omit_authority,omitempty"`
 }
 
 // PeerTokenReply carries a bootstrap token: a secret, one line of text.

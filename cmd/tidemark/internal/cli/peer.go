@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -132,9 +133,16 @@ the authority to a file instead, which that site's serve takes as --nats-ca.`,
 			if expires <= 0 {
 				return fault.New(fault.Usage, "expires %s: it must be more than zero", expires)
 			}
-			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires, OmitAuthority: authorityFile != ""}
-			if request.OmitAuthority {
-				if err := c.saveAuthority(ctx, s, authorityFile, out); err != nil {
+			authority, err := siteAuthority(ctx, s)
+			if err != nil {
+				return err
+			}
+			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires}
+			if authority != "" {
+				request.OmitAuthority = new(authorityFile != "")
+			}
+			if authorityFile != "" {
+				if err := c.saveAuthority(authority, authorityFile, out); err != nil {
 					return err
 				}
 			}
@@ -157,19 +165,32 @@ the authority to a file instead, which that site's serve takes as --nats-ca.`,
 	return cmd
 }
 
+// siteAuthority returns the certificate of the site's own authority, or "". It asks each node, because a node of release
+// 0.2.0 that answered for all would know of none.
+func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
+	b, err := s.Connect()
+	if err != nil {
+		return "", err
+	}
+	nodes, _ := rpc.CallEach[api.DamagedBlocks](ctx, b.Conn(), api.LogDamaged, api.Nothing{}) // the request for the token reports a failure
+	for _, node := range nodes {
+		if node.Log != nil && node.Log.Endpoint.Authority != "" {
+			return node.Log.Endpoint.Authority, nil
+		}
+	}
+	return "", nil
+}
+
 // saveAuthority writes the certificate of the site's authority to path, which must differ from the token's.
-func (c *cli) saveAuthority(ctx context.Context, s *admin.Client, path, tokenPath string) error {
+func (c *cli) saveAuthority(authority, path, tokenPath string) error {
 	if info, err := os.Lstat(path); path == "-" || filepath.Clean(path) == filepath.Clean(tokenPath) || err == nil && !info.Mode().IsRegular() {
 		return fault.New(fault.Usage, "--ca-out %q: name a regular file, and not the token's", path)
 	}
-	site, err := admin.Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
-	if err != nil {
-		return err
+	if authority == "" {
+		return fault.New(fault.Usage, "--ca-out: the site has no authority of its own, so every release can read its tokens: leave the flag out")
 	}
-	if site.Endpoint.Authority == "" {
-		return fault.New(fault.Usage, "--ca-out: site %s has no authority of its own, so every release can read its tokens: leave the flag out", site.Name)
-	}
-	if err = fileio.Replace(path, site.Endpoint.Authority); err == nil {
+	err := fileio.Replace(path, authority)
+	if err == nil {
 		err = os.Chmod(path, 0o644) // it is no secret
 	}
 	if err != nil {
@@ -179,12 +200,23 @@ func (c *cli) saveAuthority(ctx context.Context, s *admin.Client, path, tokenPat
 	return nil
 }
 
+// tokenAttempts is far more requests than it takes to reach a certain node, as each goes to a random one.
+const tokenAttempts = 200
+
+// createToken requests a token. A node of release 0.2.0 would make one without the key and the authority that the other
+// nodes require. It rejects OmitAuthority, and the request is then repeated until another node gets it.
 func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
-	reply, err := admin.Call[api.PeerTokenReply](ctx, s, api.PeerToken, request)
-	if reply.Enabled {
-		c.Infof("mirroring of pool %s is now on", request.Pool)
+	for range tokenAttempts {
+		reply, err := admin.Call[api.PeerTokenReply](ctx, s, api.PeerToken, request)
+		if fault.CodeOf(err) == fault.Usage && strings.Contains(err.Error(), `unknown field "omit_authority"`) {
+			continue
+		}
+		if reply.Enabled {
+			c.Infof("mirroring of pool %s is now on", request.Pool)
+		}
+		return reply, err
 	}
-	return reply, err
+	return api.PeerTokenReply{}, fault.New(fault.VersionMismatch, "the policy service runs a version that makes no tokens for --listen: upgrade it first")
 }
 
 // saveToken creates a token and writes it to path. It prepares the file first, so that no token is created if the path
@@ -231,7 +263,9 @@ the pool here must then be new, it only receives, and its replicas cannot be pro
 			peer, err := admin.Call[api.Peer](ctx, s, api.PeerImport, api.PeerImportRequest{
 				Pool: pool.Pool, Token: token, Direction: way, RemotePool: remotePool,
 			})
-			if err != nil {
+			if fault.CodeOf(err) == fault.Usage && strings.HasSuffix(err.Error(), "its content cannot be read") {
+				return fmt.Errorf("%w: copy the whole line; if a node here runs release 0.2.0 or earlier, create the token with --ca-out", err)
+			} else if err != nil {
 				return err
 			}
 			return c.Show(peer, func(t *term.Table) { peerRows(t, peer) })

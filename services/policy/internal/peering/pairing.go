@@ -101,7 +101,7 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 		return api.PeerTokenReply{}, err
 	}
 	endpoint := c.stateLog.Endpoint(c.node)
-	if r.OmitAuthority {
+	if r.OmitAuthority != nil && *r.OmitAuthority {
 		endpoint.Authority = ""
 	}
 	public, seed, err := newTokenKey(endpoint.Auth)
@@ -382,7 +382,11 @@ func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstr
 	token, err := decodeToken(r.Token)
 	p := st.Pools[r.Pool]
 	if p == nil && !token.createsPool(r.Pool) {
-		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
+		missing := fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
+		if err != nil { // the intact token may create the pool
+			missing = fault.New(fault.NotFound, "%w; and %w", err, missing)
+		}
+		return bootstrap{}, missing
 	} else if p == nil { // it is created once the other site has accepted the token
 		p, err = &state.Pool{}, confusable.Check(r.Pool, maps.Keys(st.Pools))
 	}
@@ -400,6 +404,9 @@ func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstr
 			token.Expires.Time().Format(time.RFC3339), token.Site)
 	case token.UUID == c.node.Site.UUID:
 		return token, st.CheckLocalCopy(r.Pool, token.Pool)
+	case token.Authority != "" && c.node.FailureTimeout != 0 && st.OlderNode() != "":
+		return token, fault.New(fault.NotReady, "node %s runs a version that would not trust the token's authority: upgrade all nodes first, "+
+			"or create the token with --ca-out, and give that file to every node as --nats-ca", st.OlderNode())
 	}
 	return token, c.checkNewPeer(st, r.Pool, p, token, token.Site)
 }

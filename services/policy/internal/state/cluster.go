@@ -239,10 +239,15 @@ func (s *State) CheckSeatSupport() error {
 	return nil
 }
 
-// CheckInvitationSupport returns an error if a live node of a cluster would refuse invited keys. Up to release 0.2.0 a
-// node skips their facts, and reports no failure timeout.
+// OlderNode returns a live node of a cluster that runs release 0.2.0, which reports no failure timeout, or "".
+func (s *State) OlderNode() string {
+	return s.nodeLacking(func(t events.Traits) bool { return t.FailureTimeout != 0 })
+}
+
+// CheckInvitationSupport returns an error if a live node of a cluster would refuse invited keys, because it skips their
+// facts.
 func (s *State) CheckInvitationSupport() error {
-	if node := s.nodeLacking(func(t events.Traits) bool { return t.FailureTimeout != 0 }); node != "" {
+	if node := s.OlderNode(); node != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that would refuse an invited key: upgrade all nodes first", node)
 	}
 	return nil
