@@ -452,3 +452,25 @@ func TestListenBesideANodeOfTheSecondRelease(t *testing.T) {
 	}
 	west.follow(first)
 }
+
+// TestOwnFileWithTheAuthoritysNameStays has an operator's certificate where the site's authority would be written.
+func TestOwnFileWithTheAuthoritysNameStays(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	cert, _ := certify(t)
+	own, readErr := os.ReadFile(cert)
+	s := startSite(t, "east")
+	s.terminate()
+	if err := errors.Join(readErr, os.WriteFile(filepath.Join(s.data(), "site-ca.pem"), own, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	s.start()
+	s.terminate()
+	r := runCommand(t, nil, "serve", "--data", s.data(), "--site", s.name, "--nats-listen", s.nats, "--nbd", "127.0.0.1:0", "--http", "127.0.0.1:0", "--listen", "127.0.0.1")
+	if r.code != 2 || !strings.Contains(r.String(), "site-ca.pem") {
+		t.Error(r)
+	}
+	if s.stored("site-ca.pem") != string(own) {
+		t.Error("the file was replaced")
+	}
+}

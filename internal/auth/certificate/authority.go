@@ -16,6 +16,7 @@ import (
 	"math/big"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -25,6 +26,9 @@ import (
 const (
 	// AuthorityFile is the file in a data folder with the certificate of the site's own authority.
 	AuthorityFile = "site-ca.pem"
+
+	// organization is in the subject of every certificate that a site makes.
+	organization = "Tidemark"
 
 	authorityYears = 30
 	// authorityBytesMax bounds the certificate of another site's authority, which is stored with the peer.
@@ -62,7 +66,7 @@ func NewAuthority(secret []byte, now time.Time, known ...string) (*Authority, er
 	}
 	id, today := sha256.Sum256(public), now.UTC().Truncate(oneDay)
 	template := &x509.Certificate{
-		Subject:      pkix.Name{Organization: []string{"Tidemark"}, CommonName: "site " + hex.EncodeToString(id[:8])},
+		Subject:      pkix.Name{Organization: []string{organization}, CommonName: "site " + hex.EncodeToString(id[:8])},
 		SubjectKeyId: id[:20], SerialNumber: big.NewInt(today.Unix()/int64(oneDay/time.Second) + 1),
 		NotBefore: today.Add(-clockSlack), NotAfter: today.AddDate(authorityYears, 0, 1),
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
@@ -115,6 +119,19 @@ func parseAuthority(text string) (*x509.Certificate, error) {
 	return c, nil
 }
 
+// IsForeign reports whether a text in PEM begins with something that no site has made, such as an operator's own
+// certificate.
+func IsForeign(text string) bool {
+	block, _ := pem.Decode([]byte(text))
+	if block == nil {
+		return false
+	} else if block.Type != "CERTIFICATE" {
+		return true
+	}
+	c, err := x509.ParseCertificate(block.Bytes)
+	return err == nil && (c.PublicKeyAlgorithm != x509.Ed25519 || !slices.Contains(c.Subject.Organization, organization))
+}
+
 // Only returns a client's TLS configuration that trusts one site's authority, given in PEM, and no other.
 func Only(authority string) (*tls.Config, error) {
 	c, err := parseAuthority(authority)
@@ -162,7 +179,7 @@ func (c *Certificate) issue(by *issuer, now time.Time) error {
 		return fmt.Errorf("generate the key of a certificate: %w", err)
 	}
 	template := &x509.Certificate{
-		Subject:   pkix.Name{Organization: []string{"Tidemark"}, CommonName: c.Listener},
+		Subject:   pkix.Name{Organization: []string{organization}, CommonName: c.Listener},
 		NotBefore: now.Add(-clockSlack), NotAfter: now.Add(leafValidity),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/auth/certificate"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/textfile"
 )
 
@@ -44,12 +45,16 @@ func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
 	if !cfg.hasAuthority() {
 		return nil
 	}
+	stored := cfg.storedAuthority()
+	if certificate.IsForeign(stored) {
+		return fault.New(fault.Usage, "--listen writes the site's authority to %s, which holds another certificate: rename that file", cfg.authorityFile())
+	}
 	seed, err := c.dialer.Key.Seed()
 	if err != nil {
 		return fmt.Errorf("key of the site: %w", err)
 	}
 	now := time.Now()
-	if c.authority, err = certificate.NewAuthority([]byte(seed), now, cfg.storedAuthority(), offered); err != nil {
+	if c.authority, err = certificate.NewAuthority([]byte(seed), now, stored, offered); err != nil {
 		return err
 	}
 	if c.natsTLS != nil {
@@ -60,10 +65,13 @@ func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
 }
 
 // storeAuthority writes the authority's certificate next to the users' keys, where clients look for it. Without an
-// authority it removes the file, which would make them refuse the server.
+// authority it removes the file, which would make them refuse the server, unless the file is the operator's.
 func (p *process) storeAuthority() error {
 	file, text := p.cfg.authorityFile(), p.creds.authority.PEM()
 	if text == "" {
+		if stored := p.cfg.storedAuthority(); stored == "" || certificate.IsForeign(stored) {
+			return nil
+		}
 		if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("remove the certificate of the site's authority: %w", err)
 		}
