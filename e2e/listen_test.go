@@ -272,6 +272,13 @@ func TestListenWithOwnCertificate(t *testing.T) {
 	west.must("pool", "create", "vms")
 	west.follow(east)
 	demandMirrored(east, west, "first")
+
+	if r := east.run("access", "invite", "gateway"); !contains(r.stderr, "invite again with --nats-ca") {
+		t.Errorf("a token without the authority: %v", r)
+	}
+	if r := east.run("--nats-ca", cert, "access", "invite", "gateway"); r.code != 0 || contains(r.stderr, "does not work") {
+		t.Errorf("a token with the authority: %v", r)
+	}
 }
 
 // newClusterWithSecret is newCluster with a secret, which --listen needs.

@@ -30,7 +30,7 @@ import (
 )
 
 const (
-	family     = "tidemark-access"
+	family     = keys.TokenPrefix
 	prefix     = family + "1."
 	peerPrefix = "tidemark1." // of the token that `mirror peer create-token` prints
 

@@ -121,3 +121,11 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestTokenInPlaceOfAKeyIsNamed(t *testing.T) {
+	line := must(example().Encode())
+	_, err := keys.Parse([]byte(line + "\n"))
+	if err == nil || !strings.Contains(err.Error(), "context add") || strings.Contains(err.Error(), line[20:40]) {
+		t.Errorf("a token as a key: %v", err)
+	}
+}

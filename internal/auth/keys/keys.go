@@ -38,10 +38,16 @@ func New() (*Key, error) {
 	return of(pair)
 }
 
+// TokenPrefix begins an access token, which users mistake for a key.
+const TokenPrefix = "tidemark-access"
+
 // Parse reads a user's seed, bare or in the format of a NATS .creds file. Its errors never contain the seed.
 func Parse(text []byte) (*Key, error) {
 	text = bytes.TrimSpace(text)
 	pair, err := nkeys.ParseDecoratedUserNKey(text)
+	if err != nil && bytes.HasPrefix(text, []byte(TokenPrefix)) {
+		return nil, errors.New("it holds an access token, not a key: store it with `tidemark context add NAME --token-file FILE`")
+	}
 	if err != nil {
 		return nil, errors.New("there is no user's seed (SU…) in it")
 	}

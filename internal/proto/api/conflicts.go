@@ -4,7 +4,7 @@ package api
 // gone.
 const ConflictImagesMax = 16
 
-// SoftMasterPrefix, followed by its node, is the name that a soft master has as a client of a directory.
+// SoftMasterPrefix begins the name that a soft master has as a client of a directory. Its node's name follows.
 const SoftMasterPrefix = "soft master at "
 
 // ConflictImage is an image with writes that the directory has not taken. It is listed until an operator has removed or

@@ -116,7 +116,8 @@ func (s *State) fillCopies(t *Table, r *row, shown DirectoryRow) {
 	site := s.last.Map.Site.Name
 	own := []Cell{
 		{Text: "node " + cmp.Or(r.Node, none), More: overview.RoleName(r.Role) + ", this site"},
-		{Mark: s.current(ownLevel(r)), Text: shown.State}, text(positionText(r.Position)), text(none),
+		{Mark: s.current(ownLevel(r)), Text: shown.State},
+		text(positionText(r.Position)), text(none),
 	}
 	if r.Progress != nil {
 		own[1].More = overview.ProgressText(r.Progress)

@@ -33,7 +33,7 @@ type Invitation struct {
 	api.AccessKey
 	Token invite.Token
 	Line  invite.Secret // the encoded token
-	// Failures say why the token did not work at some of its addresses.
+	// Failures say why the token did not work at some of its addresses, and what to do.
 	Failures []string
 }
 
@@ -174,7 +174,7 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 	}
 	for i, err := range results {
 		if err != nil {
-			failures = append(failures, fmt.Sprintf("%s (%v)", in.Token.URLs[i], err))
+			failures = append(failures, fmt.Sprintf("%s (%v): %s", in.Token.URLs[i], err, tokenRemedy(err)))
 		}
 	}
 	if len(failures) < len(results) {
@@ -188,6 +188,14 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 		return nil, fault.New(fault.Timeout, "the token does not work at %s: %w", c.connectedURL(), err)
 	}
 	return failures, nil
+}
+
+// tokenRemedy says what to do about a connection that failed with a new token.
+func tokenRemedy(err error) string {
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		return "revoke the key, and invite again with --nats-ca FILE, so that the token carries your certificate's authority"
+	}
+	return "is that node running, and its --advertise right?"
 }
 
 // tokenOptions returns the options of one attempt to connect to one server with nothing but a token.

@@ -115,10 +115,10 @@ func invitationWarnings(in admin.Invitation) (warnings []string) {
 		warnings = append(warnings, noKeysWarning+"; once it requires them, invite again")
 	}
 	if !slices.ContainsFunc(in.Token.URLs, isBeyondHost) {
-		warnings = append(warnings, "warning: the site has only loopback addresses, so the token works on its host alone: see --listen of serve")
+		warnings = append(warnings, "warning: the site has only loopback addresses, so the token works on its host alone: other hosts need serve --listen with an address that they reach")
 	}
 	for _, failure := range in.Failures {
-		warnings = append(warnings, "warning: from this host the token does not work at "+failure+": is that node running, and its --advertise right?")
+		warnings = append(warnings, "warning: from this host the token does not work at "+failure)
 	}
 	return warnings
 }
