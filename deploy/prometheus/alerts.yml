@@ -226,7 +226,7 @@ groups:
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="site_restored"})
         labels: { severity: critical, condition: site_restored }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site is older than it was, as after a backup was restored"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site's data has gone back in time, as after a restore from a backup, so revoked keys and removed peers may have access again"
           description: "Run `tidemark access compare`, and undo or accept what it lists."
           runbook: docs/MONITORING.md#alerts
       - alert: StoreDamaged
@@ -330,8 +330,8 @@ groups:
         for: 1h
         labels: { severity: info, condition: old_store }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: a node started from an older data folder, and has kept that NATS store"
-          description: "Delete the folder that status names, once the node is current."
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a node started from an outdated data folder, and has moved the outdated NATS store to another folder"
+          description: "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up."
           runbook: docs/MONITORING.md#alerts
       - alert: DirectoryNotServed
         expr: |-
@@ -480,7 +480,7 @@ groups:
         for: 1m
         labels: { severity: warning, condition: stray_files }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy has files that its metadata do not know"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy has data files that its meta.db does not list, as after an older meta.db was restored"
           description: "Put the newer meta.db back, or delete the files if all images are as they should be."
           runbook: docs/MONITORING.md#alerts
       - alert: SplitBrain
@@ -525,7 +525,7 @@ groups:
         labels: { severity: critical, condition: replica_stalled }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica here does not follow its primary"
-          description: "Check the link and each site up to the primary. Take over if the primary is gone for good."
+          description: "Check the link and each site up to the primary. If the primary's site is gone for good, promote this replica by force."
           runbook: docs/MONITORING.md#alerts
       - alert: ReplicaDisconnected
         expr: |-
@@ -564,7 +564,7 @@ groups:
         labels: { severity: critical, condition: synchronous_waiting }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: flushes wait for another site"
-          description: "Bring a replica back, or let the directory degrade."
+          description: "Bring a replica back, or let the primary answer flushes alone with `tidemark mirror set --synchronous --when-away degrade`."
           runbook: docs/MONITORING.md#alerts
       - alert: SynchronousDegraded
         expr: |-
@@ -587,7 +587,7 @@ groups:
         for: 6h
         labels: { severity: warning, condition: copy_syncing }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy is being made, and cannot take over yet"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy is still being made, so it cannot replace its source yet"
           description: "Wait. If it lasts, check the link, the disk and the bandwidth limit."
           runbook: docs/MONITORING.md#alerts
       - alert: ReplicaBehind
@@ -674,7 +674,7 @@ groups:
               * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: warning, condition: writes_refused }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: writes of a gateway or a soft master were refused, and kept in a conflict image"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: writes of a gateway, or of a node that wrote without a quorum (a soft master), were refused and kept in a conflict image"
           description: "Copy what you need from the conflict image, remove it, and follow the advice of `tidemark status`."
           runbook: docs/MONITORING.md#alerts
       - alert: ConflictImage
@@ -696,7 +696,7 @@ groups:
         labels: { severity: warning, condition: client_refused }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway cannot use another of its sites, so its guests would not survive a fail-over"
-          description: "Let the gateway reach that site, with its key and its authority. The gateway's log has the cause."
+          description: "Check the network to that site, and that the gateway has a key for it and its certificate authority. The gateway's log has the cause."
           runbook: docs/MONITORING.md#alerts
       - alert: ClientAway
         expr: |-

@@ -91,7 +91,7 @@ func siteRows() []Condition {
 		Do:      "Start the policy service of a node, and check that the notifier reaches NATS.",
 	}, {
 		Name: SiteRestored, Rank: Grave, From: Nodes, Alert: "SiteRestored",
-		Summary: "the site is older than it was, as after a backup was restored",
+		Summary: "the site's data has gone back in time, as after a restore from a backup, so revoked keys and removed peers may have access again",
 		Do:      "Run `tidemark access compare`, and undo or accept what it lists.",
 	}, {
 		Name: StoreDamaged, Rank: Grave, From: Nodes, Alert: "StoreDamaged",
@@ -135,8 +135,8 @@ func siteRows() []Condition {
 		Do:      "Fix the receiver, then run `tidemark webhook dead retry --all`.",
 	}, {
 		Name: OldStore, Rank: Noted, From: Nodes, Alert: "OldStore", For: time.Hour,
-		Summary: "a node started from an older data folder, and has kept that NATS store",
-		Do:      "Delete the folder that status names, once the node is current.",
+		Summary: "a node started from an outdated data folder, and has moved the outdated NATS store to another folder",
+		Do:      "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up.",
 	}}
 }
 
@@ -191,7 +191,7 @@ func directoryRows() []Condition {
 		Do:      "Give it more space, or keep less, with `tidemark history set`.",
 	}, {
 		Name: StrayFiles, Rank: Undelivered, From: Hosts, Alert: "StrayFiles", For: time.Minute,
-		Summary: "a copy has files that its metadata do not know",
+		Summary: "a copy has data files that its meta.db does not list, as after an older meta.db was restored",
 		Do:      "Put the newer meta.db back, or delete the files if all images are as they should be.",
 	}}
 }
@@ -208,7 +208,7 @@ func mirrorRows() []Condition {
 	}, {
 		Name: ReplicaStalled, Rank: Broken, From: Hosts, Alert: "ReplicaStalled", For: time.Minute,
 		Summary: "a replica here does not follow its primary",
-		Do:      "Check the link and each site up to the primary. Take over if the primary is gone for good.",
+		Do:      "Check the link and each site up to the primary. If the primary's site is gone for good, promote this replica by force.",
 	}, {
 		Name: ReplicaDisconnected, Rank: Broken, From: Hosts, Alert: "ReplicaDisconnected", For: 30 * time.Second, Overlaps: []string{"ReplicaStalled"},
 		Summary: "the journal no longer keeps what a replica needs",
@@ -220,14 +220,14 @@ func mirrorRows() []Condition {
 	}, {
 		Name: SynchronousWaiting, Rank: Broken, From: Hosts, Alert: "SynchronousWaiting", For: 30 * time.Second,
 		Summary: "flushes wait for another site",
-		Do:      "Bring a replica back, or let the directory degrade.",
+		Do:      "Bring a replica back, or let the primary answer flushes alone with `tidemark mirror set --synchronous --when-away degrade`.",
 	}, {
 		Name: SynchronousDegraded, Rank: Broken, From: Hosts, Alert: "SynchronousDegraded", For: 30 * time.Second,
 		Summary: "flushes of a synchronous directory are safe at one site only",
 		Do:      "Bring a replica back.",
 	}, {
 		Name: CopySyncing, Rank: Busy, From: Hosts, Alert: "CopySyncing", For: 6 * time.Hour,
-		Summary: "a copy is being made, and cannot take over yet",
+		Summary: "a copy is still being made, so it cannot replace its source yet",
 		Do:      "Wait. If it lasts, check the link, the disk and the bandwidth limit.",
 	}, {
 		Name: ReplicaLagging, Rank: Lagging, From: Hosts, Alert: "ReplicaBehind", For: time.Minute, Overlaps: []string{"RPOExceeded"},
@@ -263,7 +263,7 @@ func clientRows() []Condition {
 		Do:      "Restart the guest, or stop it and run `tidemark client clear` for the image.",
 	}, {
 		Name: WritesRefused, Rank: Lagging, From: Hosts, Alert: "WritesRefused",
-		Summary: "writes of a gateway or a soft master were refused, and kept in a conflict image",
+		Summary: "writes of a gateway, or of a node that wrote without a quorum (a soft master), were refused and kept in a conflict image",
 		Do:      "Copy what you need from the conflict image, remove it, and follow the advice of `tidemark status`.",
 	}, {
 		Name: ConflictImage, Rank: Lagging, From: Hosts, Alert: "ConflictImage", For: time.Minute, Overlaps: []string{"WritesRefused"},
@@ -272,7 +272,7 @@ func clientRows() []Condition {
 	}, {
 		Name: ClientRefused, Rank: Lagging, From: Hosts, Alert: "ClientRefused", For: 5 * time.Minute,
 		Summary: "a gateway cannot use another of its sites, so its guests would not survive a fail-over",
-		Do:      "Let the gateway reach that site, with its key and its authority. The gateway's log has the cause.",
+		Do:      "Check the network to that site, and that the gateway has a key for it and its certificate authority. The gateway's log has the cause.",
 	}, {
 		Name: ClientAway, Rank: Noted, From: Hosts, Alert: "ClientAway", For: 24 * time.Hour,
 		Summary: "a gateway is away, and holds no writes",

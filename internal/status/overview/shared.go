@@ -98,7 +98,7 @@ func (c sharedCause) warning(rows []Row, m Map, now time.Time) Warning {
 		return Warn(c.condition(), site, "disconnected from "+directoryNames(rows)+": the journal no longer keeps what its replica needs",
 			m.commandsAt(c.of, rows, "mirror", "resync")+Or+"give the site up: "+hints.Command("mirror", "peer", "remove", first.Pool(), c.of))
 	case api.ReplicaSyncing:
-		return Warn(c.condition(), site, "still copying "+directoryNames(rows)+": it cannot take over yet", "nothing: it goes on by itself")
+		return Warn(c.condition(), site, "still copying "+directoryNames(rows)+": it cannot be promoted yet", "nothing: it goes on by itself")
 	case api.ReplicaAwaited:
 		return Warn(c.condition(), site, "has not connected yet for "+directoryNames(rows), "wait a few seconds")
 	case orphaned:

@@ -204,7 +204,7 @@ three quarters of the limit.`,
 	f := cmd.Flags()
 	f.Var(&journalSetting[int64]{to: &r.LimitBytes, parse: parseBytes, kind: "size"}, "limit", "how much the journal may hold, at least 64MiB")
 	f.Var(&journalSetting[int64]{to: &r.LagBytes, parse: orNever(parseBytes), kind: "size"}, "lag-bytes", "lag at which a replica is disconnected, or never")
-	f.Var(&journalSetting[time.Duration]{to: &r.LagAge, parse: orNever(parsePositiveDuration), kind: "duration"}, "lag-age", "time without a commit after which a replica is disconnected, or never")
+	f.Var(&journalSetting[time.Duration]{to: &r.LagAge, parse: orNever(parsePositiveDuration), kind: "duration"}, "lag-age", "how long a lagging replica may make no progress before it is disconnected, or never")
 	f.Var(&journalSetting[[]string]{to: &r.NeverDisconnect, parse: parseSiteNames, kind: "site,…"}, "never-disconnect",
 		"sites that are never disconnected; writers wait when the journal is full")
 	f.Var(&journalSetting[int64]{to: &r.FlushBytes, parse: parseBytes, kind: "size"}, "flush-bytes", "size at which a batch of entries is sent, up to 512KiB")

@@ -163,16 +163,16 @@ list. Relative paths start at the file's folder.
     nbd: ["127.0.0.1:10809", "unix:/var/lib/tidemark/east/nbd.sock"]
     journal-max-bytes: 32GiB
 
-Flags go first, then environment variables, then the file. The variable for --log-level
-is TIDEMARK_LOG_LEVEL, and so on; commas separate the items of a list.
-TIDEMARK_NATS_URL, TIDEMARK_NATS_LISTEN, TIDEMARK_NATS_MONITOR and TIDEMARK_NODE only
-override a key that the file sets, because other programs use them too.
-TIDEMARK_SITE applies only together with a file.
+A flag overrides an environment variable, and a variable overrides the file. The
+variable for --log-level is TIDEMARK_LOG_LEVEL, and so on; commas separate the items of
+a list. TIDEMARK_NATS_URL, TIDEMARK_NATS_LISTEN, TIDEMARK_NATS_MONITOR and TIDEMARK_NODE
+apply only if the file sets the same key, because other programs use these variables
+too. TIDEMARK_SITE applies only together with a file.
 
 A gateway's file has the flags of gateway, and its variables begin with
-TIDEMARK_GATEWAY_. TIDEMARK_NATS_URL, TIDEMARK_CREDS and TIDEMARK_NATS_CA are only
-its defaults. These commands recognize such a file by its keys, or by a name like
-gateway.yaml. Where both are missing, say --gateway.
+TIDEMARK_GATEWAY_. A gateway uses TIDEMARK_NATS_URL, TIDEMARK_CREDS and TIDEMARK_NATS_CA
+only if nothing else gives that setting. 'tidemark config' recognizes a gateway's file by
+its keys, or by a name like gateway.yaml. If neither shows it, add --gateway.
 
     data: /var/lib/tidemark-gateway
     context: [east, west]

@@ -59,7 +59,7 @@ func (a *authFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&a.siteKey, "site-key", "", "`file` with this site's key for its peers, the same at all its nodes (default: DATA/site.nk, made if missing)")
 	f.StringVar(&a.guestbook, "guestbook", "", "`file` that records which users have access, to detect a restored backup (default: DATA.guests)")
 	f.StringVar(&a.httpToken, "http-token-file", "", "`file` with the token that HTTP requires for everything but health checks")
-	f.StringArrayVar(&a.httpNames, "http-name", nil, "`name` under which HTTP answers without token or TLS, besides localhost and addresses; may be repeated")
+	f.StringArrayVar(&a.httpNames, "http-name", nil, "host `name` that HTTP requests may use, besides localhost and IP addresses, when there is no token or TLS; may be repeated")
 	a.natsTLS.register(f, "nats")
 	a.httpTLS.register(f, "http")
 }

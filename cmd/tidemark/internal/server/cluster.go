@@ -39,7 +39,7 @@ func (c *clusterFlags) register(f *pflag.FlagSet) {
 	f.StringSliceVar(&c.join, "cluster-join", nil, "the --cluster-listen `addresses` of all nodes, this one's too")
 	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with a secret, the same at all nodes, from which they derive TLS for each other")
 	flagvalue.DurationVar(f, &c.failureTimeout, "failure-timeout", events.FailureTimeoutDefault, "how long a node may be silent before the others go on without it, the same at all nodes")
-	f.StringVar(&c.zone, "zone", "", "what fails together with this node, such as a rack: copies go to different zones")
+	f.StringVar(&c.zone, "zone", "", "name of a group of nodes that can fail together, such as a rack; copies go to different zones")
 }
 
 // checkCluster validates the cluster's flags. For a cluster node it also fills in the site's name and the durability.

@@ -54,9 +54,9 @@ type Gateway struct {
 func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	f.StringVar(&cfg.data, "data", "", "`folder` for the gateway's identity and front logs")
 	f.StringVar(&cfg.name, "name", "", "what 'tidemark client list' calls it (default: host and folder)")
-	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
+	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DATA/nbd.sock)")
 	cfg.sites.register(f)
-	flagvalue.DurationVar(f, &cfg.ownerTimeout, "patience", gateway.TimeoutDefault, "how long a request waits for an owner, or for an idle writer")
+	flagvalue.DurationVar(f, &cfg.ownerTimeout, "patience", gateway.TimeoutDefault, "how long a request waits for a node to serve its directory, or for an idle writer to give up the image")
 	f.StringVar(&cfg.cache, "cache", CacheNone, "none, or writeback to answer writes from the front log")
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)

@@ -40,9 +40,9 @@ func (j *journalFlags) register(f *pflag.FlagSet) {
 	flagvalue.DurationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints")
 	f.Var(&j.checkpointBytes, "journal-checkpoint-bytes", "maximum journal data between checkpoints; a restart replays it")
 	j.frontLog = frontMode(frontlog.Answers)
-	f.Var(&j.frontLog, "front-log", "what a small file beside each busy journal answers without waiting for NATS: off, flushes, or answers (writes too)")
+	f.Var(&j.frontLog, "front-log", "which requests are answered from the front log, a small file beside each busy journal, without waiting for NATS: off (none), flushes, or answers (flushes and writes)")
 	f.Var(&j.lagBytes, "journal-lag-bytes", "lag at which a replica is disconnected, or never (default: three quarters of the journal's limit)")
-	f.Var(&j.lagAge, "journal-lag-age", "time without a commit after which a replica is disconnected, or never (default: 168h)")
+	f.Var(&j.lagAge, "journal-lag-age", "how long a lagging replica may make no progress before it is disconnected, or never (default: 168h)")
 }
 
 // check copies the flags into the settings and validates them.
