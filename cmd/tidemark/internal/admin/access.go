@@ -185,7 +185,7 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 		return nil, fault.New(fault.Timeout, "NATS at %s has not admitted the new key in time: an external server needs a running "+
 			"`tidemark access users --follow`, and that or the process that embeds NATS must be of this version", c.connectedURL())
 	case err != nil:
-		return nil, fault.New(fault.Timeout, "the token does not work at %s: %w", c.connectedURL(), err)
+		return nil, fault.New(fault.Timeout, "the token does not work at %s (%w): %s", c.connectedURL(), err, tokenRemedy(err))
 	}
 	return failures, nil
 }
@@ -193,7 +193,7 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 // tokenRemedy says what to do about a connection that failed with a new token.
 func tokenRemedy(err error) string {
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
-		return "revoke the key, and invite again with --nats-ca FILE, so that the token carries your certificate's authority"
+		return "invite again with --nats-ca FILE, so that the token carries your certificate's authority"
 	}
 	return "is that node running, and its --advertise right?"
 }
