@@ -86,9 +86,9 @@ operator (all commands), monitor (status and lists), gateway (reads and writes
 images), driver (also manages them) or gate (this command with --follow). A user
 may have several lines. KEY is a public key, U….
 
-Peers, tokens and invited keys come from the site's log. With --follow FILE the
-command keeps FILE up to date until SIGTERM. After each change it reloads the
-NATS server whose process ID is in the --reload file.`,
+With --follow FILE the command also reads the peers, tokens and invited keys from the
+running site, and keeps FILE up to date until SIGTERM. After each change it reloads
+the NATS server whose process ID is in the --reload file.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
 		users, err := listedUsers(c, site, args[0])

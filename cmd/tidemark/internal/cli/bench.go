@@ -33,14 +33,15 @@ func newDemo(c *cli) *cobra.Command {
 		Use:   "demo",
 		Short: "Run two sites, kill one, fail over and check the data",
 		Long: `Runs two sites, east and west, as two processes with folders of their own. An NBD
-client writes to two images of one directory at east while west follows. East is killed
-in the middle of it and west is promoted: it must hold a prefix of what was written,
-both images at one position. East is started again: it must hold all that it had
-acknowledged. Exits with 0 only if both hold.
+client writes to two images of one directory at east while west follows. The demo
+kills east during the writes and promotes west. It checks that west has all writes up
+to one point, the same for both images, and none after it. Then it starts east again,
+and checks that east has every write that it acknowledged. Exits with 0 only if both
+checks pass.
 
-With --nodes 3 it runs one site of three processes instead. A client writes all the time
-while one after the other is killed and started again. Exits with 0 only if every node
-then holds every write that was acknowledged.`,
+With --nodes 3 it runs one site of three processes instead. A client writes all the
+time while the demo kills and restarts each node in turn. Exits with 0 only if every
+node then holds every write that was acknowledged.`,
 		Args: takes(0, 0),
 		RunE: c.action(func(ctx context.Context, _ []string) error {
 			return demo.Run(ctx, &c.Console, demo.Options{Data: data, Size: uint64(bytes), Nodes: nodes, Timeout: c.timeout})
@@ -78,9 +79,10 @@ func newBench(c *cli) *cobra.Command {
 		c.newMeasurement("replay", "Measure a replica's replay of a backlog against only reading it", 256, bench.Replay),
 		c.newCompare(),
 	)
-	cmd.Long = `Each measurement sets up what it needs in a folder of its own and removes it.
-Where there is a baseline, product and baseline run in turn, and the ratio is the
-median of the rounds' ratios: compare ratios, not figures of different runs.`
+	cmd.Long = `Each measurement sets up what it needs in a folder of its own and removes it. Some
+compare Tidemark with a baseline, such as plain JetStream. The two then run in turn
+for several rounds, and the ratio shown is the median of the rounds' ratios. Between
+runs of the command, compare these ratios and not the absolute figures.`
 	return cmd
 }
 
@@ -157,18 +159,20 @@ and nbdkit (its file plugin) in a folder of their own under --dir, and drives ea
 turn with fio's nbd engine over a unix socket. A server that is not installed is left
 out. Rates are medians of the rounds, ratios are medians of the rounds' ratios.
 
-All images have the same size and are filled first, so no run reads holes. Rows of 4 KiB
-and of 128 KiB get fresh servers, filled with writes of that size, which shapes the page
-cache. Each round begins with the next server. After each run the server settles, before
-the next one is measured: it answers a flush, Tidemark takes a checkpoint, the process
-comes to rest, and the system writes back what is left. Settling counts towards no rate.
-The server's processor time is given without and with it; fio's and that of the kernel's
-own threads are not counted. A --duration below 5s leaves Tidemark's checkpoints out of
-the slower rows. At depth 32 fio repeats a flush until one is answered, so their number
-differs by server: -o json has it, and each round's rate.
+All images have the same size and are filled first, so no run reads holes. The 4 KiB
+rows and the 128 KiB rows each get fresh servers, filled with writes of that size,
+because the size affects the page cache. The servers take turns to go first in a
+round. After each run the server settles, before the next one is measured: it answers
+a flush, Tidemark takes a checkpoint, the process comes to rest, and the system writes
+back what is left. Settling counts towards no rate. The server's processor time is
+given both without and with settling, and leaves out fio and the kernel's own threads.
+A --duration below 5s leaves Tidemark's checkpoints out of the slower rows. At depth
+32 fio repeats a flush until one is answered, so the number of flushes differs by
+server: -o json has that number, and each round's rate.
 
-Each --with adds a column: another Tidemark, with these flags of serve, in the same
-turns. --with '' adds one without any, which shows the machine's noise.
+Each --with adds a column: another Tidemark, started with these flags of serve and
+measured in the same rounds. --with '' adds one without any, which shows the machine's
+noise.
 
 Rows:`
 

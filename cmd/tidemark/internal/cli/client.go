@@ -60,9 +60,10 @@ name CLIENT. Programs that speak NBD to a node directly are not among them.
   stale       away for longer than --keep-for; forgotten when a new client comes
   evicted     its rights have ended; writes that it still delivers are refused
 
-COMMITTED is the position of its newest request that is safe. GAP names the
-requests that it may have answered and that the journal lacks. OPEN shows
-IMAGE:evicted for an image that it has lost, and has not opened since.`,
+COMMITTED is the position of its newest request that is safe. GAP is set if the client
+may have answered requests that the journal lacks, and shows the number of the first.
+OPEN shows IMAGE:evicted if the client was evicted from that image and has not opened
+it since.`,
 		RunE: requestClients(c, func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
 			all, err := admin.CallByName[[]api.KnownClient](ctx, s, name, api.ClientList, api.Nothing{})
 			if err != nil {
@@ -102,8 +103,9 @@ func clientRows(t *term.Table, all []api.KnownClient) {
 func newClientEvict(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "evict POOL/DIR [CLIENT]", Short: "End a client's right to its images", Args: takes(1, 2),
-		Long: `Closes all images that a client has open, and no recovery waits for it any more.
-CLIENT is an id or a name. Without it, all clients that are away are evicted.
+		Long: `Closes all images that a client has open. No later recovery (see
+'tidemark help client set') waits for that client. CLIENT is an id or a name. Without
+it, all clients that are away are evicted.
 
 The guests of an evicted client get errors until they reopen their images.
 Writes that it has not delivered are refused when it returns, and kept in a
@@ -117,7 +119,7 @@ func newClientClear(c *cli) *cobra.Command {
 	clearClients := dismissClients(c, api.ClientClear, "cleared", "no client is stale or evicted: name one to clear it while it is delayed",
 		"a cleared client that returns joins as a new one; writes that it has not delivered are kept in a conflict image")
 	return &cobra.Command{
-		Use: "clear POOL/DIR [CLIENT]", Short: "Forget a client that is away or evicted, or an image's losses", Args: takes(1, 2),
+		Use: "clear POOL/DIR [CLIENT]", Short: "Forget a client that is away or evicted, or accept an image's lost writes", Args: takes(1, 2),
 		Long: `Removes a client from the directory's list, and closes the images it has open.
 CLIENT is an id or a name. Without it, all stale and evicted clients are cleared.
 A connected client must be stopped or evicted first.
@@ -125,9 +127,10 @@ A connected client must be stopped or evicted first.
 A cleared client that returns joins as a new one. Writes that it has not delivered
 are kept in a conflict image. With -o json, prints the clients as they were before.
 
-With POOL/DIR/IMAGE, ends the errors that gateways and soft masters give after that
-image has lost writes, and a gateway's wait for a guest whose connection broke.
-Stop the guest first: if it connects again, nothing tells it of the loss.`,
+After an image has lost answered writes, gateways and soft masters fail its requests.
+With POOL/DIR/IMAGE, the command accepts the loss and ends those errors. It also makes
+a gateway stop waiting for a guest whose connection broke. Stop the guest first: if it
+connects again, nothing tells it of the loss.`,
 		RunE: requestClients(c, func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
 			err := clearClients(ctx, s, name, which)
 			image, parseErr := admin.ParseImage(name.String())
@@ -148,12 +151,12 @@ Stop the guest first: if it connects again, nothing tells it of the loss.`,
 func newClientHandOver(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "hand-over POOL/DIR/IMAGE", Short: "Make an image's writer give up its right to write", Args: takes(1, 1),
-		Long: `Makes all answered writes of the image safe, and ends its writer's right. The next
-one to write gets the right. Use it when a guest has moved to another host while
-its old connection stays open.
+		Long: `Makes all answered writes of the image safe, and takes the right to write from its
+writer. The next client that writes gets the right. Use it when a guest has moved to
+another host while its old connection stays open.
 
-The former writer keeps the image open. Once another has written, its writes fail,
-and so do its reads of what the other has changed.`,
+The former writer keeps the image open. Once another client has written, the former
+writer gets errors for its writes, and for reads of data that has changed.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			name, err := admin.ParseImage(args[0])
 			if err != nil {
@@ -203,9 +206,10 @@ func newClientSet(c *cli) *cobra.Command {
 		Long: `Only the given flags change; without flags the command shows the settings. They
 are kept in the journal, so they hold at every site that becomes primary.
 
-A recovery makes others wait only where answered writes can be missing: after a
-power loss, or when a site goes on without its origin. A client that has read
-data that is then lost gets errors with --reads strict, and goes on with lenient.`,
+After a power cut or a forced promotion, the journal may lack writes that clients have
+answered. The directory then starts with a recovery: other requests wait while the
+clients send those writes again. A client may have read data that stays lost. With
+--reads strict it then gets errors; with lenient it goes on.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			set, err := admin.CallByName[api.ClientSettings](ctx, s, name, api.ClientSet, r)
 			if err != nil {
@@ -223,11 +227,11 @@ data that is then lost gets errors with --reads strict, and goes on with lenient
 		}),
 	}
 	f := cmd.Flags()
-	f.Var(optional(&r.Lenient, "mode", parseReads), "reads", "strict or lenient (at first strict)")
-	f.VarPF(optional(&r.CommitOnSharing, "bool", parseBool), "commit-on-sharing", "", "make one client's change safe before another one uses it").NoOptDefVal = "true"
-	f.Var(optional(&r.Window, "duration", flagvalue.ParseDuration), "window", "how long a recovery waits for a client, 100ms to 1h (at first 15s)")
-	f.Var(optional(&r.KeepFor, "duration", flagvalue.ParseDuration), "keep-for", "how long a client may be away before it is stale (at first 7d)")
-	f.Var(optional(&r.KeepMost, "int", parseClientCount), "keep-most", "how many clients that are away are kept (at first 1024)")
+	f.Var(optional(&r.Lenient, "mode", parseReads), "reads", "strict or lenient (initially strict)")
+	f.VarPF(optional(&r.CommitOnSharing, "bool", parseBool), "commit-on-sharing", "", "make one client's write safe before another client reads or overwrites the same object").NoOptDefVal = "true"
+	f.Var(optional(&r.Window, "duration", flagvalue.ParseDuration), "window", "how long a recovery waits for a client, 100ms to 1h (initially 15s)")
+	f.Var(optional(&r.KeepFor, "duration", flagvalue.ParseDuration), "keep-for", "how long a client may be away before it is stale (initially 7d)")
+	f.Var(optional(&r.KeepMost, "int", parseClientCount), "keep-most", "how many clients that are away are kept (initially 1024)")
 	return cmd
 }
 

@@ -29,11 +29,12 @@ until it is written. The snapshot must be protected, and stays protected while
 it has clones; 'tidemark flatten' detaches a clone. NEWIMAGE is in the same
 directory: give its name alone or POOL/DIR/NEWIMAGE.
 
-'tidemark clone POOL/DIR --at MOMENT POOL/NEWDIR' creates a directory with all
-images as they were at one moment, and returns when it takes writes. It shares
-unchanged blocks with the first, and is a directory like any other. The clone
-of a replica is a fail-over drill: replication goes on, peers that follow the
-whole pool leave it out, and 'tidemark dir remove' throws it away.
+'tidemark clone POOL/DIR --at MOMENT POOL/NEWDIR' creates a directory with all images
+as they were at one moment, and returns when it takes writes. The new directory shares
+unchanged blocks with the original, and is a directory like any other. The clone of a
+replica is a drill, for trying out a fail-over while replication goes on. Peers that
+follow the whole pool leave a drill out, and 'tidemark dir remove' deletes it with its
+images.
 
 ` + momentHelp,
 	}
@@ -239,16 +240,19 @@ func newCommit(c *cli) *cobra.Command {
 	var o commitOptions
 	cmd := &cobra.Command{
 		Use: "commit POOL/DIR/IMAGE", Short: "Merge layers of an image, or a clone into its parent", Args: takes(1, 1),
-		Long: `Starts a job that merges layers while the image is in use. A layer has the name
-of the snapshot that closed it.
+		Long: `Starts a job that merges layers while the image is in use. A layer holds what was
+written between two snapshots, and has the name of the later one. The active layer
+holds what was written since the last snapshot.
 
-With --top it merges the layers from --base to --top, and ends by itself. The
-snapshot --top stays. Those from --base up to it go, which --delete agrees to.
+With --top it merges the layers from --base to --top, and ends by itself. The snapshot
+--top stays. The snapshots before it, back to and including --base, are removed; give
+--delete to agree to that.
 
-With --active it merges a clone into its parent, which may have no writer. When
-the job is ready both show the same, and it waits for 'tidemark job pivot' or
-'tidemark job cancel'. What was written to the parent since the clone's snapshot
-stays as a snapshot, which --yes agrees to.
+With --active it merges a clone into its parent, which no client may have open for
+writing. When the job is ready, both have the same content, and the job waits for
+'tidemark job pivot' or 'tidemark job cancel'. If the parent has changed since the
+clone's snapshot, the commit replaces those changes and keeps the parent's former
+content as a snapshot; give --yes to agree to that.
 
 An interrupt leaves the job running. While the command waits, --timeout limits
 the time without a progress report, not the total time.`,
@@ -259,11 +263,11 @@ the time without a progress report, not the total time.`,
 	flags.StringVar(&o.Base, "base", "", "the `layer` to merge into (default: the lowest one, or a clone's parent)")
 	flags.BoolVar(&o.Shallow, "shallow", false, "merge into the layer just below the top")
 	flags.BoolVar(&o.Active, "active", false, "merge the active layer: the job waits for a decision when it is ready")
-	flags.BoolVar(&o.Delete, "delete", false, "let the snapshots between the merged layers go; includes --yes")
+	flags.BoolVar(&o.Delete, "delete", false, "agree to remove the snapshots between the merged layers; includes --yes")
 	flags.BoolVar(&o.Agreed, "yes", false, "agree that what was written to the parent stays only as a snapshot")
 	flags.BoolVar(&o.wait, "wait", false, "wait until the job is ready or has ended")
-	flags.BoolVar(&o.pivot, "pivot", false, "--active --wait, and pivot when it is ready")
-	flags.BoolVar(&o.keepOverlay, "keep-overlay", false, "--active --wait, and cancel when it is ready: the clone goes on")
+	flags.BoolVar(&o.pivot, "pivot", false, "like --active --wait, then 'job pivot': the clone replaces its parent")
+	flags.BoolVar(&o.keepOverlay, "keep-overlay", false, "like --active --wait, then 'job cancel': both images stay")
 	pacingFlags(flags, &o.Pacing)
 	return cmd
 }

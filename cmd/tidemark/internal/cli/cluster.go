@@ -49,13 +49,16 @@ func newClusterSet(c *cli) *cobra.Command {
 		Use: "set POOL/DIR", Short: "Set how many copies a directory has at the site's nodes", Args: takes(1, 1),
 		Long: `Gives a directory copies at several nodes, in different zones where there are enough.
 
-One master is the owner, and serves the images; another takes over when it dies. Writes need a
-majority of the masters: 3 survive one death, 2 survive none. Slaves have no vote, and do not take
-over. The soft slave is one more copy, at the node that you name; --soft-slave '' drops it.
+One master is the owner, and serves the images; another takes over when it dies.
+Writes need a majority of the masters: 3 survive one death, 2 survive none. Slaves
+have no vote, and do not take over. The soft slave is one more read-only copy, at the
+node that you name, which can be read even when it lags; --soft-slave '' drops it.
 
-The soft master is such a copy too, and its exports take writes even without a quorum. Its node
-keeps them until the owner can be reached. Where another has written to the same object meanwhile
-they are refused, and kept as a conflict image. After --soft-master '' the node delivers the rest.
+The soft master is also one more copy at a node that you name, but it takes writes,
+even without a quorum. Its node keeps those writes until it can deliver them to the
+owner. If another writer has changed the same object meanwhile, the owner refuses them
+and keeps them in a conflict image. --soft-master '' ends the role; the node still
+delivers its remaining writes.
 
 What you leave out stays as it is. The command returns when the setting is stored; the copies are then
 made in the background, and a new master votes once its copy is complete.`,
@@ -123,12 +126,13 @@ func awaitCopies(ctx context.Context, s *admin.Client, name events.DirectoryName
 func newClusterStatus(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "status POOL/DIR", Short: "Show a directory's copies at the site's nodes, and what they agree on", Args: takes(1, 1),
-		Long: `Queries the position of each copy, and applies the quorum rule to the answers.
+		Long: `Queries the position of each copy, and shows what a majority of the masters agrees on.
 
-The quorum position is the highest that a majority of the masters holds, and the focus the first
-master that stands just there. A copy is sound, absent (its first sync has not ended), faulty,
-pending (it has not answered) or gone (its node does not run; its last commit position is shown).
-Of a soft master that answers it shows what was written there and has not reached the owner.`,
+The quorum position is the highest that a majority of the masters has reached. The
+focus is the first master that is exactly at that position. A copy is sound, absent
+(its first sync has not ended), faulty, pending (it has not answered) or gone (its
+node does not run; its last commit position is shown). For a soft master that answers,
+the command also shows the writes that it has not yet delivered to the owner.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			status, err := admin.Call[api.Cluster](ctx, s, api.ClusterStatus, name)
 			if err != nil {
@@ -201,10 +205,11 @@ func newClusterResolve(c *cli) *cobra.Command {
 		Short: "Apply the quorum rule to copies that you describe",
 		Long: `Shows what a set of copies would agree on. It asks no site.
 
-A NODE is ROLE:POSITION. The roles are M (master), S (slave), SS (soft slave), SM (soft
-master), SUP (super-root), CA (cache), DU (dummy) and NONE. A position is a number, TAG.ENTRY,
-or - for a copy that holds nothing. It may be followed by ! (faulty), (inv) (of another
-history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
+A NODE is ROLE:POSITION. The roles are M (master), S (slave), SS (soft slave), SM
+(soft master), SUP (super-root), CA (cache), DU (dummy) and NONE. A position is a
+number, TAG.ENTRY, or - for a copy that holds nothing. It may be followed by !
+(faulty), (inv) (of another history) or (wait) (has not answered yet). Nodes are
+numbered from 0. No real copy has the role SUP, CA, DU or NONE.`,
 		Args: takes(1, resolveNodesMax),
 		RunE: c.action(func(_ context.Context, args []string) error {
 			if masters < 0 || masters > resolveNodesMax {
@@ -292,9 +297,10 @@ const (
 func newClusterNodes(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "nodes", Short: "List the nodes whose NATS servers keep the site's streams", Args: takes(0, 0),
-		Long: `CURRENT says that a node has caught up with all streams that it keeps. The LEADER decides
-where streams are kept. UNDER-REPLICATED counts those of a node's streams that have fewer
-than three current replicas: stop another node only while that is 0 and all are current.`,
+		Long: `CURRENT says that a node has caught up with all streams that it keeps. The LEADER
+decides where streams are kept. UNDER-REPLICATED counts those of a node's streams that
+have fewer than three up-to-date copies in NATS. Stop another node only while that
+count is 0 and all nodes are CURRENT.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			all, err := admin.Call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
 			if admin.IsNoResponder(err) && !s.InEmbeddedCluster() {
@@ -325,11 +331,12 @@ func newClusterRemove(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "remove NODE", Short: "Take a node out of the site for good", Args: takes(1, 1),
 		Long: `Moves the directories and the streams of a node, running or dead, to the others, and
-returns when each stream has three current replicas again. A node that runs then stops.
-Neither its name nor its data folder can be used in the site again.
+returns when each stream has three current replicas again. If the node is running, it
+then stops. Neither its name nor its data folder can be used in the site again.
 
 Three other nodes must run: to replace one of three, start the new one first. The
-command can be interrupted and repeated. --timeout is for how long the site may not answer.`,
+command can be interrupted and repeated. --timeout limits the time without an answer
+from the site, not the total time.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
 		if err := events.CheckName(args[0]); err != nil {
@@ -438,12 +445,12 @@ func newClusterRescue(c *cli) *cobra.Command {
 		Long: `Turns the folder of one stopped node into a site of one node. Use it only when a
 majority of the nodes will never return: writes that only they had are lost.
 
-The command shows how far this node has each directory, and which it has no copy
-of, and asks before it changes anything. It deletes nothing: the node's NATS store
-moves to DIR/nats/aside. It can be interrupted and repeated.
+The command shows the position of each directory at this node, and the directories of
+which the node has no copy. It asks before it changes anything. It deletes nothing:
+the node's NATS store moves to DIR/nats/aside. It can be interrupted and repeated.
 
 Afterwards start the node with its usual flags. It runs alone, and refuses the old
-nodes. To grow again, start two empty nodes with new names, and restart it.`,
+nodes. To grow again, start two empty nodes with new names, and restart this node.`,
 		Args: takes(0, 0),
 	}
 	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {

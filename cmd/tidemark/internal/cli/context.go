@@ -23,7 +23,7 @@ import (
 func newContext(c *cli) *cobra.Command {
 	cmd := group("context", "Store how to reach sites, and choose one",
 		newContextAdd(c), newContextUse(c), newContextList(c), newContextRemove(c), newContextExport(c))
-	cmd.Long = `A context holds a site's addresses, a key and the authority of its certificates under a
+	cmd.Long = `A context stores a site's addresses, its certificate authority and a key under one
 name. Contexts are stored in $XDG_CONFIG_HOME/tidemark, or else in ~/.config/tidemark,
 where only you can read them.
 
@@ -74,8 +74,9 @@ func newContextAdd(c *cli) *cobra.Command {
 		Long: `Stores a context from the token that 'tidemark access invite' printed. The token's file
 is not needed afterwards. The context is not selected.
 
-For a site with certificates and keys of your own, give --nats-url, --creds and --nats-ca
-instead. The context then refers to those files, and the site is asked for its identity.`,
+For a site with certificates and keys of your own, give --nats-url, --creds and
+--nats-ca instead. The context then refers to those files, and the command connects to
+the site to learn its identity.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			name, store := args[0], contexts.UserStore()
 			if err := contexts.CheckName(name); err != nil {
@@ -268,9 +269,10 @@ func newContextExport(c *cli) *cobra.Command {
 	var forNATS, force bool
 	cmd := &cobra.Command{
 		Use: "export [CONTEXT] --nats", Short: "Write a context for the nats command", Args: takes(0, 1),
-		Long: `Writes a context of the same name where the nats command looks for it, so that nats can
-read the site's streams. It has the addresses, the files of key and authority, and the
-inbox prefix without which the site sends that key no replies.
+		Long: `Writes a context of the same name where the nats command looks for it, so that nats
+can read the site's streams. The export has the site's addresses, the files with the
+key and the certificate authority, and the key's inbox prefix, which nats needs to
+receive replies.
 
 Without CONTEXT it exports what other commands would use. If that is no stored context,
 the export is called tidemark.`,

@@ -19,10 +19,9 @@ import (
 func newDF(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "df [POOL[/DIR]]", Short: "Show what takes the space on the disks, and when they are full", Args: takes(0, 1),
-		Long: `Shows each node's free space and when its disk is full at today's rate, and what
-each node, pool and directory takes on disk. Pools and directories count all
-their copies at this site. Each byte counts once, in the first column that
-needs it:
+		Long: `Shows each node's free space and when its disk is full at today's rate, and what each
+node, pool and directory takes on disk. Pools and directories count all their copies
+at this site. Each byte counts once, in the first of these columns that applies:
 
   IMAGES     what the images show now
   SNAPSHOTS  what only snapshots show

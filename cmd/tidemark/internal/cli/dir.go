@@ -44,10 +44,11 @@ func newDirRemove(c *cli) *cobra.Command {
 	var force, abandon bool
 	cmd := &cobra.Command{
 		Use: "remove POOL/DIR", Short: "Remove a directory that has no images, or a drill", Args: takes(1, 1),
-		Long: `Removes a directory that has no images. A drill, which is the clone of a replica,
-is removed with all that it holds; with --force, so is any directory that
-'tidemark clone --at' has made. Neither is while an NBD client has it open.
-The directory's marks and history are deleted with it, and the marks are named.`,
+		Long: `Removes a directory that has no images. A drill, which is the clone of a replica, is
+removed even if it has images. With --force, so is any other directory that
+'tidemark clone --at' has made. The command refuses while an NBD client has one of
+those images open. It deletes the directory's marks and history too, and lists the
+deleted marks.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			marks := c.markNames(ctx, s, name)
 			if _, err := admin.Call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {

@@ -184,9 +184,10 @@ func newDecode(c *cli) *cobra.Command {
 		Long: `Reads one message of any stream, as raw bytes or hexadecimal digits, and prints it
 as JSON. With the nats command: nats stream view POOLS --translate 'tidemark decode'
 
-A front log, such as a file in DATA/nats/refused, gives one line for each of its
-messages, oldest first. So does a file of a gateway's front log, DIR/lines/*/0 or 1,
-for each request that it holds.`,
+It also reads front logs, the files in which nodes and gateways record recent writes.
+A node's front log, such as a file in DATA/nats/refused, gives one line for each
+message, oldest first. A gateway's, DIR/lines/*/0 or 1, gives one line for each
+request.`,
 		Args: takes(0, 0),
 		RunE: c.action(func(context.Context, []string) error { return journalio.Decode(c.In, c.Out) }),
 	}

@@ -41,13 +41,15 @@ func newMirrorPromote(c *cli) *cobra.Command {
 	var keep string
 	cmd := &cobra.Command{
 		Use: "promote POOL[/DIR]", Short: "Make this site the primary of a directory, or of all that it follows of a pool", Args: takes(1, 1),
-		Long: `Promote makes this site the primary of a directory. It is refused while another site
-is primary, or has anything of the directory that has not arrived here; with --force it
-is not, and the loss is printed first. POOL alone means every replica of the pool,
-and POOL/ the pool's root directory.`,
+		Long: `Promote makes this site the primary of a directory. It refuses while another site is
+primary, or has changes that have not arrived here. With --force it promotes anyway,
+and prints what is lost.
+
+POOL alone means every replica of the pool. POOL/ means only the pool's root
+directory, which holds the images named POOL/IMAGE.`,
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "do so although the present primary has not given it up (it may hold writes that are then refused)")
-	cmd.Flags().StringVar(&keep, "keep", "", "the `site` that is to be primary: every other refuses, and it does nothing if it is primary already")
+	cmd.Flags().BoolVar(&force, "force", false, "promote even if the present primary is not demoted; writes that only it has will be missing here")
+	cmd.Flags().StringVar(&keep, "keep", "", "the `site` that is to be primary: any other site refuses the command, and nothing changes if it is primary already")
 	cmd.RunE = c.changeRoles(&roleCommand{
 		role: events.Master, done: "promoted",
 		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
@@ -174,10 +176,12 @@ func (c *cli) reportPoolRoles(v *roleCommand, pool string, errs []error) error {
 func newMirrorDemote(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "demote POOL[/DIR]", Short: "Turn a primary into a replica, so that another site can be promoted", Args: takes(1, 1),
-		Long: `Demote makes the directory read-only at this site and disconnects its NBD clients, which it
-names. It also names the replicas that do not have all writes yet, or says that there is none;
-"mirror promote" undoes it. POOL alone means every directory of the pool that is primary here,
-and POOL/ the pool's root directory.`,
+		Long: `Demote makes the directory read-only at this site and disconnects its NBD clients. It
+lists those clients and the replicas that do not have all writes yet, and tells you if
+the directory has no replica. "mirror promote" undoes a demotion.
+
+POOL alone means every directory of the pool that is primary here. POOL/ means only
+the pool's root directory, which holds the images named POOL/IMAGE.`,
 	}
 	cmd.RunE = c.changeRoles(&roleCommand{
 		role: events.Slave, done: "demoted",
@@ -211,9 +215,9 @@ changes that only this site has. Only differences are copied, and the old copy
 stays readable until that is done. The resync runs in the background and
 survives restarts; 'tidemark mirror status' shows its progress.
 
---keep SITE requires that SITE is another site and is primary. If the directory
-is primary here too, it is demoted first. A copy that cannot be opened can also
-be rebuilt from a demoted site.
+With --keep SITE, the command refuses unless SITE is another site and is primary. If
+the directory is primary here too, the command demotes it first. If this site's copy
+cannot be opened, SITE may also be a demoted site.
 
 A replica belongs to the directory that it first followed. --from SITE switches
 it to SITE's directory of this name, even an unrelated one, and implies

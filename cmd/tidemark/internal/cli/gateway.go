@@ -31,9 +31,10 @@ servers of a cluster. Name two sites for guests to follow a directory that is
 demoted at one and promoted at the other. Without these flags, TIDEMARK_NATS_URL
 or else the selected context applies.
 
-Writes that were answered stay in DIR until they are safe, and are delivered after
-a restart of the gateway. With --cache writeback they are answered before the owner
-has them. A flush is always answered by the owner.
+The gateway records the writes that it answers in a front log, in the --data folder.
+It keeps them until they are safe at the owner, the node that serves the directory,
+and delivers them even after its own restart. With --cache writeback it answers a
+write before the owner has it. A flush is always answered by the owner.
 
 With --http it serves /metrics, /healthz and /readyz. It is ready while a site is
 connected and no key or certificate is refused. It logs each refusal, and keeps
@@ -167,12 +168,14 @@ func newGatewayForget(c *cli) *cobra.Command {
 	var data string
 	cmd := &cobra.Command{
 		Use: "forget POOL/DIR --data DIR", Short: "Let a gateway serve an older history of a directory", Args: takes(1, 1),
-		Long: `A gateway refuses a site that lacks the last tag under which it has served a
-directory, such as a replaced primary. This command ends that refusal.
-Shut the directory's guests down first, because their disks go back in time.
+		Long: `A gateway remembers which history of a directory it has served. It refuses a site with
+an older one, such as a replaced primary or a restored backup. This command deletes
+that record, so that the gateway accepts such a site. Shut the directory's guests down
+first, because their disks go back in time.
 
-The gateway may be running, unless it has the directory open or writes to deliver
-to it. Such writes are moved to DIR/refused. Run the command as the gateway's user.`,
+If the gateway has the directory open, or has writes to deliver to it, stop the
+gateway first. Those writes are then never delivered: the command moves them to the
+folder "refused" in the --data folder. Run the command as the gateway's user.`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			c.started = true
 			name, err := admin.ParseDirectory(args[0])

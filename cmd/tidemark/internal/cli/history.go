@@ -26,13 +26,13 @@ func newHistory(c *cli) *cobra.Command {
 	var request api.ActivityRequest
 	cmd := &cobra.Command{
 		Use: "history POOL/DIR", Short: "Show how far back a directory can be reached, and what happened when", Args: takes(1, 1),
-		Long: `Shows the oldest moment that 'tidemark clone --at' and 'tidemark restore --at'
-reach at this site, what the history takes, and the marks.
+		Long: `Shows the oldest moment that 'tidemark clone --at' and 'tidemark restore --at' reach
+at this site, the space that the history takes, and the marks.
 
-With --around it lists the writes of each minute and the operations near a
-moment. Give a line's BEFORE to --at to get the directory just before it.
---step 1s lists each second instead, and --image only one image, by a name that
-it has or had.
+With --around it lists the writes of each minute and the operations near a moment. The
+column BEFORE has the position just before each line, which you can give to --at.
+--step 1s lists each second instead, and --image only one image, by a name that it has
+or had.
 
 ` + momentHelp,
 	}
@@ -88,9 +88,9 @@ func newHistorySet(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set POOL/DIR", Short: "Set how long a directory's history is kept", Args: takes(1, 1),
 		Long: `From now on every copy of the directory keeps its history for --keep, so that any
-moment in it can be reached. The history has space of its own: when that runs
-out, the oldest moments go, after an alarm. Marks and snapshots never go for
-space. Settings that are not given stay unchanged.`,
+moment in it can be reached. The history has space of its own: when that runs out,
+Tidemark raises an alarm and drops the oldest moments. It never drops marks or
+snapshots to make room. Settings that are not given stay unchanged.`,
 	}
 	cmd.Flags().Var(&keep, "keep", "how far back, like 48h or 7d; 0 or off: keep no history")
 	cmd.Flags().Var((*flagvalue.Offset)(&keepBytes), "keep-bytes", "the most that the history may take, like 100GiB; 0: what the disk can spare")
@@ -210,9 +210,9 @@ func aroundRows(t *term.Table, around api.Activity) {
 }
 
 // momentHelp is appended to the help of commands that take a point in time.
-const momentHelp = `A MOMENT is a mark, a position (TAG.ENTRY), 'now', or a time: 14:03 (the last
-one), 'yesterday 14:03', '2026-12-18 14:03:20', 2026-12-18T13:03:20.5Z,
-'10m ago' or -10m. A time without a zone is local.`
+const momentHelp = `A MOMENT is a mark, a position (TAG.ENTRY), 'now', or a time: 14:03 (the most recent
+14:03), 'yesterday 14:03', '2026-12-18 14:03:20', 2026-12-18T13:03:20.5Z, '10m ago' or
+-10m. A time without a zone is local.`
 
 // atFlag gives a command the flag --at.
 func atFlag(cmd *cobra.Command, usage string) *flagvalue.PointInTime {
@@ -245,9 +245,9 @@ func newMark(c *cli) *cobra.Command {
 	var remove bool
 	cmd := &cobra.Command{
 		Use: "mark POOL/DIR NAME", Short: "Give the present moment of a directory a name", Args: takes(2, 2),
-		Long: `Names the present moment of all images of a directory, for 'tidemark clone --at'
-and 'tidemark restore --at'. Nothing is copied. A mark stays until it is
-removed, and so do the blocks that only it holds. 'tidemark history' lists them.`,
+		Long: `Names the present moment of all images of a directory, for 'tidemark clone --at' and
+'tidemark restore --at'. Nothing is copied. A mark stays until it is removed, and so
+do the blocks that only it holds. 'tidemark history' lists the marks.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			name, err := admin.ParseDirectory(args[0])
 			if err != nil {

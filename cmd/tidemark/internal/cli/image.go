@@ -321,13 +321,14 @@ const featureHelp = `. There are three:
 
   read-only  Writes to the image are refused, at whatever site it is primary.
   local      The image is not mirrored: for swap and scratch disks. Its writes go to a journal
-             that stays at this site. Other sites hold it empty, and so does this one once
-             another has been primary. Snapshots leave it out.
+             that stays at this site. At other sites the image is empty. Its content here
+             is deleted once another site has been primary. Snapshots leave it out.
   shared     Several gateways, programs and NBD clients of the owner may write at a time: for
              cluster file systems. Without it a second writer is refused.
 
-A change of local keeps the content here, and copies it; no client may have the image open.
-Neither local nor shared can be enabled while a known replica runs a version that lacks it.`
+Turning local on or off copies the image, which keeps its content at this site. No
+client may have the image open. Neither local nor shared can be enabled while a known
+replica runs a version that lacks it.`
 
 func newImageFeature(c *cli) *cobra.Command {
 	newToggle := func(verb, short string, enabled bool) *cobra.Command {

@@ -133,8 +133,8 @@ func newAccessList(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the invited and the built-in keys", Args: takes(0, 0),
 		Long: `Lists the keys that were invited and not revoked, and then the built-in keys, which
-are the files DATA/NAME.nk. It omits the site's own users at an external NATS
-server, and peers, which 'tidemark mirror peer list' shows.`,
+are the files DATA/NAME.nk. It omits the users that you have configured at an external
+NATS server. It also omits peers, which 'tidemark mirror peer list' shows.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			all, err := s.AccessKeys(ctx)
 			if err != nil {
@@ -160,10 +160,10 @@ server, and peers, which 'tidemark mirror peer list' shows.`,
 func newAccessRevoke(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke NAME", Short: "Revoke an invited key, and close its connections", Args: takes(1, 1),
-		Long: `Revokes a key for good. Every node closes the key's connections at once, so a
-gateway that uses it can no longer serve its guests. An external NATS server does
-so when 'tidemark access users --follow' has reloaded it. The name can then be
-given to a new key. Built-in keys cannot be revoked.`,
+		Long: `Revokes a key for good. Every node closes the key's connections at once, so a gateway
+that uses it can no longer serve its guests. An external NATS server closes them once
+'tidemark access users --follow' has made it reload its configuration. The name can
+then be given to a new key. Built-in keys cannot be revoked.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			if err := s.Revoke(ctx, args[0]); err != nil {
 				return err

@@ -29,10 +29,10 @@ func newJob(c *cli) *cobra.Command {
 		newJobList(c), newJobInfo(c), newJobWait(c), newJobPivot(c), newJobCancel(c),
 		newJobVerb(c, events.JobPause, "Pause a job until it is resumed"),
 		newJobVerb(c, events.JobResume, "Resume a paused job"), newJobLimit(c))
-	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync
-and a verification are jobs of a directory. A job outlives the command that
-started it, and a restart. One that has ended stays listed for 7 days.
-A name stands for the newest job of that image or directory.`
+	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync and a
+verification are jobs of a directory. A job outlives the command that started it, and
+a restart. One that has ended stays listed for 7 days. The commands take the name of
+an image or directory, and act on its newest job.`
 	return cmd
 }
 
@@ -132,8 +132,8 @@ func newJobInfo(c *cli) *cobra.Command {
 func newJobWait(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "wait POOL/DIR[/IMAGE]", Short: "Wait until a job is ready or has ended", Args: takes(1, 1),
-		Long: `Waits until a job is ready or has ended. It fails if the job fails, is paused by
-an error, or is given up. An interrupt leaves the job running.
+		Long: `Waits until a job is ready or has ended. The command fails if the job fails, is paused
+by an error, or ends as cancelled or abandoned. An interrupt leaves the job running.
 --timeout limits the time without a progress report, not the total time.`,
 		RunE: jobAction(c, func(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
 			return awaitSuccess(ctx, c, s, d, job)
@@ -153,10 +153,13 @@ func newJobCancel(c *cli) *cobra.Command {
 	request := &api.JobVerbRequest{Verb: events.JobCancel}
 	cmd := setUpEndingCommand(c, request, &cobra.Command{
 		Use: "cancel POOL/DIR[/IMAGE]", Short: "End a job without a pivot",
-		Long: `Ends a job. Before it is ready, everything stays as it was: it is cancelled.
-After that, the parent is an exact copy of the clone as of now, and the clone
-goes on: it is stopped. With --force the parent is the clone as of ready: it is
-abandoned.`,
+		Long: `Ends a job. If the job is not ready, images and snapshots stay as they were before it,
+and it ends as "cancelled".
+
+Only the commit of a clone becomes ready. Cancelling it then keeps both images: the
+parent becomes an exact copy of the clone as it is now, and the job ends as "stopped".
+With --force the parent gets the content that the clone had when the job became ready,
+and the job ends as "abandoned".`,
 	})
 	cmd.Flags().BoolVar(&request.Force, "force", false, "leave out of the parent what was written since the job became ready")
 	return cmd

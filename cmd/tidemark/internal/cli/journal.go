@@ -32,8 +32,9 @@ func newJournal(c *cli) *cobra.Command {
 		},
 		&cobra.Command{
 			Use: "status POOL/DIR", Short: "Show the positions of a journal and its clients", Args: takes(1, 1),
-			Long: `Shows how far a journal reaches, and how far each copy that follows it has
-committed. A client is in one of these states:
+			Long: `Shows how far a journal reaches, and how far each copy that follows it has committed.
+The journal commands call such a copy a client; gateways are not meant. A client is in
+one of these states:
 
   connected     the journal retains the entries that it lacks
   unheard       the same, but it is a replica that is down, cut off or paused
@@ -129,9 +130,9 @@ func newJournalDisconnect(c *cli) *cobra.Command {
 	var id string
 	cmd := &cobra.Command{
 		Use: "disconnect POOL/DIR --client ID", Short: "Stop retaining journal entries for a client", Args: takes(1, 1),
-		Long: `Stops retaining entries for a client, so that the journal can be trimmed. The
-client needs a resync when it returns. 'tidemark journal status' lists the
-clients' IDs.`,
+		Long: `Stops retaining entries for a client, that is, a copy that follows the journal, so
+that the journal can be trimmed. The client needs a resync when it returns.
+'tidemark journal status' lists the clients' IDs.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			if id == "" {
 				return fault.New(fault.Usage, "say which client: --client ID, as `tidemark journal status` shows it")
@@ -211,7 +212,7 @@ three quarters of the limit.`,
 	f.Var(&journalSetting[int64]{to: &r.FlushEntries, parse: parseEntriesOrNone, kind: "int"}, "flush-entries", "number of entries at which a waiting batch is sent; 0: no limit")
 	f.Var(&journalSetting[time.Duration]{to: &r.FlushAge, parse: parseDurationOrNone, kind: "duration"}, "flush-age", "how long a batch waits for more entries, up to 1m; 0: not at all")
 	f.Var(&journalSetting[int]{to: &r.WritethroughUntilFlush, parse: parseSwitch, kind: "bool"}, "writethrough-until-flush",
-		"send batches without waiting until a client's first flush: true or false")
+		"ignore --flush-age until a guest has sent its first flush: true or false")
 	return cmd
 }
 
@@ -386,17 +387,16 @@ func newJournalReset(c *cli) *cobra.Command {
 	var discard, local bool
 	cmd := &cobra.Command{
 		Use: "reset POOL/DIR", Short: "Start a new journal without clients", Args: takes(1, 1),
-		Long: `Starts a new journal for a directory, without clients. Images and snapshots stay
-as they are; every replica needs a resync. A reset also reopens a directory
-whose journal is damaged: the images keep all that is still readable. The
-command prints what is lost and does not ask for confirmation. The old journal
-is kept: 'tidemark journal kept' lists it, and 'tidemark journal discard'
-deletes it.
+		Long: `Starts a new journal for a directory, which no copy follows yet. Images and snapshots
+stay as they are; every replica needs a resync. A reset also reopens a directory whose
+journal is damaged: the images keep all that is still readable. The command prints
+what is lost and does not ask for confirmation. The old journal is kept:
+'tidemark journal kept' lists it, and 'tidemark journal discard' deletes it.
 
---local resets only the journal of the directory's local images, and does not
-keep it. Those images keep what is readable, which is nothing if their node is
-gone. It is refused while they can be opened. Other images and replicas are not
-affected.`,
+--local resets only the journal of the directory's local images, and does not keep it.
+Those images keep what is readable, which is nothing if their node is gone. The
+command refuses --local if the local images can still be opened. Other images and
+replicas are not affected.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			name, err := admin.ParseDirectory(args[0])
 			if err != nil {
@@ -533,13 +533,13 @@ func newJournalImport(c *cli) *cobra.Command {
 	var o journalio.ImportOptions
 	cmd := &cobra.Command{
 		Use: "import POOL/DIR FILE|-", Short: "Replay an exported journal", Args: takes(2, 2),
-		Long: `Replays the entries of an export in a directory, in order and at new positions.
-Images that start as they were at the beginning of the export end as they were
-at its end. Images and snapshots are matched by name. Failed operations and
-incomplete writes are left out. An operation that is unfinished at the end of
-the export runs last. Jobs and restore points are left out, but a commit removes
-its snapshots and a flatten detaches its clone. An active commit and a restore
-cannot be replayed: they are bad lines.
+		Long: `Replays the entries of an export in a directory, in order and at new positions. If the
+images have the content that they had before the export's first entry, they end with
+the content that they had after its last. Images and snapshots are matched by name.
+Failed operations and incomplete writes are left out. An operation that is unfinished
+at the end of the export runs last. Jobs and restore points are left out, but a
+commit removes its snapshots and a flatten detaches its clone. An active commit and a
+restore cannot be replayed: they are bad lines.
 
 The import stops at the first bad line and keeps what it has imported.
 --no-error skips bad lines; the exit code is still 1.`,

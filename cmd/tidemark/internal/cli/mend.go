@@ -33,10 +33,10 @@ func newMend(c *cli) *cobra.Command {
 		Long: `Repairs a site that does not start because streams are damaged or missing. Stop
 the site, and run this on the host that embeds NATS.
 
-The command shows what it can rebuild and what is lost, and asks before it
-changes anything. The site keeps its identity, and each directory gets the role
-of its last tag. A primary copy that has lost its metadata is rebuilt from its
-journal, if that is complete. Nothing is deleted: old streams move to
+The command shows what it can rebuild and what is lost, and asks before it changes
+anything. The site keeps its identity, and each directory becomes primary or replica
+according to the last tag in its history. A primary copy that has lost its metadata is
+rebuilt from its journal, if that is complete. Nothing is deleted: old streams move to
 DIR/nats/aside, and an old copy stays beside the new one.`,
 		Args: takes(0, 0),
 	}

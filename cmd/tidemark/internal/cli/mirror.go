@@ -202,24 +202,27 @@ func newMirrorStatus(c *cli) *cobra.Command {
 		Use: "status [POOL[/DIR]]", Short: "Show each directory's primary, and how far replicas lag", Args: takes(0, 1),
 		Long: `Status shows each directory as this site sees it, in one of these states:
 
-  ready         a primary that takes writes; in JSON: stopped, and its description
+  ready         a primary that takes writes; JSON calls this state stopped
   syncing       the first copy is on its way
   replaying     a replica that follows its primary
-  resync        a replica that gives up what its primary has not
+  resync        a replica that is being made equal to its primary again
   stopped       a replica that is starting, or whose pool is not mirrored
   paused        a replica that stands still until it is resumed; in JSON: stopped, and paused
   waiting       in the queue of first syncs; in JSON: stopped or resync, and place_in_line
   stalled       the primary is dead, frozen or unreachable, or no node here serves the directory
   disconnected  its primary does not keep what it needs any more: resync it
-  split_brain   both sites went on by themselves: resync the one that gives up
-  error         its error says what is wrong; it is tried again by itself
+  split_brain   both sites took writes: resync the one whose writes you give up
+  error         the column ERROR says what is wrong; Tidemark keeps trying
 
-A primary that is set to be synchronous is also synchronous, waiting (its flushes do) or degraded.
+A primary can also be full, failed, fenced or no_quorum, and then takes no writes.
+A synchronous primary also shows one of: synchronous, waiting (flushes wait for
+another site) or degraded (flushes are answered without another site).
 
-BEHIND has the entries and bytes that the primary had logged at the last contact. SECONDS is
-the time since this copy was last up to date, which keeps growing while there is no contact.
-At a primary both describe its worst replica, and are 0 while all replicas keep up.
-A first sync or a resync shows what is copied, how fast, and how long the rest takes.`,
+BEHIND has the entries and bytes that this copy lacks, as of its last contact with the
+primary. SECONDS is the time since this copy was last up to date, which keeps growing
+while there is no contact. At a primary both describe its worst replica, and are 0
+while all replicas keep up. A first sync or a resync shows what is copied, how fast,
+and how long the rest takes.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			states, err := s.MirrorStates(ctx, args)
 			if err != nil {
@@ -463,12 +466,12 @@ func newMirrorVerify(c *cli) *cobra.Command {
 	var repair bool
 	cmd := &cobra.Command{
 		Use: "verify POOL/DIR", Short: "Compare a replica with its source while both are in use", Args: takes(1, 1),
-		Long: `Compares a replica with its source by digests, while writes and replication
-continue. Every object of every image and snapshot is compared at the same
-version; names, sizes, snapshots and metadata at one position. Differences are
-listed, and the exit code is then 1. --repair overwrites differing blocks from
-the source. Images and snapshots that are created or removed meanwhile are left
-out.
+		Long: `Compares a replica with its source by digests, while writes and replication continue.
+Each object of each image and snapshot is compared when both copies have the same
+writes to it. Names, sizes, snapshots and metadata are compared at one journal
+position. Differences are listed, and the exit code is then 1. --repair overwrites
+differing blocks from the source. Images and snapshots that are created or removed
+meanwhile are left out.
 
 --timeout limits the time without a progress report, not the total time. A
 replica with 'mirror set --delay' takes at least that delay. 'mirror set

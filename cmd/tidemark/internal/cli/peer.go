@@ -122,9 +122,10 @@ func newTokenCreate(c *cli) *cobra.Command {
 		Long: `Creates a token for one other site, and enables mirroring of the pool. The token is a
 secret: --out writes it to a file that only you can read, and replaces an existing file.
 
-At a site that serves with --listen, the token also carries the site's authority, so the
-other site needs nothing else. Release 0.2.0 cannot read such a token: --ca-out writes
-the authority to a file instead, which that site's serve takes as --nats-ca.`,
+At a site that serves with --listen, the token also carries the site's certificate
+authority, so the other site needs nothing else. Release 0.2.0 cannot read such a
+token: --ca-out writes the authority to a file instead, which that site's serve takes
+as --nats-ca.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			pool, err := admin.ParsePool(args[0])
 			if err != nil {
@@ -159,7 +160,7 @@ the authority to a file instead, which that site's serve takes as --nats-ca.`,
 			return c.Show(reply, func(t *term.Table) { t.Line(reply.Token) })
 		}),
 	}
-	cmd.Flags().Var((*flagvalue.Expiry)(&expires), "expires", "how long the token can be imported, or until when")
+	cmd.Flags().Var((*flagvalue.Expiry)(&expires), "expires", "how long the token can be imported, or the date and time at which it expires")
 	cmd.Flags().StringVar(&out, "out", "-", "`file` to write the token to, with mode 0600; - for standard output")
 	cmd.Flags().StringVar(&authorityFile, "ca-out", "", "`file` to write the site's authority to, in place of the token: for a peer of release 0.2.0")
 	return cmd
@@ -245,8 +246,9 @@ func newTokenImport(c *cli) *cobra.Command {
 		Long: `Makes this site a peer of the one that created a token, for one pool. A token
 from a site that serves with --listen also creates the pool, if it is missing.
 
-With --remote-pool the pool here follows a pool of another name. That one may be of this very site:
-the pool here must then be new, it only receives, and its replicas cannot be promoted.`,
+With --remote-pool the pool here follows a pool of another name. The followed pool may
+even be at this same site. The following pool must then be new; it only receives, and
+its replicas cannot be promoted.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			pool, err := admin.ParsePool(args[0])
 			if err != nil {

@@ -79,8 +79,8 @@ only complete copy until the new one has synced, and it is reused if the replica
 moves back. It takes space until you discard it or remove the directory.
 'tidemark mirror dirmap' lists old copies.
 
-The node deletes the copy only if another node follows the primary and has all
-of its data, and if it has no conflict images. The copy in use and copies at a
+The node deletes the copy only if another node follows the primary and has all of the
+copy's data, and if the copy holds no conflict images. The copy in use and copies at a
 primary site are never deleted.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			if node == "" {
@@ -214,7 +214,7 @@ Primary directories never move while their node is alive.
 --first-syncs limits concurrent first syncs and resyncs for the whole site.
 'tidemark mirror status' shows each one's place in the queue.`,
 	}
-	flagvalue.DurationVar(cmd.Flags(), &throttle, "throttle", 0, "how long a replica stays at a node before it may be moved again; 0s: not at all")
+	flagvalue.DurationVar(cmd.Flags(), &throttle, "throttle", 0, "how long a replica stays at a node before it may be moved again; 0s: no wait")
 	cmd.Flags().StringVar(&by, "by", "", "what to balance: count, size or writes")
 	cmd.Flags().IntVar(&syncs, "first-syncs", 0, "how many first syncs and resyncs may be under way in the site at a time")
 	cmd.RunE = c.request(func(ctx context.Context, s *admin.Client, _ []string) error {

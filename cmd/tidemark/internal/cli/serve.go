@@ -164,10 +164,11 @@ list. Relative paths start at the file's folder.
     journal-max-bytes: 32GiB
 
 A flag overrides an environment variable, and a variable overrides the file. The
-variable for --log-level is TIDEMARK_LOG_LEVEL, and so on; commas separate the items of
-a list. TIDEMARK_NATS_URL, TIDEMARK_NATS_LISTEN, TIDEMARK_NATS_MONITOR and TIDEMARK_NODE
-apply only if the file sets the same key, because other programs use these variables
-too. TIDEMARK_SITE applies only together with a file.
+variable for --log-level is TIDEMARK_LOG_LEVEL, and so on; commas separate the items
+of a list. Other programs also use TIDEMARK_NATS_URL, TIDEMARK_NATS_LISTEN,
+TIDEMARK_NATS_MONITOR and TIDEMARK_NODE. So these four can override a key that the
+file sets, and are otherwise ignored. TIDEMARK_SITE is ignored if there is no
+configuration file.
 
 A gateway's file has the flags of gateway, and its variables begin with
 TIDEMARK_GATEWAY_. A gateway uses TIDEMARK_NATS_URL, TIDEMARK_CREDS and TIDEMARK_NATS_CA
@@ -235,9 +236,9 @@ func newConfigCheck(c *cli) *cobra.Command {
 reads the certificates, keys and secrets that they name. It does not listen, connect or
 create anything, so it can run beside the site. Exits with 2 at the first error.
 
-It also refuses values that serve and gateway only warn about, because they cannot be
-meant: an address that no other host can use, a ${VARIABLE} that nothing expands, a
-number with a leading zero.`,
+It also refuses values that serve and gateway only warn about, because they are almost
+certainly mistakes: an address that no other host can use, a ${VARIABLE} that nothing
+expands, a number with a leading zero.`,
 	}
 	load := newConfigLoader(c, cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {

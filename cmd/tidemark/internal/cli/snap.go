@@ -25,7 +25,7 @@ const groupHelp = `
 POOL/DIR/IMAGE@SNAPSHOT is a snapshot of one image. POOL/DIR@SNAPSHOT is a
 snapshot of every image of a directory, at one journal position. If an image and
 a directory have the same name, write POOL/DIR/@SNAPSHOT for the directory.
-A snapshot's UUID can be written for its name, and never means another one.`
+You can give a snapshot's UUID in place of its name. A UUID is never reused.`
 
 func newSnap(c *cli) *cobra.Command {
 	return group("snap", "Manage snapshots of images and directories",

@@ -68,9 +68,9 @@ func newStatus(c *cli) *cobra.Command {
 	var check checkMode
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the whole site at a glance, what needs attention first", Args: check.args,
-		Long: fmt.Sprintf(`Status shows first what needs attention, with its reason and what helps; then the site, its
-nodes, pools, directories, jobs and peers. A site with more than %d directories lists only those
-that need attention; --all and -o json list all of them.
+		Long: fmt.Sprintf(`Status shows first what needs attention, with the reason and what to do; then the
+site, its nodes, pools, directories, jobs and peers. A site with more than %d
+directories lists only those that need attention; --all and -o json list all of them.
 
 --check prints one line for monitoring plugins, with performance data. It exits with 0 when
 nothing needs attention, 5 when something does, and 6 when the site does not answer. --check=nagios

@@ -25,9 +25,9 @@ func newMirrorTrash(c *cli) *cobra.Command {
 func newTrashList(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "list [POOL[/DIR]]", Short: "List images that were removed at the primary and are kept here", Args: takes(0, 1),
-		Long: `Lists the images that were removed at the primary and can be restored here, oldest first in
-each directory: "tidemark mirror set --keep-removed" says for how long. Each has a name of its own, by
-which it can also be read over NBD.`,
+		Long: `Lists the images that were removed at the primary and can be restored here, oldest
+first in each directory: "tidemark mirror set --keep-removed" says for how long. Each
+gets a new name in the trash, under which you can also read it over NBD.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			dirs, err := s.Directories(ctx, args)
 			if err != nil {
