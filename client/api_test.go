@@ -238,6 +238,11 @@ func TestProgramOutsideTheCheckout(t *testing.T) {
 	if got := run("./program", newSite(t, endless).Server.URL()); got != "from outside" {
 		t.Errorf("it prints %q", got)
 	}
+
+	page, err := os.ReadFile("../docs/PROGRAMS.md")
+	example := regexp.MustCompile("(?s)package main[^`]+").Find(page)
+	must(t, err, os.WriteFile(filepath.Join(folder, "main.go"), example, 0o600))
+	run("go", "build", "-mod=mod", "-buildvcs=false", "-o", os.DevNull) // the manual's example compiles
 }
 
 func TestOwnerLearnsOfASiteThatRefusesAClient(t *testing.T) {
