@@ -94,7 +94,7 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	f.IntVar(&cfg.nbdConnections, "nbd-max-connections", nbd.ConnectionsDefault, "how many NBD connections may be open at a time: a disk may have several")
 	f.StringVar(&cfg.http, "http", DefaultHTTP, "address for metrics, health checks and the dashboard; empty for none")
 	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one, or several with commas (default: --listen, or where it listens)")
-	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync, quorum or relaxed; in a cluster sync means quorum")
+	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync (once it is on this node's disk), quorum (on most nodes' disks) or relaxed (without waiting for a disk); in a cluster sync means quorum")
 	f.Var(&cfg.journalBytesMax, "journal-max-bytes", "size limit of each directory's journal, at least 64MiB")
 	cfg.journal.register(f)
 	cfg.nbdTLS.register(f, listenerNBD)

@@ -33,11 +33,11 @@ func (j *journalFlags) register(f *pflag.FlagSet) {
 	f.IntVar(&j.settings.FlushEntries, "journal-flush-entries", j.settings.FlushEntries, "number of entries at which a waiting batch is sent; 0: no limit")
 	flagvalue.DurationVar(f, &j.settings.FlushAge, "journal-flush-age", j.settings.FlushAge, "how long a batch waits for more entries; 0: not at all")
 	f.BoolVar(&j.settings.WritethroughUntilFlush, "journal-writethrough-until-flush", j.settings.WritethroughUntilFlush,
-		"send batches without waiting until a client's first flush")
+		"ignore --journal-flush-age until a guest has sent its first flush")
 	f.IntVar(&j.settings.MaxInFlight, "journal-max-in-flight", j.settings.MaxInFlight, "batches in flight for each journal; must be 1")
 	f.Var(&j.payload, "journal-max-payload", "maximum data in one entry, from 512 to 256KiB; longer writes are split")
 	j.checkpointBytes = flagvalue.Size(j.settings.CheckpointBytes)
-	flagvalue.DurationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints")
+	flagvalue.DurationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints, which sync the images' files")
 	f.Var(&j.checkpointBytes, "journal-checkpoint-bytes", "maximum journal data between checkpoints; a restart replays it")
 	j.frontLog = frontMode(frontlog.Answers)
 	f.Var(&j.frontLog, "front-log", "which requests are answered from the front log, a small file beside each busy journal, without waiting for NATS: off (none), flushes, or answers (flushes and writes)")
@@ -105,8 +105,8 @@ func (w *webhookFlags) register(f *pflag.FlagSet) {
 	w.config.GiveUp = webhook.DefaultGiveUp
 	f.StringArrayVar(&w.urls, "webhook", nil, "`URL` that receives lifecycle events by POST, may be repeated; @FILE reads URLs from a file, which keeps them out of the process list")
 	f.StringVar(&w.secretFile, "webhook-secret-file", "", "`file` with the signing secret: whsec_ and the base64 of 24 to 64 random bytes; one line for each secret during rotation")
-	f.BoolVar(&w.config.AllowPrivate, "webhook-allow-private", false, "allow webhooks in private networks and on this host, and http")
-	flagvalue.DurationVar(f, &w.config.GiveUp, "webhook-give-up", w.config.GiveUp, "how long a delivery is tried before it is a dead letter")
+	f.BoolVar(&w.config.AllowPrivate, "webhook-allow-private", false, "allow webhook URLs with plain http, in private networks and on this host")
+	flagvalue.DurationVar(f, &w.config.GiveUp, "webhook-give-up", w.config.GiveUp, "how long to retry an event before it is kept as undelivered (a dead letter)")
 }
 
 // check validates the flags and completes the configuration.
