@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// lastWriteTimeout is how long a client may take to read what the server has sent before it closed the connection.
+const lastWriteTimeout = 10 * time.Second
+
 // Relay serves the clients of a second listener until stop is called, which closes it. The server has only one listener
 // of its own, so they get in-process connections: they need a key like all others, but may go without TLS. They may use
 // half of the server's connections, because those cannot be evicted.
@@ -38,23 +41,31 @@ func (s *Server) Relay(l net.Listener) (stop func()) {
 	}
 }
 
-// relay copies between a client and the server until one of them closes its connection, or stopped is closed.
+// relay connects a client with the server.
 func (s *Server) relay(client net.Conn, stopped <-chan struct{}) {
 	server, err := s.Dial()
 	if err != nil { // it is restarting, and the client retries
 		_ = client.Close()
 		return
 	}
+	splice(client, server, stopped)
+}
+
+// splice copies both ways, and closes both connections when one has ended or stopped is closed.
+func splice(client, server net.Conn, stopped <-chan struct{}) {
 	var copying sync.WaitGroup
-	ended := make(chan struct{}, 2)
-	for _, way := range [][2]net.Conn{{client, server}, {server, client}} {
-		copying.Go(func() {
-			_, _ = io.Copy(way[0], way[1]) // both ends see the connection close
-			ended <- struct{}{}
-		})
-	}
+	delivered := make(chan struct{})
+	copying.Go(func() {
+		_, _ = io.Copy(server, client) // both ends see the connection close
+		// The other direction may still hold the server's reason for closing, such as a refused key.
+		_, _ = server.Close(), client.SetWriteDeadline(time.Now().Add(lastWriteTimeout))
+	})
+	copying.Go(func() {
+		_, _ = io.Copy(client, server)
+		close(delivered)
+	})
 	select {
-	case <-ended:
+	case <-delivered:
 	case <-stopped:
 	}
 	_, _ = client.Close(), server.Close()
