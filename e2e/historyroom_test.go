@@ -55,7 +55,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 	s.must("mark", dir, "first")
 	marked := catalogueOf(s, dir)
 	began := query[api.RetainedHistory](s, "history", "set", dir, "--keep", "1d", "--keep-bytes", strconv.Itoa(room)).Reaches.Position
-	written, past := 0, api.RetainedHistory{}
+	written, past := 0, api.RetainedHistory{} // its bytes include those of marks, which take none of the room
 	writeUntil := func(what string, ok func() bool) {
 		awaitEvery(t, fastPoll, waitTimeout, what, func() error {
 			if written > 4*room {
@@ -67,7 +67,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 			return unless(ok(), "%+v", past)
 		})
 	}
-	writeUntil("four fifths of the room are taken", func() bool { return past.Bytes >= room/5*4 })
+	writeUntil("four fifths of the room are taken", func() bool { return past.Bytes-past.MarkBytes >= room/5*4 })
 	await(t, waitTimeout, "the alarm", func() error {
 		return unless(len(s.lifecycle("history_nearly_full")) > 0, "none at %+v", past)
 	})
@@ -81,7 +81,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 		reach, _ := s.gauge(t, "tidemark_history_reach_seconds")
 		ahead, _ := s.gauge(t, "tidemark_history_room_seconds")
 		past = query[api.RetainedHistory](s, "history", dir) // the metrics may be from before the last writes
-		return unless(past.Bytes < room && bytes > room/2 && bytes <= room && reach > 0 && ahead > 0,
+		return unless(past.Bytes-past.MarkBytes < room && bytes > room/2 && bytes <= room && reach > 0 && ahead > 0,
 			"%v bytes reach %vs, the room %vs: %+v", bytes, reach, ahead, past)
 	})
 	if e := s.refused(3, "not_found", "clone", dir, "--at", (began + 2).String(), "vms/gone"); !contains(e.Message, "reaches back to") {
