@@ -259,7 +259,7 @@ func (g *grower) join(ctx context.Context) error {
 
 // runRouted runs a clustered server that is not a [Member] yet, and so does not mark the folder as clustered.
 func runRouted(ctx context.Context, cfg Config) (*Server, error) {
-	if err := awaitAddress(ctx, cfg.Cluster.Listen); err != nil {
+	if err := awaitAddress(ctx, cfg.Cluster.Listen, "the cluster's other nodes"); err != nil {
 		return nil, err
 	}
 	return run(ctx, cfg)

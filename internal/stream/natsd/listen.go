@@ -31,7 +31,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 		if err != nil {
 			return nil, err
 		}
-		if err := awaitAddress(ctx, cfg.Listen); err != nil {
+		if err := awaitAddress(ctx, cfg.Listen, "NATS clients"); err != nil {
 			return nil, err
 		}
 		if cfg.Auth {
@@ -56,8 +56,8 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 	}
 }
 
-// awaitAddress waits until an address is free, for at most addressTimeout.
-func awaitAddress(ctx context.Context, address string) error {
+// awaitAddress waits until an address is free, for at most addressTimeout. Its error names who would connect there.
+func awaitAddress(ctx context.Context, address, callers string) error {
 	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
 	defer cancel()
 	for {
@@ -65,7 +65,7 @@ func awaitAddress(ctx context.Context, address string) error {
 		if err == nil {
 			return l.Close()
 		}
-		err = fmt.Errorf("listen for NATS clients: %w", err)
+		err = fmt.Errorf("listen for %s: %w", callers, err)
 		if !errors.Is(err, syscall.EADDRINUSE) {
 			return err
 		}

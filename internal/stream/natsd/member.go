@@ -73,7 +73,7 @@ func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := awaitAddress(ctx, cfg.Cluster.Listen); err != nil {
+	if err := awaitAddress(ctx, cfg.Cluster.Listen, "the cluster's other nodes"); err != nil {
 		return nil, err
 	}
 	neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)
