@@ -30,6 +30,9 @@ type DirectoryCreated struct {
 	At        Instant     `json:"at"`
 	// ClonedFrom is the origin of the directory's initial content, or nil if it starts empty.
 	ClonedFrom *Source `json:"cloned_from,omitempty"`
+	// DefaultMasters is the pool's default at the time, or zero for one master. It takes effect by a [ClusterConfigured],
+	// which earlier releases understand too.
+	DefaultMasters int `json:"default_masters,omitempty"`
 }
 
 // Source is the origin of a cloned directory: a point in time of another directory of the same site.
@@ -53,6 +56,8 @@ type DirectoryTracked struct {
 	// name are unrelated. If it is empty, the first one found is followed.
 	History string  `json:"history,omitempty"`
 	At      Instant `json:"at"`
+	// DefaultMasters is as in [DirectoryCreated].
+	DefaultMasters int `json:"default_masters,omitempty"`
 }
 
 // DirectoryRemoved records that a directory is to be removed at this site: its node releases it, and then deletes its

@@ -22,7 +22,7 @@ const factFields = 3
 // allFacts returns a zero fact of each kind.
 func allFacts() []Fact {
 	return []Fact{
-		&PoolCreated{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{},
+		&PoolCreated{}, &PoolConfigured{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{},
 		&TokenCreated{}, &PeerAdded{}, &PeerRemoved{}, &SiteNumbered{}, &KeyInvited{}, &KeyRevoked{},
 		&DirectoryCreated{}, &DirectoryTracked{}, &DirectoryRemoved{}, &DirectoryMapped{},
 		&PromotionRequested{}, &DemotionRequested{}, &RoleChangeRefused{}, &DirectoryForgotten{},

@@ -3,6 +3,7 @@ package events
 import (
 	"cmp"
 	"fmt"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -21,6 +22,30 @@ const (
 type PoolCreated struct {
 	Pool string  `json:"pool"`
 	At   Instant `json:"at"`
+	// Masters is as in [PoolConfigured], and applies until the first of those.
+	Masters int `json:"masters,omitempty"`
+}
+
+// PoolConfigured records the settings of a pool at this site. The newest one applies, until the pool is removed.
+// Releases 0.1.0 and 0.2.0 skip it.
+type PoolConfigured struct {
+	Pool string `json:"pool"`
+	// Masters is the default number of masters of the directories that are added from now on. Zero means one.
+	Masters int `json:"masters,omitempty"`
+	// ScrubEvery is in nanoseconds. Zero means [ScrubEveryDefault]; see also [ScrubNever].
+	ScrubEvery time.Duration `json:"scrub_every,omitempty"`
+	At         Instant       `json:"at"`
+}
+
+// Values of a pool's scrub interval.
+const (
+	ScrubEveryDefault               = 30 * 24 * time.Hour
+	ScrubNever        time.Duration = -1
+)
+
+// ScrubInterval returns how often the copies of the pool's directories are scrubbed. Zero means never.
+func (f PoolConfigured) ScrubInterval() time.Duration {
+	return max(cmp.Or(f.ScrubEvery, ScrubEveryDefault), 0)
 }
 
 // PoolRemoved records that an empty pool was removed.
@@ -133,6 +158,7 @@ func poolSubject(pool, what string) string { return "tidemark.pool." + Token(poo
 // Kind and Subject implement [Fact].
 
 func (*PoolCreated) Kind() string    { return "pool_created" }
+func (*PoolConfigured) Kind() string { return "pool_configured" }
 func (*PoolRemoved) Kind() string    { return "pool_removed" }
 func (*MirrorEnabled) Kind() string  { return "mirror_enabled" }
 func (*MirrorDisabled) Kind() string { return "mirror_disabled" }
@@ -146,6 +172,7 @@ func (*PeerRemovalTold) Kind() string { return "peer_removal_told" }
 func (f *PeerRemovalTold) Subject() string { return poolSubject(f.Pool, f.Kind()) }
 
 func (f *PoolCreated) Subject() string    { return poolSubject(f.Pool, f.Kind()) }
+func (f *PoolConfigured) Subject() string { return poolSubject(f.Pool, f.Kind()) }
 func (f *PoolRemoved) Subject() string    { return poolSubject(f.Pool, f.Kind()) }
 func (f *MirrorEnabled) Subject() string  { return poolSubject(f.Pool, f.Kind()) }
 func (f *MirrorDisabled) Subject() string { return poolSubject(f.Pool, f.Kind()) }

@@ -21,6 +21,7 @@ func sampleAssignment() Assignment {
 func sampleFacts() []Fact {
 	return []Fact{
 		&PoolCreated{Pool: "vms", At: sampleInstant},
+		&PoolConfigured{Pool: "vms", Masters: 3, ScrubEvery: ScrubNever, At: sampleInstant},
 		&PoolRemoved{Pool: "vms", At: sampleInstant},
 		&KeyInvited{Name: "gateway-1", Role: "gateway", Key: "UABC", At: sampleInstant},
 		&KeyRevoked{Name: "gateway-1", Key: "UABC", At: sampleInstant},

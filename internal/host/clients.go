@@ -28,6 +28,7 @@ import (
 type Clients struct {
 	Peers      *peers.Peers
 	positions  *applier.Positions
+	pools      poolSettings
 	node       site.Node
 	poolsRead  chan struct{}
 	admissions wait.Signal // notified when Peers changes
@@ -59,6 +60,7 @@ func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
 		return b.FollowFacts(inner, events.StreamPools, func() { close(c.poolsRead) }, func(seq uint64, f events.Fact) error {
 			defer c.positions.NotifyAll()
 			defer c.admissions.Notify()
+			c.pools.evolve(f)
 			return c.Peers.Evolve(seq, f)
 		})
 	})

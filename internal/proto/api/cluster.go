@@ -14,6 +14,9 @@ const (
 	ClusterStatus = "tidemark.api.directory.cluster-status" // DirectoryName -> Cluster
 )
 
+// SafeMasters is the least number of masters that survives the loss of a node, and the default in a cluster.
+const SafeMasters = 3
+
 // ClusterSettings changes which copies a directory should have. Nil fields stay unchanged.
 type ClusterSettings struct {
 	events.DirectoryName
@@ -38,6 +41,12 @@ type Cluster struct {
 	SoftSlave  string `json:"soft_slave,omitempty"`
 	SoftMaster string `json:"soft_master,omitempty"`
 	Owner      string `json:"owner"` // the node that has the owner's seat
+	// DefaultMasters is set while Masters follows the default that the directory got from its pool. Masters is less if the
+	// site has too few nodes.
+	DefaultMasters int `json:"default_masters,omitempty"`
+	// SingleMaster is set if the site is a cluster and the directory is to have only one master, so that it would not
+	// survive the loss of its node.
+	SingleMaster bool `json:"single_master,omitempty"`
 
 	Outcome events.Outcome `json:"outcome"`
 	Reason  string         `json:"reason,omitempty"` // why it is not agreed

@@ -17,6 +17,7 @@ import (
 const (
 	SiteInfo         = "tidemark.api.site.info"         // Nothing -> Site
 	PoolCreate       = "tidemark.api.pool.create"       // Pool -> Pool
+	PoolSet          = "tidemark.api.pool.set"          // PoolSettings -> PoolSetReply
 	PoolList         = "tidemark.api.pool.list"         // Nothing -> []Pool
 	PoolRemove       = "tidemark.api.pool.remove"       // Pool -> Nothing
 	DirectoryCreate  = "tidemark.api.directory.create"  // DirectoryName -> Directory
@@ -126,12 +127,33 @@ type Instance struct {
 	FailureTimeout events.FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 }
 
-// Pool is a named set of directories.
+// Pool is a named set of directories. It is also a request, so a field that an earlier release lacks must be omitted
+// when it is not set.
 type Pool struct {
 	Pool        string `json:"pool"`
 	Mirroring   bool   `json:"mirroring"`
 	Directories int    `json:"directories"`
 	Peers       int    `json:"peers"`
+	// Masters is the default number of masters of new directories. ScrubEvery is the time between two scrubs of a copy,
+	// where zero means never. Releases 0.1.0 and 0.2.0 send neither.
+	Masters    int      `json:"masters,omitempty"`
+	ScrubEvery *float64 `json:"scrub_every_seconds,omitempty"`
+}
+
+// PoolSettings changes the settings of a pool at this site. Nil fields stay unchanged, and at least one must be set.
+type PoolSettings struct {
+	Pool       string         `json:"pool"`
+	Masters    *int           `json:"masters,omitempty"`
+	ScrubEvery *time.Duration `json:"scrub_every,omitempty"` // nanoseconds, [ScrubEveryMin] to [SettingMax]; 0 is never
+}
+
+// ScrubEveryMin is the shortest time between two scrubs that a pool can be given.
+const ScrubEveryMin = time.Second
+
+// PoolSetReply has the settings in force, and warnings for the operator.
+type PoolSetReply struct {
+	Pool
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // PoolFilter selects one pool, or all of them when empty.
@@ -176,6 +198,8 @@ type Directory struct {
 	DrillSince events.Instant `json:"drill_since,omitzero"`
 	// Cluster is set if the directory's copies were configured. It is not sent to peers.
 	Cluster *Cluster `json:"cluster,omitempty"`
+	// SingleMaster is as in [Cluster]. It is not sent to peers.
+	SingleMaster bool `json:"single_master,omitempty"`
 	// NoQuorum is as in [Site].
 	NoQuorum bool `json:"no_quorum,omitempty"`
 }

@@ -1,0 +1,51 @@
+package host
+
+import (
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+// poolSettings is the fold of the pools' settings. The zero value is ready for use.
+type poolSettings struct {
+	scrubChanged wait.Signal
+
+	mu     sync.Mutex
+	byPool map[string]events.PoolConfigured
+}
+
+// evolve applies a fact of the stream POOLS.
+func (p *poolSettings) evolve(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.PoolConfigured:
+		p.set(*f)
+	case *events.PoolRemoved:
+		p.set(events.PoolConfigured{Pool: f.Pool})
+	}
+}
+
+func (p *poolSettings) set(f events.PoolConfigured) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f.ScrubInterval() != p.byPool[f.Pool].ScrubInterval() {
+		p.scrubChanged.Notify()
+	}
+	if p.byPool == nil {
+		p.byPool = map[string]events.PoolConfigured{}
+	}
+	p.byPool[f.Pool] = f
+}
+
+func (p *poolSettings) scrubInterval(pool string) (every time.Duration, changed <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.byPool[pool].ScrubInterval(), p.scrubChanged.Watch()
+}
+
+// ScrubInterval returns how often the directory's copies are to be scrubbed, where zero means never, and a channel that
+// is closed when that may have changed.
+func (d *Directory) ScrubInterval() (every time.Duration, changed <-chan struct{}) {
+	return d.Service.Clients.pools.scrubInterval(d.Name.Pool)
+}

@@ -1,0 +1,31 @@
+package host
+
+import (
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+func TestScrubIntervalFollowsThePool(t *testing.T) {
+	d := &Directory{Service: &Service{Clients: &Clients{}}, Name: events.DirectoryName{Pool: "vms", Path: "/db"}}
+	for _, step := range []struct {
+		fact  events.Fact
+		want  time.Duration
+		wakes bool
+	}{
+		{&events.PoolCreated{Pool: "vms"}, events.ScrubEveryDefault, false},
+		{&events.PoolConfigured{Pool: "vms", Masters: 3}, events.ScrubEveryDefault, false},
+		{&events.PoolConfigured{Pool: "vms", ScrubEvery: time.Hour}, time.Hour, true},
+		{&events.PoolConfigured{Pool: "other", ScrubEvery: time.Second}, time.Hour, true},
+		{&events.PoolConfigured{Pool: "vms", ScrubEvery: events.ScrubNever}, 0, true},
+		{&events.PoolRemoved{Pool: "vms"}, events.ScrubEveryDefault, true},
+	} {
+		_, changed := d.ScrubInterval()
+		d.Service.Clients.pools.evolve(step.fact)
+		if got, _ := d.ScrubInterval(); got != step.want || wait.Fired(changed) != step.wakes {
+			t.Errorf("after %+v: every %v and woken %t, want %v and %t", step.fact, got, wait.Fired(changed), step.want, step.wakes)
+		}
+	}
+}
