@@ -89,12 +89,7 @@ func (d *device) view(ctx context.Context, f func(Base) error) error {
 
 // ReadAt implements [nbd.Device].
 func (d *device) ReadAt(ctx context.Context, p []byte, off uint64) error {
-	return d.view(ctx, func(base Base) error {
-		if _, err := base.ReadAt(p, int64(off)); err != nil {
-			return err
-		}
-		return d.log.overlay.read(base.ID(), base.ObjectSize(), p, off)
-	})
+	return d.view(ctx, func(base Base) error { return d.log.overlay.read(base, p, off) })
 }
 
 // Extents implements [nbd.Device].

@@ -34,6 +34,7 @@ type memory struct {
 	content  [imageSize]byte
 	versions [objects]events.Position
 	shared   bool
+	bad      int // a byte that cannot be read; 0: none
 }
 
 func (*memory) ID() events.ImageID                                { return 1 }
@@ -45,8 +46,14 @@ func (*memory) ObjectSize() uint64                                { return objec
 func (*memory) Admits(Base) error                                 { return nil }
 func (m *memory) Shared() bool                                    { return m.shared }
 func (m *memory) ObjectVersion(index uint64) events.Position      { return m.versions[index] }
-func (m *memory) ReadAt(p []byte, off int64) (int, error)         { return copy(p, m.content[off:]), nil }
 func (m *memory) Use(_ context.Context, f func(Base) error) error { return f(m) }
+
+func (m *memory) ReadAt(p []byte, off int64) (int, error) {
+	if m.bad != 0 && int(off) <= m.bad && m.bad < int(off)+len(p) {
+		return 0, syscall.EIO
+	}
+	return copy(p, m.content[off:]), nil
+}
 
 func (*memory) Extents(_, length uint64) ([]store.Extent, error) {
 	return []store.Extent{{Length: length, Hole: true, Zero: true}}, nil
@@ -384,4 +391,15 @@ func TestExtentsShowTheLog(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("%+v", got)
 	}
+}
+
+func TestOverwritingCuresABadBlockOfTheCopy(t *testing.T) {
+	r := newRig(t, vfs.OS(), t.TempDir(), 1<<20)
+	copy(r.copy.content[100:], "a bad block")
+	r.copy.bad = 103
+	if err := r.device.ReadAt(t.Context(), make([]byte, 11), 100); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("a read of the bad block: %v", err)
+	}
+	r.must(r.write(102, "new", false))
+	r.demand(100, "a new block")
 }

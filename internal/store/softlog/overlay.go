@@ -69,25 +69,24 @@ func (v overlay) remove(w *write) {
 	}
 }
 
-// read copies the overlay's data over p, which holds the copy's bytes from offset on.
-func (v overlay) read(image events.ImageID, objectSize uint64, p []byte, offset uint64) error {
-	end := offset + uint64(len(p))
-	for index := offset / objectSize; index*objectSize < end; index++ {
-		o := v[objectKey{image, index}]
-		if o == nil {
-			continue
+// read fills p with an image's bytes from offset on. It reads the copy only where the overlay has nothing, so that a
+// bad block no longer fails reads once it is overwritten.
+func (v overlay) read(base Base, p []byte, offset uint64) error {
+	for at, end := offset, offset+uint64(len(p)); at < end; {
+		shown := v.next(base.ID(), base.ObjectSize(), at, end)
+		from, to := max(shown.from, at), min(shown.to, end)
+		if _, err := base.ReadAt(p[at-offset:from-offset], int64(at)); err != nil {
+			return err
 		}
-		for _, shown := range o.pieces[o.search(offset):] {
-			from, to := max(shown.from, offset), min(shown.to, end)
-			if from >= to {
-				break
-			}
+		if from < to {
 			if err := shown.of.read(p[from-offset:to-offset], from); err != nil {
 				return err
 			}
 		}
+		at = to
 	}
-	return nil
+	_, err := base.ReadAt(nil, int64(offset)+int64(len(p))) // the image may have shrunk below the overlay
+	return err
 }
 
 // next returns the first piece of an image that reaches into [offset, end); an empty one at end if there is none.
