@@ -70,6 +70,8 @@ func fixtures() []fixture {
 	claim.Mark, claim.Predecessor.Time = mark, 0 // the predecessor's time is not on the wire
 	object, layered, same := samplePart(), sampleLayerPart(), sampleLayerPart()
 	same.Same = []byte{1, 0, 0, 0, 0, 0, 0, 0}
+	checked := same
+	checked.Good, checked.Bad, checked.Expected = []byte{1, 2, 0, 0, 0, 0, 0, 0}, []byte{0, 0, 1, 0, 0, 0, 0, 0}, []byte{9, 8, 7, 6}
 	resync := AcquireRequested{
 		Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Resync: 300, KeepRefused: true, At: sampleInstant,
 	}
@@ -124,6 +126,7 @@ func fixtures() []fixture {
 		fixture{"object", func(*testing.T) []byte { return object.Encode() }, decodePart, &object},
 		fixture{"object_layer", func(*testing.T) []byte { return layered.Encode() }, decodePart, &layered},
 		fixture{"object_same", func(*testing.T) []byte { return same.Encode() }, decodePart, &same},
+		fixture{"object_checked", func(*testing.T) []byte { return checked.Encode() }, decodePart, &checked},
 		fixture{"feed", func(*testing.T) []byte { return sampleFrame().Encode() }, decodeFeed, sampleItems()},
 	)
 }
@@ -232,6 +235,7 @@ func TestGoldenIsComplete(t *testing.T) {
 		"object":                      true,
 		"object_layer":                true,
 		"object_same":                 true,
+		"object_checked":              true,
 		"feed":                        true,
 		"part":                        true,
 		"peer_added_key":              true,

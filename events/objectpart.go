@@ -7,9 +7,10 @@ const ObjectPartBytesMax = 512 << 10
 
 const (
 	objectPartKind = "object"
-	// objectPartFields is the number of fields of a part. The first wire form ends before Layer. The second, which is
-	// still used where it suffices, ends before Same.
-	objectPartFields       = 15
+	// objectPartFields is the number of fields of a part. The first wire form ends before Layer, the second before Same,
+	// and the third before Good. A part has the shortest form that suffices.
+	objectPartFields       = 18
+	thirdObjectPartFields  = 15
 	secondObjectPartFields = 14
 	firstObjectPartFields  = 12
 )
@@ -35,11 +36,15 @@ type ObjectPart struct {
 	// Same, in part 0 and in the form of Blocks, has a bit for each block that was left out because the requester already
 	// has it.
 	Same []byte
+	// Good and Bad, in part 0 and in the form of Blocks, mark the blocks that have passed and failed their checksums at
+	// the sender. The others are unproven. Expected has the checksum that each bad block should have, in order: 32 bits,
+	// little-endian. Releases up to 0.2.0 cannot read a part that has any of the three.
+	Good, Bad, Expected []byte
 }
 
 // Encode returns the message; it ends with a checksum like every journal message.
 func (p ObjectPart) Encode() []byte {
-	b := make([]byte, 0, len(p.Data)+len(p.Blocks)+len(p.Hidden)+len(p.Same)+128)
+	b := make([]byte, 0, len(p.Data)+len(p.Blocks)+len(p.Hidden)+len(p.Same)+len(p.Good)+len(p.Bad)+len(p.Expected)+128)
 	fields := p.fields()
 	b = appendArray(b, fields)
 	b = append(b, FormatVersion)
@@ -57,8 +62,13 @@ func (p ObjectPart) Encode() []byte {
 		b = appendUint(b, uint64(p.Layer))
 		b = appendBin(b, p.Hidden)
 	}
-	if fields == objectPartFields {
+	if fields >= thirdObjectPartFields {
 		b = appendBin(b, p.Same)
+	}
+	if fields == objectPartFields {
+		b = appendBin(b, p.Good)
+		b = appendBin(b, p.Bad)
+		b = appendBin(b, p.Expected)
 	}
 	return appendUint64(b, xxhash.Sum64(b))
 }
@@ -68,17 +78,19 @@ func (p *ObjectPart) fields() int {
 	switch {
 	case p.Layer == 0:
 		return firstObjectPartFields
-	case p.Same == nil:
-		return secondObjectPartFields
+	case p.Good != nil || p.Bad != nil || p.Expected != nil:
+		return objectPartFields
+	case p.Same != nil:
+		return thirdObjectPartFields
 	}
-	return objectPartFields
+	return secondObjectPartFields
 }
 
 // DecodeObjectPart reads what Encode writes; the result aliases msg. Errors are those
 // of [DecodeBatch].
 func DecodeObjectPart(msg []byte) (*ObjectPart, error) {
 	fields := objectPartFields
-	if n := (&reader{b: msg}).array(); n == firstObjectPartFields || n == secondObjectPartFields {
+	if n := (&reader{b: msg}).array(); n == firstObjectPartFields || n == secondObjectPartFields || n == thirdObjectPartFields {
 		fields = n
 	}
 	r, _, err := openJournalMessage(msg, objectPartKind, fields)
@@ -101,8 +113,11 @@ func DecodeObjectPart(msg []byte) (*ObjectPart, error) {
 			r.fail("a part is of no layer")
 		}
 	}
-	if fields == objectPartFields {
+	if fields >= thirdObjectPartFields {
 		p.Same = r.bin()
+	}
+	if fields == objectPartFields {
+		p.Good, p.Bad, p.Expected = r.bin(), r.bin(), r.bin()
 	}
 	if r.err == nil && p.Part >= p.Parts {
 		r.fail("a part has no place among the parts")

@@ -43,6 +43,8 @@ type SyncBeginReply struct {
 	Hold uint64 `json:"hold,omitempty"`
 	// Feeds is set if the source serves [api.SyncFeed], and accepts the request fields that were added with it.
 	Feeds bool `json:"feeds,omitempty"`
+	// States is set if the source has checksums, and accepts [api.SyncObjectRequest.States].
+	States bool `json:"states,omitempty"`
 }
 
 // SyncSource lets followers copy a directory's objects.
@@ -141,7 +143,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if s.OnContact != nil {
 		s.OnContact(r.Client)
 	}
-	reply := SyncBeginReply{Site: s.Site, Stream: s.Stream, Linked: r.Tip != nil, Feeds: s.Feed != nil}
+	reply := SyncBeginReply{Site: s.Site, Stream: s.Stream, Linked: r.Tip != nil, Feeds: s.Feed != nil, States: true}
 	if r.Copying {
 		reply.Hold = s.Compaction.Pin()
 	}
@@ -264,26 +266,36 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 
 // sendParts sends an object in at least one [events.ObjectPart]. Only the first part carries the bitmaps.
 func sendParts(r api.SyncObjectRequest, object store.ObjectCopy, send func([]byte) error) error {
-	blocks, hidden, same := EncodeBitmap(object.Blocks), EncodeBitmap(object.Hidden), EncodeBitmap(object.Same)
 	most := events.ObjectPartBytesMax
 	if r.PartBytes > 0 {
 		most = min(max(r.PartBytes, partBytesMin), most)
 	}
 	parts := max(1, (len(object.Data)+most-1)/most)
-	data := object.Data
 	for part := range parts {
-		n := min(len(data), most)
 		message := events.ObjectPart{
-			Layer: r.Layer, Index: r.Index, Version: object.Version,
-			AtLeast: object.AtLeast, AtMost: object.AtMost,
-			Part: uint32(part), Parts: uint32(parts), Blocks: blocks, Hidden: hidden, Data: data[:n], Same: same,
+			Layer: r.Layer, Index: r.Index, Version: object.Version, AtLeast: object.AtLeast, AtMost: object.AtMost,
+			Part: uint32(part), Parts: uint32(parts), Data: object.Data[part*most : min(len(object.Data), (part+1)*most)],
+		}
+		if part == 0 {
+			message.Blocks, message.Hidden, message.Same = EncodeBitmap(object.Blocks), EncodeBitmap(object.Hidden), EncodeBitmap(object.Same)
+		}
+		if part == 0 && r.States {
+			message.Good, message.Bad, message.Expected = EncodeBitmap(object.Good), EncodeBitmap(object.Bad), object.Expected
 		}
 		if err := send(message.Encode()); err != nil {
 			return err
 		}
-		data, blocks, hidden, same = data[n:], nil, nil, nil
 	}
 	return nil
+}
+
+// ObjectOf returns the object that the first of its parts describes, without data.
+func ObjectOf(first *events.ObjectPart) store.ObjectCopy {
+	return store.ObjectCopy{
+		Version: first.Version, AtLeast: first.AtLeast, AtMost: first.AtMost,
+		Blocks: DecodeBitmap(first.Blocks), Hidden: DecodeBitmap(first.Hidden), Same: DecodeBitmap(first.Same),
+		Good: DecodeBitmap(first.Good), Bad: DecodeBitmap(first.Bad), Expected: slices.Clone(first.Expected),
+	}
 }
 
 // EncodeBitmap returns the wire form of a bitmap of blocks.

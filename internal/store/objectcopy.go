@@ -27,6 +27,12 @@ type ObjectCopy struct {
 	// Same marks, like Blocks, the blocks that were omitted because the receiver has them: see [ObjectCopy.OmitKnown]. Nil
 	// means none.
 	Same []uint64 `json:"same,omitempty"`
+	// Good and Bad mark the allocated blocks that have passed and failed their checksums. The others are unproven, like all
+	// that come from an earlier release. A bad block has zeroes in Data.
+	Good []uint64 `json:"good,omitempty"`
+	Bad  []uint64 `json:"bad,omitempty"`
+	// Expected holds the stored checksum of each bad block, in order: 32 bits, little-endian.
+	Expected []byte `json:"expected,omitempty"`
 }
 
 // check validates the copy for a first sync that began at start, and returns its bitmaps.

@@ -374,4 +374,7 @@ type SyncObjectRequest struct {
 	// PartBytes bounds the data of a part. Zero means [events.ObjectPartBytesMax]. A source of release 0.1.0 rejects the
 	// field.
 	PartBytes int `json:"part_bytes,omitempty"`
+	// States asks which blocks are good and which are bad. Without it, an object with a bad block is refused. Sources up to
+	// release 0.2.0 reject the field.
+	States bool `json:"states,omitempty"`
 }

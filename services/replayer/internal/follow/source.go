@@ -265,7 +265,9 @@ func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 // fetchObject requests one object, except the blocks that are identical in have. It calls onPart with the size of each
 // part that arrives.
 func (s *Source) fetchObject(ctx context.Context, id objectID, have store.ObjectCopy, onPart func(bytes int)) (store.ObjectCopy, error) {
-	request := api.SyncObjectRequest{Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes()}
+	request := api.SyncObjectRequest{
+		Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes(), States: s.Registration.States,
+	}
 	if len(have.Data) > 0 {
 		request.Have, request.Digests = host.EncodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
 	}
@@ -322,10 +324,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 			return object, fault.New(fault.Corrupt, "the source sent part %d of object %d of layer %d instead", part.Part, part.Index, part.Layer)
 		}
 		if next == 0 {
-			object = store.ObjectCopy{
-				Version: part.Version, AtLeast: part.AtLeast, AtMost: part.AtMost,
-				Blocks: host.DecodeBitmap(part.Blocks), Hidden: host.DecodeBitmap(part.Hidden), Same: host.DecodeBitmap(part.Same),
-			}
+			object = host.ObjectOf(part)
 		}
 		object.Data = append(object.Data, part.Data...)
 		if len(object.Data) > bytesMax {
