@@ -155,14 +155,17 @@ func (f *Large) each(off, length int64, do func(piece) error) error {
 }
 
 // ReadAt implements [io.ReaderAt].
-func (f *Large) ReadAt(p []byte, off int64) (n int, err error) {
+func (f *Large) ReadAt(p []byte, off int64) (int, error) { return f.read(p, off, File.ReadAt) }
+
+// read fills p by calling readAt for each file that has a part of it.
+func (f *Large) read(p []byte, off int64, readAt func(File, []byte, int64) (int, error)) (n int, err error) {
 	for all := f.parts.Load(); err == nil && n < len(p); {
 		part := all.first(off+int64(n), int64(len(p)-n))
 		if part.file == nil {
 			return n, io.EOF
 		}
 		var some int
-		some, err = part.file.ReadAt(p[n:n+int(part.length)], part.off)
+		some, err = readAt(part.file, p[n:n+int(part.length)], part.off)
 		n += some
 	}
 	return n, err

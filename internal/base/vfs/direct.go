@@ -1,0 +1,62 @@
+package vfs
+
+import (
+	"errors"
+	"os"
+	"strconv"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// directReader is a file that can be read past the page cache.
+type directReader interface {
+	readDirect(p []byte, off int64) (int, error)
+}
+
+// readDirect reads past the page cache if the file can, and through it otherwise.
+func readDirect(f File, p []byte, off int64) (int, error) {
+	if direct, ok := f.(directReader); ok {
+		return direct.readDirect(p, off)
+	}
+	return f.ReadAt(p, off)
+}
+
+// ReadDirect is ReadAt from the disk itself: the page cache neither hides damage from it, nor loses pages to it. It
+// sees all earlier writes, because the system first writes the range back. off and len(p) must be whole pages, and p
+// must be from [DirectBuffer]. Otherwise, and on a file system without direct I/O, it reads through the cache.
+func (f *Large) ReadDirect(p []byte, off int64) (int, error) { return f.read(p, off, readDirect) }
+
+// DirectBuffer returns a buffer that begins at a page boundary.
+func DirectBuffer(size int) []byte {
+	b := make([]byte, size+pageSize)
+	skip := int(-uintptr(unsafe.Pointer(unsafe.SliceData(b))) % pageSize)
+	return b[skip : skip+size : skip+size]
+}
+
+func (f *boundedFile) readDirect(p []byte, off int64) (int, error) {
+	handle, err := f.lockHandle()
+	if err != nil {
+		return 0, err
+	}
+	defer f.mu.RUnlock()
+	return readDirect(handle, p, off)
+}
+
+// readDirect opens the file again for each call, so an idle file costs no second descriptor.
+func (f osFile) readDirect(p []byte, off int64) (int, error) {
+	var direct *os.File
+	err := control(f.File, func(fd int) (err error) {
+		direct, err = os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_DIRECT, 0)
+		return err
+	})
+	if err != nil {
+		return f.ReadAt(p, off)
+	}
+	n, err := direct.ReadAt(p, off)
+	_ = direct.Close() // it was only read
+	if errors.Is(err, unix.EINVAL) {
+		return f.ReadAt(p, off)
+	}
+	return n, err
+}

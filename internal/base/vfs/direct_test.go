@@ -1,0 +1,84 @@
+package vfs
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestDirectReadsEqualCachedOnes(t *testing.T) {
+	for name, fsys := range map[string]FS{"os": OS(), "bounded": NewBounded(OS(), 1), "divided": NewLimited(OS(), 2*pageSize)} {
+		f, err := CreateLarge(fsys, filepath.Join(t.TempDir(), "f"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		data := bytes.Repeat([]byte("unsynced"), 5*pageSize/8+3)
+		if _, err := f.WriteAt(data, 0); err != nil {
+			t.Fatal(err)
+		}
+		for _, r := range []struct{ skip, off, length int }{{0, pageSize, 3 * pageSize}, {1, 0, pageSize}, {0, 7, 100}} {
+			p := DirectBuffer(4 * pageSize)[r.skip:][:r.length]
+			if _, err := f.ReadDirect(p, int64(r.off)); err != nil || !bytes.Equal(p, data[r.off:][:r.length]) {
+				t.Errorf("%s: %+v has other bytes, or: %v", name, r, err)
+			}
+		}
+		p := DirectBuffer(2 * pageSize)
+		if n, err := f.ReadDirect(p, 4*pageSize); n != len(data)-4*pageSize || !errors.Is(err, io.EOF) {
+			t.Errorf("%s: over the end: %d bytes, %v", name, n, err)
+		}
+		if err := f.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := f.ReadDirect(p, 0); !errors.Is(err, fs.ErrClosed) {
+			t.Errorf("%s: closed: %v", name, err)
+		}
+	}
+}
+
+func TestDirectReadsLeaveTheCacheAlone(t *testing.T) {
+	const size = 64 * pageSize
+	name := filepath.Join(t.TempDir(), "f")
+	f, err := CreateLarge(NewBounded(OS(), 4), name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.WriteAt(bytes.Repeat([]byte{1}, size), 0); errors.Join(err, f.Sync()) != nil {
+		t.Fatal(err)
+	}
+	plain, err := os.OpenFile(name, os.O_RDONLY|unix.O_DIRECT, 0)
+	if err != nil {
+		t.Skipf("no direct I/O here: %v", err)
+	}
+	defer plain.Close()
+	if err := unix.Fadvise(int(plain.Fd()), 0, size, unix.FADV_DONTNEED); err != nil || cachedPages(t, plain, size) > 0 {
+		t.Skipf("the file stays in memory here: %v", err)
+	}
+	if _, err := f.ReadDirect(DirectBuffer(size), 0); err != nil {
+		t.Fatal(err)
+	}
+	if n := cachedPages(t, plain, size); n > 0 {
+		t.Errorf("the read has cached %d pages", n)
+	}
+}
+
+func cachedPages(t *testing.T, f *os.File, size int) int {
+	t.Helper()
+	mapped, err := unix.Mmap(int(f.Fd()), 0, size, unix.PROT_READ, unix.MAP_SHARED)
+	if err != nil {
+		t.Skipf("the file cannot be mapped here: %v", err)
+	}
+	defer func() { _ = unix.Munmap(mapped) }()
+	cached := make([]byte, size/pageSize)
+	if _, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&mapped[0])), uintptr(size), uintptr(unsafe.Pointer(&cached[0]))); errno != 0 {
+		t.Skipf("mincore: %v", errno)
+	}
+	return bytes.Count(cached, []byte{1})
+}
