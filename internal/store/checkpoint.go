@@ -101,6 +101,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	}
 	snap := st.layers.gather(st.restorePoints.used) // first, because it may set metaDirty
 	c := &snap.commit
+	c.damage = st.integrity.gather(snap.dropped)
 	if st.core.metaDirty {
 		st.catalogue.gatherRecords(c)
 		st.layers.gatherRecords(c)
@@ -128,7 +129,7 @@ func (st *Store) stateRecord(objects uint64) state {
 // needsCheckpoint reports whether a checkpoint would change the metadata. If no object has changed, there is no data to
 // sync either.
 func (st *Store) needsCheckpoint() bool {
-	if st.core.metaDirty || st.progress.committed != (commitPoint{st.progress.applied, st.progress.seq}) {
+	if st.core.metaDirty || st.layers.bad.unsaved() || st.progress.committed != (commitPoint{st.progress.applied, st.progress.seq}) {
 		return true
 	}
 	for _, l := range st.layers.byID {

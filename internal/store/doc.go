@@ -249,11 +249,11 @@
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
 //	compaction      compact.go compactjob.go merge.go
-//	reading         reader.go waiter.go
+//	reading         reader.go waiter.go integrity.go walk.go tree.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go
-//	layers          layer.go layerstore.go
+//	layers          layer.go layerstore.go damage.go
 //	positions       progress.go markers.go
 //	metadata        metadata.go codec.go records.go
-//	basics          core.go errors.go objects.go objectcopy.go
+//	basics          core.go errors.go objects.go objectcopy.go blockset.go
 package store

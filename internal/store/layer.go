@@ -4,10 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"path/filepath"
 	"strconv"
-	"sync"
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
@@ -27,7 +25,7 @@ type layer struct {
 	objectSize uint64
 	file       *vfs.Large
 	zeroes     []byte // one block of zeroes, never written
-	bad        *badReads
+	bad        *damageRecord
 
 	// Changing these fields requires core.chain and, in an active layer, all stripes of its image.
 	parent   *layer
@@ -76,9 +74,14 @@ func (l *layer) readFile(off uint64, p []byte) error {
 	case n == len(p):
 		return nil
 	case errors.Is(err, io.EOF):
-		return l.bad.record(l, off, uint64(len(p)), corrupt("layer %d ends at byte %d, inside of allocated blocks", l.id, off+uint64(n)))
+		err = corrupt("layer %d ends at byte %d, inside of allocated blocks", l.id, off+uint64(n))
+	default:
+		err = fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, l.id, err)
 	}
-	return l.bad.record(l, off, uint64(len(p)), fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, l.id, err))
+	if from := off % l.objectSize; isUnreadable(err) {
+		l.bad.found(l, off/l.objectSize, l.objects.bitmapOf(BlockRange(from/BlockSize, blockEnd(from+uint64(len(p)))/BlockSize)), 0, err)
+	}
+	return err
 }
 
 func (l *layer) writeFile(off uint64, p []byte) error {
@@ -467,51 +470,4 @@ func (l *layer) nextIndex(index uint64) uint64 {
 		}
 	}
 	return next
-}
-
-// unreadableMax bounds the failed ranges that are remembered. Further failures are only counted.
-const unreadableMax = 64
-
-// badReads records the failed reads of a store's files.
-type badReads struct {
-	mu      sync.Mutex
-	count   uint64
-	places  map[badPlace]badRange
-	onError func() // see [Reader.OnReadError]
-}
-
-// badPlace identifies an object of a layer.
-type badPlace struct {
-	layer *layer
-	index uint64
-}
-
-// badRange is the unreadable part of an object, in file offsets.
-type badRange struct {
-	from, to uint64
-	cause    error
-}
-
-// record counts and remembers a failed read, calls onError, and returns cause. It ignores reads of a closed file.
-func (b *badReads) record(l *layer, off, length uint64, cause error) error {
-	if errors.Is(cause, fs.ErrClosed) {
-		return cause
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.count++; b.onError != nil {
-		b.onError() // a goroutine that this wakes blocks on mu until the range is recorded
-	}
-	place := badPlace{l, off / l.objectSize}
-	known, again := b.places[place]
-	switch {
-	case again:
-		b.places[place] = badRange{min(off, known.from), max(off+length, known.to), known.cause}
-	case len(b.places) < unreadableMax:
-		if b.places == nil {
-			b.places = make(map[badPlace]badRange)
-		}
-		b.places[place] = badRange{off, off + length, cause}
-	}
-	return cause
 }

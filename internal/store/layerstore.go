@@ -23,8 +23,8 @@ import (
 type layerStore struct {
 	core   *core
 	files  *layerFiles
-	bad    *badReads // where layers record failed reads
-	zeroes []byte    // one block, never written
+	bad    *damageRecord
+	zeroes []byte // one block, never written
 
 	byID map[LayerID]*layer // guarded by core.mu
 

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,15 +12,13 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Reader reads a store object by object, for copying or comparing, while entries are applied. It also records all
-// failed reads of the files, including those through images and snapshots.
+// Reader reads a store object by object, for copying or comparing, while entries are applied.
 type Reader struct {
 	core      *core
 	progress  *progress
 	layers    *layerStore
 	catalogue *catalogue
-
-	bad badReads
+	integrity *Integrity
 }
 
 // withObject calls f with an object of a layer, locked for reading. The object is nil or has version zero if it was
@@ -385,82 +382,31 @@ type Unreadable struct {
 	Cause  string
 }
 
-// ReadErrors returns how many reads of this copy's files have failed since it was opened.
-func (r *Reader) ReadErrors() uint64 {
-	r.bad.mu.Lock()
-	defer r.bad.mu.Unlock()
-	return r.bad.count
-}
+// ReadErrors returns how many reads of this copy's files have met damage since it was opened.
+func (r *Reader) ReadErrors() uint64 { return r.integrity.damage.met.Load() }
 
-// Unreadable returns the ranges whose last read failed, by image. If there are many, it returns only the first ones.
-func (r *Reader) Unreadable() []Unreadable {
-	r.bad.mu.Lock()
-	places := make(map[badPlace]badRange, len(r.bad.places))
-	for place, bad := range r.bad.places {
-		places[place] = bad
+// unreadableMax bounds the ranges that [Reader.Unreadable] returns.
+const unreadableMax = 64
+
+// Unreadable returns the first ranges of the known damage, by image.
+func (r *Reader) Unreadable() (all []Unreadable) {
+	for _, d := range r.integrity.Describe(r.integrity.Damaged(), unreadableMax) {
+		all = append(all, Unreadable{Image: d.Image, Offset: d.Offset, Length: d.Length, Cause: d.Cause})
 	}
-	r.bad.mu.Unlock()
-	r.core.mu.RLock()
-	defer r.core.mu.RUnlock()
-	var all []Unreadable
-	for place, bad := range places {
-		u := Unreadable{Offset: bad.from, Length: bad.to - bad.from, Cause: bad.cause.Error()}
-		if img := r.catalogue.images[place.layer.owner]; img != nil {
-			u.Image = img.names[0]
-		}
-		all = append(all, u)
-	}
-	slices.SortFunc(all, func(a, b Unreadable) int {
-		return cmp.Or(cmp.Compare(a.Image, b.Image), cmp.Compare(a.Offset, b.Offset))
-	})
 	return all
 }
 
-// RetryUnreadable rereads the unreadable ranges, and forgets those that are readable again or no longer in use. It
-// holds no lock while it reads, because a failing disk may be slow to return an error.
+// RetryUnreadable rereads the known damage, and forgets the blocks that are good again.
 func (r *Reader) RetryUnreadable() {
-	r.bad.mu.Lock()
-	places := make([]badPlace, 0, len(r.bad.places))
-	for place := range r.bad.places {
-		places = append(places, place)
-	}
-	r.bad.mu.Unlock()
-	for _, place := range places {
-		if r.readable(place) {
-			r.bad.mu.Lock()
-			delete(r.bad.places, place)
-			r.bad.mu.Unlock()
-		}
-	}
-}
-
-// readable reports whether all allocated blocks of an object can be read.
-func (r *Reader) readable(p badPlace) bool {
-	base, blocks := p.index*p.layer.objectSize, p.layer.objectSize/BlockSize
-	var needed *bitmap
-	there, _ := r.withObject(p.layer.id, p.index, func(l *layer, o *object) error { // the callback never fails
-		if l == p.layer && o != nil && o.blocks != nil {
-			needed = &bitmap{words: slices.Clone(o.blocks.words), count: o.blocks.count}
-		}
-		return nil
-	})
-	if !there || needed == nil {
-		return true
-	}
-	buf := make([]byte, digestBufferBytes)
-	return needed.runs(blocks, func(from, to uint64) error {
-		for at, end := base+from*BlockSize, base+to*BlockSize; at < end; at += uint64(len(buf)) {
-			if _, err := p.layer.file.ReadAt(buf[:min(uint64(len(buf)), end-at)], int64(at)); err != nil {
-				return err
+	buf := make([]byte, BlockSize)
+	for _, at := range r.integrity.damage.damagedObjects() {
+		for block := range r.integrity.damage.blocks(at).All() {
+			if n, _ := at.layer.file.ReadAt(buf, int64(at.offset()+block*BlockSize)); n == len(buf) {
+				r.integrity.damage.forget(at.layer, at.index, block, block+1)
 			}
 		}
-		return nil
-	}) == nil
+	}
 }
 
-// OnReadError sets a function to be called after each failed read of the store's files. It must not block.
-func (r *Reader) OnReadError(f func()) {
-	r.bad.mu.Lock()
-	defer r.bad.mu.Unlock()
-	r.bad.onError = f
-}
+// OnReadError is [Integrity.OnDamage].
+func (r *Reader) OnReadError(f func()) { r.integrity.OnDamage(f) }

@@ -39,6 +39,7 @@ type Store struct {
 	clients       *Clients
 	reader        *Reader
 	waiters       *Waiters
+	integrity     *Integrity
 	compactor     *Compactor
 
 	syncLimit int // how many files a checkpoint syncs at a time
@@ -56,7 +57,7 @@ func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	st.files = &layerFiles{FS: fsys, dir: dir}
 	st.failed = &failedFiles{meta: meta}
 	st.progress = &progress{core: st.core}
-	st.layers = &layerStore{core: st.core, files: st.files, zeroes: make([]byte, BlockSize), byID: make(map[LayerID]*layer)}
+	st.layers = &layerStore{core: st.core, files: st.files, bad: &damageRecord{}, zeroes: make([]byte, BlockSize), byID: make(map[LayerID]*layer)}
 	st.catalogue = &catalogue{
 		core: st.core, progress: st.progress, layers: st.layers,
 		images: make(map[events.ImageID]*Image), names: make(map[string]*Image), snapshots: make(map[events.SnapshotID]*Snapshot),
@@ -69,14 +70,18 @@ func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	}
 	st.jobs = &Jobs{core: st.core, catalogue: st.catalogue, restorePoints: st.restorePoints, changed: make(chan struct{})}
 	st.clients = &Clients{catalogue: st.catalogue}
-	st.reader = &Reader{core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue}
 	st.waiters = &Waiters{core: st.core, progress: st.progress, catalogue: st.catalogue, operations: st.operations}
+	st.integrity = &Integrity{
+		core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, waiters: st.waiters,
+		damage: st.layers.bad, checkpoint: st.checkpoint,
+	}
+	st.reader = &Reader{core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, integrity: st.integrity}
 	st.compactor = &Compactor{
 		core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, trash: st.trash,
 		jobs: st.jobs, restorePoints: st.restorePoints, checkpointer: st, step: defaultStep(),
 	}
 	// These point to parts that are created later.
-	st.layers.bad, st.catalogue.trash = &st.reader.bad, st.trash
+	st.catalogue.trash = st.trash
 	st.catalogue.restorePoints, st.operations.jobs, st.restorePoints.jobs, st.restorePoints.pinned = st.restorePoints, st.jobs, st.jobs, st.compactor.pinned
 	return st
 }
@@ -128,6 +133,9 @@ func (st *Store) Reader() *Reader { return st.reader }
 
 // Waiters returns the registry of callers that inspect or repair an object when it reaches a version.
 func (st *Store) Waiters() *Waiters { return st.waiters }
+
+// Integrity returns the part that finds and repairs bad blocks.
+func (st *Store) Integrity() *Integrity { return st.integrity }
 
 // Compactor returns the store's compactor.
 func (st *Store) Compactor() *Compactor { return st.compactor }

@@ -1,0 +1,292 @@
+package store
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// isUnreadable reports whether the error of a read proves that the data are lost. Errors like EMFILE, or that of a closed
+// file, do not. File systems with checksums of their own report EBADMSG or EUCLEAN.
+func isUnreadable(err error) bool {
+	lost := []error{io.EOF, syscall.EIO, syscall.EBADMSG, syscall.EUCLEAN, syscall.ENODATA, syscall.EILSEQ}
+	return err != nil && (fault.CodeOf(err) == fault.Corrupt || slices.ContainsFunc(lost, func(e error) bool { return errors.Is(err, e) }))
+}
+
+// damageRecord holds the bad and unreadable blocks that are known. It is only a list of work: reads rely on the
+// checksums alone. So it may lack blocks, and may list some that are good again or that nothing shows any more.
+type damageRecord struct {
+	any atomic.Bool   // objects is not empty
+	met atomic.Uint64 // how often damage was met, also known damage
+
+	mu        sync.Mutex // taken last; protects the fields below
+	objects   map[storedObject][]finding
+	stale     map[objectKey]storedObject // those that differ from the metadata
+	listeners []func()
+}
+
+// storedObject is an object of a layer. It holds the layer itself, because a merge changes a layer's number.
+type storedObject struct {
+	layer *layer
+	index uint64
+}
+
+// finding is bad blocks of an object that were found together.
+type finding struct {
+	blocks BlockSet // not empty, and never modified
+	cause  string
+	// since is a version of the object after which no entry has changed the blocks. It is zero until the record is next
+	// listed, because the applier finds damage before it sets the version.
+	since events.Position
+}
+
+// findingsMax is how many findings an object has at most. They are separate so that an object's new damage does not
+// make the copies that lag useless for its old damage.
+const findingsMax = 4
+
+// found records bad blocks that a read has met.
+func (r *damageRecord) found(l *layer, index uint64, blocks *bitmap, _ events.Position, cause error) {
+	r.met.Add(1)
+	r.add(storedObject{l, index}, blocks.blockSet(), cause)
+}
+
+// errCarried is the cause of damage that came from another layer or copy, or that a partial write has met.
+var errCarried = errors.New("it was bad before it was moved or partly written")
+
+// carried records blocks that were just written, and are bad.
+func (r *damageRecord) carried(l *layer, index uint64, blocks *bitmap, _ events.Position) {
+	at, set := storedObject{l, index}, blocks.blockSet()
+	r.remove(at, set) // their version no longer holds
+	r.add(at, set, errCarried)
+}
+
+// forget forgets blocks [from, to) of an object. Whatever changes a block must call it or carried.
+func (r *damageRecord) forget(l *layer, index, from, to uint64) {
+	if r.any.Load() {
+		r.remove(storedObject{l, index}, BlockRange(from, to))
+	}
+}
+
+// known returns the recorded blocks of an object, or nil.
+func (r *damageRecord) known(l *layer, index uint64) *bitmap {
+	blocks := r.blocks(storedObject{l, index})
+	if blocks == nil {
+		return nil
+	}
+	return l.objects.bitmapOf(blocks)
+}
+
+func (r *damageRecord) blocks(at storedObject) BlockSet {
+	if !r.any.Load() {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return blocksOf(r.objects[at])
+}
+
+// add records bad blocks, and calls the listeners if some are new.
+func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
+	r.mu.Lock()
+	found := r.objects[at]
+	if blocks = blocks.Except(blocksOf(found)); blocks == nil {
+		r.mu.Unlock()
+		return
+	}
+	text := cause.Error()
+	r.set(at, withFinding(found, finding{blocks: blocks, cause: strings.ToValidUTF8(text[:min(len(text), causeMax)], "")}))
+	listeners := r.listeners
+	r.mu.Unlock()
+	for _, f := range listeners {
+		f()
+	}
+}
+
+// withFinding adds a new finding to an object's. It joins the last one if that has no version yet, or if there are too
+// many.
+func withFinding(found []finding, f finding) []finding {
+	last := len(found) - 1
+	if last < 0 || found[last].since != 0 && len(found) < findingsMax {
+		return append(found, f)
+	}
+	found[last].blocks, found[last].since = found[last].blocks.Union(f.blocks), 0
+	return found
+}
+
+func blocksOf(found []finding) (blocks BlockSet) {
+	for _, f := range found {
+		blocks = blocks.Union(f.blocks)
+	}
+	return blocks
+}
+
+// remove forgets blocks of an object.
+func (r *damageRecord) remove(at storedObject, blocks BlockSet) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	found := r.objects[at]
+	if blocksOf(found).Intersect(blocks) == nil {
+		return
+	}
+	for i := range found {
+		found[i].blocks = found[i].blocks.Except(blocks)
+	}
+	r.set(at, slices.DeleteFunc(found, func(f finding) bool { return f.blocks == nil }))
+}
+
+// set replaces an object's findings, and marks them for the next checkpoint. mu is held.
+func (r *damageRecord) set(at storedObject, found []finding) {
+	if r.objects == nil {
+		r.objects = make(map[storedObject][]finding)
+	}
+	if r.stale == nil {
+		r.stale = make(map[objectKey]storedObject)
+	}
+	if r.objects[at] = found; len(found) == 0 {
+		delete(r.objects, at)
+	}
+	r.stale[keyOfObject(at.layer.number, at.index)] = at
+	r.any.Store(len(r.objects) > 0)
+}
+
+// findings returns an object's findings, each with a version. The object cannot change meanwhile: applying is held, or
+// its stripe and chain.
+func (r *damageRecord) findings(at storedObject) []finding {
+	if !r.any.Load() {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	found := r.objects[at]
+	for i := range found {
+		if found[i].since == 0 {
+			found[i].since = at.layer.version(at.index)
+		}
+	}
+	return slices.Clone(found)
+}
+
+// damagedObjects returns the objects that have findings, in no order.
+func (r *damageRecord) damagedObjects() []storedObject {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := make([]storedObject, 0, len(r.objects))
+	for at := range r.objects {
+		all = append(all, at)
+	}
+	return all
+}
+
+// listen adds a function to be called after new damage.
+func (r *damageRecord) listen(f func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.listeners = append(slices.Clone(r.listeners), f)
+}
+
+// bucketDamage holds the damaged objects, with the keys of bucketObjects. It is missing until there is damage.
+const bucketDamage = "damage"
+
+// unsaved reports whether the record differs from the metadata.
+func (r *damageRecord) unsaved() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.stale) > 0
+}
+
+// gather forgets the damage of dropped layers, and marks the record as saved. It returns the function that stores the
+// changes, or nil if there are none.
+func (r *damageRecord) gather(dropped []*layer) func(*bbolt.Tx) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(dropped) > 0 {
+		for at := range r.objects {
+			if slices.Contains(dropped, at.layer) {
+				r.set(at, nil)
+			}
+		}
+	}
+	if len(r.stale) == 0 {
+		return nil
+	}
+	changes := make([]objectRecord, 0, len(r.stale))
+	for key, at := range r.stale {
+		changes = append(changes, objectRecord{key, encodeFindings(r.objects[at])})
+	}
+	r.stale = nil
+	return func(tx *bbolt.Tx) error { return storeDamage(tx, changes) }
+}
+
+// encodeFindings returns an object's record, or nil if it has no findings. It omits the versions: the object's version
+// after a restart will do.
+func encodeFindings(found []finding) []byte {
+	if len(found) == 0 {
+		return nil
+	}
+	b := appendString([]byte{recordVersion}, found[0].cause)
+	for _, w := range blocksOf(found) {
+		b = binary.AppendUvarint(b, w)
+	}
+	return b
+}
+
+func storeDamage(tx *bbolt.Tx, changes []objectRecord) error {
+	b, err := tx.CreateBucketIfNotExists([]byte(bucketDamage))
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(changes, func(a, b objectRecord) int { return slices.Compare(a.key[:], b.key[:]) })
+	for i, c := range changes {
+		if key := changes[i].key[:]; c.record == nil {
+			err = b.Delete(key)
+		} else {
+			err = put(tx, bucketDamage, key, c.record)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// load reads the record. It skips what it cannot decode, because the next scrub finds those blocks again.
+func (r *damageRecord) load(tx *bbolt.Tx, layers map[LayerID]*layer) error {
+	b := tx.Bucket([]byte(bucketDamage))
+	if b == nil {
+		return nil
+	}
+	files := make(map[uint32]*layer, len(layers))
+	for _, l := range layers {
+		files[l.number] = l
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	defer func() { r.stale = nil }()
+	return b.ForEach(func(key, value []byte) error {
+		if f, ok := decodeFinding(key, value); ok && files[binary.BigEndian.Uint32(key)] != nil {
+			r.set(storedObject{files[binary.BigEndian.Uint32(key)], binary.BigEndian.Uint64(key[4:])}, []finding{f})
+		}
+		return nil
+	})
+}
+
+func decodeFinding(key, value []byte) (f finding, ok bool) {
+	d, err := openRecord([]byte(bucketDamage), key, value)
+	if err != nil || len(key) != len(objectKey{}) {
+		return f, false
+	}
+	for f.cause = d.string(); d.Len() > 0 && !d.Failed(); {
+		f.blocks = append(f.blocks, d.Uint())
+	}
+	return f, d.finish() && f.blocks.Count() > 0
+}

@@ -1,0 +1,231 @@
+package store
+
+import (
+	"cmp"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+)
+
+// Integrity finds, lists and repairs a store's bad blocks, and describes its blocks to other copies. It never uses the
+// network: its callers carry offers between copies. Its methods must not be called from a waiter's action.
+type Integrity struct {
+	core       *core
+	progress   *progress
+	layers     *layerStore
+	catalogue  *catalogue
+	waiters    *Waiters
+	damage     *damageRecord
+	checkpoint func() (events.Mark, error)
+
+	cached *holderTree // guarded by core.applying; see tree
+}
+
+// tree returns the layer tree. Whatever changes the tree sets metaDirty, so a tree is kept only while that is clear.
+// applying is held.
+func (in *Integrity) tree() *holderTree {
+	if in.cached == nil || in.core.metaDirty {
+		in.cached = newHolderTree(in.catalogue)
+	}
+	return in.cached
+}
+
+// gather returns what a checkpoint stores of the known damage, before that clears metaDirty. applying is held.
+func (in *Integrity) gather(dropped []*layer) func(*bbolt.Tx) error {
+	if in.core.metaDirty {
+		in.cached = nil
+	}
+	return in.damage.gather(dropped)
+}
+
+// Damage is bad or unreadable blocks of one object, in the layer that stores them. That name is local to this copy: see
+// [Integrity.ShownBy].
+type Damage struct {
+	Layer  LayerID
+	Index  uint64
+	Blocks BlockSet
+	Since  events.Position // no entry after this version of the object has changed the blocks
+	Cause  string
+}
+
+// OnDamage adds a function to be called when new damage is found. It must neither block nor call the store.
+func (in *Integrity) OnDamage(f func()) { in.damage.listen(f) }
+
+// Damaged returns all known damage, by layer and object. A block leaves it when it is overwritten whole, discarded,
+// repaired or found good, and when nothing shows it any more. Checkpoints store it.
+func (in *Integrity) Damaged() (all []Damage) {
+	if !in.damage.any.Load() {
+		return nil
+	}
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	if !in.progress.consistent() {
+		return nil // it is not yet known what shows them
+	}
+	t := in.tree()
+	for _, at := range in.damage.damagedObjects() {
+		shown := t.shown(at)
+		in.damage.remove(at, BlockRange(0, at.layer.objectSize/BlockSize).Except(shown))
+		all = in.appendDamage(all, storedBlocks{at, shown})
+	}
+	slices.SortStableFunc(all, func(a, b Damage) int { return cmp.Or(cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Index, b.Index)) })
+	return all
+}
+
+// appendDamage appends the known damage among some blocks. applying is held.
+func (in *Integrity) appendDamage(all []Damage, part storedBlocks) []Damage {
+	for _, f := range in.damage.findings(part.storedObject) {
+		if blocks := f.blocks.Intersect(part.blocks); blocks != nil {
+			all = append(all, Damage{Layer: part.layer.id, Index: part.index, Blocks: blocks, Since: f.since, Cause: f.cause})
+		}
+	}
+	return all
+}
+
+// DamagedIn returns the known damage that a read of a range of a view meets.
+func (in *Integrity) DamagedIn(v View, offset, length uint64) (all []Damage) {
+	if !in.damage.any.Load() {
+		return nil
+	}
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	img, snapshot, err := in.catalogue.view(v)
+	if err != nil {
+		return nil
+	}
+	l := img.readTarget().active
+	if snapshot != nil {
+		l = snapshot.layer
+	}
+	if offset >= l.size {
+		return nil
+	}
+	for end := offset + min(length, l.size-offset); offset < end; {
+		index, from := offset/l.objectSize, offset%l.objectSize
+		to := min(l.objectSize, from+end-offset)
+		for _, part := range l.locate(index, BlockRange(from/BlockSize, blockEnd(to)/BlockSize)) {
+			all = in.appendDamage(all, part)
+		}
+		offset += to - from
+	}
+	return all
+}
+
+// ShownBy returns all names of damaged blocks that another copy may know: snapshots, images, restore points and the
+// trash, in this order, and the oldest of each kind first. It returns none if a merge has moved the blocks meanwhile.
+func (in *Integrity) ShownBy(d Damage) (names []Showing) {
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	l := in.layers.byID[d.Layer]
+	if l == nil {
+		return nil
+	}
+	for _, h := range in.tree().holdersOf(storedBlocks{storedObject{l, d.Index}, d.Blocks}, nil) {
+		if h.intact {
+			names = append(names, h.showing(d.Index))
+		}
+	}
+	return names
+}
+
+// DamagedRange describes consecutive damaged blocks, and what shows some of them.
+type DamagedRange struct {
+	// Image is the image that the blocks were written to or, if that was removed, one that shows them. It may be empty.
+	Image          string
+	Offset, Length uint64   // bytes
+	Live           bool     // Image itself shows them now
+	Snapshots      []string // as IMAGE@SNAPSHOT
+	Clones         []string // the other images
+	More           int      // how many snapshots and clones are not named
+	RestorePoints  int
+	Trash          bool
+	Cause          string
+}
+
+// namesMax is how many snapshots, and how many clones, a [DamagedRange] names.
+const namesMax = 8
+
+// Describe returns the first ranges of some damage, by image and offset, and no more than limit.
+func (in *Integrity) Describe(damage []Damage, limit int) (ranges []DamagedRange) {
+	if len(damage) == 0 {
+		return nil
+	}
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	t := in.tree()
+	for _, o := range in.byImage(damage) {
+		for from, to := range o.blocks.Runs() {
+			if len(ranges) == limit {
+				return sortRanges(ranges)
+			}
+			r := DamagedRange{Image: o.image, Offset: o.offset() + from*BlockSize, Length: (to - from) * BlockSize, Cause: o.cause}
+			if holders := t.holdersOf(storedBlocks{o.storedObject, BlockRange(from, to)}, nil); len(holders) > 0 {
+				r.addHolders(holders, in.catalogue.restorePoints.points)
+				ranges = append(ranges, r)
+			}
+		}
+	}
+	return sortRanges(ranges)
+}
+
+func sortRanges(ranges []DamagedRange) []DamagedRange {
+	slices.SortStableFunc(ranges, func(a, b DamagedRange) int {
+		return cmp.Or(cmp.Compare(a.Image, b.Image), cmp.Compare(a.Offset, b.Offset))
+	})
+	return ranges
+}
+
+// damagedObject is all damage of one object.
+type damagedObject struct {
+	storedBlocks
+	image, cause string
+}
+
+// offset returns where an object begins, in its image and in its file.
+func (at storedObject) offset() uint64 { return at.index * at.layer.objectSize }
+
+// byImage joins the damage of each object, and sorts it by image and offset. applying is held.
+func (in *Integrity) byImage(damage []Damage) (all []damagedObject) {
+	for _, d := range damage {
+		at := storedObject{in.layers.byID[d.Layer], d.Index}
+		if last := len(all) - 1; last >= 0 && all[last].storedObject == at {
+			all[last].blocks = all[last].blocks.Union(d.Blocks)
+		} else if at.layer != nil {
+			owner := holder{image: in.catalogue.images[at.layer.owner]}
+			all = append(all, damagedObject{storedBlocks{at, d.Blocks}, owner.imageName(), d.Cause})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b damagedObject) int {
+		return cmp.Or(cmp.Compare(a.image, b.image), cmp.Compare(a.offset(), b.offset()))
+	})
+	return all
+}
+
+// addHolders fills in what shows the range.
+func (r *DamagedRange) addHolders(holders []heldBlocks, points []*RestorePoint) {
+	layers := make(map[LayerID]bool, len(holders))
+	for _, h := range holders {
+		layers[h.layer.id] = true
+		r.Image = cmp.Or(r.Image, h.imageName())
+		switch {
+		case h.kind == heldByTrash:
+			r.Trash = true
+		case h.kind == heldByRestorePoint:
+		case h.kind == heldByImage && h.imageName() == r.Image:
+			r.Live = true
+		case h.kind == heldByImage && len(r.Clones) < namesMax:
+			r.Clones = append(r.Clones, h.name())
+		case h.kind == heldBySnapshot && len(r.Snapshots) < namesMax:
+			r.Snapshots = append(r.Snapshots, h.name())
+		default:
+			r.More++
+		}
+	}
+	for _, point := range points {
+		if slices.ContainsFunc(point.layers(), func(id LayerID) bool { return layers[id] }) {
+			r.RestorePoints++
+		}
+	}
+}

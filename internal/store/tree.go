@@ -1,0 +1,230 @@
+package store
+
+import (
+	"cmp"
+	"slices"
+
+	"tidemark/events"
+)
+
+// holderTree is a store's layers as seen from below: the children of each, and what references it. It is built on
+// demand, so that a question about one layer does not cost a pass over all snapshots. Using it requires core.applying.
+type holderTree struct {
+	holders  map[*layer]holder // of the referenced layers
+	children map[*layer][]*layer
+	groups   []mergeGroup // by the number of their top
+}
+
+// holderKind is what references a layer. Where several show a block, the first kind is its best name between copies:
+// a snapshot never changes, and other copies may lack a restore point or the trash.
+type holderKind uint8
+
+const (
+	heldBySnapshot holderKind = iota
+	heldByImage
+	heldByRestorePoint
+	heldByTrash
+)
+
+// holder is what references a layer.
+type holder struct {
+	layer    *layer
+	kind     holderKind
+	image    *Image    // nil for a restore point of a removed image
+	snapshot *Snapshot // for heldBySnapshot
+	intact   bool      // it has the content that its versions stand for: see [Quarantine]
+}
+
+func (h holder) view() View {
+	switch h.kind {
+	case heldBySnapshot:
+		return View{Image: h.image.id, Snapshot: h.snapshot.id}
+	case heldByImage:
+		return View{Image: h.image.id}
+	case heldByRestorePoint, heldByTrash:
+	}
+	return View{}
+}
+
+func (h holder) imageName() string {
+	if h.image == nil || len(h.image.names) == 0 {
+		return ""
+	}
+	return h.image.names[0]
+}
+
+func (h holder) name() string {
+	if h.kind == heldBySnapshot {
+		return h.imageName() + "@" + h.snapshot.name
+	}
+	return h.imageName()
+}
+
+// mergeGroup is layers that compaction may merge into one, from the top down. The result has the top's number.
+type mergeGroup []*layer
+
+// newHolderTree builds the tree. applying is held.
+func newHolderTree(cat *catalogue) *holderTree {
+	layers := cat.layers.byID
+	t := &holderTree{holders: make(map[*layer]holder, len(layers)), children: make(map[*layer][]*layer, len(layers))}
+	t.addHolders(cat)
+	for _, l := range layers {
+		t.children[l.parent] = append(t.children[l.parent], l)
+	}
+	merges := func(l *layer) bool {
+		_, held := t.holders[l]
+		return l != nil && !held && len(t.children[l]) == 1
+	}
+	for _, top := range layers {
+		if merges(top) {
+			continue
+		}
+		group := mergeGroup{top}
+		for l := top.parent; merges(l); l = l.parent {
+			group = append(group, l)
+		}
+		t.groups = append(t.groups, group)
+	}
+	slices.SortFunc(t.groups, func(a, b mergeGroup) int { return cmp.Compare(a[0].id, b[0].id) })
+	return t
+}
+
+// addHolders adds the holders, the best kind last.
+func (t *holderTree) addHolders(cat *catalogue) {
+	for _, gone := range cat.trash.images {
+		l := gone.Content.layer
+		t.holders[l] = holder{layer: l, kind: heldByTrash, image: gone.Content.image, intact: true}
+	}
+	partial := make(map[LayerID]bool)
+	for _, point := range cat.restorePoints.points {
+		if point.Partial {
+			for _, id := range point.layers() {
+				partial[id] = true
+			}
+		}
+	}
+	for id := range cat.restorePoints.layerRefs {
+		l := cat.layers.byID[id]
+		t.holders[l] = holder{layer: l, kind: heldByRestorePoint, image: cat.images[l.owner], intact: !partial[id]}
+	}
+	for _, img := range cat.images {
+		t.holders[img.active] = holder{layer: img.active, kind: heldByImage, image: img, intact: img.quarantine == nil}
+	}
+	for _, s := range cat.snapshots {
+		t.holders[s.layer] = holder{layer: s.layer, kind: heldBySnapshot, image: s.image, snapshot: s, intact: !s.lacksContent()}
+	}
+}
+
+// visit calls f with each holder that shows some of blocks, which l stores or shows, and with those blocks. It goes on
+// above a holder only if f returns true.
+func (t *holderTree) visit(l *layer, index uint64, blocks BlockSet, f func(h holder, blocks BlockSet) (above bool)) {
+	if h, held := t.holders[l]; blocks == nil || held && !f(h, blocks) {
+		return
+	}
+	for _, child := range t.children[l] {
+		t.visit(child, index, child.showsOfParent(index, blocks), f)
+	}
+}
+
+// shown returns those of an object's stored blocks that something shows. The others may hold anything: see moveDown.
+func (t *holderTree) shown(at storedObject) (shown BlockSet) {
+	t.visit(at.layer, at.index, at.stored(), func(_ holder, blocks BlockSet) bool {
+		shown = shown.Union(blocks)
+		return false
+	})
+	return shown
+}
+
+// shownIntact is shown without the blocks that only quarantined content shows. Such files may hold parts of entries
+// that were never applied.
+func (t *holderTree) shownIntact(at storedObject) (shown BlockSet) {
+	t.visit(at.layer, at.index, at.stored(), func(h holder, blocks BlockSet) bool {
+		if h.intact {
+			shown = shown.Union(blocks)
+		}
+		return !h.intact
+	})
+	return shown
+}
+
+// stored returns the blocks that are allocated.
+func (at storedObject) stored() BlockSet {
+	if o := at.layer.objects.get(at.index); o != nil {
+		return o.blocks.blockSet()
+	}
+	return nil
+}
+
+// showsOfParent returns those of some blocks of its parent that a layer shows. It may return blocks itself.
+func (l *layer) showsOfParent(index uint64, blocks BlockSet) BlockSet {
+	if overlap := l.overlapBlocks(index); overlap < l.objectSize/BlockSize {
+		blocks = blocks.Intersect(BlockRange(0, overlap))
+	}
+	o := l.objects.get(index)
+	if o != nil && o.blocks != nil {
+		blocks = blocks.Except(o.blocks.words)
+	}
+	if o != nil && o.hidden != nil {
+		blocks = blocks.Except(o.hidden.words)
+	}
+	return blocks
+}
+
+// storedBlocks is some blocks of an object, in the layer that stores them.
+type storedBlocks struct {
+	storedObject
+	blocks BlockSet
+}
+
+// locate returns where those of some blocks that a layer shows are stored, from the top down. It omits holes.
+func (l *layer) locate(index uint64, blocks BlockSet) (parts []storedBlocks) {
+	for ; l != nil && blocks != nil; l = l.parent {
+		if o := l.objects.get(index); o != nil && o.blocks != nil {
+			if own := blocks.Intersect(o.blocks.words); own != nil {
+				parts = append(parts, storedBlocks{storedObject{l, index}, own})
+			}
+		}
+		blocks = l.showsOfParent(index, blocks)
+	}
+	return parts
+}
+
+// Showing names blocks by a referenced layer. Copies merge their layers at different times, but a referenced layer
+// shows the same content in all of them.
+type Showing struct {
+	Layer      LayerID
+	Owner      events.ImageID // of the layer
+	View       View           // zero: only a restore point or the trash references the layer
+	Name       string         // IMAGE or IMAGE@SNAPSHOT; it may be empty without a View
+	ObjectSize uint64
+	Index      uint64
+	Version    events.Position // of the object, as the layer shows it here
+	Blocks     BlockSet
+}
+
+// heldBlocks is some blocks of an object that a holder shows.
+type heldBlocks struct {
+	holder
+	blocks BlockSet
+}
+
+func (h heldBlocks) showing(index uint64) Showing {
+	l := h.layer
+	return Showing{
+		Layer: l.id, Owner: l.owner, View: h.view(), Name: h.name(), ObjectSize: l.objectSize,
+		Index: index, Version: l.version(index), Blocks: slices.Clone(h.blocks),
+	}
+}
+
+// holdersOf returns the holders that show some of the stored blocks, the best name first. It does not look above a
+// holder for which enough is true.
+func (t *holderTree) holdersOf(part storedBlocks, enough func(holder) bool) (all []heldBlocks) {
+	t.visit(part.layer, part.index, part.blocks.Intersect(part.stored()), func(h holder, blocks BlockSet) bool {
+		all = append(all, heldBlocks{h, blocks})
+		return enough == nil || !enough(h)
+	})
+	slices.SortFunc(all, func(a, b heldBlocks) int {
+		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.layer.id, b.layer.id))
+	})
+	return all
+}

@@ -1,0 +1,193 @@
+package store
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Cursor names a stored object in a walk over a store. It stays valid across merges and restarts. The zero Cursor is
+// before the first object.
+//
+// A walk goes by index, and then by layer. Data never change their index, and Layer is the number that their layer will
+// have once it is merged, which can only grow. So merges hide nothing from a walk, and make it repeat one object at
+// most. A walk by layer would start over each time that its layer is merged.
+type Cursor struct {
+	Index uint64  `json:"index"`
+	Layer LayerID `json:"layer"`
+}
+
+// Next returns the stored object after a cursor. ok is false at the end. It reads no file.
+func (in *Integrity) Next(after Cursor) (next Cursor, ok bool) {
+	for more := true; more && !ok; after = next {
+		next, ok, more = in.nextAtIndex(after)
+	}
+	return next, ok
+}
+
+// nextAtIndex is Next among the objects with the cursor's index. If there is none, it returns the cursor from which to
+// go on, unless more is false.
+func (in *Integrity) nextAtIndex(after Cursor) (next Cursor, ok, more bool) {
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	t := in.tree()
+	for _, group := range t.groupsAfter(after.Layer) {
+		for _, l := range group {
+			if o := l.objects.get(after.Index); o != nil && o.blocks != nil {
+				return Cursor{after.Index, group[0].id}, true, true
+			}
+		}
+	}
+	index := uint64(math.MaxUint64)
+	for _, group := range t.groups {
+		for _, l := range group {
+			if i := l.objects.nextIndex(after.Index); i < l.objects.count {
+				index = min(index, i)
+			}
+		}
+		if index == after.Index+1 {
+			break
+		}
+	}
+	if index == math.MaxUint64 {
+		return Cursor{}, false, false
+	}
+	return Cursor{Index: index}, false, true
+}
+
+// groupsAfter returns the groups whose top has a number above id.
+func (t *holderTree) groupsAfter(id LayerID) []mergeGroup {
+	i, found := slices.BinarySearchFunc(t.groups, id, func(g mergeGroup, id LayerID) int { return cmp.Compare(g[0].id, id) })
+	if found {
+		i++
+	}
+	return t.groups[i:]
+}
+
+// objectsAt returns the objects that a cursor names. If its layer has joined another group since, it returns those of
+// each group that this may be, because the walk may be past that group by now.
+func (t *holderTree) objectsAt(at Cursor) (objects []storedObject) {
+	for _, group := range t.groupsAfter(max(at.Layer, 1) - 1) {
+		if below := group[len(group)-1].parent; below != nil && below.id >= at.Layer {
+			continue
+		}
+		for _, l := range group {
+			objects = append(objects, storedObject{l, at.Index})
+		}
+		if group[0].id == at.Layer {
+			break
+		}
+	}
+	return objects
+}
+
+// Names returns each block of a stored object that something shows, once, under its best name between copies: see
+// [Integrity.ShownBy]. It reads no file.
+func (in *Integrity) Names(at Cursor) (names []Showing) {
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	t := in.tree()
+	for _, o := range t.objectsAt(at) {
+		left := o.stored()
+		for _, h := range t.holdersOf(storedBlocks{o, left}, func(h holder) bool { return h.intact && h.kind <= heldByImage }) {
+			if h.blocks = h.blocks.Intersect(left); h.blocks == nil || !h.intact {
+				continue
+			}
+			left = left.Except(h.blocks)
+			if i := slices.IndexFunc(names, func(s Showing) bool { return s.Layer == h.layer.id }); i >= 0 {
+				names[i].Blocks = names[i].Blocks.Union(h.blocks)
+			} else {
+				names = append(names, h.showing(at.Index))
+			}
+		}
+	}
+	return names
+}
+
+// ReferencedLayer is a layer that an image, a snapshot or a restore point references.
+type ReferencedLayer struct {
+	Layer            LayerID
+	Below            LayerID // the next referenced layer down its chain; 0: none
+	Owner            events.ImageID
+	View             View   // zero for a restore point's
+	Name             string // as in [Showing]
+	Active           bool
+	Size, ObjectSize uint64 // bytes
+}
+
+// Layers returns the referenced layers by number, so each follows those below it. It omits the trash, and quarantined
+// content.
+func (in *Integrity) Layers() (all []ReferencedLayer) {
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	t := in.tree()
+	listed := func(l *layer) bool { return t.holders[l].intact && t.holders[l].kind != heldByTrash }
+	for _, group := range t.groups {
+		l, h := group[0], t.holders[group[0]]
+		if !listed(l) {
+			continue
+		}
+		r := ReferencedLayer{
+			Layer: l.id, Owner: l.owner, View: h.view(), Name: h.name(), Active: h.kind == heldByImage, Size: l.size, ObjectSize: l.objectSize,
+		}
+		for below := l.parent; below != nil && r.Below == 0; below = below.parent {
+			if listed(below) {
+				r.Below = below.id
+			}
+		}
+		all = append(all, r)
+	}
+	return all
+}
+
+// NextOwn returns the first object from index on in which a referenced layer has or hides blocks above its ancestor
+// below, with those blocks. If below is zero, the whole chain counts. ok is false if there is none. It fails with
+// [ErrNotFound] if one of the layers is gone.
+func (in *Integrity) NextOwn(id, below LayerID, index uint64) (s Showing, ok bool, err error) {
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	h, err := in.holderOf(id)
+	if err != nil {
+		return s, false, err
+	}
+	end := in.layers.byID[below]
+	if below != 0 && (end == nil || !h.layer.isAtOrAbove(end)) {
+		return s, false, fault.New(fault.NotFound, "layer %d below layer %d: %w", below, id, ErrNotFound)
+	}
+	for index < h.layer.objects.count {
+		blocks, next := h.layer.ownBlocks(end, index)
+		if blocks != nil {
+			return heldBlocks{h, blocks}.showing(index), true, nil
+		}
+		index = next
+	}
+	return s, false, nil
+}
+
+// ownBlocks returns the blocks of an object that the layers from l down to end, exclusive, have or hide, as far as l
+// shows them. next is the next index at which there may be some.
+func (l *layer) ownBlocks(end *layer, index uint64) (own BlockSet, next uint64) {
+	next = l.objects.count
+	for shown := l.objectSize / BlockSize; l != end && shown > 0; l = l.parent {
+		if o := l.objects.get(index); o != nil && (o.blocks != nil || o.hidden != nil) {
+			own = own.Union(o.blocks.blockSet().Union(o.hidden.blockSet()).Intersect(BlockRange(0, shown)))
+		}
+		if i := l.objects.nextIndex(index); i < l.objects.count {
+			next = min(next, i)
+		}
+		shown = min(shown, l.overlapBlocks(index))
+	}
+	return own, next
+}
+
+// holderOf returns what references a layer. It fails with [ErrNotFound] if nothing intact does. applying is held.
+func (in *Integrity) holderOf(id LayerID) (holder, error) {
+	h := in.tree().holders[in.layers.byID[id]]
+	if !h.intact {
+		return h, fault.New(fault.NotFound, "nothing here references layer %d: %w", id, ErrNotFound)
+	}
+	return h, nil
+}
