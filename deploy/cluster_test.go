@@ -94,12 +94,16 @@ func TestComposedClusterTakesOver(t *testing.T) {
 	if out, err := compose("up", "--detach", "--no-build"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	for _, command := range []string{"pool create vms", "image create vms/db/disk --size 8MiB", "cluster set vms/db --masters 3 --wait"} {
+	for _, command := range []string{"pool create vms", "image create vms/db/disk --size 8MiB"} {
 		sitetest.Eventually(t, command, func() bool {
 			_, err := compose(append([]string{"exec", "-T", "n1", "/tidemark"}, strings.Fields(command)...)...)
 			return err == nil
 		})
 	}
+	sitetest.Eventually(t, "the directory has three masters by default", func() bool {
+		out, err := compose("exec", "-T", "n1", "/tidemark", "cluster", "set", "vms/db", "--wait")
+		return err == nil && strings.Contains(out, "3, with a quorum of 2")
+	})
 	written, read := []byte("acknowledged"), make([]byte, len("acknowledged"))
 	first := atOwner(t, folder, func(ctx context.Context, c *nbdclient.Conn) error { return c.WriteAt(ctx, written, 0, false) })
 	if out, err := compose("kill", first); err != nil {

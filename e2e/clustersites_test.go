@@ -89,13 +89,7 @@ func TestTheOnlyCopyIsAwaited(t *testing.T) {
 	c.start(c.nodes...)
 	c.nodes[0].createImage(clusterImage, "8MiB")
 	owner := c.owner(clusterImage, c.nodes...)
-	l := newLoad(t, 8<<20, clusterImage)
-	w := l.start(owner)
-	await(t, waitTimeout, "the journal is trimmed", func() error {
-		status, err := try[struct{ Minimum position }](owner, "journal", "status", clusterDirectory)
-		return unless(err == nil && status.Minimum.Entry > 0, "%+v, %v", status, err)
-	})
-	w.end()
+	l := writeUntilTrimmed(owner)
 	owner.kill()
 	other := c.but(owner)[0]
 	await(t, waitTimeout, "status names the node that has the copy", func() error {

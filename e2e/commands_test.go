@@ -217,7 +217,7 @@ func TestJSONKeys(t *testing.T) {
 		list bool
 		keys []string
 	}{
-		{"pool list", true, []string{"pool", "mirroring", "directories", "peers"}},
+		{"pool list", true, []string{"pool", "mirroring", "directories", "peers", "masters", "scrub_every_seconds"}},
 		{"dir list", true, []string{"id", "pool", "path", "name", "role", "node", "state"}},
 		{"dir info vms/", false, []string{"id", "name", "role", "node", "state", "holder"}},
 		{"image list", true, []string{"name", "size", "object_size", "used_bytes", "read_only", "version"}},

@@ -95,9 +95,7 @@ func (s *site) mirrorNow(dir string) (mirrorState, error) {
 func peers(t testing.TB, pool string, east, west *site) {
 	t.Helper()
 	for _, s := range []*site{east, west} {
-		if r := s.run("pool", "create", pool); r.code != 0 && r.code != 4 {
-			t.Fatal(r)
-		}
+		s.ensurePool(pool)
 		s.must("mirror", "enable", pool)
 	}
 	token := filepath.Join(west.dir, "token")

@@ -263,13 +263,28 @@ func try[T any](s *site, args ...string) (T, error) {
 	return v, json.Unmarshal([]byte(r.stdout), &v)
 }
 
+// ensurePool makes a pool unless it exists. Its directories get one master even in a cluster, so that a test has only
+// the copies that it asks for. A test of the default creates its pool itself.
+func (s *site) ensurePool(pool string) {
+	s.t.Helper()
+	r := s.run("pool", "create", pool, "-o", "json")
+	if r.code == 4 {
+		return
+	}
+	var created struct{ Masters int }
+	if r.code != 0 || json.Unmarshal([]byte(r.stdout), &created) != nil {
+		s.t.Fatal(r)
+	}
+	if created.Masters > 1 {
+		s.must("pool", "set", pool, "--masters", "1")
+	}
+}
+
 // createImage makes an image and, if need be, its pool.
 func (s *site) createImage(name, size string, flags ...string) {
 	s.t.Helper()
 	pool, _, _ := strings.Cut(name, "/")
-	if r := s.run("pool", "create", pool); r.code != 0 && r.code != 4 {
-		s.t.Fatal(r)
-	}
+	s.ensurePool(pool)
 	s.must(append([]string{"image", "create", name, "--size", size}, flags...)...)
 }
 

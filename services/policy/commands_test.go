@@ -22,7 +22,7 @@ func TestPools(t *testing.T) {
 		w.refused(fault.Usage, api.PoolCreate, api.Pool{Pool: bad}, "pool")
 	}
 	p := call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
-	if p != (api.Pool{Pool: "vms"}) {
+	if p != (api.Pool{Pool: "vms", Masters: 1, ScrubEvery: p.ScrubEvery}) || *p.ScrubEvery != events.ScrubEveryDefault.Seconds() {
 		t.Errorf("created: %+v", p)
 	}
 	w.refused(fault.Exists, api.PoolCreate, api.Pool{Pool: "vms"}, "vms")

@@ -172,13 +172,13 @@ func (w *world) describe(pool string) api.Pool {
 func TestPeersSwitchMirroringOn(t *testing.T) {
 	east, west := policySite(t, "east"), policySite(t, "west")
 	for _, w := range []*world{east, west} {
-		if p := w.describe("vms"); p != (api.Pool{Pool: "vms"}) {
+		if p := w.describe("vms"); p != (api.Pool{Pool: "vms", Masters: 1, ScrubEvery: p.ScrubEvery}) {
 			t.Errorf("created: %+v", p)
 		}
 	}
 	west.follows(east, events.ReceiveOnly)
 	for _, w := range []*world{east, west} {
-		if p := w.describe("vms"); p != (api.Pool{Pool: "vms", Mirroring: true, Peers: 1}) {
+		if p := w.describe("vms"); p != (api.Pool{Pool: "vms", Mirroring: true, Peers: 1, Masters: 1, ScrubEvery: p.ScrubEvery}) {
 			t.Errorf("after the import: %+v", p)
 		}
 	}

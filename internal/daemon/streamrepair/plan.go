@@ -317,7 +317,7 @@ func (rem remnant) describeLoss() string {
 // directory. If a pool's creation is lost, its surviving facts are repeated after the new one.
 func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instant) []events.Fact {
 	rem := s.streams[events.StreamPools]
-	p.addLost("%s of stream %s: peers, tokens, invited keys, mirroring and placement that were set there, and whether peers, tokens or keys were taken back", rem.describeLoss(), rem.Name)
+	p.addLost("%s of stream %s: peers, tokens, invited keys, settings of pools, mirroring and placement that were set there, and whether peers, tokens or keys were taken back", rem.describeLoss(), rem.Name)
 	facts := []events.Fact{self}
 	exists, surviving := map[string]bool{}, map[string][]events.Fact{}
 	var invited grants.Invited
@@ -355,9 +355,11 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 	return facts
 }
 
-// poolOf returns the pool of a fact about mirroring, tokens or peers, or "" for any other fact.
+// poolOf returns the pool of a fact about its settings, mirroring, tokens or peers, or "" for any other fact.
 func poolOf(fact events.Fact) string {
 	switch f := fact.(type) {
+	case *events.PoolConfigured:
+		return f.Pool
 	case *events.MirrorEnabled:
 		return f.Pool
 	case *events.MirrorDisabled:

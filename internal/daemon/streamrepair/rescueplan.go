@@ -242,9 +242,9 @@ func (c *cluster) takeOverFacts(d *directory, e *evidence, r RescuedDirectory, a
 			Directory: id, Pool: pool, Role: r.Role, Operation: placeholder, Code: string(fault.NotReady), Message: "the rescued node has no copy that it could be primary with", At: at,
 		})
 	}
-	if c.settings[id] != nil {
+	if was := c.settings[id]; was != nil {
 		facts = append(facts,
-			&events.ClusterConfigured{Directory: id, Pool: pool, Masters: 1, At: at},
+			&events.ClusterConfigured{Directory: id, Pool: pool, Masters: 1, DefaultMasters: was.DefaultMasters, At: at},
 			&events.QuorumChanged{Directory: id, Pool: pool, Outcome: events.OutcomeAgreed, At: at})
 	}
 	for _, node := range slices.Sorted(maps.Keys(d.copies)) {

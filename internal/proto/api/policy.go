@@ -140,7 +140,7 @@ type Pool struct {
 	ScrubEvery *float64 `json:"scrub_every_seconds,omitempty"`
 }
 
-// PoolSettings changes the settings of a pool at this site. Nil fields stay unchanged, and at least one must be set.
+// PoolSettings changes the settings of a pool at this site. Nil fields stay unchanged.
 type PoolSettings struct {
 	Pool       string         `json:"pool"`
 	Masters    *int           `json:"masters,omitempty"`

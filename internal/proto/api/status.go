@@ -15,6 +15,8 @@ type Summary struct {
 	Unusual []Directory `json:"unusual"`
 	// Held counts the other directories of each host, by node and service.
 	Held []Held `json:"held"`
+	// SingleMasters are the sorted names of all directories that have [Directory.SingleMaster] set.
+	SingleMasters []string `json:"single_masters,omitempty"`
 }
 
 // Held counts the directories that a service of a node hosts.

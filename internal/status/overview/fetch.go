@@ -178,6 +178,8 @@ func (r Reports) Warnings() []Warning {
 type Brief struct {
 	Reports Reports
 	Rows    []Row // the unusual directories, by name
+	// SingleMasters is the result of [SingleMasters] for all directories.
+	SingleMasters []string
 }
 
 // FetchBrief fetches the unusual directories. complete is false if the hosts have fewer directories than the map
@@ -190,7 +192,7 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 	if err != nil {
 		return b, false, fmt.Errorf("ask for what is unusual: %w", err)
 	}
-	b.Rows = b.Reports.Rows(summary.Unusual)
+	b.Rows, b.SingleMasters = b.Reports.Rows(summary.Unusual), summary.SingleMasters
 	named := map[events.DirectoryID]bool{}
 	for _, d := range summary.Unusual {
 		named[d.ID] = true

@@ -13,12 +13,19 @@ import (
 	"tidemark/services/journal"
 )
 
+// CreatedImage is a new image.
+type CreatedImage struct {
+	api.Image
+	// SingleMaster is that of its directory; see [api.Directory].
+	SingleMaster bool `json:"single_master,omitempty"`
+}
+
 // CreateImage creates an image, and first its directory if that is missing. It waits until a new directory has a host,
 // but not for a directory that its node cannot open.
-func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, objectBytes uint64) (api.Image, error) {
+func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, objectBytes uint64) (CreatedImage, error) {
 	request := api.ImageCreateRequest{Image: name.Image, Size: bytes, ObjectSize: objectBytes}
 	if err := journal.CheckCreation(request); err != nil { // before a directory is created for it
-		return api.Image{}, err
+		return CreatedImage{}, err
 	}
 	d, err := c.Resolve(ctx, name.DirectoryName)
 	if fault.CodeOf(err) == fault.NotFound {
@@ -31,13 +38,14 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 		}
 	}
 	if err != nil {
-		return api.Image{}, err
+		return CreatedImage{}, err
 	}
 	timeout := c.cfg.Timeouts.Settle
 	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
 		timeout = untilDeadline
 	}
-	return callHostFor[api.Image](ctx, c, d, timeout, api.ImageCreate, request)
+	image, err := callHostFor[api.Image](ctx, c, d, timeout, api.ImageCreate, request)
+	return CreatedImage{image, d.SingleMaster}, err
 }
 
 // RemoveImage removes an image at the owner. If the owner has no image of that name, it removes the conflict image of

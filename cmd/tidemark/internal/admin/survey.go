@@ -15,6 +15,8 @@ import (
 type Survey struct {
 	overview.Survey
 	Brief bool // only the directories that need attention are of interest
+	// SingleMasters is the result of [overview.SingleMasters] for all directories.
+	SingleMasters []string
 }
 
 // Survey collects the state of the site. Unless all is set, a site with more than briefAbove directories gets a brief
@@ -29,7 +31,7 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 		if !all && m.DirectoryCount() > briefAbove {
 			if brief, complete, err := overview.FetchBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
 				survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
-				survey.Brief = true
+				survey.Brief, survey.SingleMasters = true, brief.SingleMasters
 				return survey, nil
 			}
 		}
@@ -42,7 +44,7 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	}
 	rows, reports := c.directoryRows(ctx, m.Directories, m.Site.Instances)
 	survey := c.surveyOf(ctx, m, rows, reports)
-	survey.Brief = !all && len(m.Directories) > briefAbove
+	survey.Brief, survey.SingleMasters = !all && len(m.Directories) > briefAbove, overview.SingleMasters(m.Directories)
 	return survey, nil
 }
 

@@ -60,8 +60,10 @@ owner. If another writer has changed the same object meanwhile, the owner refuse
 and keeps them in a conflict image. --soft-master '' ends the role; the node still
 delivers its remaining writes.
 
-What you leave out stays as it is. The command returns when the setting is stored; the copies are then
-made in the background, and a new master votes once its copy is complete.`,
+What you leave out stays as it is, with one exception. Until you give --masters, a
+directory has the default that it got from its pool ('tidemark pool set'), or fewer if
+the other copies need the nodes. The command returns when the setting is stored; the
+copies are then made in the background, and a new master votes once its copy is complete.`,
 	}
 	cmd.Flags().IntVar(&masters, "masters", 0, "copies that vote and can take over, the owner among them")
 	cmd.Flags().IntVar(&slaves, "slaves", 0, "copies that only follow")
@@ -92,11 +94,8 @@ made in the background, and a new master votes once its copy is complete.`,
 		if wait {
 			reply.Cluster, err = awaitCopies(ctx, s, name, reply.Cluster)
 		}
-		// Print the warnings with JSON too, so that scripts do not miss them. A JSON error must be alone on stderr.
-		if err == nil || !c.JSON() {
-			for _, warning := range reply.Warnings {
-				_, _ = fmt.Fprintln(c.Messages, "warning: "+warning) // messages are best effort
-			}
+		if err == nil || !c.JSON() { // a JSON error must be alone on stderr
+			c.Warn(reply.Warnings...)
 		}
 		if err != nil {
 			return err
@@ -174,6 +173,9 @@ func clusterRows(t *term.Table, c api.Cluster) {
 	}
 	if c.Pending != "" {
 		t.Row("pending:", c.Pending)
+	}
+	if c.SingleMaster {
+		t.Message("note: " + overview.SingleMasterText([]string{c.Directory}, 1))
 	}
 	t.Gap()
 	t.Row("NODE", "ZONE", "ROLE", "STATE", "POSITION", "NOTE")

@@ -46,7 +46,10 @@ func newImageCreate(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.Show(image, func(t *term.Table) { imageRows(t, image) })
+			if image.SingleMaster {
+				c.Warn(overview.SingleMasterText([]string{name.DirectoryName.String()}, 1))
+			}
+			return c.Show(image, func(t *term.Table) { imageRows(t, image.Image) })
 		}),
 	}
 	cmd.Flags().Var(&bytes, "size", "size of the image")

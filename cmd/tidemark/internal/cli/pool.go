@@ -2,11 +2,16 @@ package cli
 
 import (
 	"context"
+	"fmt"
+	"math"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 )
 
@@ -14,6 +19,8 @@ func newPool(c *cli) *cobra.Command {
 	return group("pool", "Manage pools: named sets of directories",
 		&cobra.Command{
 			Use: "create POOL", Short: "Create a pool", Args: takes(1, 1),
+			Long: `Creates a pool. In a cluster its directories get three masters, and so survive the
+loss of a node; 'tidemark pool set' changes that.`,
 			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 				return c.changePool(ctx, s, api.PoolCreate, args[0])
 			}),
@@ -28,6 +35,7 @@ func newPool(c *cli) *cobra.Command {
 				return c.Show(term.List(pools), func(t *term.Table) { poolRows(t, pools...) })
 			}),
 		},
+		newPoolSet(c),
 		&cobra.Command{
 			Use: "remove POOL", Short: "Remove an empty pool", Args: takes(1, 1),
 			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
@@ -44,6 +52,53 @@ func newPool(c *cli) *cobra.Command {
 	)
 }
 
+func newPoolSet(c *cli) *cobra.Command {
+	var masters int
+	var scrubEvery flagvalue.Retention
+	cmd := &cobra.Command{
+		Use: "set POOL", Short: "Set the masters of a pool's new directories, and how often it is scrubbed", Args: takes(1, 1),
+		Long: `Changes a pool's settings at this site. What you leave out stays as it is.
+
+--masters is the default for the directories that are created, cloned or mirrored into
+the pool from now on. It is 3 for a pool that was created in a cluster, and otherwise 1.
+A directory has fewer while the site has too few nodes, and gets the rest when nodes
+join. Existing directories do not change: use 'tidemark cluster set' for those.
+
+--scrub-every applies to every copy of the pool's directories at this site. It is 30
+days unless you set it.`,
+	}
+	cmd.Flags().IntVar(&masters, "masters", 0, "copies of each new directory that vote and can take over")
+	cmd.Flags().Var(&scrubEvery, "scrub-every", "the time between two scrubs of a copy, such as 7d; off: never")
+	cmd.RunE = c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+		pool, err := admin.ParsePool(args[0])
+		if err != nil {
+			return err
+		}
+		request := api.PoolSettings{Pool: pool.Pool}
+		if cmd.Flags().Changed("masters") {
+			request.Masters = &masters
+		}
+		if cmd.Flags().Changed("scrub-every") {
+			request.ScrubEvery = new(time.Duration(scrubEvery.Duration))
+		}
+		if request == (api.PoolSettings{Pool: pool.Pool}) {
+			return fault.New(fault.Usage, "nothing to set: give --masters or --scrub-every")
+		}
+		reply, err := admin.Call[api.PoolSetReply](ctx, s, api.PoolSet, request)
+		if admin.IsNoResponder(err) {
+			if _, listErr := admin.Call[[]api.Pool](ctx, s, api.PoolList, api.Nothing{}); listErr == nil {
+				return fault.New(fault.NotReady, "the site runs a version whose pools have no settings: upgrade it first")
+			}
+		}
+		if err != nil {
+			return err
+		}
+		c.Warn(reply.Warnings...)
+		return c.Show(reply, func(t *term.Table) { poolRows(t, reply.Pool) })
+	})
+	return cmd
+}
+
 // changePool sends a request with a pool's name, and prints the pool in the reply.
 func (c *cli) changePool(ctx context.Context, s *admin.Client, subject, name string) error {
 	pool, err := admin.ParsePool(name)
@@ -57,10 +112,22 @@ func (c *cli) changePool(ctx context.Context, s *admin.Client, subject, name str
 }
 
 func poolRows(t *term.Table, pools ...api.Pool) {
-	t.Row("POOL", "MIRRORING", "DIRECTORIES", "PEERS")
+	t.Row("POOL", "MIRRORING", "DIRECTORIES", "PEERS", "MASTERS", "SCRUB EVERY")
 	for _, p := range pools {
-		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, p.Peers)
+		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, p.Peers, max(p.Masters, 1), scrubEveryText(p.ScrubEvery))
 	}
+}
+
+// scrubEveryText formats a pool's scrub interval as its flag takes it. An earlier release sends none, and never scrubs.
+func scrubEveryText(seconds *float64) string {
+	const day = 24 * 60 * 60
+	switch {
+	case seconds == nil || *seconds == 0:
+		return "off"
+	case math.Mod(*seconds, day) == 0:
+		return fmt.Sprintf("%.0fd", *seconds/day)
+	}
+	return settingText(*seconds)
 }
 
 func onOff(b bool) string {

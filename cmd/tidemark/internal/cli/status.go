@@ -28,6 +28,8 @@ const (
 	directoriesShown = 20
 	// warningsShown bounds the ATTENTION lines of a brief status.
 	warningsShown = 20
+	// singleMastersNamed bounds the directories that the NOTE of a brief status names.
+	singleMastersNamed = 5
 )
 
 // siteStatus is the output of `status`.
@@ -44,6 +46,8 @@ type siteStatus struct {
 	// FromLog is set if no policy service answered. The status then comes from the control streams and the hosts of
 	// directories.
 	FromLog bool `json:"from_log,omitempty"`
+	// SingleMasters are the directories that would not survive their node, if the site is a cluster.
+	SingleMasters []string `json:"single_masters,omitempty"`
 	// brief omits healthy directories.
 	brief    bool
 	critical int     // the number of critical items in Attention
@@ -75,7 +79,8 @@ directories lists only those that need attention; --all and -o json list all of 
 --check prints one line for monitoring plugins, with performance data. It exits with 0 when
 nothing needs attention, 5 when something does, and 6 when the site does not answer. --check=nagios
 exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
-has no undelivered writes is listed, and does not count for a check.`, directoriesShown),
+has no undelivered writes is listed, and does not count for a check. Nor does the NOTE
+about the directories of a cluster that have one master.`, directoriesShown),
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, directoriesShown)
 			status := statusOf(survey)
@@ -99,6 +104,7 @@ func statusOf(survey admin.Survey) siteStatus {
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
 		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Rows), FromLog: survey.FromLog,
 		Certificates: survey.Details.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.Reports.WorstLag,
+		SingleMasters: survey.SingleMasters,
 	}
 	for _, d := range survey.Rows {
 		status.Jobs = append(status.Jobs, d.Jobs...)
@@ -129,6 +135,7 @@ func nodesOf(instances []api.Instance) []nodeStatus {
 
 func (s siteStatus) table(t *term.Table) {
 	s.attentionRows(t)
+	s.singleMasterRow(t)
 	t.Row("site:", s.Site.Name)
 	for _, n := range s.Nodes {
 		t.Row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))
@@ -231,6 +238,19 @@ func (s siteStatus) attentionRows(t *term.Table) {
 	if len(shown) > 0 {
 		t.Gap()
 	}
+}
+
+// singleMasterRow names the directories that would not survive their node. A brief status names only the first.
+func (s siteStatus) singleMasterRow(t *term.Table) {
+	named := len(s.SingleMasters)
+	if named == 0 {
+		return
+	}
+	if s.brief {
+		named = singleMastersNamed
+	}
+	t.Message("NOTE  " + overview.SingleMasterText(s.SingleMasters, named))
+	t.Gap()
 }
 
 // checkMode is the value of status --check.

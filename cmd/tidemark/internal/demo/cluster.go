@@ -125,23 +125,15 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 	if _, err := site.CreateImage(ctx, d.image, size, 0); err != nil {
 		return fmt.Errorf("create image %s: %w", d.image, err)
 	}
-	settings := api.ClusterSettings{DirectoryName: d.image.DirectoryName, Masters: new(len(d.sites))}
-	for { // policy refuses until all nodes have registered
-		_, err := admin.Call[api.ClusterSetReply](ctx, site, api.ClusterSet, settings)
-		if err == nil {
-			return d.awaitMasters(ctx, d.sites[0])
-		}
-		if !wait.Sleep(ctx, pollInterval) {
-			return fmt.Errorf("ask for three masters: %w", err)
-		}
-	}
+	return d.awaitMasters(ctx, d.sites[0])
 }
 
-// awaitMasters waits until a node reports that all copies are healthy.
+// awaitMasters waits until a node reports that every node has a healthy copy. The directory gets more masters as
+// the nodes register.
 func (d *clusterDemo) awaitMasters(ctx context.Context, s *site) error {
 	for {
 		status, err := admin.Call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
-		if err == nil && status.Healthy() {
+		if err == nil && status.Healthy() && status.Masters == len(d.sites) {
 			return nil
 		}
 		if !wait.Sleep(ctx, pollInterval) {

@@ -96,6 +96,16 @@ func (c *Console) Infof(format string, args ...any) {
 	}
 }
 
+// Warn prints each warning on a line. It does so with JSON too, so that scripts do not miss them.
+func (c *Console) Warn(warnings ...string) {
+	for _, text := range warnings {
+		if c.Redirect != nil {
+			text = c.Redirect(text)
+		}
+		c.Print("warning: " + text)
+	}
+}
+
 // Print prints a message in any format, wrapped if it goes to a terminal. It is safe for concurrent use.
 func (c *Console) Print(message string) {
 	c.mu.Lock()

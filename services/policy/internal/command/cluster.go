@@ -35,7 +35,7 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 			return nil, err
 		}
 		before = d.Cluster
-		next := before.With(r)
+		next := st.Requested(d, r)
 		if err := st.CheckCluster(next); err != nil || next == d.Cluster.OrSingle() {
 			return nil, err
 		}
@@ -49,6 +49,9 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 		var d *state.Directory
 		if d, err = st.Find(name); err == nil {
 			reply = api.ClusterSetReply{Cluster: *st.DescribeCluster(d.ID, statelog.Now()), Warnings: d.Cluster.Warnings(c.bus.Replicas())}
+			if fewer := st.DefaultWarning(d); fewer != "" {
+				reply.Warnings = slices.Insert(reply.Warnings, 0, fewer)
+			}
 			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
 				reply.Warnings = append(reply.Warnings, "node "+was+" keeps delivering the writes that it has accepted, and accepts more until it receives this change: "+
 					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")

@@ -8,11 +8,8 @@ package command
 import (
 	"context"
 	"log/slog"
-	"maps"
 
 	"tidemark/events"
-	"tidemark/internal/base/confusable"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -61,6 +58,7 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, c.SharedList),
 
 		rpc.On(api.PoolCreate, c.poolCreate),
+		rpc.On(api.PoolSet, c.poolSet),
 		rpc.On(api.PoolRemove, c.poolRemove),
 		rpc.On(api.MirrorEnable, c.mirrorEnable),
 		rpc.On(api.MirrorDisable, c.mirrorDisable),
@@ -88,51 +86,6 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.On(api.AccessList, c.accessList),
 		rpc.On(api.AccessRevoke, c.accessRevoke),
 	}
-}
-
-func (c *Commands) describePool(name string) api.Pool {
-	return statelog.Get(c.stateLog, func(st *state.State) api.Pool { return st.DescribePool(name) })
-}
-
-func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
-	if err := events.CheckName(r.Pool); err != nil {
-		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
-	}
-	_, err := c.stateLog.Change(ctx, "create pool "+r.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
-		if st.Pools[r.Pool] != nil {
-			return nil, fault.New(fault.Exists, "the pool %q exists already", r.Pool)
-		}
-		if err := confusable.Check(r.Pool, maps.Keys(st.Pools)); err != nil {
-			return nil, err
-		}
-		return &events.PoolCreated{Pool: r.Pool, At: statelog.Now()}, nil
-	})
-	if err != nil {
-		return api.Pool{}, err
-	}
-	return c.describePool(r.Pool), nil
-}
-
-// EnsurePool creates a pool unless it exists.
-func (c *Commands) EnsurePool(ctx context.Context, pool string) error {
-	if statelog.Get(c.stateLog, func(st *state.State) bool { return st.Pools[pool] != nil }) {
-		return nil
-	}
-	_, err := c.poolCreate(ctx, api.Pool{Pool: pool})
-	return err
-}
-
-func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
-	empty := func(st *state.State, _ events.PeerAdded) bool { return st.DirectoriesIn(r.Pool) == 0 }
-	if err := c.UnpairLocalPools(ctx, r.Pool, empty); err != nil {
-		return api.Nothing{}, err
-	}
-	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove pool", r.Pool, func(st *state.State, _ *state.Pool) (events.Fact, error) {
-		if n := st.DirectoriesIn(r.Pool); n > 0 {
-			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, state.Plural(n, "directory", "directories"))
-		}
-		return &events.PoolRemoved{Pool: r.Pool, At: st.Trees.RemovalStamp(r.Pool, statelog.Now())}, nil
-	})
 }
 
 func (c *Commands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, error) {

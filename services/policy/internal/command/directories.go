@@ -18,8 +18,9 @@ func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) 
 	return c.createPrimary(ctx, r, func(*state.State) (none *events.Source, _ error) { return none, nil })
 }
 
-// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it. from returns the
-// source of a clone, or nil for an empty directory.
+// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it. An empty directory
+// also waits for its copies, so that it survives its node from the first write on. from returns the source of a clone,
+// or nil for an empty directory.
 func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, from func(*state.State) (*events.Source, error)) (api.Directory, error) {
 	d, err := c.addDirectory(ctx, r, func(st *state.State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
 		if of := st.Pools[n.Pool].CopyOf; of != "" {
@@ -32,14 +33,19 @@ func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, fr
 		if err != nil {
 			return nil, err
 		}
-		return &events.DirectoryCreated{Directory: id, Pool: n.Pool, Path: n.Path, At: statelog.Now(), ClonedFrom: source}, nil
+		return &events.DirectoryCreated{
+			Directory: id, Pool: n.Pool, Path: n.Path, At: statelog.Now(), ClonedFrom: source, DefaultMasters: st.DefaultMasters(n.Pool),
+		}, nil
 	})
 	if err != nil {
 		return api.Directory{}, err
 	}
 	c.stateLog.Settle(ctx, func(st *state.State) bool {
 		decision := state.Decide(st, d.ID, statelog.Now(), "")
-		return decision.Status == state.Associated || decision.Stalled || decision.Wake > 0
+		if decision.Status == state.Associated {
+			return d.ClonedFrom != nil || !st.AwaitsCopies(d.ID, statelog.Now())
+		}
+		return decision.Stalled || decision.Wake > 0
 	})
 	c.stateLog.View(func(st *state.State) {
 		if st.Directories[d.ID] != nil { // unless it was removed meanwhile
@@ -68,7 +74,9 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 		if err := st.Pools[n.Pool].CheckCanFollow(n.Pool); err != nil {
 			return nil, err
 		}
-		return &events.DirectoryTracked{Directory: id, Pool: n.Pool, Path: n.Path, History: history, At: statelog.Now()}, nil
+		return &events.DirectoryTracked{
+			Directory: id, Pool: n.Pool, Path: n.Path, History: history, At: statelog.Now(), DefaultMasters: st.DefaultMasters(n.Pool),
+		}, nil
 	})
 }
 
@@ -108,6 +116,7 @@ func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 	if err != nil {
 		return api.Directory{}, err
 	}
+	c.stateLog.Settle(ctx, func(st *state.State) bool { return st.DefaultIsApplied(directory) })
 	return c.describeIfKnown(directory, name)
 }
 

@@ -87,7 +87,7 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 		return api.Directory{}, err
 	}
 	d, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (api.Directory, error) { return describeByName(st, name) })
-	d.ClonedFrom, d.Cluster = nil, nil
+	d.ClonedFrom, d.Cluster, d.SingleMaster = nil, nil, false
 	return d, err
 }
 
@@ -109,7 +109,7 @@ func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 	out := make([]api.SharedDirectory, len(all))
 	c.stateLog.View(func(st *state.State) {
 		for i, d := range all {
-			d.ClonedFrom, d.Cluster = nil, nil // see sharedResolve
+			d.ClonedFrom, d.Cluster, d.SingleMaster = nil, nil, false // see sharedResolve
 			out[i] = api.SharedDirectory{Directory: d, History: st.HistoryOf(d.ID), Followers: followers[d.ID]}
 		}
 	})

@@ -13,10 +13,12 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// Cluster is the configured set of copies of a directory. The zero value means unconfigured: there is only the owner.
+// Cluster is the configured set of copies of a directory. Without masters it is unconfigured: there is only the owner.
 type Cluster struct {
 	Masters, Slaves       int
 	SoftSlave, SoftMaster string
+	// DefaultMasters is what the directory got from its pool, or zero if an operator chose Masters.
+	DefaultMasters int
 }
 
 func (c Cluster) isSet() bool { return c.Masters > 0 }
@@ -78,7 +80,7 @@ func (s *State) evolveCluster(fact events.Fact) {
 	case *events.ClusterConfigured:
 		s.Clustered = true
 		s.changeDirectory(f.Directory, func(d *Directory) {
-			d.Cluster = Cluster{max(f.Masters, 1), max(f.Slaves, 0), f.SoftSlave, f.SoftMaster}
+			d.Cluster = Cluster{max(f.Masters, 1), max(f.Slaves, 0), f.SoftSlave, f.SoftMaster, f.DefaultMasters}
 			if f.SoftMaster != "" && !slices.Contains(d.SoftMasters, f.SoftMaster) {
 				d.SoftMasters = append(slices.Clip(d.SoftMasters), f.SoftMaster)
 			}
@@ -158,20 +160,11 @@ func (s *State) seatCount(node string) int {
 // clientName returns a node's name as a client of a journal.
 func (s *State) clientName(node string) string { return s.Site.Name + "." + node }
 
-// With returns the configuration with the requested changes.
-func (c Cluster) With(r api.ClusterSettings) Cluster {
-	c = c.OrSingle()
-	override(&c.Masters, r.Masters)
-	override(&c.Slaves, r.Slaves)
-	override(&c.SoftSlave, r.SoftSlave)
-	override(&c.SoftMaster, r.SoftMaster)
-	return c
-}
-
 // Fact returns the fact that gives a directory this configuration.
 func (c Cluster) Fact(d *Directory, at events.Instant) events.Fact {
 	return &events.ClusterConfigured{
-		Directory: d.ID, Pool: d.Name.Pool, Masters: c.Masters, Slaves: c.Slaves, SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster, At: at,
+		Directory: d.ID, Pool: d.Name.Pool, Masters: c.Masters, Slaves: c.Slaves, SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster,
+		DefaultMasters: c.DefaultMasters, At: at,
 	}
 }
 
@@ -204,13 +197,17 @@ func (s *State) CheckCluster(c Cluster) error {
 	case c.nodes() == 1:
 		return nil
 	case max(c.Masters, c.Slaves, c.nodes()) > len(nodes): // also check each count, because the sum can overflow
-		return fault.New(fault.Usage, "%s need a node each, and the site has %d (%s): ask for fewer, or add nodes", c, len(nodes), strings.Join(nodes, ", "))
+		return tooFewNodesError(c, nodes)
 	}
 	// An older policy would unmap the soft master again, and an older replayer would refuse it.
 	if node := s.nodeLacking(func(t events.Traits) bool { return t.Soft }); node != "" && c.SoftMaster != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that knows no soft master: upgrade all nodes first", node)
 	}
 	return s.CheckSeatSupport()
+}
+
+func tooFewNodesError(c Cluster, nodes []string) error {
+	return fault.New(fault.Usage, "%s need a node each, and the site has %d (%s): ask for fewer, or add nodes", c, len(nodes), strings.Join(nodes, ", "))
 }
 
 // String describes the configuration for messages.
@@ -269,7 +266,7 @@ func (s *State) activeDirectories() []*Directory {
 func (s *State) CheckRetirable(node string, at events.Instant) error {
 	remaining := len(slices.DeleteFunc(s.ActiveNodes(), func(other string) bool { return other == node }))
 	for _, d := range s.activeDirectories() {
-		want, c := d.Cluster.OrSingle(), s.clusterOf(d.ID, at)
+		want, c := d.Cluster.fitDefault(remaining), s.clusterOf(d.ID, at)
 		set := hints.Command("cluster", "set", d.Name.String())
 		elsewhere := filter(c.members, func(m *member) bool {
 			return m.node != node && (m.isHealthy() || m.seat.Copy && m.state == api.MemberPending)

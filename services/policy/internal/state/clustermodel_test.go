@@ -168,7 +168,10 @@ func (m *clusterModel) actions() map[string]func(*rapid.T) {
 		"silent":  func(t *rapid.T) { m.both(node(t), m.fallSilent) },
 		"set": func(t *rapid.T) {
 			soft := rapid.SampledFrom([]string{"", "", "a", "e"})
-			c := Cluster{rapid.IntRange(1, 3).Draw(t, "masters"), rapid.IntRange(0, 1).Draw(t, "slaves"), soft.Draw(t, "soft slave"), soft.Draw(t, "soft master")}
+			c := Cluster{
+				rapid.IntRange(1, 3).Draw(t, "masters"), rapid.IntRange(0, 1).Draw(t, "slaves"), soft.Draw(t, "soft slave"), soft.Draw(t, "soft master"),
+				rapid.SampledFrom([]int{0, 3}).Draw(t, "default"),
+			}
 			if d := m.state.Directories[directory(t)]; d != nil && m.state.CheckCluster(c) == nil {
 				m.publish(events.StreamDirectories, c.Fact(d, m.now))
 			}
@@ -204,6 +207,7 @@ func (m *clusterModel) checkWhole(t *rapid.T, d *Directory) {
 	c := m.state.clusterOf(d.ID, m.now)
 	shown := c.describe()
 	got := Cluster{Masters: len(c.regular((*member).isVoter)), Slaves: len(c.regular(func(m *member) bool { return m.role == events.Slave }))}
+	got.DefaultMasters = d.Cluster.DefaultMasters
 	for _, soft := range filter(c.members, c.isSoft) {
 		if soft.role == events.SoftMaster {
 			got.SoftMaster = soft.node

@@ -41,8 +41,9 @@ type Decision struct {
 	Wake    events.Instant
 }
 
-// Decide returns the next step for a directory. In order of priority, that is a change of its quorum, a step of the
-// owner's seat, a step of a standby's seat, or a change of the set of seats. operation is the ID for any request.
+// Decide returns the next step for a directory. In order of priority, that is a change of its quorum, a change of
+// the masters that its default gives it, a step of the owner's seat, a step of a standby's seat, or a change of the set
+// of seats. operation is the ID for any request.
 //
 // Decide is deterministic. A decision with neither Fact nor Wake is valid until a fact changes the state.
 func Decide(s *State, id events.DirectoryID, now events.Instant, operation string) Decision {
@@ -51,6 +52,9 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 		return Decision{Rule: "unknown", Status: Unassociated}
 	}
 	d := v.decide()
+	if f := v.defaultChange(); f != nil {
+		d.Rule, d.Fact, d.Stream = "apply the default", f, events.StreamDirectories
+	}
 	if f := v.cluster.quorumChange(); f != nil { // first, so that a new owner finds it
 		d.Rule, d.Fact, d.Stream = "quorum", f, events.StreamDirectories
 	}

@@ -40,7 +40,10 @@ func (s *State) PoolList() []api.Pool {
 	}
 	out := []api.Pool{}
 	for name, p := range s.Pools {
-		out = append(out, api.Pool{Pool: name, Mirroring: p.Mirroring, Directories: counts[name], Peers: len(p.Peers)})
+		out = append(out, api.Pool{
+			Pool: name, Mirroring: p.Mirroring, Directories: counts[name], Peers: len(p.Peers),
+			Masters: max(p.Settings.Masters, 1), ScrubEvery: new(events.PoolConfigured(p.Settings).ScrubInterval().Seconds()),
+		})
 	}
 	slices.SortFunc(out, func(a, b api.Pool) int { return strings.Compare(a.Pool, b.Pool) })
 	return out
@@ -102,7 +105,7 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 			Paused: v.d.Settings.Paused, AutoResync: v.d.Settings.AutoResync, KeepRemoved: v.d.Settings.KeepRemoved.Seconds(),
 		},
 	}
-	out.WhenAway = v.d.Journal.Synchronous
+	out.WhenAway, out.SingleMaster = v.d.Journal.Synchronous, s.hasSingleMaster(v.d)
 	if out.ClonedFrom = v.d.ClonedFrom; v.d.IsDrill() {
 		out.DrillSince = v.d.Created
 	}
@@ -256,6 +259,9 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	held := map[Key]int{}
 	for id := range s.Directories {
 		d := s.Describe(id, now)
+		if d.SingleMaster {
+			out.SingleMasters = append(out.SingleMasters, d.Name)
+		}
 		if d.State != "mapped" || d.Error != "" || d.Cluster != nil && !d.Cluster.Healthy() {
 			out.Unusual = append(out.Unusual, d)
 			continue
@@ -268,6 +274,7 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	slices.SortFunc(out.Held, func(a, b api.Held) int {
 		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))
 	})
+	slices.Sort(out.SingleMasters)
 	slices.SortFunc(out.Unusual, func(a, b api.Directory) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }

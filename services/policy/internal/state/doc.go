@@ -171,6 +171,11 @@
 // the third consecutive fault only after 15 to 30 s. The same DirectoryMapped gives the old owner's node a standby's
 // seat, as a master.
 //
+// A directory gets its pool's default number of masters with the fact that adds it, and keeps that default until an
+// operator chooses a number. Meanwhile the decision "apply the default" publishes a ClusterConfigured whenever the
+// nodes of the site, less those that slaves and soft copies need, allow another number. Nodes that are down count, so a
+// failure never shrinks the number. Everything else, and so a policy of release 0.2.0, acts only on that fact.
+//
 // A retired node gets no new seats. A directory with a single copy there first gets a standby at another node, which
 // then takes over.
 //

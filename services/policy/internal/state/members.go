@@ -77,12 +77,7 @@ func newClusterView(v *view) *clusterView {
 
 // fitToNodes reduces the wanted copies to the nodes that remain after a forced retirement.
 func (c *clusterView) fitToNodes() {
-	nodes := c.v.s.ActiveNodes()
-	for seat := range c.v.d.Mapping.all() { // INSTANCES may have been recreated
-		if seat.wanted() && !c.v.s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
-			nodes = append(nodes, seat.Node)
-		}
-	}
+	nodes := c.v.s.nodesFor(c.v.d)
 	if len(nodes) <= c.want.Masters || c.v.s.Retired[c.want.SoftMaster] {
 		c.want.SoftMaster = ""
 	}
@@ -196,6 +191,7 @@ func (c *clusterView) describe() *api.Cluster {
 	out := &api.Cluster{
 		Directory: c.v.d.Name.String(), Masters: configured.Masters, Slaves: configured.Slaves, SoftSlave: configured.SoftSlave, SoftMaster: configured.SoftMaster,
 		Owner: c.v.owner.Node, Nodes: c.apiMembers(), Pending: c.describePending(),
+		DefaultMasters: configured.DefaultMasters, SingleMaster: c.v.s.hasSingleMaster(c.v.d),
 	}
 	ResolveQuorum(out)
 	return out

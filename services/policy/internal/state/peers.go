@@ -55,13 +55,16 @@ func (p *Pool) removePeer(f *events.PeerRemoved) {
 
 // addPool adds a pool. It inherits the departed peers of a removed pool of the same name, which must still be
 // notified.
-func (s *State) addPool(name string) {
-	p := &Pool{Tokens: map[string]Token{}, Peers: map[string]events.PeerAdded{}, Departed: map[string]events.PeerAdded{}}
-	if former := s.Removed[name]; former != nil {
+func (s *State) addPool(f *events.PoolCreated) {
+	p := &Pool{
+		Settings: PoolSettings{Pool: f.Pool, Masters: f.Masters},
+		Tokens:   map[string]Token{}, Peers: map[string]events.PeerAdded{}, Departed: map[string]events.PeerAdded{},
+	}
+	if former := s.Removed[f.Pool]; former != nil {
 		p.Departed = former.Departed
 	}
-	delete(s.Removed, name)
-	s.Pools[name] = p
+	delete(s.Removed, f.Pool)
+	s.Pools[f.Pool] = p
 }
 
 // removePool removes a pool and all its peers.

@@ -76,6 +76,7 @@ type SiteIdentity struct {
 // Pool is a named set of directories.
 type Pool struct {
 	Mirroring bool
+	Settings  PoolSettings
 	Tokens    map[string]Token            // by public id
 	Peers     map[string]events.PeerAdded // by UUID
 	// Departed are former peers whose removal has not been confirmed yet, by UUID.
@@ -270,8 +271,10 @@ func (s *State) evolvePool(fact events.Fact) {
 		s.reweigh(func() { s.Placement = placementOf(f) })
 	case *events.PoolCreated:
 		if s.Pools[f.Pool] == nil && events.CheckName(f.Pool) == nil {
-			s.addPool(f.Pool)
+			s.addPool(f)
 		}
+	case *events.PoolConfigured:
+		s.changePool(f.Pool, func(p *Pool) { p.Settings = PoolSettings(*f) })
 	case *events.PoolRemoved:
 		s.removePool(f)
 	case *events.MirrorEnabled:
@@ -304,11 +307,12 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.DirectoryCreated:
 		s.addDirectory(&Directory{
 			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Master, Sequence: seq},
-			ClonedFrom: f.ClonedFrom, Created: f.At,
+			ClonedFrom: f.ClonedFrom, Created: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters},
 		})
 	case *events.DirectoryTracked:
 		s.addDirectory(&Directory{
 			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Slave, Sequence: seq}, History: f.History,
+			Cluster: Cluster{DefaultMasters: f.DefaultMasters},
 		})
 	case *events.DirectoryRemoved:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Removing, d.IfEmpty = true, f.IfEmpty })

@@ -1,0 +1,32 @@
+package overview
+
+import (
+	"fmt"
+	"strconv"
+
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// SingleMasters returns the names of the directories that would not survive their node, although the site is a cluster.
+// That is a setting, which may be deliberate, and so no condition: it changes no check and raises no alert.
+func SingleMasters(directories []api.Directory) (names []string) {
+	for _, d := range directories {
+		if d.SingleMaster {
+			names = append(names, d.Name)
+		}
+	}
+	return names
+}
+
+// SingleMasterText explains the risk of one or more such directories, of which it names at most most, and its remedy.
+func SingleMasterText(names []string, most int) string {
+	remedy := func(directory string) string {
+		return hints.Command("cluster", "set", directory, "--masters", strconv.Itoa(api.SafeMasters))
+	}
+	if len(names) == 1 {
+		return fmt.Sprintf("%s has one master, and would not survive the loss of its node. With three nodes, give it three: %s", names[0], remedy(names[0]))
+	}
+	return fmt.Sprintf("%d directories have one master, and would not survive the loss of their node: %s. With three nodes, give each of them three: %s",
+		len(names), Some(names, most), remedy("POOL/DIR"))
+}

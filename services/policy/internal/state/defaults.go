@@ -1,0 +1,166 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// PoolSettings are the latest settings of a pool.
+type PoolSettings events.PoolConfigured
+
+// With returns the settings with the requested changes.
+func (p PoolSettings) With(r api.PoolSettings) PoolSettings {
+	override(&p.Masters, r.Masters)
+	if r.ScrubEvery != nil {
+		p.ScrubEvery = cmp.Or(*r.ScrubEvery, events.ScrubNever)
+	}
+	return p
+}
+
+// CheckPoolSettings returns an error for settings that no pool of the site can have. The default of a cluster is
+// allowed with fewer nodes too, so that a site can prepare to grow.
+func (s *State) CheckPoolSettings(r api.PoolSettings) error {
+	if every := r.ScrubEvery; every != nil && *every != 0 && (*every < api.ScrubEveryMin || *every > api.SettingMax) {
+		return fault.New(fault.Usage, "a scrub every %s: the interval must be from one second to 365 days, or off", *every)
+	}
+	switch nodes := s.ActiveNodes(); {
+	case r.Masters == nil:
+	case *r.Masters < 1:
+		return fault.New(fault.Usage, "%d masters: a directory has at least 1", *r.Masters)
+	case *r.Masters > max(len(nodes), api.SafeMasters):
+		return tooFewNodesError(Cluster{Masters: *r.Masters}, nodes)
+	}
+	return nil
+}
+
+// PoolWarnings lists the effects of a request that may surprise an operator. replicas is as in [Cluster.Warnings].
+func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
+	if node := s.OlderNode(); node != "" && replicas > 1 {
+		all = append(all, "node "+node+" runs a version that ignores the settings of pools: upgrade it")
+	}
+	if r.Masters == nil {
+		return all
+	}
+	want, nodes := Cluster{DefaultMasters: *r.Masters}, len(s.ActiveNodes())
+	got := want.fitDefault(nodes)
+	if got.Masters < want.DefaultMasters {
+		all = append(all, fmt.Sprintf("the site has %s: new directories get %s until it has %d", Plural(nodes, "node", "nodes"), got, want.DefaultMasters))
+	}
+	others := 0
+	for _, d := range s.Directories {
+		others += boolToInt(d.Name.Pool == r.Pool && s.Intended(d).Masters != got.Masters)
+	}
+	if others > 0 {
+		all = append(all, fmt.Sprintf("this applies to new directories, and the pool has %s with another number of masters: change each with `%s`",
+			Plural(others, "directory", "directories"), hints.Command("cluster", "set", r.Pool+"/DIR", "--masters", fmt.Sprint(*r.Masters))))
+	}
+	return append(all, got.Warnings(replicas)...)
+}
+
+// DefaultMasters returns the default that a new directory of a pool gets. Zero means one master.
+func (s *State) DefaultMasters(pool string) int {
+	if p := s.Pools[pool]; p != nil && p.Settings.Masters > 1 {
+		return p.Settings.Masters
+	}
+	return 0
+}
+
+// fitDefault returns the effective configuration at a site of so many nodes. Unless an operator chose the number of
+// masters, it is the default, or as many as the other copies leave nodes for.
+//
+// Two masters stop writes when either is down. So a site of two nodes gets them only if they are the default, or what is
+// left of more.
+func (c Cluster) fitDefault(nodes int) Cluster {
+	c = c.OrSingle()
+	if c.DefaultMasters > 0 && (nodes != 2 || c.DefaultMasters == 2 || c.Masters > 1) {
+		c.Masters = max(min(c.DefaultMasters, nodes-c.Slaves-len(c.softNodes())), 1)
+	}
+	return c
+}
+
+// Intended returns the effective configuration that a directory has, or gets with the next decision.
+func (s *State) Intended(d *Directory) Cluster { return s.fit(d, d.Cluster) }
+
+// Requested returns the configuration of a directory after a request.
+func (s *State) Requested(d *Directory, r api.ClusterSettings) Cluster {
+	c := d.Cluster
+	override(&c.Slaves, r.Slaves)
+	override(&c.SoftSlave, r.SoftSlave)
+	override(&c.SoftMaster, r.SoftMaster)
+	if r.Masters != nil {
+		c.Masters, c.DefaultMasters = *r.Masters, 0
+		return c
+	}
+	return s.fit(d, c)
+}
+
+// fit fits a configuration of a directory to the site. A default waits while a node is too old for copies.
+func (s *State) fit(d *Directory, c Cluster) Cluster {
+	if c.DefaultMasters == 0 || s.CheckSeatSupport() != nil {
+		return c.OrSingle()
+	}
+	return c.fitDefault(len(s.nodesFor(d)))
+}
+
+// nodesFor returns the nodes, alive or not, that can have a seat of a directory.
+func (s *State) nodesFor(d *Directory) []string {
+	nodes := s.ActiveNodes()
+	for seat := range d.Mapping.all() { // INSTANCES may have been recreated
+		if seat.wanted() && seat.Node != "" && !s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
+			nodes = append(nodes, seat.Node)
+		}
+	}
+	return nodes
+}
+
+// defaultChange returns the fact that gives a directory as many masters as its default and the site's nodes allow, or
+// nil if it has that many.
+func (v *view) defaultChange() events.Fact {
+	if next := v.s.Intended(v.d); next != v.d.Cluster.OrSingle() && !v.d.Removing {
+		return next.Fact(v.d, v.now)
+	}
+	return nil
+}
+
+// DefaultIsApplied reports whether a directory is configured as its default requires, or is gone.
+func (s *State) DefaultIsApplied(id events.DirectoryID) bool {
+	v := newView(s, id, 0, "")
+	return v == nil || v.defaultChange() == nil
+}
+
+// AwaitsCopies reports whether a live node is about to get a copy of a directory, or is still making it.
+func (s *State) AwaitsCopies(id events.DirectoryID, now events.Instant) bool {
+	v := newView(s, id, now, "")
+	if v == nil || v.cluster == nil {
+		return false
+	}
+	unfinished := func(m *member) bool { return !m.isHealthy() && !m.isBroken() }
+	return slices.ContainsFunc(v.cluster.members, unfinished) || Decide(s, id, now, "").Fact != nil
+}
+
+// DefaultWarning explains why a directory has fewer masters than its default, or returns "".
+func (s *State) DefaultWarning(d *Directory) string {
+	c, nodes := d.Cluster.OrSingle(), s.nodesFor(d)
+	if c.Masters >= c.DefaultMasters {
+		return ""
+	}
+	return fmt.Sprintf("%s gets %s instead of its default of %d: each copy needs a node of its own, and the site has %d (%s)",
+		d.Name, Plural(c.Masters, "master", "masters"), c.DefaultMasters, len(nodes), strings.Join(nodes, ", "))
+}
+
+// hasSingleMaster reports whether a directory would not survive its node, although the site is a cluster.
+func (s *State) hasSingleMaster(d *Directory) bool {
+	for k := range s.Instances {
+		if s.Traits[k].FailureTimeout != 0 { // only the nodes of a cluster have one
+			return !d.Removing && s.Intended(d).Masters == 1
+		}
+	}
+	return false
+}
