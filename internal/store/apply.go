@@ -148,6 +148,9 @@ func (st *Store) applyMessages(ms []events.JournalMessage) error {
 			if err = st.executePlan(); err == nil {
 				err = st.progress.applyTag(m)
 			}
+			if err == nil && m.Reason == events.TagLost { // the files may hold parts of the lost entries
+				st.catalogue.distrustImages()
+			}
 		}
 		switch {
 		case err == nil:
@@ -212,6 +215,9 @@ func (st *Store) checkCaughtUp() error {
 // count for the next batch. untouched is true if the step has applied nothing yet. Any error fails the store, except a
 // rejection of the step's first entry.
 func (st *Store) applyBatch(b *events.Batch, next []events.JournalMessage, runLeft int, untouched bool) (int, error) {
+	if err := st.closed.revoke(); err != nil {
+		return 0, st.core.fail(err)
+	}
 	for i := range b.Entries {
 		e := &b.Entries[i]
 		at := stamp{position: b.Position(i), version: e.Version, time: b.End.Time, bytes: b.End.Bytes}
@@ -486,6 +492,16 @@ func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause
 			return err
 		}
 		img.setQuarantine(Quarantine{From: refused.position, Since: refused.time, Cause: describeCause(err)})
+		if !locked {
+			img.lockAll()
+		}
+		img.distrust(st.catalogue.snapshotted())
+		if !locked {
+			img.unlockAll()
+		}
+	}
+	if !st.Recovering() {
+		img.active.interrupted.Store(false)
 	}
 	for i := range objects {
 		w.unstage(img, objects[i].index, p.last, locked)

@@ -69,21 +69,24 @@ func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 // the flush of the disk's cache.
 const syncsMax = 8
 
-// syncData syncs a checkpoint's files in parallel, and then their folder. It records a failure against its file.
+// syncData syncs a checkpoint's data and checksums in parallel, and then their folder. It records a failure against its
+// layer.
 func (st *Store) syncData(snap *checkpointData) error {
-	errs := make([]error, len(snap.files))
+	errs := make([]error, 2*len(snap.files))
 	var syncs errgroup.Group
 	syncs.SetLimit(st.syncLimit)
 	for i, l := range snap.files {
-		syncs.Go(func() error {
-			errs[i] = l.file.Sync()
-			return errs[i]
-		})
+		for j, sync := range []func() error{l.file.Sync, l.sums.sync} {
+			syncs.Go(func() error {
+				errs[2*i+j] = sync()
+				return errs[2*i+j]
+			})
+		}
 	}
 	if syncs.Wait() != nil {
 		// Only one file is blamed, so that a temporary outage of the disk does not quarantine all images at once.
 		i := slices.IndexFunc(errs, func(err error) bool { return err != nil })
-		l := snap.files[i]
+		l := snap.files[i/2]
 		return fmt.Errorf("sync layer %d: %w", l.id, st.failed.recordFailure(l.number, st.progress.currentApplied().Position, errs[i]))
 	}
 	st.failed.clearUpTo(snap.commit.state.commit.mark.Position)

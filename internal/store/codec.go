@@ -21,11 +21,11 @@ import (
 // The checksum detects both a damaged record and one that is stored under the wrong key.
 const (
 	recordVersion = 2 // version 1 had one layer per image
-	// frontLogVersion is the version of the identity record while the metadata name a front log. A release without front
-	// logs refuses it, instead of continuing without the writes that the front log may hold.
-	frontLogVersion = 3
-	recordCRCSize   = record.TrailerBytes
-	stringMax       = 4096 // bytes; no string in a record is longer
+	// formatVersion is the version of the identity record, and so the format of the store. Earlier releases refuse it,
+	// instead of changing data without their checksums.
+	formatVersion = 4
+	recordCRCSize = record.TrailerBytes
+	stringMax     = 4096 // bytes; no string in a record is longer
 )
 
 func recordSeed(bucket, key []byte) uint32 { return record.Checksum(record.Checksum(0, bucket), key) }
@@ -44,9 +44,9 @@ func openRecord(bucket, key, value []byte) (*decoder, error) {
 	if !record.HasTrailer(value, uint64(len(body)), recordSeed(bucket, key)) {
 		return nil, corrupt("record %x of %s in the metadata has a wrong checksum", key, bucket)
 	}
-	if body[0] != recordVersion && (body[0] != frontLogVersion || string(key) != keyIdentity) {
-		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d",
-			key, bucket, body[0], recordVersion)
+	if body[0] != recordVersion && (string(key) != keyIdentity || body[0] != formatVersion && body[0] != frontLogFormat) {
+		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d to %d",
+			key, bucket, body[0], recordVersion, formatVersion)
 	}
 	return &decoder{record.NewDecoder(body[1:])}, nil
 }
@@ -193,7 +193,8 @@ const (
 func appendObject(b []byte, o *object, full *bitmap, allowFew bool) []byte {
 	b = binary.AppendUvarint(b, uint64(o.version))
 	b = binary.AppendUvarint(b, uint64(o.flags&missing))
-	return appendBlocks(appendBlocks(b, o.blocks, full, allowFew), o.hidden, full, allowFew)
+	b = appendBlocks(appendBlocks(b, o.blocks, full, allowFew), o.hidden, full, allowFew)
+	return appendBlocks(b, o.unproven, full, true)
 }
 
 // appendBlocks encodes a bitmap in compact form (see table.compact) as one of the blocks* forms.
@@ -228,6 +229,11 @@ func (d *decoder) object(o *object, t *table) {
 	o.flags = objectFlags(d.Uint())&missing | recorded
 	o.blocks, o.hidden = d.blocks(t), d.blocks(t)
 	d.require(!o.blocks.intersects(o.hidden))
+	if d.Len() == 0 { // an earlier release wrote it
+		o.unproven = t.copyOf(o.blocks)
+	} else if o.unproven = d.blocks(t); o.unproven != nil {
+		d.require(o.unproven.except(o.blocks, nil).count == 0)
+	}
 }
 
 func (d *decoder) blocks(t *table) *bitmap {
@@ -286,9 +292,12 @@ func (d *decoder) resync() resync { return resync{d.Uint(), d.bool(), d.string()
 // layerRecord is a layer as the metadata hold it.
 type layerRecord struct {
 	LayerRecord
-	number uint32     // of its file
-	layout vfs.Layout // of its file; omitted from the record if the layer has a single file
+	number  uint32 // of its files
+	layouts layouts
 }
+
+// layouts describes a layer's files. A record omits those at its end that are single files.
+type layouts struct{ data, sums vfs.Layout }
 
 // appendImage writes an image. Its metadata's keys are sorted.
 func appendImage(b []byte, record ImageRecord) []byte {
@@ -381,10 +390,26 @@ func appendLayer(b []byte, record layerRecord) []byte {
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	if record.layout != (vfs.Layout{}) { // a release without split layers must refuse the record, not read just the first file
-		b = binary.AppendUvarint(binary.AppendUvarint(b, record.layout.Span), uint64(record.layout.Files))
+	if record.layouts != (layouts{}) {
+		b = appendLayout(b, record.layouts.data)
+	}
+	if record.layouts.sums != (vfs.Layout{}) {
+		b = appendLayout(b, record.layouts.sums)
 	}
 	return b
+}
+
+func appendLayout(b []byte, l vfs.Layout) []byte {
+	return binary.AppendUvarint(binary.AppendUvarint(b, l.Span), uint64(l.Files))
+}
+
+// layout reads a layout, unless the record has ended.
+func (d *decoder) layout() (l vfs.Layout) {
+	if d.Len() > 0 {
+		l = vfs.Layout{Span: d.Uint(), Files: d.uint32()}
+		d.require(l.Valid() && (l.Span != 0 || d.Len() > 0))
+	}
+	return l
 }
 
 func (d *decoder) layer() (record layerRecord) {
@@ -392,10 +417,7 @@ func (d *decoder) layer() (record layerRecord) {
 	record.Parent, record.Owner, record.ObjectSize = LayerID(d.uint32()), events.ImageID(d.uint32()), d.Uint()
 	record.Size, record.Overlap = d.Uint(), d.Uint()
 	record.Floor, record.FloorEnd = events.Position(d.Uint()), d.Uint()
-	if d.Len() > 0 {
-		record.layout = vfs.Layout{Span: d.Uint(), Files: d.uint32()}
-		d.require(record.layout.Span != 0 && record.layout.Valid())
-	}
+	record.layouts = layouts{d.layout(), d.layout()}
 	return record
 }
 

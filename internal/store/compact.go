@@ -58,8 +58,8 @@ type Compactor struct {
 // Compact takes one bounded step towards freeing the space that removed snapshots and the former parents of flattened
 // clones occupy. It reports whether more can be done at once; other work may have to wait until there are fewer writes.
 // It changes no content and no version, is local and not logged, and writes continue between steps. It does nothing
-// while a first sync runs or has not caught up, or while layers are pinned ([Compactor.PinLayers]). It takes
-// checkpoints, the last of which removes the files of merged layers.
+// while a first sync runs or has not caught up, while the store recovers, or while layers are pinned
+// ([Compactor.PinLayers]). It takes checkpoints, the last of which removes the files of merged layers.
 //
 // A step that fails for lack of space or with a file error has changed nothing.
 func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
@@ -202,7 +202,9 @@ func (c *Compactor) PinLayers() (release func()) {
 }
 
 // pinned reports whether layers must stay unchanged.
-func (c *Compactor) pinned() bool { return c.pins > 0 || !c.progress.consistent() }
+func (c *Compactor) pinned() bool {
+	return c.pins > 0 || !c.progress.consistent() || c.core.recovering.Load()
+}
 
 // work is a task of compaction: merging two layers or, if lower is nil, pulling its ancestors' visible data into upper.
 type work struct{ lower, upper *layer }
@@ -273,11 +275,13 @@ func (img *Image) root() *layer {
 
 // handleStepError classifies the error of a compaction step, which has changed nothing. Compaction only frees space, so
 // a failing file is no reason to stop serving the others. After a permanent error the layers are left alone until the
-// store is reopened. After a lack of space the step is retried later. applying is held.
+// store is reopened. After a lack of space or an unreadable block the step is retried later. applying is held.
 func (c *Compactor) handleStepError(w work, more bool, err error) (bool, error) {
 	switch {
 	case err == nil || c.core.usable() != nil:
 		return more, err
+	case errors.As(err, new(*BadBlockError)): // see copyBlocks
+		return false, nil
 	case isPermanent(err):
 		w.upper.stuck = true
 		return true, nil

@@ -8,6 +8,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -18,7 +20,8 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// diskUsed returns how many bytes the layers' files take on the disk, and how many there are.
+// diskUsed returns how many bytes the layers' data files take on the disk, and how many there are. It demands that no
+// checksums outlive their data.
 func diskUsed(t *testing.T, r *Store) (bytes uint64, files int) {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(r.dir, layersFolder, "*"))
@@ -26,13 +29,20 @@ func diskUsed(t *testing.T, r *Store) (bytes uint64, files int) {
 		t.Fatal(err)
 	}
 	for _, name := range names {
+		if layer, _, ok := strings.Cut(name, checksumSuffix); ok {
+			if !slices.Contains(names, layer+layerSuffix) {
+				t.Errorf("%s is left without its data", name)
+			}
+			continue
+		}
+		files++
 		info, err := os.Stat(name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		bytes += uint64(info.Sys().(*syscall.Stat_t).Blocks) * 512
 	}
-	return bytes, len(names)
+	return bytes, files
 }
 
 func compactAll(t *testing.T, r *Store) {

@@ -298,10 +298,10 @@ func (c *Compactor) layerOf(s surplus) *layer {
 // sweepObjects sweeps a layer for one step, and reports whether it reached the end.
 func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
-	buffer := make([]byte, 2*copiedBlocks*BlockSize)
+	buffer := make([]byte, 2*checkedBlocks*BlockSize)
 	for read, objects := uint64(0), 0; c.swept.next < end && read < c.step.bytes && objects < c.step.objects; objects++ {
 		bytes, err := c.sweepObject(l, c.swept.next, buffer)
-		if err != nil && !isPermanent(err) { // unreadable blocks stay allocated
+		if err != nil {
 			return false, err
 		}
 		read, c.swept.next = read+bytes, l.nextIndex(c.swept.next)
@@ -325,8 +325,8 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	}
 	same, both := &bitmap{words: make([]uint64, len(below.words))}, o.blocks.except(o.blocks.except(below, nil), nil)
 	err = both.runs(shown, func(first, end uint64) error {
-		for ; first < end; first += copiedBlocks {
-			n := min(end-first, copiedBlocks) * BlockSize
+		for ; first < end; first += checkedBlocks {
+			n := min(end-first, checkedBlocks) * BlockSize
 			if err := l.markSame(index, first, buffer[:n], buffer[n:2*n], same); err != nil {
 				return err
 			}
@@ -342,28 +342,30 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	l.pulled, l.plan = min(l.pulled, index), pullPlan{}
 	c.swept.freed += uint64(same.count) * BlockSize
 	defer c.catalogue.lockObject(l, index)()
-	_ = same.runs(shown, func(from, to uint64) error { // the callback never fails
-		l.free(o, from, to)
-		return nil
-	})
+	for from, to := range same.ranges {
+		l.free(o, index, from, to)
+	}
 	l.touchWritten(o, index, 0)
 	return read, err
 }
 
 // markSame reads allocated blocks of an object, starting at first, into own, and the parent's blocks into below. It
-// sets the bits of the equal blocks in same.
+// sets the bits of the equal blocks in same, unless one of the two is bad or only the upper one is good. A bad block
+// below is no damage: an interrupted merge leaves those in covered blocks.
 func (l *layer) markSame(index, first uint64, own, below []byte, same *bitmap) error {
-	if err := l.readFile(index*l.objectSize+first*BlockSize, own); err != nil {
+	var upper, lower [checkedBlocks]BlockCheck
+	n := uint64(len(own)) / BlockSize
+	if err := l.inspect(index, first, own, upper[:n]); err != nil {
 		return err
 	}
-	if err := l.parent.read(index, first*BlockSize, below); err != nil {
+	if err := l.parent.inspectShown(index, first, below, lower[:n]); err != nil {
 		return err
 	}
-	for block := range slices.Chunk(own, BlockSize) {
-		if bytes.Equal(block, below[:BlockSize]) {
-			same.set(first, first+1)
+	for i := range n {
+		asGood := upper[i].State != BlockBad && (lower[i].State == BlockGood || lower[i].State == upper[i].State)
+		if asGood && bytes.Equal(own[i*BlockSize:][:BlockSize], below[i*BlockSize:][:BlockSize]) {
+			same.set(first+i, first+i+1)
 		}
-		first, below = first+1, below[BlockSize:]
 	}
 	return nil
 }

@@ -3,15 +3,17 @@ package store
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 )
 
 // Names in a store's folder.
 const (
-	lockName     = "lock"
-	metaName     = "meta.db"
-	metaNewName  = "meta.db.new"
-	layersFolder = "layers"
-	layerSuffix  = ".img"
+	lockName       = "lock"
+	metaName       = "meta.db"
+	metaNewName    = "meta.db.new"
+	layersFolder   = "layers"
+	layerSuffix    = ".img"
+	checksumSuffix = ".sum"
 )
 
 // core is the state that all parts of a store share: the locks, the failure, and the dirty flag for the next
@@ -37,6 +39,8 @@ type core struct {
 	// mu protects state that is read without applying. Changing it also requires applying or checkpointing.
 	mu      sync.RWMutex
 	failure error // why nothing can be applied or committed any more; guarded by mu
+
+	recovering atomic.Bool // see [Store.Recovering]
 }
 
 // usable returns an error if the store can no longer be changed.

@@ -26,12 +26,15 @@ type crasher struct {
 	images []crashImage
 	every  int
 	nested func() // called in a sync, once
+	// reached is how far the messages may have been applied, also before the store was opened.
+	reached events.Position
 }
 
 type crashImage struct {
-	dir  string
-	mark events.Mark
-	at   string
+	dir     string
+	mark    events.Mark
+	reached events.Position
+	at      string
 }
 
 // inTurn has a store sync one file after the other, so that where it crashes follows from the seed.
@@ -61,7 +64,7 @@ func (c *crasher) take(at string) {
 		c.t.Fatal(err)
 	}
 	mark, _ := c.r.Committed()
-	c.images = append(c.images, crashImage{dir, mark, at})
+	c.images = append(c.images, crashImage{dir, mark, c.reached, at})
 }
 
 // run applies the messages after the applied ones, several at once, with checkpoints between and during them. It stops
@@ -72,8 +75,13 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 		from, applied := next, c.r.Applied()
 		for next < len(messages) && c.r.Applied() == applied {
 			next = stepEnd(messages, next, 1+c.rng.IntN(5))
+			before := c.reached
+			c.reached = max(before, messages[next-1].Ends().Position)
 			if err := replaySteps(c.r, messages[from:next], next-from); err != nil {
 				return err
+			}
+			if c.r.Applied().Position >= before {
+				c.r.FinishRecovery()
 			}
 		}
 		return nil
@@ -84,8 +92,7 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 		}
 		var nestedErr error
 		goOn := func() {
-			if c.r.core.applying.TryLock() { // it does not hold the applier up
-				c.r.core.applying.Unlock()
+			if c.canApply() {
 				nestedErr = errors.Join(step(), step())
 			}
 		}
@@ -116,9 +123,25 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 	return nil
 }
 
+// canApply reports whether the caller holds no lock that the applier needs. A write of checksums may sync another file
+// in order to close it.
+func (c *crasher) canApply() bool {
+	if !c.r.core.applying.TryLock() {
+		return false
+	}
+	defer c.r.core.applying.Unlock()
+	for _, l := range c.r.layers.byID {
+		if !l.sums.mu.TryLock() {
+			return false
+		}
+		l.sums.mu.Unlock()
+	}
+	return true
+}
+
 // compact takes a few steps of compaction, now and then.
 func (c *crasher) compact() error {
-	for c.rng.IntN(3) == 0 {
+	for !c.r.Recovering() && c.rng.IntN(3) == 0 {
 		if c.r.restorePoints.used && c.rng.IntN(2) == 0 {
 			if err := workLikeJobs(c.t, c.r, c.rng); err != nil {
 				return err
@@ -175,7 +198,7 @@ func crashRounds(t *testing.T, rounds uint64, depth int, on func(fsys vfs.FS, se
 			if err := r.Close(); err != nil {
 				t.Fatal(err)
 			}
-			crashAndReplay(t, rng, j, dir, func(fsys vfs.FS) vfs.FS { return on(fsys, seed) }, depth)
+			crashAndReplay(t, rng, j, crashImage{dir: dir}, func(fsys vfs.FS) vfs.FS { return on(fsys, seed) }, depth)
 		})
 	}
 }
@@ -191,8 +214,9 @@ func largestFile(round uint64) int64 {
 
 // crashAndReplay opens the store in dir, on what on makes of the filesystem, replays the
 // journal to its end, and does the same with every crash image taken on the way, depth deep.
-func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on func(vfs.FS) vfs.FS, depth int) {
-	c := &crasher{t: t, rng: rng, dir: dir, every: 60 * (4 - depth)}
+func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, on func(vfs.FS) vfs.FS, depth int) {
+	dir := from.dir
+	c := &crasher{t: t, rng: rng, dir: dir, reached: from.reached, every: 60 * (4 - depth)}
 	c.crash = vfs.NewCrash(vfs.OS(), c.before)
 	r, err := Open(on(c.crash), dir)
 	if err != nil {
@@ -205,6 +229,7 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 		t.Fatal(err)
 	}
 	j.now.check(t, r)
+	checkNoAlarm(t, r)
 	if r.Trash().Retention() > 0 {
 		j.now.checkTrash(t, r)
 	}
@@ -227,9 +252,29 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
-		crashAndReplay(t, rng, j, img.dir, on, depth-1)
+		crashAndReplay(t, rng, j, img, on, depth-1)
 		if err := os.RemoveAll(filepath.Dir(img.dir)); err != nil { // there are thousands, in memory
 			t.Fatal(err)
+		}
+	}
+}
+
+// checkNoAlarm demands that no read or write has met damage, and that the unproven blocks are counted right.
+func checkNoAlarm(t *testing.T, r *Store) {
+	t.Helper()
+	if damage := r.Integrity().Damaged(); len(damage) > 0 || r.Reader().ReadErrors() > 0 {
+		t.Fatalf("a false alarm: %d reads met damage, known: %+v", r.Reader().ReadErrors(), damage)
+	}
+	for _, l := range r.layers.byID {
+		bits := uint64(0)
+		l.objects.each(0, func(_ uint64, o *object) bool {
+			if o.unproven != nil {
+				bits += uint64(o.unproven.count)
+			}
+			return true
+		})
+		if bits != l.unproven {
+			t.Fatalf("layer %d counts %d unproven blocks, and has %d", l.id, l.unproven, bits)
 		}
 	}
 }
@@ -320,6 +365,7 @@ func failEach(t *testing.T, kind vfs.OpKind, seed uint64) {
 			t.Fatalf("replay after a failure of %s %d: %v", kind, n, err)
 		}
 		j.now.check(t, r)
+		checkNoAlarm(t, r)
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -339,10 +385,11 @@ func checkFailed(t *testing.T, r *Store, j *journal) {
 	}
 	for _, info := range r.Images() {
 		img, _ := r.Image(info.ID)
-		if _, err := img.ReadAt(make([]byte, info.Size), 0); err != nil {
+		if _, err := img.ReadAt(make([]byte, info.Size), 0); err != nil && !errors.As(err, new(*BadBlockError)) { // half written
 			t.Fatalf("read of a failed replica: %v", err)
 		}
 	}
+	checkNoAlarm(t, r)
 }
 
 // TestFailedCommit takes the metadata away under a checkpoint.

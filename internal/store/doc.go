@@ -248,12 +248,13 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
+//	                recovery.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go waiter.go integrity.go walk.go tree.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go
-//	layers          layer.go layerstore.go damage.go
+//	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go
 //	positions       progress.go markers.go
-//	metadata        metadata.go codec.go records.go
+//	metadata        metadata.go codec.go records.go compat.go
 //	basics          core.go errors.go objects.go objectcopy.go blockset.go
 package store

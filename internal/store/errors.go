@@ -122,8 +122,7 @@ func isRejection(err error) bool {
 // no memory, too many open files, an interruption) and unknown ones are not permanent: the store is then reopened and
 // the journal replayed.
 func isPermanent(err error) bool {
-	return errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) || errors.Is(err, syscall.EIO) ||
-		fault.CodeOf(err) == fault.Corrupt // a partly written block cannot be read
+	return errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) || errors.Is(err, syscall.EIO)
 }
 
 // describeCause returns the text of a permanent error, simplified if the file would be too large.
@@ -134,7 +133,7 @@ func describeCause(err error) string {
 	return err.Error()
 }
 
-// errPinned rejects a change to layers while a first sync copies them.
+// errPinned rejects a change to layers while a first sync copies them, or the store recovers.
 func errPinned() error {
-	return fault.New(fault.NotReady, "layers are being copied, and cannot be changed until that ends")
+	return fault.New(fault.NotReady, "layers are being copied or recovered, and cannot be changed until that ends")
 }

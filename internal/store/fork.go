@@ -102,8 +102,11 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 		return 0, err
 	}
 	from, ls := source.layers.byID[id], f.store.layers
-	record := layerRecord{from.record(), ls.files.next, from.file.Layout()}
+	record := layerRecord{from.record(), ls.files.next, from.currentLayouts()}
 	if err := from.file.Link(layerPath(ls.files.dir, record.number)); err != nil {
+		return 0, err
+	}
+	if err := from.sums.file.Link(checksumPath(ls.files.dir, record.number)); err != nil {
 		return 0, err
 	}
 	if err := ls.open(record); err != nil {
@@ -111,13 +114,15 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	}
 	l := ls.byID[id]
 	l.parent, l.stale, l.recorded = &layer{id: record.Parent}, true, false
+	l.unsynced = true // blocks may have been proven since the source's checkpoint
 	ls.files.next, ls.next = ls.files.next+1, max(ls.next, id+1)
 	from.objects.each(0, func(index uint64, o *object) bool {
 		if o.version != 0 {
 			mine := l.objects.ensure(index)
-			l.replace(mine, l.objects.copyOf(o.blocks), l.objects.copyOf(o.hidden))
+			l.replace(mine, index, l.objects.copyOf(o.blocks), l.objects.copyOf(o.hidden))
 			mine.version = o.version
-			l.touch(mine, index)
+			l.adopt(mine, index, nil, o.unproven, from.bad.known(from, index))
+			l.touchWritten(mine, index, 0)
 		}
 		return true
 	})

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"errors"
 	"math/rand/v2"
 	"slices"
@@ -9,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"go.etcd.io/bbolt"
 
 	"tidemark/events"
@@ -288,25 +286,6 @@ func TestFirstReleaseRefusesMetadataWithAnOpenJobOrAPast(t *testing.T) {
 	o = ownerOfClone(t)
 	if o.log(events.HistoryConfigured{Keep: time.Hour}); firstReleaseReads(t, o.r) {
 		t.Error("it reads a directory that is to keep its history")
-	}
-}
-
-func TestMetadataWithoutJobsAndPastAreThoseOfTheFirstRelease(t *testing.T) {
-	_, r := withSnapshots(t)
-	mustCheckpoint(t, r)
-	var all bytes.Buffer
-	err := r.meta.view(func(tx *bbolt.Tx) error {
-		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
-			all.Write(name)
-			return b.ForEach(func(k, v []byte) error {
-				all.Write(slices.Concat(k, v))
-				return nil
-			})
-		})
-	})
-	const released = 0xadb5f8eeeec89bc9 // of what the first release makes of the same entries
-	if got := xxhash.Sum64(all.Bytes()); err != nil || got != released {
-		t.Errorf("the records have the sum %#x: %v", got, err)
 	}
 }
 

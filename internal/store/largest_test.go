@@ -92,7 +92,7 @@ func TestFormerLayer(t *testing.T) {
 	former := appendLayer(nil, layerRecord{LayerRecord: r.catalogue.layerRecords()[0], number: 1})
 	for _, write := range []events.Event{fillBlocks(1, 0, 7, 2), fillBlocks(1, 6, 20, 3)} {
 		l := r.layers.byID[1]
-		if got := appendLayer(nil, layerRecord{l.record(), l.number, l.layout}); !bytes.Equal(got, former) {
+		if got := appendLayer(nil, layerRecord{l.record(), l.number, l.layouts}); !bytes.Equal(got, former) {
 			t.Fatalf("a layer in one file has the record %x, formerly %x", got, former)
 		}
 		if err := r.Close(); err != nil {
@@ -144,7 +144,7 @@ func TestLargerThanAllFiles(t *testing.T) {
 	if _, err := r.Check(events.ImageResized{Image: 1, Size: 4096 * BlockSize}); err != nil {
 		t.Error(err)
 	}
-	if names, err := fsys.ReadDir(filepath.Join(r.dir, layersFolder)); err != nil || len(names) != 2 { // the file of a layer, and its mark
+	if names, err := fsys.ReadDir(filepath.Join(r.dir, layersFolder)); err != nil || len(names) != 4 { // the files of a layer, and their markers
 		t.Errorf("asking has left %v, %v", names, err)
 	}
 }

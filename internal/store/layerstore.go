@@ -21,10 +21,9 @@ import (
 // layerStore holds a store's layers, from their creation until the checkpoint that deletes them. It is independent of
 // the images and snapshots that reference them.
 type layerStore struct {
-	core   *core
-	files  *layerFiles
-	bad    *damageRecord
-	zeroes []byte // one block, never written
+	core  *core
+	files *layerFiles
+	bad   *damageRecord
 
 	byID map[LayerID]*layer // guarded by core.mu
 
@@ -50,7 +49,7 @@ func (ls *layerStore) create(owner events.ImageID, objectSize, size uint64, pare
 	return l, nil
 }
 
-// add gives a layer a file and a table, and registers it.
+// add gives a layer its files and a table, and registers it.
 func (ls *layerStore) add(l *layer) error {
 	l.number = ls.files.next
 	path := layerPath(ls.files.dir, l.number)
@@ -58,7 +57,11 @@ func (ls *layerStore) add(l *layer) error {
 	if err != nil {
 		return fmt.Errorf("create layer %s: %w", path, err)
 	}
-	l.file, l.unsynced, l.stale = file, true, true
+	sums, err := vfs.CreateLarge(ls.files, checksumPath(ls.files.dir, l.number))
+	if err != nil {
+		return errors.Join(fmt.Errorf("create the checksums of layer %s: %w", path, err), file.Close())
+	}
+	l.file, l.sums, l.unsynced, l.stale = file, newChecksumFile(sums), true, true
 	ls.prepare(l)
 	ls.files.next++
 	ls.core.metaDirty = true
@@ -70,7 +73,7 @@ func (ls *layerStore) add(l *layer) error {
 
 // prepare gives a layer an empty table.
 func (ls *layerStore) prepare(l *layer) {
-	l.zeroes, l.bad = ls.zeroes, ls.bad
+	l.bad = ls.bad
 	l.objects = newTable(objectCount(l.size, l.objectSize), l.objectSize/BlockSize)
 }
 
@@ -140,11 +143,13 @@ func (ls *layerStore) gather(allowFew bool) *checkpointData {
 // updateLayouts marks the layers that have gained files for the next checkpoint. applying is held.
 func (ls *layerStore) updateLayouts() {
 	for _, l := range ls.byID {
-		if now := l.file.Layout(); now != l.layout {
-			l.layout, l.stale, ls.core.metaDirty = now, true, true
+		if now := l.currentLayouts(); now != l.layouts {
+			l.layouts, l.stale, ls.core.metaDirty = now, true, true
 		}
 	}
 }
+
+func (l *layer) currentLayouts() layouts { return layouts{l.file.Layout(), l.sums.file.Layout()} }
 
 // addObjects adds the changed and dropped objects of a layer to the commit, and marks them as clean.
 func (c *commit) addObjects(l *layer, allowFew bool) {
@@ -174,8 +179,8 @@ func (c *commit) addObjects(l *layer, allowFew bool) {
 }
 
 const (
-	// objectRecordMax bounds the size of an object's record: two bitmaps, plus its other fields.
-	objectRecordMax = 2*ObjectSizeMax/BlockSize/8 + 64
+	// objectRecordMax bounds the size of an object's record: three bitmaps, plus its other fields.
+	objectRecordMax = 3*ObjectSizeMax/BlockSize/8 + 64
 	// arenaSize is the size of each buffer for object records. A buffer never grows, so records do not move.
 	arenaSize = 64 << 10
 )
@@ -184,7 +189,7 @@ const (
 func (ls *layerStore) gatherRecords(c *commit) {
 	for _, l := range ls.byID {
 		if l.stale {
-			c.layers = append(c.layers, layerRecord{l.record(), l.number, l.layout})
+			c.layers = append(c.layers, layerRecord{l.record(), l.number, l.layouts})
 		}
 		l.stale, l.recorded = false, true
 	}
@@ -253,20 +258,66 @@ func (ls *layerStore) load(layers []layerRecord, s state) error {
 	return nil
 }
 
-// open opens a layer's file.
+// open opens a layer's files. If its checksums are missing, it leaves them to createMissingChecksums.
 func (ls *layerStore) open(record layerRecord) error {
-	file, err := ls.files.openLarge(record)
+	file, err := ls.files.openLarge(layerPath(ls.files.dir, record.number), record.layouts.data)
 	if errors.Is(err, fs.ErrNotExist) {
 		return corrupt("a file of layer %d is missing: %w", record.ID, err)
 	} else if err != nil {
 		return fmt.Errorf("open layer %d: %w", record.ID, err)
 	}
 	l := newLayerOf(record.LayerRecord)
-	l.number, l.file, l.layout, l.recorded = record.number, file, record.layout, true
+	l.number, l.file, l.layouts, l.recorded = record.number, file, record.layouts, true
 	ls.prepare(l)
 	ls.byID[l.id] = l
+	switch sums, err := ls.files.openLarge(checksumPath(ls.files.dir, record.number), record.layouts.sums); {
+	case err == nil:
+		l.sums = newChecksumFile(sums)
+	case !errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("open the checksums of layer %d: %w", record.ID, err)
+	}
 	return nil
 }
+
+// createMissingChecksums creates the checksum files that an opened store lacks: all in that of an earlier release. If a
+// file was lost, its layer's blocks first become unproven, durably, because an empty file would make them bad.
+func (ls *layerStore) createMissingChecksums(meta *metadata) error {
+	var lacking []*layer
+	var c commit
+	for _, l := range ls.byID {
+		if l.sums != nil {
+			continue
+		}
+		if lacking = append(lacking, l); l.unproven < l.used {
+			l.distrust()
+			c.addObjects(l, false)
+			ls.files.lost = append(ls.files.lost, filepath.Base(checksumPath(ls.files.dir, l.number)))
+		}
+	}
+	if len(lacking) == 0 {
+		return nil
+	}
+	slices.Sort(ls.files.lost)
+	if len(c.objects) > 0 {
+		if err := meta.update(func(tx *bbolt.Tx) error { return c.storeObjects(tx.Bucket([]byte(bucketObjects))) }); err != nil {
+			return fmt.Errorf("record that checksums are lost: %w", err)
+		}
+	}
+	for _, l := range lacking {
+		sums, err := vfs.OpenLarge(creating{ls.files.FS}, checksumPath(ls.files.dir, l.number), l.layouts.sums)
+		if err != nil {
+			return fmt.Errorf("create the checksums of layer %d: %w", l.id, err)
+		}
+		l.sums = newChecksumFile(sums)
+	}
+	return ls.files.syncFolder()
+}
+
+// creating is a filesystem that creates the files which it is asked to open.
+type creating struct{ vfs.FS }
+
+// Open implements [vfs.FS].
+func (c creating) Open(name string) (vfs.File, error) { return c.Create(name) }
 
 // newLayerOf returns a layer as a record describes it, without parent, file and table.
 func newLayerOf(record LayerRecord) *layer {
@@ -293,6 +344,9 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 			l.filled++
 			l.used += uint64(o.blocks.count)
 		}
+		if o.unproven != nil {
+			l.unproven += uint64(o.unproven.count)
+		}
 		if o.flags&missing != 0 {
 			ls.missing++
 		}
@@ -304,10 +358,10 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 func (ls *layerStore) close() error {
 	var errs []error
 	for _, l := range ls.byID {
-		errs = append(errs, l.file.Close())
+		errs = append(errs, l.close())
 	}
 	for _, l := range ls.dropped {
-		errs = append(errs, l.file.Close())
+		errs = append(errs, l.close())
 	}
 	return errors.Join(errs...)
 }
@@ -328,6 +382,7 @@ type layerFiles struct {
 	dir    string   // of the store
 	next   uint32   // number of the next file; guarded by core.applying
 	strays []string // see [Store.Strays]; never changed once opened
+	lost   []string // see [Store.LostChecksums]; likewise
 
 	mu    sync.Mutex
 	fresh []string // marker files; guarded by mu
@@ -373,6 +428,10 @@ func (f *layerFiles) syncNames(fresh []string) error {
 	if len(fresh) == 0 {
 		return nil
 	}
+	return f.syncFolder()
+}
+
+func (f *layerFiles) syncFolder() error {
 	if err := f.SyncDir(filepath.Join(f.dir, layersFolder)); err != nil {
 		return fmt.Errorf("sync the names of layers: %w", err)
 	}
@@ -381,7 +440,10 @@ func (f *layerFiles) syncNames(fresh []string) error {
 
 // fileNumber returns the number in the name of a layer's file, or zero for any other name.
 func fileNumber(name string) uint32 {
-	digits, rest, _ := strings.Cut(name, layerSuffix)
+	digits, rest, found := strings.Cut(name, layerSuffix)
+	if !found {
+		digits, rest, _ = strings.Cut(name, checksumSuffix)
+	}
 	number, err := strconv.ParseUint(digits, 10, 32)
 	if err != nil || rest != "" && rest[0] != '.' {
 		return 0
@@ -416,7 +478,7 @@ func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 	}
 	found := folder{names: names, known: make(map[string]bool, len(layers)), next: f.next}
 	for _, l := range layers {
-		for _, name := range l.file.Names() {
+		for _, name := range l.names() {
 			found.known[filepath.Base(name)] = true
 		}
 	}
@@ -458,17 +520,16 @@ func (f *layerFiles) renameToStray(path string) error {
 	return f.Rename(path, stray)
 }
 
-// openLarge opens a layer's file. It restores parts that were renamed to strays while older metadata were in use.
-func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
-	path := layerPath(f.dir, record.number)
-	file, err := vfs.OpenLarge(f, path, record.layout)
+// openLarge opens a file of a layer. It restores parts that were renamed to strays while older metadata were in use.
+func (f *layerFiles) openLarge(path string, layout vfs.Layout) (*vfs.Large, error) {
+	file, err := vfs.OpenLarge(f, path, layout)
 	for missing := (*fs.PathError)(nil); errors.As(err, &missing) && errors.Is(err, fs.ErrNotExist); {
 		if failed := f.Rename(missing.Path+straySuffix, missing.Path); errors.Is(failed, fs.ErrNotExist) {
 			break
 		} else if failed != nil {
 			return nil, failed
 		}
-		file, err = vfs.OpenLarge(f, path, record.layout)
+		file, err = vfs.OpenLarge(f, path, layout)
 	}
 	return file, err
 }
@@ -477,8 +538,8 @@ func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
 // leftover files.
 func (f *layerFiles) removeFiles(dropped []*layer) {
 	for _, l := range dropped {
-		_ = l.file.Close()
-		for _, name := range l.file.Names() {
+		_ = l.close()
+		for _, name := range l.names() {
 			_ = f.Remove(name)
 		}
 	}

@@ -1,6 +1,10 @@
 package store
 
-import "fmt"
+import (
+	"cmp"
+	"fmt"
+	"syscall"
+)
 
 // mergeStep moves some objects between two layers that are being merged, in the direction that copies less. Only upper
 // references lower. again is true if the next step can follow at once. If it is false without an error, the remaining
@@ -115,7 +119,7 @@ func (c *Compactor) align(lower, upper *layer) {
 		}
 		floored := upper.floor != 0 && index*lower.objectSize < upper.floorEnd
 		if shown < blocks {
-			lower.free(o, shown, blocks)
+			lower.free(o, index, shown, blocks)
 			o.hidden, _ = lower.objects.without(o.hidden, shown, blocks)
 		}
 		if floored {
@@ -140,26 +144,24 @@ func (c *Compactor) align(lower, upper *layer) {
 // moveDown moves an object from the upper layer to the lower. It overwrites only blocks that the upper layer covers,
 // and the object is unchanged since the last checkpoint. So nothing that a crash leaves in the lower file is visible.
 func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error {
-	if err := c.moveBlocks(lower, upper, index, o.blocks); err != nil {
+	moved, err := c.moveBlocks(lower, upper, index, o.blocks)
+	if err != nil {
 		return err
 	}
 	defer c.catalogue.lockObject(upper, index)()
 	below := lower.objects.ensure(index)
-	all := uint64(lower.objects.full.count)
-	_ = o.blocks.runs(all, func(from, to uint64) error { // the callback never fails
-		lower.allocate(below, from, to)
+	below.version = o.version
+	lower.adopt(below, index, o.blocks, moved.unproven, moved.bad)
+	for from, to := range o.blocks.ranges {
 		c.layers.freed = append(c.layers.freed, hole{upper, index, from, to})
-		return nil
-	})
-	_ = o.hidden.runs(all, func(from, to uint64) error {
-		lower.free(below, from, to)
+	}
+	for from, to := range o.hidden.ranges {
+		lower.free(below, index, from, to)
 		if shown := lower.overlapBlocks(index); from < shown {
 			lower.objects.hide(below, from, min(to, shown))
 		}
 		c.layers.freed = append(c.layers.freed, hole{lower, index, from, to})
-		return nil
-	})
-	below.version = o.version
+	}
 	lower.touch(below, index)
 	upper.forget(o, index)
 	return nil
@@ -170,71 +172,99 @@ func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error
 func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	above := upper.objects.ensure(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
-	if err := c.moveBlocks(upper, lower, index, shown); err != nil {
+	moved, err := c.moveBlocks(upper, lower, index, shown)
+	if err != nil {
 		return err
 	}
 	defer c.catalogue.lockObject(upper, index)()
-	all := uint64(upper.objects.full.count)
-	hidden := o.hidden.except(above.blocks, above.hidden)
-	_ = shown.runs(all, func(from, to uint64) error { // the callback never fails
-		upper.allocate(above, from, to)
-		return nil
-	})
-	_ = hidden.runs(all, func(from, to uint64) error {
-		upper.objects.hide(above, from, to)
-		return nil
-	})
 	if above.version == 0 {
 		above.version = o.version
 	}
+	for from, to := range o.hidden.except(above.blocks, above.hidden).ranges {
+		upper.objects.hide(above, from, to)
+	}
+	upper.adopt(above, index, shown, moved.unproven, moved.bad)
 	upper.touch(above, index)
 	if o.blocks != nil { // so a merge needs space for one step, not for the whole layer
-		c.layers.freed = append(c.layers.freed, hole{lower, index, 0, all})
+		c.layers.freed = append(c.layers.freed, hole{lower, index, 0, uint64(lower.objects.full.count)})
 	}
 	lower.forget(o, index)
 	c.layers.movedUp = true
 	return nil
 }
 
-// copiedBlocks is how many blocks are copied at a time: few enough to stay in the processor's cache.
-const copiedBlocks = 64
+// copied is the blocks of a copy that are not good. Either bitmap may be nil.
+type copied struct{ unproven, bad *bitmap }
 
-// copyBlocks copies blocks of an object into a layer's file. read fills p with the data for an offset in the object.
+// copyBlocks copies blocks that one layer shows of an object into the files of another. Each keeps its state.
 // Writeback starts at once, so that the next checkpoint has little to wait for.
-func (c *Compactor) copyBlocks(to *layer, index uint64, blocks *bitmap, read func(from uint64, p []byte) error) error {
-	base, before := index*to.objectSize, c.copied
-	buffer, _ := c.buffers.Get().(*[copiedBlocks * BlockSize]byte)
+//
+// A block that cannot be read is given up only by a later attempt. The first one records it and returns a
+// [*BadBlockError], because the disk may recover, and the copy would replace the data for good.
+func (c *Compactor) copyBlocks(to, from *layer, index uint64, blocks *bitmap) (result copied, err error) {
+	before := c.copied
+	buffer, _ := c.buffers.Get().(*[checkedBlocks * BlockSize]byte)
 	if buffer == nil {
-		buffer = new([copiedBlocks * BlockSize]byte)
+		buffer = new([checkedBlocks * BlockSize]byte)
 	}
 	defer c.buffers.Put(buffer)
-	err := blocks.runs(to.objectSize/BlockSize, func(first, end uint64) error {
-		for ; first < end; first += copiedBlocks {
-			p := buffer[:min(end-first, copiedBlocks)*BlockSize]
-			if err := read(first*BlockSize, p); err != nil {
-				return err
+	var states [checkedBlocks]BlockCheck
+	var unread error
+	for first, end := range blocks.ranges {
+		for ; first < end; first += checkedBlocks {
+			checks := states[:min(end-first, checkedBlocks)]
+			p := buffer[:len(checks)*BlockSize]
+			if err := from.inspectShown(index, first, p, checks); err != nil {
+				return result, err
 			}
-			to.unsynced = true
-			if err := to.writeFile(base+first*BlockSize, p); err != nil {
-				return err
+			if err := to.writeBlocks(index, first, p, checks); err != nil {
+				return result, err
 			}
+			unread = cmp.Or(from.recordUnreadable(index, first, checks), unread)
+			result.add(to.objects, first, checks)
 			c.copied += uint64(len(p))
 		}
-		return nil
-	})
+	}
 	if c.copied-before >= uint64(len(buffer)) {
-		to.file.StartWriteback(int64(base), int64(to.objectSize))
+		to.file.StartWriteback(int64(index*to.objectSize), int64(to.objectSize))
+	}
+	return result, unread
+}
+
+// recordUnreadable records the unreadable ones of the blocks that a layer shows from first on. It returns a
+// [*BadBlockError] if one of them was not known.
+func (l *layer) recordUnreadable(index, first uint64, checks []BlockCheck) (err error) {
+	for i, check := range checks {
+		if !check.Unreadable {
+			continue
+		}
+		block := first + uint64(i)
+		if holder, _ := l.holder(index, block, block+1); !l.bad.known(holder, index).has(block) {
+			l.bad.found(holder, index, holder.objects.only(block), 0, syscall.EIO)
+			err = &BadBlockError{Layer: holder.id, Index: index, Blocks: []uint64{block}, Cause: syscall.EIO}
+		}
 	}
 	return err
 }
 
-// moveBlocks is copyBlocks from another layer's file.
-func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) error {
-	err := c.copyBlocks(to, index, blocks, func(at uint64, p []byte) error { return from.readFile(index*from.objectSize+at, p) })
-	if err != nil {
-		return fmt.Errorf("copy %s to layer %d: %w", layerObjectName(from.id, index), to.id, err)
+// add adds the blocks from first on, which belong to a table.
+func (c *copied) add(t *table, first uint64, checks []BlockCheck) {
+	for i, check := range checks {
+		if block := first + uint64(i); check.State == BlockUnproven {
+			c.unproven, _ = t.with(c.unproven, block, block+1)
+		} else if check.State == BlockBad {
+			c.bad, _ = t.with(c.bad, block, block+1)
+		}
 	}
-	return nil
+}
+
+// moveBlocks is copyBlocks for the layer's own blocks.
+func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) (copied, error) {
+	result, err := c.copyBlocks(to, from, index, blocks)
+	if err != nil {
+		err = fmt.Errorf("copy %s to layer %d: %w", layerObjectName(from.id, index), to.id, err)
+	}
+	return result, err
 }
 
 // dropLower removes the emptied lower layer after a merge upwards.
@@ -331,18 +361,15 @@ func (c *Compactor) pullObject(l *layer, index uint64, end *layer, maxBytes uint
 	if whole = shown.keepFirst(blockEnd(maxBytes) / BlockSize); shown.count == 0 {
 		return true, nil
 	}
-	err = c.copyBlocks(l, index, shown, func(from uint64, p []byte) error { return l.parent.read(index, from, p) })
+	pulled, err := c.copyBlocks(l, l.parent, index, shown)
 	if err != nil {
 		return false, fmt.Errorf("pull %s: %w", layerObjectName(l.id, index), err)
 	}
 	version := l.version(index)
 	defer c.catalogue.lockObject(l, index)()
 	o := l.objects.ensure(index)
-	_ = shown.runs(uint64(l.objects.full.count), func(from, to uint64) error { // the callback never fails
-		l.allocate(o, from, to)
-		return nil
-	})
 	o.version = version
+	l.adopt(o, index, shown, pulled.unproven, pulled.bad)
 	l.touch(o, index)
 	return whole, nil
 }

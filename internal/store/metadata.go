@@ -175,6 +175,11 @@ func (m *metadata) view(f func(tx *bbolt.Tx) error) error {
 	})
 }
 
+// update runs f in a durable transaction.
+func (m *metadata) update(f func(tx *bbolt.Tx) error) error {
+	return catchCorruption("write metadata", func() error { return m.db.Update(f) })
+}
+
 // readRecord reads one required record.
 func readRecord(tx *bbolt.Tx, bucket, key string) (*decoder, error) {
 	value := tx.Bucket([]byte(bucket)).Get([]byte(key))
@@ -217,11 +222,7 @@ func hasFrontLog(tx *bbolt.Tx) bool {
 }
 
 func putIdentity(tx *bbolt.Tx, id Identity) error {
-	version := byte(recordVersion)
-	if hasFrontLog(tx) {
-		version = frontLogVersion
-	}
-	return put(tx, bucketMain, []byte(keyIdentity), appendIdentity([]byte{version}, id))
+	return put(tx, bucketMain, []byte(keyIdentity), appendIdentity([]byte{formatVersion}, id))
 }
 
 // commit is what a checkpoint stores, in one transaction.
@@ -425,9 +426,7 @@ func (c *commit) storeTrash(tx *bbolt.Tx) error {
 const keyFileFailures = "unsaved"
 
 func (m *metadata) storeFileFailures(all map[uint32]fileFailure) error {
-	return catchCorruption("write metadata", func() error {
-		return m.db.Update(func(tx *bbolt.Tx) error { return putFileFailures(tx, all) })
-	})
+	return m.update(func(tx *bbolt.Tx) error { return putFileFailures(tx, all) })
 }
 
 func putFileFailures(tx *bbolt.Tx, all map[uint32]fileFailure) error {

@@ -50,10 +50,11 @@ func Boundary(from, to, objectSize uint64) (index uint64, ok bool) {
 
 // object is the state of one object in a layer.
 type object struct {
-	version events.Position // of the last entry that changed it; 0: never
-	blocks  *bitmap         // allocated; nil: none
-	hidden  *bitmap         // unallocated blocks that read as zeroes instead of the parent's data; nil: none
-	flags   objectFlags
+	version  events.Position // of the last entry that changed it; 0: never
+	blocks   *bitmap         // allocated; nil: none
+	hidden   *bitmap         // unallocated blocks that read as zeroes instead of the parent's data; nil: none
+	unproven *bitmap         // allocated blocks that are not bad if they fail their checksums; nil: none
+	flags    objectFlags
 	// unwritten is the load of the changes since the last writeback; see writeLoad.
 	unwritten uint32
 }
@@ -230,6 +231,12 @@ func (t *table) with(b *bitmap, from, to uint64) (out *bitmap, added int) {
 	return b, added
 }
 
+// only returns the bitmap of one block.
+func (t *table) only(block uint64) *bitmap {
+	b, _ := t.with(nil, block, block+1)
+	return b
+}
+
 // without returns b with blocks [from, to) cleared, in the table's compact form. It may modify b.
 func (t *table) without(b *bitmap, from, to uint64) (out *bitmap, removed int) {
 	if b == nil {
@@ -278,7 +285,7 @@ func blockEnd(size uint64) uint64 { return (size + BlockSize - 1) / BlockSize * 
 
 func objectCount(size, objectSize uint64) uint64 { return (size + objectSize - 1) / objectSize }
 
-// bitmap is a set of an object's blocks: the allocated ones, or the hidden ones.
+// bitmap is a set of an object's blocks: the allocated, the hidden or the unproven ones.
 type bitmap struct {
 	count int // bits set
 	words []uint64
@@ -396,6 +403,17 @@ func (b *bitmap) runs(limit uint64, f func(from, to uint64) error) error {
 		at = end
 	}
 	return nil
+}
+
+// ranges yields each run of blocks that are set. A nil bitmap has none.
+func (b *bitmap) ranges(yield func(from, to uint64) bool) {
+	for at := uint64(0); b != nil && at < uint64(64*len(b.words)); {
+		set, end := b.run(at, uint64(64*len(b.words)))
+		if set && !yield(at, end) {
+			return
+		}
+		at = end
+	}
 }
 
 // except returns the blocks of a bitmap that are in neither of two others. Any may be nil.

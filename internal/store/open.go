@@ -87,7 +87,8 @@ func takeLock(fsys vfs.FS, dir string) (io.Closer, error) {
 
 // Open opens the store in the folder dir as of its last checkpoint. Later messages must be applied again. After a crash
 // the files may already hold parts of those, so the content matches [Store.Applied] only once replay has reached the
-// position before the crash. Open fails with [ErrNotFound] if there is no store, with [vfs.ErrLocked] if it is in use,
+// position before the crash ([Store.Recovering]). It upgrades the store of an earlier release, which then refuses it.
+// Open fails with [ErrNotFound] if there is no store, with [vfs.ErrLocked] if it is in use,
 // and with [fault.Corrupt] if it is damaged, which includes [ErrLost] if its metadata are missing.
 func Open(fsys vfs.FS, dir string) (*Store, error) {
 	st, err := open(fsys, dir)
@@ -121,7 +122,16 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 		err = st.markers.load()
 	}
 	if err == nil {
+		err = st.meta.upgrade()
+	}
+	if err == nil {
+		err = st.layers.createMissingChecksums(st.meta)
+	}
+	if err == nil {
 		err = st.files.cleanUp(st.layers.byID)
+	}
+	if err == nil {
+		err = st.beginRecovery()
 	}
 	if err != nil {
 		return nil, errors.Join(err, st.closeFiles())
@@ -163,7 +173,7 @@ func (st *Store) load() error {
 }
 
 // Close closes the store and releases its lock. It takes no checkpoint, so messages applied since the last one must be
-// applied again.
+// applied again, as after a crash.
 func (st *Store) Close() error {
 	st.core.checkpointing.Lock()
 	defer st.core.checkpointing.Unlock()
@@ -173,6 +183,9 @@ func (st *Store) Close() error {
 		return nil
 	}
 	st.failed.recordFailedWrite()
+	if at := st.progress.applied.Position; st.core.usable() == nil && !st.Recovering() && at == st.progress.committed.mark.Position {
+		st.closed.set(uint64(at))
+	}
 	st.core.mu.Lock()
 	st.core.failure = fmt.Errorf("store of %v: %w", st.progress.identity.Name, ErrClosed)
 	st.core.mu.Unlock()

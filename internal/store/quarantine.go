@@ -124,9 +124,40 @@ func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 		a := Quarantine{From: applied.Position + 1, Since: applied.Time, Cause: fmt.Sprintf("its file could not be synced: %s", u.cause)}
 		if img := cat.images[l.owner]; img != nil && img.active == l {
 			img.setQuarantine(a)
+			img.distrust(cat.snapshotted())
 		} else {
 			cat.quarantineDependents(l, a)
 		}
+	}
+}
+
+// writtenLayers returns the layers in whose files entries may have changed blocks that the image shows. Besides the
+// active one that is a parent with which it may have been merged: before a crash undid the merge, that file was the
+// active one. kept is the result of snapshotted.
+func (img *Image) writtenLayers(kept map[*layer]bool) []*layer {
+	if p := img.active.parent; p != nil && !kept[p] && img.catalogue.restorePoints.layerRefs[p.id] == 0 {
+		return []*layer{img.active, p}
+	}
+	return []*layer{img.active}
+}
+
+// distrust makes the blocks unproven that an interrupted entry may have left without their checksums, because that entry
+// will never be applied again. applying and all stripes are held.
+func (img *Image) distrust(kept map[*layer]bool) {
+	img.core.chain.Lock()
+	defer img.core.chain.Unlock()
+	for _, l := range img.writtenLayers(kept) {
+		l.distrust()
+	}
+}
+
+// distrustImages is distrust for all images. applying is held.
+func (cat *catalogue) distrustImages() {
+	kept := cat.snapshotted()
+	for _, img := range cat.images {
+		img.lockAll()
+		img.distrust(kept)
+		img.unlockAll()
 	}
 }
 

@@ -104,6 +104,7 @@ func TestImagesAreQuarantined(t *testing.T) {
 					if err := replaySteps(r, j.messages[:end], 1+rng.IntN(8)); err != nil {
 						t.Fatal(err)
 					}
+					r.FinishRecovery()
 					j.checkQuarantine(t, r, j.states[end-1])
 				}
 				seen.Add(int64(len(r.QuarantinedImages())))

@@ -183,6 +183,8 @@ func (o *owner) reopened(r *Store) *Store {
 	o.must(r.Close())
 	r = reopen(o.t, r.files.FS, r.dir)
 	o.must(replaySteps(r, o.j.messages[:had+1], 1+o.rng.IntN(4)))
+	r.FinishRecovery()
+	checkNoAlarm(o.t, r)
 	return r
 }
 
@@ -388,7 +390,7 @@ func TestPowerCutsDuringJobsAndRestoresLoseNothing(t *testing.T) {
 		o := ownedHistory(t, rng, 60)
 		r := create1(t, vfs.OS(), newDir(t))
 		o.must(errors.Join(r.Trash().SetRetention(time.Duration(seed%2)*time.Hour), r.Close()))
-		crashAndReplay(t, rng, o.j, r.dir, func(fsys vfs.FS) vfs.FS { return fsys }, 2)
+		crashAndReplay(t, rng, o.j, crashImage{dir: r.dir}, func(fsys vfs.FS) vfs.FS { return fsys }, 2)
 	})
 }
 

@@ -138,6 +138,7 @@ type spanWriter struct {
 func (w *spanWriter) writeImage(p *plan, s *imageWork, locked bool) {
 	w.layer = s.image.active
 	if s.err = w.writeObjects(p, s.objects, locked); s.err != nil {
+		w.layer.interrupted.Store(true)
 		w.reset()
 		w.holes = holes{} // the freed blocks stay unpunched
 	}
@@ -235,12 +236,27 @@ func (w *spanWriter) flush(o *object, index uint64) error {
 		return err
 	}
 	for run := range w.writes.runs {
-		w.pieces = run.appendData(w.pieces[:0])
-		if err := w.layer.write(o, index, uint64(run[0].from), uint64(run[len(run)-1].to), w.pieces); err != nil {
+		if err := w.writeRun(o, index, run); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// writeRun writes adjacent segments, the end first: see writeObjects.
+func (w *spanWriter) writeRun(o *object, index uint64, run segments) error {
+	from, to := uint64(run[0].from), uint64(run[len(run)-1].to)
+	start, end := wholeBlocks(from, to)
+	if err := w.layer.patch(o, index, end, to, run.read); err != nil {
+		return err
+	}
+	if start < end {
+		w.pieces = run.appendData(w.pieces[:0], uint32(start), uint32(end))
+		if err := w.layer.write(o, index, start/BlockSize, w.pieces); err != nil {
+			return err
+		}
+	}
+	return w.layer.patch(o, index, from, start, run.read)
 }
 
 // reset drops the references to message memory.
@@ -271,16 +287,17 @@ func (w *spanWriter) applyNonWrite(o *object, img *Image, s *plannedSpan) error 
 	return w.writePattern(o, &s.change, s.span)
 }
 
-// writePattern writes copies of a pattern, a bounded number of bytes at a time.
+// writePattern writes copies of a pattern, a bounded number of bytes at a time. The pieces end between blocks, so that
+// a block which the pattern covers is replaced whole.
 func (w *spanWriter) writePattern(o *object, c *change, p span) error {
 	for from := p.from; from < p.to; {
-		size := min(p.to-from, max(patternBufferBytes, uint64(len(c.data))))
+		size := min(p.to, blockEnd(from+max(patternBufferBytes, uint64(len(c.data))))) - from
 		if uint64(len(w.expanded)) < size {
 			w.expanded = make([]byte, size)
 		}
 		piece := w.expanded[:size]
 		repeat(piece, c.data, c.phase(p.base+from))
-		if err := w.layer.write(o, p.index, from, from+size, [][]byte{piece}); err != nil {
+		if err := w.writeRun(o, p.index, segments{{from: uint32(from), to: uint32(from + size), data: piece}}); err != nil {
 			return err
 		}
 		from += size
@@ -400,10 +417,10 @@ type scatter struct {
 	blocks []scattered
 }
 
-// scattered is the blocks [from, to) of an object that a write fills.
+// scattered is the object and the block at which a write begins.
 type scattered struct {
-	object   *object
-	from, to uint64
+	object       *object
+	index, first uint64
 }
 
 // writeGroup changes some objects of an image under their stripes. locked is true if the caller holds those. Objects
@@ -444,10 +461,10 @@ func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 	}
 	l, s := w.layer, &w.scatter
 	for run := range w.writes.runs {
-		from, to := uint64(run[0].from), uint64(run[len(run)-1].to)
-		s.pieces = run.appendData(s.pieces)
+		from := uint64(run[0].from)
+		s.pieces = run.appendData(s.pieces, run[0].from, run[len(run)-1].to)
 		s.writes = append(s.writes, vfs.Write{Off: int64(planned.index*l.objectSize + from), Pieces: s.pieces[len(s.pieces)-len(run):]})
-		s.blocks = append(s.blocks, scattered{l.objects.ensure(planned.index), from / BlockSize, to / BlockSize})
+		s.blocks = append(s.blocks, scattered{l.objects.ensure(planned.index), planned.index, from / BlockSize})
 	}
 }
 
@@ -464,8 +481,10 @@ func (w *spanWriter) writeGathered() error {
 	if err := l.file.WriteScattered(s.writes); err != nil {
 		return fmt.Errorf("write to layer %d: %w", l.id, err)
 	}
-	for _, b := range s.blocks {
-		l.allocate(b.object, b.from, b.to)
+	for i, b := range s.blocks {
+		if err := l.finishWrite(b.object, b.index, b.first, s.writes[i].Pieces); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -247,12 +247,23 @@ func (s segments) runs(yield func(segments) bool) {
 	}
 }
 
-// appendData appends the data of each segment.
-func (s segments) appendData(pieces [][]byte) [][]byte {
+// appendData appends the data that adjacent segments have for bytes [from, to) of the object.
+func (s segments) appendData(pieces [][]byte, from, to uint32) [][]byte {
 	for i := range s {
-		pieces = append(pieces, s[i].data)
+		if g := &s[i]; g.from < to && g.to > from {
+			pieces = append(pieces, g.data[max(from, g.from)-g.from:min(to, g.to)-g.from])
+		}
 	}
 	return pieces
+}
+
+// read fills p with the bytes of adjacent segments, from byte at of the object on.
+func (s segments) read(p []byte, at uint64) {
+	for i := s.search(uint32(at)); len(p) > 0; i++ {
+		n := min(uint64(len(p)), uint64(s[i].to)-at)
+		s[i].read(p[:n], uint32(at))
+		p, at = p[n:], at+n
+	}
 }
 
 // remove removes the segments within [from, to) that the entry at position staged.

@@ -3,7 +3,6 @@ package store
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 	"math/bits"
@@ -27,6 +26,7 @@ type Store struct {
 	core *core
 
 	markers       *Markers
+	closed        *closedMarker
 	files         *layerFiles
 	failed        *failedFiles
 	progress      *progress
@@ -54,10 +54,11 @@ type Store struct {
 // newStore creates the empty parts of a store and connects them.
 func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	st := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, markers: newMarkers(fsys, dir), syncLimit: syncsMax}
+	st.closed = &closedMarker{fs: fsys, dir: dir}
 	st.files = &layerFiles{FS: fsys, dir: dir}
 	st.failed = &failedFiles{meta: meta}
 	st.progress = &progress{core: st.core}
-	st.layers = &layerStore{core: st.core, files: st.files, bad: &damageRecord{}, zeroes: make([]byte, BlockSize), byID: make(map[LayerID]*layer)}
+	st.layers = &layerStore{core: st.core, files: st.files, bad: &damageRecord{}, byID: make(map[LayerID]*layer)}
 	st.catalogue = &catalogue{
 		core: st.core, progress: st.progress, layers: st.layers,
 		images: make(map[events.ImageID]*Image), names: make(map[string]*Image), snapshots: make(map[events.SnapshotID]*Snapshot),
@@ -124,6 +125,10 @@ func (st *Store) Strays() []string {
 		return err == nil && !there // an operator has deleted it since the store was opened
 	})
 }
+
+// LostChecksums returns the checksum files that were missing when the store was opened. The blocks of their layers have
+// become unproven.
+func (st *Store) LostChecksums() []string { return slices.Clone(st.files.lost) }
 
 // Markers returns the store's safe and due markers.
 func (st *Store) Markers() *Markers { return st.markers }
@@ -203,6 +208,7 @@ func (st *Store) JournalReplaced() error {
 // written.
 func (st *Store) ContinueAfter(sequence uint64) error {
 	st.core.applying.Lock()
+	st.abandonRecovery()
 	st.core.mu.Lock()
 	st.progress.seq = sequence
 	st.core.mu.Unlock()
@@ -279,17 +285,10 @@ func (st *Store) SetFrontLog(number uint64) error {
 	}
 	err = catchCorruption("name the front log", func() error {
 		return st.meta.db.Update(func(tx *bbolt.Tx) error {
-			d, err := readRecord(tx, bucketMain, keyIdentity)
-			if err != nil {
-				return err
-			}
-			id := d.identity()
 			if number == 0 {
-				err = tx.Bucket([]byte(bucketMain)).Delete([]byte(keyFrontLog))
-			} else {
-				err = put(tx, bucketMain, []byte(keyFrontLog), binary.AppendUvarint([]byte{recordVersion}, number))
+				return tx.Bucket([]byte(bucketMain)).Delete([]byte(keyFrontLog))
 			}
-			return errors.Join(err, putIdentity(tx, id))
+			return put(tx, bucketMain, []byte(keyFrontLog), binary.AppendUvarint([]byte{recordVersion}, number))
 		})
 	})
 	if err != nil {

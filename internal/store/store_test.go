@@ -228,7 +228,9 @@ func applyRandom(t *testing.T, rng *rand.Rand) {
 			if err := replay(r, j.messages[:i+1]); err != nil {
 				t.Fatal(err)
 			}
+			r.FinishRecovery()
 			j.states[i].check(t, r)
+			checkNoAlarm(t, r)
 			staged = i + 1
 		}
 	}

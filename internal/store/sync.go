@@ -228,8 +228,7 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 		allocated, end := blocks.run(at, l.objectSize/BlockSize)
 		if allocated {
 			n := (end - at) * BlockSize
-			l.unsynced = true
-			if err := l.writeFile(base+at*BlockSize, data[:n]); err != nil {
+			if err := l.writeBlocks(index, at, data[:n], nil); err != nil {
 				return err
 			}
 			data = data[n:]
@@ -240,7 +239,7 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 		return nil
 	}
 	o := l.objects.ensure(index)
-	l.replace(o, blocks, hidden)
+	l.replace(o, index, blocks, hidden)
 	o.version = c.Version
 	l.touch(o, index)
 	return nil

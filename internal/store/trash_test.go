@@ -75,6 +75,7 @@ func TestTrashKeepsContent(t *testing.T) {
 					if err := replay(r, j.messages); err != nil {
 						t.Fatal(err)
 					}
+					r.FinishRecovery()
 				}
 			}
 			j.now.check(t, r)

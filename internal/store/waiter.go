@@ -276,8 +276,14 @@ func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, protects
 		return err
 	}
 	for i, target := range targets {
-		target.unsynced = true
-		err := target.writeFile(index*l.objectSize+blocks[i]*BlockSize, repair.Data[i*BlockSize:][:BlockSize])
+		number, data := l.blockNumber(index, blocks[i]), repair.Data[i*BlockSize:][:BlockSize]
+		err := target.writeFile(number*BlockSize, data)
+		if err == nil {
+			err = target.file.Sync()
+		}
+		if err == nil {
+			err = target.prove(target.objects.get(index), index, blocks[i], ChecksumOf(number, data))
+		}
 		if err != nil && isPermanent(err) {
 			return err // the block is no worse than before
 		}

@@ -122,8 +122,12 @@ type Applier struct {
 	pacer        pacer
 	// replayed is closed when Replay has ended. replayTo is the last sequence that may have been applied before the store
 	// was opened.
-	replayed  chan struct{}
-	replayTo  uint64
+	replayed chan struct{}
+	replayTo uint64
+	// recovers is set while the store recovers, once replayTo is known to cover all that its files may hold. knownSafe is
+	// the sequence of the store's safe marker at the start.
+	recovers  bool
+	knownSafe uint64
 	delayed   delayState
 	restores  restores    // tracked only with Config.Batched
 	published events.Mark // the last committed mark that OnCommit accepted
@@ -184,6 +188,7 @@ func New(cfg Config) *Applier {
 	if due, ok := cfg.Store.Markers().RecordedDue(); ok && cfg.Delay != nil {
 		a.delayed = delayState{on: true, next: seq + 1, due: due}
 	}
+	_, a.knownSafe = cfg.Store.Markers().RecordedSafe()
 	a.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow, history: cfg.History}
 	a.account = cmp.Or(cfg.Account, cfg.Log.Account())
 	return a
@@ -374,16 +379,19 @@ func (a *Applier) drain(ctx context.Context, seq uint64) error {
 	if err := a.Sync(ctx); err != nil {
 		return err
 	}
-	return a.wait(ctx, func() bool {
-		switch {
-		case a.delayed.on && a.delayed.next <= seq:
-			return false
-		case len(a.queue) == 0 || a.queue[0].seq > seq:
-			return true
-		}
-		next, err := nextStep(a.queue)
-		return err == nil && next.decided == 0
-	})
+	return a.wait(ctx, func() bool { return a.drained(seq) })
+}
+
+// drained is the condition of drain. mu is held.
+func (a *Applier) drained(seq uint64) bool {
+	switch {
+	case a.delayed.on && a.delayed.next <= seq:
+		return false
+	case len(a.queue) == 0 || a.queue[0].seq > seq:
+		return true
+	}
+	next, err := nextStep(a.queue)
+	return err == nil && next.decided == 0
 }
 
 // AwaitApplied returns when everything up to a position is applied, even if that is not logged yet. It requests a sync

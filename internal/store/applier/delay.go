@@ -117,14 +117,17 @@ func (a *Applier) makeAllDue() uint64 {
 	return a.lastSeq
 }
 
-// finishReplay records that the log was read to its end, and how far it may have been applied before this opening.
-func (a *Applier) finishReplay() {
+// finishReplay records that the log was read, and how far it may have been applied before this opening. whole is false
+// if it was not read to its end, or has lost messages: the store then goes on recovering.
+func (a *Applier) finishReplay(whole bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.replayTo = a.lastSeq
 	if a.delayed.on {
 		a.replayTo = min(a.lastSeq, a.delayed.due)
 	}
+	a.recovers = (whole || a.recovers) && a.cfg.Store.Recovering()
+	a.checkRecovered()
 	select {
 	case <-a.replayed:
 	default:
@@ -226,6 +229,7 @@ func (d *dueReader) queue() error {
 	a.mu.Lock()
 	a.enqueue(d.items...)
 	a.delayed.next = last + 1
+	a.checkRecovered()
 	wait.Wake(a.applyReady)
 	a.broadcast()
 	a.mu.Unlock()

@@ -174,6 +174,7 @@ func (a *Applier) finishApplied(items []item) {
 	a.marks.Applied = items[n-1].message.Ends()
 	clear(a.queue[:n])
 	a.queue = a.queue[n:]
+	a.checkRecovered()
 	a.updateAccount()
 	wait.Wake(a.checkpointDue)
 	if a.pacer.next(a.marks, a.cfg.CheckpointBytes) != noTask {

@@ -31,7 +31,7 @@ func (a *Applier) Replay(ctx context.Context) error {
 	if err := a.replayUpTo(ctx, state.Last, func(events.Position) error { return nil }); err != nil {
 		return err
 	}
-	a.finishReplay()
+	a.finishReplay(true)
 	return nil
 }
 
@@ -43,8 +43,18 @@ func (a *Applier) Salvage(ctx context.Context, next func(end events.Position) er
 	if err != nil {
 		return err
 	}
-	defer a.finishReplay()
-	return a.replayUpTo(ctx, state.Last, next)
+	err = a.replayUpTo(ctx, state.Last, next)
+	a.finishReplay(err == nil && state.Last >= a.knownSafe)
+	return err
+}
+
+// checkRecovered ends the store's recovery once everything that it may have applied before is applied again. mu is
+// held, so that happens before [Applier.AwaitReplayed] returns.
+func (a *Applier) checkRecovered() {
+	if a.recovers && a.drained(a.replayTo) {
+		a.recovers = false
+		a.cfg.Store.FinishRecovery()
+	}
 }
 
 // replayUpTo queues the log's messages after the last checkpoint, up to the sequence last or an error of next.

@@ -1,0 +1,377 @@
+package store
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/internal/base/record"
+	"tidemark/internal/base/vfs"
+)
+
+// Checksum is the CRC-32C of a block, combined with the block's number in its image, so that a misplaced block fails.
+// It is the same in every layer and every copy.
+type Checksum uint32
+
+// Values that no block has as its checksum.
+const (
+	noChecksum  Checksum = 0 // what a hole in the file reads as
+	badChecksum          = ^noChecksum
+)
+
+// zeroesCRC is the CRC-32C of a block of zeroes.
+const zeroesCRC = 0x98f94189
+
+// ChecksumOf returns the checksum of a whole block. number counts blocks from the start of the image.
+func ChecksumOf(number uint64, data []byte) Checksum {
+	return placeCRC(number, record.Checksum(0, data))
+}
+
+// placeCRC turns the CRC-32C of a block into its checksum.
+func placeCRC(number uint64, crc uint32) Checksum {
+	sum := Checksum(crc ^ uint32(number) ^ uint32(number>>32))
+	if sum == noChecksum || sum == badChecksum {
+		return 1
+	}
+	return sum
+}
+
+// BlockState is what its checksum says about a block.
+type BlockState uint8
+
+// The states. See the package comment.
+const (
+	BlockGood BlockState = iota
+	BlockUnproven
+	BlockBad  // or unreadable
+	BlockHole // no file stores it
+)
+
+// stateOf returns the state of a block whose bytes have the checksum actual. unproven is its bit in the metadata.
+func stateOf(stored, actual Checksum, unproven bool) BlockState {
+	switch {
+	case stored == actual:
+		return BlockGood
+	case unproven && stored != badChecksum:
+		return BlockUnproven
+	}
+	return BlockBad
+}
+
+const (
+	checksumSize     = 4 // bytes, little endian
+	checksumsPerPage = BlockSize / checksumSize
+
+	// cachedPages is how many pages of checksums a process caches: 16 MiB, for 16 GiB of data.
+	cachedPages = 4096
+	// pendingBytesMax bounds the memory of a process's pending checksums. Beyond it they are written at once.
+	pendingBytesMax = 16 << 20
+	// The memory of a pending checksum and of a page that has some, with the spare capacity of slices and maps.
+	pendingChecksumBytes = 16
+	pendingPageBytes     = 64
+	// writebackPages is how many pages of checksums a sync puts into the disk's queue at a time.
+	writebackPages = 512
+)
+
+// memory is shared by all stores, so that it is bounded however many a process has open.
+var memory struct { //nolint:gochecknoglobals // the bound is that of the process
+	files   atomic.Uint64 // how many checksum files were opened
+	pending atomic.Int64  // bytes
+	cache   [cachedPages]cacheSlot
+	blocks  sync.Pool // of *[BlockSize]byte
+}
+
+// borrowBlock returns a buffer with any content, for returnBlock.
+func borrowBlock() *[BlockSize]byte {
+	if b, ok := memory.blocks.Get().(*[BlockSize]byte); ok {
+		return b
+	}
+	return new([BlockSize]byte)
+}
+
+func returnBlock(b *[BlockSize]byte) { memory.blocks.Put(b) }
+
+// cacheSlot holds a copy of one page of a checksum file, including its pending checksums. It is never the only copy, so
+// any file may take the slot at any time.
+type cacheSlot struct {
+	mu         sync.Mutex // taken before that of a file
+	file, page uint64     // file is zero while the slot is empty
+	content    *[BlockSize]byte
+}
+
+// checksumFile holds the checksums of a layer's blocks, by block number. It is sparse, and has no header. Its methods
+// may be called concurrently for different blocks.
+//
+// A system call for each scattered write would cost as much as the write itself. So new checksums are pending in
+// memory, and all those of a page are written together, at the latest by sync.
+type checksumFile struct {
+	file *vfs.Large
+	id   uint64 // in the cache
+
+	mu      sync.RWMutex                 // held for writing while the file is changed
+	pending map[uint64][]pendingChecksum // by page, oldest first
+}
+
+type pendingChecksum struct {
+	at  uint32 // offset in the page
+	sum Checksum
+}
+
+func newChecksumFile(file *vfs.Large) *checksumFile {
+	return &checksumFile{file: file, id: memory.files.Add(1)}
+}
+
+// slot returns a page's place in the cache. Consecutive pages get consecutive slots, and files start far apart.
+func (f *checksumFile) slot(page uint64) *cacheSlot {
+	const goldenSection = cachedPages*618/1000 | 1
+	return &memory.cache[(f.id*goldenSection+page)%cachedPages]
+}
+
+// origin is where checksums are read.
+type origin bool
+
+const (
+	fromCache origin = false
+	fromFile  origin = true
+)
+
+// get fills sums with the checksums of the blocks from number on.
+func (f *checksumFile) get(number uint64, sums []Checksum, from origin) error {
+	for len(sums) > 0 {
+		page, first := number/checksumsPerPage, number%checksumsPerPage
+		n := min(uint64(len(sums)), checksumsPerPage-first)
+		if err := f.getInPage(page, first, sums[:n], from); err != nil {
+			return err
+		}
+		number, sums = number+n, sums[n:]
+	}
+	return nil
+}
+
+func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origin) error {
+	s := f.slot(page)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if from == fromFile || s.file != f.id || s.page != page {
+		if s.content == nil {
+			s.content = new([BlockSize]byte)
+		}
+		s.file = 0
+		f.mu.RLock()
+		err := f.readPage(page, s.content)
+		f.mu.RUnlock()
+		if err != nil {
+			return err
+		}
+		s.file, s.page = f.id, page
+	}
+	for i := range sums {
+		sums[i] = Checksum(binary.LittleEndian.Uint32(s.content[(first+uint64(i))*checksumSize:]))
+	}
+	return nil
+}
+
+// readPage reads a page with its pending checksums. mu is held.
+func (f *checksumFile) readPage(page uint64, content *[BlockSize]byte) error {
+	n, err := f.file.ReadAt(content[:], int64(page*BlockSize))
+	if n < BlockSize && !errors.Is(err, io.EOF) {
+		return err
+	}
+	clear(content[n:])
+	overlay(content, f.pending[page])
+	return nil
+}
+
+func overlay(content *[BlockSize]byte, sums []pendingChecksum) {
+	for _, p := range sums {
+		binary.LittleEndian.PutUint32(content[p.at:], uint32(p.sum))
+	}
+}
+
+// timing is when checksums are written to the file.
+type timing bool
+
+const (
+	writeLater timing = false
+	writeNow   timing = true
+)
+
+// set changes the checksums of the blocks from number on. After an error each of them may be old or new.
+func (f *checksumFile) set(number uint64, sums []Checksum, when timing) error {
+	for len(sums) > 0 {
+		page, first := number/checksumsPerPage, number%checksumsPerPage
+		n := min(uint64(len(sums)), checksumsPerPage-first)
+		if err := f.setInPage(page, first, sums[:n], when); err != nil {
+			return err
+		}
+		f.updateCache(page, first, sums[:n])
+		number, sums = number+n, sums[n:]
+	}
+	return nil
+}
+
+func (f *checksumFile) setInPage(page, first uint64, sums []Checksum, when timing) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	before := f.pending[page]
+	all := slices.Grow(before, len(sums))
+	for i, sum := range sums {
+		all = append(all, pendingChecksum{uint32(first+uint64(i)) * checksumSize, sum})
+	}
+	f.setPending(page, all)
+	if when == writeLater && len(all) < checksumsPerPage && memory.pending.Load() <= pendingBytesMax {
+		return nil
+	}
+	err := f.writePending(page)
+	if err != nil { // the caller may survive this error, but a checkpoint that met it again would fail the store
+		f.setPending(page, before)
+	}
+	return err
+}
+
+func (f *checksumFile) updateCache(page, first uint64, sums []Checksum) {
+	s := f.slot(page)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.file == f.id && s.page == page {
+		for i, sum := range sums {
+			binary.LittleEndian.PutUint32(s.content[(first+uint64(i))*checksumSize:], uint32(sum))
+		}
+	}
+}
+
+// setPending replaces a page's pending checksums, and accounts for their memory. mu is held.
+func (f *checksumFile) setPending(page uint64, sums []pendingChecksum) {
+	memory.pending.Add(pendingBytes(sums) - pendingBytes(f.pending[page]))
+	switch {
+	case len(sums) == 0:
+		delete(f.pending, page)
+	case f.pending == nil:
+		f.pending = map[uint64][]pendingChecksum{page: sums}
+	default:
+		f.pending[page] = sums
+	}
+}
+
+func pendingBytes(sums []pendingChecksum) int64 {
+	if len(sums) == 0 {
+		return 0
+	}
+	return pendingPageBytes + int64(len(sums))*pendingChecksumBytes
+}
+
+// writePending writes a page's pending checksums. mu is held.
+//
+// One run of them is written exactly, so that two stores which share the file never undo each other's changes. Several
+// runs, which only entries leave, are merged into the page. If that cannot be read, they are written one by one, and
+// if that fails too, the others are lost already, and only a whole page can replace the damaged one.
+func (f *checksumFile) writePending(page uint64) error {
+	sums, content := f.pending[page], borrowBlock()
+	defer returnBlock(content)
+	write := func(from, to uint32) error {
+		_, err := f.file.WriteAt(content[from:to], int64(page*BlockSize)+int64(from))
+		return err
+	}
+	var err error
+	if runLength(sums) < len(sums) && f.readPage(page, content) == nil {
+		err = write(0, BlockSize)
+	} else {
+		overlay(content, sums)
+		for rest := sums; len(rest) > 0 && err == nil; rest = rest[runLength(rest):] {
+			err = write(rest[0].at, rest[0].at+uint32(runLength(rest))*checksumSize)
+		}
+		if isUnreadable(err) && isUnreadable(f.readPage(page, content)) {
+			clear(content[:])
+			overlay(content, sums)
+			err = write(0, BlockSize)
+		}
+	}
+	if err == nil {
+		f.setPending(page, nil)
+	}
+	return err
+}
+
+// runLength returns how many of the leading checksums belong to consecutive blocks.
+func runLength(sums []pendingChecksum) int {
+	for i := 1; i < len(sums); i++ {
+		if sums[i].at != sums[i-1].at+checksumSize {
+			return i
+		}
+	}
+	return len(sums)
+}
+
+// sync makes all checksums durable that were set before the call. Like data, many are written back in bounded pieces.
+func (f *checksumFile) sync() error {
+	f.mu.RLock()
+	pages := slices.Collect(maps.Keys(f.pending))
+	f.mu.RUnlock()
+	slices.Sort(pages)
+	for piece := range slices.Chunk(pages, writebackPages) {
+		for _, page := range piece {
+			if err := f.flush(page); err != nil {
+				return err
+			}
+		}
+		if len(piece) == writebackPages {
+			off, length := int64(piece[0]*BlockSize), int64(piece[len(piece)-1]+1-piece[0])*BlockSize
+			f.file.StartWriteback(off, length)
+			if err := f.file.AwaitWriteback(off, length); err != nil {
+				return err
+			}
+		}
+	}
+	return f.file.Sync()
+}
+
+// flush is writePending for a caller that does not hold mu.
+func (f *checksumFile) flush(page uint64) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	err := f.writePending(page)
+	if len(f.pending) == 0 {
+		f.pending = nil // a map never shrinks
+	}
+	return err
+}
+
+// punch frees the pages that hold only checksums of blocks [from, to). Stale checksums may stay, here and in the cache:
+// that of an unallocated block is never used.
+func (f *checksumFile) punch(from, to uint64) error {
+	first, end := (from+checksumsPerPage-1)/checksumsPerPage, to/checksumsPerPage
+	if first >= end {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.dropPending(first, end)
+	return f.file.PunchHole(int64(first*BlockSize), int64((end-first)*BlockSize))
+}
+
+// dropPending forgets the pending checksums of pages [first, end). mu is held.
+func (f *checksumFile) dropPending(first, end uint64) {
+	if end-first <= uint64(len(f.pending)) {
+		for page := first; page < end; page++ {
+			f.setPending(page, nil)
+		}
+		return
+	}
+	for page := range f.pending {
+		if first <= page && page < end {
+			f.setPending(page, nil)
+		}
+	}
+}
+
+// close closes the file without writing the pending checksums, which no checkpoint needs.
+func (f *checksumFile) close() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.dropPending(0, 1<<64-1)
+	return f.file.Close()
+}

@@ -1,0 +1,265 @@
+package store
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"syscall"
+)
+
+// errChecksum is why a readable block is bad.
+var errChecksum = errors.New("the checksum does not match")
+
+// BadBlockError reports that a read met bad or unreadable blocks. It has no fault code, because the rest of the copy is
+// sound. A repeated read may find further blocks.
+type BadBlockError struct {
+	Layer  LayerID  // whose file stores the blocks
+	Index  uint64   // of the object
+	Blocks []uint64 // their numbers in the object, ascending
+	Cause  error
+}
+
+// Error implements error.
+func (e *BadBlockError) Error() string {
+	more := ""
+	if len(e.Blocks) > 1 {
+		more = fmt.Sprintf(" and %d more", len(e.Blocks)-1)
+	}
+	return fmt.Sprintf("read %s: block %d%s: %v", layerObjectName(e.Layer, e.Index), e.Blocks[0], more, e.Cause)
+}
+
+// Unwrap returns the cause.
+func (e *BadBlockError) Unwrap() error { return e.Cause }
+
+// Is matches [syscall.EIO].
+func (*BadBlockError) Is(target error) bool { return target == syscall.EIO }
+
+// BlockCheck is the result of checking a block.
+type BlockCheck struct {
+	State      BlockState
+	Unreadable bool     // it is bad because its data or its checksum cannot be read
+	Sum        Checksum // as it is stored
+}
+
+// checkedBlocks is how many blocks are read and checked at a time: few enough to stay in the processor's cache.
+const checkedBlocks = 64
+
+// read fills p with an object's content, starting at offset from in the object. It reads through to the ancestors. For
+// bad blocks it returns a [*BadBlockError], and records the damage.
+func (l *layer) read(index, from uint64, p []byte) error {
+	for {
+		o := l.objects.get(index)
+		switch {
+		case o != nil && o.blocks != nil && o.blocks == l.objects.full:
+			return l.readFile(index*l.objectSize+from, p)
+		case o != nil && (o.blocks != nil || o.hidden != nil):
+			return l.readMixed(o, index, from, p)
+		}
+		shown := l.overlapBlocks(index) * BlockSize
+		if shown < from+uint64(len(p)) {
+			rest := max(shown, from) - from
+			clear(p[rest:])
+			p = p[:rest]
+		}
+		if len(p) == 0 {
+			return nil
+		}
+		l = l.parent
+	}
+}
+
+// readMixed reads from an object in which only some blocks are allocated or hidden.
+func (l *layer) readMixed(o *object, index, from uint64, p []byte) error {
+	to := from + uint64(len(p))
+	shown := l.overlapBlocks(index)
+	for at := from; at < to; {
+		block, limit := at/BlockSize, (to+BlockSize-1)/BlockSize
+		allocated, end := o.blocks.run(block, limit)
+		below := false
+		if !allocated && block < shown {
+			var hidden bool
+			hidden, end = o.hidden.run(block, min(end, shown))
+			below = !hidden
+		}
+		next := min(to, end*BlockSize)
+		piece := p[at-from : next-from]
+		var err error
+		switch {
+		case allocated:
+			err = l.readFile(index*l.objectSize+at, piece)
+		case below:
+			err = l.parent.read(index, at, piece)
+		default:
+			clear(piece)
+		}
+		if err != nil {
+			return err
+		}
+		at = next
+	}
+	return nil
+}
+
+// readFile is read for a range of the layer's file that lies in allocated blocks of one object.
+func (l *layer) readFile(off uint64, p []byte) error {
+	index, from := off/l.objectSize, off%l.objectSize
+	for len(p) > 0 {
+		var err error
+		n := min(uint64(len(p))/BlockSize, checkedBlocks) * BlockSize
+		if within := from % BlockSize; within != 0 || n == 0 {
+			block := borrowBlock()
+			if err = l.readBlocks(index, from/BlockSize, block[:]); err == nil {
+				n = uint64(copy(p, block[within:]))
+			}
+			returnBlock(block)
+		} else {
+			err = l.readBlocks(index, from/BlockSize, p[:n])
+		}
+		if err != nil {
+			return err
+		}
+		from, p = from+n, p[n:]
+	}
+	return nil
+}
+
+// readBlocks is readFile for at most checkedBlocks whole blocks.
+func (l *layer) readBlocks(index, first uint64, p []byte) error {
+	var buffer [checkedBlocks]BlockCheck
+	checks := buffer[:len(p)/BlockSize]
+	cause, err := l.check(index, first, p, checks)
+	if cause == nil {
+		return err
+	}
+	clear(p)
+	bad := &BadBlockError{Layer: l.id, Index: index, Cause: cause}
+	var found *bitmap
+	for i, c := range checks {
+		if block := first + uint64(i); c.State == BlockBad {
+			bad.Blocks = append(bad.Blocks, block)
+			if !l.mayBeTorn(index, block, c) {
+				found, _ = l.objects.with(found, block, block+1)
+			}
+		}
+	}
+	if found != nil {
+		l.bad.found(l, index, found, 0, cause)
+	}
+	return bad
+}
+
+// mayBeTorn reports whether a block may be bad only because a write to it was interrupted, and will be repeated.
+func (l *layer) mayBeTorn(index, block uint64, c BlockCheck) bool {
+	return l.interrupted.Load() && !c.Unreadable && c.Sum != badChecksum && !l.bad.known(l, index).has(block)
+}
+
+// check is inspect for at most checkedBlocks, with cached checksums. cause is why blocks are bad, or nil if none is.
+//
+// A second reading decides that a block is bad. The disk may succeed then, and another store that shares the files may
+// have changed a checksum since it was cached.
+func (l *layer) check(index, first uint64, p []byte, checks []BlockCheck) (cause, err error) {
+	isBad := func(c BlockCheck) bool { return c.State == BlockBad }
+	cause = l.tryRead(index, first, p, checks, fromCache)
+	switch {
+	case cause == nil && !slices.ContainsFunc(checks, isBad):
+		return nil, nil
+	case cause != nil && !isUnreadable(cause):
+		return nil, cause
+	}
+	if err := l.inspect(index, first, p, checks); err != nil || !slices.ContainsFunc(checks, isBad) {
+		return nil, err
+	}
+	return cmp.Or(cause, errChecksum), nil
+}
+
+// tryRead reads and checks at most checkedBlocks allocated blocks. It fails if any data or checksum cannot be read.
+func (l *layer) tryRead(index, first uint64, p []byte, checks []BlockCheck, from origin) error {
+	number := l.blockNumber(index, first)
+	var sums [checkedBlocks]Checksum
+	if err := l.readData(number*BlockSize, p); err != nil {
+		return err
+	}
+	if err := l.sums.get(number, sums[:len(checks)], from); err != nil {
+		return fmt.Errorf("read checksums of layer %d: %w", l.id, err)
+	}
+	unproven := l.objects.get(index).unproven
+	for i := range uint64(len(checks)) {
+		actual := ChecksumOf(number+i, p[i*BlockSize:][:BlockSize])
+		checks[i] = BlockCheck{State: stateOf(sums[i], actual, unproven.has(first+i)), Sum: sums[i]}
+	}
+	return nil
+}
+
+// readData reads from the layer's file, and checks nothing.
+func (l *layer) readData(off uint64, p []byte) error {
+	n, err := l.file.ReadAt(p, int64(off))
+	switch {
+	case n == len(p):
+		return nil
+	case errors.Is(err, io.EOF):
+		return fmt.Errorf("layer %d ends at byte %d, inside of allocated blocks: %w", l.id, off+uint64(n), syscall.ENODATA)
+	}
+	return fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, l.id, err)
+}
+
+// inspect fills p with allocated blocks of an object, from block first on, and checks with what their checksums in the
+// file say about each. Bad blocks are no error, and are not recorded. Data that cannot be read are zeroes.
+func (l *layer) inspect(index, first uint64, p []byte, checks []BlockCheck) error {
+	for piece := range slices.Chunk(checks, checkedBlocks) {
+		data := p[:len(piece)*BlockSize]
+		err := l.tryRead(index, first, data, piece, fromFile)
+		if isUnreadable(err) {
+			err = l.inspectEach(index, first, data, piece)
+		}
+		if err != nil {
+			return err
+		}
+		first, p = first+uint64(len(piece)), p[len(data):]
+	}
+	return nil
+}
+
+// inspectEach is inspect block by block, so that one unreadable block does not spoil its neighbours.
+func (l *layer) inspectEach(index, first uint64, p []byte, checks []BlockCheck) error {
+	for i := range uint64(len(checks)) {
+		data := p[i*BlockSize:][:BlockSize]
+		clear(data)
+		err := l.tryRead(index, first+i, data, checks[i:i+1], fromFile)
+		if isUnreadable(err) {
+			var sum [1]Checksum
+			_ = l.readChecksums(index, first+i, sum[:]) // noChecksum if that is the unreadable part
+			checks[i] = BlockCheck{State: BlockBad, Unreadable: true, Sum: sum[0]}
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// inspectShown is inspect for any blocks that the layer shows, its own or its ancestors'.
+func (l *layer) inspectShown(index, first uint64, p []byte, checks []BlockCheck) error {
+	for limit := first + uint64(len(checks)); first < limit; {
+		holder, end := l.holder(index, first, limit)
+		n := end - first
+		if holder == nil {
+			clear(p[:n*BlockSize])
+			for i := range n {
+				checks[i] = BlockCheck{State: BlockHole, Sum: placeCRC(l.blockNumber(index, first+i), zeroesCRC)}
+			}
+		} else if err := holder.inspect(index, first, p[:n*BlockSize], checks[:n]); err != nil {
+			return err
+		}
+		first, p, checks = end, p[n*BlockSize:], checks[n:]
+	}
+	return nil
+}
+
+// readChecksums fills sums with the stored checksums of an object's blocks, from block first on. It needs no lock.
+func (l *layer) readChecksums(index, first uint64, sums []Checksum) error {
+	if err := l.sums.get(l.blockNumber(index, first), sums, fromFile); err != nil {
+		return fmt.Errorf("read checksums of object %d: %w", index, err)
+	}
+	return nil
+}
