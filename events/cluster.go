@@ -42,6 +42,11 @@ type CopyReported struct {
 	// Epoch is the epoch of the host's assignment, taken from its fencing token. A report from before the node got its
 	// seat describes files that may be gone.
 	Epoch uint64 `json:"epoch,omitempty"`
+	// Damaged is set while the copy has blocks that could not be repaired.
+	Damaged bool `json:"damaged,omitempty"`
+	// Failing is why the disk of a copy that is otherwise healthy keeps failing. Policy counts the copy as faulty if the
+	// directory can do without it. Release 0.2.0 ignores both fields.
+	Failing string `json:"failing,omitempty"`
 }
 
 // TakeOver names the previous owner in the mapping of a new one. That node keeps a seat, as a master standby in the

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -237,7 +238,7 @@ func (c *controller) emitStalled(st *state.State, id events.DirectoryID, stalled
 
 // emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
 func (c *controller) emitCondition(st *state.State, f *events.CopyReported) {
-	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
+	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty || f.Failing != ""
 	if f.Condition == events.CopyAbsent || c.faulty[seat] == faulty {
 		return
 	}
@@ -248,7 +249,7 @@ func (c *controller) emitCondition(st *state.State, f *events.CopyReported) {
 	}
 	if d := st.Directories[f.Directory]; d != nil {
 		c.outbox.EmitOnce(events.LifecycleNoted{
-			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: f.Error, At: f.At,
+			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: cmp.Or(f.Error, f.Failing), At: f.At,
 		})
 	}
 }

@@ -72,6 +72,8 @@ type Report struct {
 	Error     string
 	At        events.Instant
 	Epoch     uint64
+	Damaged   bool
+	Failing   string
 }
 
 // evolveCluster applies a fact about copies or their nodes.
@@ -90,7 +92,7 @@ func (s *State) evolveCluster(fact events.Fact) {
 	case *events.DirectoryRescued:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Rescue = Rescue{f.Above, f.Reset} })
 	case *events.CopyReported:
-		setNested(s.Reports, f.Directory, f.Node, Report{f.Condition, f.Error, f.At, f.Epoch})
+		setNested(s.Reports, f.Directory, f.Node, Report{f.Condition, f.Error, f.At, f.Epoch, f.Damaged, f.Failing})
 	case *events.PositionCommitted:
 		setNested(s.Commits, f.Directory, f.Client, f.Mark.Position)
 	case *events.NodeRetired:

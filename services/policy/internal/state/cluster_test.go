@@ -42,6 +42,56 @@ func TestTheHighestVoterTakesOver(t *testing.T) {
 	s.demand("x:master:sound y:master:sound *z:master:sound ")
 }
 
+// report records that a node's copy is healthy, but has damaged blocks or a failing disk.
+func (s *calm) report(node string, damaged bool, failing string) {
+	s.fold(&events.CopyReported{Directory: "d", Node: node, Condition: events.CopySound, At: s.now, Damaged: damaged, Failing: failing})
+	s.settle()
+}
+
+func TestADamagedMasterTakesOverLast(t *testing.T) {
+	for damaged, want := range map[string]string{
+		"y": "x:master:gone y:master:sound *z:master:sound ",
+		"z": "x:master:gone *y:master:sound z:master:sound ",
+	} {
+		s := threeMasters(t)
+		s.report("x", true, "")
+		s.report(damaged, true, "")
+		s.demand("*x:master:sound y:master:sound z:master:sound ")
+		s.kill("x")
+		s.settle()
+		s.demand(want)
+	}
+}
+
+func TestFailingDisksNeverCostTheQuorum(t *testing.T) {
+	s := threeMasters(t)
+	s.report("y", false, "it fails")
+	s.demand("*x:master:sound y:master:faulty z:master:sound ")
+	s.report("z", false, "it fails")
+	s.demand("*x:master:sound y:master:faulty z:master:sound ")
+	s.report("x", false, "it fails") // no other disk is better
+	s.demand("*x:master:sound y:master:sound z:master:sound ")
+	s.report("x", false, "")
+	s.kill("z")
+	s.settle()
+	s.demand("*x:master:sound y:master:sound z:master:gone ")
+}
+
+func TestAnOwnerLeavesAFailingDisk(t *testing.T) {
+	s := threeMasters(t)
+	s.report("y", false, "it fails")
+	s.report("x", false, "it fails")
+	if owner := s.state.Directories["d"].Mapping.Owner.Node; owner != "z" {
+		t.Errorf("of three masters, %s is the owner", owner)
+	}
+	s = newCalm(t, 1, Cluster{Masters: 2}, "x", "y")
+	s.report("x", false, "it fails")
+	s.demand("x:master:sound *y:master:sound ")
+	s = newCalm(t, 1, Cluster{Masters: 1, Slaves: 1}, "x", "y")
+	s.report("x", false, "it fails")
+	s.demand("*x:master:sound y:slave:sound ")
+}
+
 func TestBelowQuorum(t *testing.T) {
 	s := threeMasters(t)
 	s.kill("x")

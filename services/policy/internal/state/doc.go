@@ -154,7 +154,8 @@
 //
 // The nodes with a seat are the directory's members. A member is gone, or pending until it has acquired its seat, or in
 // the condition that its current incarnation reported: absent, healthy ("sound" in the API) or faulty. Repeatedly
-// failing acquires also make it faulty. A member is leaving if its node is retired or is configured for a soft copy, if
+// failing acquires also make it faulty, and so does a failing disk if the others have a quorum without it.
+// A member is leaving if its node is retired or is configured for a soft copy, if
 // another copy was mapped to replace it, or if it has been gone or faulty for 10 minutes. It keeps its seat until
 // enough others are healthy, which is for ever if there is no spare node. Only a node that is retired and gone loses
 // its seat at once. A former member deletes its files on request, and is then no longer a client of the journal. If it

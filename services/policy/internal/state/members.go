@@ -30,6 +30,8 @@ type member struct {
 	position events.Position // its commit position
 	// leaving is set if the copy will be dropped once there are enough others.
 	leaving bool
+	// damaged and failing are set if its host reports it as healthy, but with damaged blocks, or on a failing disk.
+	damaged, failing bool
 }
 
 func (m *member) isOwner() bool   { return !m.seat.Copy }
@@ -37,6 +39,8 @@ func (m *member) isMaster() bool  { return m.role == events.Master }
 func (m *member) isHealthy() bool { return m.state == api.MemberHealthy }
 func (m *member) stays() bool     { return !m.leaving }
 func (m *member) isVoter() bool   { return m.isMaster() && m.isHealthy() }
+
+func (m *member) hasGoodDisk() bool { return !m.failing }
 
 // isBroken reports whether the copy is gone or faulty.
 func (m *member) isBroken() bool { return m.state == api.MemberGone || m.state == api.MemberFaulty }
@@ -67,12 +71,36 @@ func newClusterView(v *view) *clusterView {
 		}
 	}
 	slices.SortFunc(c.members, func(a, b *member) int { return strings.Compare(a.node, b.node) })
+	c.spareFailing()
 	if len(c.regular()) > c.copiesWanted() { // otherwise a copy that was to be replaced is still needed
 		for _, m := range c.members {
 			m.leaving = m.leaving || v.d.Mapping.isBeingReplaced(m.node)
 		}
 	}
 	return c
+}
+
+// spareFailing makes the members on failing disks faulty, the owner first, as far as the directory can do without them:
+// the others must have a quorum, and one of them a good disk.
+func (c *clusterView) spareFailing() {
+	failing := filter(c.members, func(m *member) bool { return m.failing })
+	if len(failing) == 0 || !c.hasGoodVoter() {
+		return
+	}
+	slices.SortStableFunc(failing, func(a, b *member) int { return trueFirst(a.isOwner(), b.isOwner()) })
+	needed := min(c.v.d.Cluster.OrSingle().Masters, len(filter(c.members, (*member).isMaster)))/2 + 1
+	for _, m := range failing {
+		if !m.isMaster() || len(filter(c.members, (*member).isVoter)) > needed {
+			r := c.v.s.Reports[c.v.d.ID][m.node]
+			m.state, m.err = api.MemberFaulty, r.Failing
+			m.leaving = m.leaving || c.dueOrWakeAt(r.At+events.Instant(replaceDelay))
+		}
+	}
+}
+
+// hasGoodVoter reports whether some voter's disk is not failing.
+func (c *clusterView) hasGoodVoter() bool {
+	return len(filter(c.members, (*member).isVoter, (*member).hasGoodDisk)) > 0
 }
 
 // fitToNodes reduces the wanted copies to the nodes that remain after a forced retirement.
@@ -97,6 +125,9 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	}
 	var since events.Instant
 	m.state, m.err, since = c.stateOf(seat)
+	if r := s.Reports[id][seat.Node]; m.isHealthy() && since != 0 { // the report is current
+		m.damaged, m.failing = r.Damaged, r.Failing != ""
+	}
 	// A failure that begins in the future, because a clock was set back, does not count as lost.
 	lost := m.isBroken() && since != 0 && c.dueOrWakeAt(since+events.Instant(replaceDelay))
 	displaced := c.want.softRole(m.node) != "" && !c.isSoft(m)

@@ -31,7 +31,8 @@ func (c *clusterView) candidates(role events.Role) []*member {
 	return filter(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.v.s.serviceAlive(m.node, events.ServiceOf(role)) })
 }
 
-// takeOverOrder sorts candidates by least to replay, then by least load. Leaving members sort last.
+// takeOverOrder sorts candidates by least to replay, then by least damage, then by least load. Leaving members sort
+// last.
 func (c *clusterView) takeOverOrder(role events.Role) func(a, b *member) int {
 	spread := c.v.s.Spreads[events.ServiceOf(role)]
 	owns := func(m *member) int { return spread.share(m.node).Directories }
@@ -39,7 +40,8 @@ func (c *clusterView) takeOverOrder(role events.Role) func(a, b *member) int {
 		owns = func(m *member) int { return tieBreak(c.v.d.ID, m.node) }
 	}
 	return func(a, b *member) int {
-		return cmp.Or(trueFirst(a.stays(), b.stays()), cmp.Compare(b.position, a.position), cmp.Compare(owns(a), owns(b)))
+		return cmp.Or(trueFirst(a.stays(), b.stays()), cmp.Compare(b.position, a.position),
+			trueFirst(!a.failing, !b.failing), trueFirst(!a.damaged, !b.damaged), cmp.Compare(owns(a), owns(b)))
 	}
 }
 
@@ -91,6 +93,9 @@ func (c *clusterView) successor() string {
 	candidates, order := c.candidates(role), c.takeOverOrder(role)
 	switch {
 	case c.ownerIsUnfit():
+		if c.owner.failing {
+			candidates = filter(candidates, (*member).hasGoodDisk)
+		}
 		if len(candidates) == 0 || !c.faultBackoffIsOver() {
 			return ""
 		}
@@ -103,10 +108,12 @@ func (c *clusterView) successor() string {
 	return ""
 }
 
-// ownerIsUnfit reports whether the owner's copy is faulty or empty. An owner with an empty copy is replaced only once:
-// its successor may be empty because of the same resync, which must finish somewhere.
+// ownerIsUnfit reports whether the owner's copy is faulty, empty, or on a failing disk while another voter's is good.
+// An owner with an empty copy is replaced only once: its successor may be empty because of the same resync, which must
+// finish somewhere.
 func (c *clusterView) ownerIsUnfit() bool {
-	return c.owner.state == api.MemberFaulty || c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0
+	return c.owner.state == api.MemberFaulty || c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0 ||
+		c.owner.failing && c.hasGoodVoter()
 }
 
 // faultBackoffIsOver reports whether a faulty owner may be replaced yet. If not, it schedules a new decision.
