@@ -68,6 +68,9 @@ const (
 	ImageWhole   Lifecycle = "image_whole"     // it is no longer quarantined
 	ReadFailed   Lifecycle = "read_failed"     // a file of this copy cannot be read; With is the image
 	ReadRestored Lifecycle = "read_restored"   // the file is readable again
+	// BlocksRepaired means that damaged blocks of the image With were replaced by those of another copy. Standbys publish
+	// it too. See [LifecycleNoted].Repair.
+	BlocksRepaired Lifecycle = "blocks_repaired"
 
 	VerifyStarted    Lifecycle = "verify_started"
 	VerifyEnded      Lifecycle = "verify_ended"
@@ -182,6 +185,18 @@ type LifecycleNoted struct {
 	At     Instant `json:"at"`
 	// Condition is set in [ConditionBegan] and [ConditionEnded].
 	Condition *ConditionNote `json:"condition,omitempty"`
+	// Repair is set in [BlocksRepaired].
+	Repair *RepairNote `json:"repair,omitempty"`
+}
+
+// RepairNote counts the repairs that a lifecycle event reports. No repair is in two events. An event that sums up the
+// repairs of many images has only Blocks.
+type RepairNote struct {
+	Blocks uint64 `json:"blocks"` // of 4 KiB
+	// Offset and Length give a range of the image, in bytes, that contains the blocks.
+	Offset uint64 `json:"offset"`
+	Length uint64 `json:"length"`
+	Source string `json:"source"` // "node NAME" or "site NAME"
 }
 
 // Kind implements [Fact].

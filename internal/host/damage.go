@@ -32,7 +32,7 @@ func DamageOf(st *store.Store) api.Damage {
 		d.Quarantined = append(d.Quarantined, quarantineOf(a.Name, a.Quarantine))
 	}
 	for _, u := range st.Reader().Unreadable() {
-		d.Unreadable = append(d.Unreadable, api.Unreadable(u))
+		d.Unreadable = append(d.Unreadable, api.Unreadable{Image: u.Image, Offset: u.Offset, Length: u.Length, Cause: u.Cause})
 	}
 	return d
 }
@@ -133,19 +133,9 @@ const (
 	repairRetryDelay = 100 * time.Millisecond
 )
 
-// ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. It ends with
-// the common part of the histories, because later tags may have been assigned twice. It begins at the last claim made
-// after a loss of journal entries, because until then images may contain some of the lost writes. The oldest known
-// claim counts as such a claim, because any forgotten one may have been.
+// ExactVersions is [lineage.ExactVersions].
 func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
-	for _, tags := range [][]events.TagClaimed{ours.Tags, theirs.Tags} {
-		for i, t := range tags {
-			if i == 0 || t.Reason == events.TagLost {
-				after = max(after, t.Predecessor.Position)
-			}
-		}
-	}
-	return after, lineage.Compare(ours, theirs).Common.Position
+	return lineage.ExactVersions(ours, theirs)
 }
 
 // Repair replaces unreadable blocks of a primary with content from other sites. It writes only into an object that has

@@ -76,6 +76,7 @@ func hosting(site, service string) Grant {
 				api.DirectoryList, rpc.PaceSubjects,
 				api.HostSubject("*", api.DirectoryStatus), api.HostSubject("*", api.HistoryRead),
 				api.HostSubject("*", api.TrashInfo), api.HostSubject("*", api.TrashRead),
+				api.HostSubject("*", api.VerifyRequests), api.SharedResolves, // to repair a copy from the site's others
 			},
 		),
 		// A host never publishes a fence.
@@ -98,7 +99,7 @@ func cloning() Grant { return Grant{Publish: []string{api.HostSubject("*", api.P
 
 // copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
 func copying() Grant {
-	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
+	g := Grant{Subscribe: []string{events.HeadsSubject}}
 	g.Publish = append(g.Publish, api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientConn+"*")) // a soft master
 	for _, request := range copyRequests() {
 		g.Publish = append(g.Publish, api.HostSubject("*", request))

@@ -3,6 +3,9 @@
 package peers
 
 import (
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 
 	"tidemark/events"
@@ -60,6 +63,16 @@ func (p *Peers) Receivable(pool string) []events.PeerAdded {
 		}
 	}
 	return list
+}
+
+// Mirroring returns the peers of a pool in either direction, by name, or none while the pool is not mirrored.
+func (p *Peers) Mirroring(pool string) []events.PeerAdded {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.enabled[pool] {
+		return nil
+	}
+	return slices.SortedFunc(maps.Values(p.byPool[pool]), func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
 }
 
 // Check returns an error if the site of that UUID may not follow a pool's directories

@@ -103,13 +103,42 @@ type Unreadable struct {
 	Offset uint64 `json:"offset"` // bytes
 	Length uint64 `json:"length"` // bytes
 	Cause  string `json:"cause"`
+	// NotInImage is set if Image itself no longer shows the range.
+	NotInImage bool `json:"not_in_image,omitempty"`
+	// Snapshots (IMAGE@SNAPSHOT) and Clones are the first others that show it, and More counts the rest.
+	Snapshots     []string `json:"snapshots,omitempty"`
+	Clones        []string `json:"clones,omitempty"`
+	More          int      `json:"more,omitempty"`
+	RestorePoints int      `json:"restore_points,omitempty"` // how many show it
+	Trash         bool     `json:"trash,omitempty"`          // a removed image shows it
+}
+
+// BadBlocks describes the damaged blocks of a copy, and their repairs. Blocks have 4 KiB.
+type BadBlocks struct {
+	// Unreadable are the first ranges that are bad or cannot be read.
+	Unreadable    []Unreadable `json:"unreadable,omitempty"`
+	DamagedBlocks uint64       `json:"damaged_blocks,omitempty"`
+	// Unrepaired is why the last attempt to repair them has failed.
+	Unrepaired string `json:"unrepaired,omitempty"`
+	// RepairedBlocks counts from when the node took its seat.
+	RepairedBlocks uint64 `json:"repaired_blocks,omitempty"`
+	// DiskFailing is why the disk counts as failing, or empty.
+	DiskFailing string `json:"disk_failing,omitempty"`
+}
+
+// NeedAttention reports whether there is more to report than successful repairs.
+func (b BadBlocks) NeedAttention() bool { return len(b.Unreadable) > 0 || b.DiskFailing != "" }
+
+// StandbyBlocks is [BadBlocks] for the standby at a node.
+type StandbyBlocks struct {
+	Node string `json:"node"`
+	BadBlocks
 }
 
 // Damage lists what cannot be written to or read from a copy's files.
 type Damage struct {
 	Quarantined []Quarantine `json:"images_aside,omitempty"`
-	// Unreadable are the first ranges that could not be read at the last attempt.
-	Unreadable []Unreadable `json:"unreadable,omitempty"`
+	BadBlocks
 	// ReadErrors counts reads of the copy's files that have failed since it was opened.
 	ReadErrors uint64 `json:"read_errors,omitempty"`
 	// StrayFiles names the files in the copy's folder "layers" that its metadata do not list. They may still contain image

@@ -68,6 +68,8 @@ type Report struct {
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 	// Diverged are the copies that a replayer preserves because they alone have some writes.
 	Diverged []DivergedCopy `json:"diverged,omitempty"`
+	// Standbys are those of a replayer's standbys that have or had damaged blocks, by directory.
+	Standbys map[events.DirectoryID]BadBlocks `json:"standby_damage,omitempty"`
 	// Needed is why the old copy in the request must stay. It is empty if the copy may be deleted.
 	Needed string `json:"needed,omitempty"`
 	// Disk is the node's fullest disk, or nil if it is unknown.

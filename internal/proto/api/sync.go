@@ -144,6 +144,9 @@ const (
 	// VerifyOutline and VerifyContent are answered like SyncStart and SyncObject.
 	VerifyOutline = "verify.outline" // VerifyOutlineRequest
 	VerifyContent = "verify.content" // VerifyContentRequest
+	// VerifyBlocks asks any copy, also a standby, for the states, checksums or data of blocks. Its bodies are in package
+	// repair. Releases up to 0.2.0 do not serve it.
+	VerifyBlocks = "verify.blocks"
 )
 
 // VerifyRequest asks a follower to compare its copy with its source.

@@ -103,6 +103,7 @@ type Reports struct {
 	SoftLogs []api.SoftLog
 	Diverged []api.DivergedCopy
 	Disks    map[string]api.Disk // by node
+	Standbys map[events.DirectoryID][]api.StandbyBlocks
 }
 
 // Silence is a host that gave no report, and why.
@@ -133,6 +134,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
 		all.Diverged = append(all.Diverged, r.Diverged...)
 		all.addDisk(r)
+		all.addStandbys(r)
 		all.Held[[2]string{hosts[i].Node, hosts[i].Service}] = r.Held
 		for _, d := range r.Directories {
 			all.add(d)
@@ -157,6 +159,7 @@ func (r Reports) Rows(directories []api.Directory) []Row {
 		} else {
 			rows[i] = RowOf(d, nil)
 		}
+		rows[i].Standbys = r.Standbys[d.ID]
 	}
 	return rows
 }
@@ -199,7 +202,9 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 	}
 	for id, s := range b.Reports.Statuses {
 		if !named[id] {
-			b.Rows = append(b.Rows, RowOfStatus(s))
+			row := RowOfStatus(s)
+			row.Standbys = b.Reports.Standbys[id]
+			b.Rows = append(b.Rows, row)
 		}
 	}
 	sortRows(b.Rows)
@@ -214,6 +219,10 @@ func (r Reports) covers(s api.Summary) bool {
 		_, named := r.Statuses[d.ID]
 		return !named && d.Cluster != nil && d.State == Mapped
 	})
+	for id, standbys := range r.Standbys {
+		_, named := r.Statuses[id]
+		leftOut = leftOut || !named && slices.ContainsFunc(standbys, api.StandbyBlocks.NeedAttention)
+	}
 	return !leftOut && !slices.ContainsFunc(s.Held, func(h api.Held) bool {
 		return r.Held[[2]string{h.Node, h.Service}] < h.Directories && !r.Hangs(h.Node, h.Service)
 	})

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -28,6 +27,8 @@ type Row struct {
 	Jobs []api.Job `json:"-"`
 	// HistoryNearlyFull is as in [api.RetainedHistory].
 	HistoryNearlyFull bool `json:"history_nearly_full,omitempty"`
+	// Standbys are those that have or had damaged blocks, by node.
+	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
 }
 
 // errNoHost is the error of a directory that no report names.
@@ -242,13 +243,9 @@ func (row Row) damageWarnings() []Warning {
 		}
 		found = append(found, row.warning(condition.ImageQuarantined, row.quarantineHint(), "image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
 	}
-	if len(row.Unreadable) > 0 {
-		first, more := row.Unreadable[0], ""
-		if n := len(row.Unreadable); n > 1 {
-			more = ", one of " + strconv.Itoa(n) + " places"
-		}
-		found = append(found, row.warning(condition.ImageUnreadable, row.unreadableHint(first), "image %s cannot be read at %d (%s)%s: %s",
-			first.Image, first.Offset, Size(first.Length), more, first.Cause))
+	found = append(found, row.blockWarnings(row.Node, row.BadBlocks)...)
+	for _, s := range row.Standbys {
+		found = append(found, row.blockWarnings(s.Node, s.BadBlocks)...)
 	}
 	if row.Mismatches > 0 {
 		found = append(found, row.warning(condition.VerifyMismatch, "check disks and memory, then: "+hints.Command("mirror", "verify", "--repair", row.Directory),
@@ -268,14 +265,6 @@ func (row Row) quarantineHint() string {
 	}
 	return "fix the cause; demote it here (" + hints.Command("mirror", "demote", row.Directory) + "), promote it at the site of a replica, and rebuild this copy: " +
 		hints.Command("mirror", "resync", row.Directory)
-}
-
-// unreadableHint returns the command that repairs an unreadable range.
-func (row Row) unreadableHint(u api.Unreadable) string {
-	if row.Role == events.Slave {
-		return hints.Command("mirror", "verify", "--repair", row.Directory)
-	}
-	return hints.Command("image", "repair", row.Directory+"/"+u.Image)
 }
 
 // mergeFileLimit replaces a warning caused by too many open files with one about that limit, which is identical for

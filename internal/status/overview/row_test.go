@@ -154,7 +154,7 @@ func TestOnlyAJobThatAnErrorHasPausedNeedsAttention(t *testing.T) {
 // What a copy's files cannot take or give needs attention, with what helps at that site.
 func TestDamageNeedsAttention(t *testing.T) {
 	quarantined := api.Damage{Quarantined: []api.Quarantine{{Image: "disk0", From: events.At(4097, 12), Cause: "too large"}}}
-	unread := api.Damage{Unreadable: []api.Unreadable{{Image: "disk1", Offset: 4096, Length: 8192, Cause: "I/O error"}, {Image: "disk2"}}}
+	unread := api.Damage{BadBlocks: api.BadBlocks{Unreadable: []api.Unreadable{{Image: "disk1", Offset: 4096, Length: 8192, Cause: "I/O error"}, {Image: "disk1"}}}}
 	for _, c := range []struct {
 		role          events.Role
 		damage        api.Damage

@@ -306,3 +306,18 @@ func Less(a, b events.Mark) bool {
 	}
 	return a.Position < b.Position
 }
+
+// ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. It ends with
+// the common part of the histories, because later tags may have been assigned twice. It begins at the last claim made
+// after a loss of journal entries, because until then images may contain some of the lost writes. The oldest known
+// claim counts as such a claim, because any forgotten one may have been.
+func ExactVersions(ours, theirs History) (after, upTo events.Position) {
+	for _, tags := range [][]events.TagClaimed{ours.Tags, theirs.Tags} {
+		for i, t := range tags {
+			if i == 0 || t.Reason == events.TagLost {
+				after = max(after, t.Predecessor.Position)
+			}
+		}
+	}
+	return after, Compare(ours, theirs).Common.Position
+}

@@ -1,0 +1,112 @@
+package overview
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// addStandbys records the damage that a replayer reports of its standbys.
+func (r *Reports) addStandbys(report api.Report) {
+	for id, blocks := range report.Standbys {
+		if r.Standbys == nil {
+			r.Standbys = map[events.DirectoryID][]api.StandbyBlocks{}
+		}
+		r.Standbys[id] = append(r.Standbys[id], api.StandbyBlocks{Node: report.Node, BadBlocks: blocks})
+		slices.SortFunc(r.Standbys[id], func(a, b api.StandbyBlocks) int { return strings.Compare(a.Node, b.Node) })
+	}
+}
+
+// RepairedInAll returns how many blocks were repaired in the directory's copies at this site.
+func (row Row) RepairedInAll() uint64 {
+	blocks := row.RepairedBlocks
+	for _, s := range row.Standbys {
+		blocks += s.RepairedBlocks
+	}
+	return blocks
+}
+
+// blockWarnings reports the damaged images of the copy at a node, and its failing disk.
+func (row Row) blockWarnings(node string, b api.BadBlocks) (found []Warning) {
+	for ranges := b.Unreadable; len(ranges) > 0; {
+		first := ranges[0]
+		n := slices.IndexFunc(ranges, func(u api.Unreadable) bool { return u.Image != first.Image })
+		if n < 0 {
+			n = len(ranges)
+		}
+		message := UnreadableText(first, n)
+		if node != row.Node {
+			message = "in its copy at node " + node + ", " + message
+		}
+		if b.Unrepaired != "" {
+			message += "; not repaired: " + b.Unrepaired
+		}
+		found, ranges = append(found, row.warning(condition.ImageUnreadable, row.unreadableHint(node, first), "%s", message)), ranges[n:]
+	}
+	faulty := row.Cluster != nil && slices.ContainsFunc(row.Cluster.Nodes, func(m api.Member) bool { return m.Node == node && m.State == api.MemberFaulty })
+	if b.DiskFailing != "" && !faulty { // clusterWarnings reports a faulty one
+		found = append(found, row.warning(condition.CopyFaulty, "replace the disk of node "+node, "its copy at node %s stays in use, but %s", node, b.DiskFailing))
+	}
+	return found
+}
+
+// UnreadableText describes the first of an image's damaged ranges, and what shows it.
+func UnreadableText(u api.Unreadable, places int) string {
+	var others []string
+	if len(u.Snapshots) > 0 {
+		others = append(others, "snapshots "+strings.Join(u.Snapshots, ", "))
+	}
+	if len(u.Clones) > 0 {
+		others = append(others, "clones "+strings.Join(u.Clones, ", "))
+	}
+	if u.More > 0 {
+		others = append(others, fmt.Sprint(u.More, " more"))
+	}
+	if u.RestorePoints > 0 {
+		others = append(others, "its history")
+	}
+	if u.Trash {
+		others = append(others, "the trash")
+	}
+	text := fmt.Sprintf("image %s cannot be read at %d (%s)", cmp.Or(u.Image, "(removed)"), u.Offset, Size(u.Length))
+	switch shown := strings.Join(others, " and "); {
+	case shown != "" && u.NotInImage:
+		text += " in " + shown
+	case shown != "":
+		text += ", nor in " + shown
+	}
+	if places > 1 {
+		text += fmt.Sprintf(", one of %d places", places)
+	}
+	return text + ": " + u.Cause
+}
+
+// unreadableHint returns the ways to end the damage of a range in the copy at a node.
+func (row Row) unreadableHint(node string, u api.Unreadable) string {
+	back, where := "bring back a copy that has the blocks: they are then repaired automatically", ""
+	switch {
+	case row.Role == events.Slave && node == row.Node:
+		back, where = back+", or by: "+hints.Command("mirror", "verify", "--repair", row.Directory), " at the primary"
+	case row.Role == events.Slave:
+		where = " at the primary"
+	case node == row.Node && u.Image != "":
+		back += ", or by: " + hints.Command("image", "repair", row.Directory+"/"+u.Image)
+	}
+	var steps []string
+	if !u.NotInImage || len(u.Clones) > 0 {
+		steps = append(steps, "overwrite the whole range"+where+", for example from a backup")
+	}
+	if len(u.Snapshots) > 0 {
+		steps = append(steps, "remove the snapshots that show it")
+	}
+	if u.RestorePoints > 0 || u.Trash {
+		steps = append(steps, "wait until the history and the trash have dropped it")
+	}
+	return back + Or + "if none has them: " + strings.Join(steps, ", and ")
+}
