@@ -104,7 +104,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	}
 	snap := st.layers.gather(st.restorePoints.used) // first, because it may set metaDirty
 	c := &snap.commit
-	c.damage = st.integrity.gather(snap.dropped)
+	c.damage = st.integrity.gather()
 	if st.core.metaDirty {
 		st.catalogue.gatherRecords(c)
 		st.layers.gatherRecords(c)

@@ -3,7 +3,6 @@ package store
 import (
 	"encoding/binary"
 	"errors"
-	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -13,18 +12,25 @@ import (
 	"go.etcd.io/bbolt"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 )
 
-// isUnreadable reports whether the error of a read proves that the data are lost. Errors like EMFILE, or that of a closed
-// file, do not. File systems with checksums of their own report EBADMSG or EUCLEAN.
-func isUnreadable(err error) bool {
-	lost := []error{io.EOF, syscall.EIO, syscall.EBADMSG, syscall.EUCLEAN, syscall.ENODATA, syscall.EILSEQ}
-	return err != nil && (fault.CodeOf(err) == fault.Corrupt || slices.ContainsFunc(lost, func(e error) bool { return errors.Is(err, e) }))
+// errShortFile is why a block beyond the end of its file is bad.
+var errShortFile = errors.New("the file lacks allocated blocks")
+
+// isUnreadable reports whether the error of a read proves that the data are lost. Errors like EMFILE, or that of a
+// closed file, do not.
+func isUnreadable(err error) bool { return errors.Is(err, errShortFile) || isIOError(err) }
+
+// isIOError reports whether the disk has failed to return data. A direct read may report ENODATA or EILSEQ instead of
+// EIO, and a file system with checksums of its own EBADMSG or EUCLEAN.
+func isIOError(err error) bool {
+	return err != nil && slices.ContainsFunc(
+		[]error{syscall.EIO, syscall.ENODATA, syscall.EILSEQ, syscall.EBADMSG, syscall.EUCLEAN},
+		func(e error) bool { return errors.Is(err, e) })
 }
 
-// damageRecord holds the bad and unreadable blocks that are known. It is only a list of work: reads rely on the
-// checksums alone. So it may lack blocks, and may list some that are good again or that nothing shows any more.
+// damageRecord holds the bad and unreadable blocks that are known. Reads rely on the checksums alone, so it may
+// lack blocks, and may list some that are good again or that nothing shows any more.
 type damageRecord struct {
 	any atomic.Bool   // objects is not empty
 	met atomic.Uint64 // how often damage was met, also known damage
@@ -43,8 +49,9 @@ type storedObject struct {
 
 // finding is bad blocks of an object that were found together.
 type finding struct {
-	blocks BlockSet // not empty, and never modified
-	cause  string
+	blocks  BlockSet // not empty, and never modified
+	cause   string
+	ioError bool // for some of the blocks
 	// since is a version of the object after which no entry has changed the blocks. It is zero until the record is next
 	// listed, because the applier finds damage before it sets the version.
 	since events.Position
@@ -104,7 +111,7 @@ func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 		return
 	}
 	text := cause.Error()
-	r.set(at, withFinding(found, finding{blocks: blocks, cause: strings.ToValidUTF8(text[:min(len(text), causeMax)], "")}))
+	r.set(at, withFinding(found, finding{blocks: blocks, ioError: isIOError(cause), cause: strings.ToValidUTF8(text[:min(len(text), causeMax)], "")}))
 	listeners := r.listeners
 	r.mu.Unlock()
 	for _, f := range listeners {
@@ -112,14 +119,15 @@ func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 	}
 }
 
-// withFinding adds a new finding to an object's. It joins the last one if that has no version yet, or if there are too
-// many.
+// withFinding adds a new finding to an object's. It joins the last one if that is alike and has no version yet, or if
+// there are too many.
 func withFinding(found []finding, f finding) []finding {
 	last := len(found) - 1
-	if last < 0 || found[last].since != 0 && len(found) < findingsMax {
+	if last < 0 || (found[last].since != 0 || found[last].ioError != f.ioError) && len(found) < findingsMax {
 		return append(found, f)
 	}
 	found[last].blocks, found[last].since = found[last].blocks.Union(f.blocks), 0
+	found[last].ioError = found[last].ioError || f.ioError
 	return found
 }
 
@@ -204,18 +212,10 @@ func (r *damageRecord) unsaved() bool {
 	return len(r.stale) > 0
 }
 
-// gather forgets the damage of dropped layers, and marks the record as saved. It returns the function that stores the
-// changes, or nil if there are none.
-func (r *damageRecord) gather(dropped []*layer) func(*bbolt.Tx) error {
+// gather marks the record as saved. It returns the function that stores the changes, or nil if there are none.
+func (r *damageRecord) gather() func(*bbolt.Tx) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(dropped) > 0 {
-		for at := range r.objects {
-			if slices.Contains(dropped, at.layer) {
-				r.set(at, nil)
-			}
-		}
-	}
 	if len(r.stale) == 0 {
 		return nil
 	}
@@ -234,6 +234,7 @@ func encodeFindings(found []finding) []byte {
 		return nil
 	}
 	b := appendString([]byte{recordVersion}, found[0].cause)
+	b = binary.AppendUvarint(b, boolToUint(slices.ContainsFunc(found, func(f finding) bool { return f.ioError })))
 	for _, w := range blocksOf(found) {
 		b = binary.AppendUvarint(b, w)
 	}
@@ -285,7 +286,7 @@ func decodeFinding(key, value []byte) (f finding, ok bool) {
 	if err != nil || len(key) != len(objectKey{}) {
 		return f, false
 	}
-	for f.cause = d.string(); d.Len() > 0 && !d.Failed(); {
+	for f.cause, f.ioError = d.string(), d.bool(); d.Len() > 0 && !d.Failed(); {
 		f.blocks = append(f.blocks, d.Uint())
 	}
 	return f, d.finish() && f.blocks.Count() > 0

@@ -2,7 +2,9 @@ package store
 
 import (
 	"cmp"
+	"errors"
 	"slices"
+	"sync"
 
 	"go.etcd.io/bbolt"
 
@@ -20,7 +22,8 @@ type Integrity struct {
 	damage     *damageRecord
 	checkpoint func() (events.Mark, error)
 
-	cached *holderTree // guarded by core.applying; see tree
+	cached  *holderTree // guarded by core.applying; see tree
+	buffers sync.Pool   // for examinations; pooled so that an idle directory retains none
 }
 
 // tree returns the layer tree. Whatever changes the tree sets metaDirty, so a tree is kept only while that is clear.
@@ -33,11 +36,11 @@ func (in *Integrity) tree() *holderTree {
 }
 
 // gather returns what a checkpoint stores of the known damage, before that clears metaDirty. applying is held.
-func (in *Integrity) gather(dropped []*layer) func(*bbolt.Tx) error {
+func (in *Integrity) gather() func(*bbolt.Tx) error {
 	if in.core.metaDirty {
 		in.cached = nil
 	}
-	return in.damage.gather(dropped)
+	return in.damage.gather()
 }
 
 // Damage is bad or unreadable blocks of one object, in the layer that stores them. That name is local to this copy: see
@@ -48,6 +51,8 @@ type Damage struct {
 	Blocks BlockSet
 	Since  events.Position // no entry after this version of the object has changed the blocks
 	Cause  string
+	// IOError is set if the disk has failed to read some of them, rather than returned wrong bytes.
+	IOError bool
 }
 
 // OnDamage adds a function to be called when new damage is found. It must neither block nor call the store.
@@ -66,9 +71,7 @@ func (in *Integrity) Damaged() (all []Damage) {
 	}
 	t := in.tree()
 	for _, at := range in.damage.damagedObjects() {
-		shown := t.shown(at)
-		in.damage.remove(at, BlockRange(0, at.layer.objectSize/BlockSize).Except(shown))
-		all = in.appendDamage(all, storedBlocks{at, shown})
+		all = in.appendDamage(all, storedBlocks{at, t.shown(at)})
 	}
 	slices.SortStableFunc(all, func(a, b Damage) int { return cmp.Or(cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Index, b.Index)) })
 	return all
@@ -78,10 +81,47 @@ func (in *Integrity) Damaged() (all []Damage) {
 func (in *Integrity) appendDamage(all []Damage, part storedBlocks) []Damage {
 	for _, f := range in.damage.findings(part.storedObject) {
 		if blocks := f.blocks.Intersect(part.blocks); blocks != nil {
-			all = append(all, Damage{Layer: part.layer.id, Index: part.index, Blocks: blocks, Since: f.since, Cause: f.cause})
+			all = append(all, Damage{Layer: part.layer.id, Index: part.index, Blocks: blocks, Since: f.since, Cause: f.cause, IOError: f.ioError})
 		}
 	}
 	return all
+}
+
+// Remaining returns what is still known as damaged of some damage, in the same layers.
+func (in *Integrity) Remaining(damage []Damage) (left []Damage) {
+	if !in.damage.any.Load() {
+		return nil
+	}
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	t := in.tree()
+	for _, d := range damage {
+		if at := (storedObject{in.layers.byID[d.Layer], d.Index}); at.layer != nil {
+			left = in.appendDamage(left, storedBlocks{at, d.Blocks.Intersect(t.shown(at))})
+		}
+	}
+	return left
+}
+
+// DamageOf returns the blocks that made a read fail, even if they were cured or moved since. It returns nil if err is
+// not a [*BadBlockError].
+func (in *Integrity) DamageOf(err error) []Damage {
+	var bad *BadBlockError
+	if !errors.As(err, &bad) {
+		return nil
+	}
+	rest := Damage{Layer: bad.Layer, Index: bad.Index, Cause: bad.Cause.Error(), IOError: isIOError(bad.Cause)}
+	for _, block := range bad.Blocks {
+		rest.Blocks.Add(block)
+	}
+	known := in.Remaining([]Damage{rest})
+	for _, d := range known {
+		rest.Blocks = rest.Blocks.Except(d.Blocks)
+	}
+	if rest.Blocks == nil {
+		return known
+	}
+	return append(known, rest)
 }
 
 // DamagedIn returns the known damage that a read of a range of a view meets.

@@ -199,7 +199,7 @@ func (l *layer) readData(off uint64, p []byte) error {
 	case n == len(p):
 		return nil
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("layer %d ends at byte %d, inside of allocated blocks: %w", l.id, off+uint64(n), syscall.ENODATA)
+		return fmt.Errorf("layer %d ends at byte %d: %w", l.id, off+uint64(n), errShortFile)
 	}
 	return fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, l.id, err)
 }

@@ -128,7 +128,7 @@ func (t *holderTree) visit(l *layer, index uint64, blocks BlockSet, f func(h hol
 
 // shown returns those of an object's stored blocks that something shows. The others may hold anything: see moveDown.
 func (t *holderTree) shown(at storedObject) (shown BlockSet) {
-	t.visit(at.layer, at.index, at.stored(), func(_ holder, blocks BlockSet) bool {
+	t.visit(at.layer, at.index, at.allocated(), func(_ holder, blocks BlockSet) bool {
 		shown = shown.Union(blocks)
 		return false
 	})
@@ -138,7 +138,7 @@ func (t *holderTree) shown(at storedObject) (shown BlockSet) {
 // shownIntact is shown without the blocks that only quarantined content shows. Such files may hold parts of entries
 // that were never applied.
 func (t *holderTree) shownIntact(at storedObject) (shown BlockSet) {
-	t.visit(at.layer, at.index, at.stored(), func(h holder, blocks BlockSet) bool {
+	t.visit(at.layer, at.index, at.allocated(), func(h holder, blocks BlockSet) bool {
 		if h.intact {
 			shown = shown.Union(blocks)
 		}
@@ -147,8 +147,8 @@ func (t *holderTree) shownIntact(at storedObject) (shown BlockSet) {
 	return shown
 }
 
-// stored returns the blocks that are allocated.
-func (at storedObject) stored() BlockSet {
+// allocated returns the blocks that the layer stores.
+func (at storedObject) allocated() BlockSet {
 	if o := at.layer.objects.get(at.index); o != nil {
 		return o.blocks.blockSet()
 	}
@@ -219,7 +219,7 @@ func (h heldBlocks) showing(index uint64) Showing {
 // holdersOf returns the holders that show some of the stored blocks, the best name first. It does not look above a
 // holder for which enough is true.
 func (t *holderTree) holdersOf(part storedBlocks, enough func(holder) bool) (all []heldBlocks) {
-	t.visit(part.layer, part.index, part.blocks.Intersect(part.stored()), func(h holder, blocks BlockSet) bool {
+	t.visit(part.layer, part.index, part.blocks.Intersect(part.allocated()), func(h holder, blocks BlockSet) bool {
 		all = append(all, heldBlocks{h, blocks})
 		return enough == nil || !enough(h)
 	})

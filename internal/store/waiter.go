@@ -1,6 +1,7 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,7 +19,8 @@ type Waiters struct {
 	catalogue  *catalogue
 	operations *operations
 
-	waiting atomic.Int64
+	waiting  atomic.Int64
+	advanced atomic.Pointer[chan struct{}] // closed after the next message; nil unless awaitApplied waits
 
 	// mu protects the fields below. It is taken last.
 	mu       sync.Mutex
@@ -53,22 +55,21 @@ func (w *Waiter) Done() <-chan struct{} { return w.done }
 func (w *Waiter) Err() error { return w.err }
 
 // Stop cancels the waiter.
-func (w *Waiter) Stop() {
-	ws := w.waiters
+func (w *Waiter) Stop() { w.waiters.drop(w) }
+
+// drop removes a waiter, and reports whether it was still waiting.
+func (ws *Waiters) drop(w *Waiter) bool {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	ws.drop(w)
-}
-
-// drop removes a waiter. mu is held.
-func (ws *Waiters) drop(w *Waiter) {
-	left := slices.DeleteFunc(ws.objects[w.object], func(o *Waiter) bool { return o == w })
-	ws.waiting.Add(int64(len(left) - len(ws.objects[w.object])))
-	if len(left) == 0 {
-		delete(ws.objects, w.object)
-		return
+	i := slices.Index(ws.objects[w.object], w)
+	if i < 0 {
+		return false
 	}
-	ws.objects[w.object] = left
+	ws.waiting.Add(-1)
+	if ws.objects[w.object] = slices.Delete(ws.objects[w.object], i, i+1); len(ws.objects[w.object]) == 0 {
+		delete(ws.objects, w.object)
+	}
+	return true
 }
 
 // add arranges for act to be called when an object has a version, immediately if it has it now. It fails with
@@ -102,6 +103,49 @@ func (ws *Waiters) add(image events.ImageID, index uint64, version events.Positi
 	return w, nil
 }
 
+// ErrChanged is returned by [Integrity.Overrule] if the object is past the offer's version.
+var ErrChanged = errors.New("the object has changed since it was compared")
+
+// runAt is add for a caller that waits until act has run, or ctx ends. act is not running when it returns.
+func (ws *Waiters) runAt(ctx context.Context, of objectRef, version events.Position, act func(l *layer) error) error {
+	w, err := ws.add(of.image, of.index, version, act)
+	if err != nil {
+		return err
+	}
+	why := ErrChanged
+	if w.Since < version {
+		select {
+		case <-w.done:
+		case <-ctx.Done():
+			why = ctx.Err()
+		}
+	}
+	if ws.drop(w) {
+		return why
+	}
+	<-w.done
+	return w.err
+}
+
+// awaitApplied waits until the store has applied a position, or ctx ends. Unlike a waiter, it does not make the applier
+// write entry by entry.
+func (ws *Waiters) awaitApplied(ctx context.Context, p events.Position) {
+	for ctx.Err() == nil {
+		fresh := make(chan struct{})
+		ws.advanced.CompareAndSwap(nil, &fresh)
+		advanced := ws.advanced.Load()
+		if ws.progress.currentApplied().Position >= p {
+			return
+		}
+		if advanced != nil {
+			select {
+			case <-*advanced:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
 // fire runs the waiter's action. The stripe is held.
 func (w *Waiter) fire(img *Image) {
 	w.err = w.act(img.active)
@@ -121,14 +165,7 @@ func (ws *Waiters) objectChanged(img *Image, index uint64) {
 	}
 	version := img.versionOf(index)
 	for _, w := range waiting {
-		if w.version != version {
-			continue
-		}
-		ws.mu.Lock()
-		stopped := !slices.Contains(ws.objects[w.object], w)
-		ws.drop(w)
-		ws.mu.Unlock()
-		if !stopped {
+		if w.version == version && ws.drop(w) {
 			w.fire(img)
 		}
 	}
@@ -223,8 +260,11 @@ func (ws *Waiters) OutlineAt(at events.Position) (w *OutlineWaiter, passed bool)
 	return w, false
 }
 
-// messageApplied serves the outline waiters after a message was applied. applying is held.
+// messageApplied serves the waiters for positions after a message was applied. applying is held.
 func (ws *Waiters) messageApplied(at events.Position) {
+	if ws.advanced.Load() != nil {
+		close(*ws.advanced.Swap(nil))
+	}
 	if ws.waiting.Load() == 0 {
 		return
 	}

@@ -91,7 +91,7 @@ func (in *Integrity) Names(at Cursor) (names []Showing) {
 	defer in.core.applying.Unlock()
 	t := in.tree()
 	for _, o := range t.objectsAt(at) {
-		left := o.stored()
+		left := o.allocated()
 		for _, h := range t.holdersOf(storedBlocks{o, left}, func(h holder) bool { return h.intact && h.kind <= heldByImage }) {
 			if h.blocks = h.blocks.Intersect(left); h.blocks == nil || !h.intact {
 				continue

@@ -1,0 +1,254 @@
+package store
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+)
+
+// examination is a reading of some blocks of a stored object. It is planned with applying held, but runs without any
+// lock, so that a slow disk stops no writer. Its results count only once it is known that nothing interfered.
+type examination struct {
+	storedBlocks
+	id       LayerID         // of the layer, when it was planned
+	version  events.Position // of the object in the layer, likewise
+	unproven BlockSet
+	known    BlockSet // recorded as damaged
+
+	wanted   BlockSet // the blocks whose data are read; of the others, only the checksums are
+	keepData bool
+	cached   bool // read through the page cache, instead of from the disk
+
+	results []examined // ascending
+}
+
+// examined is what an examination has found out about a block.
+type examined struct {
+	block  uint64
+	state  BlockState
+	stored Checksum
+	actual Checksum // of the bytes; noChecksum if they were not read
+	cause  error    // why it is bad; nil if that is known only from the record
+	data   []byte   // with keepData, if it was read
+}
+
+// mismatches reports whether the block has failed its checksum, which a concurrent change may explain.
+func (r examined) mismatches() bool { return errors.Is(r.cause, errChecksum) }
+
+func (r examined) unreadable() bool { return r.cause != nil && !r.mismatches() }
+
+// plan returns an examination that reads all of some stored blocks from the disk. applying is held.
+func (in *Integrity) plan(part storedBlocks) *examination {
+	o := part.layer.objects.get(part.index)
+	return &examination{
+		storedBlocks: part, id: part.layer.id, version: o.version, wanted: part.blocks,
+		unproven: part.blocks.Intersect(o.unproven.blockSet()), known: in.damage.blocks(part.storedObject),
+	}
+}
+
+// unchanged reports whether the blocks are still as they were planned. applying is held.
+func (e *examination) unchanged() bool {
+	o := e.layer.objects.get(e.index)
+	return o != nil && o.version == e.version && e.blocks.Except(o.blocks.blockSet()) == nil &&
+		slices.Equal(e.unproven, e.blocks.Intersect(o.unproven.blockSet()))
+}
+
+const (
+	// spanBlocks is the most that one read takes: enough to keep a disk busy.
+	spanBlocks = 4 << 20 / BlockSize
+	// gapBlocks is how many needless blocks are read rather than split a read.
+	gapBlocks = 8
+)
+
+// spans returns the ranges [from, to) in which to read blocks.
+func spans(blocks BlockSet) (all [][2]uint64) {
+	for block := range blocks.All() {
+		if last := len(all) - 1; last >= 0 && block <= all[last][1]+gapBlocks && block < all[last][0]+spanBlocks {
+			all[last][1] = block + 1
+		} else {
+			all = append(all, [2]uint64{block, block + 1})
+		}
+	}
+	return all
+}
+
+// run runs an examination. It fails only for errors that are no damage.
+func (in *Integrity) run(e *examination) error {
+	buffer, _ := in.buffers.Get().(*[]byte)
+	if size := min(e.layer.objectSize, spanBlocks*BlockSize); buffer == nil || uint64(len(*buffer)) < size {
+		aligned := vfs.DirectBuffer(int(size))
+		buffer = &aligned
+	}
+	defer in.buffers.Put(buffer)
+	if err := e.readChecksums(); err != nil {
+		return err
+	}
+	for _, span := range spans(e.wanted) {
+		if err := e.readSpan(span[0], span[1], *buffer); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readChecksums starts the results with what is known without the data.
+func (e *examination) readChecksums() error {
+	e.results = make([]examined, 0, e.blocks.Count())
+	var page [checksumsPerPage]Checksum
+	var err error
+	loaded := ^uint64(0) // a page at a time, so that an unreadable one spoils no others
+	for block := range e.blocks.All() {
+		if first := block / checksumsPerPage * checksumsPerPage; first != loaded {
+			loaded, err = first, e.layer.readChecksums(e.index, first, page[:min(checksumsPerPage, e.layer.objectSize/BlockSize)])
+		}
+		r := examined{block: block, state: BlockGood, stored: page[block%checksumsPerPage]}
+		switch {
+		case err != nil && !isUnreadable(err):
+			return err
+		case err != nil:
+			r.state, r.stored, r.cause = BlockBad, noChecksum, err
+		case e.known.Has(block):
+			r.state = BlockBad
+		case r.stored != badChecksum && e.unproven.Has(block):
+			r.state = BlockUnproven
+		case r.stored == badChecksum || r.stored == noChecksum:
+			r.state, r.cause = BlockBad, errChecksum
+		}
+		e.results = append(e.results, r)
+	}
+	return nil
+}
+
+// readSpan reads blocks [from, to), and completes the results of the wanted ones.
+func (e *examination) readSpan(from, to uint64, buffer []byte) error {
+	spanErr := e.read(from, buffer[:(to-from)*BlockSize])
+	if spanErr != nil && !isUnreadable(spanErr) {
+		return spanErr
+	}
+	i, _ := slices.BinarySearchFunc(e.results, from, func(r examined, block uint64) int { return cmp.Compare(r.block, block) })
+	for ; i < len(e.results) && e.results[i].block < to; i++ {
+		r := &e.results[i]
+		if !e.wanted.Has(r.block) {
+			continue
+		}
+		data, err := buffer[(r.block-from)*BlockSize:][:BlockSize], spanErr
+		if err != nil { // one unreadable block must not spoil its neighbours
+			err = e.read(r.block, data)
+		}
+		switch {
+		case err == nil:
+			e.compare(r, data)
+		case isUnreadable(err):
+			r.state, r.cause = BlockBad, err
+		default:
+			return err
+		}
+	}
+	return nil
+}
+
+// compare completes a block's result with its bytes.
+func (e *examination) compare(r *examined, data []byte) {
+	r.actual = ChecksumOf(e.layer.blockNumber(e.index, r.block), data)
+	if e.keepData {
+		r.data = slices.Clone(data)
+	}
+	if r.unreadable() { // its checksum is
+		return
+	}
+	if r.state, r.cause = stateOf(r.stored, r.actual, e.unproven.Has(r.block)), nil; r.state == BlockBad {
+		r.cause = errChecksum
+	}
+}
+
+func (e *examination) read(first uint64, p []byte) error {
+	readAt, off := e.layer.file.ReadDirect, e.offset()+first*BlockSize
+	if e.cached {
+		readAt = e.layer.file.ReadAt
+	}
+	n, err := readAt(p, int64(off))
+	switch {
+	case n == len(p):
+		return nil
+	case errors.Is(err, io.EOF):
+		return fmt.Errorf("layer %d ends at byte %d: %w", e.id, off+uint64(n), errShortFile)
+	}
+	return fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, e.id, err)
+}
+
+// where returns the blocks whose results match.
+func (e *examination) where(match func(examined) bool) (blocks BlockSet) {
+	for _, r := range e.results {
+		if match(r) {
+			blocks.Add(r.block)
+		}
+	}
+	return blocks
+}
+
+// settle records what an examination has found, and which nothing has changed since. Bad blocks join the known damage.
+// Blocks that the disk has returned sound leave it, and are no longer unproven if they match. applying is held.
+func (in *Integrity) settle(e *examination) error {
+	var sound BlockSet
+	var proven []examined
+	for _, r := range e.results {
+		switch {
+		case r.cause != nil:
+			in.damage.add(e.storedObject, BlockRange(r.block, r.block+1), r.cause)
+		case r.actual == noChecksum || e.cached:
+		case r.state == BlockGood && e.unproven.Has(r.block):
+			proven = append(proven, r)
+		default:
+			sound.Add(r.block)
+		}
+	}
+	in.damage.remove(e.storedObject, sound.Intersect(e.known))
+	return in.prove(e.storedObject, proven)
+}
+
+// prove makes the actual checksums of some blocks their stored ones. applying is held.
+func (in *Integrity) prove(at storedObject, blocks []examined) error {
+	if len(blocks) == 0 {
+		return nil
+	}
+	defer in.catalogue.lockObject(at.layer, at.index)()
+	for len(blocks) > 0 {
+		first, sums := blocks[0].block, []Checksum(nil)
+		for ; len(blocks) > 0 && blocks[0].block == first+uint64(len(sums)); blocks = blocks[1:] {
+			sums = append(sums, blocks[0].actual)
+		}
+		if err := at.layer.prove(at.layer.objects.get(at.index), at.index, first, sums...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ready returns an error unless the files hold exactly what the versions say. applying is held.
+func (in *Integrity) ready() error {
+	switch err := in.core.usable(); {
+	case err != nil:
+		return err
+	case !in.progress.consistent():
+		return fault.New(fault.NotReady, "%w", ErrSyncing)
+	case in.core.recovering.Load():
+		return fault.New(fault.NotReady, "the copy is replaying its journal after a crash")
+	}
+	return nil
+}
+
+// locked calls f with applying held, if the store is ready.
+func (in *Integrity) locked(f func() error) error {
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	if err := in.ready(); err != nil {
+		return err
+	}
+	return f()
+}

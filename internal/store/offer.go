@@ -1,0 +1,363 @@
+package store
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Offer is one copy's account of some blocks of an object, as a referenced layer shows them at one instant.
+type Offer struct {
+	Layer   LayerID         `json:"layer"`
+	Owner   events.ImageID  `json:"owner"` // of the layer: after a split brain one number may name different layers
+	Index   uint64          `json:"index"`
+	Version events.Position `json:"version"`
+	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, and none after AtMost.
+	AtLeast events.Position `json:"at_least"`
+	AtMost  events.Position `json:"at_most"`
+	Blocks  BlockSet        `json:"blocks"`
+	States  []BlockState    `json:"states"` // one for each of Blocks, in order
+	// Sums has a checksum for each of Blocks: that of zeroes for a hole, the stored one for a good or bad block, and that
+	// of the bytes for an unproven one. With [ReadNothing], an unproven block has zero.
+	Sums []Checksum `json:"sums"`
+	Data []byte     `json:"data,omitempty"` // with [ReadData]: the good and unproven blocks, in order
+}
+
+// OfferedBlock is one block of an [Offer].
+type OfferedBlock struct {
+	Block uint64
+	State BlockState
+	Sum   Checksum
+	Data  []byte // nil if the offer has none for it
+}
+
+func hasData(s BlockState) bool { return s == BlockGood || s == BlockUnproven }
+
+// Validate fails with [fault.Corrupt] if the offer contradicts itself.
+func (o *Offer) Validate() error {
+	count, withData := o.Blocks.Count(), 0
+	valid := len(o.Blocks) <= ObjectSizeMax/BlockSize/64 && len(o.States) == count && len(o.Sums) == count
+	for _, s := range o.States {
+		if valid = valid && s <= BlockHole; hasData(s) {
+			withData++
+		}
+	}
+	if !valid || len(o.Data) != 0 && len(o.Data) != withData*BlockSize {
+		return corrupt("an offer of %d blocks of %s contradicts itself", count, layerObjectName(o.Layer, o.Index))
+	}
+	return nil
+}
+
+// All yields the blocks of a valid offer, in order.
+func (o *Offer) All() iter.Seq[OfferedBlock] {
+	return func(yield func(OfferedBlock) bool) {
+		i, data := 0, o.Data
+		for block := range o.Blocks.All() {
+			b := OfferedBlock{Block: block, State: o.States[i], Sum: o.Sums[i]}
+			if i++; hasData(b.State) && len(data) > 0 {
+				b.Data, data = data[:BlockSize:BlockSize], data[BlockSize:]
+			}
+			if !yield(b) {
+				return
+			}
+		}
+	}
+}
+
+// add appends a block that follows all others.
+func (o *Offer) add(b OfferedBlock) {
+	o.Blocks.Add(b.Block)
+	o.States, o.Sums = append(o.States, b.State), append(o.Sums, b.Sum)
+	if hasData(b.State) {
+		o.Data = append(o.Data, b.Data...)
+	}
+}
+
+// Only returns the part of a valid offer that concerns some blocks.
+func (o *Offer) Only(blocks BlockSet) Offer {
+	part := *o
+	part.Blocks, part.States, part.Sums, part.Data = nil, nil, nil, nil
+	for b := range o.All() {
+		if blocks.Has(b.Block) {
+			part.add(b)
+		}
+	}
+	return part
+}
+
+// Depth is how much [Integrity.Offer] reads.
+type Depth uint8
+
+// The depths.
+const (
+	ReadNothing  Depth = iota // only the stored checksums, and the known damage
+	ReadUnproven              // also the blocks that have no checksum
+	ReadAll                   // all blocks
+	ReadData                  // all blocks, which it returns
+)
+
+// OfferOptions are the options of [Integrity.Offer].
+type OfferOptions struct {
+	Depth Depth
+	Quiet bool // change nothing, as in [CheckOptions]
+}
+
+// Offer describes some blocks of an object as a layer shows them, or all that are no holes if blocks is nil. It reads
+// as [Integrity.Check] does, unless the object changes meanwhile. It fails with [ErrNotFound] if nothing here references
+// the layer or its content is quarantined, and with the code usage for blocks that the layer cannot have.
+func (in *Integrity) Offer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (Offer, error) {
+	var first, d *draft
+	plan := func() error {
+		h, err := in.holderOf(id)
+		if err == nil {
+			first = d
+			d, err = in.newDraft(h.layer, index, blocks, o.Depth)
+		}
+		return err
+	}
+	err := in.locked(plan)
+	if err == nil {
+		runErr := in.runAll(d.parts)
+		err = in.locked(func() error {
+			switch err := plan(); {
+			case err != nil:
+				return err
+			case !first.sameAs(d):
+				return in.examineCached(d, o.Quiet)
+			case runErr != nil:
+				return runErr
+			}
+			d.parts = first.parts
+			return in.confirmAll(d.parts, o.Quiet)
+		})
+	}
+	if err != nil {
+		return Offer{}, fmt.Errorf("offer %s: %w", layerObjectName(id, index), err)
+	}
+	return d.offer(), nil
+}
+
+// draft is an offer whose blocks are being examined.
+type draft struct {
+	head   Offer // without blocks
+	blocks BlockSet
+	first  uint64 // the number of the object's first block in the image
+	parts  []*examination
+}
+
+// newDraft plans an offer. The object cannot change meanwhile.
+func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Depth) (*draft, error) {
+	if index >= l.objects.count || blocks.Except(l.objects.full.words) != nil {
+		return nil, fault.New(fault.Usage, "it has no such blocks")
+	}
+	if blocks == nil {
+		blocks = l.visible(index, make([]uint64, len(l.objects.full.words))).words
+	}
+	d := &draft{head: Offer{Layer: l.id, Owner: l.owner, Index: index, Version: l.version(index)}, blocks: blocks, first: l.blockNumber(index, 0)}
+	in.core.mu.RLock()
+	d.head.AtLeast, d.head.AtMost = in.progress.applied.Position, in.progress.stepEnd
+	in.core.mu.RUnlock()
+	for _, part := range l.locate(index, blocks) {
+		e := in.plan(part)
+		e.keepData = depth == ReadData
+		if depth == ReadNothing {
+			e.wanted = nil
+		} else if depth == ReadUnproven {
+			e.wanted = e.unproven
+		}
+		d.parts = append(d.parts, e)
+	}
+	return d, nil
+}
+
+// sameAs reports whether a later plan of the same offer shows that no entry and no merge has changed the blocks.
+func (d *draft) sameAs(later *draft) bool {
+	return d.head.Version == later.head.Version && slices.EqualFunc(d.parts, later.parts, func(a, b *examination) bool {
+		return a.layer == b.layer && a.version == b.version && slices.Equal(a.blocks, b.blocks) && slices.Equal(a.unproven, b.unproven)
+	})
+}
+
+// examineCached examines a draft's blocks while nothing can change them. It is for a busy object, of which a direct read
+// would first wait for the writeback.
+func (in *Integrity) examineCached(d *draft, quiet bool) error {
+	for _, e := range d.parts {
+		e.cached = true
+	}
+	if err := in.runAll(d.parts); err != nil {
+		return err
+	}
+	return in.settleAll(d.parts, quiet)
+}
+
+// confirmAll examines the mismatches again, because a concurrent repair may have caused them. applying is held.
+func (in *Integrity) confirmAll(parts []*examination, quiet bool) error {
+	for _, e := range parts {
+		again := *e
+		if again.blocks = e.where(examined.mismatches); again.blocks == nil {
+			continue
+		}
+		again.wanted = e.wanted.Intersect(again.blocks)
+		if err := in.run(&again); err != nil {
+			return err
+		}
+		e.results = append(slices.DeleteFunc(e.results, examined.mismatches), again.results...)
+	}
+	return in.settleAll(parts, quiet)
+}
+
+func (in *Integrity) runAll(parts []*examination) error {
+	for _, e := range parts {
+		if err := in.run(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (in *Integrity) settleAll(parts []*examination, quiet bool) (err error) {
+	for i := 0; i < len(parts) && err == nil && !quiet; i++ {
+		err = in.settle(parts[i])
+	}
+	return err
+}
+
+// located is the result for a block, and where it is stored. Its layer is nil for a hole.
+type located struct {
+	storedObject
+	examined
+}
+
+// results returns the result for each of the draft's blocks, in order.
+func (d *draft) results() []located {
+	all, holes := make([]located, 0, d.blocks.Count()), d.blocks
+	for _, e := range d.parts {
+		holes = holes.Except(e.blocks)
+		for _, r := range e.results {
+			all = append(all, located{e.storedObject, r})
+		}
+	}
+	for block := range holes.All() {
+		sum := placeCRC(d.first+block, zeroesCRC)
+		all = append(all, located{examined: examined{block: block, state: BlockHole, stored: sum, actual: sum}})
+	}
+	slices.SortFunc(all, func(a, b located) int { return cmp.Compare(a.block, b.block) })
+	return all
+}
+
+// offer returns the offer, once its blocks are examined.
+func (d *draft) offer() Offer {
+	out := d.head
+	for _, r := range d.results() {
+		b := OfferedBlock{Block: r.block, State: r.state, Sum: r.stored, Data: r.data}
+		if r.state == BlockUnproven {
+			b.Sum = r.actual
+		}
+		out.add(b)
+	}
+	return out
+}
+
+// OfferWaiter waits for an offer of an object at an exact version.
+type OfferWaiter struct {
+	*Waiter
+	Offer Offer // once Done is closed, without error
+}
+
+// OfferAt returns a waiter that makes an offer of an image's active layer as soon as the object has exactly a version.
+// If the object is past that version, or never gets it, the waiter waits until it is stopped. The applier waits for the
+// reads, so they go through the cache. It fails with [ErrNotFound] for an unknown image.
+func (in *Integrity) OfferAt(image events.ImageID, index uint64, version events.Position, blocks BlockSet, o OfferOptions) (*OfferWaiter, error) {
+	if err := in.locked(func() error { return nil }); err != nil {
+		return nil, err
+	}
+	w := &OfferWaiter{}
+	var err error
+	w.Waiter, err = in.waiters.add(image, index, version, func(l *layer) error {
+		in.core.chain.RLock()
+		defer in.core.chain.RUnlock()
+		d, err := in.newDraft(l, index, blocks, o.Depth)
+		if err == nil {
+			err = in.examineCached(d, o.Quiet)
+		}
+		if err == nil {
+			w.Offer = d.offer()
+		}
+		return err
+	})
+	return w, err
+}
+
+// Prove gives the unproven blocks of this copy's own offer the checksums in it, and returns how many those are. It
+// skips blocks that no longer have the bytes which were offered. It reads nothing unless the object has changed. The
+// next checkpoint makes it durable.
+func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
+	if err := ours.Validate(); err != nil {
+		return 0, err
+	}
+	var blocks BlockSet
+	sums := make(map[uint64]Checksum)
+	for b := range ours.All() {
+		if b.State == BlockUnproven && b.Sum != noChecksum {
+			blocks.Add(b.Block)
+			sums[b.Block] = b.Sum
+		}
+	}
+	err = in.locked(func() error {
+		h, err := in.holderOf(ours.Layer)
+		if err != nil {
+			return err
+		}
+		changed := h.layer.version(ours.Index) != ours.Version
+		for _, part := range h.layer.locate(ours.Index, blocks) {
+			proven, err := in.provable(part, sums, changed)
+			if err = cmp.Or(err, in.prove(part.storedObject, proven)); err != nil {
+				return err
+			}
+			count += uint64(len(proven))
+		}
+		return nil
+	})
+	if err != nil {
+		return count, fmt.Errorf("prove %s: %w", layerObjectName(ours.Layer, ours.Index), err)
+	}
+	return count, nil
+}
+
+// provable returns those of some blocks that are still unproven, and have the given checksums. If the object has not
+// changed, they must have them: a block that has decayed since is rightly bad then. applying is held.
+func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, changed bool) (proven []examined, _ error) {
+	e := in.plan(part)
+	if e.cached, e.wanted = true, e.unproven; !changed {
+		e.wanted = nil
+	}
+	if err := in.run(e); err != nil {
+		return nil, err
+	}
+	for _, r := range e.results {
+		if r.state == BlockUnproven && (!changed || r.actual == sums[r.block]) {
+			r.actual = sums[r.block]
+			proven = append(proven, r)
+		}
+	}
+	return proven, nil
+}
+
+// UnprovenOffer returns the offer that stands for blocks from an earlier release, which has no checksums. s is the name
+// under which they were requested.
+func UnprovenOffer(s Showing, content ObjectCopy) (Offer, error) {
+	o := Offer{Layer: s.Layer, Owner: s.Owner, Index: s.Index, Version: content.Version, AtLeast: content.AtLeast, AtMost: content.AtMost}
+	blocks, data := BlockSet(content.Blocks), content.Data
+	if blocks.Count()*BlockSize != len(data) {
+		return o, corrupt("a copy of %d blocks has %d bytes", blocks.Count(), len(data))
+	}
+	for block := range blocks.All() {
+		sum := ChecksumOf(s.Index*(s.ObjectSize/BlockSize)+block, data[:BlockSize])
+		o.add(OfferedBlock{Block: block, State: BlockUnproven, Sum: sum, Data: data[:BlockSize]})
+		data = data[BlockSize:]
+	}
+	return o, o.Validate()
+}

@@ -1,0 +1,393 @@
+package store
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+)
+
+// ErrRepairWrite is matched, together with its cause, by the error of a repair that could not be written or synced.
+var ErrRepairWrite = errors.New("a repair could not be written")
+
+// Trust says which blocks of another copy's offers [Integrity.Repair] may take.
+type Trust struct {
+	// Exact returns the range (after, upTo] of versions that identify the same content here and in that copy. It is called
+	// again after a wait, because the range ends with our history. If it is nil, only bytes that match our checksum are
+	// taken.
+	Exact func() (after, upTo events.Position)
+	// LastResort admits bytes that match our checksum also from a copy that is older than [Damage].Since. Our checksum may
+	// be the part that is out of date.
+	LastResort bool
+	// Unproven admits unproven blocks for ours that are unproven and unreadable. They stay unproven.
+	Unproven bool
+	// Guarded admits no bytes that we can check neither by our checksum nor by our own bytes.
+	Guarded bool
+}
+
+// Repaired counts what became of the blocks of offers.
+type Repaired struct {
+	Blocks    uint64 // were repaired
+	Checksums uint64 // of those, how many had the right bytes
+	Lagging   uint64 // the offer is too old for them
+	Ahead     uint64 // ctx ended before this copy reached the offer's version
+	Refused   uint64 // the offer has nothing usable for them
+}
+
+// repairCase is what decides whether an offered block is the one that a bad block should be.
+type repairCase struct {
+	// Our block.
+	stored, actual Checksum        // actual is noChecksum if the bytes are unknown
+	unproven       bool            // it never had a checksum
+	since, current events.Position // it is the same block in all of these versions of its object
+
+	// The offered block.
+	state   BlockState
+	sum     Checksum // of its bytes
+	version events.Position
+	exact   bool // version identifies the same content in both copies
+	ahead   bool // this copy has not reached version yet
+}
+
+type repairAction uint8
+
+const (
+	refuseBlock repairAction = iota
+	takeBlock
+	takeUnproven
+	awaitOurs   // until this copy reaches the version
+	awaitTheirs // until the other copy has caught up
+)
+
+// decideRepair decides what to do with an offered block.
+func decideRepair(c repairCase, t Trust) repairAction {
+	matches, lags := hasData(c.state) && c.sum == c.stored, c.version < c.since
+	if matches && (!lags || t.LastResort) {
+		return takeBlock
+	}
+	usable := c.state == BlockGood || c.state == BlockUnproven && t.Unproven && c.unproven
+	switch {
+	case lags && (matches || usable && c.exact):
+		return awaitTheirs
+	case !usable || t.Guarded && c.sum != c.actual:
+		return refuseBlock
+	case c.ahead:
+		return awaitOurs
+	case !c.exact || c.version > c.current:
+		return refuseBlock
+	case c.state == BlockUnproven:
+		return takeUnproven
+	}
+	return takeBlock
+}
+
+// Repair repairs the known damage among the blocks of another copy's offers, which must have data. It ignores their
+// other blocks, and layers that nothing here references. If it needs an offer that is ahead of this copy, it waits for
+// the applier until ctx ends, which is no error.
+//
+// If our checksums were right it syncs nothing, and the next checkpoint makes the repair durable. Otherwise it takes a
+// checkpoint between the data and the checksums: one before any wait, and one after. A failed write matches
+// [ErrRepairWrite], and leaves the block bad.
+func (in *Integrity) Repair(ctx context.Context, t Trust, offers ...Offer) (Repaired, error) {
+	for i := range offers {
+		if err := offers[i].Validate(); err != nil {
+			return Repaired{}, err
+		}
+	}
+	r := &repair{in: in}
+	early, err := r.takeAll(t, offers)
+	if err != nil || len(early) == 0 {
+		return r.result, err
+	}
+	newest := slices.MaxFunc(early, func(a, b Offer) int { return cmp.Compare(a.Version, b.Version) })
+	in.waiters.awaitApplied(ctx, newest.Version)
+	r.result.Ahead = 0
+	_, err = r.takeAll(t, early)
+	return r.result, err
+}
+
+// repair is one call that overwrites blocks.
+type repair struct {
+	in      *Integrity
+	result  Repaired
+	pending []replacement // their data are written, and their checksums wait for the sync
+}
+
+// replacement is the right content for a stored block.
+type replacement struct {
+	located
+	content []byte
+	sum     Checksum // of content; noChecksum: the block becomes unproven
+}
+
+// takeAll takes what it can of offers, and returns the parts for which it is too early.
+func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
+	applied := r.in.progress.currentApplied().Position // first, so that the exact range reaches at least this far
+	var after, upTo events.Position
+	if t.Exact != nil {
+		after, upTo = t.Exact()
+	}
+	for i := 0; i < len(offers) && err == nil; i++ {
+		offer := &offers[i]
+		c := repairCase{version: offer.Version, exact: after < offer.Version && offer.Version <= upTo, ahead: t.Exact != nil && offer.Version > applied}
+		err = r.in.locked(func() error {
+			blocks, err := r.take(offer, c, t)
+			if blocks != nil {
+				early = append(early, offer.Only(blocks))
+			}
+			return err
+		})
+	}
+	return early, cmp.Or(err, r.finish())
+}
+
+// take takes what it can of an offer, and returns the blocks for which it is too early. c has the facts about the
+// offer's version. applying is held.
+func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err error) {
+	h := r.in.tree().holders[r.in.layers.byID[offer.Layer]]
+	if !h.intact {
+		return nil, nil
+	}
+	c.current, c.exact = h.layer.version(offer.Index), c.exact && offer.Owner == h.layer.owner
+	theirs := usableBlocks(offer, h.layer)
+	for _, part := range h.layer.locate(offer.Index, offer.Blocks) {
+		for _, f := range r.in.damage.findings(part.storedObject) {
+			e, err := r.reread(storedBlocks{part.storedObject, f.blocks.Intersect(part.blocks)}, f.ioError && !t.Guarded)
+			if err != nil {
+				return nil, err
+			}
+			for _, ours := range e.results {
+				b := theirs[ours.block]
+				c.stored, c.actual, c.since = ours.stored, ours.actual, min(f.since, c.current)
+				c.unproven, c.state, c.sum = e.unproven.Has(ours.block) && ours.stored != badChecksum, b.State, b.Sum
+				action := decideRepair(c, t)
+				if action == awaitOurs {
+					early.Add(ours.block)
+				}
+				if err := r.do(action, replacement{located{part.storedObject, ours}, b.Data, b.Sum}); err != nil {
+					return nil, err
+				}
+			}
+		}
+	}
+	return early, nil
+}
+
+// usableBlocks returns an offer's blocks by number. One that should have data counts as bad if it has none, or if they
+// fail its checksum.
+func usableBlocks(offer *Offer, l *layer) map[uint64]OfferedBlock {
+	blocks := make(map[uint64]OfferedBlock, len(offer.States))
+	for b := range offer.All() {
+		if hasData(b.State) && (b.Data == nil || ChecksumOf(l.blockNumber(offer.Index, b.Block), b.Data) != b.Sum) {
+			b.State = BlockBad
+		}
+		blocks[b.Block] = b
+	}
+	return blocks
+}
+
+// reread examines damaged blocks, and leaves only those that are still bad in the results. It spares the applier the
+// wait for a disk that has failed to read them before. applying is held.
+func (r *repair) reread(part storedBlocks, failedBefore bool) (*examination, error) {
+	e := r.in.plan(part)
+	if failedBefore {
+		e.wanted = nil
+	}
+	if err := r.in.run(e); err != nil {
+		return nil, err
+	}
+	err := r.in.settle(e)
+	e.results = slices.DeleteFunc(e.results, func(ours examined) bool { return ours.state != BlockBad })
+	return e, err
+}
+
+// do carries out a decision. applying is held.
+func (r *repair) do(action repairAction, with replacement) error {
+	switch action {
+	case refuseBlock:
+		r.result.Refused++
+	case awaitOurs:
+		r.result.Ahead++
+	case awaitTheirs:
+		r.result.Lagging++
+	case takeUnproven:
+		with.sum = noChecksum
+		fallthrough
+	case takeBlock:
+		defer r.in.catalogue.lockObject(with.layer, with.index)()
+		return r.write(with)
+	}
+	return nil
+}
+
+// write overwrites a block, also in a shared layer: it restores what that always showed. The object is locked.
+//
+// A bad block's new checksum waits until its data are durable. Otherwise a crash could leave the old bytes without
+// their mark as bad, and replay would take them for a torn write, which is served.
+func (r *repair) write(with replacement) error {
+	l := with.layer
+	l.touch(l.objects.get(with.index), with.index)
+	if l.unsynced = true; !with.hasRightBytes() {
+		if err := l.writeFile(with.offset()+with.block*BlockSize, with.content); err != nil {
+			return fmt.Errorf("%w: %w", ErrRepairWrite, err)
+		}
+	}
+	if with.state == BlockBad && with.sum != with.stored {
+		r.pending = append(r.pending, with)
+		return nil
+	}
+	return r.complete(with)
+}
+
+func (with replacement) hasRightBytes() bool {
+	if with.data != nil {
+		return bytes.Equal(with.data, with.content)
+	}
+	return with.actual != noChecksum && with.actual == with.sum
+}
+
+// complete stores the checksum of a block that has its right bytes. The object is locked.
+func (r *repair) complete(with replacement) error {
+	l, o := with.layer, with.layer.objects.get(with.index)
+	if with.sum == with.stored {
+		l.resetState(o, with.index, with.block, with.block+1)
+	} else if err := l.prove(o, with.index, with.block, with.sum); err != nil {
+		return fmt.Errorf("%w: %w", ErrRepairWrite, err)
+	}
+	if with.sum == noChecksum {
+		l.markUnproven(o, with.index, l.objects.only(with.block))
+	}
+	if r.result.Blocks++; with.hasRightBytes() {
+		r.result.Checksums++
+	}
+	return nil
+}
+
+// finish syncs the pending blocks, and stores their checksums. It syncs with a checkpoint, because the kernel reports
+// a failed writeback only once, and a checkpoint must not miss it.
+func (r *repair) finish() error {
+	pending := r.pending
+	if r.pending = nil; len(pending) == 0 {
+		return nil
+	}
+	if _, err := r.in.checkpoint(); errors.Is(err, ErrClosed) {
+		return err
+	} else if err != nil {
+		return fmt.Errorf("%w: %w", ErrRepairWrite, err)
+	}
+	return r.in.locked(func() error {
+		for _, with := range pending {
+			if err := r.completeIfUnchanged(with); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// completeIfUnchanged completes a block unless an entry or a merge has changed it during the sync. It is still bad
+// then, or no longer needed. applying is held.
+func (r *repair) completeIfUnchanged(with replacement) error {
+	if !with.allocated().Has(with.block) || !r.in.damage.blocks(with.storedObject).Has(with.block) {
+		return nil
+	}
+	e, now := examination{storedBlocks: storedBlocks{storedObject: with.storedObject}, id: with.layer.id, cached: true}, make([]byte, BlockSize)
+	if err := e.read(with.block, now); err != nil || !bytes.Equal(now, with.content) {
+		r.result.Refused++
+		return nil //nolint:nilerr // the block stays damaged
+	}
+	defer r.in.catalogue.lockObject(with.layer, with.index)()
+	return r.complete(with)
+}
+
+// Overrule makes our blocks equal to those of an offer with data, whatever their state here, and skips the offer's bad
+// ones. A block becomes unproven if the offered one is. The caller has decided that the offer is right, and that its
+// version identifies the same content in both copies.
+//
+// The object must have exactly the offer's version. Overrule waits for that until ctx ends, and fails with [ErrChanged]
+// if it is past it. It fails with [ErrNotRepairable], and writes nothing, if a differing block is a hole here, or is not
+// bad and belongs to an earlier snapshot: that one must be overruled.
+func (in *Integrity) Overrule(ctx context.Context, offer Offer) (Repaired, error) {
+	if err := offer.Validate(); err != nil {
+		return Repaired{}, err
+	}
+	r := &repair{in: in}
+	act := func(l *layer) error { // the stripe is held if l is active
+		in.core.chain.Lock()
+		defer in.core.chain.Unlock()
+		return r.overrule(l, &offer)
+	}
+	var active events.ImageID
+	err := in.locked(func() error {
+		h, err := in.holderOf(offer.Layer)
+		if err == nil && h.kind != heldByImage {
+			return act(h.layer)
+		} else if err == nil {
+			active = h.image.id
+		}
+		return err
+	})
+	if active != 0 {
+		err = in.waiters.runAt(ctx, objectRef{active, offer.Index}, offer.Version, act)
+	}
+	err = cmp.Or(err, r.finish())
+	return r.result, err
+}
+
+// overrule is [Integrity.Overrule] without the wait and the sync. The object is locked.
+func (r *repair) overrule(l *layer, offer *Offer) error {
+	if l.id != offer.Layer || l.owner != offer.Owner || offer.Index < l.objects.count && l.version(offer.Index) != offer.Version {
+		return ErrChanged
+	}
+	d, err := r.in.newDraft(l, offer.Index, append(BlockSet{}, offer.Blocks...), ReadData)
+	if err != nil {
+		return err
+	}
+	for _, e := range d.parts {
+		e.wanted = e.wanted.Except(e.known) // the cache may hide that the disk has them wrong
+	}
+	if err := r.in.examineCached(d, false); err != nil {
+		return err
+	}
+	differing, err := r.differing(l, d.results(), usableBlocks(offer, l))
+	for i := 0; i < len(differing) && err == nil; i++ {
+		err = r.write(differing[i])
+	}
+	return err
+}
+
+// differing returns the replacements for those of the blocks that l shows which differ from the offered ones.
+func (r *repair) differing(l *layer, results []located, theirs map[uint64]OfferedBlock) (all []replacement, _ error) {
+	snapshotted, earlier, zeroes := r.in.catalogue.snapshotted(), layerSet{}, make([]byte, BlockSize)
+	for below := l.parent; below != nil && len(earlier) == 0; below = below.parent {
+		if snapshotted[below] {
+			earlier.add(below)
+		}
+	}
+	for _, ours := range results {
+		b := theirs[ours.block]
+		with := replacement{ours, b.Data, b.Sum}
+		switch b.State {
+		case BlockBad:
+			r.result.Refused++
+			continue
+		case BlockHole:
+			with.content, with.sum = zeroes, placeCRC(l.blockNumber(ours.index, ours.block), zeroesCRC)
+		case BlockUnproven:
+			with.sum = noChecksum
+		case BlockGood:
+		}
+		switch {
+		case ours.state == BlockHole && allZero(with.content), hasData(ours.state) && with.hasRightBytes():
+		case ours.state == BlockHole, ours.state != BlockBad && earlier[ours.layer]:
+			return nil, fmt.Errorf("block %d: %w", ours.block, ErrNotRepairable)
+		default:
+			all = append(all, with)
+		}
+	}
+	return all, nil
+}

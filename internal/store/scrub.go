@@ -1,0 +1,154 @@
+package store
+
+import (
+	"fmt"
+	"slices"
+)
+
+// CheckOptions are the options of [Integrity.Check].
+type CheckOptions struct {
+	Quiet        bool // change nothing: neither record damage nor forget any
+	SkipUnproven bool // do not read the blocks that have no checksum yet
+}
+
+// Checked is the result of [Integrity.Check].
+type Checked struct {
+	Bytes         uint64   // read
+	Bad, Unproven uint64   // blocks
+	Damage        []Damage // the bad blocks, unless Quiet is set
+}
+
+// Check reads from the disk those blocks of a stored object that something shows, and compares them with their
+// checksums. It records the bad ones, and forgets the damage of the others. It holds no lock while it reads, except to
+// confirm a mismatch. Several calls may run at once.
+//
+// Damage is no error. Like all methods of Integrity that read or write blocks, Check fails with the code not_ready
+// during a first sync, and during the replay after a crash.
+func (in *Integrity) Check(at Cursor, o CheckOptions) (Checked, error) {
+	return in.check(o, func(t *holderTree) (parts []storedBlocks) {
+		for _, object := range t.objectsAt(at) {
+			parts = append(parts, storedBlocks{object, t.shownIntact(object)})
+		}
+		return parts
+	})
+}
+
+// Recheck is [Integrity.Check] for some blocks that a layer stores, or for all of an object if blocks is nil. It returns
+// the damage among them.
+func (in *Integrity) Recheck(id LayerID, index uint64, blocks BlockSet) ([]Damage, error) {
+	checked, err := in.check(CheckOptions{}, func(t *holderTree) []storedBlocks {
+		at := storedObject{in.layers.byID[id], index}
+		if at.layer == nil {
+			return nil
+		}
+		shown := t.shownIntact(at)
+		if blocks != nil {
+			shown = shown.Intersect(blocks)
+		}
+		return []storedBlocks{{at, shown}}
+	})
+	return checked.Damage, err
+}
+
+// check checks the blocks that choose returns.
+func (in *Integrity) check(o CheckOptions, choose func(*holderTree) []storedBlocks) (out Checked, err error) {
+	var planned []*examination
+	err = in.locked(func() error {
+		for _, part := range choose(in.tree()) {
+			if part.blocks != nil {
+				planned = append(planned, in.plan(part))
+			}
+		}
+		return nil
+	})
+	for i := 0; i < len(planned) && err == nil; i++ {
+		if err = in.checkObject(planned[i], o, &out); err != nil {
+			err = fmt.Errorf("check %s: %w", layerObjectName(planned[i].id, planned[i].index), err)
+		}
+	}
+	return out, err
+}
+
+// confirmedBlocks is how many blocks are read again at a time while the applier waits.
+const confirmedBlocks = 256
+
+// checkObject runs an examination, confirms what it may have seen only halfway through a change, and adds the results
+// to out.
+func (in *Integrity) checkObject(e *examination, o CheckOptions, out *Checked) error {
+	if o.SkipUnproven {
+		e.wanted = e.wanted.Except(e.unproven.Except(e.known))
+	}
+	runErr := in.run(e)
+	var doubtful BlockSet
+	err := in.locked(func() error {
+		if e.allocated() == nil { // it was merged or removed meanwhile, and its file may be closed
+			return nil
+		}
+		if runErr != nil {
+			return runErr
+		}
+		out.Bytes += uint64(e.wanted.Count()) * BlockSize
+		unchanged := e.unchanged()
+		doubtful = e.where(func(r examined) bool {
+			if unchanged {
+				return r.mismatches()
+			}
+			return r.state == BlockBad || e.known.Has(r.block)
+		})
+		e.results = slices.DeleteFunc(e.results, func(r examined) bool { return doubtful.Has(r.block) })
+		return in.conclude(e, o.Quiet || !unchanged, out)
+	})
+	for blocks := range doubtful.Chunks(confirmedBlocks) {
+		if err != nil {
+			break
+		}
+		err = in.locked(func() error { return in.confirm(storedBlocks{e.storedObject, blocks}, o, out) })
+	}
+	return err
+}
+
+// confirm examines blocks again while nothing can change them. applying is held.
+func (in *Integrity) confirm(part storedBlocks, o CheckOptions, out *Checked) error {
+	if part.blocks = part.blocks.Intersect(in.tree().shownIntact(part.storedObject)); part.blocks == nil {
+		return nil
+	}
+	e := in.plan(part)
+	if err := in.run(e); err != nil {
+		return err
+	}
+	return in.conclude(e, o.Quiet, out)
+}
+
+// conclude adds an examination's results to out, and records them unless quiet is set. applying is held.
+func (in *Integrity) conclude(e *examination, quiet bool, out *Checked) error {
+	bad := e.where(func(r examined) bool { return r.state == BlockBad })
+	out.Bad += uint64(bad.Count())
+	out.Unproven += uint64(e.where(func(r examined) bool { return r.state == BlockUnproven }).Count())
+	if quiet {
+		return nil
+	}
+	err := in.settle(e)
+	out.Damage = in.appendDamage(out.Damage, storedBlocks{e.storedObject, bad})
+	return err
+}
+
+// Totals sums up a store's blocks.
+type Totals struct {
+	// StoredBytes and UnprovenBytes include blocks that nothing shows any more, until a merge frees them.
+	StoredBytes, UnprovenBytes uint64
+	DamagedBlocks              uint64 // that are known
+}
+
+// Totals returns the totals. It reads no file, and visits only the layers and the damaged objects.
+func (in *Integrity) Totals() (t Totals) {
+	for _, d := range in.Damaged() {
+		t.DamagedBlocks += uint64(d.Blocks.Count())
+	}
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	for _, l := range in.layers.byID {
+		t.StoredBytes += l.used * BlockSize
+		t.UnprovenBytes += l.unproven * BlockSize
+	}
+	return t
+}
