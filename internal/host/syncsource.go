@@ -7,6 +7,8 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -26,6 +28,9 @@ const (
 	partBytesMin = 4 << 10
 	// copiesMax bounds the objects that one source reads at a time.
 	copiesMax = 16
+	// impatience is how long a source waits for no repair after one has taken too long. Otherwise an unreachable copy
+	// would delay every damaged object.
+	impatience = time.Minute
 )
 
 // SyncBeginReply gives a follower its starting point. From then on nothing that it needs is trimmed.
@@ -230,6 +235,8 @@ type objectSender struct {
 	source  SyncSource
 	slots   chan struct{}
 	buffers sync.Pool
+	// impatientUntil is the time, in Unix nanoseconds, until which bad blocks are sent without waiting for their repair.
+	impatientUntil atomic.Int64
 }
 
 func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send func([]byte) error) error {
@@ -247,7 +254,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 		buf = new([]byte)
 	}
 	defer s.buffers.Put(buf)
-	object, err := s.source.Store.Reader().CopyObject(store.LayerID(r.Layer), r.Index, *buf)
+	object, err := s.read(ctx, r, *buf)
 	if errors.Is(err, store.ErrNotFound) {
 		return fault.New(fault.NotFound, "%w", err)
 	}
@@ -262,6 +269,40 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 		_ = s.source.Compaction.Renew(r.Hold) // parts may be far apart; the next request gets the error
 		return send(part)
 	})
+}
+
+// read reads an object for a follower, after an attempt to repair its bad blocks. The rest go along as bad, except to a
+// follower that would take them for good.
+func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []byte) (store.ObjectCopy, error) {
+	st, layer := s.source.Store, store.LayerID(r.Layer)
+	object, err := st.Reader().CopyObject(layer, r.Index, buf)
+	if err != nil || object.Bad == nil {
+		return object, err
+	}
+	if s.repair(ctx, store.Damage{Layer: layer, Index: r.Index, Blocks: object.Bad}) {
+		object, err = st.Reader().CopyObject(layer, r.Index, object.Data)
+	}
+	if err != nil || object.Bad == nil || r.States {
+		return object, err
+	}
+	if shown := st.Integrity().Describe([]store.Damage{{Layer: layer, Index: r.Index, Blocks: object.Bad}}, 1); len(shown) > 0 {
+		return object, s.source.errTooOldFor(shown[0])
+	}
+	object.ClearBad() // the follower is not complete until nothing shows them there either
+	return object, nil
+}
+
+// repair is tryRepair, with no wait while the source is impatient.
+func (s *objectSender) repair(ctx context.Context, suspect store.Damage) (cured bool) {
+	limit := repairWait
+	if time.Now().UnixNano() < s.impatientUntil.Load() {
+		limit = 0
+	}
+	cured, err := tryRepair(ctx, s.source.Catalog, limit, suspect)
+	if limit > 0 && errors.Is(err, context.DeadlineExceeded) {
+		s.impatientUntil.Store(time.Now().Add(impatience).UnixNano())
+	}
+	return cured
 }
 
 // sendParts sends an object in at least one [events.ObjectPart]. Only the first part carries the bitmaps.

@@ -222,6 +222,10 @@
 // older version than entries expect. These entries are skipped too, and the object is flagged as missing until replay
 // reaches the entry that drops it.
 //
+// The source checks every block that it copies, and each keeps its state: good, unproven or bad ([ObjectCopy]). The
+// follower lists the bad ones as damage once it is consistent, because only then does it know what shows them. The
+// garbage of an interrupted merge travels like that too, and is never listed.
+//
 // # Replacing a copy
 //
 //	DIR                the store
@@ -250,7 +254,7 @@
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
 //	                recovery.go
 //	compaction      compact.go compactjob.go merge.go
-//	reading         reader.go waiter.go integrity.go walk.go tree.go
+//	reading         reader.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go

@@ -28,11 +28,24 @@ type ObjectCopy struct {
 	// means none.
 	Same []uint64 `json:"same,omitempty"`
 	// Good and Bad mark the allocated blocks that have passed and failed their checksums. The others are unproven, like all
-	// that come from an earlier release. A bad block has zeroes in Data.
-	Good []uint64 `json:"good,omitempty"`
-	Bad  []uint64 `json:"bad,omitempty"`
+	// that come from an earlier release. Data holds a bad block as it was read, or zeroes.
+	Good BlockSet `json:"good,omitempty"`
+	Bad  BlockSet `json:"bad,omitempty"`
 	// Expected holds the stored checksum of each bad block, in order: 32 bits, little-endian.
 	Expected []byte `json:"expected,omitempty"`
+}
+
+// expectedSize is the length of a checksum in [ObjectCopy].Expected.
+const expectedSize = 4
+
+// wellFormed reports whether the copy has data for exactly its allocated blocks, and at most one state for each.
+func (c *ObjectCopy) wellFormed() bool {
+	return c.Same == nil && BlockSet(c.Blocks).Count()*BlockSize == len(c.Data) && c.Bad.Count()*expectedSize == len(c.Expected) &&
+		c.Good.Intersect(c.Bad) == nil && c.Good.Union(c.Bad).Except(c.Blocks) == nil
+}
+
+func (c *ObjectCopy) errContradicts() error {
+	return corrupt("a copy with %d bytes contradicts itself", len(c.Data))
 }
 
 // check validates the copy for a first sync that began at start, and returns its bitmaps.
@@ -41,9 +54,9 @@ func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden 
 		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
 	}
 	blocks, hidden = copiedBitmap(c.Blocks, full), copiedBitmap(c.Hidden, full)
-	if blocks == nil || hidden == nil || c.Same != nil || blocks.intersects(hidden) || blocks.count*BlockSize != len(c.Data) ||
+	if blocks == nil || hidden == nil || !c.wellFormed() || blocks.intersects(hidden) ||
 		c.Version == 0 && blocks.count+hidden.count > 0 || max(c.Version, c.AtLeast) > c.AtMost {
-		return nil, nil, corrupt("a copy with %d bytes contradicts itself", len(c.Data))
+		return nil, nil, c.errContradicts()
 	}
 	return blocks, hidden, nil
 }
@@ -69,7 +82,8 @@ func AppendDigests(digests, blocks []byte) []byte {
 }
 
 // OmitKnown removes the blocks that the receiver already has, and marks them in Same. have marks the receiver's blocks,
-// like Blocks, and digests holds their digests in order.
+// like Blocks, and digests holds their digests in order. An omitted block keeps the state that it has here, whatever the
+// receiver knows of its own.
 func (c *ObjectCopy) OmitKnown(have []uint64, digests []byte) {
 	if len(have) != len(c.Blocks) {
 		return

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"iter"
-	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -81,7 +80,8 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 
 // CopyObject atomically reads the version and the applied data of one object of a layer, without staged data. Data
 // reuses buf if it is large enough. It fails with [ErrNotFound] for an unknown layer. An object that the layer does not
-// have has version 0 and no data.
+// have has version 0 and no data. Bad blocks are no error, and are not recorded as damage, because nothing may show
+// them: see [Integrity.Recheck].
 //
 // After a crash the files may be ahead of the versions, so a store cannot be a source until it has replayed everything
 // that it had applied before.
@@ -94,7 +94,8 @@ func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, e
 		if o == nil {
 			return nil
 		}
-		return l.copyTo(&out, o, index)
+		out.Version, out.Hidden = o.version, o.hidden.blockSet()
+		return out.fill(o.blocks, func(first uint64, p []byte, checks []BlockCheck) error { return l.inspect(index, first, p, checks) })
 	})
 	switch {
 	case err != nil:
@@ -103,24 +104,6 @@ func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, e
 		return ObjectCopy{}, fault.New(fault.NotFound, "copy %s: %w", layerObjectName(id, index), ErrNotFound)
 	}
 	return out, nil
-}
-
-// copyTo copies version, bitmaps and data of an object.
-func (l *layer) copyTo(out *ObjectCopy, o *object, index uint64) error {
-	out.Version = o.version
-	if o.hidden != nil {
-		out.Hidden = slices.Clone(o.hidden.words)
-	}
-	if o.blocks == nil {
-		return nil
-	}
-	out.Blocks = slices.Clone(o.blocks.words)
-	out.Data = slices.Grow(out.Data, o.blocks.count*BlockSize)
-	return o.blocks.runs(l.objectSize/BlockSize, func(from, to uint64) error {
-		have := len(out.Data)
-		out.Data = out.Data[:have+int(to-from)*BlockSize]
-		return l.readFile(index*l.objectSize+from*BlockSize, out.Data[have:])
-	})
 }
 
 // ObjectDigest holds the digests of an object as a view shows it at one instant.
@@ -337,10 +320,10 @@ func (t *table) digest(o *object) Digest {
 	return digestOf(b)
 }
 
-// VisibleObject returns the blocks that a layer shows of an object, its own and its ancestors', as an [ObjectCopy]
-// without versions. like describes the layer as another copy has it. If no layer here matches, it uses the active layer
-// of the same image, and without that it returns no blocks. Data reuses buf if it is large enough. The result is
-// suitable for comparing digests in any state of the store.
+// VisibleObject returns the version and the blocks that a layer shows of an object, its own and its ancestors', as an
+// [ObjectCopy] without bounds. like describes the layer as another copy has it. If no layer here matches, it uses the
+// active layer of the same image, and without that it returns no blocks. Data reuses buf if it is large enough. The
+// result is suitable for comparing digests in any state of the store. Bad blocks are treated as in [Reader.CopyObject].
 func (r *Reader) VisibleObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{Data: buf[:0]}
 	id, ok := r.layerLike(like)
@@ -351,12 +334,9 @@ func (r *Reader) VisibleObject(like LayerRecord, index uint64, buf []byte) (Obje
 		if index >= l.objects.count {
 			return nil
 		}
-		out.Blocks = make([]uint64, len(l.objects.full.words))
-		return l.visible(index, out.Blocks).runs(l.objectSize/BlockSize, func(from, to uint64) error {
-			have := len(out.Data)
-			out.Data = append(out.Data, make([]byte, (to-from)*BlockSize)...)
-			return l.read(index, from*BlockSize, out.Data[have:])
-		})
+		out.Version = l.version(index)
+		shown := l.visible(index, make([]uint64, len(l.objects.full.words)))
+		return out.fill(shown, func(first uint64, p []byte, checks []BlockCheck) error { return l.inspectShown(index, first, p, checks) })
 	})
 	return out, err
 }

@@ -173,10 +173,10 @@ func (st *Store) NeedsLayer(id LayerID) bool {
 	return false
 }
 
-// InstallObject replaces an object of a layer with a copy. The next checkpoint makes it durable. An object beyond the
-// image's end as of the sync's start is ignored, because replay creates it. A copy older than the sync's start is
-// [ErrStale], and an inconsistent one has the code [fault.Corrupt]. If the file permanently rejects the data, the
-// images that depend on the layer are quarantined, and the result is nil.
+// InstallObject replaces an object of a layer with a copy, whose blocks keep their states. The next checkpoint makes it
+// durable. An object beyond the image's end as of the sync's start is ignored, because replay creates it. A copy older
+// than the sync's start is [ErrStale], and an inconsistent one has the code [fault.Corrupt]. If the file permanently
+// rejects the data, the images that depend on the layer are quarantined, and the result is nil.
 func (st *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -223,17 +223,9 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 			return err
 		}
 	}
-	data := c.Data
-	for at := uint64(0); at < l.objectSize/BlockSize; {
-		allocated, end := blocks.run(at, l.objectSize/BlockSize)
-		if allocated {
-			n := (end - at) * BlockSize
-			if err := l.writeBlocks(index, at, data[:n], nil); err != nil {
-				return err
-			}
-			data = data[n:]
-		}
-		at = end
+	err := c.eachRun(c.checks(), func(first uint64, p []byte, checks []BlockCheck) error { return l.writeBlocks(index, first, p, checks) })
+	if err != nil {
+		return err
 	}
 	if c.Version == 0 && l.objects.get(index) == nil {
 		return nil
@@ -241,6 +233,7 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 	o := l.objects.ensure(index)
 	l.replace(o, index, blocks, hidden)
 	o.version = c.Version
+	l.adopt(o, index, nil, l.objects.bitmapOf(BlockSet(c.Blocks).Except(c.Good).Except(c.Bad)), l.objects.bitmapOf(c.Bad))
 	l.touch(o, index)
 	return nil
 }

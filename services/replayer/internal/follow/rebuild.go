@@ -31,12 +31,17 @@ type Donor struct {
 }
 
 // setTrustedRange determines which versions identify the same content in the donor and in a source whose history is
-// source. The range stays empty for a donor that is nil, not intact or has quarantined images.
+// source. The range stays empty if the donor's files may contain parts of changes that its versions do not show: after
+// a crash, during a first sync, or in a quarantined image.
 func (d *Donor) setTrustedRange(source lineage.History) {
-	// A quarantined image may contain parts of changes that its versions do not show.
-	if d.VersionsReliable() && d.Store.CheckIntact() == nil {
+	if d != nil && d.Store != nil && !d.Store.Recovering() && d.Store.Complete() && d.Store.CheckIntact() == nil {
 		d.trustedAfter, d.common = host.ExactVersions(host.HistoryOf(d.Store), source)
 	}
+}
+
+// trusts reports whether a version identifies the same content in the donor and in the source.
+func (d *Donor) trusts(version events.Position) bool {
+	return d != nil && d.trustedAfter < version && version <= d.common
 }
 
 // AcceptsAnySource reports whether the source need not be primary, because the donor only needs a later state of its
@@ -53,7 +58,7 @@ func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 		return false
 	}
 	fingerprint, err := d.Store.Reader().FingerprintObject(id.layer, id.index)
-	return err == nil && d.trustedAfter < fingerprint.Version && fingerprint.Version <= d.common && uint64(fingerprint.Version) == page.Versions[i] &&
+	return err == nil && d.trusts(fingerprint.Version) && uint64(fingerprint.Version) == page.Versions[i] &&
 		fingerprint.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
 }
 

@@ -276,10 +276,11 @@ func (c *objectCopier) copy(ctx context.Context, missing missingObject) error {
 	return nil
 }
 
-// fetch returns the source's content of an object. It reads identical blocks from the donor.
+// fetch returns the source's content of an object. It reads identical blocks from the donor, and where either has a bad
+// block, it takes the other's.
 func (c *objectCopier) fetch(ctx context.Context, missing missingObject) (store.ObjectCopy, error) {
 	if missing.donorAt != 0 {
-		if object, err := c.donor.read(missing); err == nil {
+		if object, err := c.donor.read(missing); err == nil && object.Bad == nil {
 			return object, nil
 		}
 	}
@@ -294,6 +295,10 @@ func (c *objectCopier) fetch(ctx context.Context, missing missingObject) (store.
 	object, err := c.source.fetchObject(ctx, missing.objectID, have, func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) })
 	if err == nil {
 		err = object.RestoreOmitted(have)
+	}
+	if err == nil {
+		sameVersion := have.Version == object.Version && c.donor.trusts(have.Version)
+		err = object.RepairFrom(have, missing.index*missing.layerRecord.ObjectSize, sameVersion)
 	}
 	return object, err
 }

@@ -177,6 +177,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 		return err
 	}
 	staging := s.Copy.Store
+	staging.FinishRecovery() // see awaitCaughtUp
 	if err := r.old.CheckReplacement(staging); err != nil {
 		return err
 	}

@@ -1,0 +1,30 @@
+package host
+
+import (
+	"context"
+	"time"
+
+	"tidemark/internal/store"
+)
+
+// repairWait bounds the wait for a repair by work that can also carry bad blocks along. It is well below the time that
+// a follower waits for an object.
+const repairWait = 5 * time.Second
+
+// tryRepair records as damage those suspect blocks that are bad and that something shows, and waits at most limit for
+// their repair. cured is false if none of them has changed, so that there is no point in reading them again.
+func tryRepair(ctx context.Context, c Catalog, limit time.Duration, suspects ...store.Damage) (cured bool, err error) {
+	var damage []store.Damage
+	var suspected, left uint64
+	for _, s := range suspects {
+		found, err := c.Store.Integrity().Recheck(s.Layer, s.Index, s.Blocks)
+		if err != nil {
+			return false, err
+		}
+		for _, d := range found {
+			left += uint64(d.Blocks.Count())
+		}
+		damage, suspected = append(damage, found...), suspected+uint64(s.Blocks.Count())
+	}
+	return left < suspected, nil
+}

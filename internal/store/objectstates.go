@@ -1,0 +1,109 @@
+package store
+
+import (
+	"encoding/binary"
+	"iter"
+	"slices"
+)
+
+// fill reads some blocks into an empty copy. inspect reads and checks a run of them.
+func (c *ObjectCopy) fill(blocks *bitmap, inspect func(first uint64, p []byte, checks []BlockCheck) error) error {
+	if blocks == nil {
+		return nil
+	}
+	c.Blocks, c.Data = blocks.blockSet(), slices.Grow(c.Data, blocks.count*BlockSize)[:blocks.count*BlockSize]
+	checks := make([]BlockCheck, blocks.count)
+	if err := c.eachRun(checks, inspect); err != nil {
+		return err
+	}
+	c.setChecks(checks)
+	return nil
+}
+
+// eachRun calls f with each run of allocated blocks, and with its part of Data and of checks.
+func (c *ObjectCopy) eachRun(checks []BlockCheck, f func(first uint64, p []byte, checks []BlockCheck) error) error {
+	done := uint64(0)
+	for from, to := range BlockSet(c.Blocks).Runs() {
+		end := done + to - from
+		if err := f(from, c.Data[done*BlockSize:end*BlockSize], checks[done:end]); err != nil {
+			return err
+		}
+		done = end
+	}
+	return nil
+}
+
+// allocated yields each allocated block after its place among them.
+func (c *ObjectCopy) allocated() iter.Seq2[int, uint64] {
+	return slices.All(slices.Collect(BlockSet(c.Blocks).All()))
+}
+
+// dataOf returns the i-th of the allocated blocks.
+func (c *ObjectCopy) dataOf(i int) []byte { return c.Data[i*BlockSize:][:BlockSize] }
+
+// checks returns the state of each allocated block, in order. The copy is well-formed.
+func (c *ObjectCopy) checks() []BlockCheck {
+	checks, expected := make([]BlockCheck, BlockSet(c.Blocks).Count()), c.Expected
+	for i, block := range c.allocated() {
+		switch {
+		case c.Good.Has(block):
+			checks[i].State = BlockGood
+		case c.Bad.Has(block):
+			checks[i], expected = BlockCheck{State: BlockBad, Sum: Checksum(binary.LittleEndian.Uint32(expected))}, expected[expectedSize:]
+		default:
+			checks[i].State = BlockUnproven
+		}
+	}
+	return checks
+}
+
+// setChecks is the inverse of checks.
+func (c *ObjectCopy) setChecks(checks []BlockCheck) {
+	c.Good, c.Bad, c.Expected = nil, nil, nil
+	for i, block := range c.allocated() {
+		if checks[i].State == BlockGood {
+			c.Good.Add(block)
+		} else if checks[i].State == BlockBad {
+			c.Bad.Add(block)
+			c.Expected = binary.LittleEndian.AppendUint32(c.Expected, uint32(checks[i].Sum))
+		}
+	}
+}
+
+// RepairFrom replaces bad blocks by those of local, the receiver's own copy of the object, where they are known to be
+// the same: if they match the checksum that the block should have, or if they are good and sameVersion is true. offset
+// is the object's in its image. It fails with [fault.Corrupt] if the copy contradicts itself.
+func (c *ObjectCopy) RepairFrom(local ObjectCopy, offset uint64, sameVersion bool) error {
+	if c.Bad == nil {
+		return nil
+	}
+	if !c.wellFormed() {
+		return c.errContradicts()
+	}
+	own := map[uint64][]byte{}
+	for i, block := range local.allocated() {
+		own[block] = local.dataOf(i)
+	}
+	checks := c.checks()
+	for i, block := range c.allocated() {
+		if checks[i].State != BlockBad || own[block] == nil {
+			continue
+		}
+		if sameVersion && local.Good.Has(block) || ChecksumOf(offset/BlockSize+block, own[block]) == checks[i].Sum {
+			copy(c.dataOf(i), own[block])
+			checks[i].State = BlockGood
+		}
+	}
+	c.setChecks(checks)
+	return nil
+}
+
+// ClearBad turns the bad blocks into unproven zeroes. That is right only if nothing shows them.
+func (c *ObjectCopy) ClearBad() {
+	for i, block := range c.allocated() {
+		if c.Bad.Has(block) {
+			clear(c.dataOf(i))
+		}
+	}
+	c.Bad, c.Expected = nil, nil
+}
