@@ -166,9 +166,23 @@ func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, fo
 	if err != nil {
 		return nil, 0, err
 	}
-	fork, err := hm.copy.Store.Fork(folder, id, path.point.Position, position)
+	fork, err := hm.replay(ctx, path, position, folder, id, onProgress)
 	if err != nil {
 		return nil, 0, err
+	}
+	if cured, _ := tryRepair(ctx, hm.copy.Catalog(), repairWait, fork.Spoilers()...); cured {
+		if err = fork.Discard(); err == nil {
+			fork, err = hm.replay(ctx, path, position, folder, id, onProgress)
+		}
+	}
+	return fork, path.time, err
+}
+
+// replay makes a fork at the path's restore point, and replays the journal into it up to a position.
+func (hm *HistoryManager) replay(ctx context.Context, path replayPath, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, error) {
+	fork, err := hm.copy.Store.Fork(folder, id, path.point.Position, position)
+	if err != nil {
+		return nil, err
 	}
 	fork.Admit = hm.admitFork
 	if path.last != 0 {
@@ -186,9 +200,9 @@ func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, fo
 		err = fork.FinishReplay()
 	}
 	if err != nil {
-		return nil, 0, errors.Join(err, fork.Discard())
+		return nil, errors.Join(err, fork.Discard())
 	}
-	return fork, path.time, nil
+	return fork, nil
 }
 
 // admitFork accounts for bytes that the replay of a fork is about to write, and refuses them if they would use the

@@ -230,6 +230,25 @@ func (f *Fork) FinishReplay() error {
 	return errors.Join(st.clients.adopt(clienttable.Table{}), st.CheckIntact())
 }
 
+// Spoilers returns the bad blocks of the source's layers that the replay has overwritten in part. That leaves bad blocks
+// in the fork's own layers, which no other copy can repair. So repair these at the source, and make the fork again.
+func (f *Fork) Spoilers() (shared []Damage) {
+	record, spoiled := f.store.Integrity().damage, map[uint64]BlockSet{}
+	for _, d := range f.ownDamage() {
+		spoiled[d.Index] = spoiled[d.Index].Union(d.Blocks)
+	}
+	for _, at := range record.damagedObjects() {
+		if blocks := record.blocks(at).Intersect(spoiled[at.index]); blocks != nil && at.layer.id < f.firstOwnLayer {
+			shared = append(shared, Damage{Layer: at.layer.id, Index: at.index, Blocks: blocks})
+		}
+	}
+	return shared
+}
+
+func (f *Fork) ownDamage() []Damage {
+	return slices.DeleteFunc(f.store.Integrity().Damaged(), func(d Damage) bool { return d.Layer < f.firstOwnLayer })
+}
+
 // Install closes the fork and durably renames it to the folder that it was made for. Its history begins at the fork's
 // position, so the versions in shared layers precede all later ones. No journal leads there from an empty state, so a
 // node without these files cannot mistake the directory for an empty one. at is the time of its first mark.
@@ -284,6 +303,17 @@ func (f *Fork) Images() []ForkedImage {
 		all[i] = ForkedImage{img, e, min(blocks*BlockSize, img.Size)}
 	}
 	return all
+}
+
+// CheckChanges returns an error if [Fork.Changes] would meet a bad block, which no journal entry can express.
+func (f *Fork) CheckChanges(image ImageRecord) error {
+	for _, d := range f.store.Integrity().DamagedIn(View{Image: image.ID}, 0, image.Size) {
+		if d.Layer >= f.firstOwnLayer {
+			offset := d.Index*image.ObjectSize + slices.Collect(d.Blocks.All())[0]*BlockSize
+			return fmt.Errorf("the block at %d of image %s is bad in the history, and was overwritten in part since restore point %v", offset, image.Name, f.from)
+		}
+	}
+	return nil
 }
 
 // Changes calls each, in order, with the changes that an image of the fork has above the restore point's layer: zeroes,

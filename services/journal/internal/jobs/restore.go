@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -62,6 +63,9 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 	past, excluded := restorable(now, fork.Images())
 	left := uint64(0)
 	for _, image := range past {
+		if err := fork.CheckChanges(image.ImageRecord); err != nil {
+			return fmt.Errorf("%w; no copy could repair it: restore to that point, or use `clone --at`, where only that block is unreadable", err)
+		}
 		left += image.Bytes
 	}
 	w.meter.set(0, left)
