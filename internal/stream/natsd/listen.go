@@ -56,7 +56,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 	}
 }
 
-// awaitAddress waits until an address is free, for at most addressTimeout. Its error names who would connect there.
+// awaitAddress waits until an address is free, for at most addressTimeout. Its error names the callers.
 func awaitAddress(ctx context.Context, address, callers string) error {
 	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
 	defer cancel()
