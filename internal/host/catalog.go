@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -15,9 +16,11 @@ import (
 
 // Catalog serves queries about the images and snapshots of a copy.
 type Catalog struct {
-	ID       events.DirectoryID
-	Name     events.DirectoryName
-	Store    *store.Store
+	ID    events.DirectoryID
+	Name  events.DirectoryName
+	Store *store.Store
+	// Repairs repairs the store. It is nil for a copy that a resync has replaced.
+	Repairs  *repair.Repairer
 	ReadOnly bool // the images cannot be written here
 	// Settled blocks until the store shows every change that was acknowledged before. It is nil if the store always does.
 	Settled func(ctx context.Context) error

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -25,6 +26,7 @@ type Copy struct {
 	Store   *store.Store
 	Journal *bus.Log
 	Applier *applier.Applier
+	Repairs *repair.Repairer
 	// Heads and History are set only by [Open], because other copies have no followers. Compaction is nil for a staging
 	// copy.
 	Heads      *Heads
@@ -77,7 +79,7 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 		return s.Clients.Needed(d.ID, d.Name.Pool, primary())
 	}
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
-	c := NewCopy(d, st, journal, o.Applier)
+	c := newMeteredCopy(d, st, journal, o.Applier, true)
 	c.History = &HistoryManager{copy: c}
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool {
@@ -87,11 +89,15 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	return c, nil
 }
 
-// NewCopy returns a copy that has its own journal. It fills in the store, journal, logger and wake-up signal of cfg,
-// and whether the safe mark is recorded.
+// NewCopy returns a copy that has its own journal, and that no other copy follows. It fills in the store, journal,
+// logger and wake-up signal of cfg, and whether the safe mark is recorded.
 func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
+	return newMeteredCopy(d, st, journal, cfg, false)
+}
+
+func newMeteredCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.RecordSafe = d.Service.Durability != bus.Relaxed
-	c := assemble(d, st, journal, cfg)
+	c := assemble(d, st, journal, cfg, mirrored)
 	d.Service.meter.add(c)
 	return c
 }
@@ -100,7 +106,7 @@ func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config
 // journal, but never appends to it or trims it. It replays from there after a crash, so it must be a client of the
 // journal. committed is called after each checkpoint, to report the commit position.
 func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
-	c := assemble(d, st, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
+	c := assemble(d, st, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed}, false)
 	c.borrowed, c.staging = true, true
 	return c
 }
@@ -110,7 +116,7 @@ func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(cont
 // [NewCopy].
 func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Batched = true
-	c := NewCopy(d, st, journal, cfg)
+	c := newMeteredCopy(d, st, journal, cfg, true)
 	c.borrowed = true
 	d.Service.meter.add(c)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool { return d.Service.Bus.CheckSpace(diskspace.Recovery) == nil })
@@ -118,11 +124,10 @@ func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 	return c
 }
 
-func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
+func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = st, journal, d.Log, d.Wakeup
-	st.Reader().OnReadError(d.Wakeup.Notify)
 	st.Compactor().KeepWithin(d.Service.Bus)
-	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), ended: make(chan struct{})}
+	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored), ended: make(chan struct{})}
 }
 
 // Borrowed reports whether the copy only reads another copy's journal; see [Borrow].
@@ -145,12 +150,13 @@ func (c *Copy) CatchUp(ctx context.Context) error {
 // AmendHead adds role-specific fields to a head.
 type AmendHead func(head *events.HeadAdvanced, now time.Time)
 
-// Maintain starts goroutines in group that publish heads, compact and report damage, until ctx ends.
+// Maintain starts goroutines in group that publish heads, compact, and repair and report damage, until ctx ends.
 func (c *Copy) Maintain(ctx context.Context, group *errgroup.Group, amend AmendHead) {
 	group.Go(func() error {
 		return c.Applier.PublishHeads(ctx, func(marks applier.Marks, moved bool) time.Duration { return c.sendHead(marks, moved, amend) })
 	})
 	group.Go(func() error { return c.Compaction.Run(ctx) })
+	group.Go(func() error { return c.Repairs.Run(ctx) })
 	group.Go(func() error { return c.Dir.Damage().Run(ctx, c.Store) })
 }
 
@@ -174,7 +180,7 @@ func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again
 
 // Catalog describes the copy's images and its conflicts.
 func (c *Copy) Catalog() Catalog {
-	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Store: c.Store, Conflicts: c.Conflicts}
+	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Store: c.Store, Repairs: c.Repairs, Conflicts: c.Conflicts}
 }
 
 // Source returns the [SyncSource] that serves the copy's followers. complete becomes [SyncSource.Complete].
@@ -200,7 +206,7 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Stream, s.History = c.Journal.Name(), c.Store.Identity().History
 	s.Bytes, s.BytesLimit = c.Journal.Size()
 	s.Since = c.Journal.Since()
-	s.Damage, s.Contents = DamageOf(c.Store), &api.Contents{}
+	s.Damage, s.Contents = c.Damage(), &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	AddConflicts(s, c.Conflicts.keptByResync())
 	if c.History != nil {
@@ -209,13 +215,17 @@ func (c *Copy) Describe(s *api.Status) {
 }
 
 // End signals to the copy's clients that it no longer serves them. It is called at most once.
-func (c *Copy) End() { close(c.ended) }
+func (c *Copy) End() {
+	close(c.ended)
+	c.Repairs.Stop()
+}
 
 // Ended is closed by [Copy.End].
 func (c *Copy) Ended() <-chan struct{} { return c.ended }
 
 // Close closes the store. Followers can read the journal for a little longer.
 func (c *Copy) Close() error {
+	c.Repairs.Close()
 	c.Dir.Service.meter.remove(c)
 	if c.Heads != nil {
 		c.Heads.Journal().Close()

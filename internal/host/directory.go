@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/eventlog"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -46,6 +47,7 @@ type Directory struct {
 
 	copyJobs sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job
 	reported reportedCondition
+	repairs  repair.Tally
 }
 
 // NewDirectory returns the directory for an acquire request.
@@ -99,6 +101,7 @@ func (d *Directory) Position(role events.Role, committed events.Mark) events.Pos
 func (d *Directory) Status(role events.Role) api.Status {
 	return api.Status{
 		ID: d.ID, Name: d.Name.String(), Node: d.Service.Node.Name, Role: role, Durability: d.Service.Durability, Clients: []api.Client{},
+		Damage: api.Damage{BadBlocks: d.BadBlocks(nil)},
 	}
 }
 
@@ -376,15 +379,19 @@ func (l Local) Discard(ctx context.Context, why string) error {
 type Health struct {
 	Condition events.Condition
 	Cause     error
+	// Damaged and Failing qualify a healthy copy; see [events.CopyReported].
+	Damaged bool
+	Failing error
 }
 
 // Faulty returns the health of a copy that is faulty because of cause.
-func Faulty(cause error) Health { return Health{events.CopyFaulty, cause} }
+func Faulty(cause error) Health { return Health{Condition: events.CopyFaulty, Cause: cause} }
 
 // reportedCondition is the condition that the host last published for its copy.
 type reportedCondition struct {
-	mu        sync.Mutex // held while publishing, so that POSITIONS and this struct agree on the newest condition
-	condition events.Condition
+	mu               sync.Mutex // held while publishing, so that POSITIONS and this struct agree on the newest condition
+	condition        events.Condition
+	damaged, failing bool
 }
 
 // Report publishes the health of this node's copy under the fencing token, unless the condition is unknown or
@@ -395,12 +402,16 @@ func (d *Directory) Report(ctx context.Context, h Health) error {
 	}
 	d.reported.mu.Lock()
 	defer d.reported.mu.Unlock()
-	if d.reported.condition == h.Condition {
+	if d.reported.condition == h.Condition && d.reported.damaged == h.Damaged && d.reported.failing == (h.Failing != nil) {
 		return nil
 	}
 	d.reported.condition = ""
 	f := &events.CopyReported{
 		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, Condition: h.Condition, At: events.InstantOf(time.Now()),
+		Damaged: h.Damaged,
+	}
+	if h.Failing != nil {
+		f.Failing = h.Failing.Error()
 	}
 	if h.Cause != nil {
 		f.Error = h.Cause.Error()
@@ -408,6 +419,6 @@ func (d *Directory) Report(ctx context.Context, h Health) error {
 	if err := d.Token.Publish(ctx, f); err != nil {
 		return err
 	}
-	d.reported.condition = h.Condition
+	d.reported.condition, d.reported.damaged, d.reported.failing = h.Condition, h.Damaged, h.Failing != nil
 	return nil
 }

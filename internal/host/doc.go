@@ -13,6 +13,7 @@
 //	              Reporting, Metrics           the status of all directories of the service
 //	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head
 //	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from this one
+//	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs
@@ -21,9 +22,9 @@
 // # Idle directories
 //
 // A directory's background tasks poll every few seconds only while time alone can change the result: a client lags, an
-// image or a restore point is retained, a range is unreadable. Otherwise they wait for [Directory.Wakeup]. Everything
+// image or a restore point is retained, a block is damaged. Otherwise they wait for [Directory.Wakeup]. Everything
 // else that affects them must therefore notify it: a new mark of the applier, a fact about a client or a peer, any
-// request, a feed that ends or times out, a received head, a failed read, a full journal, a new limit.
+// request, a feed that ends or times out, a received head, a full journal, a new limit.
 //
 // # Invariants
 //

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
 	"tidemark/internal/store"
 )
@@ -110,6 +111,7 @@ type Content interface {
 type View struct {
 	Name     string // of the export
 	Content  Content
+	Repairs  *repair.Repairer // nil if the content is not repaired
 	ReadOnly bool
 	Gone     <-chan struct{} // closed when the export ends
 	// Settled blocks until the store has all acknowledged snapshots. It is nil if the store always has them.
@@ -138,8 +140,10 @@ func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	if err := v.awaitRecovered(ctx); err != nil {
 		return err
 	}
-	_, err := v.Content.ReadAt(p, int64(off))
-	return rangeError(err)
+	return rangeError(v.Repairs.Read(ctx, func() error {
+		_, err := v.Content.ReadAt(p, int64(off))
+		return err
+	}))
 }
 
 // rangeError reports a range beyond the image's end as a usage error: the image has shrunk since the client read its
@@ -205,7 +209,14 @@ func (v View) Export(closed func()) ReadOnlyExport {
 	return ReadOnlyExport{View: v, close: closed}
 }
 
-// OpenReadOnly opens an image or a snapshot of a copy for reading. The export ends when
+// OpenReadOnly is [OpenReadOnly] for the node's copy, whose damage is repaired. The export ends with the copy.
+func (c *Copy) OpenReadOnly(name events.ImageName, closed func()) (ReadOnlyExport, error) {
+	e, err := OpenReadOnly(c.Store, name, c.Ended(), closed)
+	e.Repairs = c.Repairs
+	return e, err
+}
+
+// OpenReadOnly opens an image or a snapshot of a store for reading. The export ends when
 // gone is closed or the snapshot is removed; closed is called when the session ends.
 func OpenReadOnly(st *store.Store, name events.ImageName, gone <-chan struct{}, closed func()) (ReadOnlyExport, error) {
 	image, ok := st.Lookup(name.Image)

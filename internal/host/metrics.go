@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"iter"
 	"sync"
 	"time"
 
@@ -18,6 +19,7 @@ type Metrics struct {
 	statuses func() []api.ReportedStatus
 	now      func() time.Time
 	replicas replicaMetrics
+	blocks   blockMetrics
 
 	state, split, applied, bytes, limit, journalSpan, quarantined, readErrors *prometheus.Desc
 	historyBytes, historyReach, historyCapacity                               *prometheus.Desc
@@ -53,7 +55,7 @@ func Labels(name events.DirectoryName, more ...string) []string {
 // NewMetrics returns the collector for the directories hosted in one role. states lists their possible states.
 func NewMetrics(role events.Role, states []string, statuses func() []api.ReportedStatus) *Metrics {
 	return &Metrics{
-		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), failed: map[events.DirectoryID]failedReads{},
+		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), blocks: newBlockMetrics(role), failed: map[events.DirectoryID]failedReads{},
 		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
 		split: Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role),
 		applied: Desc("tidemark_last_applied_timestamp_seconds",
@@ -71,6 +73,7 @@ func NewMetrics(role events.Role, states []string, statuses func() []api.Reporte
 
 // Describe implements [prometheus.Collector].
 func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
+	m.blocks.Describe(ch)
 	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.journalSpan, m.quarantined, m.readErrors, m.historyBytes, m.historyReach, m.historyCapacity) {
 		ch <- d
 	}
@@ -121,6 +124,46 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now
 	gauge(m.historyCapacity, past.CapacitySeconds)
 	gauge(m.quarantined, float64(len(s.Quarantined)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
+	m.blocks.collect(ch, name, s.BadBlocks)
+}
+
+// blockMetrics are the metrics that every copy has, also a standby.
+type blockMetrics struct{ damaged, repaired *prometheus.Desc }
+
+func newBlockMetrics(role events.Role) blockMetrics {
+	return blockMetrics{
+		damaged:  Desc("tidemark_damaged_blocks", "Blocks of this node's copy that are known to be bad or unreadable.", role),
+		repaired: Desc("tidemark_repaired_blocks_total", "Blocks of this node's copy that were repaired from another copy.", role),
+	}
+}
+
+// Describe implements [prometheus.Collector].
+func (m blockMetrics) Describe(ch chan<- *prometheus.Desc) {
+	ch <- m.damaged
+	ch <- m.repaired
+}
+
+func (m blockMetrics) collect(ch chan<- prometheus.Metric, name events.DirectoryName, b api.BadBlocks) {
+	ch <- prometheus.MustNewConstMetric(m.damaged, prometheus.GaugeValue, float64(b.DamagedBlocks), Labels(name)...)
+	ch <- prometheus.MustNewConstMetric(m.repaired, prometheus.CounterValue, float64(b.RepairedBlocks), Labels(name)...)
+}
+
+// standbyMetrics exports the damaged and repaired blocks of a node's standbys.
+type standbyMetrics struct {
+	blockMetrics
+	standbys iter.Seq2[*Directory, api.BadBlocks]
+}
+
+// NewStandbyMetrics returns the collector for a node's standbys. Their role is "standby", whatever their seats'.
+func NewStandbyMetrics(standbys iter.Seq2[*Directory, api.BadBlocks]) prometheus.Collector {
+	return standbyMetrics{newBlockMetrics("standby"), standbys}
+}
+
+// Collect implements [prometheus.Collector].
+func (m standbyMetrics) Collect(ch chan<- prometheus.Metric) {
+	for d, blocks := range m.standbys {
+		m.collect(ch, d.Name, blocks)
+	}
 }
 
 func gaugeOf(b bool) float64 {

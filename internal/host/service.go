@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/feed"
+	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
@@ -32,6 +33,7 @@ type Service struct {
 	Clients *Clients
 	Events  *eventlog.Outbox
 	Feeds   *feed.Server
+	Links   *link.Links // to peers
 	// Requests serves the requests about the directories.
 	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
@@ -45,6 +47,8 @@ type Service struct {
 	SoftLogs func() []api.SoftLog
 	// ReportStandbys adds to a report what only standbys know. It is nil in a service without them.
 	ReportStandbys func(*api.Report)
+	// OwnerOf returns the node that has the owner's seat of a directory. It is nil in a service without standbys.
+	OwnerOf func(events.DirectoryID) string
 	// Ended receives the incarnation whose fencing token was found revoked. It has a buffer of one, and may be nil.
 	Ended chan string
 

@@ -218,12 +218,6 @@ func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 			}
 			return nil
 		},
-		"reads fail": func(op vfs.Op, _ <-chan struct{}) error {
-			if op.Kind == vfs.OpRead {
-				return syscall.EIO
-			}
-			return nil
-		},
 		"it hangs": func(_ vfs.Op, repaired <-chan struct{}) error {
 			<-repaired
 			return nil
@@ -236,7 +230,6 @@ func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 			r := nodeRig(t, at, "n1", hasty)
 			r.d = acquire(t, r.s)
 			create(t, r.d, "disk0", 1<<20)
-			r.write("disk0", 8192, pattern(2, 4096))
 			r.decide(&events.ClusterConfigured{Directory: r.d.dir.ID, Pool: "vms", Masters: 3})
 			r.reported(events.CopySound)
 			dev, data, repaired := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), make(chan struct{})
@@ -244,9 +237,6 @@ func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 			wantNil(t, r.d.opened.Applier.Drain(t.Context()), second(r.d.opened.Applier.Commit(t.Context()))) // the disk is at rest
 			r.failBy(func(op vfs.Op) error { return trouble(op, repaired) })
 			write(t, dev, data, 0, false)
-			if name == "reads fail" {
-				_ = dev.ReadAt(t.Context(), make([]byte, 4096), 8192)
-			}
 			r.reported(events.CopyFaulty)
 
 			release(t, r.s, r.d, false)

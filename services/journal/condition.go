@@ -16,7 +16,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
-	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
 
@@ -83,6 +82,9 @@ func (h *health) diagnosis() host.Health {
 	case h.fault != nil:
 		return host.Faulty(h.fault)
 	case h.served:
+		if od := h.open.Load(); od != nil {
+			return od.Sound()
+		}
 		return host.Health{Condition: events.CopySound}
 	}
 	return host.Health{}
@@ -114,7 +116,7 @@ func (h *health) report(ctx context.Context) {
 // reportServing checks and reports the copy's condition when an opening is about to serve requests.
 func (h *health) reportServing(ctx context.Context, od *openDirectory) {
 	if h.res.copies.configured() {
-		damage := damaged(od.Store)
+		damage := od.Store.CheckIntact()
 		h.update(func() { h.fault = damage })
 	}
 	h.update(func() { h.served = true })
@@ -157,7 +159,7 @@ func (h *health) watch(ctx context.Context) {
 	}
 }
 
-// examine checks the copy once, for a full or stalled disk and for damage, and records the result.
+// examine checks the copy once, for a full or stalled disk and for quarantined images, and records the result.
 func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls int) {
 	use := diskspace.Data
 	if *full >= fullChecks {
@@ -166,7 +168,7 @@ func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls in
 	s := od.SampleDisk(checkpointPolls)
 	cause := cmp.Or(full.check(od.Dir.Service.Bus.CheckSpace(use)), od.Stalled())
 	if cause == nil { // do not touch a store that may hang
-		cause = damaged(od.Store)
+		cause = od.Store.CheckIntact()
 	}
 	claim := od.claim.Load()
 	h.update(func() {
@@ -178,14 +180,6 @@ func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls in
 			h.ended = host.Health{}
 		}
 	})
-}
-
-// damaged returns an error if a copy lacks an image, or part of an image is unreadable.
-func damaged(r *store.Store) error {
-	if err := host.CheckReadable(r); err != nil {
-		return err
-	}
-	return r.CheckIntact()
 }
 
 // faultError returns why the copy of a serving directory is faulty, for its status.

@@ -108,7 +108,7 @@ func (od *openDirectory) openSnapshot(ctx context.Context, image *store.Image, n
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
 	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
-	e, err := host.OpenReadOnly(od.Store, name, od.Ended(), closed)
+	e, err := od.OpenReadOnly(name, closed)
 	if err != nil {
 		closed()
 	}

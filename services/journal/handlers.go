@@ -3,15 +3,12 @@ package journal
 import (
 	"context"
 	"errors"
-	"fmt"
+	"slices"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
-	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/services/journal/internal/ops"
@@ -154,7 +151,7 @@ func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	source := od.Source(func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
 	source.OnContact = od.roster.recordContact
 	confirm := rpc.On(api.HostSubject(od.Dir.ID, api.SyncConfirm), od.syncMirror.Confirm)
-	return append(append(source.Handlers(), confirm), od.Reports().Handlers()...)
+	return slices.Concat(source.Handlers(), od.ComparisonHandlers(source.Complete), od.Reports().Handlers(), []rpc.Handler{confirm})
 }
 
 // flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,
@@ -303,7 +300,7 @@ func (od *openDirectory) reset(ctx context.Context, backup *host.JournalArchiver
 	return err
 }
 
-// repairImage reads an image, and fetches the blocks that are unreadable here from other sites.
+// repairImage reads an image, and repairs its damaged blocks from other copies.
 func (od *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
 	image, err := ops.FindImage(od.Store, r.Image)
 	if err != nil {
@@ -318,45 +315,5 @@ func (od *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, pr
 	if a := image.Quarantine(); a != nil {
 		return api.Repaired{}, fault.New(fault.Busy, "image %q is quarantined, and repairing blocks does not help: %s", r.Image, a.Cause)
 	}
-	others, closeAll, unreached := od.res.connectPeers(ctx)
-	defer closeAll()
-	return host.Repair{Store: od.Store, Others: others, Unreached: unreached}.Image(ctx, image, progress)
-}
-
-// connectPeers connects to the sites that may have copies of the directory. It also returns why any were unreachable.
-func (d *dirResources) connectPeers(ctx context.Context) (others []host.RemoteCopy, closeAll func(), unreached error) {
-	for _, peer := range d.clients.Peers.Receivable(d.dir.Name.Pool) {
-		at, err := d.connectPeer(ctx, peer)
-		if err != nil {
-			unreached = errors.Join(unreached, fmt.Errorf("site %s: %w", peer.Site, err))
-			continue
-		}
-		others = append(others, at)
-	}
-	return others, func() {
-		for _, at := range others {
-			at.Conn.Close()
-		}
-	}, unreached
-}
-
-// connectPeer connects to a peer and finds the directory there.
-func (d *dirResources) connectPeer(ctx context.Context, peer events.PeerAdded) (host.RemoteCopy, error) {
-	at := host.RemoteCopy{Peer: peer, Self: d.deps.Node.Site.UUID}
-	options, err := d.deps.Dialer.Options(peer)
-	if err != nil {
-		return at, err
-	}
-	at.Conn, err = peers.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(d.deps.Timeouts.RepairDial))...)
-	if err != nil {
-		return at, peers.ClassifyDialError(err, "the key of this site")
-	}
-	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.RepairDial)
-	defer cancel()
-	there, err := api.ResolveAt(ctx, at.Conn, peer, d.dir.Name)
-	if err != nil {
-		at.Conn.Close()
-	}
-	at.Directory = there.ID
-	return at, err
+	return od.Repairs.Image(ctx, image, progress)
 }

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/services/journal/internal/export"
@@ -280,11 +281,13 @@ func (s *localImages) problem() error {
 		return nil
 	}
 	const remedy = "no other copy has it: save what it shows, remove it and create it again"
-	switch damage := host.DamageOf(j.Store); {
+	switch damage := j.Damage(); {
 	case len(damage.Quarantined) > 0:
 		return fmt.Errorf("local image %s is quarantined: %s; %s", s.nameOf(damage.Quarantined[0].Image), damage.Quarantined[0].Cause, remedy)
 	case len(damage.Unreadable) > 0:
-		return fmt.Errorf("local image %s cannot be read: %s; %s", s.nameOf(damage.Unreadable[0].Image), damage.Unreadable[0].Cause, remedy)
+		first := damage.Unreadable[0]
+		first.Image = s.nameOf(first.Image)
+		return fmt.Errorf("local %s; no other copy has it: overwrite the range", overview.UnreadableText(first, len(damage.Unreadable)))
 	}
 	if why := j.full.Load(); why != nil {
 		return fmt.Errorf("writers of local images wait: %w", *why)

@@ -104,6 +104,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return j.writer.Run(inner) })
 	group.Go(func() error { return j.writer.WatchSpace(inner) })
+	group.Go(func() error { return j.Repairs.Run(inner) })
 	if err := group.Wait(); err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
+	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -106,7 +107,7 @@ func New(deps Deps) *Service {
 		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
-	shared.Durability = deps.Durability
+	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{}), mappingsKnown: make(chan struct{})}
 	s.environment = &environment{
 		deps: deps, shared: shared, clients: shared.Clients, overrides: newOverrides(),
@@ -138,6 +139,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
 func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Events.Start(ctx)()
+	defer s.shared.Links.Close()
 	defer s.shared.Feeds.Close()
 	defer s.fronts.Stop()
 	defer s.directories.Begin(ctx)()
@@ -357,8 +359,6 @@ type Timeouts struct {
 	Resume time.Duration `expires:"normally"`
 	// Accept is how long a client may take to accept the connection that it was offered.
 	Accept time.Duration `expires:"normally"`
-	// RepairDial bounds an attempt to reach another site for a repair.
-	RepairDial time.Duration `expires:"normally"`
 	// PeerRequest bounds the requests to one peer about one pool.
 	PeerRequest time.Duration `expires:"normally"`
 }
@@ -387,7 +387,6 @@ func DefaultTimeouts() Timeouts {
 		Acquire:        10 * time.Second,
 		Resume:         30 * time.Second,
 		Accept:         2 * time.Second,
-		RepairDial:     5 * time.Second,
 		PeerRequest:    5 * time.Second,
 	}
 }

@@ -98,7 +98,7 @@ func New(deps Deps) *Service {
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
 	s.shared.Statuses, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
-	s.shared.ReportStandbys = s.reportStandbys
+	s.shared.ReportStandbys, s.shared.OwnerOf, s.shared.Links = s.reportStandbys, s.directories.Owner, s.links
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
 }

@@ -133,10 +133,29 @@ func (s *Service) softLogs() []api.SoftLog {
 	return all
 }
 
-// reportStandbys adds the conflict images next to the node's standbys to a report.
+// reportStandbys adds to a report the conflict images next to the node's standbys, and their damaged blocks.
 func (s *Service) reportStandbys(to *api.Report) {
 	for _, sb := range s.standbys.All() {
 		sb.Kept().ReportAtStandby(sb.Directory(), to)
+	}
+	to.Standbys = map[events.DirectoryID]api.BadBlocks{}
+	for d, blocks := range s.standbyBlocks {
+		if blocks.NeedAttention() || blocks.RepairedBlocks > 0 {
+			to.Standbys[d.ID] = blocks
+		}
+	}
+}
+
+// standbyBlocks yields the directory and the damaged blocks of each of the node's standbys.
+func (s *Service) standbyBlocks(yield func(*host.Directory, api.BadBlocks) bool) {
+	for _, sb := range s.standbys.All() {
+		var open *host.Copy
+		if own := sb.Status.Copy(); own != nil {
+			open = own.Copy
+		}
+		if !yield(sb.Directory(), sb.Dir.BadBlocks(open)) {
+			return
+		}
 	}
 }
 

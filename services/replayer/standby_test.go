@@ -322,19 +322,6 @@ func TestFaultyCopyIsRepaired(t *testing.T) {
 		failure.Store(nil)
 		n2.copyOf(n1)
 	}
-
-	layers, err := filepath.Glob(filepath.Join(n2.at.Node.ReplicaDir(n2.id), "layers", "*.img"))
-	if err != nil || len(layers) != 1 || os.Truncate(layers[0], 1<<20) != nil {
-		t.Fatalf("layers %v, %v", layers, err)
-	}
-	dev := n2.open("vms/prod/disk0")
-	for range 3 {
-		if err := dev.ReadAt(t.Context(), make([]byte, seatedImageSize), 0); err == nil {
-			t.Fatal("what is gone is read")
-		}
-	}
-	_ = dev.Close(t.Context())
-	n2.copyOf(n1)
 }
 
 func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {

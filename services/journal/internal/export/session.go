@@ -52,7 +52,7 @@ type Config struct {
 // NewSession returns a session that writes without acquiring the right to write, unless [Session.Arbitrate] is called.
 func NewSession(cfg Config) *Session {
 	return &Session{
-		View:  host.View{Name: cfg.Name, Content: cfg.Image, Gone: cfg.Copy.Ended()},
+		View:  host.View{Name: cfg.Name, Content: cfg.Image, Repairs: cfg.Copy.Repairs, Gone: cfg.Copy.Ended()},
 		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, sync: cfg.Sync, onRelease: cfg.OnRelease,
 	}
 }
@@ -371,9 +371,11 @@ func (w *RangeWriter) Compare(ctx context.Context, r api.ImageCompareRequest) er
 		return err
 	}
 	defer s.Release()
-	done := make(chan error, 1)
-	s.writer.CompareAndWrite(ctx, s.image, r.Offset, r.Compare, r.Data, func(err error) { done <- err })
-	return <-done
+	return s.Repairs.Read(ctx, func() error { // the writer is not paused during a repair
+		done := make(chan error, 1)
+		s.writer.CompareAndWrite(ctx, s.image, r.Offset, r.Compare, r.Data, func(err error) { done <- err })
+		return <-done
+	})
 }
 
 // OpenFunc registers and opens a session on an image, for code that writes as a client would.

@@ -138,9 +138,15 @@ func (i *importer) change(ctx context.Context, result *importResult, name string
 		result.ignored = true
 		return
 	}
-	if compared, ok := event.(events.CompareWritten); ok && !i.matches(image, compared) {
-		result.ignored = true
-		return
+	if compared, ok := event.(events.CompareWritten); ok {
+		switch err := i.compare(ctx, image, compared); {
+		case fault.CodeOf(err) == fault.VersionMismatch, errors.Is(err, store.ErrRange):
+			result.ignored = true
+			return
+		case err != nil:
+			i.finish(result, err)
+			return
+		}
 	}
 	i.pending.Add(1)
 	i.writer.SubmitParts(ctx, parts, &i.stopped, func(err error) {
@@ -149,10 +155,10 @@ func (i *importer) change(ctx context.Context, result *importResult, name string
 	})
 }
 
-// matches does the comparison of a compare-and-write, after all earlier changes are logged.
-func (i *importer) matches(image *store.Image, e events.CompareWritten) bool {
+// compare does the comparison of a compare-and-write, after all earlier changes are logged.
+func (i *importer) compare(ctx context.Context, image *store.Image, e events.CompareWritten) error {
 	i.pending.Wait()
-	return writer.Compare(image, e.Offset, e.Compare) == nil
+	return i.copy.Repairs.Read(ctx, func() error { return writer.Compare(image, e.Offset, e.Compare) })
 }
 
 // executeOperation repeats the operation of an imported intent.

@@ -37,6 +37,7 @@ type membership struct {
 	clustered  bool   // the directory was configured with standbys
 	mirrored   bool   // its owner at this site is a follower, not a primary
 	softMaster string // the node assigned as soft master
+	owner      string // the node that has the owner's seat
 }
 
 // NewDirectories returns an empty table. It calls forgotten for each directory that is removed from the site.
@@ -85,7 +86,7 @@ func (c *Directories) Apply(fact events.Fact) {
 		return
 	case *events.DirectoryMapped:
 		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
-		c.updateMembership(f.Directory, func(s *membership) { s.mirrored = f.Role == events.Slave })
+		c.updateMembership(f.Directory, func(s *membership) { s.mirrored, s.owner = f.Role == events.Slave, f.Node })
 		return
 	case *events.DirectoryForgotten:
 		id = f.Directory
@@ -118,7 +119,7 @@ func (c *Directories) updateMembership(id events.DirectoryID, change func(*membe
 	if c.members[id] = after; after == (membership{}) {
 		delete(c.members, id)
 	}
-	if after != before && (c.byID[id] != (Settings{}) || after.clustered && after.mirrored || before.softMaster != "" || after.softMaster != "") {
+	if before.owner = after.owner; after != before && (c.byID[id] != (Settings{}) || after.clustered && after.mirrored || before.softMaster != "" || after.softMaster != "") {
 		close(c.changed)
 		c.changed = make(chan struct{})
 	}
@@ -150,6 +151,13 @@ func (c *Directories) Clustered(id events.DirectoryID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.members[id].clustered
+}
+
+// Owner returns the node that has the owner's seat of a directory, or "".
+func (c *Directories) Owner(id events.DirectoryID) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.members[id].owner
 }
 
 // IsSoftMaster reports whether node accepts the directory's writes as its soft master. A replica accepts none.

@@ -30,22 +30,22 @@ var (
 )
 
 // HealthOf returns the health of a complete, open copy. shortage is the result of [Status.Shortage].
-func HealthOf(r *store.Store, shortage error) host.Health {
+func HealthOf(own *Copy, shortage error) host.Health {
 	if diskspace.FullDisk(shortage) != "" {
 		return host.Faulty(shortage)
 	}
-	if cause := DamageOf(r); cause != nil {
+	if cause := CheckQuarantine(own.Store); cause != nil {
 		return host.Faulty(cause)
 	}
-	return host.Health{Condition: events.CopySound}
+	return own.Sound()
 }
 
-// DamageOf returns an error for the first image that is quarantined or unreadable, or nil.
-func DamageOf(r *store.Store) error {
+// CheckQuarantine returns an error for the first image that is quarantined, or nil.
+func CheckQuarantine(r *store.Store) error {
 	if quarantined := r.QuarantinedImages(); len(quarantined) > 0 {
 		return fmt.Errorf("image %s is quarantined: %s", quarantined[0].Name, quarantined[0].Cause)
 	}
-	return host.CheckReadable(r)
+	return nil
 }
 
 // Pace tracks whether a copy keeps up with the journal.

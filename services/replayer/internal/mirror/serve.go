@@ -32,7 +32,8 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 			return f.Verifier.Verify(ctx, own, r, progress)
 		})
 	queries := rpc.Amended(images.Handlers(), api.HostSubject(f.Dir.ID, api.JournalStatus), f.addSilence(own, time.Now()))
-	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), source.Handlers(), own.Reports().Handlers(), []rpc.Handler{verifyHandler})
+	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), source.Handlers(), own.ComparisonHandlers(own.Consistent),
+		own.Reports().Handlers(), []rpc.Handler{verifyHandler})
 }
 
 // addSilence returns a function that adds for how long the replicas that follow this copy have been silent, at most
@@ -93,7 +94,7 @@ func (f *Follower) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 	if err != nil {
 		return nil, err
 	}
-	return host.OpenReadOnly(own.Store, name, own.Ended(), func() {})
+	return own.OpenReadOnly(name, func() {})
 }
 
 // RunTrash keeps removed images for the configured time, and serves requests about them, until ctx ends.
@@ -235,7 +236,7 @@ func (f *Follower) health() host.Health {
 	case own != nil && own.Filling.Load() && !own.Store.Complete(), own == nil && f.noCopyYet.Load():
 		return host.Health{Condition: events.CopyAbsent}
 	case own != nil:
-		return follow.HealthOf(own.Store, f.Status.Shortage())
+		return follow.HealthOf(own, f.Status.Shortage())
 	case f.Status.IsIn(follow.Errored) && failure != nil:
 		return host.Faulty(failure)
 	case f.Status.IsIn(follow.Resyncing) || failure != nil && follow.IsBroken(failure):

@@ -20,9 +20,9 @@
 //   - Old files with writes that the owner lacks are never deleted, not even with their seat, unless a resync discarded
 //     those writes (diverged.go). They become conflict images, which the node reports until they are removed. Files
 //     that cannot be opened are replaced only if they are damaged.
-//   - A copy is absent until it has been complete. It is faulty while its files fail, are damaged or are being rebuilt,
-//     while its disk is full or hangs, and while it lags far (health.go). An unreachable owner changes nothing.
-//     Unreadable blocks are repaired from the owner.
+//   - A copy is absent until it has been complete. It is faulty while its files fail or are being rebuilt, while an image
+//     is quarantined, while its disk is full or hangs, and while it lags far (health.go). An unreachable owner changes
+//     nothing. Damaged blocks are repaired from the other copies (package repair), and never cause a rebuild.
 //   - An unhealthy copy disconnects from the journal before that is half full, and reconnects by itself. A copy that
 //     the journal does not wait for is faulty until the journal waits again and still continues its last checkpoint.
 //   - The service unregisters a copy from the journal a minute or two after it has lost its seat, even if its node is
@@ -30,5 +30,6 @@
 //   - If the owner is a follower, its standbys apply with the same delay.
 //   - An export waits until the copy shows what the owner showed when the export was opened, except at a soft copy or
 //     without an owner. Files that are being rebuilt are not read.
-//   - A standby serves its status at its seat, and appears in no report, metric, job or lifecycle event.
+//   - A standby serves its status and its blocks at its seat. Reports, metrics and lifecycle events have only its
+//     damaged blocks and their repairs.
 package standby

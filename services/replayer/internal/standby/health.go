@@ -96,7 +96,7 @@ func (h *healthReporter) evaluate(now time.Time) host.Health {
 	if own == nil || v.Condition != events.CopySound {
 		return v
 	}
-	v, marks := follow.HealthOf(own.Store, h.status.Shortage()), own.Applier.Marks()
+	v, marks := follow.HealthOf(own, h.status.Shortage()), own.Applier.Marks()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if marks.Applied.Position >= max(head.Logged.Position, marks.Logged.Position) {

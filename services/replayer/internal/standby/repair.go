@@ -13,7 +13,6 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/link"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/services/replayer/internal/follow"
@@ -25,7 +24,7 @@ const (
 	largeConcurrency = 2
 	smallConcurrency = 8
 	smallBytes       = 16 << 20
-	// damageCheckInterval is how often the files are checked for damage. rebuildIntervalMin is the minimum time between a
+	// damageCheckInterval is how often the files are checked for quarantined images. rebuildIntervalMin is the minimum time between a
 	// rebuild and another one for damage, because the disk's fault may persist.
 	damageCheckInterval = 2 * time.Second
 	rebuildIntervalMin  = time.Minute
@@ -264,44 +263,23 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 	return nil
 }
 
-// run repairs the unreadable blocks of an open copy, and recovers lost heads, until ctx ends. It returns errDamaged if
-// a repair fails and there is an owner to rebuild from. journalRecreated is set after a resync of the owner, for
-// example; run then copies the owner's resync number.
+// run watches an open copy, and recovers lost heads, until ctx ends. It returns errDamaged if an image is quarantined and
+// there is an owner to rebuild from. Damaged blocks are no reason to rebuild: the owner may have none that are better.
+// journalRecreated is set after a resync of the owner, for example; run then copies the owner's resync number.
 func (rp *Repairer) run(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
 	copied := !journalRecreated || rp.copyResyncNumber(ctx, own.Store) == nil
 	for wait.Sleep(ctx, wait.Until(damageCheckInterval)) {
 		copied = copied || rp.copyResyncNumber(ctx, own.Store) == nil
 		rp.heads.recoverLostHead(ctx, own.Applier.Marks().Logged.Position)
-		if follow.DamageOf(own.Store) == nil {
+		cause := follow.CheckQuarantine(own.Store)
+		if cause == nil || time.Since(rp.RebuiltAt) <= rebuildIntervalMin {
 			continue
 		}
-		if _, err := rp.heads.queryOwner(ctx); err != nil {
-			own.Store.Reader().RetryUnreadable()
-			continue
-		}
-		rp.repair(ctx, own.Store)
-		if cause := follow.DamageOf(own.Store); cause != nil {
-			if time.Since(rp.RebuiltAt) > rebuildIntervalMin {
-				return fmt.Errorf("%w: %w", errDamaged, cause)
-			}
-			wait.Sleep(ctx, rp.dir.Timeouts.StuckBackoff)
+		if _, err := rp.heads.queryOwner(ctx); err == nil {
+			return fmt.Errorf("%w: %w", errDamaged, cause)
 		}
 	}
 	return nil
-}
-
-// repair overwrites unreadable blocks with the owner's.
-func (rp *Repairer) repair(ctx context.Context, r *store.Store) {
-	tried := map[string]bool{}
-	for _, place := range r.Reader().Unreadable() {
-		image, ok := r.Lookup(place.Image)
-		if !ok || tried[place.Image] {
-			continue
-		}
-		tried[place.Image] = true
-		done, err := host.Repair{Store: r, Others: []host.RemoteCopy{ownerOf(rp.dir)}}.Image(ctx, image, func(rpc.Progress) {})
-		rp.dir.Log.Warn("unreadable blocks of this node's copy were requested from the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
-	}
 }
 
 // checkSpace calls [follow.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.

@@ -130,7 +130,7 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 	var last error // of the previous attempt, until the copy is rebuilt
 	locked := 0
 	attempt := func(ctx context.Context) error {
-		if sb.Dir.Token.Revoked() || errors.Is(last, errDamaged) { // reopening would forget which blocks are unreadable
+		if sb.Dir.Token.Revoked() || errors.Is(last, errDamaged) { // only a rebuild helps
 			return last
 		}
 		return sb.openAndServe(ctx)
@@ -288,10 +288,16 @@ func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Ma
 
 // serve follows the journal, and compacts, repairs and purges the files, until ctx ends or a task fails.
 func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
+	stop, err := sb.Dir.Serve(ctx, own.ComparisonHandlers(own.Consistent)...)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUnavailable, err)
+	}
+	defer stop()
 	group, inner := errgroup.WithContext(ctx)
 	reader := &reader{own: own, heads: sb.Heads, whileFull: sb.Status.WhileFull}
 	group.Go(func() error { return reader.run(inner) })
 	group.Go(func() error { return own.Compaction.Run(inner) })
+	group.Go(func() error { return own.Repairs.Run(inner) })
 	group.Go(func() error { return sb.Repairer.run(inner, own, journalRecreated) })
 	group.Go(func() error {
 		silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup} // the owner publishes these events
@@ -417,7 +423,7 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 	if image, ok := own.Store.Lookup(name.Image); ok && image.Local() {
 		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
 	}
-	export, err := host.OpenReadOnly(own.Store, name, own.Ended(), func() {})
+	export, err := own.OpenReadOnly(name, func() {})
 	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && sb.Dir.Config.IsSoftMaster(sb.Dir.ID, sb.Dir.Service.Node.Name) {
 		return sb.soft.Export(ctx, sb.Dir.ID, export.Info(), image, own.Store)
 	}

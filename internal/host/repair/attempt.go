@@ -1,0 +1,252 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+)
+
+const (
+	// askInterval is the pause before a copy that lags or does not answer is asked again.
+	askInterval = 100 * time.Millisecond
+	// reachTimeout is how long this copy may take to reach the version of a source for which it has waited in vain before.
+	reachTimeout = 250 * time.Millisecond
+)
+
+// Why a source that answers has not helped.
+var (
+	errNoGoodBlock = errors.New("it has no good copy of the blocks either")
+	errLagging     = errors.New("it does not have the blocks in the same version yet")
+	errNoOtherCopy = errors.New("there is no other copy")
+)
+
+// attempt is one attempt to repair a batch of blocks. The package comment lists its steps.
+type attempt struct {
+	*shared
+	damage []store.Damage
+	// unproven allows unproven blocks of any source in place of unreadable ones that have no checksum.
+	unproven bool
+
+	left     []store.Damage
+	lagging  map[string]answer // the last answers that were too old, by source
+	outcomes map[string]error  // why each source has not helped
+
+	done chan struct{} // closed when why is set
+	why  error         // why blocks are left, or nil
+}
+
+// answer is what a source has offered.
+type answer struct {
+	source *Source
+	names  []store.Showing // under which the blocks were requested
+	offers []store.Offer
+	err    error
+}
+
+func (a *attempt) run(ctx context.Context) {
+	a.left, a.lagging, a.outcomes = a.in.Remaining(a.damage), map[string]answer{}, map[string]error{}
+	found := a.left
+	site, peers := a.Others.Site(), a.Others.Peers()
+	for _, s := range peers {
+		defer s.Close()
+	}
+	for {
+		site, peers = a.ask(ctx, site), a.ask(ctx, peers)
+		if a.finished() || len(site)+len(peers) == 0 || !wait.Sleep(ctx, askInterval) {
+			break
+		}
+	}
+	if ctx.Err() != nil {
+		a.why = ctx.Err()
+		return
+	}
+	for _, name := range slices.Sorted(maps.Keys(a.lagging)) {
+		a.take(ctx, a.lagging[name], store.Trust{LastResort: true})
+	}
+	for _, d := range a.left {
+		_, _ = a.in.Recheck(d.Layer, d.Index, d.Blocks) // after an error the damage stays known
+	}
+	if !a.finished() {
+		a.why = explain(a.outcomes)
+	}
+	a.Tally.cured(without(found, a.left), time.Now())
+}
+
+// finished updates left, and reports whether it is empty.
+func (a *attempt) finished() bool {
+	a.left = a.in.Remaining(a.left)
+	return len(a.left) == 0
+}
+
+// explain joins the outcomes of the sources.
+func explain(outcomes map[string]error) error {
+	var all []string
+	for _, name := range slices.Sorted(maps.Keys(outcomes)) {
+		if !errors.Is(outcomes[name], ErrNoCopy) {
+			all = append(all, name+": "+outcomes[name].Error())
+		}
+	}
+	if len(all) == 0 {
+		return errNoOtherCopy
+	}
+	return errors.New(strings.Join(all, "; "))
+}
+
+// ask takes what some sources have, and returns those that are worth asking again.
+func (a *attempt) ask(ctx context.Context, sources []*Source) (again []*Source) {
+	if len(sources) == 0 || a.finished() {
+		return nil
+	}
+	var showings [][]store.Showing
+	for _, d := range a.left {
+		showings = append(showings, a.in.ShownBy(d))
+	}
+	var answered []answer
+	for got := range askAll(ctx, sources, func(ctx context.Context, s *Source) answer { return a.fetch(ctx, s, showings) }) {
+		name := got.source.Name
+		if a.outcomes[name] = got.err; got.err != nil {
+			if isSilence(got.err) && !a.silent.exceeds(name, a.Timeouts.Wait, time.Now()) {
+				again = append(again, got.source)
+			}
+			continue
+		}
+		a.outcomes[name] = errNoGoodBlock
+		if a.take(ctx, got, store.Trust{}); a.finished() {
+			a.lags.observe(name, nil, time.Time{}, time.Time{})
+			return nil
+		}
+		answered = append(answered, got)
+	}
+	for _, got := range answered {
+		if !a.finished() && a.takeByVersion(ctx, got) {
+			again = append(again, got.source)
+		}
+	}
+	return again
+}
+
+// isSilence reports whether a source that fails with err may soon answer.
+func isSilence(err error) bool {
+	return errors.Is(err, ErrNoAnswer) || fault.CodeOf(err) == fault.NotReady
+}
+
+// bound returns the context for the requests to one source.
+func (a *attempt) bound(ctx context.Context, s *Source) (context.Context, context.CancelFunc) {
+	if s.Peer != nil {
+		return context.WithTimeout(ctx, a.Timeouts.Peer)
+	}
+	return context.WithTimeout(ctx, a.Timeouts.Site)
+}
+
+// fetch requests damaged blocks from a source, unless that has hung a moment ago.
+func (a *attempt) fetch(ctx context.Context, s *Source, showings [][]store.Showing) answer {
+	began := time.Now()
+	if err := a.silent.skip(s.Name, a.Timeouts.Wait, began); err != nil {
+		return answer{source: s, err: err}
+	}
+	bounded, cancel := a.bound(ctx, s)
+	defer cancel()
+	got := fetchByNames(bounded, s, showings)
+	switch {
+	case ctx.Err() != nil: // another source was faster
+	case got.err != nil && isSilence(got.err):
+		a.silent.observe(s.Name, got.err, began, time.Now())
+	default:
+		a.silent.observe(s.Name, nil, began, time.Now())
+	}
+	return got
+}
+
+// fetchByNames requests each damage by the oldest layer that shows it, which a copy that lags is most likely to have. A
+// copy that is ahead may have removed that snapshot, so the newest image or snapshot comes second.
+func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) answer {
+	got := answer{source: s}
+	for _, shown := range showings {
+		got.names = nameOnce(got.names, shown)
+	}
+	if got.offers, got.err = s.Offers(ctx, store.ReadData, got.names...); got.err != nil {
+		return got
+	}
+	unknown := slices.DeleteFunc(slices.Clone(got.names), func(n store.Showing) bool {
+		return slices.ContainsFunc(got.offers, func(o store.Offer) bool { return answers(o, n) })
+	})
+	var others []store.Showing
+	for _, shown := range showings {
+		rest := slices.DeleteFunc(slices.Clone(shown), func(n store.Showing) bool {
+			return slices.ContainsFunc(unknown, func(u store.Showing) bool { return u.Layer == n.Layer && u.Index == n.Index })
+		})
+		if len(rest) < len(shown) {
+			rest = slices.DeleteFunc(rest, func(n store.Showing) bool { return n.View == store.View{} })
+			slices.Reverse(rest)
+			others = nameOnce(others, rest)
+		}
+	}
+	if len(others) > 0 {
+		more, _ := s.Offers(ctx, store.ReadData, others...) // what it has sent already is worth using
+		got.names, got.offers = append(got.names, others...), append(got.offers, more...)
+	}
+	return got
+}
+
+// takeByVersion takes the blocks that have our version. It reports whether the source is worth asking again, because
+// one of the two copies lags.
+func (a *attempt) takeByVersion(ctx context.Context, got answer) (again bool) {
+	s, began := got.source, time.Now()
+	// A standby that is rebuilt would get its owner's unproven blocks too.
+	trust := store.Trust{Unproven: a.unproven || s.isOwner()}
+	bounded, cancel := a.bound(ctx, s)
+	defer cancel()
+	if theirs, err := s.History(bounded, a.history()); err == nil {
+		trust.Exact = func() (after, upTo events.Position) { return lineage.ExactVersions(a.history(), theirs) }
+	}
+	limit := a.Timeouts.Wait
+	if a.lags.exceeds(s.Name, limit, began) {
+		limit = reachTimeout
+	}
+	reaching, stop := context.WithTimeout(ctx, limit)
+	defer stop()
+	var cause error
+	delete(a.lagging, s.Name)
+	if a.take(reaching, got, trust) {
+		cause, a.outcomes[s.Name], a.lagging[s.Name] = errLagging, errLagging, got
+	}
+	a.lags.observe(s.Name, cause, began, time.Now())
+	return cause != nil && !a.lags.exceeds(s.Name, a.Timeouts.Wait, time.Now())
+}
+
+func (a *attempt) history() lineage.History {
+	id, tags, end := a.Store.History()
+	return lineage.History{ID: id, Tags: tags, End: end}
+}
+
+// take passes an answer to the store, and records the repairs. It reports whether the versions differed for some block.
+func (a *attempt) take(ctx context.Context, got answer, trust store.Trust) (lags bool) {
+	for _, offer := range got.offers {
+		i := slices.IndexFunc(got.names, func(n store.Showing) bool { return answers(offer, n) })
+		if i < 0 {
+			continue
+		}
+		result, err := a.in.Repair(ctx, trust, offer)
+		if err != nil {
+			a.outcomes[got.source.Name] = err
+		}
+		if errors.Is(err, store.ErrRepairWrite) && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
+			a.Tally.writeFailed(err, time.Now())
+		}
+		name := got.names[i]
+		offset, length := span(name.Index, name.ObjectSize, offer.Blocks.Except(blocksIn(offer, store.BlockBad)))
+		a.Record(Repaired{Image: name.Name, Offset: offset, Length: length, Blocks: result.Blocks, Source: got.source.Name})
+		lags = lags || result.Lagging+result.Ahead > 0
+	}
+	return lags
+}

@@ -1,0 +1,71 @@
+package repair
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+// This file asks the hosts of releases 0.1.0 and 0.2.0, which have no checksums.
+
+// legacyOffers is [Source.Offers] for an earlier release. That names blocks only by image or snapshot.
+func (s *Source) legacyOffers(ctx context.Context, wanted []store.Showing) (offers []store.Offer, err error) {
+	for _, w := range wanted {
+		if w.View == (store.View{}) {
+			continue
+		}
+		content, err := s.legacyContent(ctx, w)
+		switch code := fault.CodeOf(err); {
+		case err == nil:
+		case code == fault.Timeout || code == fault.NotReady || code == fault.Denied:
+			return nil, noAnswer(err)
+		default: // it lacks the view, or cannot read this object
+			continue
+		}
+		offer, err := store.UnprovenOffer(w, content)
+		if err != nil {
+			return nil, err
+		}
+		offers = append(offers, offer)
+	}
+	return offers, nil
+}
+
+// legacyContent fetches blocks of an object, and joins their parts.
+func (s *Source) legacyContent(ctx context.Context, w store.Showing) (store.ObjectCopy, error) {
+	object := store.ObjectCopy{Blocks: make([]uint64, (w.ObjectSize/store.BlockSize+63)/64)} // it insists on this length
+	copy(object.Blocks, w.Blocks)
+	parts, err := rpc.CallSeries(s.conn, api.SeatSubject(s.Seat, api.VerifyContent), api.VerifyContentRequest{
+		VerifyObjectRequest: api.VerifyObjectRequest{Site: s.copies.Self, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index},
+		Blocks:              object.Blocks,
+	})
+	if err != nil {
+		return object, err
+	}
+	defer parts.Close()
+	for next := uint32(0); ; next++ {
+		data, err := parts.Next(ctx)
+		if rpc.IsNoResponder(err) {
+			return object, fault.New(fault.Timeout, "%w", err)
+		}
+		if err != nil {
+			return object, err
+		}
+		part, err := events.DecodeObjectPart(data)
+		if err != nil {
+			return object, err
+		}
+		object.Version, object.AtLeast, object.AtMost = part.Version, part.AtLeast, part.AtMost
+		object.Data = append(object.Data, part.Data...)
+		switch {
+		case part.Part != next || len(object.Data) > w.Blocks.Count()*store.BlockSize:
+			return object, fault.New(fault.Corrupt, "its reply does not match the request")
+		case next+1 == part.Parts:
+			return object, nil
+		}
+	}
+}

@@ -1,0 +1,67 @@
+package repair
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// delayMemory is how long a delay is remembered after it was last observed.
+	delayMemory = 2 * retryIntervalMax
+	// restFactor is how many times as long as something took in vain it is left alone afterwards.
+	restFactor = 4
+	// A copy's damage is tried again after retryIntervalMin at first. The interval doubles up to retryIntervalMax.
+	retryIntervalMin = 500 * time.Millisecond
+	retryIntervalMax = 30 * time.Second
+)
+
+// delays remembers for how long each source has kept repairs waiting for one reason, so that a dead or delayed copy
+// costs one wait, and not one for each read. The zero value is ready to use.
+type delays struct {
+	mu       sync.Mutex
+	bySource map[string]delay
+}
+
+// delay is an unbroken series of requests that brought nothing.
+type delay struct {
+	since, last time.Time     // when the first began, and when the last ended
+	took        time.Duration // the last
+	cause       error
+}
+
+// observe records the outcome of a request that lasted from began to now. A nil cause ends the delay.
+func (d *delays) observe(source string, cause error, began, now time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if cause == nil {
+		delete(d.bySource, source)
+		return
+	}
+	known, ok := d.bySource[source]
+	if !ok || began.Sub(known.last) > delayMemory {
+		known.since = began
+	}
+	if d.bySource == nil {
+		d.bySource = map[string]delay{}
+	}
+	d.bySource[source] = delay{known.since, now, now.Sub(began), cause}
+}
+
+// exceeds reports whether a source's delay has lasted for limit.
+func (d *delays) exceeds(source string, limit time.Duration, now time.Time) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	known, ok := d.bySource[source]
+	return ok && now.Sub(known.last) <= delayMemory && known.last.Sub(known.since) >= limit
+}
+
+// skip returns the cause of a delay that has lasted for limit, while it is too early to ask the source again. A source
+// that fails quickly is asked every time.
+func (d *delays) skip(source string, limit time.Duration, now time.Time) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if known := d.bySource[source]; known.last.Sub(known.since) >= limit && now.Sub(known.last) < restFactor*known.took {
+		return known.cause
+	}
+	return nil
+}

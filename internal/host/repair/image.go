@@ -1,0 +1,70 @@
+package repair
+
+import (
+	"context"
+	"errors"
+
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+// Image reads all of an image and its snapshots, and repairs the damage that it finds. An operator has asked for it, so
+// it also replaces unreadable blocks without a checksum by unproven ones.
+func (r *Repairer) Image(ctx context.Context, image *store.Image, onProgress func(rpc.Progress)) (api.Repaired, error) {
+	out := api.Repaired{Left: []api.Unreadable{}}
+	read := map[store.LayerID]store.LayerID{} // for each layer, the uppermost in its chain that has been read
+	for _, l := range r.in.Layers() {
+		below := read[l.Below]
+		if read[l.Layer] = below; l.View.Image != image.ID() {
+			continue
+		}
+		read[l.Layer] = l.Layer
+		for index := uint64(0); ctx.Err() == nil; index++ {
+			s, ok, err := r.in.NextOwn(l.Layer, below, index)
+			if errors.Is(err, store.ErrNotFound) && below != 0 { // that snapshot was removed
+				below = 0
+				s, ok, err = r.in.NextOwn(l.Layer, below, index)
+			}
+			if ok {
+				err = r.repairObject(ctx, image, s, &out)
+			}
+			if err != nil && !errors.Is(err, store.ErrNotFound) {
+				return out, err
+			}
+			if !ok {
+				break
+			}
+			index = s.Index
+			out.Objects++
+			onProgress(rpc.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
+		}
+	}
+	return out, ctx.Err()
+}
+
+// repairObject reads blocks of one object, repairs the damaged ones, and adds the outcome to out.
+func (r *Repairer) repairObject(ctx context.Context, image *store.Image, s store.Showing, out *api.Repaired) error {
+	ours, err := r.in.Offer(s.Layer, s.Index, s.Blocks, store.OfferOptions{Depth: store.ReadAll})
+	bad := blocksIn(ours, store.BlockBad)
+	if err != nil || bad.Count() == 0 {
+		return err
+	}
+	offset, length := span(s.Index, s.ObjectSize, bad)
+	damage := r.in.DamagedIn(s.View, offset, length)
+	result, err := r.repair(ctx, damage, true)
+	if err != nil {
+		return err
+	}
+	var left store.BlockSet
+	for _, d := range r.in.Remaining(damage) {
+		left = left.Union(d.Blocks.Intersect(bad))
+	}
+	out.Damaged += uint64(bad.Count())
+	out.Repaired += uint64(bad.Count() - left.Count())
+	if left.Count() > 0 && result.Why != nil {
+		offset, length = span(s.Index, s.ObjectSize, left)
+		out.Left = append(out.Left, api.Unreadable{Image: image.Name(), Offset: offset, Length: length, Cause: result.Why.Error()})
+	}
+	return nil
+}

@@ -1,0 +1,215 @@
+package repair
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+const (
+	// checkInterval is how often a copy with damage is checked for blocks that were overwritten.
+	checkInterval = 2 * time.Second
+	// rereadsMax bounds how often one read has the same block repaired, because a disk may lose the repairs.
+	rereadsMax = 3
+)
+
+// Repairer repairs one opening of a copy. Its methods may be called concurrently.
+type Repairer struct {
+	shared
+	found      chan struct{}         // has a token after the store has found damage
+	unrepaired atomic.Pointer[error] // why the known damage is not repaired; nil until that has been tried
+
+	ctx     context.Context //nolint:containedctx // of the attempts, which outlive the callers that share them
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	mu       sync.Mutex
+	attempts []*attempt // that are under way
+}
+
+// New returns the repairer of an open store. The caller closes it before the store.
+func New(cfg Config) *Repairer {
+	cfg.Timeouts = cmp.Or(cfg.Timeouts, DefaultTimeouts())
+	r := &Repairer{found: make(chan struct{}, 1)}
+	r.Config, r.in, r.events = cfg, cfg.Store.Integrity(), &announcer{log: cfg.Log, emit: cfg.Emit}
+	r.ctx, r.stop = context.WithCancel(context.Background())
+	r.in.OnDamage(func() { wait.Wake(r.found) })
+	return r
+}
+
+// Stop ends the attempts, and releases the callers that wait for them.
+func (r *Repairer) Stop() {
+	r.mu.Lock() // no attempt starts after this
+	defer r.mu.Unlock()
+	r.stop()
+}
+
+// Close is Stop, and also waits for the attempts and announces their repairs.
+func (r *Repairer) Close() {
+	r.Stop()
+	r.running.Wait()
+	r.events.flush()
+}
+
+// Result is the outcome of a repair, in blocks.
+type Result struct {
+	Repaired uint64 // no longer damaged, also if another caller was faster or the blocks were overwritten
+	Left     uint64
+	Why      error // why some are left
+}
+
+// Repair tries to repair some known damage now. It fails only if ctx ends or the repairer is stopped.
+func (r *Repairer) Repair(ctx context.Context, damage ...store.Damage) (Result, error) {
+	return r.repair(ctx, damage, false)
+}
+
+func (r *Repairer) repair(ctx context.Context, damage []store.Damage, unproven bool) (result Result, err error) {
+	for batch := range batches(damage, DataBlocksMax) {
+		for _, a := range r.attemptsFor(r.in.Remaining(batch), unproven) {
+			select {
+			case <-a.done:
+				result.Why = cmp.Or(a.why, result.Why)
+			case <-ctx.Done():
+			}
+		}
+		if err = ctx.Err(); err == nil && r.ctx.Err() != nil {
+			err = fault.New(fault.NotReady, "the copy is being closed")
+		}
+		if err != nil {
+			break
+		}
+	}
+	result.Left = count(r.in.Remaining(damage))
+	result.Repaired = count(damage) - result.Left
+	if result.Left == 0 {
+		result.Why = nil
+	} else {
+		result.Why = cmp.Or(err, result.Why, errors.New("the repair did not hold"))
+	}
+	return result, err
+}
+
+// attemptsFor returns the attempts that cover a batch. It starts one for the blocks that no other is working on.
+func (r *Repairer) attemptsFor(batch []store.Damage, unproven bool) (attempts []*attempt) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, a := range r.attempts {
+		if rest := without(batch, a.damage); count(rest) < count(batch) && (a.unproven || !unproven) {
+			attempts, batch = append(attempts, a), rest
+		}
+	}
+	if len(batch) == 0 || r.ctx.Err() != nil {
+		return attempts
+	}
+	a := &attempt{shared: &r.shared, damage: batch, unproven: unproven, done: make(chan struct{})}
+	r.attempts = append(r.attempts, a)
+	r.running.Go(func() {
+		defer close(a.done)
+		if a.run(r.ctx); a.why != nil {
+			r.unrepaired.Store(&a.why)
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.attempts = slices.DeleteFunc(r.attempts, func(other *attempt) bool { return other == a })
+	})
+	return append(attempts, a)
+}
+
+// Read calls read. While that fails on damaged blocks, it has them repaired and calls it again, for at most
+// [Timeouts].Read. read must hold no lock when it returns. r is nil for a copy that is not repaired.
+func (r *Repairer) Read(ctx context.Context, read func() error) error {
+	err := read()
+	if err == nil || r == nil {
+		return err
+	}
+	bounded, cancel := context.WithTimeout(ctx, r.Timeouts.Read)
+	defer cancel()
+	var met []store.Damage
+	for rereads := 0; err != nil; err = read() {
+		damage := r.in.DamageOf(err)
+		if len(without(damage, met)) == 0 {
+			rereads++
+		}
+		if len(damage) == 0 || rereads == rereadsMax {
+			return err
+		}
+		met = append(met, damage...)
+		result, _ := r.Repair(bounded, damage...) // Why has the error
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case result.Left > 0:
+			// Only the text: a code such as timeout would make a gateway repeat the read forever.
+			return fmt.Errorf("%w; not repaired: %s", err, result.Why.Error())
+		}
+	}
+	return nil
+}
+
+// Run repairs new damage as soon as it is found, retries what is left with a backoff, and reports the images that stay
+// unreadable, until ctx ends.
+func (r *Repairer) Run(ctx context.Context) error {
+	backoff := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}
+	var left []store.Damage
+	var unreadable map[string]bool
+	var due time.Time // of the next retry
+	for ctx.Err() == nil {
+		var again <-chan time.Time
+		if !r.Store.Consistent() || r.Store.Recovering() {
+			again = wait.After(checkInterval)
+		} else {
+			damage, began := r.in.Damaged(), time.Now()
+			retry, tried := len(left) == 0 || !began.Before(due), damage
+			if !retry {
+				tried = without(damage, left)
+			}
+			if _, err := r.Repair(ctx, tried...); err != nil {
+				return nil //nolint:nilerr // the copy is being closed
+			}
+			if changed := count(damage) != count(left) || len(without(damage, left)) > 0; changed {
+				// An idle store takes none by itself, and a restart would forget the damage. The applier reports an error.
+				_, _ = r.Store.Checkpoint(ctx)
+			}
+			left = r.in.Remaining(damage)
+			unreadable = r.events.reportUnreadable(unreadable, describe(r.in, left))
+			if retry {
+				due = time.Now().Add(max(backoff.Next(), min(restFactor*time.Since(began), retryIntervalMax)))
+			}
+			if len(left) > 0 {
+				again = time.After(min(checkInterval, time.Until(due)))
+			} else {
+				backoff.Reset()
+				r.unrepaired.Store(nil)
+			}
+		}
+		select {
+		case <-r.found:
+		case <-again:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// Damaged reports whether the copy has damage that a repair has failed on.
+func (r *Repairer) Damaged() bool { return r.unrepaired.Load() != nil }
+
+// Describe returns the known damage, without the fields that a [Tally] has.
+func (r *Repairer) Describe() api.BadBlocks {
+	damage := r.in.Damaged()
+	b := api.BadBlocks{Unreadable: describe(r.in, damage), DamagedBlocks: count(damage)}
+	if why := r.unrepaired.Load(); why != nil && len(damage) > 0 {
+		b.Unrepaired = (*why).Error()
+	}
+	return b
+}

@@ -1,0 +1,124 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+const (
+	// ObjectsMax bounds the objects of one request.
+	ObjectsMax = 256
+	// DataBlocksMax bounds the blocks of a request for data, so that the reply fits into a message of any server, and takes
+	// a slow link only seconds.
+	DataBlocksMax = 64
+	// standbysTimeout is how long a host waits for its standbys on behalf of a peer.
+	standbysTimeout = 2 * time.Second
+)
+
+// request is the body of [api.VerifyBlocks].
+type request struct {
+	Site    string      `json:"site"` // UUID of the calling site
+	Objects []object    `json:"objects"`
+	Depth   store.Depth `json:"depth"`
+	// Standbys makes the owner add its standbys' blocks where its own are not good. A peer cannot reach those.
+	Standbys bool `json:"standbys,omitempty"`
+}
+
+// object names blocks of an object as a referenced layer shows them. No blocks means all that have data.
+type object struct {
+	Layer  store.LayerID  `json:"layer"`
+	Index  uint64         `json:"index"`
+	Blocks store.BlockSet `json:"blocks,omitempty"`
+}
+
+// reply is the reply to a [request].
+type reply struct {
+	Offers []store.Offer `json:"offers"`
+}
+
+// validate checks the limits of a request.
+func (r request) validate() error {
+	blocks := 0
+	for _, o := range r.Objects {
+		if blocks += o.Blocks.Count(); r.Depth == store.ReadData && o.Blocks.Count() == 0 {
+			return fault.New(fault.Usage, "a request for data names its blocks")
+		}
+	}
+	if r.Depth > store.ReadData || len(r.Objects) > ObjectsMax || r.Depth == store.ReadData && blocks > DataBlocksMax {
+		return fault.New(fault.Usage, "%d blocks of %d objects at depth %d are more than one request may ask for", blocks, len(r.Objects), r.Depth)
+	}
+	return nil
+}
+
+// Handler returns the handler with which a copy serves the others. admit returns an error if a site may not ask now.
+func Handler(in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
+	return rpc.On(api.HostSubject(others.Directory, api.VerifyBlocks), func(ctx context.Context, r request) (reply, error) {
+		if err := admit(r.Site); err != nil {
+			return reply{}, err
+		}
+		if err := r.validate(); err != nil {
+			return reply{}, err
+		}
+		offers, err := ownOffers(ctx, in, r)
+		if err == nil && r.Standbys && r.Depth == store.ReadData && others.Owner == nil {
+			offers = append(offers, standbysOffers(ctx, others, offers)...)
+		}
+		return reply{offers}, err
+	})
+}
+
+// ownOffers reads the requested objects that this copy has.
+func ownOffers(ctx context.Context, in *store.Integrity, r request) (offers []store.Offer, err error) {
+	for _, o := range r.Objects {
+		offer, err := in.Offer(o.Layer, o.Index, o.Blocks, store.OfferOptions{Depth: r.Depth})
+		switch {
+		case ctx.Err() != nil:
+			return nil, fault.New(fault.NotReady, "it stops serving its copy: %w", ctx.Err())
+		case err == nil:
+			offers = append(offers, offer)
+		case !errors.Is(err, store.ErrNotFound) && fault.CodeOf(err) != fault.Usage: // an image may be larger by now, or smaller
+			return nil, err
+		}
+	}
+	return offers, nil
+}
+
+// standbysOffers returns the good blocks that the standbys have in place of the bad ones in own. It does not wait for
+// this copy's own repair, which may in turn be waiting for the caller.
+func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offers []store.Offer) {
+	r := request{Site: others.Self, Depth: store.ReadData}
+	for _, o := range own {
+		if bad := blocksIn(o, store.BlockBad); bad.Count() > 0 {
+			r.Objects = append(r.Objects, object{o.Layer, o.Index, bad})
+		}
+	}
+	if len(r.Objects) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, standbysTimeout)
+	defer cancel()
+	missing := slices.Clone(r.Objects)
+	for theirs := range askAll(ctx, others.Site(), func(ctx context.Context, s *Source) []store.Offer {
+		theirs, _ := s.send(ctx, r) // the caller asks again later
+		return theirs
+	}) {
+		for _, o := range theirs {
+			i := slices.IndexFunc(missing, func(m object) bool { return m.Layer == o.Layer && m.Index == o.Index })
+			if good := blocksIn(o, store.BlockGood); i >= 0 && good.Intersect(missing[i].Blocks).Count() > 0 {
+				offers = append(offers, o.Only(good.Intersect(missing[i].Blocks)))
+				missing[i].Blocks = missing[i].Blocks.Except(good)
+			}
+		}
+		if !slices.ContainsFunc(missing, func(m object) bool { return m.Blocks.Count() > 0 }) {
+			break
+		}
+	}
+	return offers
+}

@@ -1,0 +1,240 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+)
+
+// Why a [Source] gives no answer.
+var (
+	// ErrNoAnswer means that the copy is down or cut off, or that its release does not know the request.
+	ErrNoAnswer = errors.New("it does not answer")
+	// ErrNoCopy means that a peer does not mirror the directory.
+	ErrNoCopy = errors.New("it has no copy of the directory")
+	// ErrReceiveOnly means that a peer follows this site without an address of its own.
+	ErrReceiveOnly = errors.New("it only receives from this site and cannot be asked, but mirror verify --repair there sends its blocks")
+)
+
+// Copies finds the other copies of a directory, from local state only. The zero value finds none.
+type Copies struct {
+	Conn      *nats.Conn  // to this site
+	Links     *link.Links // to its peers
+	Self      string      // this site's UUID
+	Directory events.DirectoryID
+	Name      events.DirectoryName
+	// Owner returns the node that has the owner's seat. It is nil at the owner.
+	Owner func() string
+	// Nodes returns the other nodes of the site that have a copy. The owner's may be among them.
+	Nodes func() []string
+	// Sites returns the peers with which the pool is mirrored.
+	Sites func() []events.PeerAdded
+}
+
+// Site returns the other copies of this site, dead or alive. The owner's comes first.
+func (c Copies) Site() (all []*Source) {
+	owner := ""
+	if c.Owner != nil {
+		owner = c.Owner()
+		all = append(all, &Source{Name: "node " + owner, Node: owner, Seat: events.SeatID{Directory: c.Directory}, copies: c, conn: c.Conn})
+	}
+	if c.Nodes == nil {
+		return all
+	}
+	for _, node := range c.Nodes() {
+		if node != owner {
+			all = append(all, &Source{Name: "node " + node, Node: node, Seat: events.SeatID{Directory: c.Directory, Node: node}, copies: c, conn: c.Conn})
+		}
+	}
+	return all
+}
+
+// Peers returns the peers that may have a copy, including those that cannot be reached. The caller closes them.
+func (c Copies) Peers() (all []*Source) {
+	if c.Sites == nil {
+		return nil
+	}
+	for _, peer := range c.Sites() {
+		name := "site " + peer.Site
+		if peer.SameSite {
+			name = "pool " + peer.PoolThere()
+		}
+		all = append(all, &Source{Name: name, Peer: &peer, copies: c})
+	}
+	return all
+}
+
+// Source is another copy of a directory. It serves one goroutine at a time.
+type Source struct {
+	Name string            // "node n2" or "site west"
+	Node string            // empty for a peer
+	Seat events.SeatID     // a peer's is known after its first answer
+	Peer *events.PeerAdded // nil for a copy of this site
+
+	copies Copies
+	conn   *nats.Conn // nil until a peer is connected
+	link   *link.Link
+}
+
+// isOwner reports whether the source has the owner's seat at this site.
+func (s *Source) isOwner() bool { return s.Peer == nil && s.Seat.Node == "" }
+
+// Close releases the link to a peer. A later request joins it again.
+func (s *Source) Close() {
+	if s.link != nil {
+		s.copies.Links.Leave(s.link)
+		s.link, s.conn = nil, nil
+	}
+}
+
+// connect finds the directory at a peer.
+func (s *Source) connect(ctx context.Context) (err error) {
+	if s.link != nil && s.link.Ended.Err() != nil {
+		s.Close()
+	}
+	if s.conn != nil {
+		return nil
+	}
+	conn := s.copies.Conn
+	switch {
+	case s.Peer.SameSite:
+	case s.Peer.Direction == events.SendOnly || s.Peer.URL == "":
+		return ErrReceiveOnly
+	default:
+		if s.link, err = s.copies.Links.Join(ctx, *s.Peer); err != nil {
+			return noAnswer(err)
+		}
+		conn = s.link.Bulk.Conn() // blocks must not delay the short replies on the other connection
+	}
+	there, err := api.ResolveAt(ctx, conn, *s.Peer, s.copies.Name)
+	if err == nil {
+		s.conn, s.Seat = conn, events.SeatID{Directory: there.ID}
+		return nil
+	}
+	if s.Close(); fault.CodeOf(err) == fault.NotFound {
+		return ErrNoCopy
+	}
+	return noAnswer(err)
+}
+
+// silenceError matches [ErrNoAnswer], and names its cause in a few words.
+type silenceError struct{ cause error }
+
+func (e silenceError) Error() string {
+	if rpc.IsNoResponder(e.cause) {
+		return ErrNoAnswer.Error()
+	}
+	return "it cannot be reached: " + peers.Cause(e.cause)
+}
+
+func (e silenceError) Unwrap() []error { return []error{ErrNoAnswer, e.cause} }
+
+// noAnswer makes the error of a request that got no reply match [ErrNoAnswer].
+func noAnswer(err error) error {
+	if err != nil && fault.CodeOf(err) == fault.Timeout {
+		return silenceError{err}
+	}
+	return err
+}
+
+// Call sends a request to the host of another copy.
+func Call[Reply any](ctx context.Context, s *Source, request string, body any) (reply Reply, err error) {
+	if err := s.connect(ctx); err != nil {
+		return reply, err
+	}
+	reply, err = rpc.Call[Reply](ctx, s.conn, api.SeatSubject(s.Seat, request), body)
+	return reply, noAnswer(err)
+}
+
+// Offers fetches the other copy's account of some blocks: at most [ObjectsMax] objects, and [DataBlocksMax] blocks with
+// [store.ReadData]. It omits the objects of layers that the copy does not have. An earlier release answers only with
+// ReadData, and all its blocks count as unproven.
+func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
+	r := request{Site: s.copies.Self, Depth: depth, Standbys: s.Peer != nil && depth == store.ReadData}
+	for _, w := range wanted {
+		r.Objects = append(r.Objects, object{w.Layer, w.Index, w.Blocks})
+	}
+	offers, err := s.send(ctx, r)
+	if rpc.IsNoResponder(err) && depth == store.ReadData && s.conn != nil && s.Seat.Node == "" {
+		return s.legacyOffers(ctx, wanted)
+	}
+	return offers, err
+}
+
+// send sends a request, and validates the offers in the reply.
+func (s *Source) send(ctx context.Context, r request) ([]store.Offer, error) {
+	answer, err := Call[reply](ctx, s, api.VerifyBlocks, r)
+	if err != nil {
+		return nil, err
+	}
+	for i := range answer.Offers {
+		if err := answer.Offers[i].Validate(); err != nil {
+			return nil, fmt.Errorf("its reply: %w", err)
+		}
+	}
+	return answer.Offers, nil
+}
+
+// History fetches the other copy's history. Only the tags since our newest claim are transferred.
+func (s *Source) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
+	r := api.HistoryRequest{Site: s.copies.Self}
+	if n := len(ours.Tags); n > 0 {
+		r.Known = ours.Tags[n-1].Mark
+	}
+	theirs, err := Call[api.History](ctx, s, api.HistoryRead, r)
+	if err != nil {
+		return lineage.History{}, err
+	}
+	return lineage.History{ID: theirs.History, Tags: withCommonTags(theirs.Tags, ours.Tags), End: theirs.End}, nil
+}
+
+// withCommonTags prepends to their tags those of ours that precede the first of them. Without these, only the versions
+// since that tag would count as exact.
+func withCommonTags(theirs, ours []events.TagClaimed) []events.TagClaimed {
+	i := slices.IndexFunc(ours, func(t events.TagClaimed) bool { return len(theirs) > 0 && t.Mark.Same(theirs[0].Mark) })
+	return slices.Concat(ours[:max(i, 0)], theirs)
+}
+
+// Exact returns [lineage.ExactVersions] of our history and the other copy's.
+func (s *Source) Exact(ctx context.Context, ours lineage.History) (after, upTo events.Position, err error) {
+	theirs, err := s.History(ctx, ours)
+	if err != nil {
+		return 0, 0, err
+	}
+	after, upTo = lineage.ExactVersions(ours, theirs)
+	return after, upTo, nil
+}
+
+// askAll calls ask for all sources at once, and yields the results as they arrive, so that a copy that hangs delays no
+// other. It cancels and awaits the calls that are left when the loop ends.
+func askAll[T any](ctx context.Context, sources []*Source, ask func(context.Context, *Source) T) iter.Seq[T] {
+	return func(yield func(T) bool) {
+		var asking sync.WaitGroup
+		defer asking.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		results := make(chan T, len(sources))
+		for _, s := range sources {
+			asking.Go(func() { results <- ask(ctx, s) })
+		}
+		for range sources {
+			if !yield(<-results) {
+				return
+			}
+		}
+	}
+}

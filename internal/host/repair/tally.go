@@ -1,0 +1,104 @@
+package repair
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/internal/store"
+)
+
+const (
+	// symptomsWindow is how long a symptom counts.
+	symptomsWindow = time.Hour
+	// A disk is failing after this many occasions of one symptom. Occasions are at least the interval apart, so that one
+	// burst is one occasion.
+	failedWritesMax, failedWritesInterval = 3, time.Second
+	ioErrorsMax, ioErrorsInterval         = 5, 10 * time.Second
+	// repeatsMax is how many repairs of the same block show that they do not hold.
+	repeatsMax = 5
+	// repeatsRemembered bounds the blocks whose repairs are counted.
+	repeatsRemembered = 4096
+)
+
+// Tally counts the repairs of a node's copy over all its openings, and the symptoms of a failing disk. The zero value
+// is ready to use.
+type Tally struct {
+	repaired atomic.Uint64
+
+	mu                     sync.Mutex
+	failedWrites, ioErrors occasions
+	repeats                map[storedBlock]occasions
+	cause                  error
+	until                  time.Time // when cause expires
+}
+
+type storedBlock struct {
+	place
+	block uint64
+}
+
+// occasions are the times of a symptom within symptomsWindow, in order.
+type occasions []time.Time
+
+// with returns the occasions after one more, unless that follows the last within interval. It keeps at most limit.
+func (o occasions) with(now time.Time, interval time.Duration, limit int) occasions {
+	o = slices.DeleteFunc(o, func(t time.Time) bool { return now.Sub(t) > symptomsWindow })
+	if len(o) == 0 || now.Sub(o[len(o)-1]) >= interval {
+		o = append(o, now)
+	}
+	return o[max(0, len(o)-limit):]
+}
+
+// Repaired returns how many blocks were repaired.
+func (t *Tally) Repaired() uint64 { return t.repaired.Load() }
+
+// Failing returns why the disk counts as failing, or nil. It does for an hour after repairs could not be written, did
+// not hold, or were needed for fresh I/O errors, again and again. Damage itself is no symptom, however much there is:
+// if it is repaired, the disk works, and if it has no good copy, another node would do no better.
+func (t *Tally) Failing(now time.Time) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if now.After(t.until) {
+		return nil
+	}
+	return t.cause
+}
+
+// fail records that the disk is failing. The caller holds mu.
+func (t *Tally) fail(now time.Time, format string, args ...any) {
+	t.cause, t.until = fmt.Errorf("its disk keeps failing: "+format, args...), now.Add(symptomsWindow)
+}
+
+// writeFailed records that a repair could not be written.
+func (t *Tally) writeFailed(err error, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.failedWrites = t.failedWrites.with(now, failedWritesInterval, failedWritesMax); len(t.failedWrites) == failedWritesMax {
+		t.fail(now, "repairs cannot be written: %w", err)
+	}
+}
+
+// cured records damage that an attempt has ended.
+func (t *Tally) cured(damage []store.Damage, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.repeats == nil || len(t.repeats) >= repeatsRemembered {
+		t.repeats = map[storedBlock]occasions{}
+	}
+	for _, d := range damage {
+		if d.IOError {
+			if t.ioErrors = t.ioErrors.with(now, ioErrorsInterval, ioErrorsMax); len(t.ioErrors) == ioErrorsMax {
+				t.fail(now, "it had new I/O errors %d times within an hour: %s", ioErrorsMax, d.Cause)
+			}
+		}
+		for block := range d.Blocks.All() {
+			at := storedBlock{place{d.Layer, d.Index}, block}
+			if t.repeats[at] = t.repeats[at].with(now, 0, repeatsMax); len(t.repeats[at]) == repeatsMax {
+				t.fail(now, "the same block was damaged %d times within an hour: %s", repeatsMax, d.Cause)
+			}
+		}
+	}
+}

@@ -1,0 +1,86 @@
+package host
+
+import (
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+// newRepairer returns the repairer for one of the directory's stores. A store that is not mirrored, that of local images
+// or a staging copy, has no other copies and emits no events.
+func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer {
+	cfg := repair.Config{Store: st, Tally: &d.repairs, Log: d.Log, Emit: func(string, events.Lifecycle, string, *events.RepairNote) {}}
+	if mirrored {
+		cfg.Others = d.otherCopies()
+		cfg.Emit = func(image string, what events.Lifecycle, detail string, note *events.RepairNote) {
+			event := d.event(image, what, st.Applied(), events.InstantOf(time.Now()), detail)
+			event.Repair = note
+			d.Service.Events.Emit(event)
+		}
+	}
+	return repair.New(cfg)
+}
+
+// otherCopies finds the site's other copies among the clients of the journal, and the peers in POOLS.
+func (d *Directory) otherCopies() repair.Copies {
+	s := d.Service
+	others := repair.Copies{
+		Conn: s.Bus.Conn(), Links: s.Links, Self: s.Node.Site.UUID, Directory: d.ID, Name: d.Name,
+		Sites: func() []events.PeerAdded { return s.Clients.Peers.Mirroring(d.Name.Pool) },
+		Nodes: func() (nodes []string) {
+			for _, c := range s.Clients.Copies(d.ID) {
+				nodes = append(nodes, strings.TrimPrefix(c.Client, clientName(s.Node.Site.Name, "")))
+			}
+			return nodes
+		},
+	}
+	if d.isStandby() {
+		others.Owner = func() string { return s.OwnerOf(d.ID) }
+	}
+	return others
+}
+
+func (d *Directory) isStandby() bool { return d.seat.Node != "" }
+
+// ComparisonHandlers returns the handlers with which every copy, also a standby, serves the repairs and comparisons of
+// the others. complete is as in [SyncSource].
+func (c *Copy) ComparisonHandlers(complete func() bool) []rpc.Handler {
+	d, s := c.Dir, c.Dir.Service
+	handlers := []rpc.Handler{repair.Handler(c.Store.Integrity(), c.Repairs.Others, func(site string) error {
+		if d.isStandby() && site != s.Node.Site.UUID {
+			return fault.New(fault.Denied, "a standby serves only its own site: ask the host of %s", d.Name)
+		}
+		if err := s.Admit(d.Name.Pool, site); err != nil || complete() {
+			return err
+		}
+		return fault.New(fault.NotReady, "its copy is not complete yet")
+	})}
+	if d.isStandby() { // an owner serves this to its followers anyway
+		source := SyncSource{Catalog: c.Catalog(), Followers: Admission{Service: s}}
+		handlers = append(handlers, rpc.On(api.HostSubject(d.ID, api.HistoryRead), source.history))
+	}
+	return handlers
+}
+
+// BadBlocks describes the damaged blocks and the repairs of the node's copy. open is nil while no copy is open.
+func (d *Directory) BadBlocks(open *Copy) (b api.BadBlocks) {
+	if open != nil {
+		b = open.Repairs.Describe()
+	}
+	b.RepairedBlocks = d.repairs.Repaired()
+	if cause := d.repairs.Failing(time.Now()); cause != nil {
+		b.DiskFailing = cause.Error()
+	}
+	return b
+}
+
+// Sound returns the health of a copy that works, whatever damage its blocks have.
+func (c *Copy) Sound() Health {
+	return Health{Condition: events.CopySound, Damaged: c.Repairs.Damaged(), Failing: c.Dir.repairs.Failing(time.Now())}
+}
