@@ -336,3 +336,12 @@ func TestMastersAreNotSyncedBeforeAllAreThere(t *testing.T) {
 		t.Errorf("one of three masters: %s, %v", c.Outcome, c.Flags)
 	}
 }
+
+// If both left, no member would stay that could take the retired owner's place.
+func TestAReplacementThatLeavesReplacesNothing(t *testing.T) {
+	s := newCalm(t, 1, Cluster{Masters: 2}, "x", "y")
+	s.start("z")
+	s.fold(s.state.clusterOf("d", s.now).addSlave("z", "y"), &events.NodeRetired{Node: "x"})
+	s.set(Cluster{Masters: 1, SoftSlave: "z"})
+	s.demand("*y:master:sound z:soft_slave:sound ")
+}

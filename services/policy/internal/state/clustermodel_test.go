@@ -97,6 +97,12 @@ func (m *clusterModel) decide(t *rapid.T, id events.DirectoryID) bool {
 		}
 		return stepped
 	}
+	if f, ok := step.Fact.(*events.ClusterConfigured); ok { // it moves no seat, but changes which of them count
+		if f.DefaultMasters == 0 || f.Masters > f.DefaultMasters {
+			t.Fatalf("%s sets %+v", step.Rule, f)
+		}
+		return stepped
+	}
 	// Whose acquires fail may have sound files, and is of no use all the same.
 	failing := filter(c.members, func(m *member) bool { return m.state == api.MemberFaulty && !m.seat.settled() })
 	if nowMasters, nowCopies := m.sound(d); len(failing) == 0 && (nowMasters < min(masters, c.want.Masters) || nowCopies < min(copies, c.copiesWanted())) {

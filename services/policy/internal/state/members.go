@@ -73,8 +73,9 @@ func newClusterView(v *view) *clusterView {
 	slices.SortFunc(c.members, func(a, b *member) int { return strings.Compare(a.node, b.node) })
 	c.spareFailing()
 	if len(c.regular()) > c.copiesWanted() { // otherwise a copy that was to be replaced is still needed
+		staying := filter(c.members, (*member).stays) // a replacement that is leaving itself replaces nothing
 		for _, m := range c.members {
-			m.leaving = m.leaving || v.d.Mapping.isBeingReplaced(m.node)
+			m.leaving = m.leaving || slices.ContainsFunc(staying, func(other *member) bool { return other.seat.Replaces == m.node })
 		}
 	}
 	return c
