@@ -3,6 +3,7 @@ package e2e_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
@@ -69,6 +70,9 @@ func TestSingleMastersAreNamed(t *testing.T) {
 		if r := n.run(command...); r.code != 0 || !contains(r.String(), "would not survive") || !contains(r.String(), remedy) {
 			t.Error(r)
 		}
+	}
+	if shown := n.must("status"); !strings.HasSuffix(shown, "one master\n") {
+		t.Errorf("the directory's row does not show it:\n%s", shown)
 	}
 	await(t, waitTimeout, "nothing needs attention", func() error { r := n.run("status", "--check"); return unless(r.code == 0, "%s", r) })
 	if got := query[status](n, "status").SingleMasters; !slices.Equal(got, []string{clusterDirectory}) {

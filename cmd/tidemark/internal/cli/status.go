@@ -181,13 +181,17 @@ func (s siteStatus) directoryRows(t *term.Table) {
 	}
 	t.Gap()
 	head := []any{"DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL", "QUORUM"}
-	if !slices.ContainsFunc(shown, func(d overview.Row) bool { return d.Cluster != nil }) {
+	if len(s.SingleMasters) == 0 && !slices.ContainsFunc(shown, func(d overview.Row) bool { return d.Cluster != nil }) {
 		head = head[:len(head)-1]
 	}
 	t.Row(head...)
 	for _, d := range shown {
+		quorum := d.ShownQuorum()
+		if d.Cluster == nil && slices.Contains(s.SingleMasters, d.Directory) {
+			quorum = "one master" // the durability "quorum" alone would suggest more
+		}
 		cells := []any{
-			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
+			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, overview.Size(d.Bytes), quorum,
 		}
 		t.Row(cells[:len(head)]...)
 	}
