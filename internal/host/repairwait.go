@@ -26,5 +26,11 @@ func tryRepair(ctx context.Context, c Catalog, limit time.Duration, suspects ...
 		}
 		damage, suspected = append(damage, found...), suspected+uint64(s.Blocks.Count())
 	}
+	if left > 0 && limit > 0 && c.Repairs != nil {
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		result, err := c.Repairs.Repair(ctx, damage...)
+		return result.Left < suspected, err
+	}
 	return left < suspected, nil
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"tidemark/events"
@@ -58,7 +59,7 @@ func (t *Trash) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		onSettled(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
 		onSettled(t.Catalog, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
-		onSettled(t.Catalog, api.TrashRead, t.Read),
+		rpc.On(api.HostSubject(t.Catalog.ID, api.TrashRead), t.Read), // a restore has asked for the image's description first
 		onSettled(t.Catalog, api.TrashRemove, func(r api.ImageRequest) (api.Nothing, error) {
 			t.Catalog.Conflicts.mu.Lock()
 			defer t.Catalog.Conflicts.mu.Unlock()
@@ -112,7 +113,7 @@ func (t *Trash) Info(name string) (api.RemovedImage, error) {
 
 // Read returns the first piece of non-zero data between r.Offset and r.End of a retained image. It scans at most
 // trashScanBytes, so the piece may be empty; the caller continues at its Next.
-func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
+func (t *Trash) Read(ctx context.Context, r api.TrashReadRequest) (api.TrashPiece, error) {
 	image, err := t.find(r.Image)
 	if err != nil {
 		return api.TrashPiece{}, err
@@ -133,10 +134,22 @@ func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
 			continue
 		}
 		data := make([]byte, min(e.Length, trashPieceBytes))
-		_, err := image.Content.ReadAt(data, int64(at))
-		return api.TrashPiece{Offset: at, Data: data, Next: at + uint64(len(data))}, err
+		return api.TrashPiece{Offset: at, Data: data, Next: at + uint64(len(data))}, t.readAt(ctx, image, data, at)
 	}
 	return api.TrashPiece{Offset: end, Next: end}, nil
+}
+
+// readAt reads from a retained image. It repairs the bad blocks that it meets, unless they are in a replaced copy.
+func (t *Trash) readAt(ctx context.Context, image trashed, p []byte, offset uint64) error {
+	view := View{Content: image.Content}
+	if image.in == t.Catalog.Store {
+		view.Repairs = t.Catalog.Repairs
+	}
+	err := view.ReadAt(ctx, p, offset)
+	if errors.Is(err, syscall.EIO) {
+		return fmt.Errorf("%w; to save the rest of the image, copy the NBD export %s with `qemu-img convert --salvage`", err, t.Catalog.Name.Join(image.name()))
+	}
+	return err
 }
 
 func (t *Trash) recordRead(name string) {

@@ -1,9 +1,13 @@
 package host
 
 import (
+	"errors"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -110,7 +114,7 @@ func TestTrashGoes(t *testing.T) {
 		}
 	}
 	want("the disk has just become full", "vms/prod/a", "vms/prod/b", "vms/prod/c")
-	if _, err := trash.Read(api.TrashReadRequest{Image: trash.list().Images[1].Image, End: 1}); err != nil {
+	if _, err := trash.Read(t.Context(), api.TrashReadRequest{Image: trash.list().Images[1].Image, End: 1}); err != nil {
 		t.Fatal(err)
 	}
 	now = now.Add(trashPressureGrace + time.Second)
@@ -139,14 +143,14 @@ func TestTrashByName(t *testing.T) {
 	if found, err := list.Find(trash.Catalog.Name, second); err != nil || found.Image != second {
 		t.Errorf("found %+v: %v", found, err)
 	}
-	piece, err := trash.Read(api.TrashReadRequest{Image: second, End: 1 << 20})
+	piece, err := trash.Read(t.Context(), api.TrashReadRequest{Image: second, End: 1 << 20})
 	if err != nil || piece.Offset != 8192 || piece.Data[0] != 2 || piece.Next != piece.Offset+uint64(len(piece.Data)) {
 		t.Errorf("%d bytes at %d, then %d: %v", len(piece.Data), piece.Offset, piece.Next, err)
 	}
-	if rest, err := trash.Read(api.TrashReadRequest{Image: second, Offset: piece.Next, End: 1 << 20}); err != nil || len(rest.Data) > 0 || rest.Next != 1<<20 {
+	if rest, err := trash.Read(t.Context(), api.TrashReadRequest{Image: second, Offset: piece.Next, End: 1 << 20}); err != nil || len(rest.Data) > 0 || rest.Next != 1<<20 {
 		t.Errorf("%d bytes more, then %d: %v", len(rest.Data), rest.Next, err)
 	}
-	if _, err := trash.Read(api.TrashReadRequest{Image: second, End: 1<<20 + 1}); fault.CodeOf(err) != fault.Usage {
+	if _, err := trash.Read(t.Context(), api.TrashReadRequest{Image: second, End: 1<<20 + 1}); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("behind the end: %v", err)
 	}
 	conflicts := trash.Catalog.Conflicts
@@ -158,5 +162,17 @@ func TestTrashByName(t *testing.T) {
 	}
 	if err := conflicts.Remove(second); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("removed twice: %v", err)
+	}
+}
+
+func TestBadBlockInTheTrashIsNotRestored(t *testing.T) {
+	trash := trashOf(t, "a")
+	if err := os.WriteFile(filepath.Join(trash.Catalog.Store.Folder(), "layers", "1.img"), make([]byte, 1<<20), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	name := trash.list().Images[0].Image
+	_, err := trash.Read(t.Context(), api.TrashReadRequest{Image: name, End: 1 << 20})
+	if !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "export vms/prod/"+name) {
+		t.Errorf("the read: %v", err)
 	}
 }

@@ -336,7 +336,9 @@ func (r *Reader) VisibleObject(like LayerRecord, index uint64, buf []byte) (Obje
 		}
 		out.Version = l.version(index)
 		shown := l.visible(index, make([]uint64, len(l.objects.full.words)))
-		return out.fill(shown, func(first uint64, p []byte, checks []BlockCheck) error { return l.inspectShown(index, first, p, checks) })
+		return out.fill(shown, func(first uint64, p []byte, checks []BlockCheck) error {
+			return l.inspectShown(index, first, p, checks)
+		})
 	})
 	return out, err
 }

@@ -86,8 +86,8 @@ func (r *restorer) find(trash *host.Trash, req api.TrashRestoreRequest) trashedI
 	if req.From == r.here {
 		return trashedImage{
 			func(context.Context) (api.RemovedImage, error) { return trash.Info(req.Image) },
-			func(_ context.Context, offset, end uint64) (api.TrashPiece, error) {
-				return trash.Read(api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
+			func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
+				return trash.Read(ctx, api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
 			},
 		}
 	}

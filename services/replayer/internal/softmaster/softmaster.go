@@ -340,7 +340,8 @@ func (i baseImage) Use(ctx context.Context, f func(softlog.Base) error) error {
 		}
 		own, err := i.cfg.Served(i.directory)
 		if err == nil {
-			if err = i.useIn(own.Store, f); err == nil || !wait.Fired(own.Ended()) {
+			err = own.Repairs.Read(ctx, func() error { return i.useIn(own.Store, f) })
+			if err == nil || !wait.Fired(own.Ended()) {
 				return err
 			}
 		}
