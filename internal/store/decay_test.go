@@ -38,8 +38,8 @@ type decayingCopy struct {
 }
 
 func TestDecayingCopiesRepairEachOther(t *testing.T) {
-	eachSeed(t, 16, func(t *testing.T, seed uint64, rng *rand.Rand) {
-		d := &decay{owner: newOwner(t, rng, create1(t, vfs.OS(), newDir(t)), newModel()), sound: seed%4 == 3}
+	eachSeed(t, 24, func(t *testing.T, seed uint64, rng *rand.Rand) {
+		d := &decay{owner: newOwner(t, rng, create1(t, vfs.OS(), newDir(t)), newModel()), sound: seed%5 == 2}
 		d.must(d.r.Trash().SetRetention(time.Hour))
 		for range 2 + seed%2 {
 			c := &decayingCopy{oldSums: map[uint64]bool{}}

@@ -264,7 +264,8 @@ func (r *DamagedRange) addHolders(holders []heldBlocks, points []*RestorePoint) 
 		}
 	}
 	for _, point := range points {
-		if slices.ContainsFunc(point.layers(), func(id LayerID) bool { return layers[id] }) {
+		if slices.ContainsFunc(point.Images, func(img ImageRecord) bool { return layers[img.Layer] }) ||
+			slices.ContainsFunc(point.Snapshots, func(s SnapshotRecord) bool { return layers[s.Layer] }) {
 			r.RestorePoints++
 		}
 	}

@@ -2,11 +2,14 @@ package store
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"path/filepath"
 	"reflect"
 	"slices"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -381,6 +384,58 @@ func TestAWriteDuringAReadIsNoDamage(t *testing.T) {
 		t.Errorf("an offer of version %v with the states %v: %v", offer.Version, offer.States, err)
 	}
 	w.wantDamaged("after an offer", 7)
+}
+
+// Scrubs and offers run in their own goroutines here, while entries are applied and layers are merged and dropped.
+func TestConcurrentScrubsAndOffersRaiseNoAlarm(t *testing.T) {
+	eachSeed(t, 8, func(t *testing.T, _ uint64, rng *rand.Rand) {
+		o := newOwner(t, rng, create1(t, vfs.OS(), newDir(t)), newModel())
+		in := o.r.Integrity()
+		in.OnDamage(func() { t.Error("damage was recorded") })
+		ctx, stop := context.WithCancel(t.Context())
+		var readers sync.WaitGroup
+		defer readers.Wait()
+		defer stop()
+		for range 2 {
+			readers.Go(func() {
+				for at := (Cursor{}); ctx.Err() == nil && !t.Failed(); {
+					at, _ = in.Next(at)
+					checkAndOffer(t, in, at)
+				}
+			})
+		}
+		for range 150 {
+			o.live()
+		}
+	})
+}
+
+func checkAndOffer(t *testing.T, in *Integrity, at Cursor) {
+	if c, err := in.Check(at, CheckOptions{}); err != nil || c.Bad+c.Unproven > 0 {
+		t.Errorf("%+v: %+v, %v", at, c, err)
+	}
+	for _, s := range in.Names(at) {
+		offer, err := in.Offer(s.Layer, s.Index, s.Blocks, OfferOptions{Depth: ReadData})
+		if errors.Is(err, ErrNotFound) || fault.CodeOf(err) == fault.Usage { // it was removed or cut off meanwhile
+			continue
+		}
+		if err != nil || slices.Contains(offer.States, BlockBad) {
+			t.Errorf("%+v: %v, %v", s, offer.States, err)
+		}
+	}
+}
+
+func TestTheReaderPresentsNoBadBlockAsContent(t *testing.T) {
+	w := newTwins(t, 1)
+	w.log(fillBlocks(1, 0, 2, 1))
+	w.flip(1, 1)
+	r, image := w.ours.Reader(), View{Image: 1}
+	if _, err := r.ReadBlocks(image, 0, BlockRange(0, 2)); w.ours.Integrity().DamageOf(err) == nil {
+		t.Errorf("its blocks: %v", err)
+	}
+	if d, err := r.Digest(image, 0); err != nil || !slices.Equal(d.Unread(), []uint64{1}) {
+		t.Errorf("its digest lacks blocks %v: %v", d.Unread(), err)
+	}
 }
 
 func TestNothingIsCheckedOrOfferedDuringRecovery(t *testing.T) {
