@@ -142,6 +142,25 @@
 // Compaction pauses while this store receives or serves a first sync ([Compactor.PinLayers]). It leaves an image's
 // chain to a job that is finalizing ([Compactor.Merge]).
 //
+// # Scrubs and repairs
+//
+// [Integrity] records the bad blocks that reads, partial writes, merges and scrubs meet. Checkpoints store the record.
+// A scrub walks over the stored objects ([Cursor]), and reads from the disk the blocks that something shows. It plans
+// each read between two messages, reads without a lock, and reads a mismatch again while the applier waits.
+//
+// Copies merge at different times, so they name a block by a referenced layer that shows it ([Showing]), and exchange
+// it with the version of its object there ([Offer]). A bad block is the same in every version from [Damage].Since to the
+// current one. So a repair takes a good block of one of those versions, or bytes that match our checksum (decideRepair):
+//
+//	write the data  ->  is the checksum right?  -- no -->  checkpoint  ->  write the checksum
+//
+// A crash at any point leaves the block bad or good. Two kinds of damage escape this:
+//
+//   - A block that is reverted together with its checksum is good. Only a comparison of copies finds it.
+//   - A checksum that is reverted alone matches a copy that lags, which is why such a copy is the last resort. It also
+//     matches a copy that is ahead, if the block has returned to those bytes there. The block is then wrong until this
+//     copy has caught up.
+//
 // # Jobs, restore points and forks
 //
 // [Jobs] and [RestorePoints] are derived from entries like images, and are part of checkpoints and of a first sync.
@@ -151,8 +170,8 @@
 //	DIR/layers/7.img  =  NEW.fork/layers/1.img     one file, two names; NEW.fork becomes NEW
 //
 // A file with two names is never written or punched: not by entries (a checkpoint has closed its layer before it is
-// linked), nor by compaction or a repair. A copy that has dropped a restore point locally cannot follow a restore to
-// it: [ErrNoRestorePoint].
+// linked), nor by compaction. Only a repair writes to it, to restore what it always showed. A copy that has dropped a
+// restore point locally cannot follow a restore to it: [ErrNoRestorePoint].
 //
 // # When a step fails
 //
@@ -255,6 +274,7 @@
 //	                recovery.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go objectstates.go waiter.go integrity.go walk.go tree.go
+//	                examine.go scrub.go offer.go repair.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go
