@@ -1,0 +1,201 @@
+package compare
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"tidemark/internal/host/repair"
+	"tidemark/internal/store"
+)
+
+const (
+	// batchBlocks is how many blocks end a batch. The object that reaches it may add as many again.
+	batchBlocks = store.ObjectSizeMax / store.BlockSize
+	// triesMax is how often a stage tries a block that entries keep changing.
+	triesMax = 8
+	// excusedAfter is how long scrubs must have missed a copy before unproven blocks stop waiting for it.
+	excusedAfter = 7 * 24 * time.Hour
+	// whereMax bounds the disputed ranges that a result names.
+	whereMax = 8
+)
+
+// Config is what a comparison needs.
+type Config struct {
+	Store *store.Store
+	// Site has all other copies of this site, dead or alive, and Peers all peers that may have a copy.
+	Site, Peers []Other
+	// Repair repairs the store's known damage, as far as it can.
+	Repair   func(ctx context.Context) error
+	Timeouts Timeouts
+}
+
+// Timeouts are the time limits of a comparison.
+type Timeouts struct {
+	// Request bounds the requests to one copy for one batch, whose data it may have to read.
+	Request time.Duration
+	// Lag bounds the wait for a copy to reach the versions of another.
+	Lag time.Duration
+}
+
+// DefaultTimeouts returns the timeouts of production.
+func DefaultTimeouts() Timeouts { return Timeouts{Request: time.Minute, Lag: 5 * time.Second} }
+
+// Options continue the work of earlier comparisons.
+type Options struct {
+	// Silent is that of the result of this copy's last complete scrub.
+	Silent Silent
+	// From is the last result that Progress got before this scrub was interrupted, or zero.
+	From Result
+	// Progress is called after each batch, with the bytes of data that were read here for it. It may block, and its error
+	// ends the comparison. It may be nil.
+	Progress func(ctx context.Context, sofar Result, bytesRead uint64) error
+}
+
+// Silent has the names of the copies that were missed for an unproven block, and since when every scrub has missed them.
+type Silent map[string]time.Time
+
+// Result counts the blocks of a comparison.
+type Result struct {
+	// Compared blocks have the votes of all copies that were asked. Skipped ones lack some, or changed all the time.
+	Compared uint64 `json:"compared,omitempty"`
+	Skipped  uint64 `json:"skipped,omitempty"`
+	// Proven blocks have got their checksums.
+	Proven uint64 `json:"proven,omitempty"`
+	// Outvoted blocks have become bad. From then on they count like other damage, and like other repairs.
+	Outvoted uint64 `json:"outvoted,omitempty"`
+	// Disputed blocks differ between copies without a majority. Where names the first of them.
+	Disputed uint64   `json:"disputed,omitempty"`
+	Where    []string `json:"where,omitempty"`
+
+	// Missed names the copies whose votes some blocks lack, in order.
+	Missed []string `json:"missed,omitempty"`
+
+	Silent Silent       `json:"silent,omitempty"`
+	Next   store.Cursor `json:"next,omitzero"` // the objects after it are still to be compared
+}
+
+func (r Result) clone() Result {
+	r.Where, r.Missed, r.Silent = slices.Clone(r.Where), slices.Clone(r.Missed), maps.Clone(r.Silent)
+	return r
+}
+
+// comparison is one call of [Run].
+type comparison struct {
+	store  *store.Store
+	site   int // how many other copies the site has
+	stages []stage
+	silent Silent // as of the last scrub
+	now    time.Time
+
+	result    Result
+	bytesRead uint64 // for the current batch
+}
+
+// stage is a way to ask for votes. See the package comment.
+type stage struct {
+	depth  store.Depth
+	voters []*voter // those of the site first
+	last   bool
+}
+
+// Run compares the blocks that a store holds with the other copies, proves the unproven ones that it can, and repairs
+// those that are outvoted. A copy that does not answer is no error.
+func Run(ctx context.Context, c Config, o Options) (Result, error) {
+	if len(c.Site) == 0 && c.Store.Integrity().Totals().UnprovenBytes == 0 {
+		return o.From, nil
+	}
+	cmp := &comparison{store: c.Store, site: len(c.Site), stages: stagesOf(c), silent: o.Silent, now: time.Now(), result: o.From}
+	for {
+		batch, next := cmp.nextBatch()
+		if len(batch) == 0 {
+			_, err := c.Store.Checkpoint(ctx) // commits the proofs
+			return cmp.result, err
+		}
+		cmp.result = cmp.result.clone() // the caller may retain the last one
+		outvoted := cmp.result.Outvoted
+		err := cmp.compare(ctx, batch)
+		if err == nil && cmp.result.Outvoted > outvoted {
+			err = c.Repair(ctx)
+		}
+		if err != nil {
+			return cmp.result, err
+		}
+		if cmp.result.Next = next; o.Progress != nil {
+			if err := o.Progress(ctx, cmp.result, cmp.bytesRead); err != nil {
+				return cmp.result, err
+			}
+		}
+	}
+}
+
+func stagesOf(c Config) []stage {
+	var all []*voter
+	for _, other := range slices.Concat(c.Site, c.Peers) {
+		all = append(all, &voter{Other: other, store: c.Store, timeouts: c.Timeouts})
+	}
+	site := all[:len(c.Site)]
+	stages := []stage{{depth: store.ReadNothing, voters: site}}
+	if len(site) > 0 && len(c.Peers) > 0 {
+		stages = append(stages, stage{depth: store.ReadAll, voters: site})
+	}
+	return append(stages, stage{depth: store.ReadAll, voters: all, last: true})
+}
+
+// nextBatch returns the next stored objects by the names that all copies know, and the cursor of the last.
+func (c *comparison) nextBatch() (batch []store.Showing, last store.Cursor) {
+	last = c.result.Next
+	for blocks := 0; blocks < batchBlocks && len(batch) < repair.ObjectsMax; {
+		next, ok := c.store.Integrity().Next(last)
+		if !ok {
+			break
+		}
+		names := c.store.Integrity().Names(next)
+		for _, s := range names {
+			blocks += s.Blocks.Count()
+		}
+		batch, last = merge(batch, names), next
+	}
+	return batch, last
+}
+
+// compare takes a batch through the stages.
+func (c *comparison) compare(ctx context.Context, batch []store.Showing) (err error) {
+	c.bytesRead = 0
+	for open := range slices.Chunk(batch, repair.ObjectsMax) { // the last object may have many names
+		for _, s := range c.stages {
+			if open, err = c.pass(ctx, s, open); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// pass takes blocks through one stage, and returns those that it leaves to the next.
+func (c *comparison) pass(ctx context.Context, s stage, blocks []store.Showing) (open []store.Showing, err error) {
+	for try := 0; try < triesMax && len(blocks) > 0; try++ {
+		r := round{comparison: c, stage: s}
+		if err := r.run(ctx, blocks); err != nil {
+			return nil, err
+		}
+		blocks, open = r.changed, merge(open, r.open)
+	}
+	for _, b := range blocks {
+		c.result.Skipped += uint64(b.Blocks.Count())
+	}
+	return open, nil
+}
+
+// merge adds more to all, in which each object stays one element.
+func merge(all, more []store.Showing) []store.Showing {
+	for _, m := range more {
+		if i := slices.IndexFunc(all, func(s store.Showing) bool { return s.Layer == m.Layer && s.Index == m.Index }); i >= 0 {
+			all[i].Blocks = all[i].Blocks.Union(m.Blocks)
+		} else {
+			all = append(all, m)
+		}
+	}
+	return all
+}

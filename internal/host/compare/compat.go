@@ -1,0 +1,90 @@
+package compare
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+// This file lets the hosts of releases 0.1.0 and 0.2.0 vote. They have no checksums, so their blocks are unproven.
+
+// Others returns sources as the other copies of a comparison of own, whatever their releases. site is our UUID.
+func Others(sources []*repair.Source, own *store.Store, site string) (all []Other) {
+	for _, s := range sources {
+		all = append(all, Other{s.Name, anyRelease{s, own, site}})
+	}
+	return all
+}
+
+// anyRelease is a source that falls back on the requests of `mirror verify`.
+type anyRelease struct {
+	*repair.Source
+	own  *store.Store
+	site string
+}
+
+// Offers implements [Copy]. An earlier release would have to read its data for any answer, so it is asked only where
+// the others read too. Its standbys answer nothing.
+func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
+	offers, err := s.Source.Offers(ctx, depth, wanted...)
+	if !rpc.IsNoResponder(err) || depth == store.ReadNothing || s.Seat.Node != "" {
+		return offers, err
+	}
+	for _, w := range wanted {
+		if w.View == (store.View{}) { // it names blocks only by image or snapshot
+			continue
+		}
+		offer, ok, err := s.legacyOffer(ctx, w)
+		switch code := fault.CodeOf(err); {
+		case ok:
+			offers = append(offers, offer)
+		case err != nil && code != fault.NotFound && code != fault.Internal && !isGone(err): // it can tell of no other object either
+			return nil, err
+		}
+	}
+	return offers, nil
+}
+
+// legacyOffer makes an offer of the other copy's digests. A block with the digest of ours has the checksum of ours, and
+// only the others are fetched. ok is false if they change there meanwhile.
+func (s anyRelease) legacyOffer(ctx context.Context, w store.Showing) (offer store.Offer, ok bool, err error) {
+	theirs, err := repair.Call[store.ObjectDigest](ctx, s.Source, api.VerifyObject,
+		api.VerifyObjectRequest{Site: s.site, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index})
+	if err != nil || uint64(len(theirs.Blocks)) != w.ObjectSize/store.BlockSize {
+		return offer, false, err
+	}
+	ours, err := s.own.Integrity().Offer(w.Layer, w.Index, w.Blocks, store.OfferOptions{Depth: store.ReadData})
+	if err != nil {
+		return offer, false, err
+	}
+	sums := make([]store.Checksum, len(theirs.Blocks))
+	var differing store.BlockSet
+	for b := range ours.All() {
+		if sums[b.Block] = b.Sum; b.Data == nil || store.BlockDigests(nil, b.Data)[0] != theirs.Blocks[b.Block] {
+			differing.Add(b.Block)
+		}
+	}
+	part := w
+	for part.Blocks = range differing.Chunks(repair.DataBlocksMax) {
+		fetched, err := s.Source.Offers(ctx, store.ReadData, part)
+		if err != nil || len(fetched) != 1 || !slices.Equal(fetched[0].Blocks, part.Blocks) {
+			return offer, false, err
+		}
+		for b := range fetched[0].All() {
+			if b.Data == nil || store.BlockDigests(nil, b.Data)[0] != theirs.Blocks[b.Block] {
+				return offer, false, nil
+			}
+			sums[b.Block] = b.Sum
+		}
+	}
+	offer = store.Offer{Layer: w.Layer, Owner: w.Owner, Index: w.Index, Version: theirs.Version, AtMost: theirs.AtMost, Blocks: ours.Blocks}
+	for block := range offer.Blocks.All() {
+		offer.States, offer.Sums = append(offer.States, store.BlockUnproven), append(offer.Sums, sums[block])
+	}
+	return offer, true, nil
+}

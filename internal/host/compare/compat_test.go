@@ -1,0 +1,37 @@
+package compare_test
+
+import (
+	"context"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/host/compare"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/rpc"
+)
+
+type allFollowers struct{}
+
+func (allFollowers) Admit(_, _ string) error                                  { return nil }
+func (allFollowers) Disconnected(events.DirectoryID, string) bool             { return false }
+func (allFollowers) Register(context.Context, events.PositionCommitted) error { return nil }
+
+// TestEarlierReleaseVotes has a host that answers only the requests of the releases.
+func TestEarlierReleaseVotes(t *testing.T) {
+	r, a, old, _ := three(t)
+	unprove(r.copies...)
+	a.rot(5, 9)
+	site := sitetest.Start(t, "east")
+	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, host.SyncSource{
+		Catalog: host.Catalog{ID: directory, Store: old.Store}, Complete: func() bool { return true }, Followers: allFollowers{},
+	}.Handlers()...)
+	r.must(err)
+	t.Cleanup(stop)
+	owner := repair.Copies{Conn: site.Bus.Conn(), Directory: directory, Owner: func() string { return "old" }}.Site()
+	config := a.config()
+	config.Site[0] = compare.Others(owner, a.Store, "uuid")[0]
+	expect(t, a.run(config), compare.Result{Compared: blocks, Proven: blocks - 1, Outvoted: 1})
+	a.demand(5, 1)
+}

@@ -1,0 +1,88 @@
+package compare
+
+import (
+	"slices"
+
+	"tidemark/internal/store"
+)
+
+// vote is what one copy says about a block.
+type vote struct {
+	kind voteKind
+	sum  store.Checksum // zero unless the vote is weak or good
+}
+
+type voteKind uint8
+
+const (
+	missed voteKind = iota // it gave no account of this block, and may do so later
+	blank                  // it has nothing to say, or is excused
+	weak                   // it has bytes without a checksum, or a checksum without its bytes
+	good                   // its bytes match its checksum
+)
+
+// voteOf returns the vote of a block that a copy has offered.
+func voteOf(b store.OfferedBlock) vote {
+	switch {
+	case b.State == store.BlockGood, b.State == store.BlockHole:
+		return vote{good, b.Sum}
+	case b.Sum.Valid():
+		return vote{weak, b.Sum}
+	}
+	return vote{kind: blank}
+}
+
+// outcome is what becomes of our block.
+type outcome uint8
+
+const (
+	agreed    outcome = iota // it is good, and stays
+	proven                   // it is unproven, other copies confirm it, and it gets its checksum
+	unopposed                // likewise, although no other copy says anything
+	outvoted                 // it is wrong, and is repaired
+	disputed                 // the copies differ without a majority, and nothing changes
+	waiting                  // it stays unproven until the missed copies have voted
+)
+
+// decide returns the outcome for our block, which is good or unproven, and the checksum that wins. votes has one vote
+// for every copy, and begins with ours.
+//
+// Only good blocks can win if there are any. If these differ, or if there are none and the others differ, the winner
+// needs the votes of most copies, including those that say nothing.
+func decide(votes []vote) (outcome, store.Checksum) {
+	ours := votes[0]
+	best := slices.MaxFunc(votes, func(a, b vote) int { return int(a.kind) - int(b.kind) })
+	winner, found := best.sum, true
+	if slices.ContainsFunc(votes, func(v vote) bool { return v.kind == best.kind && v.sum != best.sum }) {
+		winner, found = majority(votes, best.kind)
+	}
+	switch {
+	case !found:
+		return disputed, 0
+	case best.kind != good && slices.Contains(votes, vote{kind: missed}):
+		return waiting, 0
+	case winner != ours.sum:
+		return outvoted, winner
+	case ours.kind == good:
+		return agreed, winner
+	case !slices.ContainsFunc(votes[1:], func(v vote) bool { return v.sum == winner }):
+		return unopposed, winner
+	}
+	return proven, winner
+}
+
+// majority returns the checksum that has most of all votes, provided that one of those is of the given kind.
+func majority(votes []vote, kind voteKind) (sum store.Checksum, found bool) {
+	for _, candidate := range votes {
+		count := 0
+		for _, v := range votes {
+			if v.kind >= weak && v.sum == candidate.sum {
+				count++
+			}
+		}
+		if candidate.kind == kind && 2*count > len(votes) {
+			return candidate.sum, true
+		}
+	}
+	return 0, false
+}

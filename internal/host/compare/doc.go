@@ -1,0 +1,33 @@
+// Package compare is the step of a scrub that compares a copy with the others. It finds what no copy can find alone: a
+// block that was reverted together with its checksum, and one that had rotted before it got a checksum. It is also the
+// only step that gives unproven blocks their checksums. Each copy runs it for the blocks that it stores, and changes
+// only itself, so the copies may run it in any order. Start reading at [Run] and decide.
+//
+// # Stages
+//
+// A batch of objects passes through three stages. Each takes only the blocks that the one before has left open.
+//
+//  1. The copies of the site send their stored checksums. No data are read. That settles the good blocks that no copy
+//     contradicts, which are normally all.
+//  2. They read the blocks, and send their states and the checksums of their bytes.
+//  3. The peers vote too, if the site has no other copy or no majority. An earlier release votes by digests.
+//
+// A copy that loses a vote stores the winning checksum. That makes its block bad, and the ordinary repair fetches the
+// bytes that match. So a crash in between is harmless, and the block is not served meanwhile.
+//
+// # Busy objects
+//
+// Copies rarely have a busy object at the same version, and need not. A [store.Watch] records which blocks entries
+// change here from before we read our checksums until we have reached the other copies' versions. The other blocks are
+// the same at all versions in between. Changed blocks are tried again a few times, and then count as skipped.
+//
+// # Missed copies
+//
+// A copy is missed if it does not answer, lags or leads too far, has diverged, or lacks the layer. It still counts when
+// a majority is needed. An unproven block waits for it unless a good block settles the matter, because a wrong block
+// that was proven would win against the right ones afterwards.
+//
+// So that no block waits for ever, a copy is excused once all scrubs for a week or more have missed it. By then it
+// would normally be copied again anyway, or it can never be asked. No copy is excused while most copies of the site do
+// not answer, because those could have outvoted this one.
+package compare

@@ -1,0 +1,229 @@
+package compare
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
+)
+
+// round asks the copies of a stage once, and acts on their votes.
+type round struct {
+	*comparison
+	stage   stage
+	watch   *store.Watch
+	answers []answer // of the voters that have a copy
+
+	changed []store.Showing // to be tried again
+	open    []store.Showing // left to the next stage
+}
+
+func (r *round) run(ctx context.Context, blocks []store.Showing) error {
+	r.watch = r.store.Watch(blocks)
+	defer r.watch.Stop()
+	var wanted []store.Showing
+	var ours []store.Offer
+	for _, s := range blocks {
+		offer, err := r.store.Integrity().Offer(s.Layer, s.Index, s.Blocks, store.OfferOptions{Depth: r.stage.depth})
+		switch {
+		case isGone(err):
+			r.result.Skipped += uint64(s.Blocks.Count())
+			continue
+		case err != nil:
+			return err
+		case r.stage.depth != store.ReadNothing:
+			r.bytesRead += uint64(s.Blocks.Count()) * store.BlockSize
+		}
+		s.Version = offer.Version
+		wanted, ours = append(wanted, s), append(ours, offer)
+	}
+	if len(wanted) > 0 {
+		r.ask(ctx, wanted)
+	}
+	if err := ctx.Err(); err != nil { // it would look as if no copy had answered
+		return err
+	}
+	for i, s := range wanted {
+		if err := r.settle(s, ours[i]); err != nil && !isGone(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// isGone reports whether an error means that blocks were removed or cut off since they were named.
+func isGone(err error) bool {
+	return errors.Is(err, store.ErrNotFound) || err != nil && fault.CodeOf(err) == fault.Usage
+}
+
+// ask asks all voters at once.
+func (r *round) ask(ctx context.Context, wanted []store.Showing) {
+	r.answers = make([]answer, len(r.stage.voters))
+	var asking sync.WaitGroup
+	for i, v := range r.stage.voters {
+		asking.Go(func() { r.answers[i] = v.ask(ctx, r.stage.depth, wanted) })
+	}
+	asking.Wait()
+	r.answers = slices.DeleteFunc(r.answers, answer.hasNoCopy)
+}
+
+// settle decides about the blocks of one object.
+func (r *round) settle(s store.Showing, ours store.Offer) error {
+	var right, differing, open store.BlockSet
+	changed, table, read := r.watch.Changed(ours), r.votesOn(ours), r.stage.depth != store.ReadNothing
+	for b := range ours.All() {
+		votes := table.of(b.Block)
+		switch {
+		case changed.Has(b.Block):
+			continue
+		case b.State == store.BlockBad, b.State == store.BlockHole: // left to the repair, or discarded since it was named
+			r.result.Skipped++
+			continue
+		case b.State == store.BlockUnproven && !read:
+			open.Add(b.Block)
+			continue
+		}
+		missing := r.missedIn(votes)
+		if b.State == store.BlockUnproven {
+			r.excuse(votes)
+		}
+		switch outcome, sum := decide(votes); {
+		case outcome == agreed, outcome == waiting:
+		case !read, !r.stage.last && (outcome == disputed || outcome == unopposed):
+			open.Add(b.Block)
+			continue
+		case outcome == disputed:
+			differing.Add(b.Block)
+		case outcome == outvoted:
+			switch done, err := r.watch.Outvote(ours, b.Block, sum); {
+			case err != nil:
+				return err
+			case !done:
+				changed.Add(b.Block)
+				continue
+			}
+			r.result.Outvoted++
+		default:
+			right.Add(b.Block)
+		}
+		r.count(missing)
+	}
+	r.changed, r.open = appendBlocks(r.changed, s, changed), appendBlocks(r.open, s, open)
+	r.report(s, differing)
+	return r.prove(ours, right)
+}
+
+func appendBlocks(all []store.Showing, s store.Showing, blocks store.BlockSet) []store.Showing {
+	if s.Blocks = blocks; blocks.Count() == 0 {
+		return all
+	}
+	return append(all, s)
+}
+
+// voteTable has the votes on each block of an object: ours, and then one for each answer.
+type voteTable struct {
+	copies uint64
+	votes  []vote
+}
+
+func (t voteTable) of(block uint64) []vote { return t.votes[block*t.copies:][:t.copies] }
+
+// votesOn returns the votes on the blocks of our offer.
+func (r *round) votesOn(ours store.Offer) voteTable {
+	t := voteTable{copies: 1 + uint64(len(r.answers))}
+	t.votes = make([]vote, 64*uint64(len(ours.Blocks))*t.copies)
+	for b := range ours.All() {
+		t.of(b.Block)[0] = voteOf(b)
+	}
+	for i, a := range r.answers {
+		theirs := a.offers[place{ours.Layer, ours.Index}]
+		for b := range theirs.All() {
+			if !ours.Blocks.Has(b.Block) {
+				continue
+			}
+			// After a loss of journal entries, a good block that differs may be a lost write that only this copy has.
+			if votes := t.of(b.Block); ours.Version > a.after || votes[0].kind != good || votes[0].sum == b.Sum {
+				votes[1+i] = voteOf(b)
+			}
+		}
+	}
+	return t
+}
+
+// missedIn returns the names of the copies that have not voted.
+func (r *round) missedIn(votes []vote) (names []string) {
+	for i, a := range r.answers {
+		if votes[1+i].kind == missed {
+			names = append(names, a.from)
+		}
+	}
+	return names
+}
+
+// excuse records the copies that were missed for an unproven block, and makes the votes of the excused ones blank.
+func (r *round) excuse(votes []vote) {
+	for i, a := range r.answers {
+		if votes[1+i].kind != missed {
+			continue
+		}
+		since, known := r.silent[a.from]
+		if !known || since.After(r.now) {
+			since = r.now
+		}
+		if r.result.Silent == nil {
+			r.result.Silent = Silent{}
+		}
+		r.result.Silent[a.from] = since
+		if r.now.Sub(since) >= excusedAfter && !r.mostAreAway() {
+			votes[1+i].kind = blank
+		}
+	}
+}
+
+// mostAreAway reports whether most copies of the site have not answered.
+func (r *round) mostAreAway() bool {
+	away := 0
+	for _, a := range r.answers[:r.site] {
+		if a.err != nil {
+			away++
+		}
+	}
+	return 2*away > r.site+1
+}
+
+// count counts a block that is settled without the votes of some copies.
+func (r *round) count(missing []string) {
+	if len(missing) == 0 {
+		r.result.Compared++
+		return
+	}
+	r.result.Skipped++
+	for _, name := range missing {
+		if i, known := slices.BinarySearch(r.result.Missed, name); !known {
+			r.result.Missed = slices.Insert(r.result.Missed, i, name)
+		}
+	}
+}
+
+// report records disputed blocks.
+func (r *round) report(s store.Showing, blocks store.BlockSet) {
+	r.result.Disputed += uint64(blocks.Count())
+	for from, to := range blocks.Runs() {
+		if base := s.Index * s.ObjectSize; len(r.result.Where) < whereMax {
+			r.result.Where = append(r.result.Where, fmt.Sprintf("%s bytes %d-%d", s.Name, base+from*store.BlockSize, base+to*store.BlockSize-1))
+		}
+	}
+}
+
+func (r *round) prove(ours store.Offer, blocks store.BlockSet) error {
+	if blocks.Count() == 0 {
+		return nil
+	}
+	count, err := r.store.Integrity().Prove(ours.Only(blocks))
+	r.result.Proven += count
+	return err
+}

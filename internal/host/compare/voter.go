@@ -1,0 +1,149 @@
+package compare
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+)
+
+const (
+	// A copy that lags is asked again after lagDelayMin at first, and after lagDelayMax at last.
+	lagDelayMin = 5 * time.Millisecond
+	lagDelayMax = 200 * time.Millisecond
+	// restFactor bounds what a copy that hangs or lags costs: after a vain wait, there is no other for so many times as
+	// long.
+	restFactor = 10
+	// slowFailure is how long a failed request must take to count as such a wait.
+	slowFailure = time.Second
+)
+
+// Copy is another copy of the directory. See [repair.Source] for its methods.
+type Copy interface {
+	Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error)
+	Exact(ctx context.Context, ours lineage.History) (after, upTo events.Position, err error)
+}
+
+// Other is a copy with its name, which is the same in every scrub.
+type Other struct {
+	Name string
+	Copy
+}
+
+// place names an object between copies.
+type place struct {
+	layer store.LayerID
+	index uint64
+}
+
+// voter asks one other copy.
+type voter struct {
+	Other
+	store    *store.Store
+	timeouts Timeouts
+
+	failure   error     // of the last request
+	askAgain  time.Time // after a slow failure
+	waitAgain time.Time // after one of the two copies has lagged for too long
+}
+
+// answer is what a copy has said about a batch.
+type answer struct {
+	from   string
+	err    error             // why it has said nothing
+	offers map[place]account // at versions that this copy has had since it read its own
+	after  events.Position   // see [lineage.ExactVersions]
+}
+
+// account is another copy's offer.
+type account struct {
+	store.Offer
+	// needs is how far this copy must have followed the same history to have had the offer's version. A version alone
+	// does not tell: the entries of a client's replay have earlier positions as theirs.
+	needs events.Position
+}
+
+// hasNoCopy reports whether the answer is that of a peer that does not mirror the directory.
+func (a answer) hasNoCopy() bool { return errors.Is(a.err, repair.ErrNoCopy) }
+
+// ask fetches the other copy's account of the wanted blocks, whose versions are those of our own account.
+func (v *voter) ask(ctx context.Context, depth store.Depth, wanted []store.Showing) answer {
+	began := time.Now()
+	if v.failure != nil && (began.Before(v.askAgain) || errors.Is(v.failure, repair.ErrNoCopy)) {
+		return answer{from: v.Name, err: v.failure}
+	}
+	ctx, cancel := context.WithTimeout(ctx, v.timeouts.Request)
+	defer cancel()
+	a := answer{from: v.Name, offers: map[place]account{}}
+	if v.failure = v.collect(ctx, depth, wanted, &a); v.failure != nil {
+		if took := time.Since(began); took >= slowFailure {
+			v.askAgain = time.Now().Add(restFactor * took)
+		}
+		return answer{from: v.Name, err: v.failure}
+	}
+	return a
+}
+
+// collect fills an answer.
+func (v *voter) collect(ctx context.Context, depth store.Depth, wanted []store.Showing, a *answer) (err error) {
+	v.await(ctx, func() bool {
+		wanted, err = v.fetch(ctx, depth, wanted, a)
+		return err != nil || len(wanted) == 0
+	})
+	if err != nil {
+		return err
+	}
+	var newest, upTo events.Position
+	for _, o := range a.offers {
+		newest = max(newest, o.needs)
+	}
+	v.await(ctx, func() bool { return v.store.Applied().Position >= newest })
+	id, tags, end := v.store.History()
+	if a.after, upTo, err = v.Exact(ctx, lineage.History{ID: id, Tags: tags, End: end}); err != nil {
+		return err
+	}
+	for at, o := range a.offers {
+		if o.needs > upTo {
+			delete(a.offers, at)
+		}
+	}
+	return nil
+}
+
+// fetch adds to an answer the objects that the copy has at our version or a later one. It returns those that the copy
+// may still get. That excludes the layers of the trash and of restore points, which a copy may drop on its own.
+func (v *voter) fetch(ctx context.Context, depth store.Depth, wanted []store.Showing, a *answer) (lagging []store.Showing, err error) {
+	offers, err := v.Offers(ctx, depth, wanted...)
+	for _, w := range wanted {
+		i := slices.IndexFunc(offers, func(o store.Offer) bool { return o.Layer == w.Layer && o.Index == w.Index && o.Owner == w.Owner })
+		switch {
+		case i >= 0 && offers[i].Version == w.Version:
+			a.offers[place{w.Layer, w.Index}] = account{offers[i], w.Version}
+		case i >= 0 && offers[i].Version > w.Version:
+			a.offers[place{w.Layer, w.Index}] = account{offers[i], max(offers[i].Version, offers[i].AtMost)}
+		case w.View != store.View{}:
+			lagging = append(lagging, w)
+		}
+	}
+	return lagging, err
+}
+
+// await calls done until it returns true, for as long as a lagging copy is waited for.
+func (v *voter) await(ctx context.Context, done func() bool) {
+	if done() || time.Now().Before(v.waitAgain) {
+		return
+	}
+	deadline := time.Now().Add(v.timeouts.Lag)
+	for delay := (wait.Backoff{First: lagDelayMin, Max: lagDelayMax}); time.Now().Before(deadline); {
+		if !wait.Sleep(ctx, delay.Next()) || done() {
+			return
+		}
+	}
+	v.waitAgain = time.Now().Add(restFactor * v.timeouts.Lag)
+}
