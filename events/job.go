@@ -24,6 +24,9 @@ const (
 	JobVerify    JobType = "verify"
 )
 
+// JobScrub reads all copies of a directory at one site. It is recorded only with those copies' files.
+const JobScrub JobType = "scrub"
+
 // JobState is the state of a job.
 type JobState string
 

@@ -483,6 +483,23 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy has data files that its meta.db does not list, as after an older meta.db was restored"
           description: "Put the newer meta.db back, or delete the files if all images are as they should be."
           runbook: docs/MONITORING.md#alerts
+      - alert: CopiesDiffer
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="copies_differ"})
+        labels: { severity: critical, condition: copies_differ }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a scrub has found copies that differ, and no majority tells which is right"
+          description: "Check disks and memory. Write the ranges that status names again, then run `tidemark scrub`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ScrubOverdue
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="scrub_overdue"})
+        for: 1h
+        labels: { severity: warning, condition: scrub_overdue }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: no scrub of a directory has completed for much longer than its pool's interval"
+          description: "Resume its scrub if that is paused, or run `tidemark scrub`."
+          runbook: docs/MONITORING.md#alerts
       - alert: SplitBrain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="split_brain"})

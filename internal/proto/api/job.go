@@ -6,7 +6,7 @@ import (
 )
 
 // Requests about jobs, served by the host of their directory. A request without an image refers to the job of the
-// directory itself: a restore, a first sync, a resync or a verification.
+// directory itself: a restore, a first sync, a resync, a verification or a scrub.
 const (
 	JobList = "job.list" // ImageRequest -> []Job, oldest first; an empty name means all jobs
 	JobInfo = "job.info" // JobRequest -> Job
@@ -44,6 +44,9 @@ type Job struct {
 	Moment  events.Position `json:"moment,omitzero"` // that a restore goes back to
 	Created events.Instant  `json:"created"`
 	Ended   events.Instant  `json:"ended,omitzero"`
+	// Automatic is set for a scrub that no operator has requested. Scrub is the result of one that has completed or failed.
+	Automatic bool         `json:"automatic,omitempty"`
+	Scrub     *ScrubResult `json:"scrub,omitempty"`
 }
 
 // PausedByError reports whether an error has paused the job.

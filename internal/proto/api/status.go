@@ -213,6 +213,8 @@ type Status struct {
 	Since events.Instant `json:"journal_since,omitempty"`
 	// Contents is nil while the copy is not open. Release 0.2.0 sends none.
 	Contents *Contents `json:"contents,omitempty"`
+	// Scrub is nil while the copy is not open, and at a standby. Release 0.2.0 sends none.
+	Scrub *ScrubStatus `json:"scrub,omitempty"`
 	// Conflicts are the first [ConflictImagesMax] conflict images that this host can remove.
 	Conflicts []ConflictImage `json:"conflict_images,omitempty"`
 	Replication

@@ -29,6 +29,7 @@ const (
 	ImageQuarantined   Name = "image_quarantined"
 	ImageUnreadable    Name = "image_unreadable"
 	VerifyMismatch     Name = "verify_mismatch"
+	CopiesDiffer       Name = "copies_differ"
 	WritesStranded     Name = "writes_stranded"
 	DirectoryStalled   Name = "directory_stalled"
 	DirectoryError     Name = "directory_error"
@@ -38,6 +39,7 @@ const (
 	JournalNearlyFull  Name = "journal_nearly_full"
 	HistoryNearlyFull  Name = "history_nearly_full"
 	StrayFiles         Name = "stray_files"
+	ScrubOverdue       Name = "scrub_overdue"
 )
 
 // The conditions between sites.
@@ -77,7 +79,7 @@ const (
 
 // All returns the list.
 func All() []Condition {
-	return slices.Concat(siteRows(), directoryRows(), mirrorRows(), clientRows(), processRows())
+	return slices.Concat(siteRows(), directoryRows(), scrubRows(), mirrorRows(), clientRows(), processRows())
 }
 
 func siteRows() []Condition {
@@ -137,6 +139,18 @@ func siteRows() []Condition {
 		Name: OldStore, Rank: Noted, From: Nodes, Alert: "OldStore", For: time.Hour,
 		Summary: "a node started from an outdated data folder, and has moved the outdated NATS store to another folder",
 		Do:      "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up.",
+	}}
+}
+
+func scrubRows() []Condition {
+	return []Condition{{
+		Name: CopiesDiffer, Rank: Grave, From: Hosts, Alert: "CopiesDiffer",
+		Summary: "a scrub has found copies that differ, and no majority tells which is right",
+		Do:      "Check disks and memory. Write the ranges that status names again, then run `tidemark scrub`.",
+	}, {
+		Name: ScrubOverdue, Rank: Undelivered, From: Hosts, Alert: "ScrubOverdue", For: time.Hour,
+		Summary: "no scrub of a directory has completed for much longer than its pool's interval",
+		Do:      "Resume its scrub if that is paused, or run `tidemark scrub`.",
 	}}
 }
 

@@ -27,6 +27,8 @@ type Row struct {
 	Jobs []api.Job `json:"-"`
 	// HistoryNearlyFull is as in [api.RetainedHistory].
 	HistoryNearlyFull bool `json:"history_nearly_full,omitempty"`
+	// Scrub is as in [api.Status].
+	Scrub *api.ScrubStatus `json:"scrub,omitempty"`
 	// Standbys are those that have or had damaged blocks, by node.
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
 }
@@ -46,7 +48,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 	return Row{
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
-		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull,
+		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub,
 	}
 }
 
@@ -94,7 +96,7 @@ func (row Row) Warnings() []Warning {
 		found = append(found, w)
 	}
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
-	found = append(found, row.refusedSiteWarnings()...)
+	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))

@@ -1,0 +1,163 @@
+package scrub
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// jobsMax is how many jobs a history retains.
+	jobsMax = 4
+	// failedRetryDelay is how soon a failed scrub is repeated, unless the interval is shorter.
+	failedRetryDelay = 24 * time.Hour
+	// A scrub is overdue a quarter of the interval after it was due, and no sooner than graceMin.
+	graceDivisor = 4
+	graceMin     = 10 * time.Second
+)
+
+// job is one scrub of a directory's copies.
+type job struct {
+	Number uint64 `json:"number"`
+	// Round identifies the pass that each copy has to make.
+	Round     events.Instant   `json:"round"`
+	FollowsUp bool             `json:"follows_up,omitempty"` // it completes the round of an earlier job, and leaves the schedule alone
+	Automatic bool             `json:"automatic,omitempty"`
+	Paused    bool             `json:"paused,omitempty"`
+	Bandwidth uint64           `json:"bandwidth,omitempty"`
+	Created   events.Instant   `json:"created"`
+	Ended     events.Instant   `json:"ended,omitzero"`
+	Ending    events.JobEnding `json:"ending,omitempty"`
+	Error     string           `json:"error,omitempty"`
+	Result    *api.ScrubResult `json:"result,omitempty"` // nil unless it has completed or failed
+}
+
+func (j job) id() string { return fmt.Sprintf("%s-%d", events.JobScrub, j.Number) }
+
+func (j job) open() bool { return j.Number > 0 && j.Ending == "" }
+
+func (j job) running() bool { return j.open() && !j.Paused }
+
+// missed reports whether the job has completed without a copy.
+func (j job) missed(name string) bool {
+	return j.Ending == events.JobCompleted && j.Result != nil && slices.Contains(j.Result.NotScrubbed(), name)
+}
+
+// history is what all copies of a site know of their scrubs. Its methods return a changed history, and leave the
+// receiver as it is.
+type history struct {
+	// Revision orders histories. It is zero before the first job.
+	Revision events.Instant `json:"revision,omitzero"`
+	// Scrubbed is when a job last completed, and Attempted when one last ended. Both begin as the time when a version
+	// that scrubs first had the copy.
+	Scrubbed  events.Instant   `json:"scrubbed"`
+	Attempted events.Instant   `json:"attempted"`
+	Jobs      []job            `json:"jobs,omitempty"` // oldest first; all but the last have ended
+	Last      *api.ScrubResult `json:"last,omitempty"` // of the last completed job
+}
+
+// newest returns the last job, or the zero job.
+func (h history) newest() job {
+	if len(h.Jobs) == 0 {
+		return job{}
+	}
+	return h.Jobs[len(h.Jobs)-1]
+}
+
+// nextRevision increases even if the clock goes back.
+func (h history) nextRevision(now events.Instant) events.Instant { return max(now, h.Revision+1) }
+
+// with adds a job, or replaces the newest if it has that number.
+func (h history) with(j job, now events.Instant) history {
+	earlier := h.Jobs
+	if h.newest().Number == j.Number {
+		earlier = earlier[:len(earlier)-1]
+	}
+	h.Jobs = append(slices.Clone(earlier[max(0, len(earlier)-jobsMax+1):]), j)
+	h.Revision = h.nextRevision(now)
+	return h
+}
+
+// begin adds a job, by default of a new round. No job may be open.
+func (h history) begin(j job, now events.Instant) history {
+	j.Number, j.Round, j.Created = h.newest().Number+1, cmp.Or(j.Round, h.nextRevision(now)), now
+	return h.with(j, now)
+}
+
+// end ends the open job.
+func (h history) end(ending events.JobEnding, why string, result *api.ScrubResult, now events.Instant) history {
+	j := h.newest()
+	j.Ending, j.Error, j.Result, j.Ended, j.Paused = ending, why, result, now, false
+	if ending == events.JobCompleted {
+		h.Last = result
+	}
+	if !j.FollowsUp {
+		if h.Attempted = now; ending == events.JobCompleted {
+			h.Scrubbed = now
+		}
+	}
+	return h.with(j, now)
+}
+
+// request returns the history after an operator has asked for a scrub.
+func (h history) request(r api.ScrubRequest, now events.Instant) history {
+	if j := h.newest(); j.open() && j.Automatic {
+		h = h.end(events.JobCancelled, "a requested scrub has replaced it", nil, now)
+	}
+	if !h.newest().open() {
+		h = h.begin(job{}, now)
+	}
+	j := h.newest()
+	if j.Paused = false; r.Bandwidth != nil {
+		j.Bandwidth = *r.Bandwidth
+	}
+	return h.with(j, now)
+}
+
+// control applies a verb to the open job.
+func (h history) control(r api.JobVerbRequest, now events.Instant) history {
+	j := h.newest()
+	switch r.Verb {
+	case events.JobCancel:
+		return h.end(events.JobCancelled, "", nil, now)
+	case events.JobLimit:
+		j.Bandwidth = r.Bandwidth
+	default:
+		j.Paused = r.Verb == events.JobPause
+	}
+	return h.with(j, now)
+}
+
+// followUp returns the job for a copy that the newest job has missed. The other copies make a new pass only if that copy
+// may settle something that they have left.
+func (h history) followUp() job {
+	last := h.newest()
+	j := job{Automatic: true}
+	if r := last.Result; r.DamagedBlocks+r.UnprovenBlocks+r.DifferingBlocks == 0 {
+		j.Round, j.FollowsUp = last.Round, true
+	}
+	return j
+}
+
+// notAfter moves the times that the schedule counts from out of the future, where a wrong clock has put them.
+func (h history) notAfter(now events.Instant) history {
+	h.Scrubbed, h.Attempted = min(h.Scrubbed, now), min(h.Attempted, now)
+	return h
+}
+
+// dueIn returns the time until the next automatic scrub, which is negative once that is late. every must be positive.
+func (h history) dueIn(every time.Duration, now events.Instant) time.Duration {
+	if h.newest().Ending == events.JobFailed {
+		every = min(every, failedRetryDelay)
+	}
+	return every - max(0, now.Sub(h.Attempted))
+}
+
+// overdue reports whether the last completed scrub is much older than the interval, where zero means never.
+func (h history) overdue(every time.Duration, now events.Instant) bool {
+	return every > 0 && max(0, now.Sub(h.Scrubbed))-every > max(every/graceDivisor, graceMin)
+}

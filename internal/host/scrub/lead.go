@@ -1,0 +1,216 @@
+package scrub
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// orderTimeout is how long a copy may take to answer.
+	orderTimeout = 2 * time.Second
+	// absentTimeout is how long a job waits for a copy that cannot take part.
+	absentTimeout = 5 * time.Second
+	// The copies of a running job are polled after a tenth of the time that it has taken, within these bounds.
+	pollDivisor     = 10
+	pollIntervalMin = 10 * time.Millisecond
+	pollIntervalMax = time.Second
+	// While no job runs, an order to an absent copy is repeated with a backoff between these bounds.
+	retryDelayMin = 250 * time.Millisecond
+	retryDelayMax = 15 * time.Second
+	// sleepMax bounds the schedule's timer, which notices neither a change of the clock nor a suspension.
+	sleepMax = 6 * time.Hour
+)
+
+// Member is another copy, as the leader reaches it.
+type Member struct {
+	Node  string
+	Local bool // it is the store of local images
+	// Send returns the result of that copy's [Scrubber.Answer]. An error is shown as the reason for its absence.
+	Send func(context.Context, Order) (Report, error)
+}
+
+// leader starts and ends the jobs during one opening of the owner's copy.
+type leader struct {
+	*Scrubber
+	members func() []Member
+}
+
+var errOvertaken = errors.New("the history has changed")
+
+// changeIf changes the history unless a request has changed it since it was seen.
+func (l *leader) changeIf(seen, next history) {
+	_, _ = l.change(func(h history) (history, error) { // the caller looks at the history again
+		if h.Revision != seen.Revision {
+			return h, errOvertaken
+		}
+		return next, nil
+	})
+}
+
+func (l *leader) run(ctx context.Context) {
+	l.adoptNewest(ctx)
+	retry := wait.Backoff{First: retryDelayMin, Max: retryDelayMax}
+	for ctx.Err() == nil {
+		changed := l.changed.Watch()
+		if h := l.history(); h.newest().running() {
+			l.conduct(ctx, h.newest())
+			retry.Reset()
+		} else {
+			l.idle(ctx, h, changed, &retry)
+		}
+	}
+}
+
+// adoptNewest takes over the history of a copy that knows more than this one, which may have been away or rebuilt.
+func (l *leader) adoptNewest(ctx context.Context) {
+	for _, r := range l.send(ctx, Order{}) {
+		l.mu.Lock()
+		newer := r.History != nil && r.History.Revision > l.record.History.Revision
+		if newer {
+			l.adopt(*r.History)
+		}
+		l.mu.Unlock()
+		if newer {
+			l.save()
+		}
+	}
+}
+
+// send sends an order to the other copies, and returns a report for each.
+func (l *leader) send(ctx context.Context, o Order) []Report {
+	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	defer cancel()
+	members := l.members()
+	reports := make([]Report, len(members))
+	var sending sync.WaitGroup
+	for i, m := range members {
+		sending.Go(func() {
+			r, err := m.Send(ctx, o)
+			if err != nil {
+				r = Report{ScrubbedCopy: api.ScrubbedCopy{NotScrubbed: err.Error()}}
+			}
+			r.Node, r.Local = m.Node, m.Local
+			reports[i] = r
+		})
+	}
+	sending.Wait()
+	return reports
+}
+
+// tell sends a history to the other copies, and returns the reports of all copies. A copy that has finished its pass
+// keeps that report when it goes away.
+func (l *leader) tell(ctx context.Context, h history) []Report {
+	others := l.send(ctx, Order{History: &h})
+	l.measure()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i, r := range others {
+		known := slices.IndexFunc(l.others, func(k Report) bool { return k.Name() == r.Name() && k.finished(h.newest().Round) })
+		if r.absent() && known >= 0 && h.newest().open() {
+			others[i] = l.others[known]
+		}
+	}
+	l.others, l.sent = others, h.Revision
+	l.told.Notify()
+	return l.reports()
+}
+
+// idle waits while no job runs, until the history or the interval changes, an absent copy is to be tried again, or an
+// automatic job has had its turn.
+func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, retry *wait.Backoff) {
+	if corrected := h.notAfter(now()); corrected.Attempted != h.Attempted || corrected.Scrubbed != h.Scrubbed {
+		l.changeIf(h, corrected)
+		return
+	}
+	every, reconfigured := l.cfg.Interval()
+	next, sleep, timed := job{}, sleepMax, every > 0 && !h.newest().open()
+	if h.Revision != 0 {
+		for _, r := range l.tell(ctx, h)[1:] {
+			if r.absent() {
+				sleep = retry.Next()
+			} else if h.newest().missed(r.Name()) {
+				next = h.followUp()
+			}
+		}
+	}
+	if timed {
+		if sleep = min(sleep, h.dueIn(every, now())); sleep <= 0 {
+			next = job{Automatic: true}
+		}
+	}
+	turn, timer := l.cfg.Node.leading, time.After(sleep)
+	if next.Automatic {
+		timer = nil
+	} else {
+		turn = nil
+	}
+	select {
+	case turn <- struct{}{}:
+		defer turn.release()
+		l.changeIf(h, h.begin(next, now()))
+		if j := l.history().newest(); j.Automatic {
+			l.conduct(ctx, j)
+			retry.Reset()
+		}
+	case <-timer:
+	case <-changed:
+	case <-reconfigured:
+	case <-ctx.Done():
+	}
+}
+
+// conduct polls the copies while a job runs, and ends the job when none is left to wait for.
+func (l *leader) conduct(ctx context.Context, j job) {
+	began, lastPresent := time.Now(), map[string]time.Time{}
+	for ctx.Err() == nil {
+		changed := l.changed.Watch()
+		h := l.history()
+		if newest := h.newest(); newest.Number != j.Number || !newest.running() {
+			return
+		}
+		reports, awaited := l.tell(ctx, h), false
+		for _, r := range reports {
+			if _, known := lastPresent[r.Name()]; !known || !r.absent() {
+				lastPresent[r.Name()] = time.Now()
+			}
+			awaited = awaited || !r.finished(j.Round) && time.Since(lastPresent[r.Name()]) < absentTimeout
+		}
+		if !awaited && ctx.Err() == nil {
+			l.changeIf(h, concluded(h, reports, now()))
+			continue
+		}
+		select {
+		case <-time.After(min(max(time.Since(began)/pollDivisor, pollIntervalMin), pollIntervalMax)):
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// concluded returns the history after its open job has ended with the copies' reports.
+func concluded(h history, reports []Report, now events.Instant) history {
+	result, failure := summarize(reports, now)
+	if failure != "" {
+		return h.end(events.JobFailed, failure, result, now)
+	}
+	return h.end(events.JobCompleted, "", result, now)
+}
+
+// endingText returns the detail of the event that a job has ended.
+func endingText(j job) string {
+	detail := j.Error
+	if j.Ending == events.JobCompleted {
+		detail = overview.ScrubText(j.Result)
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", j.Ending, events.JobScrub, detail), ": ")
+}

@@ -1,0 +1,79 @@
+package api
+
+import "tidemark/events"
+
+// ScrubStart makes a directory's host scrub all copies at its site, or joins the scrub that an earlier request has
+// started. The concluded job has the result.
+const ScrubStart = "scrub.start" // ScrubRequest -> Job
+
+// ScrubOrder is sent by the owner to a standby's seat. It tells the standby of the scrubs, and asks for its progress.
+const ScrubOrder = "verify.scrub" // scrub.Order -> scrub.Report
+
+// ScrubRequest starts a scrub.
+type ScrubRequest struct {
+	// Bandwidth is how many bytes each copy may read per second; 0: no limit. Nil leaves a running scrub's as it is.
+	Bandwidth *uint64 `json:"bandwidth,omitempty"`
+}
+
+// ScrubCounts are the figures of a scrub.
+type ScrubCounts struct {
+	CheckedBytes   uint64 `json:"checked_bytes"`
+	RepairedBlocks uint64 `json:"repaired_blocks"`
+	// The following are what the scrub has left: bad blocks without a good copy, blocks without a checksum, and blocks in
+	// which copies differ without a majority.
+	DamagedBlocks   uint64 `json:"damaged_blocks"`
+	UnprovenBlocks  uint64 `json:"unproven_blocks"`
+	DifferingBlocks uint64 `json:"differing_blocks"`
+}
+
+// ScrubResult is the result of a scrub. Its counts are sums over the copies, except that a differing block counts once.
+type ScrubResult struct {
+	ScrubCounts
+	Ended  events.Instant `json:"ended"`
+	Copies []ScrubbedCopy `json:"copies"` // the owner's first
+}
+
+// NotScrubbed returns the names of the copies that the scrub has not read to their end.
+func (r *ScrubResult) NotScrubbed() (names []string) {
+	for _, c := range r.Copies {
+		if c.NotScrubbed != "" {
+			names = append(names, c.Name())
+		}
+	}
+	return names
+}
+
+// ScrubbedCopy is what a scrub has found in one copy.
+type ScrubbedCopy struct {
+	Node  string `json:"node"`
+	Local bool   `json:"local,omitempty"` // it is the store of the local images
+	// NotScrubbed is why the copy was not read to its end, or empty.
+	NotScrubbed string `json:"not_scrubbed,omitempty"`
+	ScrubCounts
+	// Damaged and Differing describe the first ranges of such blocks.
+	Damaged   []string `json:"damaged,omitempty"`
+	Differing []string `json:"differing,omitempty"`
+	// NotComparedWith names the copies, also at other sites, that the comparison needed and could not ask.
+	NotComparedWith []string `json:"not_compared_with,omitempty"`
+}
+
+// Name returns the copy's name for messages.
+func (c ScrubbedCopy) Name() string {
+	if c.Local {
+		return c.Node + " (local images)"
+	}
+	return c.Node
+}
+
+// ScrubStatus says how much of a directory is proven at its host, and how its scrubs have gone.
+type ScrubStatus struct {
+	// ProvenBytes are stored with a checksum, and UnprovenBytes without.
+	ProvenBytes   uint64 `json:"proven_bytes"`
+	UnprovenBytes uint64 `json:"unproven_bytes"`
+	// Last is the result of the last completed scrub, or nil.
+	Last *ScrubResult `json:"last"`
+	// Next is when the next automatic scrub is due. It is zero if they are off.
+	Next events.Instant `json:"next"`
+	// Overdue is set if no scrub has completed for much longer than the pool's interval.
+	Overdue bool `json:"overdue"`
+}

@@ -1,0 +1,63 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// ScrubText sums up the result of a scrub.
+func ScrubText(r *api.ScrubResult) string {
+	text := fmt.Sprintf("%s checked, %d blocks repaired, %d damaged", Size(r.CheckedBytes), r.RepairedBlocks, r.DamagedBlocks)
+	if r.DifferingBlocks > 0 {
+		text += fmt.Sprintf(", %d differing", r.DifferingBlocks)
+	}
+	if missed := r.NotScrubbed(); len(missed) > 0 {
+		text += "; not scrubbed: " + strings.Join(missed, ", ")
+	}
+	return text
+}
+
+// ProvenText formats the share of the stored bytes that have a checksum. Only all of them are 100%.
+func ProvenText(s *api.ScrubStatus) string {
+	if s.UnprovenBytes == 0 {
+		return "100%"
+	}
+	share := float64(s.ProvenBytes) / float64(s.ProvenBytes+s.UnprovenBytes)
+	return strconv.Itoa(min(int(100*share), 99)) + "%"
+}
+
+// scrubWarnings reports an overdue scrub, and copies that the last one has found to differ.
+func (row Row) scrubWarnings() (found []Warning) {
+	if row.Scrub == nil {
+		return nil
+	}
+	last, scrub := row.Scrub.Last, hints.Command("scrub", row.Directory)
+	if last != nil && last.DifferingBlocks > 0 {
+		var where []string
+		for _, c := range last.Copies {
+			where = append(where, c.Differing...)
+		}
+		slices.Sort(where)
+		found = append(found, row.warning(condition.CopiesDiffer, "check disks and memory; write those ranges again, or remove what shows them; then: "+scrub,
+			"its copies differ in %d blocks, and no majority tells which is right: %s", last.DifferingBlocks, Some(slices.Compact(where), 1)))
+	}
+	if row.Scrub.Overdue {
+		since := "it has never been scrubbed"
+		if last != nil {
+			since = "the last one ended at " + last.Ended.Time().Format(time.RFC3339)
+		}
+		if slices.ContainsFunc(row.Jobs, func(j api.Job) bool { return j.Type == events.JobScrub }) {
+			scrub = "see why the one that has begun does not end: " + hints.Command("job", "info", row.Directory)
+		}
+		found = append(found, row.warning(condition.ScrubOverdue, scrub, "its scrub is overdue: %s", since))
+	}
+	return found
+}
