@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // TestStoredBySecondRelease opens what 0.2.0 left when it was killed in mid-work, and goes on with it.
@@ -36,6 +39,8 @@ func openStoredSites(t *testing.T) {
 	east.awaitReady(t)
 	west.awaitReady(t)
 	want.awaitContents(t, sites)
+	east.proveByScrub("vms/db", 1)
+	west.proveByScrub("vms/db", 1)
 
 	if len(want.Moments) == 0 {
 		t.Fatal("the archive names no moment")
@@ -63,21 +68,51 @@ func openStoredSites(t *testing.T) {
 	await(t, waitTimeout, "a new write arrives at west", func() error { return west.holds("vms/guest/disk", "new") })
 }
 
-func openStoredCluster(t *testing.T) {
-	const image = "vms/db/disk0"
+// storedCluster returns the nodes of the archive, which have not been started.
+func storedCluster(t *testing.T) (*cluster, storeManifest) {
 	dir, want := unpackSecond(t, "cluster")
-	c, nodes := &cluster{t: t}, map[string]*site{}
+	c := &cluster{t: t}
 	routes := []string{"127.83.18.11:16391", "127.83.18.12:16391", "127.83.18.13:16391"}
 	for i, route := range routes {
 		n := c.add("hub", route, routes)
 		n.nats = fmt.Sprintf("127.83.18.%d:14391", 11+i)
 		n.adopt(filepath.Join(dir, n.node()))
+	}
+	return c, want
+}
+
+// proveByScrub checks that a directory of an earlier release has unproven data until it is scrubbed, and no damage.
+func (s *site) proveByScrub(directory string, copies int) {
+	s.t.Helper()
+	proof := func() *api.ScrubStatus {
+		rows := query[struct{ Directories []overview.Row }](s, "status").Directories
+		return rows[slices.IndexFunc(rows, func(r overview.Row) bool { return r.Directory == directory })].Scrub
+	}
+	if before := proof(); before.UnprovenBytes == 0 || before.Last != nil || before.Overdue {
+		s.t.Fatalf("%s at %s before a scrub: %+v", directory, s.name, before)
+	}
+	r := query[api.ScrubResult](s, "scrub", directory, "--wait")
+	if r.CheckedBytes == 0 || r.ScrubCounts != (api.ScrubCounts{CheckedBytes: r.CheckedBytes}) || len(r.Copies) < copies || r.NotScrubbed() != nil {
+		s.t.Fatalf("the scrub of %s at %s: %+v", directory, s.name, r)
+	}
+	if after := proof(); after.UnprovenBytes != 0 || after.ProvenBytes == 0 {
+		s.t.Errorf("%s at %s after a scrub: %+v", directory, s.name, after)
+	}
+}
+
+func openStoredCluster(t *testing.T) {
+	const image = "vms/db/disk0"
+	c, want := storedCluster(t)
+	nodes := map[string]*site{}
+	for _, n := range c.nodes {
 		nodes[n.node()] = n
 	}
 	c.start(c.nodes...)
 	want.awaitContents(t, nodes)
 
 	c.awaitSynced("vms/db")
+	c.nodes[0].proveByScrub("vms/db", 3)
+	want.awaitContents(t, nodes)
 	c.owner(image, c.nodes...).put(image, 0, textBlock("new"))
 	for name, n := range nodes {
 		await(t, waitTimeout, "a new write arrives at "+name, func() error { return n.holds(image, "new") })

@@ -126,6 +126,12 @@ func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 
 func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = st, journal, d.Log, d.Wakeup
+	applied, node := cfg.OnApplied, d.Service.Scrubs
+	cfg.OnApplied = func(m events.JournalMessage) {
+		if node.Use(); applied != nil {
+			applied(m)
+		}
+	}
 	st.Compactor().KeepWithin(d.Service.Bus)
 	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored), ended: make(chan struct{})}
 }
@@ -209,6 +215,9 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Damage, s.Contents = c.Damage(), &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	AddConflicts(s, c.Conflicts.keptByResync())
+	if !c.borrowed {
+		c.describeScrubs(s)
+	}
 	if c.History != nil {
 		s.Retained = c.History.latest.Load()
 	}

@@ -45,20 +45,23 @@ type Directory struct {
 	abandoned context.Context //nolint:containedctx // a signal for context.AfterFunc
 	abandon   context.CancelFunc
 
-	copyJobs sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job
-	reported reportedCondition
-	repairs  repair.Tally
+	copyJobs  sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job
+	reported  reportedCondition
+	repairs   repair.Tally
+	scrubbers *scrubbers
 }
 
 // NewDirectory returns the directory for an acquire request.
 func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	abandoned, abandon := context.WithCancel(context.Background())
-	return &Directory{
+	d := &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
 		Token: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
 		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Clients.positions.Signal(r.Directory),
 	}
+	d.scrubbers = newScrubbers(d)
+	return d
 }
 
 // Ended is closed when the directory's [Runner] has returned.

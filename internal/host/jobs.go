@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host/scrub"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -24,14 +25,16 @@ const (
 	jobProgressInterval = time.Second
 )
 
-// Jobs serves requests about all jobs of a directory: those in its journal, and those of this copy.
+// Jobs serves requests about all jobs of a directory: those in its journal, those of this copy, and its scrubs.
 type Jobs struct {
 	Catalog Catalog // its Store is nil while no copy is open
 	// Current returns the current catalog, for handlers that outlive the copy. It may be nil.
 	Current func() Catalog
 	// Others returns the jobs that are not in the journal. It may be nil.
 	Others func(ctx context.Context) ([]api.Job, error)
-	// Control executes a command on a job (pause, cancel, ...). The command is already checked against the job's state.
+	// Scrubs lists and controls the scrubs. It may be nil.
+	Scrubs *scrub.Scrubber
+	// Control executes a command on another job (pause, cancel, ...). It is already checked against the job's state.
 	Control func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
 	// Progress returns how many bytes of a job in the journal are done and left. ok is false before its work has begun.
 	// Progress is nil unless this site runs the jobs.
@@ -52,6 +55,9 @@ func (j Jobs) Handlers() []rpc.Handler {
 			job, err := j.Find(ctx, r.JobRequest)
 			if err = cmp.Or(err, job.CheckVerb(r.Verb)); err != nil {
 				return api.Job{}, err
+			}
+			if job.Type == events.JobScrub {
+				return j.Scrubs.Control(ctx, job.ID, r)
 			}
 			return j.Control(ctx, job, r)
 		}),
@@ -75,6 +81,14 @@ func (j Jobs) journalJobs(match func(store.Job) bool) (described []api.Job) {
 	return described
 }
 
+// scrubs returns the scrubs, and a channel that is closed when one changes.
+func (j Jobs) scrubs() ([]api.Job, <-chan struct{}) {
+	if j.Scrubs == nil {
+		return nil, nil
+	}
+	return j.Scrubs.Jobs()
+}
+
 // list returns the jobs of an image, given by a current or former name, or all jobs.
 func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 	if j.Current != nil {
@@ -86,7 +100,8 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 			return all, nil
 		}
 		others, err := j.Others(ctx)
-		all = append(all, others...)
+		scrubs, _ := j.scrubs()
+		all = append(append(all, others...), scrubs...)
 		slices.SortStableFunc(all, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
 		return all, err
 	}
@@ -107,7 +122,7 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 }
 
 // Find returns the job that a request refers to. If several match, it returns the newest that is not concluded, or else
-// the newest.
+// the newest. An automatic scrub never hides another job that is not concluded.
 func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 	image := r.Image
 	if r.ID != "" {
@@ -127,9 +142,11 @@ func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 		}
 		return api.Job{}, fault.New(fault.NotFound, "%s has no job", name)
 	}
-	for _, job := range slices.Backward(all) {
-		if job.State != events.JobIsConcluded {
-			return job, nil
+	for _, automatic := range []bool{false, true} {
+		for _, job := range slices.Backward(all) {
+			if job.State != events.JobIsConcluded && job.Automatic == automatic {
+				return job, nil
+			}
 		}
 	}
 	return all[len(all)-1], nil
@@ -142,6 +159,7 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Pr
 		if j.Catalog.Store != nil {
 			_, changed = j.Catalog.Store.Jobs().All()
 		}
+		_, scrubChanged := j.scrubs()
 		job, err := j.Find(ctx, r)
 		if err != nil || job.State == events.JobIsConcluded || job.State.Takes(events.JobPivot) || job.State.Takes(events.JobResume) {
 			return job, err
@@ -152,6 +170,7 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Pr
 		}
 		select {
 		case <-changed:
+		case <-scrubChanged:
 		case <-wait.After(jobPollInterval):
 		case <-ctx.Done():
 			return job, fault.New(fault.NotReady, "stopped waiting for the job: %w", ctx.Err())

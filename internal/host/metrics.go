@@ -20,6 +20,7 @@ type Metrics struct {
 	now      func() time.Time
 	replicas replicaMetrics
 	blocks   blockMetrics
+	scrubs   scrubMetrics
 
 	state, split, applied, bytes, limit, journalSpan, quarantined, readErrors *prometheus.Desc
 	historyBytes, historyReach, historyCapacity                               *prometheus.Desc
@@ -55,7 +56,8 @@ func Labels(name events.DirectoryName, more ...string) []string {
 // NewMetrics returns the collector for the directories hosted in one role. states lists their possible states.
 func NewMetrics(role events.Role, states []string, statuses func() []api.ReportedStatus) *Metrics {
 	return &Metrics{
-		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), blocks: newBlockMetrics(role), failed: map[events.DirectoryID]failedReads{},
+		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), blocks: newBlockMetrics(role),
+		scrubs: newScrubMetrics(role), failed: map[events.DirectoryID]failedReads{},
 		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
 		split: Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role),
 		applied: Desc("tidemark_last_applied_timestamp_seconds",
@@ -74,6 +76,7 @@ func NewMetrics(role events.Role, states []string, statuses func() []api.Reporte
 // Describe implements [prometheus.Collector].
 func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.blocks.Describe(ch)
+	m.scrubs.describe(ch)
 	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.journalSpan, m.quarantined, m.readErrors, m.historyBytes, m.historyReach, m.historyCapacity) {
 		ch <- d
 	}
@@ -125,6 +128,7 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now
 	gauge(m.quarantined, float64(len(s.Quarantined)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 	m.blocks.collect(ch, name, s.BadBlocks)
+	m.scrubs.collect(s.Scrub, gauge)
 }
 
 // blockMetrics are the metrics that every copy has, also a standby.

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
@@ -34,6 +35,7 @@ type Service struct {
 	Events  *eventlog.Outbox
 	Feeds   *feed.Server
 	Links   *link.Links // to peers
+	Scrubs  *scrub.Node // shared with the process's other service, if it has one
 	// Requests serves the requests about the directories.
 	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
@@ -60,7 +62,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log), meter: newMeter(node),
+		Requests: rpc.NewMux(b.Conn(), log), Scrubs: scrub.NewNode(), meter: newMeter(node),
 	}
 	s.Feeds.Admissions = &s.Clients.admissions
 	return s

@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"go.etcd.io/bbolt"
+	"sync/atomic"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -26,6 +27,8 @@ type layerStore struct {
 	bad   *damageRecord
 
 	byID map[LayerID]*layer // guarded by core.mu
+
+	summed struct{ stored, unproven atomic.Uint64 } // bytes, when they were last summed
 
 	// Guarded by core.applying.
 	next    LayerID

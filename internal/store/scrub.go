@@ -146,9 +146,26 @@ func (in *Integrity) Totals() (t Totals) {
 	}
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
-	for _, l := range in.layers.byID {
-		t.StoredBytes += l.used * BlockSize
-		t.UnprovenBytes += l.unproven * BlockSize
-	}
+	t.StoredBytes, t.UnprovenBytes = in.layers.sum()
 	return t
+}
+
+// RecentBytes returns the stored and the unproven bytes as [Integrity.Totals] does, but never waits, so that a hung disk
+// blocks no status. While the store is being changed, they are those of an earlier call of either.
+func (in *Integrity) RecentBytes() (stored, unproven uint64) {
+	if !in.core.applying.TryLock() {
+		return in.layers.summed.stored.Load(), in.layers.summed.unproven.Load()
+	}
+	defer in.core.applying.Unlock()
+	return in.layers.sum()
+}
+
+// sum returns the bytes of all layers, and remembers them. applying is held.
+func (ls *layerStore) sum() (stored, unproven uint64) {
+	for _, l := range ls.byID {
+		stored, unproven = stored+l.used*BlockSize, unproven+l.unproven*BlockSize
+	}
+	ls.summed.stored.Store(stored)
+	ls.summed.unproven.Store(unproven)
+	return stored, unproven
 }

@@ -122,7 +122,8 @@ func onChangeWithReply[Request, Reply any](od *openDirectory, request string, f 
 
 func (od *openDirectory) jobHandlers() []rpc.Handler {
 	m := od.jobs
-	return append(m.API().Handlers(), onChangeWithReply(od, api.ImageCommit, m.Commit), onChangeWithReply(od, api.ImagePull, m.Pull), onChangeWithReply(od, api.PastRestore, m.Restore))
+	return append(m.API().Handlers(), od.ScrubHandler(true),
+		onChangeWithReply(od, api.ImageCommit, m.Commit), onChangeWithReply(od, api.ImagePull, m.Pull), onChangeWithReply(od, api.PastRestore, m.Restore))
 }
 
 func (od *openDirectory) historyHandlers(c host.Catalog) []rpc.Handler {

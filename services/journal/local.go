@@ -191,7 +191,7 @@ func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 	default:
 		s.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
 	}
-	j, err := s.res.openLocal(ctx, func() { wait.Wake(s.needsRepair) })
+	j, err := s.res.openLocal(ctx, s.nameOf, func() { wait.Wake(s.needsRepair) })
 	if err == nil { // otherwise keep the failed one, so that close reports its error
 		s.setJournal(j)
 	}

@@ -29,7 +29,8 @@ type localJournal struct {
 	res        *dirResources
 	writer     *writer.Writer
 	operations *ops.Runner
-	full       atomic.Pointer[error] // why there is no space for changes, or nil
+	nameOf     func(content string) string // maps a [contentName] back
+	full       atomic.Pointer[error]       // why there is no space for changes, or nil
 
 	stop context.CancelFunc
 	err  error // why the opening ended; valid once ended returns true
@@ -37,12 +38,12 @@ type localJournal struct {
 
 // openLocal opens the local journal, and creates it if necessary. The journal accepts changes until ctx ends or it is
 // closed. If it ends for another reason, failed is called.
-func (d *dirResources) openLocal(ctx context.Context, failed func()) (*localJournal, error) {
+func (d *dirResources) openLocal(ctx context.Context, nameOf func(string) string, failed func()) (*localJournal, error) {
 	c, err := d.openOfflineLocal(ctx)
 	if err != nil {
 		return nil, err
 	}
-	j := &localJournal{res: d}
+	j := &localJournal{res: d, nameOf: nameOf}
 	cfg := d.deps.Settings.ApplierConfig(func(m events.JournalMessage) { j.writer.Applied(m) })
 	cfg.TrimBelow = func() events.Position { return applier.Everything }
 	j.Copy = host.NewCopy(d.dir, c.store, c.log, cfg)
@@ -105,6 +106,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	group.Go(func() error { return j.writer.Run(inner) })
 	group.Go(func() error { return j.writer.WatchSpace(inner) })
 	group.Go(func() error { return j.Repairs.Run(inner) })
+	group.Go(func() error { j.FollowLocalScrubs(inner, j.nameOf); return nil })
 	if err := group.Wait(); err != nil {
 		return err
 	}

@@ -300,6 +300,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 			return err
 		}
 		group.Go(receive)
+		group.Go(func() error { od.LeadScrubs(inner, true); return nil })
 		stop, err := d.dir.Serve(inner, od.withCurrentSettings(od.handlers())...)
 		if err != nil {
 			return err

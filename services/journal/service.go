@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
+	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -47,6 +48,8 @@ type Deps struct {
 	Durability string
 	// FS stores the node's copies; nil is the operating system's.
 	FS vfs.FS
+	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
+	Scrubs *scrub.Node
 	// Settings configures group commit; the zero value is [DefaultSettings].
 	Settings Settings
 	// Servers lets reads continue while all other NATS servers are down; nil if this process embeds none.
@@ -107,6 +110,7 @@ func New(deps Deps) *Service {
 		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared.Scrubs = cmp.Or(deps.Scrubs, shared.Scrubs)
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{}), mappingsKnown: make(chan struct{})}
 	s.environment = &environment{

@@ -75,7 +75,7 @@ func (d *directory) localStatus() api.Status {
 // describe adds the fields that are known only while the directory serves requests.
 func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
-	s.Tag, s.Jobs = od.claim.Load().Tag, od.jobs.API().Open()
+	s.Tag, s.Jobs = od.claim.Load().Tag, append(od.jobs.API().Open(), s.Jobs...)
 	clients := od.journalClients()
 	s.Clients = od.describeClients(clients, s.Position)
 	host.AddConflicts(s, host.RefusedWrites(od.Store)) // replicas have them too, but cannot remove them

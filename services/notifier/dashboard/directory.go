@@ -52,7 +52,7 @@ func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 	}
 	s.fillConcerns(&p.Frame, concerns, now)
 	shown := s.directoryRow(r)
-	p.Figures, p.Lag, p.Space = directoryFigures(r, shown), shown.Chart, s.usage.panel(s.usage.directories[name], now)
+	p.Figures, p.Lag, p.Space = directoryFigures(r, shown, now), shown.Chart, s.usage.panel(s.usage.directories[name], now)
 	s.fillCopies(&p.Copies, r, shown)
 	for _, j := range first(r.Jobs, jobsShown) {
 		p.Jobs.add(s.jobCells(j, text(cmp.Or(j.Image, name)), now)...)
@@ -78,7 +78,7 @@ func directoryHeadline(r *row, concerns []concern) Headline {
 	return Headline{Good, "This directory is safe", place}
 }
 
-func directoryFigures(r *row, shown DirectoryRow) []Figure {
+func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	images := Figure{Name: "Images", Value: shown.Images}
 	if r.contents != nil {
 		images.More = size(r.contents.Size) + " provisioned"
@@ -101,7 +101,22 @@ func directoryFigures(r *row, shown DirectoryRow) []Figure {
 	if r.Durability != "" {
 		position.More = "durability " + r.Durability
 	}
-	return []Figure{role, images, position, journal, lag}
+	return []Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}
+}
+
+// proofFigure says how much of a directory is proven, and how its last scrub has ended.
+func proofFigure(s *api.ScrubStatus, now time.Time) Figure {
+	if s == nil {
+		return Figure{Name: "Proven", Value: none}
+	}
+	f := Figure{Name: "Proven", Value: overview.ProvenText(s), More: "not scrubbed yet"}
+	if s.Overdue {
+		f.Level = Warning
+	}
+	if s.Last != nil {
+		f.More = "scrubbed " + clock(s.Last.Ended, now) + ": " + overview.ScrubText(s.Last)
+	}
+	return f
 }
 
 func positionText(p events.Position) string {

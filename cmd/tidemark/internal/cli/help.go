@@ -48,7 +48,7 @@ func tasks() []task {
 		{"Snapshot and history commands", "snap clone flatten commit job history mark restore"},
 		{"Mirroring and cluster commands", "mirror cluster"},
 		{"Monitoring commands", "status df health events webhook"},
-		{"Diagnosis and repair commands", "journal decode mend bench"},
+		{"Diagnosis and repair commands", "scrub journal decode mend bench"},
 		{"Other commands", "version completion help"},
 	}
 }

@@ -29,10 +29,10 @@ func newJob(c *cli) *cobra.Command {
 		newJobList(c), newJobInfo(c), newJobWait(c), newJobPivot(c), newJobCancel(c),
 		newJobVerb(c, events.JobPause, "Pause a job until it is resumed"),
 		newJobVerb(c, events.JobResume, "Resume a paused job"), newJobLimit(c))
-	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync and a
-verification are jobs of a directory. A job outlives the command that started it, and
-a restart. One that has ended stays listed for 7 days. The commands take the name of
-an image or directory, and act on its newest job.`
+	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync, a
+verification and a scrub are jobs of a directory. A job outlives the command that started
+it, and a restart. One that has ended stays listed for 7 days; of scrubs, the last four.
+The commands take the name of an image or directory, and act on its newest job.`
 	return cmd
 }
 
@@ -235,7 +235,10 @@ func jobRows(t *term.Table, jobs ...api.Job) {
 
 func showJob(c *cli, job api.Job) error {
 	return c.Show(job, func(t *term.Table) {
-		var ready, moment, ended string
+		var ready, moment, ended, result string
+		if job.Scrub != nil {
+			result = overview.ScrubText(job.Scrub)
+		}
 		if job.ReadyAt != nil {
 			ready = job.ReadyAt.String()
 		}
@@ -252,6 +255,7 @@ func showJob(c *cli, job api.Job) error {
 			{"state", string(job.State)},
 			{"ending", string(job.Ending)},
 			{"progress", jobProgress(job)},
+			{"result", result},
 			{"ready at", ready},
 			{"bandwidth", jobBandwidth(job)},
 			{"on error", string(job.OnError)},

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/host"
+	"tidemark/internal/host/scrub"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/internal/stream/natsd"
@@ -61,6 +62,7 @@ func (p *process) rings() *ring.Folder {
 // createServices creates the configured services and the dashboard, and collects the services' NBD exports.
 func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
+	scrubs := scrub.NewNode()
 	for _, name := range p.cfg.services {
 		var s service
 		log := p.log.With("service", name)
@@ -69,7 +71,7 @@ func (p *process) createServices(context.Context) error {
 			owner := journal.New(journal.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
-				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
+				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Scrubs: scrubs, Servers: p.servers(),
 				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
 			})
 			p.exports = append(p.exports, owner.Exports())
@@ -77,7 +79,7 @@ func (p *process) createServices(context.Context) error {
 		case serviceReplayer:
 			follower := replayer.New(replayer.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer, Lost: natsd.DivergedStores(p.natsDir()),
-				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Timeouts: p.cfg.Timeouts.Replayer,
+				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Scrubs: scrubs, Timeouts: p.cfg.Timeouts.Replayer,
 			})
 			p.exports = append(p.exports, follower.Exports())
 			s = follower

@@ -215,7 +215,13 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	group.Go(func() error { return own.AwaitReplay(inner) })
 	group.Go(func() error { return f.RunTrash(inner, own) })
 	group.Go(func() error { return own.History.Run(inner, nil) })
-	group.Go(func() error { f.awaitFirstSync(inner, own); return nil })
+	group.Go(func() error {
+		f.awaitFirstSync(inner, own)
+		if own.AwaitReplay(inner) == nil && inner.Err() == nil {
+			own.LeadScrubs(inner, false)
+		}
+		return nil
+	})
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
 		if err == nil {

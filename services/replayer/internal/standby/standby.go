@@ -298,6 +298,7 @@ func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated
 	group.Go(func() error { return reader.run(inner) })
 	group.Go(func() error { return own.Compaction.Run(inner) })
 	group.Go(func() error { return own.Repairs.Run(inner) })
+	group.Go(func() error { own.FollowScrubs(inner); return nil })
 	group.Go(func() error { return sb.Repairer.run(inner, own, journalRecreated) })
 	group.Go(func() error {
 		silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup} // the owner publishes these events
@@ -394,6 +395,7 @@ func (sb *Standby) Kept() *host.Conflicts {
 func (sb *Standby) handlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(sb.Dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return sb.describe(ctx) }),
+		rpc.On(api.HostSubject(sb.Dir.ID, api.ScrubOrder), sb.Dir.Scrubber().Answer),
 		rpc.On(api.HostSubject(sb.Dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if kept := sb.Kept(); kept != nil {
 				return api.Nothing{}, kept.Remove(r.Image)

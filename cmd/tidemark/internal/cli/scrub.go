@@ -1,0 +1,162 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// scrubbed is the output of `scrub --wait`.
+type scrubbed struct {
+	Directory string `json:"directory"`
+	*api.ScrubResult
+	Seconds float64 `json:"seconds"`
+}
+
+func newScrub(c *cli) *cobra.Command {
+	var wait bool
+	var bandwidth uint64
+	cmd := &cobra.Command{
+		Use: "scrub POOL/DIR", Short: "Check every stored block of a directory, and repair what is bad", Args: takes(1, 1),
+		Long: `Starts a job that reads each stored block of every copy at this site, at a primary
+or a replica. It repairs bad blocks from other copies, compares the copies, and gives
+checksums to blocks that have none. It yields to guests, and continues after a restart.
+A copy that is away is named as not scrubbed, and is scrubbed when it is back.
+
+With --wait the command prints the result, and the exit code is 1 if damage remains.
+--timeout limits the time without a progress report, not the total time.
+
+The command joins and resumes a scrub that was requested before, and replaces an
+automatic one. 'pool set --scrub-every' says how often those run.`,
+	}
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+		name, err := admin.ParseDirectory(args[0])
+		if err != nil {
+			return err
+		}
+		var request api.ScrubRequest
+		if cmd.Flags().Changed("bandwidth") {
+			request.Bandwidth = &bandwidth
+		}
+		s := c.client()
+		defer s.Close()
+		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		d, err := s.Resolve(reqCtx, name)
+		if err != nil {
+			return err
+		}
+		job, err := startScrub(reqCtx, s, d, request)
+		if err != nil {
+			return err
+		}
+		if !wait {
+			return showJob(c, job)
+		}
+		return awaitScrub(ctx, c, s, d, job)
+	})
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the scrub has ended, and print its result")
+	cmd.Flags().Var((*flagvalue.Rate)(&bandwidth), "bandwidth", "bytes per second that each copy may read, like 10MiB; 0: no bound")
+	return cmd
+}
+
+// startScrub starts or joins a scrub. It does not wait for a host of an earlier release, which never answers.
+func startScrub(ctx context.Context, s *admin.Client, d api.Directory, request api.ScrubRequest) (api.Job, error) {
+	return admin.Retry(ctx, s, func() (api.Job, error) {
+		job, err := admin.CallHost[api.Job](ctx, s, d, api.ScrubStart, request)
+		if !admin.IsNoResponder(err) {
+			return job, err
+		}
+		if _, old := admin.CallHost[api.Journal](ctx, s, d, api.JournalInfo, api.Nothing{}); old != nil {
+			return job, err
+		}
+		if job, err = admin.CallHost[api.Job](ctx, s, d, api.ScrubStart, request); admin.IsNoResponder(err) { // it may have just opened
+			err = fault.New(fault.Busy, "directory %s is hosted by a release that cannot scrub: upgrade node %s", d.Name, d.Node)
+		}
+		return job, err
+	})
+}
+
+// awaitScrub waits for a scrub, prints its result, and returns an error unless it has left the copies whole.
+func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) error {
+	job, err := awaitSuccess(ctx, c, s, d, job)
+	if job.Scrub == nil {
+		return err
+	}
+	result := scrubbed{Directory: d.Name, ScrubResult: job.Scrub, Seconds: max(0, job.Ended.Sub(job.Created).Seconds())}
+	if err := c.Show(result, result.table); err != nil {
+		return err
+	}
+	switch {
+	case err != nil:
+		return err
+	case result.DamagedBlocks > 0:
+		return fault.New(fault.Corrupt, "directory %s: %d damaged blocks have no good copy within reach; `%s` says what helps",
+			d.Name, result.DamagedBlocks, hints.Command("status"))
+	case result.DifferingBlocks > 0:
+		return fault.New(fault.Corrupt, "directory %s: its copies differ in %d blocks, and no majority tells which is right; nothing was overwritten",
+			d.Name, result.DifferingBlocks)
+	}
+	return nil
+}
+
+func (r scrubbed) table(t *term.Table) {
+	t.Row("COPY", "CHECKED", "REPAIRED", "DAMAGED", "DIFFERING", "UNPROVEN")
+	for _, c := range r.Copies {
+		t.Row(c.Name(), overview.Size(c.CheckedBytes), c.RepairedBlocks, c.DamagedBlocks, c.DifferingBlocks, c.UnprovenBlocks)
+	}
+	t.Gap()
+	for _, c := range r.Copies {
+		if c.NotScrubbed != "" {
+			t.Line(c.Name() + " was not scrubbed: " + term.OneLine(c.NotScrubbed))
+		} else if len(c.NotComparedWith) > 0 {
+			t.Line(c.Name() + " was not compared with " + strings.Join(c.NotComparedWith, ", "))
+		}
+		for _, where := range c.Damaged {
+			t.Line("damaged at " + c.Name() + ": " + where)
+		}
+		for _, where := range c.Differing {
+			t.Line("differing at " + c.Name() + ": " + where)
+		}
+	}
+	t.Line(fmt.Sprintf("scrubbed %s in %.1fs: %s", r.Directory, r.Seconds, overview.ScrubText(r.ScrubResult)))
+}
+
+// scrubRows lists the directories that have been scrubbed or have unproven data.
+func scrubRows(t *term.Table, rows []overview.Row) {
+	rows = slices.DeleteFunc(slices.Clone(rows), func(d overview.Row) bool {
+		return d.Scrub == nil || d.Scrub.Last == nil && d.Scrub.UnprovenBytes == 0
+	})
+	if len(rows) == 0 {
+		return
+	}
+	t.Gap()
+	t.Row("SCRUB OF", "PROVEN", "LAST", "RESULT")
+	var unproven []string
+	for _, d := range rows {
+		last, result := "never", ""
+		if r := d.Scrub.Last; r != nil {
+			last, result = r.Ended.Time().Format(time.RFC3339), overview.ScrubText(r)
+		}
+		t.Row(d.Directory, overview.ProvenText(d.Scrub), last, result)
+		if d.Scrub.UnprovenBytes > 0 && !slices.ContainsFunc(d.Jobs, func(j api.Job) bool { return j.Type == events.JobScrub }) {
+			unproven = append(unproven, d.Directory)
+		}
+	}
+	if len(unproven) > 0 {
+		t.Line("unproven data have no checksums until a scrub has read them: " + hints.Command("scrub", unproven[0]))
+	}
+}
