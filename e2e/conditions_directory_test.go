@@ -38,29 +38,38 @@ func writtenPair(t *testing.T) (east, west *site) {
 	return east, west
 }
 
-// A primary cannot read a block, and a replica cannot apply a write to a part of one.
-func TestConditionsOfDamagedLayers(t *testing.T) {
+// No copy can read a block, until the replica's file is put back.
+func TestConditionOfDamagedLayers(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
 	east, west := writtenPair(t)
 	o := observe(t, east)
 	east.cutLayers("vms/a")
+	west.cutLayers("vms/a")
 	conn := east.dial("vms/a/disk")
 	if err := conn.ReadAt(t.Context(), make([]byte, 4096), 0); err == nil {
 		t.Fatal("a block that is gone was read")
 	}
 	hangUp(conn)
 	o.expect(condition.ImageUnreadable, "vms/a")
-	obey(t, advised(t, east, "vms/a"))
+	advice := advised(t, east, "vms/a")
+	west.overwriteLayer("vms/a", incompressible(64<<10), 0)
+	obey(t, advice)
 	o = observe(t, east) // ten minutes later: for so long the alert reports the failed read
 	o.expectEnded(condition.ImageUnreadable, "vms/a")
+}
 
-	o = observe(t, west)
-	east.must("snap", "create", "vms/a/disk@s")
-	awaitLevel(t, east, west, "vms/a")
-	west.cutLayers("vms/a")
-	east.put("vms/a/disk", 512, incompressible(512))
+// A replica cannot store a write far into an image, not even in the many files that its size limit asks for.
+func TestConditionOfAQuarantinedImage(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	east, west := writtenPair(t)
+	o := observe(t, west)
+	east.createImage("vms/a/huge", "1TiB")
+	lift := west.limitFileSize(64 << 20)
+	east.put("vms/a/huge", 900<<30, incompressible(4096))
 	o.expect(condition.ImageQuarantined, "vms/a")
+	lift()
 	obey(t, advised(t, west, "vms/a"))
 	o.expectEnded(condition.ImageQuarantined, "vms/a")
 }

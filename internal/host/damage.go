@@ -9,9 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
-	"tidemark/internal/store/lineage"
 )
 
 // damageCheckInterval is how often a copy is checked for unreported quarantines.
@@ -86,20 +84,4 @@ func without(some, others []store.QuarantinedImage) []store.QuarantinedImage {
 		}
 	}
 	return left
-}
-
-// ExactVersions is [lineage.ExactVersions].
-func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
-	return lineage.ExactVersions(ours, theirs)
-}
-
-// NextPart receives and decodes the next part of an object, within timeout.
-func NextPart(ctx context.Context, parts *rpc.Series, timeout time.Duration) (*events.ObjectPart, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	data, err := parts.Next(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return events.DecodeObjectPart(data)
 }

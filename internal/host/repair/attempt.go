@@ -56,16 +56,7 @@ type answer struct {
 func (a *attempt) run(ctx context.Context) {
 	a.left, a.lagging, a.outcomes = a.in.Remaining(a.damage), map[string]answer{}, map[string]error{}
 	found := a.left
-	site, peers := a.Others.Site(), a.Others.Peers()
-	for _, s := range peers {
-		defer s.Close()
-	}
-	for {
-		site, peers = a.ask(ctx, site), a.ask(ctx, peers)
-		if a.finished() || len(site)+len(peers) == 0 || !wait.Sleep(ctx, askInterval) {
-			break
-		}
-	}
+	a.askOthers(ctx)
 	if ctx.Err() != nil {
 		a.why = ctx.Err()
 		return
@@ -80,6 +71,25 @@ func (a *attempt) run(ctx context.Context) {
 		a.why = explain(a.outcomes)
 	}
 	a.Tally.cured(without(found, a.left), time.Now())
+}
+
+// askOthers asks the copies of the site and then the peers, until none is left that is worth waiting for. It asks once
+// more after the wait, because one source may have used that up while another caught up.
+func (a *attempt) askOthers(ctx context.Context) {
+	site, peers := a.Others.Site(), a.Others.Peers()
+	for _, s := range peers {
+		defer s.Close()
+	}
+	for began := time.Now(); ; {
+		waited := time.Since(began)
+		site = a.ask(ctx, site)
+		if len(site) == 0 || len(a.lagging) == 0 || waited > a.Timeouts.Wait/4 { // a standby catches up sooner than a peer may answer
+			peers = a.ask(ctx, peers)
+		}
+		if a.finished() || len(site)+len(peers) == 0 || waited >= a.Timeouts.Wait || !wait.Sleep(ctx, askInterval) {
+			return
+		}
+	}
 }
 
 // finished updates left, and reports whether it is empty.

@@ -89,13 +89,15 @@ func UnreadableText(u api.Unreadable, places int) string {
 
 // unreadableHint returns the ways to end the damage of a range in the copy at a node.
 func (row Row) unreadableHint(node string, u api.Unreadable) string {
-	back, where := "bring back a copy that has the blocks: they are then repaired automatically", ""
-	switch {
-	case row.Role == events.Slave && node == row.Node:
-		back, where = back+", or by: "+hints.Command("mirror", "verify", "--repair", row.Directory), " at the primary"
-	case row.Role == events.Slave:
+	back, where := "bring back a copy that has them: they are then repaired automatically", ""
+	if row.Role == events.Slave {
 		where = " at the primary"
-	case node == row.Node && u.Image != "":
+	}
+	switch {
+	case node != row.Node:
+	case row.Role == events.Slave:
+		back += ", or by: " + hints.Command("mirror", "verify", "--repair", row.Directory)
+	case u.Image != "":
 		back += ", or by: " + hints.Command("image", "repair", row.Directory+"/"+u.Image)
 	}
 	var steps []string
@@ -108,5 +110,5 @@ func (row Row) unreadableHint(node string, u api.Unreadable) string {
 	if u.RestorePoints > 0 || u.Trash {
 		steps = append(steps, "wait until the history and the trash have dropped it")
 	}
-	return back + Or + "if none has them: " + strings.Join(steps, ", and ")
+	return "if no copy has the blocks: " + strings.Join(steps, ", and ") + Or + back
 }

@@ -31,7 +31,7 @@ func TestDamageOfAStandbyNeedsAttention(t *testing.T) {
 	}{
 		{condition.ImageUnreadable, "in its copy at node n2, image a cannot be read at 4096 (4KiB), nor in snapshots a@s1, a@s2 and clones b, one of 2 places: rot; " +
 			"not repaired: node n1: it does not answer", "overwrite the whole range, for example from a backup, and remove the snapshots"},
-		{condition.ImageUnreadable, "image c cannot be read at 0 (8KiB) in snapshots c@old: rot", "if none has them: remove the snapshots"},
+		{condition.ImageUnreadable, "image c cannot be read at 0 (8KiB) in snapshots c@old: rot", "if no copy has the blocks: remove the snapshots"},
 		{condition.CopyFaulty, "its copy at node n2 stays in use, but its disk keeps failing", "replace the disk of node n2"},
 	}
 	if len(warnings) != len(want) {

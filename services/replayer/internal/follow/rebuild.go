@@ -35,7 +35,7 @@ type Donor struct {
 // a crash, during a first sync, or in a quarantined image.
 func (d *Donor) setTrustedRange(source lineage.History) {
 	if d != nil && d.Store != nil && !d.Store.Recovering() && d.Store.Complete() && d.Store.CheckIntact() == nil {
-		d.trustedAfter, d.common = host.ExactVersions(host.HistoryOf(d.Store), source)
+		d.trustedAfter, d.common = lineage.ExactVersions(host.HistoryOf(d.Store), source)
 	}
 }
 

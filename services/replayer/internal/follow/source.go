@@ -315,7 +315,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 	}
 	defer func() { parts.Close(); window.Give(size * int64(parts.Pending())) }()
 	for next := uint32(0); ; next++ {
-		part, err := host.NextPart(ctx, parts, s.partTimeout())
+		part, err := nextPart(ctx, parts, s.partTimeout())
 		window.Give(size)
 		switch {
 		case err != nil:
@@ -385,4 +385,15 @@ func (s *Source) FetchOutline(ctx context.Context, site string) (store.Outline, 
 		return outline, fmt.Errorf("request the metadata of site %s: %w", s.Site, err)
 	}
 	return outline, nil
+}
+
+// nextPart receives and decodes the next part of an object, within timeout.
+func nextPart(ctx context.Context, parts *rpc.Series, timeout time.Duration) (*events.ObjectPart, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	data, err := parts.Next(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return events.DecodeObjectPart(data)
 }
