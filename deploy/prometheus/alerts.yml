@@ -373,8 +373,8 @@ groups:
               * on (job, instance) group_left (site) tidemark_node_info)
         labels: { severity: critical, condition: image_unreadable }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: a part of an image cannot be read"
-          description: "Check the disk, then repair the image from another copy."
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: blocks of an image are bad or unreadable, and are not repaired yet"
+          description: "Check the disk. Bring back a copy that has the blocks, or overwrite the range that status names."
           runbook: docs/MONITORING.md#alerts
       - alert: VerifyMismatch
         expr: |-

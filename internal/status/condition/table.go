@@ -165,8 +165,8 @@ func directoryRows() []Condition {
 		Do:      "Fix the cause that status names, then resync this copy.",
 	}, {
 		Name: ImageUnreadable, Rank: Grave, From: Hosts, Alert: "ReadErrors",
-		Summary: "a part of an image cannot be read",
-		Do:      "Check the disk, then repair the image from another copy.",
+		Summary: "blocks of an image are bad or unreadable, and are not repaired yet",
+		Do:      "Check the disk. Bring back a copy that has the blocks, or overwrite the range that status names.",
 	}, {
 		Name: VerifyMismatch, Rank: Grave, From: Hosts, Alert: "VerifyMismatch",
 		Summary: "a copy differs from its source",

@@ -146,6 +146,7 @@ func (s siteStatus) table(t *term.Table) {
 	t.Gap()
 	s.poolRows(t)
 	s.directoryRows(t)
+	s.repairRows(t)
 	s.jobRows(t)
 	if len(s.Peers) > 0 {
 		t.Gap()
@@ -153,6 +154,19 @@ func (s siteStatus) table(t *term.Table) {
 		for _, p := range s.Peers {
 			t.Row(p.Site, p.Pool, p.Direction, redact.URL(p.URL))
 		}
+	}
+}
+
+// repairRows lists the directories in whose copies blocks were repaired.
+func (s siteStatus) repairRows(t *term.Table) {
+	repaired := slices.DeleteFunc(slices.Clone(s.Directories), func(d overview.Row) bool { return d.RepairedInAll() == 0 })
+	if len(repaired) == 0 {
+		return
+	}
+	t.Gap()
+	t.Row("DIRECTORY", "REPAIRED BLOCKS")
+	for _, d := range repaired {
+		t.Row(d.Directory, d.RepairedInAll())
 	}
 }
 
