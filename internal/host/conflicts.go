@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -109,7 +110,8 @@ type Conflicts struct {
 	log      *slog.Logger
 	mu       sync.Mutex
 	replaced []*replacedCopy
-	own      *store.Store // the node's copy, for its trash; nil if that trash is not shown
+	own      *store.Store     // the node's copy, for its trash; nil if that trash is not shown
+	repairs  *repair.Repairer // of own
 }
 
 // replacedCopy is one preserved copy.

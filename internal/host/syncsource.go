@@ -279,6 +279,9 @@ func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []
 	if err != nil || object.Bad == nil {
 		return object, err
 	}
+	if st.Recovering() { // the blocks may be merely torn
+		return object, fault.New(fault.NotReady, "the copy of %s at site %s is not complete yet", s.source.Name, s.source.Site)
+	}
 	if s.repair(ctx, store.Damage{Layer: layer, Index: r.Index, Blocks: object.Bad}) {
 		object, err = st.Reader().CopyObject(layer, r.Index, object.Data)
 	}

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -134,22 +135,13 @@ func (t *Trash) Read(ctx context.Context, r api.TrashReadRequest) (api.TrashPiec
 			continue
 		}
 		data := make([]byte, min(e.Length, trashPieceBytes))
-		return api.TrashPiece{Offset: at, Data: data, Next: at + uint64(len(data))}, t.readAt(ctx, image, data, at)
+		err := View{Content: image.Content, Repairs: image.repairs}.ReadAt(ctx, data, at)
+		if errors.Is(err, syscall.EIO) {
+			err = fmt.Errorf("%w; to save the rest of the image, copy the NBD export %s with `qemu-img convert --salvage`", err, t.Catalog.Name.Join(r.Image))
+		}
+		return api.TrashPiece{Offset: at, Data: data, Next: at + uint64(len(data))}, err
 	}
 	return api.TrashPiece{Offset: end, Next: end}, nil
-}
-
-// readAt reads from a retained image. It repairs the bad blocks that it meets, unless they are in a replaced copy.
-func (t *Trash) readAt(ctx context.Context, image trashed, p []byte, offset uint64) error {
-	view := View{Content: image.Content}
-	if image.in == t.Catalog.Store {
-		view.Repairs = t.Catalog.Repairs
-	}
-	err := view.ReadAt(ctx, p, offset)
-	if errors.Is(err, syscall.EIO) {
-		return fmt.Errorf("%w; to save the rest of the image, copy the NBD export %s with `qemu-img convert --salvage`", err, t.Catalog.Name.Join(image.name()))
-	}
-	return err
 }
 
 func (t *Trash) recordRead(name string) {
@@ -257,7 +249,7 @@ func (t *Trash) nearlyFull() (bool, error) {
 // NewTrash returns the trash of the open copy in folder, and includes it in the lookups of the copy's conflicts. w only
 // supplies the logger, the event emitter and the wake-up signal.
 func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
-	c.Conflicts.showTrash(c.Store)
+	c.Conflicts.showTrash(c.Store, c.Repairs)
 	return &Trash{Catalog: c, Log: w.Log, Emit: w.Emit, wakeup: w.Wakeup, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}
 }
 
@@ -267,7 +259,8 @@ const removedInfix = ".removed-"
 // trashed is a removed image that is retained, in the node's copy or in a replaced one.
 type trashed struct {
 	store.Trashed
-	in *store.Store
+	in      *store.Store
+	repairs *repair.Repairer // nil in a replaced copy
 }
 
 func (t trashed) name() string {
@@ -275,25 +268,25 @@ func (t trashed) name() string {
 }
 
 // showTrash includes the trash of the node's own copy in lookups.
-func (c *Conflicts) showTrash(own *store.Store) {
+func (c *Conflicts) showTrash(own *store.Store, repairs *repair.Repairer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.own = own
+	c.own, c.repairs = own, repairs
 }
 
 // trash returns the retained images, those of the oldest copies first. The caller holds mu.
 func (c *Conflicts) trash() []trashed {
 	var all []trashed
-	add := func(in *store.Store) {
+	add := func(in *store.Store, repairs *repair.Repairer) {
 		for _, t := range in.Trash().Images() {
-			all = append(all, trashed{t, in})
+			all = append(all, trashed{t, in, repairs})
 		}
 	}
 	for _, k := range c.replaced {
-		add(k.store)
+		add(k.store, nil)
 	}
 	if c.own != nil {
-		add(c.own)
+		add(c.own, c.repairs)
 	}
 	return all
 }
@@ -317,7 +310,7 @@ func (c *Conflicts) exportTrash(name events.ImageName) (nbd.Device, error) {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
 	return ReadOnlyExport{
-		View:  View{Name: name.String(), Content: t.Content, ReadOnly: true, Gone: t.Content.Removed()},
+		View:  View{Name: name.String(), Content: t.Content, Repairs: t.repairs, ReadOnly: true, Gone: t.Content.Removed()},
 		close: func() {},
 	}, nil
 }

@@ -42,7 +42,7 @@ func syncSource(t *testing.T, further ...events.Event) (*Store, *journal) {
 	return source, j
 }
 
-// spoilInFirstLayer changes a byte of a block behind the store's back.
+// spoilInFirstLayer changes a byte of a block, but not its checksum.
 func spoilInFirstLayer(t *testing.T, st *Store, block uint64) {
 	t.Helper()
 	if err := st.layers.byID[1].writeFile(block*BlockSize+100, []byte{0xff}); err != nil {

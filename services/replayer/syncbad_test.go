@@ -23,7 +23,7 @@ func (p *party) withThreeBlocks() []byte {
 	p.own("")
 	must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20, ObjectSize: 64 << 10})
 	p.write("disk0", content, 0)
-	sitetest.Eventually(p.t, "the blocks are in a checkpoint", func() bool { s := p.status(); return s.Committed.Position >= s.Position.Position })
+	sitetest.Eventually(p.t, "the blocks are in the files", func() bool { s := p.status(); return s.Applied.Same(s.Position) })
 	return content
 }
 
