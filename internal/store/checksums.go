@@ -156,18 +156,25 @@ func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origi
 	s := f.slot(page)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if from == fromFile || s.file != f.id || s.page != page {
+	cached := s.file == f.id && s.page == page
+	if from == fromFile || !cached {
 		if s.content == nil {
 			s.content = new([BlockSize]byte)
 		}
+		begin, end := uint64(0), uint64(BlockSize)
+		if from == fromFile { // a page would double the cost of checking a single block
+			begin, end = first*checksumSize, (first+uint64(len(sums)))*checksumSize
+		}
 		s.file = 0
 		f.mu.RLock()
-		err := f.readPage(page, s.content)
+		err := f.readPart(page, s.content, begin, end)
 		f.mu.RUnlock()
 		if err != nil {
 			return err
 		}
-		s.file, s.page = f.id, page
+		if cached || end-begin == BlockSize {
+			s.file, s.page = f.id, page
+		}
 	}
 	for i := range sums {
 		sums[i] = Checksum(binary.LittleEndian.Uint32(s.content[(first+uint64(i))*checksumSize:]))
@@ -177,11 +184,17 @@ func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origi
 
 // readPage reads a page with its pending checksums. mu is held.
 func (f *checksumFile) readPage(page uint64, content *[BlockSize]byte) error {
-	n, err := f.file.ReadAt(content[:], int64(page*BlockSize))
-	if n < BlockSize && !errors.Is(err, io.EOF) {
+	return f.readPart(page, content, 0, BlockSize)
+}
+
+// readPart is readPage for bytes [begin, end) of the page.
+func (f *checksumFile) readPart(page uint64, content *[BlockSize]byte, begin, end uint64) error {
+	part := content[begin:end]
+	n, err := f.file.ReadAt(part, int64(page*BlockSize+begin))
+	if n < len(part) && !errors.Is(err, io.EOF) {
 		return err
 	}
-	clear(content[n:])
+	clear(part[n:])
 	overlay(content, f.pending[page])
 	return nil
 }
