@@ -389,7 +389,7 @@ func TestLostFilesAreRepairedAsPrinted(t *testing.T) {
 // damage changes a byte of each layer of a copy, whose site must be down.
 func (s *site) damage(copyOf string) {
 	s.t.Helper()
-	layers, err := filepath.Glob(filepath.Join(s.data(), "replicas", copyOf, "layers", "*"))
+	layers, err := filepath.Glob(filepath.Join(s.data(), "replicas", copyOf, "layers", "*.img"))
 	if err != nil || len(layers) == 0 {
 		s.t.Fatal("no layers", err)
 	}

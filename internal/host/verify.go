@@ -1,12 +1,17 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
+	"sync"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -15,40 +20,109 @@ import (
 const (
 	// digestsAtOnce bounds the verify requests that one source serves at a time.
 	digestsAtOnce = 4
-	// digestedMax and digestedBytesMax bound one page of digests, by objects and by the
-	// bytes that were read for it.
+	// digestedMax and digestedBytesMax bound one page of digests, by objects and by the bytes that were read for it.
 	digestedMax      = 1024
 	digestedBytesMax = 32 << 20
+	// runIdleTimeout is how long a source remembers the digests of a verification after its last request.
+	runIdleTimeout = time.Minute
+	// ownRepairTimeout bounds a source's attempt to repair itself before it looks at what a follower offers.
+	ownRepairTimeout = 5 * time.Second
 )
 
-// VerifyObjectsReply lists objects in ascending order, without the digests of their blocks. Next is the start of the
-// next page, or zero if the list is complete.
-type VerifyObjectsReply struct {
-	Objects []VerifiedObject `json:"objects"`
-	Next    uint64           `json:"next"`
+// VerifyDigestsRequest asks for the digests of the objects of several views: by index, and for each index in the order
+// of Views. Objects without a version are skipped.
+type VerifyDigestsRequest struct {
+	Site  string       `json:"site"` // UUID of the follower's site
+	Run   string       `json:"run"`  // as in [api.VerifyDigestRequest]
+	Views []store.View `json:"views"`
+	From  VerifyCursor `json:"from"`
 }
 
-// VerifiedObject is an object of a list.
-type VerifiedObject struct {
+// VerifyCursor names an object of one of the requested views.
+type VerifyCursor struct {
 	Index uint64 `json:"index"`
+	View  int    `json:"view"` // its position in the request
+}
+
+// Compare orders cursors like the objects of a list.
+func (c VerifyCursor) Compare(other VerifyCursor) int {
+	return cmp.Or(cmp.Compare(c.Index, other.Index), cmp.Compare(c.View, other.View))
+}
+
+// VerifyDigestsReply is one page of a list of objects.
+type VerifyDigestsReply struct {
+	Objects []VerifiedObject `json:"objects"`
+	// Next is the start of the next page, or nil if the list is complete.
+	Next *VerifyCursor `json:"next,omitempty"`
+	// Quarantined says why the objects of some images are not listed.
+	Quarantined map[events.ImageID]string `json:"quarantined,omitempty"`
+}
+
+// VerifiedObject is an object of a list, without the digests of its blocks.
+type VerifiedObject struct {
+	VerifyCursor
 	store.ObjectDigest
+}
+
+// VerifyRepairRequest tells a source that some of its blocks are bad, and offers the follower's.
+type VerifyRepairRequest struct {
+	Site  string      `json:"site"` // UUID of the follower's site
+	Offer store.Offer `json:"offer"`
 }
 
 // verifier serves followers that compare their copies with this one.
 type verifier struct {
 	source SyncSource
 	slots  chan struct{}
+	runs   *verifyRuns
 }
 
-// verifyHandlers returns the handlers of VerifyOutline, VerifyObjects, VerifyObject and VerifyContent.
+// verifyHandlers returns the handlers of the requests that a follower sends to verify its copy.
 func (s SyncSource) verifyHandlers() []rpc.Handler {
-	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce)}
+	runs := &verifyRuns{store: s.Store, bySite: map[string]verifyRun{}}
+	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce), runs: runs}
 	return []rpc.Handler{
 		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyOutline), v.outline),
-		rpc.On(api.HostSubject(s.ID, api.VerifyObjects), v.objects),
+		rpc.On(api.HostSubject(s.ID, api.VerifyDigests), v.digests),
+		rpc.On(api.HostSubject(s.ID, api.VerifyObjects), v.objectsV020),
 		rpc.On(api.HostSubject(s.ID, api.VerifyObject), v.object),
 		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyContent), v.content),
+		rpc.On(api.HostSubject(s.ID, api.VerifyRepair), v.takeOffer),
 	}
+}
+
+// verifyRuns has a digester for each running verification, so that its requests together read each stored block once.
+type verifyRuns struct {
+	store *store.Store
+
+	mu     sync.Mutex
+	bySite map[string]verifyRun
+}
+
+type verifyRun struct {
+	name     string
+	digester *store.Digester
+	expiry   *time.Timer
+}
+
+// digester returns the digester of an admitted site's verification. It replaces that of the site's previous one.
+func (rs *verifyRuns) digester(site, name string) *store.Digester {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	run, ok := rs.bySite[site]
+	if !ok {
+		run.expiry = time.AfterFunc(runIdleTimeout, func() {
+			rs.mu.Lock()
+			defer rs.mu.Unlock()
+			delete(rs.bySite, site)
+		})
+	}
+	if !ok || run.name != name {
+		run.name, run.digester = name, rs.store.NewDigester()
+	}
+	run.expiry.Reset(runIdleTimeout)
+	rs.bySite[site] = run
+	return run.digester
 }
 
 // admit checks that the site may follow, and waits for a free slot.
@@ -102,57 +176,115 @@ func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send 
 	return sendParts(api.SyncObjectRequest{}, store.ObjectCopy{Data: data}, send)
 }
 
-func (v verifier) objects(ctx context.Context, r api.VerifyObjectsRequest) (VerifyObjectsReply, error) {
-	reply := VerifyObjectsReply{Objects: []VerifiedObject{}}
+func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDigestsReply, error) {
+	reply := VerifyDigestsReply{Objects: []VerifiedObject{}, Quarantined: map[events.ImageID]string{}}
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
 		return reply, err
 	}
 	defer release()
-	view := store.View{Image: r.Image, Snapshot: r.Snapshot}
-	if err := v.checkQuarantine(r.Image); err != nil {
-		return reply, err
+	for _, view := range r.Views {
+		if err := v.checkQuarantine(view.Image); err != nil {
+			reply.Quarantined[view.Image] = err.Error()
+		}
 	}
-	for from, read := r.From, 0; ; {
-		index, ok, err := v.source.Store.Reader().NextObject(view, from)
-		switch {
-		case err != nil:
-			return reply, codeNotFound(err)
-		case !ok:
-			return reply, nil
-		case len(reply.Objects) == digestedMax || read >= digestedBytesMax || ctx.Err() != nil:
-			reply.Next = index
-			return reply, v.interrupted(ctx)
+	digester, read := v.runs.digester(r.Site, r.Run), uint64(0)
+	for index, having := range v.source.Store.Reader().ObjectsOf(r.Views, r.From.Index) {
+		for _, i := range having {
+			at := VerifyCursor{index, i}
+			if at.Compare(r.From) < 0 || reply.Quarantined[r.Views[i].Image] != "" {
+				continue
+			}
+			if len(reply.Objects) == digestedMax || read >= digestedBytesMax || ctx.Err() != nil {
+				reply.Next = &at
+				return reply, v.interrupted(ctx)
+			}
+			object, err := digester.Digest(r.Views[i], index)
+			if errors.Is(err, store.ErrNotFound) {
+				continue // the view was removed meanwhile
+			}
+			if err != nil {
+				return reply, err
+			}
+			read += object.Read
+			reply.Objects = append(reply.Objects, VerifiedObject{at, object.Brief()})
 		}
-		object, err := v.digest(view, index)
-		if err != nil {
-			return reply, err
-		}
-		if object.Content != (store.Digest{}) {
-			read += len(object.Blocks) * store.BlockSize
-		}
-		object.Blocks = nil
-		reply.Objects = append(reply.Objects, VerifiedObject{index, object})
-		from = index + 1
 	}
+	return reply, nil
 }
 
-func (v verifier) object(ctx context.Context, r api.VerifyObjectRequest) (store.ObjectDigest, error) {
+func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.ObjectDigest, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
 		return store.ObjectDigest{}, err
 	}
 	defer release()
-	return v.digest(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index)
+	view := store.View{Image: r.Image, Snapshot: r.Snapshot}
+	if r.Run == "" {
+		return v.digestV020(view, r.Index)
+	}
+	digester := v.runs.digester(r.Site, r.Run)
+	if r.Reread {
+		digester.Forget(r.Index)
+	}
+	object, err := digester.Digest(view, r.Index)
+	return object, codeNotFound(err)
 }
 
-// digest returns the digests of an object, or an error if part of it is unreadable.
-func (v verifier) digest(view store.View, index uint64) (store.ObjectDigest, error) {
-	object, err := v.source.Store.Reader().Digest(view, index)
-	if err == nil && object.Failure != nil {
-		err = fault.New(fault.Internal, "site %s cannot read object %d of %v: %w", v.source.Site, index, view, object.Failure)
+// takeOffer serves [api.VerifyRepair]. A peer must not be able to change what this copy shows, so the request is only a
+// hint. The blocks are checked here, and only bad ones are repaired: first like any damage, from the copies that this
+// site can reach. It cannot reach a peer that only receives, so the offer serves for the rest, but only with bytes that
+// this copy can recognise: see [store.Trust].
+func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Nothing, error) {
+	release, err := v.admit(ctx, r.Site)
+	if err != nil {
+		return api.Nothing{}, err
 	}
-	return object, codeNotFound(err)
+	defer release()
+	st, offer := v.source.Store, &r.Offer
+	if err := offer.Validate(); err != nil {
+		return api.Nothing{}, err
+	}
+	in := st.Integrity()
+	if _, err := in.Offer(offer.Layer, offer.Index, offer.Blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil { // records the damage
+		return api.Nothing{}, codeNotFound(err)
+	}
+	damage := slices.DeleteFunc(in.Damaged(), func(d store.Damage) bool { return d.Index != offer.Index || d.Blocks.Intersect(offer.Blocks) == nil })
+	if len(damage) == 0 {
+		return api.Nothing{}, nil
+	}
+	waiting, cancel := context.WithTimeout(ctx, ownRepairTimeout)
+	defer cancel()
+	_, _ = v.source.Repairs.Repair(waiting, damage...) // the offer is for what this leaves
+	// The follower has seen the blocks bad at a version that it has reached, so its bytes are not out of date.
+	repaired, err := in.Repair(waiting, store.Trust{Exact: AllVersions(st), LastResort: true, Guarded: true}, *offer)
+	layers := in.Layers()
+	if i := slices.IndexFunc(layers, func(l store.ReferencedLayer) bool { return l.Layer == offer.Layer }); i >= 0 {
+		v.source.Repairs.Record(RepairedBy(layers[i], offer, repaired, "a replica"))
+	}
+	if err == nil {
+		_, err = st.Checkpoint(ctx)
+	}
+	return api.Nothing{}, err
+}
+
+// AllVersions returns the [store.Trust].Exact between a copy and the one that it follows, or that follows it. A
+// verification takes each version for the same content in both.
+func AllVersions(st *store.Store) func() (after, upTo events.Position) {
+	return func() (after, upTo events.Position) { return 0, st.Applied().Position }
+}
+
+// RepairedBy describes the repair that another copy's offer has made in a layer.
+func RepairedBy(l store.ReferencedLayer, offer *store.Offer, done store.Repaired, source string) repair.Repaired {
+	blocks := slices.Collect(offer.Blocks.All())
+	if len(blocks) == 0 {
+		return repair.Repaired{}
+	}
+	first, last := blocks[0], blocks[len(blocks)-1]
+	return repair.Repaired{
+		Image: l.Name, Offset: offer.Index*l.ObjectSize + first*store.BlockSize, Length: (last - first + 1) * store.BlockSize,
+		Blocks: done.Blocks, Source: source,
+	}
 }
 
 func (v verifier) content(ctx context.Context, r api.VerifyContentRequest, send func([]byte) error) error {

@@ -273,7 +273,7 @@
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
 //	                recovery.go
 //	compaction      compact.go compactjob.go merge.go
-//	reading         reader.go objectstates.go waiter.go integrity.go walk.go tree.go
+//	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go

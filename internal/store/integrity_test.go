@@ -433,8 +433,8 @@ func TestTheReaderPresentsNoBadBlockAsContent(t *testing.T) {
 	if _, err := r.ReadBlocks(image, 0, BlockRange(0, 2)); w.ours.Integrity().DamageOf(err) == nil {
 		t.Errorf("its blocks: %v", err)
 	}
-	if d, err := r.Digest(image, 0); err != nil || !slices.Equal(d.Unread(), []uint64{1}) {
-		t.Errorf("its digest lacks blocks %v: %v", d.Unread(), err)
+	if d, err := w.ours.NewDigester().Digest(image, 0); err != nil || d.State(0) != BlockGood || d.Blocks[1] != badDigest() {
+		t.Errorf("its digest has the bad blocks %b: %v", d.Bad, err)
 	}
 }
 

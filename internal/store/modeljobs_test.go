@@ -182,7 +182,7 @@ func contentOf(l *layer, size, overlap uint64) *modelSnapshot {
 	img.fit(size)
 	for at := uint64(0); at < overlap; at += BlockSize {
 		index, from := at/l.objectSize, at%l.objectSize
-		if l.layerOf(index, from/BlockSize) == nil {
+		if holder, _ := l.holder(index, from/BlockSize, from/BlockSize+1); holder == nil {
 			continue
 		}
 		img.allocated[at/BlockSize] = true

@@ -2,9 +2,7 @@ package store
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"io/fs"
 	"iter"
 
 	"tidemark/events"
@@ -106,35 +104,6 @@ func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, e
 	return out, nil
 }
 
-// ObjectDigest holds the digests of an object as a view shows it at one instant.
-type ObjectDigest struct {
-	Version events.Position `json:"version"`
-	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, and none after AtMost.
-	AtLeast events.Position `json:"at_least"`
-	AtMost  events.Position `json:"at_most"`
-	Content Digest          `json:"content"` // [ContentDigest] of Blocks
-	Blocks  []Digest        `json:"blocks,omitempty"`
-	// Failure is why some blocks could not be read, or nil. Those blocks have a digest that matches no content.
-	Failure error `json:"-"`
-}
-
-// Digest atomically reads an object's version and the digests of its applied data as a view shows them, without staged
-// data. An object beyond the view's end has version 0 and reads as zeroes. It fails with [ErrNotFound] for an unknown
-// view. The caveat about crashes at [Reader.CopyObject] applies here too.
-func (r *Reader) Digest(v View, index uint64) (ObjectDigest, error) {
-	out := ObjectDigest{AtLeast: r.progress.currentApplied().Position}
-	err := r.withView(v, index, func(l *layer) error {
-		r.core.mu.RLock()
-		out.AtMost = r.progress.stepEnd
-		r.core.mu.RUnlock()
-		return l.digest(index, &out)
-	})
-	if err != nil {
-		return ObjectDigest{}, fmt.Errorf("digest of object %d of %v: %w", index, v, err)
-	}
-	return out, nil
-}
-
 // withView calls f with the uppermost layer of a view, while one of its objects is locked.
 func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 	img, snapshot, err := r.catalogue.view(v)
@@ -155,81 +124,8 @@ func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 	return f(img.active)
 }
 
-// digestBufferBytes is how much content is read at a time for computing digests.
-const digestBufferBytes = 256 << 10
-
-// digest adds an object's version and digests as a layer shows them.
-func (l *layer) digest(index uint64, out *ObjectDigest) error {
-	blocks := l.objectSize / BlockSize
-	out.Blocks = make([]Digest, blocks)
-	if index >= l.objects.count {
-		return nil
-	}
-	out.Version = l.version(index)
-	var words [ObjectSizeMax / BlockSize / 64]uint64
-	var buf []byte
-	err := l.visible(index, words[:wordsFor(blocks)]).runs(blocks, func(from, to uint64) error {
-		if buf == nil {
-			buf = make([]byte, min(digestBufferBytes, l.objectSize))
-		}
-		for from < to {
-			piece := buf[:min(uint64(len(buf)), (to-from)*BlockSize)]
-			if err := l.digestPiece(index, from, piece, out); err != nil {
-				return err
-			}
-			from += uint64(len(piece)) / BlockSize
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	out.Content = ContentDigest(out.Blocks)
-	return nil
-}
-
-// digestPiece adds the digests of as many blocks as fit the buffer piece, starting at block from. After a read error it
-// reads block by block, and records the unreadable ones in out. It fails only if the file is closed.
-func (l *layer) digestPiece(index, from uint64, piece []byte, out *ObjectDigest) error {
-	if l.read(index, from*BlockSize, piece) == nil {
-		BlockDigests(out.Blocks[from:from], piece)
-		return nil
-	}
-	for block := range uint64(len(piece)) / BlockSize {
-		one := piece[:BlockSize]
-		switch err := l.read(index, (from+block)*BlockSize, one); {
-		case errors.Is(err, fs.ErrClosed):
-			return err
-		case err != nil:
-			out.Blocks[from+block], out.Failure = unreadable(), err
-		default:
-			out.Blocks[from+block] = digestOf(one)
-		}
-	}
-	return nil
-}
-
-// unreadable returns the digest of a block that cannot be read.
-func unreadable() (d Digest) {
-	for i := range d {
-		d[i] = 0xff
-	}
-	return d
-}
-
-// Unread returns the blocks that could not be read, in order.
-func (d *ObjectDigest) Unread() []uint64 {
-	var blocks []uint64
-	for i, block := range d.Blocks {
-		if block == unreadable() {
-			blocks = append(blocks, uint64(i))
-		}
-	}
-	return blocks
-}
-
 // ReadBlocks atomically reads an object's version and the blocks that are set in wanted, as a view shows them. Bounds
-// and errors are those of [Reader.Digest]. Blocks outside the view are [fault.Usage].
+// and errors are those of [Digester.Digest]. Blocks outside the view are [fault.Usage].
 func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
 	out := ObjectCopy{AtLeast: r.progress.currentApplied().Position, Blocks: wanted}
 	err := r.withView(v, index, func(l *layer) error {
@@ -356,39 +252,5 @@ func (r *Reader) layerLike(like LayerRecord) (LayerID, bool) {
 	return 0, false
 }
 
-// Unreadable is a range of an image whose last read failed.
-type Unreadable struct {
-	Image  string // by name; empty: the layer belongs to a removed image, whose snapshots or clones still use it
-	Offset uint64 // bytes
-	Length uint64 // bytes
-	Cause  string
-}
-
 // ReadErrors returns how many reads of this copy's files have met damage since it was opened.
 func (r *Reader) ReadErrors() uint64 { return r.integrity.damage.met.Load() }
-
-// unreadableMax bounds the ranges that [Reader.Unreadable] returns.
-const unreadableMax = 64
-
-// Unreadable returns the first ranges of the known damage, by image.
-func (r *Reader) Unreadable() (all []Unreadable) {
-	for _, d := range r.integrity.Describe(r.integrity.Damaged(), unreadableMax) {
-		all = append(all, Unreadable{Image: d.Image, Offset: d.Offset, Length: d.Length, Cause: d.Cause})
-	}
-	return all
-}
-
-// RetryUnreadable rereads the known damage, and forgets the blocks that are good again.
-func (r *Reader) RetryUnreadable() {
-	buf := make([]byte, BlockSize)
-	for _, at := range r.integrity.damage.damagedObjects() {
-		for block := range r.integrity.damage.blocks(at).All() {
-			if n, _ := at.layer.file.ReadAt(buf, int64(at.offset()+block*BlockSize)); n == len(buf) {
-				r.integrity.damage.forget(at.layer, at.index, block, block+1)
-			}
-		}
-	}
-}
-
-// OnReadError is [Integrity.OnDamage].
-func (r *Reader) OnReadError(f func()) { r.integrity.OnDamage(f) }

@@ -14,6 +14,10 @@ import (
 // ErrRepairWrite is matched, together with its cause, by the error of a repair that could not be written or synced.
 var ErrRepairWrite = errors.New("a repair could not be written")
 
+// ErrNotRepairable is returned for blocks that cannot be repaired in place, because their allocation is wrong rather
+// than their content.
+var ErrNotRepairable = errors.New("the metadata of this copy differ from the source's")
+
 // Trust says which blocks of another copy's offers [Integrity.Repair] may take.
 type Trust struct {
 	// Exact returns the range (after, upTo] of versions that identify the same content here and in that copy. It is called

@@ -194,41 +194,6 @@ func (ws *Waiters) structureChanged() {
 	}
 }
 
-// DigestWaiter waits for the digests of an object at an exact version.
-type DigestWaiter struct {
-	*Waiter
-	Object ObjectDigest // once Done is closed, without error
-}
-
-// DigestAt returns a waiter that computes an object's digests as soon as it has exactly a version. If the object is
-// past that version, or never gets it, the waiter waits until it is stopped. It fails with [ErrNotFound] for an unknown
-// image.
-func (ws *Waiters) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWaiter, error) {
-	w := &DigestWaiter{}
-	var err error
-	w.Waiter, err = ws.add(image, index, version, func(l *layer) error {
-		ws.core.chain.RLock()
-		defer ws.core.chain.RUnlock()
-		return l.digest(index, &w.Object)
-	})
-	return w, err
-}
-
-// RepairAt overwrites blocks of an image's object as soon as, and only if, the object has exactly repair's version.
-// repair names the blocks and holds their correct content at that version. Only data change: each block is written to
-// the layer from which it is read. If there is no such layer, or a snapshot reads the same block, it fails with
-// [ErrNotRepairable] and writes nothing. Repair snapshots first, which also repairs the blocks that they share with the
-// image.
-//
-// The next checkpoint makes the repair durable. It waits like [Waiters.DigestAt].
-func (ws *Waiters) RepairAt(image events.ImageID, index uint64, repair ObjectCopy) (*Waiter, error) {
-	return ws.add(image, index, repair.Version, func(l *layer) error {
-		ws.core.chain.Lock()
-		defer ws.core.chain.Unlock()
-		return ws.catalogue.repair(l, index, repair, func(*Snapshot) bool { return true })
-	})
-}
-
 // OutlineWaiter waits for the store's outline at an exact position.
 type OutlineWaiter struct {
 	at      events.Position
@@ -285,10 +250,6 @@ func (ws *Waiters) messageApplied(at events.Position) {
 	clear(ws.outlines[len(left):])
 	ws.outlines = left
 }
-
-// ErrNotRepairable is returned for blocks that cannot be repaired in place, because their allocation is wrong rather
-// than their content.
-var ErrNotRepairable = errors.New("the metadata of this copy differ from the source's")
 
 // repair overwrites blocks that a layer shows, unless a snapshot for which protects is true reads them too. applying,
 // chain and the object's stripe are held.

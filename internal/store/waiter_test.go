@@ -30,7 +30,7 @@ func sampling(r *Store, seed uint64) (stop func() []sampled) {
 	one := func() {
 		for _, info := range r.Images() {
 			index := rng.Uint64N(info.Size/info.ObjectSize + 2)
-			if object, err := r.Reader().Digest(View{Image: info.ID}, index); err == nil {
+			if object, err := r.NewDigester().Digest(View{Image: info.ID}, index); err == nil {
 				out = append(out, sampled{info.ID, index, object})
 			}
 		}
@@ -59,7 +59,7 @@ func TestWaitersSeeWhatTheSourceHad(t *testing.T) {
 			j := newJournal(rng.IntN)
 			source := create1(t, vfs.OS(), filepath.Join(memDir(t), "source"))
 			follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
-			waited := 0
+			waited, digester := 0, follower.NewDigester() // what it remembers must outlast writes and merges
 			for round := range uint64(25) {
 				stop := sampling(source, seed<<8+round)
 				for range 1 + rng.IntN(5) {
@@ -68,7 +68,7 @@ func TestWaitersSeeWhatTheSourceHad(t *testing.T) {
 				}
 				samples := stop()
 				compactSome(t, source, rng)
-				waited += compareAll(t, follower, source, samples, j.messages)
+				waited += compareAll(t, digester, follower, source, samples, j.messages)
 				compactSome(t, follower, rng)
 			}
 			if waited == 0 {
@@ -83,7 +83,7 @@ func TestWaitersSeeWhatTheSourceHad(t *testing.T) {
 
 // compareAll has the follower replay to where the source is, and compares what it had on the
 // way with samples; waited counts those whose moment was still to come.
-func compareAll(t *testing.T, follower, source *Store, samples []sampled, messages []events.JournalMessage) (waited int) {
+func compareAll(t *testing.T, digester *Digester, follower, source *Store, samples []sampled, messages []events.JournalMessage) (waited int) {
 	t.Helper()
 	theirs, err := source.Outline()
 	if err != nil {
@@ -95,7 +95,7 @@ func compareAll(t *testing.T, follower, source *Store, samples []sampled, messag
 	}
 	waiters := make([]*DigestWaiter, len(samples))
 	for i, s := range samples {
-		w, err := follower.Waiters().DigestAt(s.image, s.index, s.object.Version)
+		w, err := digester.DigestAt(s.image, s.index, s.object.Version)
 		if errors.Is(err, ErrNotFound) {
 			continue // it comes to be later
 		}
@@ -158,7 +158,7 @@ func withNoise(t *testing.T) (j *journal, source, follower *Store) {
 func spoil(t *testing.T, r *Store, v View, index, block uint64) {
 	t.Helper()
 	err := r.reader.withView(v, index, func(l *layer) error {
-		at := l.layerOf(index, block)
+		at, _ := l.holder(index, block, block+1)
 		if at == nil {
 			t.Fatal("the block lies nowhere")
 		}
@@ -177,90 +177,39 @@ func spoil(t *testing.T, r *Store, v View, index, block uint64) {
 
 func digestOfView(t *testing.T, r *Store, v View) ObjectDigest {
 	t.Helper()
-	d, err := r.Reader().Digest(v, 0)
+	d, err := r.NewDigester().Digest(v, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return d
 }
 
-func TestRepair(t *testing.T) {
-	image, snapshot, clone := View{Image: 1}, View{Image: 1, Snapshot: 1}, View{Image: 2}
-	j, source, follower := withNoise(t)
-	good := map[View]ObjectDigest{}
-	for _, v := range []View{image, snapshot, clone} {
-		good[v] = digestOfView(t, source, v)
-		if got := digestOfView(t, follower, v); got.Content != good[v].Content {
-			t.Fatalf("%v differs to begin with", v)
+// A digester reads each stored block once, and tells bad blocks without recording them.
+func TestDigesterReadsStoredBlocksOnce(t *testing.T) {
+	views := []View{{Image: 1, Snapshot: 1}, {Image: 1}, {Image: 2}}
+	_, source, follower := withNoise(t)
+	spoil(t, follower, views[0], 0, 7) // below all three
+	good, damaged := source.NewDigester(), follower.NewDigester()
+	for i, blocks := range []uint64{8, 2, 2} {
+		got, err := good.Digest(views[i], 0)
+		if want := digestOfView(t, source, views[i]); err != nil || got.Content != want.Content || got.Read != blocks*BlockSize || got.Good.Count() != 8 {
+			t.Errorf("%v: %d bytes were read, good %b, %v", views[i], got.Read, got.Good, err)
+		}
+		other, err := damaged.Digest(views[i], 0)
+		if err != nil || other.Content == got.Content || other.Bad.Count() != 1 || other.State(7) != BlockBad || other.State(8) != BlockHole {
+			t.Errorf("%v: bad %b, %v", views[i], other.Bad, err)
 		}
 	}
-	blocks := func(n ...uint) []uint64 {
-		var word uint64
-		for _, n := range n {
-			word |= 1 << n
-		}
-		return []uint64{word}
+	if damage := follower.Integrity().Damaged(); len(damage) > 0 {
+		t.Errorf("recorded: %+v", damage)
 	}
-	content := func(v View, which []uint64) ObjectCopy {
-		c, err := source.Reader().ReadBlocks(v, 0, which)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return c
+	if stored := source.Reader().StoredBytes(views, 0); stored != 12*BlockSize {
+		t.Errorf("%d bytes are stored", stored)
 	}
-
-	spoil(t, follower, image, 0, 2)    // in the image's own layer
-	spoil(t, follower, snapshot, 0, 7) // below all three
-	for v := range good {
-		if got := digestOfView(t, follower, v); got.Content == good[v].Content {
-			t.Errorf("%v does not differ", v)
-		}
+	good.Forget(0)
+	if again, err := good.Digest(views[1], 0); err != nil || again.Read != 8*BlockSize {
+		t.Errorf("%d bytes were read again, %v", again.Read, err)
 	}
-	if _, err := follower.Waiters().RepairAt(1, 0, content(image, blocks(2))); err != nil {
-		t.Fatal(err)
-	}
-	w, err := follower.Waiters().RepairAt(1, 0, content(image, blocks(7)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if <-w.Done(); !errors.Is(w.Err(), ErrNotRepairable) {
-		t.Errorf("a block of the snapshot was repaired through the image: %v", w.Err())
-	}
-	if err := follower.RepairSnapshot(snapshot, 0, content(snapshot, blocks(7))); err != nil {
-		t.Fatal(err)
-	}
-	if err := follower.RepairSnapshot(snapshot, 0, content(snapshot, blocks(9))); !errors.Is(err, ErrNotRepairable) {
-		t.Errorf("a block that lies nowhere: %v", err)
-	}
-	mustCheckpoint(t, follower)
-	if err := follower.Close(); err != nil {
-		t.Fatal(err)
-	}
-	follower = reopen(t, vfs.OS(), follower.dir)
-	for v := range good {
-		if got := digestOfView(t, follower, v); got.Content != good[v].Content {
-			t.Errorf("%v differs after its repair", v)
-		}
-	}
-
-	// What is ahead of the copy is repaired when the copy comes there, not before.
-	b := j.batch(fillBlocks(1, 5, 1, 9))
-	mustApply(t, source, b)
-	spoil(t, follower, image, 0, 2)
-	w, err = follower.Waiters().RepairAt(1, 0, content(image, blocks(2)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	select {
-	case <-w.Done():
-		t.Fatal("it was repaired in another version")
-	default:
-	}
-	mustApply(t, follower, b)
-	if <-w.Done(); w.Err() != nil {
-		t.Fatal(w.Err())
-	}
-	j.now.check(t, follower)
 }
 
 func TestHoldApply(t *testing.T) {

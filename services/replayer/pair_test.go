@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
@@ -23,6 +24,7 @@ type party struct {
 	t         testing.TB
 	at        *sitetest.Site
 	id        events.DirectoryID
+	fs        vfs.FS // for the services that start from now on; nil is the operating system's
 	owner     *journal.Service
 	follower  *Service
 	owns      atomic.Bool
@@ -77,7 +79,7 @@ func (p *party) restartOwner() {
 	if p.stopOwner != nil {
 		p.stopOwner()
 	}
-	p.owner = journal.New(journal.Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, Timeouts: sitetest.Timeouts(p.t, journal.DefaultTimeouts()), JournalBytesMax: 1 << 30})
+	p.owner = journal.New(journal.Deps{FS: p.fs, Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, Timeouts: sitetest.Timeouts(p.t, journal.DefaultTimeouts()), JournalBytesMax: 1 << 30})
 	p.stopOwner = sitetest.Run(p.t, p.owner.Run)
 	<-p.owner.Ready()
 }
@@ -88,7 +90,7 @@ func (p *party) restartFollower() {
 	if p.stop != nil {
 		p.stop()
 	}
-	p.follower = New(Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, Timeouts: sitetest.Timeouts(p.t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
+	p.follower = New(Deps{FS: p.fs, Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, Timeouts: sitetest.Timeouts(p.t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
 	p.stop = sitetest.Run(p.t, p.follower.Run)
 	<-p.follower.Ready()
 }

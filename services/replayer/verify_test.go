@@ -127,12 +127,13 @@ func TestVerifyOfObjectsThatAlwaysChange(t *testing.T) {
 	west.sameAs(east)
 }
 
-// flip changes a byte in the replica's files: where content is found, which lies in one place.
+// flip changes a byte in a copy's files: where content is found, which lies in one place.
 func (p *party) flip(content []byte) {
 	p.t.Helper()
-	own := p.follower.followers.Get(p.id).Status.Copy()
-	if _, err := own.Store.Checkpoint(context.Background()); err != nil {
-		p.t.Fatal(err)
+	if !p.owns.Load() {
+		if _, err := p.follower.followers.Get(p.id).Status.Copy().Store.Checkpoint(context.Background()); err != nil {
+			p.t.Fatal(err)
+		}
 	}
 	names, err := filepath.Glob(filepath.Join(p.at.Node.ReplicaDir(p.id), "layers", "*.img"))
 	if err != nil {
@@ -206,7 +207,7 @@ func TestVerifyFindsAndRepairs(t *testing.T) {
 		}
 		m := found.Mismatches[0]
 		if name := (events.ImageName{Image: m.Image, Snapshot: m.Snapshot}); fullName(name) != c.where[0] ||
-			m.Offset != c.offset || m.Length != 4096 || m.Blocks != 1 || m.Object != c.offset>>20 {
+			m.Offset != c.offset || m.Length != 4096 || m.Blocks != 1 || m.Object != c.offset>>20 || m.Damaged != api.DamagedReplica {
 			t.Errorf("%s: %+v", c.content, m)
 		}
 		if again, err := west.verify(false, nil); err != nil || again.MismatchesTotal != found.MismatchesTotal {
@@ -226,8 +227,7 @@ func TestVerifyFindsAndRepairs(t *testing.T) {
 	west.sound(nil)
 }
 
-// Blocks that a disk cannot read, or a file that was cut, are mismatches like any other. What the
-// source cannot read ends the comparison with its error.
+// Blocks that a disk cannot read, or a file that was cut, are mismatches like any other, at either side.
 func TestVerifyOfWhatCannotBeRead(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
@@ -247,9 +247,10 @@ func TestVerifyOfWhatCannotBeRead(t *testing.T) {
 	west.sameAs(east)
 	west.sound(nil)
 	east.cut(40 << 10)
-	if v, err := west.verify(true, nil); fault.CodeOf(err) != fault.Internal {
-		t.Errorf("of a source that cannot be read: %+v, %v", v, err)
+	if m := west.finds(api.DamagedSource, true); m.Offset != 40<<10 || m.Blocks != 6 {
+		t.Errorf("of a source that cannot be read: %+v", m)
 	}
+	west.sameAs(east)
 }
 
 // cut shortens the only layer's file.

@@ -139,8 +139,11 @@ const (
 	// primary.
 	MirrorVerify = "mirror.verify" // VerifyRequest -> Verified
 
+	VerifyDigests = "verify.digests" // host.VerifyDigestsRequest -> host.VerifyDigestsReply
+	VerifyObject  = "verify.object"  // VerifyDigestRequest -> store.ObjectDigest
+	VerifyRepair  = "verify.repair"  // host.VerifyRepairRequest -> Nothing
+	// VerifyObjects is what releases 0.1.0 and 0.2.0 have in place of VerifyDigests.
 	VerifyObjects = "verify.objects" // VerifyObjectsRequest -> host.VerifyObjectsReply
-	VerifyObject  = "verify.object"  // VerifyObjectRequest -> store.ObjectDigest
 	// VerifyOutline and VerifyContent are answered like SyncStart and SyncObject.
 	VerifyOutline = "verify.outline" // VerifyOutlineRequest
 	VerifyContent = "verify.content" // VerifyContentRequest
@@ -151,7 +154,7 @@ const (
 
 // VerifyRequest asks a follower to compare its copy with its source.
 type VerifyRequest struct {
-	// Repair overwrites differences with the source's content.
+	// Repair repairs the damaged side from the other. Where that is unknown, the replica takes the source's content.
 	Repair bool `json:"repair"`
 }
 
@@ -163,7 +166,7 @@ type Verified struct {
 	Images     int             `json:"images"`
 	Snapshots  int             `json:"snapshots"`
 	Objects    uint64          `json:"objects"` // compared
-	Bytes      uint64          `json:"bytes"`   // of those objects
+	Bytes      uint64          `json:"bytes"`   // of stored data that the replica has read for them
 	Mismatches []Mismatch      `json:"mismatches"`
 	// MismatchesTotal includes the mismatches that did not fit into Mismatches.
 	MismatchesTotal uint64  `json:"mismatches_total"`
@@ -181,9 +184,23 @@ type Mismatch struct {
 	Blocks   uint64 `json:"blocks"` // how many differ; 0: metadata differ
 	Bytes    uint64 `json:"bytes"`  // in those blocks
 	Repaired bool   `json:"repaired"`
+	// Damaged is empty if a node of an earlier release has made the comparison.
+	Damaged DamagedSide `json:"damaged,omitempty"`
 	// Detail is which metadata differ, or why the mismatch could not be repaired.
 	Detail string `json:"detail,omitempty"`
 }
+
+// DamagedSide says which side of a [Mismatch] is damaged: one whose blocks are bad, or unproven where the other's are
+// good.
+type DamagedSide string
+
+// The sides.
+const (
+	DamagedReplica DamagedSide = "replica"
+	DamagedSource  DamagedSide = "source"
+	DamagedBoth    DamagedSide = "both"
+	DamagedUnknown DamagedSide = "unknown" // both pass their checksums, neither is proven, or metadata differ
+)
 
 // VerifyOutlineRequest asks for all metadata.
 type VerifyOutlineRequest struct {
@@ -199,12 +216,23 @@ type VerifyObjectsRequest struct {
 	From     uint64            `json:"from"`
 }
 
-// VerifyObjectRequest asks for the digests of one object's blocks.
+// VerifyObjectRequest names an object of an image or a snapshot.
 type VerifyObjectRequest struct {
 	Site     string            `json:"site"` // UUID of the follower's site
 	Image    events.ImageID    `json:"image"`
 	Snapshot events.SnapshotID `json:"snapshot"`
 	Index    uint64            `json:"index"`
+}
+
+// VerifyDigestRequest asks for the digests and states of one object's blocks. Releases 0.1.0 and 0.2.0 know only the
+// embedded fields.
+type VerifyDigestRequest struct {
+	VerifyObjectRequest
+	// Run names the verification. The source reads a stored block only once for all its requests. Without it, a bad
+	// block is an error.
+	Run string `json:"run,omitempty"`
+	// Reread makes the source read the object again all the same.
+	Reread bool `json:"reread,omitempty"`
 }
 
 // VerifyContentRequest asks for the content of some blocks of an object, sent like the

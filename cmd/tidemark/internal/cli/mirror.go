@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -469,13 +470,16 @@ func newMirrorVerify(c *cli) *cobra.Command {
 		Long: `Compares a replica with its source by digests, while writes and replication continue.
 Each object of each image and snapshot is compared when both copies have the same
 writes to it. Names, sizes, snapshots and metadata are compared at one journal
-position. Differences are listed, and the exit code is then 1. --repair overwrites
-differing blocks from the source. Images and snapshots that are created or removed
-meanwhile are left out.
+position. Each side reads what it stores once, however many snapshots and clones
+show it. Images and snapshots that are created or removed meanwhile are left out.
+
+Differences are listed with the side that its checksums show to be damaged, and
+the exit code is then 1. --repair repairs that side from the other. Where the
+checksums cannot tell, the replica takes the source's blocks.
 
 --timeout limits the time without a progress report, not the total time. A
 replica with 'mirror set --delay' takes at least that delay. 'mirror set
---limit' applies to the bytes that are compared.`,
+--limit' applies to the bytes that the replica reads.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			name, err := admin.ParseDirectory(args[0])
 			if err != nil {
@@ -491,7 +495,7 @@ replica with 'mirror set --delay' takes at least that delay. 'mirror set
 			return verifiedError(name.String(), v)
 		}),
 	}
-	cmd.Flags().BoolVar(&repair, "repair", false, "overwrite what differs with what the source has")
+	cmd.Flags().BoolVar(&repair, "repair", false, "repair the damaged side from the other")
 	return cmd
 }
 
@@ -501,20 +505,39 @@ func verifiedError(directory string, v api.Verified) error {
 	if left == 0 {
 		return nil
 	}
-	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` repairs what it can, `%s` the rest",
-		directory, left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), hints.Command("mirror", "resync", directory))
+	rest := fmt.Sprintf(", `%s` the rest", hints.Command("mirror", "resync", directory))
+	if slices.ContainsFunc(v.Mismatches, func(m api.Mismatch) bool {
+		return !m.Repaired && (m.Damaged == api.DamagedSource || m.Damaged == api.DamagedBoth)
+	}) {
+		rest = ". The source is damaged, so do not resync from it"
+	}
+	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` repairs what it can%s",
+		directory, left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), rest)
+}
+
+func damagedText(side api.DamagedSide) string {
+	switch side {
+	case api.DamagedReplica:
+		return "this replica"
+	case api.DamagedSource:
+		return "the source"
+	case api.DamagedBoth:
+		return "both"
+	default:
+		return "unknown"
+	}
 }
 
 func verifiedRows(t *term.Table, v api.Verified) {
 	if len(v.Mismatches) > 0 {
-		t.Row("IMAGE", "OBJECT", "OFFSET", "LENGTH", "BLOCKS", "REPAIRED", "DETAIL")
+		t.Row("IMAGE", "OBJECT", "OFFSET", "LENGTH", "BLOCKS", "REPAIRED", "DAMAGED", "DETAIL")
 	}
 	for _, m := range v.Mismatches {
 		image := m.Image
 		if m.Snapshot != "" {
 			image += "@" + m.Snapshot
 		}
-		t.Row(image, m.Object, m.Offset, m.Length, m.Blocks, m.Repaired, m.Detail)
+		t.Row(image, m.Object, m.Offset, m.Length, m.Blocks, m.Repaired, damagedText(m.Damaged), m.Detail)
 	}
 	if more := v.MismatchesTotal - uint64(len(v.Mismatches)); more > 0 {
 		t.Row(fmt.Sprintf("and %d more", more))

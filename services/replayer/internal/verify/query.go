@@ -8,10 +8,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -143,17 +141,4 @@ func callVerify[Reply any](ctx context.Context, s *follow.Source, kind string, r
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.VerifyRequest)
 	defer cancel()
 	return rpc.Call[Reply](ctx, s.Link.Bulk.Conn(), api.HostSubject(s.Directory, kind), request)
-}
-
-// listDigests requests the digests of a view's objects from an index on.
-func (v *verification) listDigests(ctx context.Context, view store.View, from uint64) (page host.VerifyObjectsReply, err error) {
-	_, err = v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-		page, err = callVerify[host.VerifyObjectsReply](ctx, src, api.VerifyObjects,
-			api.VerifyObjectsRequest{Site: v.site(), Image: view.Image, Snapshot: view.Snapshot, From: from})
-		return 0, err
-	})
-	if err == nil && page.Next != 0 && page.Next <= from {
-		err = fault.New(fault.Corrupt, "the source's list of objects does not advance: index %d follows %d", page.Next, from)
-	}
-	return page, err
 }

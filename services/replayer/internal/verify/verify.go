@@ -1,10 +1,15 @@
 // Package verify compares a replica with its source on request, while both continue to change. It compares each object
 // at the same version on both sides, and the metadata (the outline) at the same position. It reports the differences
-// and, if requested, overwrites them with the source's data. A view is one image or one snapshot.
+// and which side is damaged, and repairs either side if requested.
+//
+// A view is one image or one snapshot, and a row is the objects with one index in all views. Content is compared as
+// views show it. Layers are not compared, because each copy merges them at a different time. But both sides go row by
+// row and remember the digests of the blocks that they have read ([store.Digester]), so each reads what it stores once.
 package verify
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -17,6 +22,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -76,6 +82,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 		}
 	}()
 	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress}
+	v.name, v.digester = rand.Text(), own.Store.NewDigester()
 	v.found.Mismatches = []api.Mismatch{}
 	vr.dir.Emit(events.VerifyStarted, "")
 	started := time.Now()
@@ -98,22 +105,24 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 //
 // An object's version identifies the entry that last changed it, so two copies of an object with the same version must
 // be equal, whatever the positions of their stores. The source reports an object's current digest and version. This
-// copy, which lags, waits until it has exactly that version, and compares then ([store.Waiters.DigestAt]). If it is
+// copy, which lags, waits until it has exactly that version, and compares then ([store.Digester.DigestAt]). If it is
 // already past that version because the reply was slow, it repeats the request, and after a few attempts pauses its own
 // replay during the request. So every comparison terminates. Metadata are compared in the same way, at the end of one
 // message.
-//
-// Content is compared as images and snapshots show it. Layers are not compared, because each copy merges them at a
-// different time.
 type verification struct {
 	dir      *follow.Directory
 	status   *follow.Status
 	own      *follow.Copy
 	repair   bool
 	progress func(rpc.Progress)
-	images   map[events.ImageID]store.ImageRecord
+	name     string // by which the source remembers what it has read for it
+	digester *store.Digester
+	views    []*view
 	meter    *follow.Meter // of the job
 	pacing   sync.Mutex    // held while waiting for the rate limit
+
+	sourceSite string
+	sourceV020 bool // its release has no checksums
 
 	mu      sync.Mutex // protects the fields below
 	found   api.Verified
@@ -141,61 +150,45 @@ func (v *verification) summary(err error) string {
 	return fmt.Sprintf("%d objects at %v, %d differed, %d repaired", v.found.Objects, v.found.Position, v.found.MismatchesTotal, v.found.Repaired)
 }
 
-// run compares the metadata, then the snapshots from the oldest on, then the images. So a block that an image shares
-// with a snapshot is repaired in the snapshot, which shows its correct content.
+// run compares the metadata, and then the objects.
 func (v *verification) run(ctx context.Context) error {
 	outline, err := v.compareOutline(ctx)
 	if err != nil {
 		return err
 	}
-	var views []store.View
-	for _, s := range outline.Snapshots {
-		views = append(views, store.View{Image: s.Image, Snapshot: s.ID})
-	}
-	v.images = make(map[events.ImageID]store.ImageRecord, len(outline.Images))
-	for _, img := range outline.Images {
-		views = append(views, store.View{Image: img.ID})
-		v.images[img.ID] = img
-	}
 	v.found.Position, v.found.Images, v.found.Snapshots = outline.Mark.Position, len(outline.Images), len(outline.Snapshots)
-	objects, bytes, err := v.count(ctx, views)
+	v.views = viewsOf(outline)
+	for _, image := range v.own.Store.QuarantinedImages() {
+		v.skipQuarantined(image.ID, api.DamagedReplica, "it is quarantined here; "+needsResync)
+	}
+	v.views = slices.DeleteFunc(v.views, func(w *view) bool { return w.skipped.Load() })
+	objects, bytes, err := v.count(ctx)
 	if err != nil {
 		return err
 	}
 	v.total, v.meter = objects, follow.NewJobMeter(bytes)
 	v.status.Jobs.Meter.Store(v.meter)
-	names := map[events.SnapshotID]string{}
-	for _, s := range outline.Snapshots {
-		names[s.ID] = s.Name
+	list := v.list()
+	if v.sourceV020 {
+		list = v.listV020()
 	}
-	for _, view := range views {
-		c := comparison{verification: v, view: view, image: v.images[view.Image], snapshot: names[view.Snapshot]}
-		if image, ok := v.own.Store.Image(view.Image); ok && image.Quarantine() != nil {
-			c.reportSkipped("it is quarantined here; " + needsResync)
-			continue
-		}
-		if err := c.run(ctx); err != nil {
-			return err
-		}
+	if err := v.compareObjects(ctx, list); err != nil {
+		return err
 	}
-	if v.found.Repaired > 0 {
+	if v.repair && v.found.MismatchesTotal > 0 {
 		_, err = v.own.Store.Checkpoint(ctx)
 	}
 	return err
 }
 
-// count returns the number of objects in views, and the image bytes that they cover.
-func (v *verification) count(ctx context.Context, views []store.View) (objects, bytes uint64, err error) {
-	for _, view := range views {
-		for index := uint64(0); ctx.Err() == nil; index++ {
-			var ok bool
-			index, ok, err = v.own.Store.Reader().NextObject(view, index)
-			if err != nil || !ok {
-				break // a view that was removed meanwhile has none
-			}
-			objects++
-			bytes += bytesInObject(v.images[view.Image].ObjectSize, v.images[view.Image].Size, index)
+// count returns the number of objects in the views, and the stored bytes that they show.
+func (v *verification) count(ctx context.Context) (objects, bytes uint64, err error) {
+	reader, views := v.own.Store.Reader(), v.storeViews()
+	for index, having := range reader.ObjectsOf(views, 0) {
+		if ctx.Err() != nil {
+			break
 		}
+		objects, bytes = objects+uint64(len(having)), bytes+reader.StoredBytes(views, index)
 	}
 	return objects, bytes, ctx.Err()
 }
@@ -206,6 +199,7 @@ func (v *verification) compareOutline(ctx context.Context) (store.Outline, error
 		var remote store.Outline
 		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
 			remote, err = src.FetchOutline(ctx, v.site())
+			v.sourceSite, v.sourceV020 = src.Site, !src.Registration.States
 			return remote.Mark.Position, err
 		})
 		if err != nil {
@@ -229,7 +223,7 @@ func (v *verification) compareOutline(ctx context.Context) (store.Outline, error
 
 func (v *verification) addDifferences(differences []store.Difference) {
 	for _, d := range differences {
-		v.addMismatch(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Detail: d.What + "; " + needsResync})
+		v.addMismatch(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Damaged: api.DamagedUnknown, Detail: d.What + "; " + needsResync})
 	}
 }
 
@@ -263,13 +257,47 @@ func (v *verification) addMismatch(m api.Mismatch) {
 	}
 	v.mu.Unlock()
 	v.dir.Log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
-		"object", m.Object, "offset", m.Offset, "blocks", m.Blocks, "repaired", m.Repaired, "detail", m.Detail)
+		"object", m.Object, "offset", m.Offset, "blocks", m.Blocks, "damaged", m.Damaged, "repaired", m.Repaired, "detail", m.Detail)
 	if first {
 		v.dir.Emit(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
 	}
 }
 
-// countCompared counts an object and reports the progress.
+// throttle waits as long as the directory's rate limit requires, which may change meanwhile, and while the directory is
+// paused. Callers wait one after another, because they share the limit.
+func (v *verification) throttle(ctx context.Context, bytes uint64) error {
+	v.pacing.Lock()
+	defer v.pacing.Unlock()
+	for left := float64(bytes); left > 0; {
+		changed := v.dir.Config.Changed()
+		settings := v.dir.Settings()
+		if settings.Paused {
+			if err := async.AwaitClosed(ctx, changed); err != nil {
+				return err
+			}
+			continue
+		}
+		rate := float64(settings.SyncRate)
+		if rate == 0 {
+			return ctx.Err()
+		}
+		started := time.Now()
+		timer := time.NewTimer(time.Duration(left / rate * float64(time.Second)))
+		select {
+		case <-timer.C:
+			return nil
+		case <-changed:
+			timer.Stop()
+			left -= rate * time.Since(started).Seconds()
+		case <-ctx.Done():
+			timer.Stop()
+			return ctx.Err()
+		}
+	}
+	return ctx.Err()
+}
+
+// countCompared counts an object and the bytes that were read for it, and reports the progress.
 func (v *verification) countCompared(bytes uint64) {
 	v.mu.Lock()
 	v.found.Objects++

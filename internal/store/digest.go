@@ -1,0 +1,292 @@
+package store
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"maps"
+	"math/bits"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+)
+
+// ObjectDigest holds the digests of an object as a view shows it at one instant.
+type ObjectDigest struct {
+	Version events.Position `json:"version"`
+	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, and none after AtMost.
+	AtLeast events.Position `json:"at_least"`
+	AtMost  events.Position `json:"at_most"`
+	Content Digest          `json:"content"`          // [ContentDigest] of Blocks
+	Blocks  []Digest        `json:"blocks,omitempty"` // that of a bad block matches no content
+	// Good, Unproven and Bad hold the blocks in each state. The other blocks are holes.
+	Good     BlockSet `json:"good,omitempty"`
+	Unproven BlockSet `json:"unproven,omitempty"`
+	Bad      BlockSet `json:"bad,omitempty"`
+	// Read is how many bytes of data were read for it.
+	Read uint64 `json:"-"`
+}
+
+// State returns the state of a block.
+func (d *ObjectDigest) State(block uint64) BlockState {
+	switch {
+	case d.Bad.Has(block):
+		return BlockBad
+	case d.Unproven.Has(block):
+		return BlockUnproven
+	case d.Good.Has(block):
+		return BlockGood
+	}
+	return BlockHole
+}
+
+// Brief returns d without what it says about single blocks.
+func (d *ObjectDigest) Brief() ObjectDigest {
+	return ObjectDigest{Version: d.Version, AtLeast: d.AtLeast, AtMost: d.AtMost, Content: d.Content}
+}
+
+// badDigest returns the digest of a bad block.
+func badDigest() (d Digest) {
+	for i := range d {
+		d[i] = 0xff
+	}
+	return d
+}
+
+const (
+	// groupBlocks is how many neighbouring blocks are read and remembered together: one word of a bitmap.
+	groupBlocks = 64
+	// groupsKept is how many groups a [Digester] remembers at least, and half of how many at most. Each takes 1 KiB.
+	groupsKept = 4096
+)
+
+// Digester computes the digests of objects as views show them, and checks what it reads. It remembers the digests of
+// the stored blocks that it has used last. So a caller that takes one index in all views before the next reads each
+// stored block once, however many views show it, and however the layers are merged. It records no damage.
+//
+// A Digester serves one comparison, since it does not notice what a disk does to the blocks that it remembers. It is
+// safe for concurrent use.
+type Digester struct {
+	reader  *Reader
+	waiters *Waiters
+
+	mu            sync.Mutex
+	recent, older map[groupKey]*groupDigests
+}
+
+// groupKey names a group of blocks in a layer's file. An allocated block changes only with its object's version in that
+// layer, or by a repair.
+type groupKey struct {
+	file        uint32
+	version     events.Position
+	index, word uint64
+}
+
+// groupDigests describes the blocks of a group that were read. It has none that are bad, so that their repair is
+// noticed. It is not changed once it is remembered.
+type groupDigests struct {
+	good, unproven uint64
+	digests        [groupBlocks]Digest
+}
+
+// NewDigester returns a Digester that remembers nothing yet.
+func (st *Store) NewDigester() *Digester {
+	return &Digester{reader: st.Reader(), waiters: st.Waiters()}
+}
+
+// Digest atomically reads an object's version and the digests of its applied data as a view shows them, without staged
+// data. An object beyond the view's end has version 0 and reads as zeroes. It fails with [ErrNotFound] for an unknown
+// view, but not for bad blocks. The caveat about crashes at [Reader.CopyObject] applies here too.
+func (d *Digester) Digest(v View, index uint64) (ObjectDigest, error) {
+	r := d.reader
+	out := ObjectDigest{AtLeast: r.progress.currentApplied().Position}
+	err := r.withView(v, index, func(l *layer) error {
+		r.core.mu.RLock()
+		out.AtMost = r.progress.stepEnd
+		r.core.mu.RUnlock()
+		return d.digest(l, index, &out)
+	})
+	if err != nil {
+		return ObjectDigest{}, fmt.Errorf("digest of object %d of %v: %w", index, v, err)
+	}
+	return out, nil
+}
+
+// DigestWaiter waits for the digests of an object at an exact version.
+type DigestWaiter struct {
+	*Waiter
+	Object ObjectDigest // once Done is closed, without error
+}
+
+// DigestAt returns a waiter that computes an object's digests as soon as it has exactly a version. If the object is
+// past that version, or never gets it, the waiter waits until it is stopped. It fails with [ErrNotFound] for an unknown
+// image.
+func (d *Digester) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWaiter, error) {
+	w := &DigestWaiter{}
+	var err error
+	w.Waiter, err = d.waiters.add(image, index, version, func(l *layer) error {
+		d.reader.core.chain.RLock()
+		defer d.reader.core.chain.RUnlock()
+		return d.digest(l, index, &w.Object)
+	})
+	return w, err
+}
+
+// Forget makes the Digester read the objects with an index again.
+func (d *Digester) Forget(index uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	ofIndex := func(key groupKey, _ *groupDigests) bool { return key.index == index }
+	maps.DeleteFunc(d.recent, ofIndex)
+	maps.DeleteFunc(d.older, ofIndex)
+}
+
+// digest adds an object's version and digests as a layer shows them.
+func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
+	out.Blocks = make([]Digest, top.objectSize/BlockSize)
+	if index >= top.objects.count {
+		return nil
+	}
+	out.Version = top.version(index)
+	words := len(top.objects.full.words)
+	out.Good, out.Unproven, out.Bad = make(BlockSet, words), make(BlockSet, words), make(BlockSet, words)
+	reading := groupReader{index: index}
+	for _, part := range top.locate(index, top.objects.full.words) {
+		l := part.layer
+		for word, wanted := range part.blocks {
+			if wanted == 0 {
+				continue
+			}
+			key := groupKey{l.number, l.objects.version(index), index, uint64(word)}
+			group, err := reading.complete(d.recall(key), l, key.word, wanted)
+			if err != nil {
+				return err
+			}
+			d.remember(key, group)
+			out.addGroup(key.word, wanted, group)
+		}
+	}
+	out.Content, out.Read = ContentDigest(out.Blocks), reading.bytes
+	return nil
+}
+
+// addGroup adds the wanted blocks of a group. Those that it lacks are bad.
+func (d *ObjectDigest) addGroup(word, wanted uint64, group *groupDigests) {
+	bad := wanted &^ (group.good | group.unproven)
+	d.Good[word] |= wanted & group.good
+	d.Unproven[word] |= wanted & group.unproven
+	d.Bad[word] |= bad
+	for ; wanted != 0; wanted &= wanted - 1 {
+		i := uint64(bits.TrailingZeros64(wanted))
+		if d.Blocks[word*groupBlocks+i] = group.digests[i]; bad>>i&1 != 0 {
+			d.Blocks[word*groupBlocks+i] = badDigest()
+		}
+	}
+}
+
+// recall returns what is remembered of a group, or nil.
+func (d *Digester) recall(key groupKey) *groupDigests {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return cmp.Or(d.recent[key], d.older[key])
+}
+
+func (d *Digester) remember(key groupKey, group *groupDigests) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.recent == nil || len(d.recent) == groupsKept {
+		d.older, d.recent = d.recent, map[groupKey]*groupDigests{}
+	}
+	d.recent[key] = group
+}
+
+// groupReader reads groups of the objects with one index.
+type groupReader struct {
+	index  uint64
+	buffer []byte
+	bytes  uint64 // read so far
+}
+
+// complete returns the digests of a group after it has read the wanted blocks that known lacks. known may be nil.
+func (r *groupReader) complete(known *groupDigests, l *layer, word, wanted uint64) (*groupDigests, error) {
+	if known != nil {
+		if wanted &^= known.good | known.unproven; wanted == 0 {
+			return known, nil
+		}
+	}
+	group := &groupDigests{}
+	if known != nil {
+		*group = *known
+	}
+	var checks [groupBlocks]BlockCheck
+	for from, to := range (BlockSet{wanted}).Runs() {
+		r.buffer = slices.Grow(r.buffer[:0], int(to-from)*BlockSize)[:(to-from)*BlockSize]
+		if err := l.inspect(r.index, word*groupBlocks+from, r.buffer, checks[from:to]); err != nil {
+			return nil, err
+		}
+		r.bytes += uint64(len(r.buffer))
+		for i := from; i < to; i++ {
+			switch checks[i].State {
+			case BlockGood:
+				group.good |= 1 << i
+			case BlockUnproven:
+				group.unproven |= 1 << i
+			default:
+				continue
+			}
+			group.digests[i] = digestOf(r.buffer[(i-from)*BlockSize:][:BlockSize])
+		}
+	}
+	return group, nil
+}
+
+// ObjectsOf yields in ascending order each index, from one on, at which [Reader.NextObject] finds an object in some of
+// the views, and the positions of those in views. An unknown view has no objects.
+func (r *Reader) ObjectsOf(views []View, from uint64) iter.Seq2[uint64, []int] {
+	find := func(v View, from uint64) uint64 {
+		if index, ok, err := r.NextObject(v, from); ok && err == nil {
+			return index
+		}
+		return ObjectsMax
+	}
+	return func(yield func(uint64, []int) bool) {
+		next := make([]uint64, len(views))
+		for i, v := range views {
+			next[i] = find(v, from)
+		}
+		for len(next) > 0 {
+			index := slices.Min(next)
+			if index == ObjectsMax {
+				return
+			}
+			var having []int
+			for i, v := range views {
+				if next[i] == index {
+					having, next[i] = append(having, i), find(v, index+1)
+				}
+			}
+			if !yield(index, having) {
+				return
+			}
+		}
+	}
+}
+
+// StoredBytes returns how many stored bytes the views show of their objects with an index, counting each block once. An
+// unknown view shows none.
+func (r *Reader) StoredBytes(views []View, index uint64) (bytes uint64) {
+	counted := map[*layer]BlockSet{}
+	for _, v := range views {
+		_ = r.withView(v, index, func(top *layer) error { // see above
+			for _, part := range top.locate(index, top.objects.full.words) {
+				counted[part.layer] = part.blocks.Union(counted[part.layer])
+			}
+			return nil
+		})
+	}
+	for _, blocks := range counted {
+		bytes += uint64(blocks.Count()) * BlockSize
+	}
+	return bytes
+}

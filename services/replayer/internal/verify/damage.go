@@ -1,0 +1,112 @@
+package verify
+
+import (
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+// digestPair holds both sides' digests of an object at the same version.
+type digestPair struct {
+	local, source store.ObjectDigest
+	aligned       bool // false if this copy passed the source's version without ever having it
+}
+
+// equal reports whether both sides show the same, and have no bad block. It needs no digests of single blocks from the
+// source: a block that is bad only there changes the digest of the content.
+func (m *digestPair) equal() bool {
+	return m.aligned && m.local.Content == m.source.Content && m.local.Bad.Count() == 0
+}
+
+// differing returns, in order, the blocks that differ or are bad. Both sides describe the same number of blocks.
+func (m *digestPair) differing() (blocks []uint64) {
+	for i, digest := range m.local.Blocks {
+		if digest != m.source.Blocks[i] || m.local.Bad.Has(uint64(i)) {
+			blocks = append(blocks, uint64(i))
+		}
+	}
+	return blocks
+}
+
+// states returns the states of a block at both sides.
+func (m *digestPair) states(block uint64) states {
+	return states{m.local.State(block), m.source.State(block)}
+}
+
+// damaged returns the side at which the differing blocks are damaged, as far as that is known of any.
+func (m *digestPair) damaged() api.DamagedSide {
+	var replica, source bool
+	for _, block := range m.differing() {
+		here, there := m.states(block).damaged()
+		replica, source = replica || here, source || there
+	}
+	switch {
+	case replica && source:
+		return api.DamagedBoth
+	case replica:
+		return api.DamagedReplica
+	case source:
+		return api.DamagedSource
+	}
+	return api.DamagedUnknown
+}
+
+// needing returns the differing blocks that call for a remedy.
+func (m *digestPair) needing(r remedy) (blocks store.BlockSet) {
+	for _, block := range m.differing() {
+		if m.states(block).remedy() == r {
+			blocks.Add(block)
+		}
+	}
+	return blocks
+}
+
+// states are those of a differing block, here and at the source.
+type states struct{ local, source store.BlockState }
+
+// damaged reports at which sides the block is damaged: where it is bad, or else where it is unproven against a good one.
+func (s states) damaged() (replica, source bool) {
+	if s.local == store.BlockBad || s.source == store.BlockBad {
+		return s.local == store.BlockBad, s.source == store.BlockBad
+	}
+	return s == states{store.BlockUnproven, store.BlockGood}, s == states{store.BlockGood, store.BlockUnproven}
+}
+
+// remedy is what a repair does about a differing block.
+type remedy int
+
+const (
+	leave     remedy = iota
+	overwrite        // this copy takes the source's block
+	recognise        // this copy takes the source's block if that passes the checksum here
+	offer            // the source is offered this copy's block
+)
+
+// remedy never replaces a good block by one that is not, nor a bad block by one that nothing proves.
+func (s states) remedy() remedy {
+	switch {
+	case s.source == store.BlockBad:
+		return offer // if it is bad here too, the source may still find a third copy
+	case s.source != store.BlockUnproven:
+		return overwrite
+	case s.local == store.BlockGood:
+		return leave
+	case s.local == store.BlockBad:
+		return recognise
+	}
+	return overwrite
+}
+
+// obstacle returns why a block still differs after its remedy.
+func (s states) obstacle() string {
+	switch r := s.remedy(); {
+	case r == leave:
+		return "the source has no checksum for it, and a replica may repair only what fails one"
+	case r == recognise:
+		return "the source has no checksum for it, and its data do not pass the one here"
+	case r == offer && s.local == store.BlockBad:
+		return "it is bad at both sides: only overwriting it helps"
+	case r == offer:
+		return "the source could not fetch it, and the data here do not pass the source's checksum"
+	}
+	return "it differs again after each repair"
+}

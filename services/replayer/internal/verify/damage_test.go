@@ -1,0 +1,37 @@
+package verify
+
+import (
+	"testing"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
+)
+
+// A source that describes more blocks than an object has is no reason to repair anything, nor to fail altogether.
+func TestDigestOfBlocksThatAreNone(t *testing.T) {
+	c := comparison{view: &view{objectSize: store.BlockSize}}
+	if err := c.checkBlocks(&store.ObjectDigest{Blocks: make([]store.Digest, 200)}); fault.CodeOf(err) != fault.Corrupt {
+		t.Errorf("accepted from a source that cannot be: %v", err)
+	}
+}
+
+func TestDamagedSideAndRemedy(t *testing.T) {
+	const hole, good, unproven, bad = store.BlockHole, store.BlockGood, store.BlockUnproven, store.BlockBad
+	for s, want := range map[states]struct {
+		replica, source bool
+		remedy          remedy
+	}{
+		{good, good}: {false, false, overwrite}, {good, unproven}: {false, true, leave},
+		{good, bad}: {false, true, offer}, {good, hole}: {false, false, overwrite},
+		{unproven, good}: {true, false, overwrite}, {unproven, unproven}: {false, false, overwrite},
+		{unproven, bad}: {false, true, offer}, {unproven, hole}: {false, false, overwrite},
+		{bad, good}: {true, false, overwrite}, {bad, unproven}: {true, false, recognise},
+		{bad, bad}: {true, true, offer}, {bad, hole}: {true, false, overwrite},
+		{hole, good}: {false, false, overwrite}, {hole, unproven}: {false, false, overwrite},
+		{hole, bad}: {false, true, offer},
+	} {
+		if replica, source := s.damaged(); replica != want.replica || source != want.source || s.remedy() != want.remedy {
+			t.Errorf("%+v: replica %v, source %v, remedy %d", s, replica, source, s.remedy())
+		}
+	}
+}

@@ -1,0 +1,196 @@
+package verify
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// Concurrency is how many rows are compared at a time. For an object that is changing, most of the time is spent
+// waiting for this copy to reach the source's version.
+const Concurrency = 8
+
+// view is an image or a snapshot that both sides have.
+type view struct {
+	store.View
+	image, snapshot string // their names
+	objectSize      uint64
+	clone           bool
+	skipped         atomic.Bool // it was removed meanwhile, or a side has quarantined it
+}
+
+func (w *view) mismatch(side api.DamagedSide, detail string) api.Mismatch {
+	return api.Mismatch{Image: w.image, Snapshot: w.snapshot, Damaged: side, Detail: detail}
+}
+
+// viewsOf returns the snapshots from the oldest on, and then the images. So a block that several show is repaired in
+// the first snapshot that has it, which shows its correct content.
+func viewsOf(outline store.Outline) (views []*view) {
+	images := make(map[events.ImageID]store.ImageRecord, len(outline.Images))
+	for _, img := range outline.Images {
+		images[img.ID] = img
+	}
+	for _, s := range outline.Snapshots {
+		img := images[s.Image]
+		views = append(views, &view{View: store.View{Image: img.ID, Snapshot: s.ID}, image: img.Name, snapshot: s.Name, objectSize: img.ObjectSize})
+	}
+	for _, img := range outline.Images {
+		views = append(views, &view{View: store.View{Image: img.ID}, image: img.Name, objectSize: img.ObjectSize, clone: img.Parent != 0})
+	}
+	return views
+}
+
+// storeViews returns the views as the store names them.
+func (v *verification) storeViews() []store.View {
+	views := make([]store.View, len(v.views))
+	for i, w := range v.views {
+		views[i] = w.View
+	}
+	return views
+}
+
+// skipQuarantined reports a mismatch for an image that one side has quarantined, and for each of its snapshots. They
+// are not compared.
+func (v *verification) skipQuarantined(image events.ImageID, side api.DamagedSide, why string) {
+	for _, w := range v.views {
+		if w.Image == image && !w.skipped.Swap(true) {
+			v.addMismatch(w.mismatch(side, why))
+		}
+	}
+}
+
+// row holds the objects with one index that either side has, by the position of their view. The values are the source's
+// digests, or nil if it did not list the object.
+type row map[int]*store.ObjectDigest
+
+// rows holds the rows that are not compared yet, by index.
+type rows map[uint64]row
+
+func (rs rows) at(index uint64) row {
+	if rs[index] == nil {
+		rs[index] = row{}
+	}
+	return rs[index]
+}
+
+// listFunc adds the next page of the source's objects to rows. The rows before the returned index are then complete. It
+// returns [store.ObjectsMax] after the last page.
+type listFunc func(ctx context.Context, into rows) (complete uint64, err error)
+
+// list returns the function that lists the source's objects.
+func (v *verification) list() listFunc {
+	request := host.VerifyDigestsRequest{Site: v.site(), Run: v.name, Views: v.storeViews()}
+	return func(ctx context.Context, into rows) (uint64, error) {
+		var page host.VerifyDigestsReply
+		_, err := v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
+			page, err = callVerify[host.VerifyDigestsReply](ctx, src, api.VerifyDigests, request)
+			return 0, err
+		})
+		if err != nil {
+			return 0, err
+		}
+		for image, why := range page.Quarantined {
+			v.skipQuarantined(image, api.DamagedSource, why)
+		}
+		for _, o := range page.Objects {
+			if o.View < 0 || o.View >= len(v.views) {
+				return 0, fault.New(fault.Corrupt, "the source lists an object of view %d, of %d", o.View, len(v.views))
+			}
+			into.at(o.Index)[o.View] = &o.ObjectDigest
+		}
+		if page.Next == nil {
+			return store.ObjectsMax, nil
+		}
+		if page.Next.Compare(request.From) <= 0 {
+			return 0, notAdvancing(page.Next.Index, request.From.Index)
+		}
+		request.From = *page.Next
+		return request.From.Index, nil
+	}
+}
+
+func notAdvancing(next, from uint64) error {
+	return fault.New(fault.Corrupt, "the source's list of objects does not advance: index %d follows %d", next, from)
+}
+
+// compareObjects compares all objects that either side has. The source reads its next page while the last rows of one
+// are compared here.
+func (v *verification) compareObjects(ctx context.Context, list listFunc) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(Concurrency + 1)
+	group.Go(func() error {
+		pending, views := rows{}, v.storeViews()
+		for from := uint64(0); from < store.ObjectsMax; {
+			complete, err := list(ctx, pending)
+			if err != nil {
+				return err
+			}
+			v.addOwn(pending, views, from, complete)
+			for _, index := range slices.Sorted(maps.Keys(pending)) {
+				if objects := pending[index]; index < complete {
+					group.Go(func() error { return v.compareRow(ctx, index, objects) })
+					delete(pending, index)
+				}
+			}
+			from = complete
+		}
+		return nil
+	})
+	return group.Wait()
+}
+
+// addOwn adds the objects with indexes in [from, to) that only this copy has.
+func (v *verification) addOwn(into rows, views []store.View, from, to uint64) {
+	for index, having := range v.own.Store.Reader().ObjectsOf(views, from) {
+		if index >= to {
+			return
+		}
+		objects := into.at(index)
+		for _, i := range having {
+			if _, listed := objects[i]; !listed {
+				objects[i] = nil
+			}
+		}
+	}
+}
+
+// compareRow compares the objects with one index, in the order of the views. It skips a view that was removed
+// meanwhile: the journal removes it on both sides, so it cannot differ.
+func (v *verification) compareRow(ctx context.Context, index uint64, objects row) error {
+	compare := func(c *comparison, sample *store.ObjectDigest) error {
+		_, err := c.run(ctx, sample)
+		return err
+	}
+	if v.sourceV020 {
+		compare = compareV020(ctx, objects)
+	}
+	for _, i := range slices.Sorted(maps.Keys(objects)) {
+		c := comparison{verification: v, view: v.views[i], index: index}
+		if c.view.skipped.Load() {
+			continue
+		}
+		switch err := compare(&c, objects[i]); {
+		case isRemoved(err):
+			c.view.skipped.Store(true)
+			continue
+		case err != nil:
+			return fmt.Errorf("image %q: %w", c.view.image, err)
+		}
+		if err := v.throttle(ctx, c.read); err != nil {
+			return err
+		}
+		v.countCompared(c.read)
+	}
+	return nil
+}
