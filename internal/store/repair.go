@@ -247,11 +247,18 @@ func (r *repair) write(with replacement) error {
 	return r.complete(with)
 }
 
+// hasRightBytes reports whether the block had the content when it was examined.
 func (with replacement) hasRightBytes() bool {
 	if with.data != nil {
 		return bytes.Equal(with.data, with.content)
 	}
 	return with.actual != noChecksum && with.actual == with.sum
+}
+
+// isInFile reports whether the file holds the content now.
+func (with replacement) isInFile() bool {
+	now := make([]byte, BlockSize)
+	return with.layer.readData(with.offset()+with.block*BlockSize, now) == nil && bytes.Equal(now, with.content)
 }
 
 // complete stores the checksum of a block that has its right bytes. The object is locked.
@@ -299,10 +306,9 @@ func (r *repair) completeIfUnchanged(with replacement) error {
 	if !with.allocated().Has(with.block) || !r.in.damage.blocks(with.storedObject).Has(with.block) {
 		return nil
 	}
-	e, now := examination{storedBlocks: storedBlocks{storedObject: with.storedObject}, id: with.layer.id, cached: true}, make([]byte, BlockSize)
-	if err := e.read(with.block, now); err != nil || !bytes.Equal(now, with.content) {
+	if !with.isInFile() {
 		r.result.Refused++
-		return nil //nolint:nilerr // the block stays damaged
+		return nil
 	}
 	defer r.in.catalogue.lockObject(with.layer, with.index)()
 	return r.complete(with)
