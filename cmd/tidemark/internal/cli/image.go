@@ -458,10 +458,13 @@ func (c *cli) showRange(name events.ImageName, at, length uint64) error {
 
 func newImageRepair(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "repair POOL/DIR/IMAGE", Short: "Repair unreadable blocks of an image from another site", Args: takes(1, 1),
+		Use: "repair POOL/DIR/IMAGE", Short: "Repair damaged blocks of an image from other copies", Args: takes(1, 1),
 		Long: `Reads an image and its snapshots at the primary, while the image stays in use.
-Unreadable blocks are fetched from a site that has exactly the same version, and
-rewritten. If any remain, they are listed and the exit code is 1.
+Bad and unreadable blocks are fetched from another copy of this site, or else from
+a peer, and rewritten. If any remain, they are listed and the exit code is 1.
+
+Reads and scrubs repair blocks too. Only this command also replaces an unreadable
+block that has no checksum yet by another copy's block without one.
 
 To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
