@@ -114,7 +114,7 @@ var attempts = []struct {
 	{
 		grants.Monitor("east"),
 		ofHolder(api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround),
-		append(ofHolder(api.JobControl, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove),
+		append(ofHolder(api.JobControl, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove, api.ScrubStart, api.ScrubOrder),
 			api.DirectoryClone, api.DirectoryRemove),
 	},
 	{grants.Monitor("east"), ofHolder(api.ClientList), ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ClientClear, api.ClientSet)},
