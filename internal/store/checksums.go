@@ -114,6 +114,9 @@ type checksumFile struct {
 
 	mu      sync.RWMutex                 // held for writing while the file is changed
 	pending map[uint64][]pendingChecksum // by page, oldest first
+	// pages is how many whole pages the file is known to have. Only their checksums may be pending: a checkpoint records
+	// the layout of the file before it syncs, so sync must never add a part.
+	pages uint64
 }
 
 type pendingChecksum struct {
@@ -236,10 +239,11 @@ func (f *checksumFile) setInPage(page, first uint64, sums []Checksum, when timin
 		all = append(all, pendingChecksum{uint32(first+uint64(i)) * checksumSize, sum})
 	}
 	f.setPending(page, all)
-	if when == writeLater && len(all) < checksumsPerPage && memory.pending.Load() <= pendingBytesMax {
+	grows := when == writeLater && page >= f.pages
+	if when == writeLater && !grows && len(all) < checksumsPerPage && memory.pending.Load() <= pendingBytesMax {
 		return nil
 	}
-	err := f.writePending(page)
+	err := f.writePending(page, grows)
 	if err != nil { // the caller may survive this error, but a checkpoint that met it again would fail the store
 		f.setPending(page, before)
 	}
@@ -280,9 +284,9 @@ func pendingBytes(sums []pendingChecksum) int64 {
 // writePending writes a page's pending checksums. mu is held.
 //
 // One run of them is written exactly, so that two stores which share the file never undo each other's changes. Several
-// runs, which only entries leave, are merged into the page. If that cannot be read, they are written one by one, and
-// if that fails too, the others are lost already, and only a whole page can replace the damaged one.
-func (f *checksumFile) writePending(page uint64) error {
+// runs, which only entries leave, are merged into the whole page, and so is one if whole is set. If the page cannot be
+// read, they are written one by one. If that fails too, it is a bad sector, which only a whole page can replace.
+func (f *checksumFile) writePending(page uint64, whole bool) error {
 	sums, content := f.pending[page], borrowBlock()
 	defer returnBlock(content)
 	write := func(from, to uint32) error {
@@ -290,8 +294,10 @@ func (f *checksumFile) writePending(page uint64) error {
 		return err
 	}
 	var err error
-	if runLength(sums) < len(sums) && f.readPage(page, content) == nil {
-		err = write(0, BlockSize)
+	if (whole || runLength(sums) < len(sums)) && f.readPage(page, content) == nil {
+		if err = write(0, BlockSize); err == nil {
+			f.pages = max(f.pages, page+1)
+		}
 	} else {
 		overlay(content, sums)
 		for rest := sums; len(rest) > 0 && err == nil; rest = rest[runLength(rest):] {
@@ -339,6 +345,11 @@ func (f *checksumFile) sync() error {
 			}
 		}
 	}
+	f.mu.Lock()
+	if len(f.pending) == 0 {
+		f.pending = nil // a map never shrinks
+	}
+	f.mu.Unlock()
 	return f.file.Sync()
 }
 
@@ -346,11 +357,7 @@ func (f *checksumFile) sync() error {
 func (f *checksumFile) flush(page uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	err := f.writePending(page)
-	if len(f.pending) == 0 {
-		f.pending = nil // a map never shrinks
-	}
-	return err
+	return f.writePending(page, false)
 }
 
 // punch frees the pages that hold only checksums of blocks [from, to). Stale checksums may stay, here and in the cache:
