@@ -19,9 +19,9 @@
 // # On disk
 //
 //	DIR/lock            held while the store is open
-//	DIR/meta.db         bbolt, format 2: identity, state, tags, images, snapshots, layers,
-//	                    unfinished operations, objects, jobs, restore points, clients;
-//	                    format 3 while it names a front log
+//	DIR/meta.db         bbolt, format 4: identity, state, tags, images, snapshots, layers,
+//	                    unfinished operations, objects, jobs, restore points, clients, damage
+//	DIR/closed          the position at which the store was closed, if that was a checkpoint's
 //	DIR/safe            how far the journal is known to be safe; see markers.go
 //	DIR/due             how far a journal that is applied with a delay was due
 //	DIR/damaged         the last resync request when meta.db was found damaged
@@ -29,18 +29,19 @@
 //	                    at the same offset of the file. N is never reused.
 //	DIR/layers/N.img.1  and so on: data beyond the filesystem's largest file size;
 //	                    see vfs.Large
+//	DIR/layers/N.sum    the layer's checksums, sparse: four bytes for each block
 //
 // A layer's record names its parent, its file, and how much of the parent shows through. The record of an image or
 // snapshot names its layer. Objects are keyed by the layer's file, so that one layer can replace another without
 // rewriting them. References to a layer are counted on demand, never stored. Format 1, with one layer per image, is
-// refused.
+// refused. [Open] upgrades formats 2 and 3, which have no checksums: see compat.go.
 //
 // # In memory
 //
 //	   Stage                      Apply                     Checkpoint
 //	(logged entries)          (safe entries)                     |
 //	     |                          |                            v
-//	     v                          v                    1 sync layers/N.img
+//	     v                          v                    1 sync N.img, N.sum
 //	+---------+   covers   +------------------+          2 commit meta.db:
 //	| staged  | ---------> | objects, N.img   | ------->   versions, blocks, structure, mark
 //	+---------+            +------------------+          3 remove and punch what was freed
@@ -48,7 +49,8 @@
 //	     +--------- ReadAt ---------+
 //
 // An image is divided into objects, and an object into blocks of 4 KiB. For each object a layer records a version (the
-// position of the last entry that changed it in this layer), the allocated blocks, and the hidden blocks.
+// position of the last entry that changed it in this layer), and which blocks are allocated, hidden and
+// unproven.
 //
 // # Layers
 //
@@ -142,6 +144,37 @@
 // Compaction pauses while this store receives or serves a first sync ([Compactor.PinLayers]). It leaves an image's
 // chain to a job that is finalizing ([Compactor.Merge]).
 //
+// # Checksums
+//
+// Every allocated block has a [Checksum] in its layer's second file, and every read checks whole blocks:
+//
+//	its checksum     its unproven bit   the block is
+//	matches          any                good
+//	does not match   set                unproven: it is served, but repairs no other copy
+//	does not match   clear              bad: a read fails with a [*BadBlockError]
+//	is "bad"         any                bad; so is one that cannot be read
+//
+// A checksum is computed only over bytes that are known to be right. So a partial write, a merge, a pull and a fork
+// keep a block's state, and only a whole overwrite or a repair cures it. A partial write onto a bad block first makes
+// "bad" durable. A merge gives up an unreadable block only at its second attempt. The blocks of an earlier release are
+// unproven, and so are those whose checksum file is missing at [Open].
+//
+// Checksums follow the rules of their data: they are synced before the checkpoint that covers them, and those of
+// unallocated blocks mean nothing. That also covers compaction. Until then they may be pending in memory. The cache
+// and the pending checksums are bounded for the whole process (checksums.go).
+//
+// A crash can therefore separate a block from its checksum, in a layer that entries have written to since the last
+// checkpoint. A store that was not closed at a checkpoint is [Store.Recovering] until those entries are applied again:
+//
+//   - Replay gives the blocks that it covers new checksums.
+//   - A block that it covers in part becomes unproven if it does not match, unless it is known to be bad. The checksum
+//     of a partial write is never pending, so that takes a power cut, or a kill between two system calls.
+//   - Reads of such blocks fail, but record no damage. Nothing compacts, scrubs or repairs.
+//
+// If the entries will never be applied again, all blocks of those layers get their unproven bits: after
+// [Store.ContinueAfter] or [Store.ExpectLostEntries], with a claim of [events.TagLost], in a refused copy, and in a
+// quarantined image. Blocks that match stay good, and the next scrub clears their bits.
+//
 // # Scrubs and repairs
 //
 // [Integrity] records the bad blocks that reads, partial writes, merges and scrubs meet. Checkpoints store the record.
@@ -149,8 +182,9 @@
 // each read between two messages, reads without a lock, and reads a mismatch again while the applier waits.
 //
 // Copies merge at different times, so they name a block by a referenced layer that shows it ([Showing]), and exchange
-// it with the version of its object there ([Offer]). A bad block is the same in every version from [Damage].Since to the
-// current one. So a repair takes a good block of one of those versions, or bytes that match our checksum (decideRepair):
+// it with the version of its object there ([Offer]). A bad block is the same in every version from [Damage].Since to
+// the current one. So a repair takes a good block of one of those versions, or bytes that match our checksum
+// (decideRepair):
 //
 //	write the data  ->  is the checksum right?  -- no -->  checkpoint  ->  write the checksum
 //
@@ -261,9 +295,9 @@
 //
 // # Cost
 //
-// A layer costs a file, a record, 8 KiB of memory, and another 8 KiB for each 256 neighbouring objects of which one was
-// changed. The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of which
-// none has the object takes about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
+// A layer costs two files, a record, 10 KiB of memory, and another 10 KiB for each 256 neighbouring objects of which
+// one was changed. The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of
+// which none has the object takes about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
 //
 // # Files
 //
