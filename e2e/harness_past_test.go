@@ -133,7 +133,8 @@ func awaitJobEvents(dir string, want []string, sites ...*site) {
 	})
 }
 
-// awaitLayers waits until a site's copy of a directory has so many layer files, and nothing half made is beside it.
+// awaitLayers waits until a site's copy of a directory has so many layers, each with its file of data and of
+// checksums, and nothing half made is beside it.
 func (s *site) awaitLayers(dir string, n int) {
 	s.t.Helper()
 	folder := filepath.Join(s.data(), "replicas", string(s.directoryID(dir)))
@@ -142,7 +143,7 @@ func (s *site) awaitLayers(dir string, n int) {
 		if err != nil {
 			return err
 		}
-		return unless(len(files) == n, "it has %q", files)
+		return unless(len(files) == 2*n, "it has %q", files)
 	})
 }
 
