@@ -96,7 +96,8 @@ func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config
 }
 
 func newMeteredCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
-	cfg.RecordSafe = d.Service.Durability != bus.Relaxed
+	cfg.Lossy = d.Service.Durability == bus.Relaxed
+	cfg.RecordSafe = !cfg.Lossy
 	c := assemble(d, st, journal, cfg, mirrored)
 	d.Service.meter.add(c)
 	return c
@@ -131,6 +132,9 @@ func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Confi
 		if node.Use(); applied != nil {
 			applied(m)
 		}
+	}
+	if lost := st.LostChecksums(); len(lost) > 0 {
+		d.Log.Error("files of checksums are missing; their blocks are unproven until the next scrub", "folder", st.Folder(), "files", lost)
 	}
 	st.Compactor().KeepWithin(d.Service.Bus)
 	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored), ended: make(chan struct{})}

@@ -492,19 +492,19 @@ func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause
 			return err
 		}
 		img.setQuarantine(Quarantine{From: refused.position, Since: refused.time, Cause: describeCause(err)})
-		if !locked {
-			img.lockAll()
-		}
+	}
+	if !locked {
+		img.lockAll()
+		defer img.unlockAll()
+	}
+	if img.quarantine != nil {
 		img.distrust(st.catalogue.snapshotted())
-		if !locked {
-			img.unlockAll()
-		}
 	}
 	if !st.Recovering() {
 		img.active.interrupted.Store(false)
 	}
 	for i := range objects {
-		w.unstage(img, objects[i].index, p.last, locked)
+		w.unstage(img, objects[i].index, p.last)
 	}
 	return nil
 }

@@ -157,19 +157,40 @@ func BenchmarkApply4K(b *testing.B) {
 	})
 }
 
-func BenchmarkReadAt4K(b *testing.B) {
+func BenchmarkReadAt4K(b *testing.B)   { benchReads(b, BlockSize) }
+func BenchmarkReadAt128K(b *testing.B) { benchReads(b, 128<<10) }
+
+// benchReads reads at random from the page cache.
+func benchReads(b *testing.B, size int64) {
 	r, _ := benchStore(b, true)
 	img, _ := r.Image(1)
 	rng := rand.New(rand.NewPCG(3, 3))
-	p := make([]byte, BlockSize)
+	p := make([]byte, size)
 	b.ReportAllocs()
 	b.ResetTimer()
 	for range b.N {
-		if _, err := img.ReadAt(p, rng.Int64N(benchImage/BlockSize)*BlockSize); err != nil {
+		if _, err := img.ReadAt(p, rng.Int64N(benchImage/size)*size); err != nil {
 			b.Fatal(err)
 		}
 	}
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "reads/s")
+}
+
+// BenchmarkApplySequential overwrites an image in the page cache with the largest writes.
+func BenchmarkApplySequential(b *testing.B) {
+	r, j := benchStore(b, true)
+	img, _ := r.Image(1)
+	data := make([]byte, events.PayloadMax)
+	b.SetBytes(events.PayloadMax)
+	b.ResetTimer()
+	for i := range uint64(b.N) {
+		b.StopTimer()
+		off, builder := i*events.PayloadMax%benchImage, events.NewBatchBuilder(nil)
+		builder.Append(events.Entry{Before: []events.Position{img.ObjectVersion(off / ObjectSizeDefault)}, Event: events.Written{Image: 1, Offset: off, Data: data}})
+		m := seal(b, j, builder)
+		b.StartTimer()
+		mustApply(b, r, m)
+	}
 }
 
 // BenchmarkDiscard1G discards an image of 1 GiB of which nothing is allocated any more.

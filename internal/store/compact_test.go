@@ -47,6 +47,9 @@ func diskUsed(t *testing.T, r *Store) (bytes uint64, files int) {
 
 func compactAll(t *testing.T, r *Store) {
 	t.Helper()
+	if r.Recovering() {
+		t.Fatal("a store that recovers does not compact")
+	}
 	for steps := 0; ; steps++ {
 		more, err := r.Compactor().Compact(t.Context())
 		if err != nil {

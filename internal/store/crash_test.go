@@ -1,8 +1,10 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -28,12 +30,14 @@ type crasher struct {
 	nested func() // called in a sync, once
 	// reached is how far the messages may have been applied, also before the store was opened.
 	reached events.Position
+	decays  bool // blocks are damaged now and then
 }
 
 type crashImage struct {
 	dir     string
 	mark    events.Mark
 	reached events.Position
+	decays  bool
 	at      string
 }
 
@@ -64,7 +68,7 @@ func (c *crasher) take(at string) {
 		c.t.Fatal(err)
 	}
 	mark, _ := c.r.Committed()
-	c.images = append(c.images, crashImage{dir, mark, c.reached, at})
+	c.images = append(c.images, crashImage{dir, mark, c.reached, c.decays, at})
 }
 
 // run applies the messages after the applied ones, several at once, with checkpoints between and during them. It stops
@@ -89,6 +93,9 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 	for next < len(messages) {
 		if err := step(); err != nil {
 			return err
+		}
+		if c.decays && !c.r.Recovering() && c.rng.IntN(4) == 0 {
+			c.decay()
 		}
 		var nestedErr error
 		goOn := func() {
@@ -121,6 +128,64 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 		}
 	}
 	return nil
+}
+
+// decay alters a block in its file. The store finds it and takes a checkpoint before the power is cut again.
+func (c *crasher) decay() {
+	r := c.r
+	c.r = nil
+	defer func() { c.r = r }()
+	mustCheckpoint(c.t, r)
+	images := r.Images()
+	if len(images) == 0 {
+		return
+	}
+	img, _ := r.Image(anyOf(c.rng, images).ID)
+	off := c.rng.Uint64N(img.Size())
+	index, block := off/img.objectSize, off%img.objectSize/BlockSize
+	l, _ := img.active.holder(index, block, block+1)
+	if l == nil || l.objects.get(index).unproven.has(block) {
+		return
+	}
+	if err := errors.Join(l.writeFile(off, []byte{byte(c.rng.Uint32())}), l.file.Sync()); err != nil {
+		c.t.Fatal(err)
+	}
+	_ = l.readFile(off, make([]byte, 1)) // it fails unless the byte is the same
+	mustCheckpoint(c.t, r)
+}
+
+// checkNeverWrong demands that each block of the images and snapshots is right or fails.
+func (m *model) checkNeverWrong(t *testing.T, r *Store) {
+	t.Helper()
+	check := func(name string, view io.ReaderAt, want []byte) {
+		for off := 0; off < len(want); off += BlockSize {
+			got := make([]byte, min(BlockSize, len(want)-off))
+			if _, err := view.ReadAt(got, int64(off)); !errors.As(err, new(*BadBlockError)) && !bytes.Equal(got, want[off:][:len(got)]) {
+				t.Fatalf("block %d of %s is wrong: %v", off/BlockSize, name, err)
+			}
+		}
+	}
+	for id, want := range m.images {
+		img, _ := r.Image(id)
+		check(img.Name(), img, want.data[:want.size])
+		for _, s := range want.snapshots {
+			snapshot, _ := img.Snapshot(s.name)
+			check(img.Name()+"@"+s.name, snapshot, s.data[:s.size])
+		}
+	}
+}
+
+// readRestorePoints reads all blocks of the layers that restore points retain, which no comparison with a model reaches.
+func readRestorePoints(t *testing.T, r *Store) {
+	t.Helper()
+	for id := range r.restorePoints.layerRefs {
+		l := r.layers.byID[id]
+		for index := uint64(0); l != nil && index < l.objects.count; index++ {
+			if err := l.read(index, 0, make([]byte, l.objectSize)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
 }
 
 // canApply reports whether the caller holds no lock that the applier needs. A write of checksums may sync another file
@@ -174,6 +239,28 @@ func TestCrashWithFewFiles(t *testing.T) {
 	crashRounds(t, 6, 2, func(fsys vfs.FS, seed uint64) vfs.FS { return vfs.NewBounded(fsys, 1+int(seed)) })
 }
 
+// Bytes that are known to be wrong are never read, whatever copies, merges or partly overwrites them, and wherever the
+// power is cut.
+func TestCrashWithBadBlocks(t *testing.T) {
+	met := 0
+	for seed := range sitetest.Rounds(uint64(8)) {
+		rng := rand.New(rand.NewPCG(seed, 5))
+		j := newJournal(rng.IntN)
+		for range 40 {
+			j.random(6)
+		}
+		r := create1(t, vfs.OS(), newDir(t))
+		if err := r.Close(); err != nil {
+			t.Fatal(err)
+		}
+		crashAndReplay(t, rng, j, crashImage{dir: r.dir, decays: true}, func(fsys vfs.FS) vfs.FS { return fsys }, 2)
+		met += len(reopen(t, vfs.OS(), r.dir).Integrity().Damaged())
+	}
+	if met == 0 {
+		t.Error("no history has ended with a bad block")
+	}
+}
+
 // crashRounds cuts the power in random histories, depth deep, on the filesystem that on makes
 // of another.
 func crashRounds(t *testing.T, rounds uint64, depth int, on func(fsys vfs.FS, seed uint64) vfs.FS) {
@@ -216,7 +303,7 @@ func largestFile(round uint64) int64 {
 // journal to its end, and does the same with every crash image taken on the way, depth deep.
 func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, on func(vfs.FS) vfs.FS, depth int) {
 	dir := from.dir
-	c := &crasher{t: t, rng: rng, dir: dir, reached: from.reached, every: 60 * (4 - depth)}
+	c := &crasher{t: t, rng: rng, dir: dir, reached: from.reached, decays: from.decays, every: 60 * (4 - depth)}
 	c.crash = vfs.NewCrash(vfs.OS(), c.before)
 	r, err := Open(on(c.crash), dir)
 	if err != nil {
@@ -224,14 +311,21 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, o
 	}
 	c.r = inTurn(r)
 	r.compactor.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
-	j.checkRecords(t, r)
+	if !c.decays {
+		j.checkRecords(t, r)
+	}
 	if err := c.run(j.messages); err != nil {
 		t.Fatal(err)
 	}
-	j.now.check(t, r)
-	checkNoAlarm(t, r)
-	if r.Trash().Retention() > 0 {
-		j.now.checkTrash(t, r)
+	if c.decays {
+		j.now.checkNeverWrong(t, r)
+	} else {
+		j.now.check(t, r)
+		if r.Trash().Retention() > 0 {
+			j.now.checkTrash(t, r)
+		}
+		readRestorePoints(t, r)
+		checkNoAlarm(t, r)
 	}
 	mustCheckpoint(t, r)
 	c.take("the end")

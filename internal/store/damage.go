@@ -62,7 +62,7 @@ type finding struct {
 const findingsMax = 4
 
 // found records bad blocks that a read has met.
-func (r *damageRecord) found(l *layer, index uint64, blocks *bitmap, _ events.Position, cause error) {
+func (r *damageRecord) found(l *layer, index uint64, blocks *bitmap, cause error) {
 	r.met.Add(1)
 	r.add(storedObject{l, index}, blocks.blockSet(), cause)
 }
@@ -71,7 +71,7 @@ func (r *damageRecord) found(l *layer, index uint64, blocks *bitmap, _ events.Po
 var errCarried = errors.New("it was bad before it was moved or partly written")
 
 // carried records blocks that were just written, and are bad.
-func (r *damageRecord) carried(l *layer, index uint64, blocks *bitmap, _ events.Position) {
+func (r *damageRecord) carried(l *layer, index uint64, blocks *bitmap) {
 	at, set := storedObject{l, index}, blocks.blockSet()
 	r.remove(at, set) // their version no longer holds
 	r.add(at, set, errCarried)

@@ -300,6 +300,7 @@ func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 	from := l.size
 	if size < from {
 		if err := cat.shrink(img, from, size, at); err != nil {
+			l.interrupted.Store(true)
 			return fmt.Errorf("shrink image %d: %w", img.id, err)
 		}
 	}

@@ -145,7 +145,7 @@ func (l *layer) readBlocks(index, first uint64, p []byte) error {
 		}
 	}
 	if found != nil {
-		l.bad.found(l, index, found, 0, cause)
+		l.bad.found(l, index, found, cause)
 	}
 	return bad
 }
@@ -207,7 +207,8 @@ func (l *layer) readData(off uint64, p []byte) error {
 // inspect fills p with allocated blocks of an object, from block first on, and checks with what their checksums in the
 // file say about each. Bad blocks are no error, and are not recorded. Data that cannot be read are zeroes.
 func (l *layer) inspect(index, first uint64, p []byte, checks []BlockCheck) error {
-	for piece := range slices.Chunk(checks, checkedBlocks) {
+	for len(checks) > 0 {
+		piece := checks[:min(len(checks), checkedBlocks)]
 		data := p[:len(piece)*BlockSize]
 		err := l.tryRead(index, first, data, piece, fromFile)
 		if isUnreadable(err) {
@@ -216,7 +217,7 @@ func (l *layer) inspect(index, first uint64, p []byte, checks []BlockCheck) erro
 		if err != nil {
 			return err
 		}
-		first, p = first+uint64(len(piece)), p[len(data):]
+		first, p, checks = first+uint64(len(piece)), p[len(data):], checks[len(piece):]
 	}
 	return nil
 }

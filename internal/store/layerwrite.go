@@ -93,7 +93,7 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 	} else if state != BlockUnproven {
 		sum = ChecksumOf(number, content[:])
 	}
-	if o.blocks.has(block) { // replay will check this block again, so a killed process must leave its checksum behind
+	if o.blocks.has(block) { // replay will check this block again, so its checksum must survive a kill
 		when = writeNow
 		if state == BlockBad { // or replay would take the mismatch for a torn write
 			if err := l.markBad(index, block); err != nil {
@@ -109,7 +109,7 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 	}
 	l.allocate(o, index, block, block+1)
 	if state == BlockBad {
-		l.bad.carried(l, index, l.objects.only(block), 0)
+		l.bad.carried(l, index, l.objects.only(block))
 	} else if state == BlockUnproven {
 		l.setUnproven(o, block, block+1)
 	}
@@ -134,7 +134,7 @@ func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockState, erro
 	if l.interrupted.Load() && holder.mayBeTorn(index, block, checks[0]) {
 		return BlockUnproven, nil
 	}
-	holder.bad.found(holder, index, holder.objects.only(block), 0, cause)
+	holder.bad.found(holder, index, holder.objects.only(block), cause)
 	return BlockBad, nil
 }
 
@@ -261,7 +261,7 @@ func (l *layer) adopt(o *object, index uint64, blocks, unproven, bad *bitmap) {
 		l.setUnproven(o, from, to)
 	}
 	if bad != nil && bad.count > 0 {
-		l.bad.carried(l, index, bad, 0)
+		l.bad.carried(l, index, bad)
 	}
 }
 

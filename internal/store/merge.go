@@ -240,7 +240,7 @@ func (l *layer) recordUnreadable(index, first uint64, checks []BlockCheck) (err 
 		}
 		block := first + uint64(i)
 		if holder, _ := l.holder(index, block, block+1); !l.bad.known(holder, index).has(block) {
-			l.bad.found(holder, index, holder.objects.only(block), 0, syscall.EIO)
+			l.bad.found(holder, index, holder.objects.only(block), syscall.EIO)
 			err = &BadBlockError{Layer: holder.id, Index: index, Blocks: []uint64{block}, Cause: syscall.EIO}
 		}
 	}

@@ -141,8 +141,8 @@ func (img *Image) writtenLayers(kept map[*layer]bool) []*layer {
 	return []*layer{img.active}
 }
 
-// distrust makes the blocks unproven that an interrupted entry may have left without their checksums, because that entry
-// will never be applied again. applying and all stripes are held.
+// distrust makes the blocks unproven that an interrupted entry may have left without their checksums, because that
+// entry will never be applied again. applying and all stripes are held.
 func (img *Image) distrust(kept map[*layer]bool) {
 	img.core.chain.Lock()
 	defer img.core.chain.Unlock()

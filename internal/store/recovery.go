@@ -24,6 +24,16 @@ func (st *Store) FinishRecovery() {
 	st.core.recovering.Store(false)
 }
 
+// ExpectLostEntries is for a store whose journal may have lost entries that were applied, without any sign of that. If
+// the store is recovering, the blocks that such entries may have changed become unproven.
+func (st *Store) ExpectLostEntries() {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if st.Recovering() {
+		st.catalogue.distrustImages()
+	}
+}
+
 // beginRecovery decides whether a store that is being opened must recover.
 func (st *Store) beginRecovery() error {
 	clean, err := st.closed.matches(uint64(st.progress.applied.Position))

@@ -201,8 +201,7 @@ func (w *spanWriter) finish(p *plan, planned *plannedObject) {
 		o.version = planned.version
 		w.layer.touchWritten(o, planned.index, planned.load)
 	}
-	planned.image.stripe(planned.index).unstageTo(planned.index, p.last)
-	w.waiters.objectChanged(planned.image, planned.index)
+	w.unstage(planned.image, planned.index, p.last)
 }
 
 // change executes an object's planned spans in order, merging consecutive writes. It does not set the version.
@@ -354,14 +353,9 @@ func (w *spanWriter) applySpan(planned *plannedObject, s *plannedSpan, locked bo
 	return nil
 }
 
-// unstage removes an object's staged data up to a position, once they are applied or never will be.
-func (w *spanWriter) unstage(img *Image, index uint64, to events.Position, locked bool) {
-	s := img.stripe(index)
-	if !locked {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-	}
-	s.unstageTo(index, to)
+// unstage removes an object's staged data up to a position, once they are applied or never will be. Its stripe is held.
+func (w *spanWriter) unstage(img *Image, index uint64, to events.Position) {
+	img.stripe(index).unstageTo(index, to)
 	w.waiters.objectChanged(img, index)
 }
 

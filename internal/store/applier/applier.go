@@ -63,6 +63,9 @@ type Config struct {
 	// RecordSafe makes the store record how far the log is safe, so that a shorter log is detected regardless of
 	// checkpoints. Do not set it for a log that may lose safe messages.
 	RecordSafe bool
+	// Lossy is set for a log that may lose safe messages in a power cut. The store's files may then hold writes that no
+	// replay repeats: see [store.Store.ExpectLostEntries].
+	Lossy bool
 	// Batched is set for a follower, whose messages arrive as often as their source syncs them. There is then no need to
 	// wait for more before a sync.
 	Batched bool
@@ -170,6 +173,9 @@ func New(cfg Config) *Applier {
 	}
 	cfg.CheckpointInterval = cmp.Or(cfg.CheckpointInterval, CheckpointInterval)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, CheckpointBytes)
+	if cfg.Lossy {
+		cfg.Store.ExpectLostEntries()
+	}
 	committed, seq := cfg.Store.Committed()
 	a := &Applier{
 		cfg:           cfg,

@@ -97,7 +97,7 @@ func TestCommit(t *testing.T) {
 		results <- mark
 	}
 	go commit()
-	sitetest.Eventually(t, "a checkpoint", func() bool { return disk.waiting.Load() == 1 })
+	sitetest.Eventually(t, "a checkpoint", func() bool { return disk.waiting.Load() > 0 })
 	go commit() // joins the one under way
 	r.put(r.batch(0, written(2, 10)))
 	r.drain()

@@ -23,6 +23,8 @@
 //     arrival. Readers of staged data use the same memory, not a second copy.
 //   - With a delay, a message stays only in the log until it is due. It is durably recorded as due before it is
 //     applied, so that a reopened store knows which messages its files may partly contain (delay.go).
+//   - A store that was not closed at a checkpoint recovers ([store.Store.Recovering]) until it has applied all that the
+//     log held at the replay, or all that was due. It goes on recovering if the log has lost messages.
 //   - A backlog (replayed after a restart, or announced by [Applier.SetSourceHead]) is written back while it is
 //     applied, where that pays, and checkpointed along the way. Writeback commits nothing (see pacer).
 //   - A commit position is published only after its checkpoint.
