@@ -50,6 +50,7 @@ func demandArrivedGood(t *testing.T, own *follow.Copy, content []byte) {
 }
 
 func TestFirstSyncCarriesABadBlockAlong(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	content := east.withThreeBlocks()
@@ -103,6 +104,7 @@ func TestResyncReusesNoBadBlock(t *testing.T) {
 
 // The standby is closed while it is rebuilt, so the owner cannot repair its block from there beforehand.
 func TestRebuildKeepsTheOnlyGoodBlock(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	for what, c := range map[string]struct {
 		spoiled string
@@ -153,4 +155,15 @@ func TestRestoreRepairsWhatItWritesOver(t *testing.T) {
 	if job := n1.job(events.JobRestore, events.JobIsConcluded); job.Ending != events.JobCompleted || !bytes.Equal(n1.read("vms/prod/disk0"), want) {
 		t.Errorf("the restore has not brought the content back: %+v", job)
 	}
+}
+
+func TestScrubStartsAfterAFirstSyncWithNothingToReplay(t *testing.T) {
+	t.Parallel()
+	east, west := newPair(t)
+	east.withThreeBlocks()
+	west.follow()
+	sitetest.Eventually(t, "the replica accepts a scrub", func() bool {
+		_, err := ask[api.Job](west, api.ScrubStart, api.ScrubRequest{})
+		return err == nil
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -23,7 +24,8 @@ type Copy struct {
 	Replayed atomic.Bool
 	// Filling is set from the opening of an incomplete copy until the job of its first sync has ended.
 	Filling atomic.Bool
-	filled  sync.Once // ends that job only once
+	Filled  wait.Signal // fires when Filling is cleared
+	filled  sync.Once   // ends that job only once
 }
 
 // AwaitReplay waits until every message that may have been applied before this opening has been reapplied, and then

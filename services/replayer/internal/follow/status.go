@@ -185,6 +185,7 @@ func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {
 	if own.Filling.Load() && own.Store.Complete() {
 		own.filled.Do(func() { st.Jobs.EndCopying(ctx, events.JobCompleted, nil) })
 		own.Filling.Store(false)
+		own.Filled.Notify()
 	}
 }
 

@@ -212,13 +212,14 @@ func (f *Follower) beginJob(ctx context.Context, own *follow.Copy) error {
 // awaitFirstSync ends the job of a copy that is being filled as soon as the copy is complete, or returns when ctx ends.
 func (f *Follower) awaitFirstSync(ctx context.Context, own *follow.Copy) {
 	for {
-		changed := own.Applier.Changed()
+		changed, filled := own.Applier.Changed(), own.Filled.Watch()
 		f.Status.FinishFirstSync(ctx, own)
 		if !own.Filling.Load() || ctx.Err() != nil {
 			return
 		}
 		select {
 		case <-changed:
+		case <-filled: // with nothing to replay, the applier does not change
 		case <-ctx.Done():
 		}
 	}
