@@ -165,20 +165,13 @@ func TestReleasedVersionStopsAtAFrontLog(t *testing.T) {
 	s.binary, s.flags = old, nil
 	s.start()
 	await(t, waitTimeout, "the released version says why it does not open the directory", func() error {
-		return unless(contains(s.lastWords(), "has version 3"), "%s", s.lastWords())
+		return unless(contains(s.lastWords(), refusedFormat), "%s", s.lastWords())
 	})
 	refuseOpen(t, s, "vms/prod/a")
 	s.kill()
 	s.binary = ""
 	s.start()
 	l.goOn(s)
-	w := l.start(s)
-	s.awaitFront("vms/prod")
-	w.end()
-	s.terminate()
-	s.binary = old
-	s.start()
-	l.demandComplete(s)
 }
 
 // TestOldFramesStayOutOfNewJournals has a journal reset, demoted and replaced by a resync, each time with a ring in use

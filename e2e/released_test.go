@@ -13,12 +13,7 @@ import (
 func TestMirrorWithReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	for _, r := range []release{firstRelease, secondRelease} {
-		t.Run(r.version, func(t *testing.T) {
-			t.Parallel()
-			mirrorWith(t, r.program(t))
-		})
-	}
+	eachRelease(t, mirrorWith)
 }
 
 func mirrorWith(t *testing.T, old string) {
@@ -154,5 +149,10 @@ func TestRollingUpgradeFromRelease(t *testing.T) {
 	for _, node := range c.nodes {
 		node.binary = secondRelease.program(t)
 	}
-	c.upgradeNodeByNode(c.startWithImage())
+	l := c.startWithImage()
+	c.upgradeNodeByNode(l)
+	c.nodes[0].scrubFinds(clusterDirectory, 0)
+	for _, node := range c.nodes {
+		l.demandComplete(node)
+	}
 }

@@ -97,6 +97,25 @@ func TestSoftMaster(t *testing.T) {
 	}
 }
 
+// A soft master reads through its log, not through an export of its copy.
+func TestSoftMasterRepairsWhatItReads(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	const text = "this is stored in one place"
+	c := newCluster(t, "east")
+	c.start(c.nodes...)
+	c.nodes[0].createImage(clusterImage, "8MiB")
+	owner := c.owner(clusterImage, c.nodes...)
+	soft := c.but(owner)[0]
+	owner.put(clusterImage, 0, []byte(text))
+	owner.mustUnless("a node has not joined", "cluster", "set", clusterDirectory, "--soft-master", soft.node(), "--wait")
+	session := soft.dial(clusterImage)
+	defer hangUp(session)
+	demandText(t, session, 0, text)
+	soft.spoilStored([]byte(text))
+	demandText(t, session, 0, text)
+}
+
 func awaitDelivered(soft *site, refused uint64) {
 	soft.t.Helper()
 	await(soft.t, waitTimeout, "the soft master has delivered", func() error {
