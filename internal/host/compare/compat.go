@@ -36,7 +36,8 @@ func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...sto
 		return offers, err
 	}
 	for _, w := range wanted {
-		if w.View == (store.View{}) { // it names blocks only by image or snapshot
+		if w.View == (store.View{}) { // it names blocks only by image or snapshot, but may have them and vote after its upgrade
+			offers = append(offers, store.Offer{Layer: w.Layer, Owner: w.Owner, Index: w.Index, Version: w.Version})
 			continue
 		}
 		offer, ok, err := s.legacyOffer(ctx, w)

@@ -30,8 +30,17 @@ func TestEarlierReleaseVotes(t *testing.T) {
 	r.must(err)
 	t.Cleanup(stop)
 	owner := repair.Copies{Conn: site.Bus.Conn(), Directory: directory, Owner: func() string { return "old" }}.Site()
-	config := a.config()
-	config.Site[0] = compare.Others(owner, a.Store, "uuid")[0]
-	expect(t, a.run(config), compare.Result{Compared: blocks, Proven: blocks - 1, Outvoted: 1})
+	run := func() compare.Result {
+		config := a.config()
+		config.Site[0] = compare.Others(owner, a.Store, "uuid")[0]
+		return a.run(config)
+	}
+	expect(t, run(), compare.Result{Compared: blocks, Proven: blocks - 1, Outvoted: 1})
 	a.demand(5, 1)
+
+	r.must(a.Trash().SetRetention(day))
+	r.log(events.ImageRemoved{Image: 1})
+	r.level()
+	unprove(a)
+	expect(t, run(), compare.Result{Skipped: blocks, Missed: []string{"node old"}}) // it cannot be asked for its trash
 }

@@ -23,9 +23,10 @@
 //
 // # Missed copies
 //
-// A copy is missed if it does not answer, lags or leads too far, has diverged, or lacks the layer. It still counts when
-// a majority is needed. An unproven block waits for it unless a good block settles the matter, because a wrong block
-// that was proven would win against the right ones afterwards.
+// A copy is missed if it does not answer, lags or leads too far, has diverged, or lacks the image or snapshot. It still
+// counts when a majority is needed. An unproven block waits for it unless a good block settles the matter, because a
+// wrong block that was proven would win against the right ones afterwards. No block of the trash or of a restore point
+// waits for a copy that does not retain those.
 //
 // So that no block waits for ever, a copy is excused once all scrubs for a week or more have missed it. By then it
 // would normally be copied again anyway, or it can never be asked. No copy is excused while most copies of the site do

@@ -141,6 +141,11 @@ func (r *round) votesOn(ours store.Offer) voteTable {
 	}
 	for i, a := range r.answers {
 		theirs := a.offers[place{ours.Layer, ours.Index}]
+		if theirs.dropped {
+			for block := range ours.Blocks.All() {
+				t.of(block)[1+i].kind = blank
+			}
+		}
 		for b := range theirs.All() {
 			if !ours.Blocks.Has(b.Block) {
 				continue

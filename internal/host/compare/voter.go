@@ -67,6 +67,8 @@ type account struct {
 	// needs is how far this copy must have followed the same history to have had the offer's version. A version alone
 	// does not tell: the entries of a client's replay have earlier positions as theirs.
 	needs events.Position
+	// dropped is set instead of an offer if the copy has nothing to say, because it does not retain the layer.
+	dropped bool
 }
 
 // hasNoCopy reports whether the answer is that of a peer that does not mirror the directory.
@@ -124,11 +126,13 @@ func (v *voter) fetch(ctx context.Context, depth store.Depth, wanted []store.Sho
 		i := slices.IndexFunc(offers, func(o store.Offer) bool { return o.Layer == w.Layer && o.Index == w.Index && o.Owner == w.Owner })
 		switch {
 		case i >= 0 && offers[i].Version == w.Version:
-			a.offers[place{w.Layer, w.Index}] = account{offers[i], w.Version}
+			a.offers[place{w.Layer, w.Index}] = account{Offer: offers[i], needs: w.Version}
 		case i >= 0 && offers[i].Version > w.Version:
-			a.offers[place{w.Layer, w.Index}] = account{offers[i], max(offers[i].Version, offers[i].AtMost)}
+			a.offers[place{w.Layer, w.Index}] = account{Offer: offers[i], needs: max(offers[i].Version, offers[i].AtMost)}
 		case w.View != store.View{}:
 			lagging = append(lagging, w)
+		case i < 0:
+			a.offers[place{w.Layer, w.Index}] = account{dropped: true}
 		}
 	}
 	return lagging, err
