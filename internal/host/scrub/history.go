@@ -136,7 +136,7 @@ func (h history) control(r api.JobVerbRequest, now events.Instant) history {
 // may settle something that they have left.
 func (h history) followUp() job {
 	last := h.newest()
-	j := job{Automatic: true}
+	j := job{Automatic: true, Bandwidth: last.Bandwidth}
 	if r := last.Result; r.DamagedBlocks+r.UnprovenBlocks+r.DifferingBlocks == 0 {
 		j.Round, j.FollowsUp = last.Round, true
 	}

@@ -135,7 +135,7 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 	every, reconfigured := l.cfg.Interval()
 	next, sleep, timed := job{}, sleepMax, every > 0 && !h.newest().open()
 	if h.Revision != 0 {
-		for _, r := range l.tell(ctx, h)[1:] {
+		for _, r := range l.tell(ctx, h) { // the copy that was missed may be the leader by now
 			if r.absent() {
 				sleep = retry.Next()
 			} else if h.newest().missed(r.Name()) {

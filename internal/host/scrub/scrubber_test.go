@@ -307,14 +307,27 @@ func TestNextOwnerContinuesAndTheAbsentCopyFollows(t *testing.T) {
 		}
 		elapse(day)
 		n1.follow()
-		elapse(time.Minute)
-		if last := n2.status().Last; n2.job().ID != "scrub-2" || last.NotScrubbed() != nil || last.CheckedBytes != 3*stored {
+		elapse(2 * time.Minute)
+		if last := n2.status().Last; n2.job().ID != "scrub-2" || n2.job().Bandwidth != objectSize || last.NotScrubbed() != nil || last.CheckedBytes != 3*stored {
 			t.Errorf("%+v, %+v", n2.job(), last)
 		}
 		for _, s := range []*seat{n1, n2, n3} {
 			if reads := s.reads.Load(); reads > objects+1 {
 				t.Errorf("%d reads at %s", reads, s.cfg.NodeName)
 			}
+		}
+	})
+}
+
+func TestAbsentCopyComesBackAsTheOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n1, n2 := newSeat(t, "n1"), newSeat(t, "n2")
+		n1.lead(n2).scrub(0)
+		n1.await()
+		n2.lead(n1.follow())
+		elapse(time.Minute)
+		if last := n2.status().Last; last.NotScrubbed() != nil || n1.reads.Load() != objects || n2.reads.Load() != objects {
+			t.Errorf("%d and %d reads: %+v", n1.reads.Load(), n2.reads.Load(), last)
 		}
 	})
 }
