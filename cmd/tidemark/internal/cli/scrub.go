@@ -124,6 +124,9 @@ func (r scrubbed) table(t *term.Table) {
 			t.Line(c.Name() + " was not scrubbed: " + term.OneLine(c.NotScrubbed))
 		} else if len(c.NotComparedWith) > 0 {
 			t.Line(c.Name() + " was not compared with " + strings.Join(c.NotComparedWith, ", "))
+			if c.UnprovenBlocks > 0 {
+				t.Line("its unproven blocks wait for that comparison; a scrub after a week or more does without")
+			}
 		}
 		for _, where := range c.Damaged {
 			t.Line("damaged at " + c.Name() + ": " + where)

@@ -187,6 +187,39 @@ func TestScrubOutlivesAFailOver(t *testing.T) {
 	}
 }
 
+func TestScrubOutlivesAResync(t *testing.T) {
+	t.Parallel()
+	east, west := newScrubNode(t, "east", "e1").start(), newScrubNode(t, "west", "w1").start()
+	(&twoSites{t: t, east: east.serving, west: west.serving}).mirror("vms/a")
+	east.must(fillDisk)
+	west.awaitStored("a")
+	west.must("scrub vms/a --bandwidth 1")
+	west.eventually("job info vms/a -o json", `"cur": 65536,`)
+	west.must("mirror resync vms/a")
+	sitetest.Eventually(t, "the resync completes", func() bool {
+		jobs := shownJSON[[]api.Job](t, west.siteUnderTest, "job", "list", "vms/a")
+		return slices.ContainsFunc(jobs, func(j api.Job) bool { return j.Type == events.JobResync && j.Ending == events.JobCompleted })
+	})
+	west.scrub(0, api.ScrubCounts{CheckedBytes: 1 << 20}, "--bandwidth", "0")
+	if jobs := west.must("job list vms/a"); !strings.Contains(jobs, "scrub-1") || strings.Contains(jobs, "scrub-2") {
+		t.Error(jobs)
+	}
+}
+
+func TestScrubAtADelayedReplica(t *testing.T) {
+	t.Parallel()
+	east, west := newScrubNode(t, "east", "e1").start(), newScrubNode(t, "west", "w1").start()
+	(&twoSites{t: t, east: east.serving, west: west.serving}).mirror("vms/a")
+	east.must(fillDisk)
+	east.must("snap create vms/a/disk@s")
+	west.eventually("snap list vms/a/disk", "@s")
+	west.must("mirror set vms/a --delay 1h")
+	west.stop(t)
+	east.must("image fill vms/a/disk --offset 0 --length 1MiB --pattern 62")
+	west.start().spoil("a", 7)
+	west.scrub(0, api.ScrubCounts{CheckedBytes: 1 << 20, RepairedBlocks: 1})
+}
+
 func TestScrubRunsByItself(t *testing.T) {
 	t.Parallel()
 	n := newScrubNode(t, "east", "n1").start()
@@ -199,11 +232,9 @@ func TestScrubRunsByItself(t *testing.T) {
 	}
 }
 
-func TestScrubOfThreeMasters(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
+// startScrubCluster starts the nodes n1 to n3 of a site.
+func startScrubCluster(t *testing.T) (nodes []*scrubNode) {
 	f := newNodeFolders(t, 3)
-	var nodes []*scrubNode
 	for i, route := range f.routes {
 		n := newScrubNode(t, "east", fmt.Sprint("n", i+1), "--cluster-listen", route, "--cluster-join", strings.Join(f.routes, ","))
 		n.serving, nodes = launchServe(t, n.args...), append(nodes, n)
@@ -211,6 +242,30 @@ func TestScrubOfThreeMasters(t *testing.T) {
 	for _, n := range nodes {
 		n.values["nats"] = f.natsOf(n.serving)
 	}
+	return nodes
+}
+
+func TestScrubOfASoftCopy(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	nodes := startScrubCluster(t)
+	first, soft := nodes[0], 0
+	first.must("pool create vms")
+	first.must("pool set vms --masters 1")
+	first.must("image create vms/a/disk --size 1MiB --object-size 64KiB")
+	first.must(fillDisk)
+	if shownJSON[struct{ Node string }](t, first.siteUnderTest, "dir", "info", "vms/a").Node == "n1" {
+		soft = 1
+	}
+	first.eventually(fmt.Sprint("cluster set vms/a --wait --soft-master n", soft+1), "")
+	nodes[soft].spoil("a", 5)
+	first.scrub(0, api.ScrubCounts{CheckedBytes: 2 << 20, RepairedBlocks: 1})
+}
+
+func TestScrubOfThreeMasters(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	nodes := startScrubCluster(t)
 	first := nodes[0]
 	first.createDisk()
 	first.eventually("cluster set vms/a --masters 3", "")
