@@ -8,12 +8,11 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/cespare/xxhash/v2"
-
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store/lineage"
 )
 
 // forkStepBytes is about how much of a journal a fork applies at once.
@@ -254,7 +253,7 @@ func (f *Fork) ownDamage() []Damage {
 // node without these files cannot mistake the directory for an empty one. at is the time of its first mark.
 func (f *Fork) Install(ctx context.Context, at events.Instant) error {
 	st := f.store
-	st.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(st.Identity().History)), Time: at}
+	st.progress.applied = events.Mark{Position: f.until, Chain: lineage.CloneChain(st.Identity().History), Time: at}
 	st.core.metaDirty = true
 	if err := ctx.Err(); err != nil {
 		return err

@@ -21,8 +21,8 @@ var ErrNotRepairable = errors.New("the metadata of this copy differ from the sou
 // Trust says which blocks of another copy's offers [Integrity.Repair] may take.
 type Trust struct {
 	// Exact returns the range (after, upTo] of versions that identify the same content here and in that copy. It is called
-	// again after a wait, because the range ends with our history. If it is nil, only bytes that match our checksum are
-	// taken.
+	// again after a wait, because the range ends with our history. An earlier version serves only to confirm our own
+	// bytes. If it is nil, only bytes that match our checksum are taken.
 	Exact func() (after, upTo events.Position)
 	// LastResort admits bytes that match our checksum also from a copy that is older than [Damage].Since. Our checksum may
 	// be the part that is out of date.
@@ -53,7 +53,8 @@ type repairCase struct {
 	state   BlockState
 	sum     Checksum // of its bytes
 	version events.Position
-	exact   bool // version identifies the same content in both copies
+	common  bool // version belongs to the history that both copies share
+	exact   bool // and identifies the same content in both
 	ahead   bool // this copy has not reached version yet
 }
 
@@ -74,14 +75,16 @@ func decideRepair(c repairCase, t Trust) repairAction {
 		return takeBlock
 	}
 	usable := c.state == BlockGood || c.state == BlockUnproven && t.Unproven && c.unproven
+	// After a loss of journal entries, one version may stand for different bytes, but these are ours.
+	same := c.exact || c.common && c.state == BlockGood && c.sum == c.actual
 	switch {
-	case lags && (matches || usable && c.exact):
+	case lags && (matches || usable && same):
 		return awaitTheirs
 	case !usable || t.Guarded && c.sum != c.actual:
 		return refuseBlock
 	case c.ahead:
 		return awaitOurs
-	case !c.exact || c.version > c.current:
+	case !same || c.version > c.current:
 		return refuseBlock
 	case c.state == BlockUnproven:
 		return takeUnproven
@@ -137,7 +140,7 @@ func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
 	}
 	for i := 0; i < len(offers) && err == nil; i++ {
 		offer := &offers[i]
-		c := repairCase{version: offer.Version, exact: after < offer.Version && offer.Version <= upTo, ahead: t.Exact != nil && offer.Version > applied}
+		c := repairCase{version: offer.Version, common: t.Exact != nil && offer.Version <= upTo, exact: after < offer.Version, ahead: t.Exact != nil && offer.Version > applied}
 		err = r.in.locked(func() error {
 			blocks, err := r.take(offer, c, t)
 			if blocks != nil {
@@ -156,7 +159,8 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 	if !h.intact {
 		return nil, nil
 	}
-	c.current, c.exact = h.layer.version(offer.Index), c.exact && offer.Owner == h.layer.owner
+	c.current, c.common = h.layer.version(offer.Index), c.common && offer.Owner == h.layer.owner
+	c.exact = c.exact && c.common
 	theirs := usableBlocks(offer, h.layer)
 	for _, part := range h.layer.locate(offer.Index, offer.Blocks) {
 		for _, f := range r.in.damage.findings(part.storedObject) {

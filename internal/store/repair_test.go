@@ -191,6 +191,19 @@ func TestABusyObjectIsRepairedFromACopyThatLags(t *testing.T) {
 	w.wantWhole()
 }
 
+func TestAChecksumFromBeforeALossOfEntriesIsRepaired(t *testing.T) {
+	w := newTwins(t, 1)
+	w.log(fillBlocks(1, 0, 8, 1))
+	w.flipChecksum(1, 0)
+	w.flipChecksum(1, 1)
+	w.flip(1, 1)
+	w.scrub()
+	end, offer := w.j.mark.Position, w.offerOf(w.theirs, 1, ReadData)
+	w.wantRepaired(Trust{Exact: func() (after, upTo events.Position) { return 0, end - 1 }}, offer, Repaired{Refused: 2})
+	w.wantRepaired(Trust{Exact: func() (after, upTo events.Position) { return end, end }}, offer, Repaired{Blocks: 1, Checksums: 1, Refused: 1})
+	w.wantDamaged("where the bytes differ too", 1)
+}
+
 func TestRepairWaitsForTheVersionOfACopyThatIsAhead(t *testing.T) {
 	w := newTwins(t, 1)
 	w.log(fillBlocks(1, 0, 8, 1))

@@ -3,6 +3,8 @@ package lineage
 import (
 	"slices"
 
+	"github.com/cespare/xxhash/v2"
+
 	"tidemark/events"
 )
 
@@ -310,14 +312,17 @@ func Less(a, b events.Mark) bool {
 // ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. It ends with
 // the common part of the histories, because later tags may have been assigned twice. It begins at the last claim made
 // after a loss of journal entries, because until then images may contain some of the lost writes. The oldest known
-// claim counts as such a claim, because any forgotten one may have been.
+// claim counts as such a claim, because any forgotten one may have been, unless it is the first of a cloned directory.
 func ExactVersions(ours, theirs History) (after, upTo events.Position) {
-	for _, tags := range [][]events.TagClaimed{ours.Tags, theirs.Tags} {
-		for i, t := range tags {
-			if i == 0 || t.Reason == events.TagLost {
+	for _, h := range []History{ours, theirs} {
+		for i, t := range h.Tags {
+			if i == 0 && t.Predecessor.Chain != CloneChain(h.ID) || t.Reason == events.TagLost {
 				after = max(after, t.Predecessor.Position)
 			}
 		}
 	}
 	return after, Compare(ours, theirs).Common.Position
 }
+
+// CloneChain returns the chain of the mark at which the history of a cloned directory begins. id is that history's.
+func CloneChain(id string) events.Chain { return events.Chain(xxhash.Sum64String(id)) }

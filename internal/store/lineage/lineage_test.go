@@ -157,3 +157,24 @@ func TestLostTailIsNoMereClaim(t *testing.T) {
 		}
 	}
 }
+
+// What a cloned directory inherits has versions from before its first claim.
+func TestExactVersions(t *testing.T) {
+	const id, origin = "clone", events.Position(1<<32 | 7)
+	for name, test := range map[string]struct {
+		chain  events.Chain
+		reason events.TagReason
+		after  events.Position
+	}{
+		"a clone":          {CloneChain(id), events.TagOpened, 0},
+		"forgotten claims": {5, events.TagOpened, origin},
+		"lost entries":     {CloneChain(id), events.TagLost, origin},
+	} {
+		claim := events.TagClaimed{Tag: 2, Reason: test.reason, Predecessor: events.Mark{Position: origin, Chain: test.chain}}
+		_, claim.Mark = claim.Encode(1)
+		h := History{ID: id, Tags: []events.TagClaimed{claim}, End: claim.Mark}
+		if after, upTo := ExactVersions(h, h); after != test.after || upTo != claim.Mark.Position {
+			t.Errorf("%s: the range is (%v, %v]", name, after, upTo)
+		}
+	}
+}
