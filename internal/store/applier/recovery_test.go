@@ -69,6 +69,19 @@ func TestRecoveryOutlastsAnIncompleteReplay(t *testing.T) {
 	}
 }
 
+func TestRecoveryEndsIfAServerReportsLessThanTheCheckpoint(t *testing.T) {
+	t.Parallel()
+	r := crashed(t)
+	r.open(func(cfg *Config) {
+		if err := cfg.Store.ContinueIn(99); err != nil {
+			t.Fatal(err)
+		}
+	})
+	if err := r.applier.Salvage(r.ctx(), func(events.Position) error { return nil }); err != nil || r.store.Recovering() {
+		t.Errorf("recovering is %v: %v", r.store.Recovering(), err)
+	}
+}
+
 func TestRecoveryDoesNotWaitForDelayedMessages(t *testing.T) {
 	t.Parallel()
 	r, s := newRig(t), delayed(time.Hour)

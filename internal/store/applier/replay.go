@@ -44,7 +44,7 @@ func (a *Applier) Salvage(ctx context.Context, next func(end events.Position) er
 		return err
 	}
 	err = a.replayUpTo(ctx, state.Last, next)
-	a.finishReplay(err == nil && state.Last >= a.knownSafe)
+	a.finishReplay(err == nil && a.LastSequence() >= a.knownSafe) // a stale state may end before the checkpoint
 	return err
 }
 
