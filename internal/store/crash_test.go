@@ -242,7 +242,7 @@ func TestCrashWithFewFiles(t *testing.T) {
 // Bytes that are known to be wrong are never read, whatever copies, merges or partly overwrites them, and wherever the
 // power is cut.
 func TestCrashWithBadBlocks(t *testing.T) {
-	met := 0
+	met := uint64(0)
 	for seed := range sitetest.Rounds(uint64(8)) {
 		rng := rand.New(rand.NewPCG(seed, 5))
 		j := newJournal(rng.IntN)
@@ -253,11 +253,10 @@ func TestCrashWithBadBlocks(t *testing.T) {
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
-		crashAndReplay(t, rng, j, crashImage{dir: r.dir, decays: true}, func(fsys vfs.FS) vfs.FS { return fsys }, 2)
-		met += len(reopen(t, vfs.OS(), r.dir).Integrity().Damaged())
+		met += crashAndReplay(t, rng, j, crashImage{dir: r.dir, decays: true}, func(fsys vfs.FS) vfs.FS { return fsys }, 2)
 	}
 	if met == 0 {
-		t.Error("no history has ended with a bad block")
+		t.Error("no read has met a bad block")
 	}
 }
 
@@ -301,7 +300,8 @@ func largestFile(round uint64) int64 {
 
 // crashAndReplay opens the store in dir, on what on makes of the filesystem, replays the
 // journal to its end, and does the same with every crash image taken on the way, depth deep.
-func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, on func(vfs.FS) vfs.FS, depth int) {
+// It returns how many reads have met damage.
+func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, on func(vfs.FS) vfs.FS, depth int) (met uint64) {
 	dir := from.dir
 	c := &crasher{t: t, rng: rng, dir: dir, reached: from.reached, decays: from.decays, every: 60 * (4 - depth)}
 	c.crash = vfs.NewCrash(vfs.OS(), c.before)
@@ -332,8 +332,8 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, o
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if depth == 1 {
-		return
+	if met = r.Reader().ReadErrors(); depth == 1 {
+		return met
 	}
 	for _, img := range c.images {
 		r, err := Open(vfs.OS(), img.dir)
@@ -346,11 +346,12 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, o
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
-		crashAndReplay(t, rng, j, img, on, depth-1)
+		met += crashAndReplay(t, rng, j, img, on, depth-1)
 		if err := os.RemoveAll(filepath.Dir(img.dir)); err != nil { // there are thousands, in memory
 			t.Fatal(err)
 		}
 	}
+	return met
 }
 
 // checkNoAlarm demands that no read or write has met damage, and that the unproven blocks are counted right.

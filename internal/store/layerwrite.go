@@ -95,10 +95,10 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 	}
 	if o.blocks.has(block) { // replay will check this block again, so its checksum must survive a kill
 		when = writeNow
-		if state == BlockBad { // or replay would take the mismatch for a torn write
-			if err := l.markBad(index, block); err != nil {
-				return err
-			}
+	}
+	if state == BlockBad { // or replay would take the mismatch for a torn write
+		if err := l.markBad(index, block); err != nil {
+			return err
 		}
 	}
 	if err := l.writeFile(number*BlockSize, content[:]); err != nil { // a disk rejects less if the block is unreadable
@@ -131,7 +131,7 @@ func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockState, erro
 		return checks[0].State, err
 	}
 	// Once replay has closed a layer, it has repeated all writes to it.
-	if l.interrupted.Load() && holder.mayBeTorn(index, block, checks[0]) {
+	if l.interrupted.Load() && holder.mayBeTorn(index, block, checks[0]) && !l.isMarkedBad(index, block) {
 		return BlockUnproven, nil
 	}
 	holder.bad.found(holder, index, holder.objects.only(block), cause)
@@ -285,6 +285,12 @@ func (l *layer) markBad(index, block uint64) error {
 		return fmt.Errorf("sync the checksums of layer %d: %w", l.id, err)
 	}
 	return nil
+}
+
+// isMarkedBad reports whether markBad was called for a block, also if a crash has undone its allocation since.
+func (l *layer) isMarkedBad(index, block uint64) bool {
+	var sum [1]Checksum
+	return l.readChecksums(index, block, sum[:]) == nil && sum[0] == badChecksum
 }
 
 // markUnproven makes those of some blocks unproven that are allocated and fail their checksums.

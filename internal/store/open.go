@@ -183,7 +183,8 @@ func (st *Store) Close() error {
 		return nil
 	}
 	st.failed.recordFailedWrite()
-	if at := st.progress.applied.Position; st.core.usable() == nil && !st.Recovering() && at == st.progress.committed.mark.Position {
+	at := st.progress.applied.Position
+	if st.core.usable() == nil && !st.Recovering() && !st.core.metaDirty && at == st.progress.committed.mark.Position {
 		st.closed.set(uint64(at))
 	}
 	st.core.mu.Lock()

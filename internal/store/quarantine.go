@@ -133,9 +133,9 @@ func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 
 // writtenLayers returns the layers in whose files entries may have changed blocks that the image shows. Besides the
 // active one that is a parent with which it may have been merged: before a crash undid the merge, that file was the
-// active one. kept is the result of snapshotted.
+// active one. A shared file is never merged into. kept is the result of snapshotted.
 func (img *Image) writtenLayers(kept map[*layer]bool) []*layer {
-	if p := img.active.parent; p != nil && !kept[p] && img.catalogue.restorePoints.layerRefs[p.id] == 0 {
+	if p := img.active.parent; p != nil && !kept[p] && img.catalogue.restorePoints.layerRefs[p.id] == 0 && !p.shared() {
 		return []*layer{img.active, p}
 	}
 	return []*layer{img.active}
@@ -154,6 +154,7 @@ func (img *Image) distrust(kept map[*layer]bool) {
 // distrustImages is distrust for all images. applying is held.
 func (cat *catalogue) distrustImages() {
 	kept := cat.snapshotted()
+	cat.core.metaDirty = true // Close must not end the recovery before a checkpoint has this
 	for _, img := range cat.images {
 		img.lockAll()
 		img.distrust(kept)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -118,6 +119,30 @@ func TestRecoveryExcusesNoOtherDamage(t *testing.T) {
 	s.wantStates(1, "gBBg") // one was known, and no entry has torn the other
 }
 
+func TestAnInheritedBlockStaysBadThroughAReplay(t *testing.T) {
+	s := newSpecimen(t)
+	s.write(snapshotOfFirst(1), events.SnapshotRemoved{Image: 1, Snapshot: 1})
+	mustCheckpoint(t, s.r)
+	s.alter(1, 1)
+	s.write(partOf(1))
+	s.restart(nil)
+	s.recover()
+	s.wantStates(1, "gBgg")
+}
+
+// The base of a cloned directory is never merged, so no entry can have torn it.
+func TestRecoveryExcusesNoDamageInASharedFile(t *testing.T) {
+	s := newSpecimen(t)
+	s.write(snapshotOfFirst(1), events.SnapshotRemoved{Image: 1, Snapshot: 1})
+	mustCheckpoint(t, s.r)
+	s.must(os.Link(layerPath(s.r.dir, 1), s.r.dir+".link"))
+	s.write(fillBlocks(1, 7, 1, 2))
+	s.j.batch(partOf(1))
+	s.restart(func() { s.alter(1, 1) })
+	s.recover()
+	s.wantStates(1, "gBgg")
+}
+
 // tear leaves block 0 of the active layer without its checksum, and block 1 known to be bad, and forgets the entry.
 func (s *specimen) tear() {
 	s.alter(1, 1)
@@ -157,6 +182,31 @@ func TestLostEntriesLeaveUnprovenBlocks(t *testing.T) {
 			s.wantStates(1, "uBgg")
 		})
 	}
+}
+
+func TestARefusedCopyRaisesNoAlarmWhenItIsOpenedAgain(t *testing.T) {
+	s := newSpecimen(t)
+	s.tear()
+	s.must(errors.Join(s.r.Close(), os.Rename(s.r.dir, RefusedDir(s.r.dir, "x"))))
+	s.r = reopen(t, vfs.OS(), RefusedDir(s.r.dir, "x"))
+	s.restart(nil)
+	s.wantStates(1, "uBgg")
+}
+
+func TestAnImageThatACrashedCopyLeavesInTheTrashIsReadable(t *testing.T) {
+	s := newSpecimen(t)
+	s.must(s.r.Trash().SetRetention(time.Hour))
+	s.write(fillBlocks(1, 0, 1, 2))
+	s.j.batch(events.ImageRemoved{Image: 1})
+	fresh := create1(t, vfs.OS(), StagingDir(s.r.dir))
+	s.must(replay(fresh, s.j.messages))
+	s.must(errors.Join(fresh.BecomeReplacement(1, ""), fresh.Close(), s.r.Close()))
+	_, err := Replace(vfs.OS(), s.r.dir)
+	s.must(err)
+	folders, err := RefusedFolders(vfs.OS(), s.r.dir)
+	s.must(err)
+	_, err = reopen(t, vfs.OS(), folders[0]).Trash().Images()[0].Content.ReadAt(make([]byte, BlockSize), 0)
+	s.must(err)
 }
 
 // After a merge downwards, entries write to the file of the lower layer. A crash undoes the merge, but not the writes.

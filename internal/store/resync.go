@@ -266,6 +266,7 @@ func (st *Store) trashMissing(newer *Store) {
 	if st.Identity().History != newer.Identity().History {
 		return
 	}
+	st.abandonRecovery() // while the images that it concerns are still there
 	at := stamp{position: st.progress.applied.Position, time: st.progress.applied.Time}
 	for _, img := range slices.Collect(maps.Values(st.catalogue.images)) {
 		if _, there := newer.Image(img.id); there || img.id >= newer.NextImageID() || !st.trash.mayRetain(img) {
