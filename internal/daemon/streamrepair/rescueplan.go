@@ -180,10 +180,22 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 		r.addNote("writes that the soft master %s had not delivered are lost", s.SoftMaster)
 	}
 	if s := c.settings[d.id]; s != nil && s.Masters+s.Slaves > 1 {
-		r.addNote("it has one copy from now on; after growing, `%s` restores the others",
-			hints.Command("cluster", "set", r.Name, "--masters", fmt.Sprint(s.Masters), "--slaves", fmt.Sprint(s.Slaves)))
+		r.addNote("it has one copy from now on; after growing, %s", howCopiesReturn(r.Name, s))
 	}
 	return r
+}
+
+// howCopiesReturn says how a directory gets the copies again that it had. It names no number of masters that came from
+// a default, because that would end the default.
+func howCopiesReturn(name string, had *events.ClusterConfigured) string {
+	masters, slaves := fmt.Sprint(had.Masters), fmt.Sprint(had.Slaves)
+	switch {
+	case had.DefaultMasters == 0:
+		return "`" + hints.Command("cluster", "set", name, "--masters", masters, "--slaves", slaves) + "` restores the others"
+	case had.Slaves == 0:
+		return "its masters return by themselves"
+	}
+	return "its masters return by themselves, and `" + hints.Command("cluster", "set", name, "--slaves", slaves) + "` restores its slaves"
 }
 
 // tagSkip returns how far the tags skip ahead. It differs for each node, so that two folders of one site claim

@@ -1,6 +1,7 @@
 package streamrepair
 
 import (
+	"strings"
 	"testing"
 
 	"tidemark/events"
@@ -55,5 +56,19 @@ func TestTwoRescuesOfOneSiteShareNoTags(t *testing.T) {
 	}
 	if n1, n2, n3 := above("n1"), above("n2"), above("n3"); n2 < n1+rescueTagSkip || n3 < n2+rescueTagSkip {
 		t.Errorf("they go on above %v, %v and %v", n1, n2, n3)
+	}
+}
+
+func TestARescueAdvisesNoNumberForADefault(t *testing.T) {
+	for want, had := range map[string]events.ClusterConfigured{
+		"--masters 3 --slaves 0` restores":    {Masters: 3},
+		"its masters return by themselves\n":  {Masters: 3, DefaultMasters: 3},
+		"/db --slaves 1` restores its slaves": {Masters: 2, Slaves: 1, DefaultMasters: 3},
+	} {
+		d := &directory{name: events.DirectoryName{Pool: "vms", Path: "/db"}, role: events.Master}
+		notes := strings.Join(clusterOf("n1", &had).decide(d, &evidence{}, localData{}).Notes, "\n") + "\n"
+		if !strings.Contains(notes, want) {
+			t.Errorf("%+v: %s", had, notes)
+		}
 	}
 }
