@@ -136,6 +136,8 @@ type Retiring struct {
 	Directories int    `json:"directories"`
 	// Waiting is what the first of the directories waits for, unless it is merely queued.
 	Waiting string `json:"waiting,omitempty"`
+	// Warning is set if too few nodes remain for the default number of masters of some directory.
+	Warning string `json:"warning,omitempty"`
 }
 
 // Requests served by each process that embeds a server of the site's cluster.

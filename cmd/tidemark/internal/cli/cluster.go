@@ -349,6 +349,9 @@ from the site, not the total time.`,
 		if err := r.run(ctx, force); err != nil {
 			return err
 		}
+		if r.warning != "" {
+			c.Warn(r.warning)
+		}
 		return c.ShowRemoved(r.node)
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "go on though directories are left with fewer copies than they are to have, or none")
@@ -361,6 +364,7 @@ type nodeRemoval struct {
 	site     *admin.Client
 	node     string
 	lastLine string // the last line of progress
+	warning  string // that of the last [api.Retiring]
 }
 
 // run moves the node's directories to other nodes, and then the streams of its NATS server, if it has one.
@@ -381,6 +385,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	}
 	held := false
 	err := pollRemoval(ctx, r, api.NodeRetire, api.Retirement{Node: r.node, Force: force}, func(left api.Retiring) string {
+		r.warning = left.Warning
 		if left.Directories == 0 {
 			return ""
 		}

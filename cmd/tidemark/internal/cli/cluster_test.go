@@ -142,7 +142,7 @@ func (f *nodeFolders) natsOf(s *serving) string {
 	return strings.Fields(rest)[0]
 }
 
-// answerRetire stands in for the policy service of a site without directories.
+// answerRetire stands in for the policy service of a site whose nodes hold no directories.
 func answerRetire(t *testing.T, url string) {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -152,7 +152,7 @@ func answerRetire(t *testing.T, url string) {
 	}
 	t.Cleanup(b.Close)
 	stop, err := rpc.Serve(t.Context(), b.Conn(), log, rpc.On(api.NodeRetire, func(_ context.Context, r api.Retirement) (api.Retiring, error) {
-		return api.Retiring{Node: r.Node}, nil
+		return api.Retiring{Node: r.Node, Warning: "few are left"}, nil
 	}))
 	if err != nil {
 		t.Fatal(err)
@@ -188,7 +188,7 @@ func TestNodesJoinAndLeave(t *testing.T) {
 	replace := func(old string, by int, left ...string) {
 		f.natsOf(f.launch(by))
 		for range 2 { // it can be repeated
-			if code, _, messages := tidemark(t, "", "cluster", "remove", old, "--nats-url", urls); code != 0 {
+			if code, _, messages := tidemark(t, "", "cluster", "remove", old, "--nats-url", urls); code != 0 || !strings.Contains(messages, "warning: few are left") {
 				t.Fatalf("remove %s: %d %s", old, code, messages)
 			}
 		}

@@ -289,7 +289,7 @@ func (s *State) CheckRetirable(node string, at events.Instant) error {
 // RetirementStatus reports the directories that a retired node still has. With force, it reports none for a node that
 // is gone.
 func (s *State) RetirementStatus(request api.Retirement, at events.Instant) api.Retiring {
-	out := api.Retiring{Node: request.Node}
+	out := api.Retiring{Node: request.Node, Warning: s.shortageWarning()}
 	if request.Force && !s.nodeAlive(request.Node) {
 		return out
 	}

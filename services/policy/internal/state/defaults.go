@@ -48,7 +48,7 @@ func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
 	if r.Masters == nil {
 		return all
 	}
-	want, nodes := Cluster{DefaultMasters: *r.Masters}, len(s.ActiveNodes())
+	want, nodes := Cluster{DefaultMasters: *r.Masters}, len(s.copyNodes())
 	got := want.fitDefault(nodes)
 	if got.Masters < want.DefaultMasters {
 		all = append(all, fmt.Sprintf("the site has %s: new directories get %s until it has %d", Plural(nodes, "node", "nodes"), got, want.DefaultMasters))
@@ -106,12 +106,19 @@ func (s *State) fit(d *Directory, c Cluster) Cluster {
 	if c.DefaultMasters == 0 || s.CheckSeatSupport() != nil {
 		return c.OrSingle()
 	}
-	return c.fitDefault(len(s.nodesFor(d)))
+	return c.fitDefault(len(s.withSeatsOf(d, s.copyNodes())))
 }
 
-// nodesFor returns the nodes, alive or not, that can have a seat of a directory.
-func (s *State) nodesFor(d *Directory) []string {
-	nodes := s.ActiveNodes()
+// copyNodes returns the active nodes that have ever run a replayer, without which a node can keep no standby.
+func (s *State) copyNodes() []string {
+	return slices.DeleteFunc(s.ActiveNodes(), func(node string) bool {
+		_, known := s.Traits[Key{node, events.ServiceReplayer}]
+		return !known
+	})
+}
+
+// withSeatsOf adds to nodes the others that have a seat of a directory and are not retired.
+func (s *State) withSeatsOf(d *Directory, nodes []string) []string {
 	for seat := range d.Mapping.all() { // INSTANCES may have been recreated
 		if seat.wanted() && seat.Node != "" && !s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
 			nodes = append(nodes, seat.Node)
@@ -147,12 +154,24 @@ func (s *State) AwaitsCopies(id events.DirectoryID, now events.Instant) bool {
 
 // DefaultWarning explains why a directory has fewer masters than its default, or returns "".
 func (s *State) DefaultWarning(d *Directory) string {
-	c, nodes := d.Cluster.OrSingle(), s.nodesFor(d)
+	c, nodes := s.Intended(d), s.withSeatsOf(d, s.copyNodes())
 	if c.Masters >= c.DefaultMasters {
 		return ""
 	}
 	return fmt.Sprintf("%s gets %s instead of its default of %d: each copy needs a node of its own, and the site has %d (%s)",
 		d.Name, Plural(c.Masters, "master", "masters"), c.DefaultMasters, len(nodes), strings.Join(nodes, ", "))
+}
+
+// shortageWarning tells of the directories whose default has shrunk too far to survive the loss of a node, or returns
+// "".
+func (s *State) shortageWarning() string {
+	short := slices.DeleteFunc(s.activeDirectories(), func(d *Directory) bool {
+		return s.Intended(d).Masters >= min(d.Cluster.DefaultMasters, api.SafeMasters)
+	})
+	if len(short) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s; add a node, or the loss of another can stop writes in %s", s.DefaultWarning(short[0]), Plural(len(short), "directory", "directories"))
 }
 
 // hasSingleMaster reports whether a directory would not survive its node, although the site is a cluster.

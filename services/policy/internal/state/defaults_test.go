@@ -114,6 +114,36 @@ func TestTheDefaultHoldsNoNodeBack(t *testing.T) {
 	}
 }
 
+func TestARetirementWarnsOfAShrunkenDefault(t *testing.T) {
+	s := withDefault(t, "v", "w", "x", "y", "z")
+	s.request(api.ClusterSettings{Slaves: new(1)})
+	retire := func(node string) string {
+		s.fold(&events.NodeRetired{Node: node})
+		return s.state.RetirementStatus(api.Retirement{Node: node}, s.now).Warning
+	}
+	if warning := retire("z"); warning != "" {
+		t.Errorf("with enough nodes left: %q", warning)
+	}
+	if warning := retire("y"); !strings.Contains(warning, "p/d gets 2 masters instead of its default of 3") || !strings.Contains(warning, "add a node") {
+		t.Errorf("the warning is %q", warning)
+	}
+}
+
+func TestTheDefaultCountsNoNodeWithoutAReplayer(t *testing.T) {
+	s := withDefault(t, "x")
+	for _, node := range []string{"y", "z"} {
+		s.fold(&events.InstanceAdded{Node: node, Service: events.ServiceJournal, Incarnation: "1", Traits: traitsOf(node)})
+	}
+	s.settle()
+	if shown := s.state.DescribeCluster("d", s.now); shown.Masters != 1 || shown.Pending != "" {
+		t.Errorf("it waits for copies that no node can keep: %+v", shown)
+	}
+	s.start("y")
+	s.start("z")
+	s.settle()
+	s.demand("*x:master:sound y:master:sound z:master:sound ")
+}
+
 func TestTheDefaultOutlastsALostListOfNodes(t *testing.T) {
 	s := withDefault(t, "x", "y", "z")
 	clear(s.state.Traits)

@@ -106,7 +106,7 @@ func (c *clusterView) hasGoodVoter() bool {
 
 // fitToNodes reduces the wanted copies to the nodes that remain after a forced retirement.
 func (c *clusterView) fitToNodes() {
-	nodes := c.v.s.nodesFor(c.v.d)
+	nodes := c.v.s.withSeatsOf(c.v.d, c.v.s.ActiveNodes())
 	if len(nodes) <= c.want.Masters || c.v.s.Retired[c.want.SoftMaster] {
 		c.want.SoftMaster = ""
 	}
