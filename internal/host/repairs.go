@@ -31,7 +31,7 @@ func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer
 func (d *Directory) otherCopies() repair.Copies {
 	s := d.Service
 	others := repair.Copies{
-		Conn: s.Bus.Conn(), Links: s.Links, Self: s.Node.Site.UUID, Directory: d.ID, Name: d.Name,
+		Conn: s.Bus.Conn(), Permissions: s.permissions, Links: s.Links, Self: s.Node.Site.UUID, Directory: d.ID, Name: d.Name,
 		Sites: func() []events.PeerAdded { return s.Clients.Peers.Mirroring(d.Name.Pool) },
 		Nodes: func() (nodes []string) {
 			for _, c := range s.Clients.Copies(d.ID) {

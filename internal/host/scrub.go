@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -53,15 +54,15 @@ func (c *Copy) LeadScrubs(ctx context.Context, primary bool) {
 			members = append(members, scrub.Member{Node: c.Dir.Service.Node.Name, Local: true, Send: s.local.Answer})
 		}
 		for _, standby := range c.Repairs.Others.Site() {
-			members = append(members, c.Dir.Service.scrubMember(standby.Seat))
+			members = append(members, scrubMember(standby))
 		}
 		return members
 	})
 }
 
-func (s *Service) scrubMember(seat events.SeatID) scrub.Member {
-	return scrub.Member{Node: seat.Node, Send: func(ctx context.Context, o scrub.Order) (scrub.Report, error) {
-		report, err := rpc.Call[scrub.Report](ctx, s.Bus.Conn(), api.SeatSubject(seat, api.ScrubOrder), o)
+func scrubMember(standby *repair.Source) scrub.Member {
+	return scrub.Member{Node: standby.Node, Send: func(ctx context.Context, o scrub.Order) (scrub.Report, error) {
+		report, err := repair.Call[scrub.Report](ctx, standby, api.ScrubOrder, o)
 		switch {
 		case rpc.IsNoResponder(err):
 			err = errors.New("its node is down, or runs an earlier release")

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
@@ -54,7 +55,8 @@ type Service struct {
 	// Ended receives the incarnation whose fencing token was found revoked. It has a buffer of one, and may be nil.
 	Ended chan string
 
-	meter *meter
+	permissions *repair.Permissions
+	meter       *meter
 }
 
 // NewService returns the common part of a service that hosts nothing yet.
@@ -63,6 +65,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
 		Requests: rpc.NewMux(b.Conn(), log), Scrubs: scrub.NewNode(), meter: newMeter(node),
+		permissions: repair.WatchPermissions(b.Conn(), log),
 	}
 	s.Feeds.Admissions = &s.Clients.admissions
 	return s

@@ -37,6 +37,8 @@ type Copies struct {
 	Self      string      // this site's UUID
 	Directory events.DirectoryID
 	Name      events.DirectoryName
+	// Permissions are those of Conn. It may be nil.
+	Permissions *Permissions
 	// Owner returns the node that has the owner's seat. It is nil at the owner.
 	Owner func() string
 	// Nodes returns the other nodes of the site that have a copy. The owner's may be among them.
@@ -153,11 +155,18 @@ func noAnswer(err error) error {
 
 // Call sends a request to the host of another copy.
 func Call[Reply any](ctx context.Context, s *Source, request string, body any) (reply Reply, err error) {
-	if err := s.connect(ctx); err != nil {
-		return reply, err
+	permissions := s.copies.Permissions
+	if s.Peer != nil && !s.Peer.SameSite {
+		permissions = nil
 	}
-	reply, err = rpc.Call[Reply](ctx, s.conn, api.SeatSubject(s.Seat, request), body)
-	return reply, noAnswer(err)
+	err = permissions.guard(ctx, func(ctx context.Context) (err error) {
+		if err := s.connect(ctx); err != nil {
+			return err
+		}
+		reply, err = rpc.Call[Reply](ctx, s.conn, api.SeatSubject(s.Seat, request), body)
+		return noAnswer(err)
+	})
+	return reply, err
 }
 
 // Offers fetches the other copy's account of some blocks: at most [ObjectsMax] objects, and [DataBlocksMax] blocks with
