@@ -17,7 +17,7 @@ const damageCheckInterval = 2 * time.Second
 
 // Damage describes the copy's quarantined images, damaged blocks and stray files.
 func (c *Copy) Damage() api.Damage {
-	d := api.Damage{BadBlocks: c.Dir.BadBlocks(c), ReadErrors: c.Store.Reader().ReadErrors(), StrayFiles: c.Store.Strays()}
+	d := api.Damage{BadBlocks: c.Dir.BadBlocks(c), ReadErrors: c.Repairs.FailedReads(), StrayFiles: c.Store.Strays()}
 	for _, a := range c.Store.QuarantinedImages() {
 		d.Quarantined = append(d.Quarantined, quarantineOf(a.Name, a.Quarantine))
 	}

@@ -35,10 +35,12 @@ type damageRecord struct {
 	any atomic.Bool   // objects is not empty
 	met atomic.Uint64 // how often damage was met, also known damage
 
-	mu        sync.Mutex // taken last; protects the fields below
+	substitutes substitutes // only of recorded blocks
+
+	mu        sync.Mutex // taken last but for that of substitutes; protects the fields below
 	objects   map[storedObject][]finding
 	stale     map[objectKey]storedObject // those that differ from the metadata
-	listeners []func()
+	listeners []func(cause string, ioError bool)
 }
 
 // storedObject is an object of a layer. It holds the layer itself, because a merge changes a layer's number.
@@ -111,11 +113,12 @@ func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 		return
 	}
 	text := cause.Error()
-	r.set(at, withFinding(found, finding{blocks: blocks, ioError: isIOError(cause), cause: strings.ToValidUTF8(text[:min(len(text), causeMax)], "")}))
+	f := finding{blocks: blocks, ioError: isIOError(cause), cause: strings.ToValidUTF8(text[:min(len(text), causeMax)], "")}
+	r.set(at, withFinding(found, f))
 	listeners := r.listeners
 	r.mu.Unlock()
-	for _, f := range listeners {
-		f()
+	for _, listener := range listeners {
+		listener(f.cause, f.ioError)
 	}
 }
 
@@ -143,9 +146,10 @@ func (r *damageRecord) remove(at storedObject, blocks BlockSet) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	found := r.objects[at]
-	if blocksOf(found).Intersect(blocks) == nil {
+	if blocks = blocksOf(found).Intersect(blocks); blocks == nil {
 		return
 	}
+	r.substitutes.remove(at, blocks)
 	for i := range found {
 		found[i].blocks = found[i].blocks.Except(blocks)
 	}
@@ -196,7 +200,7 @@ func (r *damageRecord) damagedObjects() []storedObject {
 }
 
 // listen adds a function to be called after new damage.
-func (r *damageRecord) listen(f func()) {
+func (r *damageRecord) listen(f func(cause string, ioError bool)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.listeners = append(slices.Clone(r.listeners), f)

@@ -188,7 +188,8 @@
 //
 //	write the data  ->  is the checksum right?  -- no -->  checkpoint  ->  write the checksum
 //
-// A crash at any point leaves the block bad or good. Two kinds of damage escape this:
+// A crash at any point leaves the block bad or good. So does a failed write, after which reads get the right bytes from
+// memory (substitutes.go). Two kinds of damage escape this:
 //
 //   - A block that is reverted together with its checksum is good. Only a comparison of copies finds it.
 //   - A checksum that is reverted alone matches a copy that lags, which is why such a copy is the last resort. It also
@@ -311,7 +312,7 @@
 //	                examine.go scrub.go offer.go repair.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go
-//	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go
+//	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
 //	positions       progress.go markers.go
 //	metadata        metadata.go codec.go records.go compat.go
 //	basics          core.go errors.go objects.go objectcopy.go blockset.go

@@ -51,12 +51,14 @@ type Damage struct {
 	Blocks BlockSet
 	Since  events.Position // no entry after this version of the object has changed the blocks
 	Cause  string
-	// IOError is set if the disk has failed to read some of them, rather than returned wrong bytes.
-	IOError bool
 }
 
-// OnDamage adds a function to be called when new damage is found. It must neither block nor call the store.
-func (in *Integrity) OnDamage(f func()) { in.damage.listen(f) }
+// OnDamage adds a function to be called when new damage is found. ioError is set if the disk has failed to read the
+// blocks, rather than returned wrong bytes. f must neither block nor call the store.
+func (in *Integrity) OnDamage(f func(cause string, ioError bool)) { in.damage.listen(f) }
+
+// MayBeDamaged is false if no damage is known. Unlike [Integrity.Damaged], it never waits.
+func (in *Integrity) MayBeDamaged() bool { return in.damage.any.Load() }
 
 // Damaged returns all known damage, by layer and object. A block leaves it when it is overwritten whole, discarded,
 // repaired or found good, and when nothing shows it any more. Checkpoints store it.
@@ -81,7 +83,7 @@ func (in *Integrity) Damaged() (all []Damage) {
 func (in *Integrity) appendDamage(all []Damage, part storedBlocks) []Damage {
 	for _, f := range in.damage.findings(part.storedObject) {
 		if blocks := f.blocks.Intersect(part.blocks); blocks != nil {
-			all = append(all, Damage{Layer: part.layer.id, Index: part.index, Blocks: blocks, Since: f.since, Cause: f.cause, IOError: f.ioError})
+			all = append(all, Damage{Layer: part.layer.id, Index: part.index, Blocks: blocks, Since: f.since, Cause: f.cause})
 		}
 	}
 	return all
@@ -103,6 +105,20 @@ func (in *Integrity) Remaining(damage []Damage) (left []Damage) {
 	return left
 }
 
+// Unreadable is [Integrity.Remaining] without the blocks whose right bytes are served from memory, because their repair
+// could not be written.
+func (in *Integrity) Unreadable(damage []Damage) (left []Damage) {
+	remaining := in.Remaining(damage)
+	in.core.mu.RLock()
+	defer in.core.mu.RUnlock()
+	for _, d := range remaining {
+		if d.Blocks = in.damage.substitutes.lacking(storedObject{in.layers.byID[d.Layer], d.Index}, d.Blocks); d.Blocks != nil {
+			left = append(left, d)
+		}
+	}
+	return left
+}
+
 // DamageOf returns the blocks that made a read fail, even if they were cured or moved since. It returns nil if err is
 // not a [*BadBlockError].
 func (in *Integrity) DamageOf(err error) []Damage {
@@ -110,7 +126,7 @@ func (in *Integrity) DamageOf(err error) []Damage {
 	if !errors.As(err, &bad) {
 		return nil
 	}
-	rest := Damage{Layer: bad.Layer, Index: bad.Index, Cause: bad.Cause.Error(), IOError: isIOError(bad.Cause)}
+	rest := Damage{Layer: bad.Layer, Index: bad.Index, Cause: bad.Cause.Error()}
 	for _, block := range bad.Blocks {
 		rest.Blocks.Add(block)
 	}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -183,7 +184,7 @@ func TestAllDamageIsRecordedAndSurvivesARestart(t *testing.T) {
 	}
 	w.flip(1, numbers...)
 	calls := 0
-	w.ours.Integrity().OnDamage(func() { calls++ })
+	w.ours.Integrity().OnDamage(func(string, bool) { calls++ })
 	if c := scrubAll(t, w.ours, CheckOptions{Quiet: true}, nil); c.Bad != objects || c.Damage != nil || calls > 0 {
 		t.Fatalf("a quiet scrub has found %d blocks, and announced %d", c.Bad, calls)
 	}
@@ -269,7 +270,7 @@ func TestOnlyLostDataAreDamage(t *testing.T) {
 	}
 	w.wantDamaged("without descriptors")
 	w.failData(vfs.OpRead, syscall.EIO)
-	if c := w.scrub(); c.Bad != 2 || !c.Damage[0].IOError {
+	if c := w.scrub(); c.Bad != 2 || !strings.Contains(c.Damage[0].Cause, syscall.EIO.Error()) {
 		t.Errorf("with I/O errors: %+v", c)
 	}
 	w.fault = nil
@@ -391,7 +392,7 @@ func TestConcurrentScrubsAndOffersRaiseNoAlarm(t *testing.T) {
 	eachSeed(t, 8, func(t *testing.T, _ uint64, rng *rand.Rand) {
 		o := newOwner(t, rng, create1(t, vfs.OS(), newDir(t)), newModel())
 		in := o.r.Integrity()
-		in.OnDamage(func() { t.Error("damage was recorded") })
+		in.OnDamage(func(string, bool) { t.Error("damage was recorded") })
 		ctx, stop := context.WithCancel(t.Context())
 		var readers sync.WaitGroup
 		defer readers.Wait()

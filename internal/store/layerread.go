@@ -133,17 +133,22 @@ func (l *layer) readBlocks(index, first uint64, p []byte) error {
 	if cause == nil {
 		return err
 	}
-	clear(p)
 	bad := &BadBlockError{Layer: l.id, Index: index, Cause: cause}
 	var found *bitmap
 	for i, c := range checks {
-		if block := first + uint64(i); c.State == BlockBad {
-			bad.Blocks = append(bad.Blocks, block)
-			if !l.mayBeTorn(index, block, c) {
-				found, _ = l.objects.with(found, block, block+1)
-			}
+		block := first + uint64(i)
+		if c.State != BlockBad || copy(p[i*BlockSize:], l.bad.substitutes.get(storedBlock{storedObject{l, index}, block})) > 0 {
+			continue
+		}
+		bad.Blocks = append(bad.Blocks, block)
+		if !l.mayBeTorn(index, block, c) {
+			found, _ = l.objects.with(found, block, block+1)
 		}
 	}
+	if len(bad.Blocks) == 0 {
+		return nil
+	}
+	clear(p)
 	if found != nil {
 		l.bad.found(l, index, found, cause)
 	}

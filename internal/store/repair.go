@@ -98,7 +98,7 @@ func decideRepair(c repairCase, t Trust) repairAction {
 //
 // If our checksums were right it syncs nothing, and the next checkpoint makes the repair durable. Otherwise it takes a
 // checkpoint between the data and the checksums: one before any wait, and one after. A failed write matches
-// [ErrRepairWrite], and leaves the block bad.
+// [ErrRepairWrite], and leaves the block bad, but reads get the right bytes from memory.
 func (in *Integrity) Repair(ctx context.Context, t Trust, offers ...Offer) (Repaired, error) {
 	for i := range offers {
 		if err := offers[i].Validate(); err != nil {
@@ -119,9 +119,10 @@ func (in *Integrity) Repair(ctx context.Context, t Trust, offers ...Offer) (Repa
 
 // repair is one call that overwrites blocks.
 type repair struct {
-	in      *Integrity
-	result  Repaired
-	pending []replacement // their data are written, and their checksums wait for the sync
+	in        *Integrity
+	result    Repaired
+	pending   []replacement // their data are written, and their checksums wait for the sync
+	unwritten error         // of the first block that could not be written; the others are still tried
 }
 
 // replacement is the right content for a stored block.
@@ -149,7 +150,7 @@ func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
 			return err
 		})
 	}
-	return early, cmp.Or(err, r.finish())
+	return early, cmp.Or(err, r.finish(), r.unwritten)
 }
 
 // take takes what it can of an offer, and returns the blocks for which it is too early. c has the facts about the
@@ -176,9 +177,7 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 				if action == awaitOurs {
 					early.Add(ours.block)
 				}
-				if err := r.do(action, replacement{located{part.storedObject, ours}, b.Data, b.Sum}); err != nil {
-					return nil, err
-				}
+				r.unwritten = cmp.Or(r.unwritten, r.do(action, replacement{located{part.storedObject, ours}, b.Data, b.Sum}))
 			}
 		}
 	}
@@ -241,7 +240,7 @@ func (r *repair) write(with replacement) error {
 	l.touch(l.objects.get(with.index), with.index)
 	if l.unsynced = true; !with.hasRightBytes() {
 		if err := l.writeFile(with.offset()+with.block*BlockSize, with.content); err != nil {
-			return fmt.Errorf("%w: %w", ErrRepairWrite, err)
+			return with.substitute(err)
 		}
 	}
 	if with.state == BlockBad && with.sum != with.stored {
@@ -249,6 +248,15 @@ func (r *repair) write(with replacement) error {
 		return nil
 	}
 	return r.complete(with)
+}
+
+// substitute keeps proven content for the reads of a damaged block, and returns the error of a write that has failed
+// with cause. The object is locked.
+func (with replacement) substitute(cause error) error {
+	if damage := with.layer.bad; with.sum != noChecksum && damage.blocks(with.storedObject).Has(with.block) {
+		damage.substitutes.add(storedBlock{with.storedObject, with.block}, with.content)
+	}
+	return fmt.Errorf("%w: %w", ErrRepairWrite, cause)
 }
 
 // hasRightBytes reports whether the block had the content when it was examined.
@@ -271,7 +279,7 @@ func (r *repair) complete(with replacement) error {
 	if with.sum == with.stored {
 		l.resetState(o, with.index, with.block, with.block+1)
 	} else if err := l.prove(o, with.index, with.block, with.sum); err != nil {
-		return fmt.Errorf("%w: %w", ErrRepairWrite, err)
+		return with.substitute(err)
 	}
 	if with.sum == noChecksum {
 		l.markUnproven(o, with.index, l.objects.only(with.block))
@@ -294,13 +302,11 @@ func (r *repair) finish() error {
 	} else if err != nil {
 		return fmt.Errorf("%w: %w", ErrRepairWrite, err)
 	}
-	return r.in.locked(func() error {
+	return r.in.locked(func() (err error) {
 		for _, with := range pending {
-			if err := r.completeIfUnchanged(with); err != nil {
-				return err
-			}
+			err = cmp.Or(err, r.completeIfUnchanged(with))
 		}
-		return nil
+		return err
 	})
 }
 

@@ -156,7 +156,7 @@ func TestTheNextOwnerRepairsWhatItServes(t *testing.T) {
 	if event.With != "disk0" || *event.Repair != (events.RepairNote{Blocks: 1, Offset: 5 * store.BlockSize, Length: store.BlockSize, Source: "node n3"}) {
 		t.Errorf("%+v, %+v", event, event.Repair)
 	}
-	if s := n2.status(); !n2.fileHas(want, 5) || s.RepairedBlocks != 1 || s.NeedAttention() {
+	if s := n2.status(); !n2.fileHas(want, 5) || s.RepairedBlocks != 1 || s.ReadErrors > 0 || s.NeedAttention() {
 		t.Errorf("the file is not repaired, or the status is %+v", s.Damage)
 	}
 }
@@ -354,10 +354,10 @@ func TestDiskThatRefusesRepairsIsFailing(t *testing.T) {
 	n2.copyOf(n1)
 	refusing.Store(true)
 	n2.overwriteFile(n2.firstLayer(".img"), make([]byte, store.BlockSize), 7*store.BlockSize)
-	_ = n2.failsBlock(7)
+	n2.readsBlock(repairedDisk, want, 7)
 	sitetest.Eventually(t, "policy hears of it", func() bool { return strings.Contains(n2.condition().Failing, "repairs cannot be written") })
 	refusing.Store(false)
-	n2.readsBlock(repairedDisk, want, 7)
+	sitetest.Eventually(t, "it is repaired", func() bool { return n2.fileHas(want, 7) })
 }
 
 func TestCopiesRefuseStrangersAndLargeRequests(t *testing.T) {

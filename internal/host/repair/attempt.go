@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"tidemark/events"
@@ -26,6 +25,7 @@ const (
 // Why a source that answers has not helped.
 var (
 	errNoGoodBlock = errors.New("it has no good copy of the blocks either")
+	errUnproven    = errors.New("its blocks are unproven")
 	errLagging     = errors.New("it does not have the blocks in the same version yet")
 	errNoOtherCopy = errors.New("there is no other copy")
 )
@@ -37,7 +37,7 @@ type attempt struct {
 	// unproven allows unproven blocks of any source in place of unreadable ones that have no checksum.
 	unproven bool
 
-	left     []store.Damage
+	left     []store.Damage    // whose right bytes are not here yet
 	lagging  map[string]answer // the last answers that were too old, by source
 	outcomes map[string]error  // why each source has not helped
 
@@ -67,10 +67,11 @@ func (a *attempt) run(ctx context.Context) {
 	for _, d := range a.left {
 		_, _ = a.in.Recheck(d.Layer, d.Index, d.Blocks) // after an error the damage stays known
 	}
-	if !a.finished() {
+	remaining := a.in.Remaining(found)
+	if len(remaining) > 0 {
 		a.why = explain(a.outcomes)
 	}
-	a.Tally.cured(without(found, a.left), time.Now())
+	a.Tally.cured(without(found, remaining), time.Now())
 }
 
 // askOthers asks the copies of the site and then the peers, until none is left that is worth waiting for. It asks once
@@ -131,6 +132,9 @@ func (a *attempt) ask(ctx context.Context, sources []*Source) (again []*Source) 
 			continue
 		}
 		a.outcomes[name] = errNoGoodBlock
+		if slices.ContainsFunc(got.offers, func(o store.Offer) bool { return slices.Contains(o.States, store.BlockUnproven) }) {
+			a.outcomes[name] = errUnproven
+		}
 		if a.take(ctx, got, store.Trust{}); a.finished() {
 			a.lags.observe(name, nil, time.Time{}, time.Time{})
 			return nil
@@ -250,7 +254,8 @@ func (a *attempt) take(ctx context.Context, got answer, trust store.Trust) (lags
 		if err != nil {
 			a.outcomes[got.source.Name] = err
 		}
-		if errors.Is(err, store.ErrRepairWrite) && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
+		if errors.Is(err, store.ErrRepairWrite) {
+			a.left = a.in.Unreadable(a.left) // the store serves the others from memory, and no source would do better
 			a.Tally.writeFailed(err, time.Now())
 		}
 		name := got.names[i]

@@ -17,6 +17,8 @@
 //  5. It takes matching bytes from the copies that still lag. They come last, because our checksum may be outdated.
 //  6. It rereads the blocks that are left, because a disk's error may pass.
 //
+// A block that cannot be written stays damaged, but the store serves the bytes that it got from memory.
+//
 // What is left stays known in the store, also after a restart, and [Repairer.Run] tries it again. It makes no copy
 // faulty: the directory must stay writable so that it can be overwritten, and the copy may have the only good version
 // of other blocks. Only a disk that keeps failing does; see [Tally.Failing].
@@ -28,5 +30,5 @@
 //	           config.go
 //	reports    report.go tally.go
 //	requests   serve.go source.go compat.go
-//	basics     damage.go delays.go
+//	basics     damage.go delays.go permissions.go
 package repair

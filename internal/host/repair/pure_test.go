@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -42,15 +43,11 @@ func TestEventsOfABurstAddUp(t *testing.T) {
 }
 
 func TestWhatMakesADiskFailing(t *testing.T) {
-	ioError := func(i uint64) []store.Damage {
-		d := damageAt(i, 0, 1)
-		d.IOError = true
-		return []store.Damage{d}
-	}
 	rot := func(t *Tally, i uint64, now time.Time) { t.cured([]store.Damage{damageAt(i, 0, 64)}, now) }
 	same := func(t *Tally, _ uint64, now time.Time) { t.cured([]store.Damage{damageAt(0, 0, 1)}, now) }
-	unreadable := func(t *Tally, i uint64, now time.Time) { t.cured(ioError(i), now) }
+	unreadable := func(t *Tally, _ uint64, now time.Time) { t.readFailed("no", now) }
 	unwritable := func(t *Tally, _ uint64, now time.Time) { t.writeFailed(errors.New("no"), now) }
+	full := func(t *Tally, _ uint64, now time.Time) { t.writeFailed(syscall.ENOSPC, now) }
 	for name, c := range map[string]struct {
 		happens func(*Tally, uint64, time.Time)
 		times   uint64
@@ -65,6 +62,7 @@ func TestWhatMakesADiskFailing(t *testing.T) {
 		"a block that rots twice":     {same, 2, time.Minute, false},
 		"a moment of failed writes":   {unwritable, 50, time.Millisecond, false},
 		"writes that keep failing":    {unwritable, 3, time.Second, true},
+		"a full disk":                 {full, 50, time.Second, false},
 	} {
 		var tally Tally
 		now := time.Unix(1, 0)

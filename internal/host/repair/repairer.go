@@ -21,6 +21,8 @@ const (
 	checkInterval = 2 * time.Second
 	// rereadsMax bounds how often one read has the same block repaired, because a disk may lose the repairs.
 	rereadsMax = 3
+	// describeTimeout is how long a status waits for the store.
+	describeTimeout = time.Second
 )
 
 // Repairer repairs one opening of a copy. Its methods may be called concurrently.
@@ -28,6 +30,11 @@ type Repairer struct {
 	shared
 	found      chan struct{}         // has a token after the store has found damage
 	unrepaired atomic.Pointer[error] // why the known damage is not repaired; nil until that has been tried
+	failed     atomic.Uint64         // reads
+
+	describing  sync.Mutex    // protects described
+	described   chan struct{} // closed when the last call of Describe has set description; nil before the first
+	description atomic.Pointer[api.BadBlocks]
 
 	ctx     context.Context //nolint:containedctx // of the attempts, which outlive the callers that share them
 	stop    context.CancelFunc
@@ -43,7 +50,13 @@ func New(cfg Config) *Repairer {
 	r := &Repairer{found: make(chan struct{}, 1)}
 	r.Config, r.in, r.events = cfg, cfg.Store.Integrity(), &announcer{log: cfg.Log, emit: cfg.Emit}
 	r.ctx, r.stop = context.WithCancel(context.Background())
-	r.in.OnDamage(func() { wait.Wake(r.found) })
+	r.description.Store(&api.BadBlocks{})
+	r.in.OnDamage(func(cause string, ioError bool) {
+		if ioError {
+			r.Tally.readFailed(cause, time.Now())
+		}
+		wait.Wake(r.found)
+	})
 	return r
 }
 
@@ -140,7 +153,11 @@ func (r *Repairer) Read(ctx context.Context, read func() error) error {
 		if len(without(damage, met)) == 0 {
 			rereads++
 		}
-		if len(damage) == 0 || rereads == rereadsMax {
+		if len(damage) == 0 {
+			return err
+		}
+		if rereads == rereadsMax {
+			r.failed.Add(1)
 			return err
 		}
 		met = append(met, damage...)
@@ -148,13 +165,17 @@ func (r *Repairer) Read(ctx context.Context, read func() error) error {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case result.Left > 0:
+		case result.Left > 0 && len(r.in.Unreadable(damage)) > 0:
+			r.failed.Add(1)
 			// Only the text: a code such as timeout would make a gateway repeat the read forever.
 			return fmt.Errorf("%w; not repaired: %s", err, result.Why.Error())
 		}
 	}
 	return nil
 }
+
+// FailedReads returns how many calls of [Repairer.Read] have failed because damage was not repaired.
+func (r *Repairer) FailedReads() uint64 { return r.failed.Load() }
 
 // Run repairs new damage as soon as it is found, retries what is left with a backoff, and reports the images that stay
 // unreadable, until ctx ends.
@@ -204,10 +225,33 @@ func (r *Repairer) Run(ctx context.Context) error {
 // Damaged reports whether the copy has damage that a repair has failed on.
 func (r *Repairer) Damaged() bool { return r.unrepaired.Load() != nil }
 
-// Describe returns the known damage, without the fields that a [Tally] has.
+// Describe returns the known damage, without the fields that a [Tally] has. While a hung disk blocks the store,
+// it returns the previous description.
 func (r *Repairer) Describe() api.BadBlocks {
+	if !r.in.MayBeDamaged() {
+		r.description.Store(&api.BadBlocks{})
+		return api.BadBlocks{}
+	}
+	r.describing.Lock()
+	defer r.describing.Unlock()
+	if r.described == nil || wait.Fired(r.described) {
+		done := make(chan struct{})
+		r.described = done
+		go func() {
+			defer close(done)
+			r.description.Store(r.describeNow())
+		}()
+		select {
+		case <-done:
+		case <-time.After(describeTimeout):
+		}
+	}
+	return *r.description.Load()
+}
+
+func (r *Repairer) describeNow() *api.BadBlocks {
 	damage := r.in.Damaged()
-	b := api.BadBlocks{Unreadable: describe(r.in, damage), DamagedBlocks: count(damage)}
+	b := &api.BadBlocks{Unreadable: describe(r.in, damage), DamagedBlocks: count(damage)}
 	if why := r.unrepaired.Load(); why != nil && len(damage) > 0 {
 		b.Unrepaired = (*why).Error()
 	}

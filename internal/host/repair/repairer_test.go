@@ -6,15 +6,21 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/host/repair"
@@ -22,6 +28,7 @@ import (
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -80,7 +87,7 @@ func (n *node) rot(block int64) {
 	n.t.Helper()
 	file, err := os.OpenFile(filepath.Join(n.st.Folder(), "layers", "1.img"), os.O_WRONLY, 0)
 	if err == nil {
-		_, err = file.WriteAt([]byte("rot"), block*store.BlockSize+100)
+		_, err = file.WriteAt([]byte("rot"), block*store.BlockSize+4000)
 		err = errors.Join(err, file.Close())
 	}
 	if err != nil {
@@ -253,17 +260,113 @@ func TestRepairFromAnOwnerOfAnEarlierRelease(t *testing.T) {
 	}
 }
 
-func TestRepairsThatDoNotHoldEndTheRead(t *testing.T) {
+// The journal service's user of release 0.2.0 may not send the requests of repairs.
+func TestADeniedRequestFailsAtOnceAndSaysWhy(t *testing.T) {
+	ours, _ := pair(t)
+	s, err := server.NewServer(&server.Options{DontListen: true, NoSigs: true, Users: []*server.User{{
+		Username: "journal", Password: "journal",
+		Permissions: &server.Permissions{Publish: &server.SubjectPermission{Allow: []string{api.HostSubject("*", api.HistoryRead)}}},
+	}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Start()
+	t.Cleanup(s.Shutdown)
+	nc, err := nats.Connect("", nats.InProcessServer(s), nats.UserInfo("journal", "journal"), nats.Timeout(time.Minute), bus.Reporting(ours.at.Log))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(nc.Close)
+	r := ours.repairer(endless(), "a")
+	r.Others.Conn, r.Others.Permissions = nc, repair.WatchPermissions(nc, ours.at.Log)
+	for block := range int64(2) {
+		ours.rot(block)
+		if _, err := ours.read(r, block); !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "tidemark access users") {
+			t.Fatal(err)
+		}
+	}
+	if sent := nc.Stats().OutMsgs; sent != 1 {
+		t.Errorf("%d requests were sent", sent)
+	}
+}
+
+// faultyPair is pair, except that one kind of operation on our data files fails with fail's result, once broken is set.
+func faultyPair(t *testing.T, kind vfs.OpKind, fail func() error) (ours, theirs *node, broken *atomic.Bool) {
+	t.Helper()
 	t.Parallel()
-	var broken atomic.Bool
-	at := sitetest.Start(t, "east")
-	ours := newNode(t, at, vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if broken.Load() && op.Kind == vfs.OpRead && filepath.Ext(op.Name) == ".img" {
-			return syscall.EIO
+	at, broken := sitetest.Start(t, "east"), new(atomic.Bool)
+	return newNode(t, at, vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		if broken.Load() && op.Kind == kind && filepath.Ext(op.Name) == ".img" {
+			return fail()
 		}
 		return nil
-	}))
-	newNode(t, at, vfs.OS()).standBy("a", always)
+	})), newNode(t, at, vfs.OS()), broken
+}
+
+func TestARepairThatCannotBeWrittenIsServed(t *testing.T) {
+	ours, theirs, broken := faultyPair(t, vfs.OpWrite, func() error { return syscall.EROFS })
+	theirs.standBy("a", always)
+	r := ours.repairer(endless(), "a", "dead")
+	ours.rot(0)
+	ours.rot(2)
+	broken.Store(true)
+	image, _ := ours.st.Image(1)
+	got := make([]byte, 3*store.BlockSize)
+	err := r.Read(t.Context(), func() error {
+		_, err := image.ReadAt(got, 0)
+		return err
+	})
+	if err != nil || !bytes.Equal(got, slices.Concat(block(1), block(2), block(3))) {
+		t.Fatalf("wrong bytes were read: %v", err)
+	}
+	if b := r.Describe(); b.DamagedBlocks != 2 || !strings.Contains(b.Unrepaired, "could not be written") || r.Total()+r.FailedReads() > 0 {
+		t.Errorf("%+v, %d repairs, %d failed reads", b, r.Total(), r.FailedReads())
+	}
+
+	broken.Store(false)
+	ours.write(0, []byte("part"))
+	if _, err := image.ReadAt(got[:store.BlockSize], 0); err == nil {
+		t.Error("a block was served as it was before a write")
+	}
+	theirs.write(0, []byte("part"))
+	if result, err := r.Repair(t.Context(), ours.st.Integrity().Damaged()...); err != nil || result.Repaired != 2 {
+		t.Errorf("once the disk works: %+v, %v", result, err)
+	}
+}
+
+func TestIOErrorsCountWithoutARepair(t *testing.T) {
+	ours, theirs, broken := faultyPair(t, vfs.OpRead, func() error { return syscall.EIO })
+	theirs.standBy("a", func() error { return errors.New("it sends nothing") })
+	r := ours.repairer(endless(), "a")
+	broken.Store(true)
+	if _, err := ours.read(r, 1); err == nil || r.Tally.IOErrors() != 1 || r.FailedReads() != 1 {
+		t.Errorf("%d I/O errors and %d failed reads after %v", r.Tally.IOErrors(), r.FailedReads(), err)
+	}
+}
+
+func TestAHungDiskBlocksNoDescription(t *testing.T) {
+	sitetest.Medium(t)
+	hung, resume := make(chan struct{}, 1), make(chan struct{})
+	ours, theirs, broken := faultyPair(t, vfs.OpWrite, func() error { wait.Wake(hung); <-resume; return nil })
+	theirs.standBy("a", func() error { return errors.New("it sends nothing") })
+	r := ours.repairer(endless(), "a")
+	ours.rot(1)
+	_, _ = ours.read(r, 1)
+	sitetest.Eventually(t, "the damage is described", func() bool { return r.Describe().DamagedBlocks == 1 })
+	broken.Store(true)
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	defer close(resume)
+	writing.Go(func() { ours.write(0, block(9)) })
+	<-hung
+	if b := r.Describe(); b.DamagedBlocks != 1 {
+		t.Errorf("%+v", b)
+	}
+}
+
+func TestRepairsThatDoNotHoldEndTheRead(t *testing.T) {
+	ours, theirs, broken := faultyPair(t, vfs.OpRead, func() error { return syscall.EIO })
+	theirs.standBy("a", always)
 	r := ours.repairer(endless(), "a")
 	broken.Store(true)
 	for range 2 {

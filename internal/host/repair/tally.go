@@ -1,10 +1,12 @@
 package repair
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"tidemark/internal/store"
@@ -55,9 +57,9 @@ func (o occasions) with(now time.Time, interval time.Duration, limit int) occasi
 // Repaired returns how many blocks were repaired.
 func (t *Tally) Repaired() uint64 { return t.repaired.Load() }
 
-// Failing returns why the disk counts as failing, or nil. It does for an hour after repairs could not be written, did
-// not hold, or were needed for fresh I/O errors, again and again. Damage itself is no symptom, however much there is:
-// if it is repaired, the disk works, and if it has no good copy, another node would do no better.
+// Failing returns why the disk counts as failing, or nil. It does for an hour after repairs could not be written or
+// did not hold, or further blocks could not be read, again and again. Wrong bytes are no symptom, however many there
+// are: if they are repaired, the disk works, and if they have no good copy, another node would do no better.
 func (t *Tally) Failing(now time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,12 +74,25 @@ func (t *Tally) fail(now time.Time, format string, args ...any) {
 	t.cause, t.until = fmt.Errorf("its disk keeps failing: "+format, args...), now.Add(symptomsWindow)
 }
 
-// writeFailed records that a repair could not be written.
+// writeFailed records that a repair could not be written. A full disk is not failing.
 func (t *Tally) writeFailed(err error, now time.Time) {
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		return
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.failedWrites = t.failedWrites.with(now, failedWritesInterval, failedWritesMax); len(t.failedWrites) == failedWritesMax {
 		t.fail(now, "repairs cannot be written: %w", err)
+	}
+}
+
+// readFailed records an I/O error for blocks that were not known to be damaged. It counts even if they stay damaged:
+// another node may serve them, although its blocks are unproven or its release sends none.
+func (t *Tally) readFailed(cause string, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ioErrors = t.ioErrors.with(now, ioErrorsInterval, ioErrorsMax); len(t.ioErrors) == ioErrorsMax {
+		t.fail(now, "it had new I/O errors %d times within an hour: %s", ioErrorsMax, cause)
 	}
 }
 
@@ -89,11 +104,6 @@ func (t *Tally) cured(damage []store.Damage, now time.Time) {
 		t.repeats = map[storedBlock]occasions{}
 	}
 	for _, d := range damage {
-		if d.IOError {
-			if t.ioErrors = t.ioErrors.with(now, ioErrorsInterval, ioErrorsMax); len(t.ioErrors) == ioErrorsMax {
-				t.fail(now, "it had new I/O errors %d times within an hour: %s", ioErrorsMax, d.Cause)
-			}
-		}
 		for block := range d.Blocks.All() {
 			at := storedBlock{place{d.Layer, d.Index}, block}
 			if t.repeats[at] = t.repeats[at].with(now, 0, repeatsMax); len(t.repeats[at]) == repeatsMax {

@@ -139,7 +139,7 @@ type StandbyBlocks struct {
 type Damage struct {
 	Quarantined []Quarantine `json:"images_aside,omitempty"`
 	BadBlocks
-	// ReadErrors counts reads of the copy's files that have failed since it was opened.
+	// ReadErrors counts reads of the copy's files that have failed since it was opened. A repaired read has not.
 	ReadErrors uint64 `json:"read_errors,omitempty"`
 	// StrayFiles names the files in the copy's folder "layers" that its metadata do not list. They may still contain image
 	// data.
