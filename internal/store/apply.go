@@ -281,6 +281,9 @@ func (st *Store) discardVoid(e *events.Entry, position events.Position) {
 // applyEntry adds a data change to the plan. For any other entry it executes the plan first, and then applies the
 // entry.
 func (st *Store) applyEntry(e *events.Entry, at stamp) error {
+	for _, w := range st.watches {
+		w.record(e.Event)
+	}
 	if c, ok := changeOf(e.Event); ok {
 		return st.planChange(&c, at, e.Before)
 	}

@@ -42,7 +42,8 @@ type Store struct {
 	integrity     *Integrity
 	compactor     *Compactor
 
-	syncLimit int // how many files a checkpoint syncs at a time
+	syncLimit int      // how many files a checkpoint syncs at a time
+	watches   []*Watch // guarded by core.applying
 
 	// Buffers of the current step, guarded by core.applying.
 	plan      plan

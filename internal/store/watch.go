@@ -1,18 +1,67 @@
 package store
 
-import "errors"
+import (
+	"errors"
+	"slices"
+
+	"tidemark/events"
+)
 
 // errOutvoted is the cause of the damage that [Watch.Outvote] records.
 var errOutvoted = errors.New("the other copies have other bytes")
 
-// Watch tells which blocks of some objects entries may have changed.
-type Watch struct{ store *Store }
+// Watch records which blocks of some objects entries change. The others are the same in all versions that their objects
+// have meanwhile, so they can be compared with a copy that has any of those.
+type Watch struct {
+	store *Store
+
+	// Guarded by core.applying.
+	images   map[LayerID]events.ImageID // of the watched layers that were active when the watch began
+	written  map[objectRef]BlockSet     // has every watched object of those
+	operated bool                       // an entry may have changed anything
+}
 
 // Watch begins to watch objects. The caller stops it.
-func (st *Store) Watch([]Showing) *Watch { return &Watch{store: st} }
+func (st *Store) Watch(objects []Showing) *Watch {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	w := &Watch{store: st, images: map[LayerID]events.ImageID{}, written: map[objectRef]BlockSet{}}
+	for _, o := range objects {
+		if img := st.catalogue.images[o.Owner]; img != nil && img.active.id == o.Layer {
+			w.images[o.Layer], w.written[objectRef{img.id, o.Index}] = img.id, nil
+		}
+	}
+	st.watches = append(st.watches, w)
+	return w
+}
 
 // Stop ends the watch.
-func (w *Watch) Stop() {}
+func (w *Watch) Stop() {
+	w.store.core.applying.Lock()
+	defer w.store.core.applying.Unlock()
+	w.store.watches = slices.DeleteFunc(w.store.watches, func(o *Watch) bool { return o == w })
+}
+
+// record records an entry that is about to be applied. applying is held.
+func (w *Watch) record(e events.Event) {
+	c, ok := changeOf(e)
+	if !ok {
+		_, flush := e.(events.Flushed)
+		w.operated = w.operated || !flush
+		return
+	}
+	img := w.store.catalogue.images[c.image]
+	if img == nil || !c.valid() {
+		return // the entry will be rejected
+	}
+	first, count := Objects(c.offset, c.length, img.objectSize)
+	for index := first; index < first+min(count, events.ObjectsPerEntryMax); index++ {
+		if written, watched := w.written[objectRef{img.id, index}]; watched {
+			s := c.span(index, img.objectSize)
+			w.written[objectRef{img.id, index}] = written.Union(BlockRange(s.from/BlockSize, blockEnd(s.to)/BlockSize))
+		}
+	}
+}
 
 // Changed returns the blocks of this copy's own offer that may have changed since. The watch must be older than the
 // offer.
@@ -30,6 +79,9 @@ func (w *Watch) unchanged(ours Offer) BlockSet {
 	}
 	if l.version(ours.Index) == ours.Version {
 		return ours.Blocks
+	}
+	if written, watched := w.written[objectRef{w.images[ours.Layer], ours.Index}]; watched && !w.operated {
+		return ours.Blocks.Except(written)
 	}
 	return nil
 }

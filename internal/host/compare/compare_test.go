@@ -251,6 +251,33 @@ func TestCopiesThatLeadAreNoDifference(t *testing.T) {
 	expect(t, a.run(config), compare.Result{Compared: blocksPerObject, Skipped: blocksPerObject, Missed: []string{"b", "c"}})
 }
 
+// TestBusyObject changes a block during every request, and changes it back: the copies never have the same version of
+// its object, and two of them agree on other bytes than ours, before and after.
+func TestBusyObject(t *testing.T) {
+	r, a, b, c := three(t)
+	a.revert(5, 9)
+	config := a.config()
+	busy := func(other *twin) compare.Copy {
+		return afterOffers{other, func() { r.write(0, 1); r.log(events.Flushed{}); a.catchUp() }}
+	}
+	config.Site = []compare.Other{{Name: "b", Copy: busy(b)}, {Name: "c", Copy: busy(c)}}
+	b.asked = func(store.Depth) { r.write(0, 2); b.catchUp() }
+	c.asked = func(store.Depth) { r.write(0, 2); c.catchUp() }
+	expect(t, a.run(config), compare.Result{Compared: blocks - 1, Skipped: 1, Outvoted: 1})
+	a.demand(5, 1)
+}
+
+// afterOffers is a copy that calls a function after each request for offers.
+type afterOffers struct {
+	*twin
+	then func()
+}
+
+func (c afterOffers) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
+	defer c.then()
+	return c.twin.Offers(ctx, depth, wanted...)
+}
+
 func TestResizeIsNoDifference(t *testing.T) {
 	r, a, b, _ := three(t)
 	config := a.config()
