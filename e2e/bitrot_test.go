@@ -1,0 +1,300 @@
+package e2e_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+const (
+	// rotRounds is the length of the long course. The short one has three rounds.
+	rotRounds = 12
+	// rotPairs is how many pairs of blocks a round damages.
+	rotPairs = 24
+	// rotRequests are answered between two steps of a round.
+	rotRequests = 40
+	// rotSteps is how often a round does damage: before a crash, during it, after it, and just before the scrubs, because
+	// the guests soon find the rest.
+	rotSteps = 4
+)
+
+// TestBitRot flips, zeroes, swaps and reverts blocks and checksums at three masters and a replica, under writes,
+// snapshots, merges and kills. No client ever reads a wrong byte, and none gets an error unless a node is killed. After
+// one scrub at each site every copy is whole. The first rounds damage nothing, and must raise no alarm.
+//
+// It avoids the two limits of checksums, and nothing else:
+//
+//   - A copy that crashes cannot tell damage from a torn write in a block that its replay writes in part. So in that round
+//     such blocks are not damaged there, nor is it their only good copy.
+//   - A block that is reverted together with its checksum is served until the copies are compared. So it is not read
+//     before.
+func TestBitRot(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	sitetest.ProductionTimeouts(t)
+	startRot(t, newCluster(t, "east"), newSite(t, "west")).run(func(sites ...*site) {
+		for _, s := range sites {
+			s.kill()
+		}
+	})
+}
+
+// rot is one course of damage.
+type rot struct {
+	t      *testing.T
+	random *rand.Rand
+	east   *cluster
+	west   *site
+	copies []*rotCopy // west's is the last
+	load   *rotLoad
+	crash  func(...*site)
+}
+
+// startRot starts the sites, and gives them a full image.
+func startRot(t *testing.T, east *cluster, west *site) *rot {
+	west.launch()
+	east.start(east.nodes...)
+	west.awaitReady(t)
+	east.nodes[0].createImage(rotImage, fmt.Sprint(rotBlocks*store.BlockSize), "--object-size", "256KiB")
+	east.keepThrice(rotDirectory)
+	peers(t, "vms", east.nodes[0], west)
+	west.must("mirror", "add", rotDirectory)
+	r := &rot{t: t, random: seeded.Fork(t), east: east, west: west}
+	r.settle()
+	for _, s := range append(slices.Clone(east.nodes), west) {
+		r.copies = append(r.copies, newRotCopy(s))
+	}
+	r.load = newRotLoad(t, east, r.copies)
+	return r
+}
+
+// run runs the course. crash ends processes abruptly.
+func (r *rot) run(crash func(...*site)) {
+	r.crash = crash
+	rounds, repaired := max(3, sitetest.Rounds(rotRounds)), uint64(0)
+	for began, round := time.Now(), 0; round < rounds || time.Since(began) < courseTime(r.t); round++ {
+		repaired += r.round(round, round >= (rounds+3)/4)
+	}
+	if repaired == 0 || len(r.east.nodes[0].lifecycle("blocks_repaired")) == 0 {
+		r.t.Error("nothing was repaired, so nothing was damaged")
+	}
+	r.loseABlock()
+}
+
+// round strikes under load, scrubs under load, and then examines all copies. Every other round has a crash. It returns
+// how many blocks the scrubs have repaired.
+func (r *rot) round(n int, damaging bool) uint64 {
+	var crashing []*site
+	if n%2 == 0 {
+		crashing = r.chooseCrash(n)
+	}
+	var damage [rotSteps][]func()
+	if damaging {
+		damage = r.planDamage(crashing)
+	}
+	strike := func(step int) {
+		for _, do := range damage[step] {
+			do()
+		}
+	}
+	began := time.Now()
+	quiet := rotQuietBlock(r.random)
+	old := r.load.rewrite(quiet)
+	stop := r.load.start(crashing != nil)
+	defer stop()
+	r.load.awaitRequests()
+	strike(0)
+	r.load.changeSnapshots(r.random)
+	r.load.awaitRequests()
+	r.crash(crashing...)
+	strike(1)
+	r.restart(crashing)
+	strike(2)
+	r.load.changeSnapshots(r.random)
+	r.load.awaitRequests()
+	if damaging {
+		r.revertWithChecksum(quiet, old)
+	}
+	strike(3)
+	repaired := r.scrub(r.east.nodes[0], 0).RepairedBlocks + r.scrub(r.west, 0).RepairedBlocks
+	stop()
+	r.demandWhole()
+	if !damaging {
+		r.demandNoAlarm(repaired)
+	}
+	r.t.Logf("round %d: %d nodes crashed, the scrubs repaired %d blocks, %s", n, len(crashing), repaired, seconds(began))
+	return repaired
+}
+
+// chooseCrash returns the nodes that crash in a round. The first crashes are the owner's, which is the harder case.
+func (r *rot) chooseCrash(round int) []*site {
+	switch choice := r.random.IntN(6); {
+	case round <= 2 || choice == 5:
+		return []*site{r.east.owner(rotImage, r.east.nodes...)}
+	case choice == 4:
+		return r.east.nodes
+	default:
+		return []*site{r.copies[choice].site}
+	}
+}
+
+// restart starts nodes again, after the others have gone on without them if they can.
+func (r *rot) restart(crashed []*site) {
+	if len(crashed) == 0 {
+		return
+	}
+	if len(crashed) == 1 {
+		r.load.awaitRequests()
+	}
+	r.east.start(crashed...)
+	r.load.paused(r.settle)
+}
+
+// settle waits until all copies are equal. Nothing may be written meanwhile.
+func (r *rot) settle() {
+	r.east.awaitWhole(rotDirectory)
+	awaitLevel(r.t, r.east.nodes[0], r.west, rotDirectory)
+}
+
+// planDamage returns what happens to the copies at each step of a round. Each block keeps a good copy, and is damaged
+// at most once at each of the others.
+func (r *rot) planDamage(crashing []*site) (steps [rotSteps][]func()) {
+	old := r.load.content()
+	for _, pair := range rotPairsOf(r.random) {
+		copies := slices.DeleteFunc(slices.Clone(r.copies), func(c *rotCopy) bool {
+			return isWrittenInPart(pair[0]) && slices.Contains(crashing, c.site)
+		})
+		r.random.Shuffle(len(copies), func(i, j int) { copies[i], copies[j] = copies[j], copies[i] })
+		for _, c := range copies[1 : 1+r.random.IntN(len(copies))] {
+			step := r.random.IntN(len(steps))
+			random := rand.New(rand.NewPCG(r.random.Uint64(), 0)) // what it finds in the files must not change the course
+			steps[step] = append(steps[step], func() { c.damage(random, pair, blockOf(old, pair[0])) })
+		}
+	}
+	return steps
+}
+
+// revertWithChecksum gives a block its old content and checksum at one copy. A scrub finds that at a master. A replica
+// has no other copy at its site, so there it takes `mirror verify`.
+func (r *rot) revertWithChecksum(block uint64, old []byte) {
+	c := r.copies[r.random.IntN(len(r.copies))]
+	for _, layer := range c.awaitStored(block, blockOf(r.load.content(), block)) {
+		layer.setData(block, old)
+		layer.setChecksum(block, store.ChecksumOf(block, old))
+	}
+	if c.site == r.west {
+		r.scrub(r.east.nodes[0], 0)
+		r.west.must("mirror", "verify", rotDirectory, "--repair")
+	}
+}
+
+// scrub scrubs all copies of a site, and demands an exit code.
+func (r *rot) scrub(s *site, exit int) (result api.ScrubResult) {
+	r.t.Helper()
+	out := s.run("scrub", rotDirectory, "--wait", "-o", "json")
+	if err := json.Unmarshal([]byte(out.stdout), &result); err != nil || out.code != exit || len(result.NotScrubbed()) > 0 {
+		r.t.Fatalf("at %s: %s", s.name, out)
+	}
+	return result
+}
+
+// demandWhole demands that another scrub finds nothing to do, and that every copy has the right content.
+func (r *rot) demandWhole() {
+	r.t.Helper()
+	r.settle()
+	for s, copies := range map[*site]int{r.east.nodes[0]: len(r.east.nodes), r.west: 1} {
+		result := r.scrub(s, 0)
+		if len(result.Copies) != copies || result.CheckedBytes == 0 || result.ScrubCounts != (api.ScrubCounts{CheckedBytes: result.CheckedBytes}) {
+			r.t.Fatalf("%s is not whole after a scrub: the next one says %+v", s.name, result)
+		}
+	}
+	for _, c := range r.copies {
+		r.load.demandContent(c.site)
+	}
+}
+
+func (r *rot) demandNoAlarm(repaired uint64) {
+	r.t.Helper()
+	for _, s := range []*site{r.east.nodes[0], r.west} {
+		if told := slices.Concat(s.lifecycle("blocks_repaired"), s.lifecycle("read_failed")); len(told) > 0 || repaired > 0 {
+			r.t.Fatalf("without any damage, scrubs repaired %d blocks, and %s says %q", repaired, s.name, told)
+		}
+	}
+}
+
+// loseABlock damages a block at all copies. Only that block fails, until it is overwritten.
+func (r *rot) loseABlock() {
+	block := rotQuietBlock(r.random)
+	r.load.rewrite(block)
+	content := r.load.content()
+	var layers []rotLayer
+	for _, c := range r.copies {
+		layers = append(layers, c.awaitStored(block, blockOf(content, block))...)
+	}
+	for _, layer := range layers {
+		layer.setData(block, bytes.Repeat([]byte("lost"), store.BlockSize/4))
+	}
+	conn := r.east.owner(rotImage, r.east.nodes...).dial(rotImage)
+	defer hangUp(conn)
+	if err := conn.ReadAt(r.t.Context(), make([]byte, 1), block*store.BlockSize); !isEIO(err) {
+		r.t.Errorf("read a block without a good copy: %v", err)
+	}
+	if err := r.load.compare(conn, rotImage, content, (block-1)*store.BlockSize, block*store.BlockSize); err != nil {
+		r.t.Errorf("read the block before it: %v", err)
+	}
+	if result := r.scrub(r.east.nodes[0], 1); result.DamagedBlocks != uint64(len(r.east.nodes)) {
+		r.t.Errorf("one block is lost at each master, and the scrub says %+v", result)
+	}
+	r.load.rewrite(block)
+	r.demandWhole()
+}
+
+// TestRotBeforeAnUpgrade has a block rot at one master of a cluster of release 0.2.0, which has no checksums. After the
+// upgrade, the first scrub finds it by the majority. Another has rotted at two masters. The third and a peer that
+// still runs the release are no majority of four, so that block is reported and left alone.
+func TestRotBeforeAnUpgrade(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := newCluster(t, "east"), newSite(t, "west")
+	for _, s := range append(slices.Clone(east.nodes), west) {
+		s.binary = secondRelease.program(t)
+	}
+	r := startRot(t, east, west)
+	r.settle()
+	const once, twice = 5, 700
+	for i, c := range r.copies[:len(east.nodes)] {
+		c.site.terminate()
+		for _, l := range c.layers(func(rotLayer) bool { return true }) {
+			if i == 0 {
+				l.setData(once, rotNoise(r.random, store.BlockSize))
+			}
+			if i < 2 {
+				l.setData(twice, rotNoise(r.random, store.BlockSize))
+			}
+		}
+		c.site.binary = tidemark
+		east.start(c.site)
+		east.awaitWhole(rotDirectory)
+	}
+	result := r.scrub(east.nodes[0], 1)
+	if result.RepairedBlocks != 1 || result.DifferingBlocks != 1 || result.UnprovenBlocks != uint64(len(east.nodes)) {
+		t.Errorf("want one block repaired, and one that differs and stays unproven at each master: %+v", result)
+	}
+	r.load.rewrite(twice)
+	r.settle()
+	if result := r.scrub(east.nodes[0], 0); result.UnprovenBlocks > 0 {
+		t.Errorf("after that block was overwritten: %+v", result)
+	}
+	for _, c := range r.copies {
+		r.load.demandContent(c.site)
+	}
+}
