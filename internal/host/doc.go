@@ -15,6 +15,8 @@
 //	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from this one
 //	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines
 //	jobs          Jobs                         those of the journal and of this copy, as one list
+//	              Copy.LeadScrubs              read and repair all copies of the site (package scrub)
+//	              Copy.Compare                 let the other copies vote on this one's blocks (package compare)
 //	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs
 //	              meter, DiskMetrics           what takes the space of the data folder, and how full its disk is
