@@ -129,18 +129,21 @@ func (c *comparison) overwrite(ctx context.Context, here store.ReferencedLayer, 
 }
 
 // write calls take, which writes fetched blocks and may wait for this copy to reach their version. It ends that wait if
-// the source falls silent. It counts and announces the repaired blocks.
+// the source falls silent, or if this copy passes the version without having it, as a quarantined image does. It counts
+// and announces the repaired blocks.
 func (c *comparison) write(ctx context.Context, here store.ReferencedLayer, fetched *store.Offer, take func(context.Context) (store.Repaired, error)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		if _, err := c.await(ctx, nil, fetched.AtMost); err != nil {
-			cancel(err)
-		}
+		_, err := c.await(ctx, nil, fetched.AtMost)
+		cancel(cmp.Or(err, store.ErrChanged))
 	}()
 	repaired, err := take(ctx)
 	c.own.Repairs.Record(host.RepairedBy(here, fetched, repaired, "site "+c.sourceSite))
-	return cmp.Or(context.Cause(ctx), err)
+	if errors.Is(err, context.Canceled) {
+		return context.Cause(ctx)
+	}
+	return err
 }
 
 // recognise takes the source's unproven blocks for bad ones here, if they pass their checksums or those never had any.
