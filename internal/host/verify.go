@@ -231,10 +231,11 @@ func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.
 	return object, codeNotFound(err)
 }
 
-// takeOffer serves [api.VerifyRepair]. A peer must not be able to change what this copy shows, so the request is only a
-// hint. The blocks are checked here, and only bad ones are repaired: first like any damage, from the copies that this
-// site can reach. It cannot reach a peer that only receives, so the offer serves for the rest, but only with bytes that
-// this copy can recognise: see [store.Trust].
+// takeOffer serves [api.VerifyRepair]. A peer must not be able to change a block that can be read, so the request is
+// only a hint. The blocks are checked here, and only bad ones are repaired: first like any damage, from the copies that
+// this site can reach. It cannot reach a peer that only receives, so the offer serves for the rest, but only with bytes
+// that this copy can recognise: see [store.Trust]. That stops accidents. It does not stop a hostile peer from choosing
+// the content of a bad block, because a checksum can be forged.
 func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Nothing, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
