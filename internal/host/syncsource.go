@@ -107,7 +107,9 @@ func (s SyncSource) Handlers() []rpc.Handler {
 }
 
 func (s SyncSource) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-	return s.Feed.Start(ctx, r, s.Store.Applied())
+	reply, err := s.Feed.Start(ctx, r, s.Store.Applied())
+	reply.States = true
+	return reply, err
 }
 
 // begin serves [api.SyncBegin]: it registers the follower, and pins the layers if the follower will copy them. A

@@ -133,6 +133,7 @@ func (p *party) seeSourceAsV020() {
 		p.t.Fatal(err)
 	}
 	src.Registration.States = false
+	src.HasChecksums.Store(false)
 }
 
 func TestVerifyOfUnchangedSnapshotsReadsTheDataOnce(t *testing.T) {

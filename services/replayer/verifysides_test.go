@@ -202,6 +202,20 @@ func TestVerifyWithASourceWithoutChecksums(t *testing.T) {
 	}
 }
 
+// In a rolling upgrade the directory moves to an updated node, and its followers do not register again.
+func TestVerifyNoticesThatItsSourceWasUpdated(t *testing.T) {
+	t.Parallel()
+	east, west := newOneWayPair(t)
+	withTwoBlocks(east, west)
+	west.seeSourceAsV020()
+	east.handOver()
+	east.restartOwner()
+	east.own("")
+	west.levelWith(east)
+	east.flip([]byte("first"))
+	west.finds(api.DamagedSource, true)
+}
+
 // A follower of an earlier release gets an error, and neither a bad block nor its digest.
 func TestVerifyRequestsOfEarlierReleasesMeetABadBlock(t *testing.T) {
 	t.Parallel()

@@ -46,6 +46,8 @@ type FeedReply struct {
 	// End is the source's last mark, if the follower's mark is later. It comes with FeedShorter, or with
 	// FeedContinues if the journal is empty.
 	End events.Mark `json:"end,omitzero"`
+	// States is set if the host that feeds has checksums. It need not be the one at which the follower has registered.
+	States bool `json:"states,omitempty"`
 }
 
 // FeedPace is a follower's flow control message. It is sent at least every few seconds, and a silent follower counts as

@@ -51,6 +51,10 @@ type Source struct {
 	Journal        *bus.Log
 	resumeAt       location  // where to resume in the previously followed journal; zero if unknown
 	journalCreated time.Time // creation time of the journal that is fed; zero before the first feed
+
+	// HasChecksums is true if the release of its current host has checksums. A registration outlasts a move of the
+	// directory to another host, as in a rolling upgrade, so each new feed updates this.
+	HasChecksums atomic.Bool
 }
 
 // Dial joins the link to a site. The caller must call Leave on the result.
@@ -98,18 +102,24 @@ func (s *Source) SetPrimary() { s.isPrimary.Store(true) }
 
 // Register registers this copy at the source, which then trims no message after committed. copying means that the copy
 // has objects to fetch. It sets s.Registration, and returns [ErrDisconnected] if the source refuses the copy.
-func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) (err error) {
+func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) error {
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	s.Registration, err = Call[host.SyncBeginReply](ctx, s, api.SyncBegin,
+	reply, err := Call[host.SyncBeginReply](ctx, s, api.SyncBegin,
 		api.SyncBeginRequest{Client: s.Client, Site: s.ClientSite, Mark: committed, Copying: copying})
-	if err != nil {
+	if s.SetRegistration(reply); err != nil {
 		return err
 	}
 	if s.Registration.Disconnected {
 		return ErrDisconnected
 	}
 	return nil
+}
+
+// SetRegistration records the source's reply to a registration.
+func (s *Source) SetRegistration(reply host.SyncBeginReply) {
+	s.Registration = reply
+	s.HasChecksums.Store(reply.States)
 }
 
 // OpenJournal opens the journal that the source named in its reply to Register.
@@ -131,7 +141,11 @@ func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, erro
 func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, partial feed.Part) (*feed.Feed, api.FeedReply, error) {
 	r.Client, r.Site = s.Client, s.ClientSite
 	return s.Link.Feeds.Open(ctx, r, partial, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-		return Call[api.FeedReply](ctx, s, api.SyncFeed, r)
+		reply, err := Call[api.FeedReply](ctx, s, api.SyncFeed, r)
+		if err == nil {
+			s.HasChecksums.Store(reply.States)
+		}
+		return reply, err
 	})
 }
 

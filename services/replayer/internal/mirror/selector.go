@@ -231,7 +231,8 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 		return nil, err
 	}
 	if r := <-resumed; r != nil && r.directory == src.Directory {
-		src.registered, src.Registration = true, r.begin
+		src.registered = true
+		src.SetRegistration(r.begin)
 	}
 	return src, nil
 }

@@ -199,7 +199,7 @@ func (v *verification) compareOutline(ctx context.Context) (store.Outline, error
 		var remote store.Outline
 		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
 			remote, err = src.FetchOutline(ctx, v.site())
-			v.sourceSite, v.sourceV020 = src.Site, !src.Registration.States
+			v.sourceSite, v.sourceV020 = src.Site, !src.HasChecksums.Load()
 			return remote.Mark.Position, err
 		})
 		if err != nil {
