@@ -514,23 +514,3 @@ func (st *Store) CheckReplaces(old *Store) error {
 	}
 	return nil
 }
-
-// RepairSnapshot is [Waiters.RepairAt] for a snapshot, whose content never changes. It fails with [ErrNotRepairable]
-// for blocks that an earlier snapshot also reads.
-func (st *Store) RepairSnapshot(v View, index uint64, repair ObjectCopy) error {
-	st.core.applying.Lock()
-	defer st.core.applying.Unlock()
-	if err := st.core.usable(); err != nil {
-		return err
-	}
-	_, snapshot, err := st.catalogue.view(v)
-	switch {
-	case err != nil:
-		return err
-	case snapshot == nil:
-		return fault.New(fault.Usage, "%v is not a snapshot", v)
-	}
-	st.core.chain.Lock()
-	defer st.core.chain.Unlock()
-	return st.catalogue.repair(snapshot.layer, index, repair, func(s *Snapshot) bool { return s.position < snapshot.position })
-}

@@ -3,7 +3,6 @@ package store
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -249,77 +248,4 @@ func (ws *Waiters) messageApplied(at events.Position) {
 	}
 	clear(ws.outlines[len(left):])
 	ws.outlines = left
-}
-
-// repair overwrites blocks that a layer shows, unless a snapshot for which protects is true reads them too. applying,
-// chain and the object's stripe are held.
-func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, protects func(*Snapshot) bool) error {
-	which := checkedBitmap(repair.Blocks, l.objects.full)
-	if which == nil || index >= l.objects.count || which.count*BlockSize != len(repair.Data) {
-		return corrupt("a repair of object %d with %d bytes contradicts itself", index, len(repair.Data))
-	}
-	targets := make([]*layer, 0, which.count)
-	var blocks []uint64
-	err := which.runs(l.objectSize/BlockSize, func(from, to uint64) error {
-		for block := from; block < to; block++ {
-			target := l.layerOf(index, block)
-			if target == nil || cat.readElsewhere(target, index, block, protects) {
-				return fmt.Errorf("block %d of object %d: %w", block, index, ErrNotRepairable)
-			}
-			if target.shared() {
-				return fmt.Errorf("block %d of object %d lies in a file that a clone of the directory shares: %w", block, index, ErrNotRepairable)
-			}
-			targets, blocks = append(targets, target), append(blocks, block)
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	for i, target := range targets {
-		number, data := l.blockNumber(index, blocks[i]), repair.Data[i*BlockSize:][:BlockSize]
-		err := target.writeFile(number*BlockSize, data)
-		if err == nil {
-			err = target.file.Sync()
-		}
-		if err == nil {
-			err = target.prove(target.objects.get(index), index, blocks[i], ChecksumOf(number, data))
-		}
-		if err != nil && isPermanent(err) {
-			return err // the block is no worse than before
-		}
-		if err != nil {
-			return cat.core.fail(err)
-		}
-	}
-	cat.core.metaDirty = true // so that the next checkpoint syncs it, even if nothing else has changed
-	return nil
-}
-
-// layerOf returns the layer whose file stores a block that l shows, or nil if the block is a hole.
-func (l *layer) layerOf(index, block uint64) *layer {
-	for {
-		if o := l.objects.get(index); o != nil {
-			switch {
-			case o.blocks.has(block):
-				return l
-			case o.hidden.has(block):
-				return nil
-			}
-		}
-		if block >= l.overlapBlocks(index) {
-			return nil
-		}
-		l = l.parent
-	}
-}
-
-// readElsewhere reports whether a snapshot for which protects is true reads a block from target.
-func (cat *catalogue) readElsewhere(target *layer, index, block uint64, protects func(*Snapshot) bool) bool {
-	for _, s := range cat.snapshots {
-		if protects(s) && index < s.layer.objects.count && s.layer.objectSize == target.objectSize && s.layer.layerOf(index, block) == target {
-			return true
-		}
-	}
-	return false
 }
