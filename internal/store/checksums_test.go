@@ -27,10 +27,14 @@ func TestStateOf(t *testing.T) {
 		unproven bool
 		want     BlockState
 	}{
-		{7, false, BlockGood}, {7, true, BlockGood},
-		{8, false, BlockBad}, {8, true, BlockUnproven},
-		{noChecksum, false, BlockBad}, {noChecksum, true, BlockUnproven},
-		{badChecksum, false, BlockBad}, {badChecksum, true, BlockBad},
+		{7, false, BlockGood},
+		{7, true, BlockGood},
+		{8, false, BlockBad},
+		{8, true, BlockUnproven},
+		{noChecksum, false, BlockBad},
+		{noChecksum, true, BlockUnproven},
+		{badChecksum, false, BlockBad},
+		{badChecksum, true, BlockBad},
 	} {
 		if got := stateOf(c.stored, 7, c.unproven); got != c.want {
 			t.Errorf("%+v: %v", c, got)

@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"go.etcd.io/bbolt"
-	"sync/atomic"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
