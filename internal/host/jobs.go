@@ -121,8 +121,7 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 	return []api.Job{}, err
 }
 
-// Find returns the job that a request refers to. If several match, it returns the newest that is not concluded, or else
-// the newest. An automatic scrub never hides another job that is not concluded.
+// Find returns the job that a request refers to. If several match, it prefers the newest that is not concluded.
 func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 	image := r.Image
 	if r.ID != "" {
@@ -142,14 +141,21 @@ func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 		}
 		return api.Job{}, fault.New(fault.NotFound, "%s has no job", name)
 	}
-	for _, automatic := range []bool{false, true} {
-		for _, job := range slices.Backward(all) {
-			if job.State != events.JobIsConcluded && job.Automatic == automatic {
-				return job, nil
-			}
+	return preferredJob(all), nil
+}
+
+// preferredJob returns the newest job that is not concluded, or else the newest. An automatic scrub never hides a job
+// of another type: a script that asks for the job it has started must get that one, also after it has ended.
+func preferredJob(all []api.Job) api.Job {
+	if slices.ContainsFunc(all, func(job api.Job) bool { return job.Type != events.JobScrub }) {
+		all = slices.DeleteFunc(all, func(job api.Job) bool { return job.Automatic })
+	}
+	for _, job := range slices.Backward(all) {
+		if job.State != events.JobIsConcluded {
+			return job
 		}
 	}
-	return all[len(all)-1], nil
+	return all[len(all)-1]
 }
 
 // Wait blocks until a job is concluded or needs a command to continue.
