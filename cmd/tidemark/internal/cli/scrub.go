@@ -104,7 +104,7 @@ func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 	case err != nil:
 		return err
 	case result.DamagedBlocks > 0:
-		return fault.New(fault.Corrupt, "directory %s: %d damaged blocks have no good copy within reach; `%s` says what helps",
+		return fault.New(fault.Corrupt, "directory %s: no good copy is within reach for %d of its blocks; `%s` says what helps",
 			d.Name, result.DamagedBlocks, hints.Command("status"))
 	case result.DifferingBlocks > 0:
 		return fault.New(fault.Corrupt, "directory %s: its copies differ in %d blocks, and no majority tells which is right; nothing was overwritten",
