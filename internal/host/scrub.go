@@ -134,9 +134,10 @@ func (c *Copy) describeScrubs(s *api.Status) {
 	s.Scrub = &api.ScrubStatus{}
 	for _, stored := range []*Copy{c, c.Dir.scrubbers.openLocal.Load()} {
 		if stored != nil {
-			all, unproven := stored.Store.Integrity().RecentBytes()
-			s.Scrub.ProvenBytes += all - min(unproven, all)
-			s.Scrub.UnprovenBytes += unproven
+			t := stored.Store.Integrity().RecentBytes()
+			s.Scrub.ProvenBytes += t.StoredBytes - min(t.UnprovenBytes, t.StoredBytes)
+			s.Scrub.UnprovenBytes += t.UnprovenBytes
+			s.Scrub.ProvisionalBytes += min(t.ProvisionalBytes, t.UnprovenBytes)
 		}
 	}
 	c.Dir.Scrubber().Describe(s)
@@ -147,8 +148,8 @@ type scrubMetrics struct{ proven, unproven, ended, checked, blocks *prometheus.D
 
 func newScrubMetrics(role events.Role) scrubMetrics {
 	return scrubMetrics{
-		proven:   Desc("tidemark_proven_bytes", "Stored bytes of this node's copy that have a checksum.", role),
-		unproven: Desc("tidemark_unproven_bytes", "Stored bytes of this node's copy that have no checksum until a scrub.", role),
+		proven:   Desc("tidemark_proven_bytes", "Stored bytes of this node's copy that are proven.", role),
+		unproven: Desc("tidemark_unproven_bytes", "Stored bytes of this node's copy that have no checksum, or only a provisional one.", role),
 		ended:    Desc("tidemark_last_scrub_timestamp_seconds", "When the last completed scrub at this site ended; 0: there was none.", role),
 		checked:  Desc("tidemark_last_scrub_checked_bytes", "Bytes that the last completed scrub has read, in all copies at this site.", role),
 		blocks:   Desc("tidemark_last_scrub_blocks", "Blocks that the last completed scrub has repaired, or left damaged or differing.", role, "outcome"),

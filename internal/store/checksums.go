@@ -40,6 +40,23 @@ func placeCRC(number uint64, crc uint32) Checksum {
 	return sum
 }
 
+// provisional returns the form in which a checksum is stored while it proves only that the bytes have not changed since
+// a scrub read them. The form is in the checksum itself, so that no crash, and no other store that shares the file, can
+// take it for a proof.
+func (c Checksum) provisional() Checksum {
+	const mask = 0x9e3779b9 // any value that no likely damage amounts to
+	switch {
+	case !c.Valid():
+		return c
+	case !(c ^ mask).Valid():
+		return 1
+	}
+	return c ^ mask
+}
+
+// Fits reports whether a stored checksum, which may be provisional, is that of bytes with the checksum actual.
+func (c Checksum) Fits(actual Checksum) bool { return c == actual || c == actual.provisional() }
+
 // BlockState is what its checksum says about a block.
 type BlockState uint8
 
@@ -56,7 +73,7 @@ func stateOf(stored, actual Checksum, unproven bool) BlockState {
 	switch {
 	case stored == actual:
 		return BlockGood
-	case unproven && stored != badChecksum:
+	case stored == actual.provisional(), unproven && stored != badChecksum:
 		return BlockUnproven
 	}
 	return BlockBad

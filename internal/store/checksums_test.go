@@ -29,6 +29,8 @@ func TestStateOf(t *testing.T) {
 	}{
 		{7, false, BlockGood},
 		{7, true, BlockGood},
+		{Checksum(7).provisional(), false, BlockUnproven},
+		{Checksum(8).provisional(), false, BlockBad},
 		{8, false, BlockBad},
 		{8, true, BlockUnproven},
 		{noChecksum, false, BlockBad},

@@ -194,7 +194,10 @@ func appendObject(b []byte, o *object, full *bitmap, allowFew bool) []byte {
 	b = binary.AppendUvarint(b, uint64(o.version))
 	b = binary.AppendUvarint(b, uint64(o.flags&missing))
 	b = appendBlocks(appendBlocks(b, o.blocks, full, allowFew), o.hidden, full, allowFew)
-	return appendBlocks(b, o.unproven, full, true)
+	if b = appendBlocks(b, o.unproven, full, true); o.provisional == nil {
+		return b
+	}
+	return appendBlocks(b, o.provisional, full, true)
 }
 
 // appendBlocks encodes a bitmap in compact form (see table.compact) as one of the blocks* forms.
@@ -233,6 +236,10 @@ func (d *decoder) object(o *object, t *table) {
 		o.unproven = t.copyOf(o.blocks)
 	} else if o.unproven = d.blocks(t); o.unproven != nil {
 		d.require(o.unproven.except(o.blocks, nil).count == 0)
+	}
+	if d.Len() > 0 {
+		o.provisional = d.blocks(t)
+		d.require(o.provisional != nil && o.provisional.except(o.blocks, nil).count == 0 && !o.provisional.intersects(o.unproven))
 	}
 }
 

@@ -362,7 +362,8 @@ func (l *layer) markSame(index, first uint64, own, below []byte, same *bitmap) e
 		return err
 	}
 	for i := range n {
-		asGood := upper[i].State != BlockBad && (lower[i].State == BlockGood || lower[i].State == upper[i].State)
+		alike := lower[i].State == upper[i].State && (lower[i].Provisional || !upper[i].Provisional)
+		asGood := upper[i].State != BlockBad && (lower[i].State == BlockGood || alike)
 		if asGood && bytes.Equal(own[i*BlockSize:][:BlockSize], below[i*BlockSize:][:BlockSize]) {
 			same.set(first+i, first+i+1)
 		}

@@ -50,7 +50,7 @@
 //
 // An image is divided into objects, and an object into blocks of 4 KiB. For each object a layer records a version (the
 // position of the last entry that changed it in this layer), and which blocks are allocated, hidden and
-// unproven.
+// unproven, and which have provisional checksums.
 //
 // # Layers
 //
@@ -148,16 +148,21 @@
 //
 // Every allocated block has a [Checksum] in its layer's second file, and every read checks whole blocks:
 //
-//	its checksum     its unproven bit   the block is
-//	matches          any                good
-//	does not match   set                unproven: it is served, but repairs no other copy
-//	does not match   clear              bad: a read fails with a [*BadBlockError]
-//	is "bad"         any                bad; so is one that cannot be read
+//	its checksum           its unproven bit   the block is
+//	matches                any                good
+//	matches provisionally  any                unproven: it is served, but proves nothing to another copy
+//	does not match         set                unproven, and not checked at all
+//	does not match         clear              bad: a read fails with a [*BadBlockError]
+//	is "bad"               any                bad; so is one that cannot be read
 //
-// A checksum is computed only over bytes that are known to be right. So a partial write, a merge, a pull and a fork
-// keep a block's state, and only a whole overwrite or a repair cures it. A partial write onto a bad block first makes
-// "bad" durable. A merge gives up an unreadable block only at its second attempt. The blocks of an earlier release are
-// unproven, and so are those whose checksum file is missing at [Open].
+// A scrub replaces a block's unproven bit by a provisional checksum ([OfferOptions].Protect), so that damage is found
+// from then on. The block is good once a comparison has confirmed it ([Integrity.Prove]). A provisional checksum is the
+// ordinary one under a mask, and a repair by bytes that match it leaves it provisional.
+//
+// Any other checksum is computed only over bytes that are known to be right. So a partial write, a merge, a pull and a
+// fork keep a block's state, and only a whole overwrite or a repair cures it. A partial write onto a bad block first
+// makes "bad" durable. A merge gives up an unreadable block only at its second attempt. The blocks of an earlier release
+// are unproven, and so are those whose checksum file is missing at [Open].
 //
 // Checksums follow the rules of their data: they are synced before the checkpoint that covers them, and those of
 // unallocated blocks mean nothing. That also covers compaction. Until then they may be pending in memory. The cache
@@ -296,7 +301,7 @@
 //
 // # Cost
 //
-// A layer costs two files, a record, 10 KiB of memory, and another 10 KiB for each 256 neighbouring objects of which
+// A layer costs two files, a record, 10 KiB of memory, and another 12 KiB for each 256 neighbouring objects of which
 // one was changed. The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of
 // which none has the object takes about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
 //

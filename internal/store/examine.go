@@ -16,14 +16,16 @@ import (
 // lock, so that a slow disk stops no writer. Its results count only once it is known that nothing interfered.
 type examination struct {
 	storedBlocks
-	id       LayerID         // of the layer, when it was planned
-	version  events.Position // of the object in the layer, likewise
-	unproven BlockSet
-	known    BlockSet // recorded as damaged
+	id          LayerID         // of the layer, when it was planned
+	version     events.Position // of the object in the layer, likewise
+	unproven    BlockSet        // with that bit
+	provisional BlockSet        // likewise
+	known       BlockSet        // recorded as damaged
 
 	wanted   BlockSet // the blocks whose data are read; of the others, only the checksums are
 	keepData bool
 	cached   bool // read through the page cache, instead of from the disk
+	protect  bool // see [OfferOptions]
 
 	results []examined // ascending
 }
@@ -48,15 +50,20 @@ func (in *Integrity) plan(part storedBlocks) *examination {
 	o := part.layer.objects.get(part.index)
 	return &examination{
 		storedBlocks: part, id: part.layer.id, version: o.version, wanted: part.blocks,
-		unproven: part.blocks.Intersect(o.unproven.blockSet()), known: in.damage.blocks(part.storedObject),
+		unproven: part.blocks.Intersect(o.unproven.blockSet()), provisional: part.blocks.Intersect(o.provisional.blockSet()),
+		known: in.damage.blocks(part.storedObject),
 	}
 }
+
+// notProven returns the blocks that may be unproven, with or without a checksum.
+func (e *examination) notProven() BlockSet { return e.unproven.Union(e.provisional) }
 
 // unchanged reports whether the blocks are still as they were planned. applying is held.
 func (e *examination) unchanged() bool {
 	o := e.layer.objects.get(e.index)
 	return o != nil && o.version == e.version && e.blocks.Except(o.blocks.blockSet()) == nil &&
-		slices.Equal(e.unproven, e.blocks.Intersect(o.unproven.blockSet()))
+		slices.Equal(e.unproven, e.blocks.Intersect(o.unproven.blockSet())) &&
+		slices.Equal(e.provisional, e.blocks.Intersect(o.provisional.blockSet()))
 }
 
 const (
@@ -115,7 +122,7 @@ func (e *examination) readChecksums() error {
 			r.state, r.stored, r.cause = BlockBad, noChecksum, err
 		case e.known.Has(block):
 			r.state = BlockBad
-		case r.stored != badChecksum && e.unproven.Has(block):
+		case r.stored != badChecksum && e.unproven.Has(block), r.stored.Valid() && e.provisional.Has(block):
 			r.state = BlockUnproven
 		case r.stored == badChecksum || r.stored == noChecksum:
 			r.state, r.cause = BlockBad, errChecksum
@@ -196,24 +203,32 @@ func (e *examination) where(match func(examined) bool) (blocks BlockSet) {
 // Blocks that the disk has returned sound leave it, and are no longer unproven if they match. applying is held.
 func (in *Integrity) settle(e *examination) error {
 	var sound BlockSet
-	var proven []examined
+	var proven, protected []examined
 	for _, r := range e.results {
 		switch {
 		case r.cause != nil:
 			in.damage.add(e.storedObject, BlockRange(r.block, r.block+1), r.cause)
-		case r.actual == noChecksum || e.cached:
-		case r.state == BlockGood && e.unproven.Has(r.block):
+		case r.actual == noChecksum:
+		case e.protect && r.state == BlockUnproven && !e.provisional.Has(r.block):
+			protected = append(protected, r)
+		case e.cached:
+		case r.state == BlockGood && (e.unproven.Has(r.block) || e.provisional.Has(r.block)):
 			proven = append(proven, r)
 		default:
 			sound.Add(r.block)
 		}
 	}
 	in.damage.remove(e.storedObject, sound.Intersect(e.known))
-	return in.prove(e.storedObject, proven)
+	return cmp.Or(in.prove(e.storedObject, proven), in.storeActual(e.storedObject, protected, e.layer.protect))
 }
 
 // prove makes the actual checksums of some blocks their stored ones. applying is held.
 func (in *Integrity) prove(at storedObject, blocks []examined) error {
+	return in.storeActual(at, blocks, at.layer.prove)
+}
+
+// storeActual calls save with the actual checksums of each run of blocks, while the object is locked. applying is held.
+func (in *Integrity) storeActual(at storedObject, blocks []examined, save func(o *object, index, first uint64, sums ...Checksum) error) error {
 	if len(blocks) == 0 {
 		return nil
 	}
@@ -223,7 +238,7 @@ func (in *Integrity) prove(at storedObject, blocks []examined) error {
 		for ; len(blocks) > 0 && blocks[0].block == first+uint64(len(sums)); blocks = blocks[1:] {
 			sums = append(sums, blocks[0].actual)
 		}
-		if err := at.layer.prove(at.layer.objects.get(at.index), at.index, first, sums...); err != nil {
+		if err := save(at.layer.objects.get(at.index), at.index, first, sums...); err != nil {
 			return err
 		}
 	}

@@ -120,7 +120,7 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 			mine := l.objects.ensure(index)
 			l.replace(mine, index, l.objects.copyOf(o.blocks), l.objects.copyOf(o.hidden))
 			mine.version = o.version
-			l.adopt(mine, index, nil, o.unproven, from.bad.known(from, index))
+			l.adopt(mine, index, nil, copied{o.unproven, o.provisional, from.bad.known(from, index)})
 			l.touchWritten(mine, index, 0)
 		}
 		return true

@@ -196,7 +196,7 @@ func TestAllDamageIsRecordedAndSurvivesARestart(t *testing.T) {
 	}
 	w.reopen()
 	w.wantDamaged("after a restart", numbers...)
-	if got, want := w.ours.Integrity().Totals(), (Totals{objects * testObjectBlocks * BlockSize, 0, objects}); got != want {
+	if got, want := w.ours.Integrity().Totals(), (Totals{objects * testObjectBlocks * BlockSize, 0, objects, 0}); got != want {
 		t.Errorf("totals %+v, not %+v", got, want)
 	}
 	w.log(fillBlocks(1, 0, objects*testObjectBlocks, 2))

@@ -37,19 +37,20 @@ type layer struct {
 	objects  *table
 
 	// Guarded by core.applying.
-	used     uint64   // blocks allocated
-	unproven uint64   // blocks with that bit
-	filled   uint64   // objects that have blocks
-	records  uint64   // objects that the metadata hold
-	changed  []uint64 // indices of dirty objects; may include some that are clean again
-	gone     []uint64 // indices of recorded objects that were dropped
-	unsynced bool     // its files changed since they were last synced
-	layouts  layouts  // as recorded in the metadata
-	stale    bool     // its own record differs from the metadata
-	recorded bool     // the metadata hold a record of it
-	stuck    bool     // compaction skips it after a permanent error: see handleStepError
-	pulled   uint64   // objects before this index are completely pulled: see pullStep
-	plan     pullPlan // see admitPull
+	used        uint64   // blocks allocated
+	unproven    uint64   // blocks with that bit
+	provisional uint64   // likewise
+	filled      uint64   // objects that have blocks
+	records     uint64   // objects that the metadata hold
+	changed     []uint64 // indices of dirty objects; may include some that are clean again
+	gone        []uint64 // indices of recorded objects that were dropped
+	unsynced    bool     // its files changed since they were last synced
+	layouts     layouts  // as recorded in the metadata
+	stale       bool     // its own record differs from the metadata
+	recorded    bool     // the metadata hold a record of it
+	stuck       bool     // compaction skips it after a permanent error: see handleStepError
+	pulled      uint64   // objects before this index are completely pulled: see pullStep
+	plan        pullPlan // see admitPull
 }
 
 // pullPlan is the state of compaction's pull into a layer.
@@ -113,6 +114,7 @@ func (l *layer) resetState(o *object, index, from, to uint64) {
 	var removed int
 	o.unproven, removed = l.objects.without(o.unproven, from, to)
 	l.unproven -= uint64(removed)
+	l.clearProvisional(o, from, to)
 	l.bad.forget(l, index, from, to)
 }
 
@@ -121,6 +123,20 @@ func (l *layer) setUnproven(o *object, from, to uint64) {
 	var added int
 	o.unproven, added = l.objects.with(o.unproven, from, to)
 	l.unproven += uint64(added)
+	l.clearProvisional(o, from, to)
+}
+
+// setProvisional sets the provisional bits of blocks [from, to), which are allocated and have no unproven bits.
+func (l *layer) setProvisional(o *object, from, to uint64) {
+	var added int
+	o.provisional, added = l.objects.with(o.provisional, from, to)
+	l.provisional += uint64(added)
+}
+
+func (l *layer) clearProvisional(o *object, from, to uint64) {
+	var removed int
+	o.provisional, removed = l.objects.without(o.provisional, from, to)
+	l.provisional -= uint64(removed)
 }
 
 // replace gives an object new bitmaps, and takes ownership of them.

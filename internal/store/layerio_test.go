@@ -77,15 +77,19 @@ func (s *specimen) recover() {
 	s.r.FinishRecovery()
 }
 
-// wantStates compares the first blocks that an image shows with letters: good, unproven, Bad, and - for a hole. It also
-// demands that reads fail for exactly the bad ones, and that the good ones are right.
+// wantStates compares the first blocks that an image shows with letters: good, unproven, provisional, Bad, and - for a
+// hole. It also demands that reads fail for exactly the bad ones, and that the good ones are right.
 func (s *specimen) wantStates(id events.ImageID, want string) {
 	s.t.Helper()
 	img, checks := s.image(id), make([]BlockCheck, len(want))
 	s.must(img.active.inspectShown(0, 0, make([]byte, len(want)*BlockSize), checks))
 	got := ""
 	for i, c := range checks {
-		got += string("guB-"[c.State])
+		if c.Provisional {
+			got += "p"
+		} else {
+			got += string("guB-"[c.State])
+		}
 		p := make([]byte, min(BlockSize, int(img.Size())-i*BlockSize))
 		_, err := img.ReadAt(p, int64(i*BlockSize))
 		if (err != nil) != (c.State == BlockBad) || c.State == BlockGood && !bytes.Equal(p, s.j.now.images[id].data[i*BlockSize:][:len(p)]) {

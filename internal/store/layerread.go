@@ -38,9 +38,10 @@ func (*BadBlockError) Is(target error) bool { return target == syscall.EIO }
 
 // BlockCheck is the result of checking a block.
 type BlockCheck struct {
-	State      BlockState
-	Unreadable bool     // it is bad because its data or its checksum cannot be read
-	Sum        Checksum // as it is stored
+	State       BlockState
+	Unreadable  bool     // it is bad because its data or its checksum cannot be read
+	Provisional bool     // it is unproven, and matches a provisional checksum
+	Sum         Checksum // as it is stored
 }
 
 // checkedBlocks is how many blocks are read and checked at a time: few enough to stay in the processor's cache.
@@ -192,7 +193,7 @@ func (l *layer) tryRead(index, first uint64, p []byte, checks []BlockCheck, from
 	unproven := l.objects.get(index).unproven
 	for i := range uint64(len(checks)) {
 		actual := ChecksumOf(number+i, p[i*BlockSize:][:BlockSize])
-		checks[i] = BlockCheck{State: stateOf(sums[i], actual, unproven.has(first+i)), Sum: sums[i]}
+		checks[i] = BlockCheck{State: stateOf(sums[i], actual, unproven.has(first+i)), Provisional: sums[i] == actual.provisional(), Sum: sums[i]}
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ type layerStore struct {
 
 	byID map[LayerID]*layer // guarded by core.mu
 
-	summed struct{ stored, unproven atomic.Uint64 } // bytes, when they were last summed
+	summed struct{ stored, unproven, provisional atomic.Uint64 } // bytes, when they were last summed
 
 	// Guarded by core.applying.
 	next    LayerID
@@ -349,6 +349,9 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 		}
 		if o.unproven != nil {
 			l.unproven += uint64(o.unproven.count)
+		}
+		if o.provisional != nil {
+			l.provisional += uint64(o.provisional.count)
 		}
 		if o.flags&missing != 0 {
 			ls.missing++

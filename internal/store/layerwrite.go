@@ -75,28 +75,31 @@ func (l *layer) finishWrite(o *object, index, first uint64, pieces [][]byte) err
 }
 
 // patch changes bytes [from, to) of an object, which lie in one block, by calling change with them. The block keeps its
-// state, so a checksum is never computed over bytes that are known to be wrong, or not known to be right.
+// state, so a checksum is never computed over bytes that are known to be wrong, and proves no more than the old one.
 func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte, at uint64)) error {
 	if from == to {
 		return nil
 	}
 	block, content := from/BlockSize, borrowBlock()
 	defer returnBlock(content)
-	state, err := l.readForPatch(index, from, to, content[:])
+	was, err := l.readForPatch(index, from, to, content[:])
 	if err != nil {
 		return err
 	}
 	change(content[from%BlockSize:][:to-from], from)
 	number, sum, when := l.blockNumber(index, block), noChecksum, writeLater
-	if state == BlockBad {
+	switch {
+	case was.State == BlockBad:
 		sum = badChecksum
-	} else if state != BlockUnproven {
+	case was.Provisional:
+		sum = ChecksumOf(number, content[:]).provisional()
+	case was.State != BlockUnproven:
 		sum = ChecksumOf(number, content[:])
 	}
 	if o.blocks.has(block) { // replay will check this block again, so its checksum must survive a kill
 		when = writeNow
 	}
-	if state == BlockBad { // or replay would take the mismatch for a torn write
+	if was.State == BlockBad { // or replay would take the mismatch for a torn write
 		if err := l.markBad(index, block); err != nil {
 			return err
 		}
@@ -108,9 +111,12 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 		return err
 	}
 	l.allocate(o, index, block, block+1)
-	if state == BlockBad {
+	switch {
+	case was.State == BlockBad:
 		l.bad.carried(l, index, l.objects.only(block))
-	} else if state == BlockUnproven {
+	case was.Provisional:
+		l.setProvisional(o, block, block+1)
+	case was.State == BlockUnproven:
 		l.setUnproven(o, block, block+1)
 	}
 	return nil
@@ -118,24 +124,24 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 
 // readForPatch fills p with the block in which bytes [from, to) of an object are about to change, and returns its
 // state. It records the damage if the block is bad.
-func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockState, error) {
+func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockCheck, error) {
 	block := from / BlockSize
 	holder, _ := l.holder(index, block, block+1)
 	if holder == nil || from%BlockSize == 0 && index*l.objectSize+to >= l.size { // all of the image's last block changes
 		clear(p)
-		return BlockHole, nil
+		return BlockCheck{State: BlockHole}, nil
 	}
 	var checks [1]BlockCheck
 	cause, err := holder.check(index, block, p, checks[:])
 	if cause == nil {
-		return checks[0].State, err
+		return checks[0], err
 	}
 	// Once replay has closed a layer, it has repeated all writes to it.
 	if l.interrupted.Load() && holder.mayBeTorn(index, block, checks[0]) && !l.isMarkedBad(index, block) {
-		return BlockUnproven, nil
+		return BlockCheck{State: BlockUnproven}, nil
 	}
 	holder.bad.found(holder, index, holder.objects.only(block), cause)
-	return BlockBad, nil
+	return BlockCheck{State: BlockBad}, nil
 }
 
 func toZeroes(part []byte, _ uint64) { clear(part) }
@@ -242,9 +248,9 @@ func (l *layer) writeBlocks(index, first uint64, p []byte, checks []BlockCheck) 
 // which a repair can recognise the right bytes.
 func (c BlockCheck) carriedSum(number uint64, data []byte) Checksum {
 	switch {
-	case c.State == BlockUnproven:
+	case c.State == BlockUnproven && !c.Provisional:
 		return noChecksum
-	case c.State == BlockBad && (c.Sum == noChecksum || c.Sum == ChecksumOf(number, data)):
+	case c.State == BlockBad && (c.Sum == noChecksum || c.Sum.Fits(ChecksumOf(number, data))):
 		return badChecksum
 	case c.Sum == noChecksum:
 		return ChecksumOf(number, data)
@@ -252,16 +258,19 @@ func (c BlockCheck) carriedSum(number uint64, data []byte) Checksum {
 	return c.Sum
 }
 
-// adopt allocates blocks that writeBlocks has written, and records which are unproven or bad. Any bitmap may be nil.
-func (l *layer) adopt(o *object, index uint64, blocks, unproven, bad *bitmap) {
+// adopt allocates blocks that writeBlocks has written, and records which are not good. blocks may be nil.
+func (l *layer) adopt(o *object, index uint64, blocks *bitmap, c copied) {
 	for from, to := range blocks.ranges {
 		l.allocate(o, index, from, to)
 	}
-	for from, to := range unproven.ranges {
+	for from, to := range c.unproven.ranges {
 		l.setUnproven(o, from, to)
 	}
-	if bad != nil && bad.count > 0 {
-		l.bad.carried(l, index, bad)
+	for from, to := range c.provisional.ranges {
+		l.setProvisional(o, from, to)
+	}
+	if c.bad != nil && c.bad.count > 0 {
+		l.bad.carried(l, index, c.bad)
 	}
 }
 
@@ -273,6 +282,19 @@ func (l *layer) prove(o *object, index, first uint64, sums ...Checksum) error {
 	}
 	l.resetState(o, index, first, first+uint64(len(sums)))
 	l.touchWritten(o, index, 0)
+	return nil
+}
+
+// protect is prove for blocks that stay unproven: it stores their checksums as provisional ones.
+func (l *layer) protect(o *object, index, first uint64, sums ...Checksum) error {
+	stored := make([]Checksum, len(sums))
+	for i, sum := range sums {
+		stored[i] = sum.provisional()
+	}
+	if err := l.prove(o, index, first, stored...); err != nil {
+		return err
+	}
+	l.setProvisional(o, first, first+uint64(len(sums)))
 	return nil
 }
 

@@ -151,7 +151,7 @@ func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error
 	defer c.catalogue.lockObject(upper, index)()
 	below := lower.objects.ensure(index)
 	below.version = o.version
-	lower.adopt(below, index, o.blocks, moved.unproven, moved.bad)
+	lower.adopt(below, index, o.blocks, moved)
 	for from, to := range o.blocks.ranges {
 		c.layers.freed = append(c.layers.freed, hole{upper, index, from, to})
 	}
@@ -183,7 +183,7 @@ func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	for from, to := range o.hidden.except(above.blocks, above.hidden).ranges {
 		upper.objects.hide(above, from, to)
 	}
-	upper.adopt(above, index, shown, moved.unproven, moved.bad)
+	upper.adopt(above, index, shown, moved)
 	upper.touch(above, index)
 	if o.blocks != nil { // so a merge needs space for one step, not for the whole layer
 		c.layers.freed = append(c.layers.freed, hole{lower, index, 0, uint64(lower.objects.full.count)})
@@ -193,8 +193,8 @@ func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	return nil
 }
 
-// copied is the blocks of a copy that are not good. Either bitmap may be nil.
-type copied struct{ unproven, bad *bitmap }
+// copied is the blocks of a copy that are not good. Any bitmap may be nil.
+type copied struct{ unproven, provisional, bad *bitmap }
 
 // copyBlocks copies blocks that one layer shows of an object into the files of another. Each keeps its state.
 // Writeback starts at once, so that the next checkpoint has little to wait for.
@@ -250,9 +250,12 @@ func (l *layer) recordUnreadable(index, first uint64, checks []BlockCheck) (err 
 // add adds the blocks from first on, which belong to a table.
 func (c *copied) add(t *table, first uint64, checks []BlockCheck) {
 	for i, check := range checks {
-		if block := first + uint64(i); check.State == BlockUnproven {
+		switch block := first + uint64(i); {
+		case check.Provisional:
+			c.provisional, _ = t.with(c.provisional, block, block+1)
+		case check.State == BlockUnproven:
 			c.unproven, _ = t.with(c.unproven, block, block+1)
-		} else if check.State == BlockBad {
+		case check.State == BlockBad:
 			c.bad, _ = t.with(c.bad, block, block+1)
 		}
 	}
@@ -369,7 +372,7 @@ func (c *Compactor) pullObject(l *layer, index uint64, end *layer, maxBytes uint
 	defer c.catalogue.lockObject(l, index)()
 	o := l.objects.ensure(index)
 	o.version = version
-	l.adopt(o, index, shown, pulled.unproven, pulled.bad)
+	l.adopt(o, index, shown, pulled)
 	l.touch(o, index)
 	return whole, nil
 }

@@ -54,7 +54,10 @@ type object struct {
 	blocks   *bitmap         // allocated; nil: none
 	hidden   *bitmap         // unallocated blocks that read as zeroes instead of the parent's data; nil: none
 	unproven *bitmap         // allocated blocks that are not bad if they fail their checksums; nil: none
-	flags    objectFlags
+	// provisional has other allocated blocks, whose checksums are provisional. It only lets a scrub and the totals find
+	// them without reading: the checksum decides.
+	provisional *bitmap
+	flags       objectFlags
 	// unwritten is the load of the changes since the last writeback; see writeLoad.
 	unwritten uint32
 }

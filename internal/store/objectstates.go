@@ -89,10 +89,15 @@ func (c *ObjectCopy) RepairFrom(local ObjectCopy, offset uint64, sameVersion boo
 		if checks[i].State != BlockBad || own[block] == nil {
 			continue
 		}
-		if sameVersion && local.Good.Has(block) || ChecksumOf(offset/BlockSize+block, own[block]) == checks[i].Sum {
-			copy(c.dataOf(i), own[block])
+		switch sum := ChecksumOf(offset/BlockSize+block, own[block]); {
+		case sameVersion && local.Good.Has(block), checks[i].Sum == sum:
 			checks[i].State = BlockGood
+		case checks[i].Sum.Fits(sum):
+			checks[i].State = BlockUnproven
+		default:
+			continue
 		}
+		copy(c.dataOf(i), own[block])
 	}
 	c.setChecks(checks)
 	return nil

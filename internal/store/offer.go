@@ -95,7 +95,7 @@ type Depth uint8
 // The depths.
 const (
 	ReadNothing  Depth = iota // only the stored checksums, and the known damage
-	ReadUnproven              // also the blocks that have no checksum
+	ReadUnproven              // also the unproven blocks
 	ReadAll                   // all blocks
 	ReadData                  // all blocks, which it returns
 )
@@ -104,6 +104,9 @@ const (
 type OfferOptions struct {
 	Depth Depth
 	Quiet bool // change nothing, as in [CheckOptions]
+	// Protect gives provisional checksums to the unproven blocks that are read. The next checkpoint makes that durable.
+	// Only [Integrity.Offer] heeds it.
+	Protect bool
 }
 
 // Offer describes some blocks of an object as a layer shows them, or all that are no holes if blocks is nil. It reads
@@ -113,11 +116,17 @@ func (in *Integrity) Offer(id LayerID, index uint64, blocks BlockSet, o OfferOpt
 	var first, d *draft
 	plan := func() error {
 		h, err := in.holderOf(id)
-		if err == nil {
-			first = d
-			d, err = in.newDraft(h.layer, index, blocks, o.Depth)
+		if err != nil {
+			return err
 		}
-		return err
+		first = d
+		if d, err = in.newDraft(h.layer, index, blocks, o.Depth); err != nil {
+			return err
+		}
+		for _, e := range d.parts {
+			e.protect = o.Protect
+		}
+		return nil
 	}
 	err := in.locked(plan)
 	if err == nil {
@@ -167,7 +176,7 @@ func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Dep
 		if depth == ReadNothing {
 			e.wanted = nil
 		} else if depth == ReadUnproven {
-			e.wanted = e.unproven
+			e.wanted = e.notProven()
 		}
 		d.parts = append(d.parts, e)
 	}
@@ -177,7 +186,8 @@ func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Dep
 // sameAs reports whether a later plan of the same offer shows that no entry and no merge has changed the blocks.
 func (d *draft) sameAs(later *draft) bool {
 	return d.head.Version == later.head.Version && slices.EqualFunc(d.parts, later.parts, func(a, b *examination) bool {
-		return a.layer == b.layer && a.version == b.version && slices.Equal(a.blocks, b.blocks) && slices.Equal(a.unproven, b.unproven)
+		return a.layer == b.layer && a.version == b.version && slices.Equal(a.blocks, b.blocks) &&
+			slices.Equal(a.unproven, b.unproven) && slices.Equal(a.provisional, b.provisional)
 	})
 }
 
@@ -331,7 +341,7 @@ func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
 // changed, they must have them: a block that has decayed since is rightly bad then. applying is held.
 func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, changed bool) (proven []examined, _ error) {
 	e := in.plan(part)
-	if e.cached, e.wanted = true, e.unproven; !changed {
+	if e.cached, e.wanted = true, e.notProven(); !changed {
 		e.wanted = nil
 	}
 	if err := in.run(e); err != nil {

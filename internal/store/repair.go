@@ -70,7 +70,7 @@ const (
 
 // decideRepair decides what to do with an offered block.
 func decideRepair(c repairCase, t Trust) repairAction {
-	matches, lags := hasData(c.state) && c.sum == c.stored, c.version < c.since
+	matches, lags := hasData(c.state) && c.stored.Fits(c.sum), c.version < c.since
 	if matches && (!lags || t.LastResort) {
 		return takeBlock
 	}
@@ -129,7 +129,7 @@ type repair struct {
 type replacement struct {
 	located
 	content []byte
-	sum     Checksum // of content; noChecksum: the block becomes unproven
+	sum     Checksum // to be stored; the block becomes unproven if it is provisional or noChecksum
 }
 
 // takeAll takes what it can of offers, and returns the parts for which it is too early.
@@ -225,6 +225,9 @@ func (r *repair) do(action repairAction, with replacement) error {
 		with.sum = noChecksum
 		fallthrough
 	case takeBlock:
+		if with.stored.Fits(with.sum) { // matching bytes do not make a provisional checksum a proof
+			with.sum = with.stored
+		}
 		defer r.in.catalogue.lockObject(with.layer, with.index)()
 		return r.write(with)
 	}
@@ -264,7 +267,7 @@ func (with replacement) hasRightBytes() bool {
 	if with.data != nil {
 		return bytes.Equal(with.data, with.content)
 	}
-	return with.actual != noChecksum && with.actual == with.sum
+	return with.actual != noChecksum && with.sum.Fits(with.actual)
 }
 
 // isInFile reports whether the file holds the content now.
@@ -283,6 +286,8 @@ func (r *repair) complete(with replacement) error {
 	}
 	if with.sum == noChecksum {
 		l.markUnproven(o, with.index, l.objects.only(with.block))
+	} else if with.sum != ChecksumOf(l.blockNumber(with.index, with.block), with.content) {
+		l.setProvisional(o, with.block, with.block+1)
 	}
 	if r.result.Blocks++; with.hasRightBytes() {
 		r.result.Checksums++

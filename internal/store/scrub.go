@@ -8,7 +8,7 @@ import (
 // CheckOptions are the options of [Integrity.Check].
 type CheckOptions struct {
 	Quiet        bool // change nothing: neither record damage nor forget any
-	SkipUnproven bool // do not read the blocks that have no checksum yet
+	SkipUnproven bool // do not read the unproven blocks
 }
 
 // Checked is the result of [Integrity.Check].
@@ -76,7 +76,7 @@ const confirmedBlocks = 256
 // to out.
 func (in *Integrity) checkObject(e *examination, o CheckOptions, out *Checked) error {
 	if o.SkipUnproven {
-		e.wanted = e.wanted.Except(e.unproven.Except(e.known))
+		e.wanted = e.wanted.Except(e.notProven().Except(e.known))
 	}
 	runErr := in.run(e)
 	var doubtful BlockSet
@@ -137,35 +137,40 @@ type Totals struct {
 	// StoredBytes and UnprovenBytes include blocks that nothing shows any more, until a merge frees them.
 	StoredBytes, UnprovenBytes uint64
 	DamagedBlocks              uint64 // that are known
+	ProvisionalBytes           uint64 // those of UnprovenBytes that have a checksum
 }
 
 // Totals returns the totals. It reads no file, and visits only the layers and the damaged objects.
-func (in *Integrity) Totals() (t Totals) {
-	for _, d := range in.Damaged() {
-		t.DamagedBlocks += uint64(d.Blocks.Count())
-	}
+func (in *Integrity) Totals() Totals {
+	damaged := in.Damaged()
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
-	t.StoredBytes, t.UnprovenBytes = in.layers.sum()
+	t := in.layers.sum()
+	for _, d := range damaged {
+		t.DamagedBlocks += uint64(d.Blocks.Count())
+	}
 	return t
 }
 
-// RecentBytes returns the stored and the unproven bytes as [Integrity.Totals] does, but never waits, so that a hung disk
-// blocks no status. While the store is being changed, they are those of an earlier call of either.
-func (in *Integrity) RecentBytes() (stored, unproven uint64) {
-	if !in.core.applying.TryLock() {
-		return in.layers.summed.stored.Load(), in.layers.summed.unproven.Load()
+// RecentBytes is [Integrity.Totals] without the damage. It never waits, so that a hung disk blocks no status. While the
+// store is being changed, the bytes are those of an earlier call of either.
+func (in *Integrity) RecentBytes() Totals {
+	if last := &in.layers.summed; !in.core.applying.TryLock() {
+		return Totals{StoredBytes: last.stored.Load(), UnprovenBytes: last.unproven.Load(), ProvisionalBytes: last.provisional.Load()}
 	}
 	defer in.core.applying.Unlock()
 	return in.layers.sum()
 }
 
 // sum returns the bytes of all layers, and remembers them. applying is held.
-func (ls *layerStore) sum() (stored, unproven uint64) {
+func (ls *layerStore) sum() (t Totals) {
 	for _, l := range ls.byID {
-		stored, unproven = stored+l.used*BlockSize, unproven+l.unproven*BlockSize
+		t.StoredBytes += l.used * BlockSize
+		t.UnprovenBytes += (l.unproven + l.provisional) * BlockSize
+		t.ProvisionalBytes += l.provisional * BlockSize
 	}
-	ls.summed.stored.Store(stored)
-	ls.summed.unproven.Store(unproven)
-	return stored, unproven
+	ls.summed.stored.Store(t.StoredBytes)
+	ls.summed.unproven.Store(t.UnprovenBytes)
+	ls.summed.provisional.Store(t.ProvisionalBytes)
+	return t
 }

@@ -233,7 +233,7 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 	o := l.objects.ensure(index)
 	l.replace(o, index, blocks, hidden)
 	o.version = c.Version
-	l.adopt(o, index, nil, l.objects.bitmapOf(BlockSet(c.Blocks).Except(c.Good).Except(c.Bad)), l.objects.bitmapOf(c.Bad))
+	l.adopt(o, index, nil, copied{unproven: l.objects.bitmapOf(BlockSet(c.Blocks).Except(c.Good).Except(c.Bad)), bad: l.objects.bitmapOf(c.Bad)})
 	l.touch(o, index)
 	return nil
 }

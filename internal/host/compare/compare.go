@@ -2,7 +2,6 @@ package compare
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"time"
 
@@ -15,8 +14,6 @@ const (
 	batchBlocks = store.ObjectSizeMax / store.BlockSize
 	// triesMax is how often a stage tries a block that entries keep changing.
 	triesMax = 8
-	// excusedAfter is how long scrubs must have missed a copy before unproven blocks stop waiting for it.
-	excusedAfter = 7 * 24 * time.Hour
 	// whereMax bounds the disputed ranges that a result names.
 	whereMax = 8
 )
@@ -42,10 +39,8 @@ type Timeouts struct {
 // DefaultTimeouts returns the timeouts of production.
 func DefaultTimeouts() Timeouts { return Timeouts{Request: time.Minute, Lag: 5 * time.Second} }
 
-// Options continue the work of earlier comparisons.
+// Options let a comparison be interrupted and continued.
 type Options struct {
-	// Silent is that of the result of this copy's last complete scrub.
-	Silent Silent
 	// From is the last result that Progress got before this scrub was interrupted, or zero.
 	From Result
 	// Progress is called after each batch, with the bytes of data that were read here for it. It may block, and its error
@@ -53,15 +48,12 @@ type Options struct {
 	Progress func(ctx context.Context, sofar Result, bytesRead uint64) error
 }
 
-// Silent has the names of the copies that were missed for an unproven block, and since when every scrub has missed them.
-type Silent map[string]time.Time
-
 // Result counts the blocks of a comparison.
 type Result struct {
 	// Compared blocks have the votes of all copies that were asked. Skipped ones lack some, or changed all the time.
 	Compared uint64 `json:"compared,omitempty"`
 	Skipped  uint64 `json:"skipped,omitempty"`
-	// Proven blocks have got their checksums.
+	// Proven blocks were unproven, and are good now.
 	Proven uint64 `json:"proven,omitempty"`
 	// Outvoted blocks have become bad. From then on they count like other damage, and like other repairs.
 	Outvoted uint64 `json:"outvoted,omitempty"`
@@ -72,22 +64,18 @@ type Result struct {
 	// Missed names the copies whose votes some blocks lack, in order.
 	Missed []string `json:"missed,omitempty"`
 
-	Silent Silent       `json:"silent,omitempty"`
-	Next   store.Cursor `json:"next,omitzero"` // the objects after it are still to be compared
+	Next store.Cursor `json:"next,omitzero"` // the objects after it are still to be compared
 }
 
 func (r Result) clone() Result {
-	r.Where, r.Missed, r.Silent = slices.Clone(r.Where), slices.Clone(r.Missed), maps.Clone(r.Silent)
+	r.Where, r.Missed = slices.Clone(r.Where), slices.Clone(r.Missed)
 	return r
 }
 
 // comparison is one call of [Run].
 type comparison struct {
 	store  *store.Store
-	site   int // how many other copies the site has
 	stages []stage
-	silent Silent // as of the last scrub
-	now    time.Time
 
 	result    Result
 	bytesRead uint64 // for the current batch
@@ -100,13 +88,13 @@ type stage struct {
 	last   bool
 }
 
-// Run compares the blocks that a store holds with the other copies, proves the unproven ones that it can, and repairs
-// those that are outvoted. A copy that does not answer is no error.
+// Run compares the blocks that a store holds with the other copies, and repairs those that are outvoted. It proves
+// the unproven ones that it can, and gives the others provisional checksums. A copy that does not answer is no error.
 func Run(ctx context.Context, c Config, o Options) (Result, error) {
 	if len(c.Site) == 0 && c.Store.Integrity().Totals().UnprovenBytes == 0 {
 		return o.From, nil
 	}
-	cmp := &comparison{store: c.Store, site: len(c.Site), stages: stagesOf(c), silent: o.Silent, now: time.Now(), result: o.From}
+	cmp := &comparison{store: c.Store, stages: stagesOf(c), result: o.From}
 	for {
 		batch, next := cmp.nextBatch()
 		if len(batch) == 0 {

@@ -18,10 +18,10 @@ import (
 
 const day = 24 * time.Hour
 
-// expect compares a result, without its cursor and times.
+// expect compares a result, without its cursor.
 func expect(t *testing.T, got, want compare.Result) {
 	t.Helper()
-	got.Next, got.Silent = store.Cursor{}, nil
+	got.Next = store.Cursor{}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("result (-want +got):\n%s", diff)
 	}
@@ -146,6 +146,8 @@ func TestNoMajorityChangesNothing(t *testing.T) {
 	}
 	a.demand(17, 8)
 	b.demand(17, 9)
+	a.rot(17, 7) // it has a checksum all the same, and no other copy has its bytes
+	a.demandBad(17)
 }
 
 func TestAbsentCopyCountsForTheMajority(t *testing.T) {
@@ -192,39 +194,86 @@ func TestOnlyCopyIsProvenAsItIs(t *testing.T) {
 	}
 }
 
-func TestMissedCopyIsExcusedAfterAWeek(t *testing.T) {
-	r, a, b, c := three(t)
-	unprove(r.copies...)
-	waits := func(missed ...string) {
-		t.Helper()
-		expect(t, a.compare(), compare.Result{Skipped: blocks, Missed: missed})
-	}
-	b.err = repair.ErrNoAnswer
-	waits("b")
-	a.age(8 * day)
-	b.err, c.err = nil, repair.ErrNoAnswer // another copy has its own week
-	waits("c")
-	a.age(6 * day)
-	b.err = repair.ErrNoAnswer
-	waits("b", "c")
-	a.age(8 * day)
-	waits("b", "c") // they could outvote it
-	b.err = nil
-	expect(t, a.compare(), compare.Result{Skipped: blocks, Proven: blocks, Missed: []string{"c"}})
-}
-
-func TestPeersThatCannotVoteAreExcused(t *testing.T) {
+func TestFirstScrubProtectsBlocksThatItCannotCompare(t *testing.T) {
 	r, a, delayed, receiver := three(t)
 	r.write(0, 2)
 	a.catchUp()
 	unprove(a, delayed)
 	receiver.err = repair.ErrReceiveOnly
-	config := a.config(delayed, receiver)
-	config.Timeouts.Lag = 0
-	expect(t, a.run(config), compare.Result{Skipped: blocks, Missed: []string{"b", "c"}})
-	a.age(7 * day)
-	expect(t, a.run(config), compare.Result{Skipped: blocks, Proven: blocks, Missed: []string{"b", "c"}})
-	a.demand(0, 2)
+	scrub := func() compare.Result {
+		config := a.config(delayed, receiver)
+		config.Timeouts.Lag = 0
+		return a.run(config)
+	}
+	expect(t, scrub(), compare.Result{Skipped: blocks, Missed: []string{"b", "c"}})
+	a.offline(func() { a.rot(0, 9); a.rot(5, 9) })
+	a.demandBad(0)
+	a.demandBad(5)
+	r.must(a.repair(t.Context()))
+	a.demand(5, 1)
+	a.demandBad(0) // the delayed copy has other bytes
+	expect(t, scrub(), compare.Result{Skipped: blocks, Missed: []string{"b", "c"}})
+	if got := a.Integrity().Totals(); got.UnprovenBytes != got.StoredBytes || got.ProvisionalBytes != got.StoredBytes {
+		t.Errorf("totals %+v", got)
+	}
+}
+
+func TestRotAtACopyThatScrubsAloneIsOutvotedLater(t *testing.T) {
+	for _, first := range []int{0, 1} {
+		t.Run(fmt.Sprint(first), func(t *testing.T) {
+			r, a, b, c := three(t)
+			unprove(r.copies...)
+			a.rot(5, 9)
+			b.err, c.err = repair.ErrNoAnswer, repair.ErrNoAnswer
+			expect(t, a.compare(), compare.Result{Skipped: blocks, Missed: []string{"b", "c"}})
+			b.err, c.err = nil, nil
+			r.copies[first].compare()
+			for _, c := range r.copies {
+				c.compare()
+				if c.demand(5, 1); c.unproven() != 0 {
+					t.Errorf("%s has %d unproven blocks", c.name, c.unproven())
+				}
+			}
+		})
+	}
+}
+
+func TestRotAtACopyThatScrubsAloneOverwritesNothing(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, "a", "b")
+	a, b := r.copies[0], r.copies[1]
+	unprove(a, b)
+	a.rot(5, 9)
+	b.err = repair.ErrNoAnswer
+	expect(t, a.compare(b), compare.Result{Skipped: blocks, Missed: []string{"b"}})
+	b.err = nil
+	want := compare.Result{Compared: blocks, Proven: blocks - 1, Disputed: 1, Where: []string{"disk bytes 20480-24575"}}
+	expect(t, b.compare(a), want)
+	expect(t, a.compare(b), want)
+	a.demand(5, 9)
+	b.demand(5, 1)
+}
+
+func TestBadBlockVotesWithItsProvisionalChecksum(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, "a", "b")
+	a, b := r.copies[0], r.copies[1]
+	unprove(a, b)
+	b.err = repair.ErrNoAnswer
+	a.compare()
+	a.rot(5, 9)
+	expect(t, b.compare(), compare.Result{Compared: blocks, Proven: blocks})
+}
+
+func TestBusyUnprovenBlockGetsAChecksum(t *testing.T) {
+	r, a, b, _ := three(t)
+	unprove(r.copies...)
+	b.asked = func(store.Depth) { r.log(events.Written{Image: 1, Data: []byte{2}}); r.level() }
+	config := a.config()
+	config.Site = config.Site[:1]
+	expect(t, a.run(config), compare.Result{Compared: blocks - 1, Proven: blocks - 1, Skipped: 1})
+	a.rot(0, 9)
+	a.demandBad(0)
 }
 
 func TestLaggingCopiesAreAwaited(t *testing.T) {

@@ -16,8 +16,8 @@ type voteKind uint8
 
 const (
 	missed voteKind = iota // it gave no account of this block, and may do so later
-	blank                  // it has nothing to say, or is excused
-	weak                   // it has bytes without a checksum, or a checksum without its bytes
+	blank                  // it has nothing to say
+	weak                   // it has unproven bytes, or a checksum without its bytes
 	good                   // its bytes match its checksum
 )
 
@@ -37,7 +37,7 @@ type outcome uint8
 
 const (
 	agreed    outcome = iota // it is good, and stays
-	proven                   // it is unproven, other copies confirm it, and it gets its checksum
+	proven                   // it is unproven, other copies confirm it, and it becomes good
 	unopposed                // likewise, although no other copy says anything
 	outvoted                 // it is wrong, and is repaired
 	disputed                 // the copies differ without a majority, and nothing changes

@@ -36,7 +36,7 @@ func TestDecide(t *testing.T) {
 		{"good, the others missed", "X ? ?", agreed, 'X'},
 		{"all equal and unproven", "x x x", proven, 'X'},
 		{"unproven and alone", "x", unopposed, 'X'},
-		{"unproven, the others excused", "x - -", unopposed, 'X'},
+		{"unproven, the others blank", "x - -", unopposed, 'X'},
 		{"a good block confirms", "x X ?", proven, 'X'},
 		{"a good block wins", "y X", outvoted, 'X'},
 		{"a good block wins against many", "y y X", outvoted, 'X'},
@@ -52,11 +52,11 @@ func TestDecide(t *testing.T) {
 		{"three ways", "x y z", disputed, 0},
 		{"half is no majority", "Y Y X X", disputed, 0},
 		{"a missed copy counts", "Y X X ? ?", disputed, 0},
-		{"an excused copy counts", "y x x - -", disputed, 0},
+		{"a blank vote counts", "y x x - -", disputed, 0},
 		{"a good majority needs no more", "Y X X X ?", outvoted, 'X'},
 		{"a missed copy may have a good block", "x x ?", waiting, 0},
 		{"also against a majority", "y x x x ?", waiting, 0},
-		{"an excused copy is not waited for", "x x -", proven, 'X'},
+		{"a blank vote is not waited for", "x x -", proven, 'X'},
 	} {
 		if got, winner := decide(parseVotes(c.votes)); got != c.want || winner != c.winner {
 			t.Errorf("%s (%s): outcome %d for %q, want %d for %q", c.name, c.votes, got, rune(winner), c.want, rune(c.winner))

@@ -1,6 +1,6 @@
 // Package compare is the step of a scrub that compares a copy with the others. It finds what no copy can find alone: a
 // block that was reverted together with its checksum, and one that had rotted before it got a checksum. It is also the
-// only step that gives unproven blocks their checksums. Each copy runs it for the blocks that it stores, and changes
+// only step that gives unproven blocks checksums, and proves them. Each copy runs it for the blocks that it stores, and changes
 // only itself, so the copies may run it in any order. Start reading at [Run] and decide.
 //
 // # Stages
@@ -24,11 +24,10 @@
 // # Missed copies
 //
 // A copy is missed if it does not answer, lags or leads too far, has diverged, or lacks the image or snapshot. It still
-// counts when a majority is needed. An unproven block waits for it unless a good block settles the matter, because a
-// wrong block that was proven would win against the right ones afterwards. No block of the trash or of a restore point
-// waits for a copy that does not retain those.
+// counts when a majority is needed. An unproven block stays so until that copy has voted, unless a good block settles the
+// matter, because a wrong block that was proven would win against the right ones afterwards. No block of the trash or of
+// a restore point waits for a copy that does not retain those.
 //
-// So that no block waits for ever, a copy is excused once all scrubs for a week or more have missed it. By then it
-// would normally be copied again anyway, or it can never be asked. No copy is excused while most copies of the site do
-// not answer, because those could have outvoted this one.
+// Waiting costs no protection, even if it never ends. An unproven block gets a provisional checksum when it is first
+// read here, before any vote. From then on damage to it is found, but its vote counts no more than before.
 package compare

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
@@ -49,9 +48,8 @@ type twin struct {
 	dir     string
 	applied int
 
-	err    error                   // of all requests
-	asked  func(depth store.Depth) // is called before each request for offers, if set
-	silent compare.Silent
+	err   error                   // of all requests
+	asked func(depth store.Depth) // is called before each request for offers, if set
 }
 
 func newRig(t *testing.T, names ...string) *rig {
@@ -232,9 +230,8 @@ func (c *twin) repair(ctx context.Context) error {
 
 func (c *twin) run(config compare.Config) compare.Result {
 	c.rig.t.Helper()
-	result, err := compare.Run(c.rig.t.Context(), config, compare.Options{Silent: c.silent})
+	result, err := compare.Run(c.rig.t.Context(), config, compare.Options{})
 	c.rig.must(err)
-	c.silent = result.Silent
 	return result
 }
 
@@ -243,9 +240,12 @@ func (c *twin) compare(peers ...*twin) compare.Result {
 	return c.run(c.config(peers...))
 }
 
-// age makes the copy's earlier scrubs older.
-func (c *twin) age(by time.Duration) {
-	for name, since := range c.silent {
-		c.silent[name] = since.Add(-by)
+// demandBad fails the test unless a read of a block of the image fails.
+func (c *twin) demandBad(block uint64) {
+	c.rig.t.Helper()
+	image, _ := c.Image(1)
+	var bad *store.BadBlockError
+	if _, err := image.ReadAt(make([]byte, 1), int64(block*store.BlockSize)); !errors.As(err, &bad) {
+		c.rig.t.Errorf("read of block %d of %s: %v", block, c.name, err)
 	}
 }

@@ -28,7 +28,7 @@ func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 	var wanted []store.Showing
 	var ours []store.Offer
 	for _, s := range blocks {
-		offer, err := r.store.Integrity().Offer(s.Layer, s.Index, s.Blocks, store.OfferOptions{Depth: r.stage.depth})
+		offer, err := r.store.Integrity().Offer(s.Layer, s.Index, s.Blocks, store.OfferOptions{Depth: r.stage.depth, Protect: true})
 		switch {
 		case isGone(err):
 			r.result.Skipped += uint64(s.Blocks.Count())
@@ -78,19 +78,16 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 	for b := range ours.All() {
 		votes := table.of(b.Block)
 		switch {
+		case b.State == store.BlockUnproven && !read: // also if it keeps changing, because reading it gives it a checksum
+			open.Add(b.Block)
+			continue
 		case changed.Has(b.Block):
 			continue
 		case b.State == store.BlockBad, b.State == store.BlockHole: // left to the repair, or discarded since it was named
 			r.result.Skipped++
 			continue
-		case b.State == store.BlockUnproven && !read:
-			open.Add(b.Block)
-			continue
 		}
 		missing := r.missedIn(votes)
-		if b.State == store.BlockUnproven {
-			r.excuse(votes)
-		}
 		switch outcome, sum := decide(votes); {
 		case outcome == agreed, outcome == waiting:
 		case !read, !r.stage.last && (outcome == disputed || outcome == unopposed):
@@ -112,7 +109,7 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 		}
 		r.count(missing)
 	}
-	r.changed, r.open = appendBlocks(r.changed, s, changed), appendBlocks(r.open, s, open)
+	r.changed, r.open = appendBlocks(r.changed, s, changed.Except(open)), appendBlocks(r.open, s, open)
 	r.report(s, differing)
 	return r.prove(ours, right)
 }
@@ -150,8 +147,12 @@ func (r *round) votesOn(ours store.Offer) voteTable {
 			if !ours.Blocks.Has(b.Block) {
 				continue
 			}
+			votes := t.of(b.Block)
+			if b.State == store.BlockBad && b.Sum.Fits(votes[0].sum) { // its checksum may be provisional
+				b.Sum = votes[0].sum
+			}
 			// After a loss of journal entries, a good block that differs may be a lost write that only this copy has.
-			if votes := t.of(b.Block); ours.Version > a.after || votes[0].kind != good || votes[0].sum == b.Sum {
+			if ours.Version > a.after || votes[0].kind != good || votes[0].sum == b.Sum {
 				votes[1+i] = voteOf(b)
 			}
 		}
@@ -167,37 +168,6 @@ func (r *round) missedIn(votes []vote) (names []string) {
 		}
 	}
 	return names
-}
-
-// excuse records the copies that were missed for an unproven block, and makes the votes of the excused ones blank.
-func (r *round) excuse(votes []vote) {
-	for i, a := range r.answers {
-		if votes[1+i].kind != missed {
-			continue
-		}
-		since, known := r.silent[a.from]
-		if !known || since.After(r.now) {
-			since = r.now
-		}
-		if r.result.Silent == nil {
-			r.result.Silent = Silent{}
-		}
-		r.result.Silent[a.from] = since
-		if r.now.Sub(since) >= excusedAfter && !r.mostAreAway() {
-			votes[1+i].kind = blank
-		}
-	}
-}
-
-// mostAreAway reports whether most copies of the site have not answered.
-func (r *round) mostAreAway() bool {
-	away := 0
-	for _, a := range r.answers[:r.site] {
-		if a.err != nil {
-			away++
-		}
-	}
-	return 2*away > r.site+1
 }
 
 // count counts a block that is settled without the votes of some copies.

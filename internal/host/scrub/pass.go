@@ -60,7 +60,7 @@ func (s *Scrubber) work(ctx context.Context, c *Copy) {
 		}
 		s.mu.Unlock()
 		if due {
-			(&worker{Scrubber: s, copy: c, pass: r.Pass, silent: r.Silent}).run(passCtx, j.Automatic)
+			(&worker{Scrubber: s, copy: c, pass: r.Pass}).run(passCtx, j.Automatic)
 		} else {
 			select {
 			case <-changed:
@@ -77,10 +77,9 @@ func (s *Scrubber) work(ctx context.Context, c *Copy) {
 // worker continues a pass, until that is done, its job is paused or ended, or the copy closes.
 type worker struct {
 	*Scrubber
-	copy   *Copy
-	pass   pass
-	silent compare.Silent
-	pacer  *pacer
+	copy  *Copy
+	pass  pass
+	pacer *pacer
 
 	began, saved time.Time
 	// unstored is set if the copy has learnt something that only its next checkpoint makes durable.
@@ -129,7 +128,7 @@ func (w *worker) finish(ctx context.Context) error {
 	if _, err := w.copy.Repairs.Repair(ctx, w.copy.Blocks.Damaged()...); err != nil { // first, so that the repaired blocks are compared
 		return err
 	}
-	compared, err := w.copy.Compare(ctx, compare.Options{Silent: w.silent, From: w.pass.Compared, Progress: w.compared})
+	compared, err := w.copy.Compare(ctx, compare.Options{From: w.pass.Compared, Progress: w.compared})
 	if err != nil {
 		return err
 	}
@@ -147,7 +146,7 @@ func (w *worker) finish(ctx context.Context) error {
 	// The repairer's total lacks a repair that is just ending, and those before a restart.
 	bad := w.pass.Bad + compared.Outvoted
 	found.RepairedBlocks = max(found.RepairedBlocks, bad-min(bad, found.DamagedBlocks))
-	w.pass.Done, w.pass.Compared, w.silent, w.unstored = true, compare.Result{}, compared.Silent, false
+	w.pass.Done, w.pass.Compared, w.unstored = true, compare.Result{}, false
 	w.publish()
 	return nil
 }
@@ -160,7 +159,7 @@ type check struct {
 }
 
 // checkObjects checks the objects after the cursor, a few at a time, and moves the cursor in order. The repairer takes up
-// the damage that this records. Blocks without a checksum are left to the comparison, which has to read them anyway.
+// the damage that this records. Unproven blocks are left to the comparison, which has to read them anyway.
 func (w *worker) checkObjects(ctx context.Context) error {
 	var checking sync.WaitGroup
 	defer checking.Wait()
@@ -199,8 +198,7 @@ func (w *worker) checkObjects(ctx context.Context) error {
 
 // compared is the comparison's [compare.Options.Progress].
 func (w *worker) compared(ctx context.Context, sofar compare.Result, bytes uint64) error {
-	before := w.pass.Compared
-	w.pass.Compared, w.unstored = sofar, w.unstored || sofar.Proven != before.Proven || sofar.Outvoted != before.Outvoted
+	w.pass.Compared, w.unstored = sofar, w.unstored || bytes > 0 // it changes only blocks that it has read
 	return w.advance(ctx, bytes)
 }
 
@@ -229,7 +227,7 @@ func (w *worker) publish() {
 		total := w.copy.Repairs.Total()
 		w.pass.Found.RepairedBlocks, w.repaired = w.pass.Found.RepairedBlocks+total-w.repaired, total
 	}
-	w.record.Pass, w.record.Silent = w.pass, w.silent
+	w.record.Pass = w.pass
 }
 
 // store stores the pass. A checkpoint comes first, or a crash could lose damage that lies before the stored cursor.

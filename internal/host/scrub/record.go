@@ -20,8 +20,6 @@ const recordName = "scrub"
 type record struct {
 	History history `json:"history"`
 	Pass    pass    `json:"pass,omitzero"`
-	// Silent is what the last finished pass has learnt about copies that cannot be compared.
-	Silent compare.Silent `json:"silent,omitempty"`
 }
 
 // pass is a copy's progress in one round.

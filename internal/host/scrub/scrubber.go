@@ -75,7 +75,7 @@ func (s *Scrubber) attach(c *Copy) {
 	stored, err := readRecord(s.cfg.FS, s.cfg.Folder)
 	s.mu.Lock()
 	s.load(stored, err)
-	s.record.Pass, s.record.Silent = stored.Pass, stored.Silent
+	s.record.Pass = stored.Pass
 	s.open, s.repaired = c, c.Repairs.Total()
 	s.adopt(s.record.History)
 	outdated := err != nil || stored.History.Revision != s.record.History.Revision

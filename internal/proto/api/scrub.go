@@ -19,8 +19,8 @@ type ScrubRequest struct {
 type ScrubCounts struct {
 	CheckedBytes   uint64 `json:"checked_bytes"`
 	RepairedBlocks uint64 `json:"repaired_blocks"`
-	// The following are what the scrub has left: bad blocks without a good copy, blocks without a checksum, and blocks in
-	// which copies differ without a majority.
+	// The following are what the scrub has left: bad blocks without a good copy, unproven blocks, and blocks in which
+	// copies differ without a majority.
 	DamagedBlocks   uint64 `json:"damaged_blocks"`
 	UnprovenBlocks  uint64 `json:"unproven_blocks"`
 	DifferingBlocks uint64 `json:"differing_blocks"`
@@ -67,9 +67,11 @@ func (c ScrubbedCopy) Name() string {
 
 // ScrubStatus says how much of a directory is proven at its host, and how its scrubs have gone.
 type ScrubStatus struct {
-	// ProvenBytes are stored with a checksum, and UnprovenBytes without.
-	ProvenBytes   uint64 `json:"proven_bytes"`
-	UnprovenBytes uint64 `json:"unproven_bytes"`
+	// ProvenBytes and UnprovenBytes are all stored bytes. ProvisionalBytes are those of the unproven ones that have a
+	// checksum, but that no comparison with the other copies has confirmed yet.
+	ProvenBytes      uint64 `json:"proven_bytes"`
+	UnprovenBytes    uint64 `json:"unproven_bytes"`
+	ProvisionalBytes uint64 `json:"provisional_bytes"`
 	// Last is the result of the last completed scrub, or nil.
 	Last *ScrubResult `json:"last"`
 	// Next is when the next automatic scrub is due. It is zero if they are off.

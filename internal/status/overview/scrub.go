@@ -25,13 +25,21 @@ func ScrubText(r *api.ScrubResult) string {
 	return text
 }
 
-// ProvenText formats the share of the stored bytes that have a checksum. Only all of them are 100%.
-func ProvenText(s *api.ScrubStatus) string {
-	if s.UnprovenBytes == 0 {
+// ProvenText formats the share of the stored bytes that are proven.
+func ProvenText(s *api.ScrubStatus) string { return shareText(s, s.UnprovenBytes) }
+
+// ChecksumsText formats the share of the stored bytes that have a checksum, which may be provisional.
+func ChecksumsText(s *api.ScrubStatus) string {
+	return shareText(s, s.UnprovenBytes-s.ProvisionalBytes)
+}
+
+// shareText formats the share of all stored bytes but some. Only all of them are 100%.
+func shareText(s *api.ScrubStatus, except uint64) string {
+	if except == 0 {
 		return "100%"
 	}
-	share := float64(s.ProvenBytes) / float64(s.ProvenBytes+s.UnprovenBytes)
-	return strconv.Itoa(min(int(100*share), 99)) + "%"
+	all := s.ProvenBytes + s.UnprovenBytes
+	return strconv.Itoa(min(int(100*float64(all-except)/float64(all)), 99)) + "%"
 }
 
 // scrubWarnings reports an overdue scrub, and copies that the last one has found to differ.

@@ -125,7 +125,7 @@ func (r scrubbed) table(t *term.Table) {
 		} else if len(c.NotComparedWith) > 0 {
 			t.Line(c.Name() + " was not compared with " + strings.Join(c.NotComparedWith, ", "))
 			if c.UnprovenBlocks > 0 {
-				t.Line("its unproven blocks wait for that comparison; a scrub after a week or more does without")
+				t.Line("its unproven blocks have checksums, but stay unproven until a scrub can compare them")
 			}
 		}
 		for _, where := range c.Damaged {
@@ -154,12 +154,16 @@ func scrubRows(t *term.Table, rows []overview.Row) {
 		if r := d.Scrub.Last; r != nil {
 			last, result = r.Ended.Time().Format(time.RFC3339), overview.ScrubText(r)
 		}
-		t.Row(d.Directory, overview.ProvenText(d.Scrub), last, result)
-		if d.Scrub.UnprovenBytes > 0 && !slices.ContainsFunc(d.Jobs, func(j api.Job) bool { return j.Type == events.JobScrub }) {
+		proven := overview.ProvenText(d.Scrub)
+		if d.Scrub.ProvisionalBytes > 0 {
+			proven += " (" + overview.ChecksumsText(d.Scrub) + " with checksums)"
+		}
+		t.Row(d.Directory, proven, last, result)
+		if d.Scrub.UnprovenBytes > d.Scrub.ProvisionalBytes && !slices.ContainsFunc(d.Jobs, func(j api.Job) bool { return j.Type == events.JobScrub }) {
 			unproven = append(unproven, d.Directory)
 		}
 	}
 	if len(unproven) > 0 {
-		t.Line("unproven data have no checksums until a scrub has read them: " + hints.Command("scrub", unproven[0]))
+		t.Line("some data have no checksums until a scrub has read them: " + hints.Command("scrub", unproven[0]))
 	}
 }

@@ -297,4 +297,11 @@ func TestStatusSaysHowMuchIsProven(t *testing.T) {
 	if text := out.String(); strings.Contains(text, "vms/new") || !strings.Contains(text, "99%") || !strings.Contains(text, "tidemark scrub vms/old") || !rows[1].Healthy() {
 		t.Error(text)
 	}
+	out.Reset()
+	table = term.NewTable(&out, 0)
+	scrubRows(table, []overview.Row{row("vms/alone", api.ScrubStatus{ProvenBytes: 1, UnprovenBytes: 3, ProvisionalBytes: 3})})
+	table.Flush()
+	if text := out.String(); !strings.Contains(text, "25% (100% with checksums)") || strings.Contains(text, "tidemark scrub") {
+		t.Error(text)
+	}
 }

@@ -100,9 +100,9 @@ func (s states) remedy() remedy {
 func (s states) obstacle() string {
 	switch r := s.remedy(); {
 	case r == leave:
-		return "the source has no checksum for it, and a replica may repair only what fails one"
+		return "it is unproven at the source, and a replica may repair only what fails its checksum"
 	case r == recognise:
-		return "the source has no checksum for it, and its data do not pass the one here"
+		return "it is unproven at the source, and its data do not pass the checksum here"
 	case r == offer && s.local == store.BlockBad:
 		return "it is bad at both sides: only overwriting it helps"
 	case r == offer:

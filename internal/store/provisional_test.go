@@ -1,0 +1,167 @@
+package store
+
+import (
+	"errors"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+)
+
+// unprove takes the checksums from blocks 1 and 2 in the active layer of image 1, and returns that layer's number.
+func (s *specimen) unprove() LayerID {
+	l := s.image(1).active
+	s.must(l.prove(l.objects.get(0), 0, 1, noChecksum, noChecksum))
+	l.markUnproven(l.objects.get(0), 0, l.objects.bitmapOf(BlockRange(1, 3)))
+	return l.id
+}
+
+// protect gives the unproven blocks of a layer's first object provisional checksums.
+func protect(t *testing.T, st *Store, id LayerID) Offer {
+	t.Helper()
+	offer, err := st.Integrity().Offer(id, 0, nil, OfferOptions{Depth: ReadData, Protect: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return offer
+}
+
+func wantProvisional(t *testing.T, st *Store, blocks uint64) {
+	t.Helper()
+	if got := st.Integrity().Totals(); got.ProvisionalBytes != blocks*BlockSize || got.UnprovenBytes != got.ProvisionalBytes {
+		t.Errorf("want %d provisional blocks, and no other unproven ones: %+v", blocks, got)
+	}
+}
+
+func TestProvisionalChecksumIsEnforcedUntilItIsProven(t *testing.T) {
+	s := newSpecimen(t)
+	offer := protect(t, s.r, s.unprove())
+	mustCheckpoint(t, s.r)
+	s.restart(nil)
+	s.wantStates(1, "gppg")
+	wantProvisional(t, s.r, 2)
+	s.alter(1, 1)
+	s.wantStates(1, "gBpg")
+	if n, err := s.r.Integrity().Prove(offer); n != 1 || err != nil {
+		t.Errorf("%d blocks are proven: %v", n, err)
+	}
+	s.wantStates(1, "gBgg")
+	s.write(fillBlocks(1, 1, 1, 9))
+	s.wantStates(1, "gggg")
+	wantProvisional(t, s.r, 0)
+}
+
+func TestZeroedProvisionalChecksumIsDamage(t *testing.T) {
+	s := newSpecimen(t)
+	protect(t, s.r, s.unprove())
+	mustCheckpoint(t, s.r)
+	s.restart(func() { s.overwrite(checksumPath(s.r.dir, 1), checksumSize, make([]byte, checksumSize)) })
+	s.wantStates(1, "gBpg")
+}
+
+func TestProvisionalChecksumProvesNothingAfterACrash(t *testing.T) {
+	s := newSpecimen(t)
+	id := s.unprove()
+	mustCheckpoint(t, s.r)
+	protect(t, s.r, id)
+	s.restart(nil)
+	s.recover()
+	scrubAll(t, s.r, CheckOptions{}, nil)
+	s.wantStates(1, "gppg")
+	protect(t, s.r, id)
+	wantProvisional(t, s.r, 2)
+}
+
+func TestProvisionalChecksumsAreCarried(t *testing.T) {
+	removed := events.SnapshotRemoved{Image: 1, Snapshot: 1}
+	for name, c := range map[string]struct{ before, after []events.Event }{
+		"partial writes": {nil, []events.Event{partOf(1), snapshotOfFirst(1), partOf(2), partOf(2), removed}},
+		"up":             {nil, []events.Event{snapshotOfFirst(1), fillBlocks(1, 16, 12, 3), removed}},
+		"down":           {[]events.Event{fillBlocks(1, 16, 12, 3), snapshotOfFirst(1), fillBlocks(1, 0, 4, 1)}, []events.Event{removed}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSpecimen(t)
+			for _, e := range c.before {
+				s.write(e)
+			}
+			protect(t, s.r, s.unprove())
+			for _, e := range c.after {
+				s.write(e)
+			}
+			compactAll(t, s.r)
+			s.restart(nil)
+			s.wantStates(1, "gppg")
+			wantProvisional(t, s.r, 2)
+			s.alter(s.image(1).active.number, 2)
+			s.wantStates(1, "gpBg")
+		})
+	}
+}
+
+func TestProvisionalChecksumsArePulled(t *testing.T) {
+	s := newSpecimen(t)
+	protect(t, s.r, s.unprove())
+	s.write(snapshotOfFirst(1))
+	s.write(events.SnapshotProtected{Image: 1, Snapshot: 1}, events.ImageCloned{Image: 2, Name: "c", Parent: 1, Snapshot: 1}, events.ImageFlattened{Image: 2})
+	compactAll(t, s.r)
+	s.wantStates(2, "gppg")
+	wantProvisional(t, s.r, 4)
+}
+
+func TestProvisionalChecksumsInASharedFile(t *testing.T) {
+	s := newSpecimen(t)
+	id := s.unprove()
+	s.write(snapshotOfFirst(1))
+	fork := func() *specimen {
+		point, dir := s.log(events.RestorePointSet{}), newDir(t)
+		f, err := s.r.Fork(dir, testIdentity(), point, point)
+		s.must(err)
+		s.must(errors.Join(f.FinishReplay(), f.Install(t.Context(), 1)))
+		return &specimen{owner: &owner{t: t, j: s.j, r: reopen(t, vfs.OS(), dir)}}
+	}
+	earlier := fork()
+	protect(t, s.r, id)
+	later := fork()
+	scrubAll(t, earlier.r, CheckOptions{}, nil)
+	earlier.wantStates(1, "gppg")
+	wantProvisional(t, later.r, 2)
+	s.alter(1, 1)
+	later.wantStates(1, "gBpg")
+}
+
+func TestRepairOfAProvisionalBlock(t *testing.T) {
+	w := newTwins(t, 1)
+	w.log(fillBlocks(1, 0, 2, 1))
+	w.replaceUnnoticed(1, 1) // it had rotted before it got its checksum
+	w.distrust(1, 0, 2)
+	protect(t, w.ours, 1)
+	w.flip(1, 0, 1)
+	w.scrub()
+	good := w.offerOf(w.theirs, 1, ReadData)
+	unproven, trust := good.Only(BlockRange(0, 2)), sameHistory(w.ours)
+	unproven.States, trust.Unproven = []BlockState{BlockUnproven, BlockUnproven}, true
+	w.wantRepaired(trust, unproven, Repaired{Blocks: 1, Refused: 1})
+	w.wantRepaired(trust, good, Repaired{Blocks: 1})
+	w.wantWhole()
+	wantProvisional(t, w.ours, 1)
+	if got := w.offerOf(w.ours, 1, ReadAll).States; got[0] != BlockUnproven || got[1] != BlockGood {
+		t.Errorf("states %v", got)
+	}
+}
+
+func TestProvisionalBlocksAreSentUnproven(t *testing.T) {
+	source, _ := syncSource(t)
+	l := source.layers.byID[1]
+	whole, err := source.Reader().CopyObject(1, 0, nil)
+	if err := errors.Join(err, l.protect(l.objects.get(0), 0, 0, ChecksumOf(0, whole.dataOf(0)), ChecksumOf(1, whole.dataOf(1)))); err != nil {
+		t.Fatal(err)
+	}
+	spoilInFirstLayer(t, source, 1)
+	sent, err := source.Reader().CopyObject(1, 0, nil)
+	if err != nil || sent.Good.Has(0) || sent.Bad.Has(0) || !sent.Bad.Has(1) {
+		t.Fatalf("good %b, bad %b: %v", sent.Good, sent.Bad, err)
+	}
+	if err := sent.RepairFrom(whole, 0, false); err != nil || sent.Good.Has(1) || sent.Bad != nil || sent.dataOf(1)[100] != 2 {
+		t.Errorf("after a repair by the checksum: good %b, bad %b: %v", sent.Good, sent.Bad, err)
+	}
+}
