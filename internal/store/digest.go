@@ -90,11 +90,6 @@ type groupDigests struct {
 	digests        [groupBlocks]Digest
 }
 
-// NewDigester returns a Digester that remembers nothing yet.
-func (st *Store) NewDigester() *Digester {
-	return &Digester{reader: st.Reader(), waiters: st.Waiters()}
-}
-
 // Digest atomically reads an object's version and the digests of its applied data as a view shows them, without staged
 // data. An object beyond the view's end has version 0 and reads as zeroes. It fails with [ErrNotFound] for an unknown
 // view, but not for bad blocks. The caveat about crashes at [Reader.CopyObject] applies here too.

@@ -140,6 +140,9 @@ func (st *Store) Reader() *Reader { return st.reader }
 // Waiters returns the registry of callers that inspect or repair an object when it reaches a version.
 func (st *Store) Waiters() *Waiters { return st.waiters }
 
+// NewDigester returns a Digester that remembers nothing yet.
+func (st *Store) NewDigester() *Digester { return &Digester{reader: st.reader, waiters: st.waiters} }
+
 // Integrity returns the part that finds and repairs bad blocks.
 func (st *Store) Integrity() *Integrity { return st.integrity }
 
