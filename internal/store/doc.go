@@ -159,6 +159,9 @@
 // from then on. The block is good once a comparison has confirmed it ([Integrity.Prove]). A provisional checksum is the
 // ordinary one under a mask, and a repair by bytes that match it leaves it provisional.
 //
+// Stores that share a file each have their own unproven bits. So neither step replaces a checksum in a shared file that
+// the block fails: the other store may rely on it. Here the block stays unproven, because the checksum may be stale.
+//
 // Any other checksum is computed only over bytes that are known to be right. So a partial write, a merge, a pull and a
 // fork keep a block's state, and only a whole overwrite or a repair cures it. A partial write onto a bad block first
 // makes "bad" durable. A merge gives up an unreadable block only at its second attempt. The blocks of an earlier release
@@ -210,8 +213,8 @@
 //	DIR/layers/7.img  =  NEW.fork/layers/1.img     one file, two names; NEW.fork becomes NEW
 //
 // A file with two names is never written or punched: not by entries (a checkpoint has closed its layer before it is
-// linked), nor by compaction. Only a repair writes to it, to restore what it always showed. A copy that has dropped a
-// restore point locally cannot follow a restore to it: [ErrNoRestorePoint].
+// linked), nor by compaction. Only a repair writes to it, to restore what it always showed, and a scrub adds checksums.
+// A copy that has dropped a restore point locally cannot follow a restore to it: [ErrNoRestorePoint].
 //
 // # When a step fails
 //

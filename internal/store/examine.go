@@ -209,7 +209,7 @@ func (in *Integrity) settle(e *examination) error {
 		case r.cause != nil:
 			in.damage.add(e.storedObject, BlockRange(r.block, r.block+1), r.cause)
 		case r.actual == noChecksum:
-		case e.protect && r.state == BlockUnproven && !e.provisional.Has(r.block):
+		case e.protect && r.state == BlockUnproven && !e.provisional.Has(r.block) && e.mayStore(r):
 			protected = append(protected, r)
 		case e.cached:
 		case r.state == BlockGood && (e.unproven.Has(r.block) || e.provisional.Has(r.block)):
@@ -220,6 +220,12 @@ func (in *Integrity) settle(e *examination) error {
 	}
 	in.damage.remove(e.storedObject, sound.Intersect(e.known))
 	return cmp.Or(in.prove(e.storedObject, proven), in.storeActual(e.storedObject, protected, e.layer.protect))
+}
+
+// mayStore reports whether an unproven block may get the checksum of its bytes. In a shared file, one that they fail is
+// never replaced: it may be stale, but the other store may also have written it before the block went bad.
+func (e *examination) mayStore(r examined) bool {
+	return r.stored == noChecksum || r.stored.Fits(r.actual) || !e.layer.shared()
 }
 
 // prove makes the actual checksums of some blocks their stored ones. applying is held.

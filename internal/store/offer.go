@@ -302,8 +302,8 @@ func (in *Integrity) OfferAt(image events.ImageID, index uint64, version events.
 }
 
 // Prove gives the unproven blocks of this copy's own offer the checksums in it, and returns how many those are. It
-// skips blocks that no longer have the bytes which were offered. It reads nothing unless the object has changed. The
-// next checkpoint makes it durable.
+// skips blocks that no longer have the bytes which were offered, or that fail a checksum in a shared file. It reads
+// nothing unless the object has changed. The next checkpoint makes it durable.
 func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
 	if err := ours.Validate(); err != nil {
 		return 0, err
@@ -348,8 +348,10 @@ func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, chang
 		return nil, err
 	}
 	for _, r := range e.results {
-		if r.state == BlockUnproven && (!changed || r.actual == sums[r.block]) {
+		if !changed {
 			r.actual = sums[r.block]
+		}
+		if r.state == BlockUnproven && r.actual == sums[r.block] && e.mayStore(r) {
 			proven = append(proven, r)
 		}
 	}

@@ -2,6 +2,7 @@ package store
 
 import (
 	"errors"
+	"os"
 	"testing"
 
 	"tidemark/events"
@@ -108,25 +109,78 @@ func TestProvisionalChecksumsArePulled(t *testing.T) {
 	wantProvisional(t, s.r, 4)
 }
 
+// cloneDirectory returns an installed fork, which shares the files of the layers.
+func (s *specimen) cloneDirectory() *specimen {
+	s.t.Helper()
+	point, dir := s.log(events.RestorePointSet{}), newDir(s.t)
+	f, err := s.r.Fork(dir, testIdentity(), point, point)
+	s.must(err)
+	s.must(errors.Join(f.FinishReplay(), f.Install(s.t.Context(), 1)))
+	return &specimen{owner: &owner{t: s.t, j: s.j, r: reopen(s.t, vfs.OS(), dir)}}
+}
+
+// prove does what the scrub of an only copy does to the unproven blocks of a layer's first object.
+func (s *specimen) prove(id LayerID) {
+	s.t.Helper()
+	_, err := s.r.Integrity().Prove(protect(s.t, s.r, id))
+	s.must(err)
+}
+
 func TestProvisionalChecksumsInASharedFile(t *testing.T) {
 	s := newSpecimen(t)
 	id := s.unprove()
 	s.write(snapshotOfFirst(1))
-	fork := func() *specimen {
-		point, dir := s.log(events.RestorePointSet{}), newDir(t)
-		f, err := s.r.Fork(dir, testIdentity(), point, point)
-		s.must(err)
-		s.must(errors.Join(f.FinishReplay(), f.Install(t.Context(), 1)))
-		return &specimen{owner: &owner{t: t, j: s.j, r: reopen(t, vfs.OS(), dir)}}
-	}
-	earlier := fork()
+	earlier := s.cloneDirectory()
 	protect(t, s.r, id)
-	later := fork()
+	later := s.cloneDirectory()
 	scrubAll(t, earlier.r, CheckOptions{}, nil)
 	earlier.wantStates(1, "gppg")
 	wantProvisional(t, later.r, 2)
 	s.alter(1, 1)
 	later.wantStates(1, "gBpg")
+}
+
+func TestScrubKeepsTheChecksumOfAStoreThatSharesTheFile(t *testing.T) {
+	for name, c := range map[string]struct{ cloneFirst, proven bool }{
+		"provisional in the source": {false, false},
+		"proven in the source":      {false, true},
+		"provisional in the clone":  {true, false},
+		"proven in the clone":       {true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSpecimen(t)
+			id := s.unprove()
+			s.write(snapshotOfFirst(1))
+			first, second := s, s.cloneDirectory()
+			if c.cloneFirst {
+				first, second = second, first
+			}
+			if protect(t, first.r, id); c.proven {
+				first.prove(id)
+			}
+			s.alter(1, 1)
+			second.prove(id)
+			first.wantStates(1, "gBgg")
+			second.wantStates(1, "gugg")
+		})
+	}
+}
+
+func TestStaleChecksumInASharedFileIsNoDamage(t *testing.T) {
+	s := newSpecimen(t)
+	l := s.image(1).active
+	s.must(l.prove(l.objects.get(0), 0, 1, ChecksumOf(1, make([]byte, BlockSize))))
+	l.distrust()
+	s.write(snapshotOfFirst(1))
+	clone := s.cloneDirectory()
+	for _, each := range []*specimen{s, clone} {
+		each.prove(l.id)
+		each.wantStates(1, "gugg")
+		each.wantKnown()
+	}
+	s.must(errors.Join(clone.r.Close(), os.RemoveAll(clone.r.dir)))
+	s.prove(l.id)
+	s.wantStates(1, "gggg")
 }
 
 func TestRepairOfAProvisionalBlock(t *testing.T) {
