@@ -164,7 +164,7 @@
 //
 // Any other checksum is computed only over bytes that are known to be right. So a partial write, a merge, a pull and a
 // fork keep a block's state, and only a whole overwrite or a repair cures it. A partial write onto a bad block first
-// makes "bad" durable. A merge gives up an unreadable block only at its second attempt. The blocks of an earlier release
+// makes "bad" durable. A merge or a pull waits while a block is unreadable: that may pass. The blocks of an earlier release
 // are unproven, and so are those whose checksum file is missing at [Open].
 //
 // Checksums follow the rules of their data: they are synced before the checkpoint that covers them, and those of

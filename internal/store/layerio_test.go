@@ -263,22 +263,19 @@ func TestCompactionCarriesStates(t *testing.T) {
 	}
 }
 
-func TestMergeGivesUpAnUnreadableBlockOnlyAtTheSecondAttempt(t *testing.T) {
-	for _, lasting := range []bool{false, true} {
-		s := newSpecimen(t)
-		s.write(snapshotOfFirst(1), fillBlocks(1, 16, 12, 3), events.SnapshotRemoved{Image: 1, Snapshot: 1})
-		s.fail = failing(vfs.OpRead, "1"+layerSuffix, syscall.EIO)
+func TestMergeWaitsForAnUnreadableBlock(t *testing.T) {
+	s := newSpecimen(t)
+	s.write(snapshotOfFirst(1), fillBlocks(1, 16, 12, 3), events.SnapshotRemoved{Image: 1, Snapshot: 1})
+	s.fail = failing(vfs.OpRead, "1"+layerSuffix, syscall.EIO)
+	for range 3 {
 		if compactAll(t, s.r); len(s.r.Layers()) != 2 {
-			t.Fatal("the first attempt has merged the layers")
+			t.Fatal("the layers were merged without the unreadable blocks")
 		}
-		want := "BBBBBBBB"
-		if !lasting {
-			s.fail, want = nil, "gggggggg"
-		}
-		compactAll(t, s.r)
-		if s.wantStates(1, want); len(s.r.Layers()) != 1 {
-			t.Error("the second attempt has not merged the layers")
-		}
+	}
+	s.fail = nil
+	compactAll(t, s.r)
+	if s.wantStates(1, "gggggggg"); len(s.r.Layers()) != 1 {
+		t.Error("the layers were not merged after the disk had recovered")
 	}
 }
 

@@ -199,8 +199,8 @@ type copied struct{ unproven, provisional, bad *bitmap }
 // copyBlocks copies blocks that one layer shows of an object into the files of another. Each keeps its state.
 // Writeback starts at once, so that the next checkpoint has little to wait for.
 //
-// A block that cannot be read is given up only by a later attempt. The first one records it and returns a
-// [*BadBlockError], because the disk may recover, and the copy would replace the data for good.
+// A block that cannot be read is recorded, and fails the copy with a [*BadBlockError]. It is not carried along as bad,
+// because the disk may recover, and the copy would replace the data for good.
 func (c *Compactor) copyBlocks(to, from *layer, index uint64, blocks *bitmap) (result copied, err error) {
 	before := c.copied
 	buffer, _ := c.buffers.Get().(*[checkedBlocks * BlockSize]byte)
@@ -232,17 +232,18 @@ func (c *Compactor) copyBlocks(to, from *layer, index uint64, blocks *bitmap) (r
 }
 
 // recordUnreadable records the unreadable ones of the blocks that a layer shows from first on. It returns a
-// [*BadBlockError] if one of them was not known.
+// [*BadBlockError] if there is one.
 func (l *layer) recordUnreadable(index, first uint64, checks []BlockCheck) (err error) {
 	for i, check := range checks {
 		if !check.Unreadable {
 			continue
 		}
 		block := first + uint64(i)
-		if holder, _ := l.holder(index, block, block+1); !l.bad.known(holder, index).has(block) {
+		holder, _ := l.holder(index, block, block+1)
+		if !l.bad.known(holder, index).has(block) {
 			l.bad.found(holder, index, holder.objects.only(block), syscall.EIO)
-			err = &BadBlockError{Layer: holder.id, Index: index, Blocks: []uint64{block}, Cause: syscall.EIO}
 		}
+		err = &BadBlockError{Layer: holder.id, Index: index, Blocks: []uint64{block}, Cause: syscall.EIO}
 	}
 	return err
 }
