@@ -40,6 +40,9 @@ func placeCRC(number uint64, crc uint32) Checksum {
 	return sum
 }
 
+// Valid reports whether c is the checksum of some bytes, and not a reserved value.
+func (c Checksum) Valid() bool { return c != noChecksum && c != badChecksum }
+
 // provisional returns the form in which a checksum is stored while it proves only that the bytes have not changed since
 // a scrub read them. The form is in the checksum itself, so that no crash, and no other store that shares the file, can
 // take it for a proof.

@@ -258,6 +258,23 @@ func (c BlockCheck) carriedSum(number uint64, data []byte) Checksum {
 	return c.Sum
 }
 
+// copied is the blocks of a copy that are not good. Any bitmap may be nil.
+type copied struct{ unproven, provisional, bad *bitmap }
+
+// add adds the blocks from first on, which belong to a table.
+func (c *copied) add(t *table, first uint64, checks []BlockCheck) {
+	for i, check := range checks {
+		switch block := first + uint64(i); {
+		case check.Provisional:
+			c.provisional, _ = t.with(c.provisional, block, block+1)
+		case check.State == BlockUnproven:
+			c.unproven, _ = t.with(c.unproven, block, block+1)
+		case check.State == BlockBad:
+			c.bad, _ = t.with(c.bad, block, block+1)
+		}
+	}
+}
+
 // adopt allocates blocks that writeBlocks has written, and records which are not good. blocks may be nil.
 func (l *layer) adopt(o *object, index uint64, blocks *bitmap, c copied) {
 	for from, to := range blocks.ranges {

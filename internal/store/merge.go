@@ -193,9 +193,6 @@ func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	return nil
 }
 
-// copied is the blocks of a copy that are not good. Any bitmap may be nil.
-type copied struct{ unproven, provisional, bad *bitmap }
-
 // copyBlocks copies blocks that one layer shows of an object into the files of another. Each keeps its state.
 // Writeback starts at once, so that the next checkpoint has little to wait for.
 //
@@ -246,20 +243,6 @@ func (l *layer) recordUnreadable(index, first uint64, checks []BlockCheck) (err 
 		err = &BadBlockError{Layer: holder.id, Index: index, Blocks: []uint64{block}, Cause: syscall.EIO}
 	}
 	return err
-}
-
-// add adds the blocks from first on, which belong to a table.
-func (c *copied) add(t *table, first uint64, checks []BlockCheck) {
-	for i, check := range checks {
-		switch block := first + uint64(i); {
-		case check.Provisional:
-			c.provisional, _ = t.with(c.provisional, block, block+1)
-		case check.State == BlockUnproven:
-			c.unproven, _ = t.with(c.unproven, block, block+1)
-		case check.State == BlockBad:
-			c.bad, _ = t.with(c.bad, block, block+1)
-		}
-	}
 }
 
 // moveBlocks is copyBlocks for the layer's own blocks.

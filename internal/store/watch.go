@@ -106,6 +106,3 @@ func (w *Watch) Outvote(ours Offer, block uint64, sum Checksum) (done bool, err 
 	})
 	return done, err
 }
-
-// Valid reports whether c is the checksum of some bytes, and not a reserved value.
-func (c Checksum) Valid() bool { return c != noChecksum && c != badChecksum }
