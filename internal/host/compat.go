@@ -52,7 +52,14 @@ type VerifyObjectsReply struct {
 	Next    uint64           `json:"next"`
 }
 
-// objectsV020 serves [api.VerifyObjects].
+// objects serves [api.VerifyObjects]. Releases up to 0.2.0 name one image in place of a list of views.
+func (v verifier) objects(ctx context.Context, r VerifyDigestsRequest) (any, error) {
+	if r.Image != 0 {
+		return v.objectsV020(ctx, r.VerifyObjectsRequest)
+	}
+	return v.digests(ctx, r)
+}
+
 func (v verifier) objectsV020(ctx context.Context, r api.VerifyObjectsRequest) (VerifyObjectsReply, error) {
 	reply := VerifyObjectsReply{Objects: []VerifiedObject{}}
 	release, err := v.admit(ctx, r.Site)

@@ -32,10 +32,11 @@ const (
 // VerifyDigestsRequest asks for the digests of the objects of several views: by index, and for each index in the order
 // of Views. Objects without a version are skipped.
 type VerifyDigestsRequest struct {
-	Site  string       `json:"site"` // UUID of the follower's site
-	Run   string       `json:"run"`  // as in [api.VerifyDigestRequest]
+	api.VerifyObjectsRequest // only its Site, unless it is from release 0.1.0 or 0.2.0
+
+	Run   string       `json:"run"` // as in [api.VerifyDigestRequest]
 	Views []store.View `json:"views"`
-	From  VerifyCursor `json:"from"`
+	Start VerifyCursor `json:"start"`
 }
 
 // VerifyCursor names an object of one of the requested views.
@@ -83,8 +84,7 @@ func (s SyncSource) verifyHandlers() []rpc.Handler {
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce), runs: runs}
 	return []rpc.Handler{
 		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyOutline), v.outline),
-		rpc.On(api.HostSubject(s.ID, api.VerifyDigests), v.digests),
-		rpc.On(api.HostSubject(s.ID, api.VerifyObjects), v.objectsV020),
+		rpc.On(api.HostSubject(s.ID, api.VerifyObjects), v.objects),
 		rpc.On(api.HostSubject(s.ID, api.VerifyObject), v.object),
 		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyContent), v.content),
 		rpc.On(api.HostSubject(s.ID, api.VerifyRepair), v.takeOffer),
@@ -189,10 +189,10 @@ func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDi
 		}
 	}
 	digester, read := v.runs.digester(r.Site, r.Run), uint64(0)
-	for index, having := range v.source.Store.Reader().ObjectsOf(r.Views, r.From.Index) {
+	for index, having := range v.source.Store.Reader().ObjectsOf(r.Views, r.Start.Index) {
 		for _, i := range having {
 			at := VerifyCursor{index, i}
-			if at.Compare(r.From) < 0 || reply.Quarantined[r.Views[i].Image] != "" {
+			if at.Compare(r.Start) < 0 || reply.Quarantined[r.Views[i].Image] != "" {
 				continue
 			}
 			if len(reply.Objects) == digestedMax || read >= digestedBytesMax || ctx.Err() != nil {

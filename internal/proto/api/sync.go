@@ -141,11 +141,9 @@ const (
 	// primary.
 	MirrorVerify = "mirror.verify" // VerifyRequest -> Verified
 
-	VerifyDigests = "verify.digests" // host.VerifyDigestsRequest -> host.VerifyDigestsReply
+	VerifyObjects = "verify.objects" // host.VerifyDigestsRequest -> host.VerifyDigestsReply
 	VerifyObject  = "verify.object"  // VerifyDigestRequest -> store.ObjectDigest
 	VerifyRepair  = "verify.repair"  // host.VerifyRepairRequest -> Nothing
-	// VerifyObjects is what releases 0.1.0 and 0.2.0 have in place of VerifyDigests.
-	VerifyObjects = "verify.objects" // VerifyObjectsRequest -> host.VerifyObjectsReply
 	// VerifyOutline and VerifyContent are answered like SyncStart and SyncObject.
 	VerifyOutline = "verify.outline" // VerifyOutlineRequest
 	VerifyContent = "verify.content" // VerifyContentRequest

@@ -90,11 +90,12 @@ type listFunc func(ctx context.Context, into rows) (complete uint64, err error)
 
 // list returns the function that lists the source's objects.
 func (v *verification) list() listFunc {
-	request := host.VerifyDigestsRequest{Site: v.site(), Run: v.name, Views: v.storeViews()}
+	request := host.VerifyDigestsRequest{Run: v.name, Views: v.storeViews()}
+	request.Site = v.site()
 	return func(ctx context.Context, into rows) (uint64, error) {
 		var page host.VerifyDigestsReply
 		_, err := v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			page, err = callVerify[host.VerifyDigestsReply](ctx, src, api.VerifyDigests, request)
+			page, err = callVerify[host.VerifyDigestsReply](ctx, src, api.VerifyObjects, request)
 			return 0, err
 		})
 		if err != nil {
@@ -112,11 +113,11 @@ func (v *verification) list() listFunc {
 		if page.Next == nil {
 			return store.ObjectsMax, nil
 		}
-		if page.Next.Compare(request.From) <= 0 {
-			return 0, notAdvancing(page.Next.Index, request.From.Index)
+		if page.Next.Compare(request.Start) <= 0 {
+			return 0, notAdvancing(page.Next.Index, request.Start.Index)
 		}
-		request.From = *page.Next
-		return request.From.Index, nil
+		request.Start = *page.Next
+		return request.Start.Index, nil
 	}
 }
 
