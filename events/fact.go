@@ -19,7 +19,7 @@ type Fact interface {
 
 const factFields = 3
 
-// allFacts returns a zero fact of each kind.
+// allFacts returns an empty fact of each kind.
 func allFacts() []Fact {
 	return []Fact{
 		&PoolCreated{}, &PoolConfigured{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{},
@@ -35,6 +35,7 @@ func allFacts() []Fact {
 		&TreeTracked{}, &TreeDropped{}, &PeerRemovalTold{},
 		&SyncQueued{}, &FirstSyncsBounded{}, &CopyJobsRecorded{},
 		&PositionCommitted{}, &HeadAdvanced{}, &HeadHeard{}, &LifecycleNoted{},
+		&SiteNumbered{Compacted: true}, &BarrierRaised{},
 		&TurnDerived{}, &LetterDied{}, &LetterResent{}, &LetterDiscarded{},
 	}
 }

@@ -279,8 +279,8 @@ func TestEveryFactIsListed(t *testing.T) {
 	listed := map[string]bool{}
 	for _, f := range allFacts() {
 		name := fmt.Sprintf("%T", f)
-		if listed[name] || listed[f.Kind()] {
-			t.Errorf("%s or its kind is listed twice", name)
+		if listed[f.Kind()] {
+			t.Errorf("the kind of %s is listed twice", name)
 		}
 		listed[name], listed[f.Kind()] = true, true
 	}

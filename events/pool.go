@@ -144,6 +144,8 @@ type SiteNumbered struct {
 	Name   string  `json:"name"`
 	Number uint16  `json:"number"` // 1 to MaxSiteNumber
 	At     Instant `json:"at"`
+	// Compacted is set from the first compaction of POOLS on. The fact then has another kind; see [Barrier].
+	Compacted bool `json:"compacted,omitempty"`
 }
 
 // PeerRemovalTold records that a former peer of a pool has been notified of its removal.
@@ -165,7 +167,13 @@ func (*MirrorDisabled) Kind() string { return "mirror_disabled" }
 func (*TokenCreated) Kind() string   { return "token_created" }
 func (*PeerAdded) Kind() string      { return "peer_added" }
 func (*PeerRemoved) Kind() string    { return "peer_removed" }
-func (*SiteNumbered) Kind() string   { return "site_numbered" }
+
+func (f *SiteNumbered) Kind() string {
+	if f.Compacted {
+		return kindCompactedSite
+	}
+	return "site_numbered"
+}
 
 func (*PeerRemovalTold) Kind() string { return "peer_removal_told" }
 

@@ -34,6 +34,8 @@ func sampleFacts() []Fact {
 		},
 		&PeerRemoved{Pool: "vms", Peer: "00ff", At: sampleInstant},
 		&SiteNumbered{Site: "00ee", Name: "east", Number: 7, At: sampleInstant},
+		&SiteNumbered{Site: "00ee", Name: "east", Number: 7, At: sampleInstant, Compacted: true},
+		&BarrierRaised{Stream: StreamDirectories, Gap: true},
 		&DirectoryCreated{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleInstant},
 		&DirectoryTracked{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleInstant},
 		&DirectoryRemoved{Directory: sampleID, Pool: "vms", At: sampleInstant},

@@ -237,7 +237,7 @@ func (u *usersUpdater) run(ctx context.Context, c *cli, own []grants.User) error
 	if err != nil {
 		return err
 	}
-	credentials := bus.Config{Name: "tidemark access", URL: to.URL(), Creds: to.Creds, CA: to.CA, Log: u.log, PeerUser: true}
+	credentials := bus.Config{Name: "tidemark gate", URL: to.URL(), Creds: to.Creds, CA: to.CA, Log: u.log, PeerUser: true}
 	b, err := admin.ConnectRetry(ctx, credentials, c.timeout)
 	if err != nil {
 		return err

@@ -24,6 +24,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/cluster/earlier"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/proto/rpc"
@@ -216,7 +217,7 @@ func (p *process) startNATS(ctx context.Context) error {
 // and adopts the site's durability.
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
-	cfg := bus.Config{Name: "tidemark " + p.cfg.node, URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
+	cfg := bus.Config{Name: earlier.NodeConnection(p.cfg.node), URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
 	cfg.Replicas = p.cfg.replicas()
 	if p.nats != nil {
 		cfg.Key, cfg.CA = p.nats.Key(), ""
