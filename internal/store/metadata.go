@@ -366,8 +366,9 @@ func (c *commit) storeObjects(b *bbolt.Bucket) error {
 	for _, file := range c.goneFiles {
 		prefix := keyOfNumber(file)
 		cursor := b.Cursor()
-		// Delete leaves the cursor in an unreliable place, so seek again each time.
-		for k, _ := cursor.Seek(prefix); bytes.HasPrefix(k, prefix); k, _ = cursor.Seek(prefix) {
+		// Delete leaves the cursor in an unreliable place, so seek again each time. Emptied pages stay until the commit, and
+		// a seek for the prefix would walk over all of them.
+		for k, _ := cursor.Seek(prefix); bytes.HasPrefix(k, prefix); k, _ = cursor.Seek(k) {
 			if err := cursor.Delete(); err != nil {
 				return err
 			}
