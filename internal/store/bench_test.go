@@ -42,7 +42,7 @@ func benchStore(b *testing.B, filled bool) (*Store, *journal) {
 	return r, j
 }
 
-func seal(b *testing.B, j *journal, builder *events.BatchBuilder) *events.Batch {
+func seal(b testing.TB, j *journal, builder *events.BatchBuilder) *events.Batch {
 	b.Helper()
 	msg, mark := builder.Seal(j.mark.Position.Tag(), j.mark, 0, 1)
 	j.mark = mark

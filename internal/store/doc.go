@@ -304,8 +304,8 @@
 //
 // # Cost
 //
-// A layer costs two files, a record, 10 KiB of memory, and another 12 KiB for each 256 neighbouring objects of which
-// one was changed. The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of
+// A layer costs two files, a record, 10 KiB of memory, and about 250 bytes for each object that was changed in it.
+// The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of
 // which none has the object takes about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
 //
 // # Files
@@ -323,5 +323,5 @@
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
 //	positions       progress.go markers.go
 //	metadata        metadata.go codec.go records.go compat.go
-//	basics          core.go errors.go objects.go objectcopy.go blockset.go
+//	basics          core.go errors.go objects.go radix.go objectcopy.go blockset.go
 package store

@@ -74,19 +74,19 @@ const (
 	missing
 )
 
-// A table allocates objects in pages of objectsPerPage, and page pointers in groups of pagesPerGroup.
+// A table is a radix tree: its groups have pages, and those have objects.
 const (
-	objectsPerPage = 256
-	pagesPerGroup  = 256
+	objectsPerPage  = fanOut
+	objectsPerGroup = fanOut * objectsPerPage
 )
 
 type (
-	page  [objectsPerPage]object
-	group [pagesPerGroup]atomic.Pointer[page]
+	page  = branch[object]
+	group = branch[page]
 )
 
-// table holds the objects of a layer. Pages are allocated on first use. Allocating a page or replacing the table
-// requires core.applying. An object is protected by its stripe.
+// table holds the objects of a layer that were touched, and takes memory only for those. Adding or removing an object,
+// or replacing the table, requires core.applying. An object never moves, and is protected by its stripe.
 type table struct {
 	full   *bitmap // shared by all objects that have every block
 	groups []atomic.Pointer[group]
@@ -98,8 +98,7 @@ func newTable(count, blocksPerObject uint64) *table {
 }
 
 func newGroups(count uint64) []atomic.Pointer[group] {
-	const objects = objectsPerPage * pagesPerGroup
-	return make([]atomic.Pointer[group], (count+objects-1)/objects)
+	return make([]atomic.Pointer[group], (count+objectsPerGroup-1)/objectsPerGroup)
 }
 
 // resized returns a table for another object count that shares the pages. Before shrinking, the caller must have
@@ -112,23 +111,13 @@ func (t *table) resized(count uint64) *table {
 	return out
 }
 
-// page returns the page of an object, nil if there is none. index is below count.
-func (t *table) page(index uint64) *page {
-	if g := t.groups[index/objectsPerPage/pagesPerGroup].Load(); g != nil {
-		return g[index/objectsPerPage%pagesPerGroup].Load()
-	}
-	return nil
-}
-
-// get returns an object, or nil if it has no page or is out of range. An untouched object on a page has version zero.
+// get returns an object, or nil if the table lacks it. An object whose first change is under way, or has failed, has
+// version zero.
 func (t *table) get(index uint64) *object {
 	if index >= t.count {
 		return nil
 	}
-	if p := t.page(index); p != nil {
-		return &p[index%objectsPerPage]
-	}
-	return nil
+	return t.groups[index/objectsPerGroup].Load().child(index / objectsPerPage).child(index)
 }
 
 // version returns an object's version, 0 when it was never touched.
@@ -154,47 +143,49 @@ func (t *table) any() (found bool) {
 	return found
 }
 
-// nextIndex returns the next index after index at which a touched object may be, or count at the end of the table.
-func (t *table) nextIndex(index uint64) uint64 {
-	step := uint64(1)
-	switch {
-	case index >= t.count:
-	case t.groups[index/objectsPerPage/pagesPerGroup].Load() == nil:
-		step = objectsPerPage * pagesPerGroup
-	case t.page(index) == nil:
-		step = objectsPerPage
-	}
-	return min(t.count, (index/step+1)*step)
-}
-
-// ensure returns an object, and allocates its page if necessary. index must be below count.
-func (t *table) ensure(index uint64) *object {
-	at := &t.groups[index/objectsPerPage/pagesPerGroup]
-	g := at.Load()
-	if g == nil {
-		g = new(group)
-		at.Store(g)
-	}
-	p := g[index/objectsPerPage%pagesPerGroup].Load()
-	if p == nil {
-		p = new(page)
-		g[index/objectsPerPage%pagesPerGroup].Store(p)
-	}
-	return &p[index%objectsPerPage]
-}
-
-// each calls f with every object from index first on that has a page, even an untouched one, until f returns false.
-func (t *table) each(first uint64, f func(index uint64, o *object) bool) {
-	for i := first; i < t.count; {
-		p := t.page(i)
-		if p == nil {
-			i = t.nextIndex(i)
+// seek returns the first object among [index, end), or nil and end if there is none. end is at most count.
+func (t *table) seek(index, end uint64) (*object, uint64) {
+	for index < end {
+		p, pages := t.groups[index/objectsPerGroup].Load().seek(index / objectsPerPage)
+		if pages > 0 {
+			index = (index/objectsPerPage + pages) * objectsPerPage
 			continue
 		}
-		if !f(i, &p[i%objectsPerPage]) {
-			return
+		o, objects := p.seek(index)
+		if index += objects; o != nil && index < end {
+			return o, index
 		}
-		i++
+	}
+	return nil, end
+}
+
+// nextIndex returns the next index after index at which an object may be, or count at the end of the table. It looks no
+// further than the end of the group, because a walk over a chain asks every layer at each step.
+func (t *table) nextIndex(index uint64) uint64 {
+	if index >= t.count {
+		return t.count
+	}
+	_, next := t.seek(index+1, min(t.count, (index/objectsPerGroup+1)*objectsPerGroup))
+	return next
+}
+
+// each calls f with every object from index first on, until f returns false. f may remove the object.
+func (t *table) each(first uint64, f func(index uint64, o *object) bool) {
+	for o, index := t.seek(first, t.count); o != nil && f(index, o); {
+		o, index = t.seek(index+1, t.count)
+	}
+}
+
+// ensure returns an object, and adds it if necessary. index must be below count.
+func (t *table) ensure(index uint64) *object {
+	return ensureChild(ensureChild(&t.groups[index/objectsPerGroup], index/objectsPerPage), index).Load()
+}
+
+// remove removes an object, which must exist, and the page and the group that this leaves empty.
+func (t *table) remove(index uint64) {
+	root := &t.groups[index/objectsPerGroup]
+	if g := root.Load(); g.child(index/objectsPerPage).removeChild(index) && g.removeChild(index/objectsPerPage) {
+		root.Store(nil)
 	}
 }
 

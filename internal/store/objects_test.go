@@ -2,10 +2,14 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
+	"maps"
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"tidemark/internal/base/record"
@@ -28,6 +32,65 @@ func TestEmptyTableIsSmall(t *testing.T) {
 	large.each(0, func(_ uint64, o *object) bool { found += int(o.version); return true })
 	if small := large.resized(65536); found != 4 || small.version(65535) != 1 || small.version(65536) != 0 || large.version(ObjectsMax-1) != 1 {
 		t.Errorf("%d objects found", found)
+	}
+}
+
+// The indices crowd around the ends of words, pages and groups.
+func TestTableMatchesModel(t *testing.T) {
+	rng := rand.New(rand.NewPCG(3, 4))
+	table, want := newTable(3*objectsPerGroup-1, 1), map[uint64]*object{}
+	for range 3000 {
+		index := min(table.count-1, anyOf(rng, []uint64{0, 2})*objectsPerGroup+
+			anyOf(rng, []uint64{0, 1, 63, 64, 255})*objectsPerPage+anyOf(rng, []uint64{0, 63, 64, 200, 255}))
+		if got := table.get(index); got != want[index] {
+			t.Fatalf("object %d is %p, not %p", index, got, want[index])
+		}
+		if want[index] == nil || rng.IntN(3) == 0 {
+			want[index] = cmp.Or(want[index], table.ensure(index))
+		} else {
+			table.remove(index)
+			delete(want, index)
+		}
+		later := slices.DeleteFunc(slices.Sorted(maps.Keys(want)), func(i uint64) bool { return i <= index })
+		var visited, stepped []uint64
+		table.each(index+1, func(i uint64, _ *object) bool { visited = append(visited, i); return true })
+		for i := table.nextIndex(index); i < table.count; i = table.nextIndex(i) {
+			if table.get(i) != nil {
+				stepped = append(stepped, i)
+			}
+		}
+		if !slices.Equal(visited, later) || !slices.Equal(stepped, later) {
+			t.Fatalf("after %d come %v and %v, not %v", index, visited, stepped, later)
+		}
+	}
+	table.each(0, func(index uint64, _ *object) bool { table.remove(index); return true })
+	for i := range table.groups {
+		if table.groups[i].Load() != nil {
+			t.Errorf("group %d outlives its objects", i)
+		}
+	}
+}
+
+// A reader holds only the lock of its own object, so neighbours come and go under it.
+func TestAnObjectIsFoundWhileItsNeighboursChange(t *testing.T) {
+	const index = 100*objectsPerPage + 100
+	table := newTable(objectsPerGroup, 1)
+	want := table.ensure(index)
+	var writer sync.WaitGroup
+	var done atomic.Bool
+	writer.Go(func() {
+		defer done.Store(true)
+		for _, i := range rand.New(rand.NewPCG(5, 6)).Perm(objectsPerGroup) {
+			if table.ensure(uint64(i)); i%2 == 1 {
+				table.remove(uint64(i))
+			}
+		}
+	})
+	defer writer.Wait()
+	for !done.Load() {
+		if got := table.get(index); got != want {
+			t.Fatalf("the object is %p, not %p", got, want)
+		}
 	}
 }
 

@@ -156,11 +156,13 @@ func TestWhatAnotherDirectorySharesIsNotFreed(t *testing.T) {
 func TestUsageOfMoreObjectsThanOneStepCopies(t *testing.T) {
 	o := newOwner(t, rand.New(rand.NewPCG(1, 1)), create1(t, vfs.OS(), newDir(t)), newModel())
 	const objects = copiedObjects + 2*objectsPerPage
-	var writes []events.Event
+	var discards, writes []events.Event // a discard makes objects without the cost of data
 	for index := objectsPerPage - 1; index < objects; index += objectsPerPage {
+		discards = append(discards, events.Discarded{Image: 1, Offset: uint64(index+1-objectsPerPage) * BlockSize, Length: objectsPerPage * BlockSize})
 		writes = append(writes, fillBlocks(1, index, 1, 1))
 	}
 	o.write(events.ImageCreated{Image: 1, Name: "a", Size: objects * BlockSize, ObjectSize: BlockSize})
+	o.write(discards...)
 	o.write(writes...)
 	o.write(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}})
 	o.write(writes[1:]...)
