@@ -159,27 +159,35 @@ and nbdkit (its file plugin) in a folder of their own under --dir, and drives ea
 turn with fio's nbd engine over a unix socket. A server that is not installed is left
 out. Rates are medians of the rounds, ratios are medians of the rounds' ratios.
 
-All images have the same size and are filled first, so no run reads holes. The 4 KiB
-rows and the 128 KiB rows each get fresh servers, filled with writes of that size,
-because the size affects the page cache. The servers take turns to go first in a
-round. After each run the server settles, before the next one is measured: it answers
-a flush, Tidemark takes a checkpoint, the process comes to rest, and the system writes
-back what is left. Settling counts towards no rate. The server's processor time is
-given both without and with settling, and leaves out fio and the kernel's own threads.
-A --duration below 5s leaves Tidemark's checkpoints out of the slower rows. At depth
-32 fio repeats a flush until one is answered, so the number of flushes differs by
-server: -o json has that number, and each round's rate.
+The first seven rows have one flat image at one node. The others are the states of a
+site in use. In "directories" the images share --size, and qemu-nbd and nbdkit run one
+process for each. Before each of the 100 snapshots, 0.5% of the image is overwritten,
+and every run begins at the last one. The rows with a small journal, snapshots or
+masters are compared with a baseline: the same Tidemark with one flat image at one
+node. In "replica" a probe writes to the directory every 10 ms, and notes when the
+replica shows each write: that is the lag.
+
+All images are filled first, so no run reads holes. Each state and request size gets
+fresh servers, because the size affects the page cache. The servers take turns to go
+first in a round. After each run the server settles, before the next one is measured:
+it answers a flush, every copy takes a checkpoint, the processes come to rest, and the
+system writes back what is left. Settling counts towards no rate. Processor time is
+that of all the server's processes, both without and with settling, and leaves out fio
+and the kernel's own threads. Disk bytes include settling, and whatever else writes to
+that disk. A --duration below 5s leaves Tidemark's checkpoints out of the slower rows.
+At depth 32 fio repeats a flush until one is answered, so the number of flushes differs
+by server: -o json has that number, and each round's rate.
 
 Each --with adds a column: another Tidemark, started with these flags of serve and
 measured in the same rounds. --with '' adds one without any, which shows the machine's
-noise.
+noise. Each --build adds a column for another program, such as an earlier version.
 
 Rows:`
 
 // compareConfig holds the flags of `bench compare`.
 type compareConfig struct {
 	benchConfig
-	rows, with []string
+	rows, with, builds []string
 }
 
 func (c *cli) newCompare() *cobra.Command {
@@ -196,6 +204,9 @@ func (c *cli) newCompare() *cobra.Command {
 			return err
 		}
 		plan.Timeout = c.timeout
+		if products, err = cfg.addBuilds(ctx, c.timeout, products); err != nil {
+			return err
+		}
 		result, err := demo.Compare(ctx, &c.Console, cfg.dir, plan, products)
 		if err := cmp.Or(ctx.Err(), err); err != nil {
 			return err
@@ -206,6 +217,7 @@ func (c *cli) newCompare() *cobra.Command {
 	cfg.register(f)
 	f.StringSliceVar(&cfg.rows, "rows", []string{"*"}, "`names` of the rows to measure, with commas; * matches anything")
 	f.StringArrayVar(&cfg.with, "with", nil, "`flags` of serve, with spaces, for one more column; may be repeated")
+	f.StringArrayVar(&cfg.builds, "build", nil, "`file` of another build of tidemark, for one more column; may be repeated")
 	return cmd
 }
 
@@ -246,6 +258,20 @@ func (cfg compareConfig) plan() (plan compare.Plan, products []demo.Column, err 
 		products = append(products, demo.Column{Name: fmt.Sprintf("tidemark-%d", i+2), Version: version, Flags: flags})
 	}
 	return plan, products, nil
+}
+
+// addBuilds adds a column for each --build.
+func (cfg compareConfig) addBuilds(ctx context.Context, timeout time.Duration, products []demo.Column) ([]demo.Column, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for _, file := range cfg.builds {
+		path, version, err := compare.FindBuild(ctx, file)
+		if err != nil {
+			return nil, fault.New(fault.Usage, "--build %q: %w", file, err)
+		}
+		products = append(products, demo.Column{Name: fmt.Sprintf("tidemark-%d", len(products)+1), Version: version, Flags: []string{}, Build: path})
+	}
+	return products, nil
 }
 
 // checkServeFlags rejects flags that serve cannot parse, and flags that would move a server out of its folder or

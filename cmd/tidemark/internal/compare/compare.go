@@ -2,9 +2,9 @@
 // compare`. The caller starts and stops the servers.
 //
 // Every image is filled before the first round, so that no server reads holes or pays for allocation because it
-// happened to be slower before. Each request size has its own images, filled with writes of that size: Linux caches a
-// file in pieces as large as its first writes, and small writes into large pieces cost nbdkit up to a third of its
-// rate.
+// happened to be slower before. Each [State] and request size has its own images, filled with writes of that size:
+// Linux caches a file in pieces as large as its first writes, and small writes into large pieces cost nbdkit up to a
+// third of its rate.
 //
 // Each run of fio is followed by settling: the server makes its writes durable and finishes its deferred work, and the
 // system writes back the rest. So no server is busy while another is measured.
@@ -13,15 +13,15 @@ package compare
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 const (
@@ -33,13 +33,28 @@ const (
 	idlePollsMax     = 30
 )
 
-// Server is a running NBD server with an image of its own.
+// Export is an image at an NBD server.
+type Export struct{ Socket, Name string }
+
+// Dial opens the export.
+func (e Export) Dial(ctx context.Context) (*nbdclient.Conn, error) {
+	return nbdclient.Dial(ctx, "unix", e.Socket, e.Name)
+}
+
+// Server is one or more running processes that serve the images of a [State].
 type Server struct {
-	Name           string
-	Socket, Export string
-	PID            int
+	Name   string
+	Images []Export // their sockets are in one folder
+	PIDs   []int
 	// Against names the servers with which this one is compared.
 	Against []string
+	// Baseline is set for a server that runs only to be compared with: see [State.HasBaseline].
+	Baseline bool
+	// Probe measures the lag of the server's replica. It is nil if there is none.
+	Probe *Probe
+	// Complete finishes the set-up once the images are filled, and Restore returns to that after a run of writes. Both
+	// may be nil.
+	Complete, Restore func(context.Context) error
 	// Settle waits until all writes are durable and the server has no work left for them.
 	Settle func(context.Context) error
 	// Explain adds details about the server to the error of a run.
@@ -52,7 +67,8 @@ type Plan struct {
 	Loads    []Load
 	Rounds   int
 	Duration time.Duration // of one run
-	Size     uint64        // of each image, in bytes
+	Size     uint64        // of a server's images together, in bytes
+	Folder   string        // on the disk that the servers write to
 	Timeout  time.Duration // the allowance for a run, in addition to Duration and the time to write the whole image
 	Progress Progress
 }
@@ -63,20 +79,25 @@ type Progress struct {
 	At    func(runs, of uint64)
 }
 
-// Run measures every load. It calls restart once for each request size, which must return the same servers with empty
-// images.
-func (p Plan) Run(ctx context.Context, restart func(context.Context) ([]Server, error)) ([]Row, error) {
+// Run measures every load. It calls restart once for each state and request size, which must replace the servers by new
+// ones with empty images.
+func (p Plan) Run(ctx context.Context, restart func(context.Context, State) ([]Server, error)) ([]Row, error) {
 	var rows []Row
-	for _, block := range []int{smallBlock, LargeBlock} {
-		part := p
-		if part.Loads = slices.DeleteFunc(slices.Clone(p.Loads), func(l Load) bool { return l.block != block }); len(part.Loads) == 0 {
-			continue
+	for _, loads := range shareServers(p.Loads) {
+		stage := loads[0].Name
+		if len(loads) > 1 {
+			stage = fmt.Sprintf("%d KiB", loads[0].block>>10)
 		}
-		servers, err := restart(ctx)
+		p.Progress.Begin(stage + ", starting the servers")
+		servers, err := restart(ctx, loads[0].State)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("%s: %w", loads[0].Name, err)
 		}
-		measured, err := part.measureRounds(ctx, servers, block)
+		p.Progress.Begin(stage + ", filling the images")
+		if err := p.fill(ctx, servers, loads[0]); err != nil {
+			return nil, fmt.Errorf("%s: %w", loads[0].Name, err)
+		}
+		measured, err := p.measureRounds(ctx, stage, servers, loads)
 		if err != nil {
 			return nil, err
 		}
@@ -85,38 +106,49 @@ func (p Plan) Run(ctx context.Context, restart func(context.Context) ([]Server, 
 	return rows, nil
 }
 
-// measureRounds fills the images, and measures the loads of one request size on every server.
-func (p Plan) measureRounds(ctx context.Context, servers []Server, block int) ([]Row, error) {
-	p.Progress.Begin(fmt.Sprintf("%d KiB, filling the images", block>>10))
+// fill fills the servers' images for a load, and completes their set-up.
+func (p Plan) fill(ctx context.Context, servers []Server, load Load) error {
 	for i, s := range servers {
-		if _, err := p.measure(ctx, s, fillSwitches(p.Size, block)); err != nil {
-			return nil, fmt.Errorf("fill the image of %s: %w", s.Name, err)
+		err := p.step(ctx, s, func(ctx context.Context) error {
+			if _, err := p.Fio.run(ctx, s.Images, load.fillSwitches(p.Size)); err != nil || s.Complete == nil {
+				return err
+			}
+			return s.Complete(ctx)
+		})
+		if err != nil {
+			return fmt.Errorf("fill the image of %s: %w", s.Name, err)
 		}
 		p.Progress.At(uint64(i+1), uint64(len(servers)))
 	}
-	samples := make([]map[string][]sample, len(p.Loads))
+	return nil
+}
+
+// measureRounds measures loads on every server.
+func (p Plan) measureRounds(ctx context.Context, stage string, servers []Server, loads []Load) ([]Row, error) {
+	samples := make([]map[string][]sample, len(loads))
 	for i := range samples {
 		samples[i] = map[string][]sample{}
 	}
 	for round := range p.Rounds {
-		p.Progress.Begin(fmt.Sprintf("%d KiB, round %d of %d", block>>10, round+1, p.Rounds))
-		for i, load := range p.Loads {
+		p.Progress.Begin(fmt.Sprintf("%s, round %d of %d", stage, round+1, p.Rounds))
+		for i, load := range loads {
 			for place, s := range rotated(servers, round) {
-				got, err := p.measure(ctx, s, load.switches(p.Size, p.Duration))
+				got, err := p.measure(ctx, s, load)
+				if err == nil && s.Restore != nil && load.writes() {
+					err = p.step(ctx, s, s.Restore)
+				}
 				if err != nil {
 					return nil, fmt.Errorf("%s on %s: %w", load.Name, s.Name, err)
 				}
 				samples[i][s.Name] = append(samples[i][s.Name], got)
-				p.Progress.At(uint64(i*len(servers)+place+1), uint64(len(p.Loads)*len(servers)))
+				p.Progress.At(uint64(i*len(servers)+place+1), uint64(len(loads)*len(servers)))
 			}
 		}
 	}
-	rows := make([]Row, len(p.Loads))
-	for i, load := range p.Loads {
-		rows[i] = Row{
-			Name: load.Name, What: load.What, Unit: load.unit(), Fio: load.switches(p.Size, p.Duration),
-			Servers: summarize(load, servers, samples[i]),
-		}
+	rows := make([]Row, len(loads))
+	for i, load := range loads {
+		rows[i] = Row{Name: load.Name, What: load.What, Unit: load.unit(), Fio: load.switches(p.Size, p.Duration), Images: load.State.Images()}
+		rows[i].Servers, rows[i].Baselines = summarize(load, servers, samples[i])
 	}
 	return rows, nil
 }
@@ -127,131 +159,67 @@ func rotated(servers []Server, round int) []Server {
 	return slices.Concat(servers[first:], servers[:first])
 }
 
-// measure runs fio on a server, and then lets the server settle.
-func (p Plan) measure(parent context.Context, s Server, switches []string) (sample, error) {
+// measure runs a load on a server, and then lets the server settle.
+func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err error) {
+	processor, written := processorTime(s.PIDs), bytesWritten(p.Folder)
+	err = p.step(ctx, s, func(ctx context.Context) (err error) {
+		got, err = p.drive(ctx, s, load)
+		got.processor = processorTime(s.PIDs) - processor
+		return err
+	})
+	got.settledProcessor, got.written = processorTime(s.PIDs)-processor, bytesWritten(p.Folder)-written
+	return got, err
+}
+
+// drive runs fio on a server, and meanwhile measures the lag of its replica.
+func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err error) {
+	group, ctx := errgroup.WithContext(ctx)
+	ended := make(chan struct{})
+	group.Go(func() (err error) {
+		defer close(ended)
+		got, err = p.Fio.run(ctx, s.Images, load.switches(p.Size, p.Duration))
+		return err
+	})
+	var lags []time.Duration
+	if s.Probe != nil {
+		group.Go(func() (err error) {
+			lags, err = s.Probe.measure(ctx, ended)
+			return err
+		})
+	}
+	err = group.Wait()
+	got.lags = lags
+	return got, err
+}
+
+// step does some work with a server within the time allowed for a run, and then lets the server settle.
+func (p Plan) step(parent context.Context, s Server, work func(context.Context) error) error {
 	limit := p.Timeout + p.Duration + time.Duration(p.Size/slowestRate)*time.Second
 	ctx, cancel := context.WithTimeout(parent, limit)
 	defer cancel()
-	before := processorTime(s.PID)
-	got, err := p.Fio.run(ctx, s, switches)
-	got.processor = processorTime(s.PID) - before
+	err := work(ctx)
 	if err == nil {
 		err = s.Settle(ctx)
 	}
 	switch {
 	case parent.Err() != nil:
-		return got, parent.Err()
+		return parent.Err()
 	case ctx.Err() != nil:
-		return got, s.Explain(fault.New(fault.Timeout, "not done after %s", limit))
+		return s.Explain(fault.New(fault.Timeout, "not done after %s", limit))
 	case err != nil:
-		return got, s.Explain(err)
+		return s.Explain(err)
 	}
-	got.settledProcessor = awaitIdle(ctx, s.PID) - before
+	awaitIdle(ctx, s.PIDs)
 	syscall.Sync()
-	return got, nil
+	return nil
 }
 
-// awaitIdle waits for the work that follows a checkpoint, like trimming the journal and collecting garbage. It returns
-// the server's processor time by then.
-func awaitIdle(ctx context.Context, pid int) time.Duration {
-	used := processorTime(pid)
+// awaitIdle waits for the work that follows a checkpoint, like trimming the journal and collecting garbage.
+func awaitIdle(ctx context.Context, pids []int) {
 	for range idlePollsMax {
-		before := used
-		slept := wait.Sleep(ctx, idlePollInterval)
-		if used = processorTime(pid); !slept || used-before <= tick {
-			break
+		before := processorTime(pids)
+		if !wait.Sleep(ctx, idlePollInterval) || processorTime(pids)-before <= tick {
+			return
 		}
 	}
-	return used
-}
-
-// Row is the result of one load. The JSON keys here and below are a stable interface.
-type Row struct {
-	Name    string    `json:"name"`
-	What    string    `json:"what"`
-	Unit    string    `json:"unit"`
-	Fio     []string  `json:"fio"` // all switches but --uri and --output-format
-	Servers []Figures `json:"servers"`
-}
-
-// Figures are the medians of one server's rounds under one load. Flushes do not count as requests. Processor times are
-// zero if the system does not report them.
-type Figures struct {
-	Server string    `json:"server"`
-	Rate   float64   `json:"rate"`
-	Rates  []float64 `json:"rates"` // of each round
-	Ratios []Ratio   `json:"ratios"`
-	// Processor is what the server used while fio ran; SettledProcessor includes settling.
-	Processor        float64 `json:"cpu_microseconds_per_request"`
-	SettledProcessor float64 `json:"settled_cpu_microseconds_per_request"`
-	// Flushes is what fio really sent: with several requests in flight it repeats a flush until one is answered.
-	Flushes float64 `json:"flushes_per_request"`
-}
-
-// Ratio summarizes, over all rounds, one server's rate divided by another's in the same round.
-type Ratio struct {
-	To     string  `json:"to"`
-	Median float64 `json:"median"`
-	Min    float64 `json:"min"`
-	Max    float64 `json:"max"`
-}
-
-// sample is the result of one run.
-type sample struct {
-	requests, flushes, perSecond float64
-	processor, settledProcessor  time.Duration
-}
-
-// summarize takes the medians of a load's samples, which are indexed by server name and round.
-func summarize(load Load, servers []Server, samples map[string][]sample) []Figures {
-	all := make([]Figures, len(servers))
-	for i, server := range servers {
-		each := func(figure func(round int, s sample) float64) (figures []float64) {
-			for round, s := range samples[server.Name] {
-				figures = append(figures, figure(round, s))
-			}
-			return figures
-		}
-		rates := each(func(_ int, s sample) float64 { return load.rate(s.perSecond) })
-		all[i] = Figures{
-			Server: server.Name, Rate: median(rates), Rates: rates, Ratios: []Ratio{},
-			Processor:        median(each(func(_ int, s sample) float64 { return float64(s.processor.Microseconds()) / s.requests })),
-			SettledProcessor: median(each(func(_ int, s sample) float64 { return float64(s.settledProcessor.Microseconds()) / s.requests })),
-			Flushes:          median(each(func(_ int, s sample) float64 { return s.flushes / s.requests })),
-		}
-		for _, other := range server.Against {
-			ratios := each(func(round int, s sample) float64 { return s.perSecond / samples[other][round].perSecond })
-			all[i].Ratios = append(all[i].Ratios, Ratio{other, median(ratios), slices.Min(ratios), slices.Max(ratios)})
-		}
-	}
-	return all
-}
-
-// median returns the median. Of an even number of figures it averages the middle two, because the upper one would
-// inflate every ratio.
-func median(figures []float64) float64 {
-	s := slices.Sorted(slices.Values(figures))
-	return (s[(len(s)-1)/2] + s[len(s)/2]) / 2
-}
-
-// tick is the unit of processor time in /proc.
-const tick = 10 * time.Millisecond
-
-// processorTime returns the user and kernel time of all threads of a process, or zero on a system without /proc.
-func processorTime(pid int) time.Duration {
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	return parseStat(string(stat))
-}
-
-func parseStat(stat string) (used time.Duration) {
-	const user, system = 11, 12 // counted from the field after the name, which may contain anything
-	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(fields) <= system {
-		return 0
-	}
-	for _, field := range fields[user : system+1] {
-		ticks, _ := strconv.ParseInt(field, 10, 64) // zero means unknown
-		used += time.Duration(ticks) * tick
-	}
-	return used
 }

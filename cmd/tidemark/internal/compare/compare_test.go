@@ -62,11 +62,12 @@ func TestRatiosAreOfTheSameRound(t *testing.T) {
 		}
 		return all
 	}
-	got := summarize(Load{block: smallBlock}, []Server{{Name: "a", Against: []string{"b"}}, {Name: "b"}},
+	got, baselines := summarize(Load{block: smallBlock}, []Server{{Name: "a", Against: []string{"b"}}, {Name: "b", Baseline: true}},
 		map[string][]sample{"a": turns(100, 200, 900), "b": turns(100, 400, 100)})
+	got = append(got, baselines[0])
 	want := []Figures{
-		{"a", 200, []float64{100, 200, 900}, []Ratio{{"b", 1, 0.5, 9}}, 20, 30, 0.5},
-		{"b", 100, []float64{100, 400, 100}, []Ratio{}, 20, 30, 0.5},
+		{Server: "a", Rate: 200, Rates: []float64{100, 200, 900}, Ratios: []Ratio{{"b", Spread{1, 0.5, 9}}}, Processor: 20, SettledProcessor: 30, Flushes: 0.5},
+		{Server: "b", Rate: 100, Rates: []float64{100, 400, 100}, Ratios: []Ratio{}, Processor: 20, SettledProcessor: 30, Flushes: 0.5},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %v\nwant %v", got, want)
@@ -79,10 +80,45 @@ func TestRatiosAreOfTheSameRound(t *testing.T) {
 	}
 }
 
+func TestTailsAndDiskBytes(t *testing.T) {
+	round := func(slowest time.Duration) sample {
+		s := sample{requests: 10, perSecond: 1, p99: slowest / 10, p999: slowest, written: 25 * smallBlock}
+		for n := range time.Duration(200) {
+			s.lags = append(s.lags, (n+1)*slowest/200)
+		}
+		return s
+	}
+	rounds := []sample{round(time.Second), round(100 * time.Millisecond), round(200 * time.Millisecond)}
+	f := figuresOf(Load{pattern: "randwrite", block: smallBlock}, rounds)
+	got := []Spread{f.P99, f.P999, f.Lag, f.LagP99}
+	if want := []Spread{{20, 10, 100}, {200, 100, 1000}, {100, 50, 500}, {198, 99, 990}}; !reflect.DeepEqual(got, want) || f.Disk != 2.5 {
+		t.Errorf("got %v and %v disk bytes, want %v and 2.5", got, f.Disk, want)
+	}
+	if f := figuresOf(Load{pattern: "read", block: smallBlock}, rounds); f.Disk != 0 {
+		t.Errorf("reads have %v disk bytes", f.Disk)
+	}
+	if got := parseDiskStat("  69545 9844 3174258 6208 19858 56953 6841176 37424 0\n"); got != 6841176*512 {
+		t.Errorf("the disk wrote %d bytes", got)
+	}
+}
+
+func TestLoadsShareServersOfTheirStateAndSize(t *testing.T) {
+	loads, _ := Choose([]string{"rand*-32", "seq*", "snapshots-*", "masters-direct"})
+	var got []int
+	for _, group := range shareServers(loads) {
+		got = append(got, len(group))
+	}
+	if want := []int{2, 2, 1, 1, 1}; !reflect.DeepEqual(got, want) {
+		t.Errorf("the groups have %v loads, want %v", got, want)
+	}
+}
+
 func TestParseReport(t *testing.T) {
 	got, err := parseReport([]byte(`fio: connected to NBD server
-{"jobs": [{"error": 0, "read": {"iops": 0}, "write": {"iops": 1356.25, "total_ios": 434}, "sync": {"total_ios": 13}}]}`))
-	if want := (sample{requests: 434, flushes: 13, perSecond: 1356.25}); err != nil || got != want {
+{"jobs": [{"error": 0, "read": {"iops": 0}, "write": {"iops": 1356.25, "total_ios": 434,
+"clat_ns": {"percentile": {"50.000000": 1, "99.000000": 2000, "99.900000": 3000000}}}, "sync": {"total_ios": 13}}]}`))
+	want := sample{requests: 434, flushes: 13, perSecond: 1356.25, p99: 2 * time.Microsecond, p999: 3 * time.Millisecond}
+	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, %v", got, err)
 	}
 	for _, bad := range []string{"", "fio: no", `{"jobs": [`, `{"jobs": []}`, `{"jobs": [{}]}`, `{"jobs": [{"error": 5, "read": {"iops": 1, "total_ios": 1}}]}`} {

@@ -16,25 +16,73 @@ const (
 	LargeBlock = 128 << 10
 )
 
-// Load is a job of fio: one row of the comparison.
+// State is the set-up in which a load is measured. The zero State is one flat image at one node with its defaults.
+type State struct {
+	Directories  int    // each has an image, and the images share the size; 0: one
+	JournalBytes uint64 // the journal's limit; 0: the default
+	Snapshots    int    // below the image
+	Replica      bool   // a second site follows
+	Masters      int    // the nodes of a cluster, each with a copy; 0: a single node
+	Gateway      bool   // fio writes through a gateway with --cache writeback
+}
+
+// Images returns the number of images that fio drives.
+func (s State) Images() int { return max(s.Directories, 1) }
+
+// ImageBytes returns the size of each image, if they share size.
+func (s State) ImageBytes(size uint64) uint64 {
+	return size / uint64(s.Images()) / LargeBlock * LargeBlock
+}
+
+// HasPeers reports whether the peers have this state too, and are measured in it.
+func (s State) HasPeers() bool { return s == State{Directories: s.Directories} }
+
+// HasBaseline reports whether each Tidemark in this state is compared with itself in the zero State. With a replica the
+// rate is fixed, so there is nothing to compare.
+func (s State) HasBaseline() bool { return !s.HasPeers() && !s.Replica }
+
+// Load is a job of fio in a state: one row of the comparison.
 type Load struct {
 	Name, What   string
+	State        State
 	pattern      string // fio's --rw
 	block, depth int
 	flushEvery   int // the number of writes between flushes; 0: no flushes
+	perSecond    int // the limit of the rate; 0: none
 }
 
 // Loads returns all loads, in the order in which they are measured.
 func Loads() []Load {
-	return []Load{
-		{"randwrite-1", "4 KiB random write, depth 1", "randwrite", smallBlock, 1, 0},
-		{"randwrite-1-flush", "4 KiB random write, depth 1, a flush after each", "randwrite", smallBlock, 1, 1},
-		{"randwrite-32", "4 KiB random write, depth 32", "randwrite", smallBlock, 32, 0},
-		{"randwrite-32-flush", "4 KiB random write, depth 32, many flushes", "randwrite", smallBlock, 32, 32},
-		{"randread-32", "4 KiB random read, depth 32", "randread", smallBlock, 32, 0},
-		{"seqwrite-32", "128 KiB sequential write, depth 32", "write", LargeBlock, 32, 0},
-		{"seqread-32", "128 KiB sequential read, depth 32", "read", LargeBlock, 32, 0},
+	small := func(name, what string, state State, depth int) Load {
+		return Load{Name: name, What: what, State: state, pattern: "randwrite", block: smallBlock, depth: depth}
 	}
+	return []Load{
+		small("randwrite-1", "4 KiB random write, depth 1", State{}, 1),
+		{Name: "randwrite-1-flush", What: "4 KiB random write, depth 1, a flush after each", pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
+		small("randwrite-32", "4 KiB random write, depth 32", State{}, 32),
+		{Name: "randwrite-32-flush", What: "4 KiB random write, depth 32, many flushes", pattern: "randwrite", block: smallBlock, depth: 32, flushEvery: 32},
+		{Name: "randread-32", What: "4 KiB random read, depth 32", pattern: "randread", block: smallBlock, depth: 32},
+		{Name: "seqwrite-32", What: "128 KiB sequential write, depth 32", pattern: "write", block: LargeBlock, depth: 32},
+		{Name: "seqread-32", What: "128 KiB sequential read, depth 32", pattern: "read", block: LargeBlock, depth: 32},
+		small("directories", "4 KiB random write in 16 directories, depth 4 in each", State{Directories: 16}, 4),
+		small("journal-limit", "randwrite-32 with a journal of at most 128 MiB", State{JournalBytes: 128 << 20}, 32),
+		small("snapshots-write", "randwrite-32 above 100 snapshots", State{Snapshots: 100}, 32),
+		{Name: "snapshots-read", What: "seqread-32 above 100 snapshots", State: State{Snapshots: 100}, pattern: "read", block: LargeBlock, depth: 32},
+		{Name: "replica", What: "randwrite-32 at 9,000 a second, which a replica follows", State: State{Replica: true}, pattern: "randwrite", block: smallBlock, depth: 32, perSecond: 9000},
+		small("masters-direct", "randwrite-32 with three masters", State{Masters: 3}, 32),
+		small("masters-gateway", "the same through a gateway with --cache writeback", State{Masters: 3, Gateway: true}, 32),
+	}
+}
+
+// shareServers splits loads into the groups that are measured on the same servers.
+func shareServers(loads []Load) (groups [][]Load) {
+	for i, l := range loads {
+		if i == 0 || l.State != loads[i-1].State || l.block != loads[i-1].block {
+			groups = append(groups, nil)
+		}
+		groups[len(groups)-1] = append(groups[len(groups)-1], l)
+	}
+	return groups
 }
 
 // Choose returns the loads whose names match one of the patterns, as in a shell.
@@ -66,19 +114,32 @@ func (l Load) switches(size uint64, duration time.Duration) []string {
 	return append(l.job(size), "--time_based", fmt.Sprintf("--runtime=%dms", duration.Milliseconds()), "--norandommap", "--randrepeat=0")
 }
 
-// fillSwitches returns the job that writes a whole image once.
-func fillSwitches(size uint64, block int) []string {
-	return Load{Name: "fill", pattern: "write", block: block, depth: 32}.job(size)
+// fillSwitches returns the job that writes the load's images once.
+func (l Load) fillSwitches(size uint64) []string {
+	fill := Load{Name: "fill", State: l.State, pattern: "write", block: l.block, depth: 32}
+	if l.State.Masters > 0 { // small writes would take a minute, and there is no peer for which their size matters
+		fill.block = LargeBlock
+	}
+	return fill.job(size)
 }
 
 func (l Load) job(size uint64) []string {
-	job := []string{"--name=" + l.Name, "--rw=" + l.pattern, fmt.Sprintf("--bs=%dk", l.block>>10), fmt.Sprintf("--iodepth=%d", l.depth)}
+	job := []string{"--name=" + l.Name}
+	if l.State.Images() > 1 { // the switches apply to the jobs that follow, one for each image
+		job = []string{"--name=global", "--group_reporting"}
+	}
+	job = append(job, "--rw="+l.pattern, fmt.Sprintf("--bs=%dk", l.block>>10), fmt.Sprintf("--iodepth=%d", l.depth))
 	if l.flushEvery > 0 {
 		job = append(job, fmt.Sprintf("--fsync=%d", l.flushEvery))
 	}
+	if l.perSecond > 0 {
+		job = append(job, fmt.Sprintf("--rate_iops=%d", l.perSecond))
+	}
 	// With --thread the job ends when fio does. As a process it would have its own session, and outlive fio.
-	return append(job, "--ioengine=nbd", "--thread", fmt.Sprintf("--size=%d", size))
+	return append(job, "--ioengine=nbd", "--thread", fmt.Sprintf("--size=%d", l.State.ImageBytes(size)))
 }
+
+func (l Load) writes() bool { return strings.HasSuffix(l.pattern, "write") }
 
 // The units of rates.
 const (

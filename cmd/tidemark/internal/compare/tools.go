@@ -35,12 +35,18 @@ func FindFio(ctx context.Context) (Fio, error) {
 	return Fio{Path: path, Version: version}, nil
 }
 
-// run runs one job. fio works in the socket's folder, whose path then needs no escaping in a URI.
-func (f Fio) run(ctx context.Context, s Server, switches []string) (sample, error) {
-	uri := fmt.Sprintf("--uri=nbd+unix:///%s?socket=%s", s.Export, filepath.Base(s.Socket))
-	cmd := exec.CommandContext(ctx, f.Path, append(slices.Clone(switches), uri, "--output-format=json")...)
+// run runs a job on each image. fio works in the sockets' folder, whose path then needs no escaping in a URI.
+func (f Fio) run(ctx context.Context, images []Export, switches []string) (sample, error) {
+	args := slices.Clone(switches)
+	for i, image := range images {
+		if len(images) > 1 {
+			args = append(args, fmt.Sprint("--name=", i))
+		}
+		args = append(args, fmt.Sprintf("--uri=nbd+unix:///%s?socket=%s", image.Name, filepath.Base(image.Socket)))
+	}
+	cmd := exec.CommandContext(ctx, f.Path, append(args, "--output-format=json")...)
 	var messages bytes.Buffer
-	cmd.Dir, cmd.SysProcAttr, cmd.Stderr, cmd.WaitDelay = filepath.Dir(s.Socket), f.Attributes, &messages, time.Second
+	cmd.Dir, cmd.SysProcAttr, cmd.Stderr, cmd.WaitDelay = filepath.Dir(images[0].Socket), f.Attributes, &messages, time.Second
 	out, err := cmd.Output()
 	if err != nil {
 		return sample{}, fmt.Errorf("fio ended with %w: %s", err, firstLine(messages.String()+string(out)))
@@ -48,11 +54,14 @@ func (f Fio) run(ctx context.Context, s Server, switches []string) (sample, erro
 	return parseReport(out)
 }
 
-// parseReport parses fio's JSON report of one job. It skips the line that the nbd engine prints before the report.
+// parseReport parses fio's JSON report of one job or group. It skips the lines that the nbd engine prints before the report.
 func parseReport(out []byte) (sample, error) {
 	type direction struct {
 		PerSecond float64 `json:"iops"`
 		Requests  float64 `json:"total_ios"`
+		Latency   struct {
+			Percentile map[string]time.Duration `json:"percentile"`
+		} `json:"clat_ns"`
 	}
 	var report struct {
 		Jobs []struct {
@@ -68,6 +77,10 @@ func parseReport(out []byte) (sample, error) {
 	}
 	job := report.Jobs[0]
 	s := sample{requests: job.Read.Requests + job.Write.Requests, flushes: job.Sync.Requests, perSecond: job.Read.PerSecond + job.Write.PerSecond}
+	percentile := func(p string) time.Duration {
+		return max(job.Read.Latency.Percentile[p], job.Write.Latency.Percentile[p])
+	}
+	s.p99, s.p999 = percentile("99.000000"), percentile("99.900000")
 	switch {
 	case job.Error != 0:
 		return sample{}, fmt.Errorf("fio's job failed: %v", syscall.Errno(job.Error)) //nolint:errorlint // the error is fio's
@@ -118,6 +131,23 @@ func FindPeers(ctx context.Context) (found []Peer, missing []Missing) {
 		}
 	}
 	return found, missing
+}
+
+// FindBuild returns the path and the version of another build of Tidemark.
+func FindBuild(ctx context.Context, file string) (path, version string, err error) {
+	if path, err = filepath.Abs(file); err == nil {
+		_, err = exec.LookPath(path)
+	}
+	if err != nil {
+		return "", "", err
+	}
+	if _, version, err = findTool(ctx, path, "version"); err != nil {
+		return "", "", fmt.Errorf("it %w", err)
+	}
+	if !strings.HasPrefix(version, "tidemark ") {
+		return "", "", fmt.Errorf("it is no build of Tidemark: its command version prints %q", version)
+	}
+	return path, version, nil
 }
 
 // findTool runs a program once, and returns its absolute path and the first line that it printed. Its error texts are

@@ -96,18 +96,14 @@ func runCluster(ctx context.Context, r *runner) (outcome, error) {
 // setUp starts the nodes, and creates an image whose directory has a master at each node.
 func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 	d.progress.Begin("starting three nodes in " + d.folder)
-	var routes []string
-	for range d.sites {
-		route, err := freeport.Reserve(ctx)
-		if err != nil {
-			return err
-		}
-		routes = append(routes, route)
+	flags, err := clusterFlags(ctx, len(d.sites))
+	if err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
 	defer cancel()
 	for i, s := range d.sites {
-		s.flags = []string{"--site", "east", "--node", s.name, "--cluster-listen", routes[i], "--cluster-join", strings.Join(routes, ",")}
+		s.flags = append(flags[i], "--site", "east", "--node", s.name)
 		if err := s.launch(ctx); err != nil {
 			return err
 		}
@@ -125,19 +121,35 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 	if _, err := site.CreateImage(ctx, d.image, size, 0); err != nil {
 		return fmt.Errorf("create image %s: %w", d.image, err)
 	}
-	return d.awaitMasters(ctx, d.sites[0])
+	_, err = awaitMasters(ctx, site, d.image.DirectoryName, len(d.sites))
+	return err
 }
 
-// awaitMasters waits until a node reports that every node has a healthy copy. The directory gets more masters as
-// the nodes register.
-func (d *clusterDemo) awaitMasters(ctx context.Context, s *site) error {
+// clusterFlags returns, for each node, the flags of serve that make them a cluster. Their ports are reserved until ctx
+// ends.
+func clusterFlags(ctx context.Context, nodes int) (flags [][]string, err error) {
+	routes := make([]string, nodes)
+	for i := range routes {
+		if routes[i], err = freeport.Reserve(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for _, route := range routes {
+		flags = append(flags, []string{"--cluster-listen", route, "--cluster-join", strings.Join(routes, ",")})
+	}
+	return flags, nil
+}
+
+// awaitMasters waits until a directory has that many masters, all healthy. A new directory gets more of them as the
+// nodes register.
+func awaitMasters(ctx context.Context, site *admin.Client, directory events.DirectoryName, masters int) (api.Cluster, error) {
 	for {
-		status, err := admin.Call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
-		if err == nil && status.Healthy() && status.Masters == len(d.sites) {
-			return nil
+		status, err := admin.Call[api.Cluster](ctx, site, api.ClusterStatus, directory)
+		if err == nil && status.Healthy() && status.Masters == masters {
+			return status, nil
 		}
 		if !wait.Sleep(ctx, pollInterval) {
-			return fault.New(fault.Timeout, "%s does not get three healthy masters: see the logs of the nodes", d.image.DirectoryName)
+			return status, fault.New(fault.Timeout, "%s does not get %d healthy masters: see the logs of the nodes", directory, masters)
 		}
 	}
 }
@@ -182,7 +194,8 @@ func (d *clusterDemo) restart(ctx context.Context, s *site) error {
 	if err := s.start(ctx); err != nil {
 		return err
 	}
-	return d.awaitMasters(ctx, s)
+	_, err := awaitMasters(ctx, s.client, d.image.DirectoryName, len(d.sites))
+	return err
 }
 
 // awaitWrites waits for more acknowledgements. It returns the node that sent the last one, and the longest pause since

@@ -96,48 +96,76 @@ func TestCompareNeedsRoom(t *testing.T) {
 		usable, size uint64
 		want         fault.Code
 	}{{enough, 1 << 30, ""}, {enough - 1, 1 << 30, fault.NoSpace}, {0, 1 << 30, fault.NoSpace}, {enough, math.MaxUint64/4 + 1, fault.NoSpace}} {
-		if err := checkSpace("dir", c.usable, c.size, 2, 2); fault.CodeOf(err) != c.want {
+		if err := checkSpace("dir", c.usable, c.size, 4, 2); fault.CodeOf(err) != c.want {
 			t.Errorf("%v: %v", c, err)
 		}
 	}
 	dir := t.TempDir()
-	_, err := newTestbed(dir, 1<<60, 1, 2)
+	_, err := newTestbed(dir, compare.Plan{Size: 1 << 60, Loads: compare.Loads()}, []Column{{}}, nil)
 	if left, _ := os.ReadDir(dir); fault.CodeOf(err) != fault.NoSpace || len(left) > 0 {
 		t.Errorf("%v, and %v is left", err, left)
 	}
 }
 
 func TestCompareTable(t *testing.T) {
+	spread := compare.Spread{Median: 0.5, Min: 0.25, Max: 1}
 	result := Comparison{
 		Platform: "linux/amd64", CPUs: 2, Dir: "/d", Size: 1 << 30, Rounds: 5, Seconds: 3, Fio: "fio-3",
-		Servers: []Column{{"tidemark", "v1", []string{"--a", "b"}}, {"nbdkit", "v2", nil}},
+		Servers: []Column{{"tidemark", "v1", []string{"--a", "b"}, "/old"}, {"nbdkit", "v2", nil, ""}},
 		Missing: []compare.Missing{{Name: "qemu-nbd", Reason: "it is not installed", Install: "qemu"}},
-		Rows: []compare.Row{{Name: "job", What: "a load", Unit: compare.Requests, Fio: []string{"--bs=4k"}, Servers: []compare.Figures{
-			{Rate: 950, Processor: 20, SettledProcessor: 30, Ratios: []compare.Ratio{{To: "nbdkit", Median: 0.5, Min: 0.25, Max: 1}}},
-			{Rate: 1900, Processor: 5, SettledProcessor: 6},
-		}}},
+		Rows: []compare.Row{
+			{Name: "job", What: "a load", Unit: compare.Requests, Fio: []string{"--bs=4k"}, Images: 2, Servers: []compare.Figures{
+				{Server: "tidemark", Rate: 950, Processor: 20, SettledProcessor: 30, Disk: 2, Ratios: []compare.Ratio{{To: "nbdkit", Spread: spread}}},
+				{Server: "nbdkit", Rate: 1900, Processor: 5, SettledProcessor: 6, P99: spread, P999: compare.Spread{Median: 120.4}},
+			}},
+			{
+				Name: "state", What: "another", Unit: compare.Megabytes, Fio: []string{"--bs=1M"},
+				Servers: []compare.Figures{{
+					Server: "tidemark", Rate: 10, Ratios: []compare.Ratio{{To: "tidemark-baseline", Spread: spread}},
+					Lag: compare.Spread{Median: 20}, LagP99: compare.Spread{Median: 90, Min: 80, Max: 150},
+				}},
+				Baselines: []compare.Figures{{Server: "tidemark-baseline", Rate: 20}},
+			},
+		},
 	}
 	var out strings.Builder
 	if err := (&term.Console{Out: &out}).Show(result, result.Table); err != nil {
 		t.Fatal(err)
 	}
-	want := `RATE  TIDEMARK  NBDKIT
-job   950/s     1.9 k/s
+	want := `RATE        TIDEMARK  NBDKIT
+job         950/s     1.9 k/s
+state       10 MB/s   -
+(baseline)  20 MB/s   -
+
+P99, P99.9  NBDKIT
+job         0.50, 120 ms
 
 RATIO TO NBDKIT  TIDEMARK
 job              0.50 (0.25-1.00)
 
-CPU PER REQUEST  TIDEMARK    NBDKIT
-job              20 (30) us  5 (6) us
+RATIO TO BASELINE  TIDEMARK
+state              0.50 (0.25-1.00)
 
-In brackets: the range of the rounds' ratios, and the processor time with settling.
+LAG: MEDIAN, P99  TIDEMARK
+state             20, 90 (80-150) ms
+
+CPU PER REQUEST  TIDEMARK        NBDKIT
+job              20.0 (30.0) us  5.0 (6.0) us
+
+DISK BYTES PER BYTE  TIDEMARK
+job                  2.0
+
+In brackets: the range of the rounds, and the processor time with settling.
+A baseline is the same Tidemark as a single node with one flat image.
 Rounds: 5, each run 3s. Images: 1GiB, in /d. Machine: linux/amd64, 2 CPUs. Driven by fio-3.
-tidemark: v1, with --a b
+tidemark: v1, from /old, with --a b
 nbdkit: v2
 qemu-nbd is left out because it is not installed: install qemu
 
 job: a load
-  fio --bs=4k --uri=URI
+  fio --bs=4k, and 2 times --name=N --uri=URI
+state: another
+  fio --bs=1M --uri=URI
 `
 	if out.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", &out, want)

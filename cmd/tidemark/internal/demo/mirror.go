@@ -104,9 +104,6 @@ func (d *mirrorDemo) setUp(ctx context.Context, perImage uint64) error {
 		if _, err := admin.Call[api.Pool](ctx, s.client, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
 			return fmt.Errorf("%s: create the pool: %w", s.name, err)
 		}
-		if _, err := admin.Call[api.Pool](ctx, s.client, api.MirrorEnable, api.Pool{Pool: demoPool}); err != nil {
-			return fmt.Errorf("%s: enable mirroring: %w", s.name, err)
-		}
 	}
 	d.progress.Begin("creating two images at east, and their replicas at west")
 	for i := range demoImages {
@@ -115,16 +112,26 @@ func (d *mirrorDemo) setUp(ctx context.Context, perImage uint64) error {
 			return fmt.Errorf("create image %s: %w", name, err)
 		}
 	}
-	token, err := admin.Call[api.PeerTokenReply](ctx, d.east.client, api.PeerToken, api.PeerTokenRequest{Pool: demoPool, Expires: time.Hour})
+	return follow(ctx, d.east.client, d.west.client, d.directory)
+}
+
+// follow makes two sites peers for a directory's pool, which both have, and makes the replica follow that directory.
+func follow(ctx context.Context, primary, replica *admin.Client, directory events.DirectoryName) error {
+	for _, site := range []*admin.Client{primary, replica} {
+		if _, err := admin.Call[api.Pool](ctx, site, api.MirrorEnable, api.Pool{Pool: directory.Pool}); err != nil {
+			return fmt.Errorf("enable mirroring: %w", err)
+		}
+	}
+	token, err := admin.Call[api.PeerTokenReply](ctx, primary, api.PeerToken, api.PeerTokenRequest{Pool: directory.Pool, Expires: time.Hour})
 	if err != nil {
 		return fmt.Errorf("create a token: %w", err)
 	}
-	request := api.PeerImportRequest{Pool: demoPool, Token: token.Token, Direction: events.ReceiveAndSend}
-	if _, err := admin.Call[api.Peer](ctx, d.west.client, api.PeerImport, request); err != nil {
+	request := api.PeerImportRequest{Pool: directory.Pool, Token: token.Token, Direction: events.ReceiveAndSend}
+	if _, err := admin.Call[api.Peer](ctx, replica, api.PeerImport, request); err != nil {
 		return fmt.Errorf("import the token: %w", err)
 	}
-	if _, err := admin.Call[api.Directory](ctx, d.west.client, api.MirrorAdd, d.directory); err != nil {
-		return fmt.Errorf("follow %s: %w", d.directory, err)
+	if _, err := admin.Call[api.Directory](ctx, replica, api.MirrorAdd, directory); err != nil {
+		return fmt.Errorf("follow %s: %w", directory, err)
 	}
 	return nil
 }

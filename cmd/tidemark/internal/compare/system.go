@@ -1,0 +1,55 @@
+package compare
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// tick is the unit of processor time in /proc.
+const tick = 10 * time.Millisecond
+
+// processorTime returns the user and kernel time of all threads of some processes, or zero on a system without /proc.
+func processorTime(pids []int) (used time.Duration) {
+	for _, pid := range pids {
+		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		used += parseStat(string(stat))
+	}
+	return used
+}
+
+func parseStat(stat string) time.Duration {
+	const user, system = 11, 12 // counted from the field after the name, which may contain anything
+	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
+	return time.Duration(numberAt(fields, user)+numberAt(fields, system)) * tick
+}
+
+// bytesWritten returns how much the disk of a folder has written, or zero if its file system names no single device.
+// The counters of a process would not do: they count a large page of the cache in full when one block of it changes.
+func bytesWritten(folder string) uint64 {
+	var file unix.Stat_t
+	if unix.Stat(folder, &file) != nil {
+		return 0
+	}
+	device := uint64(file.Dev) // its type differs between systems
+	stat, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(device), unix.Minor(device)))
+	return parseDiskStat(string(stat))
+}
+
+func parseDiskStat(stat string) uint64 {
+	const sectorsWritten, sectorBytes = 6, 512
+	return numberAt(strings.Fields(stat), sectorsWritten) * sectorBytes
+}
+
+// numberAt returns the number in a field, or zero if there is none.
+func numberAt(fields []string, i int) uint64 {
+	if i >= len(fields) {
+		return 0
+	}
+	n, _ := strconv.ParseUint(fields[i], 10, 64)
+	return n
+}

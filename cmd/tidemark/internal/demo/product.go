@@ -1,0 +1,288 @@
+package demo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/compare"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	comparePool = "bench"
+	// Before each snapshot, 1/snapshotPart of the image is overwritten, with snapshotDepth writes in flight.
+	snapshotPart  = 200
+	snapshotDepth = 32
+)
+
+var errFlagsRefused = errors.New("serve refuses its flags")
+
+// product is the Tidemark of one column in one state: a site, and perhaps a replica or a gateway.
+type product struct {
+	bed    *testbed
+	column Column
+	state  compare.State
+	server compare.Server
+	nodes  []node        // of the site that fio writes to
+	site   *admin.Client // of that site
+	images []events.ImageName
+}
+
+// node is a process of `tidemark serve`.
+type node struct {
+	name, socket, nats string
+	process            *child
+}
+
+// startProduct starts a column's Tidemark in a state, with empty images.
+func (b *testbed) startProduct(ctx context.Context, column Column, state compare.State) (_ compare.Server, err error) {
+	if column.Build == "" {
+		if column.Build, err = os.Executable(); err != nil {
+			return compare.Server{}, fmt.Errorf("find this program: %w", err)
+		}
+	}
+	p, first := &product{bed: b, column: column, state: state, server: compare.Server{Name: column.Name}}, len(b.children)
+	ctx, cancel := context.WithTimeout(ctx, 2*b.timeout)
+	defer cancel()
+	err = p.start(ctx)
+	processes := b.children[first:]
+	p.server.Settle, p.server.Explain = p.settle, func(err error) error { return explainByChildren(processes, err) }
+	if state.Snapshots > 0 {
+		p.server.Complete, p.server.Restore = p.takeSnapshots, p.rollBack
+	}
+	return p.server, err
+}
+
+func (p *product) start(ctx context.Context) (err error) {
+	if p.nodes, p.site, err = p.startSite(ctx, "bench", max(p.state.Masters, 1)); err != nil {
+		return err
+	}
+	for i := range p.state.Images() {
+		image := events.ImageName{DirectoryName: events.DirectoryName{Pool: comparePool, Path: "/d" + strconv.Itoa(i)}, Image: demoImage(0)}
+		if _, err := p.site.CreateImage(ctx, image, p.state.ImageBytes(p.bed.size), 0); err != nil {
+			return fmt.Errorf("create image %s: %w", image, err)
+		}
+		p.images = append(p.images, image)
+	}
+	socket := p.nodes[0].socket
+	if p.state.Masters > 0 {
+		socket, err = p.addMasters(ctx)
+	}
+	if err == nil && p.state.Gateway {
+		socket, err = p.startGateway(ctx)
+	}
+	if err == nil && p.state.Replica {
+		err = p.startReplica(ctx)
+	}
+	for _, image := range p.images {
+		p.server.Images = append(p.server.Images, compare.Export{Socket: socket, Name: image.String()})
+	}
+	return err
+}
+
+// startSite starts a site with an empty pool, and returns its nodes and a client.
+func (p *product) startSite(ctx context.Context, name string, size int) ([]node, *admin.Client, error) {
+	nodes, flags := make([]node, size), make([][]string, size)
+	var err error
+	if size > 1 {
+		if flags, err = clusterFlags(ctx, size); err != nil {
+			return nil, nil, err
+		}
+	}
+	for i := range nodes {
+		n := &nodes[i]
+		n.name = fmt.Sprintf("%s-%d", name, i+1)
+		n.process, n.socket, err = p.bed.launch(&p.server, p.column.Build, func(socket, data string) []string {
+			return slices.Concat([]string{"serve", "--nats-listen", "127.0.0.1:0", "--http", "", "--log-level", "warn"}, p.serveFlags(), flags[i],
+				[]string{"--data", data, "--site", name, "--node", n.name, "--nbd", server.UnixPrefix + socket})
+		})
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+	for i := range nodes {
+		if err := nodes[i].awaitReady(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
+	site := admin.New(admin.Config{URL: nodes[0].nats, Timeouts: program.DefaultTimeouts()})
+	p.bed.clients = append(p.bed.clients, site)
+	if _, err := admin.Call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: comparePool}); err != nil {
+		return nil, nil, fmt.Errorf("create the pool: %w", err)
+	}
+	return nodes, site, nil
+}
+
+// serveFlags returns the flags of the state, and then those of the column, which prevail.
+func (p *product) serveFlags() []string {
+	if p.state.JournalBytes == 0 {
+		return p.column.Flags
+	}
+	return append([]string{"--journal-max-bytes", strconv.FormatUint(p.state.JournalBytes, 10)}, p.column.Flags...)
+}
+
+func (n *node) awaitReady(ctx context.Context) error {
+	values, err := n.process.awaitReady(ctx)
+	if exit := (*exec.ExitError)(nil); err != nil && wait.Fired(n.process.ended) && errors.As(n.process.err, &exit) && exit.ExitCode() == 2 {
+		return fault.New(fault.Usage, "%w: %s", errFlagsRefused, n.process.logTail())
+	}
+	n.nats = values["nats"]
+	return err
+}
+
+// addMasters gives the directory a master at every node, and returns the socket of its owner.
+func (p *product) addMasters(ctx context.Context) (string, error) {
+	directory := p.images[0].DirectoryName
+	settings := api.ClusterSettings{DirectoryName: directory, Masters: &p.state.Masters}
+	for { // the request is refused until all nodes have registered
+		_, err := admin.Call[api.ClusterSetReply](ctx, p.site, api.ClusterSet, settings)
+		if err == nil {
+			break
+		}
+		if !wait.Sleep(ctx, pollInterval) {
+			return "", fmt.Errorf("add masters: %w", err)
+		}
+	}
+	status, err := awaitMasters(ctx, p.site, directory, p.state.Masters)
+	for _, n := range p.nodes {
+		if n.name == status.Owner {
+			return n.socket, err
+		}
+	}
+	return "", cmp.Or(err, fmt.Errorf("%s has no owner", directory))
+}
+
+// startGateway starts a gateway to the site, and returns its socket.
+func (p *product) startGateway(ctx context.Context) (string, error) {
+	var urls []string
+	for _, n := range p.nodes {
+		urls = append(urls, n.nats)
+	}
+	process, socket, err := p.bed.launch(&p.server, p.column.Build, func(socket, data string) []string {
+		return []string{
+			"gateway", "--data", data, "--nats-url", strings.Join(urls, ","), "--nbd", server.UnixPrefix + socket,
+			"--cache", "writeback", "--log-level", "warn",
+		}
+	})
+	if err == nil {
+		_, err = process.awaitReady(ctx)
+	}
+	if err != nil {
+		return "", fmt.Errorf("gateway: %w", err)
+	}
+	return socket, nil
+}
+
+// startReplica starts a second site, and returns when it follows the directory, to which it adds the image of a probe.
+func (p *product) startReplica(ctx context.Context) error {
+	image := events.ImageName{DirectoryName: p.images[0].DirectoryName, Image: "probe"}
+	if _, err := p.site.CreateImage(ctx, image, compare.ProbeBytes, 0); err != nil {
+		return fmt.Errorf("create image %s: %w", image, err)
+	}
+	nodes, replica, err := p.startSite(ctx, "replica", 1)
+	if err == nil {
+		err = follow(ctx, p.site, replica, image.DirectoryName)
+	}
+	if err != nil {
+		return fmt.Errorf("replica: %w", err)
+	}
+	p.server.Probe = &compare.Probe{
+		Primary: compare.Export{Socket: p.nodes[0].socket, Name: image.String()},
+		Replica: compare.Export{Socket: nodes[0].socket, Name: image.String()},
+	}
+	for {
+		states, err := replica.MirrorStates(ctx, []string{image.DirectoryName.String()})
+		if err == nil && states[0].State == "replaying" {
+			return nil
+		}
+		if !wait.Sleep(ctx, pollInterval) {
+			return fault.New(fault.Timeout, "the replica does not follow: %s", nodes[0].process.logTail())
+		}
+	}
+}
+
+// takeSnapshots overwrites scattered blocks and takes a snapshot, in turn. Every product gets the same blocks.
+func (p *product) takeSnapshots(ctx context.Context) error {
+	conn, err := p.server.Images[0].Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx) //nolint:errcheck // the snapshots hold its writes
+	source := rand.NewChaCha8([32]byte{})
+	data, random, blocks := make([]byte, workload.BlockSize), rand.New(source), conn.Size()/workload.BlockSize
+	for n := range p.state.Snapshots {
+		_, _ = source.Read(data) // never fails
+		var writes errgroup.Group
+		writes.SetLimit(snapshotDepth)
+		for range blocks / snapshotPart {
+			offset := random.Uint64N(blocks) * workload.BlockSize
+			writes.Go(func() error { return conn.WriteAt(ctx, data, offset, false) })
+		}
+		if err := writes.Wait(); err != nil {
+			return err
+		}
+		if _, err := admin.CallByName[[]api.Snapshot](ctx, p.site, p.images[0].DirectoryName, api.SnapCreate, p.snapshot(n+1)); err != nil {
+			return fmt.Errorf("take a snapshot: %w", err)
+		}
+	}
+	return nil
+}
+
+// rollBack returns to the newest snapshot. Otherwise the layer above it would fill up, and hide the others.
+func (p *product) rollBack(ctx context.Context) error {
+	if _, err := admin.CallByName[api.Nothing](ctx, p.site, p.images[0].DirectoryName, api.SnapRollback, p.snapshot(p.state.Snapshots)); err != nil {
+		return fmt.Errorf("roll back: %w", err)
+	}
+	return nil
+}
+
+func (p *product) snapshot(n int) api.SnapRequest {
+	return api.SnapRequest{Image: p.images[0].Image, Snapshot: "s" + strconv.Itoa(n)}
+}
+
+// settle flushes the images, and waits for a checkpoint at every copy.
+func (p *product) settle(ctx context.Context) error {
+	if err := flushExports(ctx, p.server.Images...); err != nil {
+		return err
+	}
+	var group errgroup.Group
+	for _, image := range p.images {
+		group.Go(func() error { return awaitCheckpoint(ctx, p.site, image) })
+	}
+	return group.Wait()
+}
+
+// awaitCheckpoint waits until every copy has a checkpoint of everything that the image's directory has logged. It sets
+// a metadata key, because every operation triggers a checkpoint at the owner, regardless of the site's limits.
+func awaitCheckpoint(ctx context.Context, s *admin.Client, image events.ImageName) error {
+	for asked := false; ; asked = true {
+		journal, err := admin.CallByName[api.JournalState](ctx, s, image.DirectoryName, api.JournalStatus, api.Nothing{})
+		if err == nil && !slices.ContainsFunc(journal.Clients, func(c api.JournalClient) bool { return c.Entries > 0 }) {
+			return nil
+		}
+		if err == nil && !asked {
+			request := api.MetadataRequest{Image: image.Image, Key: "settled", Value: strconv.FormatUint(journal.Entries, 10)}
+			_, err = admin.CallByName[api.Nothing](ctx, s, image.DirectoryName, api.MetadataSet, request)
+		}
+		if err != nil || !wait.Sleep(ctx, pollInterval) {
+			return fmt.Errorf("wait for the checkpoint: %w", cmp.Or(err, ctx.Err()))
+		}
+	}
+}

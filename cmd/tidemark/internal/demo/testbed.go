@@ -1,0 +1,269 @@
+package demo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/compare"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store/applier"
+)
+
+const (
+	comparePrefix = "tidemark-bench-"
+	// compareJournalBytes is the space for one node's journals: the data of one checkpoint, and the data written during it.
+	compareJournalBytes = 2 * applier.CheckpointBytes
+	// longestSocket is a number above that of any process of a testbed.
+	longestSocket = 999
+)
+
+// testbed holds the processes of a comparison and their folders.
+type testbed struct {
+	folder   string // absolute
+	sockets  string // equals folder, unless that path is too long for a socket
+	size     uint64
+	timeout  time.Duration // for the start of one process
+	products []Column
+	peers    []compare.Peer
+
+	children []*child
+	clients  []*admin.Client
+	leftOut  []compare.Missing // the products that cannot run in some state
+}
+
+// newTestbed creates the folders for the servers, if the disk has enough space for every load.
+func newTestbed(dir string, plan compare.Plan, products []Column, peers []compare.Peer) (*testbed, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, fmt.Errorf("--dir: %w", err)
+	}
+	b := &testbed{size: plan.Size, timeout: plan.Timeout, products: products, peers: peers}
+	if b.folder, err = os.MkdirTemp(dir, comparePrefix); err != nil {
+		return nil, fmt.Errorf("make a folder to measure in: %w", err)
+	}
+	b.sockets = b.folder
+	free, total, err := diskspace.Free(dir)
+	for _, load := range plan.Loads {
+		images, journals := filesOf(load.State, len(products), len(peers))
+		err = cmp.Or(err, checkSpace(dir, free-min(free, diskspace.DiskReserve(total)), plan.Size, images, journals))
+	}
+	if err == nil {
+		err = b.placeSockets()
+	}
+	if err != nil {
+		return nil, cmp.Or(err, b.close())
+	}
+	return b, nil
+}
+
+// filesOf returns the space that the servers take in a state, in images of the full size and in journals.
+func filesOf(state compare.State, products, peers int) (images, journals int) {
+	nodes := max(state.Masters, 1)
+	if state.Replica || state.HasBaseline() {
+		nodes++
+	}
+	images, journals = products*nodes, products*nodes
+	if state.Snapshots > 0 { // their layers, and the one above them
+		images += 2 * products
+	}
+	if state.HasPeers() {
+		images += peers
+	}
+	return images, journals
+}
+
+// checkSpace fails if the images and journals need more than the usable bytes.
+func checkSpace(dir string, usable, size uint64, images, journals int) error {
+	if journalBytes := uint64(journals) * compareJournalBytes; usable < journalBytes || size > (usable-journalBytes)/uint64(images) {
+		return fault.New(fault.NoSpace, "the disk of %s has %s to spare, too little for %d × %s of images and %s of journals: choose a smaller --size, fewer --rows or another --dir",
+			dir, overview.Size(usable), images, overview.Size(size), overview.Size(journalBytes))
+	}
+	return nil
+}
+
+// placeSockets moves the sockets to a temporary folder if their paths would be too long.
+func (b *testbed) placeSockets() error {
+	if len(b.socket(longestSocket)) <= server.UnixPathMax {
+		return nil
+	}
+	temporary, err := filepath.Abs(os.TempDir())
+	if err == nil {
+		temporary, err = os.MkdirTemp(temporary, comparePrefix)
+	}
+	if err != nil {
+		return fmt.Errorf("the path of --dir is too long for a unix socket, and TMPDIR takes none: %w", err)
+	}
+	if b.sockets = temporary; len(b.socket(longestSocket)) > server.UnixPathMax {
+		return fault.New(fault.Usage, "the path of a unix socket has at most %d bytes, and both --dir and TMPDIR are too long for that: set TMPDIR to a shorter one", server.UnixPathMax)
+	}
+	return nil
+}
+
+// data returns the folder of the images and logs.
+func (b *testbed) data() string { return filepath.Join(b.folder, "data") }
+
+func (b *testbed) socket(process int) string {
+	return filepath.Join(b.sockets, strconv.Itoa(process)+".sock")
+}
+
+// start replaces the running servers with new ones in a state, which have empty images. Each product is compared with
+// every peer or with its baseline, and the further products also with the first.
+func (b *testbed) start(ctx context.Context, state compare.State) (servers []compare.Server, err error) {
+	b.kill()
+	if err := cmp.Or(os.RemoveAll(b.data()), os.Mkdir(b.data(), 0o700)); err != nil {
+		return nil, err
+	}
+	var peers []compare.Server
+	var against []string
+	if state.HasPeers() {
+		for _, p := range b.peers {
+			s, err := b.startPeer(ctx, p, state)
+			if err != nil {
+				return nil, fmt.Errorf("start %s: %w", p.Name, err)
+			}
+			peers, against = append(peers, s), append(against, p.Name)
+		}
+	}
+	for i, p := range b.products {
+		if i == 1 {
+			against = append(against, b.products[0].Name)
+		}
+		started, err := b.startColumn(ctx, p, state, slices.Clone(against))
+		if i > 0 && state.Masters > 0 && errors.Is(err, errFlagsRefused) { // such as --durability relaxed
+			b.leaveOut(p, "in a cluster "+err.Error())
+		} else if err != nil {
+			return nil, fmt.Errorf("start %s: %w", p.Name, err)
+		}
+		servers = append(servers, started...)
+	}
+	return append(servers, peers...), nil
+}
+
+// startColumn starts a product in a state, and its baseline if the state has one.
+func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State, against []string) ([]compare.Server, error) {
+	s, err := b.startProduct(ctx, p, state)
+	if err != nil {
+		return nil, err
+	}
+	if s.Against = against; !state.HasBaseline() {
+		return []compare.Server{s}, nil
+	}
+	p.Name = baselineName(p.Name)
+	baseline, err := b.startProduct(ctx, p, compare.State{})
+	s.Against, baseline.Baseline = append(against, p.Name), true
+	return []compare.Server{s, baseline}, err
+}
+
+func baselineName(product string) string { return product + "-baseline" }
+
+func (b *testbed) leaveOut(p Column, reason string) {
+	if !slices.ContainsFunc(b.leftOut, func(m compare.Missing) bool { return m.Name == p.Name }) {
+		b.leftOut = append(b.leftOut, compare.Missing{Name: p.Name, Reason: reason})
+	}
+}
+
+// launch starts a process of a server, and returns it with its NBD socket. args receives that socket, and a path of the
+// process's own for its data.
+func (b *testbed) launch(s *compare.Server, executable string, args func(socket, data string) []string) (*child, string, error) {
+	socket, data := b.socket(len(b.children)), filepath.Join(b.data(), fmt.Sprintf("%s.%d", s.Name, len(s.PIDs)))
+	process, err := startChild(executable, args(socket, data), data+".log")
+	if err != nil {
+		return nil, "", err
+	}
+	b.children, s.PIDs = append(b.children, process), append(s.PIDs, process.process.Pid)
+	return process, socket, nil
+}
+
+// startPeer starts a process for each image, because qemu-nbd serves only one.
+func (b *testbed) startPeer(ctx context.Context, p compare.Peer, state compare.State) (compare.Server, error) {
+	s, first := compare.Server{Name: p.Name}, len(b.children)
+	for i := range state.Images() {
+		file := filepath.Join(b.data(), fmt.Sprintf("%s.%d.raw", p.Name, i))
+		if err := cmp.Or(os.WriteFile(file, nil, 0o600), os.Truncate(file, int64(state.ImageBytes(b.size)))); err != nil {
+			return s, err
+		}
+		_, socket, err := b.launch(&s, p.Path, func(socket, _ string) []string { return p.Args(socket, file) })
+		if err != nil {
+			return s, err
+		}
+		s.Images = append(s.Images, compare.Export{Socket: socket})
+	}
+	processes := b.children[first:]
+	s.Settle = func(ctx context.Context) error { return flushExports(ctx, s.Images...) }
+	s.Explain = func(err error) error { return explainByChildren(processes, err) }
+	ctx, cancel := context.WithTimeout(ctx, b.timeout)
+	defer cancel()
+	for i, process := range processes {
+		for flushExports(ctx, s.Images[i]) != nil {
+			select {
+			case <-process.ended:
+				return s, s.Explain(errors.New("it does not serve"))
+			case <-ctx.Done():
+				return s, s.Explain(fault.New(fault.Timeout, "it does not serve"))
+			case <-time.After(pollInterval):
+			}
+		}
+	}
+	return s, nil
+}
+
+// kill kills the servers. Their data is disposable.
+func (b *testbed) kill() {
+	for _, site := range b.clients {
+		site.Close()
+	}
+	for i, process := range b.children {
+		process.kill()
+		_ = os.Remove(b.socket(i)) // the server may not have created it
+	}
+	b.children, b.clients = nil, nil
+}
+
+// close kills the servers and removes their folders.
+func (b *testbed) close() error {
+	b.kill()
+	if err := cmp.Or(os.RemoveAll(b.folder), os.RemoveAll(b.sockets)); err != nil {
+		return fmt.Errorf("remove the folder of the measurement: %w", err)
+	}
+	return nil
+}
+
+// explainByChildren adds the exit status and the end of the log of each child to an error, because the logs are about
+// to be removed.
+func explainByChildren(processes []*child, err error) error {
+	time.Sleep(pollInterval) // a process's sockets close before it is reaped
+	for _, process := range processes {
+		if wait.Fired(process.ended) {
+			err = fmt.Errorf("%w; the server has ended with %v", err, process.err) //nolint:errorlint // it may be nil
+		}
+		if log, statErr := os.Stat(process.log); statErr == nil && log.Size() > 0 {
+			err = fmt.Errorf("%w; %s", err, process.logTail())
+		}
+	}
+	return err
+}
+
+func flushExports(ctx context.Context, images ...compare.Export) error {
+	for _, image := range images {
+		conn, err := image.Dial(ctx)
+		if err == nil {
+			err = cmp.Or(conn.Flush(ctx), conn.Close(ctx))
+		}
+		if err != nil {
+			return fmt.Errorf("flush: %w", err)
+		}
+	}
+	return nil
+}
