@@ -165,7 +165,7 @@ process for each. Before each of the 100 snapshots, 0.5% of the image is overwri
 and every run begins at the last one. The rows with a small journal, snapshots or
 masters are compared with a baseline: the same Tidemark with one flat image at one
 node. In "replica" a probe writes to the directory every 10 ms, and notes when the
-replica shows each write: that is the lag.
+replica shows each write: that is the lag. Its runs last 2.5 times --duration.
 
 All images are filled first, so no run reads holes. Each state and request size gets
 fresh servers, because the size affects the page cache. The servers take turns to go

@@ -194,7 +194,7 @@ func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err e
 
 // step does some work with a server within the time allowed for a run, and then lets the server settle.
 func (p Plan) step(parent context.Context, s Server, work func(context.Context) error) error {
-	limit := p.Timeout + p.Duration + time.Duration(p.Size/slowestRate)*time.Second
+	limit := p.Timeout + runtimeOf(p.Duration, s.Probe != nil) + time.Duration(p.Size/slowestRate)*time.Second
 	ctx, cancel := context.WithTimeout(parent, limit)
 	defer cancel()
 	err := work(ctx)

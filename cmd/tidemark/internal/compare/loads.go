@@ -109,8 +109,18 @@ func Choose(patterns []string) ([]Load, error) {
 	return slices.DeleteFunc(Loads(), func(l Load) bool { return !chosen[l.Name] }), nil
 }
 
+// runtimeOf returns how long a run lasts. Checkpoints and trims decide a replica's lag, so its runs are longer: by default
+// they contain two of each from beginning to end.
+func runtimeOf(duration time.Duration, replica bool) time.Duration {
+	if replica {
+		return duration * 5 / 2
+	}
+	return duration
+}
+
 // switches returns fio's command line, without the server's address and the report's format.
 func (l Load) switches(size uint64, duration time.Duration) []string {
+	duration = runtimeOf(duration, l.State.Replica)
 	return append(l.job(size), "--time_based", fmt.Sprintf("--runtime=%dms", duration.Milliseconds()), "--norandommap", "--randrepeat=0")
 }
 
