@@ -104,6 +104,31 @@ func TestPeerMoves(t *testing.T) {
 	east.eventually("west is known at its new address", func() bool { return east.peers()[0].URL == door })
 }
 
+// A node's hello from the time when it knew only some of its cluster's nodes can arrive after the whole list.
+func TestLateHelloDropsNoNode(t *testing.T) {
+	t.Parallel()
+	east, west := stand(t, "east"), stand(t, "west")
+	first, _ := east.door()
+	second, _ := east.door()
+	both := first + "," + second
+	east.restart(both)
+	west.follows(east.world, events.ReceiveAndSend)
+	west.awaitContact("east is reached", reached)
+	hello, err := peers.Dialer{}.Sign(api.SharedHello("vms"), "vms", api.Hello{
+		Correspondents: api.Correspondents{From: east.node.Site.UUID, To: west.node.Site.UUID},
+		Address:        api.Address{Node: "late", URL: first},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if reply := call[api.HelloReply](west.world, api.SharedHello("vms"), hello); reply.BackURL != both {
+		t.Errorf("west reaches east at %s", reply.BackURL)
+	}
+
+	east.restart(first)
+	west.eventually("the node that has left is dropped", func() bool { return west.peers()[0].URL == first })
+}
+
 // A site that was just starting when it was tried stays where it is reached: that may be the only way that an
 // operator wants to be used.
 func TestPeerThatStartsDoesNotMove(t *testing.T) {

@@ -16,7 +16,7 @@
 // request. That request names the token that began the peering, so an old request cannot end a newer peering.
 //
 // A site with a NATS cluster announces the addresses of all its nodes as one list, in tokens and hellos alike. A peer
-// accepts a list that shares an address with the known one.
+// accepts a list that shares an address with the known one, unless it lacks a node that the site still names.
 //
 // A site with an authority of its own sends that along with its address: in tokens, join requests and hellos. The other
 // site stores it in the peer's record, and trusts it for that peer alone. A hello changes it only like an address: if

@@ -158,6 +158,7 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 // wrong address cannot replace a working one. Each node of a site may have its own address, so a node's unchanged
 // address is ignored while the known one works. The error is the reason for a rejection.
 func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Address) (moved bool, err error) {
+	r.Peer = m.relationTo(r.Site).Peer // another node's hello may have changed the record since the visit began
 	if a.URL == "" || r.Peer.URL == "" {
 		return false, nil
 	}
@@ -167,7 +168,11 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 	case movedTo(r.Peer, a) == r.Peer:
 	case known && before == a && c.State == api.Reachable:
 	case a.URL != r.Peer.URL && peers.Overlap(a.URL, r.Peer.URL): // a node has joined or left
-		if _, err = m.probeAddress(ctx, r, a); err == nil {
+		var reply api.Address
+		if reply, err = m.probeAddress(ctx, r, a); err == nil {
+			if dropsLiveNode(r.Peer.URL, a, reply) {
+				return false, nil // not remembered, so that the node's next hello is considered again
+			}
 			moved, err = true, m.updateAddress(ctx, r, a)
 		}
 	default:
@@ -184,6 +189,15 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 		c.announced[a.Node] = a
 	})
 	return moved && err == nil, err
+}
+
+// dropsLiveNode reports whether an announced list lacks a known address that the site's later reply still names. A node
+// announces such a list while its cluster starts, and the hello can arrive after those with the whole list. A reply with
+// another authority proves nothing: nodes name only the addresses that their authority covers.
+func dropsLiveNode(known string, announced, reply api.Address) bool {
+	return announced.Authority == reply.Authority && slices.ContainsFunc(peers.Addresses(known), func(address string) bool {
+		return !peers.Overlap(address, announced.URL) && peers.Overlap(address, reply.URL)
+	})
 }
 
 // HasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
