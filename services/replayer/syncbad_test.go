@@ -128,7 +128,13 @@ func TestRebuildKeepsTheOnlyGoodBlock(t *testing.T) {
 			n1.spoilSecondBlock(c.spoiled)
 			n1.own("")
 			n2.seat(events.Master)
-			n2.copyOf(n1) // the owner repairs its block from the new copy
+			dev := n1.open("vms/prod/disk0")
+			defer func() { _ = dev.Close(t.Context()) }()
+			// Not at once: the owner has waited for the standby in vain, and leaves it alone for a while.
+			sitetest.Eventually(t, "the owner repairs its block from the new copy", func() bool {
+				return dev.ReadAt(t.Context(), make([]byte, store.BlockSize), store.BlockSize) == nil
+			})
+			n2.copyOf(n1)
 			if !bytes.Equal(n2.read("vms/prod/disk0"), want) {
 				t.Error("the new copy has other content")
 			}
