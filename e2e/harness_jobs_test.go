@@ -25,7 +25,7 @@ type scene struct {
 	command []string // what starts the job and waits for it; the directory is put before its first argument
 	ending  events.JobEnding
 	effect  func(before catalogue, job api.Job) catalogue
-	layers  int // that are left in the end; 0 where restore points, which come by time, decide that
+	layers  int // that have files in the end; 0 where restore points, which come by time, decide that
 }
 
 func scenes() []scene {
@@ -39,7 +39,7 @@ func scenes() []scene {
 		{"active commit", writtenApart, []string{"commit", "/c", "--active", "--delete", "--wait"}, events.JobPivoted, pivoted, 3},
 		{"flatten", writtenClone, []string{"flatten", "/c"}, events.JobCompleted, func(c catalogue, _ api.Job) catalogue {
 			return flattenImage("", "c").effect(c)
-		}, 3},
+		}, 2},
 		{"restore", spoiledSinceMoment, []string{"restore", "", "--at"}, events.JobCompleted, func(c catalogue, _ api.Job) catalogue { return sceneMoment(c) }, 0},
 	}
 }

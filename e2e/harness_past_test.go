@@ -133,8 +133,8 @@ func awaitJobEvents(dir string, want []string, sites ...*site) {
 	})
 }
 
-// awaitLayers waits until a site's copy of a directory has so many layers, each with its file of data and of
-// checksums, and nothing half made is beside it.
+// awaitLayers waits until a site's copy of a directory has so many written layers, each with its file of data and
+// of checksums, and nothing half made is beside it.
 func (s *site) awaitLayers(dir string, n int) {
 	s.t.Helper()
 	folder := filepath.Join(s.data(), "replicas", string(s.directoryID(dir)))

@@ -260,9 +260,7 @@ func TestReadRange(t *testing.T) {
 		t.Errorf("copy of a removed image: %v", err)
 	}
 	mustCheckpoint(t, r)
-	if names, err := vfs.OS().ReadDir(r.dir + "/layers"); err != nil || len(names) != 2 {
-		t.Errorf("layers %v, %v", names, err)
-	}
+	wantFiles(t, r)
 }
 
 // TestUnallocatedBlocks leaves in the file what a crash can leave there: blocks that are

@@ -277,9 +277,7 @@ func (cat *catalogue) load(tx *bbolt.Tx, s state) error {
 	if err := rs.check(); err != nil {
 		return fmt.Errorf("metadata: %w", err)
 	}
-	if err := cat.layers.load(layers, s); err != nil {
-		return err
-	}
+	cat.layers.load(layers, s)
 	cat.nextImage, cat.nextSnapshot = s.nextImage, s.nextSnapshot
 	cat.build(&rs)
 	cat.core.metaDirty = false

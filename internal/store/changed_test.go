@@ -192,13 +192,12 @@ func TestChangedMissesNothing(t *testing.T) {
 }
 
 // TestAHundredNights backs up as docs/BACKUP.md says, while writes go on and layers merge: each night reads
-// what the day wrote, and leaves as many layers and files as the first.
+// what the day wrote, and leaves as many layers as the first, each with a file.
 func TestAHundredNights(t *testing.T) {
 	j, r, img := withBase(t)
 	r.compactor.step.objects = 1
 	mustCheckpoint(t, r)
 	layers := len(r.Layers())
-	_, files := diskUsed(t, r)
 	for night := 1; night <= 100; night++ {
 		last := events.SnapshotID(night)
 		mustApply(t, r, j.batch(fillBlocks(1, night%16, 1, byte(night)), snapshotOfFirst(last+1)))
@@ -218,8 +217,8 @@ func TestAHundredNights(t *testing.T) {
 		})
 		compactAll(t, r)
 		reading.Wait()
-		if _, n := diskUsed(t, r); len(r.Layers()) != layers || n != files {
-			t.Fatalf("after night %d: %d layers in %d files, not %d in %d", night, len(r.Layers()), n, layers, files)
+		if _, n := diskUsed(t, r); len(r.Layers()) != layers || n != layers {
+			t.Fatalf("after night %d: %d layers in %d files, not %d", night, len(r.Layers()), n, layers)
 		}
 	}
 	j.now.check(t, r)

@@ -46,7 +46,7 @@ func TestStateOf(t *testing.T) {
 
 func openChecksumFile(t *testing.T, fsys vfs.FS, name string) *checksumFile {
 	t.Helper()
-	file, err := vfs.CreateLarge(fsys, name)
+	file, err := vfs.OpenLarge(creating{fsys}, name, vfs.Layout{})
 	if err != nil {
 		t.Fatal(err)
 	}

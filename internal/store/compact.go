@@ -1,9 +1,11 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"sync"
 	"syscall"
 
@@ -84,6 +86,10 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 	budget := c.budget()
 	c.core.applying.Lock()
 	w, err := next(budget)
+	var empty []work
+	if !forJob && w.movesNothing() {
+		empty = c.emptyMerges()
+	}
 	reclaimable := len(c.layers.dropped) > 0 || len(c.layers.freed) > 0
 	c.core.applying.Unlock()
 	if err == nil && w == (work{}) && reclaimable { // an idle store takes no other checkpoint
@@ -105,6 +111,9 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 	defer c.core.applying.Unlock()
 	if again, err := next(budget); err != nil || again != w {
 		return err == nil, err
+	}
+	if len(empty) > 0 {
+		return true, c.mergeEmpty(empty)
 	}
 	if before := c.copied; !forJob && c.disk != nil && w.grows() { // a job does its own accounting
 		defer func() { c.disk.Wrote(int(c.copied - before)) }()
@@ -215,14 +224,8 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 	if err := c.core.usable(); err != nil || c.pinned() {
 		return work{}, err
 	}
-	leftToJob := layerSet{} // left to a job, which merges them at its own rate
-	for _, j := range c.jobs.open() {
-		if img := c.catalogue.images[j.Intent.Image]; img != nil && j.State() == events.JobIsFinalizing {
-			leftToJob.add(img.active)
-		}
-	}
 	var found work
-	mergeable := c.mergeable()
+	leftToJob, mergeable := c.leftToJobs(), c.mergeable()
 	for _, l := range c.layers.byID {
 		if p := l.parent; p != nil && !leftToJob[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && budget.fitsMerge(work{p, l}) {
 			found = work{p, l}
@@ -239,6 +242,53 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 		}
 	}
 	return found, nil
+}
+
+// leftToJobs returns the layers that finalizing jobs merge at their own rate. applying is held.
+func (c *Compactor) leftToJobs() layerSet {
+	left := layerSet{}
+	for _, j := range c.jobs.open() {
+		if img := c.catalogue.images[j.Intent.Image]; img != nil && j.State() == events.JobIsFinalizing {
+			left.add(img.active)
+		}
+	}
+	return left
+}
+
+// emptyMergesMax is how many merges that move nothing share one step, and so one checkpoint. A dropped restore point
+// leaves such a merge for each idle image.
+const emptyMergesMax = 128
+
+// movesNothing reports whether the work is a merge that only drops an empty layer.
+func (w work) movesNothing() bool {
+	return w.lower != nil && (!w.lower.objects.any() || w.lower.used > 0 && !w.upper.objects.any())
+}
+
+// emptyMerges returns the lowest of the due merges that move nothing, from the bottom up. applying is held.
+func (c *Compactor) emptyMerges() (all []work) {
+	leftToJob, mergeable := c.leftToJobs(), c.mergeable()
+	for _, l := range c.layers.byID {
+		if w := (work{l.parent, l}); !leftToJob[l] && mergeable(l) && w.movesNothing() {
+			all = append(all, w)
+		}
+	}
+	slices.SortFunc(all, func(a, b work) int { return cmp.Compare(a.lower.id, b.lower.id) })
+	return all[:min(len(all), emptyMergesMax)]
+}
+
+// mergeEmpty does those of the planned merges that are still due and move nothing. They were planned before the last
+// checkpoint, so the metadata know that nothing references their lower layers, to which entries may write afterwards.
+// checkpointing and applying are held.
+func (c *Compactor) mergeEmpty(planned []work) error {
+	for _, w := range c.emptyMerges() {
+		if !slices.Contains(planned, w) || w.upper.parent != w.lower { // the merge below it may have dropped its lower layer
+			continue
+		}
+		if _, err := c.mergeStep(w.lower, w.upper); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // sharedSizeDivisor limits merges out of a shared layer: its data may be at most 1/sharedSizeDivisor of the upper's.

@@ -105,13 +105,13 @@ func TestSpaceComesBack(t *testing.T) {
 		r = reopen(t, vfs.OS(), r.dir)
 		j.now.check(t, r)
 	}
-	expect("four snapshots and a clone", 4*48+8, 6)
+	expect("four snapshots and a clone", 4*48+8, 5)
 	mustApply(t, r, j.batch(events.SnapshotRemoved{Image: 1, Snapshot: 2}))
-	expect("without the middle one", 4*48+8-32, 5)
+	expect("without the middle one", 4*48+8-32, 4)
 	mustApply(t, r, j.batch(events.SnapshotRemoved{Image: 1, Snapshot: 1}))
-	expect("without the oldest one", 4*48+8-32-48+16, 4)
+	expect("without the oldest one", 4*48+8-32-48+16, 3)
 	mustApply(t, r, j.batch(events.ImageFlattened{Image: 2}))
-	expect("the clone on its own", 80+48+96, 4)
+	expect("the clone on its own", 80+48+96, 3)
 	mustApply(t, r, j.batch(events.SnapshotUnprotected{Image: 1, Snapshot: 4}, events.SnapshotRemoved{Image: 1, Snapshot: 4},
 		events.SnapshotRemoved{Image: 1, Snapshot: 3}))
 	expect("no snapshot at all", 2*96, 2)

@@ -26,7 +26,8 @@
 //	DIR/due             how far a journal that is applied with a delay was due
 //	DIR/damaged         the last resync request when meta.db was found damaged
 //	DIR/layers/N.img    a sparse data file for each layer; a byte of the image is stored
-//	                    at the same offset of the file. N is never reused.
+//	                    at the same offset of the file. N is never reused. A layer gets
+//	                    its N at once, and each of its files with the first write to it.
 //	DIR/layers/N.img.1  and so on: data beyond the filesystem's largest file size;
 //	                    see vfs.Large
 //	DIR/layers/N.sum    the layer's checksums, sparse: four bytes for each block
@@ -111,6 +112,9 @@
 //     happens under the object's lock. A reader of a snapshot always sees exactly the entries up to its position.
 //   - A closed layer shows the same content for as long as it is referenced.
 //   - The last block of an image holds zeroes after the image's end, so overlaps are whole blocks.
+//   - A layer whose records have an allocated block has its files, because the checkpoint syncs their folder before the
+//     transaction. If the data file is missing at [Open], the store is damaged. Any other layer needs no file: Open keeps
+//     those that it has, unless they are empty, and a write creates the rest. A write that cannot fails like any other.
 //   - A layer's file is removed only after the transaction that deletes the layer. Open removes a leftover file only if
 //     it is certainly unused: it still has the marker N.img.new, which exists until a checkpoint that names the file is
 //     complete, or its number is below the next one. Any other unknown file is renamed to N.img.stray, because the
@@ -135,6 +139,8 @@
 //   - Data that were moved up stay in their old blocks until the next checkpoint. Pull writes to unallocated blocks of
 //     a clone's lowest layer, so it takes that checkpoint first.
 //   - Freed blocks are punched after the checkpoint that records them as free, unless they were allocated again.
+//
+// Merges that only drop an empty layer share a step and its checkpoint.
 //
 // A merge punches the blocks that it has moved, so it needs space for only one step. It may use half of the disk's
 // reserve, because it is how a removed snapshot frees space. Work that adds data permanently (a pull, or a merge out of
@@ -280,6 +286,8 @@
 // versions are exact from there. A history that continues without the newest copied entry is refused
 // ([ErrSyncDiverged]): that entry was lost with the source.
 //
+// The follower asks for no objects of a layer that was empty at S ([SyncStart].Empty).
+//
 // The source may drop an object (by a shrink, a rollback or a removal) before it is copied. The object then has an
 // older version than entries expect. These entries are skipped too, and the object is flagged as missing until replay
 // reaches the entry that drops it.
@@ -304,7 +312,7 @@
 //
 // # Cost
 //
-// A layer costs two files, a record, 10 KiB of memory, and about 250 bytes for each object that was changed in it.
+// A layer costs two files once written, a record, 10 KiB of memory, and about 250 bytes for each object that was changed in it.
 // The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of
 // which none has the object takes about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
 //

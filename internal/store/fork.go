@@ -101,20 +101,15 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 		return 0, err
 	}
 	from, ls := source.layers.byID[id], f.store.layers
-	record := layerRecord{from.record(), ls.files.next, from.currentLayouts()}
-	if err := from.file.Link(layerPath(ls.files.dir, record.number)); err != nil {
-		return 0, err
+	record := from.record()
+	l := newLayerOf(record)
+	l.parent, ls.next = &layer{id: record.Parent}, max(ls.next, id+1)
+	ls.add(l)
+	if from.used > 0 {
+		if err := ls.link(l, from); err != nil {
+			return 0, err
+		}
 	}
-	if err := from.sums.file.Link(checksumPath(ls.files.dir, record.number)); err != nil {
-		return 0, err
-	}
-	if err := ls.open(record); err != nil {
-		return 0, err
-	}
-	l := ls.byID[id]
-	l.parent, l.stale, l.recorded = &layer{id: record.Parent}, true, false
-	l.unsynced = true // blocks may have been proven since the source's checkpoint
-	ls.files.next, ls.next = ls.files.next+1, max(ls.next, id+1)
 	from.objects.each(0, func(index uint64, o *object) bool {
 		if o.version != 0 {
 			mine := l.objects.ensure(index)
@@ -128,6 +123,19 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	return record.Parent, nil
 }
 
+// link gives a new layer the files of another store's layer, by hard links.
+func (ls *layerStore) link(l, from *layer) error {
+	if err := from.file.Link(layerPath(ls.files.dir, l.number)); err != nil {
+		return err
+	}
+	if err := from.sums.file.Link(checksumPath(ls.files.dir, l.number)); err != nil {
+		return err
+	}
+	l.layouts = from.currentLayouts()
+	l.unsynced = true // blocks may have been proven since the source's checkpoint
+	return ls.open(l)
+}
+
 // arrange links the shared layers to their parents, and puts the restore point's images on top.
 func (f *Fork) arrange(point *RestorePoint) error {
 	st := f.store
@@ -137,11 +145,7 @@ func (f *Fork) arrange(point *RestorePoint) error {
 	rs := &records{images: slices.Clone(point.Images), snapshots: slices.Clone(point.Snapshots)}
 	for i, img := range rs.images {
 		closed := st.layers.byID[img.Layer]
-		l, err := st.layers.create(img.ID, closed.objectSize, closed.size, closed)
-		if err != nil {
-			return err
-		}
-		rs.images[i].Layer = l.id
+		rs.images[i].Layer = st.layers.create(img.ID, closed.objectSize, closed.size, closed).id
 	}
 	for _, l := range st.layers.byID {
 		rs.layers = append(rs.layers, l.record())
@@ -256,6 +260,9 @@ func (f *Fork) Install(ctx context.Context, at events.Instant) error {
 	st.progress.applied = events.Mark{Position: f.until, Chain: lineage.CloneChain(st.Identity().History), Time: at}
 	st.core.metaDirty = true
 	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := st.files.syncFolder(); err != nil { // a checkpoint syncs only the names of created files, not of links
 		return err
 	}
 	if _, err := st.syncAndCommit(); err != nil { // no gradual writeback: the caller waits, and only one replay's data are dirty

@@ -155,17 +155,20 @@ func (cat *catalogue) alreadyApplied(intent events.Event, version events.Positio
 func (cat *catalogue) execute(intent events.Event, at stamp) error {
 	switch e := intent.(type) {
 	case events.ImageCreated:
-		return cat.createImage(e, at)
+		cat.createImage(e, at)
+		return nil
 	case events.ImageCloned:
-		return cat.cloneImage(e, at)
+		cat.cloneImage(e, at)
+		return nil
 	case events.SnapshotsCreated:
-		return cat.createSnapshots(e, at)
+		cat.createSnapshots(e, at)
+		return nil
 	}
 	id, _ := imageOfIntent(intent)
 	img := cat.images[id]
 	var err error
 	if _, snapshot, ok := snapshotOfIntent(intent); ok {
-		err = cat.changeSnapshot(cat.snapshots[snapshot], intent, at)
+		cat.changeSnapshot(cat.snapshots[snapshot], intent, at)
 	} else {
 		err = cat.changeImage(img, intent, at)
 	}
@@ -174,31 +177,23 @@ func (cat *catalogue) execute(intent events.Event, at stamp) error {
 	return err
 }
 
-func (cat *catalogue) createImage(e events.ImageCreated, at stamp) error {
+func (cat *catalogue) createImage(e events.ImageCreated, at stamp) {
 	img := cat.newImage(e.Image, e.ObjectSize, e.Size, at.version)
-	l, err := cat.layers.create(img.id, img.objectSize, e.Size, nil)
-	if err != nil {
-		return err
-	}
+	l := cat.layers.create(img.id, img.objectSize, e.Size, nil)
 	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax})
-	return nil
 }
 
 // cloneImage creates an image on top of a snapshot's layer. Its unchanged objects have the version of the clone, not
 // those of the parent.
-func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) error {
+func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) {
 	s := cat.snapshots[e.Snapshot]
 	img := cat.newImage(e.Image, s.image.objectSize, s.size, at.version)
-	l, err := cat.layers.create(img.id, img.objectSize, s.size, s.layer)
-	if err != nil {
-		return err
-	}
+	l := cat.layers.create(img.id, img.objectSize, s.size, s.layer)
 	l.floor, l.floorEnd = at.version, l.overlap
 	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
 	if s.lacksContent() {
 		img.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: "its parent snapshot has no content here: " + s.image.quarantine.Cause})
 	}
-	return nil
 }
 
 // newImage returns an image that has no layer yet.
@@ -363,13 +358,10 @@ func (cat *catalogue) removeImage(img *Image, at stamp, toTrash bool) {
 }
 
 // createSnapshots closes the active layer of each image and puts a new one on top, in constant time.
-func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) error {
+func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) {
 	for i, id := range e.Images {
 		img := cat.images[id]
-		closed, err := cat.closeLayer(img)
-		if err != nil {
-			return err
-		}
+		closed := cat.closeLayer(img)
 		s := &Snapshot{
 			catalogue: cat, objectSize: img.objectSize, image: img, id: e.First + events.SnapshotID(i), name: e.Name, size: closed.size, position: at.version,
 			created: at.time, group: e.Group, layer: closed, removed: make(chan struct{}), stale: true,
@@ -379,17 +371,13 @@ func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) error
 		img.version.Store(uint64(at.version))
 		img.change(func(a *attributes) { a.snapshots = append(slices.Clone(a.snapshots), s) })
 	}
-	return nil
 }
 
 // closeLayer puts an empty layer on top of an image's active layer, and returns the closed one.
-func (cat *catalogue) closeLayer(img *Image) (closed *layer, err error) {
+func (cat *catalogue) closeLayer(img *Image) (closed *layer) {
 	closed = img.active
-	active, err := cat.layers.create(img.id, img.objectSize, closed.size, closed)
-	if err == nil {
-		img.activate(active)
-	}
-	return closed, err
+	img.activate(cat.layers.create(img.id, img.objectSize, closed.size, closed))
+	return closed
 }
 
 // activate makes l the image's active layer. The image's size, against which reads of staged data are checked, changes
@@ -405,7 +393,7 @@ func (img *Image) activate(l *layer) {
 }
 
 // changeSnapshot applies an intent about a snapshot.
-func (cat *catalogue) changeSnapshot(s *Snapshot, intent events.Event, at stamp) error {
+func (cat *catalogue) changeSnapshot(s *Snapshot, intent events.Event, at stamp) {
 	switch e := intent.(type) {
 	case events.SnapshotRemoved:
 		cat.removeSnapshot(s)
@@ -416,9 +404,8 @@ func (cat *catalogue) changeSnapshot(s *Snapshot, intent events.Event, at stamp)
 	case events.SnapshotUnprotected:
 		s.change(func() { s.protected = false })
 	case events.SnapshotRolledBack:
-		return cat.rebase(s.image, s.layer, s.size, blockEnd(s.size), at)
+		cat.rebase(s.image, s.layer, s.size, blockEnd(s.size), at)
 	}
-	return nil
 }
 
 // removeSnapshot removes a snapshot. Its layer stays while it is referenced, and Compact frees the data that are no
@@ -439,22 +426,18 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 
 // rebase replaces an image's active layer with an empty one on top of below, of which overlap bytes show. Every object
 // gets the entry's version, because versions must never decrease.
-func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at stamp) error {
+func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at stamp) {
 	if img.quarantine != nil {
 		cat.layers.next++ // skip the layer's number, as other copies use it, but leave the content
-		return nil
+		return
 	}
 	old := img.active
-	l, err := cat.layers.create(img.id, img.objectSize, size, below)
-	if err != nil {
-		return err
-	}
+	l := cat.layers.create(img.id, img.objectSize, size, below)
 	l.overlap, l.floor, l.floorEnd = overlap, at.version, blockEnd(size)
 	img.activate(l)
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
 	cat.dropUnreferenced(old)
-	return nil
 }
 
 // checkRestored checks that an image can be restored as an entry describes.
@@ -487,12 +470,10 @@ func (cat *catalogue) checkRestored(e events.ImageRestored) error {
 
 // restoreImage rebases an image onto a layer, and first recreates it if it was removed. Its snapshots and metadata
 // stay.
-func (cat *catalogue) restoreImage(e events.ImageRestored, below *layer, at stamp) error {
+func (cat *catalogue) restoreImage(e events.ImageRestored, below *layer, at stamp) {
 	img := cat.images[e.Image]
 	if img == nil {
-		if err := cat.createImage(events.ImageCreated{Image: e.Image, Name: e.Names[0], Size: e.Size, ObjectSize: e.ObjectSize}, at); err != nil {
-			return err
-		}
+		cat.createImage(events.ImageCreated{Image: e.Image, Name: e.Names[0], Size: e.Size, ObjectSize: e.ObjectSize}, at)
 		img = cat.images[e.Image]
 	}
 	img.version.Store(uint64(at.version))
@@ -505,5 +486,5 @@ func (cat *catalogue) restoreImage(e events.ImageRestored, below *layer, at stam
 		}
 		a.names, a.features, a.parent, a.grafted = slices.Clone(e.Names), nil, cat.snapshots[e.Parent], true
 	})
-	return cat.rebase(img, below, e.Size, e.Overlap, at)
+	cat.rebase(img, below, e.Size, e.Overlap, at)
 }

@@ -252,7 +252,8 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
 	}
 	if e, ok := intent.(events.JobCreated); ok {
-		return js.create(e, at)
+		js.create(e, at)
+		return nil
 	}
 	id, ok := jobOf(intent)
 	if !ok {
@@ -269,7 +270,7 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 		j.Paused, j.Intent.Bandwidth, j.Code, j.Error = e.Paused, e.Bandwidth, fault.Code(e.Code), e.Error
 	case events.JobBecameReady:
 		j.Ready, j.Kept = transition, e.Keep
-		err = js.becomeReady(j, e, at)
+		js.becomeReady(j, e, at)
 	case events.JobDecided:
 		j.Ending, j.Paused, j.Code, j.Error = e.Ending, false, fault.Code(e.Code), e.Error
 		err = js.decide(j, e, at)
@@ -279,18 +280,16 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 	js.put(j, at.time)
 	js.trackSurplus(j)
 	if err == nil && !j.Open() && j.Intent.Type == events.JobRestore {
-		err = js.restorePoints.set(RestorePoint{Restored: true}, at)
+		js.restorePoints.set(RestorePoint{Restored: true}, at)
 	}
 	return err
 }
 
 // create adds a job. A restore first sets a restore point, with the job's number, for the state that it replaces.
-func (js *Jobs) create(e events.JobCreated, at stamp) error {
+func (js *Jobs) create(e events.JobCreated, at stamp) {
 	j, cat := Job{Intent: e, Created: JobTransition{at.position, at.time}}, js.catalogue
 	if e.Type == events.JobRestore {
-		if err := js.restorePoints.set(RestorePoint{}, at); err != nil {
-			return err
-		}
+		js.restorePoints.set(RestorePoint{}, at)
 	} else {
 		j.Name = cat.images[e.Image].names[0]
 	}
@@ -304,7 +303,6 @@ func (js *Jobs) create(e events.JobCreated, at stamp) error {
 	}
 	js.put(j, at.time)
 	js.trackSurplus(j)
-	return nil
 }
 
 // An active commit moves names, not data:
@@ -397,15 +395,13 @@ func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 }
 
 // becomeReady snapshots the parent if requested, gives it the clone's content, and lets the clone serve its reads.
-func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) error {
+func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) {
 	clone, parent, _ := js.pair(j) // it was checked
 	if e.Keep != "" {
-		if err := js.catalogue.createSnapshots(keptSnapshot(j, e), at); err != nil {
-			return err
-		}
+		js.catalogue.createSnapshots(keptSnapshot(j, e), at)
 	}
 	parent.servedBy.Store(clone)
-	return js.catalogue.copyImage(parent, clone, at)
+	js.catalogue.copyImage(parent, clone, at)
 }
 
 // decide applies the effects of a job's outcome.
@@ -423,7 +419,7 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 		if clone.quarantine != nil { // the parent stays as it was when the job became ready
 			parent.setQuarantine(inheritedQuarantine(clone, j.Ready.Position+1, j.Ready.Time))
 		}
-		err = cat.copyImage(parent, clone, at)
+		cat.copyImage(parent, clone, at)
 		parent.servedBy.Store(nil)
 	case events.JobAbandoned:
 		parent.servedBy.Store(nil)
@@ -439,17 +435,14 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 
 // copyImage gives dst the current size and content of src. No data move: it closes src's active layer, and rebases dst
 // onto that.
-func (cat *catalogue) copyImage(dst, src *Image, at stamp) error {
-	closed, err := cat.closeLayer(src)
-	if err != nil {
-		return err
-	}
+func (cat *catalogue) copyImage(dst, src *Image, at stamp) {
+	closed := cat.closeLayer(src)
 	if src.quarantine != nil {
 		dst.setQuarantine(inheritedQuarantine(src, at.position, at.time))
 	}
 	dst.version.Store(uint64(at.version))
 	dst.change(func(a *attributes) { a.grafted = true })
-	return cat.rebase(dst, closed, closed.size, blockEnd(closed.size), at)
+	cat.rebase(dst, closed, closed.size, blockEnd(closed.size), at)
 }
 
 // inheritedQuarantine returns the quarantine for the parent of a quarantined clone.

@@ -3,7 +3,6 @@ package store
 import (
 	"bytes"
 	"errors"
-	"path/filepath"
 	"testing"
 
 	"tidemark/events"
@@ -144,9 +143,7 @@ func TestLargerThanAllFiles(t *testing.T) {
 	if _, err := r.Check(events.ImageResized{Image: 1, Size: 4096 * BlockSize}); err != nil {
 		t.Error(err)
 	}
-	if names, err := fsys.ReadDir(filepath.Join(r.dir, layersFolder)); err != nil || len(names) != 4 { // the files of a layer, and their markers
-		t.Errorf("asking has left %v, %v", names, err)
-	}
+	wantFiles(t, r) // asking leaves none
 }
 
 // TestFirstSyncOfTooLargeAnImage copies three images to a filesystem that cannot hold one of them. That one is

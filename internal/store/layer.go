@@ -16,7 +16,7 @@ import (
 // A byte of the image is stored at the same offset of the file. The bitmap is authoritative: an unallocated block is
 // never read, and the file may hold anything there (left by a crash, or not punched yet). So a write that covers such a
 // block in part also writes the block's previous content around it. An allocated block is in the file in full. The last
-// block of an image holds zeroes after the image's end.
+// block of an image holds zeroes after the image's end. Each file exists only from the first write to it on.
 type layer struct {
 	id         LayerID
 	number     uint32         // of its file
@@ -82,12 +82,7 @@ func (l *layer) blockNumber(index, block uint64) uint64 {
 // names returns the paths of the layer's files.
 func (l *layer) names() []string { return append(l.file.Names(), l.sums.file.Names()...) }
 
-func (l *layer) close() error {
-	if l.sums == nil { // it is missing, and the store is being opened
-		return l.file.Close()
-	}
-	return errors.Join(l.file.Close(), l.sums.close())
-}
+func (l *layer) close() error { return errors.Join(l.file.Close(), l.sums.close()) }
 
 // allocate records that blocks [from, to) of an object were written with their checksums.
 func (l *layer) allocate(o *object, index, from, to uint64) {

@@ -1,10 +1,13 @@
 package store
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -39,45 +42,34 @@ type layerStore struct {
 	freed   []hole    // in closed layers; the next checkpoint punches them
 }
 
-// create makes and registers an empty layer for an image, with a new file and the next LayerID. parent may be nil.
-func (ls *layerStore) create(owner events.ImageID, objectSize, size uint64, parent *layer) (*layer, error) {
+// create makes and registers an empty layer for an image, with the next LayerID. parent may be nil.
+func (ls *layerStore) create(owner events.ImageID, objectSize, size uint64, parent *layer) *layer {
 	l := &layer{id: ls.next, owner: owner, objectSize: objectSize, size: size, parent: parent}
 	if parent != nil {
 		l.overlap = blockEnd(size)
 	}
-	if err := ls.add(l); err != nil {
-		return nil, err
-	}
+	ls.add(l)
 	ls.next++
-	return l, nil
+	return l
 }
 
-// add gives a layer its files and a table, and registers it.
-func (ls *layerStore) add(l *layer) error {
-	l.number = ls.files.next
-	path := layerPath(ls.files.dir, l.number)
-	file, err := vfs.CreateLarge(ls.files, path)
-	if err != nil {
-		return fmt.Errorf("create layer %s: %w", path, err)
-	}
-	sums, err := vfs.CreateLarge(ls.files, checksumPath(ls.files.dir, l.number))
-	if err != nil {
-		return errors.Join(fmt.Errorf("create the checksums of layer %s: %w", path, err), file.Close())
-	}
-	l.file, l.sums, l.unsynced, l.stale = file, newChecksumFile(sums), true, true
-	ls.prepare(l)
+// add registers a new layer, and reserves the number of its files.
+func (ls *layerStore) add(l *layer) {
+	l.number, l.stale = ls.files.next, true
 	ls.files.next++
 	ls.core.metaDirty = true
+	ls.register(l)
+}
+
+// register gives a layer an empty table, and files that its first write creates.
+func (ls *layerStore) register(l *layer) {
+	l.bad = ls.bad
+	l.objects = newTable(objectCount(l.size, l.objectSize), l.objectSize/BlockSize)
+	l.file = vfs.NewLarge(ls.files, layerPath(ls.files.dir, l.number))
+	l.sums = newChecksumFile(vfs.NewLarge(ls.files, checksumPath(ls.files.dir, l.number)))
 	ls.core.mu.Lock()
 	defer ls.core.mu.Unlock()
 	ls.byID[l.id] = l
-	return nil
-}
-
-// prepare gives a layer an empty table.
-func (ls *layerStore) prepare(l *layer) {
-	l.bad = ls.bad
-	l.objects = newTable(objectCount(l.size, l.objectSize), l.objectSize/BlockSize)
 }
 
 // drop removes a layer. Its file is removed after the next checkpoint.
@@ -247,39 +239,79 @@ func (ls *layerStore) punchFreed(freed []hole) error {
 	return nil
 }
 
-// load opens the layers of validated records, and links each to its parent.
-func (ls *layerStore) load(layers []layerRecord, s state) error {
+// load registers the layers of validated records, and links each to its parent.
+func (ls *layerStore) load(layers []layerRecord, s state) {
 	ls.next, ls.files.next = s.nextLayer, s.nextFile
 	for _, record := range layers {
-		if err := ls.open(record); err != nil {
-			return err
-		}
+		l := newLayerOf(record.LayerRecord)
+		l.number, l.layouts, l.recorded = record.number, record.layouts, true
+		ls.register(l)
 	}
 	for _, record := range layers {
 		ls.byID[record.ID].parent = ls.byID[record.Parent]
+	}
+}
+
+// needsFiles reports whether the metadata, once loaded, rely on the layer's files. Only the files of other layers are
+// ever created by a write, so a lost file is never replaced by an empty one.
+func (l *layer) needsFiles() bool { return l.used > 0 || l.layouts != layouts{} }
+
+// openFiles opens the files that the loaded layers need.
+func (ls *layerStore) openFiles() error {
+	for _, id := range slices.Sorted(maps.Keys(ls.byID)) {
+		if l := ls.byID[id]; l.needsFiles() {
+			if err := ls.open(l); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }
 
 // open opens a layer's files. If its checksums are missing, it leaves them to createMissingChecksums.
-func (ls *layerStore) open(record layerRecord) error {
-	file, err := ls.files.openLarge(layerPath(ls.files.dir, record.number), record.layouts.data)
+func (ls *layerStore) open(l *layer) error {
+	file, err := ls.files.openLarge(layerPath(ls.files.dir, l.number), l.layouts.data)
 	if errors.Is(err, fs.ErrNotExist) {
-		return corrupt("a file of layer %d is missing: %w", record.ID, err)
+		return corrupt("a file of layer %d is missing: %w", l.id, err)
 	} else if err != nil {
-		return fmt.Errorf("open layer %d: %w", record.ID, err)
+		return fmt.Errorf("open layer %d: %w", l.id, err)
 	}
-	l := newLayerOf(record.LayerRecord)
-	l.number, l.file, l.layouts, l.recorded = record.number, file, record.layouts, true
-	ls.prepare(l)
-	ls.byID[l.id] = l
-	switch sums, err := ls.files.openLarge(checksumPath(ls.files.dir, record.number), record.layouts.sums); {
+	l.file = file
+	switch sums, err := ls.files.openLarge(checksumPath(ls.files.dir, l.number), l.layouts.sums); {
 	case err == nil:
 		l.sums = newChecksumFile(sums)
 	case !errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("open the checksums of layer %d: %w", record.ID, err)
+		return fmt.Errorf("open the checksums of layer %d: %w", l.id, err)
 	}
 	return nil
+}
+
+// adoptSpareFiles gives the layers that need no files those that they have anyway, unless these are empty. Such a file
+// was written after the last checkpoint, or all its blocks were freed. It must stay: replay may need a mark in it (see
+// markBad), and the metadata may be a backup that is older than its data.
+func (ls *layerStore) adoptSpareFiles() error {
+	names, err := ls.files.list()
+	if err != nil {
+		return err
+	}
+	adopted := false
+	for _, id := range slices.Sorted(maps.Keys(ls.byID)) {
+		l := ls.byID[id]
+		if l.needsFiles() {
+			continue
+		}
+		data, dataErr := ls.files.openSpare(names, layerPath(ls.files.dir, l.number))
+		sums, sumsErr := ls.files.openSpare(names, checksumPath(ls.files.dir, l.number))
+		l.file, l.sums.file = cmp.Or(data, l.file), cmp.Or(sums, l.sums.file)
+		if err := errors.Join(dataErr, sumsErr); err != nil {
+			return fmt.Errorf("open layer %d: %w", l.id, err)
+		}
+		adopted = adopted || data != nil || sums != nil
+	}
+	if !adopted {
+		return nil
+	}
+	return ls.files.syncFolder() // a killed process may have left their names unsynced
 }
 
 // createMissingChecksums creates the checksum files that an opened store lacks: all in that of an earlier release. If a
@@ -288,7 +320,7 @@ func (ls *layerStore) createMissingChecksums(meta *metadata) error {
 	var lacking []*layer
 	var c commit
 	for _, l := range ls.byID {
-		if l.sums != nil {
+		if !l.needsFiles() || l.sums.file.Exists() {
 			continue
 		}
 		if lacking = append(lacking, l); l.unproven < l.used {
@@ -459,31 +491,57 @@ func fileNumber(name string) uint32 {
 
 // folder is the content of the layers' folder when a store is opened.
 type folder struct {
-	names []string
-	known map[string]bool // the files that the metadata name
-	next  uint32          // the next file number according to the metadata
+	names   listing
+	known   map[string]bool // the files that layers have open
+	numbers map[uint32]bool // those of all layers
+	next    uint32          // the next file number according to the metadata
+}
+
+// listing is the sorted names in a folder.
+type listing []string
+
+func (names listing) has(name string) bool {
+	_, found := slices.BinarySearch(names, name)
+	return found
+}
+
+// list lists the layers' folder. It creates a missing one: a copy without data leaves it empty, and some backup programs
+// omit empty folders.
+func (f *layerFiles) list() (listing, error) {
+	dir := filepath.Join(f.dir, layersFolder)
+	names, err := f.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = f.MkdirAll(dir); err == nil {
+			err = f.SyncDir(f.dir)
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list layers: %w", err)
+	}
+	return names, nil
 }
 
 // leftover reports whether a file that the metadata do not name is certainly unused: no complete checkpoint ever named
 // it, or its layer was deleted. Newer metadata cannot name it either, because numbers are never reused.
 func (f folder) leftover(name string) bool {
-	if slices.Contains(f.names, name+freshSuffix) {
+	if f.names.has(name + freshSuffix) {
 		return true
 	}
 	number := fileNumber(name)
-	return number > 0 && number < f.next && !f.known[strconv.FormatUint(uint64(number), 10)+layerSuffix]
+	return number > 0 && number < f.next && !f.numbers[number]
 }
 
 // cleanUp removes the files left over from a crash, and renames other unknown files to strays. No new file gets the
 // number of a stray.
 func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 	dir := filepath.Join(f.dir, layersFolder)
-	names, err := f.ReadDir(dir)
+	names, err := f.list()
 	if err != nil {
-		return fmt.Errorf("list layers: %w", err)
+		return err
 	}
-	found := folder{names: names, known: make(map[string]bool, len(layers)), next: f.next}
+	found := folder{names: names, known: map[string]bool{}, numbers: make(map[uint32]bool, len(layers)), next: f.next}
 	for _, l := range layers {
+		found.numbers[l.number] = true
 		for _, name := range l.names() {
 			found.known[filepath.Base(name)] = true
 		}
@@ -538,6 +596,22 @@ func (f *layerFiles) openLarge(path string, layout vfs.Layout) (*vfs.Large, erro
 		file, err = vfs.OpenLarge(f, path, layout)
 	}
 	return file, err
+}
+
+// openSpare opens a file on which the metadata do not rely. It returns nil if names lacks the file, or if the file is
+// empty, in which case it removes it.
+func (f *layerFiles) openSpare(names listing, path string) (*vfs.Large, error) {
+	if name := filepath.Base(path); !names.has(name) && !names.has(name+straySuffix) {
+		return nil, nil
+	}
+	file, err := f.openLarge(path, vfs.Layout{})
+	if err != nil {
+		return nil, err
+	}
+	if _, err := file.ReadAt(make([]byte, 1), 0); !errors.Is(err, io.EOF) { // an unreadable block is no reason to fail
+		return file, nil
+	}
+	return nil, errors.Join(file.Close(), f.Remove(path))
 }
 
 // removeFiles removes the files of layers whose deletion is committed. Errors are ignored, because Open removes

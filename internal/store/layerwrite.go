@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"fmt"
 
 	"tidemark/internal/base/record"
@@ -320,7 +321,7 @@ func (l *layer) markBad(index, block uint64) error {
 	if err := l.setChecksums(index, block, []Checksum{badChecksum}, writeNow); err != nil {
 		return err
 	}
-	if err := l.sums.file.Sync(); err != nil {
+	if err := cmp.Or(l.sums.file.Sync(), l.sums.file.SyncNames()); err != nil { // this may be the layer's first write
 		return fmt.Errorf("sync the checksums of layer %d: %w", l.id, err)
 	}
 	return nil

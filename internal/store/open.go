@@ -128,6 +128,9 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 		err = st.layers.createMissingChecksums(st.meta)
 	}
 	if err == nil {
+		err = st.layers.adoptSpareFiles()
+	}
+	if err == nil {
 		err = st.files.cleanUp(st.layers.byID)
 	}
 	if err == nil {
@@ -153,6 +156,9 @@ func (st *Store) load() error {
 			return err
 		}
 		if err := st.layers.loadObjects(tx, s.objects); err != nil {
+			return err
+		}
+		if err := st.layers.openFiles(); err != nil {
 			return err
 		}
 		if err := st.layers.bad.load(tx, st.layers.byID); err != nil {
@@ -245,7 +251,7 @@ func checkNotLost(fsys vfs.FS, dir string) error {
 		return err
 	}
 	left := len(layers) > 0
-	for _, marker := range []string{safeName, dueName, damageName} {
+	for _, marker := range []string{safeName, dueName, damageName, closedName} {
 		there, err := fsys.Exists(filepath.Join(dir, marker))
 		if err != nil {
 			return err

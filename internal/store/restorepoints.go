@@ -194,7 +194,7 @@ func (p *RestorePoints) apply(intent events.Event, at stamp) error {
 			p.replace(e, p.points)
 		}
 	case events.RestorePointSet:
-		return p.set(RestorePoint{Name: e.Name}, at)
+		p.set(RestorePoint{Name: e.Name}, at)
 	case events.RestorePointsDropped:
 		p.drop(e.Points)
 	case events.ImageRestored:
@@ -202,15 +202,15 @@ func (p *RestorePoints) apply(intent events.Event, at stamp) error {
 		if err != nil {
 			return fmt.Errorf("apply entry %v: %w", at.position, err)
 		}
-		return p.catalogue.restoreImage(e, below, at)
+		p.catalogue.restoreImage(e, below, at)
 	}
 	return nil
 }
 
 // set closes the active layer of every image, and records them as a restore point. In a fork it does nothing.
-func (p *RestorePoints) set(point RestorePoint, at stamp) error {
+func (p *RestorePoints) set(point RestorePoint, at stamp) {
 	if p.transient {
-		return nil
+		return
 	}
 	cat := p.catalogue
 	point.Position, point.Time, point.Bytes = at.position, at.time, at.bytes
@@ -219,13 +219,10 @@ func (p *RestorePoints) set(point RestorePoint, at stamp) error {
 	point.Unfinished = p.unfinished()
 	for _, record := range point.Images { // sorted by number, so the new layers get the same numbers in every copy
 		img := cat.images[record.ID]
-		if _, err := cat.closeLayer(img); err != nil {
-			return err
-		}
+		cat.closeLayer(img)
 		point.Partial = point.Partial || img.quarantine != nil
 	}
 	p.replace(p.retention, append(slices.Clone(p.points), &point))
-	return nil
 }
 
 func (p *RestorePoints) drop(positions []events.Position) {

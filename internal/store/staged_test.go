@@ -193,9 +193,7 @@ func TestEntryAcrossObjectsIsReadWhole(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = r.Close() }()
-	if err := r.catalogue.createImage(events.ImageCreated{Image: 1, Name: "a", Size: 2 * border, ObjectSize: border}, stamp{version: 1}); err != nil {
-		t.Fatal(err)
-	}
+	r.catalogue.createImage(events.ImageCreated{Image: 1, Name: "a", Size: 2 * border, ObjectSize: border}, stamp{version: 1})
 	img, _ := r.Image(1)
 	var done atomic.Bool
 	var writer sync.WaitGroup

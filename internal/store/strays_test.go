@@ -52,11 +52,11 @@ func TestOlderMetadata(t *testing.T) {
 			t.Errorf("%q are aside, not %d files", got, want)
 		}
 	}
-	wantStrays(8)
+	wantStrays(6)
 	restart(newer)
 	j.now.check(t, r)
 	wantStrays(0)
-	for _, want := range []int{8, 16} { // the second time there are strays already
+	for _, want := range []int{6, 12} { // the second time there are strays already
 		restart(older)
 		wantStrays(want)
 		if err := replay(r, j.messages); err != nil {

@@ -32,6 +32,10 @@ type SyncStart struct {
 	Points  []*RestorePoint          `json:"points,omitempty"`
 	Clients clienttable.Table        `json:"clients,omitzero"`
 
+	// Empty lists the layers that have no objects, in ascending order. The follower need not ask for theirs: replay brings
+	// any that they get later. Releases 0.1.0 and 0.2.0 neither send nor read it.
+	Empty []LayerID `json:"empty,omitempty"`
+
 	// Sequence is the sequence, in the source's journal, of the message that ends at Mark. It is only a hint.
 	Sequence uint64 `json:"sequence,omitempty"`
 }
@@ -55,7 +59,20 @@ func (st *Store) SyncStart() (SyncStart, error) {
 	}
 	s.Images, s.Snapshots = st.catalogue.records()
 	s.Jobs, s.Keep, s.Points, s.Clients = st.jobs.all, st.restorePoints.retention, st.restorePoints.points, st.clients.All()
+	for _, record := range s.Layers {
+		if !st.layers.byID[record.ID].objects.any() {
+			s.Empty = append(s.Empty, record.ID)
+		}
+	}
 	return s, nil
+}
+
+// WithoutEmpty returns those of some layers that may have objects to copy.
+func (s *SyncStart) WithoutEmpty(layers []LayerRecord) []LayerRecord {
+	return slices.DeleteFunc(slices.Clone(layers), func(l LayerRecord) bool {
+		_, empty := slices.BinarySearch(s.Empty, l.ID)
+		return empty
+	})
 }
 
 // BeginSync starts a first sync in an empty store. It durably adopts the source's history, mark, tags, images,
@@ -94,9 +111,7 @@ func (st *Store) adopt(start SyncStart) error {
 	for _, record := range rs.layers {
 		l := newLayerOf(record)
 		l.parent = st.layers.byID[record.Parent]
-		if err := st.layers.add(l); err != nil {
-			return st.core.fail(err)
-		}
+		st.layers.add(l)
 	}
 	st.catalogue.build(rs)
 	if err := errors.Join(st.jobs.adopt(start.Jobs), st.restorePoints.adopt(start.Keep, start.Points), st.clients.adopt(start.Clients)); err != nil {
@@ -351,7 +366,7 @@ func (s *SyncStart) Continues(begunWith []LayerRecord) error {
 // Limits for a directory listing from another site, checked before anything is allocated for it.
 const (
 	// listedMax bounds the images, the snapshots, the layers, the tags and the unfinished
-	// operations, each: a layer takes an open file, and no process has more.
+	// operations, each.
 	listedMax = 1 << 18
 	// tokensMax bounds all names, values and brackets.
 	tokensMax = 1 << 24

@@ -514,7 +514,7 @@ func (s *fuzzySync) copyAll(start SyncStart) bool {
 		index uint64
 	}
 	var todo []object
-	for _, record := range start.Layers {
+	for _, record := range start.WithoutEmpty(start.Layers) {
 		indices, err := s.source.Reader().LayerObjects(record.ID)
 		if errors.Is(err, ErrNotFound) {
 			continue // dropped meanwhile: replay will

@@ -229,6 +229,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<20)
+	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, true)
 	stop()
 
 	dir := at.Node.ReplicaDir(d.dir.ID)

@@ -197,11 +197,11 @@ func TestVerifyOfLayersThatAreMergedDifferently(t *testing.T) {
 	}
 	must[any](m.east, api.ImageFlatten, api.ImageRequest{Image: clone})
 	sitetest.Eventually(t, "east has merged and copied", func() bool {
-		return m.east.layerFiles() == 4 && must[api.Image](m.east, api.ImageInfo, api.ImageRequest{Image: clone}).UsedBytes == m.size
+		return m.east.layerFiles() == 3 && must[api.Image](m.east, api.ImageInfo, api.ImageRequest{Image: clone}).UsedBytes == m.size
 	})
 	m.costs(stored+m.size, stored)
-	if files := m.west.layerFiles(); files != 7 {
-		t.Errorf("west has %d layers", files)
+	if files := m.west.layerFiles(); files != 5 {
+		t.Errorf("west has %d written layers", files)
 	}
 }
 

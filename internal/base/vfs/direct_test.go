@@ -15,10 +15,7 @@ import (
 
 func TestDirectReadsEqualCachedOnes(t *testing.T) {
 	for name, fsys := range map[string]FS{"os": OS(), "bounded": NewBounded(OS(), 1), "divided": NewLimited(OS(), 2*pageSize)} {
-		f, err := CreateLarge(fsys, filepath.Join(t.TempDir(), "f"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		f := NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
 		data := bytes.Repeat([]byte("unsynced"), 5*pageSize/8+3)
 		if _, err := f.WriteAt(data, 0); err != nil {
 			t.Fatal(err)
@@ -45,10 +42,7 @@ func TestDirectReadsEqualCachedOnes(t *testing.T) {
 func TestDirectReadsLeaveTheCacheAlone(t *testing.T) {
 	const size = 64 * pageSize
 	name := filepath.Join(t.TempDir(), "f")
-	f, err := CreateLarge(NewBounded(OS(), 4), name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := NewLarge(NewBounded(OS(), 4), name)
 	defer f.Close()
 	if _, err := f.WriteAt(bytes.Repeat([]byte{1}, size), 0); errors.Join(err, f.Sync()) != nil {
 		t.Fatal(err)

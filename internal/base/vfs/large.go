@@ -42,18 +42,13 @@ type Large struct {
 
 // parts are the files of a Large. A parts value is immutable, and is replaced when files are added.
 type parts struct {
-	span  int64 // 0: there is one file
+	span  int64 // 0: there is at most one file
 	files []File
 }
 
-// CreateLarge creates an empty file. An existing file keeps its content.
-func CreateLarge(fsys FS, name string) (*Large, error) {
-	file, err := fsys.Create(name)
-	if err != nil {
-		return nil, err
-	}
-	return newLarge(fsys, name, &parts{files: []File{file}}), nil
-}
+// NewLarge returns an empty Large without a file. Its first write creates one, or takes over an existing one with its
+// content. Until then no method uses the filesystem.
+func NewLarge(fsys FS, name string) *Large { return newLarge(fsys, name, &parts{}) }
 
 // OpenLarge opens a file with the given layout. All of its files must exist.
 func OpenLarge(fsys FS, name string, layout Layout) (*Large, error) {
@@ -107,6 +102,9 @@ func (f *Large) Names() []string {
 	return names
 }
 
+// Exists reports whether it has a file: it was opened, or has been written to.
+func (f *Large) Exists() bool { return len(f.parts.Load().files) > 0 }
+
 // Link creates hard links to all underlying files. The links form a Large called name.
 func (f *Large) Link(name string) error {
 	for i, from := range f.Names() {
@@ -118,7 +116,12 @@ func (f *Large) Link(name string) error {
 }
 
 // Linked reports whether the first file has a further hard link.
-func (f *Large) Linked() (bool, error) { return f.fs.Linked(f.name) }
+func (f *Large) Linked() (bool, error) {
+	if !f.Exists() {
+		return false, nil
+	}
+	return f.fs.Linked(f.name)
+}
 
 // piece is the part of a range that is in one file.
 type piece struct {
@@ -128,11 +131,10 @@ type piece struct {
 
 // first returns the first piece of a range.
 func (p *parts) first(off, length int64) piece {
-	if p.span == 0 {
-		return piece{p.files[0], off, length}
+	i, out := int64(0), piece{nil, off, length}
+	if p.span != 0 {
+		i, out = off/p.span, piece{nil, off % p.span, min(length, p.span-off%p.span)}
 	}
-	i, at := off/p.span, off%p.span
-	out := piece{nil, at, min(length, p.span-at)}
 	if i < int64(len(p.files)) {
 		out.file = p.files[i]
 	}
@@ -254,6 +256,9 @@ func (f *Large) Sync() error {
 	return nil
 }
 
+// SyncNames makes the names of its files durable.
+func (f *Large) SyncNames() error { return f.fs.SyncDir(filepath.Dir(f.name)) }
+
 // Close closes all underlying files.
 func (f *Large) Close() error {
 	var errs []error
@@ -270,7 +275,11 @@ func (f *Large) firstForWrite(off, length int64) (piece, error) {
 	if part.file != nil {
 		return part, nil
 	}
-	if err := f.extend(int(min(off/p.span, largeFilesMax)) + 1); err != nil {
+	count := 1
+	if p.span != 0 {
+		count += int(min(off/p.span, largeFilesMax))
+	}
+	if err := f.extend(count); err != nil {
 		return piece{}, err
 	}
 	return f.parts.Load().first(off, length), nil
@@ -288,7 +297,7 @@ func (f *Large) extend(count int) error {
 	for len(p.files) < count {
 		file, err := f.fs.Create(partName(f.name, len(p.files)))
 		if err != nil {
-			return fmt.Errorf("add a file to %s: %w", f.name, err)
+			return fmt.Errorf("create a file of %s: %w", f.name, err)
 		}
 		p.files = append(p.files, file)
 		added := p

@@ -3,6 +3,7 @@ package vfs
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -26,10 +27,7 @@ func TestLarge(t *testing.T) {
 			_ = os.Remove(partName(name, i))
 		}
 		fsys := NewLimited(OS(), 3*pageSize+100)
-		f, err := CreateLarge(fsys, name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		f := NewLarge(fsys, name)
 		defer func() { _ = f.Close() }()
 		want := newContent()
 		for range 20 {
@@ -39,6 +37,7 @@ func TestLarge(t *testing.T) {
 			}
 			length := rapid.Int64Range(1, 20<<10).Draw(t, "length")
 			g := change{off: off, length: length}
+			var err error
 			switch g.kind = rapid.SampledFrom([]OpKind{OpWrite, OpPunchHole, OpZeroRange, OpOpen}).Draw(t, "kind"); g.kind {
 			case OpWrite:
 				g.data = bytes.Repeat([]byte{byte(1 + off%255)}, int(length))
@@ -61,7 +60,7 @@ func TestLarge(t *testing.T) {
 				if !layout.Valid() {
 					t.Fatalf("%+v", layout)
 				}
-				if err = f.Close(); err == nil {
+				if err = f.Close(); err == nil && f.Exists() {
 					f, err = OpenLarge(fsys, name, layout)
 				}
 			}
@@ -82,15 +81,28 @@ func TestLarge(t *testing.T) {
 	})
 }
 
+func TestLargeHasNoFileUntilItIsWritten(t *testing.T) {
+	fsys := NewFaulty(OS(), func(op Op) error { return fmt.Errorf("%s of %s", op.Kind, op.Name) })
+	f := NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
+	f.StartWriteback(0, pageSize)
+	linked, err := f.Linked()
+	if err := errors.Join(err, f.PunchHole(0, pageSize), f.AwaitWriteback(0, pageSize), f.Sync(), f.Link("g")); err != nil || linked {
+		t.Fatalf("linked %v: %v", linked, err)
+	}
+	if n, err := f.ReadAt(make([]byte, 1), 0); n != 0 || !errors.Is(err, io.EOF) {
+		t.Errorf("read %d bytes: %v", n, err)
+	}
+	if _, err := f.WriteAt([]byte{1}, 0); err == nil || f.Exists() || fsys.Count(OpCreate) != 1 {
+		t.Errorf("a write whose file cannot be created: %v, with the files %q", err, f.Names())
+	}
+}
+
 // TestLargeFiles demands that a file is one for as long as it can be, goes on as it is when
 // it grows over what there can be, and lies in no other files than its layout says.
 func TestLargeFiles(t *testing.T) {
 	dir := t.TempDir()
 	name, fsys := filepath.Join(dir, "f"), NewLimited(OS(), 4*pageSize)
-	f, err := CreateLarge(fsys, name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := NewLarge(fsys, name)
 	write := func(page int64) {
 		t.Helper()
 		if _, err := f.WriteAt(bytes.Repeat([]byte{byte(page)}, pageSize), page*pageSize); err != nil {
@@ -125,10 +137,7 @@ func TestLargerThanAll(t *testing.T) {
 	if err := CheckLarge(fsys, dir, largeFilesMax*pageSize+1); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("got %v", err)
 	}
-	f, err := CreateLarge(fsys, filepath.Join(dir, "f"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := NewLarge(fsys, filepath.Join(dir, "f"))
 	if _, err := f.WriteAt([]byte("x"), largeFilesMax*pageSize); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("got %v", err)
 	}
@@ -149,10 +158,7 @@ func TestLoweredFileSizeLimitIsAFullDisk(t *testing.T) {
 		"below all use":         {0, pageSize},
 	} {
 		fsys := NewLimited(OS(), 4*spanMin)
-		f, err := CreateLarge(fsys, filepath.Join(t.TempDir(), "1.img"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		f := NewLarge(fsys, filepath.Join(t.TempDir(), "1.img"))
 		if _, err := f.WriteAt([]byte{1}, c.written); err != nil {
 			t.Fatal(err)
 		}
@@ -160,7 +166,8 @@ func TestLoweredFileSizeLimitIsAFullDisk(t *testing.T) {
 		if err := f.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if f, err = OpenLarge(NewLimited(OS(), c.limit), f.name, layout); err != nil {
+		f, err := OpenLarge(NewLimited(OS(), c.limit), f.name, layout)
+		if err != nil {
 			t.Fatal(err)
 		}
 		f.sizeLimit = func() uint64 { return uint64(c.limit) }

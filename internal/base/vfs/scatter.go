@@ -56,12 +56,12 @@ func (f *boundedFile) writeScattered(writes []Write) error {
 // WriteScattered makes writes that do not overlap, batching system calls where possible. After an error or a crash, any
 // of them may have been made.
 func (f *Large) WriteScattered(writes []Write) error {
-	if p := f.parts.Load(); p.span == 0 {
+	if p := f.parts.Load(); p.span == 0 && len(p.files) == 1 {
 		if err := writeScattered(p.files[0], writes); !errors.Is(err, ErrTooLarge) {
 			return err
 		}
 	}
-	return writeEach(f, writes) // f has several files, or is about to be split
+	return writeEach(f, writes) // f has no file or several, or is about to be split
 }
 
 // Entering the kernel can cost as much as putting a block into the page cache, and io_submit(2) is the only call that

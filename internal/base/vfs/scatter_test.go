@@ -33,10 +33,7 @@ func TestScatteredWrites(t *testing.T) {
 		"divided meanwhile": NewLimited(OS(), 256<<10),
 	} {
 		for _, count := range []int{1, submitMin, queueWrites, 3 * queueWrites} {
-			f, err := CreateLarge(fsys, filepath.Join(t.TempDir(), "f"))
-			if err != nil {
-				t.Fatal(err)
-			}
+			f := NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
 			writes, want := scattered(rand.New(rand.NewPCG(uint64(count), 1)), count)
 			if err := f.WriteScattered(writes); err != nil {
 				t.Fatalf("%s, %d writes: %v", name, count, err)

@@ -62,7 +62,11 @@ func TestCommandsToAFailedDirectoryTellItsError(t *testing.T) {
 		code, _, messages := tidemark(t, "", append(args, "--nats-url", site.values["nats"])...)
 		return code, messages
 	}
-	for _, args := range [][]string{{"pool", "create", "vms"}, {"image", "create", "vms/db/disk", "--size", "1MiB"}} {
+	for _, args := range [][]string{
+		{"pool", "create", "vms"},
+		{"image", "create", "vms/db/disk", "--size", "1MiB"},
+		{"image", "fill", "vms/db/disk", "--offset", "0", "--length", "4KiB", "--pattern", "ab"},
+	} {
 		if code, messages := run(args...); code != 0 {
 			t.Fatalf("%v: %s", args, messages)
 		}

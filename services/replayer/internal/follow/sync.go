@@ -66,7 +66,7 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 		s.Dir.Emit(events.SyncStarted, "from site "+s.Source.Site)
 	}
 	copier := &objectCopier{store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Bus}
-	if err := copier.run(ctx, layers, s.Status.SetProgress); err != nil {
+	if err := copier.run(ctx, start.WithoutEmpty(layers), s.Status.SetProgress); err != nil {
 		return nil, err
 	}
 	s.Slot.Release()
