@@ -9,7 +9,7 @@ import (
 )
 
 // Fact is an event of the control plane, which is not part of any journal: a pool was created, a directory was mapped,
-// an acquire was acknowledged. The set of facts is closed; allFacts lists it.
+// an acquire was acknowledged. The set of facts is closed; AllFacts lists it.
 type Fact interface {
 	// Kind names the fact on the wire, in snake case. A kind never changes its meaning.
 	Kind() string
@@ -19,8 +19,8 @@ type Fact interface {
 
 const factFields = 3
 
-// allFacts returns an empty fact of each kind.
-func allFacts() []Fact {
+// AllFacts returns an empty fact of each kind.
+func AllFacts() []Fact {
 	return []Fact{
 		&PoolCreated{}, &PoolConfigured{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{},
 		&TokenCreated{}, &PeerAdded{}, &PeerRemoved{}, &SiteNumbered{}, &KeyInvited{}, &KeyRevoked{},
@@ -37,13 +37,15 @@ func allFacts() []Fact {
 		&PositionCommitted{}, &HeadAdvanced{}, &HeadHeard{}, &LifecycleNoted{},
 		&SiteNumbered{Compacted: true}, &BarrierRaised{},
 		&TurnDerived{}, &LetterDied{}, &LetterResent{}, &LetterDiscarded{},
+		&StreamSnapshotBegun{}, &StreamSnapshotPart{}, &StreamSnapshotEnded{},
+		&DirectoryRestated{}, &AssignmentsRestated{}, &PathExcluded{}, &FloorRaised{},
 	}
 }
 
 // factTypes maps each kind to its struct, so that the cost of decoding does not grow with the number of kinds.
 var factTypes = func() map[string]reflect.Type {
 	types := map[string]reflect.Type{}
-	for _, f := range allFacts() {
+	for _, f := range AllFacts() {
 		types[f.Kind()] = reflect.TypeOf(f).Elem()
 	}
 	return types

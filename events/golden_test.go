@@ -248,7 +248,7 @@ func TestGoldenIsComplete(t *testing.T) {
 		"tag":                         true,
 		"token_created_key":           true,
 	}
-	for _, f := range allFacts() {
+	for _, f := range AllFacts() {
 		want[f.Kind()] = true
 	}
 	kinds := map[eventKind]string{}
@@ -276,8 +276,8 @@ func TestGoldenIsComplete(t *testing.T) {
 
 // TestEveryFactIsListed reads the package's source for types that call themselves a fact.
 func TestEveryFactIsListed(t *testing.T) {
-	listed := map[string]bool{}
-	for _, f := range allFacts() {
+	listed := map[string]bool{"*events.StreamSnapshot": true} // it is never published
+	for _, f := range AllFacts() {
 		name := fmt.Sprintf("%T", f)
 		if listed[f.Kind()] {
 			t.Errorf("the kind of %s is listed twice", name)

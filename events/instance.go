@@ -62,6 +62,9 @@ type Traits struct {
 	Authority string `json:"authority,omitempty"`
 }
 
+// FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.
+const FormerIncarnations = 16
+
 // ReasonSilent is the reason for removing an instance whose heartbeats have stopped.
 const ReasonSilent = "silent"
 

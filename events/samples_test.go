@@ -110,6 +110,31 @@ func sampleFacts() []Fact {
 			Webhook: "0123456789abcdef", Host: "hooks.example.com", Sequence: 70_000, Turn: sampleTurn(), At: sampleInstant,
 		},
 		&LetterDiscarded{Webhook: "0123456789abcdef", Sequence: 70_000, At: sampleInstant},
+		&StreamSnapshotBegun{Stream: StreamInstances, Node: "n1", At: sampleInstant},
+		&StreamSnapshotPart{Stream: StreamNotifications, Begun: 70_000, Number: 1, Facts: []KeptFact{{Sequence: 300, Data: []byte("fact")}}},
+		&StreamSnapshotEnded{
+			Stream: StreamPools, Begun: 70_000, Parts: 2, Facts: 300, Bytes: 1 << 19, Barrier: 69_999, PurgeBelow: 40_000,
+			Chain: []byte{0, 1, 0xfe, 0xff}, At: sampleInstant,
+		},
+		&DirectoryRestated{
+			Directory: sampleID, Pool: "vms", Owner: SeatRecord{Node: "n1", Role: Master, Epoch: 300, At: sampleInstant, Since: 299, Fenced: 298},
+			Copies: []SeatRecord{{"n2", Slave, 297, sampleInstant, 296, "n3", true, 295, true, true}},
+			Faults: 2, Owned: true, SoftMasters: []string{"n4"}, History: "00ff", Resync: &ResyncRecord{2, 1, true, true},
+		},
+		&AssignmentsRestated{
+			Directory: sampleID, Tag: 0x2007, Owned: true, EverAcquired: true, Removed: true, Copies: map[string]uint64{"n1": 301},
+			Owner: sampleOccupancy(), Others: map[string]OccupancyRecord{"n2": sampleOccupancy()}, DiscardFailure: sampleOccupancy().Failure,
+		},
+		&PathExcluded{Pool: "vms", Path: "/prod"},
+		&FloorRaised{Epoch: 300, Tag: 0x2007},
+	}
+}
+
+func sampleOccupancy() OccupancyRecord {
+	a := sampleAssignment()
+	return OccupancyRecord{
+		Hosts: []HostRecord{{a, true, true, true, 2}}, Retrying: &a,
+		Failure: &FailureRecord{RequestRecord{a, true, true, true, true, true, 2, sampleInstant}, "busy", "it is in use", sampleInstant, 3},
 	}
 }
 

@@ -253,7 +253,7 @@ func list[T any](r *reader, one func() T) []T {
 
 func (r *reader) position() Position { return Position(r.uint()) }
 
-// depthMax is how deep a message may nest. Facts need four levels.
+// depthMax is how deep a message may nest. Facts need seven levels.
 const depthMax = 8
 
 // checkBounds walks one msgpack value. It rejects input that could make a reflecting decoder allocate or recurse beyond

@@ -60,8 +60,8 @@ type FoldConfig struct {
 type Recovery int
 
 const (
-	// Resume continues where the reader stopped. The fold ends only at a gap, or if the start of a stream cannot be looked
-	// up.
+	// Resume continues where the reader stopped. The fold ends only at a gap that no snapshot covers, or if the start of
+	// a stream cannot be looked up.
 	Resume Recovery = iota
 	// Skip never ends the fold, and is for a state that nothing depends on. It continues where the reader stopped, or at
 	// the source's current start if that is later (never with From). So it stays at a gap until the start has passed it,
@@ -72,11 +72,12 @@ const (
 	Abort
 )
 
-// Source is a stream that is folded: from its first message on, unless one of From, Tail and
+// Source is a stream that is folded: from its newest snapshot or else its first message, unless one of From, Tail and
 // Newest is set.
 type Source struct {
 	Stream string
-	// Evolve adds a fact to the state. It runs under the lock.
+	// Evolve adds a fact to the state. It runs under the lock. For a compacted stream it must handle
+	// [events.StreamSnapshot], also with From.
 	Evolve func(seq uint64, fact events.Fact)
 
 	From uint64 // the sequence to start at
@@ -109,6 +110,7 @@ func (f *Fold) Follow(ctx context.Context, sources ...Source) error {
 				f.setKnown()
 			}
 		})}
+		r.factReader = factReader{bus: f.bus, stream: source.Stream, decode: r.decodeOrCount, apply: r.evolve}
 		group.Go(func() error { return r.run(inner) })
 	}
 	if err := group.Wait(); ctx.Err() == nil {
@@ -214,12 +216,11 @@ func (f *Fold) signal(stream string) {
 
 // foldReader feeds a fold from one source.
 type foldReader struct {
+	factReader
 	fold     *Fold
 	source   Source
 	log      *slog.Logger
 	caughtUp func()
-	next     uint64 // zero until it is known where to start
-	end      uint64 // the stream's last sequence when the start was looked up
 }
 
 // run reads until ctx ends or a failure is final, and returns that error.
@@ -257,39 +258,38 @@ func (r *foldReader) read(ctx context.Context) error {
 			return err
 		}
 	}
-	return f.bus.follow(ctx, readSpec{stream: source.Stream, last: r.end}, r.next, func(m Message) error {
-		r.advance(m.Sequence, r.decode(m))
-		return nil
-	})
+	return r.follow(ctx)
 }
 
-// seek advances the reader and the fold to the source's starting sequence, unless they are past it.
+// seek advances the reader and the fold to the source's start, unless they are past it.
 func (r *foldReader) seek(ctx context.Context) error {
 	from := r.source.From
 	if from == 0 {
-		state, err := r.fold.bus.awaitState(ctx, r.source.Stream)
+		state, err := r.bus.awaitState(ctx, r.stream)
 		if err != nil {
 			return err
+		}
+		if r.source.Tail == 0 && r.next < state.First {
+			return r.start(ctx, state)
 		}
 		from, r.end = state.First, state.Last
 		if tail := r.source.Tail; tail > 0 && state.Last > tail {
 			from = max(from, state.Last-tail+1)
 		}
 	}
-	r.advance(max(from, r.next)-1, nil)
-	return nil
+	return r.advance(max(from, r.next)-1, nil)
 }
 
-func (r *foldReader) advance(seq uint64, fact events.Fact) {
+func (r *foldReader) evolve(seq uint64, fact events.Fact) error {
 	r.fold.advance(r.source, seq, fact)
-	r.next = seq + 1
 	if seq >= r.end {
 		r.caughtUp()
 	}
+	return nil
 }
 
-// decode returns a message's fact. For an undecodable message it calls OnUnreadable and returns nil.
-func (r *foldReader) decode(m Message) events.Fact {
+// decodeOrCount returns a message's fact. For an undecodable message it calls OnUnreadable and returns nil.
+func (r *foldReader) decodeOrCount(m Message) events.Fact {
 	fact, err := events.Unmarshal(m.Data)
 	if err == nil {
 		return fact

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -277,32 +278,6 @@ func (b *Bus) readTo(ctx context.Context, r readSpec, from uint64, f func(Messag
 	return err
 }
 
-// FollowFacts calls f with every fact of a stream from its first message on, until ctx ends, with the errors of
-// [Bus.Follow]. caughtUp is called once, when f has seen all that the stream held at the start. An undecodable message
-// is logged and skipped: a user with the right to publish must not be able to stop a service permanently. Use a [Fold]
-// to wait for a state or to publish on it.
-func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
-	state, err := b.awaitState(ctx, stream)
-	if err != nil {
-		return err
-	}
-	if state.Last < state.First {
-		caughtUp()
-	}
-	return b.follow(ctx, readSpec{stream: stream, last: state.Last}, state.First, func(m Message) error {
-		fact, err := events.Unmarshal(m.Data)
-		if err != nil {
-			b.log.Error("skipping an unreadable message", "stream", stream, "sequence", m.Sequence, "error", err)
-		} else if err := f(m.Sequence, fact); err != nil {
-			return err
-		}
-		if m.Sequence == state.Last {
-			caughtUp()
-		}
-		return nil
-	})
-}
-
 // State describes a stream's contents.
 type State struct {
 	First, Last     uint64 // sequences; Last < First when it is empty
@@ -332,7 +307,8 @@ func stateOf(info *jetstream.StreamInfo) State {
 	return state
 }
 
-// Last returns the last message of a subject, [ErrNotFound] if there is none.
+// Last returns the last message of a subject, [ErrNotFound] if there is none. Like [Bus.Watch], it does not look into
+// snapshots, so the facts of a compacted stream are read with [Bus.ReadFacts].
 func (b *Bus) Last(ctx context.Context, stream, subject string) (Message, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -343,6 +319,29 @@ func (b *Bus) Last(ctx context.Context, stream, subject string) (Message, error)
 		return Message{}, fmt.Errorf("last message of %s: %w", subject, streamError(err))
 	}
 	return Message{m.Sequence, m.Subject, m.Data}, nil
+}
+
+// Matching returns a stream's messages up to a sequence whose subjects match any of the filters, in order. It takes a
+// request for each, so it is for few messages among many.
+func (b *Bus) Matching(ctx context.Context, stream string, to uint64, filters ...string) ([]Message, error) {
+	s, err := b.js.Stream(ctx, stream)
+	if err != nil {
+		return nil, fmt.Errorf("look at stream %s: %w", stream, streamError(err))
+	}
+	var all []Message
+	for _, filter := range filters {
+		for from := uint64(1); from <= to; {
+			m, err := s.GetMsg(ctx, from, jetstream.WithGetMsgSubject(filter))
+			if errors.Is(err, jetstream.ErrMsgNotFound) || err == nil && m.Sequence > to {
+				break
+			} else if err != nil {
+				return nil, fmt.Errorf("next message of %s: %w", filter, streamError(err))
+			}
+			all, from = append(all, Message{m.Sequence, m.Subject, m.Data}), m.Sequence+1
+		}
+	}
+	slices.SortFunc(all, func(a, b Message) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	return all, nil
 }
 
 // Streams returns the names of all streams, in no order.
