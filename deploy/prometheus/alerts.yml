@@ -284,6 +284,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a disk is full"
           description: "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space."
           runbook: docs/MONITORING.md#alerts
+      - alert: ControlStreamFull
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="control_stream_full"})
+        for: 5m
+        labels: { severity: critical, condition: control_stream_full }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a control stream fills up and cannot be compacted, and once it is full no directory is assigned to a node"
+          description: "Run `tidemark status`, which names the cause: outdated users of an external NATS server, a process of an earlier release, or a notifier that does not run."
+          runbook: docs/MONITORING.md#alerts
       - alert: DiskFilling
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="disk_filling"})

@@ -23,6 +23,14 @@ func (p *poolSettings) evolve(fact events.Fact) {
 		p.set(*f)
 	case *events.PoolRemoved:
 		p.set(events.PoolConfigured{Pool: f.Pool})
+	case *events.StreamSnapshot: // it has the newest fact of each pool, but also earlier ones
+		var restored poolSettings
+		for _, fact := range events.Expand(0, f) {
+			restored.evolve(fact)
+		}
+		for _, settings := range restored.byPool {
+			p.set(settings)
+		}
 	}
 }
 

@@ -129,26 +129,15 @@ type arrival struct {
 	until time.Time
 }
 
-// followMappings watches policy's new mappings of directories to nodes, once any directory of the site has a cluster.
-// It records the directories to expect here, and stops the resumption of sessions whose directory another node takes
-// over.
-func (s *Service) followMappings(ctx context.Context) error {
-	select {
-	case <-s.overrides.clustered:
-	case <-ctx.Done():
-		return nil
-	}
-	s.watchDirectories(ctx, events.DirectoriesMappedSubject, func() { close(s.mappingsKnown) }, func(fact events.Fact) {
-		if f, ok := fact.(*events.DirectoryMapped); ok && wait.Fired(s.mappingsKnown) {
-			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
-			if f.TakeOver != nil && f.TakeOver.From == s.deps.Node.Name {
-				for r := range s.resumables.of(f.Directory) {
-					r.preventResume() // its client must find the new owner as soon as possible
-				}
-			}
+// onMapped handles a new mapping of a directory to a node, at a site with clusters. It records the directories to
+// expect here, and stops the resumption of sessions whose directory another node takes over.
+func (s *Service) onMapped(f *events.DirectoryMapped) {
+	s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
+	if f.TakeOver != nil && f.TakeOver.From == s.deps.Node.Name {
+		for r := range s.resumables.of(f.Directory) {
+			r.preventResume() // its client must find the new owner as soon as possible
 		}
-	})
-	return nil
+	}
 }
 
 func (e *expected) set(f *events.DirectoryMapped, arriving bool, timeout time.Duration) {

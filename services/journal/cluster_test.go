@@ -316,7 +316,7 @@ func TestEarlyClientWaitsForTheNextOwner(t *testing.T) {
 	r := clusterRig(t, sitetest.Start(t, "east"), hasty)
 	create(t, r.d, "disk0", 1<<20)
 	release(t, r.s, r.d, false)
-	<-r.s.mappingsKnown
+	<-r.s.overrides.loaded
 	r.decide(&events.DirectoryMapped{Directory: r.d.dir.ID, Pool: "vms", Node: "n1", Role: events.Master, Epoch: 2})
 	sitetest.Eventually(t, "it is expected", func() bool { return r.s.expects("vms") })
 	var early sync.WaitGroup

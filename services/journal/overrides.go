@@ -16,8 +16,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// overrides caches the per-directory journal and cluster settings, and the masters' quorums. Only the latest fact on
-// each subject is read from the stream DIRECTORIES.
+// overrides caches the per-directory journal and cluster settings, and the masters' quorums. It is a fold of the
+// stream DIRECTORIES.
 type overrides struct {
 	loaded chan struct{} // closed once the existing facts have been read
 	// clustered is closed once any directory has a cluster.
@@ -38,40 +38,24 @@ func newOverrides() *overrides {
 	}
 }
 
-// followSettings keeps the overrides up to date until ctx ends.
+// followSettings keeps the overrides up to date until ctx ends. The last known facts apply while the stream cannot be
+// read.
 func (s *Service) followSettings(ctx context.Context) error {
 	c := s.overrides
-	var reading, unread sync.WaitGroup
-	for _, subject := range []string{events.JournalsConfiguredSubject, events.ClustersConfiguredSubject, events.QuorumsSubject} {
-		unread.Add(1)
-		reading.Go(func() {
-			read := sync.OnceFunc(unread.Done)
-			defer read()
-			s.watchDirectories(ctx, subject, read, c.apply)
-		})
-	}
-	if unread.Wait(); ctx.Err() == nil {
-		close(c.loaded)
-	}
-	reading.Wait()
-	return nil
-}
-
-// watchDirectories passes the latest fact of each matching subject to apply, calls caughtUp once, and continues with
-// new facts until ctx ends. It restarts a reader that fails; the last known facts apply meanwhile.
-func (s *Service) watchDirectories(ctx context.Context, subject string, caughtUp func(), apply func(events.Fact)) {
-	caughtUp = sync.OnceFunc(caughtUp)
-	for {
-		err := s.deps.Bus.Watch(ctx, events.StreamDirectories, subject, caughtUp, func(_ uint64, fact events.Fact) error {
-			apply(fact)
-			return nil
-		})
-		if ctx.Err() != nil {
-			return
+	fold := bus.NewFold(s.deps.Bus, new(sync.Mutex), bus.FoldConfig{Recovery: bus.Skip, Pause: reopenBackoffFirst, Log: s.deps.Log})
+	var loading sync.WaitGroup
+	defer loading.Wait()
+	loading.Go(func() {
+		if fold.Known(ctx) == nil {
+			close(c.loaded)
 		}
-		s.deps.Log.Warn("reading the settings of journals failed; retrying", "error", err)
-		wait.Sleep(ctx, reopenBackoffFirst)
-	}
+	})
+	return fold.Follow(ctx, bus.Source{Stream: events.StreamDirectories, Evolve: func(_ uint64, fact events.Fact) {
+		c.apply(fact)
+		if f, ok := fact.(*events.DirectoryMapped); ok && wait.Fired(c.loaded) && wait.Fired(c.clustered) {
+			s.onMapped(f)
+		}
+	}})
 }
 
 func (c *overrides) apply(fact events.Fact) {
@@ -82,6 +66,30 @@ func (c *overrides) apply(fact events.Fact) {
 		c.evolveCluster(f.Directory, f)
 	case *events.QuorumChanged:
 		c.evolveCluster(f.Directory, f)
+	case *events.StreamSnapshot:
+		c.restore(f)
+	}
+}
+
+// restore takes the settings of a snapshot. An outage of the masters that goes on keeps its start.
+func (c *overrides) restore(snapshot *events.StreamSnapshot) {
+	restored := newOverrides()
+	for _, fact := range events.Expand(0, snapshot) {
+		restored.apply(fact)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id, now := range restored.clusters {
+		if was := c.clusters[id].outage; was != nil && now.outage != nil {
+			now.outage.Since = was.Since
+		}
+	}
+	c.journals, c.clusters = restored.journals, restored.clusters
+	if wait.Fired(restored.clustered) && !wait.Fired(c.clustered) {
+		close(c.clustered)
+	}
+	for id := range c.changed {
+		c.notifyLocked(id)
 	}
 }
 

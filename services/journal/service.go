@@ -78,8 +78,6 @@ type Service struct {
 	metrics  *metrics
 	started  chan struct{}
 	expected expected
-	// mappingsKnown is closed once the existing mappings have been read. Every later one is new.
-	mappingsKnown chan struct{}
 	// lease is that of the current incarnation; nil if the log is not replicated.
 	lease atomic.Pointer[lease.Lease]
 
@@ -112,7 +110,7 @@ func New(deps Deps) *Service {
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Scrubs = cmp.Or(deps.Scrubs, shared.Scrubs)
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
-	s := &Service{started: make(chan struct{}), mappingsKnown: make(chan struct{})}
+	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{
 		deps: deps, shared: shared, clients: shared.Clients, overrides: newOverrides(),
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
@@ -152,7 +150,6 @@ func (s *Service) Run(ctx context.Context) error {
 		return s.shared.Run(inner, s, func() { close(s.started) }, rpc.OnEach(api.LocalAbandon, s.stranded.abandon))
 	})
 	group.Go(func() error { return s.followSettings(inner) })
-	group.Go(func() error { return s.followMappings(inner) })
 	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[api.Endpoint]*nats.Conn{}}
 	group.Go(func() error { return peerWatch.run(inner) })
 	return group.Wait()

@@ -30,6 +30,24 @@ func NewEventDeriver() *EventDeriver {
 	return &EventDeriver{names: map[events.DirectoryID]events.DirectoryName{}, requests: map[string]events.Fact{}, quorumless: map[events.DirectoryID]bool{}}
 }
 
+// Derive applies the fact at a sequence of a stream, and returns its events with their causes. A snapshot has events
+// only for the facts from its beginning on: policy completes it after those of the earlier ones are published.
+func (d *EventDeriver) Derive(stream string, seq uint64, fact events.Fact) (all []events.LifecycleNoted) {
+	from := seq
+	if snapshot, ok := fact.(*events.StreamSnapshot); ok {
+		*d, from = *NewEventDeriver(), snapshot.Begun
+	}
+	for seq, fact := range events.Expand(seq, fact) {
+		for part, event := range d.Next(fact) {
+			if seq >= from {
+				event.Cause = &events.Cause{Stream: stream, Sequence: seq, Part: part}
+				all = append(all, event)
+			}
+		}
+	}
+	return all
+}
+
 // Next applies one fact and returns its events, in a fixed order and without their causes.
 func (d *EventDeriver) Next(fact events.Fact) []events.LifecycleNoted {
 	switch f := fact.(type) {
@@ -41,6 +59,9 @@ func (d *EventDeriver) Next(fact events.Fact) []events.LifecycleNoted {
 			what = events.InstanceLeft
 		}
 		return one(instanceEvent(what, f.Node, f.Service, "incarnation "+f.Incarnation, f.At))
+	case *events.StreamSnapshotBegun:
+		d.rejected = rejections{} // as in a notifier that starts at the snapshot
+		return one(events.LifecycleNoted{Node: f.Node, What: events.CompactionBegan, With: f.Stream, At: f.At})
 	case *events.AcquireRequested:
 		d.requests[f.Operation] = f
 	case *events.ReleaseRequested:

@@ -78,9 +78,11 @@ func (c silenceCollector) Collect(out chan<- prometheus.Metric) {
 // its own, because only the metrics depend on it.
 func (s *Service) followRemovals(ctx context.Context) error {
 	fold := bus.NewFold(s.bus, &s.mu, bus.FoldConfig{Recovery: bus.Skip, Quiet: true, Log: s.log})
-	return fold.Follow(ctx, bus.Source{Stream: events.StreamPools, Evolve: func(_ uint64, fact events.Fact) {
-		if f, ok := fact.(*events.NodeRetired); ok {
-			s.removed[f.Node] = true
+	return fold.Follow(ctx, bus.Source{Stream: events.StreamPools, Evolve: func(seq uint64, fact events.Fact) {
+		for _, fact := range events.Expand(seq, fact) {
+			if f, ok := fact.(*events.NodeRetired); ok {
+				s.removed[f.Node] = true
+			}
 		}
 	}})
 }

@@ -155,6 +155,26 @@ func (s *Service) evolve(seq uint64, fact events.Fact) {
 		if f.Lease != 0 {
 			wake(s.leased)
 		}
+	case *events.StreamSnapshot:
+		s.onRestored()
+	}
+}
+
+// onRestored makes up for the facts that a snapshot may have replaced before this notifier read them.
+func (s *Service) onRestored() {
+	for seat := range s.state.Waiting {
+		s.fresh[seat] = true
+	}
+	for assignment := range s.pendingAcks {
+		if !s.state.IsWaiting(assignment) {
+			s.onAckStored(assignment)
+		}
+	}
+	wake(s.work)
+	for _, i := range s.state.Instances {
+		if i.Lease != 0 {
+			wake(s.leased)
+		}
 	}
 }
 

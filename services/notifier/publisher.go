@@ -34,6 +34,8 @@ type eventPublisher struct {
 	published map[string]events.Cause // the last published cause, by stream
 	// unsaved is the progress in each stream that is not in DELIVERIES yet.
 	unsaved map[string]events.TurnDerived
+	// refreshed is the sequence in LIFECYCLE that the progress of every stream has reached, saved or not.
+	refreshed uint64
 }
 
 func newEventPublisher(b *bus.Bus) *eventPublisher {
@@ -61,8 +63,8 @@ func publishEvents(ctx context.Context, b *bus.Bus, log *slog.Logger) {
 	}
 }
 
-// run publishes events until an error occurs or ctx ends. It reads each source stream from its start, because an event
-// may depend on earlier facts.
+// run publishes events until an error occurs or ctx ends. It reads each source stream from its newest snapshot, because
+// an event may depend on earlier facts.
 func (p *eventPublisher) run(ctx context.Context) error {
 	from, err := p.loadProgress(ctx)
 	if err != nil {
@@ -104,6 +106,7 @@ func (p *eventPublisher) loadProgress(ctx context.Context) (from uint64, err err
 		p.published[stream] = f.Cause
 		from = min(from, f.Note)
 	}
+	p.refreshed = from
 	return max(from, lifecycle.First), nil
 }
 
@@ -133,8 +136,7 @@ func (p *eventPublisher) derive(ctx context.Context, stream string) error {
 	}
 	deriver := NewEventDeriver()
 	return p.bus.FollowFacts(ctx, stream, func() {}, func(seq uint64, fact events.Fact) error {
-		for part, event := range deriver.Next(fact) {
-			event.Cause = &events.Cause{Stream: stream, Sequence: seq, Part: part}
+		for _, event := range deriver.Derive(stream, seq, fact) {
 			if err := p.publish(ctx, event); err != nil {
 				return err
 			}
@@ -164,10 +166,22 @@ func (p *eventPublisher) publish(ctx context.Context, event events.LifecycleNote
 	return nil
 }
 
+// refreshAfter is after how many events the progress of a stream without events is saved too. A starting publisher
+// reads LIFECYCLE from the oldest progress on.
+const refreshAfter = 1000
+
 // onPublished records this publisher's progress for the next save.
 func (p *eventPublisher) onPublished(seq uint64, fact events.Fact) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if seq > p.refreshed+refreshAfter { // the append was conditional, so all events before it are folded
+		for _, stream := range EventSources() {
+			cause := p.published[stream]
+			cause.Stream = stream
+			p.unsaved[stream] = events.TurnDerived{Cause: cause, Note: seq}
+		}
+		p.refreshed = seq
+	}
 	if f, ok := fact.(*events.LifecycleNoted); ok {
 		p.unsaved[f.Cause.Stream] = events.TurnDerived{Cause: *f.Cause, Note: seq}
 	}

@@ -134,3 +134,28 @@ func (f *fixture) dropNotes() {
 		t.Fatal(err)
 	}
 }
+
+// A stream that has no events for a long time must not make every start read all later ones.
+func TestEventPublisherStartsNearTheEnd(t *testing.T) {
+	f := newFixture(t)
+	_, stop := f.start()
+	f.publish(events.StreamDirectories, created(1))
+	f.awaitDerived("created /1")
+	others := slices.Repeat([]events.Fact{&events.LifecycleNoted{What: events.Opened}}, 1100)
+	f.publish(events.StreamLifecycle, others...)
+	f.publish(events.StreamInstances, &events.InstanceAdded{Node: "m", Service: "journal", Incarnation: "i"})
+	f.awaitDerived("created /1", "instance_joined journal")
+	stop()
+	recent := 0
+	err := f.bus.Newest(t.Context(), events.StreamDeliveries, events.DerivedSubject, func(fact events.Fact) {
+		if fact.(*events.TurnDerived).Note > uint64(len(others)) {
+			recent++
+		}
+	})
+	if err != nil || recent != 3 {
+		t.Errorf("%d streams have a recent progress: %v", recent, err)
+	}
+	f.start()
+	f.publish(events.StreamDirectories, created(2))
+	f.awaitDerived("created /1", "created /2", "instance_joined journal")
+}

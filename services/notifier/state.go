@@ -26,7 +26,7 @@ type Instance struct {
 }
 
 const (
-	formerMax    = 16   // former incarnations remembered for each instance
+	formerMax    = events.FormerIncarnations
 	instancesMax = 4096 // instances whose heartbeats are tracked
 )
 
@@ -65,6 +65,19 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.applyAck(f.Assignment)
 	case *events.ReleaseAcknowledged:
 		s.applyAck(f.Assignment)
+	case *events.StreamSnapshot:
+		s.restore(f)
+	}
+}
+
+func (s *State) restore(snapshot *events.StreamSnapshot) {
+	if empty := NewState(); snapshot.Stream == events.StreamInstances {
+		s.Instances = empty.Instances
+	} else {
+		s.Waiting = empty.Waiting
+	}
+	for seq, fact := range events.Expand(0, snapshot) {
+		s.Evolve(seq, fact)
 	}
 }
 

@@ -265,11 +265,11 @@ func (c *controller) markStale(st *state.State, fact events.Fact) {
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
 		*events.CopyMapped, *events.CopyUnmapped,
-		*events.AcquireAcknowledged, *events.DirectoryMeasured, *events.PlacementConfigured:
+		*events.AcquireAcknowledged, *events.DirectoryMeasured, *events.PlacementConfigured, *events.StreamSnapshot:
 		c.uneven = true
 	}
 	switch fact.(type) {
-	case *events.InstanceAdded, *events.InstanceRemoved, *events.NodeRetired, *events.PlacementConfigured:
+	case *events.InstanceAdded, *events.InstanceRemoved, *events.NodeRetired, *events.PlacementConfigured, *events.StreamSnapshot:
 		for d := range st.Directories {
 			c.stale[d] = true
 		}

@@ -15,12 +15,14 @@
 //	     tidemark.directory.>  DirectoryCreated, DirectoryMapped, PromotionRequested,
 //	                           ResyncRequested, DirectoryConfigured, TreeTracked, …
 //	     tidemark.notify.NODE  AcquireRequested, ReleaseRequested
+//	     tidemark.*.=snapshot.*, tidemark.*.=barrier.*  the snapshots of the four streams; see package compactor
 //
 // # Packages
 //
 // This package wires the parts together, and contains the controller, which publishes the decisions, and the tree
 // follower. The others are under internal/. Each imports only those below it:
 //
+//	compactor snapshots and purges of the control streams
 //	command   operators' commands and queries: they record an intent, which the controller carries out
 //	peering   tokens, joins, and contact with peers
 //	remote    queries to peers and hosts
@@ -41,8 +43,8 @@
 //   - A node gets an acquire for a seat only after every other possible host of that seat, or of another seat at that
 //     node, has either released it quiesced (all its activity has stopped), or is gone and has its epoch fenced.
 //   - A directory's epoch grows with each mapping of any seat, and every request carries the epoch of its seat. The
-//     epoch outlives the directory: a later one with the same name continues from it. An acknowledgement counts only if
-//     it repeats a pending request exactly.
+//     epoch outlives the directory: a later one with the same name continues from it, or from the floor once a snapshot
+//     has dropped the directory. An acknowledgement counts only if it repeats a pending request exactly.
 //   - A directory that the site owns is mapped as a slave only after a demoting release, so the journal records the end
 //     of the ownership. The site owns it once an acquire as master is acknowledged. A demotion before that can map it
 //     as a slave without such a release, if the node died before it acknowledged, or another policy requests the
@@ -76,7 +78,7 @@
 // Peers of release 0.1.0 omit history IDs from the list, so those are requested one by one where the decision depends
 // on them. A tree adds exactly what `mirror add` would add by name. A peer's replica counts like its own directory, so
 // trees extend through chains of sites. The exception is a directory that this site created and removed: it is not
-// taken back from the remaining replicas.
+// taken back from the remaining replicas, until a snapshot drops it after 256 later removals.
 //
 // # When a step fails
 //

@@ -48,6 +48,18 @@ func newWorld(t *testing.T, name string) *world { return newLoggedWorld(t, name,
 
 func newLoggedWorld(t *testing.T, name string, log *slog.Logger) *world {
 	t.Helper()
+	w := newUncheckedWorld(t, name, log)
+	t.Cleanup(func() { // all that runs has ended by then
+		if w.bus.Conn().IsConnected() { // else the test ended the server
+			sitetest.RequireSingleHost(t, w.bus.Conn())
+		}
+	})
+	return w
+}
+
+// newUncheckedWorld is for a site whose streams will not have its whole history.
+func newUncheckedWorld(t *testing.T, name string, log *slog.Logger) *world {
+	t.Helper()
 	server, err := natsd.Start(t.Context(), natsd.Config{
 		Name: name, Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Log: log,
 	})
@@ -57,11 +69,6 @@ func newLoggedWorld(t *testing.T, name string, log *slog.Logger) *world {
 	t.Cleanup(server.Stop)
 	w := &world{t: t, server: server, log: log, read: map[string]uint64{}, known: map[string][]events.Fact{}}
 	w.bus = w.connect()
-	t.Cleanup(func() { // all that runs has ended by then
-		if w.bus.Conn().IsConnected() { // else the test ended the server
-			sitetest.RequireSingleHost(t, w.bus.Conn())
-		}
-	})
 	if err := w.bus.EnsureStreams(t.Context(), events.SiteStreams()); err != nil {
 		t.Fatal(err)
 	}

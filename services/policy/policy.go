@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy/internal/command"
+	"tidemark/services/policy/internal/compactor"
 	"tidemark/services/policy/internal/peering"
 	"tidemark/services/policy/internal/remote"
 	"tidemark/services/policy/internal/state"
@@ -27,6 +28,9 @@ import (
 
 // State is the state of a site, as folded from its streams.
 type State = state.State
+
+// NewCompaction returns what reduces a control stream's messages to a snapshot, for the tests of the stream's readers.
+func NewCompaction(stream string) *state.Compaction { return state.NewCompaction(stream) }
 
 // Timeouts are the time limits of the service.
 type Timeouts = timeouts.Timeouts
@@ -43,6 +47,11 @@ type Deps struct {
 	Dialer  peers.Dialer          // connects to other sites
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
+	// Earlier describes the running processes of earlier releases, given the nodes that are alive. If it is nil, the
+	// control streams are never compacted.
+	Earlier func(ctx context.Context, liveNodes []string) ([]string, error)
+	// CompactAfter is how many messages a control stream takes before it gets a snapshot; zero is 10,000.
+	CompactAfter uint64
 }
 
 // Service is the policy service.
@@ -56,6 +65,7 @@ type Service struct {
 	controller *controller
 	monitor    *peering.Monitor
 	trees      *treeFollower
+	compactor  *compactor.Compactor
 	commands   *command.Commands
 	handlers   []rpc.Handler
 }
@@ -71,12 +81,15 @@ func New(d Deps) *Service {
 	}, t)
 	client := remote.New(l, d.Bus, d.Dialer, d.Node.Site.UUID, t)
 	peerConfig := peering.Config{StateLog: l, Node: d.Node, Dialer: d.Dialer, Log: log, Timeouts: t}
+	compaction := compactor.New(compactor.Config{
+		StateLog: l, Bus: d.Bus, Node: d.Node, Log: log, Timeouts: t, Earlier: d.Earlier, After: d.CompactAfter,
+	})
 	s := &Service{
-		bus: d.Bus, log: log, ready: make(chan struct{}), stateLog: l, outbox: outbox,
+		bus: d.Bus, log: log, ready: make(chan struct{}), stateLog: l, outbox: outbox, compactor: compaction,
 		controller: newController(l, d.Bus, log, outbox, d.Node.Name, t),
 		monitor:    peering.NewMonitor(peerConfig),
 		trees:      &treeFollower{stateLog: l, remote: client, log: log, timeouts: t},
-		commands:   command.New(command.Config{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t}),
+		commands:   command.New(command.Config{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t, FullStreams: compaction.Full}),
 	}
 	pairing := peering.NewPairing(peerConfig, s.commands, m.joinsDenied)
 	s.handlers = slices.Concat(s.trees.handlers(), s.monitor.Handlers(), s.commands.Handlers(), pairing.Handlers())
@@ -113,6 +126,7 @@ func (s *Service) Run(ctx context.Context) error {
 	g.Go(func() error { return s.whenReady(gctx, s.stateLog.ProbeQuorum) })
 	g.Go(func() error { return s.whenReady(gctx, s.trees.run) })
 	g.Go(func() error { return s.whenReady(gctx, s.monitor.Run) })
+	g.Go(func() error { return s.whenReady(gctx, s.compactor.Run) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("policy: %w", err)
 	}
@@ -168,17 +182,7 @@ func (s *Service) observe(st *state.State, seq uint64, fact events.Fact) {
 func Read(ctx context.Context, b *bus.Bus) (*state.State, error) {
 	st := state.NewState()
 	for _, stream := range statelog.Streams() {
-		end, err := b.State(ctx, stream)
-		if err != nil {
-			return nil, fmt.Errorf("read the state of the site: %w", err)
-		}
-		err = b.ReadTo(ctx, stream, end.First, end.Last, func(m bus.Message) error {
-			if fact, err := events.Unmarshal(m.Data); err == nil { // as the service does
-				st.Evolve(m.Sequence, fact)
-			}
-			return nil
-		})
-		if err != nil {
+		if err := b.ReadFacts(ctx, stream, st.Evolve); err != nil {
 			return nil, fmt.Errorf("read the state of the site: %w", err)
 		}
 	}

@@ -13,9 +13,9 @@ func TestDefaultTimeouts(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	to := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}).controller.timeouts
-	const want = "{Role:30s Quorum:10s FirstRound:10s Consent:15s Settle:5s Election:5s CatchUp:5s Request:2s Holder:10s " +
+	const want = "{Role:30s Quorum:10s FirstRound:10s Events:1m0s Consent:15s Settle:5s Election:5s CatchUp:5s Request:2s Holder:10s " +
 		"ClusterStatus:3s Arrival:2s Dial:5s Join:10s NewToken:6s Visit:15s ReturnVisit:8s ContactLost:5s Hello:1m0s List:15s " +
-		"Survey:20s}"
+		"Survey:20s Compact:5s}"
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the service runs with\n%s, want\n%s", got, want)
 	}

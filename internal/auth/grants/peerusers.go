@@ -88,9 +88,22 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 		u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
 	case *events.DirectoryForgotten:
 		delete(u.directories, f.Directory)
+	case *events.StreamSnapshot:
+		u.restore(f)
 	default:
 		u.evolvePeers(fact)
 		u.invited.Evolve(fact)
+	}
+}
+
+func (u *PeerUsers) restore(snapshot *events.StreamSnapshot) {
+	if empty := NewPeerUsers(u.site); snapshot.Stream == events.StreamPools {
+		u.pools, u.invited = empty.pools, empty.invited
+	} else {
+		u.directories = empty.directories
+	}
+	for _, fact := range events.Expand(0, snapshot) {
+		u.Evolve(fact)
 	}
 }
 

@@ -116,8 +116,10 @@ func policy() Grant {
 	return Grant{
 		Publish: slices.Concat(
 			each(readSubjects, events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
-			inspectSubjects(events.StreamLifecycle),
+			inspectSubjects(events.StreamLifecycle), each(compactSubjects, events.CompactedStreams()...),
 			[]string{
+				events.SnapshotSubject(events.StreamInstances, "*"), events.GapSubject(events.StreamInstances),
+				(&events.BarrierRaised{Stream: events.StreamInstances}).Subject(),
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
 				api.HostSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
 				api.HostSubject("*", api.ImageList), api.HostSubject("*", api.SessionList),

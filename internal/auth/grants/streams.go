@@ -62,11 +62,12 @@ func changeSubjects(stream string) []string {
 }
 
 func alterSubjects(stream string) []string {
-	return []string{
-		jsAPI + "STREAM.UPDATE." + stream,
-		jsAPI + "STREAM.PURGE." + stream,
-		jsAPI + "STREAM.DELETE." + stream,
-	}
+	return append(compactSubjects(stream), jsAPI+"STREAM.DELETE."+stream)
+}
+
+// compactSubjects returns the subjects that let a user change a stream's limit, and purge it.
+func compactSubjects(stream string) []string {
+	return []string{jsAPI + "STREAM.UPDATE." + stream, jsAPI + "STREAM.PURGE." + stream}
 }
 
 // siteStreams names the streams that every site has.

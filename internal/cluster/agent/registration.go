@@ -19,6 +19,7 @@ type registration struct {
 	mu    sync.Mutex // protects what follows
 	alive string     // the incarnation that the log shows as alive; "" if there is none, or none yet
 	ended map[string]bool
+	next  uint64 // the sequence after the last fact folded
 }
 
 func newRegistration(b *bus.Bus, node, service string, log *slog.Logger) *registration {
@@ -29,11 +30,37 @@ func newRegistration(b *bus.Bus, node, service string, log *slog.Logger) *regist
 
 // follow folds INSTANCES from a sequence on until ctx ends. Only a gap in the log is an error.
 func (r *registration) follow(ctx context.Context, from uint64) error {
+	r.fold.Update(func() { r.next = from })
 	return r.fold.Follow(ctx, bus.Source{Stream: events.StreamInstances, From: from, Evolve: r.evolve})
 }
 
 // evolve folds one fact of INSTANCES. It runs under the lock.
-func (r *registration) evolve(_ uint64, fact events.Fact) {
+func (r *registration) evolve(seq uint64, fact events.Fact) {
+	if snapshot, ok := fact.(*events.StreamSnapshot); ok {
+		r.restore(snapshot)
+	} else {
+		r.apply(fact)
+	}
+	r.next = seq + 1
+}
+
+// restore folds those facts of a snapshot that were purged before this reader got to them.
+func (r *registration) restore(snapshot *events.StreamSnapshot) {
+	known := false
+	for seq, fact := range events.Expand(0, snapshot) {
+		if f, ok := fact.(*events.InstanceAdded); ok && f.Node == r.node && f.Service == r.service {
+			known = true
+		}
+		if seq >= r.next {
+			r.apply(fact)
+		}
+	}
+	if !known && r.alive != "" { // the node was removed from the site long ago
+		r.ended[r.alive], r.alive = true, ""
+	}
+}
+
+func (r *registration) apply(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
 		if f.Node == r.node && f.Service == r.service {

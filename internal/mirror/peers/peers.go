@@ -29,6 +29,18 @@ func New() *Peers {
 func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if _, ok := fact.(*events.StreamSnapshot); ok {
+		clear(p.byPool)
+		clear(p.enabled)
+		clear(p.copyOf)
+	}
+	for _, fact := range events.Expand(0, fact) {
+		p.apply(fact)
+	}
+	return nil
+}
+
+func (p *Peers) apply(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PeerAdded:
 		if p.byPool[f.Pool] == nil {
@@ -49,7 +61,6 @@ func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
 		delete(p.copyOf, f.Pool)
 		delete(p.enabled, f.Pool)
 	}
-	return nil
 }
 
 // Receivable returns the peers of a pool that this site may receive from.

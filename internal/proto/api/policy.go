@@ -106,6 +106,17 @@ type Site struct {
 	NoQuorum bool `json:"no_quorum,omitempty"`
 	// Endpoint is how other hosts reach the site. Releases 0.1.0 and 0.2.0 send none.
 	Endpoint Endpoint `json:"endpoint,omitzero"`
+	// FullStreams are the control streams that fill up, because policy cannot compact them.
+	FullStreams []FullStream `json:"full_streams,omitempty"`
+}
+
+// FullStream is a control stream that is more than half full, with the error that keeps policy from compacting it.
+type FullStream struct {
+	Stream   string `json:"stream"`
+	Bytes    uint64 `json:"bytes"`
+	MaxBytes uint64 `json:"max_bytes"` // without what policy has added
+	Code     string `json:"code"`
+	Reason   string `json:"reason"`
 }
 
 // Endpoint is what another host needs, besides a key, to connect to a site's NATS.

@@ -17,6 +17,7 @@ const (
 	ServerNotVoting    Name = "server_not_voting"
 	DiskFull           Name = "disk_full"
 	DiskFilling        Name = "disk_filling"
+	ControlStreamFull  Name = "control_stream_full"
 	TimeoutsDiffer     Name = "timeouts_differ"
 	CertificateExpires Name = "certificate_expires"
 	DeadLetters        Name = "dead_letters"
@@ -119,6 +120,10 @@ func siteRows() []Condition {
 		Name: DiskFull, Rank: Broken, From: Hosts, Alert: "DiskFull", For: 30 * time.Second, Overlaps: []string{"DirectoryNotServed", "ReplicaStalled"},
 		Summary: "a disk is full",
 		Do:      "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space.",
+	}, {
+		Name: ControlStreamFull, Rank: Broken, From: Map, Alert: "ControlStreamFull", For: 5 * time.Minute,
+		Summary: "a control stream fills up and cannot be compacted, and once it is full no directory is assigned to a node",
+		Do:      "Run `tidemark status`, which names the cause: outdated users of an external NATS server, a process of an earlier release, or a notifier that does not run.",
 	}, {
 		Name: DiskFilling, Rank: Lagging, From: Hosts, Alert: "DiskFilling", For: 5 * time.Minute,
 		Summary: "a disk is nearly full, or will be soon at the present rate",

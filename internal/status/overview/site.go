@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -20,7 +21,8 @@ import (
 // SilenceRetention is how long a silent service is reported, so that one that is gone for good is not reported forever.
 const SilenceRetention = 7 * 24 * time.Hour
 
-// Warnings reports a NATS cluster without a quorum, silent services, unequal failure timeouts, and dead letters.
+// Warnings reports a NATS cluster without a quorum, silent services, full control streams, unequal failure timeouts,
+// and dead letters.
 func (m Map) Warnings(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {
@@ -33,7 +35,25 @@ func (m Map) Warnings(now time.Time) []Warning {
 			found = append(found, FellSilent(i.Node, i.Service))
 		}
 	}
+	for _, s := range m.Site.FullStreams {
+		found = append(found, fullStream(s))
+	}
 	return slices.Concat(found, unequalTimeouts(m.Site.Instances), m.DeadLetters())
+}
+
+// fullStream reports a control stream that policy cannot compact.
+func fullStream(s api.FullStream) Warning {
+	remedy := "remove that cause; the policy service then compacts it by itself"
+	switch fault.Code(s.Code) {
+	case fault.Denied:
+		remedy = "give the NATS server the users that `tidemark access users` of this release prints, and reload it"
+	case fault.VersionMismatch:
+		remedy = "upgrade or stop that process"
+	case fault.NotReady:
+		remedy = "start the notifier service of a node"
+	}
+	return Warn(condition.ControlStreamFull, s.Stream,
+		fmt.Sprintf("the stream holds %s of its %s, and is not compacted: %s", Size(s.Bytes), Size(s.MaxBytes), s.Reason), remedy)
 }
 
 // unequalTimeouts reports nodes that disagree on the failure timeout. Such nodes are not rejected, so that the timeout

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -119,16 +120,19 @@ func (m *Monitor) assess(ctx context.Context) {
 	}
 }
 
-// publish folds LIFECYCLE from its start, and appends the events that are due, until an error occurs or ctx ends.
+// publish folds the conditions' events in LIFECYCLE, and appends those that are due, until an error occurs or ctx ends.
 func (m *Monitor) publish(ctx context.Context) error {
-	m.mu.Lock()
-	clear(m.tracker.open)
-	m.mu.Unlock()
+	last, err := m.load(ctx)
+	if err != nil {
+		return fmt.Errorf("read the events of conditions: %w", err)
+	}
 	fold := bus.NewFold(m.deps.Bus, &m.mu, bus.FoldConfig{Recovery: bus.Abort, Quiet: true})
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return fold.Follow(ctx, bus.Source{Stream: events.StreamLifecycle, Evolve: m.evolve}) })
 	g.Go(func() error {
-		err := fold.Known(ctx)
+		return fold.Follow(ctx, bus.Source{Stream: events.StreamLifecycle, From: last + 1, Evolve: m.evolve})
+	})
+	g.Go(func() error {
+		err := fold.CatchUp(ctx, events.StreamLifecycle)
 		for err == nil {
 			select {
 			case <-m.assessed:
@@ -140,6 +144,30 @@ func (m *Monitor) publish(ctx context.Context) error {
 		return err
 	})
 	return fmt.Errorf("publish conditions: %w", g.Wait())
+}
+
+// load folds the conditions' events that LIFECYCLE has, and returns its last sequence. It skips the other events, which
+// at an old site are a few hundred thousand.
+func (m *Monitor) load(ctx context.Context) (last uint64, err error) {
+	state, err := m.deps.Bus.State(ctx, events.StreamLifecycle)
+	if err != nil {
+		return 0, err
+	}
+	subjects := func(what events.Lifecycle) string {
+		return strings.TrimSuffix(events.LifecyclesSubject, ">") + "*." + string(what) + ".*"
+	}
+	messages, err := m.deps.Bus.Matching(ctx, events.StreamLifecycle, state.Last, subjects(events.ConditionBegan), subjects(events.ConditionEnded))
+	if err != nil {
+		return 0, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	clear(m.tracker.open)
+	for _, message := range messages {
+		fact, _ := events.Unmarshal(message.Data) // no monitor wrote an unreadable one
+		m.evolve(message.Sequence, fact)
+	}
+	return state.Last, nil
 }
 
 // evolve applies a fact of LIFECYCLE. It runs under the lock.

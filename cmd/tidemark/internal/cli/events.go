@@ -25,6 +25,8 @@ type streamLine struct {
 	Kind     string `json:"kind"`
 	Event    any    `json:"event"`
 	Error    string `json:"error,omitempty"` // why Event is missing
+	// Snapshot is set for a fact from a snapshot of the stream. Sequence is then zero if the fact was made for it.
+	Snapshot bool `json:"snapshot,omitempty"`
 }
 
 func newEvents(c *cli) *cobra.Command {
@@ -117,8 +119,8 @@ func (p *streamPrinter) selectStreams(ctx context.Context, b *bus.Bus, stream st
 
 var errReadAll = errors.New("read all")
 
-// printStream prints a stream from its first message to its current end, or forever with --follow. It skips the gaps of
-// streams that retain only the newest messages.
+// printStream prints a stream from its newest snapshot or else its first message to its current end, or forever with
+// --follow. It skips the gaps of streams that retain only the newest messages.
 func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream string) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
@@ -136,6 +138,9 @@ func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream s
 		silence.Stop()
 	}
 	for from := state.First; ; {
+		if from, err = p.printSnapshot(ctx, b, stream, from); err != nil || !p.follow && from > state.Last {
+			return err
+		}
 		err := b.Follow(ctx, stream, from, func(m bus.Message) error {
 			if !p.follow {
 				silence.Reset(p.cli.timeout)
@@ -165,9 +170,41 @@ func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream s
 	}
 }
 
+// printSnapshot prints a stream's newest snapshot if that covers the sequence from, and returns where to continue.
+func (p *streamPrinter) printSnapshot(ctx context.Context, b *bus.Bus, stream string, from uint64) (uint64, error) {
+	s, err := b.NewestSnapshot(ctx, stream)
+	if errors.Is(err, bus.ErrGap) { // what is left of a damaged stream helps to examine it
+		return from, nil
+	}
+	if err != nil || s.End.Begun < from {
+		return from, err
+	}
+	for _, k := range s.Kept {
+		line := streamLine{Stream: stream, Sequence: k.Sequence, Snapshot: true}
+		if fact, err := events.Unmarshal(k.Data); err == nil {
+			line.Subject = fact.Subject()
+		}
+		if err := p.printLine(line, k.Data); err != nil {
+			return 0, err
+		}
+	}
+	for _, m := range s.Messages {
+		if m.Subject == (&events.StreamSnapshotPart{Stream: stream}).Subject() {
+			continue
+		}
+		if err := p.printMessage(stream, m); err != nil {
+			return 0, err
+		}
+	}
+	return s.Sequence + 1, nil
+}
+
 func (p *streamPrinter) printMessage(stream string, m bus.Message) error {
-	line := streamLine{Stream: stream, Sequence: m.Sequence, Subject: m.Subject}
-	if d, err := journalio.DecodeMessage(m.Data); err != nil {
+	return p.printLine(streamLine{Stream: stream, Sequence: m.Sequence, Subject: m.Subject}, m.Data)
+}
+
+func (p *streamPrinter) printLine(line streamLine, data []byte) error {
+	if d, err := journalio.DecodeMessage(data); err != nil {
 		line.Error = err.Error()
 	} else {
 		line.Kind, line.Event = d.Kind, d.Event

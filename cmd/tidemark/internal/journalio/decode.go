@@ -124,6 +124,9 @@ func DecodeMessage(data []byte) (Message, error) {
 		}
 	}
 	fact, factErr := events.Unmarshal(data)
+	if part, ok := fact.(*events.StreamSnapshotPart); ok {
+		return Message{part.Kind(), shownPartOf(part)}, nil
+	}
 	if factErr == nil {
 		return Message{fact.Kind(), fact}, nil
 	}
@@ -131,6 +134,32 @@ func DecodeMessage(data []byte) (Message, error) {
 		return Message{}, fmt.Errorf("journal message: %w", err)
 	}
 	return Message{}, fmt.Errorf("message: %w", factErr)
+}
+
+// shownPart is a part of a stream's snapshot with its facts decoded.
+type shownPart struct {
+	*events.StreamSnapshotPart
+	Facts []shownKept `json:"facts"`
+}
+
+type shownKept struct {
+	Sequence uint64 `json:"sequence"`
+	Message
+	Error string `json:"error,omitempty"` // why Event is missing
+}
+
+func shownPartOf(part *events.StreamSnapshotPart) shownPart {
+	shown := shownPart{StreamSnapshotPart: part}
+	for _, k := range part.Facts {
+		kept := shownKept{Sequence: k.Sequence}
+		if fact, err := events.Unmarshal(k.Data); err != nil {
+			kept.Error = err.Error()
+		} else {
+			kept.Message = Message{fact.Kind(), fact}
+		}
+		shown.Facts = append(shown.Facts, kept)
+	}
+	return shown
 }
 
 // looksLikeJournal decides which decoder's error to report.

@@ -396,23 +396,19 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 
 // peerWithAuth returns the name of a peer that requires a key, or "".
 func peerWithAuth(ctx context.Context, b *bus.Bus) (string, error) {
-	end, err := b.State(ctx, events.StreamPools)
-	if err != nil {
-		return "", fmt.Errorf("read the site's peers: %w", err)
-	}
 	withAuth := map[[2]string]string{} // names, by pool and UUID
-	err = b.ReadTo(ctx, events.StreamPools, end.First, end.Last, func(m bus.Message) error {
-		fact, _ := events.Unmarshal(m.Data) // skip an unreadable message, as every fold does
-		switch f := fact.(type) {
-		case *events.PeerAdded:
-			delete(withAuth, [2]string{f.Pool, f.Peer})
-			if f.Auth {
-				withAuth[[2]string{f.Pool, f.Peer}] = f.Site
+	err := b.ReadFacts(ctx, events.StreamPools, func(seq uint64, fact events.Fact) {
+		for _, fact := range events.Expand(seq, fact) {
+			switch f := fact.(type) {
+			case *events.PeerAdded:
+				delete(withAuth, [2]string{f.Pool, f.Peer})
+				if f.Auth {
+					withAuth[[2]string{f.Pool, f.Peer}] = f.Site
+				}
+			case *events.PeerRemoved:
+				delete(withAuth, [2]string{f.Pool, f.Peer})
 			}
-		case *events.PeerRemoved:
-			delete(withAuth, [2]string{f.Pool, f.Peer})
 		}
-		return nil
 	})
 	if err != nil {
 		return "", fmt.Errorf("read the site's peers: %w", err)

@@ -28,6 +28,8 @@ type Config struct {
 	Node     site.Node
 	Log      *slog.Logger
 	Timeouts timeouts.Timeouts
+	// FullStreams returns the control streams that fill up.
+	FullStreams func() []api.FullStream
 }
 
 // Commands answers the requests of operators, and the queries of peers.
@@ -38,11 +40,13 @@ type Commands struct {
 	node     site.Node
 	log      *slog.Logger
 	timeouts timeouts.Timeouts
+
+	fullStreams func() []api.FullStream
 }
 
 // New returns the commands of a site.
 func New(c Config) *Commands {
-	return &Commands{c.StateLog, c.Bus, c.Remote, c.Node, c.Log, c.Timeouts}
+	return &Commands{c.StateLog, c.Bus, c.Remote, c.Node, c.Log, c.Timeouts, c.FullStreams}
 }
 
 // Handlers returns the handlers of all commands and queries.

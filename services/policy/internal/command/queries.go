@@ -16,7 +16,7 @@ func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error
 	endpoint := c.stateLog.Endpoint(c.node)
 	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) (api.Site, error) {
 		out := st.SiteInfo()
-		out.Endpoint = endpoint
+		out.Endpoint, out.FullStreams = endpoint, c.fullStreams()
 		id := st.Identity(c.node.Site)
 		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
 		return out, nil

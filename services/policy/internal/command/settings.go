@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/stream/bus"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
 )
@@ -188,14 +187,15 @@ func (c *Commands) mirrorPlacement(ctx context.Context, r api.PlacementSettings)
 // use it, so it is read from the log on demand instead of being folded.
 func (c *Commands) limitFirstSyncs(ctx context.Context, wanted *int) (int, error) {
 	limit := events.FirstSyncsDefault
-	m, err := c.bus.Last(ctx, events.StreamPools, (&events.FirstSyncsBounded{}).Subject())
-	if err != nil && !errors.Is(err, bus.ErrNotFound) {
-		return 0, fault.New(statelog.CodeOf(err), "read how many first syncs there may be at a time: %w", err)
-	}
-	if fact, err := events.Unmarshal(m.Data); err == nil {
-		if f, ok := fact.(*events.FirstSyncsBounded); ok {
-			limit = f.Most
+	err := c.bus.ReadFacts(ctx, events.StreamPools, func(seq uint64, fact events.Fact) {
+		for _, fact := range events.Expand(seq, fact) {
+			if f, ok := fact.(*events.FirstSyncsBounded); ok {
+				limit = f.Most
+			}
 		}
+	})
+	if err != nil {
+		return 0, fault.New(statelog.CodeOf(err), "read how many first syncs there may be at a time: %w", err)
 	}
 	if wanted == nil || *wanted == limit {
 		return limit, nil

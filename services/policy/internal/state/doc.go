@@ -217,4 +217,11 @@
 //
 // The clone of a replica is a drill, and is omitted when peers list a pool. A drill, a clone that was never opened, and
 // with force any clone, is removed with all its images, unless an NBD client has it open.
+//
+// # Snapshots
+//
+// [Compaction] reduces a stream to the facts of a snapshot (compaction.go), and drops what no longer exists (drop.go).
+// A snapshot replaces its stream's part of the state (restore.go). A new kind of fact stays in every snapshot until it
+// gets a rule there. A field that does not follow from the newest fact of its kind needs a place in a record, such as
+// [events.DirectoryRestated].
 package state

@@ -167,10 +167,15 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	s.moveLoad(d, d.Mapping.Owner, next)
 	s.unmap(d)
 	d.Mapping.Owner, d.Owned = next, d.Owned || next.Role == events.Master
-	if s.Mapped[next.key()] == nil {
-		s.Mapped[next.key()] = map[events.DirectoryID]bool{}
+	s.recordMapped(d)
+}
+
+func (s *State) recordMapped(d *Directory) {
+	k := d.Mapping.Owner.key()
+	if s.Mapped[k] == nil {
+		s.Mapped[k] = map[events.DirectoryID]bool{}
 	}
-	s.Mapped[next.key()][d.ID] = true
+	s.Mapped[k][d.ID] = true
 }
 
 // formerOwnerSeat returns the standby's seat that the previous owner's node gets in a take-over.

@@ -429,8 +429,9 @@ func (v *view) checkPromotable() error {
 }
 
 // forgottenTag returns the highest tag of the removed directories that may share this one's history. Any with the same
-// path counts, because an unnecessarily high tag is harmless.
-func (v *view) forgottenTag() (tag events.Tag) {
+// path counts, and so does the floor, because an unnecessarily high tag is harmless.
+func (v *view) forgottenTag() events.Tag {
+	tag := v.s.Floor.Tag
 	for id, d := range v.s.Forgotten {
 		if a := v.s.Assignments[id]; a != nil && d.Name.Path == v.d.Name.Path {
 			tag = max(tag, a.Tag)

@@ -42,6 +42,8 @@ type model struct {
 	// incarnation's acquire, until it releases the seat.
 	resync map[events.DirectoryID]uint64
 	told   map[events.DirectoryID]map[Occupant]uint64
+	// compacted is set once a snapshot may have dropped what other streams still have.
+	compacted bool
 }
 
 func newModel() *model {
@@ -340,6 +342,9 @@ func instances() []Key {
 
 // refold folds the streams from the start, interleaved otherwise, and compares.
 func (m *model) refold(t *rapid.T) {
+	if m.compacted {
+		return
+	}
 	fresh := NewState()
 	streams := rapid.Permutation([]string{
 		events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions,

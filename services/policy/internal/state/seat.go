@@ -151,6 +151,9 @@ func (v *seatView) notBefore(r Request) events.Instant {
 // mapping returns a mapping to a node in the directory's next epoch.
 func (v *seatView) mapping(node string, role events.Role) *events.DirectoryMapped {
 	epoch := max(v.d.Mapping.epoch(), v.s.Epochs[v.d.Name]) + 1
+	if v.d.Mapping.Owner.Epoch == 0 { // a directory of this name may have been dropped
+		epoch = max(epoch, v.s.Floor.Epoch+1)
+	}
 	return &events.DirectoryMapped{Directory: v.d.ID, Pool: v.d.Name.Pool, Node: node, Role: role, Epoch: epoch, At: v.now}
 }
 

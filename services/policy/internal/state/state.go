@@ -18,8 +18,10 @@ import (
 // restart folds to the same state.
 type State struct {
 	// POOLS
-	Site  SiteIdentity
-	Pools map[string]*Pool
+	Site SiteIdentity
+	// Compacted is set once the identity stops earlier releases; see [events.Barrier].
+	Compacted bool
+	Pools     map[string]*Pool
 	// Removed are former pools, with the peers that have yet to be notified.
 	Removed map[string]*Pool
 	// Invited are the keys that `access invite` has admitted.
@@ -39,6 +41,8 @@ type State struct {
 	Forgotten map[events.DirectoryID]*Directory
 	// Epochs are the last epochs of forgotten directories, by name. A new directory of that name continues from there.
 	Epochs map[events.DirectoryName]uint64
+	// Floor stands for the forgotten directories that snapshots have left out.
+	Floor events.FloorRaised
 	// Clustered is set once any directory has been configured with copies.
 	Clustered bool
 	// Trees are the paths that are followed as a whole.
@@ -206,6 +210,7 @@ func NewState() *State {
 		Traits:       map[Key]events.Traits{},
 		Forgotten:    map[events.DirectoryID]*Directory{},
 		Epochs:       map[events.DirectoryName]uint64{},
+		Trees:        newTrees(),
 		Instances:    map[Key]Instance{},
 		Silent:       map[Key]Instance{},
 		Gone:         map[Key]events.Instant{},
@@ -242,6 +247,14 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.ensureAssignments(f.Directory).applyAcquireAck(f)
 	case *events.ReleaseAcknowledged:
 		s.ensureAssignments(f.Directory).applyReleaseAck(f)
+	case *events.AssignmentsRestated:
+		s.ensureAssignments(f.Directory).restate(f)
+	case *events.DirectoryRestated:
+		s.applyRestated(f)
+	case *events.FloorRaised:
+		s.Floor = events.FloorRaised{Epoch: max(s.Floor.Epoch, f.Epoch), Tag: max(s.Floor.Tag, f.Tag)}
+	case *events.StreamSnapshot:
+		s.restore(f)
 	case *events.DirectoryMeasured:
 		s.applyMeasure(f)
 	default:
@@ -266,7 +279,7 @@ func (s *State) ensureAssignments(d events.DirectoryID) *Assignments {
 func (s *State) evolvePool(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.SiteNumbered:
-		s.Site = SiteIdentity{f.Site, f.Name, f.Number}
+		s.Site, s.Compacted = SiteIdentity{f.Site, f.Name, f.Number}, f.Compacted
 	case *events.PlacementConfigured:
 		s.reweigh(func() { s.Placement = placementOf(f) })
 	case *events.PoolCreated:

@@ -37,11 +37,14 @@ type Origin struct {
 	Created bool // created here, not added as a replica
 }
 
-func (t *Trees) evolve(fact events.Fact) {
-	if t.Marks == nil {
-		t.Marks, t.Excluded = map[events.DirectoryName]Tree{}, map[events.DirectoryName]bool{}
-		t.Local, t.Ended = map[events.DirectoryID]Origin{}, map[string]events.Instant{}
+func newTrees() Trees {
+	return Trees{
+		Marks: map[events.DirectoryName]Tree{}, Excluded: map[events.DirectoryName]bool{},
+		Local: map[events.DirectoryID]Origin{}, Ended: map[string]events.Instant{},
 	}
+}
+
+func (t *Trees) evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolRemoved:
 		t.Ended[f.Pool] = max(t.Ended[f.Pool], f.At)
@@ -59,6 +62,8 @@ func (t *Trees) evolve(fact events.Fact) {
 				t.Excluded[d.Name] = true
 			}
 		}
+	case *events.PathExcluded:
+		t.Excluded[events.DirectoryName{Pool: f.Pool, Path: f.Path}] = true
 	case *events.RemovalRefused:
 		delete(t.Excluded, t.Local[f.Directory].Name)
 	case *events.DirectoryForgotten:

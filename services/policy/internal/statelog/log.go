@@ -247,7 +247,7 @@ func (l *Log) StartProposalTimer(seq uint64, f *events.PromotionProposed) {
 	time.AfterFunc(state.ProposalTimeout, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if d.Proposal.Sequence == seq {
+		if d := l.state.Directories[f.Directory]; d != nil && d.Proposal.Sequence == seq { // a snapshot replaces d
 			d.Proposal = state.Proposal{}
 		}
 	})

@@ -17,6 +17,8 @@ type Timeouts struct {
 	Quorum time.Duration
 	// FirstRound is how long a command that follows a tree waits for the directories that exist already.
 	FirstRound time.Duration
+	// Events is how long a snapshot of a control stream waits for the notifier to publish the events of what it covers.
+	Events time.Duration
 
 	// Consent is the age at which a proposed promotion is no longer carried out. It must stay below state.ProposalTimeout.
 	Consent time.Duration `expires:"normally"`
@@ -53,6 +55,8 @@ type Timeouts struct {
 	List time.Duration `expires:"normally"`
 	// Survey is how long a command waits for the lists of all peers. It is shorter than the caller's own timeout.
 	Survey time.Duration `expires:"normally"`
+	// Compact is the interval between two checks of the control streams' sizes.
+	Compact time.Duration `expires:"normally"`
 }
 
 // Default returns the production timeouts.
@@ -61,6 +65,7 @@ func Default() Timeouts {
 		Role:          30 * time.Second,
 		Quorum:        10 * time.Second,
 		FirstRound:    10 * time.Second,
+		Events:        time.Minute,
 		Consent:       15 * time.Second,
 		Settle:        5 * time.Second,
 		Election:      5 * time.Second,
@@ -78,6 +83,7 @@ func Default() Timeouts {
 		Hello:         time.Minute,
 		List:          15 * time.Second,
 		Survey:        20 * time.Second,
+		Compact:       5 * time.Second,
 	}
 }
 

@@ -92,6 +92,9 @@ func (c *Directories) Apply(fact events.Fact) {
 		id = f.Directory
 		c.updateMembership(id, func(s *membership) { *s = membership{} })
 		c.onForgotten(id)
+	case *events.StreamSnapshot:
+		c.restore(f)
+		return
 	default:
 		return
 	}
@@ -104,6 +107,24 @@ func (c *Directories) Apply(fact events.Fact) {
 	if settings == (Settings{}) {
 		delete(c.byID, id)
 	}
+	close(c.changed)
+	c.changed = make(chan struct{})
+}
+
+// restore replaces the table by the fold of a snapshot.
+func (c *Directories) restore(snapshot *events.StreamSnapshot) {
+	restored := NewDirectories(c.onForgotten)
+	for _, fact := range events.Expand(0, snapshot) {
+		restored.Apply(fact)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for seat := range restored.vacated {
+		if since, known := c.vacated[seat]; known {
+			restored.vacated[seat] = since
+		}
+	}
+	c.byID, c.members, c.vacated = restored.byID, restored.members, restored.vacated
 	close(c.changed)
 	c.changed = make(chan struct{})
 }

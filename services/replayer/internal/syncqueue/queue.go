@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer/internal/async"
 )
@@ -84,20 +83,23 @@ func (e entry) queued() bool {
 // Watch keeps the fold up to date until ctx ends.
 func (q *Queue) Watch(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
 	group, ctx := errgroup.WithContext(ctx)
-	watch := func(stream, subject string, k *latch) {
+	fold := func(source bus.Source, loaded *latch) {
+		f := bus.NewFold(b, new(sync.Mutex), bus.FoldConfig{Recovery: bus.Skip, Pause: time.Second, Log: log})
+		source.Evolve = func(seq uint64, fact events.Fact) {
+			for seq, fact := range events.Expand(seq, fact) {
+				q.apply(seq, fact)
+			}
+		}
+		group.Go(func() error { return f.Follow(ctx, source) })
 		group.Go(func() error {
-			for ctx.Err() == nil {
-				err := b.Watch(ctx, stream, subject, k.close, func(seq uint64, fact events.Fact) error { q.apply(seq, fact); return nil })
-				if ctx.Err() == nil {
-					log.Warn("reading the queue of first syncs again", "stream", stream, "error", err)
-					wait.Sleep(ctx, time.Second)
-				}
+			if f.Known(ctx) == nil {
+				loaded.close()
 			}
 			return nil
 		})
 	}
-	watch(events.StreamPositions, events.SyncLineSubject, &q.positionsLoaded)
-	watch(events.StreamPools, (&events.FirstSyncsBounded{}).Subject(), &q.limitLoaded)
+	fold(bus.Source{Stream: events.StreamPositions, Newest: events.SyncLineSubject}, &q.positionsLoaded)
+	fold(bus.Source{Stream: events.StreamPools}, &q.limitLoaded)
 	return group.Wait()
 }
 

@@ -1,0 +1,181 @@
+package compactor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/statelog"
+	"tidemark/services/policy/internal/timeouts"
+)
+
+const (
+	// afterDefault is how many messages a stream takes before it is worth a snapshot. A reader needs about a tenth of a
+	// second for them.
+	afterDefault = 10_000
+	// largeMin is how many messages must have come before a stream's bytes alone make a snapshot due.
+	largeMin = 16
+	// retryDelayMax is the longest pause after a check has failed.
+	retryDelayMax = time.Minute
+)
+
+// Config has the dependencies of a [Compactor].
+type Config struct {
+	StateLog *statelog.Log
+	Bus      *bus.Bus
+	Node     site.Node
+	Log      *slog.Logger
+	Timeouts timeouts.Timeouts
+	// Earlier describes the running processes of earlier releases, given the nodes that are alive. If it is nil they
+	// cannot be found, so the compactor only makes room.
+	Earlier func(ctx context.Context, liveNodes []string) ([]string, error)
+	// After replaces afterDefault, unless it is zero.
+	After uint64
+}
+
+// Compactor compacts the control streams of a site.
+type Compactor struct {
+	cfg     Config
+	streams []*stream // in the order of their first compaction
+
+	mu   sync.Mutex
+	full []api.FullStream
+}
+
+// stream is what the compactor knows of one stream.
+type stream struct {
+	name  string
+	state bus.State // with its own limit
+	// ended is the sequence of the last message that claims to end a snapshot, when this service last purged the stream.
+	ended uint64
+	// snapshot is the end of the snapshot that it purged for, at the sequence snapshotAt, or zero.
+	snapshot   events.StreamSnapshotEnded
+	snapshotAt uint64
+}
+
+// New returns a compactor that does nothing before Run.
+func New(cfg Config) *Compactor {
+	cfg.After = cmp.Or(cfg.After, afterDefault)
+	c := &Compactor{cfg: cfg}
+	for _, name := range events.CompactedStreams() {
+		c.streams = append(c.streams, &stream{name: name})
+	}
+	return c
+}
+
+// Run checks the streams at intervals until ctx ends. The state must be known.
+func (c *Compactor) Run(ctx context.Context) {
+	for failures := 0; ; {
+		switch err := c.Check(ctx); {
+		case ctx.Err() != nil:
+			return
+		case err != nil:
+			failures++
+			c.cfg.Log.Warn("the control streams are not compacted; retrying", "error", err)
+		default:
+			failures = 0
+		}
+		if !wait.Sleep(ctx, wait.Delay(c.cfg.Timeouts.Compact, retryDelayMax, failures)) {
+			return
+		}
+	}
+}
+
+// errBusy means that another policy service is compacting a stream.
+var errBusy = errors.New("another policy service compacts the stream")
+
+// Check makes room in the streams, and compacts those that are due. Only one call may run at a time.
+func (c *Compactor) Check(ctx context.Context) error {
+	var err error
+	for _, s := range c.streams {
+		err = cmp.Or(err, c.makeRoom(ctx, s, 0))
+	}
+	// A stream without a higher limit may still have room for a snapshot.
+	if compactErr := c.compactDue(ctx); !errors.Is(compactErr, errBusy) && !errors.Is(compactErr, bus.ErrOvertaken) {
+		err = cmp.Or(err, compactErr)
+	}
+	c.report(err)
+	return err
+}
+
+func (c *Compactor) makeRoom(ctx context.Context, s *stream, more uint64) error {
+	state, err := c.cfg.Bus.MakeRoom(ctx, s.name, more)
+	if state != (bus.State{}) {
+		s.state = state
+	}
+	return err
+}
+
+// compactDue completes the purges that any service has left undone, and runs the rounds that are due.
+func (c *Compactor) compactDue(ctx context.Context) error {
+	if c.cfg.Earlier == nil {
+		return nil
+	}
+	for _, s := range c.streams {
+		if err := c.purge(ctx, s); err != nil {
+			return err
+		}
+	}
+	due := func(s *stream) bool { return s.isDue(c.cfg.After) }
+	if !slices.ContainsFunc(c.streams, due) {
+		return nil
+	}
+	if slices.ContainsFunc(c.streams, (*stream).lacksBarrier) {
+		if err := c.checkReleases(ctx); err != nil {
+			return err
+		}
+	}
+	for _, s := range c.streams {
+		if due(s) || s.lacksBarrier() {
+			if err := c.round(ctx, s); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// isDue reports whether the messages since the last snapshot outweigh it. So a start reads at most about twice what
+// exists, and each fact pays for writing about one fact of a snapshot.
+func (s *stream) isDue(after uint64) bool {
+	since := s.state.Last - min(s.state.Last, max(s.snapshotAt, s.state.First-1))
+	return since >= max(after, s.snapshot.Facts) || since >= largeMin && s.state.Bytes > 4*bus.PurgeSlack+2*s.snapshot.Bytes
+}
+
+// lacksBarrier reports whether the stream is one that must stop earlier releases before another is purged, and does not
+// yet.
+func (s *stream) lacksBarrier() bool {
+	return s.snapshot.Begun == 0 && (s.name == events.StreamDirectories || s.name == events.StreamPools)
+}
+
+// report records the streams that need attention after a check that ended with err.
+func (c *Compactor) report(err error) {
+	var full []api.FullStream
+	for _, s := range c.streams {
+		if err != nil && s.state.MaxBytes > 0 && s.state.Bytes > s.state.MaxBytes/2 {
+			full = append(full, api.FullStream{
+				Stream: s.name, Bytes: s.state.Bytes, MaxBytes: s.state.MaxBytes, Code: string(fault.CodeOf(err)), Reason: err.Error(),
+			})
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.full = full
+}
+
+// Full returns the streams that were more than half full when the last check failed.
+func (c *Compactor) Full() []api.FullStream {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.full
+}

@@ -1,0 +1,256 @@
+package compactor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+const (
+	// abandonAfter is the age at which another node's snapshot that has not ended is given up. A wrong clock only wastes a
+	// round.
+	abandonAfter = 5 * time.Minute
+	// The pause between two looks for the notifier's event lies between these two.
+	awaitDelayMin = 5 * time.Millisecond
+	awaitDelayMax = time.Second
+)
+
+// checkReleases returns an error while a process of an earlier release runs, which the barrier would stop.
+func (c *Compactor) checkReleases(ctx context.Context) error {
+	nodes := statelog.Get(c.cfg.StateLog, func(st *state.State) (nodes []string) {
+		for k := range st.Instances {
+			nodes = append(nodes, k.Node)
+		}
+		return nodes
+	})
+	slices.Sort(nodes)
+	earlier, err := c.cfg.Earlier(ctx, slices.Compact(nodes))
+	switch {
+	case err != nil:
+		return fmt.Errorf("look for processes of earlier releases: %w", err)
+	case len(earlier) > 0:
+		return fault.New(fault.VersionMismatch, "an earlier release, which cannot read a compacted stream, still runs: %s", strings.Join(earlier, ", "))
+	}
+	return nil
+}
+
+// round writes a snapshot of a stream, and purges what it covers.
+func (c *Compactor) round(ctx context.Context, s *stream) error {
+	begun, barrier, err := c.begin(ctx, s)
+	if err != nil {
+		return err
+	}
+	if err := c.awaitEvents(ctx, s.name, begun); err != nil {
+		return err
+	}
+	facts, chain, err := c.reduce(ctx, s.name, begun)
+	if err != nil {
+		return fmt.Errorf("make a snapshot of stream %s: %w", s.name, err)
+	}
+	parts, end := events.SplitSnapshot(s.name, begun, facts)
+	end.Barrier, end.Chain, end.At = barrier, chain, statelog.Now()
+	if end.PurgeBelow, err = c.cfg.Bus.PurgePoint(ctx, s.name, barrier); err != nil {
+		return err
+	}
+	if err := c.makeRoom(ctx, s, end.Bytes); err != nil && s.state.Bytes+end.Bytes > s.state.MaxBytes {
+		return err
+	}
+	publish := func(f events.Fact) error {
+		_, err := c.cfg.Bus.PublishWhile(ctx, s.name, (&events.StreamSnapshotBegun{Stream: s.name}).Subject(), begun, f)
+		return err
+	}
+	for _, part := range parts {
+		if err := publish(part); err != nil {
+			return err
+		}
+	}
+	if err := publish(end); err != nil { // the commit point
+		return err
+	}
+	c.cfg.Log.Info("a control stream has a new snapshot", "stream", s.name, "covers", begun-1, "facts", end.Facts, "bytes", end.Bytes)
+	return c.purge(ctx, s)
+}
+
+// newest returns the last message of a fact's subject, decoded into that fact, or zero if there is none. A message of
+// another kind leaves the fact as it is.
+func newest[F any, P interface {
+	*F
+	events.Fact
+}](ctx context.Context, b *bus.Bus, stream string, fact P) (uint64, error) {
+	m, err := b.Last(ctx, stream, fact.Subject())
+	if errors.Is(err, bus.ErrNotFound) {
+		return 0, nil
+	}
+	decoded, _ := events.Unmarshal(m.Data)
+	if f, ok := decoded.(P); ok {
+		*fact = *f
+	}
+	return m.Sequence, err
+}
+
+// begin publishes the barrier and the beginning of a snapshot, and returns their sequences. It returns errBusy or
+// [bus.ErrOvertaken] if another service is at it.
+func (c *Compactor) begin(ctx context.Context, s *stream) (begun, barrier uint64, err error) {
+	b, last := c.cfg.Bus, events.StreamSnapshotBegun{Stream: s.name}
+	previous, err := newest(ctx, b, s.name, &last)
+	if err != nil {
+		return 0, 0, err
+	}
+	if previous > s.snapshotAt && last.Node != c.cfg.Node.Name && statelog.Now().Sub(last.At).Abs() < abandonAfter {
+		return 0, 0, errBusy
+	}
+	if err := b.Purge(ctx, s.name, "", 0); err != nil { // without that permission a snapshot would only take more room
+		return 0, 0, err
+	}
+	if barrier, err = c.raiseBarrier(ctx, s.name); err != nil {
+		return 0, 0, err
+	}
+	begun, err = b.PublishOver(ctx, s.name, previous, &events.StreamSnapshotBegun{Stream: s.name, Node: c.cfg.Node.Name, At: statelog.Now()})
+	return begun, barrier, err
+}
+
+// raiseBarrier publishes the facts of [events.Barrier], and returns the sequence of the first.
+func (c *Compactor) raiseBarrier(ctx context.Context, stream string) (first uint64, err error) {
+	if stream == events.StreamPools { // its barrier repeats the site's identity, which must not change meanwhile
+		return c.cfg.StateLog.Commit(ctx, stream, func(st *state.State) (events.Fact, error) {
+			id := st.Identity(c.cfg.Node.Site)
+			return events.Barrier(stream, &events.SiteNumbered{Site: id.UUID, Name: id.Name, Number: id.Number, At: statelog.Now()})[0], nil
+		})
+	}
+	for i, f := range events.Barrier(stream, nil) {
+		seq, err := c.cfg.Bus.Publish(ctx, stream, f)
+		if err != nil {
+			return 0, err
+		}
+		if i == 0 {
+			first = seq
+		}
+	}
+	return first, nil
+}
+
+// awaitEvents returns once a notifier has published the events of a stream's facts up to a snapshot's beginning.
+func (c *Compactor) awaitEvents(ctx context.Context, stream string, begun uint64) error {
+	if stream == events.StreamPools { // no event is derived from it
+		return nil
+	}
+	deadline := time.Now().Add(c.cfg.Timeouts.Events)
+	for looks := 0; time.Now().Before(deadline); looks++ {
+		event := events.LifecycleNoted{What: events.CompactionBegan, With: stream}
+		if _, err := newest(ctx, c.cfg.Bus, events.StreamLifecycle, &event); err != nil {
+			return err
+		}
+		if event.Cause != nil && event.Cause.Sequence >= begun {
+			return nil
+		}
+		if !wait.Sleep(ctx, wait.Delay(awaitDelayMin, awaitDelayMax, looks)) {
+			return ctx.Err()
+		}
+	}
+	return fault.New(fault.NotReady, "no notifier service has published the events of stream %s", stream)
+}
+
+// reduce returns the facts of the snapshot that begins at a sequence and, for POOLS, the chain of what it covers.
+func (c *Compactor) reduce(ctx context.Context, stream string, begun uint64) (facts []events.KeptFact, chain []byte, err error) {
+	b, compaction := c.cfg.Bus, state.NewCompaction(stream)
+	now, err := b.State(ctx, stream)
+	if err != nil {
+		return nil, nil, err
+	}
+	previous, err := b.NewestSnapshot(ctx, stream)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, k := range previous.Kept {
+		compaction.Add(k.Sequence, k.Data)
+	}
+	var running events.MessageChain
+	copy(running[:], previous.End.Chain)
+	err = b.ReadTo(ctx, stream, max(previous.End.Begun, now.First), begun-1, func(m bus.Message) error {
+		if compaction.Add(m.Sequence, m.Data); stream == events.StreamPools {
+			running = running.Extend(m.Data)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	if stream == events.StreamPools {
+		chain = running[:]
+	}
+	if err := c.drop(ctx, stream, compaction); err != nil {
+		return nil, nil, err
+	}
+	facts, err = compaction.Facts()
+	return facts, chain, err
+}
+
+// drop removes from a snapshot what no longer exists at the site.
+func (c *Compactor) drop(ctx context.Context, stream string, compaction *state.Compaction) error {
+	// Only the fact that a directory is forgotten takes it out of the queue of first syncs, if its host has not.
+	queued := map[events.DirectoryID]bool{}
+	if stream == events.StreamDirectories {
+		err := c.cfg.Bus.Newest(ctx, events.StreamPositions, events.SyncSubject("*"), func(fact events.Fact) {
+			if f, ok := fact.(*events.SyncQueued); ok {
+				queued[f.Directory] = f.Standing != events.SyncLeft
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if err := c.cfg.StateLog.CatchUp(ctx, c.cfg.Timeouts.Quorum, statelog.Streams()...); err != nil {
+		return err
+	}
+	c.cfg.StateLog.View(func(st *state.State) { compaction.Drop(st, queued, statelog.Now()) })
+	return nil
+}
+
+// purge drops what the newest snapshot of a stream covers, unless this service has done so.
+func (c *Compactor) purge(ctx context.Context, s *stream) error {
+	b := c.cfg.Bus
+	ended, err := newest(ctx, b, s.name, &events.StreamSnapshotEnded{Stream: s.name})
+	if err != nil || ended == s.ended {
+		return err
+	}
+	// The writer may have died before it synced the end, and a server that restarted may have lost a part.
+	if err := b.Sync(ctx, s.name); err != nil {
+		return err
+	}
+	snapshot, err := b.NewestSnapshot(ctx, s.name)
+	switch {
+	case err != nil:
+		return err
+	case snapshot.Sequence > ended:
+		return errBusy // that one may not be synced
+	case snapshot.Sequence > 0:
+		if err := purgeCovered(ctx, b, snapshot.End); err != nil {
+			return err
+		}
+	}
+	s.ended, s.snapshot, s.snapshotAt = ended, snapshot.End, snapshot.Sequence
+	_ = c.makeRoom(ctx, s, 0) // for the stream's new size and limit; the next check reports a failure
+	return nil
+}
+
+// purgeCovered first stops earlier releases, and then drops the messages that they would miss.
+func purgeCovered(ctx context.Context, b *bus.Bus, end events.StreamSnapshotEnded) error {
+	subject, below := events.GapSubject(end.Stream), end.Begun
+	if end.Stream == events.StreamPools { // the identities that earlier releases can read
+		subject, below = (&events.SiteNumbered{}).Subject(), end.Barrier
+	}
+	if err := b.Purge(ctx, end.Stream, subject, below); err != nil {
+		return err
+	}
+	return b.Purge(ctx, end.Stream, "", end.PurgeBelow)
+}

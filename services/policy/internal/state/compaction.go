@@ -1,0 +1,234 @@
+package state
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+)
+
+// Compaction reduces the messages of one stream to the facts of a snapshot. It serves every reader of the stream, so it
+// leaves a fact out only where a rule below says that another one replaces it. A fact without a rule stays, as does
+// one of a later release. [Compaction.Drop] then removes what no longer exists.
+type Compaction struct {
+	stream string
+	state  *State // the fold of this stream alone
+	kept   map[slot]keptFact
+	// joins have the order of the facts that added the latest incarnations of each instance, oldest first.
+	joins map[Key][]uint64
+	// forgottenKept is the constant of that name, except in tests.
+	forgottenKept int
+	added         uint64 // counts the facts, to order them: those made for a snapshot have no sequence
+}
+
+// slot is the place of a fact in a snapshot. A fact replaces the earlier one of its slot.
+type slot struct {
+	kind, name, detail string
+	assignment         events.Assignment
+	unique             uint64 // set if nothing replaces the fact
+}
+
+type keptFact struct {
+	events.KeptFact
+	fact  events.Fact // nil if it is of a later release
+	order uint64
+}
+
+// NewCompaction returns the compaction of an empty stream.
+func NewCompaction(stream string) *Compaction {
+	return &Compaction{stream: stream, state: NewState(), kept: map[slot]keptFact{}, joins: map[Key][]uint64{}, forgottenKept: forgottenKept}
+}
+
+// Add takes the next message: first those of the previous snapshot, and then the stream's from its beginning on.
+func (c *Compaction) Add(seq uint64, data []byte) {
+	fact, err := events.Unmarshal(data)
+	if err != nil && !errors.Is(err, events.ErrFormat) {
+		return // no reader of any release can use it
+	}
+	c.added++
+	if at, keep := c.place(fact); keep {
+		c.kept[at] = keptFact{events.KeptFact{Sequence: seq, Data: data}, fact, c.added}
+	}
+	if fact != nil {
+		c.state.Evolve(seq, fact)
+	}
+}
+
+// place returns the slot of a fact, or false if the snapshot does without it. An acknowledgement also takes its request
+// out. The state does not have the fact yet.
+func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
+	unique := slot{unique: c.added}
+	switch f := fact.(type) {
+	case *events.StreamSnapshotBegun, *events.StreamSnapshotPart, *events.StreamSnapshotEnded, *events.BarrierRaised:
+		return slot{}, false
+	case *events.DirectoryRestated, *events.AssignmentsRestated, *events.FloorRaised,
+		*events.PathExcluded, *events.TreeTracked, *events.TreeDropped:
+		return slot{}, false // see records
+
+	case *events.SiteNumbered, *events.PlacementConfigured, *events.FirstSyncsBounded, *events.PoolConfigured:
+		return slot{name: f.Subject()}, true
+	case *events.MirrorEnabled:
+		return slot{kind: "mirroring", name: f.Pool}, true
+	case *events.MirrorDisabled:
+		return slot{kind: "mirroring", name: f.Pool}, true
+	case *events.PeerAdded:
+		if c.onlyMovesPeer(f) {
+			return slot{kind: f.Kind(), name: f.Pool, detail: f.Peer + " " + f.Token + " " + f.At.Time().String()}, true
+		}
+
+	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryForgotten:
+		return unique, true
+	case *events.InstanceAdded:
+		c.recordJoin(f)
+
+	case *events.AcquireRequested:
+		return slot{kind: "acquire", assignment: f.Assignment}, true
+	case *events.ReleaseRequested:
+		return slot{kind: "release", assignment: f.Assignment}, true
+	case *events.AcquireAcknowledged:
+		delete(c.kept, slot{kind: "acquire", assignment: f.Assignment})
+		return slot{}, false
+	case *events.ReleaseAcknowledged:
+		delete(c.kept, slot{kind: "release", assignment: f.Assignment})
+		return slot{}, false
+	}
+	if id, node, ok := concerns(fact); ok {
+		return slot{kind: fact.Kind(), name: string(id), detail: node}, true
+	}
+	return unique, true
+}
+
+// onlyMovesPeer reports whether a fact gives a known peer another address, and changes nothing else.
+func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
+	p := c.state.Pools[f.Pool]
+	if p == nil {
+		return false
+	}
+	was := p.Peers[f.Peer]
+	was.URL, was.Authority = f.URL, f.Authority
+	return was == *f
+}
+
+// concerns returns the directory of a fact of DIRECTORIES, and the node if the fact is about a seat. The newest fact of
+// each kind, directory and node, together with [events.DirectoryRestated], gives the directory's state.
+func concerns(fact events.Fact) (id events.DirectoryID, node string, ok bool) {
+	switch f := fact.(type) {
+	case *events.DirectoryMapped:
+		return f.Directory, f.Node, true
+	case *events.CopyMapped:
+		return f.Directory, f.Node, true
+	case *events.CopyUnmapped:
+		return f.Directory, f.Node, true
+	case *events.CopyFenced:
+		return f.Directory, f.Node, true
+	case *events.DirectoryForgotten:
+		return f.Directory, "", true
+	case *events.DirectoryConfigured:
+		return f.Directory, "", true
+	case *events.JournalConfigured:
+		return f.Directory, "", true
+	case *events.DirectoryRescued:
+		return f.Directory, "", true
+	case *events.PromotionProposed:
+		return f.Directory, "", true
+	case *events.PromotionWithdrawn:
+		return f.Directory, "", true
+	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryRemoved, *events.RemovalRefused,
+		*events.DirectoryFenced, *events.PromotionRequested, *events.DemotionRequested, *events.RoleChangeRefused,
+		*events.ResyncRequested, *events.ClusterConfigured, *events.QuorumChanged:
+		id, ok = DirectoryOf(fact)
+	}
+	return id, "", ok
+}
+
+// recordJoin notes where a new incarnation begins. A snapshot has the facts of an instance's newest incarnation, and of
+// the [events.FormerIncarnations] before it.
+func (c *Compaction) recordJoin(f *events.InstanceAdded) {
+	k := Key{f.Node, f.Service}
+	joins := c.joins[k]
+	if len(joins) > 0 {
+		if last, ok := c.kept[slot{unique: joins[len(joins)-1]}].fact.(*events.InstanceAdded); ok && last.Incarnation == f.Incarnation {
+			return
+		}
+	}
+	joins = append(joins, c.added)
+	c.joins[k] = joins[max(len(joins)-events.FormerIncarnations-1, 0):]
+}
+
+// instanceOf returns the instance that a fact of INSTANCES is about.
+func instanceOf(fact events.Fact) (k Key, ok bool) {
+	switch f := fact.(type) {
+	case *events.InstanceAdded:
+		return Key{f.Node, f.Service}, true
+	case *events.InstanceRemoved:
+		return Key{f.Node, f.Service}, true
+	}
+	return Key{}, false
+}
+
+// isObsolete reports whether a fact is about a directory, an incarnation or a token that the state no longer has.
+func (c *Compaction) isObsolete(k keptFact) bool {
+	if id, _, ok := concerns(k.fact); ok {
+		return !c.state.knows(id)
+	}
+	if instance, ok := instanceOf(k.fact); ok {
+		return len(c.joins[instance]) == 0 || k.order < c.joins[instance][0]
+	}
+	if f, ok := k.fact.(*events.TokenCreated); ok {
+		p := c.state.Pools[f.Pool]
+		return p == nil || p.Tokens[f.Token].Expires != f.Expires
+	}
+	return false
+}
+
+// Facts returns the facts of the snapshot.
+func (c *Compaction) Facts() ([]events.KeptFact, error) {
+	var facts []events.KeptFact
+	for _, k := range slices.SortedFunc(maps.Values(c.kept), func(a, b keptFact) int { return cmp.Compare(a.order, b.order) }) {
+		if !c.isObsolete(k) {
+			facts = append(facts, k.KeptFact)
+		}
+	}
+	for _, record := range c.records() {
+		data, err := events.Marshal(record)
+		if err != nil {
+			return nil, err
+		}
+		facts = append(facts, events.KeptFact{Data: data})
+	}
+	return facts, nil
+}
+
+// records returns the facts that are made for the snapshot.
+func (c *Compaction) records() (all []events.Fact) {
+	s := c.state
+	for _, directories := range []map[events.DirectoryID]*Directory{s.Directories, s.Forgotten} {
+		for _, id := range slices.Sorted(maps.Keys(directories)) {
+			all = append(all, directories[id].restated())
+		}
+	}
+	if s.Floor != (events.FloorRaised{}) {
+		all = append(all, &s.Floor)
+	}
+	// A mark clears some of what lies below it, so outer paths come first, and exclusions last.
+	byPath := func(a, b events.DirectoryName) int {
+		return cmp.Or(strings.Compare(a.Pool, b.Pool), strings.Compare(a.Path, b.Path))
+	}
+	for _, at := range slices.SortedFunc(maps.Keys(s.Trees.Marks), byPath) {
+		if tree := s.Trees.Marks[at]; tree.Followed {
+			all = append(all, &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: tree.Peer, At: tree.At})
+		} else {
+			all = append(all, &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: tree.At})
+		}
+	}
+	for _, at := range slices.SortedFunc(maps.Keys(s.Trees.Excluded), byPath) {
+		all = append(all, &events.PathExcluded{Pool: at.Pool, Path: at.Path})
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Assignments)) {
+		all = append(all, s.Assignments[id].restated(id))
+	}
+	return all
+}

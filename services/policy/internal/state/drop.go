@@ -1,0 +1,107 @@
+package state
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"tidemark/events"
+)
+
+const (
+	// forgottenKept is how many of the latest removed directories stay in the state although nothing is left to do for
+	// them. A followed tree leaves their replicas at other sites alone; see [State.isOrphaned].
+	forgottenKept = 256
+	// floorTagMax is the highest tag that the floor takes, half of all. A directory that has nearly used up its tags must
+	// not take them from every later promotion.
+	floorTagMax events.Tag = 1 << 31
+	// tokenRetention is how long an expired token is still refused as expired, instead of as unknown.
+	tokenRetention = 30 * 24 * time.Hour
+)
+
+// Drop removes what no longer exists from the snapshot. That depends on other streams, so site is the state of all of
+// them, and at least as new as the last message added. The directories in pinned stay.
+func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now events.Instant) {
+	switch c.stream {
+	case events.StreamPools:
+		for _, p := range c.state.Pools {
+			maps.DeleteFunc(p.Tokens, func(_ string, t Token) bool { return now.Sub(t.Expires) > tokenRetention })
+		}
+	case events.StreamDirectories:
+		c.dropForgotten(site, pinned)
+	case events.StreamInstances:
+		maps.DeleteFunc(c.joins, func(k Key, _ []uint64) bool { return site.hasDeparted(k.Node, now) })
+	case events.StreamNotifications:
+		// DIRECTORIES drops a directory first, and its floor takes the tag from here.
+		maps.DeleteFunc(c.state.Assignments, func(id events.DirectoryID, _ *Assignments) bool { return !site.knows(id) })
+		for id, a := range c.state.Assignments {
+			v := newView(site, id, now, "")
+			a.Owner.dropHosts(&v.owner)
+			for node, o := range a.Others {
+				o.dropHosts(v.copySeat(node))
+			}
+		}
+	}
+}
+
+// dropForgotten drops all but the latest of the removed directories, where nothing is left to do, and raises the floor
+// above them.
+func (c *Compaction) dropForgotten(site *State, pinned map[events.DirectoryID]bool) {
+	s, order := c.state, map[events.DirectoryID]uint64{}
+	for _, k := range c.kept {
+		if f, ok := k.fact.(*events.DirectoryForgotten); ok {
+			order[f.Directory] = max(order[f.Directory], k.order)
+		}
+	}
+	ids := slices.SortedFunc(maps.Keys(s.Forgotten), func(a, b events.DirectoryID) int { return cmp.Compare(order[a], order[b]) })
+	for _, id := range ids[:max(len(ids)-c.forgottenKept, 0)] {
+		v := newView(site, id, 0, "")
+		if v == nil || !v.owner.forgotten || pinned[id] || v.a.Tag > floorTagMax || v.awaitsCleanup() {
+			continue
+		}
+		s.Floor = events.FloorRaised{Epoch: max(s.Floor.Epoch, v.d.Mapping.epoch()), Tag: max(s.Floor.Tag, v.a.Tag)}
+		delete(s.Forgotten, id)
+	}
+}
+
+// awaitsCleanup reports whether a node has yet to release a forgotten directory or to delete its copy, now or when it
+// returns. A retired node is not expected back.
+func (v *view) awaitsCleanup() bool {
+	expected := func(node string) bool { return !v.s.Retired[node] || v.s.nodeAlive(node) }
+	for node := range v.a.Copies {
+		if node != v.owner.Node && expected(node) {
+			return true
+		}
+	}
+	busy := func(seat *seatView) bool { return len(seat.occupancy.Pending) > 0 || seat.anyHost() != nil }
+	return !v.a.Removed && v.owner.wanted() && expected(v.owner.Node) ||
+		busy(&v.owner) || v.owner.retriesElsewhere() || slices.ContainsFunc(v.copySeats(), busy)
+}
+
+// dropHosts drops the hosts that are gone and fenced, and that a later incarnation of their instance has followed. Each
+// start leaves one. seat is the same seat in the site's state.
+func (o *Occupancy) dropHosts(seat *seatView) {
+	newest := map[Key]uint64{}
+	for occupant, h := range o.Hosts {
+		if k := (Key{occupant.Node, occupant.Service}); h.Acquired {
+			newest[k] = max(newest[k], h.Assignment.Epoch)
+		}
+	}
+	awaited := map[Occupant]bool{}
+	for _, r := range o.Pending {
+		awaited[occupantOf(r.Assignment)] = true
+	}
+	maps.DeleteFunc(o.Hosts, func(occupant Occupant, h Host) bool {
+		epoch := h.Assignment.Epoch
+		return epoch < newest[Key{occupant.Node, occupant.Service}] && epoch <= seat.Fenced && !seat.alive(occupant) && !awaited[occupant]
+	})
+}
+
+// hasDeparted reports whether a node is retired, has no seats, and has been gone for so long that peers no longer get
+// its address.
+func (s *State) hasDeparted(node string, now events.Instant) bool {
+	return s.Retired[node] && !s.nodeAlive(node) && !slices.ContainsFunc(hostServices(), func(service string) bool {
+		return s.Spreads[service].share(node).Directories > 0 || now.Sub(s.Gone[Key{node, service}]) < addressRetention
+	})
+}
