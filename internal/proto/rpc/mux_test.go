@@ -2,6 +2,7 @@ package rpc_test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -60,4 +61,57 @@ func TestMuxRestarts(t *testing.T) {
 		}
 		return stop
 	})
+}
+
+// Many subjects share one subscription, and callers cannot tell.
+func TestMuxSharesASubscription(t *testing.T) {
+	t.Parallel()
+	nc, log := conn(t), slog.New(slog.DiscardHandler)
+	mux, before := rpc.NewMux(nc, log), nc.NumSubscriptions()
+	var calls atomic.Int64
+	serve := func(text, noun string, verbs int) func() {
+		var handlers []rpc.Handler
+		for i := range verbs {
+			handlers = append(handlers, rpc.On(fmt.Sprintf("test.%s.%d", noun, i), func(context.Context, question) (answer, error) {
+				calls.Add(1)
+				return answer{text}, nil
+			}))
+		}
+		stop, err := mux.Serve(t.Context(), log, nil, handlers...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(stop)
+		return stop
+	}
+	answered := int64(0)
+	want := func(subject, text string) {
+		t.Helper()
+		for _, call := range []func(context.Context, *nats.Conn, string, any) (answer, error){rpc.Call[answer], rpc.CallTaken[answer]} {
+			got, err := call(within(t), nc, subject, question{})
+			if got != (answer{text}) || (text == "") != rpc.IsNoResponder(err) {
+				t.Errorf("%s: %v, %v", subject, got, err)
+			}
+			if err == nil {
+				answered++
+			}
+		}
+	}
+	stopImages := serve("image", "image", 50)
+	if n := nc.NumSubscriptions() - before; n != 1 {
+		t.Errorf("%d subscriptions", n)
+	}
+	want("test.trash.0", "")
+	serve("trash", "trash", 2)
+	stopLater := serve("later", "trash", 1)
+	want("test.image.49", "image")
+	want("test.trash.0", "later")
+	stopLater()
+	want("test.trash.0", "trash")
+	stopImages()
+	want("test.image.49", "")
+	want("test.trash.1", "trash")
+	if calls.Load() != answered {
+		t.Errorf("%d requests were handled %d times", answered, calls.Load())
+	}
 }
