@@ -20,6 +20,7 @@ type gateway struct {
 	socket string
 	flags  []string
 	binary string   // empty: the program under test
+	within []string // as for a site
 	held   *os.File // the listening socket, if the test holds it
 	*process
 }
@@ -77,7 +78,8 @@ func (g *gateway) start() {
 	g.t.Helper()
 	program := cmp.Or(g.binary, tidemark)
 	args := append([]string{"gateway", "--data", g.data()}, g.flags...)
-	cmd := exec.Command(program, append(args, "--nbd", "unix:"+g.socket)...)
+	command := slices.Concat(g.within, []string{program}, args, []string{"--nbd", "unix:" + g.socket})
+	cmd := exec.Command(command[0], command[1:]...)
 	if g.held != nil {
 		// Only the child knows its pid before the program runs.
 		cmd = exec.Command("sh", append([]string{"-c", `LISTEN_FDS=1 LISTEN_PID=$$ exec "$0" "$@"`, program}, args...)...)

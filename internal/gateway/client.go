@@ -16,11 +16,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -60,7 +62,8 @@ type Config struct {
 	// Gateway is set if the client serves [Client.Exports] to guests, which outlive their connections and this process.
 	Gateway bool
 	Log     *slog.Logger
-	FS      vfs.FS // nil: the operating system's
+	FS      vfs.FS        // nil: the operating system's
+	Budget  memory.Budget // zero if memory is not limited
 }
 
 // Client reads and writes images through their owners, under an identity that survives restarts.
@@ -127,7 +130,7 @@ func (cfg Config) Check() (err error) {
 func (cfg Config) env() (c clientEnv, err error) {
 	c = clientEnv{
 		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
-		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback,
+		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback, budget: cfg.Budget, runningLinks: new(atomic.Int32),
 		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), refusalsChanged: new(wait.Signal),
 	}
 	if err := cfg.Check(); err != nil {
@@ -204,7 +207,9 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	ctx, l.stop = context.WithCancelCause(c.ctx)
 	c.links[s.Directory] = l
 	c.running.Go(func() {
+		c.runningLinks.Add(1)
 		l.run(ctx)
+		c.runningLinks.Add(-1)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.links[s.Directory] == l && !l.unreportedEviction().unreported() {

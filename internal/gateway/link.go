@@ -6,10 +6,12 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -42,6 +44,9 @@ type clientEnv struct {
 	losses    *loss.Tracker // nil unless it is a gateway
 	// refusalsChanged is notified when the client begins or ceases to be able to use a site.
 	refusalsChanged *wait.Signal
+	// The running links divide the budget for cached writes.
+	budget       memory.Budget
+	runningLinks *atomic.Int32
 }
 
 // link is a client's attachment to one directory. It outlasts connections and owners. mu guards the fields below it,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 )
@@ -25,6 +26,14 @@ const (
 	// flush or a lookup.
 	noSpaceDelay = time.Second
 )
+
+// pendingBytesMax returns the constant of that name, or each link's part of the budget if that is less.
+func (e *clientEnv) pendingBytesMax() int {
+	if e.budget.Cached == 0 {
+		return pendingBytesMax
+	}
+	return min(pendingBytesMax, e.budget.Cached/int(max(e.runningLinks.Load(), 1)))
+}
 
 // buffers pools the data buffers of writes, indexed by the log2 of their size.
 var buffers [bits.UintSize]sync.Pool //nolint:gochecknoglobals // a pool shared by all clients
@@ -74,7 +83,7 @@ func (l *link) write(r *request) {
 	l.enqueue(r)
 	h, c := r.hold, &l.cache
 	// Nothing is cached after a barrier, because the barrier may be waiting for the cached writes to be delivered.
-	if l.barriers > 0 || !slices.Contains(c.leases, h.Image) || c.pending.count >= pendingMax || c.pending.bytes >= pendingBytesMax {
+	if l.barriers > 0 || !slices.Contains(c.leases, h.Image) || c.pending.count >= pendingMax || c.pending.bytes >= l.pendingBytesMax() {
 		l.pump()
 		return
 	}
@@ -121,7 +130,7 @@ func (l *link) sendRequests() {
 		case r.abandoned:
 			l.retire(r)
 		case !r.replay && l.stage != serving, l.barrierInFlight, r.isBarrier() && l.inFlight.count > 0,
-			l.inFlight.count >= clienttable.OutcomesMax || l.inFlight.bytes >= inFlightBytesMax:
+			l.inFlight.count >= clienttable.OutcomesMax || l.inFlight.bytes >= memory.Cap(inFlightBytesMax, l.budget.InFlight):
 			return
 		case !r.replay && l.cache.paused():
 			l.cache.timer.Reset(time.Until(l.cache.pausedUntil))

@@ -199,7 +199,7 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 	return SyncSource{
 		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		OnCopied: c.History.followerCopied,
+		OnCopied: c.History.followerCopied, Memory: s.Bus.Memory(),
 	}
 }
 

@@ -67,7 +67,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 		Requests: rpc.NewMux(b.Conn(), log), Scrubs: scrub.NewNode(), meter: newMeter(node),
 		permissions: repair.WatchPermissions(b.Conn(), log),
 	}
-	s.Feeds.Admissions = &s.Clients.admissions
+	s.Feeds.Admissions, s.Feeds.Memory = &s.Clients.admissions, b.Memory()
 	return s
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -54,6 +55,8 @@ type SyncBeginReply struct {
 
 // SyncSource lets followers copy a directory's objects.
 type SyncSource struct {
+	// Memory bounds the objects that all sources of the process send at a time. It may be nil.
+	Memory *memory.Guard
 	Catalog
 	Site     string
 	SiteUUID string // the UUID of Site
@@ -248,6 +251,11 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	turn, err := s.source.Memory.Turns(memory.SendObject).Take(ctx)
+	if err != nil {
+		return err
+	}
+	defer turn.End()
 	if err := s.source.Compaction.Renew(r.Hold); err != nil {
 		return err
 	}

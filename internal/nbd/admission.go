@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"tidemark/internal/base/memory"
 	"tidemark/internal/nbd/wire"
 )
 
@@ -43,6 +44,8 @@ type Limits struct {
 	// DrainTimeout is how long the requests in flight may take when a session ends, and
 	// again how long the device may take to close. Default 30 s.
 	DrainTimeout time.Duration
+
+	exemptBytes, largeSockets int // see the constants
 }
 
 // ConnectionsDefault is the default of [Limits.Connections].
@@ -67,8 +70,19 @@ func (l Limits) withDefaults() Limits {
 	l.BytesPerConn = max(l.BytesPerConn, l.PayloadMax)
 	l.BytesTotal = cmp.Or(max(l.BytesTotal, 0), 512<<20)
 	l.BytesTotal = max(l.BytesTotal, 2*l.BytesPerConn)
+	l.exemptBytes, l.largeSockets = exemptBytes, largeSocketsMax
 	l.StallTimeout = cmp.Or(max(l.StallTimeout, 0), time.Minute)
 	l.DrainTimeout = cmp.Or(max(l.DrainTimeout, 0), 30*time.Second)
+	return l
+}
+
+// within lowers l to the budget of a process. A connection can still send one request that exceeds its own limit.
+func (l Limits) within(b memory.Budget) Limits {
+	l.Connections = memory.Cap(l.Connections, b.Connections)
+	l.BytesTotal = max(memory.Cap(l.BytesTotal, b.Requests), memoryFor(l.PayloadMax))
+	l.BytesPerConn = memory.Cap(l.BytesPerConn, b.Requests/2)
+	l.exemptBytes = memory.Cap(l.exemptBytes, b.Exempt)
+	l.largeSockets = memory.Cap(l.largeSockets, b.LargeSockets)
 	return l
 }
 

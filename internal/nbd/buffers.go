@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"net"
 	"sync"
+
+	"tidemark/internal/base/memory"
 )
 
 // Buffers come in powers of two from 4 KiB. Each has headroom for a reply's header, so that header and data go out as
@@ -27,7 +29,13 @@ type buffer struct {
 // used for a while.
 type buffers struct {
 	classes [bufferClasses]sync.Pool
+	guard   *memory.Guard
+	// pooledMax is the size of the largest buffer that is pooled. Each class may retain as much as the server's budget.
+	pooledMax int
 }
+
+// pooledPart is the part of a limited process's budget for requests that a pooled buffer may have.
+const pooledPart = 32
 
 // classOf returns the class of buffers for n bytes.
 func classOf(n int) int {
@@ -53,12 +61,13 @@ func (p *buffers) get(n int) *buffer {
 		return b
 	}
 	n = headroom + 1<<(class+smallestShift)
+	p.guard.MakeRoom(n)
 	return &buffer{b: make([]byte, n, n+tailroom), class: class}
 }
 
 // put returns a buffer to the pool; nil is ignored.
 func (p *buffers) put(b *buffer) {
-	if b != nil {
+	if b != nil && b.size() <= p.pooledMax {
 		p.classes[b.class].Put(b)
 	}
 }

@@ -36,6 +36,7 @@ type outbox struct {
 	stall       time.Duration
 	requestsMax int
 	bytesMax    int
+	exemptMax   int
 	release     func([]*request) // recycles requests whose replies are written
 	budget      *semaphore.Weighted
 	wake        chan struct{} // capacity 1: the writer has work
@@ -74,6 +75,7 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 		stall:       l.StallTimeout,
 		requestsMax: l.RequestsPerConn,
 		bytesMax:    l.BytesPerConn,
+		exemptMax:   l.exemptBytes,
 		release:     release,
 		budget:      budget,
 		fastPath:    sockwrite.To(conn),
@@ -125,7 +127,7 @@ func (o *outbox) mustWait(r *request) bool {
 // tryReserve reserves r's memory within exemptBytes or from the budget, and reports whether it could. The caller holds
 // mu.
 func (o *outbox) tryReserve(r *request) bool {
-	if o.exempt+r.memory <= exemptBytes {
+	if o.exempt+r.memory <= o.exemptMax {
 		o.exempt += r.memory
 		return true
 	}
@@ -176,7 +178,7 @@ func (o *outbox) stopWaiting(err error) {
 // recheckWaiter wakes the request that waits for the budget, but only if it can stop waiting: otherwise it would lose
 // its place in the semaphore's queue. The caller holds mu.
 func (o *outbox) recheckWaiter() {
-	if o.wakeWaiter != nil && (o.failed != nil || o.waitErr != nil || o.exempt+o.waitingBytes <= exemptBytes) {
+	if o.wakeWaiter != nil && (o.failed != nil || o.waitErr != nil || o.exempt+o.waitingBytes <= o.exemptMax) {
 		o.wakeWaiter()
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/semaphore"
 
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 )
 
@@ -36,6 +37,8 @@ type Config struct {
 	// HangsUp makes a stopping server close its connections without answering. A client that reconnects then resends its
 	// requests, whereas it would pass an ESHUTDOWN on to its user.
 	HangsUp bool
+	// Memory lowers Limits to the budget of the process. It may be nil.
+	Memory *memory.Guard
 }
 
 // Server serves exports to NBD clients.
@@ -56,7 +59,7 @@ type Server struct {
 
 // New returns a server. Call [Server.Serve] to accept connections.
 func New(c Config) *Server {
-	l := c.Limits.withDefaults()
+	l := c.Limits.withDefaults().within(c.Memory.Budget())
 	return &Server{
 		exports:      c.Exports,
 		log:          c.Log,
@@ -66,7 +69,8 @@ func New(c Config) *Server {
 		metrics:      newMetrics(c.Registerer),
 		admission:    admission{sessionsMax: l.Connections, handshakesMax: l.Handshakes},
 		budget:       semaphore.NewWeighted(int64(l.BytesTotal)),
-		largeSockets: semaphore.NewWeighted(largeSocketsMax),
+		largeSockets: semaphore.NewWeighted(int64(l.largeSockets)),
+		buffers:      buffers{guard: c.Memory, pooledMax: memory.Cap(largestPayload, c.Memory.Budget().Requests/pooledPart)},
 	}
 }
 

@@ -367,7 +367,11 @@ func (s *session) readPayload(n int) (*buffer, error) {
 		if have = upto; have == n {
 			return buf, nil
 		}
-		larger := pool.get(min(n, 4*have))
+		size := min(n, 4*have)
+		if size > pool.pooledMax { // the steps between would be garbage
+			size = n
+		}
+		larger := pool.get(size)
 		copy(larger.data(have), buf.data(have))
 		pool.put(buf)
 		buf = larger

@@ -96,6 +96,7 @@ func New(deps Deps) *Service {
 		lanes:   standby.NewLanes(),
 		queue:   syncqueue.New(),
 	}
+	s.links.Budget = deps.Bus.Memory().Budget()
 	s.directories = config.NewDirectories(s.queue.Forget)
 	s.soft = softmaster.New(softmaster.Config{
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,

@@ -25,6 +25,9 @@ var ErrLost = errors.New("the link to the source is lost")
 
 // Client receives the feeds of one connection. It ends with the connection, or by Close.
 type Client struct {
+	// BufferBudget lowers how many bytes may wait in all feeds, unless it is zero. Set it before the first Open.
+	BufferBudget int
+
 	nc     *nats.Conn
 	log    *slog.Logger
 	window *Window

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
@@ -93,7 +94,7 @@ func (f *Feed) addBytes(more int) {
 
 // limit is how many bytes may wait. It is called under the lock.
 func (f *Feed) limit() int {
-	return min(f.bufferLimit, waitingMax/int(max(f.client.waiting.Load(), 1)))
+	return min(f.bufferLimit, memory.Cap(waitingMax, f.client.BufferBudget)/int(max(f.client.waiting.Load(), 1)))
 }
 
 // pauseIfFull pauses the feed if too much is buffered, and reports whether this call paused it.

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -28,6 +29,8 @@ type Server struct {
 	// Admissions is notified when the set of admitted followers may have changed. If it is nil, admission is checked every
 	// admitInterval.
 	Admissions *wait.Signal
+	// Memory lowers the readers and the window of each follower. It may be nil.
+	Memory *memory.Guard
 
 	mu       sync.Mutex
 	senders  map[string]*sender  // by the subject that their frames go to

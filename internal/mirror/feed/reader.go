@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/stream/bus"
 )
 
@@ -30,8 +31,8 @@ type readers struct {
 	pieces chan piece
 }
 
-func newReaders() readers {
-	return readers{slots: make(chan struct{}, readersMax), waiting: new(atomic.Int32), pieces: make(chan piece)}
+func newReaders(budget int) readers {
+	return readers{slots: make(chan struct{}, memory.Cap(readersMax, budget)), waiting: new(atomic.Int32), pieces: make(chan piece)}
 }
 
 // piece is the unsent rest of a message.
@@ -78,6 +79,7 @@ func (f *feed) read(ctx context.Context) {
 		handed := 0
 		return f.journal.log.FollowBy(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
 			idle.Stop()
+			f.sender.server.Memory.MakeRoom(0) // the NATS server loads the journal's blocks
 			defer func() { idle.Reset(all.idleTimeout()) }()
 			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
 				return errYield

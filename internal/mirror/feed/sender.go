@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -63,8 +64,8 @@ func (s *Server) ensureSender(r api.FeedRequest) (*sender, error) {
 		return nil, err
 	}
 	snd := &sender{
-		server: s, to: r.To, out: outbox{packer: packer}, readers: newReaders(),
-		feeds: map[uint32]*feed{}, window: max(r.Window, 1), allowed: max(r.Window, 1),
+		server: s, to: r.To, out: outbox{packer: packer}, readers: newReaders(s.Memory.Budget().Readers),
+		feeds: map[uint32]*feed{}, window: s.usable(r.Window), allowed: s.usable(r.Window),
 		seenAt: time.Now(), wake: make(chan struct{}, 1),
 	}
 	snd.ctx, snd.cancel = context.WithCancel(context.Background())
@@ -76,6 +77,11 @@ func (s *Server) ensureSender(r api.FeedRequest) (*sender, error) {
 	snd.running.Go(snd.run)
 	snd.running.Go(snd.watch)
 	return snd, nil
+}
+
+// usable returns how much of a follower's window a sender uses. The NATS server queues what is in flight.
+func (s *Server) usable(window int64) int64 {
+	return int64(memory.Cap(int(max(window, 1)), s.Memory.Budget().Window))
 }
 
 // add registers a feed. It returns false if the sender has ended.
@@ -146,7 +152,7 @@ func (s *sender) onPace(msg *nats.Msg) {
 	}
 	s.mu.Lock()
 	s.seenAt = time.Now()
-	s.window, s.rate = max(pace.Window, 1), float64(pace.Rate)
+	s.window, s.rate = s.server.usable(pace.Window), float64(pace.Rate)
 	s.allowed = max(s.allowed, pace.Taken+s.window)
 	var resumed, paused, ended []*feed
 	for _, list := range []struct {

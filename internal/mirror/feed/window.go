@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 )
 
@@ -72,6 +73,11 @@ type Window struct {
 
 // NewWindow returns a window for a link of which nothing is known.
 func NewWindow() *Window { return NewWindowUpTo(windowMax) }
+
+// NewWindowWithin is [NewWindow] for a process with a memory budget.
+func NewWindowWithin(b memory.Budget) *Window {
+	return NewWindowUpTo(int64(memory.Cap(windowMax, b.Window)))
+}
 
 // NewWindowUpTo returns a window that grows to at most the given number of bytes.
 func NewWindowUpTo(most int64) *Window { return &Window{limit: windowInitial, limitMax: most} }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/peers"
@@ -18,6 +19,9 @@ import (
 
 // Links are the links of one service to its peers.
 type Links struct {
+	// Budget bounds what each link receives. Set it before the first Join.
+	Budget memory.Budget
+
 	name   string // of the connections, as the server's monitoring shows it
 	dialer peers.Dialer
 	log    *slog.Logger
@@ -175,7 +179,7 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 		return nil, err
 	}
 	link, urls := Over(nil, nil), peers.Shuffled(url) // one order for both connections, so that they likely reach the same node
-	if peer.SameSite {
+	if link.Window = feed.NewWindowWithin(l.Budget); peer.SameSite {
 		link.Window = feed.NewWindowUpTo(sameSiteBytes)
 	}
 	var group errgroup.Group
@@ -193,6 +197,7 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 		link.close()
 		return nil, err
 	}
+	link.Feeds.BufferBudget = l.Budget.Feeds
 	link.Ended, link.end = context.WithCancel(l.ctx)
 	return link, nil
 }

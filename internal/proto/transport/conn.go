@@ -58,6 +58,7 @@ type Conn struct {
 	reading          atomic.Bool  // a read of the stream is blocked
 	missedHeartbeats atomic.Int32 // heartbeat intervals without input
 	kick, done       chan struct{}
+	taken            wait.Signal // notified when the writer has taken out
 
 	mu        sync.Mutex
 	out       []byte
@@ -108,6 +109,24 @@ func (c *Conn) Send(alone bool, build func([]byte) []byte) {
 	c.Flush(alone)
 }
 
+// AwaitBacklog waits until at most n bytes are buffered besides those being written, or the connection has ended.
+func (c *Conn) AwaitBacklog(n int) {
+	for {
+		taken := c.taken.Watch()
+		c.mu.Lock()
+		short := len(c.out) <= n
+		c.mu.Unlock()
+		if short {
+			return
+		}
+		select {
+		case <-taken:
+		case <-c.done:
+			return
+		}
+	}
+}
+
 func (c *Conn) wake() {
 	select {
 	case c.kick <- struct{}{}:
@@ -129,6 +148,7 @@ func (c *Conn) writeLoop() {
 		c.writing, c.sent = true, true
 		last := c.finishing
 		c.mu.Unlock()
+		c.taken.Notify()
 		var err error
 		if len(out) > 0 {
 			_, err = c.stream.Write(out)

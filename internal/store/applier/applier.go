@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -117,6 +118,8 @@ type Applier struct {
 	lastSeq, safeSeq uint64
 	// unapplied is the bytes in queue, and reserved those granted by Reserve.
 	unapplied, reserved int
+	// share is their sum in the pool of all directories; nil if memory is not limited.
+	share *memory.Share
 	// account tracks how much of that is yet to be written; see updateAccount.
 	account *diskspace.Account
 	files   int // bytes that images' files may take in addition to the size of the messages
@@ -173,6 +176,9 @@ func New(cfg Config) *Applier {
 	}
 	cfg.CheckpointInterval = cmp.Or(cfg.CheckpointInterval, CheckpointInterval)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, CheckpointBytes)
+	if dirty := cfg.Log.Memory().Budget().Dirty; dirty > 0 {
+		cfg.CheckpointBytes = min(cfg.CheckpointBytes, uint64(dirty))
+	}
 	if cfg.Lossy {
 		cfg.Store.ExpectLostEntries()
 	}
@@ -181,6 +187,7 @@ func New(cfg Config) *Applier {
 		cfg:           cfg,
 		marks:         Marks{committed, committed, committed, committed},
 		published:     committed,
+		share:         cfg.Log.Memory().Unapplied(),
 		lastSeq:       seq,
 		safeSeq:       seq,
 		syncWanted:    make(chan struct{}, 1),

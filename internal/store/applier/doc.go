@@ -20,7 +20,8 @@
 //   - Several safe steps are applied at once, up to 8 MiB (1 MiB while clients are served), so that the store can merge
 //     adjacent writes. No checkpoint falls between them either.
 //   - At most [UnappliedBytesMax] is unapplied or reserved by [Applier.Reserve], where writers wait in order of
-//     arrival. Readers of staged data use the same memory, not a second copy.
+//     arrival. Readers of staged data use the same memory, not a second copy. Under a memory limit all appliers of
+//     a process also share one pool (package memory).
 //   - With a delay, a message stays only in the log until it is due. It is durably recorded as due before it is
 //     applied, so that a reopened store knows which messages its files may partly contain (delay.go).
 //   - A store that was not closed at a checkpoint recovers ([store.Store.Recovering]) until it has applied all that the

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"tidemark/events"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/stream/bus"
 )
 
@@ -59,6 +60,13 @@ func (a *Applier) checkRecovered() {
 
 // replayUpTo queues the log's messages after the last checkpoint, up to the sequence last or an error of next.
 func (a *Applier) replayUpTo(ctx context.Context, last uint64, next func(end events.Position) error) error {
+	if last > a.LastSequence() {
+		turn, err := a.cfg.Log.Memory().Turns(memory.Replay).Take(ctx)
+		if err != nil {
+			return fmt.Errorf("replay: %w", err)
+		}
+		defer turn.End()
+	}
 	a.setReplaying(true)
 	defer a.setReplaying(false)
 	if err := a.cfg.Log.ReadTo(ctx, a.LastSequence()+1, last, a.replayCallback(ctx, a.Marks().Logged, next)); err != nil {
@@ -95,6 +103,7 @@ func (a *Applier) replayCallback(ctx context.Context, previous events.Mark, next
 		if err := next(previous.Position); err != nil {
 			return err
 		}
+		a.cfg.Log.Memory().MakeRoom(0) // the server loads the log's blocks
 		if err := a.Reserve(ctx, len(m.Data)); err != nil {
 			return err
 		}

@@ -16,9 +16,11 @@ type reservation struct{ bytes int } // not empty, so that each has its own addr
 // passing the bytes to Logged, or abandoning them. Callers are served in order of arrival. A single request larger than
 // the bound is granted when nothing else is unapplied or reserved. A run must be reserved as a whole, before its first
 // part is logged.
+//
+// Under a memory limit the bytes must also fit into the pool of all directories, or else wait for its overdraft.
 func (a *Applier) Reserve(ctx context.Context, n int) error {
 	a.mu.Lock()
-	if a.failure == nil && len(a.reservations) == 0 && a.fits(n) {
+	if a.failure == nil && len(a.reservations) == 0 && a.fits(n) && a.share.Fits(n) {
 		a.addReserved(n)
 		a.mu.Unlock()
 		return nil
@@ -27,18 +29,57 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 	a.reservations = append(a.reservations, r)
 	a.mu.Unlock()
 	defer a.dequeue(r)
-	return a.wait(ctx, func() bool {
-		switch {
-		case a.reservations[0] != r:
+	granted := false
+	err := a.wait(ctx, func() bool {
+		if a.reservations[0] != r {
 			return false
-		case !a.fits(n):
+		}
+		overdraws := !a.share.Fits(n)
+		if !a.fits(n) || overdraws && a.drains() {
 			a.wantedSeq = a.lastSeq
 			wait.Wake(a.syncWanted)
 			return false
 		}
-		a.addReserved(n)
+		if granted = !overdraws || a.share.MayOverdraw(); granted {
+			a.addReserved(n)
+		}
 		return true
 	})
+	if err != nil || granted {
+		return err
+	}
+	return a.reserveOverdraft(ctx, n)
+}
+
+// drains reports whether some of the applier's memory will be freed without a further reservation. While messages are
+// delayed, a reservation may belong to an append that waits for them to be applied. mu is held.
+func (a *Applier) drains() bool {
+	if a.reserved > 0 && !a.delayed.on {
+		return true
+	}
+	if len(a.queue) == 0 {
+		return false
+	}
+	next, err := nextStep(a.queue)
+	return err != nil || next.decided != 0
+}
+
+// reserveOverdraft waits for the turn to exceed the pool of all directories, and reserves n bytes.
+func (a *Applier) reserveOverdraft(ctx context.Context, n int) error {
+	turn, err := a.share.AwaitOverdraft(ctx)
+	if err != nil {
+		return err
+	}
+	a.cfg.Log.Memory().MakeRoom(n)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.failure != nil {
+		turn.End()
+		return a.failure
+	}
+	a.share.Overdraw(turn)
+	a.addReserved(n)
+	return nil
 }
 
 // ReserveAhead is [Applier.Reserve] for a caller that blocks all other writers from using their reservations. It
@@ -129,12 +170,14 @@ func (a *Applier) AddGrowth(n int) {
 
 // updateAccount reports how much this directory has yet to write: reserved bytes to the log and to an image, logged
 // bytes to an image, and the records of applied entries to the next checkpoint. After the applier has ended, that is
-// zero. mu is held.
+// zero. It also updates the share of memory. mu is held.
 func (a *Applier) updateAccount() {
 	if a.failure != nil {
 		a.account.Set(0)
+		a.share.Set(0)
 		return
 	}
+	a.share.Set(a.reserved + a.unapplied)
 	records := (a.marks.Applied.Entries - min(a.marks.Committed.Entries, a.marks.Applied.Entries)) * recordBytes
 	a.account.Set(int64(2*a.reserved+a.unapplied+a.files) + int64(records))
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/store"
@@ -97,8 +98,13 @@ func newRig(t *testing.T) *rig {
 
 func newRigOn(t *testing.T, site *sitetest.Site, stream string) *rig {
 	t.Helper()
+	return newRigWithin(t, site, stream, nil)
+}
+
+func newRigWithin(t *testing.T, site *sitetest.Site, stream string, guard *memory.Guard) *rig {
+	t.Helper()
 	r := &rig{t: t, site: site, syncer: &syncer{server: site.Server}, fs: vfs.OS(), dir: t.TempDir(), versions: map[uint64]events.Position{}}
-	b, err := bus.Connect(bus.Config{Name: "tail", Syncer: r.syncer, Log: site.Log, Dial: site.Server.Dial, Options: []nats.Option{site.Server.InProcess()}})
+	b, err := bus.Connect(bus.Config{Name: "tail", Syncer: r.syncer, Log: site.Log, Memory: guard, Dial: site.Server.Dial, Options: []nats.Option{site.Server.InProcess()}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -49,6 +49,7 @@ import (
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/redact"
 )
 
@@ -57,6 +58,9 @@ const (
 	pingInterval   = 2 * time.Second // with pingsLost, detects a silently dead link within 6 s
 	pingsLost      = 2
 	requestTimeout = 5 * time.Second
+	// replyQueueMax bounds the waiting messages of a request's exchange. With the client library's default, each exchange
+	// would allocate 512 KiB at both ends.
+	replyQueueMax = 4096
 )
 
 // Config describes how to reach a site's NATS.
@@ -71,6 +75,8 @@ type Config struct {
 	// Space checks that there is disk space for appends. Nil admits everything.
 	Space Space
 	Log   *slog.Logger
+	// Memory is the guard of the process, for the bus and for its users. Nil means that there is no limit.
+	Memory *memory.Guard
 	// PullBytes is how much a reader of a stream requests at a time; zero is 16 MiB.
 	PullBytes int
 	// PeerUser is set if the server belongs to another site, which does not allow peer users to pull.
@@ -138,6 +144,7 @@ func Connect(cfg Config) (*Bus, error) {
 	if cfg.PullBytes > 0 {
 		b.pullBytes = cfg.PullBytes
 	}
+	b.pullBytes = memory.Cap(b.pullBytes, cfg.Memory.Budget().ReadAhead)
 	if b.space == nil {
 		b.space = (*diskspace.Disks)(nil)
 	}
@@ -149,6 +156,9 @@ func options(cfg Config) ([]nats.Option, error) {
 	ping := pingInterval
 	if cfg.Dial != nil {
 		ping = nats.DefaultPingInterval // an in-process connection cannot die silently
+	}
+	if !cfg.PeerUser { // whose deliveries can have far more messages in flight
+		connect = append(connect, nats.SyncQueueLen(replyQueueMax))
 	}
 	return append([]nats.Option{
 		nats.Name(cfg.Name),

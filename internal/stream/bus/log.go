@@ -263,6 +263,11 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	if err := l.bus.checkLogSpace(); err != nil {
 		return 0, fmt.Errorf("append to %s: %w", l.name, err)
 	}
+	turn, err := l.bus.awaitAppendTurn(ctx)
+	if err != nil {
+		return 0, fmt.Errorf("append to %s: %w", l.name, err)
+	}
+	defer turn.End()
 	if l.bus.clustered() {
 		if err := l.appendReplicated(ctx, subject, data, last); err != nil {
 			return 0, fmt.Errorf("append to %s after message %d: %w", l.name, last, err)

@@ -87,6 +87,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -144,6 +145,8 @@ type Config struct {
 	FS vfs.FS
 	// Connections is the connection limit; zero derives it from the process's file limit.
 	Connections int
+	// Outbound lowers the bytes that are queued for a slow connection, unless it is zero.
+	Outbound int
 	// Cluster is nil for a single server.
 	Cluster *Cluster
 
@@ -294,7 +297,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	}
 	opts.JetStream, opts.StoreDir = !cfg.noJetStream, cfg.Dir
 	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, memoryMax
-	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, maxPending, cfg.connections()
+	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, int64(memory.Cap(maxPending, cfg.Outbound)), cfg.connections()
 	opts.SyncInterval, opts.SyncAlways = lazySyncInterval, cfg.Sync == SyncAlways
 	if cfg.Sync == SyncNever {
 		opts.SyncInterval = relaxedSyncInterval

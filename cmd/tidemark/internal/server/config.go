@@ -18,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/nbd"
@@ -72,6 +73,7 @@ type Config struct {
 	journal          journalFlags
 	nbdTLS           tlsFlags
 	nbdConnections   int
+	memory           *memory.Guard // set by [Run]; nil without a limit
 	auth             authFlags
 	cluster          clusterFlags
 	webhooks         webhookFlags

@@ -19,6 +19,8 @@ import (
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
+	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/gateway"
@@ -132,7 +134,11 @@ func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) 
 // Run serves until ctx ends, after [Gateway.Validate]. It prints the ready line to out.
 func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, out io.Writer) error {
 	limitProcessors()
-	cfg.client.Log = log
+	guard, err := memorylimit.Adopt("a gateway", memory.GatewayMin, log)
+	if err != nil {
+		return err
+	}
+	cfg.client.Log, cfg.client.Budget = log, guard.Budget()
 	client, err := gateway.Open(cfg.client)
 	if err != nil {
 		return err
@@ -152,7 +158,7 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	metrics := telemetry.NewRegistry(Version().Version)
 	metrics.MustRegister(client.Collector())
 	server := nbd.New(nbd.Config{
-		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics, TLS: cfg.nbdCertificate.Config(), HangsUp: true,
+		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics, TLS: cfg.nbdCertificate.Config(), HangsUp: true, Memory: guard,
 		Limits: nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 	var actors []actor

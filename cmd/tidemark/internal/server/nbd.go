@@ -54,7 +54,7 @@ func (p *process) serveNBD(ctx context.Context) error {
 	start := sync.OnceFunc(func() { close(started) })
 	server := nbd.New(nbd.Config{
 		Exports: startingExports{started, func() nbd.Exports { return waitingExports{p.exports, p.primariesReady, p.replicasReady} }},
-		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(),
+		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(), Memory: p.cfg.memory,
 		Limits: nbd.Limits{HandshakeTimeout: p.cfg.Timeouts.NBDHandshake, DrainTimeout: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
 	})
 	for _, l := range p.nbd {

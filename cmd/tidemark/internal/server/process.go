@@ -23,9 +23,11 @@ import (
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/cluster/earlier"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -37,7 +39,10 @@ import (
 //
 // After `tidemark cluster rescue`, the rescued node runs alone until the other nodes exist. An empty node that connects
 // to it restarts within Run, because a running NATS server cannot rename its cluster.
-func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) error {
+func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) (err error) {
+	if cfg.memory, err = memorylimit.Adopt("serve", memory.ServeMin, log); err != nil {
+		return err
+	}
 	if cluster := cfg.natsCluster(); cluster != nil {
 		standIn, err := natsd.StandIn(ctx, natsd.Config{Name: cfg.node, Dir: site.Node{Data: cfg.data}.NATSDir(), Cluster: cluster, Log: log.With("part", "nats")})
 		if err != nil && !errors.Is(err, context.Canceled) {
@@ -197,7 +202,7 @@ func (p *process) startNATS(ctx context.Context) error {
 		TLS:    p.creds.natsTLS.Config(),
 		Log:    p.log.With("part", "nats"),
 
-		Cluster: p.natsCluster(), Advertise: p.cfg.gossipAddress(),
+		Cluster: p.natsCluster(), Advertise: p.cfg.gossipAddress(), Outbound: p.cfg.memory.Budget().Outbound,
 
 		UsersPending: true, // see syncUsers
 	}, p.cfg.data)
@@ -218,7 +223,7 @@ func (p *process) startNATS(ctx context.Context) error {
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
 	cfg := bus.Config{Name: earlier.NodeConnection(p.cfg.node), URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
-	cfg.Replicas = p.cfg.replicas()
+	cfg.Replicas, cfg.Memory = p.cfg.replicas(), p.cfg.memory
 	if p.nats != nil {
 		cfg.Key, cfg.CA = p.nats.Key(), ""
 		cfg.Creds, cfg.Syncer, cfg.Dial = "", p.nats, p.nats.Dial

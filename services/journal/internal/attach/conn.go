@@ -37,6 +37,7 @@ type clientConn struct {
 	conn        *transport.Conn
 	cancel      context.CancelFunc
 	working     sync.WaitGroup
+	largeRead   sync.Mutex // see answerRead
 	ended       chan struct{}
 	endedAt     time.Time
 
@@ -233,6 +234,12 @@ func (cc *clientConn) answer(ctx context.Context, answer clientproto.Answer) {
 // answerRead answers a read, with the versions of the objects read. It takes the versions after the data: they may be
 // too new, which makes the client stricter than necessary, but they are never too old.
 func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
+	if backlog := cc.server.cfg.Journal.Memory().Budget().InFlight; backlog > 0 && c.Length > uint64(backlog/8) {
+		// Many such answers would exceed the budget, so each waits until the client has taken the earlier ones.
+		cc.largeRead.Lock()
+		defer cc.largeRead.Unlock()
+		cc.conn.AwaitBacklog(backlog)
+	}
 	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
 	buffer, _ := readBuffers.Get().(*[]byte)
 	defer readBuffers.Put(buffer)

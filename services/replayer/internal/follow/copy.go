@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
@@ -155,11 +156,11 @@ func (in *Inbox) begin(p events.Position) {
 var errClaimBlocked = fmt.Errorf("the inbox has no space for the claim that makes its messages safe: %w", ErrReconnect)
 
 // put adds a message that continues the last one. It waits while the inbox is full, but returns errClaimBlocked if the
-// inbox can never drain.
-func (in *Inbox) put(ctx context.Context, r host.Message) error {
+// inbox can never drain. budget lowers inboxBytesMax, unless it is zero.
+func (in *Inbox) put(ctx context.Context, r host.Message, budget int) error {
 	blocked := false
 	err := in.wait(ctx, func() bool {
-		if in.bytes > 0 && in.bytes+len(r.Data) > inboxBytesMax {
+		if in.bytes > 0 && in.bytes+len(r.Data) > memory.Cap(inboxBytesMax, budget) {
 			blocked = in.claimPending(in.safeTag) && in.messages[0].Decoded.Ends().Position > in.safe
 			return blocked
 		}

@@ -26,7 +26,7 @@ func TestInboxOfABacklogBeforeALaterTag(t *testing.T) {
 		b.reset(events.Mark{Position: events.At(5, 7)})
 		b.begin(events.At(9, 3))
 		for entry := uint32(8); entry < 12; entry++ {
-			if err := b.put(t.Context(), earlier(entry)); err != nil {
+			if err := b.put(t.Context(), earlier(entry), 0); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := b.awaitSafe(t.Context()); err != nil {
@@ -64,14 +64,14 @@ func TestInboxWithoutRoomForTheClaim(t *testing.T) {
 		} {
 			var b Inbox
 			b.reset(events.Mark{Position: events.At(5, 7)})
-			if err := b.put(ctx, message(8, c.safe)); err != nil {
+			if err := b.put(ctx, message(8, c.safe), 0); err != nil {
 				t.Fatal(err)
 			}
 			go func() {
 				time.Sleep(time.Second)
 				b.markSafe(events.At(9, 3))
 			}()
-			if err := b.put(ctx, message(9, 0)); !errors.Is(err, c.want) {
+			if err := b.put(ctx, message(9, 0), 0); !errors.Is(err, c.want) {
 				t.Errorf("%v is safe: %v, want %v", c.safe, err, c.want)
 			}
 		}

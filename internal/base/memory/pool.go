@@ -1,0 +1,61 @@
+package memory
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// shareMin is what each share may hold however full the pool is: the largest message of a journal.
+const shareMin = mib
+
+// Pool is memory that directories share for writes which leave it by themselves.
+//
+// A directory that finds the pool full waits only until its own writes have left, and then proceeds with shareMin. That
+// does not help a write which is larger, or whose parts leave only together: several directories could each hold half of
+// such a write forever. So one directory at a time may overdraw the pool. The pool then holds at most its limit, one such
+// write, and shareMin for each directory.
+type Pool struct {
+	limit     int64
+	used      atomic.Int64
+	overdraft *Turns
+}
+
+// Share is what one directory holds of a [Pool]. Its methods must not be called concurrently, except for
+// [Share.AwaitOverdraft]. Everything fits into a nil Share.
+type Share struct {
+	pool      *Pool
+	used      int
+	overdraft *Turn
+}
+
+// Fits reports whether n more bytes fit without an overdraft.
+func (s *Share) Fits(n int) bool {
+	return s == nil || s.used+n <= shareMin || s.pool.used.Load()+int64(n) <= s.pool.limit
+}
+
+// AwaitOverdraft waits for the turn to overdraw the pool. Pass it to [Share.Overdraw].
+func (s *Share) AwaitOverdraft(ctx context.Context) (*Turn, error) { return s.pool.overdraft.Take(ctx) }
+
+// Overdraw makes the share the one that may exceed the pool, until [Share.Set] finds that it no longer does.
+func (s *Share) Overdraw(turn *Turn) {
+	s.overdraft.End()
+	s.overdraft = turn
+}
+
+// MayOverdraw reports whether the share has the turn to exceed the pool.
+func (s *Share) MayOverdraw() bool { return s.overdraft.lasts() }
+
+// Set records how many bytes the share holds.
+func (s *Share) Set(used int) {
+	if s == nil {
+		return
+	}
+	all := s.pool.used.Add(int64(used - s.used))
+	switch {
+	case used <= shareMin || all <= s.pool.limit:
+		s.Overdraw(nil)
+	case used != s.used:
+		s.overdraft.renew()
+	}
+	s.used = used
+}
