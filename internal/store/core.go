@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+
+	"tidemark/internal/base/wait"
 )
 
 // Names in a store's folder.
@@ -60,3 +62,8 @@ func (c *core) fail(err error) error {
 	}
 	return err
 }
+
+var freed wait.Signal //nolint:gochecknoglobals // the heap is that of the process
+
+// Freed returns a signal that is notified when a store of this process has closed a layer, whose table may be large.
+func Freed() *wait.Signal { return &freed }

@@ -3,6 +3,7 @@ package replayer
 import (
 	"context"
 	"crypto/sha256"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -21,6 +22,8 @@ import (
 // party is a site with both services that hold directories, and one directory. The test
 // plays policy and notifier.
 type party struct {
+	others sync.Map // the ids of further directories, by path
+
 	t         testing.TB
 	at        *sitetest.Site
 	id        events.DirectoryID
@@ -49,8 +52,12 @@ func newPartyAt(t testing.TB, at *sitetest.Site, id events.DirectoryID) *party {
 	t.Helper()
 	p := &party{t: t, at: at, id: id}
 	stop, err := rpc.Serve(context.Background(), p.at.Bus.Conn(), p.at.Log,
-		rpc.On(api.SharedResolve("vms"), func(context.Context, events.DirectoryName) (api.Directory, error) {
-			return p.directory(), nil
+		rpc.On(api.SharedResolve("vms"), func(_ context.Context, name events.DirectoryName) (api.Directory, error) {
+			d := p.directory()
+			if id, ok := p.others.Load(name.Path); ok {
+				d.ID, d.Path = id.(events.DirectoryID), name.Path
+			}
+			return d, nil
 		}),
 		rpc.On(api.SharedList("vms"), func(context.Context, api.PoolFilter) ([]api.Directory, error) {
 			return []api.Directory{p.directory()}, nil

@@ -4,7 +4,9 @@
 // megabytes with the writes that wait to be applied. By default the runtime returns memory to the system whenever the
 // heap shrinks, and takes a page fault for every 4 KiB when it grows again, several times a second. This package
 // instead delays a collection until the heap reaches its recent goal: twice the live heap at some recent time, or up to
-// five times for one cycle after a sharp drop. It also collects an idle heap less often than the runtime would.
+// five times for one cycle after a sharp drop.
+//
+// An idle process returns its free memory to the system, and then collects less often than the runtime would (idle.go).
 package gctuner
 
 import (
@@ -15,6 +17,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"tidemark/internal/base/wait"
 )
 
 const (
@@ -30,10 +34,11 @@ const (
 	liveMin = 4 << 20
 )
 
-// Run tunes the collector of this process until ctx ends, unless GOGC is set in the environment.
-func Run(ctx context.Context) {
+// Run tunes the collector of this process until ctx ends, unless GOGC is set in the environment. freed is notified
+// when the process has dropped data that may be large.
+func Run(ctx context.Context, freed *wait.Signal) {
 	if os.Getenv("GOGC") == "" {
-		tune(ctx, goal{percent: 100}, debug.SetGCPercent)
+		tune(ctx, goal{percent: 100}, debug.SetGCPercent, &idler{freed: freed, release: release})
 	}
 }
 
@@ -45,8 +50,8 @@ type goal struct {
 }
 
 // tune sets a new goal after each collection, until ctx ends.
-func tune(ctx context.Context, g goal, set func(percent int) int) {
-	for awaitCollection(ctx); ctx.Err() == nil; awaitCollection(ctx) {
+func tune(ctx context.Context, g goal, set func(percent int) int, idle *idler) {
+	for idle.awaitCollection(ctx); ctx.Err() == nil; idle.awaitCollection(ctx) {
 		before := g.percent
 		if g = g.next(time.Now(), float64(readMetric("/gc/heap/live:bytes"))); g.percent != before {
 			set(g.percent) // it briefly stops the world
@@ -60,50 +65,6 @@ func (g goal) next(now time.Time, live float64) goal {
 	kept := min(g.bytes, retainedMax) * math.Exp2(-now.Sub(g.decided).Seconds()/halvingInterval.Seconds())
 	bytes := max(kept, 2*live)
 	return goal{bytes: bytes, percent: min(int((bytes/live-1)*100), percentMax), decided: now}
-}
-
-const (
-	// The runtime collects every two minutes however little was allocated. With 1,000 idle directories that costs more
-	// than all other work together. So after idleTimeout without a collection the next one is postponed, by at most
-	// postponeMax.
-	idleTimeout = 100 * time.Second
-	postponeMax = time.Hour
-	// scanPerMinute is the scannable bytes for which a collection is postponed by one minute. Those bytes determine its
-	// cost, and do not include buffers, so a small site soon releases the memory of a burst.
-	scanPerMinute = 2 << 20
-)
-
-// postponeDelay returns how long to postpone a collection that has scan bytes to scan.
-func postponeDelay(scan uint64) time.Duration {
-	return min(time.Duration(scan/scanPerMinute)*time.Minute, postponeMax)
-}
-
-// awaitCollection returns after the next collection, or when ctx ends. It postpones the runtime's periodic collection,
-// unless GOMEMLIMIT is set.
-func awaitCollection(ctx context.Context) {
-	collected := nextCollection()
-	if timesOut(ctx, collected, idleTimeout) && debug.SetMemoryLimit(-1) == math.MaxInt64 {
-		withoutPeriodicGC(func() {
-			if timesOut(ctx, collected, postponeDelay(readMetric("/gc/scan/total:bytes"))) {
-				runtime.GC()
-			}
-		})
-	}
-	select {
-	case <-collected:
-	case <-ctx.Done():
-	}
-}
-
-// withoutPeriodicGC replaces GOGC by a memory limit while wait runs. A collection still begins when the heap has grown
-// to about its goal, but the runtime forces no periodic one while GOGC is off.
-func withoutPeriodicGC(wait func()) {
-	inUse := readMetric("/memory/classes/total:bytes") - readMetric("/memory/classes/heap/released:bytes")
-	goal := readMetric("/gc/heap/goal:bytes")
-	headroom := goal - min(goal, readMetric("/memory/classes/heap/objects:bytes"))
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(int64(inUse + headroom)))
-	defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	wait()
 }
 
 // nextCollection returns a channel that is closed after the next collection.

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"tidemark/internal/base/wait"
 )
 
 func TestNextGoal(t *testing.T) {
@@ -35,7 +37,7 @@ func TestNextGoal(t *testing.T) {
 func TestThePercentageFollowsWhatIsAlive(t *testing.T) {
 	runtime.GC() // of what earlier tests have left
 	var set atomic.Int64
-	go tune(t.Context(), goal{bytes: retainedMax, percent: 100, decided: time.Now()}, func(percent int) int { return int(set.Swap(int64(percent))) })
+	go tune(t.Context(), goal{bytes: retainedMax, percent: 100, decided: time.Now()}, func(percent int) int { return int(set.Swap(int64(percent))) }, &idler{freed: new(wait.Signal), release: release})
 	collectUntil := func(percent int64) {
 		for set.Load() != percent {
 			runtime.GC()

@@ -31,12 +31,13 @@ import (
 	"tidemark/internal/daemon/gctuner"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
 )
 
 // Main runs the command line of this process and exits.
 func Main() {
 	ctx, stop := untilSignal(context.Background())
-	go gctuner.Run(ctx)
+	go gctuner.Run(ctx, store.Freed())
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)

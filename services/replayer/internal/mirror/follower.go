@@ -90,11 +90,10 @@ func (f *Follower) Run(ctx context.Context) {
 	defer tasks.Wait()
 	taskCtx, end := context.WithCancel(context.WithoutCancel(ctx)) // until the copy is closed
 	defer f.Dir.AlsoWhenAbandoned(end)()
-	tasks.Go(func() { f.watchRateLimit(taskCtx) })
+	tasks.Go(func() { f.watchSettings(taskCtx, &tasks) })
 	tasks.Go(func() { f.Status.RunAlarms(taskCtx) })
 	tasks.Go(func() { f.Status.ReportUsage(taskCtx) })
 	tasks.Go(func() { f.Status.Jobs.RetryStore(taskCtx) })
-	tasks.Go(func() { f.monitorStandbys(taskCtx) })
 	loop := host.ReopenLoop{Backoff: wait.Backoff{First: config.RetryBackoffMin, Max: f.Dir.Timeouts.ReopenBackoff}}
 	loop.Run(ctx, f.openAndServe, f.afterOpening)
 	f.Status.Enter(follow.Stopped, nil)
@@ -327,11 +326,16 @@ func (f *Follower) unlessPaused(ctx context.Context, run func(context.Context) e
 	return nil
 }
 
-// watchRateLimit applies the configured rate limit until ctx ends.
-func (f *Follower) watchRateLimit(ctx context.Context) {
-	for {
+// watchSettings applies the configured rate limit until ctx ends. Once the directory has standbys, it starts a task that
+// monitors them.
+func (f *Follower) watchSettings(ctx context.Context, tasks *sync.WaitGroup) {
+	for monitoring := false; ; {
 		changed := f.Dir.Config.Changed()
 		f.RateLimiter.Set(f.Dir.Settings().SyncRate)
+		if !monitoring && f.Dir.Config.Clustered(f.Dir.ID) {
+			monitoring = true
+			tasks.Go(func() { f.monitorStandbys(ctx) })
+		}
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -16,7 +16,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
-	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -255,12 +254,9 @@ func (f *Follower) ReportCondition(ctx context.Context) error {
 	return f.Dir.Report(ctx, v)
 }
 
-// monitorStandbys performs the owner's duties until ctx ends, once the directory has standbys: it reports the condition
+// monitorStandbys performs the owner's duties towards the standbys until ctx ends: it reports the condition
 // of its own copy, and disconnects a standby that would fill up the journal.
 func (f *Follower) monitorStandbys(ctx context.Context) {
-	clustered, stop := f.Dir.Until(ctx, func(config.Settings) bool { return f.Dir.Config.Clustered(f.Dir.ID) })
-	<-clustered.Done()
-	stop()
 	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(follow.ConditionInterval)) {
 		f.Status.Copy().ProbeDisk()
 		if err := errors.Join(f.ReportCondition(ctx), f.disconnectLaggingStandbys(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Token.Revoked() {

@@ -1,0 +1,90 @@
+package gctuner
+
+import (
+	"context"
+	"runtime"
+	"runtime/debug"
+	"time"
+
+	"tidemark/internal/base/memory"
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// idleTimeout is how long a process must need no collection to count as idle. By then JetStream has dropped its caches.
+	idleTimeout = 20 * time.Second
+	// The runtime collects every two minutes however little was allocated. With 1,000 idle directories that costs more
+	// than all other work together. So an idle heap is collected after a minute for each scanPerMinute scannable bytes,
+	// within these bounds. Those bytes determine the cost, and do not include buffers.
+	scanPerMinute            = 2 << 20
+	postponeMin, postponeMax = 2 * time.Minute, time.Hour
+	// It is collected up to soonerFactor times as soon once it has grown by 1/growthPart, and by at least growthMin.
+	soonerFactor          = 8
+	growthPart, growthMin = 8, 8 << 20
+)
+
+// sinceRelease is what has happened since memory was last returned to the system.
+type sinceRelease struct {
+	passed     time.Duration
+	scan, left uint64 // scannable bytes, and bytes in use, right after it
+	inUse      uint64 // bytes now
+	freed      bool   // data was dropped that may be large
+}
+
+// due reports whether an idle process should collect, and return its free memory.
+func (s sinceRelease) due() bool {
+	postponed := min(max(time.Duration(s.scan/scanPerMinute)*time.Minute, postponeMin), postponeMax)
+	grown := s.inUse >= s.left+max(s.left/growthPart, growthMin)
+	return s.freed || s.passed >= postponed || grown && s.passed >= postponed/soonerFactor
+}
+
+// idler decides on the collections of an idle process.
+type idler struct {
+	freed   *wait.Signal
+	release func()
+
+	released   time.Time
+	scan, left uint64          // see sinceRelease
+	freedSince <-chan struct{} // from freed
+}
+
+// awaitCollection returns after the next collection, or when ctx ends.
+func (i *idler) awaitCollection(ctx context.Context) {
+	collected := nextCollection()
+	if !timesOut(ctx, collected, idleTimeout) {
+		return
+	}
+	withoutPeriodicGC(func() {
+		for idle := true; idle && !i.releaseIfDue(time.Now()); {
+			idle = timesOut(ctx, collected, wait.UntilTick(idleTimeout))
+		}
+	})
+}
+
+// releaseIfDue returns free memory to the system if that is due, and reports whether it was.
+func (i *idler) releaseIfDue(now time.Time) bool {
+	if !(sinceRelease{now.Sub(i.released), i.scan, i.left, uint64(memory.InUse()), wait.Fired(i.freedSince)}).due() {
+		return false
+	}
+	i.freedSince = i.freed.Watch()
+	i.release()
+	i.released, i.scan, i.left = now, readMetric("/gc/scan/total:bytes"), uint64(memory.InUse())
+	return true
+}
+
+// release collects, and returns all free memory to the system. A [sync.Pool] keeps its content for one collection.
+func release() {
+	runtime.GC()
+	debug.FreeOSMemory()
+}
+
+// withoutPeriodicGC replaces GOGC by a memory limit while wait runs. A collection still begins when the heap has grown
+// to about its goal, but the runtime forces no periodic one while GOGC is off.
+func withoutPeriodicGC(wait func()) {
+	goal := readMetric("/gc/heap/goal:bytes")
+	headroom := goal - min(goal, readMetric("/memory/classes/heap/objects:bytes"))
+	limit := debug.SetMemoryLimit(-1)
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(min(limit, int64(memory.InUse())+int64(headroom))))
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	wait()
+}
