@@ -7,14 +7,17 @@ import (
 	"time"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // idleImages fills numbersDir with images of which one block each is written, and returns their names.
 func (s *site) idleImages(count int) (images []string) {
 	s.t.Helper()
+	s.ensurePool("vms")
+	s.must("dir", "create", numbersDir)
+	create := api.HostSubject(s.directoryID(numbersDir), api.ImageCreate)
 	for i := range count {
-		image := fmt.Sprintf("%s/i%d", numbersDir, i)
-		s.createImage(image, "1GiB")
+		image := numbersDir + "/" + inquire[api.Image](s, create, api.ImageCreateRequest{Image: fmt.Sprint("i", i), Size: 1 << 30}).Image
 		s.put(image, 0, incompressible(numbersBlock))
 		images = append(images, image)
 	}
@@ -82,15 +85,16 @@ func measureIdleImages(t *testing.T, binary string, count int) {
 	})
 	t.Logf("files of layers: %d at the primary, %d at the replica", east.layerFiles(), west.layerFiles())
 	sameContent(t, east, west, images[0], images[len(images)-1])
+	if binary != tidemark { // only the first sync is compared
+		return
+	}
 	timed("resync", func() {
 		west.must("mirror", "resync", numbersDir)
 		await(t, 20*waitTimeout, "the resync", func() error { return unless(len(west.lifecycle("resync_ended")) > 0, "it runs") })
 		awaitLevel(t, east, west, numbersDir)
 	})
 	timed("verification", func() { west.must("mirror", "verify", numbersDir) })
-	if binary == tidemark {
-		timed("scrub", func() { east.scrubFinds(numbersDir, 0) })
-	}
+	timed("scrub", func() { east.scrubFinds(numbersDir, 0) })
 	timed("clone of the directory", func() { east.must("clone", numbersDir, "--at", "m63", "vms/clone") })
 	east.must("dir", "remove", "vms/clone", "--force")
 	west.terminate()
