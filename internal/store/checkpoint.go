@@ -102,7 +102,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	if !st.needsCheckpoint() {
 		return nil, nil
 	}
-	snap := st.layers.gather(st.restorePoints.used) // first, because it may set metaDirty
+	snap := st.layers.gather() // first, because it may set metaDirty
 	c := &snap.commit
 	c.damage = st.integrity.gather()
 	if st.core.metaDirty {
@@ -116,6 +116,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	c.trash = st.trash.takeRecord()
 	c.state = st.stateRecord(c.state.objects)
 	st.core.metaDirty = false
+	st.plan = plan{} // it is empty, but has kept the capacity for its largest step
 	return snap, nil
 }
 

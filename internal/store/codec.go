@@ -184,8 +184,8 @@ const (
 	blocksNone = 0
 	blocksFull = 1
 	blocksSome = 2 // a word of eight bytes for every 64 blocks follows
-	// blocksFew is followed by the number of blocks, and for each the gap from the previous one. It suits the layers of
-	// restore points, which have few blocks in many objects. Release 0.1.0 cannot read it: see state.extended.
+	// blocksFew is followed by the number of blocks, and for each the gap from the previous one. It suits layers that have
+	// few blocks in many objects.
 	blocksFew = 3
 )
 

@@ -112,9 +112,8 @@ type checkpointData struct {
 	freed   []hole   // to punch once committed
 }
 
-// gather starts a checkpoint's data with the changed files and objects, and marks them as clean. allowFew is passed to
-// appendObject. applying is held.
-func (ls *layerStore) gather(allowFew bool) *checkpointData {
+// gather starts a checkpoint's data with the changed files and objects, and marks them as clean. applying is held.
+func (ls *layerStore) gather() *checkpointData {
 	ls.updateLayouts()
 	snap := &checkpointData{fresh: ls.files.takeFresh(), dropped: ls.dropped, freed: ls.freed}
 	c := &snap.commit
@@ -123,7 +122,7 @@ func (ls *layerStore) gather(allowFew bool) *checkpointData {
 			snap.files = append(snap.files, l)
 			l.unsynced = false
 		}
-		c.addObjects(l, allowFew)
+		c.addObjects(l)
 		c.state.objects += l.records
 	}
 	for _, l := range ls.dropped {
@@ -147,7 +146,7 @@ func (ls *layerStore) updateLayouts() {
 func (l *layer) currentLayouts() layouts { return layouts{l.file.Layout(), l.sums.file.Layout()} }
 
 // addObjects adds the changed and dropped objects of a layer to the commit, and marks them as clean.
-func (c *commit) addObjects(l *layer, allowFew bool) {
+func (c *commit) addObjects(l *layer) {
 	for _, index := range l.gone {
 		c.goneObjects = append(c.goneObjects, keyOfObject(l.number, index))
 		l.records--
@@ -166,7 +165,7 @@ func (c *commit) addObjects(l *layer, allowFew bool) {
 			arena = make([]byte, 0, arenaSize)
 		}
 		key, start := keyOfObject(l.number, index), len(arena)
-		arena = appendObject(append(arena, recordVersion), o, l.objects.full, allowFew)
+		arena = appendObject(append(arena, recordVersion), o, l.objects.full, true)
 		arena = sealRecord(arena, start, []byte(bucketObjects), key[:])
 		c.objects = append(c.objects, objectRecord{key, arena[start:len(arena):len(arena)]})
 	}
@@ -325,7 +324,7 @@ func (ls *layerStore) createMissingChecksums(meta *metadata) error {
 		}
 		if lacking = append(lacking, l); l.unproven < l.used {
 			l.distrust()
-			c.addObjects(l, false)
+			c.addObjects(l)
 			ls.files.lost = append(ls.files.lost, filepath.Base(checksumPath(ls.files.dir, l.number)))
 		}
 	}

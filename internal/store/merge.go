@@ -117,7 +117,7 @@ func (c *Compactor) align(lower, upper *layer) {
 			lower.forget(o, index)
 			return true
 		}
-		floored := upper.floor != 0 && index*lower.objectSize < upper.floorEnd
+		floored := upper.floored(index)
 		if shown < blocks {
 			lower.free(o, index, shown, blocks)
 			o.hidden, _ = lower.objects.without(o.hidden, shown, blocks)
@@ -316,7 +316,7 @@ func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error)
 		}
 		if whole {
 			c.pullVersion(l, l.pulled)
-			l.pulled++
+			l.pulled = l.nextToPull(l.pulled)
 		}
 	}
 	if l.pulled < end {
@@ -329,11 +329,19 @@ func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error)
 	return 0, nil
 }
 
+// nextToPull returns the next object after index that may have data or a version to pull. Under the layer's floor,
+// those are only the objects that some layer has.
+func (l *layer) nextToPull(index uint64) uint64 {
+	if !l.floored(index + 1) {
+		return index + 1
+	}
+	return min(l.nextIndex(index), objectCount(l.floorEnd, l.objectSize))
+}
+
 // pullVersion copies an object's version from the ancestors. The layer's floor normally provides the version, unless an
 // unfinished merge has moved the floor down.
 func (c *Compactor) pullVersion(l *layer, index uint64) {
-	floored := l.floor != 0 && index*l.objectSize < l.floorEnd
-	if version := l.version(index); version != 0 && !floored && l.objects.version(index) == 0 {
+	if version := l.version(index); version != 0 && !l.floored(index) && l.objects.version(index) == 0 {
 		defer c.catalogue.lockObject(l, index)()
 		o := l.objects.ensure(index)
 		o.version = version
@@ -360,3 +368,6 @@ func (c *Compactor) pullObject(l *layer, index uint64, end *layer, maxBytes uint
 	l.touch(o, index)
 	return whole, nil
 }
+
+// floored reports whether the layer's floor applies to an object.
+func (l *layer) floored(index uint64) bool { return l.floor != 0 && index*l.objectSize < l.floorEnd }
