@@ -18,9 +18,15 @@ const benchImage = 1 << 30 // bytes
 // throughout when filled is set.
 func benchStore(b *testing.B, filled bool) (*Store, *journal) {
 	b.Helper()
+	return benchStoreIn(b, memDir(b), filled)
+}
+
+// benchStoreIn is benchStore in any folder.
+func benchStoreIn(b *testing.B, dir string, filled bool) (*Store, *journal) {
+	b.Helper()
 	j := newJournal(rand.New(rand.NewPCG(1, 1)).IntN)
 	j.claim(1)
-	r := create1(b, vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()), filepath.Join(memDir(b), "r"))
+	r := create1(b, vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()), filepath.Join(dir, "r"))
 	mustApply(b, r, j.messages[0])
 	builder := events.NewBatchBuilder(nil)
 	builder.Append(events.Entry{Before: []events.Position{0}, Event: events.ImageCreated{

@@ -86,7 +86,7 @@ const (
 	checksumSize     = 4 // bytes, little endian
 	checksumsPerPage = BlockSize / checksumSize
 
-	// cachedPages is how many pages of checksums a process caches: 16 MiB, for 16 GiB of data.
+	// cachedPages is how many full pages of checksums a process caches: 16 MiB, for 16 GiB of data. See also sparsePages.
 	cachedPages = 4096
 	// pendingBytesMax bounds the memory of a process's pending checksums. Beyond it they are written at once.
 	pendingBytesMax = 16 << 20
@@ -115,22 +115,15 @@ func borrowBlock() *[BlockSize]byte {
 
 func returnBlock(b *[BlockSize]byte) { memory.blocks.Put(b) }
 
-// cacheSlot holds a copy of one page of a checksum file, including its pending checksums. It is never the only copy, so
-// any file may take the slot at any time.
-type cacheSlot struct {
-	mu         sync.Mutex // taken before that of a file
-	file, page uint64     // file is zero while the slot is empty
-	content    *[BlockSize]byte
-}
-
 // checksumFile holds the checksums of a layer's blocks, by block number. It is sparse, and has no header. Its methods
 // may be called concurrently for different blocks.
 //
 // A system call for each scattered write would cost as much as the write itself. So new checksums are pending in
 // memory, and all those of a page are written together, at the latest by sync.
 type checksumFile struct {
-	file *vfs.Large
-	id   uint64 // in the cache
+	file   *vfs.Large
+	id     uint64      // in the cache
+	cached atomic.Bool // the cache may hold some of its pages
 
 	mu      sync.RWMutex                 // held for writing while the file is changed
 	pending map[uint64][]pendingChecksum // by page, oldest first
@@ -176,32 +169,32 @@ func (f *checksumFile) get(number uint64, sums []Checksum, from origin) error {
 }
 
 func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origin) error {
-	s := f.slot(page)
+	s, key := f.slot(page), pageKey{f.id, page}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	cached := s.file == f.id && s.page == page
-	if from == fromFile || !cached {
-		if s.content == nil {
-			s.content = new([BlockSize]byte)
-		}
-		begin, end := uint64(0), uint64(BlockSize)
-		if from == fromFile { // a page would double the cost of checking a single block
-			begin, end = first*checksumSize, (first+uint64(len(sums)))*checksumSize
-		}
-		s.file = 0
-		f.mu.RLock()
-		err := f.readPart(page, s.content, begin, end)
-		f.mu.RUnlock()
-		if err != nil {
-			return err
-		}
-		if cached || end-begin == BlockSize {
-			s.file, s.page = f.id, page
-		}
+	if from == fromCache && s.get(key, first, sums) {
+		return nil
 	}
-	for i := range sums {
-		sums[i] = Checksum(binary.LittleEndian.Uint32(s.content[(first+uint64(i))*checksumSize:]))
+	content := borrowBlock()
+	defer returnBlock(content)
+	begin, end := uint64(0), uint64(BlockSize)
+	if from == fromFile { // a page would double the cost of checking a single block
+		begin, end = first*checksumSize, (first+uint64(len(sums)))*checksumSize
 	}
+	f.mu.RLock()
+	err := f.readPart(page, content, begin, end)
+	f.mu.RUnlock()
+	if err != nil {
+		s.forget(key)
+		return err
+	}
+	decodeChecksums(sums, content, first)
+	if end-begin < BlockSize {
+		s.update(key, first, sums)
+		return nil
+	}
+	f.cached.Store(true)
+	s.put(key, content)
 	return nil
 }
 
@@ -274,11 +267,7 @@ func (f *checksumFile) updateCache(page, first uint64, sums []Checksum) {
 	s := f.slot(page)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.file == f.id && s.page == page {
-		for i, sum := range sums {
-			binary.LittleEndian.PutUint32(s.content[(first+uint64(i))*checksumSize:], uint32(sum))
-		}
-	}
+	s.update(pageKey{f.id, page}, first, sums)
 }
 
 // setPending replaces a page's pending checksums, and accounts for their memory. mu is held.
@@ -408,8 +397,14 @@ func (f *checksumFile) dropPending(first, end uint64) {
 	}
 }
 
-// close closes the file without writing the pending checksums, which no checkpoint needs.
+// close closes the file without writing the pending checksums, which no checkpoint needs. It frees its cached pages.
 func (f *checksumFile) close() error {
+	for i := 0; i < cachedPages && f.cached.Load(); i++ {
+		s := &memory.cache[i]
+		s.mu.Lock()
+		s.forgetAll(func(key pageKey) bool { return key.file == f.id })
+		s.mu.Unlock()
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.dropPending(0, 1<<64-1)

@@ -150,7 +150,7 @@ func (c *crasher) decay() {
 	if err := errors.Join(l.writeFile(off, []byte{byte(c.rng.Uint32())}), l.file.Sync()); err != nil {
 		c.t.Fatal(err)
 	}
-	_ = l.readFile(off, make([]byte, 1)) // it fails unless the byte is the same
+	_ = l.read(index, off%l.objectSize, make([]byte, 1)) // it fails unless the byte is the same
 	mustCheckpoint(c.t, r)
 }
 

@@ -312,9 +312,9 @@
 //
 // # Cost
 //
-// A layer costs two files once written, a record, 10 KiB of memory, and about 250 bytes for each object that was changed in it.
-// The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of
-// which none has the object takes about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
+// A layer costs two files once written, a record, 10 KiB of memory, and about 250 bytes for each object that was changed
+// in it. The filesystem layer limits how many files are open: see vfs.Bounded. A read, and [Image.ObjectVersion], look
+// at each layer down to the one that has the data: see BenchmarkDeepChain and BenchmarkSnapshotsBelow.
 //
 // # Files
 //
@@ -329,6 +329,7 @@
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
+//	                fragments.go checksumcache.go
 //	positions       progress.go markers.go
 //	metadata        metadata.go codec.go records.go compat.go
 //	basics          core.go errors.go objects.go radix.go objectcopy.go blockset.go

@@ -44,79 +44,24 @@ type BlockCheck struct {
 	Sum         Checksum // as it is stored
 }
 
-// checkedBlocks is how many blocks are read and checked at a time: few enough to stay in the processor's cache.
+// checkedBlocks is how many blocks are read and checked at a time: few enough to stay in the processor's cache, and
+// to be the bits of one word.
 const checkedBlocks = 64
 
 // read fills p with an object's content, starting at offset from in the object. It reads through to the ancestors. For
 // bad blocks it returns a [*BadBlockError], and records the damage.
 func (l *layer) read(index, from uint64, p []byte) error {
-	for {
-		o := l.objects.get(index)
-		switch {
-		case o != nil && o.blocks != nil && o.blocks == l.objects.full:
-			return l.readFile(index*l.objectSize+from, p)
-		case o != nil && (o.blocks != nil || o.hidden != nil):
-			return l.readMixed(o, index, from, p)
-		}
-		shown := l.overlapBlocks(index) * BlockSize
-		if shown < from+uint64(len(p)) {
-			rest := max(shown, from) - from
-			clear(p[rest:])
-			p = p[:rest]
-		}
-		if len(p) == 0 {
-			return nil
-		}
-		l = l.parent
-	}
-}
-
-// readMixed reads from an object in which only some blocks are allocated or hidden.
-func (l *layer) readMixed(o *object, index, from uint64, p []byte) error {
-	to := from + uint64(len(p))
-	shown := l.overlapBlocks(index)
-	for at := from; at < to; {
-		block, limit := at/BlockSize, (to+BlockSize-1)/BlockSize
-		allocated, end := o.blocks.run(block, limit)
-		below := false
-		if !allocated && block < shown {
-			var hidden bool
-			hidden, end = o.hidden.run(block, min(end, shown))
-			below = !hidden
-		}
-		next := min(to, end*BlockSize)
-		piece := p[at-from : next-from]
-		var err error
-		switch {
-		case allocated:
-			err = l.readFile(index*l.objectSize+at, piece)
-		case below:
-			err = l.parent.read(index, at, piece)
-		default:
-			clear(piece)
-		}
-		if err != nil {
-			return err
-		}
-		at = next
-	}
-	return nil
-}
-
-// readFile is read for a range of the layer's file that lies in allocated blocks of one object.
-func (l *layer) readFile(off uint64, p []byte) error {
-	index, from := off/l.objectSize, off%l.objectSize
 	for len(p) > 0 {
 		var err error
 		n := min(uint64(len(p))/BlockSize, checkedBlocks) * BlockSize
 		if within := from % BlockSize; within != 0 || n == 0 {
 			block := borrowBlock()
-			if err = l.readBlocks(index, from/BlockSize, block[:]); err == nil {
+			if err = l.readShown(index, from/BlockSize, block[:]); err == nil {
 				n = uint64(copy(p, block[within:]))
 			}
 			returnBlock(block)
 		} else {
-			err = l.readBlocks(index, from/BlockSize, p[:n])
+			err = l.readShown(index, from/BlockSize, p[:n])
 		}
 		if err != nil {
 			return err
@@ -126,7 +71,7 @@ func (l *layer) readFile(off uint64, p []byte) error {
 	return nil
 }
 
-// readBlocks is readFile for at most checkedBlocks whole blocks.
+// readBlocks is readShown for blocks that the layer itself has allocated.
 func (l *layer) readBlocks(index, first uint64, p []byte) error {
 	var buffer [checkedBlocks]BlockCheck
 	checks := buffer[:len(p)/BlockSize]
@@ -161,12 +106,20 @@ func (l *layer) mayBeTorn(index, block uint64, c BlockCheck) bool {
 	return l.interrupted.Load() && !c.Unreadable && c.Sum != badChecksum && !l.bad.known(l, index).has(block)
 }
 
+func isBad(c BlockCheck) bool { return c.State == BlockBad }
+
+// passes reports whether data that were read from allocated blocks may be served, according to the cached checksums.
+func (l *layer) passes(index, first uint64, p []byte) bool {
+	var buffer [checkedBlocks]BlockCheck
+	checks := buffer[:len(p)/BlockSize]
+	return l.checkData(index, first, p, checks, fromCache) == nil && !slices.ContainsFunc(checks, isBad)
+}
+
 // check is inspect for at most checkedBlocks, with cached checksums. cause is why blocks are bad, or nil if none is.
 //
 // A second reading decides that a block is bad. The disk may succeed then, and another store that shares the files may
 // have changed a checksum since it was cached.
 func (l *layer) check(index, first uint64, p []byte, checks []BlockCheck) (cause, err error) {
-	isBad := func(c BlockCheck) bool { return c.State == BlockBad }
 	cause = l.tryRead(index, first, p, checks, fromCache)
 	switch {
 	case cause == nil && !slices.ContainsFunc(checks, isBad):
@@ -182,11 +135,16 @@ func (l *layer) check(index, first uint64, p []byte, checks []BlockCheck) (cause
 
 // tryRead reads and checks at most checkedBlocks allocated blocks. It fails if any data or checksum cannot be read.
 func (l *layer) tryRead(index, first uint64, p []byte, checks []BlockCheck, from origin) error {
-	number := l.blockNumber(index, first)
-	var sums [checkedBlocks]Checksum
-	if err := l.readData(number*BlockSize, p); err != nil {
+	if err := l.readData(l.blockNumber(index, first)*BlockSize, p); err != nil {
 		return err
 	}
+	return l.checkData(index, first, p, checks, from)
+}
+
+// checkData is tryRead for data that were read already.
+func (l *layer) checkData(index, first uint64, p []byte, checks []BlockCheck, from origin) error {
+	number := l.blockNumber(index, first)
+	var sums [checkedBlocks]Checksum
 	if err := l.sums.get(number, sums[:len(checks)], from); err != nil {
 		return fmt.Errorf("read checksums of layer %d: %w", l.id, err)
 	}

@@ -26,20 +26,22 @@ func applyOne(t testing.TB, r *Store, j *journal, e events.Event, before ...even
 	mustApply(t, r, seal(t, j, builder))
 }
 
-// scatterBlocks writes random blocks of image 1.
-func scatterBlocks(t testing.TB, r *Store, j *journal, rng *rand.Rand, count int) {
+// scatterBlocks writes random blocks of image 1, and returns their offsets.
+func scatterBlocks(t testing.TB, r *Store, j *journal, rng *rand.Rand, count int) (offsets []int64) {
 	t.Helper()
 	img, _ := r.Image(1)
 	data := make([]byte, BlockSize)
 	for range count {
 		off := rng.Uint64N(img.Size()/BlockSize) * BlockSize
 		applyOne(t, r, j, events.Written{Image: 1, Offset: off, Data: data}, img.ObjectVersion(off/img.ObjectSize()))
+		offsets = append(offsets, int64(off))
 	}
+	return offsets
 }
 
 // It is not parallel, because it measures the heap of the process.
 func TestMemoryFollowsTheBlocksWritten(t *testing.T) {
-	const blocks, bytesPerBlock = 3000, 300
+	const blocks, bytesPerBlock = 3000, 320
 	rng, dir := rand.New(rand.NewPCG(1, 2)), newDir(t)
 	r, j := create1(t, vfs.OS(), dir), newJournal(rng.IntN)
 	j.claim(1)
@@ -55,10 +57,17 @@ func TestMemoryFollowsTheBlocksWritten(t *testing.T) {
 			t.Errorf("that is more than %d", most)
 		}
 	}
-	scatterBlocks(t, r, j, rng, blocks)
+	offsets := scatterBlocks(t, r, j, rng, blocks)
 	want("written", bytesPerBlock)
 
 	img, _ := r.Image(1)
+	for _, off := range offsets {
+		if _, err := img.ReadAt(make([]byte, 1), off); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want("read, with their checksums in the cache", 3*bytesPerBlock/2)
+
 	applyOne(t, r, j, events.ImageRemoved{Image: 1}, img.Version())
 	want("removed", bytesPerBlock/10)
 	runtime.KeepAlive(img) // as a session does that has not noticed the removal

@@ -164,7 +164,7 @@ func spoil(t *testing.T, r *Store, v View, index, block uint64) {
 		}
 		var b [1]byte
 		offset := index*l.objectSize + block*BlockSize + 77
-		if err := at.readFile(offset, b[:]); err != nil {
+		if err := at.read(index, offset%l.objectSize, b[:]); err != nil {
 			return err
 		}
 		b[0] ^= 0x40

@@ -205,15 +205,20 @@ func (f *boundedFile) lockHandle() (File, error) {
 	for {
 		f.mu.RLock()
 		if f.handle != nil {
-			if !f.used.Load() {
-				f.used.Store(true)
-			}
+			f.markUsed()
 			return f.handle, nil
 		}
 		f.mu.RUnlock()
 		if err := f.open(f.fs.FS.Open); err != nil {
 			return nil, err
 		}
+	}
+}
+
+// markUsed sets used. It looks first, because concurrent readers would otherwise contend for the flag.
+func (f *boundedFile) markUsed() {
+	if !f.used.Load() {
+		f.used.Store(true)
 	}
 }
 

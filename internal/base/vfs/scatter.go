@@ -82,12 +82,13 @@ const (
 // iocb is struct iocb of linux/aio_abi.h.
 type iocb struct {
 	data    uint64 // returned in its ioEvent
-	_       uint64
+	_       uint32
+	flags   uint32 // RWF_*
 	command uint16
 	_       int16
 	fd      uint32
-	vector  uint64 // address
-	pieces  uint64
+	address uint64 // of the data, or of their vector
+	length  uint64 // in bytes, or in pieces
 	off     int64
 	_       [2]uint64
 }
@@ -96,7 +97,7 @@ type iocb struct {
 type ioEvent struct {
 	data   uint64
 	_      uint64
-	result int64 // bytes written, or the number of an error, negated
+	result int64 // bytes transferred, or the number of an error, negated
 	_      int64
 }
 
@@ -169,7 +170,7 @@ func (f osFile) writeQueued(pool *queuePool, writes []Write) error {
 	return q.release(pool, q.flush(f))
 }
 
-// errGetEvents means that the results of a queue's writes could not be fetched.
+// errGetEvents means that the results of a queue's requests could not be fetched.
 var errGetEvents = errors.New("io_getevents")
 
 // release returns the queue to the pool, unless its next user might receive stale results.
@@ -213,12 +214,19 @@ func (q *aioQueue) submit(fd int) int {
 	for i, call := range q.calls {
 		q.requests[i] = iocb{
 			data: uint64(i), command: commandPwritev, fd: uint32(fd), off: call.Off,
-			vector: uint64(uintptr(unsafe.Pointer(&q.vectors[first]))), pieces: uint64(len(call.Pieces)),
+			address: uint64(uintptr(unsafe.Pointer(&q.vectors[first]))), length: uint64(len(call.Pieces)),
 		}
-		q.pointers[i] = &q.requests[i]
 		first += len(call.Pieces)
 	}
-	taken, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, q.id, uintptr(len(q.calls)), uintptr(unsafe.Pointer(&q.pointers)))
+	return q.submitRequests(len(q.calls))
+}
+
+// submitRequests is submit for the first count requests.
+func (q *aioQueue) submitRequests(count int) int {
+	for i := range count {
+		q.pointers[i] = &q.requests[i]
+	}
+	taken, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, q.id, uintptr(count), uintptr(unsafe.Pointer(&q.pointers)))
 	if errno != 0 {
 		return 0
 	}

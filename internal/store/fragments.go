@@ -1,0 +1,101 @@
+package store
+
+import (
+	"math/bits"
+
+	"tidemark/internal/base/vfs"
+)
+
+// Above many snapshots, neighbouring blocks lie in different layers. So a read walks the chain once for all of its
+// blocks, and fetches their fragments together. A fragment that is not in the page cache, or fails its checksums, is
+// then read by itself.
+
+// fragment is blocks [from, to) of an object, in the layer that stores them.
+type fragment struct {
+	layer    *layer
+	from, to uint64
+}
+
+// readShown is read for at most checkedBlocks whole blocks, from block first on.
+func (l *layer) readShown(index, first uint64, p []byte) (err error) {
+	var buffer [checkedBlocks]fragment
+	fragments, holes := l.appendFragments(buffer[:0], index, first, uint64(len(p))/BlockSize)
+	switch {
+	case len(fragments) == 1:
+		f := fragments[0]
+		err = f.layer.readBlocks(index, f.from, f.part(p, first))
+	case len(fragments) > 1:
+		err = readFragments(fragments, index, first, p)
+	}
+	if err != nil {
+		clear(p) // it may hold bytes that were never checked
+		return err
+	}
+	for holes != 0 {
+		var hole fragment
+		hole, holes = nextFragment(nil, first, holes)
+		clear(hole.part(p, first))
+	}
+	return nil
+}
+
+// appendFragments appends, from the top down, the fragments that a layer shows among count blocks from first on. The
+// lowest bit of holes stands for block first.
+func (l *layer) appendFragments(fragments []fragment, index, first, count uint64) (_ []fragment, holes uint64) {
+	holes = lowBits(count)
+	for sought := holes; sought != 0; l = l.parent {
+		if o := l.objects.get(index); o != nil {
+			own := sought & o.blocks.window(first)
+			holes, sought = holes&^own, sought&^own&^o.hidden.window(first)
+			for own != 0 {
+				var f fragment
+				f, own = nextFragment(l, first, own)
+				fragments = append(fragments, f)
+			}
+		}
+		sought &= lowBits(max(first, l.overlapBlocks(index)) - first)
+	}
+	return fragments, holes
+}
+
+// window returns blocks [first, first+64) as the bits of a word. A nil bitmap has none.
+func (b *bitmap) window(first uint64) uint64 {
+	if b == nil {
+		return 0
+	}
+	return b.words[first/64]>>(first%64) | BlockSet(b.words).word(first/64+1)<<(64-first%64)
+}
+
+// lowBits returns a word with the lowest n bits set, or all if n is 64 or more.
+func lowBits(n uint64) uint64 { return 1<<n - 1 }
+
+// nextFragment takes the lowest run of bits out of blocks, whose lowest bit stands for block first.
+func nextFragment(l *layer, first, blocks uint64) (_ fragment, rest uint64) {
+	from := uint64(bits.TrailingZeros64(blocks))
+	to := from + uint64(bits.TrailingZeros64(^(blocks >> from)))
+	return fragment{l, first + from, first + to}, blocks &^ lowBits(to)
+}
+
+// part returns the fragment's part of a buffer that begins with block first.
+func (f fragment) part(p []byte, first uint64) []byte {
+	return p[(f.from-first)*BlockSize : (f.to-first)*BlockSize]
+}
+
+// readFragments fills the parts of p that some fragments have. Only readBlocks decides that a block is bad.
+func readFragments(fragments []fragment, index, first uint64, p []byte) error {
+	var buffer [checkedBlocks]vfs.Read
+	reads := buffer[:len(fragments)]
+	for i, f := range fragments {
+		reads[i] = vfs.Read{File: f.layer.file, Off: int64(f.layer.blockNumber(index, f.from) * BlockSize), Data: f.part(p, first)}
+	}
+	vfs.ReadCached(reads)
+	for i, f := range fragments {
+		if reads[i].Done && f.layer.passes(index, f.from, reads[i].Data) {
+			continue
+		}
+		if err := f.layer.readBlocks(index, f.from, reads[i].Data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
