@@ -127,16 +127,13 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	case !errors.Is(err, bus.ErrNotFound) || b.Replicas() == 1:
 		return Site{}, err
 	} // in a cluster "not found" may come from a lagging replica, and a second site would be created
-	state, err := b.State(ctx, events.StreamPools)
-	if err != nil {
-		return Site{}, err
-	}
 	known := false
-	err = b.ReadTo(ctx, events.StreamPools, state.First, state.Last, func(m bus.Message) error {
-		if newer, err := identity(m.Data); err == nil {
-			current, known = newer, true
+	err = b.ReadFacts(ctx, events.StreamPools, func(seq uint64, fact events.Fact) {
+		for _, fact := range events.Expand(seq, fact) {
+			if f, ok := fact.(*events.SiteNumbered); ok {
+				current, known = Site{f.Site, f.Name, f.Number}, true
+			}
 		}
-		return nil
 	})
 	switch {
 	case err != nil:

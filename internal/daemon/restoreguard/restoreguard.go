@@ -6,6 +6,9 @@
 //	POOLS ──► fold ──► admitted users ──┬──► written to the file, while the log continues the recorded one
 //	                                    └──► compared with the file, once it does not
 //
+// A snapshot of POOLS carries the chain of the messages that it replaces, so the comparison outlasts a compaction. It
+// is impossible only if messages that this node has never read were purged meanwhile; the log is then trusted.
+//
 // The file grants and denies nothing. If it is lost with the data folder, this package detects nothing. Replicas that
 // are ahead of their primary then show up as a split brain.
 package restoreguard
@@ -13,7 +16,6 @@ package restoreguard
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -57,10 +59,10 @@ type Guard struct {
 	book     guestbook
 	users    *grants.PeerUsers
 	read     uint64 // the last sequence read from POOLS
-	chain    [sha256.Size]byte
+	chain    events.MessageChain
 	caughtUp bool // the initial read of POOLS is complete
-	// restored is set if the log or the keys are older than the guestbook. The file then stays unchanged until an operator
-	// accepts the current users.
+	// restored is set if the log or the keys are older than the guestbook. The file then keeps its users until an
+	// operator accepts the current ones.
 	restored bool
 }
 
@@ -86,28 +88,73 @@ func (g *Guard) Run(ctx context.Context) error {
 	return nil
 }
 
+// follow reads the log from its newest snapshot on, and from a newer one if a purge overtakes it.
 func (g *Guard) follow(ctx context.Context) error {
-	state, err := g.cfg.Bus.State(ctx, events.StreamPools)
+	var overtaken error
+	for {
+		state, err := g.cfg.Bus.State(ctx, events.StreamPools)
+		if err != nil {
+			return err
+		}
+		snapshot, err := g.cfg.Bus.NewestSnapshot(ctx, events.StreamPools)
+		if err != nil {
+			return err
+		}
+		if overtaken != nil && snapshot.Sequence <= g.read { // only this goroutine changes read
+			return overtaken
+		}
+		if snapshot.Sequence > 0 {
+			if err := g.restart(ctx, snapshot); err != nil {
+				return err
+			}
+		}
+		from := max(state.First, snapshot.Sequence+1)
+		if from > state.Last {
+			g.onCaughtUp()
+		}
+		overtaken = g.cfg.Bus.Follow(ctx, events.StreamPools, from, func(m bus.Message) error {
+			g.apply(m)
+			if m.Sequence >= state.Last {
+				g.onCaughtUp()
+			}
+			return nil
+		})
+		if !errors.Is(overtaken, bus.ErrGap) {
+			return overtaken
+		}
+	}
+}
+
+// restart replaces the fold by a snapshot. It sets restored if that covers another log than the guestbook recorded.
+func (g *Guard) restart(ctx context.Context, s bus.Snapshot) error {
+	g.mu.Lock()
+	book := g.book
+	g.mu.Unlock()
+	differs, err := book.differsFrom(ctx, g.cfg.Bus, s.End)
 	if err != nil {
 		return err
 	}
-	if state.Last < state.First {
-		g.onCaughtUp()
-	}
-	return g.cfg.Bus.Follow(ctx, events.StreamPools, max(state.First, 1), func(m bus.Message) error {
-		g.apply(m)
-		if m.Sequence >= state.Last {
-			g.onCaughtUp()
+	users := grants.NewPeerUsers(g.cfg.Name)
+	for _, k := range s.Kept {
+		if fact, err := events.Unmarshal(k.Data); err == nil {
+			users.Evolve(fact)
 		}
-		return nil
-	})
+	}
+	g.mu.Lock()
+	g.users, g.read, g.chain, g.restored = users, s.End.Begun-1, events.MessageChain{}, g.restored || differs
+	copy(g.chain[:], s.End.Chain)
+	g.mu.Unlock()
+	for _, m := range s.Messages {
+		g.apply(m)
+	}
+	return nil
 }
 
 // apply folds one message of POOLS. It sets restored if the log differs from the one that the guestbook recorded.
 func (g *Guard) apply(m bus.Message) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.read, g.chain = m.Sequence, sha256.Sum256(append(g.chain[:], m.Data...))
+	g.read, g.chain = m.Sequence, g.chain.Extend(m.Data)
 	if fact, err := events.Unmarshal(m.Data); err == nil { // the services report malformed messages
 		g.users.Evolve(fact)
 	}
@@ -126,12 +173,22 @@ func (g *Guard) onCaughtUp() {
 		oldKeyInUse := slices.ContainsFunc(g.book.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
 		g.restored = g.restored || g.read < g.book.Read || oldKeyInUse
 		if g.restored {
+			g.noteRestored()
 			g.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and users that were removed since may be admitted again: see `tidemark access compare`",
 				"changes", len(g.changes()))
 		}
 	}
 	if !g.restored {
 		g.write()
+	}
+}
+
+// noteRestored records a detected restore in the guestbook, because a compaction may purge the messages that prove it.
+// The caller holds mu.
+func (g *Guard) noteRestored() {
+	if !g.book.Restored {
+		g.book.Restored = true
+		g.store(g.book)
 	}
 }
 
@@ -153,8 +210,7 @@ func (g *Guard) changes() []api.AccessChange {
 	})
 }
 
-// write records the admitted users in the guestbook and, if that succeeds, clears restored. It switches to the fallback
-// path if the file is not writable. The caller holds mu.
+// write records the admitted users in the guestbook and, if that succeeds, clears restored. The caller holds mu.
 func (g *Guard) write() {
 	next := guestbook{Site: g.cfg.Site, Read: g.read, Chain: hex.EncodeToString(g.chain[:]), Guests: g.admitted(), Replaced: g.book.Replaced}
 	for _, was := range g.book.Guests {
@@ -163,6 +219,14 @@ func (g *Guard) write() {
 		}
 	}
 	next.Replaced = slices.DeleteFunc(next.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
+	if g.store(next) {
+		g.book, g.restored = next, false
+	}
+}
+
+// store writes a guestbook, and reports whether that succeeded. It switches to the fallback path if the file is not
+// writable. The caller holds mu.
+func (g *Guard) store(next guestbook) bool {
 	err := next.store(g.file)
 	if g.file != g.cfg.Fallback && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
 		g.cfg.Log.Info("the admitted users are recorded inside the data folder, so a restore of the whole folder is not noticed; name a file outside with --guestbook", "error", err)
@@ -171,9 +235,8 @@ func (g *Guard) write() {
 	}
 	if err != nil {
 		g.cfg.Log.Warn("the admitted users were not recorded: a restored backup may not be noticed", "error", err)
-		return
 	}
-	g.book, g.restored = next, false
+	return err == nil
 }
 
 // Handlers returns the handlers of `access compare` and of its --accept.
@@ -206,6 +269,27 @@ type guestbook struct {
 	Guests []api.Principal `json:"guests"`
 	// Replaced are the former keys of the site's own users. If one of them is in use again, it came from a backup.
 	Replaced []string `json:"replaced,omitempty"`
+	// Restored is set from the detection of a restore until an operator accepts it.
+	Restored bool `json:"restored,omitempty"`
+}
+
+// differsFrom reports whether a snapshot covers another log than the one that the guestbook recorded. It continues the
+// recorded chain through the messages in between, and if some of them are purged, returns what it found before.
+func (b guestbook) differsFrom(ctx context.Context, log *bus.Bus, end events.StreamSnapshotEnded) (bool, error) {
+	if b.Read == 0 || b.Read >= end.Begun {
+		return false, nil
+	}
+	var chain events.MessageChain
+	recorded, _ := hex.DecodeString(b.Chain) // a damaged one differs
+	copy(chain[:], recorded)
+	err := log.ReadTo(ctx, events.StreamPools, b.Read+1, end.Begun-1, func(m bus.Message) error {
+		chain = chain.Extend(m.Data)
+		return nil
+	})
+	if errors.Is(err, bus.ErrGap) {
+		return b.Restored, nil
+	}
+	return !slices.Equal(chain[:], end.Chain), err
 }
 
 // load reads the file. A missing file yields an empty guestbook.

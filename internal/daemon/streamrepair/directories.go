@@ -46,6 +46,20 @@ func (d *directory) ownerMapped(f *events.DirectoryMapped) {
 	}
 }
 
+// restate sets the seats as a snapshot has recorded them.
+func (d *directory) restate(f *events.DirectoryRestated) {
+	set := func(s *seat, r events.SeatRecord) {
+		if s.node, s.role, s.epoch, s.fenced = r.Node, r.Role, r.Epoch, r.Fenced; r.Vacated {
+			s.node = ""
+		}
+	}
+	set(&d.owner, f.Owner)
+	clear(d.copies)
+	for _, r := range f.Copies {
+		set(d.copyAt(r.Node), r)
+	}
+}
+
 func (d *directory) vacate(node string) {
 	if s := d.copies[node]; s != nil {
 		s.node = ""
@@ -102,6 +116,8 @@ func (rem remnant) directories() map[events.DirectoryID]*directory {
 			of(f.Directory, func(d *directory) { d.vacate(f.Node) })
 		case *events.CopyFenced:
 			of(f.Directory, func(d *directory) { d.copyAt(f.Node).fenced = max(d.copyAt(f.Node).fenced, f.Epoch) })
+		case *events.DirectoryRestated:
+			of(f.Directory, func(d *directory) { d.restate(f) })
 		case *events.PromotionRequested:
 			of(f.Directory, func(d *directory) { d.role = events.Master })
 		case *events.DemotionRequested:

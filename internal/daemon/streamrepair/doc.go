@@ -18,6 +18,9 @@
 //     operator's request ([PlanRepair]), because it is impossible to know which peers, tokens and settings were lost, or had
 //     been revoked.
 //
+// Of a compacted stream only the newest complete snapshot and the later messages count. If any of those is unreadable,
+// the new stream holds a snapshot of all facts that are still readable, as messages or in parts (snapshot.go).
+//
 // [PlanRescue] uses the same survey to turn one node of a cluster into a site. rescue.go collects the node's data, and
 // rescueplan.go decides the outcome for each directory.
 //

@@ -94,7 +94,7 @@ func (p *Plan) Execute(ctx context.Context, cfg natsd.Config) error {
 		}
 		defer b.Close()
 		for _, r := range p.refills {
-			if err := b.Refill(ctx, r.Stream, r.first, r.messages); err != nil {
+			if err := r.store(ctx, b); err != nil {
 				return err
 			}
 		}
@@ -152,17 +152,21 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 	}
 	if s.directoriesNeedRepair() {
 		rem := s.streams[events.StreamDirectories]
+		rem.compacted = rem.compacted || s.compacted() // a compacted POOLS relies on the gap in this stream
+		rem.unpack()
 		r, err := rem.refill(s.directoryFacts(p, self.UUID, now)...)
 		if err != nil {
 			return nil, err
 		}
 		p.refills = append(p.refills, r)
 		rem.messages = r.messages // as they will be after the repair
+		rem.unpack()
 		directories = rem.directories()
 	}
 	if s.poolsNeedRepair() {
 		p.addRestored("site %s (%s), number %d", self.Name, self.UUID, self.Number)
-		r, err := s.streams[events.StreamPools].refill(s.poolFacts(p, &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: self.Number, At: now}, now)...)
+		identity := &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: self.Number, At: now, Compacted: s.compacted()}
+		r, err := s.streams[events.StreamPools].refill(s.poolFacts(p, identity, now)...)
 		if err != nil {
 			return nil, err
 		}

@@ -3,6 +3,7 @@ package streamrepair
 import (
 	"context"
 	"encoding/hex"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,6 +25,12 @@ func refillNotifications(rem remnant, directories map[events.DirectoryID]*direct
 			if f.Code == "" && requested[f.Assignment] {
 				held[f.Seat()] = max(held[f.Seat()], f.Epoch)
 			}
+		case *events.AssignmentsRestated:
+			for _, host := range hostsOf(f) {
+				if a := host.Assignment; host.Acquired {
+					held[a.Seat()] = max(held[a.Seat()], a.Epoch)
+				}
+			}
 		}
 	})
 	var facts []events.Fact
@@ -42,6 +49,15 @@ func refillNotifications(rem remnant, directories map[events.DirectoryID]*direct
 		}
 	}
 	return rem.refill(facts...)
+}
+
+// hostsOf returns the hosts of all seats of a directory.
+func hostsOf(f *events.AssignmentsRestated) []events.HostRecord {
+	hosts := slices.Clone(f.Owner.Hosts)
+	for _, seat := range f.Others {
+		hosts = append(hosts, seat.Hosts...)
+	}
+	return hosts
 }
 
 // refillPositions restores the fences. It puts each client whose commit position is lost at the start of its journal,

@@ -116,6 +116,8 @@ func (c *cluster) apply(fact events.Fact) {
 		c.tags[f.Directory] = max(c.tags[f.Directory], f.Mark.Position.Tag())
 	case *events.AcquireAcknowledged:
 		c.tags[f.Directory] = max(c.tags[f.Directory], f.Mark.Position.Tag())
+	case *events.AssignmentsRestated:
+		c.tags[f.Directory] = max(c.tags[f.Directory], f.Tag)
 	case *events.DirectoryRescued:
 		c.tags[f.Directory] = max(c.tags[f.Directory], f.Above)
 	}

@@ -1,6 +1,7 @@
 package streamrepair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,12 +23,18 @@ type remnant struct {
 	absent      bool
 	damaged     bool
 	first, last uint64 // sequences; last < first when it holds nothing
+	readable    int    // how many of those can be read
 	messages    []bus.Message
 	lost        []string // the subjects of unreadable messages; only if the stream keeps the last message of each subject
+	// compacted is set if the stream has snapshots; see [remnant.unpack]. snapshotAt is the time of the newest complete
+	// one, or zero.
+	compacted  bool
+	snapshotAt events.Instant
 }
 
-// readRemnant reads the readable messages of a stream.
-func readRemnant(ctx context.Context, b *bus.Bus, s events.Stream) (remnant, error) {
+// scan calls keep with the readable messages of a stream, from the first that its readers need. The remnant that it
+// returns has no messages.
+func scan(ctx context.Context, b *bus.Bus, s events.Stream, keep func(bus.Message)) (remnant, error) {
 	rem := remnant{Stream: s, first: 1}
 	state, err := b.State(ctx, s.Name)
 	if errors.Is(err, bus.ErrNotFound) {
@@ -37,8 +44,37 @@ func readRemnant(ctx context.Context, b *bus.Bus, s events.Stream) (remnant, err
 	if err != nil {
 		return rem, err
 	}
-	rem.first, rem.last = state.First, state.Last
-	rem.damaged, err = b.Readable(ctx, s.Name, 0, rem.add)
+	from, snapshot, unusable, err := firstNeeded(ctx, b, s.Name)
+	if err != nil {
+		return rem, err
+	}
+	rem.first, rem.last, rem.snapshotAt = cmp.Or(from, state.First), state.Last, snapshot.At
+	if !s.Rolling { // its limit may have been raised
+		rem.MaxBytes = max(rem.MaxBytes, int64(state.Bytes+state.Bytes/4))
+	}
+	rem.damaged, err = b.Readable(ctx, s.Name, from, func(m bus.Message) error {
+		if m.Sequence <= rem.last {
+			rem.readable++
+		}
+		keep(m)
+		return nil
+	})
+	// The server forgets messages that it finds damaged at its start, and then counts only the others.
+	hasHoles := slices.Contains(events.CompactedStreams(), s.Name) && rem.missingCount() > 0
+	rem.damaged = rem.damaged || unusable || hasHoles
+	return rem, err
+}
+
+// readRemnant reads the readable messages of a stream.
+func readRemnant(ctx context.Context, b *bus.Bus, s events.Stream) (remnant, error) {
+	var messages []bus.Message
+	rem, err := scan(ctx, b, s, func(m bus.Message) {
+		m.Data = slices.Clone(m.Data)
+		messages = append(messages, m)
+	})
+	if rem.messages = messages; rem.damaged || rem.snapshotAt != 0 {
+		rem.unpack()
+	}
 	if err != nil || !rem.damaged || !s.LastPerSubject {
 		return rem, err
 	}
@@ -55,18 +91,12 @@ func readRemnant(ctx context.Context, b *bus.Bus, s events.Stream) (remnant, err
 	return rem, nil
 }
 
-func (rem *remnant) add(m bus.Message) error {
-	m.Data = slices.Clone(m.Data)
-	rem.messages = append(rem.messages, m)
-	return nil
-}
-
 // missingCount returns how many messages cannot be read.
 func (rem remnant) missingCount() int {
 	if rem.LastPerSubject {
 		return len(rem.lost)
 	}
-	return int(rem.last+1-rem.first) - len(rem.messages)
+	return int(rem.last+1-rem.first) - rem.readable
 }
 
 // rebuiltStream is the content of a stream after its repair.
@@ -74,12 +104,29 @@ type rebuiltStream struct {
 	events.Stream
 	first    uint64
 	messages []bus.Message
+	begun    uint64 // where its snapshot begins; zero if it has none
+}
+
+// add appends facts to the stream.
+func (r *rebuiltStream) add(facts []events.Fact) error {
+	for _, f := range facts {
+		m, err := message(f)
+		if err != nil {
+			return err
+		}
+		m.Sequence = r.first + uint64(len(r.messages))
+		r.messages = append(r.messages, m)
+	}
+	return nil
 }
 
 // refill returns the repaired stream: a filler in place of each unreadable message, and then facts. In a stream that
 // keeps only the last message of each subject, sequences do not matter, so all its messages are renumbered after its
 // old end.
 func (rem remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
+	if rem.compacted {
+		return rem.refillCompacted(facts)
+	}
 	r := rebuiltStream{Stream: rem.Stream, first: max(rem.first, 1)}
 	if rem.LastPerSubject {
 		r.first, r.messages = rem.last+1, rem.messages
@@ -99,14 +146,8 @@ func (rem remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
 			next = m.Sequence + 1
 		}
 	}
-	for _, f := range facts {
-		m, err := message(f)
-		if err != nil {
-			return r, err
-		}
-		r.messages = append(r.messages, m)
-	}
-	return r, nil
+	err := r.add(facts)
+	return r, err
 }
 
 func message(f events.Fact) (bus.Message, error) {
@@ -141,7 +182,7 @@ func (rem remnant) facts(f func(events.Fact)) {
 	}
 }
 
-// scansMax is how often to scan a stream in which a concurrent writer may have replaced a message.
+// scansMax is how often to scan a stream in which a concurrent writer may have replaced or purged a message.
 const scansMax = 3
 
 // Damaged returns the streams of a site that have unreadable messages, or that have lost messages according to other
@@ -153,25 +194,17 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 	}
 	defer b.Close()
 	var damaged []string
-	var pools, directories remnant
+	streams := map[string]remnant{}
 	for _, stream := range events.SiteStreams() {
-		unreadable, keep := true, func(bus.Message) error { return nil }
-		switch stream.Name {
-		case events.StreamPools:
-			keep = pools.add
-		case events.StreamDirectories:
-			keep = directories.add
+		rem, err := examine(ctx, b, stream)
+		if err != nil {
+			return nil, fmt.Errorf("look for damage: %w", err)
 		}
-		for try := 0; unreadable && (try == 0 || stream.LastPerSubject && try < scansMax); try++ {
-			unreadable, err = b.Readable(ctx, stream.Name, 0, keep)
-			if err = ignoreMissing(err); err != nil {
-				return nil, fmt.Errorf("look for damage: %w", err)
-			}
-		}
-		if unreadable {
+		if streams[stream.Name] = rem; rem.damaged {
 			damaged = append(damaged, stream.Name)
 		}
 	}
+	pools, directories := streams[events.StreamPools], streams[events.StreamDirectories]
 	if err := s.ReadFailure(); err != nil {
 		return nil, err
 	}
@@ -179,7 +212,7 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 		damaged = append(damaged, events.StreamPools)
 	}
 	if !slices.Contains(damaged, events.StreamDirectories) {
-		unknown, err := hasUnknownCopy(data, directories.directories())
+		unknown, err := directories.lacksCopy(ctx, b, data)
 		if err != nil {
 			return nil, err
 		}
@@ -188,6 +221,20 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 		}
 	}
 	return damaged, nil
+}
+
+// examine reads a stream that may have a writer. It keeps the messages only of those that [NeedOperator] names.
+func examine(ctx context.Context, b *bus.Bus, s events.Stream) (rem remnant, err error) {
+	for try := 1; ; try++ {
+		if len(NeedOperator([]string{s.Name})) > 0 {
+			rem, err = readRemnant(ctx, b, s)
+		} else {
+			rem, err = scan(ctx, b, s, func(bus.Message) {})
+		}
+		if err != nil || !rem.damaged || try == scansMax || !s.LastPerSubject && rem.snapshotAt == 0 {
+			return rem, ignoreMissing(err)
+		}
+	}
 }
 
 // lacksPool reports whether a directory is in a pool that POOLS does not record.
@@ -201,21 +248,28 @@ func (rem remnant) lacksPool(directories map[events.DirectoryID]*directory) bool
 	return slices.ContainsFunc(existing(directories), func(d *directory) bool { return !created[d.name.Pool] })
 }
 
-// hasUnknownCopy reports whether there is a copy of a directory that DIRECTORIES does not record. That reveals a loss:
-// after a kill the server silently truncates a stream at a damaged message. A directory is recorded durably before it
-// has a copy, and the record is never deleted.
-func hasUnknownCopy(data string, known map[events.DirectoryID]*directory) (bool, error) {
+// lacksCopy reports whether there is a copy of a directory that DIRECTORIES does not record. That reveals a loss: after
+// a kill the server silently truncates a stream at a damaged message. A directory is recorded durably before it has a
+// copy. A snapshot drops the record only after the directory's removal, which deletes its journal.
+func (rem remnant) lacksCopy(ctx context.Context, b *bus.Bus, data string) (bool, error) {
 	ids, err := site.CopiesIn(data)
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(ids, func(id events.DirectoryID) bool {
-		if known[id] != nil {
-			return false
-		}
+	known := rem.directories()
+	for _, id := range slices.DeleteFunc(ids, func(id events.DirectoryID) bool { return known[id] != nil }) {
 		identity, _, err := store.Peek(vfs.OS(), site.Node{Data: data}.ReplicaDir(id))
-		return err == nil && identity.Directory == id // otherwise it is a foreign folder
-	}), nil
+		if err != nil || identity.Directory != id { // it is a foreign folder
+			continue
+		}
+		if !rem.compacted {
+			return true, nil
+		}
+		if _, err := b.State(ctx, events.JournalStream(identity.Name, id)); !errors.Is(err, bus.ErrNotFound) {
+			return err == nil, err
+		}
+	}
+	return false, nil
 }
 
 // NeedOperator returns the subset of streams that is rebuilt only on an operator's request.

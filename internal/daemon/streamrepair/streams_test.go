@@ -37,7 +37,7 @@ func leftWith(t *testing.T, name string, first uint64, facts ...events.Fact) rem
 			t.Fatal(err)
 		}
 		m.Sequence = first + uint64(i)
-		rem.messages = append(rem.messages, m)
+		rem.messages, rem.readable = append(rem.messages, m), rem.readable+1
 	}
 	return rem
 }

@@ -76,7 +76,7 @@ func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 		return nil, err
 	}
 	if rem := s.streams[events.StreamDirectories]; !rem.damaged && !rem.absent {
-		if rem.damaged, err = hasUnknownCopy(data, rem.directories()); err != nil {
+		if rem.damaged, err = rem.lacksCopy(ctx, b, data); err != nil {
 			return nil, err
 		}
 		s.streams[rem.Name] = rem
@@ -140,12 +140,20 @@ func (s *survey) scanStreams() {
 				if noteEpoch(f.Assignment); f.Code == "" && !f.Copy {
 					s.evidenceFor(f.Directory).node = f.Node
 				}
+			case *events.AssignmentsRestated:
+				for _, host := range hostsOf(f) {
+					if noteEpoch(host.Assignment); host.Acquired && !host.Assignment.Copy {
+						s.evidenceFor(f.Directory).node = host.Assignment.Node
+					}
+				}
 			case *events.PositionsFenced:
 				noteEpoch(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
 			case *events.PositionCommitted:
 				noteEpoch(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
 			case *events.LifecycleNoted:
-				noteName(f.Directory, f.Pool, f.Path)
+				if f.At >= s.streams[events.StreamDirectories].snapshotAt { // the snapshot has the directory, unless it was removed
+					noteName(f.Directory, f.Pool, f.Path)
+				}
 			}
 		})
 	}
@@ -257,6 +265,17 @@ func (s *survey) identity() site.Site {
 		return last
 	}
 	return home
+}
+
+// compacted reports whether POOLS shows that the site has raised its barrier against earlier releases.
+func (s *survey) compacted() bool {
+	rem := s.streams[events.StreamPools]
+	raised := rem.compacted
+	rem.facts(func(fact events.Fact) {
+		f, ok := fact.(*events.SiteNumbered)
+		raised = raised || ok && f.Compacted
+	})
+	return raised
 }
 
 // role returns the role of this site's copy of a directory, according to the last tag found.

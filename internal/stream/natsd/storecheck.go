@@ -177,7 +177,9 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		} else if bad.valid = validBytes(name, n, content); bad.valid == len(content) {
 			continue
 		} else {
-			bad.torn = n >= unsynced && looksTorn(content, bad.valid)
+			// A purge rewrites the first block of a control stream without a sync. No reader needs that block.
+			purged := n == numbers[0] && slices.Contains(events.CompactedStreams(), name)
+			bad.torn = (n >= unsynced || purged) && looksTorn(content, bad.valid)
 		}
 		if err := bad.save(c.cfg, content); err != nil {
 			return err
