@@ -76,6 +76,7 @@ type streamFiles struct {
 	mu            sync.Mutex
 	open          map[string]*blockFiles
 	lastIdleCheck time.Time // when closeIdle last ran
+	surviving     int       // how many streams dropDeleted last left in open
 }
 
 func newStreamFiles(root, markers string) *streamFiles {
@@ -112,10 +113,31 @@ func (f *streamFiles) stream(name string) *blockFiles {
 			b.marker = syncMarker{file: filepath.Join(f.markers, name), fsync: b.handles.sync}
 		}
 		if _, err := os.Stat(b.dir); err == nil { // only streams that exist take memory
+			f.dropDeleted()
 			f.open[name] = b
 		}
 	}
 	return b
+}
+
+// dropDeletedMin is how many streams are known before any is looked for.
+const dropDeletedMin = 64
+
+// dropDeleted forgets the streams that were deleted, and removes their markers. It looks only when the number of known
+// streams has doubled, so each new stream pays for two looks. f.mu is held.
+func (f *streamFiles) dropDeleted() {
+	if len(f.open) < max(2*f.surviving, dropDeletedMin) {
+		return
+	}
+	for name, b := range f.open {
+		if b.mu.TryLock() { // otherwise it is in use
+			if b.closeIfDeleted() {
+				delete(f.open, name)
+			}
+			b.mu.Unlock()
+		}
+	}
+	f.surviving = len(f.open)
 }
 
 // blockFiles are the files 1.blk, 2.blk, … of one stream. Messages are appended to the
@@ -235,6 +257,21 @@ func (b *blockFiles) closeIdle(now time.Time) {
 	for name := range b.handles.files {
 		b.handles.close(name)
 	}
+}
+
+// closeIfDeleted reports whether the stream is gone, and if so closes its files and removes its marker. A failed fsync
+// is never forgotten. b.mu is held.
+func (b *blockFiles) closeIfDeleted() bool {
+	if there, err := exists(b.dir); there || err != nil || b.handles.failed != nil {
+		return false
+	}
+	for name := range b.handles.files {
+		b.handles.close(name)
+	}
+	if b.newest = 0; b.marker.file != "" { // a caller that still has b syncs all of a new stream of that name
+		_ = os.Remove(b.marker.file) // otherwise the next start does
+	}
+	return true
 }
 
 func (b *blockFiles) metaFile() string { return filepath.Join(filepath.Dir(b.dir), "meta.inf") }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -451,6 +452,30 @@ func TestFilesThatStayOpen(t *testing.T) {
 	c.publish(last + 1)
 	if err := s.Sync(t.Context(), testStream); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestDeletedJournalsLeaveNothing(t *testing.T) {
+	t.Parallel()
+	f := newStreamFiles(t.TempDir(), t.TempDir())
+	f.fsync = func(*os.File) error { return nil }
+	const kept = "JOURNAL_0"
+	for i := range 10 * dropDeletedMin {
+		name := "JOURNAL_" + strconv.Itoa(i)
+		blocks := filepath.Join(f.root, name, blocksFolder)
+		err := errors.Join(os.MkdirAll(blocks, 0o700), os.WriteFile(filepath.Join(blocks, "1.blk"), nil, 0o600), f.stream(name).sync())
+		if err == nil && name != kept {
+			err = os.RemoveAll(filepath.Join(f.root, name))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if markers := must(os.ReadDir(f.markers))(t); len(f.open) > dropDeletedMin || len(markers) != len(f.open) {
+		t.Errorf("%d streams are known, and %d have a marker", len(f.open), len(markers))
+	}
+	if block, err := f.stream(kept).marker.read(); block != 1 || err != nil {
+		t.Errorf("the marker of the remaining journal: %d, %v", block, err)
 	}
 }
 
