@@ -1,7 +1,10 @@
 package gateway
 
 import (
+	"errors"
+	"io/fs"
 	"maps"
+	"path/filepath"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -13,7 +16,7 @@ import (
 // collector reads the client's state at each scrape, so that requests do not pay for metrics.
 type collector struct {
 	client                                       *Client
-	siteState, timeout, losses                   *prometheus.Desc
+	siteState, timeout, losses, refused          *prometheus.Desc
 	waiting, wait, outage, undelivered, sessions *prometheus.Desc
 }
 
@@ -28,6 +31,7 @@ func (c *Client) Collector() prometheus.Collector {
 		siteState:   desc("tidemark_gateway_site_state", "1 for the state of the connection to a site, 0 for the other states.", "url", "state"),
 		timeout:     desc("tidemark_gateway_patience_seconds", "How long a request may wait for an owner before it fails."),
 		losses:      desc("tidemark_gateway_losses", "Images that return errors, because writes that were answered are lost."),
+		refused:     desc("tidemark_gateway_refused_logs", "Front logs that cannot be delivered, and stay in the folder refused until an operator deletes them."),
 		waiting:     perDirectory("tidemark_gateway_waiting_requests", "Requests that have no answer yet."),
 		wait:        perDirectory("tidemark_gateway_wait_seconds", "How long the oldest request without an answer has waited."),
 		outage:      perDirectory("tidemark_gateway_outage_seconds", "How long no owner has served the directory; 0 while one does."),
@@ -38,7 +42,7 @@ func (c *Client) Collector() prometheus.Collector {
 
 // Describe implements [prometheus.Collector].
 func (m *collector) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{m.siteState, m.timeout, m.losses, m.waiting, m.wait, m.outage, m.undelivered, m.sessions} {
+	for _, d := range []*prometheus.Desc{m.siteState, m.timeout, m.losses, m.refused, m.waiting, m.wait, m.outage, m.undelivered, m.sessions} {
 		out <- d
 	}
 }
@@ -53,6 +57,9 @@ func (m *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	gauge(m.timeout, c.timeout.Seconds())
 	gauge(m.losses, float64(c.losses.Count()))
+	if logs, err := c.fs.ReadDir(filepath.Join(c.data, refusedFolder)); err == nil || errors.Is(err, fs.ErrNotExist) {
+		gauge(m.refused, float64(len(logs)))
+	}
 	states := map[string]SiteState{}
 	for _, s := range c.Sites() {
 		if !states[s.URL].Refused() { // a site may be named twice

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -127,6 +128,7 @@ type logKey struct {
 
 func (m *measurement) run(ctx context.Context, openOnly bool) error {
 	m.Folder, m.Streams = cmp.Or(m.node.DataID, m.node.Data), map[events.DirectoryID]uint64{}
+	m.Leftovers = map[string]uint64{}
 	m.prepare(ctx)
 	if openOnly {
 		return m.addCopies(ctx, slices.Sorted(maps.Keys(m.open)))
@@ -190,12 +192,24 @@ func (m *measurement) addLogs(ctx context.Context, path string, kind api.CopyKin
 			return
 		}
 		m.seen[f.Inode] = true
+		m.noteLeftover(f.Path[prefix:], f.Bytes)
 		if id := directoryOf(f.Path[prefix:]); id != "" {
 			m.logs[logKey{id, kind}] += f.Bytes
 		} else {
 			m.OtherBytes += f.Bytes
 		}
 	})
+}
+
+// leftover matches the start of a path below the data folder that a repair has moved files to. They may be the only
+// copy of some writes, so only an operator deletes them.
+var leftover = regexp.MustCompile(`^nats/(aside|damaged|refused|torn)/[^/]+|^replicas/[^/]+\.aside-[^/]+`)
+
+// noteLeftover counts a file if it is in such a place.
+func (m *measurement) noteLeftover(path string, bytes uint64) {
+	if place := leftover.FindString(path); place != "" {
+		m.Leftovers[place] += bytes
+	}
 }
 
 // directoryOfStream returns the directory whose stream gives its name to a part of a path. That name ends with the id,
@@ -259,6 +273,7 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 	}
 	own := uint64(0) // in files that no other copy has
 	err := diskspace.Walk(ctx, folder, func(f diskspace.File) {
+		m.noteLeftover(out.Folder, f.Bytes)
 		space := takeUses(f.Bytes, layers[f.Path], out.Kind == api.CopyKept)
 		if f.Inode != 0 {
 			out.Linked[f.Inode] = space

@@ -26,6 +26,7 @@ func TestFilesThatNoHostHasOpenAreAccountedFor(t *testing.T) {
 		"nats/streams/" + events.JournalStream(name, id) + "/msgs/1.blk", "nats/streams/" + events.LocalStream(name, id) + "/msgs/1.blk",
 		"nats/streams/" + events.KeptStream(name, id) + "/msgs/1.blk", "nats/front/" + events.JournalStream(name, id) + ".new",
 		"nats/torn/" + events.JournalStream(name, id) + "-17/1.blk", "soft/" + id + "/1", "nats/streams/POOLS/msgs/1.blk", "notes.txt",
+		"nats/aside/POOLS-17/msgs/1.blk", "nats/aside/POOLS-17/msgs/2.blk", "replicas/" + id + ".aside-17/meta.db",
 	} {
 		path := filepath.Join(data, file)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, incompressible(unit), 0o600)); err != nil {
@@ -46,8 +47,16 @@ func TestFilesThatNoHostHasOpenAreAccountedFor(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 	}
-	if want := (map[api.CopyKind]uint64{"": 2, api.CopyClosed: 1, api.CopyStaging: 2, api.CopyKept: 1, api.CopyJournal: 5, api.CopySoftLog: 1}); !maps.Equal(got, want) {
+	if want := (map[api.CopyKind]uint64{"": 4, api.CopyClosed: 2, api.CopyStaging: 2, api.CopyKept: 1, api.CopyJournal: 5, api.CopySoftLog: 1}); !maps.Equal(got, want) {
 		t.Errorf("MiB by kind: %v, want %v", got, want)
+	}
+	leftovers := map[string]uint64{}
+	for folder, bytes := range u.Leftovers {
+		leftovers[folder] = bytes / unit
+	}
+	want := map[string]uint64{"nats/aside/POOLS-17": 2, "nats/torn/" + events.JournalStream(name, id) + "-17": 1, "replicas/" + id + ".aside-17": 1}
+	if !maps.Equal(leftovers, want) {
+		t.Errorf("MiB left over: %v, want %v", leftovers, want)
 	}
 
 	m.turn <- struct{}{} // as if a measurement hung on its disk

@@ -64,6 +64,8 @@ type Usage struct {
 	Streams map[events.DirectoryID]uint64 `json:"streams,omitempty"`
 	// Items are those of the directory that the request names, if the host has it open.
 	Items []Removable `json:"items,omitempty"`
+	// Leftovers has the bytes of the folders into which repairs have moved files, by folder. Other fields count them too.
+	Leftovers map[string]uint64 `json:"leftovers,omitempty"`
 }
 
 // CopyKind is what a directory's files at a node are for.

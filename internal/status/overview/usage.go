@@ -28,8 +28,18 @@ type NodeUsage struct {
 	Node string `json:"node"`
 	api.Disk
 	api.Space
+	// Leftovers has the bytes of what only an operator deletes, by its path below the data folder: files that repairs have
+	// moved away, and copies of directories that the site does not have. Space counts them too.
+	Leftovers map[string]uint64 `json:"leftovers,omitempty"`
 	// Error is why the node's figures are missing or incomplete, here and in the sums.
 	Error string `json:"error,omitempty"`
+}
+
+func (n *NodeUsage) addLeftover(path string, bytes uint64) {
+	if n.Leftovers == nil {
+		n.Leftovers = map[string]uint64{}
+	}
+	n.Leftovers[path] = bytes
 }
 
 // PoolUsage is the sum of a pool's directories.
@@ -155,6 +165,9 @@ func (s usageSum) addReplies(replies []usageReply) {
 			node.Disk = fullerDisk(node.Disk, *r.report.Disk)
 		}
 		key := [2]string{r.Node, r.report.Usage.Folder}
+		for path, bytes := range r.report.Usage.Leftovers {
+			node.addLeftover(path, bytes)
+		}
 		if folders[key] == nil {
 			order = append(order, key)
 		}
@@ -177,6 +190,8 @@ func (s usageSum) addCopy(c api.CopyUsage) {
 	if d := s.directories[c.ID]; d != nil {
 		d.Add(c.Space)
 		d.SharedBytes, d.Copies = d.SharedBytes+c.SharedBytes, append(d.Copies, c)
+	} else if c.Kind == api.CopyClosed || c.Kind == api.CopyKept || c.Kind == api.CopySoftLog { // an open one is of a new directory
+		s.node(c.Node).addLeftover(c.Folder, c.UsedBytes)
 	}
 }
 

@@ -42,7 +42,7 @@ func TestUsageCountsEachFileOnce(t *testing.T) {
 		answered("n1", "replayer", api.Usage{Folder: "f", OtherBytes: 4, Streams: map[events.DirectoryID]uint64{"2": 29}, Items: frees, Copies: []api.CopyUsage{
 			files("1", api.CopyClosed, other(1), other(100), other(200)), files("2", api.CopyReplica, images(2), images(100), other(200)), journal, removed,
 		}}),
-		answered("n2", "replayer", api.Usage{Folder: "g", Items: frees, Copies: []api.CopyUsage{{ID: "2", Kind: api.CopyStandby, Folder: "2", Space: spaceOf(images(302))}}}),
+		answered("n2", "replayer", api.Usage{Folder: "g", Leftovers: map[string]uint64{"nats/aside/x": 7}, Items: frees, Copies: []api.CopyUsage{{ID: "2", Kind: api.CopyStandby, Folder: "2", Space: spaceOf(images(302))}}}),
 	}, "p/source")
 	clone, source := u.Directories[0], u.Directories[1]
 	for what, c := range map[string][2]api.Space{
@@ -58,6 +58,9 @@ func TestUsageCountsEachFileOnce(t *testing.T) {
 	}
 	if clone.SharedBytes != 100 || source.SharedBytes != 200 || len(source.Copies) != 3 || source.Copies[0].Kind != api.CopyReplica {
 		t.Errorf("%+v", u.Directories)
+	}
+	if got := fmt.Sprint(u.Nodes[0].Leftovers, u.Nodes[1].Leftovers); got != "map[3:1000] map[nats/aside/x:7]" {
+		t.Errorf("left over: %s", got)
 	}
 	if len(clone.Items) != 0 || len(source.Items) != 1 || source.Items[0].FreesBytes != 4 {
 		t.Errorf("items: %+v", u.Directories)

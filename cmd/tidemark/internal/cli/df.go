@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -33,6 +34,9 @@ at this site. Each byte counts once, in the first of these columns that applies:
 With POOL/DIR it also lists the directory's copies, and what removing each
 image, snapshot, mark or trash entry would free. An image counts with its
 snapshots. Blocks that two of them share are freed by neither alone.
+
+LEFT OVER lists the folders that only you delete, below each node's data folder:
+what repairs have moved away, and copies of directories that are gone.
 
 If a node does not answer, the rest is shown and the exit code is 6. It is 5 if
 a node runs a release that does not report its usage.`,
@@ -141,6 +145,20 @@ func usageRows(t *term.Table, u overview.Usage, detailed bool) {
 	}
 	if detailed && len(u.Directories[0].Copies) > 0 {
 		directoryUsageRows(t, u.Directories[0])
+	}
+	leftoverRows(t, u.Nodes)
+}
+
+func leftoverRows(t *term.Table, nodes []overview.NodeUsage) {
+	if !slices.ContainsFunc(nodes, func(n overview.NodeUsage) bool { return len(n.Leftovers) > 0 }) {
+		return
+	}
+	t.Gap()
+	t.Row("NODE", "TOTAL", "LEFT OVER")
+	for _, n := range nodes {
+		for _, path := range slices.Sorted(maps.Keys(n.Leftovers)) {
+			t.Row(n.Node, overview.Size(n.Leftovers[path]), path)
+		}
 	}
 }
 

@@ -131,7 +131,8 @@ func TestGatewayReportsASiteThatRefusesItsKey(t *testing.T) {
 		}
 	}
 	useKeyOf(eastData)
-	ready, log := startGateway(t, "--data", t.TempDir(), "--nbd", "127.0.0.1:0", "--http", "127.0.0.1:0", "--http-token-file", configFile(t, "token", token),
+	data := t.TempDir()
+	ready, log := startGateway(t, "--data", data, "--nbd", "127.0.0.1:0", "--http", "127.0.0.1:0", "--http-token-file", configFile(t, "token", token),
 		"--nats-url", east, "--creds", filepath.Join(eastData, "gateway.nk"), "--nats-url", west, "--creds", westKey)
 	address := ready["http"][0]
 	metrics := func(user string) string {
@@ -150,6 +151,9 @@ func TestGatewayReportsASiteThatRefusesItsKey(t *testing.T) {
 		})
 	}
 	await("key_refused")
+	if err := os.MkdirAll(filepath.Join(data, "refused", "log"), 0o700); err != nil || !strings.Contains(metrics("u:"+token+"@"), "tidemark_gateway_refused_logs 1") {
+		t.Errorf("a refused front log is not counted: %v", err)
+	}
 	if code, out, _ := tidemark(t, "", "health", "--http", address); code != 5 || !strings.Contains(out, "site 2 refuses the gateway's key") {
 		t.Errorf("health: exit code %d: %s", code, out)
 	}
