@@ -33,7 +33,7 @@ func AllFacts() []Fact {
 		&AcquireRequested{}, &ReleaseRequested{}, &AcquireAcknowledged{}, &ReleaseAcknowledged{},
 		&PlacementConfigured{}, &DirectoryMeasured{}, &JournalConfigured{},
 		&TreeTracked{}, &TreeDropped{}, &PeerRemovalTold{},
-		&SyncQueued{}, &FirstSyncsBounded{}, &CopyJobsRecorded{},
+		&SyncQueued{}, &FirstSyncsBounded{}, &CopyJobsRecorded{}, &PositionsSwept{},
 		&PositionCommitted{}, &HeadAdvanced{}, &HeadHeard{}, &LifecycleNoted{},
 		&SiteNumbered{Compacted: true}, &BarrierRaised{},
 		&TurnDerived{}, &LetterDied{}, &LetterResent{}, &LetterDiscarded{},

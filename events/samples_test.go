@@ -35,6 +35,7 @@ func sampleFacts() []Fact {
 		&PeerRemoved{Pool: "vms", Peer: "00ff", At: sampleInstant},
 		&SiteNumbered{Site: "00ee", Name: "east", Number: 7, At: sampleInstant},
 		&SiteNumbered{Site: "00ee", Name: "east", Number: 7, At: sampleInstant, Compacted: true},
+		&PositionsSwept{Directories: []DirectoryID{sampleID}},
 		&BarrierRaised{Stream: StreamDirectories, Gap: true},
 		&DirectoryCreated{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleInstant},
 		&DirectoryTracked{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleInstant},

@@ -10,7 +10,7 @@
 //	     tidemark.instance.>   InstanceAdded, InstanceRemoved (from the notifier)
 //	     tidemark.ack.>        AcquireAcknowledged, ReleaseAcknowledged (from the notifier)
 //	     tidemark.api.*.*      requests; package api lists them
-//	out  tidemark.position.>   PositionsFenced
+//	out  tidemark.position.>   PositionsFenced, PositionsSwept
 //	     tidemark.pool.>       PoolCreated, PoolConfigured, MirrorEnabled, TokenCreated, PeerAdded, KeyInvited, …
 //	     tidemark.directory.>  DirectoryCreated, DirectoryMapped, PromotionRequested,
 //	                           ResyncRequested, DirectoryConfigured, TreeTracked, …
@@ -19,8 +19,8 @@
 //
 // # Packages
 //
-// This package wires the parts together, and contains the controller, which publishes the decisions, and the tree
-// follower. The others are under internal/. Each imports only those below it:
+// This package wires the parts together, and contains the controller, which publishes the decisions, the tree
+// follower, and the sweeper of POSITIONS. The others are under internal/. Each imports only those below it:
 //
 //	compactor snapshots and purges of the control streams
 //	command   operators' commands and queries: they record an intent, which the controller carries out

@@ -66,6 +66,7 @@ type Service struct {
 	monitor    *peering.Monitor
 	trees      *treeFollower
 	compactor  *compactor.Compactor
+	sweeper    *sweeper
 	commands   *command.Commands
 	handlers   []rpc.Handler
 }
@@ -89,6 +90,7 @@ func New(d Deps) *Service {
 		controller: newController(l, d.Bus, log, outbox, d.Node.Name, t),
 		monitor:    peering.NewMonitor(peerConfig),
 		trees:      &treeFollower{stateLog: l, remote: client, log: log, timeouts: t},
+		sweeper:    &sweeper{stateLog: l, bus: d.Bus, log: log, due: make(chan struct{}, 1)},
 		commands:   command.New(command.Config{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t, FullStreams: compaction.Full}),
 	}
 	pairing := peering.NewPairing(peerConfig, s.commands, m.joinsDenied)
@@ -127,6 +129,7 @@ func (s *Service) Run(ctx context.Context) error {
 	g.Go(func() error { return s.whenReady(gctx, s.trees.run) })
 	g.Go(func() error { return s.whenReady(gctx, s.monitor.Run) })
 	g.Go(func() error { return s.whenReady(gctx, s.compactor.Run) })
+	g.Go(func() error { return s.whenReady(gctx, s.sweeper.run) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("policy: %w", err)
 	}
@@ -172,6 +175,7 @@ func (s *Service) observe(st *state.State, seq uint64, fact events.Fact) {
 	default: // the fact was already in the log at startup
 	}
 	s.controller.markStale(st, fact)
+	s.sweeper.observe(fact)
 	if f, ok := fact.(*events.CopyReported); ok {
 		s.controller.emitCondition(st, f)
 	}

@@ -126,6 +126,7 @@ func policy() Grant {
 				// A pool that follows another of the site asks here what it would ask a peer.
 				api.SharedResolves, api.SharedLists, api.HostSubject("*", api.HistoryRead), rpc.PaceSubjects,
 				events.FenceSubject("*"),
+				jsAPI + "STREAM.PURGE." + events.StreamPositions, (&events.PositionsSwept{}).Subject(),
 				api.Connections, // to find the processes of earlier releases
 			},
 		),

@@ -71,11 +71,24 @@ func (p *Positions) Known() <-chan struct{} { return p.known }
 // Follow reads the stream until ctx ends.
 func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 	return b.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() { close(p.known) }, func(seq uint64, f events.Fact) error {
-		if committed, ok := f.(*events.PositionCommitted); ok {
-			p.Record(seq, *committed)
+		switch f := f.(type) {
+		case *events.PositionCommitted:
+			p.Record(seq, *f)
+		case *events.PositionsSwept:
+			p.forget(f.Directories)
 		}
 		return nil
 	})
+}
+
+// forget drops all that is known of removed directories.
+func (p *Positions) forget(ids []events.DirectoryID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, id := range ids {
+		delete(p.clients, id)
+		delete(p.signals, id)
+	}
 }
 
 // Record processes the fact about a client that the stream has at seq.

@@ -335,3 +335,23 @@ func TestTheOlderWordHoldsTheLog(t *testing.T) {
 		}
 	})
 }
+
+func TestSweptDirectoriesAreForgotten(t *testing.T) {
+	t.Parallel()
+	site, p := sitetest.Start(t, "east"), NewPositions()
+	for _, f := range []events.Fact{
+		&events.PositionCommitted{Directory: "removed", Client: "west.n"}, &events.PositionCommitted{Directory: "kept", Client: "west.n"},
+		&events.PositionsSwept{Directories: []events.DirectoryID{"removed"}},
+	} {
+		if _, err := site.Bus.Publish(t.Context(), events.StreamPositions, f); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p.Signal("removed")
+	stop := sitetest.Run(t, func(ctx context.Context) error { _ = p.Follow(ctx, site.Bus); return nil })
+	<-p.Known()
+	stop()
+	if len(p.clients) != 1 || len(p.Clients("kept")) != 1 || len(p.signals) != 0 {
+		t.Errorf("%d directories have clients, and %d a signal", len(p.clients), len(p.signals))
+	}
+}

@@ -386,7 +386,11 @@ func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.F
 // caughtUp is called once, when f has seen all that was there at the start. It is for streams that keep the last
 // message of each subject, whose sequences are not consecutive.
 func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
+	progress := b.newCatchUp(ctx, stream, filter, caughtUp)
+	defer progress.stop()
+	caughtUp = progress.done
 	take := func(m delivered) error {
+		defer progress.next.Store(m.sequence + 1)
 		fact, err := events.Unmarshal(m.data)
 		if err != nil {
 			b.log.Error("skipping an unreadable message", "stream", stream, "subject", m.subject, "error", err)

@@ -117,6 +117,11 @@ func (q *Queue) apply(seq uint64, fact events.Fact) {
 			e.epochMin = max(e.epochMin, f.Epoch+1)
 			q.setEntry(f.Directory, e)
 		}
+	case *events.PositionsSwept:
+		for _, id := range f.Directories {
+			q.setEntry(id, entry{})
+			delete(q.entries, id)
+		}
 	case *events.FirstSyncsBounded:
 		q.limit = max(f.Most, 1)
 		q.wakeFront()

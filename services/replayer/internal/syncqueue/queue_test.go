@@ -52,6 +52,10 @@ func TestLine(t *testing.T) {
 	q.Forget("b")
 	q.apply(10, &events.SyncQueued{Directory: "a", Epoch: 2, Standing: events.SyncWaits})
 	check("e", "d", "a")
+	q.apply(10, &events.PositionsSwept{Directories: []events.DirectoryID{"b", "c"}})
+	if check("e", "d", "a"); len(q.entries) != 3 {
+		t.Errorf("%d directories are known after a sweep", len(q.entries))
+	}
 	q.apply(11, &events.FirstSyncsBounded{Most: 1})
 	if _, before, _ := q.watchEntry("e"); before != 0 {
 		t.Errorf("%d are before the first one", before)

@@ -1,0 +1,97 @@
+package policy
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+const (
+	// sweptMax is how many directories one [events.PositionsSwept] names.
+	sweptMax = 1024
+	// sweepRetryDelay is the pause after a sweep has failed.
+	sweepRetryDelay = time.Minute
+)
+
+// sweeper purges the records of removed directories from POSITIONS: commit positions, fences, measures and jobs.
+//
+// It waits until a snapshot of DIRECTORIES has dropped a directory. No node then has a copy of it any more, and its id
+// is never used again, so its fences have nothing left to stop.
+type sweeper struct {
+	stateLog *statelog.Log
+	bus      *bus.Bus
+	log      *slog.Logger
+	due      chan struct{}
+}
+
+// observe schedules a sweep at each snapshot of DIRECTORIES, including the one that the service starts with.
+func (s *sweeper) observe(fact events.Fact) {
+	if f, ok := fact.(*events.StreamSnapshot); ok && f.Stream == events.StreamDirectories {
+		select {
+		case s.due <- struct{}{}:
+		default: // already scheduled
+		}
+	}
+}
+
+// run sweeps until ctx ends.
+func (s *sweeper) run(ctx context.Context) {
+	for {
+		select {
+		case <-s.due:
+		case <-ctx.Done():
+			return
+		}
+		for err := s.sweep(ctx); err != nil && ctx.Err() == nil; err = s.sweep(ctx) {
+			s.log.Warn("the records of removed directories are not purged; retrying", "error", err)
+			wait.Sleep(ctx, sweepRetryDelay)
+		}
+	}
+}
+
+// sweep lists the records before it reads the state. A directory is created before its first record, so the state then
+// has every directory that is not gone.
+func (s *sweeper) sweep(ctx context.Context) error {
+	subjects, err := s.bus.Subjects(ctx, events.StreamPositions)
+	if err != nil {
+		return err
+	}
+	gone, err := statelog.Query(ctx, s.stateLog, func(st *state.State) (map[events.DirectoryID][]string, error) { return goneOf(st, subjects), nil })
+	if err != nil {
+		return err
+	}
+	for ids := range slices.Chunk(slices.Sorted(maps.Keys(gone)), sweptMax) {
+		// The announcement comes first, so that no purge takes the stream's last message: that would look like damage.
+		announced, err := s.bus.Publish(ctx, events.StreamPositions, &events.PositionsSwept{Directories: ids})
+		if err != nil {
+			return err
+		}
+		for _, id := range ids {
+			for _, filter := range slices.Compact(gone[id]) {
+				if err := s.bus.Sweep(ctx, events.StreamPositions, filter, announced); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// goneOf returns the filters for those subjects of POSITIONS whose directory the state does not know.
+func goneOf(st *state.State, subjects []string) map[events.DirectoryID][]string {
+	gone := map[events.DirectoryID][]string{}
+	for _, subject := range subjects {
+		if id, filter := events.DirectoryOfRecord(subject); id != "" && st.Directories[id] == nil && st.Forgotten[id] == nil {
+			gone[id] = append(gone[id], filter)
+		}
+	}
+	return gone
+}
