@@ -246,7 +246,7 @@ func TestSameNumber(t *testing.T) {
 	east, west, _ := twoSites(t)
 	number := east.node.Site.Number
 	same := west.node.Site
-	west.publish(events.StreamPools, &events.SiteNumbered{Site: same.UUID, Name: same.Name, Number: number})
+	west.publish(events.StreamPools, &events.SiteNumbered{Site: same.UUID, Name: same.Name, Number: number, Compacted: true})
 	call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token})
 	info := call[api.Site](west, api.SiteInfo, api.Nothing{})
 	if info.Number == number || info.Number == 0 {
@@ -259,6 +259,11 @@ func TestSameNumber(t *testing.T) {
 	}
 	if p := east.peers(); len(p) != 1 {
 		t.Errorf("peers of east: %+v", p)
+	}
+	for _, f := range west.facts(events.StreamPools) {
+		if f, ok := f.(*events.SiteNumbered); ok && f.Number == info.Number && !f.Compacted && f.Number != same.Number {
+			t.Error("the new number has lifted the barrier against earlier releases")
+		}
 	}
 }
 

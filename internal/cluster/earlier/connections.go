@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 )
 
@@ -40,7 +41,7 @@ func connections(ctx context.Context, nc *nats.Conn, subject string) ([]connecti
 	}
 	all, err := nextAnswer(ctx, answers, answerTimeout)
 	if err != nil {
-		return nil, fmt.Errorf("NATS does not list its connections: may this process send to %s? %w", api.Connections, err)
+		return nil, fault.New(fault.Denied, "NATS does not answer %s, which this user may not be allowed to send: %w", api.Connections, err)
 	}
 	for nc.ConnectedClusterName() != "" {
 		more, err := nextAnswer(ctx, answers, gatherTimeout)

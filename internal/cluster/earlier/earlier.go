@@ -10,7 +10,6 @@ package earlier
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -36,11 +35,11 @@ func Processes(ctx context.Context, nc *nats.Conn, live []string) ([]string, err
 	// Only `serve` answers requests, which distinguishes it from commands, gateways and peers.
 	serving, err := connections(ctx, nc, api.Requests)
 	if err != nil {
-		return nil, fmt.Errorf("look for processes of earlier releases: %w", err)
+		return nil, err
 	}
 	all, err := connections(ctx, nc, "")
 	if err != nil {
-		return nil, fmt.Errorf("look for processes of earlier releases: %w", err)
+		return nil, err
 	}
 	return recognise(serving, all, live), nil
 }

@@ -523,7 +523,7 @@ func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
 			return nil, err
 		}
 		c.log.Info("site number changed: it conflicted with a peer's", "former", self.Number, "number", number)
-		return &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: number, At: statelog.Now()}, nil
+		return &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: number, At: statelog.Now(), Compacted: st.Compacted}, nil
 	})
 	return err
 }
