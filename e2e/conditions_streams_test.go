@@ -35,7 +35,7 @@ func TestConditionOfAFullControlStream(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	i.process = i.serve("serve", "--nats-url", i.url(), "--creds", i.seed("node"), "--nbd", "unix:"+i.socket, "--http", i.http)
+	i.process = i.serve("serve", "--nats-url", i.url(), "--nats-monitor", "http://"+i.monitor, "--creds", i.seed("node"), "--nbd", "unix:"+i.socket, "--http", i.http)
 	i.awaitReady(t)
 	o := observe(t, i.site)
 	o.expect(condition.ControlStreamFull, events.StreamNotifications)

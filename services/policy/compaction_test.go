@@ -295,6 +295,7 @@ func (c *compacted) fill(stream string, limit int64, subject string) {
 }
 
 func TestFullStreamRecovers(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	const stream, limit = events.StreamNotifications, 20 << 20
 	c := newCompacted(t, sitetest.Start(t, "east"))
@@ -394,12 +395,24 @@ func (a *aging) restart() time.Duration {
 	stopAgent := a.run("agent", func(ctx context.Context) error {
 		return agent.Run(ctx, b, node, events.ServiceJournal, newFakeHolder(), a.log)
 	})
-	a.stop = func() { stopPolicy(); stopAgent(); stopNotifier(); b.Close() }
+	a.stop = func() {
+		stopPolicy()
+		stopAgent()
+		go func() { stopNotifier(); b.Close() }() // it waits a second for an event in flight; the test's cleanup waits for it
+	}
 	a.eventually("the node has joined", func() bool {
 		return slices.ContainsFunc(call[api.Site](a.world, api.SiteInfo, api.Nothing{}).Instances, func(i api.Instance) bool { return i.Incarnation == node.Incarnation })
 	})
 	a.awaitServed()
-	return time.Since(began)
+	took := time.Since(began)
+	a.eventually("a snapshot that was begun has ended", func() bool { // as in a run of a few seconds
+		return !slices.ContainsFunc(events.CompactedStreams(), func(stream string) bool {
+			begun, _ := a.bus.Last(a.t.Context(), stream, (&events.StreamSnapshotBegun{Stream: stream}).Subject())
+			ended, _ := a.bus.Last(a.t.Context(), stream, (&events.StreamSnapshotEnded{Stream: stream}).Subject())
+			return begun.Sequence > ended.Sequence
+		})
+	})
+	return took
 }
 
 func (a *aging) awaitServed() {
