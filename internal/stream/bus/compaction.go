@@ -57,6 +57,9 @@ func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) e
 	if last := s.CachedInfo().State.LastSeq; below > max(last, 1) {
 		return fmt.Errorf("purge stream %s below %d: it ends at %d: %w", stream, below, last, ErrRolledBack)
 	}
+	if below < 2 { // older servers take 1 for no limit too, so the request names a subject that has no message
+		subject = events.SnapshotSubject(stream, "none")
+	}
 	options := []jetstream.StreamPurgeOpt{jetstream.WithPurgeSequence(max(below, 1))}
 	if subject != "" {
 		options = append(options, jetstream.WithPurgeSubject(subject))

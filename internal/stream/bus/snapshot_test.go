@@ -2,12 +2,15 @@ package bus_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
 	"tidemark/internal/stream/bus"
@@ -158,6 +161,25 @@ func TestPurgeNeverEmptiesAStream(t *testing.T) {
 		t.Errorf("beyond the end: %v", err)
 	}
 	demandPools(t, b, "a b")
+}
+
+// An older server, which a site may use as its external one, drops all that matches a purge below 1.
+func TestPurgeOfNothingMatchesNoMessage(t *testing.T) {
+	t.Parallel()
+	b := foldSite(t, "a")
+	requests := must(b.Conn().SubscribeSync(jetstream.DefaultAPIPrefix + "STREAM.PURGE." + poolStream))(t)
+	for below, subject := range []string{"", poolFact("a").Subject()} {
+		if err := b.Purge(within(t), poolStream, subject, uint64(below)); err != nil {
+			t.Fatal(err)
+		}
+		var request jetstream.StreamPurgeRequest
+		if err := json.Unmarshal(must(requests.NextMsgWithContext(within(t)))(t).Data, &request); err != nil || request.Subject == "" {
+			t.Fatalf("the purge below %d has no filter: %v", below, err)
+		}
+		if _, err := b.Last(within(t), poolStream, request.Subject); !errors.Is(err, bus.ErrNotFound) {
+			t.Errorf("the purge below %d matches a message of %s: %v", below, request.Subject, err)
+		}
+	}
 }
 
 // The server rewrites the block file in which a purge ends, and does not sync it. That file must not hold the snapshot.
