@@ -64,6 +64,11 @@ type AssignmentsRestated struct {
 	Owner          OccupancyRecord            `json:"owner"`
 	Others         map[string]OccupancyRecord `json:"others,omitempty"` // the standbys' seats, by node
 	DiscardFailure *FailureRecord             `json:"discard_failure,omitempty"`
+
+	// These repeat what the requests have said, for a repair of DIRECTORIES. They are empty for a removed directory.
+	Pool       string  `json:"pool,omitempty"`
+	Path       string  `json:"path,omitempty"`
+	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }
 
 // OccupancyRecord is the result of a seat's answered requests.

@@ -1,6 +1,7 @@
 package streamrepair
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"slices"
@@ -51,12 +52,13 @@ func refillNotifications(rem remnant, directories map[events.DirectoryID]*direct
 	return rem.refill(facts...)
 }
 
-// hostsOf returns the hosts of all seats of a directory.
+// hostsOf returns the hosts of all seats of a directory, in the order of their epochs.
 func hostsOf(f *events.AssignmentsRestated) []events.HostRecord {
 	hosts := slices.Clone(f.Owner.Hosts)
 	for _, seat := range f.Others {
 		hosts = append(hosts, seat.Hosts...)
 	}
+	slices.SortFunc(hosts, func(a, b events.HostRecord) int { return cmp.Compare(a.Assignment.Epoch, b.Assignment.Epoch) })
 	return hosts
 }
 

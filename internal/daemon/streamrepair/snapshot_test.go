@@ -151,3 +151,22 @@ func TestLostDirectoriesGetTheGapThatPoolsReliesOn(t *testing.T) {
 		t.Errorf("%+v", plan)
 	}
 }
+
+func TestRecordOfRequestsIsEvidence(t *testing.T) {
+	t.Parallel()
+	host := func(node string, epoch uint64) events.HostRecord {
+		return events.HostRecord{Assignment: events.Assignment{Directory: "d", Node: node, Epoch: epoch}, Acquired: true}
+	}
+	record := &events.AssignmentsRestated{
+		Directory: "d", Pool: "vms", Path: "/drill", ClonedFrom: &events.Source{Drill: true},
+		Owner: events.OccupancyRecord{Hosts: []events.HostRecord{host("owner", 5), host("former", 2)}},
+	}
+	s := &survey{
+		streams:  map[string]remnant{events.StreamNotifications: leftWith(t, events.StreamNotifications, 1, record)},
+		evidence: map[events.DirectoryID]*evidence{},
+	}
+	s.scanStreams()
+	if e := s.evidenceFor("d"); e.node != "owner" || e.epoch != 5 || e.name.Path != "/drill" || e.clonedFrom == nil {
+		t.Errorf("%+v", e)
+	}
+}

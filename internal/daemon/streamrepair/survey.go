@@ -141,6 +141,8 @@ func (s *survey) scanStreams() {
 					s.evidenceFor(f.Directory).node = f.Node
 				}
 			case *events.AssignmentsRestated:
+				noteName(f.Directory, f.Pool, f.Path)
+				s.evidenceFor(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.evidenceFor(f.Directory).clonedFrom)
 				for _, host := range hostsOf(f) {
 					if noteEpoch(host.Assignment); host.Acquired && !host.Assignment.Copy {
 						s.evidenceFor(f.Directory).node = host.Assignment.Node

@@ -19,6 +19,8 @@ type Compaction struct {
 	kept   map[slot]keptFact
 	// joins have the order of the facts that added the latest incarnations of each instance, oldest first.
 	joins map[Key][]uint64
+	// described is what the records of NOTIFICATIONS repeat of each existing directory. [Compaction.Drop] fills it.
+	described map[events.DirectoryID]description
 	// forgottenKept is the constant of that name, except in tests.
 	forgottenKept int
 	added         uint64 // counts the facts, to order them: those made for a snapshot have no sequence
@@ -31,6 +33,12 @@ type slot struct {
 	unique             uint64 // set if nothing replaces the fact
 }
 
+// description is what a request says about its directory.
+type description struct {
+	name       events.DirectoryName
+	clonedFrom *events.Source
+}
+
 type keptFact struct {
 	events.KeptFact
 	fact  events.Fact // nil if it is of a later release
@@ -39,7 +47,10 @@ type keptFact struct {
 
 // NewCompaction returns the compaction of an empty stream.
 func NewCompaction(stream string) *Compaction {
-	return &Compaction{stream: stream, state: NewState(), kept: map[slot]keptFact{}, joins: map[Key][]uint64{}, forgottenKept: forgottenKept}
+	return &Compaction{
+		stream: stream, state: NewState(), kept: map[slot]keptFact{}, joins: map[Key][]uint64{},
+		described: map[events.DirectoryID]description{}, forgottenKept: forgottenKept,
+	}
 }
 
 // Add takes the next message: first those of the previous snapshot, and then the stream's from its beginning on.
@@ -228,7 +239,9 @@ func (c *Compaction) records() (all []events.Fact) {
 		all = append(all, &events.PathExcluded{Pool: at.Pool, Path: at.Path})
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Assignments)) {
-		all = append(all, s.Assignments[id].restated(id))
+		f, d := s.Assignments[id].restated(id), c.described[id]
+		f.Pool, f.Path, f.ClonedFrom = d.name.Pool, d.name.Path, d.clonedFrom
+		all = append(all, f)
 	}
 	return all
 }

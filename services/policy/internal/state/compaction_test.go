@@ -233,6 +233,19 @@ func TestRemovedDirectoryStaysWhileItMatters(t *testing.T) {
 	demand(0, "pinned", "worn")
 }
 
+// A repair of DIRECTORIES takes this from NOTIFICATIONS, whose snapshot has no answered request.
+func TestRecordOfRequestsDescribesItsDirectory(t *testing.T) {
+	m, source := newModel(), &events.Source{Directory: "replica", Node: "a", Drill: true}
+	m.start(journalOfA)
+	m.publish(events.StreamDirectories, &events.DirectoryCreated{Directory: "drill", Pool: "p", Path: "/drill", ClonedFrom: source})
+	m.settle("drill", 1)
+	facts := m.compact(events.StreamNotifications, 0, nil).Facts
+	f := facts[len(facts)-1].Fact.(*events.AssignmentsRestated)
+	if f.Pool != "p" || f.Path != "/drill" || !cmp.Equal(f.ClonedFrom, source) {
+		t.Errorf("%+v", f)
+	}
+}
+
 func TestRetiredNodeAndExpiredTokenLeave(t *testing.T) {
 	m := newModel()
 	for _, node := range []string{"a", "b", "c"} {

@@ -37,6 +37,9 @@ func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now e
 		maps.DeleteFunc(c.state.Assignments, func(id events.DirectoryID, _ *Assignments) bool { return !site.knows(id) })
 		for id, a := range c.state.Assignments {
 			v := newView(site, id, now, "")
+			if !v.owner.forgotten {
+				c.described[id] = description{v.d.Name, v.d.ClonedFrom}
+			}
 			a.Owner.dropHosts(&v.owner)
 			for node, o := range a.Others {
 				o.dropHosts(v.copySeat(node))
