@@ -57,16 +57,9 @@ func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) e
 	if last := s.CachedInfo().State.LastSeq; below > max(last, 1) {
 		return fmt.Errorf("purge stream %s below %d: it ends at %d: %w", stream, below, last, ErrRolledBack)
 	}
-	if below < 2 { // older servers take 1 for no limit too, so the request names a subject that has no message
-		subject = events.SnapshotSubject(stream, "none")
-	}
-	options := []jetstream.StreamPurgeOpt{jetstream.WithPurgeSequence(max(below, 1))}
-	if subject != "" {
-		options = append(options, jetstream.WithPurgeSubject(subject))
-	}
 	bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := s.Purge(bounded, options...); err != nil {
+	if err := s.Purge(bounded, purgeOptions(subject, below)...); err != nil {
 		return fmt.Errorf("purge stream %s: %w", stream, b.explainSilence(err, "STREAM.PURGE."+stream))
 	}
 	if below < 2 {
@@ -76,6 +69,19 @@ func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) e
 		return err
 	}
 	return b.Sync(ctx, stream) // the server records a purge at the stream's end
+}
+
+// purgeOptions selects the messages below a sequence: those of one subject, or all if that is empty. The server takes a
+// sequence of 0 for no limit, and older servers also 1. So a request to drop nothing names a subject without messages.
+func purgeOptions(subject string, below uint64) []jetstream.StreamPurgeOpt {
+	if below < 2 {
+		subject = "tidemark.none"
+	}
+	options := []jetstream.StreamPurgeOpt{jetstream.WithPurgeSequence(max(below, 1))}
+	if subject != "" {
+		options = append(options, jetstream.WithPurgeSubject(subject))
+	}
+	return options
 }
 
 // explainSilence returns an error with the code "denied" if the server has refused a request to JetStream. It reports

@@ -442,7 +442,7 @@ func (l *Log) Sync(ctx context.Context) error { return l.bus.syncer.Sync(ctx, l.
 // enough before its own checkpoint.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
 	held := l.held.Load()
-	if err := l.stream.Purge(ctx, jetstream.WithPurgeSequence(below)); err != nil {
+	if err := l.stream.Purge(ctx, purgeOptions("", below)...); err != nil {
 		return fmt.Errorf("trim %s: %w", l.name, err)
 	}
 	l.sizing.Lock()

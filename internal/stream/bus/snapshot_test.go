@@ -168,16 +168,21 @@ func TestPurgeOfNothingMatchesNoMessage(t *testing.T) {
 	t.Parallel()
 	b := foldSite(t, "a")
 	requests := must(b.Conn().SubscribeSync(jetstream.DefaultAPIPrefix + "STREAM.PURGE." + poolStream))(t)
-	for below, subject := range []string{"", poolFact("a").Subject()} {
-		if err := b.Purge(within(t), poolStream, subject, uint64(below)); err != nil {
+	log := must(b.ExistingLog(within(t), poolStream))(t)
+	for what, purge := range map[string]func() error{
+		"a purge below 0":              func() error { return b.Purge(within(t), poolStream, "", 0) },
+		"a purge of a subject below 1": func() error { return b.Purge(within(t), poolStream, poolFact("a").Subject(), 1) },
+		"a trim below 1":               func() error { return log.Trim(within(t), 1) },
+	} {
+		if err := purge(); err != nil {
 			t.Fatal(err)
 		}
 		var request jetstream.StreamPurgeRequest
 		if err := json.Unmarshal(must(requests.NextMsgWithContext(within(t)))(t).Data, &request); err != nil || request.Subject == "" {
-			t.Fatalf("the purge below %d has no filter: %v", below, err)
+			t.Fatalf("%s has no filter: %v", what, err)
 		}
 		if _, err := b.Last(within(t), poolStream, request.Subject); !errors.Is(err, bus.ErrNotFound) {
-			t.Errorf("the purge below %d matches a message of %s: %v", below, request.Subject, err)
+			t.Errorf("%s matches a message of %s: %v", what, request.Subject, err)
 		}
 	}
 }
