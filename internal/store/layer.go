@@ -151,6 +151,7 @@ func (l *layer) forget(o *object, index uint64) {
 		l.gone = append(l.gone, index)
 	}
 	*o = object{}
+	l.objects.remove(index)
 }
 
 // touch marks an object for the next checkpoint, and all of it for writeback.
