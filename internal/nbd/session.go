@@ -328,6 +328,9 @@ func (s *session) write(ctx context.Context, r *request) error {
 			return err
 		}
 		s.out.markAtDevice(r)
+		if s.in.writesQueued() {
+			ctx = withWritesQueued(ctx)
+		}
 		if s.borrower == nil {
 			s.dev.Write(ctx, p, r.Offset, fua, r.done)
 			return nil

@@ -108,6 +108,14 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	return sequence, err
 }
 
+// ExpectMore is called before a write whose client has already sent another one. The next messages are not answered
+// early, so that the writes which arrive during an append share a message.
+func (l *Log) ExpectMore() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.demand.countQueued()
+}
+
 // AnswersAtOnce reports whether [Log.Answer] is likely to take a message of one entry and the given size.
 func (l *Log) AnswersAtOnce(bytes int) bool {
 	l.mu.Lock()

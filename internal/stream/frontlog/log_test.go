@@ -296,6 +296,34 @@ func TestAnswerNeverWaits(t *testing.T) {
 	})
 }
 
+func (r *rig) answersEarly() bool {
+	before, _ := r.Counts()
+	r.write()
+	synctest.Wait()
+	after, _ := r.Counts()
+	return after.Early > before.Early
+}
+
+// TestNoEarlyAnswerToAQueue: a client with several writes in flight gets no ring unless it flushes, and gets early
+// answers again once it waits for each write.
+func TestNoEarlyAnswerToAQueue(t *testing.T) {
+	inRig(t, Answers, func(r *rig) {
+		for range 4 * demandMin {
+			r.ExpectMore()
+			r.write()
+		}
+		r.demandClosed()
+		r.demand(r.warm(), "no ring for a client that flushes")
+		r.ExpectMore()
+		r.demand(!r.AnswersAtOnce(4096), "it would answer a client that has sent more")
+		for range queuedReach {
+			r.demand(!r.answersEarly(), "it answers a client that has sent more")
+			r.demand(r.flushByRing(), "its flush waits for the journal")
+		}
+		r.demand(r.answersEarly(), "it does not answer a client that waits again")
+	})
+}
+
 func TestNoEarlyAnswerWithoutRoom(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.warm()

@@ -22,6 +22,10 @@ const (
 	// as deep for the next deepReach messages too.
 	shallowMax = 4
 	deepReach  = 64
+	// queuedReach is for how many messages the queue counts as deep after [Log.ExpectMore]. The entries cannot show a
+	// queue of a few writes, because each early answer takes one write. The reach is short, so that a client that waits
+	// for most of its writes keeps its early answers.
+	queuedReach = 8
 	// A ring is created once demandMin messages would have been framed within demandWindow: a directory that is rarely
 	// written does without the 16 MiB.
 	demandMin    = 16
@@ -40,6 +44,8 @@ func (d *demand) countFlush() { d.flushed, d.each = flushReach, d.flushed >= flu
 
 // flushesEach reports whether the last message was the first after a flush, as was the one before.
 func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1 }
+
+func (d *demand) countQueued() { d.deep = max(d.deep, queuedReach) }
 
 func (d *demand) needsRing() bool { return d.framed >= demandMin }
 

@@ -161,6 +161,9 @@ func (s *Session) write(ctx context.Context, p []byte, off uint64, fua bool, don
 		done(nil)
 		return
 	}
+	if nbd.WritesQueued(ctx) {
+		s.writer.ExpectMore()
+	}
 	s.writer.Write(ctx, s.image, off, p, fua, done)
 }
 

@@ -128,6 +128,13 @@ func (w *Writer) Write(ctx context.Context, image *store.Image, offset uint64, d
 	w.SubmitRun(ctx, w.splitWrite(image, offset, data, durable), done)
 }
 
+// ExpectMore is called before a write whose client has already sent another one; see [frontlog.Log.ExpectMore].
+func (w *Writer) ExpectMore() {
+	if w.front != nil {
+		w.front.ExpectMore()
+	}
+}
+
 // FillBytesMax bounds the bytes that one request fills. A fill is one run, and later changes wait until it is applied.
 const FillBytesMax = 1 << 30
 
