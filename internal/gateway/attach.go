@@ -298,6 +298,8 @@ func (l *link) disconnected(err error) time.Duration {
 		l.stop(errLeft)
 		return 0
 	}
+	l.cacheWaiting(0)
+	l.cache.waiting = nil // the next owner may have them already, or may give their images other ids
 	l.conn, l.stage, l.cache.recall = nil, finding, nil
 	l.sent, l.inFlight, l.barrierInFlight, l.calls.inFlight = 0, load{}, false, 0
 	for _, r := range l.requests {

@@ -10,6 +10,8 @@
 //	               submit ──► queue ──► owner ──► outcome ──► log ──► acknowledge
 //	with a lease   submit ──► log ──► acknowledge, and queue ──► owner
 //
+// While the cache is nearly full, a write under a lease waits for room before it is logged (cache.go).
+//
 // # A link
 //
 //	finding ──► replaying ──► confirming ──► serving ──► leaving

@@ -122,6 +122,8 @@ type cache struct {
 	recall  *uint64 // the id of the owner's recall, which is answered once pending is empty; or nil
 	// pausedUntil suspends requests after the owner had no space for a cached write. Calls are still served.
 	pausedUntil time.Time
+	// waiting are the queued writes that wait for room in the cache, oldest first. It is empty unless the link serves.
+	waiting []*request
 	// lingering counts the cached writes that wait to be sent in one batch.
 	lingering load
 	timer     *time.Timer

@@ -16,7 +16,7 @@ import (
 const (
 	// inFlightBytesMax bounds the data in flight to the owner.
 	inFlightBytesMax = 4 << 20
-	// These bound the cached writes that the owner has not acknowledged. Further writes wait for the owner.
+	// These bound the cached writes that the owner has not acknowledged. Further writes wait for room.
 	pendingMax, pendingBytesMax = 4096, 32 << 20
 	// Cached writes are sent when this many writes or bytes have gathered, or after lingerDelay. The owner's cost is
 	// mostly per message.
@@ -78,24 +78,20 @@ func (l *link) weigh(r *request) {
 }
 
 // write queues a change; the link must have the right to write the image. Under a lease it also stores the change in
-// the front log and acknowledges it at once (a cached write). Otherwise the change is acknowledged after its outcome.
+// the front log and acknowledges it (a cached write), at once or when the cache has room. Otherwise the change is
+// acknowledged after its outcome.
 func (l *link) write(r *request) {
 	l.enqueue(r)
-	h, c := r.hold, &l.cache
-	// Nothing is cached after a barrier, because the barrier may be waiting for the cached writes to be delivered.
-	if l.barriers > 0 || !slices.Contains(c.leases, h.Image) || c.pending.count >= pendingMax || c.pending.bytes >= l.pendingBytesMax() {
+	c := &l.cache
+	if l.stage == serving && (len(c.waiting) > 0 || l.cacheCrowded()) {
+		c.waiting = append(c.waiting, r)
 		l.pump()
 		return
 	}
-	r.entry.Before = []events.Position{h.since}
-	if l.log.add(r.entry, l.committed); l.log.write(&l.state, l.committed) != nil {
-		r.entry.Before = nil
+	if !l.mayCache(r) || l.cacheFull() || !l.cacheWrite(r) {
 		l.pump()
 		return
 	}
-	r.cached, c.last = true, r.number()
-	c.pending.add(r, 1)
-	l.answer(&r.waiter, nil)
 	switch c.lingering.add(r, 1); {
 	case c.lingering.count >= lingerMax || c.lingering.bytes >= lingerBytesMax:
 		l.pump()
@@ -111,6 +107,7 @@ func (l *link) pump() {
 	}
 	alone := l.inFlight.count+l.calls.inFlight == 0
 	l.cache.lingering = load{}
+	l.cacheWaiting(crowdedDelay)
 	l.sendRequests()
 	if recall := l.cache.recall; recall != nil && l.cache.pending.count == 0 {
 		l.conn.Put((&clientproto.Call{ID: *recall, Verb: clientproto.Returned}).Append)
