@@ -11,6 +11,8 @@
 //	                              wait until the log is synced: SAFE
 //	Writer.Applied   publish.go   the store has the change: forget its versions, recycle the buffer
 //
+// In a replicated log, a batch waits briefly for the requests that follow the last answers (gather.go).
+//
 // If the front log can acknowledge a change before the append, and the writer is idle, the submitter publishes the
 // change itself. A request that exceeds one entry (changes.go) becomes a run, which is acknowledged when its last part
 // is logged. Entries other than changes of data, and the claims of further tags, are in entries.go.

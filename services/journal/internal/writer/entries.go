@@ -93,6 +93,7 @@ func (w *Writer) RecordFlush() error {
 	defer w.mu.Unlock()
 	m := &w.marker
 	m.flushed = true
+	w.gather.cancel() // what follows a flush is no sign of the client's depth
 	if n := len(w.queue); n > 0 {
 		w.queue[n-1].forced = true
 	}

@@ -77,6 +77,7 @@ func (w *Writer) nextBatch() (*openBatch, time.Duration) {
 			w.queue[0] = nil
 			w.queue = w.queue[1:]
 			w.publisher = publisherRun
+			w.gather.cancel()
 			return b, 0
 		}
 	}
@@ -88,10 +89,14 @@ func (w *Writer) nextBatch() (*openBatch, time.Duration) {
 // due reports whether the oldest batch is due, and otherwise the time until it is. The caller holds w.mu.
 func (w *Writer) due() (bool, time.Duration) {
 	b := w.queue[0]
-	if !w.settings.delaysBatches(w.marker.flushed) || b.forced || len(w.queue) > 1 || w.paused > 0 || w.failure != nil {
+	switch {
+	case b.forced || len(w.queue) > 1 || w.paused > 0 || w.failure != nil:
 		return true, 0
+	case w.settings.delaysBatches(w.marker.flushed):
+		return w.settings.due(b.builder.Count(), b.builder.Size(), w.now().Sub(b.opened))
 	}
-	return w.settings.due(b.builder.Count(), b.builder.Size(), w.now().Sub(b.opened))
+	delay := w.gatherDelay(b)
+	return delay == 0, delay
 }
 
 // ErrClosed is the error of requests that arrive after the directory has begun to close.
@@ -117,6 +122,7 @@ func (w *Writer) publish(ctx context.Context, b *openBatch) error {
 	if err := w.seal(b); err != nil {
 		return err
 	}
+	began := w.now()
 	err := w.retryWhileFull(ctx, func() error {
 		seq, err := w.append(ctx, b, b.sealed.buffer, w.applier.LastSequence())
 		if err == nil {
@@ -129,6 +135,9 @@ func (w *Writer) publish(ctx context.Context, b *openBatch) error {
 	}
 	if b.published != nil {
 		*b.published = b.sealed.batch.End.Time
+	}
+	if w.gate.replicated {
+		w.expectAnswered(b, began)
 	}
 	w.complete(b)
 	return nil

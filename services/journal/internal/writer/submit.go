@@ -226,7 +226,9 @@ func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
 	open.forced = open.forced || c.durable
 	open.reserved += size
 	w.next++
-	w.wake()
+	if !w.stillGathering(open) {
+		w.wake()
+	}
 	return open
 }
 

@@ -53,6 +53,7 @@ type Writer struct {
 	pending map[objectKey]events.Position
 	scratch []events.Position
 	marker  flushMarker
+	gather  gatherer
 	// deferred has the entries of LogLater, to be placed before the next entry.
 	deferred  []events.Entry
 	paused    int  // how many callers block new changes
@@ -245,8 +246,8 @@ type Settings struct {
 	FlushBytes int
 	// FlushEntries is the number of entries at which a delayed message is sent; 0 for no such limit.
 	FlushEntries int
-	// FlushAge is how long a message is delayed for more entries. With 0 it is sent as soon as none is in flight. A
-	// message is never delayed if a caller waits for it to be safe.
+	// FlushAge is how long a message is delayed for more entries. With 0 it is sent as soon as none is in flight, or
+	// after a [gatherer]'s wait. A message is never delayed if a caller waits for it to be safe.
 	FlushAge time.Duration
 	// WritethroughUntilFlush delays no message until a client has flushed once, because a client may never flush.
 	WritethroughUntilFlush bool

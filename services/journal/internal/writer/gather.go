@@ -1,0 +1,88 @@
+package writer
+
+import "time"
+
+// Gathering. Most of the cost of a small message in a replicated log is fixed: a sync at each server, and the round
+// trips between them. A client that keeps a number of requests in flight sends a new one for each answer. If the next
+// message left at once, it would miss these, and the client's requests would travel in two halves forever. So after an
+// append the next batch waits until it has as many changes as were outstanding, but no longer than that append took.
+//
+// A client with one request in flight never waits, nor does a batch that a caller needs to be safe. If the expected
+// changes do not come, the writer stops gathering for more and more messages.
+const (
+	// gatherDelayMax bounds the wait, because an append may have been slow for a reason that has passed.
+	gatherDelayMax = 4 * time.Millisecond
+	// gatherBytesMax is the size from which a batch does not wait, because its cost is mostly per byte.
+	gatherBytesMax = 256 << 10
+	// gatherSkipsMax bounds the messages that leave at once after a wait in vain.
+	gatherSkipsMax = 127
+)
+
+// gatherer decides how long the next batch waits for more changes. The zero value does not wait.
+type gatherer struct {
+	expected int       // changes; zero if the next batch does not wait
+	until    time.Time // when it stops waiting for them
+	waited   bool      // delay has held the batch back
+	// skips is how many further batches leave at once, and penalty how many will after the next wait in vain.
+	skips, penalty int
+}
+
+// appended begins the gathering for the next batch. outstanding counts the changes that the last append has logged,
+// which are about to be answered, and those that were placed meanwhile.
+func (g *gatherer) appended(outstanding int, took time.Duration, now time.Time) {
+	if g.cancel(); g.skips > 0 {
+		g.skips--
+		return
+	}
+	g.expected, g.until = outstanding, now.Add(min(took, gatherDelayMax))
+}
+
+// cancel lets the next batch leave at once.
+func (g *gatherer) cancel() { g.expected, g.waited = 0, false }
+
+// wants reports whether a batch of this size is worth delaying.
+func (g *gatherer) wants(changes, bytes int) bool {
+	return changes < g.expected && bytes < gatherBytesMax
+}
+
+// delay returns how much longer a batch of this size waits. After zero the caller publishes it.
+func (g *gatherer) delay(changes, bytes int, now time.Time) time.Duration {
+	wants := g.wants(changes, bytes)
+	switch {
+	case wants && now.Before(g.until):
+		g.waited = true
+		return g.until.Sub(now)
+	case wants && g.waited:
+		g.skips, g.penalty = g.penalty, min(2*g.penalty+1, gatherSkipsMax)
+	case g.waited:
+		g.penalty = max(g.penalty-1, 0)
+	}
+	g.cancel()
+	return 0
+}
+
+// expectAnswered prepares for the requests that follow the answers to a logged batch, whose append began at the given
+// time. It must precede those answers.
+func (w *Writer) expectAnswered(b *openBatch, began time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	outstanding, now := len(b.completions), w.now()
+	for _, queued := range w.queue {
+		outstanding += len(queued.completions)
+	}
+	w.gather.appended(outstanding, now.Sub(began), now)
+}
+
+// gatherDelay returns how much longer the only queued batch waits for more changes. The caller holds w.mu.
+func (w *Writer) gatherDelay(b *openBatch) time.Duration {
+	if w.gather.expected == 0 {
+		return 0
+	}
+	return w.gather.delay(len(b.completions), b.builder.Size(), w.now())
+}
+
+// stillGathering reports whether Run, which has a timer set, would go on waiting after an entry was placed in b. Waking
+// it for each change would cost more than the change. The caller holds w.mu.
+func (w *Writer) stillGathering(b *openBatch) bool {
+	return w.gather.waited && len(w.queue) == 1 && !b.forced && w.gather.wants(len(b.completions), b.builder.Size())
+}
