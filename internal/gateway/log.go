@@ -36,6 +36,7 @@ const (
 	// segmentBytes is the size at which the log switches files, unless the other file is still needed.
 	segmentBytes = 32 << 20
 	frameHead    = record.HeaderBytes + 1
+	pageBytes    = 4 << 10
 
 	frameHeader  = 'h'
 	frameState   = 's'
@@ -62,6 +63,7 @@ type frontLog struct {
 	files [2]vfs.File
 	head  header // of the file that is written
 	end   int64
+	stale int64 // how far the file that is written has old content
 	// highest is the highest request number that was recorded. Records up to floor may be missing.
 	highest, floor uint64
 	limit          int64  // [segmentBytes]
@@ -231,11 +233,28 @@ func (l *frontLog) rotate(s linkState) error {
 	next := header{logFormat, l.head.Generation + 1, rand.Uint32() | 1, l.highest, l.end, s} //nolint:gosec // a guest cannot see it
 	frame := appendFrame(nil, 0, frameHeader, asJSON(next))
 	l.floor = max(l.floor, l.head.Floor)
-	if _, err := l.files[next.Generation%2].WriteAt(frame, 0); err != nil {
+	file := l.files[next.Generation%2]
+	stale, err := file.Size()
+	if err != nil {
 		return err
 	}
-	l.head, l.end = next, int64(len(frame))
+	if _, err := file.WriteAt(padPage(frame, 0, stale), 0); err != nil {
+		return err
+	}
+	l.head, l.end, l.stale = next, int64(len(frame)), stale
 	return nil
+}
+
+// padPage appends zeroes to frames that are written at an offset, so that they replace all of a page that they are the
+// first to reach. The file has old content up to stale. The kernel may have evicted that by now, and a write to part of
+// a page would wait until it is read from the disk.
+func padPage(frames []byte, at, stale int64) []byte {
+	end := at + int64(len(frames))
+	page := end / pageBytes * pageBytes
+	if page < at || page == end || page+pageBytes > stale {
+		return frames
+	}
+	return append(frames, make([]byte, page+pageBytes-end)...)
 }
 
 // add adds a request, which is in the log after the next write. committed is how far requests are safe.
@@ -261,11 +280,14 @@ func (l *frontLog) write(s *linkState, committed uint64) error {
 		l.addState(*s)
 	}
 	frames := l.pending
-	if l.pending = frames[:0]; len(frames) == 0 {
+	if len(frames) == 0 {
 		return nil
 	}
-	_, err := l.file().WriteAt(frames, l.end)
+	padded := padPage(frames, l.end, l.stale)
+	l.pending = padded[:0]
+	_, err := l.file().WriteAt(padded, l.end)
 	if l.failing = err != nil; l.failing {
+		l.stale = 0
 		return errors.Join(fmt.Errorf("write to the front log: %w", err), l.file().Truncate(l.end))
 	}
 	if l.end += int64(len(frames)); l.end >= l.limit && l.head.Floor <= committed {

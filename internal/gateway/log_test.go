@@ -63,6 +63,50 @@ func TestLogDropsOnlyWhatIsSafe(t *testing.T) {
 	}
 }
 
+// pageWatcher is a file that counts the pages of old content that a write replaces only in part.
+type pageWatcher struct {
+	vfs.File
+	replaced, partial *int
+	reached           int64 // the end of the last page that was written since the file was started
+}
+
+func (w *pageWatcher) WriteAt(p []byte, off int64) (int, error) {
+	size, err := w.Size()
+	if err != nil {
+		return 0, err
+	}
+	if off == 0 {
+		w.reached = 0
+	}
+	for end := off + int64(len(p)); w.reached < end; w.reached += pageBytes {
+		switch next := w.reached + pageBytes; {
+		case next > size:
+		case next > end:
+			*w.partial++
+		default:
+			*w.replaced++
+		}
+	}
+	return w.File.WriteAt(p, off)
+}
+
+func TestReusedFileIsOverwrittenInWholePages(t *testing.T) {
+	t.Parallel()
+	l, replaced, partial := written(t, 0, 0), 0, 0
+	l.limit = 5 * pageBytes
+	for i, file := range l.files {
+		l.files[i] = &pageWatcher{File: file, replaced: &replaced, partial: &partial}
+	}
+	for n := uint64(1); n <= 1000; n++ {
+		if l.add(numbered(n), n); l.write(&linkState{}, n) != nil {
+			t.Fatal("not written")
+		}
+	}
+	if floor, last := span(t, l.dir); partial != 0 || replaced < 10 || last != 1000 || floor != l.floor {
+		t.Errorf("%d pages were replaced whole and %d in part; the log has records %d to %d", replaced, partial, floor+1, last)
+	}
+}
+
 func TestTornLogHasNoHoleAndGoesOn(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
