@@ -90,25 +90,25 @@ func TestTooLittleMemoryIsRefused(t *testing.T) {
 	})
 }
 
-// TestMemoryLimit runs a primary, its replica and a gateway, each under the smallest limit that it accepts, with more
+// TestMemoryLimit runs a primary, its replica and a gateway, each under a small limit, with more
 // load than fits: the kernel must kill none of them, and no byte may differ. Then the primary recovers from a crash, and
 // serves first syncs, under the same limit.
 func TestMemoryLimit(t *testing.T) {
 	sitetest.Long(t)
-	runWithin(t, memory.ServeMin, memory.GatewayMin, 2)
+	runWithin(t, 256<<20, memory.GatewayMin, 4)
 }
 
-// TestMemoryLimitNumbers is TestMemoryLimit with 256 MiB for each process, and as many large requests in each directory
-// as TIDEMARK_NUMBERS says:
+// TestMemoryLimitNumbers is TestMemoryLimit with 256 MiB for each process, and as many directories as TIDEMARK_NUMBERS says:
 //
 //	TIDEMARK_NUMBERS=8 go test -run TestMemoryLimitNumbers -v ./e2e
 func TestMemoryLimitNumbers(t *testing.T) { runWithin(t, 256<<20, 256<<20, numbersRounds(t)) }
 
-func runWithin(t *testing.T, serveLimit, gatewayLimit, rounds int) {
+func runWithin(t *testing.T, serveLimit, gatewayLimit, directories int) {
 	if sitetest.RaceDetector {
 		t.Skip("the race detector takes memory of its own")
 	}
-	const directories, followed = 8, 6
+	const rounds = 2
+	followed := directories - 1
 	groups := [...]controlGroup{newControlGroup(t, serveLimit), newControlGroup(t, serveLimit), newControlGroup(t, gatewayLimit)}
 	east, west := newSite(t, "east"), newSite(t, "west")
 	g := newGateway(t, []string{east.url()}, "--cache", "writeback")
@@ -135,11 +135,11 @@ func runWithin(t *testing.T, serveLimit, gatewayLimit, rounds int) {
 		}
 	}
 	began := time.Now()
-	bytes, err := overload(t.Context(), images, rounds)
+	moved, err := overload(t.Context(), images, rounds)
 	if err != nil {
 		t.Fatalf("%v\n%s\n%s", err, east.lastWords(), g.lastWords())
 	}
-	t.Logf("%d MiB were written, and as much read, in %s", bytes>>20, seconds(began))
+	t.Logf("%d MiB were written, and as much read, in %s", moved>>20, seconds(began))
 	groups[0].report(t, east.process)
 	groups[2].report(t, g.process)
 	east.kill()

@@ -60,8 +60,11 @@ func (p *buffers) get(n int) *buffer {
 	if b, ok := p.classes[class].Get().(*buffer); ok {
 		return b
 	}
-	n = headroom + 1<<(class+smallestShift)
-	p.guard.MakeRoom(n)
+	size := 1 << (class + smallestShift)
+	if size > p.pooledMax {
+		p.guard.MakeRoom(size)
+	}
+	n = headroom + size
 	return &buffer{b: make([]byte, n, n+tailroom), class: class}
 }
 

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -103,6 +104,17 @@ var memory struct { //nolint:gochecknoglobals // the bound is that of the proces
 	pending atomic.Int64  // bytes
 	cache   [cachedPages]cacheSlot
 	blocks  sync.Pool // of *[BlockSize]byte
+	// slots and pendingMax replace cachedPages and pendingBytesMax, unless they are zero.
+	slots      uint64
+	pendingMax int64
+}
+
+// LimitChecksums lowers the bytes of the process's cached checksums, and of its pending ones, unless bytes is zero. It
+// must be called before any store is opened.
+func LimitChecksums(bytes int) {
+	if bytes > 0 {
+		memory.slots, memory.pendingMax = uint64(min(max(bytes/BlockSize, 1), cachedPages)), int64(min(bytes, pendingBytesMax))
+	}
 }
 
 // borrowBlock returns a buffer with any content, for returnBlock.
@@ -144,7 +156,11 @@ func newChecksumFile(file *vfs.Large) *checksumFile {
 // slot returns a page's place in the cache. Consecutive pages get consecutive slots, and files start far apart.
 func (f *checksumFile) slot(page uint64) *cacheSlot {
 	const goldenSection = cachedPages*618/1000 | 1
-	return &memory.cache[(f.id*goldenSection+page)%cachedPages]
+	slot := (f.id*goldenSection + page) % cachedPages
+	if memory.slots > 0 {
+		slot %= memory.slots
+	}
+	return &memory.cache[slot]
 }
 
 // origin is where checksums are read.
@@ -253,7 +269,7 @@ func (f *checksumFile) setInPage(page, first uint64, sums []Checksum, when timin
 	}
 	f.setPending(page, all)
 	grows := when == writeLater && page >= f.pages
-	if when == writeLater && !grows && len(all) < checksumsPerPage && memory.pending.Load() <= pendingBytesMax {
+	if when == writeLater && !grows && len(all) < checksumsPerPage && memory.pending.Load() <= cmp.Or(memory.pendingMax, pendingBytesMax) {
 		return nil
 	}
 	err := f.writePending(page, grows)

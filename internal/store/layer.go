@@ -82,7 +82,10 @@ func (l *layer) blockNumber(index, block uint64) uint64 {
 // names returns the paths of the layer's files.
 func (l *layer) names() []string { return append(l.file.Names(), l.sums.file.Names()...) }
 
-func (l *layer) close() error { return errors.Join(l.file.Close(), l.sums.close()) }
+func (l *layer) close() error {
+	freed.Notify()
+	return errors.Join(l.file.Close(), l.sums.close())
+}
 
 // allocate records that blocks [from, to) of an object were written with their checksums.
 func (l *layer) allocate(o *object, index, from, to uint64) {

@@ -18,12 +18,11 @@ const (
 
 	// requestBytes is the largest NBD request, which every client may assume that a server accepts.
 	requestBytes = 32 * mib
-	// blockBytes is the size of JetStream's storage blocks. To append or read one message, it loads a whole block. No
-	// option changes that, but the garbage collector may take a block that is not being used.
+	// blockBytes is the size of JetStream's storage blocks. To append or read one message, it loads a whole block.
 	blockBytes = 8 * mib
 )
 
-// The smallest limits of a container at which the largest request leaves room for other work.
+// The smallest limits of a container that hold the largest request besides the rest of the process.
 const (
 	ServeMin   = 240 * mib
 	GatewayMin = 160 * mib
@@ -35,7 +34,7 @@ func HeapWithin(limit int) int { return limit - max(min(limit/8*3, 128*mib), lim
 
 // Budget bounds the parts of a process, in bytes unless a field counts something.
 type Budget struct {
-	// Heap is Go's soft limit. Above Ceiling, new work waits for the garbage collector.
+	// Heap is Go's soft limit. Above Ceiling, new work waits: see [Guard.MakeRoom].
 	Heap, Ceiling int
 
 	Requests     int // NBD requests of all connections
@@ -51,6 +50,7 @@ type Budget struct {
 	Appends   int // how many journals are appended to at a time
 	Readers   int // how many journals are replayed at a time, and again how many are read for each follower
 	ReadAhead int // of each reader of a stream
+	Tails     int // the latest messages of all followed journals
 	Outbound  int // what the NATS server queues for each connection
 
 	Window  int // in flight over each link
@@ -66,7 +66,7 @@ type Budget struct {
 // BudgetOf divides a heap. The shares add up to more than the whole, because not all are used up at once: the writes
 // that wait in one stage are missing in the next.
 func BudgetOf(heap int) Budget {
-	slack := max(min(heap/8, 32*mib), heap/16)
+	slack := max(min(heap/4, 40*mib), heap/16)
 	return Budget{
 		Heap: heap, Ceiling: heap + min(slack, math.MaxInt-heap),
 
@@ -80,9 +80,10 @@ func BudgetOf(heap int) Budget {
 		FrontLogs: max(heap/(80*mib), 1),
 		Checksums: heap / 64,
 
-		Appends:   2 + slack/blockBytes,
+		Appends:   max(slack/2/blockBytes, 2),
 		Readers:   max(heap/5/blockBytes, 2),
 		ReadAhead: max(heap/128, 2*mib), // a reader must be able to request the largest message
+		Tails:     heap / 16,
 		Outbound:  max(heap/4, requestBytes+8*mib),
 
 		Window:  heap / 40,

@@ -1,9 +1,9 @@
 package memory
 
 import (
+	"context"
 	"runtime/debug"
 	"runtime/metrics"
-	"sync"
 	"time"
 )
 
@@ -20,14 +20,15 @@ const (
 type Guard struct {
 	budget    Budget
 	unapplied Pool
+	appends   *Turns
 	turns     [works]*Turns
 
 	inUse   func() int
 	collect func()
 
-	collecting sync.Mutex
-	// left is what remained in use after the last collection by MakeRoom, if that was too much. Otherwise it is zero.
-	left int
+	gate chan struct{} // a lock that serves in order of arrival; it guards excess
+	// excess is by how much the heap may exceed its budget, because waiting has not freed that much.
+	excess int
 }
 
 // Work is a kind of work that takes turns.
@@ -35,8 +36,7 @@ type Work int
 
 // The kinds of work.
 const (
-	Append Work = iota
-	Replay
+	Replay Work = iota
 	SendObject
 	works
 )
@@ -44,12 +44,10 @@ const (
 // NewGuard returns a guard for a budget.
 func NewGuard(b Budget) *Guard {
 	return &Guard{
-		budget: b, inUse: InUse, collect: debug.FreeOSMemory,
+		budget: b, inUse: InUse, collect: debug.FreeOSMemory, gate: make(chan struct{}, 1),
 		unapplied: Pool{limit: int64(b.Unapplied), overdraft: NewTurns(1, overdraftTimeout)},
-		turns: [works]*Turns{
-			Append: NewTurns(b.Appends, appendTimeout), Replay: NewTurns(b.Readers, replayTimeout),
-			SendObject: NewTurns(b.Objects, objectTimeout),
-		},
+		appends:   NewTurns(b.Appends, appendTimeout),
+		turns:     [works]*Turns{Replay: NewTurns(b.Readers, replayTimeout), SendObject: NewTurns(b.Objects, objectTimeout)},
 	}
 }
 
@@ -77,35 +75,64 @@ func (g *Guard) Unapplied() *Share {
 	return &Share{pool: &g.unapplied}
 }
 
-// collectionsMax is how many collections it takes to free a block of JetStream: the first moves it to a [sync.Pool],
-// which keeps it for one more.
-const collectionsMax = 3
+// JetStream keeps a block for 10 s after the last write to it, unless the block filled up before anything read it. No
+// option changes that, so a process that has no room can only stop appending until the blocks expire.
+const (
+	expiryTimeout = 12 * time.Second
+	roomInterval  = 500 * time.Millisecond
+)
 
-// MakeRoom collects garbage, and stops all other callers meanwhile, if n more bytes would exceed the ceiling. Go's soft
-// limit does not suffice: the runtime lets the heap grow rather than spend most of its time on collections.
+// MakeRoom returns at once if n more bytes stay below the ceiling. Otherwise it collects garbage until they and a block
+// do, and stops all other callers meanwhile. Go's soft limit does not suffice: the runtime lets the heap grow rather
+// than spend most of its time on collections, and cannot stop the work that keeps memory in use.
 //
-// If what is in use does not fit, the process goes on, and collects again only after it has grown by two blocks.
+// What is still in use after expiryTimeout will not go away by waiting. The process then goes on with that much.
 func (g *Guard) MakeRoom(n int) {
 	if g == nil {
 		return
 	}
-	g.collecting.Lock()
-	defer g.collecting.Unlock()
-	used := g.inUse()
-	if used+n <= g.budget.Ceiling {
-		g.left = 0
+	g.gate <- struct{}{}
+	defer func() { <-g.gate }()
+	g.makeRoom(n)
+}
+
+// makeRoom is MakeRoom for a caller that has passed the gate.
+func (g *Guard) makeRoom(n int) {
+	switch needed := g.inUse() + n; {
+	case needed <= g.budget.Heap:
+		g.excess = 0
+		return
+	case needed <= g.budget.Ceiling+g.excess:
 		return
 	}
-	if used+n <= g.left+2*blockBytes {
-		return
-	}
-	for range collectionsMax {
-		g.collect()
-		if g.left = g.inUse(); g.left+n <= g.budget.Heap {
-			g.left = 0
+	for began := time.Now(); ; time.Sleep(roomInterval) {
+		for range 2 { // a sync.Pool keeps its content for one collection
+			if g.collect(); g.inUse()+n+blockBytes <= g.budget.Ceiling+g.excess {
+				return
+			}
+		}
+		if time.Since(began) >= expiryTimeout {
+			g.excess = max(g.inUse()+2*blockBytes-g.budget.Ceiling, 0)
 			return
 		}
 	}
+}
+
+// AwaitAppend waits for room and for a turn to append to a journal, for which a server in this process may load a whole
+// block. The caller must end the turn.
+func (g *Guard) AwaitAppend(ctx context.Context) (*Turn, error) {
+	if g == nil {
+		return nil, nil
+	}
+	// The gate comes first: turns would expire at it, and their holders would then all proceed at once.
+	select {
+	case g.gate <- struct{}{}:
+		defer func() { <-g.gate }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	g.makeRoom(0)
+	return g.appends.Take(ctx)
 }
 
 // InUse returns the bytes that count towards Go's soft limit: all that the runtime has not returned to the system.

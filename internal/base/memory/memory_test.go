@@ -28,7 +28,7 @@ func TestBudgetsArePositiveAndGrow(t *testing.T) {
 
 func TestWithoutALimitNothingWaits(t *testing.T) {
 	var g *Guard
-	turn, err := g.Turns(Append).Take(t.Context())
+	turn, err := g.AwaitAppend(t.Context())
 	turn.End()
 	g.MakeRoom(math.MaxInt)
 	g.Unapplied().Set(math.MaxInt)
@@ -84,25 +84,33 @@ func TestOneShareOverdrawsAtATime(t *testing.T) {
 }
 
 func TestMakeRoom(t *testing.T) {
-	g := NewGuard(Budget{Heap: 160 * mib, Ceiling: 180 * mib})
-	var used, live, collections int
-	g.inUse = func() int { return used * mib }
-	g.collect = func() { used = live; collections++ }
-	for _, step := range []struct {
-		what                       string
-		used, live, n, collections int
-	}{
-		{"below the ceiling", 170, 50, 10, 0},
-		{"a request would exceed it", 170, 50, 32, 1},
-		{"too much is live", 200, 190, 0, collectionsMax},
-		{"which a collection would not change", 200, 190, 0, 0},
-		{"until the heap has grown", 210, 190, 0, collectionsMax},
-		{"it has shrunk", 100, 50, 0, 0},
-		{"and the ceiling applies again", 181, 50, 0, 1},
-	} {
-		used, live, collections = step.used, step.live, 0
-		if g.MakeRoom(step.n * mib); collections != step.collections {
-			t.Errorf("%s: %d collections, not %d", step.what, collections, step.collections)
+	synctest.Test(t, func(t *testing.T) {
+		g := NewGuard(Budget{Heap: 160 * mib, Ceiling: 180 * mib})
+		for _, step := range []struct {
+			what                  string
+			used, live, blocks, n int // MiB; the blocks expire after 10 s
+			collects              bool
+			waits                 time.Duration
+		}{
+			{"below the ceiling", 170, 50, 0, 10, false, 0},
+			{"garbage is in the way of a request", 170, 50, 0, 32, true, 0},
+			{"blocks are in the way", 190, 50, 130, 0, true, 10 * time.Second},
+			{"too much is live", 200, 190, 0, 0, true, expiryTimeout},
+			{"which is then accepted", 200, 190, 0, 0, false, 0},
+			{"but not its garbage", 230, 190, 0, 0, true, 0},
+			{"it has shrunk", 100, 50, 0, 0, false, 0},
+			{"and the ceiling applies again", 181, 50, 0, 0, true, 0},
+		} {
+			began, used, collected := time.Now(), step.used, false
+			g.inUse = func() int { return used * mib }
+			g.collect = func() {
+				if used, collected = step.live, true; time.Since(began) < 10*time.Second {
+					used += step.blocks
+				}
+			}
+			if g.MakeRoom(step.n * mib); collected != step.collects || time.Since(began) != step.waits {
+				t.Errorf("%s: collected: %v, waited for %s", step.what, collected, time.Since(began))
+			}
 		}
-	}
+	})
 }

@@ -77,9 +77,8 @@ func (f *feed) read(ctx context.Context) {
 		idle := time.AfterFunc(all.idleTimeout(), cancel)
 		defer idle.Stop()
 		handed := 0
-		return f.journal.log.FollowBy(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
+		return f.journal.log.FollowBurst(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
 			idle.Stop()
-			f.sender.server.Memory.MakeRoom(0) // the NATS server loads the journal's blocks
 			defer func() { idle.Reset(all.idleTimeout()) }()
 			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
 				return errYield

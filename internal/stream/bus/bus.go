@@ -105,6 +105,7 @@ type Bus struct {
 	cfg            Config      // see ConnectOptions
 	knownClustered atomic.Bool // see clustered
 	elections      elections
+	tails          tails
 }
 
 // ConnectError is a failure to reach a server.

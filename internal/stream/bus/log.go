@@ -56,6 +56,8 @@ type Log struct {
 	serverLimit uint64
 	// trims counts the trims. A state that was requested before a trim is ignored after it.
 	trims uint64
+
+	tail tail
 }
 
 // storedBytes is roughly the overhead of a message in the server's file store: its record, and the headers of an
@@ -281,6 +283,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		switch {
 		case err == nil:
 			l.countAppended(subject, data)
+			l.addToTail(last+1, subject, data)
 			return last + 1, nil
 		case errors.Is(err, nats.ErrMaxPayload), try == 0 && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
@@ -288,6 +291,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		stored, lookupErr := l.isStored(ctx, last+1, data)
 		switch {
 		case stored:
+			l.addToTail(last+1, subject, data)
 			return last + 1, nil
 		case lookupErr != nil && ctx.Err() != nil:
 			return 0, l.undecided(err)

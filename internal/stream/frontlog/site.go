@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/stream/frontlog/ring"
 )
 
@@ -59,6 +60,14 @@ func NewSite(mode Mode, rings *ring.Folder, disks Disks) *Site {
 	}
 	s := &Site{mode: mode, rings: rings, disks: disks, slots: semaphore.NewWeighted(ringsMax)}
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	return s
+}
+
+// Within lowers the number of rings to a process's budget, before the first is made, and returns s.
+func (s *Site) Within(b memory.Budget) *Site {
+	if s != nil {
+		s.slots = semaphore.NewWeighted(int64(memory.Cap(ringsMax, b.FrontLogs)))
+	}
 	return s
 }
 

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/host"
 	"tidemark/internal/host/scrub"
+	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/internal/stream/natsd"
@@ -63,6 +64,7 @@ func (p *process) rings() *ring.Folder {
 // createServices creates the configured services and the dashboard, and collects the services' NBD exports.
 func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
+	store.LimitChecksums(p.cfg.memory.Budget().Checksums)
 	scrubs := scrub.NewNode()
 	for _, name := range p.cfg.services {
 		var s service

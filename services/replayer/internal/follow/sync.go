@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -163,7 +164,7 @@ func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show
 	renewing.Go(func() { c.renewHold(saving, holdRenewInterval) })
 	defer renewing.Wait()
 	group, inner := errgroup.WithContext(ctx)
-	group.SetLimit(copyConcurrency)
+	group.SetLimit(memory.Cap(copyConcurrency, c.disks.Memory().Budget().Fetches))
 	for _, id := range missing {
 		if inner.Err() != nil {
 			break
