@@ -76,11 +76,15 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
+// stuckConnections is how many connections must be stuck, each at its own limit, to use up the budget of all. The
+// defaults have the same ratio.
+const stuckConnections = 8
+
 // within lowers l to the budget of a process. A connection can still send one request that exceeds its own limit.
 func (l Limits) within(b memory.Budget) Limits {
 	l.Connections = memory.Cap(l.Connections, b.Connections)
 	l.BytesTotal = max(memory.Cap(l.BytesTotal, b.Requests), memoryFor(l.PayloadMax))
-	l.BytesPerConn = memory.Cap(l.BytesPerConn, b.Requests/2)
+	l.BytesPerConn = memory.Cap(l.BytesPerConn, b.Requests/stuckConnections)
 	l.exemptBytes = memory.Cap(l.exemptBytes, b.Exempt)
 	l.largeSockets = memory.Cap(l.largeSockets, b.LargeSockets)
 	return l
