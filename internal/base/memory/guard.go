@@ -112,7 +112,7 @@ func (g *Guard) makeRoom(n int) {
 			}
 		}
 		if time.Since(began) >= expiryTimeout {
-			g.excess = max(g.inUse()+2*blockBytes-g.budget.Ceiling, 0)
+			g.excess = max(g.inUse()+n+2*blockBytes-g.budget.Ceiling, 0)
 			return
 		}
 	}

@@ -98,6 +98,8 @@ func TestMakeRoom(t *testing.T) {
 			{"too much is live", 200, 190, 0, 0, true, expiryTimeout},
 			{"which is then accepted", 200, 190, 0, 0, false, 0},
 			{"but not its garbage", 230, 190, 0, 0, true, 0},
+			{"a large request waits too", 190, 190, 0, 32, true, expiryTimeout},
+			{"but only the first", 190, 190, 0, 32, false, 0},
 			{"it has shrunk", 100, 50, 0, 0, false, 0},
 			{"and the ceiling applies again", 181, 50, 0, 0, true, 0},
 		} {
