@@ -20,9 +20,9 @@ func commits() workload.Config {
 	return workload.Config{ImageBytes: killImageBytes, BlockBytes: sector, BlocksMax: 8 << 10 / sector, LargeMax: 128 << 10 / sector, Zeroes: true}
 }
 
-// shallow keeps so few writes of a load in flight that they are answered early, however busy the machine is.
+// shallow keeps one write of a load in flight, so that its writes are answered early however busy the machine is.
 func shallow(l *load) *load {
-	l.depth = make(chan struct{}, 3)
+	l.depth = make(chan struct{}, 1)
 	return l
 }
 
