@@ -273,32 +273,48 @@ func TestAdoptedFileSurvivesAPowerCut(t *testing.T) {
 	s.afterPowerCuts(crash, "gggggggg")
 }
 
+// exchangeMetadata restarts the store after a checkpoint, with restored as its metadata unless that is nil.
+func (s *specimen) exchangeMetadata(restored []byte) (former []byte) {
+	s.t.Helper()
+	meta := filepath.Join(s.r.dir, metaName)
+	mustCheckpoint(s.t, s.r)
+	s.restart(func() {
+		var err error
+		if former, err = os.ReadFile(meta); err == nil && restored != nil {
+			err = os.WriteFile(meta, restored, 0o600)
+		}
+		s.must(err)
+	})
+	return former
+}
+
 func TestOlderMetadataKeepTheFilesOfALayerThatWasEmpty(t *testing.T) {
 	s := newSpecimen(t)
-	meta := filepath.Join(s.r.dir, metaName)
-	exchange := func(restored []byte) (former []byte) {
-		mustCheckpoint(t, s.r)
-		s.restart(func() {
-			var err error
-			if former, err = os.ReadFile(meta); err == nil && restored != nil {
-				err = os.WriteFile(meta, restored, 0o600)
-			}
-			s.must(err)
-		})
-		return former
-	}
-	withoutLayer := exchange(nil)
+	withoutLayer := s.exchangeMetadata(nil)
 	s.write(snapshotOfFirst(1))
-	withEmptyLayer := exchange(nil)
+	withEmptyLayer := s.exchangeMetadata(nil)
 	s.write(fillBlocks(1, 0, 2, 2))
-	newest := exchange(withEmptyLayer)
+	newest := s.exchangeMetadata(withEmptyLayer)
 	wantFiles(t, s.r, "1.img", "1.sum", "2.img", "2.sum")
-	exchange(withoutLayer)
+	s.exchangeMetadata(withoutLayer)
 	wantFiles(t, s.r, "1.img", "1.sum", "2.img.stray", "2.sum.stray")
-	exchange(withEmptyLayer)
+	s.exchangeMetadata(withEmptyLayer)
 	wantFiles(t, s.r, "1.img", "1.sum", "2.img", "2.sum")
-	exchange(newest)
+	s.exchangeMetadata(newest)
 	s.wantStates(1, "gggggggg")
+}
+
+// A layer that was written to only beyond the largest file has an empty first part.
+func TestOlderMetadataKeepAnEmptyFirstPart(t *testing.T) {
+	s := &specimen{owner: newOwner(t, rand.New(rand.NewPCG(1, 2)), create1(t, sevenBlocks(), newDir(t)), newModel())}
+	s.write(events.ImageCreated{Image: 1, Name: "a", Size: 12 * BlockSize, ObjectSize: 4 * BlockSize})
+	older := s.exchangeMetadata(nil)
+	s.write(fillBlocks(1, 10, 1, 1))
+	newer := s.exchangeMetadata(older)
+	s.exchangeMetadata(nil)
+	wantFiles(t, s.r, "1.img", "1.img.1.stray", "1.sum")
+	s.exchangeMetadata(newer)
+	s.j.now.check(t, s.r)
 }
 
 func TestEmptyFilesOfAnEarlierReleaseAreRemoved(t *testing.T) {

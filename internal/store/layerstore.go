@@ -598,14 +598,18 @@ func (f *layerFiles) openLarge(path string, layout vfs.Layout) (*vfs.Large, erro
 }
 
 // openSpare opens a file on which the metadata do not rely. It returns nil if names lacks the file, or if the file is
-// empty, in which case it removes it.
+// empty and has no further part, in which case it removes it.
 func (f *layerFiles) openSpare(names listing, path string) (*vfs.Large, error) {
-	if name := filepath.Base(path); !names.has(name) && !names.has(name+straySuffix) {
+	there := func(suffix string) bool {
+		name := filepath.Base(path) + suffix
+		return names.has(name) || names.has(name+straySuffix)
+	}
+	if !there("") {
 		return nil, nil
 	}
 	file, err := f.openLarge(path, vfs.Layout{})
-	if err != nil {
-		return nil, err
+	if err != nil || there(".1") { // newer metadata may need it as the first part: see vfs.Large
+		return file, err
 	}
 	if _, err := file.ReadAt(make([]byte, 1), 0); !errors.Is(err, io.EOF) { // an unreadable block is no reason to fail
 		return file, nil
