@@ -41,7 +41,7 @@ type openDirectory struct {
 	syncMirror        *syncmirror.Tracker
 	roster            roster
 	claim             atomic.Pointer[events.TagClaimed] // this opening's latest claim; nil before the first
-	lastCommitRequest time.Time                         // when a head last requested commits; see takeCommitRequest
+	lastCommitRequest commitRequest                     // see takeCommitRequest
 	limit             *sizeLimit
 	resetting         sync.Mutex // held during a reset of the journal
 	end               func()     // [host.Copy.End], once
@@ -368,8 +368,8 @@ func (od *openDirectory) journalClients() []events.PositionCommitted {
 }
 
 // amendHead adds to a head the disconnected clients, and whether followers should commit and confirm.
-func (od *openDirectory) amendHead(head *events.HeadAdvanced, _ time.Time) {
-	head.Disconnected, head.Pressed = od.Dir.Service.Clients.Disconnected(od.Dir.ID), od.takeCommitRequest()
+func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
+	head.Disconnected, head.Pressed = od.Dir.Service.Clients.Disconnected(od.Dir.ID), od.takeCommitRequest(head, now)
 	head.Confirm = od.syncMirror.Enabled()
 }
 

@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/store/applier"
 )
 
 const (
@@ -132,15 +133,28 @@ func (d *directory) endShortage(grace time.Duration) {
 // commitRequestInterval is how often heads request a commit from the clients of a journal that is filling up.
 const commitRequestInterval = time.Second
 
-// takeCommitRequest reports whether the next head should ask followers to commit, and if so records the time. It
-// returns true at most once per commitRequestInterval, while the journal is at least half full. Only amendHead calls
+// commitRequest records when a head asked followers to commit, and how many bytes the history had then.
+type commitRequest struct {
+	at     time.Time
+	logged uint64
+}
+
+// isDue reports whether a request follows the last one, for a journal that holds some bytes of its limit. Followers do
+// not know that limit, so they are asked as often as it makes the owner take checkpoints. From half of it on, they are
+// also asked every commitRequestInterval.
+func (r commitRequest) isDue(last commitRequest, held, limit uint64) bool {
+	return limit > 0 && (min(held, r.logged-last.logged) >= applier.CheckpointBytesWithin(limit) ||
+		held >= limit/2 && r.at.Sub(last.at) >= commitRequestInterval)
+}
+
+// takeCommitRequest reports whether a head should ask followers to commit, and if so records that. Only amendHead calls
 // it.
-func (od *openDirectory) takeCommitRequest() bool {
-	held, bound := od.Journal.Size()
-	if bound == 0 || held < bound/2 || time.Since(od.lastCommitRequest) < commitRequestInterval {
+func (od *openDirectory) takeCommitRequest(head *events.HeadAdvanced, now time.Time) bool {
+	request := commitRequest{now, head.Logged.Bytes}
+	if held, limit := od.Journal.Size(); !request.isDue(od.lastCommitRequest, held, limit) {
 		return false
 	}
-	od.lastCommitRequest = time.Now()
+	od.lastCommitRequest = request
 	return true
 }
 

@@ -153,6 +153,26 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 	}
 }
 
+func TestWhenFollowersAreAskedToCommit(t *testing.T) {
+	last := commitRequest{time.Unix(1, 0), 1000}
+	for name, c := range map[string]struct {
+		after                time.Duration
+		written, held, limit uint64
+		want                 bool
+	}{
+		"no limit":                {time.Hour, 1 << 40, 1 << 40, 0, false},
+		"little written":          {time.Hour, 24, 49, 100, false},
+		"a quarter written":       {0, 25, 25, 100, true},
+		"and trimmed already":     {0, 25, 24, 100, false},
+		"half full":               {commitRequestInterval, 0, 50, 100, true},
+		"half full, asked lately": {commitRequestInterval - 1, 24, 99, 100, false},
+	} {
+		if got := (commitRequest{last.at.Add(c.after), last.logged + c.written}).isDue(last, c.held, c.limit); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
 func TestNearlyFull(t *testing.T) {
 	for _, c := range []struct {
 		bytes, bound uint64

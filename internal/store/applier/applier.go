@@ -71,7 +71,7 @@ type Config struct {
 	// wait for more before a sync.
 	Batched bool
 	// CheckpointInterval and CheckpointBytes bound the applied messages that are in no checkpoint. Zero selects the
-	// constant of the same name.
+	// constant of the same name. A small limit of the log lowers the bytes: see [CheckpointBytesWithin].
 	CheckpointInterval time.Duration
 	CheckpointBytes    uint64
 	// OnApplied is called in order with each applied message, before its memory may be reused. Later messages may be
@@ -331,7 +331,7 @@ func (a *Applier) Marks() Marks {
 	return a.marks
 }
 
-// Changed returns a channel that is closed when a mark other than Logged moves or the applier fails.
+// Changed returns a channel that is closed when a mark other than Logged moves, the log is trimmed or the applier fails.
 func (a *Applier) Changed() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -323,7 +323,7 @@ func TestRoomReturned(t *testing.T) {
 // TestRoom: many writers, one applier; the bound holds at every moment, all get through.
 func TestRoom(t *testing.T) {
 	seeded.Check(t, func(rt *rapid.T) {
-		tail := &Applier{syncWanted: make(chan struct{}, 1), applyReady: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1), taskDue: make(chan struct{}, 1)}
+		tail := &Applier{cfg: bounded, syncWanted: make(chan struct{}, 1), applyReady: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1), taskDue: make(chan struct{}, 1)}
 		writers, each := rapid.IntRange(1, 8).Draw(rt, "writers"), rapid.IntRange(1, 20).Draw(rt, "each")
 		crowd := &crowd{
 			tail: tail, each: each, seed: rapid.Uint64().Draw(rt, "seed"),

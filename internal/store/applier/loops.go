@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"tidemark/events"
@@ -177,7 +178,7 @@ func (a *Applier) finishApplied(items []item) {
 	a.checkRecovered()
 	a.updateAccount()
 	wait.Wake(a.checkpointDue)
-	if a.pacer.next(a.marks, a.cfg.CheckpointBytes) != noTask {
+	if a.pacer.next(a.marks, a.checkpointBytes()) != noTask {
 		wait.Wake(a.taskDue)
 	}
 	a.broadcast()
@@ -238,7 +239,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 		select {
 		case <-idle.C:
 			marks := a.Marks()
-			if a.cfg.History != nil && a.cfg.Log.Crowded() { // a small disk would fill up before the checkpoint is due
+			if a.trimCannotWait() {
 				a.trim(ctx, marks.Committed)
 			}
 			quiet := marks.Applied == before && marks.Applied == marks.Logged
@@ -265,6 +266,13 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// trimCannotWait reports whether a small disk or a small log could fill up before the next checkpoint is due, although
+// a trim would free space.
+func (a *Applier) trimCannotWait() bool {
+	held, limit := a.cfg.Log.Size()
+	return a.cfg.History != nil && a.cfg.Log.Crowded() || limit > 0 && held >= limit/2 && a.trimmer.hasWork()
 }
 
 // checkpoint takes a checkpoint now, publishes its mark, and trims the log.
@@ -318,9 +326,15 @@ func (a *Applier) trim(ctx context.Context, committed events.Mark) {
 	if a.trimRequested.Swap(false) {
 		step = trimStepUrgent
 	}
+	before := a.trimmer.bytes
 	if err := a.trimmer.trim(ctx, committed, step); err != nil && ctx.Err() == nil {
 		a.trimmer.needed, a.trimmer.retention = 0, retention{} // force another attempt
 		a.cfg.Logger.Warn("journal not trimmed", "error", err)
+	}
+	if a.trimmer.bytes != before { // writers may wait for the space
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.broadcast()
 	}
 }
 
@@ -400,6 +414,21 @@ func continuesRun(before, m events.JournalMessage) bool {
 		next.Entries[0].Part.Continues(b.Entries[len(b.Entries)-1].Part)
 }
 
+// CheckpointBytesWithin returns how much may be applied between two checkpoints if the log is never to reach its limit.
+// The log also holds what is written during a checkpoint, which can be as much again, and what a trim leaves.
+func CheckpointBytesWithin(limit uint64) uint64 {
+	if limit == 0 {
+		return math.MaxUint64
+	}
+	return limit / 4
+}
+
+// checkpointBytes returns how much may be applied without a checkpoint. The log's limit can change at any time.
+func (a *Applier) checkpointBytes() uint64 {
+	_, limit := a.cfg.Log.Size()
+	return min(a.cfg.CheckpointBytes, CheckpointBytesWithin(limit))
+}
+
 // A source that is ahead by 1/backlogPart of CheckpointBytes has a backlog. During a backlog, a writeback starts
 // whenever another 1/writebackPart of CheckpointBytes has been applied.
 const (
@@ -464,7 +493,7 @@ func (a *Applier) SetSourceHead(head events.Mark) {
 func (a *Applier) takeTask() diskTask {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	due := a.pacer.next(a.marks, a.cfg.CheckpointBytes)
+	due := a.pacer.next(a.marks, a.checkpointBytes())
 	if due != noTask {
 		a.pacer.requested, a.pacer.writtenBack = false, a.marks.Applied.Bytes
 	}

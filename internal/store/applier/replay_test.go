@@ -343,7 +343,7 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 }
 
 // bounded is a configuration with the usual bounds of checkpoints.
-var bounded = Config{CheckpointInterval: CheckpointInterval, CheckpointBytes: CheckpointBytes}
+var bounded = Config{Log: new(bus.Log), CheckpointInterval: CheckpointInterval, CheckpointBytes: CheckpointBytes}
 
 // What nothing follows is checkpointed at once, if it is much.
 func TestIdleCheckpoint(t *testing.T) {

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/stream/natsd"
 )
@@ -242,4 +244,36 @@ func TestLandmarksNarrowASearch(t *testing.T) {
 			t.Errorf("%+v: from %d below %d", c, first, end)
 		}
 	}
+}
+
+// No caller asks for a checkpoint or a trim, and none comes by age. The limit is lowered while the applier runs, and its
+// client commits only after the checkpoint.
+func TestASmallLogIsTrimmedBeforeItIsFull(t *testing.T) {
+	t.Parallel()
+	const limit = 64 << 20
+	r := newRig(t)
+	var client atomic.Uint64
+	r.open(func(cfg *Config) {
+		cfg.CheckpointInterval, cfg.TrimBelow = time.Hour, func() events.Position { return events.Position(client.Load()) }
+		cfg.CheckpointBytes = 2 * idlePart * limit // nor because the log is idle
+	})
+	r.run()
+	r.begin()
+	if err := r.log.Limit(r.ctx(), limit); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		for end := r.mark.Bytes + limit/4 + 1<<20; r.mark.Bytes < end; {
+			r.mib(1)
+		}
+		sitetest.Eventually(t, "a checkpoint", func() bool { return r.applier.Marks().Committed.Bytes+limit/4 > r.mark.Bytes })
+	}
+	if _, err := r.applier.Commit(r.ctx()); err != nil {
+		t.Fatal(err)
+	}
+	r.mib(1) // the applier now waits for the next checkpoint
+	r.level("applied", applied)
+	changed := r.applier.Changed()
+	client.Store(uint64(r.mark.Position))
+	sitetest.Eventually(t, "a trim that wakes the writers", func() bool { return wait.Fired(changed) && r.state().First > 1 })
 }
