@@ -446,7 +446,7 @@ func (l *Log) Sync(ctx context.Context) error { return l.bus.syncer.Sync(ctx, l.
 // enough before its own checkpoint.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
 	held := l.held.Load()
-	if err := l.stream.Purge(ctx, purgeOptions("", below)...); err != nil {
+	if err := l.purge(ctx, below); err != nil {
 		return fmt.Errorf("trim %s: %w", l.name, err)
 	}
 	l.sizing.Lock()
@@ -463,4 +463,13 @@ func (l *Log) Trim(ctx context.Context, below uint64) error {
 		l.kept.Store(kept - min(kept, held-min(held, left.Bytes)))
 	}
 	return err
+}
+
+// purge drops all messages below a sequence, and returns when their space is free.
+func (l *Log) purge(ctx context.Context, below uint64) error {
+	if files, ok := l.bus.syncer.(pinner); ok {
+		release := files.PinOldest(l.name)
+		defer release()
+	}
+	return l.stream.Purge(ctx, purgeOptions("", below)...)
 }

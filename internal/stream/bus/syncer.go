@@ -27,6 +27,11 @@ type Syncer interface {
 	Trimmed(ctx context.Context, stream string) error
 }
 
+// pinner is a [Syncer] that can reach the server's files, and so can shorten the time for which a purge locks a stream.
+type pinner interface {
+	PinOldest(stream string) (release func())
+}
+
 // Unsynced is the Syncer of a log that syncs itself (sync_always, a quorum), or that the operator wants unsynced.
 type Unsynced struct{}
 

@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -75,8 +76,9 @@ type streamFiles struct {
 	fsync         func(*os.File) error
 	mu            sync.Mutex
 	open          map[string]*blockFiles
-	lastIdleCheck time.Time // when closeIdle last ran
-	surviving     int       // how many streams dropDeleted last left in open
+	lastIdleCheck time.Time    // when closeIdle last ran
+	surviving     int          // how many streams dropDeleted last left in open
+	pinned        atomic.Int32 // files that [Server.PinOldest] holds open
 }
 
 func newStreamFiles(root, markers string) *streamFiles {
