@@ -111,6 +111,13 @@ func (c *Clients) Copies(id events.DirectoryID) []events.PositionCommitted {
 	return slices.DeleteFunc(c.Others(id), func(f events.PositionCommitted) bool { return f.Site != c.node.Site.UUID })
 }
 
+// FollowedElsewhere reports whether a directory has a connected client at another site.
+func (c *Clients) FollowedElsewhere(id events.DirectoryID) bool {
+	return slices.ContainsFunc(c.Of(id), func(f events.PositionCommitted) bool {
+		return f.Site != c.node.Site.UUID && f.State == events.ClientConnected
+	})
+}
+
 // Own returns the latest record of this node's own copy, and false if that copy is not a client.
 func (c *Clients) Own(id events.DirectoryID) (events.PositionCommitted, bool) {
 	f, sequence := c.positions.Last(id, c.Self())

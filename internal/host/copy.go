@@ -44,7 +44,7 @@ type Copy struct {
 type OpenOptions struct {
 	Store   func(context.Context) (*store.Store, error)
 	Journal func(context.Context, *store.Store) (*bus.Log, error)
-	// Applier is completed as described at [NewCopy]. Open also sets its TrimBelow and History.
+	// Applier is completed as described at [NewCopy]. Open also sets its TrimBelow, Mirrored and History.
 	Applier applier.Config
 	// Primary returns the UUID of the other site that is primary, if one is known. The journal retains nothing for that
 	// site. It may be nil.
@@ -78,6 +78,7 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 		}
 		return s.Clients.Needed(d.ID, d.Name.Pool, primary())
 	}
+	o.Applier.Mirrored = func() bool { return primary != nil || s.Clients.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
 	c := newMeteredCopy(d, st, journal, o.Applier, true)
 	c.History = &HistoryManager{copy: c}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -152,6 +153,8 @@ const (
 	// That keeps a disk busy, however the data are spread over objects and files.
 	pieceLoad     = 2 << 20
 	writebackLoad = 2 << 20
+	// spreadPieceLoad is the piece of [Store.SpreadWriteBack]: about a millisecond of a disk's work.
+	spreadPieceLoad = 512 << 10
 	// writebackPasses bounds how often a checkpoint repeats the writeback for data written meanwhile.
 	writebackPasses = 3
 )
@@ -170,11 +173,13 @@ func worthEarlyWriteback(load, objectSize uint64) bool {
 	return load >= objectSize || load <= objectSize/sparsePart
 }
 
+func everyObject(_, _ uint64) bool { return true }
+
 // writeBackMost writes back the dirty data, and repeats that for new writes until no more remains than would be in
 // flight anyway. checkpointing is held.
 func (st *Store) writeBackMost() error {
 	for range writebackPasses {
-		pieces := st.takeUnwritten(func(_, _ uint64) bool { return true })
+		pieces := inPieces(st.takeUnwritten(everyObject), pieceLoad)
 		if err := st.writeBackPieces(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
 			return err
 		}
@@ -196,8 +201,8 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 	return load
 }
 
-// takeUnwritten returns, in pieces, the objects that have changed since their last writeback and for which wanted is
-// true. It resets their load.
+// takeUnwritten returns the objects that have changed since their last writeback. It resets the load of those for which
+// wanted is true, and returns the others without their load.
 func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
 	st.core.applying.Lock()
@@ -218,12 +223,12 @@ func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirt
 		}
 	}
 	st.core.applying.Unlock()
-	return inPieces(objects)
+	return objects
 }
 
-// inPieces turns objects into pieces of about pieceLoad, in file order. It joins small ones, including the gaps between
-// them, and splits large ones. An object with zero load must not be written back yet, so no piece spans it.
-func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
+// inPieces turns objects into pieces of about the given load, in file order. It joins small ones, including the gaps
+// between them, and splits large ones. An object with zero load must not be written back yet, so no piece spans it.
+func inPieces(objects []dirtyRange, load uint64) (pieces []dirtyRange) {
 	slices.SortFunc(objects, func(a, b dirtyRange) int {
 		return cmp.Or(cmp.Compare(a.layer.number, b.layer.number), cmp.Compare(a.from, b.from))
 	})
@@ -231,12 +236,12 @@ func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
 		if o.load == 0 {
 			continue
 		}
-		if last := len(pieces) - 1; last >= 0 && objects[i-1].load > 0 && pieces[last].layer == o.layer && pieces[last].load+o.load <= pieceLoad {
+		if last := len(pieces) - 1; last >= 0 && objects[i-1].load > 0 && pieces[last].layer == o.layer && pieces[last].load+o.load <= load {
 			pieces[last].to, pieces[last].load = o.to, pieces[last].load+o.load
 			continue
 		}
 		parts := uint64(1)
-		for o.load > parts*pieceLoad {
+		for o.load > parts*load {
 			parts *= 2
 		}
 		for at, size := o.from, (o.to-o.from)/parts; at < o.to; at += size {
@@ -287,5 +292,24 @@ func (st *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
 func (st *Store) WriteBack() error {
 	st.core.checkpointing.Lock()
 	defer st.core.checkpointing.Unlock()
-	return st.writeBackPieces(st.takeUnwritten(worthEarlyWriteback))
+	return st.writeBackPieces(inPieces(st.takeUnwritten(worthEarlyWriteback), pieceLoad))
+}
+
+// SpreadWriteBack writes back all applied data, one small piece at a time, and after each calls rest with the time that
+// it took. The log's syncs then find the disk free. It finishes at full speed once rest returns false, or other work
+// waits for it. Otherwise it is like [Store.WriteBack].
+func (st *Store) SpreadWriteBack(rest func(busy time.Duration) bool) error {
+	st.core.checkpointing.Lock()
+	defer st.core.checkpointing.Unlock()
+	pieces := inPieces(st.takeUnwritten(everyObject), spreadPieceLoad)
+	for i := range pieces {
+		began := time.Now()
+		if err := st.writeBackPieces(pieces[i : i+1]); err != nil {
+			return err
+		}
+		if st.core.checkpointing.wanted() || !rest(time.Since(began)) {
+			return st.writeBackPieces(pieces[i+1:])
+		}
+	}
+	return nil
 }

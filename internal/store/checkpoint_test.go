@@ -1,11 +1,16 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"math/rand/v2"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
@@ -31,7 +36,7 @@ func TestInPieces(t *testing.T) {
 			[]dirtyRange{object(a, 0, 1), {a, size, size * 3 / 2, pieceLoad}, {a, size * 3 / 2, 2 * size, pieceLoad}, object(a, 2, 1)},
 		},
 	} {
-		if got := inPieces(c.objects); !slices.Equal(got, c.want) {
+		if got := inPieces(c.objects, pieceLoad); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -83,6 +88,51 @@ func TestWriteBack(t *testing.T) {
 	}
 }
 
+// However a spread writeback ends, it leaves no piece to the checkpoint's sync.
+func TestSpreadWriteBack(t *testing.T) {
+	t.Parallel()
+	const pieces = ObjectSizeDefault / spreadPieceLoad
+	for name, c := range map[string]struct {
+		goesOn, contended bool
+		rests             int
+	}{"in no hurry": {true, false, pieces}, "in a hurry": {false, false, 1}, "while a checkpoint waits": {true, true, 1}} {
+		started, rests := 0, 0
+		r := create1(t, watchedFS{vfs.OS(), func(what, _ string) {
+			if what == "start" {
+				started++
+			}
+		}}, filepath.Join(memDir(t), "r"))
+		j := newJournal(rand.New(rand.NewPCG(1, 8)).IntN)
+		j.claim(1)
+		j.batch(events.ImageCreated{Image: 1, Name: "disk", Size: ObjectSizeDefault, ObjectSize: ObjectSizeDefault})
+		for at := uint64(0); at < ObjectSizeDefault; at += events.PayloadMax {
+			j.batch(events.Written{Image: 1, Offset: at, Data: bytes.Repeat([]byte{1}, events.PayloadMax)})
+		}
+		if err := replay(r, j.messages); err != nil {
+			t.Fatal(err)
+		}
+		var others errgroup.Group
+		err := r.SpreadWriteBack(func(time.Duration) bool {
+			if rests++; started != rests {
+				t.Errorf("%s: %d pieces before rest %d", name, started, rests)
+			}
+			if c.contended {
+				others.Go(func() error { _, err := r.Checkpoint(t.Context()); return err })
+				for !r.core.checkpointing.wanted() {
+					runtime.Gosched()
+				}
+			}
+			return c.goesOn
+		})
+		if err := errors.Join(err, others.Wait()); err != nil {
+			t.Fatal(err)
+		}
+		if mark := mustCheckpoint(t, r); mark != j.mark || started != pieces || rests != c.rests {
+			t.Errorf("%s: a checkpoint at %v after %d pieces and %d rests", name, mark.Position, started, rests)
+		}
+	}
+}
+
 // The kernel may report a page that it could not write only once, to the first caller that waits for it.
 func TestAFailedWriteBackIsNotForgotten(t *testing.T) {
 	t.Parallel()
@@ -102,7 +152,7 @@ func TestAFailedWriteBackIsNotForgotten(t *testing.T) {
 func TestNoPieceReachesOverWhatIsToWait(t *testing.T) {
 	t.Parallel()
 	l := &layer{}
-	got := inPieces([]dirtyRange{{l, 0, 10, 1}, {l, 20, 30, 1}, {l, 30, 40, 0}, {l, 40, 50, 1}})
+	got := inPieces([]dirtyRange{{l, 0, 10, 1}, {l, 20, 30, 1}, {l, 30, 40, 0}, {l, 40, 50, 1}}, pieceLoad)
 	if want := []dirtyRange{{l, 0, 30, 2}, {l, 40, 50, 1}}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}

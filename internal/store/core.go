@@ -29,7 +29,7 @@ type core struct {
 	// compacting serialises steps of compaction.
 	compacting sync.Mutex
 	// checkpointing serialises checkpoints.
-	checkpointing sync.Mutex
+	checkpointing watchedMutex
 
 	// applying serialises all changes to the store. While it is free, the store is between two messages.
 	applying  sync.Mutex
@@ -44,6 +44,21 @@ type core struct {
 
 	recovering atomic.Bool // see [Store.Recovering]
 }
+
+// watchedMutex is a mutex whose holder can tell that another goroutine waits for it.
+type watchedMutex struct {
+	sync.Mutex
+	waiters atomic.Int32
+}
+
+// Lock implements [sync.Locker].
+func (m *watchedMutex) Lock() {
+	m.waiters.Add(1)
+	defer m.waiters.Add(-1)
+	m.Mutex.Lock()
+}
+
+func (m *watchedMutex) wanted() bool { return m.waiters.Load() > 0 }
 
 // usable returns an error if the store can no longer be changed.
 func (c *core) usable() error {

@@ -74,6 +74,9 @@ type Config struct {
 	// constant of the same name. A small limit of the log lowers the bytes: see [CheckpointBytesWithin].
 	CheckpointInterval time.Duration
 	CheckpointBytes    uint64
+	// Mirrored reports whether the copy follows another site or is followed by one. Its checkpoints then take care not to
+	// delay the log's syncs. It may be nil. See spread.go.
+	Mirrored func() bool
 	// OnApplied is called in order with each applied message, before its memory may be reused. Later messages may be
 	// applied already. It may be nil.
 	OnApplied func(m events.JournalMessage)

@@ -28,6 +28,7 @@
 //     log held at the replay, or all that was due. It goes on recovering if the log has lost messages.
 //   - A backlog (replayed after a restart, or announced by [Applier.SetSourceHead]) is written back while it is
 //     applied, where that pays, and checkpointed along the way. Writeback commits nothing (see pacer).
+//   - A mirrored copy writes back gently before a checkpoint is due, which is not later for that (spread.go).
 //   - A commit position is published only after its checkpoint.
 //   - The log is trimmed only below the position that every client needs ([Positions]), and not while a client is being
 //     admitted ([Applier.BetweenTrims]).

@@ -229,12 +229,13 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 	}
 }
 
-// awaitCheckpointDue blocks until a checkpoint is due. Meanwhile it writes back any backlog.
+// awaitCheckpointDue blocks until a checkpoint is due. Meanwhile it writes back any backlog, and spreads the
+// writeback of a mirrored copy.
 func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 	interval, idle := time.NewTicker(a.cfg.CheckpointInterval), time.NewTicker(idleTimeout)
 	defer interval.Stop()
 	defer idle.Stop()
-	before := a.Marks().Applied
+	before, since := a.Marks().Applied, time.Now()
 	for {
 		select {
 		case <-idle.C:
@@ -247,6 +248,9 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 				return nil
 			}
 			before = marks.Applied
+			if err := a.spreadWriteBack(ctx, since); err != nil {
+				return fmt.Errorf("checkpoint: %w", err)
+			}
 		case <-interval.C:
 			if a.isReplaying() {
 				continue
@@ -438,10 +442,10 @@ const (
 
 // pacer decides, apart from the checkpoint interval, when applied data are written to disk.
 //
-// While the applier keeps up, writing waits for the checkpoint: overwritten blocks then cost nothing, and neighbours
-// are written together. But a backlog is cleared only once it is committed. The disk would be idle before that
-// checkpoint, and the processors during it. So data that gain nothing by waiting are written back while the backlog is
-// applied.
+// While the applier keeps up, writing waits for the checkpoint (but see spread.go): overwritten blocks then cost
+// nothing, and neighbours are written together. But a backlog is cleared only once it is committed. The disk would be
+// idle before that checkpoint, and the processors during it. So data that gain nothing by waiting are written back
+// while the backlog is applied.
 type pacer struct {
 	requested   bool            // a checkpoint was requested
 	replaying   bool            // a restart replays the log

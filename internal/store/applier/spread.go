@@ -1,0 +1,54 @@
+package applier
+
+import (
+	"context"
+	"time"
+
+	"tidemark/internal/base/wait"
+)
+
+// A checkpoint that writes back seconds of data at once slows the log's syncs, and a replica lags by the sum of two of
+// those. So a mirrored copy spreads that work over the time before the checkpoint, and rests for half of it. Other
+// copies do not, because a block that is overwritten meanwhile is then written twice.
+const (
+	// Spreading begins after 1/spreadDelayPart of the checkpoint interval. A later start leaves more to the kernel, which
+	// writes back a busy file at full speed about every 30 s.
+	spreadDelayPart = 5
+	// spreadBytesMin is how much must have been applied since the last writeback. Less delays no sync.
+	spreadBytesMin = 1 << 20
+	// spreadRestMax bounds one rest, so that a hurry is noticed on a slow disk too.
+	spreadRestMax = 20 * time.Millisecond
+)
+
+// spreads reports whether to write back now, when the oldest uncommitted message has some age. It declines if at this
+// rate the bound of bytes is reached before the interval ends: throughput then matters more than lag.
+func (p pacer) spreads(marks Marks, bound uint64, age, interval time.Duration) bool {
+	applied, committed := marks.Applied.Bytes, marks.Committed.Bytes
+	return age >= interval/spreadDelayPart && age < interval &&
+		applied >= max(committed, p.writtenBack)+spreadBytesMin &&
+		float64(applied-committed)/float64(bound) < float64(age)/float64(interval)
+}
+
+// spreadWriteBack writes back what has been applied, if the copy is mirrored and it is time for that. since is when the
+// checkpoint interval began. It stops resting as soon as other work is due.
+func (a *Applier) spreadWriteBack(ctx context.Context, since time.Time) error {
+	a.mu.Lock()
+	marks, pace := a.marks, a.pacer
+	a.mu.Unlock()
+	if a.cfg.Mirrored == nil || !pace.spreads(marks, a.checkpointBytes(), time.Since(since), a.cfg.CheckpointInterval) || !a.cfg.Mirrored() {
+		return nil
+	}
+	a.mu.Lock()
+	a.pacer.writtenBack = marks.Applied.Bytes
+	a.mu.Unlock()
+	return a.cfg.Store.SpreadWriteBack(func(busy time.Duration) bool {
+		due := time.Since(since) >= a.cfg.CheckpointInterval || a.hasTask() || a.trimCannotWait()
+		return !due && wait.Sleep(ctx, min(busy, spreadRestMax))
+	})
+}
+
+func (a *Applier) hasTask() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.pacer.next(a.marks, a.checkpointBytes()) != noTask
+}
