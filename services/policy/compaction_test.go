@@ -97,7 +97,7 @@ func (c *compacted) startEvents() {
 				return err
 			})
 			if ctx.Err() != nil {
-				return nil
+				return nil //nolint:nilerr // the test has ended
 			}
 			return err
 		})

@@ -40,7 +40,11 @@ func (s Snapshot) restored(decode func(Message) events.Fact) *events.StreamSnaps
 func begunSubject(stream string) string {
 	return (&events.StreamSnapshotBegun{Stream: stream}).Subject()
 }
-func partSubject(stream string) string { return (&events.StreamSnapshotPart{Stream: stream}).Subject() }
+
+func partSubject(stream string) string {
+	return (&events.StreamSnapshotPart{Stream: stream}).Subject()
+}
+
 func endedSubject(stream string) string {
 	return (&events.StreamSnapshotEnded{Stream: stream}).Subject()
 }

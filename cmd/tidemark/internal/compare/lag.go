@@ -34,12 +34,12 @@ func (p Probe) measure(ctx context.Context, ended <-chan struct{}) ([]time.Durat
 	if err != nil {
 		return nil, fmt.Errorf("measure the lag: %w", err)
 	}
-	defer primary.Close(ctx) //nolint:errcheck // its data are disposable
+	defer primary.Close(ctx)
 	replica, err := p.Replica.Dial(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("measure the lag: %w", err)
 	}
-	defer replica.Close(ctx) //nolint:errcheck // only read
+	defer replica.Close(ctx)
 	lags, err := measureLags(ctx, primary, replica, ended)
 	if err != nil {
 		return nil, fmt.Errorf("measure the lag: %w", err)

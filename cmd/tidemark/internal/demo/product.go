@@ -224,7 +224,7 @@ func (p *product) takeSnapshots(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer conn.Close(ctx) //nolint:errcheck // the snapshots hold its writes
+	defer conn.Close(ctx)
 	source := rand.NewChaCha8([32]byte{})
 	data, random, blocks := make([]byte, workload.BlockSize), rand.New(source), conn.Size()/workload.BlockSize
 	for n := range p.state.Snapshots {
