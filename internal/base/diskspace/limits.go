@@ -96,7 +96,7 @@ type Limit struct {
 }
 
 const (
-	// A new directory takes about 20 inodes, and the first write to an image after a snapshot two.
+	// A new directory takes about 20 inodes, and the first write to an image after a snapshot four until the next checkpoint.
 	inodeReserveMin = 256
 	inodeReserveMax = 4096
 	// inodeBytes is how much history one inode holds: a block file of a journal.
