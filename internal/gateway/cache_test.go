@@ -110,7 +110,7 @@ func TestSilentOwnerSlowsWritesUntilTheCacheIsFull(t *testing.T) {
 		r.writeMore(2)
 		time.Sleep(crowdedDelay - 1)
 		r.expect(crowdedCount)
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		r.expect(crowdedCount + 2)
 		r.writeMore(pendingMax - crowdedCount)
 		time.Sleep(time.Minute)
