@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,9 +19,11 @@ import (
 // cacheRig is a serving link with a lease, whose owner replies only when the test says so.
 type cacheRig struct {
 	*link
-	t        *testing.T
-	image    *Image
-	answered []uint64 // the numbers of the acknowledged writes, in order
+	t     *testing.T
+	image *Image
+
+	answering sync.Mutex // the cache's timer answers writes too
+	answered  []uint64   // the numbers of the acknowledged writes, in order
 }
 
 // crowdedCount is how many writes fill the cache up to its reserve.
@@ -65,6 +68,8 @@ func (r *cacheRig) writeMore(n int) {
 	for range n {
 		number := r.next
 		r.image.Write(r.t.Context(), []byte("a"), 0, false, func(err error) {
+			r.answering.Lock()
+			defer r.answering.Unlock()
 			if err == nil {
 				r.answered = append(r.answered, number)
 			}
@@ -87,6 +92,8 @@ func (r *cacheRig) reply(n int) {
 func (r *cacheRig) expect(n int) {
 	r.t.Helper()
 	synctest.Wait()
+	r.answering.Lock()
+	defer r.answering.Unlock()
 	stored, _, err := readLog(r.log.fs, r.log.dir)
 	if err != nil || len(r.answered) != n || len(stored.records) != n || !slices.IsSorted(r.answered) || r.answered[n-1] != uint64(n) {
 		r.t.Fatalf("%d writes are acknowledged and %d logged, want the first %d: %v", len(r.answered), len(stored.records), n, err)
