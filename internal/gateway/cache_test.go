@@ -144,6 +144,16 @@ func TestLostConnectionFreesTheReserveAndEndsTheWaitForRoom(t *testing.T) {
 	})
 }
 
+// The owner has got such a write as an uncached one, so only its outcome may acknowledge it.
+func TestWaitingWriteIsNotCachedOnceItIsSent(t *testing.T) {
+	withCrowdedCache(t, func(r *cacheRig) {
+		r.writeMore(1)
+		r.locked(func() { r.cache.waiting[0].inFlight = true })
+		time.Sleep(crowdedDelay)
+		r.expect(crowdedCount)
+	})
+}
+
 func TestWaitingWriteIsNotCachedAfter(t *testing.T) {
 	t.Parallel()
 	for name, event := range map[string]func(r *cacheRig){
