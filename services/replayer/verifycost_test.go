@@ -15,10 +15,10 @@ import (
 	"tidemark/internal/store"
 )
 
-// layerReads counts the bytes that are read from layers and their checksums.
+// layerReads counts the bytes that are read from layers.
 type layerReads struct {
 	vfs.FS
-	bytes atomic.Uint64
+	data, checksums atomic.Uint64
 }
 
 func (r *layerReads) Open(name string) (vfs.File, error)   { return r.counted(name, r.FS.Open) }
@@ -29,16 +29,34 @@ func (r *layerReads) counted(name string, open func(string) (vfs.File, error)) (
 	if err != nil || !strings.Contains(name, "/layers/") {
 		return file, err
 	}
-	return countedLayer{file, r}, nil
+	if strings.Contains(filepath.Base(name), ".sum") {
+		return countedLayer{file, &r.checksums}, nil
+	}
+	return countedLayer{file, &r.data}, nil
+}
+
+func (r *layerReads) reset() {
+	r.data.Store(0)
+	r.checksums.Store(0)
+}
+
+// demand fails the test unless a side has read exactly so much data, and few checksums.
+func (r *layerReads) demand(p *party, side string, data uint64) {
+	p.t.Helper()
+	// A checkpoint may come at any time, and reads the page of a layer into which it writes pending checksums.
+	most := data/100 + uint64(p.layerFiles())*store.BlockSize
+	if read, sums := r.data.Load(), r.checksums.Load(); read != data || sums > most {
+		p.t.Errorf("%s has read %d bytes of data and %d of checksums, not %d and at most %d", side, read, sums, data, most)
+	}
 }
 
 type countedLayer struct {
 	vfs.File
-	reads *layerReads
+	bytes *atomic.Uint64
 }
 
 func (f countedLayer) ReadAt(p []byte, off int64) (int, error) {
-	f.reads.bytes.Add(uint64(len(p)))
+	f.bytes.Add(uint64(len(p)))
 	return f.File.ReadAt(p, off)
 }
 
@@ -102,14 +120,11 @@ func (m *metered) costs(atEast, atWest uint64) api.Verified {
 	t := m.east.t
 	t.Helper()
 	m.west.levelWith(m.east)
-	m.eastReads.bytes.Store(0)
-	m.westReads.bytes.Store(0)
+	m.eastReads.reset()
+	m.westReads.reset()
 	v := m.west.sound(nil)
-	for side, bytes := range map[string][2]uint64{"east": {m.eastReads.bytes.Load(), atEast}, "west": {m.westReads.bytes.Load(), atWest}} {
-		if read, want := bytes[0], bytes[1]; read < want || read > want+want/100 {
-			t.Errorf("%s has read %d bytes, not %d", side, read, want)
-		}
-	}
+	m.eastReads.demand(m.east, "east", atEast)
+	m.westReads.demand(m.west, "west", atWest)
 	if job := m.west.job(events.JobVerify, events.JobIsConcluded); v.Bytes != atWest || job.End != atWest {
 		t.Errorf("it reports %d bytes and its job %d, not %d", v.Bytes, job.End, atWest)
 	}
