@@ -74,7 +74,7 @@ func (i *installation) foreign(image string) map[string][]string {
 	)
 	deleteJournal, purgeJournal := js+"STREAM.DELETE."+journal, js+"STREAM.PURGE."+journal
 	readJournal, getJournal := js+"CONSUMER.CREATE."+journal+".c", js+"STREAM.MSG.GET."+journal
-	everybodys := []string{js + "STREAM.DELETE.POOLS", js + "STREAM.PURGE.POSITIONS", js + "STREAM.SNAPSHOT.POOLS", "$SYS.REQ.SERVER.PING", "anything"}
+	everybodys := []string{js + "STREAM.DELETE.POOLS", js + "STREAM.SNAPSHOT.POOLS", "$SYS.REQ.SERVER.PING", "anything"}
 	heard := []string{"subscribe", ">", "_INBOX.>", "_INBOX." + i.key("operator").Public() + "x.>", "$SYS.>", "$JS.API.>", "tidemark.>", "tidemark.journal.>"}
 	all := map[string][]string{
 		"journal":  {pools, "tidemark.directory.x.y", ack, notify, instance, acquire, events.EntriesSubject("west", d.ID), js + "CONSUMER.CREATE.NOTIFICATIONS.c"},
@@ -86,6 +86,9 @@ func (i *installation) foreign(image string) map[string][]string {
 	}
 	for user := range all {
 		all[user] = slices.Concat(all[user], everybodys, heard)
+		if user != "policy" { // which sweeps the positions of removed directories
+			all[user] = slices.Insert(all[user], 0, js+"STREAM.PURGE.POSITIONS")
+		}
 	}
 	return all
 }
