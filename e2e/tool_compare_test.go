@@ -45,6 +45,16 @@ func TestBenchCompareInEveryState(t *testing.T) {
 	}
 }
 
+func TestBenchCompareWithFlagsThatOnlyAClusterTakes(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	need(t, "fio")
+	r := runCommand(t, nil, "bench", "compare", "--dir", t.TempDir(), "--size", "16MiB", "--rows", "masters-direct", "--with", "--durability quorum")
+	if r.code != 2 || !contains(r.stderr, "its baseline") {
+		t.Error(r)
+	}
+}
+
 // compareColumns runs a short comparison of one row. It names each server with the ones that it is compared with, and
 // then those that were left out.
 func compareColumns(t *testing.T, dir string, flags ...string) string {

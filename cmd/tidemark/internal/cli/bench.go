@@ -159,9 +159,11 @@ and nbdkit (its file plugin) in a folder of their own under --dir, and drives ea
 turn with fio's nbd engine over a unix socket. A server that is not installed is left
 out. Rates are medians of the rounds, ratios are medians of the rounds' ratios.
 
-The first seven rows have one flat image at one node. The others are the states of a
-site in use. In "directories" the images share --size, and qemu-nbd and nbdkit run one
-process for each. Before each of the 100 snapshots, 0.5% of the image is overwritten,
+The first seven rows, which are the default, have one flat image at one node. The
+others are the states of a site in use; --rows '*' measures all.
+
+In "directories" the images share --size, and qemu-nbd and nbdkit run one process
+for each. Before each of the 100 snapshots, 0.5% of the image is overwritten,
 and every run begins at the last one. The rows with a small journal, snapshots or
 masters are compared with a baseline: the same Tidemark with one flat image at one
 node. In "replica" a probe writes to the directory every 10 ms, and notes when the
@@ -215,7 +217,7 @@ func (c *cli) newCompare() *cobra.Command {
 	})
 	f := cmd.Flags()
 	cfg.register(f)
-	f.StringSliceVar(&cfg.rows, "rows", []string{"*"}, "`names` of the rows to measure, with commas; * matches anything")
+	f.StringSliceVar(&cfg.rows, "rows", []string{"rand*", "seq*"}, "`names` of the rows to measure, with commas; * matches anything")
 	f.StringArrayVar(&cfg.with, "with", nil, "`flags` of serve, with spaces, for one more column; may be repeated")
 	f.StringArrayVar(&cfg.builds, "build", nil, "`file` of another build of tidemark, for one more column; may be repeated")
 	return cmd
@@ -288,7 +290,7 @@ func checkServeFlags(args []string) error {
 	}
 	var err error
 	f.Visit(func(flag *pflag.Flag) {
-		taken := []string{"data", "config", "services", "nbd", "guestbook", "site-key", "auth", "creds", "help", "output"}
+		taken := []string{"data", "config", "services", "nbd", "guestbook", "site-key", "listen", "advertise", "auth", "creds", "help", "output"}
 		if slices.Contains(taken, flag.Name) || strings.HasPrefix(flag.Name, "nats-") || strings.HasPrefix(flag.Name, "cluster-") {
 			err = fmt.Errorf("--%s cannot be changed: the measurement sets up a site of its own", flag.Name)
 		}

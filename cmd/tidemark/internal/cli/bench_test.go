@@ -18,6 +18,7 @@ func TestCompareRefusesWrongUsage(t *testing.T) {
 		"--build=/bin/echo":            "no build of Tidemark",
 		"--with=relaxed":               "no flag of serve",
 		"--with=--data elsewhere":      "--data cannot be changed",
+		"--with=--listen ::1":          "--listen cannot be changed",
 		"--with=--nats-url nats://a:1": "--nats-url cannot be changed",
 	} {
 		if code, _, messages := tidemark(t, "", "bench", "compare", "--dir", filepath.Join(t.TempDir(), "none"), flag); code != 2 || !strings.Contains(messages, want) {

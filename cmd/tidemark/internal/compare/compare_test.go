@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,6 +52,14 @@ func TestSwitches(t *testing.T) {
 		"--time_based --runtime=1500ms --norandommap --randrepeat=0"
 	if got := strings.Join(Loads()[3].switches(1<<20, 1500*time.Millisecond), " "); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
+	}
+}
+
+func TestAGatewaysRunEndsWithAFlush(t *testing.T) {
+	for _, l := range Loads() {
+		if flushes := slices.Contains(l.switches(1<<20, time.Second), "--end_fsync=1"); flushes != l.State.Gateway {
+			t.Errorf("%s ends with a flush: %t", l.Name, flushes)
+		}
 	}
 }
 
@@ -116,8 +125,8 @@ func TestLoadsShareServersOfTheirStateAndSize(t *testing.T) {
 func TestParseReport(t *testing.T) {
 	got, err := parseReport([]byte(`fio: connected to NBD server
 {"jobs": [{"error": 0, "read": {"iops": 0}, "write": {"iops": 1356.25, "total_ios": 434,
-"clat_ns": {"percentile": {"50.000000": 1, "99.000000": 2000, "99.900000": 3000000}}}, "sync": {"total_ios": 13}}]}`))
-	want := sample{requests: 434, flushes: 13, perSecond: 1356.25, p99: 2 * time.Microsecond, p999: 3 * time.Millisecond}
+"clat_ns": {"max": 4000000000, "percentile": {"50.000000": 1, "99.000000": 2000, "99.900000": 3000000}}}, "sync": {"total_ios": 13}}]}`))
+	want := sample{requests: 434, flushes: 13, perSecond: 1356.25, p99: 2 * time.Microsecond, p999: 3 * time.Millisecond, longest: 4 * time.Second}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, %v", got, err)
 	}

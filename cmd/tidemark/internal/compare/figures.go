@@ -28,6 +28,8 @@ type Figures struct {
 	// P99 and P999 are the times that 99% and 99.9% of a round's requests did not exceed.
 	P99  Spread `json:"p99_milliseconds"`
 	P999 Spread `json:"p999_milliseconds"`
+	// Longest is the time of a round's slowest request. A stall delays only the requests in flight, too few for P999.
+	Longest Spread `json:"longest_milliseconds"`
 	// Processor is what the server's processes used while fio ran; SettledProcessor includes settling.
 	Processor        float64 `json:"cpu_microseconds_per_request"`
 	SettledProcessor float64 `json:"settled_cpu_microseconds_per_request"`
@@ -56,7 +58,7 @@ type Ratio struct {
 // sample is the result of one run.
 type sample struct {
 	requests, flushes, perSecond float64
-	p99, p999                    time.Duration
+	p99, p999, longest           time.Duration
 	processor, settledProcessor  time.Duration
 	written                      uint64          // by the disk, in bytes
 	lags                         []time.Duration // in ascending order
@@ -103,6 +105,7 @@ func figuresOf(load Load, rounds []sample) Figures {
 		Rate: median(rates), Rates: rates, Ratios: []Ratio{},
 		P99:              milliseconds(func(s sample) time.Duration { return s.p99 }),
 		P999:             milliseconds(func(s sample) time.Duration { return s.p999 }),
+		Longest:          milliseconds(func(s sample) time.Duration { return s.longest }),
 		Processor:        perRequest(func(s sample) float64 { return float64(s.processor.Microseconds()) }),
 		SettledProcessor: perRequest(func(s sample) float64 { return float64(s.settledProcessor.Microseconds()) }),
 		Flushes:          perRequest(func(s sample) float64 { return s.flushes }),

@@ -121,7 +121,11 @@ func runtimeOf(duration time.Duration, replica bool) time.Duration {
 // switches returns fio's command line, without the server's address and the report's format.
 func (l Load) switches(size uint64, duration time.Duration) []string {
 	duration = runtimeOf(duration, l.State.Replica)
-	return append(l.job(size), "--time_based", fmt.Sprintf("--runtime=%dms", duration.Milliseconds()), "--norandommap", "--randrepeat=0")
+	job := append(l.job(size), "--time_based", fmt.Sprintf("--runtime=%dms", duration.Milliseconds()), "--norandommap", "--randrepeat=0")
+	if l.State.Gateway { // or the rate would include the writes that are only in its cache
+		job = append(job, "--end_fsync=1")
+	}
+	return job
 }
 
 // fillSwitches returns the job that writes the load's images once.

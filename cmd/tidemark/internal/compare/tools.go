@@ -61,6 +61,7 @@ func parseReport(out []byte) (sample, error) {
 		Requests  float64 `json:"total_ios"`
 		Latency   struct {
 			Percentile map[string]time.Duration `json:"percentile"`
+			Max        time.Duration            `json:"max"`
 		} `json:"clat_ns"`
 	}
 	var report struct {
@@ -81,6 +82,7 @@ func parseReport(out []byte) (sample, error) {
 		return max(job.Read.Latency.Percentile[p], job.Write.Latency.Percentile[p])
 	}
 	s.p99, s.p999 = percentile("99.000000"), percentile("99.900000")
+	s.longest = max(job.Read.Latency.Max, job.Write.Latency.Max)
 	switch {
 	case job.Error != 0:
 		return sample{}, fmt.Errorf("fio's job failed: %v", syscall.Errno(job.Error)) //nolint:errorlint // the error is fio's

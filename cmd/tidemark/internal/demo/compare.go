@@ -89,8 +89,9 @@ func leftOutText(m compare.Missing) string {
 // Table prints the figures, and then how they were measured.
 func (r Comparison) Table(t *term.Table) {
 	r.byServer(t, "RATE", func(row compare.Row, f compare.Figures) string { return formatRate(f.Rate, row.Unit) })
-	r.byServer(t, "P99, P99.9", func(_ compare.Row, f compare.Figures) string {
-		return unlessZero(f.P99.Median, "%s, %s ms", formatMilliseconds(f.P99.Median), formatMilliseconds(f.P999.Median))
+	r.byServer(t, "P99, P99.9, LONGEST", func(_ compare.Row, f compare.Figures) string {
+		return unlessZero(f.P99.Median, "%s, %s, %s ms",
+			formatMilliseconds(f.P99.Median), formatMilliseconds(f.P999.Median), formatMilliseconds(f.Longest.Max))
 	})
 	for _, to := range r.Servers {
 		r.ratiosTo(t, to.Name, func(compare.Figures) string { return to.Name })
@@ -108,7 +109,7 @@ func (r Comparison) Table(t *term.Table) {
 
 // describe prints how the figures were measured.
 func (r Comparison) describe(t *term.Table) {
-	t.Line("In brackets: the range of the rounds, and the processor time with settling.")
+	t.Line("In brackets: the range of the rounds, and the processor time with settling. The longest request is that of all rounds.")
 	if slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.Baselines) > 0 }) {
 		t.Line("A baseline is the same Tidemark as a single node with one flat image.")
 	}

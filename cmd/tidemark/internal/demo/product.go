@@ -130,12 +130,12 @@ func (p *product) startSite(ctx context.Context, name string, size int) ([]node,
 	return nodes, site, nil
 }
 
-// serveFlags returns the flags of the state, and then those of the column, which prevail.
+// serveFlags returns the flags of the column, and then those of the state, which prevail.
 func (p *product) serveFlags() []string {
 	if p.state.JournalBytes == 0 {
 		return p.column.Flags
 	}
-	return append([]string{"--journal-max-bytes", strconv.FormatUint(p.state.JournalBytes, 10)}, p.column.Flags...)
+	return append(slices.Clip(p.column.Flags), "--journal-max-bytes", strconv.FormatUint(p.state.JournalBytes, 10))
 }
 
 func (n *node) awaitReady(ctx context.Context) error {

@@ -162,8 +162,11 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	}
 	p.Name = baselineName(p.Name)
 	baseline, err := b.startProduct(ctx, p, compare.State{})
+	if err != nil { // not wrapped: the column runs already, so it cannot be left out
+		return nil, fault.New(fault.CodeOf(err), "its baseline, a single node: %s", err.Error())
+	}
 	s.Against, baseline.Baseline = append(against, p.Name), true
-	return []compare.Server{s, baseline}, err
+	return []compare.Server{s, baseline}, nil
 }
 
 func baselineName(product string) string { return product + "-baseline" }
