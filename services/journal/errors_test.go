@@ -456,3 +456,19 @@ func TestFlushesShareASync(t *testing.T) {
 }
 
 func second[T any](_ T, err error) error { return err }
+
+// Otherwise the process would go on with a service that has left the site, and that nothing starts again.
+func TestServiceEndsWithItsDirectoriesWhenAReaderFails(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
+	ended := make(chan error, 1)
+	go func() { ended <- s.Run(t.Context()) }()
+	<-s.Ready()
+	acquire(t, s)
+	at.Bus.Conn().Close()
+	sitetest.Eventually(t, "the service has ended", func() bool { return len(ended) > 0 })
+	if err := <-ended; err == nil {
+		t.Error("it reports no error")
+	}
+}

@@ -144,8 +144,8 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Links.Close()
 	defer s.shared.Feeds.Close()
 	defer s.fronts.Stop()
-	defer s.directories.Begin(ctx)()
 	group, inner := errgroup.WithContext(ctx)
+	defer s.directories.Begin(inner)()
 	group.Go(func() error {
 		return s.shared.Run(inner, s, func() { close(s.started) }, rpc.OnEach(api.LocalAbandon, s.stranded.abandon))
 	})
