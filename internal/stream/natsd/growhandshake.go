@@ -238,10 +238,11 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 	if s.cfg.Cluster == nil {
 		return nil
 	}
-	l, err := connectLocal(s)
+	l, err := connectLocal(s, reconnecting, nats.RetryOnFailedConnect(true))
 	if err != nil {
 		return err
 	}
+	s.offers.Store(l.nc)
 	g, err := readGrowth(s.cfg.Dir)
 	if err != nil {
 		return err

@@ -86,9 +86,9 @@ type localClient struct {
 	js     jetstream.JetStream
 }
 
-func connectLocal(s *Server) (*localClient, error) {
+func connectLocal(s *Server, more ...nats.Option) (*localClient, error) {
 	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // these errors come when the server stops; all others fail a request
-	nc, err := nats.Connect("", s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), quiet)
+	nc, err := nats.Connect("", append([]nats.Option{s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), quiet}, more...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}

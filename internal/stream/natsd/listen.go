@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/wait"
@@ -113,6 +114,13 @@ func (s inProcessProvider) InProcessConn() (net.Conn, error) {
 		s.evictConnections()
 	}
 	return s.srv().InProcessConn()
+}
+
+// reconnecting is a [nats.Option] by which an in-process connection moves to a restarted server as soon as that runs.
+func reconnecting(o *nats.Options) error {
+	o.AllowReconnect, o.MaxReconnect = true, -1
+	o.CustomReconnectDelayCB = func(int) time.Duration { return addressPollInterval }
+	return nil
 }
 
 // evictConnections closes the newest socket connections, which most likely belong to a flood: peers and the site's

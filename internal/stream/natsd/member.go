@@ -25,6 +25,7 @@ import (
 const (
 	systemAccount = "SYS"
 	metaGroup     = "_meta_"
+	otherNodes    = "the cluster's other nodes" // in errors about their listener
 	// replyTimeout is how long a server with a route may take to reply.
 	replyTimeout = 3 * time.Second
 	pollInterval = time.Second
@@ -36,7 +37,7 @@ const (
 type Member struct {
 	*membership
 	key     *keys.Key // of the system account's one user
-	server  *server.Server
+	server  *Server
 	system  *nats.Conn
 	offered atomic.Pointer[Keyring]
 	stop    func()
@@ -46,6 +47,8 @@ type Member struct {
 	lastRemovalStep atomic.Pointer[time.Time]
 }
 
+func (m *Member) srv() *server.Server { return m.server.srv() }
+
 // Member returns nil for a single server.
 func (s *Server) Member() *Member { return s.cfg.member }
 
@@ -54,6 +57,7 @@ func startMember(ctx context.Context, cfg Config) (s *Server, err error) {
 	if cfg.member, err = newMember(ctx, cfg); err != nil {
 		return nil, err
 	}
+	cfg.withheld = cfg.member.voter.currentStatus().Withheld
 	if s, err = runWithoutMarkers(ctx, cfg); err != nil {
 		return nil, err
 	}
@@ -73,7 +77,7 @@ func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := awaitAddress(ctx, cfg.Cluster.Listen, "the cluster's other nodes"); err != nil {
+	if err := awaitAddress(ctx, cfg.Cluster.Listen, otherNodes); err != nil {
 		return nil, err
 	}
 	neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)
@@ -96,11 +100,11 @@ func newMember(ctx context.Context, cfg Config) (*Member, error) {
 
 // start begins to answer the other members and to monitor the running server, in the background until m.stop is called.
 func (m *Member) start(ctx context.Context, s *Server) (err error) {
-	m.server = s.srv()
-	if !m.server.ReadyForConnections(2 * addressTimeout) { // its routes begin in the background
-		return fmt.Errorf("NATS server does not listen for other nodes on %s: its log says why", m.cfg.Cluster.Listen)
+	m.server = s
+	if err := m.awaitRouteListener(); err != nil {
+		return err
 	}
-	options := append(m.key.Options(), nats.InProcessServer(inProcessProvider{s}), nats.Name("tidemark member"), nats.MaxReconnects(-1), nats.Timeout(tlsTimeout))
+	options := append(m.key.Options(), nats.InProcessServer(inProcessProvider{s}), nats.Name("tidemark member"), reconnecting, nats.Timeout(tlsTimeout))
 	if m.system, err = nats.Connect("", options...); err != nil {
 		return fmt.Errorf("enter the system account: %w", err)
 	}
@@ -126,6 +130,14 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	running.Go(func() { m.reviveOnFault(background) })
 	running.Go(func() { m.resignOnHang(background, m.cfg.Cluster.FailureTimeout.Scale(hangTimeout)) })
 	return errors.Join(answer(m, rollSubject, m.answerRoll), answer(m, keyringSubject, m.keyring))
+}
+
+// awaitRouteListener waits for the listener that a server opens in the background.
+func (m *Member) awaitRouteListener() error {
+	if !m.srv().ReadyForConnections(2 * addressTimeout) {
+		return fmt.Errorf("NATS server does not listen for other nodes on %s: its log says why", m.cfg.Cluster.Listen)
+	}
+	return nil
 }
 
 // answer subscribes to a subject, and replies to each request of [gather] with the result of f.
@@ -158,7 +170,7 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 	}
 	waiting, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
-	for len(answers) <= m.server.NumRemotes() {
+	for len(answers) <= m.srv().NumRemotes() {
 		msg, err := sub.NextMsgWithContext(waiting)
 		if err != nil {
 			return answers, false, ctx.Err()
@@ -174,7 +186,7 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 
 // meta returns this server's view of the meta group: the Raft group of all servers, which places the streams.
 func (m *Member) meta() server.RaftzGroup {
-	groups := m.server.Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
+	groups := m.srv().Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
 	if groups == nil {
 		return server.RaftzGroup{}
 	}
@@ -186,7 +198,7 @@ func (m *Member) Removed() <-chan struct{} { return m.gone }
 
 // Majority returns an error while this server reaches too few of the others for anything to be written.
 func (m *Member) Majority() error {
-	if meta, reached := m.meta(), m.server.NumRemotes()+1; reached < meta.QuorumNeeded {
+	if meta, reached := m.meta(), m.srv().NumRemotes()+1; reached < meta.QuorumNeeded {
 		return fault.New(fault.NoQuorum, "this node reaches %d of the site's %d nodes, itself included, and needs %d", reached, meta.Size, meta.QuorumNeeded)
 	}
 	return nil
@@ -201,7 +213,7 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if meta := m.meta(); stamped && meta.Leader != "" && m.server.Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
+	if meta := m.meta(); stamped && meta.Leader != "" && m.srv().Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
 		reports, err := m.callRoll(ctx, rollCall{})
 		if err != nil {
 			return nil, err
@@ -214,11 +226,15 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	if admitted {
 		return nil, nil
 	}
+	srv := m.srv()
 	neighbours, err := m.cfg.Cluster.neighbours(ctx, m.cfg.Name)
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(followEra(m.cfg, neighbours), checkNeighbours(neighbours, m.cfg.Name, m.server.ID())); err != nil {
+	if !srv.Running() { // its successor may have answered, under the same name
+		return []string{"this node opens its streams"}, nil
+	}
+	if err := cmp.Or(followEra(m.cfg, neighbours), checkNeighbours(neighbours, m.cfg.Name, srv.ID())); err != nil {
 		return nil, err
 	}
 	if withheld != "" {

@@ -3,7 +3,9 @@ package natsd
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -213,4 +215,55 @@ func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
 	})
 	servers[0].Stop()
 	until(t, "it makes a majority", publish)
+}
+
+// lineHook is a log's output, which calls a function for each line.
+type lineHook func(line string)
+
+func (f lineHook) Write(p []byte) (int, error) { f(string(p)); return len(p), nil }
+
+// While JetStream opens its streams it acts as a single server: it reports that the rest do not exist, and gives the old
+// state of those that it has opened.
+func TestMemberAnswersNothingWhileItOpensItsStreams(t *testing.T) {
+	t.Parallel()
+	opening, resume := make(chan struct{}), make(chan struct{})
+	var servers []*Server
+	routes := clusterAddresses(t, Replicas)
+	for i, address := range routes {
+		cfg := clustered(t.TempDir(), fmt.Sprint("n", i+1), address, routes)
+		cfg.Log = slog.New(slog.NewTextHandler(lineHook(func(line string) {
+			if strings.Contains(line, "Starting restore for stream") {
+				close(opening)
+				<-resume
+			}
+		}), &slog.HandlerOptions{Level: slog.LevelDebug}))
+		servers = append(servers, start(t, cfg))
+	}
+	client, returning := must(connectLocal(servers[0]))(t), servers[2].Member()
+	until(t, "the member has the stream", func(ctx context.Context) error {
+		_, err := client.js.CreateStream(ctx, jetstream.StreamConfig{Name: "S", Replicas: Replicas})
+		if awaited, _ := returning.Awaited(ctx); err != nil || len(awaited) > 0 || len(returning.streams()) == 0 {
+			return fmt.Errorf("%v: %w", awaited, err)
+		}
+		return nil
+	})
+	revived := make(chan error, 1)
+	go func() { revived <- returning.revive(t.Context()) }()
+	<-opening
+	for range 100 { // the first reply counts
+		until(t, "the leader replies", func(ctx context.Context) error {
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			_, err := client.js.Stream(ctx, "S")
+			if errors.Is(err, jetstream.ErrStreamNotFound) {
+				t.Error(err)
+				return nil
+			}
+			return err
+		})
+	}
+	close(resume)
+	if err := <-revived; err != nil {
+		t.Fatal(err)
+	}
 }

@@ -51,7 +51,7 @@
 //	roll.go       the members' status reports; followers that do not catch up
 //	placement.go  removing a server; spreading replicas over zones
 //	voting.go     a member with an older copy of its folder does not vote
-//	restart.go    a member recovers from a failed disk, and resigns if its disk hangs
+//	restart.go    a member starts JetStream, recovers from a failed disk, and resigns if its disk hangs
 //
 // # From one server to a cluster
 //
@@ -151,6 +151,7 @@ type Config struct {
 	Cluster *Cluster
 
 	member      *Member       // of Cluster, set by startMember
+	withheld    bool          // see startWithheld
 	noJetStream bool          // see awaitEmptyNodes
 	noListener  bool          // see recoverRings
 	rings       *ring.Folder  // set when it starts
@@ -175,17 +176,19 @@ func (cfg Config) withRings() Config {
 
 // Server is an embedded NATS server.
 type Server struct {
-	server atomic.Pointer[server.Server] // replaced by a restart: see restart.go
-	cfg    Config
-	own    *keys.Key // of this process's connections
-	auth   *authenticator
-	sync   SyncMode
-	files  *streamFiles
-	limit  int             // of connections
-	lost   map[string]bool // streams that were not recovered at the start
+	server  atomic.Pointer[server.Server] // replaced by a restart: see restart.go
+	cfg     Config
+	own     *keys.Key // of this process's connections
+	auth    *authenticator
+	sync    SyncMode
+	files   *streamFiles
+	address string          // cfg.Listen, with the port that the system may have chosen
+	limit   int             // of connections
+	lost    map[string]bool // streams that were not recovered at the start
 
-	stopRestarter func()       // nil if there is none
-	endpoint      api.Endpoint // see SetEndpoint
+	offers        atomic.Pointer[nats.Conn] // see AwaitSite
+	stopRestarter func()                    // nil if there is none
+	endpoint      api.Endpoint              // see SetEndpoint
 }
 
 func (s *Server) srv() *server.Server { return s.server.Load() }
@@ -271,6 +274,10 @@ func newServer(srv *server.Server, cfg Config, own *keys.Key, auth *authenticato
 	files.fsync = cfg.fsync()
 	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: files, limit: cfg.connections()}
 	s.server.Store(srv)
+	if bound, ok := srv.Addr().(*net.TCPAddr); ok {
+		host, _, _ := net.SplitHostPort(cfg.Listen) // the server listens there
+		s.address = net.JoinHostPort(host, strconv.Itoa(bound.Port))
+	}
 	s.lost = s.lostStreams()
 	return s
 }
@@ -353,6 +360,9 @@ func (s *Server) Stop() {
 	}
 	if s.stopRestarter != nil {
 		s.stopRestarter()
+	}
+	if nc := s.offers.Load(); nc != nil {
+		nc.Close()
 	}
 	shutDown(s.srv())
 }

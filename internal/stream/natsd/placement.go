@@ -85,7 +85,7 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 // [Member.Removed]), and its successor expels it.
 func (m *Member) expel(ctx context.Context) {
 	for _, node := range m.removed() {
-		if _, member := m.meta().Peers[peerID(node)]; !member || !m.server.JetStreamIsLeader() {
+		if _, member := m.meta().Peers[peerID(node)]; !member || !m.srv().JetStreamIsLeader() {
 			continue
 		}
 		if err := m.requestRemoval(ctx, server.JSApiRemoveServer, node); err != nil {
@@ -158,7 +158,7 @@ func findZoneMove(replicas []string, zones map[string]string) (node, free string
 
 // spread starts to move replicas that share a zone into zones without one, for the streams that this server leads.
 func (m *Member) spread(ctx context.Context) {
-	if m.server.NumRemotes() < Replicas { // every server has a replica of every stream
+	if m.srv().NumRemotes() < Replicas { // every server has a replica of every stream
 		return
 	}
 	reports, err := m.callRoll(ctx, rollCall{})

@@ -57,16 +57,14 @@ func (s *Server) startRestarter(ctx context.Context) {
 	}()
 }
 
-// restartWhenSpaceFree replaces the server by a new one once its disk has space. Restarting only JetStream is not
-// enough: while it opens its streams, it reports to connected clients that they do not exist.
+// restartWhenSpaceFree replaces the server by a new one once its disk has space.
 func (s *Server) restartWhenSpaceFree(ctx context.Context) {
 	cfg, disks := s.cfg, diskspace.Watch(s.cfg.Dir)
-	cfg.Listen = s.srv().Addr().String() // the port may have been chosen by the system
 	for wait.Sleep(ctx, spaceCheckInterval) {
 		if disks.CheckLog(diskspace.Release) != nil || probeSpace(cfg.Dir) != nil {
 			continue
 		}
-		err := s.restart(ctx, cfg)
+		err := s.restart(ctx)
 		if err == nil {
 			cfg.Log.Info("the NATS server was restarted, and stores messages again")
 			return
@@ -76,15 +74,25 @@ func (s *Server) restartWhenSpaceFree(ctx context.Context) {
 	}
 }
 
-func (s *Server) restart(ctx context.Context, cfg Config) error {
+func (s *Server) restart(ctx context.Context) error {
 	shutDown(s.srv())
-	if err := checkStore(cfg); err != nil {
+	if err := checkStore(s.cfg); err != nil {
 		return err
 	}
 	select {
-	case <-cfg.frozen: // signalled by other streams of the old server
+	case <-s.cfg.frozen: // signalled by other streams of the old server
 	default:
 	}
+	return s.listenAgain(ctx, s.cfg)
+}
+
+// listenAgain starts a new server in the place of one that was shut down.
+//
+// JetStream is never started in a running server. Until it has opened all streams it acts as a single server, also in a
+// cluster: it tells every client that the rest do not exist, and gives the old state of those that it has opened. A new
+// server listens only after that.
+func (s *Server) listenAgain(ctx context.Context, cfg Config) error {
+	cfg.Listen = s.address
 	next, err := listen(ctx, cfg, s.own, s.auth)
 	if err == nil {
 		s.server.Store(next)
@@ -118,10 +126,10 @@ func (m *Member) storeFault() error {
 	if m.voter.currentStatus().Withheld {
 		return nil
 	}
-	if !m.server.JetStreamEnabled() {
+	if !m.srv().JetStreamEnabled() {
 		return errors.New("JetStream has shut down, as it does when its disk is full")
 	}
-	for _, e := range m.server.Healthz(&server.HealthzOptions{Details: true}).Errors {
+	for _, e := range m.srv().Healthz(&server.HealthzOptions{Details: true}).Errors {
 		for _, sign := range []string{"write error", "apply error"} {
 			if strings.Contains(e.Error, sign) {
 				return errors.New(e.Error)
@@ -132,7 +140,7 @@ func (m *Member) storeFault() error {
 }
 
 // reviveOnFault restarts JetStream after a fault, once the disk has space. JetStream then reads back the disk and gets
-// the rest from the other servers. The server's clients stay connected, and the others serve them meanwhile.
+// the rest from the other servers. Until then the server's clients stay connected, and the others serve them.
 func (m *Member) reviveOnFault(ctx context.Context) {
 	logged := false
 	for wait.Sleep(ctx, storeCheckInterval) {
@@ -166,16 +174,16 @@ func (m *Member) revive(ctx context.Context) error {
 	if err := m.stopJetStream(ctx); err != nil {
 		return err
 	}
-	return m.startJetStream()
+	return m.startJetStream(ctx)
 }
 
 func (m *Member) stopJetStream(ctx context.Context) error {
-	if err := m.server.ShutdownJetStream(); err != nil {
+	if err := m.srv().ShutdownJetStream(); err != nil {
 		return err
 	}
 	// A shutdown that the server began by itself may still be in progress. It stops its Raft groups last.
 	for stopped := false; !stopped; {
-		stopped = m.server.JetStreamConfig() == nil && m.meta().ID == ""
+		stopped = m.srv().JetStreamConfig() == nil && m.meta().ID == ""
 		if !wait.Sleep(ctx, pollInterval) {
 			return ctx.Err()
 		}
@@ -183,20 +191,34 @@ func (m *Member) stopJetStream(ctx context.Context) error {
 	return nil
 }
 
-func (m *Member) startJetStream() error {
+// startJetStream replaces the server, whose JetStream is off, by one that runs it. After an error it runs without.
+func (m *Member) startJetStream(ctx context.Context) error {
 	if err := checkStore(m.cfg); err != nil {
 		return err
 	}
-	var enableErr error
-	err := openPinned(m.server, m.cfg, func() {
-		enableErr = m.server.EnableJetStream(&server.JetStreamConfig{
-			StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySyncInterval, SyncAlways: true, Strict: true,
-		})
-	})
-	if err = errors.Join(err, enableErr); err != nil {
-		return errors.Join(err, m.server.ShutdownJetStream()) // stops the parts that did start
+	cfg := m.server.cfg
+	cfg.withheld = false
+	err := m.replaceServer(ctx, cfg)
+	// The roll calls need a server, and so do the node's services. Before admission the error ends the process.
+	cfg.withheld = true
+	for failure := err; failure != nil && m.voter.wasAdmitted() && ctx.Err() == nil; {
+		if failure = m.replaceServer(ctx, cfg); failure != nil {
+			m.cfg.Log.Error("the NATS server cannot be restarted yet", "error", failure)
+			wait.Sleep(ctx, restartDelay)
+		}
 	}
-	return nil
+	return err
+}
+
+func (m *Member) replaceServer(ctx context.Context, cfg Config) error {
+	shutDown(m.srv())
+	if err := awaitAddress(ctx, cfg.Cluster.Listen, otherNodes); err != nil {
+		return err
+	}
+	if err := m.server.listenAgain(ctx, cfg); err != nil {
+		return err
+	}
+	return m.awaitRouteListener()
 }
 
 const (
@@ -248,7 +270,7 @@ func (m *Member) probeDisk() error {
 func (m *Member) resign() {
 	groups, _ := os.ReadDir(filepath.Join(m.cfg.Dir, server.JetStreamStoreDir, "SYS", "_js_")) // none before the first start
 	for _, name := range groups {
-		if group := raftGroup(m.server, name.Name()); group != nil {
+		if group := raftGroup(m.srv(), name.Name()); group != nil {
 			go func() { _ = group.StepDown() }() // it fails if another server leads
 		}
 	}

@@ -103,8 +103,8 @@ func (m *Member) answerRoll(request rollCall) report {
 	if !request.Streams {
 		return r
 	}
-	r.Leader, r.Peers, r.Led = m.server.JetStreamIsLeader(), map[string]string{}, map[string]tally{}
-	r.Current = m.server.Healthz(&server.HealthzOptions{}).Error == ""
+	r.Leader, r.Peers, r.Led = m.srv().JetStreamIsLeader(), map[string]string{}, map[string]tally{}
+	r.Current = m.srv().Healthz(&server.HealthzOptions{}).Error == ""
 	for id, peer := range m.meta().Peers {
 		r.Peers[id] = peer.Name
 	}
@@ -116,7 +116,7 @@ func (m *Member) answerRoll(request rollCall) report {
 
 // streams returns the streams that this server keeps; none while JetStream is not running.
 func (m *Member) streams() (all []server.StreamDetail) {
-	if info, err := m.server.Jsz(&server.JSzOptions{Account: account, Streams: true}); err == nil {
+	if info, err := m.srv().Jsz(&server.JSzOptions{Account: account, Streams: true}); err == nil {
 		for _, a := range info.AccountDetails {
 			all = append(all, a.Streams...)
 		}
@@ -260,7 +260,7 @@ func (m *Member) watchFollowers(ctx context.Context) {
 	for wait.Sleep(ctx, storeCheckInterval) {
 		groups := map[string]server.RaftzGroup{}
 		for _, name := range []string{systemAccount, account} {
-			if found := m.server.Raftz(&server.RaftzOptions{AccountFilter: name}); found != nil {
+			if found := m.srv().Raftz(&server.RaftzOptions{AccountFilter: name}); found != nil {
 				maps.Copy(groups, (*found)[name])
 			}
 		}

@@ -372,6 +372,12 @@ func (v *voter) waiting() (reason string, admitted bool, err error) {
 	return reason, v.admitted && !v.status.Withheld, v.failure
 }
 
+func (v *voter) wasAdmitted() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.admitted
+}
+
 // quarantinedStores lists the stores that a member has quarantined.
 func quarantinedStores(dir string) (folders []string) {
 	entries, _ := os.ReadDir(filepath.Join(dir, quarantineFolder)) // usually there is no such folder
@@ -386,7 +392,7 @@ func quarantinedStores(dir string) (folders []string) {
 // startWithheld calls start, with JetStream off if the member withholds its vote. The option is cleared only during the
 // start: with it the server announces itself to the others as a JetStream peer, and checks the health of its streams.
 func startWithheld(cfg Config, opts *server.Options, start func()) {
-	if cfg.member != nil && cfg.member.voter.currentStatus().Withheld {
+	if cfg.withheld {
 		opts.JetStream = false
 		defer func() { opts.JetStream = true }()
 	}
@@ -484,7 +490,7 @@ func (m *Member) carryOut(ctx context.Context, decision decision) error {
 	case vote:
 	}
 	if v.currentStatus().Withheld {
-		if err := m.startJetStream(); err != nil {
+		if err := m.startJetStream(ctx); err != nil {
 			return err
 		}
 	}

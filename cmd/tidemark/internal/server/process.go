@@ -126,7 +126,7 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	p.primariesReady, p.replicasReady = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
 	for _, step := range []func(context.Context) error{
-		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.createServices,
+		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.awaitSite, p.awaitCluster, p.connect, p.join, p.createServices,
 	} {
 		if err := step(ctx); err != nil {
 			for i := len(p.undo) - 1; i >= 0; i-- {
