@@ -43,7 +43,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 			return nil, fmt.Errorf("set up NATS server: %w", err)
 		}
 		auth.attach(srv)
-		if err := openPinned(srv, cfg, func() { startWithheld(cfg, opts, srv.Start) }); err != nil { // Start returns after it has tried to listen
+		if err := startServer(srv, cfg, opts); err != nil { // Start returns after it has tried to listen
 			shutDown(srv)
 			return nil, err
 		}

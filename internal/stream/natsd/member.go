@@ -57,6 +57,9 @@ func startMember(ctx context.Context, cfg Config) (s *Server, err error) {
 	if cfg.member, err = newMember(ctx, cfg); err != nil {
 		return nil, err
 	}
+	if err := restorePins(cfg); err != nil { // before the store can be quarantined
+		return nil, refuseStore(err)
+	}
 	cfg.withheld = cfg.member.voter.currentStatus().Withheld
 	if s, err = runWithoutMarkers(ctx, cfg); err != nil {
 		return nil, err
@@ -211,7 +214,7 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	admitted := false
 	withheld, stamped, err := m.voter.waiting()
 	if err != nil {
-		return nil, err
+		return nil, fault.New(fault.CodeOf(err), "%w", err) // a process takes any other cause of its end for a signal
 	}
 	if meta := m.meta(); stamped && meta.Leader != "" && m.srv().Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
 		reports, err := m.callRoll(ctx, rollCall{})

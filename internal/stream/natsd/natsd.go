@@ -151,7 +151,7 @@ type Config struct {
 	Cluster *Cluster
 
 	member      *Member       // of Cluster, set by startMember
-	withheld    bool          // see startWithheld
+	withheld    bool          // see startServer
 	noJetStream bool          // see awaitEmptyNodes
 	noListener  bool          // see recoverRings
 	rings       *ring.Folder  // set when it starts

@@ -1,6 +1,7 @@
 package natsd
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -115,7 +116,8 @@ func probeSpace(dir string) error {
 
 const (
 	storeCheckInterval = 5 * time.Second
-	// reviveDelay is the time between two revivals, so that a permanently failing disk does not cause constant elections.
+	// reviveDelay is the time between two revivals, so that a permanently failing disk does not cause constant elections,
+	// or keep disconnecting the clients.
 	reviveDelay = 30 * time.Second
 )
 
@@ -212,7 +214,7 @@ func (m *Member) startJetStream(ctx context.Context) error {
 
 func (m *Member) replaceServer(ctx context.Context, cfg Config) error {
 	shutDown(m.srv())
-	if err := awaitAddress(ctx, cfg.Cluster.Listen, otherNodes); err != nil {
+	if err := cmp.Or(ctx.Err(), awaitAddress(ctx, cfg.Cluster.Listen, otherNodes)); err != nil {
 		return err
 	}
 	if err := m.server.listenAgain(ctx, cfg); err != nil {

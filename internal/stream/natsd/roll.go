@@ -34,6 +34,8 @@ type rollCall struct {
 	Removing bool `json:"removing,omitempty"`
 	// Stamped is set if the caller has stamped its store for the first time since its start.
 	Stamped bool `json:"stamped,omitempty"`
+	// Seen are the stamps that the caller remembers. It may leave to open its streams as soon as it has a reply.
+	Seen map[string]stamp `json:"seen,omitempty"`
 }
 
 // report is a member's reply to a roll call. Only the leader of a group has the state of its followers.
@@ -74,12 +76,15 @@ func peerID(name string) string {
 	return string(id)
 }
 
-// callRoll returns the reports of the members that reply. Both sides exchange their lists of removed servers.
+// callRoll returns the reports of the members that reply. Both sides exchange their lists of removed servers, and
+// the stamps that they have seen.
 func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 	r.Removed = append(r.Removed, m.removed()...)
+	r.Seen = m.voter.currentStatus().Seen
 	reports, _, err := gather[report](ctx, m, rollSubject, r)
 	for _, answered := range reports {
 		m.addRemoved(answered.Removed)
+		m.voter.hear(answered.Seen)
 	}
 	return reports, err
 }
@@ -87,6 +92,7 @@ func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 // answerRoll records the news in a roll call, such as removed servers, and returns this member's report.
 func (m *Member) answerRoll(request rollCall) report {
 	m.addRemoved(request.Removed)
+	m.voter.hear(request.Seen)
 	if now := time.Now(); request.Removing {
 		m.lastRemovalStep.Store(&now)
 	}

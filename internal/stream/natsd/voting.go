@@ -117,6 +117,9 @@ type storeStatus struct {
 	stampRecord
 	// External is the stamp that the file outside the data folder had at the start.
 	External stamp `json:"witnessed,omitempty"`
+	// Heard holds the newest stamps that any member has remembered in a roll call, while this one is unproven. That member
+	// may be away since, opening its streams.
+	Heard map[string]stamp `json:"heard,omitempty"`
 	// Withheld is set while the server runs without JetStream, and so neither votes nor stores.
 	Withheld bool `json:"withheld,omitempty"`
 	// Unproven is set until the member has stamped its store after its start.
@@ -150,7 +153,7 @@ func (all roll) doubt(r report) (doubt, string) {
 	if r.Empty || slices.ContainsFunc(all, func(o report) bool { s, ok := o.Restored[r.Node]; return ok && s == r.Stamp }) {
 		return noDoubt, ""
 	}
-	if later := max(r.External, all.seen(r.Node)); later > r.Stamp && r.Unproven {
+	if later := max(r.External, all.seen(r.Node), all.heard(r.Node)); later > r.Stamp && r.Unproven {
 		return older, fmt.Sprintf("its data folder is an older copy: the node has run until %v", later)
 	}
 	for _, o := range all {
@@ -165,6 +168,14 @@ func (all roll) doubt(r report) (doubt, string) {
 func (all roll) seen(node string) (newest stamp) {
 	for _, r := range all {
 		newest = max(newest, r.Seen[node])
+	}
+	return newest
+}
+
+// heard is [roll.seen] for the members that have taken part in earlier roll calls.
+func (all roll) heard(node string) (newest stamp) {
+	for _, r := range all {
+		newest = max(newest, r.Heard[node])
 	}
 	return newest
 }
@@ -314,6 +325,21 @@ func (v *voter) change(f func(*storeStatus)) {
 	f(&v.status)
 }
 
+// hear records the stamps that a member remembers.
+func (v *voter) hear(seen map[string]stamp) {
+	v.change(func(s *storeStatus) {
+		if !s.Unproven {
+			return
+		}
+		heard := map[string]stamp{}
+		maps.Copy(heard, s.Heard)
+		for node, at := range seen {
+			heard[node] = max(heard[node], at)
+		}
+		s.Heard = heard
+	})
+}
+
 // beginEmpty gives a new store its first stamp, so that a restart does not take it for an older one.
 func (v *voter) beginEmpty() {
 	was := v.currentStatus()
@@ -357,7 +383,9 @@ func (v *voter) advance(all roll, members []string) {
 		}
 	}
 	if v.write(record) {
-		v.change(func(s *storeStatus) { s.stampRecord, s.Unproven, s.Empty, s.Restored = record, false, false, restored })
+		v.change(func(s *storeStatus) {
+			s.stampRecord, s.Unproven, s.Empty, s.Restored, s.Heard = record, false, false, restored, nil
+		})
 	}
 }
 
@@ -389,14 +417,17 @@ func quarantinedStores(dir string) (folders []string) {
 	return folders
 }
 
-// startWithheld calls start, with JetStream off if the member withholds its vote. The option is cleared only during the
-// start: with it the server announces itself to the others as a JetStream peer, and checks the health of its streams.
-func startWithheld(cfg Config, opts *server.Options, start func()) {
-	if cfg.withheld {
-		opts.JetStream = false
-		defer func() { opts.JetStream = true }()
+// startServer starts a server, with JetStream off if the member withholds its vote. The option is cleared only during
+// the start: with it the server announces itself to the others as a JetStream peer. Such a server needs no disk.
+func startServer(srv *server.Server, cfg Config, opts *server.Options) error {
+	if !cfg.withheld {
+		return openPinned(srv, cfg, srv.Start)
 	}
-	start()
+	srv.SetLoggerV2(newServerLog(cfg), false, false, false)
+	opts.JetStream = false
+	srv.Start()
+	opts.JetStream = true
+	return nil
 }
 
 // keepVoting calls the roll and acts on the result until ctx ends. The call also brings removals to a member that was
@@ -441,7 +472,7 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 		if started && ctx.Err() == nil { // before admission, Awaited returns the error
 			m.cfg.Log.Error("this node cannot store streams yet", "error", err)
 		}
-		return storeCheckInterval
+		return reviveDelay
 	case decision.doubt != noDoubt:
 		return startRollTimeout
 	case decision.step == vote && meta.Leader != "":

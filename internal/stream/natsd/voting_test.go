@@ -66,6 +66,21 @@ func TestDecideOnVoting(t *testing.T) {
 	}
 }
 
+func TestOlderStoresRememberAMemberThatOpensItsStreams(t *testing.T) {
+	restored := func(name string) *Member {
+		status := storeStatus{Withheld: true, Unproven: true, stampRecord: stampRecord{Stamp: 100}}
+		return &Member{membership: &membership{cfg: Config{Name: name, Cluster: &Cluster{}}}, voter: &voter{status: status}}
+	}
+	n1, n2 := restored("n1"), restored("n2")
+	n1.answerRoll(rollCall{Seen: map[string]stamp{"n1": 200, "n2": 200}}) // by n3, which then leaves
+	all := roll{n1.answerRoll(rollCall{}), n2.answerRoll(rollCall{})}
+	for _, self := range all {
+		if v := all.decide(self); v.step != withhold || v.doubt != older {
+			t.Errorf("%s: %+v", self.Node, v)
+		}
+	}
+}
+
 func TestStuckFollowerIsReported(t *testing.T) {
 	var stalled stalls
 	var now time.Time
