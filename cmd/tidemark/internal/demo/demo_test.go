@@ -116,7 +116,7 @@ func TestCompareTable(t *testing.T) {
 		Rows: []compare.Row{
 			{Name: "job", What: "a load", Unit: compare.Requests, Fio: []string{"--bs=4k"}, Images: 2, Servers: []compare.Figures{
 				{Server: "tidemark", Rate: 950, Processor: 20, SettledProcessor: 30, Disk: 2, Ratios: []compare.Ratio{{To: "nbdkit", Spread: spread}}},
-				{Server: "nbdkit", Rate: 1900, Processor: 5, SettledProcessor: 6, P99: spread, P999: compare.Spread{Median: 120.4}},
+				{Server: "nbdkit", Rate: 1900, Processor: 5, SettledProcessor: 6, P99: spread, P999: compare.Spread{Median: 120.4}, Longest: compare.Spread{Median: 200, Max: 400}},
 			}},
 			{
 				Name: "state", What: "another", Unit: compare.Megabytes, Fio: []string{"--bs=1M"},
@@ -137,8 +137,8 @@ job         950/s     1.9 k/s
 state       10 MB/s   -
 (baseline)  20 MB/s   -
 
-P99, P99.9  NBDKIT
-job         0.50, 120 ms
+P99, P99.9, LONGEST  NBDKIT
+job                  0.50, 120, 400 ms
 
 RATIO TO NBDKIT  TIDEMARK
 job              0.50 (0.25-1.00)
@@ -155,7 +155,7 @@ job              20.0 (30.0) us  5.0 (6.0) us
 DISK BYTES PER BYTE  TIDEMARK
 job                  2.0
 
-In brackets: the range of the rounds, and the processor time with settling.
+In brackets: the range of the rounds, and the processor time with settling. The longest request is that of all rounds.
 A baseline is the same Tidemark as a single node with one flat image.
 Rounds: 5, each run 3s. Images: 1GiB, in /d. Machine: linux/amd64, 2 CPUs. Driven by fio-3.
 tidemark: v1, from /old, with --a b
