@@ -168,15 +168,16 @@ func TestNodesJoinAndLeave(t *testing.T) {
 		sitetest.Eventually(t, "it says whom it waits for", func() bool { return strings.Contains(s.log.String(), f.routes[2]+" does not answer") })
 		return s
 	}
-	if s := waits(f.launch(1)); s.stop(t) != 0 {
-		t.Errorf("stopped while it waits: %s", s.log)
-	}
-	f.refused(f.launch(1, "--node", "renamed"), "keeps its name")
-	f.refused(launchServe(t, "--data", f.data(1)), "cannot be used alone")
 	n1, n2 := waits(f.launch(1)), waits(f.launch(2))
 	f.refused(f.launch(3, "--site", "west"), `is of site "east"`)
 	f.refused(f.launch(3, "--node", "n2"), `is called "n2" too`)
 	f.refused(f.launch(3, "--cluster-secret-file", filepath.Join(f.dir, "other")), "has another secret")
+	if n1.stop(t) != 0 {
+		t.Errorf("stopped while it waits: %s", n1.log)
+	}
+	f.refused(f.launch(1, "--node", "renamed"), "keeps its name")
+	f.refused(launchServe(t, "--data", f.data(1)), "cannot be used alone")
+	n1 = waits(f.launch(1))
 	n3 := f.launch(3)
 	url := f.natsOf(n1)
 	urls := f.natsOf(n2) + "," + url + "," + f.natsOf(n3)
