@@ -234,6 +234,9 @@ func TestScrubRunsByItself(t *testing.T) {
 
 // startScrubCluster starts the nodes n1 to n3 of a site.
 func startScrubCluster(t *testing.T) (nodes []*scrubNode) {
+	if sitetest.RaceDetector {
+		t.Skip("under the race detector, three whole nodes in a process that runs other tests cannot renew their leases in time")
+	}
 	f := newNodeFolders(t, 3)
 	for i, route := range f.routes {
 		n := newScrubNode(t, "east", fmt.Sprint("n", i+1), "--cluster-listen", route, "--cluster-join", strings.Join(f.routes, ","))
