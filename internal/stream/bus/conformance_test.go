@@ -125,7 +125,8 @@ func newLog(t *testing.T, b *bus.Bus, maxBytes int64) (*bus.Log, string) {
 	return l, own
 }
 
-func text(i uint64) []byte { return fmt.Appendf(nil, "message %d", i) }
+// text has a fixed width, so that no message is found inside another one and its checksum.
+func text(i uint64) []byte { return fmt.Appendf(nil, "message %06d", i) }
 
 // fill appends messages up to a sequence.
 func fill(t *testing.T, l *bus.Log, subject string, from, to uint64) {
