@@ -85,6 +85,7 @@ func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 	for _, answered := range reports {
 		m.addRemoved(answered.Removed)
 		m.voter.hear(answered.Seen)
+		m.voter.hear(answered.Heard)
 	}
 	return reports, err
 }

@@ -117,8 +117,8 @@ type storeStatus struct {
 	stampRecord
 	// External is the stamp that the file outside the data folder had at the start.
 	External stamp `json:"witnessed,omitempty"`
-	// Heard holds the newest stamps that any member has remembered in a roll call, while this one is unproven. That member
-	// may be away since, opening its streams.
+	// Heard holds the newest stamps that any member has remembered in a roll call. That member may be away since,
+	// opening its streams.
 	Heard map[string]stamp `json:"heard,omitempty"`
 	// Withheld is set while the server runs without JetStream, and so neither votes nor stores.
 	Withheld bool `json:"withheld,omitempty"`
@@ -150,7 +150,7 @@ type roll []report
 
 // doubt returns whether and why the store of r's member must not vote, and a text for the operator.
 func (all roll) doubt(r report) (doubt, string) {
-	if r.Empty || slices.ContainsFunc(all, func(o report) bool { s, ok := o.Restored[r.Node]; return ok && s == r.Stamp }) {
+	if r.Empty || all.restores(r) {
 		return noDoubt, ""
 	}
 	if later := max(r.External, all.seen(r.Node), all.heard(r.Node)); later > r.Stamp && r.Unproven {
@@ -162,6 +162,11 @@ func (all roll) doubt(r report) (doubt, string) {
 		}
 	}
 	return noDoubt, ""
+}
+
+// restores reports whether a member has decided that r's store votes although it is in doubt.
+func (all roll) restores(r report) bool {
+	return slices.ContainsFunc(all, func(o report) bool { s, ok := o.Restored[r.Node]; return ok && s == r.Stamp })
 }
 
 // seen returns the newest stamp of a node that another one remembers.
@@ -207,7 +212,10 @@ func (all roll) decide(self report) decision {
 		if self.Withheld && !self.Empty && len(all) < 2 { // no other member has replied that could reveal an older copy
 			return result
 		}
-		return decision{step: vote}
+		if result.step = vote; all.restores(self) { // it must remember that: its next roll calls may reach no other member
+			result.doubted = map[string]stamp{self.Node: self.Stamp}
+		}
+		return result
 	}
 	result.doubted = map[string]stamp{}
 	healthy, storing, led, size := 0, 0, false, max(Replicas, len(self.Members)+1)
@@ -328,9 +336,6 @@ func (v *voter) change(f func(*storeStatus)) {
 // hear records the stamps that a member remembers.
 func (v *voter) hear(seen map[string]stamp) {
 	v.change(func(s *storeStatus) {
-		if !s.Unproven {
-			return
-		}
 		heard := map[string]stamp{}
 		maps.Copy(heard, s.Heard)
 		for node, at := range seen {
@@ -368,7 +373,7 @@ func (v *voter) write(record stampRecord) (durable bool) {
 func (v *voter) advance(all roll, members []string) {
 	was := v.currentStatus()
 	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members}
-	record.Stamp = max(stamp(time.Now().UnixMilli()), was.Stamp+1, was.External+1, all.seen(v.cfg.Name)+1)
+	record.Stamp = max(stamp(time.Now().UnixMilli()), was.Stamp+1, was.External+1, all.seen(v.cfg.Name)+1, all.heard(v.cfg.Name)+1)
 	if was.Unproven && !was.Empty {
 		record.Restarts = append(slices.Clone(was.Restarts[max(0, len(was.Restarts)+1-restartsMax):]), restart{was.Stamp, record.Stamp})
 	}
@@ -383,9 +388,7 @@ func (v *voter) advance(all roll, members []string) {
 		}
 	}
 	if v.write(record) {
-		v.change(func(s *storeStatus) {
-			s.stampRecord, s.Unproven, s.Empty, s.Restored, s.Heard = record, false, false, restored, nil
-		})
+		v.change(func(s *storeStatus) { s.stampRecord, s.Unproven, s.Empty, s.Restored = record, false, false, restored })
 	}
 }
 
@@ -519,6 +522,10 @@ func (m *Member) carryOut(ctx context.Context, decision decision) error {
 		m.cfg.Log.Warn("all nodes run, and no majority of them has a current store: they go on from what they have", "reason", decision.reason)
 		v.change(func(s *storeStatus) { s.Restored = decision.doubted })
 	case vote:
+		restored := map[string]stamp{}
+		maps.Copy(restored, v.currentStatus().Restored)
+		maps.Copy(restored, decision.doubted)
+		v.change(func(s *storeStatus) { s.Restored = restored })
 	}
 	if v.currentStatus().Withheld {
 		if err := m.startJetStream(ctx); err != nil {

@@ -71,13 +71,28 @@ func TestOlderStoresRememberAMemberThatOpensItsStreams(t *testing.T) {
 		status := storeStatus{Withheld: true, Unproven: true, stampRecord: stampRecord{Stamp: 100}}
 		return &Member{membership: &membership{cfg: Config{Name: name, Cluster: &Cluster{}}}, voter: &voter{status: status}}
 	}
-	n1, n2 := restored("n1"), restored("n2")
+	n1, n2, lagging := restored("n1"), restored("n2"), restored("n2")
+	lagging.voter.status = storeStatus{stampRecord: stampRecord{Stamp: 300}} // it was cut off, and kept running
+	lagging.answerRoll(rollCall{Seen: map[string]stamp{"n1": 200}})
+	if all := (roll{n1.answerRoll(rollCall{}), lagging.answerRoll(rollCall{})}); all.decide(all[0]).doubt != older {
+		t.Error("n1 is not doubted beside a member that runs")
+	}
 	n1.answerRoll(rollCall{Seen: map[string]stamp{"n1": 200, "n2": 200}}) // by n3, which then leaves
 	all := roll{n1.answerRoll(rollCall{}), n2.answerRoll(rollCall{})}
 	for _, self := range all {
 		if v := all.decide(self); v.step != withhold || v.doubt != older {
 			t.Errorf("%s: %+v", self.Node, v)
 		}
+	}
+}
+
+// Its routes are down for a moment after it has opened its streams.
+func TestRestoredMemberKeepsVotingWithoutTheOneThatDecided(t *testing.T) {
+	self := report{Node: "n2", storeStatus: storeStatus{Withheld: true, Unproven: true, External: 200, stampRecord: stampRecord{Stamp: 100}}}
+	decided := report{Node: "n1", storeStatus: storeStatus{Restored: map[string]stamp{"n1": 100, "n2": 100}}}
+	self.Withheld, self.Restored = false, roll{self, decided}.decide(self).doubted
+	if v := (roll{self}).decide(self); v.step != vote {
+		t.Errorf("%+v", v)
 	}
 }
 
