@@ -73,6 +73,7 @@ func TestOneShareOverdrawsAtATime(t *testing.T) {
 		if waited := overdraw(b); waited != overdraftTimeout*3/2 || a.MayOverdraw() {
 			t.Errorf("a share that grew once and then got stuck delayed the next by %s", waited)
 		}
+		synctest.Wait() // a share has one user at a time, and the timer's goroutine was the last
 		b.Set(0)
 		if waited := overdraw(a); waited != 0 {
 			t.Errorf("an empty share delayed the next by %s", waited)
