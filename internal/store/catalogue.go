@@ -300,6 +300,8 @@ func (cat *catalogue) build(rs *records) {
 		})
 	}
 	slices.SortFunc(rs.snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
+	cat.core.mu.Lock() // readers can find the images already
+	defer cat.core.mu.Unlock()
 	for _, record := range rs.snapshots {
 		img := cat.images[record.Image]
 		s := &Snapshot{

@@ -556,3 +556,32 @@ func (s *fuzzySync) copyAll(start SyncStart) bool {
 	}
 	return true
 }
+
+// A status request counts while a first sync begins. The race detector judges this test too.
+func TestCountWhileASyncBegins(t *testing.T) {
+	j := newJournal(nil)
+	j.claim(1)
+	j.batch(
+		events.ImageCreated{Image: 1, Name: "a", Size: 16 << 10, ObjectSize: 8 << 10},
+		events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}},
+	)
+	source, follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "source")), create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+	if err := replay(source, j.messages); err != nil {
+		t.Fatal(err)
+	}
+	start, err := source.SyncStart()
+	if err != nil {
+		t.Fatal(err)
+	}
+	begun := make(chan error, 1)
+	go func() { begun <- follower.BeginSync(start) }()
+	for len(begun) == 0 {
+		follower.Count()
+	}
+	if err := <-begun; err != nil {
+		t.Fatal(err)
+	}
+	if images, snapshots, size := follower.Count(); images != 1 || snapshots != 1 || size != 16<<10 {
+		t.Errorf("%d images of %d bytes, with %d snapshots", images, size, snapshots)
+	}
+}
