@@ -557,7 +557,7 @@ func (s *fuzzySync) copyAll(start SyncStart) bool {
 	return true
 }
 
-// A status request counts while a first sync begins. The race detector judges this test too.
+// A status request counts while a first sync begins. This test is mainly for the race detector.
 func TestCountWhileASyncBegins(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
