@@ -141,7 +141,7 @@ func (m *Member) storeFault() error {
 	return nil
 }
 
-// reviveOnFault restarts JetStream after a fault, once the disk has space. JetStream then reads back the disk and gets
+// reviveOnFault restarts the server after a fault, once the disk has space. JetStream then reads back the disk and gets
 // the rest from the other servers. Until then the server's clients stay connected, and the others serve them.
 func (m *Member) reviveOnFault(ctx context.Context) {
 	logged := false

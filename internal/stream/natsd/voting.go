@@ -195,7 +195,8 @@ const (
 	restore // it votes although it is in doubt, because no better majority exists
 )
 
-// decision is a step with its reasons. doubted holds the stamps of the nodes that are in doubt.
+// decision is a step with its reasons. doubted holds the stamps of the nodes that are in doubt. With the step vote, that
+// is at most this node, if a member has decided to restore it.
 type decision struct {
 	step    step
 	doubt   doubt
