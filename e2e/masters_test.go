@@ -7,17 +7,19 @@ import (
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/workload"
 	"tidemark/internal/proto/api"
 )
 
 // writeUntilTrimmed writes to clusterImage until its journal has lost its beginning, so that only copies have the data.
 func writeUntilTrimmed(owner *site) *load {
 	owner.t.Helper()
-	l := newLoad(owner.t, 8<<20, clusterImage)
+	// That takes over 32 MiB, which small writes do not reach in time in a cluster on a busy machine.
+	l := newLoadOf(owner.t, workload.Config{ImageBytes: 8 << 20, BlocksMax: 128, BlockBytes: workload.BlockSize}, clusterImage)
 	w := l.start(owner)
 	await(owner.t, waitTimeout, "the journal is trimmed", func() error {
 		status, err := try[struct{ Minimum position }](owner, "journal", "status", clusterDirectory)
-		return unless(err == nil && status.Minimum.Entry > 0, "%+v, %v", status, err)
+		return unless(err == nil && status.Minimum.Entry > 0, "after %d writes: %+v, %v", w.acked.Load(), status, err)
 	})
 	w.end()
 	return l
