@@ -86,13 +86,25 @@ func syncName(fsync func(*os.File) error, name string) error {
 	return errors.Join(fsync(file), file.Close())
 }
 
-func syncTree(dir string, fsync func(*os.File) error) error {
-	return filepath.WalkDir(dir, func(name string, _ fs.DirEntry, err error) error {
-		if err != nil {
+// purgedFolder has the former blocks of a purged stream or Raft log. The server removes it in the background, and does
+// not wait for that when it stops.
+const purgedFolder = "__msgs__"
+
+// withoutPurged returns a function for a walk of a store, which visits all but the purged blocks.
+func withoutPurged(visit func(name string, e fs.DirEntry) error) fs.WalkDirFunc {
+	return func(name string, e fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
 			return err
+		case e.IsDir() && e.Name() == purgedFolder:
+			return fs.SkipDir
 		}
-		return syncName(fsync, name)
-	})
+		return visit(name, e)
+	}
+}
+
+func syncTree(dir string, fsync func(*os.File) error) error {
+	return filepath.WalkDir(dir, withoutPurged(func(name string, _ fs.DirEntry) error { return syncName(fsync, name) }))
 }
 
 // linkStream duplicates a stream's folder. It hard-links the files that never change in place, and copies the others.
@@ -109,10 +121,7 @@ func linkStream(from, to string, journal bool) error {
 	for _, n := range blocks[:max(len(blocks)-1, 0)] {
 		closed[source.path(n)] = journal
 	}
-	return filepath.WalkDir(from, func(name string, e fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
+	return filepath.WalkDir(from, withoutPurged(func(name string, e fs.DirEntry) error {
 		target := to + strings.TrimPrefix(name, from)
 		if e.IsDir() {
 			return os.MkdirAll(target, 0o700)
@@ -121,7 +130,7 @@ func linkStream(from, to string, journal bool) error {
 			return nil
 		}
 		return copyFile(name, target)
-	})
+	}))
 }
 
 func copyFile(from, to string) error {

@@ -104,8 +104,8 @@ func (c *storeCheck) checkPath(path string) error {
 	}
 	entries, err := os.ReadDir(path)
 	for _, entry := range entries {
-		// Such a name marks a deleted stream. A server that was stopped in this process may still be removing it.
-		if strings.HasPrefix(entry.Name(), ".") {
+		// A dot marks a deleted stream. A server that was stopped in this process may still be removing it.
+		if strings.HasPrefix(entry.Name(), ".") || entry.Name() == purgedFolder {
 			continue
 		}
 		if err := c.checkPath(filepath.Join(path, entry.Name())); err != nil {
@@ -355,12 +355,12 @@ func pin(dir string) error {
 }
 
 func pinStream(folder, prefix string) error {
-	return fs.WalkDir(os.DirFS(folder), ".", func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
-			return err
+	return fs.WalkDir(os.DirFS(folder), ".", withoutPurged(func(path string, entry fs.DirEntry) error {
+		if entry.IsDir() {
+			return nil
 		}
 		return os.Link(filepath.Join(folder, path), prefix+"-"+url.PathEscape(path))
-	})
+	}))
 }
 
 // unpin invalidates the pins durably, because the server may now delete files on purpose, and then removes them.

@@ -41,15 +41,20 @@ func TestBlockThatCannotBeOpenedStopsTheStart(t *testing.T) {
 	connect(t, start(t, config(dir))).mustHold(1, acknowledged)
 }
 
-// A server that was stopped in this process may still be removing the files of a deleted stream.
-func TestRemainsOfADeletedStreamDoNotStopTheStart(t *testing.T) {
+// A server that was stopped in this process may still be removing the files of a deleted or purged stream.
+func TestRemainsOfAStreamDoNotStopTheStart(t *testing.T) {
 	t.Parallel()
-	dir, _, last := stoppedJournal(t, 1<<10)
-	remains := filepath.Join(streamsFolder(dir), ".DELETED")
-	if err := errors.Join(os.Mkdir(remains, 0o700), os.Symlink("gone", filepath.Join(remains, "meta.sum"))); err != nil {
-		t.Fatal(err)
+	for _, folder := range []string{".DELETED", filepath.Join(testStream, "__msgs__")} {
+		dir, _, last := stoppedJournal(t, 1<<10)
+		remains := filepath.Join(streamsFolder(dir), folder)
+		if err := errors.Join(os.Mkdir(remains, 0o700), os.Symlink("gone", filepath.Join(remains, "2.blk"))); err != nil {
+			t.Fatal(err)
+		}
+		if err := syncTree(filepath.Join(streamsFolder(dir), testStream), (*os.File).Sync); err != nil {
+			t.Error(err)
+		}
+		connect(t, start(t, config(dir))).mustHold(1, last)
 	}
-	connect(t, start(t, config(dir))).mustHold(1, last)
 }
 
 // stoppedJournal returns a store that was closed in order, the folder with its journal's blocks, and the last message.
