@@ -28,6 +28,7 @@ func (od *openDirectory) catalog() host.Catalog {
 func (od *openDirectory) handlers() []rpc.Handler {
 	c := od.catalog()
 	handlers := c.Handlers()
+	handlers = append(handlers, host.Contents{Catalog: c, Copy: od.Copy}.Handlers()...)
 	handlers = append(handlers, od.imageHandlers(c)...)
 	handlers = append(handlers, od.snapshotHandlers(c)...)
 	handlers = append(handlers, od.jobHandlers()...)
