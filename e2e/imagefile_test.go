@@ -125,6 +125,7 @@ func TestEncryptedImage(t *testing.T) {
 	}
 	script = strings.NewReplacer(
 		"nbd://127.0.0.1:10809/vms/db/secret", "'"+s.uri("vms/db/secret")+"'", "10244MiB", "5MiB", " 10G", " 1M",
+		"file.host=127.0.0.1,file.port=10809", "file.path="+s.socket,
 		"-o key-secret=key", "-o key-secret=key,iter-time=10,hash-alg=sha512",
 	).Replace(script)
 	folder, text := t.TempDir(), []byte("in plain words. ")
