@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"fmt"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -71,8 +70,7 @@ func (c Contents) describe(n api.ContentName) (api.Content, error) {
 		return content, fault.New(fault.Busy, "image %s is quarantined here, and lacks everything from %v on; what it has can be read over NBD",
 			c.Catalog.Name.Join(image.Name()), image.Quarantine().From)
 	case c.Catalog.ReadOnly:
-		// A replayed write keeps its first version, which need not be the image's newest.
-		content.Versions = fmt.Sprint(image.ContentVersion(), image.Version(), st.Clients().All().Replayed[image.ID()])
+		content.Versions = st.ShownVersions(image)
 	default: // reads also see writes that are not applied, and so have no version yet
 		content.Writable = true
 	}

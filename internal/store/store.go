@@ -462,6 +462,14 @@ func (img *Image) ContentVersion() events.Position {
 	return newest
 }
 
+// ShownVersions returns a text that changes whenever a change to what an image's reads show is applied. It walks all
+// objects, and nothing is applied meanwhile.
+func (st *Store) ShownVersions(img *Image) string {
+	shown := img.readTarget()
+	// A replayed write keeps its first version, which need not be the image's newest.
+	return fmt.Sprint(img.Version(), shown.id, shown.Version(), shown.ContentVersion(), st.clients.All().Replayed[shown.id])
+}
+
 // ImagesChangedSince returns the images, by number, that changed after a position of this history.
 func (st *Store) ImagesChangedSince(p events.Position) []events.ImageID {
 	st.core.applying.Lock()

@@ -23,8 +23,8 @@ const (
 	readsAheadMax = 8
 	// gapBytesMax is the largest hole that is read, because that costs less than another request.
 	gapBytesMax = 64 << 10
-	// readsPerCheck is how often an export checks that its content is unchanged, so that it does not fail only at the end.
-	readsPerCheck = 512
+	// firstCheckReads is the number of reads at which an export first checks its content; see [checkIsDue].
+	firstCheckReads = 512
 )
 
 // exportSnapshot matches the names of [newSnapshotName].
@@ -194,7 +194,7 @@ func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error
 			return fault.New(fault.Corrupt, "the host's map of %s ends at byte %d", e.name, at)
 		}
 		for _, r := range planReads(m.Data) {
-			if reads++; reads%readsPerCheck == 0 {
+			if reads++; checkIsDue(reads) {
 				if err := e.checkUnchanged(ctx); err != nil {
 					return err
 				}
@@ -207,6 +207,10 @@ func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error
 	}
 	return nil
 }
+
+// checkIsDue reports whether an export checks at this read that its content is unchanged, so that it does not fail only
+// at the end. The intervals double, because a replica stops replaying while it walks the image for a check.
+func checkIsDue(reads int) bool { return reads >= firstCheckReads && reads&(reads-1) == 0 }
 
 // planReads returns the reads that cover ranges of data. It joins those that are close, and splits long ones.
 func planReads(data []api.ByteRange) (reads []api.ByteRange) {
