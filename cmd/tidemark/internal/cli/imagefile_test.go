@@ -183,6 +183,11 @@ func failedImportLeavesNothing(t *testing.T, s siteUnderTest) {
 	s.has(t, "vms/failed")
 
 	p = begin()
+	p.feed(t, append([]byte("conectix"), make([]byte, 504)...))
+	p.end(t, 2, "add --format vpc")
+	s.has(t, "vms/failed")
+
+	p = begin()
 	s.run(t, "", "image", "create", "vms/failed/disk", "--size", "1MiB")
 	p.end(t, 4, "not free any more")
 	s.has(t, "vms/failed", "disk")

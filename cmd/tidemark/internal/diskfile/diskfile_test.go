@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
 )
 
 func check(t *testing.T, err error) {
@@ -83,6 +84,30 @@ func TestSourceThatChangesIsRefused(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), want) && fault.CodeOf(err) != fault.Busy {
 			t.Errorf("with %d bytes: %v", size, err)
 		}
+	}
+}
+
+func TestChangeIsNoticedWithTheOldModificationTime(t *testing.T) {
+	name := fileWith(t, []byte("old"))
+	before, err := os.Stat(name)
+	check(t, err)
+	s := open(t, name, nil)
+	sitetest.Eventually(t, "the change is noticed", func() bool { // the file system's clock is coarse
+		check(t, os.WriteFile(name, []byte("new"), 0o600))
+		check(t, os.Chtimes(name, before.ModTime(), before.ModTime()))
+		return fault.CodeOf(s.checkUnchanged()) == fault.Busy
+	})
+}
+
+func TestFooterOfAPipeIsRefusedAfterTheCopy(t *testing.T) {
+	for _, at := range []int{chunkBytes - sectorBytes, chunkBytes - 4, chunkBytes} {
+		content := make([]byte, at+sectorBytes)
+		copy(content[at:], vpcMagic)
+		s := open(t, "-", bytes.NewReader(content))
+		check(t, s.CheckRaw("vms/a/b"))
+		_, err := s.Copy(t.Context(), func([]byte, uint64) error { return nil }, func(uint64) {})
+		check(t, err)
+		refused(t, s.CheckRaw("vms/a/b"), fault.Usage, "add --format vpc")
 	}
 }
 

@@ -137,6 +137,16 @@ func (h header) otherFile(f Format) string {
 	return ""
 }
 
+// lengthMin returns the least length of a whole file, for the format in which qemu-img does not check it.
+func (h header) lengthMin(f Format) uint64 {
+	const dataOffset, blockSize, blocksAllocated = 0x158, 0x178, 0x184
+	if f != VDI {
+		return 0
+	}
+	number := func(offset int) uint64 { return uint64(binary.LittleEndian.Uint32(h.field(offset, 4))) }
+	return number(dataOffset) + number(blocksAllocated)*number(blockSize)
+}
+
 // unreadable says why qemu-img cannot read the disk of a file in a format, or would read it wrongly. It returns "" if
 // the header shows no such cause.
 func (h header) unreadable(f Format) string {

@@ -81,10 +81,17 @@ func (s *Source) checkHeader(cfg ConversionConfig) error {
 }
 
 // command returns a command of qemu-img for the source. rest follows the source's name.
+//
+// qemu-img gets the open file, because its name may lead to one with another header by now. It gets the name only to
+// find the other files that the user has allowed.
 func (c *Conversion) command(ctx context.Context, words string, rest ...string) *exec.Cmd {
-	args := append(strings.Fields(words), "-f", string(c.format), c.source.path)
+	path := stdinPath
+	if c.source.head.otherFile(c.format) != "" {
+		path = c.source.path
+	}
+	args := append(strings.Fields(words), "-f", string(c.format), path)
 	cmd := exec.CommandContext(ctx, c.program, append(args, rest...)...)
-	cmd.Stdin = c.source.file // see stdinPath
+	cmd.Stdin = c.source.file
 	return cmd
 }
 
@@ -121,6 +128,9 @@ func (c *Conversion) readSize(ctx context.Context) error {
 // checkWhole refuses a damaged file. A conversion would take the missing end of a download for zeroes.
 func (c *Conversion) checkWhole(ctx context.Context) error {
 	const leaks, notSupported = 3, 63 // exit codes
+	if need := c.source.head.lengthMin(c.format); c.source.size < need {
+		return fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes, and its header describes %d", c.source, c.source.size, need)
+	}
 	_, err := c.command(ctx, "check -q").Output()
 	exit, exited := errors.AsType[*exec.ExitError](err)
 	switch {

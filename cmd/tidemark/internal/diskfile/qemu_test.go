@@ -79,11 +79,22 @@ func TestFormatsAreConverted(t *testing.T) {
 
 func TestFileNamesStayNames(t *testing.T) {
 	qemu := withQemu(t)
-	qemu("convert -f raw -O qcow2 disk.raw disk")
+	qemu("create -f qcow2 -F raw -b disk.raw disk") // only for such a file does qemu-img get the name
 	for _, name := range []string{"--help", "null-co:", "a,b=c d", `json:{"driver":"null-co"}`, "2026-01-01T10:00.qcow2"} {
 		check(t, os.Link("disk", name))
-		convertsToSample(t, open(t, name, nil), QCOW2, false)
+		convertsToSample(t, open(t, name, nil), QCOW2, true)
 	}
+}
+
+func TestTheFileThatWasCheckedIsConverted(t *testing.T) {
+	qemu := withQemu(t)
+	qemu("convert -f raw -O qcow2 disk.raw checked")
+	qemu("create -f qcow2 other 3M")
+	check(t, os.Symlink("checked", "disk"))
+	s := open(t, "disk", nil)
+	check(t, os.Remove("disk"))
+	check(t, os.Symlink("other", "disk"))
+	convertsToSample(t, s, QCOW2, false)
 }
 
 func TestOtherFilesAreOpenedOnlyIfAllowed(t *testing.T) {
@@ -116,6 +127,7 @@ func TestOtherFilesAreOpenedOnlyIfAllowed(t *testing.T) {
 
 func TestBadFilesAreRefused(t *testing.T) {
 	qemu := withQemu(t)
+	half := func(b []byte) []byte { return b[:len(b)/2] }
 	for _, c := range []struct {
 		format Format
 		spoil  func([]byte) []byte
@@ -124,6 +136,10 @@ func TestBadFilesAreRefused(t *testing.T) {
 	}{
 		{QCOW2, func(b []byte) []byte { return b[:len(b)-128<<10] }, fault.Corrupt, "damaged or incomplete"},
 		{VMDK, func(b []byte) []byte { return b[:len(b)-128<<10] }, fault.Corrupt, "damaged or incomplete"},
+		{VDI, func(b []byte) []byte { return b[:len(b)-1] }, fault.Corrupt, "damaged or incomplete"},
+		{QED, half, fault.Corrupt, "damaged or incomplete"},
+		{VHDX, half, fault.Usage, "qemu-img cannot read disk as vhdx"},
+		{VPC, half, fault.Usage, "qemu-img cannot read disk as vpc"},
 		{QCOW2, func(b []byte) []byte { return b[:6] }, fault.Usage, "qemu-img cannot read disk as qcow2"},
 		{QCOW2, func(b []byte) []byte { b[35] = 2; return b }, fault.Usage, "is encrypted"},
 		{QCOW2, func([]byte) []byte { return sampleDisk() }, fault.Usage, "looks like --format raw"},

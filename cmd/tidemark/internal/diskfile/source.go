@@ -19,7 +19,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// stdinPath is how qemu-img finds a source that has no name.
+// stdinPath is how qemu-img finds a source without its name.
 const stdinPath = "/dev/stdin"
 
 // Source is a disk to read.
@@ -27,9 +27,10 @@ type Source struct {
 	name   string // for messages
 	path   string // for other programs
 	head   header
+	tail   header      // the last sector that was read from stream
 	stream io.Reader   // all of the content; nil if there is a file
 	file   *os.File    // nil unless it can be read at any offset
-	info   fs.FileInfo // of file, as it was opened
+	stat   unix.Stat_t // of file, as it was opened
 	size   uint64      // of file
 	opened []*os.File
 }
@@ -91,8 +92,8 @@ func (s *Source) useFile(f *os.File) error {
 		return err
 	}
 	size, err := f.Seek(0, io.SeekEnd) // Stat has no size for a device
-	s.stream, s.file, s.info, s.size = nil, f, info, uint64(size)
-	return err
+	s.stream, s.file, s.size = nil, f, uint64(size)
+	return errors.Join(err, unix.Fstat(int(f.Fd()), &s.stat))
 }
 
 func isBlockDevice(info fs.FileInfo) bool { return info.Mode().Type() == fs.ModeDevice }
@@ -114,17 +115,19 @@ func (s *Source) String() string { return s.name }
 
 // shownFormat returns the format that the header shows. A vpc file of fixed size has only a footer.
 func (s *Source) shownFormat() Format {
-	f := s.head.format()
-	if f == Raw && s.size > sectorBytes {
-		footer := make(header, sectorBytes)
-		if _, err := s.file.ReadAt(footer, int64(s.size-sectorBytes)); err == nil && footer.has(0, vpcMagic) {
-			return VPC
-		}
+	f, footer := s.head.format(), s.tail
+	if s.size > sectorBytes {
+		footer = make(header, sectorBytes)
+		_, _ = s.file.ReadAt(footer, int64(s.size-sectorBytes)) // the copy reports the error
+	}
+	if f == Raw && footer.has(0, vpcMagic) {
+		return VPC
 	}
 	return f
 }
 
 // CheckRaw refuses a source that does not look like a raw disk. image is the name under which it is to be imported.
+// A pipe shows its footer only after [Source.Copy].
 func (s *Source) CheckRaw(image string) error {
 	const verbatim = "--format raw imports its bytes as they are"
 	if err := s.checkUnpacked(image); err != nil {
@@ -179,6 +182,8 @@ func (s *Source) next(ctx context.Context, at uint64, buffer []byte) (off uint64
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			err = nil
 		}
+		s.tail = append(s.tail, buffer[max(0, n-sectorBytes):n]...)
+		s.tail = s.tail[max(0, len(s.tail)-sectorBytes):]
 		return at, buffer[:n], err
 	}
 	if err := ctx.Err(); err != nil {
@@ -210,11 +215,12 @@ func (s *Source) dataFrom(at uint64) (start, end uint64) {
 
 // checkUnchanged refuses a regular file that was written to since it was opened. Its copy would mix several states.
 func (s *Source) checkUnchanged() error {
-	if s.file == nil || !s.info.Mode().IsRegular() {
+	if s.file == nil || s.stat.Mode&unix.S_IFMT != unix.S_IFREG {
 		return nil
 	}
-	now, err := s.file.Stat()
-	if err == nil && (now.Size() != s.info.Size() || !now.ModTime().Equal(s.info.ModTime())) {
+	var now unix.Stat_t
+	err := unix.Fstat(int(s.file.Fd()), &now)
+	if err == nil && (now.Size != s.stat.Size || now.Ctim != s.stat.Ctim) { // a writer can set the modification time back
 		return fault.New(fault.Busy, "%s has changed while it was read: stop the guest or the download that writes to it", s)
 	}
 	return err

@@ -39,6 +39,7 @@ type importer struct {
 	Session
 	name       events.ImageName
 	source     *diskfile.Source
+	format     diskfile.Format      // as the user has named it
 	conversion *diskfile.Conversion // nil for a raw source
 	bar        *term.Progress
 	directory  api.Directory
@@ -55,7 +56,7 @@ func (s Session) Import(ctx context.Context, file string, name events.ImageName,
 		return admin.CreatedImage{}, err
 	}
 	defer source.Close()
-	i := &importer{Session: s, name: name, source: source, bar: s.Console.Progress()}
+	i := &importer{Session: s, name: name, source: source, format: o.Format, bar: s.Console.Progress()}
 	defer i.bar.End()
 	size, err := i.inspect(ctx, o)
 	if err != nil {
@@ -185,6 +186,11 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	length, err := i.fill(ctx)
 	if err != nil {
 		return err
+	}
+	if i.format == "" {
+		if err := i.source.CheckRaw(i.name.String()); err != nil { // only now is the end of a pipe known
+			return err
+		}
 	}
 	if err := i.resize(ctx, roundToSectors(length)); err != nil {
 		return err
