@@ -86,11 +86,10 @@ func (p *pipedCommand) end(t *testing.T, code int, message string) []byte {
 // has checks that a directory has these images and snapshots, and no client.
 func (s siteUnderTest) has(t *testing.T, dir string, want ...string) {
 	t.Helper()
-	got := slices.Concat(
-		namesOf(shownJSON[[]api.Image](t, s, "image", "list", dir), func(i api.Image) string { return i.Image }),
-		namesOf(shownJSON[[]api.Snapshot](t, s, "snap", "list", dir), func(s api.Snapshot) string { return s.Image + "@" + s.Snapshot }),
-		namesOf(shownJSON[[]api.KnownClient](t, s, "client", "list", dir), func(c api.KnownClient) string { return c.Name }))
-	if !slices.Equal(got, want) {
+	images := namesOf(shownJSON[[]api.Image](t, s, "image", "list", dir), func(i api.Image) string { return i.Image })
+	snapshots := namesOf(shownJSON[[]api.Snapshot](t, s, "snap", "list", dir), func(s api.Snapshot) string { return s.Image + "@" + s.Snapshot })
+	clients := namesOf(shownJSON[[]api.KnownClient](t, s, "client", "list", dir), func(c api.KnownClient) string { return c.Name })
+	if got := slices.Concat(images, snapshots, clients); !slices.Equal(got, want) {
 		t.Errorf("%s has %q, want %q", dir, got, want)
 	}
 }
@@ -109,6 +108,7 @@ func TestImportAndExport(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, siteUnderTest){
 		"sparse": sparseDiskStaysSparse, "pipe": pipeGrowsItsImage, "interrupted": failedImportLeavesNothing, "killed": killedImportIsCleanedUp,
 		"moment": exportIsOfOneMoment, "closed": failedExportLeavesNothing, "qcow2": importConverts,
+		"kept": protectedSnapshotKeepsACompleteImage, "left": clientStaysAsLongAsItsImage,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, s) })
 	}
@@ -222,6 +222,53 @@ func killedImportIsCleanedUp(t *testing.T, s siteUnderTest) {
 	if left, _ := os.ReadDir(temp); len(left) > 0 || s.content(t, "vms/killed/disk") != digestOf(data[1<<20:]) {
 		t.Errorf("the image has other content, or %v is left", left)
 	}
+}
+
+// beginProtected begins to import data as disk, and protects the snapshot disk.importing@half.
+func (s siteUnderTest) beginProtected(t *testing.T, dir string, data []byte) *pipedCommand {
+	t.Helper()
+	p := s.begin(t, "image import - "+dir+"/disk")
+	p.feed(t, data)
+	s.run(t, "", "snap", "create", dir+"@half")
+	s.run(t, "", "snap", "protect", dir+"/disk.importing@half")
+	return p
+}
+
+func protectedSnapshotKeepsACompleteImage(t *testing.T, s siteUnderTest) {
+	data := randomDisk(2 << 20)
+	s.beginProtected(t, "vms/kept", data).end(t, 5, "image rename vms/kept/disk.importing disk")
+	s.has(t, "vms/kept", "disk.importing", "disk.importing@half")
+	s.run(t, "", "snap", "unprotect", "vms/kept/disk.importing@half")
+	s.run(t, "", "snap", "remove", "vms/kept/disk.importing@half")
+	s.run(t, "", "image", "rename", "vms/kept/disk.importing", "disk")
+	if s.content(t, "vms/kept/disk") != digestOf(data) {
+		t.Error("the image has other content")
+	}
+}
+
+func clientStaysAsLongAsItsImage(t *testing.T, s siteUnderTest) {
+	sitetest.Medium(t)
+	importAgain := func(want int, message string) {
+		t.Helper()
+		if code, _, messages := s.try(t, "other", "image", "import", "-", "vms/left/disk"); code != want || !strings.Contains(messages, message) {
+			t.Fatalf("exit code %d, want %d and %q: %s", code, want, message, messages)
+		}
+	}
+	p := s.beginProtected(t, "vms/left", randomDisk(2<<20))
+	p.interrupt()
+	p.end(t, 1, "vms/left/disk.importing may remain")
+	sitetest.Eventually(t, "the owner misses the import", func() bool {
+		clients := shownJSON[[]api.KnownClient](t, s, "client", "list", "vms/left")
+		return len(clients) == 1 && clients[0].State != api.ClientConnected
+	})
+	importAgain(5, "is protected")
+	s.has(t, "vms/left", "disk.importing", "disk.importing@half", "import of disk")
+
+	// Both go even if the name is taken, as it is after a kill that follows the rename.
+	s.run(t, "", "snap", "unprotect", "vms/left/disk.importing@half")
+	s.run(t, "", "image", "create", "vms/left/disk", "--size", "1MiB")
+	importAgain(4, "image vms/left/disk exists")
+	s.has(t, "vms/left", "disk")
 }
 
 func exportIsOfOneMoment(t *testing.T, s siteUnderTest) {

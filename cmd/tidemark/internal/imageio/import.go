@@ -34,6 +34,16 @@ type ImportOptions struct {
 	ObjectSize      uint64 // bytes; zero: the default
 }
 
+// stage says what a failure of an import has to undo.
+type stage uint8
+
+const (
+	starting stage = iota // nothing
+	creating              // the image is requested, and its ID is not known
+	created               // the image is to be removed
+	kept                  // the image is complete, and the user has to rename it
+)
+
 // importer is one import.
 type importer struct {
 	Session
@@ -44,7 +54,8 @@ type importer struct {
 	bar        *term.Progress
 	directory  api.Directory
 	link       *gateway.Directory
-	// image is the image under its temporary name, with its current size. Its ID is zero until it is known to exist.
+	stage      stage
+	// image is the image under its temporary name, with its current size. It is set once it is created.
 	image api.Image
 }
 
@@ -56,7 +67,7 @@ func (s Session) Import(ctx context.Context, file string, name events.ImageName,
 		return admin.CreatedImage{}, err
 	}
 	defer source.Close()
-	i := &importer{Session: s, name: name, source: source, format: o.Format, bar: s.Console.Progress()}
+	i := &importer{Session: s, name: name, source: source, format: o.Format, bar: s.Console.Progress(), stage: starting}
 	defer i.bar.End()
 	size, err := i.inspect(ctx, o)
 	if err != nil {
@@ -124,14 +135,14 @@ func (i *importer) prepare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := i.checkNameIsFree(ctx); err != nil {
-		return err
-	}
 	// A client waits in vain if its key may not attach, whereas a command learns that at once.
 	if _, err := callHost[api.AttachReply](ctx, i.Session, i.directory, api.ClientAttach, api.AttachRequest{Probe: true}); fault.CodeOf(err) == fault.Denied {
 		return err
 	}
-	return i.removeLeftovers(ctx, killed)
+	if err := i.removeLeftovers(ctx, killed); err != nil { // also if the name is taken: a kill may follow the rename
+		return err
+	}
+	return i.checkNameIsFree(ctx)
 }
 
 // runAsClient attaches to the directory, imports, and leaves. If that fails, it removes what it has created.
@@ -153,19 +164,17 @@ func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (e
 	}
 	ctx, cancel := i.cleanupContext(ctx, err)
 	defer cancel()
-	var left error
-	if err != nil && i.image.ID != 0 {
-		left = i.removeImage(ctx, i.image.ID)
-	}
-	if i.link != nil {
+	left := i.undo(ctx, err)
+	if i.link != nil && left == nil { // otherwise the client stays, so that the next import may remove the image
 		i.link.Close()
 	}
 	_ = client.Close(ctx) // what it has not delivered belongs to an import that has failed
 	if left != nil {
-		i.Console.Warn(fmt.Sprintf("the incomplete image %s remains (%v): `%s` removes it, after `%s` if the import is still listed as a client",
-			i.image.Name, left, hints.Command("image", "remove", i.image.Name), hints.Command("client", "clear", i.directory.Name, client.ID().String())))
-	} else if i.image.ID != 0 {
-		_ = i.clearClient(ctx, client.ID()) // it has left, unless it was evicted or its owner has just changed
+		temporary := i.name.Join(r.Image)
+		i.Console.Warn(fmt.Sprintf("the incomplete image %s may remain (%v): the next import of that name removes it, and so do `%s` and `%s`",
+			temporary, left, hints.Command("client", "clear", i.directory.Name, client.ID().String()), hints.Command("image", "remove", temporary)))
+	} else if i.stage >= created {
+		_ = i.dismissClient(ctx, api.ClientClear, client.ID()) // it has left, unless it was evicted or its owner has just changed
 	}
 	return err
 }
@@ -176,12 +185,14 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 		return err
 	}
 	steady := context.WithoutCancel(ctx) // an interrupt must not leave it unknown whether an operation was executed
+	i.stage = creating
 	if err := i.link.Operate(steady, events.ImageCreated{Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}); err != nil {
 		return err
 	}
 	if i.image, err = callHost[api.Image](steady, i.Session, i.directory, api.ImageInfo, api.ImageRequest{Image: r.Image}); err != nil {
 		return err
 	}
+	i.stage = created
 	i.bar.Begin("importing " + i.name.String())
 	length, err := i.fill(ctx)
 	if err != nil {
@@ -196,7 +207,13 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 		return err
 	}
 	// A snapshot of the directory may have caught a part of the disk, which would soon bear the image's name.
-	if err := cmp.Or(i.removeSnapshots(ctx, i.image), ctx.Err()); err != nil {
+	err = cmp.Or(i.removeSnapshots(ctx, i.image), ctx.Err())
+	if fault.CodeOf(err) == fault.Busy { // one is protected or in use
+		i.stage = kept
+		return fmt.Errorf("%w; the whole disk is in %s: free its snapshots with `snap unprotect` and `snap remove`, then run `%s`",
+			err, i.image.Name, hints.Command("image", "rename", i.image.Name, i.name.Image))
+	}
+	if err != nil {
 		return err
 	}
 	err = i.link.Operate(steady, events.ImageRenamed{Image: i.image.ID, From: i.image.Image, To: i.name.Image})

@@ -52,18 +52,31 @@ func (i *importer) killedImports(ctx context.Context) ([]api.KnownClient, error)
 }
 
 // removeLeftovers removes the clients and the image of killed imports. Without such a client, an image with the
-// temporary name may be the user's.
+// temporary name may be the user's, so the clients go last.
 func (i *importer) removeLeftovers(ctx context.Context, killed []api.KnownClient) error {
 	for _, c := range killed {
-		if err := i.clearClient(ctx, c.ID); err != nil {
+		if err := i.dismissClient(ctx, api.ClientEvict, c.ID); err != nil { // it may hold the image
 			return err
 		}
 	}
+	if err := i.freeTemporaryName(ctx, len(killed) > 0); err != nil {
+		return err
+	}
+	for _, c := range killed {
+		if err := i.dismissClient(ctx, api.ClientClear, c.ID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// freeTemporaryName removes the image with the temporary name if it is a leftover, and fails if there is another.
+func (i *importer) freeTemporaryName(ctx context.Context, leftover bool) error {
 	image, err := callHost[api.Image](ctx, i.Session, i.directory, api.ImageInfo, api.ImageRequest{Image: temporaryName(i.name.Image)})
 	switch {
 	case err != nil:
 		return unlessGone(err)
-	case len(killed) == 0:
+	case !leftover:
 		return fault.New(fault.Exists, "the import needs the name %s: if an earlier import has left that image, run `%s`",
 			image.Name, hints.Command("image", "remove", image.Name))
 	}
@@ -71,10 +84,21 @@ func (i *importer) removeLeftovers(ctx context.Context, killed []api.KnownClient
 	return i.removeImage(ctx, image.ID)
 }
 
-// clearClient makes the owner forget a client that is not connected, and so ends its holds.
-func (i *importer) clearClient(ctx context.Context, id events.ClientID) error {
-	_, err := callHost[[]api.KnownClient](ctx, i.Session, i.directory, api.ClientClear, api.ClientRequest{Client: id.String()})
+// dismissClient evicts or clears a client, unless it has left.
+func (i *importer) dismissClient(ctx context.Context, request string, id events.ClientID) error {
+	_, err := callHost[[]api.KnownClient](ctx, i.Session, i.directory, request, api.ClientRequest{Client: id.String()})
 	return unlessGone(err)
+}
+
+// undo removes the image of an import that has ended with cause. It returns an error if an incomplete image may remain.
+func (i *importer) undo(ctx context.Context, cause error) error {
+	switch {
+	case i.stage == creating && mayPass(cause): // the image may exist, or appear yet
+		return cause
+	case i.stage == created && cause != nil:
+		return i.removeImage(ctx, i.image.ID)
+	}
+	return nil
 }
 
 // removeImage removes an import's image, unless it has lost its temporary name: a rename may have been executed although
@@ -106,7 +130,7 @@ func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
 	for _, s := range all {
 		_, err := callHost[api.Nothing](ctx, i.Session, i.directory, api.SnapRemove, api.SnapRequest{Image: reference(image), Snapshot: s.Snapshot})
 		if unlessGone(err) != nil {
-			return fmt.Errorf("remove %s, a snapshot of the incomplete image: %w", s.Name, err)
+			return fmt.Errorf("remove %s, which was taken during an import: %w", s.Name, err)
 		}
 	}
 	return err

@@ -7,8 +7,9 @@
 //
 //	attach as "import of NAME" ──► create NAME.importing ──► write, flush ──► rename to NAME ──► leave
 //
-// The rename commits it. After a failure it removes the image, and then leaves. If it is killed, or loses the site,
-// both stay. An absent client of that name is what entitles the next import of NAME to remove NAME.importing.
+// The rename commits it. After a failure it removes the image, and then leaves. If it is killed, or cannot remove the
+// image, both stay. An absent client of that name is what entitles the next import of NAME to remove NAME.importing.
+// If only a snapshot prevents the rename, the complete image stays without the client.
 //
 // # Export
 //
