@@ -56,6 +56,9 @@ func intents() []events.Event {
 		events.RestorePointSet{},
 		events.RestorePointsDropped{},
 		events.ImageRestored{},
+		events.ScheduleSet{},
+		events.ScheduleRemoved{},
+		events.ScheduleRan{},
 	}
 }
 
