@@ -424,6 +424,9 @@ func usesJobEntries(st *store.Store) bool {
 
 // AppliedRevision returns a revision that the last owner of a store's history is known to support.
 func AppliedRevision(st *store.Store) events.Revision {
+	if t := st.Schedules(); len(t.Schedules)+len(t.Snapshots) > 0 {
+		return events.RevisionSchedules
+	}
 	if slices.ContainsFunc(st.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared
 	}

@@ -223,6 +223,9 @@ func (c *Copy) Describe(s *api.Status) {
 	if !c.borrowed {
 		c.describeScrubs(s)
 	}
+	for _, schedule := range c.Store.Schedules().Schedules {
+		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))
+	}
 	if c.History != nil {
 		s.Retained = c.History.latest.Load()
 	}

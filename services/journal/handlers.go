@@ -34,6 +34,7 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	handlers = append(handlers, od.jobHandlers()...)
 	handlers = append(handlers, od.clientHandlers()...)
 	handlers = append(handlers, od.historyHandlers(c)...)
+	handlers = append(handlers, od.scheduleHandlers()...)
 	handlers = append(handlers, host.RefuseVerify(od.Dir.ID, od.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), od.listSessions))
 	return append(handlers, od.journalHandlers()...)
 }

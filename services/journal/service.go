@@ -64,6 +64,8 @@ type Deps struct {
 	Boot string
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
+
+	now func() time.Time // the clock of schedules; nil is the system's
 }
 
 // Settings configures group commit, the size of entries, and checkpoints.
@@ -104,6 +106,9 @@ func New(deps Deps) *Service {
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
 	}
+	if deps.now == nil {
+		deps.now = time.Now
+	}
 	if deps.Boot == "" {
 		deps.Boot = attach.ThisBoot()
 	}
@@ -137,7 +142,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	NBD ──> Exports ──> Session ──> Writer ──> log     directory.Run
 //	                        └───── store <── applier <─┘
 //	POSITIONS, POOLS ──> clients ──> which sites may follow, and what may be trimmed
-//	DIRECTORIES ──> overrides ──> settings of single journals, and their masters' quorum
+//	DIRECTORIES ──> overrides ──> settings of single journals, their masters' quorum, and the schedules of trees
 //	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
 func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Events.Start(ctx)()

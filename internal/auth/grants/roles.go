@@ -155,7 +155,7 @@ func readOnlyRequests() []string {
 	all := []string{
 		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
 		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.AccessCompare, api.WebhookList, api.WebhookDead,
-		api.ClusterStatus, api.LogDamaged,
+		api.ClusterStatus, api.LogDamaged, api.TreeScheduleList,
 	}
 	for _, request := range []string{
 		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList, api.ClientList,

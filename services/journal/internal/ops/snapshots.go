@@ -89,6 +89,12 @@ func (o *Snapshots) CreationIntent(imageName, name string) (events.SnapshotsCrea
 	return intent, images, err
 }
 
+// HasImages reports whether a snapshot of the directory would include an image.
+func (o *Snapshots) HasImages() bool {
+	_, err := o.selectImages("")
+	return err == nil
+}
+
 // selectImages returns the named image or, without a name, all images that are neither local nor quarantined.
 func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	if name != "" {
