@@ -173,6 +173,10 @@ func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 			field.Set(reflect.ValueOf(inner))
 			continue
 		}
+		if _, isTime := field.Interface().(events.Instant); isTime && string(f[name]) == "null" { // zero, as from a clock that was never set
+			delete(f, name)
+			continue
+		}
 		if err := f.take(name, field.Addr().Interface()); err != nil {
 			return nil, err
 		}
