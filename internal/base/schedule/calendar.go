@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	// IntervalMin and IntervalMax bound the interval of a schedule.
+	// IntervalMin is the shortest interval of a schedule.
 	IntervalMin = 5 * time.Second
+	// IntervalMax is the longest.
 	IntervalMax = 366 * 24 * time.Hour
 	// textMax bounds a cron line and the name of a zone, in bytes.
 	textMax = 255

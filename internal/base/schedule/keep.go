@@ -12,13 +12,14 @@ import (
 //
 // Each count is applied by itself, and an item stays if any count keeps it. A count keeps the newest item of that many
 // periods, and counts only the periods that have one. So neither a pause nor the present time expires anything. "Newest"
-// means made last, whatever the clock said, so the last item always stays.
+// means made last, whatever the clock said, so the last item always stays. A period counts once, however often a clock
+// returns to it.
 func Expired[T any](series []T, timeOf func(T) time.Time, keep events.KeepCounts, zone *time.Location) (expired []T) {
 	if keep == (events.KeepCounts{}) {
 		return nil
 	}
 	left := [...]uint32{keep.Last, keep.Hourly, keep.Daily, keep.Weekly, keep.Monthly}
-	var newer [len(left)]int64 // the periods of the next item
+	counted := map[[2]int64]bool{} // by count and period
 	for i, item := range slices.Backward(series) {
 		t := timeOf(item).In(zone)
 		year, month, day := t.Date()
@@ -27,12 +28,12 @@ func Expired[T any](series []T, timeOf func(T) time.Time, keep events.KeepCounts
 		periods := [len(left)]int64{int64(i), hour, int64(year*1e4 + int(month)*100 + day), int64(weekYear*100 + week), int64(year*100 + int(month))}
 		kept := false
 		for n := range left {
-			if left[n] > 0 && (i == len(series)-1 || periods[n] != newer[n]) {
+			if key := [2]int64{int64(n), periods[n]}; left[n] > 0 && !counted[key] {
 				left[n]--
-				kept = true
+				counted[key], kept = true, true
 			}
 		}
-		if newer = periods; !kept {
+		if !kept {
 			expired = append(expired, item)
 		}
 	}

@@ -164,6 +164,18 @@ func TestWrongClockCostsOnePeriod(t *testing.T) {
 	}
 }
 
+// Two programs that set the clock disagree, so it jumps to and fro.
+func TestClockThatJumpsOftenCostsOnePeriod(t *testing.T) {
+	times := []time.Time{utc(t, "2026-05-01 10:00"), utc(t, "2026-05-02 10:00")}
+	for _, hour := range []string{"10", "11", "12", "13"} {
+		times = append(times, utc(t, "1970-01-01 "+hour+":00"), utc(t, "2026-05-03 "+hour+":00"))
+	}
+	want := "2026-05-01 10:00, 2026-05-02 10:00, 1970-01-01 13:00, 2026-05-03 13:00"
+	if got := kept(times, events.KeepCounts{Daily: 4}, time.UTC); got != want {
+		t.Errorf("kept %s, want %s", got, want)
+	}
+}
+
 func TestNearestTreeApplies(t *testing.T) {
 	var trees Trees
 	for _, f := range []events.TreeScheduleSet{{Path: "/", Name: "a"}, {Path: "/", Name: "b"}, {Path: "/prod", Name: "a"}} {
