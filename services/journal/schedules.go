@@ -25,7 +25,7 @@ func (od *openDirectory) replaced() (may, is bool) {
 		return false, false
 	}
 	replicas := od.replication(od.journalClients(), head).Replicas
-	return mayBeReplaced(head, replicas, time.Now(), od.timeouts().ReplicaSilence), od.res.peerCopies.split() != nil
+	return mayBeReplaced(head, replicas, time.Now(), od.timeouts().ReplicaSilence), od.res.peerCopies.hasPrimary()
 }
 
 func (od *openDirectory) scheduleHandlers() []rpc.Handler {

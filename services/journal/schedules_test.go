@@ -292,6 +292,34 @@ func TestRestoreLeavesSchedulesAlone(t *testing.T) {
 	r.has("a", "h-20260501T120000Z h-20260501T130000Z")
 }
 
+// A former primary that awaits its resync must not stop the schedules of a primary that restarts.
+func TestDivergedReplicaIsNoOtherPrimary(t *testing.T) {
+	p := newPeerCopies(nil)
+	p.splits["level"], p.splits["diverged"] = nil, &api.Split{Peer: "north"}
+	if p.hasPrimary() {
+		t.Error("a replica counts as a primary")
+	}
+	p.splits["promoted"] = &api.Split{Peer: "west", Theirs: api.SplitSide{Primary: true}}
+	if !p.hasPrimary() {
+		t.Error("the other primary is not found")
+	}
+}
+
+// An older site may follow, and be promoted, once the last schedule is removed.
+func TestOnlyAScheduleProvesTheRevisionOfAFormerPrimary(t *testing.T) {
+	r := newScheduleRig(t)
+	r.do(api.ScheduleCreate, hourly(1))
+	r.roundsAt("2026-05-01 11:00")
+	if got := host.AppliedRevision(r.d.opened.Store); got != events.RevisionSchedules {
+		t.Errorf("with a schedule: revision %d", got)
+	}
+	r.do(api.ScheduleRemove, api.ScheduleRequest{Name: "h"})
+	r.has("a", "h-20260501T110000Z")
+	if got := host.AppliedRevision(r.d.opened.Store); got != 0 {
+		t.Errorf("with only its snapshot: revision %d", got)
+	}
+}
+
 func TestOlderCopyGetsNoEntryOfASchedule(t *testing.T) {
 	r := newScheduleRig(t)
 	register(t, r.s, r.d, "west.old", r.d.opened.Applier.Marks().Logged)
