@@ -155,7 +155,8 @@ func eventLevel(what events.Lifecycle) Level {
 	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside, events.ReadFailed,
 		events.SynchronousWaiting, events.SynchronousDegraded, events.QuorumLost:
 		return Alarm
-	case events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JobHitError, events.Evicted, events.WritesKept, events.BlocksRepaired:
+	case events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JobHitError, events.Evicted, events.WritesKept, events.BlocksRepaired,
+		events.ScheduleFailed:
 		return Warning
 	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady,
 		events.Recovering, events.TakenOver, events.ImageWasRemoved, events.ImageWasRestored, events.SnapshotWasRolledBack:

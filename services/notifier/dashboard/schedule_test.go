@@ -20,3 +20,10 @@ func TestScheduleFigures(t *testing.T) {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }
+
+func TestFailedScheduleIsAWarning(t *testing.T) {
+	r := eventRow(events.LifecycleNoted{What: events.ScheduleFailed, With: "hourly", Detail: "no room", At: events.InstantOf(noon())}, noon())
+	if r.Level != Warning || r.Detail != "hourly, no room" {
+		t.Errorf("%+v", r)
+	}
+}
