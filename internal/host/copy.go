@@ -222,6 +222,7 @@ func (c *Copy) Describe(s *api.Status) {
 	AddConflicts(s, c.Conflicts.keptByResync())
 	if !c.borrowed {
 		c.describeScrubs(s)
+		s.Jobs = append(s.Jobs, c.Dir.Backups.Open()...)
 	}
 	for _, schedule := range c.Store.Schedules().Schedules {
 		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))

@@ -17,6 +17,7 @@
 //	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	              Copy.LeadScrubs              read and repair all copies of the site (package scrub)
+//	              Copy.AllowBackups            copy snapshots to a repository, and restore them (package backups)
 //	              Copy.Compare                 let the other copies vote on this one's blocks (package compare)
 //	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs

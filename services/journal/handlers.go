@@ -32,6 +32,7 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	handlers = append(handlers, od.imageHandlers(c)...)
 	handlers = append(handlers, od.snapshotHandlers(c)...)
 	handlers = append(handlers, od.jobHandlers()...)
+	handlers = append(handlers, od.Dir.BackupHandlers()...)
 	handlers = append(handlers, od.clientHandlers()...)
 	handlers = append(handlers, od.historyHandlers(c)...)
 	handlers = append(handlers, od.scheduleHandlers()...)

@@ -303,6 +303,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		}
 		group.Go(receive)
 		group.Go(func() error { od.LeadScrubs(inner, true); return nil })
+		defer od.AllowBackups(inner, od.backupPrimary())()
 		stop, err := d.dir.Serve(inner, od.withCurrentSettings(od.handlers())...)
 		if err != nil {
 			return err

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
@@ -50,6 +51,8 @@ type Deps struct {
 	FS vfs.FS
 	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
 	Scrubs *scrub.Node
+	// Repositories are the backup repositories of the process. It may be nil.
+	Repositories backups.Repositories
 	// Settings configures group commit; the zero value is [DefaultSettings].
 	Settings Settings
 	// Servers lets reads continue while all other NATS servers are down; nil if this process embeds none.
@@ -113,7 +116,7 @@ func New(deps Deps) *Service {
 		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
-	shared.Scrubs = cmp.Or(deps.Scrubs, shared.Scrubs)
+	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{

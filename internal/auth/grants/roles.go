@@ -88,7 +88,7 @@ func hosting(site, service string) Grant {
 			events.HeartbeatSubjects("*"), // a starting node listens for a duplicate of itself
 			events.RollCallSubject,
 			events.ControlSubjects(service),
-			api.HostSubjects, api.ReportSubjects(service),
+			api.HostSubjects, api.ReportSubjects(service), api.RepoSubjects,
 			rpc.PaceSubjects,
 		},
 	}
@@ -187,7 +187,7 @@ func Operator(string) Grant {
 func Monitor(string) Grant {
 	return Grant{
 		Name:      "monitor",
-		Publish:   append(readOnlyRequests(), rpc.PaceSubjects),
+		Publish:   append(readOnlyRequests(), api.RepoLists, rpc.PaceSubjects),
 		Subscribe: []string{events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject},
 	}
 }
