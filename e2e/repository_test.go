@@ -179,6 +179,70 @@ func TestEmptySiteRestoresABackup(t *testing.T) {
 	}
 }
 
+func TestRestoreThatCannotNameAnImageDoesNotLookWhole(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	v := newVault(t)
+	s := startSite(t, "east", v.flag())
+	s.must(inVault("init")...)
+	s.createImage("vms/db/a", "1MiB")
+	s.createImage("vms/db/b", "1MiB")
+	s.writeNoise(seeded.Rand(t), "vms/db/a", 0, 4096)
+	s.must("image", "link", "vms/db/b", "boot")
+	s.must("image", "feature", "enable", "vms/db/b", "read-only")
+	b := s.backUpToVault("vms/db")
+
+	s.must(inVault("restore", b.ID, "vms/new", "--bandwidth", "1")...)
+	await(t, waitTimeout, "the restore has created its images", func() error {
+		names := s.imageNames("vms/new")
+		return unless(len(names) == 2, "%v", names)
+	})
+	s.must("image", "create", "vms/new/b", "--size", "1MiB")
+	s.run("job", "limit", "vms/new", "0") // it may report the failure already
+	if r := s.run("job", "wait", "vms/new"); r.code == 0 || !contains(r.stderr, "keep their temporary names") {
+		t.Errorf("%s", r)
+	}
+	if names := s.imageNames("vms/new"); !slices.Equal(names, []string{"a", "b", "b.restoring-" + b.ID[len(b.ID)-8:]}) {
+		t.Errorf("the images are %v", names)
+	}
+	if image := query[api.Image](s, "image", "info", "vms/new/boot"); !image.ReadOnly {
+		t.Errorf("an image has a name before its features: %+v", image)
+	}
+}
+
+// TestNextOwnerBacksUp kills the owner during a backup, in a cluster that requires keys.
+func TestNextOwnerBacksUp(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	v, secret := newVault(t), filepath.Join(t.TempDir(), "secret")
+	runCommand(t, nil, "access", "key", secret)
+	c := newCluster(t, "east", "--auth", "--cluster-secret-file", secret, v.flag())
+	for _, n := range c.nodes {
+		n.creds = filepath.Join(n.data(), "operator.nk")
+	}
+	c.startWithImage()
+	first := c.owner(clusterImage, c.nodes...)
+	first.put(clusterImage, 0, incompressible(64<<10))
+	c.awaitWhole(clusterDirectory)
+	first.must(inVault("init", "--chunk-size", "64KiB")...)
+	first.must(inVault("create", clusterDirectory, "--bandwidth", "1")...)
+	first.kill()
+
+	next := c.owner(clusterImage, c.but(first)...)
+	await(t, waitTimeout, "the next owner makes a backup", func() error {
+		_, err := try[api.Backup](next, inVault("create", clusterDirectory, "--wait")...)
+		return err
+	})
+	all := query[[]api.Backup](next, inVault("list", "--all")...)
+	if len(all) == 0 || slices.ContainsFunc(all, func(b api.Backup) bool { return b.State != "complete" || b.Bytes != 64<<10 }) {
+		t.Errorf("%+v", all)
+	}
+	if snapshots := query[[]api.Snapshot](next, "snap", "list", clusterImage); len(snapshots) != 1 {
+		t.Errorf("%+v", snapshots)
+	}
+	next.must(inVault("verify")...)
+}
+
 // TestRestoreWithoutTidemark runs the commands of docs/BACKUP.md.
 func TestRestoreWithoutTidemark(t *testing.T) {
 	sitetest.Medium(t)

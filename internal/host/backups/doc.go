@@ -12,6 +12,7 @@
 //   - A backup fails: it removes the snapshot that it has taken. If it cannot, the next successful one does.
 //   - A restore fails: it removes its images, which have temporary names until all are whole. If it cannot, the next
 //     restore of that backup does.
+//   - A restore fails while it names the images: all of them stay, and at least one has its temporary name.
 //
 // # Files
 //

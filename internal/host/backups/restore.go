@@ -43,7 +43,10 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 			return err
 		}
 		close(j.begun)
-		if err = work.run(ctx, o.ctx); err != nil && o.ctx.Err() == nil {
+		if err = work.build(ctx); err == nil {
+			return work.nameAll(o.ctx) // a cancel must not leave some of the images
+		}
+		if o.ctx.Err() == nil {
 			if err := work.removeTemporary(o.ctx); err != nil {
 				r.cfg.Log.Warn("the images of a failed restore were not removed", "error", err)
 			}
@@ -90,7 +93,8 @@ func (r *restoration) plan(ctx context.Context, images []backup.Image, only stri
 		r.meter.Expect(image.Bytes)
 	}
 	for _, present := range r.store.Images() {
-		if !temporary[present.Name] && (only == "" || slices.ContainsFunc(present.Names, func(name string) bool { return final[name] })) {
+		replaced := temporary[present.Name] && len(present.Names) == 1 // with more names it would outlast its removal
+		if !replaced && (only == "" || slices.ContainsFunc(present.Names, func(name string) bool { return final[name] })) {
 			return fault.New(fault.Exists, "the directory has an image %s already: restore into a new directory", strings.Join(present.Names, " or "))
 		}
 	}
@@ -106,9 +110,8 @@ func (r *restoration) removeTemporary(ctx context.Context) error {
 	return nil
 }
 
-// run creates all images before it fills one, and names them last. So until its last step the directory has an image
-// with a temporary name, and no image has its name without its content.
-func (r *restoration) run(ctx, opening context.Context) error {
+// build makes the images under their temporary names.
+func (r *restoration) build(ctx context.Context) error {
 	if err := r.removeTemporary(ctx); err != nil {
 		return err
 	}
@@ -118,7 +121,16 @@ func (r *restoration) run(ctx, opening context.Context) error {
 	if err := r.eachImage(ctx, r.fill); err != nil {
 		return err
 	}
-	return r.eachImage(opening, r.name) // a cancel must not leave some of the images
+	return r.eachImage(ctx, r.enableFeatures)
+}
+
+// nameAll gives the images their names. Until its last step the directory has an image with a temporary name, and so
+// does not look whole. That is why a failure here must remove nothing.
+func (r *restoration) nameAll(ctx context.Context) error {
+	if err := r.eachImage(ctx, r.name); err != nil {
+		return fmt.Errorf("%w; some images keep their temporary names: restore into a new directory", err)
+	}
+	return nil
 }
 
 func (r *restoration) eachImage(ctx context.Context, step func(context.Context, backup.Image) error) error {
@@ -161,15 +173,17 @@ func (r *restoration) fill(ctx context.Context, image backup.Image) error {
 }
 
 func (r *restoration) name(ctx context.Context, image backup.Image) error {
-	name := image.Names[0]
-	if err := r.Images.Rename(ctx, api.ImageNameRequest{Image: r.temporaryName(image), NewName: name}); err != nil {
-		return err
-	}
+	name := r.temporaryName(image)
 	for _, other := range image.Names[1:] {
 		if err := r.Images.Link(ctx, api.ImageNameRequest{Image: name, NewName: other}); err != nil {
 			return err
 		}
 	}
+	return r.Images.Rename(ctx, api.ImageNameRequest{Image: name, NewName: image.Names[0]})
+}
+
+func (r *restoration) enableFeatures(ctx context.Context, image backup.Image) error {
+	name := r.temporaryName(image)
 	for _, feature := range image.Features {
 		if !slices.Contains(events.Features(), feature) { // of a later release
 			continue
