@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -291,15 +292,8 @@ func (r *Runner) setBackup(j *job, b *api.Backup) {
 func (r *Runner) end(j *job, err error) {
 	r.mu.Lock()
 	j.Job, j.meter = conclude(j.describe(), err, time.Now()), nil
-	ended, listed := j.Job, 0
-	for i, other := range slices.Backward(r.jobs) {
-		if other.Ending == "" {
-			continue
-		}
-		if listed++; listed > endedMax {
-			r.jobs = slices.Delete(r.jobs, i, i+1)
-		}
-	}
+	ended := j.Job
+	r.jobs = dropSurplus(r.jobs)
 	r.mu.Unlock()
 	r.save()
 	r.changed.Notify()
@@ -314,6 +308,17 @@ func (r *Runner) end(j *job, err error) {
 	if ended.Error != "" && ended.Type == events.JobBackup {
 		r.cfg.Emit(ended.Backup.Repo, events.BackupFailed, ended.Error)
 	}
+}
+
+// dropSurplus drops the job that has ended first, if more than [endedMax] have ended. The one that has begun first may
+// have just ended, and a command may be waiting for it.
+func dropSurplus(jobs []*job) []*job {
+	ended := slices.DeleteFunc(slices.Clone(jobs), func(j *job) bool { return j.Ending == "" })
+	if len(ended) <= endedMax {
+		return jobs
+	}
+	first := slices.MinFunc(ended, func(a, b *job) int { return cmp.Compare(a.Ended, b.Ended) })
+	return slices.DeleteFunc(jobs, func(j *job) bool { return j == first })
 }
 
 // conclude returns a job as it is after its work has returned err.
