@@ -65,6 +65,14 @@ func TestConfigFilesAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
+func TestConfigFileNamesRepositoryFiles(t *testing.T) {
+	file := configFile(t, "c.yaml", "backup-repo:\n  - a = /etc/a.toml\n  - b=b.toml\n")
+	want := "[a = /etc/a.toml b=" + filepath.Join(filepath.Dir(file), "b.toml") + "] file"
+	if got := shownConfig(t, file)["backup-repo"]; got != want {
+		t.Errorf("%q, want %q", got, want)
+	}
+}
+
 func TestConfigErrorsNameFileLineAndKey(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"c.yaml", "data: d\nstie: east", `c.yaml:2: unknown key "stie" (did you mean "site"?)`},

@@ -57,7 +57,7 @@ func ParseSecrets(name, text string) (File, error) {
 	if err != nil {
 		line := regexp.MustCompile(`^:\d+|line \d+`).FindString(strings.TrimPrefix(err.Error(), name))
 		like := map[bool]string{true: `key = "value"`, false: `key: "value"`}[extension == ".toml"]
-		return f, fmt.Errorf("%s%s: write each key once, like %s, with the quotes and plain spaces", name, strings.Replace(line, "line ", ":", 1), like)
+		return f, fmt.Errorf("%s%s: write each key once, like %s, with the quotes, plain spaces and no sections", name, strings.Replace(line, "line ", ":", 1), like)
 	}
 	for _, e := range f.entries {
 		if e.tag != "" { // YAML would drop the first word of the secret

@@ -42,6 +42,9 @@ func (b *backupFlags) check() error {
 		if !regexp.MustCompile(`^[\pL\pN][\pL\pN_.-]{0,47}$`).MatchString(name) || path == "" { // it is part of the names of snapshots
 			return fault.New(fault.Usage, "--backup-repo: write NAME=FILE, with a name of at most 48 letters, digits and _.-")
 		}
+		if strings.Contains(path, "://") { // it may have a secret, so it is not quoted
+			return fault.New(fault.Usage, "--backup-repo %s: give a file, not a URL: that goes into the file, as url", name)
+		}
 		if b.repositories[name] != nil {
 			return fault.New(fault.Usage, "--backup-repo: %s is given twice", name)
 		}

@@ -44,6 +44,8 @@ func TestWrongRepoFilesAreRefusedWithoutTheirSecrets(t *testing.T) {
 		"put the value in quotes":  "r=" + writeRepoFile(t, "r.yaml", url+"password: !hidden word", 0o600),
 		`like key: "value"`:        "r=" + writeRepoFile(t, "r.yaml", url+"password: *hidden", 0o600),
 		`r.toml:2: write each key`: "r=" + writeRepoFile(t, "r.toml", "url = 'file:///b'\npassword = hidden", 0o600),
+		"not a URL":                "r=s3://key:hidden@127.0.0.1/b",
+		"no sections":              "r=" + writeRepoFile(t, "r.toml", "[default]\npassword = 'hidden'", 0o600),
 		"write file:///":           "r=" + writeRepoFile(t, "r.yaml", "url: /srv\npassword: hidden", 0o600),
 	} {
 		err := (&backupFlags{given: []string{given}}).check()
