@@ -2,10 +2,13 @@ package backup
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	"tidemark/internal/base/fault"
@@ -152,6 +155,101 @@ func TestEveryDamagedObjectIsFoundAndTheNextBackupIsWhole(t *testing.T) {
 	}
 }
 
+func TestBadSectorIsDamage(t *testing.T) {
+	n := newNode(t)
+	s := newSnapshot("ab")
+	first, bad := n.backUp(s), n.under(chunksFolder)[0]
+	n.around = func(verb, name string, request func() error) error {
+		if verb == "get" && name == bad {
+			return &fs.PathError{Op: "read", Path: name, Err: syscall.EIO}
+		}
+		return request()
+	}
+	if v, err := n.Verify(t.Context(), nil, &counter{}); err != nil || v.LostChunks != 1 {
+		t.Fatalf("%+v, %v", v, err)
+	}
+	n.must(errors.Join(n.differs(n.backUp(s).ID, s), n.differs(first.ID, s)))
+}
+
+// endless is storage whose chunks are as long as a reader allows.
+type endless struct {
+	Storage
+	sent int
+}
+
+func (e *endless) Get(ctx context.Context, name string, limit int) ([]byte, error) {
+	if !strings.HasPrefix(name, chunksFolder) {
+		return e.Storage.Get(ctx, name, limit)
+	}
+	e.sent += limit
+	return make([]byte, limit), nil
+}
+
+func TestHugeChunkIsNotRead(t *testing.T) {
+	n := newNode(t)
+	s := newSnapshot("a")
+	b, storage := n.backUp(s), &endless{Storage: n.memory}
+	n.storage = storage
+	if err := n.differs(b.ID, s); fault.CodeOf(err) != fault.Corrupt || storage.sent > testChunk+objectOverhead {
+		t.Errorf("%d bytes were read: %v", storage.sent, err)
+	}
+}
+
+func TestFirstPendingHeadIsNoBackupOfZeroes(t *testing.T) {
+	n := newNode(t)
+	var pending []byte
+	n.around = func(verb, name string, request func() error) error {
+		if verb == "delete" && strings.HasSuffix(name, ".0") {
+			pending, _ = n.memory.Get(t.Context(), name, objectBytesMax)
+		}
+		return request()
+	}
+	s, zeroes := newSnapshot("ab"), newSnapshot(" \x00")
+	b := n.backUp(s)
+	n.objects[backupsFolder+b.ID] = pending
+	if v, err := n.Verify(t.Context(), nil, &counter{}); err != nil || !strings.Contains(v.Damaged[b.ID], "unfinished") {
+		t.Errorf("%+v, %v", v, err)
+	}
+	n.must(n.differs(n.backUp(s, zeroes).ID, s, zeroes))
+}
+
+func TestCommitThatIsLostFails(t *testing.T) {
+	n := newNode(t)
+	n.around = func(verb, name string, request func() error) error {
+		if verb == "put" && strings.HasPrefix(name, backupsFolder) {
+			return nil
+		}
+		return request()
+	}
+	if _, err := n.try(newSnapshot("a")); fault.CodeOf(err) != fault.Corrupt {
+		t.Error(err)
+	}
+}
+
+func TestHeadThatIsListedButNotFoundStopsThePrune(t *testing.T) {
+	n := newNode(t)
+	n.backUp(newSnapshot("ab"))
+	n.around = func(verb, name string, request func() error) error {
+		if verb == "get" && strings.HasPrefix(name, backupsFolder) {
+			return fs.ErrNotExist
+		}
+		return request()
+	}
+	if _, err := n.Prune(t.Context()); fault.CodeOf(err) != fault.Corrupt || len(n.under(chunksFolder)) != 2 {
+		t.Errorf("%v, %v", err, n.under(chunksFolder))
+	}
+}
+
+func TestTemporaryFilesGoWithTheirBackup(t *testing.T) {
+	n := newNode(t)
+	b := n.backUp(newSnapshot("a"))
+	n.objects[TempFolder+strings.Repeat("0", hashDigits)+"-"+runOf(b.ID)+"-7.12345"] = nil
+	if n.prune(); len(n.under(TempFolder)) != 1 {
+		t.Error("it was deleted too early")
+	}
+	n.removeAll()
+}
+
 func TestUnreadableListStopsThePrune(t *testing.T) {
 	for _, folder := range []string{backupsFolder, listsFolder} {
 		n := newNode(t)
@@ -192,6 +290,25 @@ func TestFullStorageCanBePruned(t *testing.T) {
 	n.must(n.Remove(t.Context(), b.ID))
 	if deleted := n.prune(); deleted != 4 || !refused {
 		t.Errorf("%d chunks were deleted", deleted)
+	}
+}
+
+func TestStorageWithNoRoomAtAllIsExplained(t *testing.T) {
+	n := newNode(t)
+	n.must(n.Remove(t.Context(), n.backUp(newSnapshot("ab")).ID))
+	n.killAt(1, false)
+	unfinished, _ := n.try(newSnapshot("c"))
+	n.around = func(verb, _ string, request func() error) error {
+		if verb == "put" {
+			return fault.New(fault.NoSpace, "full")
+		}
+		return request()
+	}
+	_, err := n.Prune(t.Context())
+	for _, err := range []error{err, n.Remove(t.Context(), unfinished.ID)} {
+		if fault.CodeOf(err) != fault.NoSpace || strings.Count(err.Error(), "raise the quota") != 1 {
+			t.Error(err)
+		}
 	}
 }
 
@@ -331,5 +448,28 @@ func TestKillAtEveryStepOfAPasswordChange(t *testing.T) {
 	}
 	if err := ChangePassword(t.Context(), n.memory, "wrong", "newer"); fault.CodeOf(err) != fault.Denied {
 		t.Errorf("with a wrong password: %v", err)
+	}
+}
+
+func TestOppositePasswordChangesLeaveAKey(t *testing.T) {
+	n := newNode(t)
+	n.around = func(verb, _ string, request func() error) error {
+		if verb == "delete" {
+			n.must(ChangePassword(t.Context(), n.memory, "new", testPassword))
+		}
+		return request()
+	}
+	n.must(ChangePassword(t.Context(), n.hooked, testPassword, "new"))
+	_, err := Open(t.Context(), n.memory, testPassword)
+	n.must(err)
+}
+
+func TestPasswordChangeSparesAnotherKey(t *testing.T) {
+	n, other := newNode(t), newNode(t)
+	name := keysFolder + "99991231T000000Z-0123456789abcdef"
+	n.objects[name] = other.key.sealed
+	n.must(ChangePassword(t.Context(), n.memory, testPassword, "new"))
+	if n.objects[name] == nil || len(n.under(keysFolder)) != 2 {
+		t.Errorf("%v", n.under(keysFolder))
 	}
 }

@@ -25,7 +25,7 @@ const (
 var (
 	chunkPattern = regexp.MustCompile(`^chunks/[0-9a-f]{2}/[0-9a-f]{64}-[0-9a-f]{16}-[0-9]+$`)
 	idPattern    = regexp.MustCompile(`^[0-9]{8}T[0-9]{6}Z-[0-9a-f]{16}$`)
-	ownedPattern = regexp.MustCompile(`^(?:[0-9a-f]{64}-)?([0-9a-f]{16})-[0-9]+$`)
+	ownedPattern = regexp.MustCompile(`^(?:[0-9a-f]{64}-)?([0-9a-f]{16})-[0-9]+(?:\.[0-9]+)?$`)
 )
 
 // IsID reports whether a text has the form of a backup's ID.
@@ -34,7 +34,7 @@ func IsID(text string) bool { return idPattern.MatchString(text) }
 // runOf returns the end of an ID, which marks the objects that the backup stores.
 func runOf(id string) string { return id[len(timeLayout)+1:] }
 
-// ownerOf returns the run that has stored a chunk or a part, or "" for any other object.
+// ownerOf returns the run that has stored a chunk or a part, or its temporary file, and "" for any other object.
 func ownerOf(name string) string {
 	if found := ownedPattern.FindStringSubmatch(path.Base(name)); found != nil {
 		return found[1]

@@ -30,7 +30,8 @@
 //
 // If the list is stored before the announcement, the prune finds it: as pending, or else as committed. If it is stored
 // afterwards, the backup finds the announcement, or else the deletes are over and the check finds the chunks missing.
-// This needs storage in which a listing has every object that exists from its beginning to its end.
+// This needs storage in which a listing has every object that exists from its beginning to its end. Storage that
+// is out of reach must fail, and never seem empty.
 //
 // A prune also spares the chunks that a pending backup has stored itself. Without that, a long backup would lose its
 // uploads to every prune, and might never end.

@@ -208,27 +208,41 @@ func (r *Repository) Current(ctx context.Context) (bool, error) {
 
 // ChangePassword stores the repository's key under a new password, and then deletes it under the old one. It completes
 // a change that was interrupted, and does nothing after one that was not.
+//
+// It deletes only copies of that key which are older than its own. So the newest stays, whatever changes run at once.
 func ChangePassword(ctx context.Context, s Storage, old, password string) error {
 	if old == password {
 		return fault.New(fault.Usage, "the new password is the old one")
 	}
-	_, err := Open(ctx, s, password)
+	earlier, err := keyNames(ctx, s)
+	if err != nil {
+		return err
+	}
+	r, err := Open(ctx, s, old)
 	if errors.Is(err, errPassword) {
-		var r *Repository
-		if r, err = Open(ctx, s, old); err != nil {
+		_, err = Open(ctx, s, password)
+		return err
+	} else if err != nil {
+		return err
+	}
+	stored, err := r.key.store(ctx, s, password)
+	if err != nil {
+		return err
+	}
+	if _, err := readKey(ctx, s, stored, password); err != nil { // all other copies are about to go
+		return fmt.Errorf("read %s back: %w", stored, err)
+	}
+	for _, name := range earlier {
+		k, err := readKey(ctx, s, name, old)
+		if errors.Is(err, errPassword) {
+			k, err = readKey(ctx, s, name, password)
+		}
+		if err == nil && bytes.Equal(k.hashing, r.key.hashing) {
+			err = s.Delete(ctx, name)
+		}
+		if err != nil && !errors.Is(err, errPassword) {
 			return err
 		}
-		if _, err = r.key.store(ctx, s, password); err == nil {
-			_, err = Open(ctx, s, password) // the only other copy is about to go
-		}
 	}
-	for err == nil {
-		var r *Repository
-		if r, err = Open(ctx, s, old); errors.Is(err, errPassword) {
-			return nil
-		} else if err == nil {
-			err = s.Delete(ctx, r.key.name)
-		}
-	}
-	return err
+	return nil
 }

@@ -156,6 +156,10 @@ func (r *Repository) getHead(ctx context.Context, name, id string) (b Backup, er
 	if json.Unmarshal(text, &b) != nil || b.ID != id || slices.ContainsFunc(b.Images, func(i Image) bool { return len(i.Names) == 0 }) {
 		return Backup{}, damaged(name, "it is not the head of that backup")
 	}
+	// The head of round 0 would restore as zeroes. An image that is all zeroes has lists that are empty, but not nil.
+	if name == backupsFolder+id && slices.ContainsFunc(b.Images, func(i Image) bool { return i.Lists == nil }) {
+		return Backup{}, damaged(name, "it is the head of an unfinished backup")
+	}
 	return b, nil
 }
 

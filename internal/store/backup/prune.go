@@ -18,10 +18,18 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 	}
 	if len(h.pending[id]) > 0 { // its commit may still arrive, even a second time
 		if _, err := r.put(ctx, discardedFolder+id, nil); err != nil {
-			return err
+			return explainFull(err)
 		}
 	}
 	return r.deleteAll(ctx, h.of(id))
+}
+
+// explainFull says what to do about storage that has no room for the small objects which must precede deletes.
+func explainFull(err error) error {
+	if fault.CodeOf(err) != fault.NoSpace {
+		return err
+	}
+	return fmt.Errorf("%w; a few KiB must be stored before anything is deleted: raise the quota, or delete some other file", err)
 }
 
 // DiscardEarlier removes the unfinished backups that the writer of a complete backup had begun before it.
@@ -103,15 +111,19 @@ func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
 	return nil
 }
 
-// readList adds the list of one head, unless that is gone.
+// readList adds the list of one head, unless that is gone. A listing must confirm that, because its chunks are at stake.
 func (r *Repository) readList(ctx context.Context, n *needed, name, id string) error {
 	if n.read[name] {
 		return nil
 	}
 	b, err := r.getHead(ctx, name, id)
 	if errors.Is(err, errMissing) {
-		return nil
-	} else if err != nil {
+		if listed, err := names(ctx, r.storage, name); err != nil || !slices.Contains(listed, name) {
+			return err
+		}
+		b, err = r.getHead(ctx, name, id) // it may have committed just now
+	}
+	if err != nil {
 		return err
 	}
 	n.read[name] = true
@@ -168,7 +180,7 @@ func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunk
 		second, err := r.deleteUnused(ctx, n, chunks[half:])
 		return first + second, err
 	} else if err != nil {
-		return 0, err
+		return 0, explainFull(err)
 	}
 	if err := r.readNeeded(ctx, n); err != nil {
 		return 0, errors.Join(err, r.storage.Delete(ctx, announcement)) // no delete was sent

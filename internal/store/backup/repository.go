@@ -11,7 +11,9 @@ import (
 	"io/fs"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
+	"syscall"
 
 	"filippo.io/age"
 	"github.com/klauspost/compress/zstd"
@@ -26,7 +28,8 @@ type Storage interface {
 	Prepare(ctx context.Context) error
 	// Put stores an object whole and durably, or not at all. After an error it may still arrive. It may keep data.
 	Put(ctx context.Context, name string, data []byte) error
-	// Get returns an object, or at most limit bytes of it. The error for a missing object matches [fs.ErrNotExist].
+	// Get returns an object, or at most limit bytes of it. The error for a missing object matches [fs.ErrNotExist],
+	// and that for one on a bad part of a disk [syscall.EIO].
 	Get(ctx context.Context, name string, limit int) ([]byte, error)
 	// List calls each with the names that begin with prefix, in any order. Only names in prefix's own folder count.
 	List(ctx context.Context, prefix string, each func(name string)) error
@@ -44,8 +47,8 @@ const (
 	discardedFolder = "discarded/"
 	pruningFolder   = "pruning/"
 	damagedFolder   = "damaged/"
-	// TempFolder is where a [Storage] may keep an object until it is whole, under the last element of its name. A prune
-	// deletes what a killed backup has left there.
+	// TempFolder is where a [Storage] may keep an object until it is whole, under the last element of its name, a dot and
+	// a number. A prune deletes the chunks and parts that a killed backup has left there.
 	TempFolder = "tmp/"
 )
 
@@ -127,10 +130,17 @@ func (r *Repository) put(ctx context.Context, name string, content []byte) (int,
 
 // get appends the content of an object to buffer. [isLost] matches its error if the object is missing or damaged.
 func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byte, error) {
-	sealed, err := r.storage.Get(ctx, name, objectBytesMax+objectOverhead)
-	if errors.Is(err, fs.ErrNotExist) {
+	limit := objectBytesMax
+	if strings.HasPrefix(name, chunksFolder) { // or the storage would decide how much memory those in flight take
+		limit = r.key.ChunkBytes
+	}
+	sealed, err := r.storage.Get(ctx, name, limit+objectOverhead)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
 		return buffer, fault.New(fault.Corrupt, "%s is %w", name, errMissing)
-	} else if err != nil {
+	case errors.Is(err, syscall.EIO): // file systems with checksums report all damage so
+		return buffer, damaged(name, syscall.EIO.Error())
+	case err != nil:
 		return buffer, err
 	}
 	err = r.withBuffer(func(packed []byte) (_ []byte, err error) {

@@ -122,6 +122,9 @@ func (c *creation) commit(ctx context.Context) error {
 		return errDiscarded()
 	}
 	_ = c.deleteAll(ctx, h.pending[c.head.ID]) // those that stay do no harm, and the next backup deletes them
+	if err == nil && !h.committed[c.head.ID] {
+		return fault.New(fault.Corrupt, "the storage does not list the backup that it has just stored")
+	}
 	return nil
 }
 
