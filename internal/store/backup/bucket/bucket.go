@@ -2,7 +2,10 @@
 //
 // No call waits without bound for storage that does not answer, and each returns when its context ends. S3 is reached
 // with the configured keys: nothing looks for credentials or for a region. The library replaces an endpoint of Amazon
-// by that of the region.
+// by that of the region. HTTPS_PROXY, HTTP_PROXY and NO_PROXY apply.
+//
+// A prune acts on what it does not find. So a volume that is not mounted, and a web server that answers in place of S3,
+// are errors, and not storage that is empty.
 package bucket
 
 import (
@@ -15,6 +18,9 @@ import (
 
 	"tidemark/internal/store/backup"
 )
+
+// keysFolder is the one folder that no repository lacks.
+const keysFolder = "keys/"
 
 // Config says where a repository is.
 type Config struct {

@@ -239,6 +239,8 @@ func TestFailuresOfS3AreExplained(t *testing.T) {
 		{answering(503, "SlowDown"), nil, fault.Timeout, "throttled"},
 		{answering(507, "XMinioStorageFull"), nil, fault.NoSpace, "is full"},
 		{answering(403, "QuotaExceeded"), nil, fault.NoSpace, "is full"},
+		{answering(404, "XAdminUserNotFound"), nil, fault.Denied, "check access_key"},
+		{answering(400, "Two\nLines"), nil, fault.Internal, `Two\nLines`},
 		{answering(400, "AuthorizationHeaderMalformed"), nil, fault.Internal, "said the server"},
 		{between(t, "", func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) }), nil, fault.Timeout, "cannot be reached"},
 		{hung, func(c *Config) { c.Timeouts.Stall = 50 * time.Millisecond }, fault.Timeout, "has not answered"},
@@ -259,6 +261,72 @@ func TestFailuresOfS3AreExplained(t *testing.T) {
 			t.Errorf("want %s and %q: %s, %v", c.code, c.says, fault.CodeOf(err), err)
 		}
 	}
+}
+
+// TestWebServerIsNoEmptyBucket plays a proxy whose service is down.
+func TestWebServerIsNoEmptyBucket(t *testing.T) {
+	c := s3Config(between(t, "", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+		if r.URL.Query().Has("list-type") {
+			io.WriteString(w, "<html><body>Back soon</body></html>")
+			return
+		}
+		http.NotFound(w, r)
+	}))
+	c.Timeouts.Retry = time.Nanosecond
+	s, ctx := open(t, c), t.Context()
+	_, err := s.Get(ctx, "backups/a", 1)
+	for i, err := range []error{err, s.List(ctx, "backups/", func(string) {}), s.Delete(ctx, "backups/a")} {
+		if fault.CodeOf(err) != fault.Timeout || !strings.Contains(err.Error(), "other than S3") {
+			t.Errorf("request %d: %v", i, err)
+		}
+	}
+}
+
+func TestListingThatBreaksOffFails(t *testing.T) {
+	s := open(t, s3Config(between(t, "", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+		if query := r.URL.Query(); query.Has("continuation-token") || query.Has("start-after") {
+			refuse(w, http.StatusNotFound, "NoSuchKey")
+			return
+		}
+		io.WriteString(w, "<ListBucketResult><Contents><Key>site east/backups/a</Key></Contents>"+
+			"<IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken></ListBucketResult>")
+	})))
+	found := 0
+	if err := s.List(t.Context(), "backups/", func(string) { found++ }); err == nil || found != 1 {
+		t.Errorf("%d names, %v", found, err)
+	}
+}
+
+func TestMountPointIsNoEmptyRepository(t *testing.T) {
+	root := filepath.Join(t.TempDir(), "mnt")
+	s, ctx := open(t, Config{URL: "file://" + root}), t.Context()
+	must(t, errors.Join(s.Prepare(ctx), s.Put(ctx, "backups/a", nil), os.Rename(root, root+".volume"), os.Mkdir(root, 0o700)))
+	_, err := s.Get(ctx, "backups/a", 1)
+	for i, err := range []error{err, s.List(ctx, "backups/", func(string) {}), s.Delete(ctx, "backups/a"), s.Put(ctx, "backups/b", nil)} {
+		if fault.CodeOf(err) != fault.NotFound || errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("call %d: %v", i, err)
+		}
+	}
+	if _, err := backup.Open(ctx, s, "password"); !errors.Is(err, backup.ErrNoRepository) {
+		t.Errorf("open: %v", err)
+	}
+	must(t, os.Remove(root)) // it is still empty
+}
+
+func TestPutsOfOneBaseDoNotMix(t *testing.T) {
+	s := open(t, Config{URL: "file://" + t.TempDir()})
+	must(t, s.Prepare(t.Context()))
+	var puts sync.WaitGroup
+	for i := range 8 {
+		puts.Go(func() {
+			name := fmt.Sprintf("%d/same", i)
+			putErr := s.Put(t.Context(), name, []byte(name))
+			if data, err := s.Get(t.Context(), name, 100); string(data) != name || putErr != nil {
+				t.Errorf("%s has %q: %v, %v", name, data, putErr, err)
+			}
+		})
+	}
+	puts.Wait()
 }
 
 func TestHungFolderIsAbandoned(t *testing.T) {

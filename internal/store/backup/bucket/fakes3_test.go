@@ -1,5 +1,3 @@
-//go:build !versitygw
-
 package bucket
 
 import (
@@ -8,15 +6,19 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 )
 
-// startS3 starts the part of S3 that a repository needs, and returns its URL. It checks no signature: the tag versitygw
-// runs the same tests against a real server.
+// startS3 starts versitygw if [versitygwVariable] is set, and otherwise the part of S3 that a repository needs, which
+// checks no signature. It returns the URL.
 func startS3(t *testing.T) string {
+	if program := os.Getenv(versitygwVariable); program != "" {
+		return startVersitygw(t, program)
+	}
 	server := httptest.NewServer(&fakeS3{buckets: map[string]map[string][]byte{}})
 	t.Cleanup(server.Close)
 	return server.URL

@@ -1,6 +1,7 @@
 package bucket
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -25,8 +26,8 @@ const (
 	syncFactor = 4
 )
 
-// folder stores each object as a file. Only Prepare creates the root, so that a backup does not fill the disk below a
-// volume that is not mounted.
+// folder stores each object as a file. Only Prepare creates the root and its folder of keys, so that a backup does not
+// fill the disk below a volume that is not mounted.
 type folder struct {
 	root    string
 	timeout time.Duration
@@ -83,39 +84,47 @@ func classify(err error) error {
 
 func (f *folder) path(name string) string { return filepath.Join(f.root, name) }
 
-// Prepare implements [backup.Storage].
-func (f *folder) Prepare(ctx context.Context) error {
-	return f.do(ctx, func() error {
-		if err := os.MkdirAll(f.root, 0o700); err != nil {
-			return err
-		}
-		return vfs.OS().SyncDir(filepath.Dir(f.root))
-	})
+// checkPresent is called when a name is missing, and fails if the whole repository is. The root does not tell, because
+// it may be a mount point. Keys may be missing: that is how their reader learns that there is no repository.
+func (f *folder) checkPresent(name string) error {
+	if strings.HasPrefix(name, keysFolder) {
+		return nil
+	}
+	_, err := os.Stat(f.path(keysFolder))
+	if errors.Is(err, fs.ErrNotExist) {
+		return fault.New(fault.NotFound, "the repository in %s is gone: is its volume mounted?", f.root)
+	}
+	return err
 }
 
-// makeFolder durably creates a folder below the root, with its parents.
-func (f *folder) makeFolder(name string) error {
-	if name == "." {
-		return fault.New(fault.NotFound, "the folder %s is gone", f.root)
-	}
-	err := os.Mkdir(f.path(name), 0o700)
+// Prepare implements [backup.Storage].
+func (f *folder) Prepare(ctx context.Context) error {
+	return f.do(ctx, func() error { return makeFolder(f.path(keysFolder)) })
+}
+
+// makeFolder durably creates a folder, with its parents.
+func makeFolder(dir string) error {
+	err := os.Mkdir(dir, 0o700)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = f.makeFolder(path.Dir(name)); err == nil {
-			err = os.Mkdir(f.path(name), 0o700)
+		if err = makeFolder(filepath.Dir(dir)); err == nil {
+			err = os.Mkdir(dir, 0o700)
 		}
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return vfs.OS().SyncDir(f.path(path.Dir(name)))
+	return vfs.OS().SyncDir(filepath.Dir(dir))
 }
 
-// inFolder calls create, which makes the file name, and calls it again after making that file's folder if it is missing.
-func (f *folder) inFolder(name string, create func() error) error {
+// inFolder calls create, which makes a file in dir, and calls it again after making dir if that is missing.
+func (f *folder) inFolder(dir string, create func() error) error {
 	if err := create(); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := f.makeFolder(path.Dir(name)); err != nil {
+	if err := f.checkPresent(dir); err != nil {
+		return err
+	}
+	if err := makeFolder(f.path(dir)); err != nil {
 		return err
 	}
 	return create()
@@ -123,26 +132,31 @@ func (f *folder) inFolder(name string, create func() error) error {
 
 // Put implements [backup.Storage].
 func (f *folder) Put(ctx context.Context, name string, data []byte) error {
-	temp := backup.TempFolder + path.Base(name)
+	dir, base := path.Split(name)
 	return f.do(ctx, func() error {
-		err := f.inFolder(temp, func() error { return writeFile(f.path(temp), data) })
-		if err == nil {
-			err = f.inFolder(name, func() error { return os.Rename(f.path(temp), f.path(name)) })
-		}
+		var temp *os.File
+		err := f.inFolder(backup.TempFolder, func() (err error) {
+			// Objects in different folders have the same base, such as a backup's head and the note that discards it.
+			temp, err = os.CreateTemp(f.path(backup.TempFolder), base+".*")
+			return err
+		})
 		if err != nil {
-			_ = os.Remove(f.path(temp)) // or a prune does
 			return err
 		}
-		return vfs.OS().SyncDir(f.path(path.Dir(name)))
+		if err = writeAndClose(temp, data); err == nil {
+			err = f.inFolder(dir, func() error { return os.Rename(temp.Name(), f.path(name)) })
+		}
+		if err != nil {
+			_ = os.Remove(temp.Name()) // or a prune does
+			return err
+		}
+		return vfs.OS().SyncDir(f.path(dir))
 	})
 }
 
-func writeFile(name string, data []byte) error {
-	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	if _, err = file.Write(data); err == nil {
+func writeAndClose(file *os.File, data []byte) error {
+	_, err := file.Write(data)
+	if err == nil {
 		err = file.Sync()
 	}
 	return errors.Join(err, file.Close())
@@ -152,7 +166,9 @@ func writeFile(name string, data []byte) error {
 func (f *folder) Get(ctx context.Context, name string, limit int) ([]byte, error) {
 	return call(ctx, f, func() ([]byte, error) {
 		file, err := os.Open(f.path(name))
-		if err != nil {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, cmp.Or(f.checkPresent(name), err)
+		} else if err != nil {
 			return nil, err
 		}
 		defer file.Close()
@@ -172,7 +188,7 @@ func (f *folder) List(ctx context.Context, prefix string, each func(string)) err
 	found, err := call(ctx, f, func() (found []string, err error) {
 		file, err := os.Open(f.path(dir))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, nil
+			return nil, f.checkPresent(prefix)
 		} else if err != nil {
 			return nil, err
 		}
@@ -201,7 +217,7 @@ func (f *folder) List(ctx context.Context, prefix string, each func(string)) err
 func (f *folder) Delete(ctx context.Context, name string) error {
 	return f.do(ctx, func() error {
 		if err := os.Remove(f.path(name)); errors.Is(err, fs.ErrNotExist) {
-			return nil
+			return f.checkPresent(name)
 		} else if err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package bucket
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -67,7 +68,7 @@ func openS3(c Config, place string) (*s3, error) {
 	s.endpoint, s.region = endpoint.Host, cmp.Or(strings.TrimSpace(c.Region), s3utils.GetRegionFromURL(*endpoint), "us-east-1")
 	s.client.Client, err = minio.New(endpoint.Host, &minio.Options{
 		Creds: credentials.NewStaticV4(access, secret, ""), Region: s.region, Secure: endpoint.Scheme == "https",
-		Transport: transport, MaxRetries: 1,
+		Transport: onlyS3{transport}, MaxRetries: 1,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("endpoint: %w", err)
@@ -110,6 +111,43 @@ func newTransport(c Config) (*http.Transport, error) {
 		}
 	}
 	return t, nil
+}
+
+// documentBytesMax bounds an error or a page of a listing, which has at most 1,000 names.
+const documentBytesMax = 8 << 20
+
+// onlyS3 refuses the answers that say that something is missing, unless S3 has written them. The library takes any
+// status 404 for a missing object, and any well-formed page for an empty listing. A proxy whose service is down sends
+// both.
+type onlyS3 struct{ next http.RoundTripper }
+
+func (t onlyS3) RoundTrip(request *http.Request) (*http.Response, error) {
+	answer, err := t.next.RoundTrip(request)
+	var root string
+	switch {
+	case err != nil:
+		return nil, err
+	case answer.StatusCode == http.StatusNotFound:
+		root = "<Error"
+	case answer.StatusCode == http.StatusOK && request.URL.Query().Has("list-type"):
+		root = "<List"
+	default:
+		return answer, nil
+	}
+	body := bufio.NewReader(io.LimitReader(answer.Body, documentBytesMax))
+	beginning, err := body.Peek(1 << 10)
+	if !bytes.Contains(beginning, []byte(root)) {
+		_ = answer.Body.Close() // it is of no use
+		if err == nil || errors.Is(err, io.EOF) {
+			err = fmt.Errorf("something other than S3 answers with status %d: check endpoint, and any proxy", answer.StatusCode)
+		}
+		return nil, err
+	}
+	answer.Body = struct {
+		io.Reader
+		io.Closer
+	}{body, answer.Body}
+	return answer, nil
 }
 
 // stallConn fails when nothing has moved in either direction for a while. A deadline for the whole request would fail
@@ -168,7 +206,7 @@ func (s *s3) explain(err error) (passing bool, _ error) {
 		}
 		return true, fault.New(fault.Timeout, "%s cannot be reached: %s", s.endpoint, redact.Error(err).Error())
 	}
-	said := fmt.Sprintf("%.60s: %.200s", answer.Code, answer.Message)
+	said := fmt.Sprintf("%.260q", answer.Code+": "+answer.Message) // it may be a page of HTML, or worse
 	switch status := answer.StatusCode; {
 	case answer.Code == minio.NoSuchKey:
 		return false, fs.ErrNotExist
@@ -176,7 +214,7 @@ func (s *s3) explain(err error) (passing bool, _ error) {
 		return false, fault.New(fault.NotFound, "%s %w %s", s.endpoint, errNoBucket, s.bucket)
 	case status == http.StatusInsufficientStorage, strings.Contains(answer.Code, "Quota"), strings.Contains(answer.Code, "StorageFull"):
 		return false, fault.New(fault.NoSpace, "bucket %s at %s is full (%s)", s.bucket, s.endpoint, said)
-	case status == http.StatusUnauthorized, status == http.StatusForbidden:
+	case status == http.StatusUnauthorized, status == http.StatusForbidden, answer.Code == "XAdminUserNotFound": // versitygw's, with 404
 		return false, fault.New(fault.Denied, "%s denies access to bucket %s: check access_key, secret_key and region (%s)", s.endpoint, s.bucket, said)
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
 		return true, fault.New(fault.Timeout, "%s has throttled or refused a request for %s (%s)", s.endpoint, s.timeouts.Retry, said)
@@ -189,7 +227,7 @@ func (s *s3) explain(err error) (passing bool, _ error) {
 
 // Prepare implements [backup.Storage]. Keys that may not create buckets work with one that exists.
 func (s *s3) Prepare(ctx context.Context) error {
-	if err := s.List(ctx, "keys/", func(string) {}); !errors.Is(err, errNoBucket) {
+	if err := s.List(ctx, keysFolder, func(string) {}); !errors.Is(err, errNoBucket) {
 		return err
 	}
 	return s.retry(ctx, func() error {
@@ -240,7 +278,7 @@ func (s *s3) List(ctx context.Context, prefix string, each func(string)) error {
 			}
 			return nil // it has made progress, so the time for retries begins again
 		})
-		if errors.Is(err, fs.ErrNotExist) { // some services answer so for a prefix without objects
+		if errors.Is(err, fs.ErrNotExist) && options.StartAfter == "" { // some services answer so for a prefix without objects
 			return nil
 		}
 		if err != nil || ended {

@@ -1,9 +1,8 @@
-//go:build versitygw
-
 package bucket
 
 import (
 	"net"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -14,12 +13,16 @@ import (
 	"tidemark/internal/harness/freeport"
 )
 
-// startS3 starts versitygw, which must be in PATH, on a folder, and returns its URL.
-func startS3(t *testing.T) string {
+// versitygwVariable names the program of a real S3 server. Building that takes too long for the gate.
+const versitygwVariable = "TIDEMARK_TEST_VERSITYGW"
+
+// startVersitygw starts the server on a folder, which must support extended attributes, and returns its URL.
+func startVersitygw(t *testing.T, program string) string {
 	address, err := freeport.Reserve(t.Context())
 	must(t, err)
 	var log strings.Builder
-	cmd := exec.Command("versitygw", "--port", address, "--access", accessKey, "--secret", secretKey, "--quiet", "posix", t.TempDir())
+	cmd := exec.Command(program, "--port", address, "--access", accessKey, "--secret", secretKey, "--quiet", "posix", t.TempDir())
+	cmd.Env = []string{} // it takes any of its flags from there
 	cmd.Stdout, cmd.Stderr = &log, &log
 	must(t, cmd.Start())
 	t.Cleanup(func() {
@@ -41,6 +44,9 @@ func startS3(t *testing.T) string {
 }
 
 func TestWrongSecretIsDenied(t *testing.T) {
+	if os.Getenv(versitygwVariable) == "" {
+		t.Skip("SKIPPED: no server checks signatures: `.ci/run s3` runs this package's tests against versitygw")
+	}
 	c := s3Config(startS3(t))
 	must(t, open(t, c).Prepare(t.Context()))
 	c.SecretKey += "x"
