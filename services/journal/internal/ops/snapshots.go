@@ -95,7 +95,8 @@ func (o *Snapshots) HasImages() bool {
 	return err == nil
 }
 
-// selectImages returns the named image or, without a name, all images that are neither local nor quarantined.
+// selectImages returns the named image or, without a name, all images that are neither local nor quarantined. It leaves
+// out orphans too, because a snapshot would prevent their removal.
 func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	if name != "" {
 		image, err := FindImage(o.store, name)
@@ -106,7 +107,7 @@ func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	}
 	var images []*store.Image
 	for _, info := range o.store.Images() {
-		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() {
+		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() && !IsOrphan(o.store, image) {
 			images = append(images, image)
 		}
 	}
