@@ -210,6 +210,61 @@ func TestRestoreThatCannotNameAnImageDoesNotLookWhole(t *testing.T) {
 	}
 }
 
+func TestScheduleSparesTheSnapshotOfABackup(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	v := newVault(t)
+	s := startSite(t, "east", v.flag())
+	s.must(inVault("init")...)
+	s.createImage("vms/db/a", "1MiB")
+	s.writeNoise(seeded.Rand(t), "vms/db/a", 0, 4096)
+	s.must("schedule", "create", "vms/db", "s", "--cron", "0 0 29 2 *", "--keep-last", "1")
+	run := func() api.ScheduleResult { return query[api.ScheduleResult](s, "schedule", "run", "vms/db", "s") }
+
+	first := run().Snapshot
+	s.must(inVault("create", "vms/db@"+first, "--bandwidth", "1")...)
+	if r := run(); !slices.Equal(r.Held, []string{"vms/db/a@" + first}) {
+		t.Errorf("during the backup: %+v", r)
+	}
+	s.must("job", "limit", "vms/db", "0")
+	s.must("job", "wait", "vms/db")
+	last := run().Snapshot
+	if all := query[[]api.Snapshot](s, "snap", "list", "vms/db"); len(all) != 1 || all[0].Snapshot != last {
+		t.Errorf("after the backup: %+v", all)
+	}
+}
+
+func TestRestoreRemovesTheSnapshotsOfItsIncompleteImages(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	v := newVault(t)
+	s := startSite(t, "east", v.flag())
+	s.must(inVault("init")...)
+	s.createImage("vms/db/a", "1MiB")
+	s.writeNoise(seeded.Rand(t), "vms/db/a", 0, 4096)
+	b := s.backUpToVault("vms/db")
+	begin := func() {
+		s.must(inVault("restore", b.ID, "vms/new", "--bandwidth", "1")...)
+		await(t, waitTimeout, "the restore has created its image", func() error {
+			names := s.imageNames("vms/new")
+			return unless(len(names) == 1, "%v", names)
+		})
+		s.must("snap", "create", "vms/new@half")
+	}
+
+	begin()
+	s.must("job", "cancel", "vms/new")
+	if names := s.imageNames("vms/new"); len(names) > 0 {
+		t.Fatalf("a cancelled restore leaves %v", names)
+	}
+	begin()
+	s.must("job", "limit", "vms/new", "0")
+	s.must("job", "wait", "vms/new")
+	if all := query[[]api.Snapshot](s, "snap", "list", "vms/new/a"); len(all) > 0 {
+		t.Errorf("the restored image has %+v", all)
+	}
+}
+
 // TestNextOwnerBacksUp kills the owner during a backup, in a cluster that requires keys.
 func TestNextOwnerBacksUp(t *testing.T) {
 	sitetest.Long(t)

@@ -28,7 +28,7 @@ type Primary struct {
 	Open func(ctx context.Context, image string) (nbd.Device, error)
 }
 
-// Snapshots are the operations on snapshots that a backup needs.
+// Snapshots are the operations on snapshots that a backup or a restore needs.
 type Snapshots interface {
 	Create(context.Context, api.SnapRequest) ([]api.Snapshot, error)
 	Remove(context.Context, api.SnapRequest) error

@@ -103,7 +103,29 @@ func (r *restoration) plan(ctx context.Context, images []backup.Image, only stri
 
 func (r *restoration) removeTemporary(ctx context.Context) error {
 	for _, image := range r.images {
+		if err := r.removeSnapshots(ctx, image); err != nil {
+			return err
+		}
 		if err := r.Images.Remove(ctx, api.ImageRequest{Image: r.temporaryName(image)}); err != nil && fault.CodeOf(err) != fault.NotFound {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeSnapshots removes the snapshots of an image that has its temporary name, such as those of a schedule. They may
+// have only a part of its content, and would prevent its removal.
+func (r *restoration) removeSnapshots(ctx context.Context, image backup.Image) error {
+	if err := r.Settled(ctx); err != nil {
+		return err
+	}
+	name := r.temporaryName(image)
+	present, ok := r.store.Lookup(name)
+	if !ok {
+		return nil
+	}
+	for _, s := range present.Snapshots() {
+		if err := r.Snapshots.Remove(ctx, api.SnapRequest{Image: name, Snapshot: s.Name}); err != nil && fault.CodeOf(err) != fault.NotFound {
 			return err
 		}
 	}
@@ -127,7 +149,11 @@ func (r *restoration) build(ctx context.Context) error {
 // nameAll gives the images their names. Until its last step the directory has an image with a temporary name, and so
 // does not look whole. That is why a failure here must remove nothing.
 func (r *restoration) nameAll(ctx context.Context) error {
-	if err := r.eachImage(ctx, r.name); err != nil {
+	err := r.eachImage(ctx, r.removeSnapshots)
+	if err == nil {
+		err = r.eachImage(ctx, r.name)
+	}
+	if err != nil {
 		return fmt.Errorf("%w; some images keep their temporary names: restore into a new directory", err)
 	}
 	return nil

@@ -144,9 +144,10 @@ func (s *Scheduler) images() (all []*store.Image) {
 
 // ownSnapshot is a snapshot of one image that a schedule has taken.
 type ownSnapshot struct {
-	removal events.SnapshotRemoved
-	name    string // POOL/DIR/IMAGE@SNAPSHOT
-	time    time.Time
+	removal  events.SnapshotRemoved
+	name     string // POOL/DIR/IMAGE@SNAPSHOT
+	time     time.Time
+	position events.Position
 }
 
 // expired returns the snapshots that a schedule no longer keeps, as if the run next had taken place, which may be zero.
@@ -165,7 +166,7 @@ func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events
 		for _, info := range image.Snapshots() {
 			if at, own := times[info.ID]; own {
 				removal := events.SnapshotRemoved{Image: image.ID(), Snapshot: info.ID}
-				series = append(series, ownSnapshot{removal, s.cfg.Copy.Dir.Name.Join(image.Name()) + "@" + info.Name, at})
+				series = append(series, ownSnapshot{removal, s.cfg.Copy.Dir.Name.Join(image.Name()) + "@" + info.Name, at, info.Position})
 			}
 		}
 		if slices.Contains(next.Images, image.ID()) {
@@ -185,10 +186,20 @@ func (s *Scheduler) check(intent events.Event) error {
 	return cmp.Or(s.cfg.Checks.Allow(events.EffectOf(intent)), err)
 }
 
+// checkRemoval returns why an expired snapshot must stay now, or nil. The store knows nothing of a backup that reads it.
+func (s *Scheduler) checkRemoval(o ownSnapshot) error {
+	for _, job := range s.cfg.Copy.Dir.Backups.Open() {
+		if job.Type == events.JobBackup && job.Backup.Position == o.position {
+			return fault.New(fault.Busy, "backup %s is reading it", job.ID)
+		}
+	}
+	return s.check(o.removal)
+}
+
 // preview returns what prune would do after the run next, which may be zero.
 func (s *Scheduler) preview(one store.Schedule, zone *time.Location, next events.ScheduleRan) (p pruning) {
 	for _, o := range s.expired(one, zone, next) {
-		if s.check(o.removal) == nil {
+		if s.checkRemoval(o) == nil {
 			p.removed = append(p.removed, o.name)
 		} else {
 			p.held = append(p.held, o.name)
@@ -200,7 +211,7 @@ func (s *Scheduler) preview(one store.Schedule, zone *time.Location, next events
 // prune removes up to removalsMax of a schedule's expired snapshots.
 func (s *Scheduler) prune(ctx context.Context, one store.Schedule, zone *time.Location) (p pruning, err error) {
 	for _, o := range s.expired(one, zone, events.ScheduleRan{}) {
-		if err = s.check(o.removal); err == nil { // a held one need not wait for the lock in every round
+		if err = s.checkRemoval(o); err == nil { // a held one need not wait for the lock in every round
 			_, err = s.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Frees: true, Intend: func() (events.Event, error) {
 				t := s.table()
 				if now, _ := t.Find(one.Name); now.Settings != one.Settings || !t.Has(o.removal.Snapshot) {
