@@ -29,8 +29,6 @@ type Row struct {
 	HistoryNearlyFull bool `json:"history_nearly_full,omitempty"`
 	// Scrub is as in [api.Status].
 	Scrub *api.ScrubStatus `json:"scrub,omitempty"`
-	// Schedules is as in [api.Status].
-	Schedules []api.Schedule `json:"schedules,omitempty"`
 	// Standbys are those that have or had damaged blocks, by node.
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
 }
@@ -50,7 +48,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 	return Row{
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
-		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub, Schedules: status.Schedules,
+		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub,
 	}
 }
 
@@ -98,7 +96,7 @@ func (row Row) Warnings() []Warning {
 		found = append(found, w)
 	}
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
-	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings())
+	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))

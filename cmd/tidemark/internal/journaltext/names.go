@@ -45,12 +45,11 @@ func (n *Names) AddImage(image events.ImageID, name string) {
 func (n *Names) AddSnapshot(snapshot events.SnapshotID, name string) { n.snapshots[snapshot] = name }
 
 // IntentOf returns the intent of the operation that an entry starts or ends, and for any other entry the event
-// itself. It returns nil for the end of an operation that failed or whose start is unknown. For the run of a schedule
-// it returns the snapshots.
+// itself. It returns nil for the end of an operation that failed or whose start is unknown.
 func (n *Names) IntentOf(e events.Event) events.Event {
 	switch e := e.(type) {
 	case events.OperationStarted:
-		return events.EffectOf(e.Intent)
+		return e.Intent
 	case events.OperationFinished:
 		if e.Failure == "" {
 			return n.intents[e.Started]
@@ -161,7 +160,7 @@ func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 	n.since = cmp.Or(n.since, at)
 	switch e := e.(type) {
 	case events.OperationStarted:
-		n.intents[at] = intent
+		n.intents[at] = e.Intent
 		return nil
 	case events.OperationFinished:
 		delete(n.intents, e.Started)

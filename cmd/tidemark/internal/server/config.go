@@ -77,7 +77,6 @@ type Config struct {
 	auth             authFlags
 	cluster          clusterFlags
 	webhooks         webhookFlags
-	backups          backupFlags
 	insecure         bool
 	newSite          bool
 }
@@ -104,7 +103,6 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	cfg.auth.register(f)
 	cfg.cluster.register(f)
 	cfg.webhooks.register(f)
-	cfg.backups.register(f)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
 
@@ -272,7 +270,7 @@ func (cfg *Config) checkFiles() error {
 			return err
 		}
 	}
-	if err := cmp.Or(cfg.cluster.readSecret(), cfg.backups.check()); err != nil {
+	if err := cfg.cluster.readSecret(); err != nil {
 		return err
 	}
 	_, err := readCredentials(cfg)
@@ -298,7 +296,7 @@ func flagNeeds() []flagNeed {
 			func(cfg *Config) bool { return cfg.serves(serviceNotifier) },
 			"webhooks are sent by the notifier, which --services does not name: give it to the process that runs it",
 		},
-		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections", "backup-repo"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
+		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
 		{
 			[]string{"journal-"},
 			func(cfg *Config) bool { return cfg.serves(serviceJournal) },
