@@ -274,6 +274,18 @@ func TestOrphansStayWhileTheyAreOpen(t *testing.T) {
 	})
 }
 
+// A schedule or a backup always has a snapshot of the directory, and would keep the orphan for ever.
+func TestSnapshotOfTheDirectoryLeavesOrphansOut(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	s := newSite(t, endless)
+	s.play("a create m; a create n; a open n; a remove n")
+	ask[any](s, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
+	s.play("a close n")
+	s.await("the orphan is removed", func() bool { return len(ask[[]api.Image](s, api.ImageList, api.Nothing{})) == 1 })
+	s.want("m m@s")
+}
+
 func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

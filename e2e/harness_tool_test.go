@@ -22,6 +22,7 @@ func toolPackages() map[string]string {
 		"mkfs.ext4": "e2fsprogs", "e2fsck": "e2fsprogs", "debugfs": "e2fsprogs",
 		"ip": "iproute2", "ss": "iproute2", "chromium": "chromium",
 		"qemu-storage-daemon": "qemu-system-common", "qemu-system-x86_64": "qemu-system-x86",
+		"age": "age", "zstd": "zstd", "jq": "jq", "script": "bsdutils",
 		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
 	}
 }

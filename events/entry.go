@@ -39,8 +39,8 @@ func (p Part) Continues(before Part) bool {
 }
 
 // Event is the payload of an entry. The set of events is closed. io.go has the events that change data, and
-// operation.go those about images and snapshots; both files describe the versions that their entries carry. job.go and
-// history.go have the events about jobs and restore points.
+// operation.go those about images and snapshots; both files describe the versions that their entries carry. job.go,
+// history.go and schedule.go have the events about jobs, restore points and schedules.
 type Event interface {
 	kind() eventKind
 	append(b []byte) []byte
@@ -86,6 +86,10 @@ const (
 	kindRestorePointSet      eventKind = 81
 	kindRestorePointsDropped eventKind = 82
 	kindImageRestored        eventKind = 83
+
+	kindScheduleSet     eventKind = 96
+	kindScheduleRemoved eventKind = 97
+	kindScheduleRan     eventKind = 98
 )
 
 // An entry is encoded as [kind, version, [before…], fields…]. The part's index and count follow the fields of the kind.
@@ -105,7 +109,8 @@ func fieldCount(k eventKind) (fields int, known bool) {
 	switch k {
 	case kindFlushed:
 		return 0, true
-	case kindImageRemoved, kindImageFlattened, kindOperationStarted, kindRestorePointsDropped, kindRestorePointSet:
+	case kindImageRemoved, kindImageFlattened, kindOperationStarted, kindRestorePointsDropped, kindRestorePointSet,
+		kindScheduleRemoved:
 		return 1, true
 	case kindImageResized, kindImageLinked, kindImageUnlinked, kindMetadataRemoved, kindSnapshotRemoved,
 		kindSnapshotProtected, kindSnapshotUnprotected, kindSnapshotRolledBack, kindSnapshotLimitChanged,
@@ -116,8 +121,10 @@ func fieldCount(k eventKind) (fields int, known bool) {
 		return 3, true
 	case kindPatternWritten, kindCompareWritten, kindImageCreated, kindImageCloned, kindSnapshotsCreated:
 		return 4, true
-	case kindJobChanged, kindJobDecided:
+	case kindJobChanged, kindJobDecided, kindScheduleSet:
 		return 5, true
+	case kindScheduleRan:
+		return 6, true
 	case kindImageRestored:
 		return 8, true
 	case kindJobCreated:
@@ -231,17 +238,21 @@ type Revision uint16
 
 // The revisions.
 const (
-	RevisionLocal  Revision = 1 // [FeatureLocal]
-	RevisionJobs   Revision = 2 // jobs and restore points: job.go, history.go
-	RevisionShared Revision = 3 // [FeatureShared]
+	RevisionLocal     Revision = 1 // [FeatureLocal]
+	RevisionJobs      Revision = 2 // jobs and restore points: job.go, history.go
+	RevisionShared    Revision = 3 // [FeatureShared]
+	RevisionSchedules Revision = 4 // schedule.go
 
 	// RevisionNewest is the newest revision that this program reads.
-	RevisionNewest = RevisionShared
+	RevisionNewest = RevisionSchedules
 )
 
 // RevisionOf returns the revision that introduced a kind of event.
 func RevisionOf(e Event) Revision {
-	if e.kind() >= kindJobCreated {
+	switch k := e.kind(); {
+	case k >= kindScheduleSet:
+		return RevisionSchedules
+	case k >= kindJobCreated:
 		return RevisionJobs
 	}
 	return 0

@@ -32,7 +32,7 @@ func AllFacts() []Fact {
 		&InstanceAdded{}, &InstanceRemoved{}, &Heartbeat{}, &LeaseRenewed{}, &LeaseEnded{},
 		&AcquireRequested{}, &ReleaseRequested{}, &AcquireAcknowledged{}, &ReleaseAcknowledged{},
 		&PlacementConfigured{}, &DirectoryMeasured{}, &JournalConfigured{},
-		&TreeTracked{}, &TreeDropped{}, &PeerRemovalTold{},
+		&TreeTracked{}, &TreeDropped{}, &PeerRemovalTold{}, &TreeScheduleSet{}, &TreeScheduleRemoved{},
 		&SyncQueued{}, &FirstSyncsBounded{}, &CopyJobsRecorded{}, &PositionsSwept{},
 		&PositionCommitted{}, &HeadAdvanced{}, &HeadHeard{}, &LifecycleNoted{},
 		&SiteNumbered{Compacted: true}, &BarrierRaised{},

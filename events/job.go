@@ -27,6 +27,12 @@ const (
 // JobScrub reads all copies of a directory at one site. It is recorded only with those copies' files.
 const JobScrub JobType = "scrub"
 
+// Jobs between a directory and a backup repository. They are recorded only with the files of the copy that runs them.
+const (
+	JobBackup        JobType = "backup"
+	JobBackupRestore JobType = "backup-restore"
+)
+
 // JobState is the state of a job.
 type JobState string
 

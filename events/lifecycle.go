@@ -96,6 +96,12 @@ const (
 	JobEnded    Lifecycle = "job_ended"   // Detail begins with its ending
 )
 
+// Events about backups. With is the name of the repository.
+const (
+	BackupFailed  Lifecycle = "backup_failed"  // Detail is the error
+	BackupDamaged Lifecycle = "backup_damaged" // a verification has found damage; the event has no directory
+)
+
 // Events about a directory's retained history, published for each copy.
 const (
 	HistoryFilling Lifecycle = "history_nearly_full" // its oldest points in time will be dropped early

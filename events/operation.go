@@ -41,7 +41,7 @@ func Features() []string { return []string{FeatureLocal, FeatureReadOnly, Featur
 // A start, and a finish with a failure, carry none.
 
 // OperationStarted records that an operation has begun. Intent is its planned outcome: an event about images,
-// snapshots, jobs or history.
+// snapshots, jobs, history or schedules.
 type OperationStarted struct {
 	Intent Event
 }
@@ -328,6 +328,9 @@ func (r *reader) intent() Event {
 
 // intentFields reads the fields of an event that can be an intent. It returns nil for another kind.
 func (r *reader) intentFields(k eventKind) Event {
+	if k >= kindScheduleSet {
+		return r.scheduleEvent(k)
+	}
 	if k >= kindJobCreated {
 		return r.jobEvent(k)
 	}

@@ -41,6 +41,8 @@ func sampleFacts() []Fact {
 		&DirectoryTracked{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleInstant},
 		&DirectoryRemoved{Directory: sampleID, Pool: "vms", At: sampleInstant},
 		&TreeTracked{Pool: "vms", Path: "/prod", Peer: "00ff", At: sampleInstant},
+		&TreeScheduleSet{Pool: "vms", Path: "/prod", Name: "nightly", Settings: sampleSchedule, At: sampleInstant},
+		&TreeScheduleRemoved{Pool: "vms", Path: "/prod", Name: "nightly", At: sampleInstant},
 		&TreeDropped{Pool: "vms", Path: "/prod", At: sampleInstant},
 		&DirectoryMapped{Directory: sampleID, Pool: "vms", Node: "n1", Role: Slave, Epoch: 1 << 40, At: sampleInstant},
 		&DirectoryFenced{
@@ -177,11 +179,16 @@ func sampleEvents() map[string]Event {
 		"restore_point_set":      RestorePointSet{"noon"},
 		"restore_points_dropped": RestorePointsDropped{[]Position{At(0x2007, 2), At(0x2007, 9)}},
 		"image_restored":         ImageRestored{At(0x2007, 9), 7, 1 << 20, 3, 1 << 30, 4 << 20, []string{"disk0", "root"}, 5},
+		"schedule_set":           ScheduleSet{"nightly", sampleSchedule, sampleInstant, "vms/prod/...", "00ee"},
+		"schedule_removed":       ScheduleRemoved{"nightly"},
+		"schedule_ran":           ScheduleRan{"nightly", sampleInstant, true, "nightly-20261218T013000Z", 5, []ImageID{1, 3}},
 		"operation_started":      OperationStarted{Intent: SnapshotsCreated{Name: "noon", First: 5, Images: []ImageID{3}}},
 		"operation_finished":     OperationFinished{Started: At(0x2007, 40), Failure: "busy"},
 	})
 	return all
 }
+
+var sampleSchedule = ScheduleSettings{3600, "30 2 * * *", "Europe/Berlin", KeepCounts{1, 24, 7, 4, 300}}
 
 // firstEvents are those of the first batches that were ever written.
 func firstEvents() map[string]Event {

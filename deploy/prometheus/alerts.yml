@@ -509,6 +509,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: no scrub of a directory has completed for much longer than its pool's interval"
           description: "Resume its scrub if that is paused, or run `tidemark scrub`."
           runbook: docs/MONITORING.md#alerts
+      - alert: SnapshotOverdue
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="snapshot_overdue"})
+        for: 5m
+        labels: { severity: warning, condition: snapshot_overdue }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule cannot take the snapshot that is due, so the last good one is older than it should be"
+          description: "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself."
+          runbook: docs/MONITORING.md#alerts
       - alert: SplitBrain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="split_brain"})

@@ -41,6 +41,8 @@ type Site struct {
 	// Key and Trust replace those files, unless they are nil.
 	Key   *keys.Key
 	Trust *tls.Config
+	// Options are further options of the connection.
+	Options []nats.Option
 }
 
 // SiteState is the state of the connection to a site.
@@ -158,6 +160,7 @@ func (s *site) connect(name string) (*nats.Conn, error) {
 			bus.Report(s.logger, sub, err)
 		}),
 	}
+	options = append(options, s.Options...)
 	if s.Trust != nil {
 		options = append(options, keys.Trusting(s.Trust))
 	}

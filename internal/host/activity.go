@@ -147,7 +147,7 @@ func (a *activitySummary) add(b *events.Batch, counts bool) {
 	for i, entry := range b.Entries {
 		switch e := entry.Event.(type) {
 		case events.OperationStarted:
-			a.started[b.Position(i)] = e.Intent
+			a.started[b.Position(i)] = events.EffectOf(e.Intent)
 		case events.OperationFinished:
 			intent := a.started[e.Started]
 			delete(a.started, e.Started)
@@ -281,6 +281,10 @@ func (a *activitySummary) describe(intent events.Event, position events.Position
 		if e.Name != "" {
 			return "mark " + e.Name + " set"
 		}
+	case events.ScheduleSet:
+		return "schedule " + e.Name + " set"
+	case events.ScheduleRemoved:
+		return "schedule " + e.Name + " removed"
 	case events.JobCreated:
 		a.jobs[position] = cmp.Or(a.jobs[position], strings.TrimSpace(string(e.Type)+" "+a.images[e.Image]))
 		return "job " + a.jobs[position] + " created"

@@ -218,6 +218,7 @@ func (c Catalog) Refusals() []rpc.Handler {
 		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
 		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
 		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
+		api.ScheduleCreate, api.ScheduleRun, api.ScheduleRemove,
 		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ClientHandOver, api.ClientClearImage,
 	} {
 		handlers = append(handlers, rpc.On(api.HostSubject(c.ID, request),

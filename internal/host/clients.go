@@ -424,6 +424,9 @@ func usesJobEntries(st *store.Store) bool {
 
 // AppliedRevision returns a revision that the last owner of a store's history is known to support.
 func AppliedRevision(st *store.Store) events.Revision {
+	if len(st.Schedules().Schedules) > 0 { // their snapshots prove nothing: without a schedule, an older site may be primary
+		return events.RevisionSchedules
+	}
 	if slices.ContainsFunc(st.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared
 	}

@@ -222,6 +222,10 @@ func (c *Copy) Describe(s *api.Status) {
 	AddConflicts(s, c.Conflicts.keptByResync())
 	if !c.borrowed {
 		c.describeScrubs(s)
+		s.Jobs = append(s.Jobs, c.Dir.Backups.Open()...)
+	}
+	for _, schedule := range c.Store.Schedules().Schedules {
+		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))
 	}
 	if c.History != nil {
 		s.Retained = c.History.latest.Load()

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/eventlog"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -37,6 +38,8 @@ type Directory struct {
 	Drill bool
 	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
 	Wakeup *wait.Signal
+	// Backups runs the backups and restores, while the node has the owner's seat.
+	Backups *backups.Runner
 
 	seat  events.SeatID
 	ended chan struct{}
@@ -60,7 +63,7 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 		Token: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
 		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Clients.positions.Signal(r.Directory),
 	}
-	d.scrubbers = newScrubbers(d)
+	d.scrubbers, d.Backups = newScrubbers(d), newBackups(d)
 	return d
 }
 

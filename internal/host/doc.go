@@ -9,6 +9,7 @@
 //	              Health                       the condition of a copy, as it is reported to policy
 //	requests      Catalog, Journal, Conflicts  queries about images, snapshots and the journal
 //	              Exports, ReadOnlyExport      images over NBD
+//	              Contents                     images by request, for `image export`
 //	              SyncSource                   lets followers register, copy and verify
 //	              Reporting, Metrics           the status of all directories of the service
 //	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head
@@ -16,6 +17,7 @@
 //	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	              Copy.LeadScrubs              read and repair all copies of the site (package scrub)
+//	              Copy.AllowBackups            copy snapshots to a repository, and restore them (package backups)
 //	              Copy.Compare                 let the other copies vote on this one's blocks (package compare)
 //	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -25,7 +26,8 @@ const (
 	jobProgressInterval = time.Second
 )
 
-// Jobs serves requests about all jobs of a directory: those in its journal, those of this copy, and its scrubs.
+// Jobs serves requests about all jobs of a directory: those in its journal, those of this copy, its scrubs and
+// its backups.
 type Jobs struct {
 	Catalog Catalog // its Store is nil while no copy is open
 	// Current returns the current catalog, for handlers that outlive the copy. It may be nil.
@@ -34,6 +36,8 @@ type Jobs struct {
 	Others func(ctx context.Context) ([]api.Job, error)
 	// Scrubs lists and controls the scrubs. It may be nil.
 	Scrubs *scrub.Scrubber
+	// Backups lists and controls the backups and their restores. It may be nil.
+	Backups *backups.Runner
 	// Control executes a command on another job (pause, cancel, ...). It is already checked against the job's state.
 	Control func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
 	// Progress returns how many bytes of a job in the journal are done and left. ok is false before its work has begun.
@@ -58,6 +62,9 @@ func (j Jobs) Handlers() []rpc.Handler {
 			}
 			if job.Type == events.JobScrub {
 				return j.Scrubs.Control(ctx, job.ID, r)
+			}
+			if job.Backup != nil {
+				return j.Backups.Control(job.ID, r)
 			}
 			return j.Control(ctx, job, r)
 		}),
@@ -89,6 +96,14 @@ func (j Jobs) scrubs() ([]api.Job, <-chan struct{}) {
 	return j.Scrubs.Jobs()
 }
 
+// backups is [Jobs.scrubs] for backups and their restores.
+func (j Jobs) backups() ([]api.Job, <-chan struct{}) {
+	if j.Backups == nil {
+		return nil, nil
+	}
+	return j.Backups.Jobs()
+}
+
 // list returns the jobs of an image, given by a current or former name, or all jobs.
 func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 	if j.Current != nil {
@@ -101,7 +116,8 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 		}
 		others, err := j.Others(ctx)
 		scrubs, _ := j.scrubs()
-		all = append(append(all, others...), scrubs...)
+		backups, _ := j.backups()
+		all = append(all, slices.Concat(others, scrubs, backups)...)
 		slices.SortStableFunc(all, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
 		return all, err
 	}
@@ -166,6 +182,7 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Pr
 			_, changed = j.Catalog.Store.Jobs().All()
 		}
 		_, scrubChanged := j.scrubs()
+		_, backupChanged := j.backups()
 		job, err := j.Find(ctx, r)
 		if err != nil || job.State == events.JobIsConcluded || job.State.Takes(events.JobPivot) || job.State.Takes(events.JobResume) {
 			return job, err
@@ -177,6 +194,7 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Pr
 		select {
 		case <-changed:
 		case <-scrubChanged:
+		case <-backupChanged:
 		case <-wait.After(jobPollInterval):
 		case <-ctx.Done():
 			return job, fault.New(fault.NotReady, "stopped waiting for the job: %w", ctx.Err())

@@ -15,12 +15,13 @@ import (
 // Metrics exports the metrics of every directory that a service hosts, in any role. They are computed from local state
 // at each scrape, so those of a released directory disappear.
 type Metrics struct {
-	states   []string
-	statuses func() []api.ReportedStatus
-	now      func() time.Time
-	replicas replicaMetrics
-	blocks   blockMetrics
-	scrubs   scrubMetrics
+	states    []string
+	statuses  func() []api.ReportedStatus
+	now       func() time.Time
+	replicas  replicaMetrics
+	blocks    blockMetrics
+	scrubs    scrubMetrics
+	schedules scheduleMetrics
 
 	state, split, applied, bytes, limit, journalSpan, quarantined, readErrors *prometheus.Desc
 	historyBytes, historyReach, historyCapacity                               *prometheus.Desc
@@ -57,7 +58,7 @@ func Labels(name events.DirectoryName, more ...string) []string {
 func NewMetrics(role events.Role, states []string, statuses func() []api.ReportedStatus) *Metrics {
 	return &Metrics{
 		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), blocks: newBlockMetrics(role),
-		scrubs: newScrubMetrics(role), failed: map[events.DirectoryID]failedReads{},
+		scrubs: newScrubMetrics(role), schedules: newScheduleMetrics(role), failed: map[events.DirectoryID]failedReads{},
 		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
 		split: Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role),
 		applied: Desc("tidemark_last_applied_timestamp_seconds",
@@ -77,6 +78,7 @@ func NewMetrics(role events.Role, states []string, statuses func() []api.Reporte
 func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.blocks.Describe(ch)
 	m.scrubs.describe(ch)
+	m.schedules.describe(ch)
 	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.journalSpan, m.quarantined, m.readErrors, m.historyBytes, m.historyReach, m.historyCapacity) {
 		ch <- d
 	}
@@ -129,6 +131,7 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 	m.blocks.collect(ch, name, s.BadBlocks)
 	m.scrubs.collect(s.Scrub, gauge)
+	m.schedules.collect(s.Schedules, gauge)
 }
 
 // blockMetrics are the metrics that every copy has, also a standby.

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/feed"
@@ -37,6 +38,8 @@ type Service struct {
 	Feeds   *feed.Server
 	Links   *link.Links // to peers
 	Scrubs  *scrub.Node // shared with the process's other service, if it has one
+	// Repositories are the backup repositories of the process.
+	Repositories backups.Repositories
 	// Requests serves the requests about the directories.
 	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
@@ -81,6 +84,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 		if err := s.Clients.AwaitLoaded(inner); err != nil {
 			return err
 		}
+		more = append(more, s.repositoryHandlers()...)
 		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, s.reportDisk, s.reportDiverged),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {

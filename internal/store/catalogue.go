@@ -21,6 +21,7 @@ type catalogue struct {
 	layers        *layerStore
 	trash         *Trash
 	restorePoints *RestorePoints
+	schedules     schedules
 
 	// Guarded by core.mu.
 	images map[events.ImageID]*Image
@@ -244,6 +245,7 @@ func (cat *catalogue) gatherRecords(c *commit) {
 		}
 		s.stale, s.recorded = false, true
 	}
+	cat.schedules.gather(c)
 	c.goneImages, c.goneSnapshots = cat.goneImages, cat.goneSnapshots
 	cat.goneImages, cat.goneSnapshots = nil, nil
 }

@@ -98,6 +98,9 @@
 // The entries of a run, which are parts of one change, are applied only when all are present, in one step. An
 // incomplete run is void, and its staged data are removed.
 //
+// A schedule's run is an intent too. It takes snapshots, and records them in the [ScheduleTable], which they leave when
+// they are removed or renamed. A first sync carries that table, and a fork does not.
+//
 // # Invariants
 //
 //   - An unallocated block is never read from the file. So data written after the last checkpoint are never seen after
@@ -327,7 +330,7 @@
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
-//	                extents.go trash.go quarantine.go
+//	                extents.go trash.go quarantine.go schedules.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
 //	                fragments.go checksumcache.go
 //	positions       progress.go markers.go

@@ -85,7 +85,7 @@ func (f *Fork) begin(source *Store) error {
 		}
 	}
 	f.firstOwnLayer, f.bytes, st.restorePoints.transient, st.restorePoints.used = st.layers.next, point.Bytes, true, true
-	st.operations.unfinished = slices.Clone(point.Unfinished)
+	st.operations.unfinished, st.catalogue.schedules.ignored = slices.Clone(point.Unfinished), true
 	if err := f.arrange(point); err != nil {
 		return err
 	}

@@ -61,10 +61,14 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 }
 
 func (ops *operations) execute(intent events.Event, at stamp, before []events.Position) error {
-	if events.RevisionOf(intent) == events.RevisionJobs {
+	switch events.RevisionOf(intent) {
+	case events.RevisionJobs:
 		return ops.jobs.apply(intent, at)
+	case events.RevisionSchedules:
+		return ops.catalogue.applySchedule(intent, at, before)
+	default:
+		return ops.catalogue.applyIntent(intent, at, before)
 	}
-	return ops.catalogue.applyIntent(intent, at, before)
 }
 
 // gatherRecords adds to a checkpoint the operations that have started or finished since the last one.
@@ -399,6 +403,7 @@ func (cat *catalogue) changeSnapshot(s *Snapshot, intent events.Event, at stamp)
 		cat.removeSnapshot(s)
 	case events.SnapshotRenamed:
 		s.change(func() { s.name = e.Name })
+		cat.unschedule(s.id)
 	case events.SnapshotProtected:
 		s.change(func() { s.protected = true })
 	case events.SnapshotUnprotected:
@@ -415,6 +420,7 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 		cat.goneSnapshots = append(cat.goneSnapshots, s.id)
 	}
 	delete(cat.snapshots, s.id)
+	cat.unschedule(s.id)
 	s.image.change(func(a *attributes) {
 		a.snapshots = slices.DeleteFunc(slices.Clone(a.snapshots), func(o *Snapshot) bool { return o == s })
 	})

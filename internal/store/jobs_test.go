@@ -86,6 +86,29 @@ func TestParentRolledBackToBeforeTheClonesSnapshotHasDiverged(t *testing.T) {
 	}
 }
 
+func TestShownVersionsOfAParentFollowItsReadyClone(t *testing.T) {
+	o := ownerOfClone(t)
+	parent := imageNamed(t, o.r, "a")
+	seen := []string{o.r.ShownVersions(parent)}
+	changedBy := func(step string) {
+		now := o.r.ShownVersions(parent)
+		if slices.Contains(seen, now) {
+			t.Errorf("after %s, the versions are %q again", step, now)
+		}
+		seen = append(seen, now)
+	}
+	o.write(fillBlocks(2, 0, 1, 1))
+	if now := o.r.ShownVersions(parent); now != seen[0] {
+		t.Errorf("a write that the parent does not show changes %q to %q", seen[0], now)
+	}
+	job := o.commitClone()
+	changedBy("the commit")
+	o.write(fillBlocks(2, 0, 1, 2))
+	changedBy("a write to the clone")
+	o.log(events.JobDecided{Job: job, Ending: events.JobAbandoned}, events.JobConcluded{Job: job})
+	changedBy("the end of the commit")
+}
+
 func TestParentOfAnAbsentCloneShowsNothingWhileReady(t *testing.T) {
 	o := ownerOfClone(t)
 	o.commitClone()

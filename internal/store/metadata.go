@@ -245,6 +245,7 @@ type commit struct {
 	trash          []byte                // the encoded record; nil: unchanged
 	jobsAndPoints  func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
 	clients        func(*bbolt.Tx) error // the same for the client table
+	schedules      func(*bbolt.Tx) error // for the schedule table
 	damage         func(*bbolt.Tx) error // and for the known damage
 	fileFailures   map[uint32]fileFailure
 	goneFiles      []uint32
@@ -270,7 +271,7 @@ func (m *metadata) store(c *commit) error {
 			if err := c.storeHistory(tx); err != nil {
 				return err
 			}
-			for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.damage} {
+			for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.damage} {
 				if store == nil {
 					continue
 				}

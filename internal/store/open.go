@@ -164,7 +164,7 @@ func (st *Store) load() error {
 		if err := st.layers.bad.load(tx, st.layers.byID); err != nil {
 			return err
 		}
-		if err := errors.Join(st.trash.load(tx), st.jobs.load(tx), st.restorePoints.load(tx, s), st.clients.load(tx)); err != nil {
+		if err := errors.Join(st.trash.load(tx), st.jobs.load(tx), st.restorePoints.load(tx, s), st.clients.load(tx), st.catalogue.loadSchedules(tx)); err != nil {
 			return err
 		}
 		if err := st.catalogue.loadQuarantine(tx); err != nil {

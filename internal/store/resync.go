@@ -293,6 +293,7 @@ func (st *Store) KeepOnlyTrash() (left bool, err error) {
 		st.catalogue.removeImage(img, stamp{}, false)
 	}
 	st.jobs.set(nil)
+	st.catalogue.setSchedules(ScheduleTable{})
 	st.restorePoints.replace(events.HistoryConfigured{}, nil)
 	st.core.applying.Unlock()
 	_, err = st.checkpoint()

@@ -366,6 +366,13 @@ func (st *Store) NextSnapshotID() events.SnapshotID {
 	return st.catalogue.nextSnapshot
 }
 
+// Schedules returns the directory's schedules and their snapshots. The caller must not modify them.
+func (st *Store) Schedules() ScheduleTable {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	return st.catalogue.schedules.table
+}
+
 // Unfinished returns the operations that were started and have neither finished nor
 // failed, as of the messages applied, oldest first.
 func (st *Store) Unfinished() []Operation {
@@ -388,6 +395,13 @@ func (st *Store) Check(intent events.Event) (before []events.Position, err error
 			_, err = st.restorePoints.layerOf(e)
 		}
 		return nil, cmp.Or(st.jobs.check(intent), err)
+	}
+	if events.RevisionOf(intent) == events.RevisionSchedules {
+		ran, takesSnapshots := intent.(events.ScheduleRan)
+		if err := st.catalogue.checkSchedule(intent); err != nil || !takesSnapshots {
+			return nil, err
+		}
+		intent = ran.Snapshots()
 	}
 	if err := st.catalogue.check(intent); err != nil {
 		return nil, err
@@ -460,6 +474,14 @@ func (img *Image) ContentVersion() events.Position {
 		})
 	}
 	return newest
+}
+
+// ShownVersions returns a text that changes whenever a change to what an image's reads show is applied. It walks all
+// objects, and nothing is applied meanwhile.
+func (st *Store) ShownVersions(img *Image) string {
+	shown := img.readTarget()
+	// A replayed write keeps its first version, which need not be the image's newest.
+	return fmt.Sprint(img.Version(), shown.id, shown.Version(), shown.ContentVersion(), st.clients.All().Replayed[shown.id])
 }
 
 // ImagesChangedSince returns the images, by number, that changed after a position of this history.

@@ -31,6 +31,8 @@ type SyncStart struct {
 	Keep    events.HistoryConfigured `json:"keep,omitzero"`
 	Points  []*RestorePoint          `json:"points,omitempty"`
 	Clients clienttable.Table        `json:"clients,omitzero"`
+	// Releases 0.1.0 and 0.2.0 neither send nor read this.
+	Schedules ScheduleTable `json:"schedules,omitzero"`
 
 	// Empty lists the layers that have no objects, in ascending order. The follower need not ask for theirs: replay brings
 	// any that they get later. Releases 0.1.0 and 0.2.0 neither send nor read it.
@@ -59,6 +61,7 @@ func (st *Store) SyncStart() (SyncStart, error) {
 	}
 	s.Images, s.Snapshots = st.catalogue.records()
 	s.Jobs, s.Keep, s.Points, s.Clients = st.jobs.all, st.restorePoints.retention, st.restorePoints.points, st.clients.All()
+	s.Schedules = st.catalogue.schedules.table
 	for _, record := range s.Layers {
 		if !st.layers.byID[record.ID].objects.any() {
 			s.Empty = append(s.Empty, record.ID)
@@ -114,7 +117,9 @@ func (st *Store) adopt(start SyncStart) error {
 		st.layers.add(l)
 	}
 	st.catalogue.build(rs)
-	if err := errors.Join(st.jobs.adopt(start.Jobs), st.restorePoints.adopt(start.Keep, start.Points), st.clients.adopt(start.Clients)); err != nil {
+	err = errors.Join(st.jobs.adopt(start.Jobs), st.restorePoints.adopt(start.Keep, start.Points), st.clients.adopt(start.Clients),
+		st.catalogue.adoptSchedules(start.Schedules))
+	if err != nil {
 		return st.core.fail(fmt.Errorf("the source: %w", err))
 	}
 	for _, img := range st.catalogue.images {

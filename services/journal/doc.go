@@ -7,7 +7,7 @@
 //	      NBD requests; requests of the command line about images, snapshots and journals
 //	      numbered requests and calls of gateways and programs
 //	      commit positions of all clients of the journals (stream POSITIONS)
-//	      settings of single journals and their masters' quorum (stream DIRECTORIES, overrides.go)
+//	      settings of single journals, their masters' quorum, schedules of trees (stream DIRECTORIES, overrides.go)
 //	      peers' directories, and the tags and ends of their copies, every 3 s (splitbrain.go)
 //	out   tags and entries (the directory's journal stream)
 //	      heads (how far the journal is logged and safe), not stored
@@ -24,6 +24,7 @@
 //	writer       positions, batches, the append: the write path
 //	ops          operations on images and snapshots, and the operation lock
 //	jobs         commit, flatten, restore
+//	scheduler    snapshots by schedule, and their retention
 //	syncmirror   flushes that wait for another site
 //	attach       gateways and programs, their rights and their recovery
 //	export       an image as a block device

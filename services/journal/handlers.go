@@ -28,11 +28,14 @@ func (od *openDirectory) catalog() host.Catalog {
 func (od *openDirectory) handlers() []rpc.Handler {
 	c := od.catalog()
 	handlers := c.Handlers()
+	handlers = append(handlers, host.Contents{Catalog: c, Copy: od.Copy}.Handlers()...)
 	handlers = append(handlers, od.imageHandlers(c)...)
 	handlers = append(handlers, od.snapshotHandlers(c)...)
 	handlers = append(handlers, od.jobHandlers()...)
+	handlers = append(handlers, od.Dir.BackupHandlers()...)
 	handlers = append(handlers, od.clientHandlers()...)
 	handlers = append(handlers, od.historyHandlers(c)...)
+	handlers = append(handlers, od.scheduleHandlers()...)
 	handlers = append(handlers, host.RefuseVerify(od.Dir.ID, od.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), od.listSessions))
 	return append(handlers, od.journalHandlers()...)
 }

@@ -24,6 +24,7 @@ import (
 	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/jobs"
 	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/scheduler"
 	"tidemark/services/journal/internal/syncmirror"
 	"tidemark/services/journal/internal/writer"
 )
@@ -52,6 +53,7 @@ type openDirectory struct {
 	ranges       *export.RangeWriter
 	jobs         *jobs.Manager
 	history      *historyOperations
+	schedules    *scheduler.Scheduler
 	clientServer *attach.Server
 }
 
@@ -301,6 +303,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		}
 		group.Go(receive)
 		group.Go(func() error { od.LeadScrubs(inner, true); return nil })
+		defer od.AllowBackups(inner, od.backupPrimary())()
 		stop, err := d.dir.Serve(inner, od.withCurrentSettings(od.handlers())...)
 		if err != nil {
 			return err
@@ -308,6 +311,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		defer stop()
 		d.health.reportServing(inner, od)
 		d.becameReady(od)
+		defer od.schedules.Start(inner)()
 		group.Go(func() error { return od.jobs.Run(inner) })
 		group.Go(func() error { return od.History.Run(inner, od.history.recordMaintenance) })
 		return od.local.keepOpen(inner)
@@ -336,6 +340,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
 	od.ranges = export.NewRangeWriter(od.Store, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
+	od.schedules = od.newScheduler()
 	od.history = &historyOperations{store: od.Store, dir: od.Dir, manager: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.history.replicas = func() (events.Mark, []api.Replica) {
 		head := od.Applier.Marks().Logged

@@ -10,14 +10,15 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/schedule"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
 
-// overrides caches the per-directory journal and cluster settings, and the masters' quorums. It is a fold of the
-// stream DIRECTORIES.
+// overrides caches the per-directory journal and cluster settings, the masters' quorums, and the schedules of trees.
+// It is a fold of the stream DIRECTORIES.
 type overrides struct {
 	loaded chan struct{} // closed once the existing facts have been read
 	// clustered is closed once any directory has a cluster.
@@ -26,6 +27,7 @@ type overrides struct {
 	mu       sync.Mutex
 	journals map[events.DirectoryID]events.JournalConfigured
 	clusters map[events.DirectoryID]cluster
+	trees    schedule.Trees
 	// changed has a channel for each watched directory, which is closed at its next change. A node may own thousands of
 	// other directories, which must not wake up.
 	changed map[events.DirectoryID]chan struct{}
@@ -52,6 +54,10 @@ func (s *Service) followSettings(ctx context.Context) error {
 	})
 	return fold.Follow(ctx, bus.Source{Stream: events.StreamDirectories, Evolve: func(_ uint64, fact events.Fact) {
 		c.apply(fact)
+		switch fact.(type) {
+		case *events.TreeScheduleSet, *events.TreeScheduleRemoved, *events.StreamSnapshot:
+			s.wakeSchedulers()
+		}
 		if f, ok := fact.(*events.DirectoryMapped); ok && wait.Fired(c.loaded) && wait.Fired(c.clustered) {
 			s.onMapped(f)
 		}
@@ -66,6 +72,10 @@ func (c *overrides) apply(fact events.Fact) {
 		c.evolveCluster(f.Directory, f)
 	case *events.QuorumChanged:
 		c.evolveCluster(f.Directory, f)
+	case *events.TreeScheduleSet, *events.TreeScheduleRemoved:
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.trees.Evolve(f)
 	case *events.StreamSnapshot:
 		c.restore(f)
 	}
@@ -84,7 +94,7 @@ func (c *overrides) restore(snapshot *events.StreamSnapshot) {
 			now.outage.Since = was.Since
 		}
 	}
-	c.journals, c.clusters = restored.journals, restored.clusters
+	c.journals, c.clusters, c.trees = restored.journals, restored.clusters, restored.trees
 	if wait.Fired(restored.clustered) && !wait.Fired(c.clustered) {
 		close(c.clustered)
 	}

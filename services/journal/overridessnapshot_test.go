@@ -19,7 +19,7 @@ func TestSnapshotGivesTheSameOverrides(t *testing.T) {
 		c := newOverrides()
 		return histories.Reader{
 			Evolve: func(_ string, _ uint64, fact events.Fact) { c.apply(fact) },
-			State:  func() any { return []any{c.journals, c.clusters, wait.Fired(c.clustered)} },
+			State:  func() any { return []any{c.journals, c.clusters, c.trees.All(), wait.Fired(c.clustered)} },
 		}
 	}, cmpopts.IgnoreFields(writer.Outage{}, "Since"))
 }

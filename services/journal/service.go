@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
@@ -50,6 +51,8 @@ type Deps struct {
 	FS vfs.FS
 	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
 	Scrubs *scrub.Node
+	// Repositories are the backup repositories of the process. It may be nil.
+	Repositories backups.Repositories
 	// Settings configures group commit; the zero value is [DefaultSettings].
 	Settings Settings
 	// Servers lets reads continue while all other NATS servers are down; nil if this process embeds none.
@@ -64,6 +67,8 @@ type Deps struct {
 	Boot string
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
+
+	now func() time.Time // the clock of schedules; nil is the system's
 }
 
 // Settings configures group commit, the size of entries, and checkpoints.
@@ -104,11 +109,14 @@ func New(deps Deps) *Service {
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
 	}
+	if deps.now == nil {
+		deps.now = time.Now
+	}
 	if deps.Boot == "" {
 		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
-	shared.Scrubs = cmp.Or(deps.Scrubs, shared.Scrubs)
+	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{
@@ -137,7 +145,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	NBD ──> Exports ──> Session ──> Writer ──> log     directory.Run
 //	                        └───── store <── applier <─┘
 //	POSITIONS, POOLS ──> clients ──> which sites may follow, and what may be trimmed
-//	DIRECTORIES ──> overrides ──> settings of single journals, and their masters' quorum
+//	DIRECTORIES ──> overrides ──> settings of single journals, their masters' quorum, and the schedules of trees
 //	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
 func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Events.Start(ctx)()

@@ -356,6 +356,18 @@ func (p *peerCopies) split() *api.Split {
 	return first
 }
 
+// hasPrimary reports whether another site is known to be primary too. A replica that has diverged is not.
+func (p *peerCopies) hasPrimary() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.splits {
+		if s != nil && s.Theirs.Primary {
+			return true
+		}
+	}
+	return false
+}
+
 // setFullDisk records which disk of another site is too full to follow; empty for none.
 func (p *peerCopies) setFullDisk(site, disk string) {
 	p.mu.Lock()

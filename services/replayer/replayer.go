@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
@@ -45,6 +46,8 @@ type Deps struct {
 	FS vfs.FS
 	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
 	Scrubs *scrub.Node
+	// Repositories are the backup repositories of the process. It may be nil.
+	Repositories backups.Repositories
 	// Lost gives access to the node's NATS replicas of journals that have lost messages. It is nil if there are none.
 	Lost LostJournals
 	// Timeouts are the time limits; the zero value means [DefaultTimeouts].
@@ -86,7 +89,7 @@ func New(deps Deps) *Service {
 		deps.FS = vfs.OS()
 	}
 	shared := host.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
-	shared.Scrubs = cmp.Or(deps.Scrubs, shared.Scrubs)
+	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability = deps.Durability
 	s := &Service{
 		deps:    deps,

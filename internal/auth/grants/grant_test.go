@@ -117,6 +117,12 @@ var attempts = []struct {
 		append(ofHolder(api.JobControl, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove, api.ScrubStart, api.ScrubOrder),
 			api.DirectoryClone, api.DirectoryRemove),
 	},
+	{
+		grants.Monitor("east"),
+		[]string{api.RepoSubject("r", api.RepoList)},
+		append(ofHolder(api.BackupCreate, api.BackupRestore),
+			api.RepoSubject("r", api.RepoInit), api.RepoSubject("r", api.RepoPassword), api.RepoSubject("r", api.RepoVerify), api.RepoSubject("r", api.RepoRemove)),
+	},
 	{grants.Monitor("east"), ofHolder(api.ClientList), ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ClientClear, api.ClientSet)},
 	{
 		grants.Gateway("east"),

@@ -88,7 +88,7 @@ func hosting(site, service string) Grant {
 			events.HeartbeatSubjects("*"), // a starting node listens for a duplicate of itself
 			events.RollCallSubject,
 			events.ControlSubjects(service),
-			api.HostSubjects, api.ReportSubjects(service),
+			api.HostSubjects, api.ReportSubjects(service), api.RepoSubjects,
 			rpc.PaceSubjects,
 		},
 	}
@@ -155,7 +155,7 @@ func readOnlyRequests() []string {
 	all := []string{
 		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
 		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.AccessCompare, api.WebhookList, api.WebhookDead,
-		api.ClusterStatus, api.LogDamaged,
+		api.ClusterStatus, api.LogDamaged, api.TreeScheduleList,
 	}
 	for _, request := range []string{
 		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList, api.ClientList,
@@ -187,7 +187,7 @@ func Operator(string) Grant {
 func Monitor(string) Grant {
 	return Grant{
 		Name:      "monitor",
-		Publish:   append(readOnlyRequests(), rpc.PaceSubjects),
+		Publish:   append(readOnlyRequests(), api.RepoLists, rpc.PaceSubjects),
 		Subscribe: []string{events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject},
 	}
 }

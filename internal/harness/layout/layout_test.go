@@ -103,7 +103,7 @@ var areas = []string{
 var stateImports = strings.Fields(`cmp crypto/sha256 crypto/subtle errors fmt iter maps net/url path slices strings time
 	tidemark/events tidemark/internal/base/fault tidemark/internal/base/quorum tidemark/internal/base/redact
 	tidemark/internal/base/wait tidemark/internal/cluster/site tidemark/internal/mirror/peers tidemark/internal/proto/api
-	tidemark/internal/auth/grants tidemark/internal/status/hints`)
+	tidemark/internal/auth/grants tidemark/internal/status/hints tidemark/internal/base/schedule`)
 
 // areaOf returns the area of a package in internal, and "" for any other package.
 func areaOf(path string) string { return folderIn("internal/", path) }

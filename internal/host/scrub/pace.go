@@ -38,6 +38,9 @@ func (n *Node) Use() {
 	}
 }
 
+// Busy reports whether guests use the node now, for other work that yields to them.
+func (n *Node) Busy() bool { return n.busy(time.Now()) }
+
 // busy reports whether the node was used recently.
 func (n *Node) busy(now time.Time) bool {
 	n.mu.Lock()

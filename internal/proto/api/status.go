@@ -215,6 +215,8 @@ type Status struct {
 	Contents *Contents `json:"contents,omitempty"`
 	// Scrub is nil while the copy is not open, and at a standby. Release 0.2.0 sends none.
 	Scrub *ScrubStatus `json:"scrub,omitempty"`
+	// Schedules are the directory's schedules, by name.
+	Schedules []Schedule `json:"schedules,omitempty"`
 	// Conflicts are the first [ConflictImagesMax] conflict images that this host can remove.
 	Conflicts []ConflictImage `json:"conflict_images,omitempty"`
 	Replication

@@ -51,6 +51,11 @@ func CallLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionProgress}, silence: silence, onProgress: onProgress})
 }
 
+// CallLongParts is [CallLong] for a request whose answer may be larger than a message.
+func CallLongParts[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, onProgress func(Progress)) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionProgress, optionParts}, silence: silence, onProgress: onProgress})
+}
+
 // callOptions are the differences between the kinds of call.
 type callOptions struct {
 	options options

@@ -41,6 +41,7 @@ const (
 	HistoryNearlyFull  Name = "history_nearly_full"
 	StrayFiles         Name = "stray_files"
 	ScrubOverdue       Name = "scrub_overdue"
+	SnapshotOverdue    Name = "snapshot_overdue"
 )
 
 // The conditions between sites.
@@ -80,7 +81,7 @@ const (
 
 // All returns the list.
 func All() []Condition {
-	return slices.Concat(siteRows(), directoryRows(), scrubRows(), mirrorRows(), clientRows(), processRows())
+	return slices.Concat(siteRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), processRows())
 }
 
 func siteRows() []Condition {
@@ -156,6 +157,14 @@ func scrubRows() []Condition {
 		Name: ScrubOverdue, Rank: Undelivered, From: Hosts, Alert: "ScrubOverdue", For: time.Hour,
 		Summary: "no scrub of a directory has completed for much longer than its pool's interval",
 		Do:      "Resume its scrub if that is paused, or run `tidemark scrub`.",
+	}}
+}
+
+func scheduleRows() []Condition {
+	return []Condition{{
+		Name: SnapshotOverdue, Rank: Lagging, From: Hosts, Alert: "SnapshotOverdue", For: 5 * time.Minute,
+		Summary: "a schedule cannot take the snapshot that is due, so the last good one is older than it should be",
+		Do:      "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself.",
 	}}
 }
 

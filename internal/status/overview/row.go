@@ -29,6 +29,8 @@ type Row struct {
 	HistoryNearlyFull bool `json:"history_nearly_full,omitempty"`
 	// Scrub is as in [api.Status].
 	Scrub *api.ScrubStatus `json:"scrub,omitempty"`
+	// Schedules is as in [api.Status].
+	Schedules []api.Schedule `json:"schedules,omitempty"`
 	// Standbys are those that have or had damaged blocks, by node.
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
 }
@@ -48,7 +50,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 	return Row{
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
-		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub,
+		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub, Schedules: status.Schedules,
 	}
 }
 
@@ -96,7 +98,7 @@ func (row Row) Warnings() []Warning {
 		found = append(found, w)
 	}
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
-	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings())
+	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))

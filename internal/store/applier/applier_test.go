@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+	"weak"
 
 	"pgregory.net/rapid"
 
@@ -234,6 +236,24 @@ func TestWaitersAreNotForgotten(t *testing.T) {
 		t.Error("changed after the end")
 	default:
 	}
+}
+
+// The callback of a flush refers to its NBD session, whose buffers an idle directory must not keep.
+func TestAnsweredWaiterIsReleased(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.open(owner)
+	r.run()
+	r.syncer.gate.Lock()
+	r.begin()
+	session := new([1 << 10]byte)
+	held := weak.Make(session)
+	r.applier.WhenSafe(func(error) { runtime.KeepAlive(session) })
+	r.syncer.gate.Unlock()
+	sitetest.Eventually(t, "the session is collected", func() bool {
+		runtime.GC()
+		return held.Value() == nil
+	})
 }
 
 // TestFailureAtTheEnd: a message that the store refuses is reported also when the

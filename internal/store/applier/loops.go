@@ -100,6 +100,7 @@ func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 			keep = append(keep, w)
 		}
 	}
+	clear(a.waiters[len(keep):]) // a callback would keep its NBD session's buffers alive
 	a.waiters = keep
 	wait.Wake(a.applyReady)
 	a.broadcast()

@@ -293,12 +293,13 @@ func (d *direct) closeIfIdle() {
 	d.close()
 }
 
-// close closes the open connection and stops its timers. The caller holds d.mu.
+// close closes the open connection, and frees its buffers and timers: a site may have thousands of idle logs. The caller
+// holds d.mu.
 func (d *direct) close() {
 	_ = d.conn.Close() // closing an in-process connection cannot fail
-	d.conn = nil
 	d.replyTimer.Stop()
 	if d.idleTimer != nil {
 		d.idleTimer.Stop()
 	}
+	d.conn, d.reader, d.out, d.replyTimer, d.idleTimer = nil, nil, nil, nil, nil
 }

@@ -6,9 +6,11 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -137,4 +139,27 @@ func TestFormerLimitIsNotNoted(t *testing.T) {
 			t.Errorf("%s: the limit is %d, want %d", c.name, got, c.want)
 		}
 	}
+}
+
+func TestIdleConnectionKeepsNoBuffers(t *testing.T) {
+	t.Parallel()
+	client, server := net.Pipe()
+	go func() { _, _ = io.Copy(io.Discard, server) }()
+	go func() {
+		_, _ = io.WriteString(server, "INFO {}\r\nPONG\r\nMSG inbox 1 22\r\n"+`{"stream":"S","seq":1}`+"\r\n")
+	}()
+	d := &direct{dial: func() (net.Conn, error) { return client, nil }, stream: "S", newInbox: func() string { return "inbox" }}
+	if err := d.append(t.Context(), "subject", make([]byte, 100<<10), 0); err != nil {
+		t.Fatal(err)
+	}
+	d.mu.Lock()
+	reader, out := weak.Make(d.reader), weak.Make(&d.out[0])
+	d.last = time.Time{}
+	d.mu.Unlock()
+	d.closeIfIdle()
+	runtime.GC()
+	if reader.Value() != nil || out.Value() != nil {
+		t.Error("a closed connection keeps its buffers")
+	}
+	runtime.KeepAlive(d)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -101,7 +102,22 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	if r.Durability != "" {
 		position.More = "durability " + r.Durability
 	}
-	return []Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}
+	return append([]Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}, scheduleFigures(r.Schedules, now)...)
+}
+
+// scheduleFigures give the age of each schedule's last snapshot.
+func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
+	for _, s := range all {
+		f := Figure{Name: "Last snapshot of " + s.Name, Value: none, More: schedule.WhenText(s.ScheduleSettings)}
+		if s.Snapshots > 0 {
+			f.Value = shortSeconds(max(0, now.Sub(s.LastTaken.Time()).Seconds())) + " ago"
+		}
+		if s.Overdue {
+			f.More, f.Level = "overdue; "+f.More, Warning
+		}
+		figures = append(figures, f)
+	}
+	return figures
 }
 
 // proofFigure says how much of a directory is proven, and how its last scrub has ended.

@@ -27,16 +27,7 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 	if err := journal.CheckCreation(request); err != nil { // before a directory is created for it
 		return CreatedImage{}, err
 	}
-	d, err := c.Resolve(ctx, name.DirectoryName)
-	if fault.CodeOf(err) == fault.NotFound {
-		d, err = Call[api.Directory](ctx, c, api.DirectoryCreate, name.DirectoryName)
-		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a directory has a name that is too similar
-			existing, resolveErr := c.Resolve(ctx, name.DirectoryName)
-			if fault.CodeOf(resolveErr) != fault.NotFound {
-				d, err = existing, resolveErr
-			}
-		}
-	}
+	d, err := c.ResolveOrCreate(ctx, name.DirectoryName)
 	if err != nil {
 		return CreatedImage{}, err
 	}
@@ -46,6 +37,39 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 	}
 	image, err := callHostFor[api.Image](ctx, c, d, timeout, api.ImageCreate, request)
 	return CreatedImage{image, d.SingleMaster}, err
+}
+
+// ResolveOrCreate returns policy's record of a directory, which it creates if it is missing.
+func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+	d, err := c.Resolve(ctx, name)
+	if fault.CodeOf(err) == fault.NotFound {
+		d, err = Call[api.Directory](ctx, c, api.DirectoryCreate, name)
+		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a directory has a name that is too similar
+			existing, resolveErr := c.Resolve(ctx, name)
+			if fault.CodeOf(resolveErr) != fault.NotFound {
+				d, err = existing, resolveErr
+			}
+		}
+	}
+	return d, err
+}
+
+// ReadContent reads at most [api.ContentReadMax] bytes of an image or a snapshot.
+func (c *Client) ReadContent(ctx context.Context, d api.Directory, r api.ContentRequest) ([]byte, error) {
+	b, err := c.Connect()
+	if err != nil {
+		return nil, err
+	}
+	series, err := rpc.CallSeries(b.Conn(), api.HostSubject(d.ID, api.ContentRead), r)
+	if err != nil {
+		return nil, err
+	}
+	defer series.Close()
+	data, err := series.Next(ctx)
+	if err == nil && uint64(len(data)) != r.Length {
+		return nil, fault.New(fault.Corrupt, "the host has sent %d bytes instead of %d", len(data), r.Length)
+	}
+	return data, c.hostError(ctx, d, api.ContentRead, err)
 }
 
 // RemoveImage removes an image at the owner. If the owner has no image of that name, it removes the conflict image of

@@ -11,6 +11,7 @@ import (
 	"tidemark/cmd/tidemark/internal/localsite"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/gateway"
 	"tidemark/internal/stream/bus"
 )
 
@@ -18,12 +19,9 @@ import (
 // this host with --listen, if it addresses that site's loopback listener and may read the folder.
 func (cfg Config) dial() (*bus.Bus, error) {
 	to := bus.Config{Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler)}
-	noKey := localsite.ErrNone
-	if cfg.Creds == "" && cfg.Context == "" {
-		var operator []nats.Option
-		if operator, noKey = localsite.Find(context.Background(), cfg.URL); noKey == nil {
-			to.Options, to.CA = slices.Concat(cfg.Options, operator), ""
-		}
+	operator, noKey := cfg.localOperator()
+	if noKey == nil {
+		to.Options, to.CA = slices.Concat(cfg.Options, operator), ""
 	}
 	b, err := bus.Connect(to)
 	if err == nil {
@@ -38,4 +36,20 @@ func (cfg Config) dial() (*bus.Bus, error) {
 	}
 	return nil, fault.New(fault.Denied, "NATS at %s requires a key, and the operator's cannot be used (%w): run the command as a user that may read the data folder, or %s",
 		redact.URL(cfg.URL), noKey, InviteAdvice)
+}
+
+// localOperator returns the options with the operator's key, if the command has no key and may use that one.
+func (cfg Config) localOperator() ([]nats.Option, error) {
+	if cfg.Creds != "" || cfg.Context != "" {
+		return nil, localsite.ErrNone
+	}
+	return localsite.Find(context.Background(), cfg.URL)
+}
+
+// GatewaySite returns how a client of package gateway reaches the same site, with the same key.
+func (c *Client) GatewaySite() gateway.Site {
+	if operator, err := c.cfg.localOperator(); err == nil {
+		return gateway.Site{URL: c.cfg.URL, Options: operator}
+	}
+	return gateway.Site{URL: c.cfg.URL, Creds: c.cfg.Creds, CA: c.cfg.CA}
 }

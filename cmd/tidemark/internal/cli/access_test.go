@@ -115,6 +115,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 		"mirror demote vms/a", "mirror demote vms", "mirror promote --force vms/a", "mirror verify vms/a", "mirror peer create-token vms",
 		"journal reset vms/a", "journal reset --local vms/a", "journal inspect vms/a", "journal export vms/a -", "journal kept vms/a",
 		"events", "events --follow", "events --follow --stream POOLS --durable d", "webhook dead retry --all", "access compare --accept",
+		"image import access_test.go vms/a/new", "image export vms/a/disk -",
 		"client evict vms/a", "client clear vms/a", "client set vms/a --window 1s",
 	} {
 		began := time.Now()

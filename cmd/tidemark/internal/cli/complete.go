@@ -11,6 +11,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/cmd/tidemark/internal/diskfile"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
@@ -71,6 +72,7 @@ func flagWords(flag string) []string {
 		"by":                       {string(events.BalanceCount), string(events.BalanceSize), string(events.BalanceWrites)},
 		"reads":                    {readsStrict, readsLenient},
 		"cache":                    {server.CacheNone, server.CacheWriteback},
+		"format":                   diskfile.Formats(),
 		"check":                    {"nagios"},
 		"on-error":                 namesOf(events.ErrorPolicies(), func(p events.ErrorPolicy) string { return string(p) }),
 		"stream":                   streams,
@@ -248,7 +250,7 @@ func (n nameSearch) paths(ctx context.Context, kind string) []string {
 	isAncestor := func(d api.Directory) bool { return strings.HasPrefix(path+"/", withSlash(d)) }
 	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !isAncestor(d) && !strings.HasPrefix(withSlash(d), n.typed) })
 	switch {
-	case n.command == "dir create", n.command == "image create", kind == "POOL/NEWDIR":
+	case n.command == "dir create", n.command == "image create", n.command == "image import", kind == "POOL/NEWDIR":
 		return append(n.pools(ctx, "/"), namesOf(dirs, withSlash)...)
 	case strings.Contains(kind, "[/DIR]"):
 		return append(n.pools(ctx, ""), namesOf(dirs, name)...)
@@ -284,7 +286,9 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 				}
 			}
 		}
-		return names
+		if !strings.Contains(kind, "[@") {
+			return names
+		}
 	}
 	for _, a := range admin.CallHosts[[]api.Image](ctx, n.site, dirs, api.ImageList) {
 		names = append(names, namesOf(a.Reply, func(i api.Image) string { return i.Name + suffix })...)

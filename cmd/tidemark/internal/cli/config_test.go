@@ -65,6 +65,24 @@ func TestConfigFilesAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
+func TestConfigFileNamesRepositoryFiles(t *testing.T) {
+	file := configFile(t, "c.yaml", "backup-repo:\n  - a = /etc/a.toml\n  - b=b.toml\n")
+	want := "[a = /etc/a.toml b=" + filepath.Join(filepath.Dir(file), "b.toml") + "] file"
+	if got := shownConfig(t, file)["backup-repo"]; got != want {
+		t.Errorf("%q, want %q", got, want)
+	}
+}
+
+func TestURLInPlaceOfARepositoryFileKeepsItsSecret(t *testing.T) {
+	file := configFile(t, "c.yaml", "data: d\nbackup-repo: r=s3://key:hidden@127.0.0.1/b\n")
+	if code, _, messages := tidemark(t, "", "config", "check", file); code != 2 || !strings.Contains(messages, "not a URL") || strings.Contains(messages, "hidden") {
+		t.Errorf("exit code %d: %s", code, messages)
+	}
+	if got := shownConfig(t, file)["backup-repo"]; got != "[r=s3://key:xxxxx@127.0.0.1/b] file" {
+		t.Errorf("shown as %q", got)
+	}
+}
+
 func TestConfigErrorsNameFileLineAndKey(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"c.yaml", "data: d\nstie: east", `c.yaml:2: unknown key "stie" (did you mean "site"?)`},

@@ -45,7 +45,7 @@ func tasks() []task {
 		{"Server commands", "demo serve gateway config"},
 		{"Access commands", "access context"},
 		{"Image commands", "pool dir image client"},
-		{"Snapshot and history commands", "snap clone flatten commit job history mark restore"},
+		{"Snapshot and history commands", "snap schedule clone flatten commit job history mark restore backup"},
 		{"Mirroring and cluster commands", "mirror cluster"},
 		{"Monitoring commands", "status df health events webhook"},
 		{"Diagnosis and repair commands", "scrub journal decode mend bench"},

@@ -27,7 +27,7 @@ func newImage(c *cli) *cobra.Command {
 	return group("image", "Manage disk images",
 		newImageCreate(c), newImageList(c), newImageInfo(c), newImageResize(c), newImageRemove(c),
 		newImageRename(c), newImageLink(c), newImageMeta(c), newImageFeature(c), newImageFill(c), newImageCompareAndWrite(c),
-		newImageRepair(c))
+		newImageRepair(c), newImageImport(c), newImageExport(c))
 }
 
 func newImageCreate(c *cli) *cobra.Command {

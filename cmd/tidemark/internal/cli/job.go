@@ -30,8 +30,9 @@ func newJob(c *cli) *cobra.Command {
 		newJobVerb(c, events.JobPause, "Pause a job until it is resumed"),
 		newJobVerb(c, events.JobResume, "Resume a paused job"), newJobLimit(c))
 	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync, a
-verification and a scrub are jobs of a directory. A job outlives the command that started
-it, and a restart. One that has ended stays listed for 7 days; of scrubs, the last four.
+verification, a scrub and a backup are jobs of a directory. A job outlives the command
+that started it, and most outlive a restart. One that has ended stays listed for 7 days;
+of scrubs, the last four, and of backups, the last 16.
 The commands take the name of an image or directory, and act on its newest job.`
 	return cmd
 }
@@ -206,6 +207,24 @@ func newJobLimit(c *cli) *cobra.Command {
 	return cmd
 }
 
+// startHostJob sends the request that starts a job. It does not wait for a host of an earlier release, which never
+// answers, and so cannot do what.
+func startHostJob(ctx context.Context, s *admin.Client, d api.Directory, request string, body any, what string) (api.Job, error) {
+	return admin.Retry(ctx, s, func() (api.Job, error) {
+		job, err := admin.CallHost[api.Job](ctx, s, d, request, body)
+		if !admin.IsNoResponder(err) {
+			return job, err
+		}
+		if _, old := admin.CallHost[api.Journal](ctx, s, d, api.JournalInfo, api.Nothing{}); old != nil {
+			return job, err
+		}
+		if job, err = admin.CallHost[api.Job](ctx, s, d, request, body); admin.IsNoResponder(err) { // it may have just opened
+			err = fault.New(fault.Busy, "directory %s is hosted by a release that cannot %s: upgrade node %s", d.Name, what, d.Node)
+		}
+		return job, err
+	})
+}
+
 // controlJob sends a verb to a job, and returns the job's state once the verb is recorded.
 func controlJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
@@ -235,7 +254,10 @@ func jobRows(t *term.Table, jobs ...api.Job) {
 
 func showJob(c *cli, job api.Job) error {
 	return c.Show(job, func(t *term.Table) {
-		var ready, moment, ended, result string
+		var ready, moment, ended, result, backup string
+		if job.Backup != nil {
+			backup = job.Backup.ID + " in " + job.Backup.Repo
+		}
 		if job.Scrub != nil {
 			result = overview.ScrubText(job.Scrub)
 		}
@@ -256,6 +278,7 @@ func showJob(c *cli, job api.Job) error {
 			{"ending", string(job.Ending)},
 			{"progress", jobProgress(job)},
 			{"result", result},
+			{"backup", backup},
 			{"ready at", ready},
 			{"bandwidth", jobBandwidth(job)},
 			{"on error", string(job.OnError)},

@@ -95,7 +95,11 @@ func TestWithoutASite(t *testing.T) {
 func TestCommands(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	site := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
+	repo := filepath.Join(t.TempDir(), "repo.toml")
+	if err := os.WriteFile(repo, []byte("url = 'file://"+t.TempDir()+"'\npassword = 'secret'\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	site := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1", "--backup-repo", "vault="+repo)
 	t.Run("scripts", func(t *testing.T) { // returns when all of them have ended
 		testscript.Run(t, scripts("site", map[string]string{"TIDEMARK_NATS_URL": site.values["nats"]}))
 	})

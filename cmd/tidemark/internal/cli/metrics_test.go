@@ -133,20 +133,23 @@ func TestMetricsOfAPair(t *testing.T) {
 	p.mirror("vms/prod")
 	p.must(p.west, "", "mirror", "set", "vms/prod", "--target-rpo", "5s")
 	p.must(p.west, "", "mirror", "verify", "vms/prod")
+	p.must(p.east, "", "schedule", "create", "vms/prod", "s", "--cron", "0 0 29 2 *", "--keep-last", "1")
+	p.must(p.east, "", "schedule", "run", "vms/prod", "s")
 	p.must(p.east, "", "mirror", "set", "vms/prod", "--synchronous")
 	all := scrape{}
 	before, follower := all.take(t, p.east.values["http"]), all.take(t, p.west.values["http"])
 	for series, want := range map[string]float64{
-		`tidemark_policy_directories{state="mapped"}`:                                               1,
-		`tidemark_policy_directories{state="stalled"}`:                                              0,
-		`tidemark_policy_pool_directories{pool="vms"}`:                                              1,
-		`tidemark_policy_pool_mirrored{pool="vms"}`:                                                 1,
-		`tidemark_policy_pool_peers{pool="vms"}`:                                                    1,
-		`tidemark_notifier_instances`:                                                               2,
-		`tidemark_split_brain{directory="vms/prod", pool="vms", role="master"}`:                     0,
-		`tidemark_directory_ready{directory="vms/prod", pool="vms", role="master"}`:                 1,
-		`tidemark_directory_state{directory="vms/prod", pool="vms", role="master", state="ready"}`:  1,
-		`tidemark_directory_state{directory="vms/prod", pool="vms", role="master", state="failed"}`: 0,
+		`tidemark_policy_directories{state="mapped"}`:                                                1,
+		`tidemark_policy_directories{state="stalled"}`:                                               0,
+		`tidemark_policy_pool_directories{pool="vms"}`:                                               1,
+		`tidemark_policy_pool_mirrored{pool="vms"}`:                                                  1,
+		`tidemark_policy_pool_peers{pool="vms"}`:                                                     1,
+		`tidemark_notifier_instances`:                                                                2,
+		`tidemark_split_brain{directory="vms/prod", pool="vms", role="master"}`:                      0,
+		`tidemark_directory_ready{directory="vms/prod", pool="vms", role="master"}`:                  1,
+		`tidemark_directory_state{directory="vms/prod", pool="vms", role="master", state="ready"}`:   1,
+		`tidemark_directory_state{directory="vms/prod", pool="vms", role="master", state="failed"}`:  0,
+		`tidemark_schedule_snapshots{directory="vms/prod", pool="vms", role="master", schedule="s"}`: 1,
 	} {
 		if got, there := before[series]; !there || got != want {
 			if got, there = before[series+"{}"]; !there || got != want {

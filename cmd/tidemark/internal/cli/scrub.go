@@ -59,7 +59,7 @@ automatic one. 'pool set --scrub-every' says how often those run.`,
 		if err != nil {
 			return err
 		}
-		job, err := startScrub(reqCtx, s, d, request)
+		job, err := startHostJob(reqCtx, s, d, api.ScrubStart, request, "scrub")
 		if err != nil {
 			return err
 		}
@@ -71,23 +71,6 @@ automatic one. 'pool set --scrub-every' says how often those run.`,
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the scrub has ended, and print its result")
 	cmd.Flags().Var((*flagvalue.Rate)(&bandwidth), "bandwidth", "bytes per second that each copy may read, like 10MiB; 0: no bound")
 	return cmd
-}
-
-// startScrub starts or joins a scrub. It does not wait for a host of an earlier release, which never answers.
-func startScrub(ctx context.Context, s *admin.Client, d api.Directory, request api.ScrubRequest) (api.Job, error) {
-	return admin.Retry(ctx, s, func() (api.Job, error) {
-		job, err := admin.CallHost[api.Job](ctx, s, d, api.ScrubStart, request)
-		if !admin.IsNoResponder(err) {
-			return job, err
-		}
-		if _, old := admin.CallHost[api.Journal](ctx, s, d, api.JournalInfo, api.Nothing{}); old != nil {
-			return job, err
-		}
-		if job, err = admin.CallHost[api.Job](ctx, s, d, api.ScrubStart, request); admin.IsNoResponder(err) { // it may have just opened
-			err = fault.New(fault.Busy, "directory %s is hosted by a release that cannot scrub: upgrade node %s", d.Name, d.Node)
-		}
-		return job, err
-	})
 }
 
 // awaitScrub waits for a scrub, prints its result, and returns an error unless it has left the copies whole.

@@ -336,7 +336,7 @@ func withoutSecret(key, value string) string {
 			return u.Scheme + "://" + u.Host + "/" + hidden
 		}
 		return hidden
-	case key == "nats-url", key == "nats-monitor", key == "advertise":
+	case key == "nats-url", key == "nats-monitor", key == "advertise", key == "backup-repo" && strings.Contains(value, "://"):
 		return redact.URL(value)
 	}
 	return value

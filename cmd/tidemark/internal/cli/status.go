@@ -210,6 +210,7 @@ func (s siteStatus) directoryRows(t *term.Table) {
 		t.Row(cells[:len(head)]...)
 	}
 	scrubRows(t, shown)
+	lastSnapshotRows(t, shown)
 }
 
 func (s siteStatus) jobRows(t *term.Table) {

@@ -141,6 +141,9 @@ func pathIn(f *pflag.Flag, value string) (string, bool) {
 		return strings.CutPrefix(value, "unix:")
 	case strings.Contains(usage, "@FILE"):
 		return strings.CutPrefix(value, "@")
+	case kind == "NAME=FILE":
+		_, path, ok := strings.Cut(value, "=")
+		return strings.TrimLeft(path, " \t"), ok && !strings.Contains(path, "://") // as a path, a URL would be quoted with its secret
 	default:
 		return value, kind == "file" || kind == "folder"
 	}

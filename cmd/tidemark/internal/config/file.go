@@ -37,16 +37,43 @@ type entry struct {
 
 // Read parses a file in the format that its extension names.
 func Read(name string) (File, error) {
-	f := File{name: name}
 	text, err := textfile.File(name, fileBytesMax)
 	if err != nil {
-		return f, err
+		return File{name: name}, err
 	}
+	return parse(name, filepath.Ext(name), text)
+}
+
+// ParseSecrets parses the text of a file whose values are secrets. Without a known extension, its first key shows the
+// format. Its errors quote nothing but a line's number, because a line that is written wrongly may be a secret.
+func ParseSecrets(name, text string) (File, error) {
+	extension := strings.ToLower(filepath.Ext(name))
+	if !slices.Contains([]string{".yaml", ".yml", ".toml"}, extension) {
+		if extension = ".yaml"; regexp.MustCompile(`\A(\s|#.*\n)*[\w"-]+[ \t]*=`).MatchString(text) {
+			extension = ".toml"
+		}
+	}
+	f, err := parse(name, extension, text)
+	if err != nil {
+		line := regexp.MustCompile(`^:\d+|line \d+`).FindString(strings.TrimPrefix(err.Error(), name))
+		like := map[bool]string{true: `key = "value"`, false: `key: "value"`}[extension == ".toml"]
+		return f, fmt.Errorf("%s%s: write each key once, like %s, with the quotes, plain spaces and no sections", name, strings.Replace(line, "line ", ":", 1), like)
+	}
+	for _, e := range f.entries {
+		if e.tag != "" { // YAML would drop the first word of the secret
+			return f, f.errorAt(e, "put the value in quotes, because YAML reserves its first character")
+		}
+	}
+	return f, nil
+}
+
+func parse(name, extension, text string) (f File, err error) {
+	f = File{name: name}
 	// Text copied from a web page often has no-break spaces, and the parsers' errors do not mention them.
 	if at := regexp.MustCompile("(?m)^[^#\"'\n]*\u00a0").FindStringIndex(text); at != nil {
 		return f, fmt.Errorf("%s:%d: replace the no-break space (U+00A0) with a plain space", name, 1+strings.Count(text[:at[0]], "\n"))
 	}
-	switch strings.ToLower(filepath.Ext(name)) {
+	switch strings.ToLower(extension) {
 	case ".yaml", ".yml":
 		err = f.parseYAML(text)
 	case ".toml":

@@ -162,7 +162,7 @@ func (i *importer) addLine(number int, l journaltext.Line) error {
 	event := l.Entry.Event
 	switch e := event.(type) {
 	case events.OperationStarted:
-		i.started[l.Position] = startedLine{number, l, e.Intent}
+		i.started[l.Position] = startedLine{number, l, events.EffectOf(e.Intent)}
 		event = nil
 	case events.OperationFinished:
 		event = i.started[e.Started].intent
@@ -309,12 +309,12 @@ func (i *importer) finishStarted(ctx context.Context) error {
 	return nil
 }
 
-// importsOf returns the events to execute for an intent or a change. Jobs and restore points belong to their original
-// directory, so only a job's effect on images and snapshots is imported.
+// importsOf returns the events to execute for an intent or a change. Jobs, restore points and schedules belong to their
+// original directory, so only their effect on images and snapshots is imported.
 func importsOf(number int, l journaltext.Line, event events.Event) ([]importLine, error) {
 	switch e := event.(type) {
 	case events.JobCreated, events.JobChanged, events.JobConcluded,
-		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped:
+		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped, events.ScheduleSet, events.ScheduleRemoved:
 		return nil, nil
 	case events.JobBecameReady:
 		return nil, notImportable("an active commit became ready")

@@ -306,6 +306,7 @@ func TestImportTakesOfJobsOnlyWhatTheyMadeTrue(t *testing.T) {
 		"a pause":         {intent: events.JobChanged{Paused: true}},
 		"an end":          {intent: events.JobConcluded{}},
 		"history":         {intent: events.HistoryConfigured{Keep: 1}},
+		"a schedule":      {intent: events.ScheduleSet{Name: "s"}},
 		"a mark":          {intent: events.RestorePointSet{Name: "m"}},
 		"dropped points":  {intent: events.RestorePointsDropped{Points: []events.Position{1}}},
 		"a cancelled job": {intent: events.JobDecided{Ending: events.JobCancelled}, named: disk},

@@ -56,6 +56,9 @@ func intents() []events.Event {
 		events.RestorePointSet{},
 		events.RestorePointsDropped{},
 		events.ImageRestored{},
+		events.ScheduleSet{},
+		events.ScheduleRemoved{},
+		events.ScheduleRan{},
 	}
 }
 
@@ -168,6 +171,10 @@ func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 				return nil, err
 			}
 			field.Set(reflect.ValueOf(inner))
+			continue
+		}
+		if _, isTime := field.Interface().(events.Instant); isTime && string(f[name]) == "null" { // zero, as from a clock that was never set
+			delete(f, name)
 			continue
 		}
 		if err := f.take(name, field.Addr().Interface()); err != nil {

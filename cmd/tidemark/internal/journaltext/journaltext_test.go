@@ -32,7 +32,9 @@ func filled() []events.Event {
 				field.Set(reflect.ValueOf([]events.Position{events.At(1, 2)}))
 			case *[]string:
 				field.Set(reflect.ValueOf([]string{"a", "b"}))
-			case *time.Duration:
+			case *events.ScheduleSettings:
+				field.Set(reflect.ValueOf(events.ScheduleSettings{Cron: "@daily", KeepCounts: events.KeepCounts{Daily: 7}}))
+			case *time.Duration, *events.Instant:
 				field.SetInt(int64(time.Hour))
 			case *string, *events.JobType, *events.JobEnding, *events.ErrorPolicy:
 				field.SetString("näme \"x\"")
@@ -95,7 +97,8 @@ func TestKindsAreComplete(t *testing.T) {
 		"feature_changed metadata_set metadata_removed snapshots_created snapshot_removed snapshot_renamed snapshot_protected " +
 		"snapshot_unprotected snapshot_rolled_back snapshot_limit_changed " +
 		"job_created job_changed job_became_ready job_decided job_concluded " +
-		"history_configured restore_point_set restore_points_dropped image_restored written discarded zeroed pattern_written compare_written " +
+		"history_configured restore_point_set restore_points_dropped image_restored schedule_set schedule_removed schedule_ran " +
+		"written discarded zeroed pattern_written compare_written " +
 		"flushed operation_started operation_finished"
 	if got := strings.Join(names, " "); got != want {
 		t.Errorf("kinds are\n%s, want\n%s", got, want)

@@ -45,11 +45,12 @@ func (n *Names) AddImage(image events.ImageID, name string) {
 func (n *Names) AddSnapshot(snapshot events.SnapshotID, name string) { n.snapshots[snapshot] = name }
 
 // IntentOf returns the intent of the operation that an entry starts or ends, and for any other entry the event
-// itself. It returns nil for the end of an operation that failed or whose start is unknown.
+// itself. It returns nil for the end of an operation that failed or whose start is unknown. For the run of a schedule
+// it returns the snapshots.
 func (n *Names) IntentOf(e events.Event) events.Event {
 	switch e := e.(type) {
 	case events.OperationStarted:
-		return e.Intent
+		return events.EffectOf(e.Intent)
 	case events.OperationFinished:
 		if e.Failure == "" {
 			return n.intents[e.Started]
@@ -160,7 +161,7 @@ func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 	n.since = cmp.Or(n.since, at)
 	switch e := e.(type) {
 	case events.OperationStarted:
-		n.intents[at] = e.Intent
+		n.intents[at] = intent
 		return nil
 	case events.OperationFinished:
 		delete(n.intents, e.Started)

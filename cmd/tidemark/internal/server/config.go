@@ -77,6 +77,7 @@ type Config struct {
 	auth             authFlags
 	cluster          clusterFlags
 	webhooks         webhookFlags
+	backups          backupFlags
 	insecure         bool
 	newSite          bool
 }
@@ -103,6 +104,7 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	cfg.auth.register(f)
 	cfg.cluster.register(f)
 	cfg.webhooks.register(f)
+	cfg.backups.register(f)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
 
@@ -270,7 +272,7 @@ func (cfg *Config) checkFiles() error {
 			return err
 		}
 	}
-	if err := cfg.cluster.readSecret(); err != nil {
+	if err := cmp.Or(cfg.cluster.readSecret(), cfg.backups.check()); err != nil {
 		return err
 	}
 	_, err := readCredentials(cfg)
@@ -296,7 +298,7 @@ func flagNeeds() []flagNeed {
 			func(cfg *Config) bool { return cfg.serves(serviceNotifier) },
 			"webhooks are sent by the notifier, which --services does not name: give it to the process that runs it",
 		},
-		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
+		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections", "backup-repo"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
 		{
 			[]string{"journal-"},
 			func(cfg *Config) bool { return cfg.serves(serviceJournal) },

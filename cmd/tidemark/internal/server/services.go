@@ -76,6 +76,7 @@ func (p *process) createServices(context.Context) error {
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Scrubs: scrubs, Servers: p.servers(),
 				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
+				Repositories: p.cfg.backups.repositories,
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner
@@ -83,6 +84,7 @@ func (p *process) createServices(context.Context) error {
 			follower := replayer.New(replayer.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer, Lost: natsd.DivergedStores(p.natsDir()),
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Scrubs: scrubs, Timeouts: p.cfg.Timeouts.Replayer,
+				Repositories: p.cfg.backups.repositories,
 			})
 			p.exports = append(p.exports, follower.Exports())
 			s = follower

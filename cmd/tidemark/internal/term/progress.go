@@ -14,7 +14,8 @@ import (
 const (
 	barWidth    = 30
 	barInterval = 100 * time.Millisecond
-	lineStep    = 25 // percent between lines where there is no terminal
+	lineStep    = 25       // percent between lines where there is no terminal
+	countStep   = 64 << 20 // the first amount that Count prints there
 )
 
 // Progress shows the progress of long work: as a bar on a terminal, and as lines elsewhere.
@@ -25,6 +26,7 @@ type Progress struct {
 	stage   string
 	drawn   time.Time // last redraw of the bar
 	printed int       // percent of the last line
+	counted uint64    // amount of the last line of Count
 	open    bool      // the bar's line has no newline yet
 }
 
@@ -39,7 +41,7 @@ func (c *Console) Progress() *Progress {
 // Begin starts a stage of the work.
 func (p *Progress) Begin(stage string) {
 	p.End()
-	p.stage, p.printed, p.drawn = stage, 0, time.Time{}
+	p.stage, p.printed, p.counted, p.drawn = stage, 0, 0, time.Time{}
 	if p.bar {
 		p.draw(stage)
 		return
@@ -61,6 +63,24 @@ func (p *Progress) Update(done, total uint64) {
 	case !p.bar && percent >= p.printed+lineStep:
 		p.printed = percent - percent%lineStep
 		p.print(fmt.Sprintf("%s: %d%% of %s\n", p.stage, p.printed, p.unit(total)))
+	}
+}
+
+// Count reports how much is done of a stage whose total is unknown. Without a terminal it prints a line whenever the
+// amount has doubled.
+func (p *Progress) Count(done uint64) {
+	switch {
+	case p.bar && time.Since(p.drawn) >= barInterval:
+		p.drawn = time.Now()
+		amount := ": " + p.unit(done)
+		stage := p.stage
+		if width := terminalWidth(p.w); width > 0 {
+			stage = runewidth.Truncate(stage, width-1-len(amount), "…")
+		}
+		p.draw(stage + amount)
+	case !p.bar && done >= max(countStep, 2*p.counted):
+		p.counted = done
+		p.print(fmt.Sprintf("%s: %s\n", p.stage, p.unit(done)))
 	}
 }
 

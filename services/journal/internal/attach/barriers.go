@@ -5,8 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -179,9 +177,6 @@ func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
 	return nil, fault.New(fault.Usage, "a client cannot request %T", e.Event)
 }
 
-// orphanSuffix returns the name suffix of an orphan: an image that a client has removed but still has open.
-func orphanSuffix(id events.ImageID) string { return ".orphan-" + strconv.Itoa(int(id)) }
-
 // unlink returns the intent for removing one name of an image. Removing the last name removes the image, unless only
 // this client has it open: then it becomes an orphan.
 func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Event {
@@ -196,7 +191,7 @@ func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Eve
 		return events.ImageRemoved{Image: f.Image}
 	}
 	e.Notice = &events.Notice{What: events.ImageOrphaned, Client: cc.id, Image: f.Image}
-	return events.ImageRenamed{Image: f.Image, From: f.Name, To: events.DeriveName(f.Name, orphanSuffix(f.Image))}
+	return events.ImageRenamed{Image: f.Image, From: f.Name, To: events.DeriveName(f.Name, ops.OrphanSuffix(f.Image))}
 }
 
 // removeOrphans removes the orphans that no client holds any more, except those that were given another name.
@@ -204,8 +199,7 @@ func (srv *Server) removeOrphans(ctx context.Context) {
 	cfg := &srv.cfg
 	for _, id := range srv.table.Orphans() {
 		image, ok := cfg.Store.Image(id)
-		if !ok || len(image.Names()) > 1 || !strings.HasSuffix(image.Name(), orphanSuffix(id)) ||
-			len(srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
+		if !ok || !ops.IsOrphan(cfg.Store, image) || len(srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
 			continue
 		}
 		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Frees: true, Recovers: true}

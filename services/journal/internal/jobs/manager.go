@@ -57,7 +57,7 @@ func NewManager(cfg Config) *Manager {
 
 // API returns the object that answers requests about the directory's jobs.
 func (m *Manager) API() host.Jobs {
-	return host.Jobs{Catalog: m.cfg.Catalog, Others: m.dir.CopyJobs, Scrubs: m.dir.Scrubber(), Control: m.applyVerb, Progress: m.progress}
+	return host.Jobs{Catalog: m.cfg.Catalog, Others: m.dir.CopyJobs, Scrubs: m.dir.Scrubber(), Backups: m.dir.Backups, Control: m.applyVerb, Progress: m.progress}
 }
 
 // Run starts a worker for each open job, and publishes the jobs' lifecycle events, until ctx ends.

@@ -3,6 +3,7 @@ package ops
 import (
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 
 	"tidemark/events"
@@ -55,6 +56,14 @@ func FindImage(r *store.Store, name string) (*store.Image, error) {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
 	return image, nil
+}
+
+// OrphanSuffix returns the name suffix of an orphan: an image that a client has removed but still has open.
+func OrphanSuffix(id events.ImageID) string { return ".orphan-" + strconv.Itoa(int(id)) }
+
+// IsOrphan reports whether an image is to be removed when its last hold ends. One that was given another name is not.
+func IsOrphan(r *store.Store, image *store.Image) bool {
+	return strings.HasSuffix(image.Name(), OrphanSuffix(image.ID())) && len(image.Names()) == 1 && slices.Contains(r.Clients().Orphans(), image.ID())
 }
 
 // CheckDistinctName refuses a new image name that could be confused with the name of another image. It ignores the

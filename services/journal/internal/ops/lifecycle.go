@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/schedule"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 )
@@ -24,7 +25,8 @@ type announcement struct {
 func (r *Runner) announcer(intent events.Event, version events.Position) func(Outcome) {
 	var all []announcement
 	if r.hooks.Announce && version == 0 {
-		all = slices.Concat(imageAnnouncements(r.copy.Store, intent), snapshotAnnouncements(r.copy.Store, intent), historyAnnouncements(r.copy.Store, intent))
+		st := r.copy.Store
+		all = slices.Concat(imageAnnouncements(st, intent), snapshotAnnouncements(st, events.EffectOf(intent)), historyAnnouncements(st, intent), scheduleAnnouncements(intent))
 	}
 	return func(out Outcome) {
 		for _, a := range all {
@@ -102,6 +104,16 @@ func historyAnnouncements(st *store.Store, intent events.Event) (all []announcem
 		}
 	}
 	return all
+}
+
+func scheduleAnnouncements(intent events.Event) []announcement {
+	switch e := intent.(type) {
+	case events.ScheduleSet:
+		return announce(events.ScheduleWasSet, e.Name, "%s; keeps %s", schedule.WhenText(e.Settings), schedule.KeepText(e.Settings.KeepCounts))
+	case events.ScheduleRemoved:
+		return announce(events.ScheduleWasRemoved, e.Name, "")
+	}
+	return nil
 }
 
 func retentionText(h events.HistoryConfigured) string {

@@ -41,7 +41,7 @@ const (
 	Exclusive
 )
 
-// Operation describes one change of images, snapshots, jobs or history.
+// Operation describes one change of images, snapshots, jobs, history or schedules.
 type Operation struct {
 	Isolation Isolation
 	// paused is set if the caller has paused the writer and will resume it.
@@ -259,7 +259,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 		return Outcome{}, err
 	}
 	if !op.OfJob && r.hooks.Allow != nil {
-		if err := r.hooks.Allow(intent); err != nil {
+		if err := r.hooks.Allow(events.EffectOf(intent)); err != nil {
 			return Outcome{}, err
 		}
 	}

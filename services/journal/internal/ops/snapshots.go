@@ -89,7 +89,14 @@ func (o *Snapshots) CreationIntent(imageName, name string) (events.SnapshotsCrea
 	return intent, images, err
 }
 
-// selectImages returns the named image or, without a name, all images that are neither local nor quarantined.
+// HasImages reports whether a snapshot of the directory would include an image.
+func (o *Snapshots) HasImages() bool {
+	_, err := o.selectImages("")
+	return err == nil
+}
+
+// selectImages returns the named image or, without a name, all images that are neither local nor quarantined. It leaves
+// out orphans too, because a snapshot would prevent their removal.
 func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	if name != "" {
 		image, err := FindImage(o.store, name)
@@ -100,7 +107,7 @@ func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	}
 	var images []*store.Image
 	for _, info := range o.store.Images() {
-		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() {
+		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() && !IsOrphan(o.store, image) {
 			images = append(images, image)
 		}
 	}

@@ -78,6 +78,10 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.On(api.MirrorPlacement, c.mirrorPlacement),
 		rpc.On(api.MirrorDiscard, c.mirrorDiscard),
 
+		rpc.On(api.TreeScheduleCreate, c.treeScheduleCreate),
+		rpc.On(api.TreeScheduleList, c.treeScheduleList),
+		rpc.On(api.TreeScheduleRemove, c.treeScheduleRemove),
+
 		rpc.On(api.MirrorPromote, c.mirrorPromote),
 		rpc.On(api.MirrorDemote, c.mirrorDemote),
 		rpc.On(api.MirrorPeers, c.mirrorPeers),

@@ -53,6 +53,9 @@ func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, err
 	if err := c.UnpairLocalPools(ctx, r.Pool, empty); err != nil {
 		return api.Nothing{}, err
 	}
+	if err := c.removeTreeSchedules(ctx, r.Pool); err != nil {
+		return api.Nothing{}, err
+	}
 	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove pool", r.Pool, func(st *state.State, _ *state.Pool) (events.Fact, error) {
 		if n := st.DirectoriesIn(r.Pool); n > 0 {
 			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, state.Plural(n, "directory", "directories"))

@@ -92,6 +92,11 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 
 	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryForgotten:
 		return unique, true
+	case *events.TreeScheduleSet:
+		return scheduleSlot(f.Pool, f.Path, f.Name), true
+	case *events.TreeScheduleRemoved:
+		delete(c.kept, scheduleSlot(f.Pool, f.Path, f.Name))
+		return slot{}, false
 	case *events.InstanceAdded:
 		c.recordJoin(f)
 
@@ -110,6 +115,10 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 		return slot{kind: fact.Kind(), name: string(id), detail: node}, true
 	}
 	return unique, true
+}
+
+func scheduleSlot(pool, path, name string) slot {
+	return slot{kind: "schedule", name: pool + path, detail: name}
 }
 
 // onlyMovesPeer reports whether a fact gives a known peer another address, and changes nothing else.

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/schedule"
 )
 
 // State is the fold of the streams POOLS, DIRECTORIES, INSTANCES and NOTIFICATIONS, and of some subjects of POSITIONS.
@@ -47,6 +48,8 @@ type State struct {
 	Clustered bool
 	// Trees are the paths that are followed as a whole.
 	Trees Trees
+	// Schedules are the schedules of trees.
+	Schedules schedule.Trees
 	// POOLS
 	Placement Placement
 	// POSITIONS: the latest measurement of each directory by its owner
@@ -262,6 +265,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.evolveDirectory(seq, fact)
 		s.evolveMapping(fact)
 		s.Trees.evolve(fact)
+		s.Schedules.Evolve(fact)
 		s.evolveCluster(fact)
 	}
 }

@@ -217,6 +217,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	group.Go(func() error {
 		f.awaitFirstSync(inner, own)
 		if own.AwaitReplay(inner) == nil && inner.Err() == nil {
+			defer own.AllowBackups(inner, nil)()
 			own.LeadScrubs(inner, false)
 		}
 		return nil

@@ -32,7 +32,8 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 		})
 	queries := rpc.Amended(images.Handlers(), api.HostSubject(f.Dir.ID, api.JournalStatus), f.addSilence(own, time.Now()))
 	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), source.Handlers(), own.ComparisonHandlers(own.Consistent),
-		own.Reports().Handlers(), []rpc.Handler{verifyHandler, own.ScrubHandler(false)})
+		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
+		own.Reports().Handlers(), f.Dir.BackupHandlers(), []rpc.Handler{verifyHandler, own.ScrubHandler(false)})
 }
 
 // addSilence returns a function that adds for how long the replicas that follow this copy have been silent, at most
@@ -122,7 +123,7 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 // jobHandlers returns the handlers for the directory's jobs, which work whether or not the copy is open.
 func (f *Follower) jobHandlers() []rpc.Handler {
 	closed := host.Catalog{ID: f.Dir.ID, Name: f.Dir.Name}
-	return host.Jobs{Catalog: closed, Others: f.copyJobs, Scrubs: f.Dir.Scrubber(), Control: f.controlJob, Current: func() host.Catalog {
+	return host.Jobs{Catalog: closed, Others: f.copyJobs, Scrubs: f.Dir.Scrubber(), Backups: f.Dir.Backups, Control: f.controlJob, Current: func() host.Catalog {
 		if own := f.Status.Copy(); own != nil {
 			return own.Catalog()
 		}

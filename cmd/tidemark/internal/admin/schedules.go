@@ -1,0 +1,190 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+// Scope is what a schedule applies to: a directory, or the tree at its path.
+type Scope struct {
+	events.DirectoryName
+	Tree bool
+}
+
+// ParseScope parses POOL/DIR or POOL/TREE/... .
+func ParseScope(text string) (Scope, error) {
+	at, tree := api.CutTree(text)
+	name, err := ParseDirectory(at)
+	return Scope{name, tree}, err
+}
+
+// String returns the scope as users write it.
+func (s Scope) String() string {
+	if s.Tree {
+		return api.TreeName(s.DirectoryName)
+	}
+	return s.DirectoryName.String()
+}
+
+// has reports whether a directory, or the root of a tree, is within the scope. The zero scope is the whole site.
+func (s Scope) has(name events.DirectoryName) bool {
+	below := s.Tree && name.Pool == s.Pool && strings.HasPrefix(name.Path, strings.TrimSuffix(s.Path, "/")+"/")
+	return s == Scope{} || name == s.DirectoryName || below
+}
+
+// directoriesIn lists the directories within a scope.
+func (c *Client) directoriesIn(ctx context.Context, s Scope) ([]api.Directory, error) {
+	if s != (Scope{}) && !s.Tree {
+		d, err := c.Resolve(ctx, s.DirectoryName)
+		return []api.Directory{d}, err
+	}
+	all, err := c.ListDirectories(ctx, api.PoolFilter{Pool: s.Pool})
+	return slices.DeleteFunc(all, func(d api.Directory) bool { return !s.has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }), err
+}
+
+// primariesIn lists the directories within a scope that are primary at this site.
+func (c *Client) primariesIn(ctx context.Context, s Scope) ([]api.Directory, error) {
+	all, err := c.directoriesIn(ctx, s)
+	return slices.DeleteFunc(all, func(d api.Directory) bool { return d.Role != events.Master }), err
+}
+
+// ExplainNoSchedules adds to the error of a request about schedules that an earlier release does not answer those.
+func ExplainNoSchedules(err error) error {
+	if IsNoResponder(err) {
+		return fault.New(fault.CodeOf(err), "%w (releases up to 0.2.0 have no schedules)", err)
+	}
+	return err
+}
+
+// Schedules lists the schedules of the trees and directories within a scope. unknown says which could not be listed.
+func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, unknown []string, err error) {
+	dirs, err := c.directoriesIn(ctx, s)
+	if err != nil {
+		return nil, nil, err
+	}
+	if s != (Scope{}) && !s.Tree {
+		all, err = Retry(ctx, c, func() ([]api.Schedule, error) {
+			return schedulesOf(CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus)[0])
+		})
+		return all, nil, err
+	}
+	if all, err = Call[[]api.Schedule](ctx, c, api.TreeScheduleList, api.Nothing{}); err != nil {
+		unknown = append(unknown, "the schedules of trees are not listed: "+ExplainNoSchedules(err).Error())
+	}
+	all = slices.DeleteFunc(all, func(one api.Schedule) bool {
+		tree, _ := ParseScope(one.Tree) // policy has checked it
+		return !s.has(tree.DirectoryName)
+	})
+	for _, a := range CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus) {
+		more, err := schedulesOf(a)
+		if all = append(all, more...); err != nil {
+			unknown = append(unknown, fmt.Sprintf("the schedules of %s are not listed: %v", a.Directory.Name, err))
+		}
+	}
+	return all, unknown, nil
+}
+
+func schedulesOf(a Answer[api.Status]) ([]api.Schedule, error) {
+	if a.Err == nil && a.Reply.Contents == nil {
+		return nil, fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without schedules; its state is %s", a.Directory.Name, a.Reply.State)
+	}
+	return a.Reply.Schedules, a.Err
+}
+
+// AwaitTreeSchedule waits briefly until the primary directories of a tree have its schedule of a name with the settings
+// want, or no longer have it if want is nil. It returns warnings about those where that has not happened, or has failed.
+func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string, want *events.ScheduleSettings) (warnings []string) {
+	pending, err := c.primariesIn(ctx, tree)
+	if err != nil {
+		return []string{"its directories could not be checked: " + err.Error()}
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
+	defer cancel()
+	why := map[events.DirectoryID]string{}
+	for {
+		answers := CallHosts[api.Status](ctx, c, pending, api.DirectoryStatus)
+		pending = nil
+		for _, a := range answers {
+			all, err := schedulesOf(a)
+			done, warning := followsTree(all, tree, name, want)
+			if err != nil || !done {
+				if pending = append(pending, a.Directory); err != nil && ctx.Err() == nil {
+					why[a.Directory.ID] = ": " + err.Error()
+				}
+			} else if warning != "" {
+				warnings = append(warnings, a.Directory.Name+": "+warning)
+			}
+		}
+		if len(pending) == 0 || !wait.Sleep(ctx, RetryDelay) {
+			break
+		}
+	}
+	for _, d := range pending {
+		warnings = append(warnings, d.Name+" has not followed yet"+why[d.ID])
+	}
+	return warnings
+}
+
+// followsTree reports whether a directory with these schedules has dealt with a change of a tree's schedule, and what is
+// unexpected about the outcome.
+func followsTree(all []api.Schedule, tree Scope, name string, want *events.ScheduleSettings) (done bool, warning string) {
+	i := slices.IndexFunc(all, func(s api.Schedule) bool { return s.Name == name })
+	if i < 0 {
+		return want == nil, ""
+	}
+	has := all[i]
+	switch {
+	case want == nil:
+		return has.Tree != tree.String(), ""
+	case !tree.Yields(has):
+		return true, "the schedule of that name of " + cmp.Or(has.Tree, "the directory itself") + " prevails"
+	}
+	return has.Overdue || has.Tree == tree.String() && has.ScheduleSettings == *want, has.Error
+}
+
+// CallTree sends a request about a schedule to the primary directories of a tree that selects accepts, given their
+// schedule of that name, which is zero if they have none. The answers are in the order of the directories.
+func (c *Client) CallTree(ctx context.Context, tree Scope, name string, selects func(api.Schedule) bool, request string, body any) ([]Answer[api.ScheduleResult], error) {
+	dirs, err := c.primariesIn(ctx, tree)
+	if err != nil {
+		return nil, err
+	}
+	var answers []Answer[api.ScheduleResult]
+	for _, a := range CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus) {
+		all, err := schedulesOf(a)
+		var has api.Schedule
+		if i := slices.IndexFunc(all, func(s api.Schedule) bool { return s.Name == name }); i >= 0 {
+			has = all[i]
+		}
+		if err != nil || selects(has) {
+			answers = append(answers, Answer[api.ScheduleResult]{Directory: a.Directory, Err: err})
+		}
+	}
+	var calls errgroup.Group
+	calls.SetLimit(ConcurrentCallsMax)
+	for i := range answers {
+		if a := &answers[i]; a.Err == nil {
+			calls.Go(func() error {
+				a.Reply, a.Err = CallHost[api.ScheduleResult](ctx, c, a.Directory, request, body)
+				return nil
+			})
+		}
+	}
+	return answers, calls.Wait()
+}
+
+// Yields reports whether a directory's schedule, which may be zero, gives way to one of the same name of the tree. A
+// directory's own does not, nor that of a nearer tree.
+func (s Scope) Yields(has api.Schedule) bool {
+	return has.Name == "" || has.Tree != "" && len(has.Tree) <= len(s.String())
+}

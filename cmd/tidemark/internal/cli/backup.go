@@ -1,0 +1,337 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store/backup"
+)
+
+func newBackup(c *cli) *cobra.Command {
+	cmd := group("backup", "Back up directories to a folder or an S3 bucket, and restore them",
+		newBackupInit(c), newBackupCreate(c), newBackupList(c), newBackupRestore(c), newBackupVerify(c),
+		newBackupRemove(c), newBackupPrune(c), newBackupPassword(c))
+	cmd.Long = `A repository holds encrypted, compressed and deduplicated backups. Each can be restored
+and removed by itself. 'serve --backup-repo NAME=FILE' names a repository, and the nodes
+do all the work: no secret passes through a command.
+
+--timeout limits the time without a report from the node, not the total time.`
+	return cmd
+}
+
+// repoClient sends the requests of a command about the repository of --repo.
+type repoClient struct {
+	*admin.Client
+	cli  *cli
+	name string
+}
+
+// repoCommand gives cmd the flag --repo, and run as its function. Its context has no deadline.
+func repoCommand(c *cli, cmd *cobra.Command, run func(ctx context.Context, r repoClient, args []string) error) *cobra.Command {
+	name := cmd.Flags().String("repo", "", "`name` of the repository, as in serve --backup-repo")
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+		if err := events.CheckName(*name); err != nil {
+			return fault.New(fault.Usage, "say which repository is meant: --repo NAME, with the name from `serve --backup-repo NAME=FILE`")
+		}
+		s := c.client()
+		defer s.Close()
+		return run(ctx, repoClient{s, c, *name}, args)
+	})
+	return cmd
+}
+
+func callRepo[Reply any](ctx context.Context, r repoClient, request string, body any) (Reply, error) {
+	return admin.CallRepo[Reply](ctx, r.Client, r.cli.timeout, r.name, request, body, func(rpc.Progress) {})
+}
+
+func bandwidthFlag(cmd *cobra.Command, bandwidth *uint64) {
+	cmd.Flags().Var((*flagvalue.Rate)(bandwidth), "bandwidth", "bytes of images to handle per second, like 10MiB; 0: no bound")
+}
+
+func newBackupInit(c *cli) *cobra.Command {
+	chunk := flagvalue.Size(backup.ChunkBytesDefault)
+	cmd := repoCommand(c, &cobra.Command{
+		Use: "init", Short: "Create a repository", Args: takes(0, 0),
+		Long: `Creates a repository, and its folder or bucket if that is missing. No other command
+does. Keep its password somewhere else too: without it no backup can be read.`,
+	}, func(ctx context.Context, r repoClient, _ []string) error {
+		repo, err := callRepo[api.Repo](ctx, r, api.RepoInit, api.RepoInitRequest{ChunkBytes: uint64(chunk)})
+		if err != nil {
+			return err
+		}
+		return c.Show(repo, func(t *term.Table) {
+			t.Line(fmt.Sprintf("created repository %s, with chunks of %s", repo.Repo, overview.Size(repo.ChunkBytes)))
+		})
+	})
+	cmd.Flags().Var(&chunk, "chunk-size", "size of the pieces in which images are stored: a power of two from 4KiB to 16MiB")
+	return cmd
+}
+
+func newBackupPassword(c *cli) *cobra.Command {
+	return repoCommand(c, &cobra.Command{
+		Use: "password", Short: "Change the password of a repository", Args: takes(0, 0),
+		Long: `Changes the password to the one in the repository's file. First edit that file at every
+node and site: move the present password to old_password, and put the new one into
+password. Afterwards delete old_password. No node needs a restart.
+
+The key that encrypts the backups stays the same.`,
+	}, func(ctx context.Context, r repoClient, _ []string) error {
+		if _, err := callRepo[api.Nothing](ctx, r, api.RepoPassword, api.Nothing{}); err != nil {
+			return err
+		}
+		return c.ShowDone("changed_password_of", r.name)
+	})
+}
+
+func newBackupCreate(c *cli) *cobra.Command {
+	var request api.BackupRequest
+	var wait bool
+	cmd := repoCommand(c, &cobra.Command{
+		Use: "create POOL/DIR[@SNAP]", Short: "Back up all images of a directory at one position", Args: takes(1, 1),
+		Long: `Starts a job that backs up a snapshot of the whole directory. It reads only what has
+changed since the snapshot of an earlier backup, if that snapshot still exists.
+
+Without @SNAP, a primary takes a snapshot named backup-REPO-ID, and keeps it in place of
+the last one. A replica backs up its newest snapshot of the whole directory.
+
+With --wait the command prints the backup, and fails if the job does.`,
+	}, func(ctx context.Context, r repoClient, args []string) error {
+		directory, snapshot, named := strings.Cut(args[0], "@")
+		name, err := admin.ParseDirectory(directory)
+		if err != nil {
+			return err
+		}
+		if err := events.CheckName(snapshot); named && err != nil {
+			return fault.New(fault.Usage, "snapshot: %w", err)
+		}
+		request.Repo, request.Snapshot = r.name, snapshot
+		job, err := r.runJob(ctx, name, api.BackupCreate, request, wait)
+		if err != nil {
+			return err
+		}
+		if omitted := job.Backup.Omitted; len(omitted) > 0 {
+			c.Warn("the backup lacks the images that are local, quarantined or not in its snapshot: " + strings.Join(omitted, ", "))
+		}
+		if !wait {
+			return showJob(c, job)
+		}
+		return c.Show(job.Backup, func(t *term.Table) { backupRows(t, false, *job.Backup) })
+	})
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the backup is complete")
+	cmd.Flags().StringVar(&request.Label, "label", "", "`name` to store in the backup, by which backup list can select it")
+	bandwidthFlag(cmd, &request.Bandwidth)
+	return cmd
+}
+
+// runJob starts a backup or a restore at the host of a directory, and perhaps waits for its end.
+func (r repoClient) runJob(ctx context.Context, name events.DirectoryName, request string, body any, wait bool) (api.Job, error) {
+	reqCtx, cancel := context.WithTimeout(ctx, r.cli.timeout)
+	defer cancel()
+	d, err := r.Resolve(reqCtx, name)
+	if err != nil {
+		return api.Job{}, err
+	}
+	job, err := startHostJob(reqCtx, r.Client, d, request, body, "make or restore backups")
+	if err != nil {
+		return job, err
+	}
+	if !wait {
+		return job, jobError(job)
+	}
+	job, err = awaitSuccess(ctx, r.cli, r.Client, d, job)
+	if fault.CodeOf(err) == fault.NotFound && job.Ending == "" {
+		err = fmt.Errorf("%s was interrupted, because the directory has moved or restarted: see `%s`, and start it again",
+			jobTitle(job), hints.Command("backup", "list", "--repo", r.name))
+	}
+	return job, err
+}
+
+func backupRows(t *term.Table, states bool, backups ...api.Backup) {
+	header := []any{"ID", "DIRECTORY", "TIME", "POSITION", "DATA", "ADDED", "LABEL"}
+	if states {
+		header = append(header, "STATE")
+	}
+	t.Row(header...)
+	for _, b := range backups {
+		row := []any{b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, overview.Size(b.Bytes), overview.Size(b.StoredBytes), b.Label, b.State}
+		t.Row(row[:len(header)]...)
+	}
+}
+
+func newBackupList(c *cli) *cobra.Command {
+	var request api.BackupListRequest
+	var all bool
+	cmd := repoCommand(c, &cobra.Command{
+		Use: "list [POOL/DIR]", Short: "List the backups in a repository, oldest first", Args: takes(0, 1),
+		Long: `Lists the complete backups. TIME is that of the snapshot, DATA what a restore reads, and
+ADDED what the backup has added to the repository. -o json also names the images.
+
+A backup is unfinished while it is being made, and after a failure. Its data then stay in
+the repository for the next attempt, which removes it. One whose description is damaged
+is unreadable.`,
+	}, func(ctx context.Context, r repoClient, args []string) error {
+		if len(args) > 0 {
+			name, err := admin.ParseDirectory(args[0])
+			if err != nil {
+				return err
+			}
+			request.Directory = name.String()
+		}
+		backups, err := callRepo[[]api.Backup](ctx, r, api.RepoList, request)
+		if err != nil {
+			return err
+		}
+		backups = slices.DeleteFunc(backups, func(b api.Backup) bool {
+			hidden := !all && b.State != string(backup.Complete)
+			if hidden {
+				c.Warn(fmt.Sprintf("backup %s is %s", b.ID, b.State))
+			}
+			return hidden
+		})
+		return c.Show(term.List(backups), func(t *term.Table) { backupRows(t, all, backups...) })
+	})
+	cmd.Flags().StringVar(&request.Label, "label", "", "list only the backups with this `label`")
+	cmd.Flags().BoolVar(&all, "all", false, "also list unfinished and unreadable backups")
+	return cmd
+}
+
+func newBackupRestore(c *cli) *cobra.Command {
+	var request api.BackupRestoreRequest
+	var wait bool
+	cmd := repoCommand(c, &cobra.Command{
+		Use: "restore ID POOL/NEWDIR", Short: "Restore a backup into a new directory", Args: takes(2, 2),
+		Long: `Starts a job that restores the images of a backup, with their names, metadata and
+features. It creates the pool and the directory if they are missing. The directory may
+have no other images, unless --image selects one whose names are free there.
+
+The images are called NAME.restoring-… until all are whole. After a failure, run the
+command again.`,
+	}, func(ctx context.Context, r repoClient, args []string) error {
+		name, err := admin.ParseDirectory(args[1])
+		if err != nil {
+			return err
+		}
+		request.Repo, request.ID = r.name, strings.TrimSpace(args[0])
+		if err := r.prepareRestore(ctx, request, name); err != nil {
+			return err
+		}
+		job, err := r.runJob(ctx, name, api.BackupRestore, request, wait)
+		if err != nil {
+			return err
+		}
+		return showJob(c, job)
+	})
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the images are restored")
+	cmd.Flags().StringVar(&request.Image, "image", "", "restore only the image with this `name`")
+	bandwidthFlag(cmd, &request.Bandwidth)
+	return cmd
+}
+
+// prepareRestore creates the pool and the directory of a restore, once it is certain that there is something to restore.
+func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestoreRequest, name events.DirectoryName) error {
+	if !backup.IsID(request.ID) {
+		return fault.New(fault.NotFound, "there is no backup %.60q: `%s` shows the IDs", request.ID, hints.Command("backup", "list", "--repo", r.name))
+	}
+	found, err := callRepo[[]api.Backup](ctx, r, api.RepoList, api.BackupListRequest{ID: request.ID})
+	if err != nil {
+		return err
+	}
+	var images []string
+	for _, b := range found {
+		for _, image := range b.Images {
+			images = append(images, image.Names...)
+		}
+	}
+	if request.Image != "" && !slices.Contains(images, request.Image) {
+		return fault.New(fault.NotFound, "backup %s has no image %q; it has %.300s", request.ID, request.Image, strings.Join(images, ", "))
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.cli.timeout)
+	defer cancel()
+	if err := r.EnsureDirectory(ctx, name); fault.CodeOf(err) != fault.NotFound {
+		return err
+	}
+	if _, err := admin.Call[api.Pool](ctx, r.Client, api.PoolCreate, api.Pool{Pool: name.Pool}); err != nil {
+		return err
+	}
+	r.cli.Infof("created pool %s", name.Pool)
+	return r.EnsureDirectory(ctx, name)
+}
+
+func newBackupVerify(c *cli) *cobra.Command {
+	var request api.BackupVerifyRequest
+	cmd := repoCommand(c, &cobra.Command{
+		Use: "verify [ID...]", Short: "Read backups, and check that they can be restored",
+		Long: `Reads and checks all data of the given backups, or of all. The exit code is 1 if one is
+damaged. The damage is recorded in the repository, so that the next backup stores those
+data again. That also repairs earlier backups, as far as the image still has their data.
+
+The node goes on if this command is interrupted, and reports damage as an event.`,
+	}, func(ctx context.Context, r repoClient, args []string) error {
+		request.IDs = args
+		bar := c.Progress()
+		bar.Begin("verifying repository " + r.name)
+		result, err := admin.CallRepo[api.BackupsVerified](ctx, r.Client, c.timeout, r.name, api.RepoVerify, request, func(p rpc.Progress) {
+			if p.BytesTotal > 0 {
+				bar.Update(p.Bytes, p.BytesTotal)
+			}
+		})
+		bar.End()
+		if err != nil {
+			return err
+		}
+		err = c.Show(result, func(t *term.Table) {
+			for _, d := range result.Damaged {
+				t.Line(d.ID + " is damaged: " + term.OneLine(d.Cause))
+			}
+			t.Line(fmt.Sprintf("backups: %d, damaged: %d, checked: %s", result.Backups, len(result.Damaged), overview.Size(result.CheckedBytes)))
+		})
+		if err != nil || len(result.Damaged) == 0 {
+			return err
+		}
+		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: make a new backup, verify again, and remove those that stay damaged", r.name, result.Damaged[0].ID)
+	})
+	bandwidthFlag(cmd, &request.Bandwidth)
+	return cmd
+}
+
+func newBackupRemove(c *cli) *cobra.Command {
+	return repoCommand(c, &cobra.Command{
+		Use: "remove ID...", Short: "Remove backups, and free their space", Args: takes(1, 1<<12),
+		Long: `Removes backups in any state, and deletes the data that no other backup needs. That is
+safe while backups are made, at any site. A backup that is still being made fails.`,
+	}, removeBackups)
+}
+
+func newBackupPrune(c *cli) *cobra.Command {
+	return repoCommand(c, &cobra.Command{
+		Use: "prune", Short: "Delete the data that no backup needs", Args: takes(0, 0),
+		Long: "Deletes the data that no backup needs. 'backup remove' does that too, unless it fails.",
+	}, removeBackups)
+}
+
+func removeBackups(ctx context.Context, r repoClient, ids []string) error {
+	result, err := callRepo[api.BackupsRemoved](ctx, r, api.RepoRemove, api.BackupRemoveRequest{IDs: ids})
+	if err != nil {
+		return err
+	}
+	return r.cli.Show(result, func(t *term.Table) {
+		for _, id := range result.Removed {
+			t.Line("removed " + id)
+		}
+		t.Line(fmt.Sprintf("deleted chunks: %d", result.DeletedChunks))
+	})
+}

@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"context"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/diskfile"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/imageio"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/status/overview"
+)
+
+// transferTimeout is the default of --timeout for an import or an export. It outlasts the 30 s for which an owner lets
+// a write wait for space, so that a full disk is reported as one.
+const transferTimeout = 45 * time.Second
+
+func newImageImport(c *cli) *cobra.Command {
+	var o imageio.ImportOptions
+	var format string
+	var objectBytes flagvalue.Size
+	cmd := &cobra.Command{
+		Use: "import FILE|- POOL/DIR/IMAGE", Short: "Create an image from a file, a block device or a pipe", Args: takes(2, 2),
+		Long: `Creates an image with the size and content of a disk, and its directory if that is
+missing. Zeroes take no space. The image is named IMAGE.importing until it is
+complete, and is removed if the import fails. After a kill, the next import of
+that name removes it.
+
+FILE is raw unless --format says otherwise. One that looks like another format, or
+is compressed, is refused without --format. Formats other than raw need qemu-img.
+
+--timeout limits the wait for each answer (default here: 45s), not the whole import.`,
+	}
+	cmd.RunE = c.transfer(func(ctx context.Context, s imageio.Session, args []string) error {
+		name, err := admin.ParseImage(args[1])
+		if err == nil && cmd.Flags().Changed("format") {
+			o.Format, err = diskfile.ParseFormat(format)
+		}
+		if err != nil {
+			return err
+		}
+		o.ObjectSize = uint64(objectBytes)
+		image, err := s.Import(ctx, args[0], name, o)
+		if err != nil {
+			return err
+		}
+		if image.SingleMaster {
+			c.Warn(overview.SingleMasterText([]string{name.DirectoryName.String()}, 1))
+		}
+		return c.Show(image, func(t *term.Table) { imageRows(t, image.Image) })
+	})
+	cmd.Flags().StringVar(&format, "format", "", "`format` of FILE: raw, qcow2, vmdk, vhdx, vdi, vpc (also vhd) or qed")
+	cmd.Flags().BoolVar(&o.AllowOtherFiles, "allow-other-files", false, "read the backing files, data files and extents that FILE names; only for a file that you trust")
+	cmd.Flags().Var(&objectBytes, "object-size", "size of the image's objects, a power of two (default 4MiB)")
+	return cmd
+}
+
+func newImageExport(c *cli) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use: "export POOL/DIR/IMAGE[@SNAPSHOT] FILE|-", Short: "Write an image or a snapshot to a raw file, a block device or a pipe", Args: takes(2, 2),
+		Long: `Writes an image as it is at one moment, while it stays in use: the command takes a
+snapshot, and removes it at the end. A replica can take none, so there the export
+of an image fails if the image changes meanwhile.
+
+A file is sparse, has mode 0600, and gets its name when it is complete and synced.
+With "-", standard output has the disk and nothing else.
+
+--timeout limits the wait for each answer (default here: 45s), not the whole export.`,
+		RunE: c.transfer(func(ctx context.Context, s imageio.Session, args []string) error {
+			name, err := events.ParseImage(args[0])
+			if err != nil {
+				return fault.New(fault.Usage, "%w", err)
+			}
+			done, err := s.Export(ctx, name, args[1], force)
+			if err != nil || diskfile.IsStdout(args[1], c.Out) {
+				return err
+			}
+			return c.ShowVerbatim(done, func(t *term.Table) {
+				t.Row("IMAGE", "SIZE", "FILE")
+				t.Row(done.Image, overview.Size(done.Size), done.File)
+			})
+		}),
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "overwrite an existing file or a block device")
+	return cmd
+}
+
+// transfer is [cli.action] for an import or an export. Those have something to remove when they fail, so neither a
+// closed pipe nor a closed terminal may end the process.
+func (c *cli) transfer(f func(context.Context, imageio.Session, []string) error) func(*cobra.Command, []string) error {
+	return c.action(func(ctx context.Context, args []string) error {
+		brokenPipe := make(chan os.Signal, 1) // the write fails instead
+		signal.Notify(brokenPipe, syscall.SIGPIPE)
+		defer signal.Stop(brokenPipe)
+		if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+			var stop func()
+			ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+			defer stop()
+		}
+		timeout := transferTimeout
+		if c.site.changed("timeout") {
+			timeout = c.timeout
+		}
+		s := c.client()
+		defer s.Close()
+		return f(ctx, imageio.Session{Site: s, Console: &c.Console, Timeout: timeout}, args)
+	})
+}

@@ -1,0 +1,56 @@
+package diskfile
+
+import (
+	"bytes"
+	"context"
+	"iter"
+)
+
+const (
+	// blockBytes is the size of the smallest run of zeroes that becomes a hole.
+	blockBytes = 4 << 10
+	// chunkBytes is how much is read at a time.
+	chunkBytes = 1 << 20
+)
+
+// dataRuns yields the offset and the content of each run of blocks that are not all zeroes. p lies at off in the disk.
+func dataRuns(p []byte, off uint64) iter.Seq2[uint64, []byte] {
+	return func(yield func(uint64, []byte) bool) {
+		var zeroes [blockBytes]byte
+		start := 0
+		for at := 0; at < len(p); {
+			end := min(len(p), at+blockBytes-int((off+uint64(at))%blockBytes))
+			if bytes.Equal(p[at:end], zeroes[:end-at]) {
+				if start < at && !yield(off+uint64(start), p[start:at]) {
+					return
+				}
+				start = end
+			}
+			at = end
+		}
+		if start < len(p) {
+			yield(off+uint64(start), p[start:])
+		}
+	}
+}
+
+// interruptible returns the result of f, which may block on a pipe for ever, or returns when ctx ends. In that case f
+// still runs, and the caller must not use its buffer again.
+func interruptible[T any](ctx context.Context, f func() (T, error)) (none T, _ error) {
+	if err := ctx.Err(); err != nil {
+		return none, err
+	}
+	var result T
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		result, err = f()
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return result, err
+	case <-ctx.Done():
+		return none, ctx.Err()
+	}
+}

@@ -1,0 +1,161 @@
+package diskfile
+
+import (
+	"bytes"
+	"encoding/binary"
+	"regexp"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/fault"
+)
+
+// Format is the format of a disk's file, by qemu's name for it.
+type Format string
+
+// The formats.
+const (
+	Raw   Format = "raw"
+	QCOW2 Format = "qcow2"
+	VMDK  Format = "vmdk"
+	VHDX  Format = "vhdx"
+	VDI   Format = "vdi"
+	VPC   Format = "vpc" // files that end in .vhd
+	QED   Format = "qed"
+)
+
+// Formats lists the names of the formats.
+func Formats() []string {
+	return []string{string(Raw), string(QCOW2), string(VMDK), string(VHDX), string(VDI), string(VPC), string(QED)}
+}
+
+// ParseFormat parses the name of a format.
+func ParseFormat(text string) (Format, error) {
+	name := strings.ToLower(strings.TrimSpace(text))
+	switch {
+	case name == "vhd":
+		return VPC, nil
+	case slices.Contains(Formats(), name):
+		return Format(name), nil
+	}
+	return "", fault.New(fault.Usage, "--format %.40q: it is one of %s", text, strings.Join(Formats(), ", "))
+}
+
+const (
+	sectorBytes = 512
+	// headBytes covers all headers, and the descriptor that qemu reads from the start of a vmdk file.
+	headBytes = 64 << 10
+
+	vpcMagic  = "conectix"
+	vmdkMagic = "KDMV"
+)
+
+// header is the start of a file.
+type header []byte
+
+// field returns n bytes from an offset. Beyond the end of the file they are zeroes, as they are for qemu.
+func (h header) field(offset, n int) []byte {
+	field := make([]byte, n)
+	copy(field, h[min(offset, len(h)):])
+	return field
+}
+
+func (h header) has(offset int, magic string) bool {
+	return string(h.field(offset, len(magic))) == magic
+}
+
+// vmdkDescriptor matches the text that lists the files of a vmdk disk.
+var vmdkDescriptor = regexp.MustCompile(`(?m)^\s*createType\s*=`)
+
+// format returns the format that the header shows.
+func (h header) format() Format {
+	text, _, _ := bytes.Cut(h, []byte{0})
+	switch {
+	case h.has(0, "QFI\xfb"):
+		return QCOW2
+	case h.has(0, vmdkMagic), h.has(0, "COWD"), vmdkDescriptor.Match(text):
+		return VMDK
+	case h.has(0, "vhdxfile"):
+		return VHDX
+	case h.has(64, "\x7f\x10\xda\xbe"):
+		return VDI
+	case h.has(0, vpcMagic):
+		return VPC
+	case h.has(0, "QED\x00"):
+		return QED
+	}
+	return Raw
+}
+
+// packing is a compression or an archive that a disk may be downloaded in.
+type packing struct {
+	name   string
+	offset int
+	magic  string
+	// decompress writes the content to standard output. It is empty for an archive, which may hold several files.
+	decompress string
+}
+
+// packing returns the compression or archive that the header shows.
+func (h header) packing() (packing, bool) {
+	for _, p := range []packing{
+		{"gzip", 0, "\x1f\x8b\x08", "gzip -dc"},
+		{"xz", 0, "\xfd7zXZ\x00", "xz -dc"},
+		{"zstd", 0, "\x28\xb5\x2f\xfd", "zstd -dc"},
+		{"zstd", 0, "\x50\x2a\x4d\x18", "zstd -dc"}, // pzstd begins with a skippable frame
+		{"bzip2", 4, "1AY&SY", "bzip2 -dc"},
+		{"lz4", 0, "\x04\x22\x4d\x18", "lz4 -dc"},
+		{"zip", 0, "PK\x03\x04", ""},
+		{"7z", 0, "7z\xbc\xaf\x27\x1c", ""},
+		{"tar or ova", 257, "ustar", ""},
+	} {
+		if h.has(p.offset, p.magic) {
+			return p, true
+		}
+	}
+	return packing{}, false
+}
+
+// otherFile says what the header of a file in a format names outside that file, or returns "". qemu refuses a vhdx or
+// vdi file that has a parent, and does not open that.
+func (h header) otherFile(f Format) string {
+	const (
+		qcow2DataFile  = 1 << 2 // among the incompatible features, from version 3 on
+		qedBackingFile = 1 << 0 // among the features
+	)
+	big, little := binary.BigEndian, binary.LittleEndian
+	switch {
+	case f == QCOW2 && big.Uint64(h.field(8, 8)) != 0, f == QED && little.Uint64(h.field(16, 8))&qedBackingFile != 0:
+		return "a backing file"
+	case f == QCOW2 && big.Uint32(h.field(4, 4)) >= 3 && big.Uint64(h.field(72, 8))&qcow2DataFile != 0:
+		return "an external data file"
+	case f == VMDK && (!h.has(0, vmdkMagic) || little.Uint64(h.field(12, 8)) == 0): // without a capacity, its descriptor counts
+		return "other files as its extents"
+	case f == VMDK && bytes.Contains(h.field(sectorBytes, 20*sectorBytes), []byte("parentFileNameHint")):
+		return "a parent file"
+	}
+	return ""
+}
+
+// lengthMin returns the least length of a whole file, for the format in which qemu-img does not check it.
+func (h header) lengthMin(f Format) uint64 {
+	const dataOffset, blockSize, blocksAllocated = 0x158, 0x178, 0x184
+	if f != VDI {
+		return 0
+	}
+	number := func(offset int) uint64 { return uint64(binary.LittleEndian.Uint32(h.field(offset, 4))) }
+	return number(dataOffset) + number(blocksAllocated)*number(blockSize)
+}
+
+// unreadable says why qemu-img cannot read the disk of a file in a format, or would read it wrongly. It returns "" if
+// the header shows no such cause.
+func (h header) unreadable(f Format) string {
+	const vpcDifferencing = 4
+	switch {
+	case f == QCOW2 && binary.BigEndian.Uint32(h.field(32, 4)) != 0:
+		return "is encrypted: convert it with qemu-img and its secret first"
+	case f == VPC && h.has(0, vpcMagic) && binary.BigEndian.Uint32(h.field(60, 4)) == vpcDifferencing:
+		return "holds only the differences to a parent, which qemu-img would take for zeroes: merge the two first"
+	}
+	return ""
+}

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package diskfile
+
+import "os"
+
+func punchHole(*os.File, uint64, uint64) bool { return false }

@@ -1,0 +1,115 @@
+// Package imageio copies disks into and out of a site, for `image import` and `image export`. It needs only the site's
+// NATS, and continues through a restart or a take-over.
+//
+// # Import
+//
+// An import is a client of the directory, like a gateway, so each write is executed once.
+//
+//	attach as "import of NAME" ──► create NAME.importing ──► write, flush ──► rename to NAME ──► leave
+//
+// The rename commits it. After a failure it removes the image, and then leaves. If it is killed, or cannot remove the
+// image, both stay. An absent client of that name is what entitles the next import of NAME to remove NAME.importing.
+// If only a snapshot prevents the rename, the complete image stays without the client.
+//
+// # Export
+//
+// An export sends requests for which the host keeps no state. It reads a snapshot, which it takes if the image can be
+// written. A replica can take none, so there it checks that the image has not changed. If it is killed, its snapshot
+// stays. No other export can know that, and so only warns of it.
+package imageio
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// firstAttemptTimeout bounds the first attempt at a request, which a host may have taken with it when it died. It
+	// doubles with each attempt that it ends, for slow links.
+	firstAttemptTimeout = 4 * time.Second
+	// lostSiteTimeout bounds the cleanup after the site has stopped answering.
+	lostSiteTimeout = 2 * time.Second
+)
+
+// Session is one command's access to a site and to its user.
+type Session struct {
+	Site    *admin.Client
+	Console *term.Console
+	// Timeout is how long the site may leave a request unanswered.
+	Timeout time.Duration
+}
+
+// repeat sends a request that may be executed twice, until it is answered or the session's timeout has passed.
+func repeat[Reply any](ctx context.Context, s Session, call func(context.Context) (Reply, error)) (reply Reply, err error) {
+	if _, err := s.Site.Connect(); err != nil {
+		return reply, err
+	}
+	limited, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	var cause error
+	for timeout := firstAttemptTimeout; ; {
+		attempt, cancel := context.WithTimeout(limited, timeout)
+		reply, err = call(attempt)
+		if attempt.Err() != nil {
+			timeout *= 2
+		}
+		cancel()
+		if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request
+			err = fault.New(fault.Timeout, "the connection to NATS at %s is lost", redact.URL(s.Site.URL()))
+		}
+		switch {
+		case !mayPass(err):
+			return reply, err
+		case cause == nil || limited.Err() == nil: // the attempt that the deadline cuts short explains nothing
+			cause = err
+		}
+		if !wait.Sleep(limited, admin.RetryDelay) {
+			if errors.Is(ctx.Err(), context.Canceled) {
+				return reply, ctx.Err()
+			}
+			return reply, cause
+		}
+	}
+}
+
+// mayPass reports whether a restart or a take-over can cause an error. Those of a closing store have no code.
+func mayPass(err error) bool {
+	switch fault.CodeOf(err) {
+	case fault.NotReady, fault.Timeout, fault.NoQuorum, fault.Fenced, fault.Internal:
+		return true
+	default:
+		return false
+	}
+}
+
+// callHost sends a request to the host of a directory; see [repeat].
+func callHost[Reply any](ctx context.Context, s Session, d api.Directory, request string, body any) (Reply, error) {
+	return repeat(ctx, s, func(ctx context.Context) (Reply, error) { return admin.CallHost[Reply](ctx, s.Site, d, request, body) })
+}
+
+// cleanupContext returns a context for undoing work that has ended with err, also after an interrupt.
+func (s Session) cleanupContext(ctx context.Context, err error) (context.Context, context.CancelFunc) {
+	timeout := s.Timeout
+	if fault.CodeOf(err) == fault.Timeout {
+		timeout = min(timeout, lostSiteTimeout)
+	}
+	return context.WithTimeout(context.WithoutCancel(ctx), timeout)
+}
+
+// unlessGone returns nil if err means that there was nothing to remove.
+func unlessGone(err error) error {
+	if fault.CodeOf(err) == fault.NotFound {
+		return nil
+	}
+	return err
+}

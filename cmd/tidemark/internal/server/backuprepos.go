@@ -1,0 +1,122 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+	"tidemark/internal/host/backups"
+	"tidemark/internal/store/backup/bucket"
+)
+
+const (
+	caBytesMax = 1 << 20
+	repoKeys   = "url, password, old_password, endpoint, region, access_key, secret_key and ca_file"
+)
+
+// backupFlags are the flags of serve that name backup repositories.
+type backupFlags struct {
+	given        []string
+	repositories backups.Repositories
+}
+
+func (b *backupFlags) register(f *pflag.FlagSet) {
+	f.StringArrayVar(&b.given, "backup-repo", nil, "`NAME=FILE`: a backup repository, and the TOML or YAML file with its URL and secrets; may be repeated")
+}
+
+// check reads the files, and contacts no repository: a site must start while one is away.
+func (b *backupFlags) check() error {
+	b.repositories = backups.Repositories{}
+	for _, given := range b.given {
+		name, path, _ := strings.Cut(given, "=")
+		name, path = strings.TrimSpace(name), strings.TrimSpace(path)
+		if !regexp.MustCompile(`^[\pL\pN][\pL\pN_.-]{0,47}$`).MatchString(name) || path == "" { // it is part of the names of snapshots
+			return fault.New(fault.Usage, "--backup-repo: write NAME=FILE, with a name of at most 48 letters, digits and _.-")
+		}
+		if strings.Contains(path, "://") { // it may have a secret, so it is not quoted
+			return fault.New(fault.Usage, "--backup-repo %s: give a file, not a URL: that goes into the file, as url", name)
+		}
+		if b.repositories[name] != nil {
+			return fault.New(fault.Usage, "--backup-repo: %s is given twice", name)
+		}
+		file := &repoFile{path: path}
+		if _, err := file.access(); err != nil {
+			return fmt.Errorf("--backup-repo %s: %w", name, err)
+		}
+		b.repositories[name] = backups.NewRepository(name, file.access)
+	}
+	return nil
+}
+
+// repoFile is the file of a repository.
+type repoFile struct {
+	path string
+
+	mu       sync.Mutex
+	settings repoSettings // of current
+	current  *backups.Access
+}
+
+type repoSettings struct {
+	bucket.Config
+	password, oldPassword string
+}
+
+// access is a [backups.ReadAccess].
+func (f *repoFile) access() (*backups.Access, error) {
+	settings, err := readRepoFile(f.path)
+	if err != nil {
+		return nil, fault.New(fault.Usage, "%w", err)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.current == nil || settings != f.settings {
+		storage, err := bucket.Open(settings.Config)
+		if err != nil {
+			return nil, fault.New(fault.Usage, "%s: %w", f.path, err)
+		}
+		f.settings, f.current = settings, &backups.Access{Storage: storage, Password: settings.password, OldPassword: settings.oldPassword}
+	}
+	return f.current, nil
+}
+
+func readRepoFile(path string) (s repoSettings, err error) {
+	text, err := fileio.ReadSecret(path)
+	if err != nil {
+		return s, fmt.Errorf("%s: %w", path, err)
+	}
+	var caFile string
+	keys := pflag.NewFlagSet("", pflag.ContinueOnError)
+	for key, value := range map[string]*string{
+		"url": &s.URL, "password": &s.password, "old-password": &s.oldPassword, "endpoint": &s.Endpoint, "region": &s.Region,
+		"access-key": &s.AccessKey, "secret-key": &s.SecretKey, "ca-file": &caFile,
+	} {
+		keys.StringVar(value, key, "", "")
+	}
+	file, err := config.ParseSecrets(path, text)
+	if err != nil {
+		return s, err
+	}
+	if _, err = config.Apply(keys, nil, file); err != nil {
+		return s, errors.New(strings.Replace(err.Error(), "`tidemark config show` lists the keys", "the keys are "+repoKeys, 1))
+	}
+	if s.password == "" {
+		return s, errors.New(path + ": password is missing")
+	}
+	if caFile != "" {
+		if !filepath.IsAbs(caFile) {
+			caFile = filepath.Join(filepath.Dir(path), caFile)
+		}
+		s.CA, err = textfile.File(caFile, caBytesMax)
+	}
+	return s, err
+}

@@ -1,0 +1,155 @@
+package events
+
+// Limits of schedules.
+const (
+	// SchedulesMax is the most schedules that a directory or a tree can have.
+	SchedulesMax = 32
+	// ScheduleNameMax bounds a schedule's name, in bytes. The names of its snapshots begin with it.
+	ScheduleNameMax = 128
+)
+
+// KeepCounts says which of a series of snapshots stay: the Last ones, and the newest of so many hours, days, weeks and
+// months. The zero value keeps all.
+type KeepCounts struct {
+	Last    uint32 `json:"keep_last,omitempty"`
+	Hourly  uint32 `json:"keep_hourly,omitempty"`
+	Daily   uint32 `json:"keep_daily,omitempty"`
+	Weekly  uint32 `json:"keep_weekly,omitempty"`
+	Monthly uint32 `json:"keep_monthly,omitempty"`
+}
+
+// ScheduleSettings say when a schedule takes snapshots, and which it keeps. One of EverySeconds and Cron is set.
+//
+// In an entry they are an array of their own. A later release may append settings, which readers skip.
+type ScheduleSettings struct {
+	EverySeconds uint32 `json:"every_seconds,omitempty"`
+	Cron         string `json:"cron,omitempty"`
+	TimeZone     string `json:"time_zone,omitempty"` // of Cron and of the periods that are kept; empty: UTC
+	KeepCounts
+}
+
+// ScheduleSet records a schedule of the directory. It replaces one of the same name.
+type ScheduleSet struct {
+	Name     string
+	Settings ScheduleSettings
+	// Since is the time after which the schedule is first due.
+	Since Instant
+	// Tree is set if the schedule repeats that of a tree, as POOL/DIR/..., and Site is then the UUID of the tree's site.
+	Tree string
+	Site string
+}
+
+// ScheduleRemoved records that a schedule has ended. Its snapshots stay.
+type ScheduleRemoved struct {
+	Name string
+}
+
+// ScheduleRan records a snapshot of the directory that a schedule has taken. One entry takes the snapshot and marks the
+// time as done, so no failure can separate the two. It carries the versions of its [ScheduleRan.Snapshots].
+type ScheduleRan struct {
+	Schedule string
+	// Due is the time that the run is for or, if Manual is set, that of the command. A manual run marks no time as done.
+	Due    Instant
+	Manual bool
+	// Name, First and Images are as in [SnapshotsCreated].
+	Name   string
+	First  SnapshotID
+	Images []ImageID
+}
+
+// Snapshots returns what the run does to the images.
+func (e ScheduleRan) Snapshots() SnapshotsCreated {
+	return SnapshotsCreated{Name: e.Name, Group: true, First: e.First, Images: e.Images}
+}
+
+// EffectOf returns the [SnapshotsCreated] of a [ScheduleRan], and any other event unchanged. It is for code that follows
+// images and snapshots, and need not know of schedules.
+func EffectOf(e Event) Event {
+	if ran, ok := e.(ScheduleRan); ok {
+		return ran.Snapshots()
+	}
+	return e
+}
+
+func (ScheduleSet) kind() eventKind     { return kindScheduleSet }
+func (ScheduleRemoved) kind() eventKind { return kindScheduleRemoved }
+func (ScheduleRan) kind() eventKind     { return kindScheduleRan }
+
+// scheduleSettingsFields is how many fields of [ScheduleSettings] this release writes and requires.
+const scheduleSettingsFields = 8
+
+func (e ScheduleSet) append(b []byte) []byte {
+	s := e.Settings
+	b = appendArray(appendString(b, e.Name), scheduleSettingsFields)
+	b = appendString(appendString(appendUint(b, uint64(s.EverySeconds)), s.Cron), s.TimeZone)
+	b = appendUints(b, uint64(s.Last), uint64(s.Hourly), uint64(s.Daily), uint64(s.Weekly), uint64(s.Monthly))
+	return appendString(appendString(appendUint(b, uint64(e.Since)), e.Tree), e.Site)
+}
+
+func (e ScheduleRemoved) append(b []byte) []byte { return appendString(b, e.Name) }
+
+func (e ScheduleRan) append(b []byte) []byte {
+	b = appendBool(appendUint(appendString(b, e.Schedule), uint64(e.Due)), e.Manual)
+	return appendList(appendUint(appendString(b, e.Name), uint64(e.First)), e.Images)
+}
+
+// scheduleEvent reads an event about a schedule. It returns nil for another kind.
+func (r *reader) scheduleEvent(k eventKind) Event {
+	switch k {
+	case kindScheduleSet:
+		return ScheduleSet{r.string(), r.scheduleSettings(), Instant(r.uint()), r.string(), r.string()}
+	case kindScheduleRemoved:
+		return ScheduleRemoved{r.string()}
+	case kindScheduleRan:
+		return ScheduleRan{r.string(), Instant(r.uint()), r.bool(), r.string(), r.snapshot(), list(r, r.image)}
+	default:
+		return nil
+	}
+}
+
+func (r *reader) scheduleSettings() ScheduleSettings {
+	fields := r.array()
+	if r.err == nil && fields < scheduleSettingsFields {
+		r.fail("a schedule has too few settings")
+	}
+	count := func() uint32 { return r.uint32("a count of snapshots") }
+	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), KeepCounts{count(), count(), count(), count(), count()}}
+	for range fields - scheduleSettingsFields {
+		r.skip()
+	}
+	return s
+}
+
+// TreeScheduleSet records a schedule for every directory at and below a path that is primary at this site, including
+// later ones. It replaces one of the same path and name. The owner of each directory repeats it as a [ScheduleSet].
+type TreeScheduleSet struct {
+	Pool     string           `json:"pool"`
+	Path     string           `json:"path"` // "/" is the whole pool
+	Name     string           `json:"name"`
+	Settings ScheduleSettings `json:"settings"`
+	At       Instant          `json:"at"`
+}
+
+// TreeScheduleRemoved records that a tree's schedule has ended.
+type TreeScheduleRemoved struct {
+	Pool string  `json:"pool"`
+	Path string  `json:"path"`
+	Name string  `json:"name"`
+	At   Instant `json:"at"`
+}
+
+// Kind and Subject implement [Fact].
+
+func (*TreeScheduleSet) Kind() string     { return "tree_schedule_set" }
+func (*TreeScheduleRemoved) Kind() string { return "tree_schedule_removed" }
+
+func (f *TreeScheduleSet) Subject() string     { return directorySubject(f.Pool, "tree", f.Kind()) }
+func (f *TreeScheduleRemoved) Subject() string { return directorySubject(f.Pool, "tree", f.Kind()) }
+
+// Lifecycle events about a directory's schedules, published by its primary. With is the schedule.
+const (
+	ScheduleWasSet     Lifecycle = "schedule_set" // Detail has its settings
+	ScheduleWasRemoved Lifecycle = "schedule_removed"
+	// ScheduleFailed means that a schedule could not take or remove a snapshot. It is tried again. Detail is the reason.
+	ScheduleFailed Lifecycle = "schedule_failed"
+)

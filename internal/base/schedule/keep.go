@@ -1,0 +1,42 @@
+package schedule
+
+import (
+	"slices"
+	"time"
+
+	"tidemark/events"
+)
+
+// Expired returns the items of a series that keep does not keep. The series is in the order of its making, and so is
+// the result. timeOf returns an item's time, and zone gives the hours, days, weeks (from Monday) and months.
+//
+// Each count is applied by itself, and an item stays if any count keeps it. A count keeps the newest item of that many
+// periods, and counts only the periods that have one. So neither a pause nor the present time expires anything. "Newest"
+// means made last, whatever the clock said, so the last item always stays. A period counts once, however often a clock
+// returns to it.
+func Expired[T any](series []T, timeOf func(T) time.Time, keep events.KeepCounts, zone *time.Location) (expired []T) {
+	if keep == (events.KeepCounts{}) {
+		return nil
+	}
+	left := [...]uint32{keep.Last, keep.Hourly, keep.Daily, keep.Weekly, keep.Monthly}
+	counted := map[[2]int64]bool{} // by count and period
+	for i, item := range slices.Backward(series) {
+		t := timeOf(item).In(zone)
+		year, month, day := t.Date()
+		weekYear, week := t.ISOWeek()
+		hour := t.Unix() - int64(t.Minute()*60+t.Second())
+		periods := [len(left)]int64{int64(i), hour, int64(year*1e4 + int(month)*100 + day), int64(weekYear*100 + week), int64(year*100 + int(month))}
+		kept := false
+		for n := range left {
+			if key := [2]int64{int64(n), periods[n]}; left[n] > 0 && !counted[key] {
+				left[n]--
+				counted[key], kept = true, true
+			}
+		}
+		if !kept {
+			expired = append(expired, item)
+		}
+	}
+	slices.Reverse(expired)
+	return expired
+}

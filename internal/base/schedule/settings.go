@@ -1,0 +1,65 @@
+package schedule
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Check validates the name and the settings of a schedule. The error has the code [fault.Usage].
+func Check(name string, s events.ScheduleSettings) error {
+	if err := CheckName(name); err != nil {
+		return err
+	}
+	if _, err := NewCalendar(s); err != nil {
+		return fault.New(fault.Usage, "%w", err)
+	}
+	// An image needs a place for the next snapshot before the oldest goes.
+	if sum := uint64(s.Last) + uint64(s.Hourly) + uint64(s.Daily) + uint64(s.Weekly) + uint64(s.Monthly); sum >= events.SnapshotsMax {
+		return fault.New(fault.Usage, "the counts to keep add up to %d: the most is %d", sum, events.SnapshotsMax-1)
+	}
+	return nil
+}
+
+// CheckName validates the name of a schedule. The error has the code [fault.Usage].
+func CheckName(name string) error {
+	if len(name) > events.ScheduleNameMax {
+		return fault.New(fault.Usage, "schedule %.20q…: its name is longer than %d bytes", name, events.ScheduleNameMax)
+	}
+	if err := events.CheckName(name); err != nil {
+		return fault.New(fault.Usage, "schedule: %w", err)
+	}
+	return nil
+}
+
+// WhenText says when a schedule is due, such as "every 1h30m" or "30 2 * * * (UTC)".
+func WhenText(s events.ScheduleSettings) string {
+	if s.Cron != "" {
+		return s.Cron + " (" + cmp.Or(s.TimeZone, "UTC") + ")"
+	}
+	text, left := "every ", s.EverySeconds
+	for i, seconds := range []uint32{24 * 60 * 60, 60 * 60, 60, 1} {
+		if left >= seconds {
+			text, left = fmt.Sprintf("%s%d%c", text, left/seconds, "dhms"[i]), left%seconds
+		}
+	}
+	if s.TimeZone != "" {
+		text += " (" + s.TimeZone + ")"
+	}
+	return text
+}
+
+// KeepText says what a schedule keeps, such as "3 last, 7 daily".
+func KeepText(k events.KeepCounts) string {
+	var parts []string
+	words := []string{"last", "hourly", "daily", "weekly", "monthly"}
+	for i, n := range []uint32{k.Last, k.Hourly, k.Daily, k.Weekly, k.Monthly} {
+		if n > 0 {
+			parts = append(parts, fmt.Sprint(n, " ", words[i]))
+		}
+	}
+	return cmp.Or(strings.Join(parts, ", "), "all")
+}

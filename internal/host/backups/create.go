@@ -1,0 +1,125 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/backup"
+)
+
+// yieldDelay is how long a backup does not yield to guests: its own snapshot looks like their work.
+const yieldDelay = 500 * time.Millisecond
+
+// Primary is what only the owner of a primary directory can do.
+type Primary struct {
+	Snapshots Snapshots
+	Images    Images
+	// Settled blocks until the store shows every change that was acknowledged before.
+	Settled func(context.Context) error
+	// Open opens an image for writing. Closing it makes the writes safe.
+	Open func(ctx context.Context, image string) (nbd.Device, error)
+}
+
+// Snapshots are the operations on snapshots that a backup or a restore needs.
+type Snapshots interface {
+	Create(context.Context, api.SnapRequest) ([]api.Snapshot, error)
+	Remove(context.Context, api.SnapRequest) error
+}
+
+// Images are the operations on images that a restore needs.
+type Images interface {
+	Create(context.Context, api.ImageCreateRequest) error
+	Remove(context.Context, api.ImageRequest) error
+	Rename(context.Context, api.ImageNameRequest) error
+	Link(context.Context, api.ImageNameRequest) error
+	SetMetadata(context.Context, api.MetadataRequest) error
+	ChangeFeature(context.Context, api.ImageFeatureRequest, func(rpc.Progress)) error
+}
+
+// Create starts a backup, and returns its job, whose ID is the backup's. Only one at a time goes to a repository.
+func (r *Runner) Create(ctx context.Context, request api.BackupRequest) (api.Job, error) {
+	if err := events.CheckName(request.Label); err != nil && request.Label != "" {
+		return api.Job{}, fault.New(fault.Usage, "label: %w", err)
+	}
+	now, directory := time.Now(), r.cfg.Directory.String()
+	head := backup.Backup{
+		ID: backup.NewID(directory, now), Directory: directory, Site: r.cfg.Site, Writer: r.cfg.Writer, Label: request.Label,
+		Started: events.InstantOf(now),
+	}
+	described := api.Job{ID: head.ID, Type: events.JobBackup, Backup: &api.Backup{
+		ID: head.ID, Repo: request.Repo, State: string(backup.Unfinished), Directory: directory, Site: head.Site, Label: head.Label,
+	}}
+	busy := func() bool { return r.cfg.Busy() && time.Since(now) > yieldDelay }
+	return r.start(ctx, described, &meter{bandwidth: request.Bandwidth, busy: busy}, func(ctx context.Context, o *opening, j *job) error {
+		if request.Snapshot != "" || o.Primary == nil {
+			return r.backUp(ctx, o, j, head, request.Snapshot)
+		}
+		return r.snapshotAndBackUp(ctx, o, j, head)
+	})
+}
+
+// snapshotAndBackUp takes a snapshot for a backup. That stays as the base of the next backup, in place of earlier ones.
+func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *job, head backup.Backup) error {
+	prefix := "backup-" + j.repository.name + "-"
+	own := prefix + head.ID
+	if _, err := o.Primary.Snapshots.Create(o.ctx, api.SnapRequest{Snapshot: own}); err != nil {
+		return err
+	}
+	err := r.backUp(ctx, o, j, head, own)
+	obsolete := map[string]bool{}
+	for s := range groupSnapshots(o.Store) {
+		if id, ok := strings.CutPrefix(s.Name, prefix); ok && backup.IsID(id) && s.Name != own {
+			obsolete[s.Name] = true
+		}
+	}
+	if err != nil {
+		obsolete = map[string]bool{own: true}
+	}
+	for name := range obsolete {
+		if err := o.Primary.Snapshots.Remove(o.ctx, api.SnapRequest{Snapshot: name}); err != nil && o.ctx.Err() == nil {
+			r.cfg.Log.Warn("the snapshot of a backup was not removed", "snapshot", name, "error", err)
+		}
+	}
+	return err
+}
+
+func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Backup, snapshot string) error {
+	if o.Primary != nil {
+		if err := o.Primary.Settled(o.ctx); err != nil {
+			return err
+		}
+	}
+	of, ok := findSnapshot(o.Store, snapshot)
+	if !ok && snapshot != "" {
+		return fault.New(fault.NotFound, "there is no snapshot %.300q of the whole directory here", snapshot)
+	} else if !ok {
+		return fault.New(fault.NotFound, "a replica backs up its newest snapshot of the whole directory, and has none: take one at the primary, with `tidemark snap create %s@NAME`", r.cfg.Directory)
+	}
+	contents, err := collect(&head, o.Store, o.Repairs, of)
+	if err != nil {
+		return err
+	}
+	r.setBackup(j, j.repository.describe(head, backup.Unfinished))
+	close(j.prepared)
+	opened, err := j.repository.open(ctx)
+	if err != nil {
+		return j.repository.explain(err)
+	}
+	close(j.begun)
+	if head, err = opened.Create(ctx, head, contents, j.meter); err != nil {
+		return j.repository.explain(err)
+	}
+	r.setBackup(j, j.repository.describe(head, backup.Complete))
+	if err := opened.DiscardEarlier(ctx, head); err != nil && !errors.Is(err, context.Canceled) {
+		r.cfg.Log.Warn("unfinished backups were not removed", "error", err, "see", hints.Command("backup", "list", "--all", "--repo", j.repository.name))
+	}
+	return nil
+}

@@ -1,0 +1,22 @@
+// Package backups connects the directories of a node with its backup repositories (package backup). [Repositories]
+// serves the requests about repositories, and a [Runner] runs the backups and restores of one directory as jobs.
+//
+// A backup reads a snapshot of the whole directory from the node's copy. It holds no lock while it waits for a
+// repository, so a slow one delays nothing else. A restore writes as a client would, so it is logged and mirrored.
+//
+// # When a step fails
+//
+// A job is recorded only in the file "backups" of the copy's folder, and does not outlast the opening of the copy.
+//
+//   - The copy is closed, or the process dies: the job fails. The next backup finds the chunks that were stored.
+//   - A backup fails: it removes the snapshot that it has taken. If it cannot, the next successful one does.
+//   - A restore fails: it removes its images, which have temporary names until all are whole. If it cannot, the next
+//     restore of that backup does.
+//   - A restore fails while it names the images: all of them stay, and at least one has its temporary name.
+//
+// # Files
+//
+//	jobs           runner.go create.go restore.go
+//	repositories   repositories.go
+//	parts          snapshot.go meter.go
+package backups

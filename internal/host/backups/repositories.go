@@ -1,0 +1,221 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/singleflight"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/backup"
+)
+
+// Access is what it takes to open a repository.
+type Access struct {
+	Storage  backup.Storage
+	Password string
+	// OldPassword is set while the password is being changed.
+	OldPassword string
+}
+
+// ReadAccess returns the current access to a repository, and the same pointer for as long as that does not change. It
+// is called before each use, so new secrets need no restart.
+type ReadAccess func() (*Access, error)
+
+// Repositories are those that a process has, by name. A nil value has none.
+type Repositories map[string]*Repository
+
+// Repository is a repository that a process has. It is opened by its first use.
+type Repository struct {
+	name       string
+	readAccess ReadAccess
+	opening    singleflight.Group // because scrypt takes much memory
+
+	mu     sync.Mutex
+	access *Access
+	opened *backup.Repository
+}
+
+// NewRepository returns a repository without contacting it.
+func NewRepository(name string, readAccess ReadAccess) *Repository {
+	return &Repository{name: name, readAccess: readAccess}
+}
+
+func (r *Repository) open(ctx context.Context) (*backup.Repository, error) {
+	access, err := r.readAccess()
+	if err != nil {
+		return nil, err
+	}
+	r.mu.Lock()
+	opened, same := r.opened, r.access == access
+	r.mu.Unlock()
+	if same {
+		if current, err := opened.Current(ctx); current || err != nil {
+			return opened, err
+		}
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case result := <-r.opening.DoChan(fmt.Sprintf("%p", access), func() (any, error) { return r.reopen(ctx, access) }):
+			if !errors.Is(result.Err, context.Canceled) { // or the caller that was first has left
+				opened, _ = result.Val.(*backup.Repository)
+				return opened, result.Err
+			}
+		}
+	}
+}
+
+func (r *Repository) reopen(ctx context.Context, access *Access) (*backup.Repository, error) {
+	opened, err := backup.Open(ctx, access.Storage, access.Password)
+	if fault.CodeOf(err) == fault.Denied && access.OldPassword != "" { // the change is yet to be made
+		opened, err = backup.Open(ctx, access.Storage, access.OldPassword)
+	}
+	if errors.Is(err, backup.ErrNoRepository) {
+		err = fmt.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, hints.Command("backup", "init", "--repo", r.name))
+	}
+	if err == nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.access, r.opened = access, opened
+	}
+	return opened, err
+}
+
+// explain adds the repository's name to an error. It returns nil for nil.
+func (r *Repository) explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("repository %s: %w", r.name, err)
+}
+
+// Handlers returns the handlers of the requests about the repositories. emit publishes an event of the site.
+func (all Repositories) Handlers(emit func(with string, what events.Lifecycle, detail string)) (handlers []rpc.Handler) {
+	for name, r := range all {
+		verify := func(ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress)) (api.BackupsVerified, error) {
+			result, err := r.verify(ctx, request, progress)
+			if n := len(result.Damaged); n > 0 {
+				first := result.Damaged[0]
+				emit(name, events.BackupDamaged, fmt.Sprintf("%d of %d backups; %s: %s", n, result.Backups, first.ID, first.Cause))
+			}
+			return result, r.explain(err)
+		}
+		handlers = append(handlers, rpc.OnLong(api.RepoSubject(name, api.RepoVerify), verify),
+			onLong(r, api.RepoInit, r.create), onLong(r, api.RepoPassword, r.changePassword),
+			onLong(r, api.RepoList, r.List), onLong(r, api.RepoRemove, r.Remove))
+	}
+	return handlers
+}
+
+func onLong[Request, Reply any](r *Repository, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
+	return rpc.OnLong(api.RepoSubject(r.name, request), func(ctx context.Context, body Request, _ func(rpc.Progress)) (Reply, error) {
+		reply, err := f(ctx, body)
+		return reply, r.explain(err)
+	})
+}
+
+func (r *Repository) create(ctx context.Context, request api.RepoInitRequest) (api.Repo, error) {
+	access, err := r.readAccess()
+	if err != nil {
+		return api.Repo{}, err
+	}
+	settings, err := backup.Init(ctx, access.Storage, access.Password, backup.Settings{ChunkBytes: int(min(request.ChunkBytes, math.MaxInt32))})
+	return api.Repo{Repo: r.name, ChunkBytes: uint64(settings.ChunkBytes)}, err
+}
+
+func (r *Repository) changePassword(ctx context.Context, _ api.Nothing) (api.Nothing, error) {
+	access, err := r.readAccess()
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	if access.OldPassword == "" {
+		return api.Nothing{}, fault.New(fault.Usage, "first change its file at every node: the present password goes into old_password, and the new one into password")
+	}
+	return api.Nothing{}, backup.ChangePassword(ctx, access.Storage, access.OldPassword, access.Password)
+}
+
+// List returns backups in any state, oldest first.
+func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([]api.Backup, error) {
+	opened, err := r.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if request.ID != "" {
+		b, err := opened.Get(ctx, request.ID)
+		return []api.Backup{r.describeWithImages(backup.Listed{Backup: b, State: backup.Complete})}, err
+	}
+	listed, err := opened.List(ctx, request.Directory)
+	all := []api.Backup{}
+	for _, l := range listed {
+		if request.Label == "" || l.Label == request.Label {
+			all = append(all, r.describeWithImages(l))
+		}
+	}
+	return all, err
+}
+
+func (r *Repository) describe(b backup.Backup, state backup.State) *api.Backup {
+	return &api.Backup{
+		ID: b.ID, Repo: r.name, State: string(state), Directory: b.Directory, Site: b.Site, Label: b.Label, Snapshot: b.Snapshot,
+		Position: b.Position, Time: b.Time, Bytes: b.Bytes(), ReadBytes: b.ReadBytes, StoredBytes: b.StoredBytes, Omitted: b.Omitted,
+	}
+}
+
+func (r *Repository) describeWithImages(l backup.Listed) api.Backup {
+	b := r.describe(l.Backup, l.State)
+	for _, image := range l.Images {
+		b.Images = append(b.Images, api.BackupImage{Names: image.Names, Size: image.Size, Bytes: image.Bytes})
+	}
+	return *b
+}
+
+// Remove removes backups until one fails, and then deletes what no backup needs.
+func (r *Repository) Remove(ctx context.Context, request api.BackupRemoveRequest) (result api.BackupsRemoved, err error) {
+	opened, err := r.open(ctx)
+	if err != nil {
+		return result, err
+	}
+	result.Removed = []string{}
+	for _, id := range request.IDs {
+		if slices.Contains(result.Removed, id) {
+			continue
+		}
+		if err = opened.Remove(ctx, id); err != nil {
+			break
+		}
+		result.Removed = append(result.Removed, id)
+	}
+	if err == nil {
+		result.DeletedChunks, err = opened.Prune(ctx)
+	}
+	if err != nil && len(result.Removed) > 0 {
+		err = fmt.Errorf("%w; removed so far: %.200s; `%s` frees the space", err, strings.Join(result.Removed, ", "), hints.Command("backup", "prune", "--repo", r.name))
+	}
+	return result, err
+}
+
+func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress)) (api.BackupsVerified, error) {
+	opened, err := r.open(ctx)
+	if err != nil {
+		return api.BackupsVerified{}, err
+	}
+	ids := slices.Compact(slices.Sorted(slices.Values(request.IDs)))
+	v, err := opened.Verify(ctx, ids, &meter{bandwidth: request.Bandwidth, progress: progress})
+	result := api.BackupsVerified{Backups: v.Backups, CheckedBytes: v.CheckedBytes, DamagedChunks: v.LostChunks, Damaged: []api.DamagedBackup{}}
+	for _, id := range slices.Sorted(maps.Keys(v.Damaged)) {
+		result.Damaged = append(result.Damaged, api.DamagedBackup{ID: id, Cause: v.Damaged[id]})
+	}
+	return result, err
+}

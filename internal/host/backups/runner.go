@@ -1,0 +1,337 @@
+package backups
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+const (
+	// recordName is the file in a copy's folder that has its jobs, as JSON.
+	recordName = "backups"
+	// endedMax is how many jobs stay listed after their end.
+	endedMax = 16
+	// beginTimeout is how long the request that starts a job waits for the repository, to report a wrong one at once.
+	beginTimeout = 3 * time.Second
+)
+
+// Config describes the directory of a [Runner].
+type Config struct {
+	Directory events.DirectoryName
+	// Site and Node are names. Writer identifies the directory at this site.
+	Site, Node, Writer string
+	Repositories       Repositories
+	FS                 vfs.FS
+	Folder             string // of the copy
+	Log                *slog.Logger
+	Emit               func(with string, what events.Lifecycle, detail string)
+	// Busy reports whether guests use the node.
+	Busy func() bool
+}
+
+// Copy is an open, complete copy of the directory.
+type Copy struct {
+	Store   *store.Store
+	Repairs *repair.Repairer
+	Primary *Primary // nil at a replica
+}
+
+// Runner runs the backups and restores of a directory at one node.
+type Runner struct {
+	cfg     Config
+	changed wait.Signal
+	saving  sync.Mutex // before mu; it orders the writes of the record
+
+	mu      sync.Mutex
+	loaded  bool
+	opening *opening // nil while no copy is attached
+	jobs    []*job   // oldest first
+}
+
+// opening is the time for which a copy is attached.
+type opening struct {
+	Copy
+	ctx     context.Context //nolint:containedctx // a job outlives the request that starts it
+	running sync.WaitGroup
+}
+
+// job is a backup or a restore. Only its goroutine changes api.Job, under the runner's lock.
+type job struct {
+	api.Job
+	meter      *meter // nil once it has ended
+	cancel     context.CancelCauseFunc
+	cancelled  bool
+	repository *Repository
+	// prepared is closed when the job has its snapshot, begun when it has opened the repository too, and ended at its end.
+	prepared, begun, ended chan struct{}
+}
+
+var (
+	errCancelled   = errors.New("cancelled")
+	errInterrupted = errors.New("it was interrupted when the directory was closed or its process ended; start it again")
+)
+
+// NewRunner returns a runner without a copy.
+func NewRunner(cfg Config) *Runner { return &Runner{cfg: cfg} }
+
+// Attach lets jobs run on a copy until ctx ends or detach is called. detach waits for them.
+func (r *Runner) Attach(ctx context.Context, c Copy) (detach func()) {
+	r.load()
+	ctx, cancel := context.WithCancel(ctx)
+	o := &opening{Copy: c, ctx: ctx}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.opening = o
+	return func() {
+		r.mu.Lock()
+		r.opening = nil
+		r.mu.Unlock()
+		cancel()
+		o.running.Wait()
+	}
+}
+
+// load reads the record once, and ends the jobs that an earlier process has left.
+func (r *Runner) load() {
+	if r.loaded { // only Attach uses it
+		return
+	}
+	r.loaded = true
+	var stored []api.Job
+	data, err := vfs.ReadWhole(r.cfg.FS, filepath.Join(r.cfg.Folder, recordName))
+	if err == nil {
+		err = json.Unmarshal(data, &stored)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		r.cfg.Log.Warn("the backup jobs of this copy cannot be read, and are forgotten", "error", err)
+	}
+	var jobs []*job
+	for _, j := range stored {
+		if j.Backup != nil {
+			jobs = append(jobs, &job{Job: j})
+		}
+	}
+	r.mu.Lock()
+	r.jobs = slices.Clone(jobs)
+	r.mu.Unlock()
+	for _, j := range jobs {
+		if j.Ending == "" {
+			r.end(j, errInterrupted)
+		}
+	}
+}
+
+// save stores the record. Jobs do not depend on it, so a failure is only logged.
+func (r *Runner) save() {
+	r.saving.Lock()
+	defer r.saving.Unlock()
+	jobs, _ := r.Jobs()
+	data, err := json.Marshal(jobs)
+	if err == nil {
+		err = vfs.WriteWhole(r.cfg.FS, filepath.Join(r.cfg.Folder, recordName), data)
+	}
+	if err != nil {
+		r.cfg.Log.Warn("the backup jobs of this copy cannot be recorded", "error", err)
+	}
+}
+
+// Jobs returns the jobs, oldest first, and a channel that is closed when one changes its state.
+func (r *Runner) Jobs() (all []api.Job, changed <-chan struct{}) {
+	changed = r.changed.Watch()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, j := range r.jobs {
+		if j.Ending == "" || time.Since(j.Ended.Time()) <= events.JobsKept {
+			all = append(all, j.describe())
+		}
+	}
+	return all, changed
+}
+
+// Open returns the jobs that have not ended.
+func (r *Runner) Open() []api.Job {
+	all, _ := r.Jobs()
+	return slices.DeleteFunc(all, func(j api.Job) bool { return j.Ending != "" })
+}
+
+// describe needs the runner's lock.
+func (j *job) describe() api.Job {
+	out := j.Job
+	if j.meter == nil {
+		return out
+	}
+	j.meter.mu.Lock()
+	defer j.meter.mu.Unlock()
+	out.Cur, out.End, out.Bandwidth = j.meter.done, max(j.meter.total, j.meter.done+1), j.meter.bandwidth
+	switch {
+	case j.cancelled:
+		out.State = events.JobIsAborting
+	case j.meter.paused:
+		out.State = events.JobIsPaused
+	}
+	return out
+}
+
+// Control executes a command on a job.
+func (r *Runner) Control(id string, request api.JobVerbRequest) (api.Job, error) {
+	defer r.changed.Notify()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	i := slices.IndexFunc(r.jobs, func(j *job) bool { return j.ID == id })
+	if i < 0 {
+		return api.Job{}, fault.New(fault.NotFound, "%s has no job %s", r.cfg.Directory, id)
+	}
+	j := r.jobs[i]
+	if err := j.describe().CheckVerb(request.Verb); err != nil {
+		return api.Job{}, err
+	}
+	switch m := j.meter; {
+	case m == nil: // it was loaded, and is about to be ended
+	case request.Verb == events.JobCancel:
+		j.cancelled = true
+		j.cancel(errCancelled)
+	case request.Verb == events.JobLimit:
+		m.change(func() { m.bandwidth = request.Bandwidth })
+	default:
+		m.change(func() { m.paused = request.Verb == events.JobPause })
+	}
+	return j.describe(), nil
+}
+
+// work is the work of a job. Its own context ends with a cancel, and the opening's does not.
+type work func(ctx context.Context, o *opening, j *job) error
+
+// start starts a job. It returns when the job is prepared, and has opened the repository or taken long to.
+func (r *Runner) start(ctx context.Context, described api.Job, m *meter, do work) (api.Job, error) {
+	j := &job{
+		Job: described, meter: m, repository: r.cfg.Repositories[described.Backup.Repo],
+		prepared: make(chan struct{}), begun: make(chan struct{}), ended: make(chan struct{}),
+	}
+	j.Name, j.State, j.Created = r.cfg.Directory.String(), events.JobIsRunning, events.InstantOf(time.Now())
+	if j.repository == nil {
+		return api.Job{}, fault.New(fault.NotFound, "node %s, which hosts %s, has no repository %.80q: give its `serve` --backup-repo NAME=FILE",
+			r.cfg.Node, r.cfg.Directory, described.Backup.Repo)
+	}
+	if err := r.launch(j, do); err != nil {
+		return api.Job{}, err
+	}
+	select {
+	case <-j.prepared:
+	case <-j.ended:
+	case <-ctx.Done():
+	}
+	select {
+	case <-j.begun:
+	case <-j.ended:
+	case <-ctx.Done():
+	case <-time.After(beginTimeout):
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return j.describe(), nil
+}
+
+func (r *Runner) launch(j *job, do work) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	o := r.opening
+	if o == nil {
+		return fault.New(fault.NotReady, "the copy of %s here is not open, or its first sync has not ended", r.cfg.Directory)
+	}
+	for _, other := range r.jobs {
+		if other.Ending == "" && (j.Type != events.JobBackup || other.Type != events.JobBackup || other.repository == j.repository) {
+			return fault.New(fault.Busy, "job %s of %s with repository %s has not ended", other.Type, other.Name, other.Backup.Repo)
+		}
+	}
+	r.jobs = append(r.jobs, j)
+	ctx, cancel := context.WithCancelCause(o.ctx)
+	j.cancel = cancel
+	o.running.Go(func() {
+		defer close(j.ended)
+		defer cancel(nil)
+		r.save()
+		r.cfg.Emit("", events.JobBegan, string(j.Type))
+		err := do(ctx, o, j)
+		switch {
+		case err == nil || ctx.Err() == nil:
+		case errors.Is(context.Cause(ctx), errCancelled):
+			err = errCancelled
+		default:
+			err = errInterrupted
+		}
+		r.end(j, err)
+	})
+	return nil
+}
+
+// setBackup changes the backup that a job describes.
+func (r *Runner) setBackup(j *job, b *api.Backup) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	j.Backup = b
+}
+
+// end concludes a job, records it, and emits its events.
+func (r *Runner) end(j *job, err error) {
+	r.mu.Lock()
+	j.Job, j.meter = conclude(j.describe(), err, time.Now()), nil
+	ended := j.Job
+	r.jobs = dropSurplus(r.jobs)
+	r.mu.Unlock()
+	r.save()
+	r.changed.Notify()
+	detail := fmt.Sprintf("%s: %s", ended.Ending, ended.Type)
+	switch {
+	case ended.Error != "":
+		detail += ": " + ended.Error
+	case ended.Type == events.JobBackup && len(ended.Backup.Omitted) > 0:
+		detail += fmt.Sprintf(": without %.200s", strings.Join(ended.Backup.Omitted, ", "))
+	}
+	r.cfg.Emit("", events.JobEnded, detail)
+	if ended.Error != "" && ended.Type == events.JobBackup {
+		r.cfg.Emit(ended.Backup.Repo, events.BackupFailed, ended.Error)
+	}
+}
+
+// dropSurplus drops the job that has ended first, if more than [endedMax] have ended. The one that has begun first may
+// have just ended, and a command may be waiting for it.
+func dropSurplus(jobs []*job) []*job {
+	ended := slices.DeleteFunc(slices.Clone(jobs), func(j *job) bool { return j.Ending == "" })
+	if len(ended) <= endedMax {
+		return jobs
+	}
+	first := slices.MinFunc(ended, func(a, b *job) int { return cmp.Compare(a.Ended, b.Ended) })
+	return slices.DeleteFunc(jobs, func(j *job) bool { return j == first })
+}
+
+// conclude returns a job as it is after its work has returned err.
+func conclude(j api.Job, err error, now time.Time) api.Job {
+	j.State, j.Ended = events.JobIsConcluded, events.InstantOf(now)
+	switch {
+	case err == nil:
+		j.Ending, j.End = events.JobCompleted, max(j.Cur, 1)
+		j.Cur = j.End
+	case errors.Is(err, errCancelled):
+		j.Ending = events.JobCancelled
+	default:
+		j.Ending, j.Error, j.Code = events.JobFailed, err.Error(), fault.CodeOf(err)
+	}
+	return j
+}

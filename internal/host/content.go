@@ -1,0 +1,114 @@
+package host
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+const (
+	// mappedBytesMax bounds how far one request searches for data, and mappedRangesMax the ranges in its reply.
+	mappedBytesMax  = 64 << 30
+	mappedRangesMax = 4096
+)
+
+// Contents serves the requests that read a copy's images and snapshots.
+type Contents struct {
+	Catalog Catalog
+	Copy    *Copy
+	// Consistent reports whether the copy shows a state that the directory once had. It is nil if it always does.
+	Consistent func() bool
+}
+
+// Handlers returns the handlers of the requests.
+func (c Contents) Handlers() []rpc.Handler {
+	id := c.Catalog.ID
+	return []rpc.Handler{
+		onSettled(c.Catalog, api.ContentInfo, c.describe),
+		rpc.On(api.HostSubject(id, api.ContentMap), c.mapData),
+		rpc.OnSeries(api.HostSubject(id, api.ContentRead), c.read),
+	}
+}
+
+// open opens a session for one request.
+func (c Contents) open(n api.ContentName) (nbd.Device, error) {
+	name := events.ImageName{DirectoryName: c.Catalog.Name, Image: n.Image, Snapshot: n.Snapshot}
+	if c.Consistent != nil && !c.Consistent() {
+		return nil, fault.New(fault.NotReady, "the replica of %s here is not complete yet", c.Catalog.Name)
+	}
+	if _, ok := c.Copy.Store.Lookup(n.Image); !ok && c.Copy.Conflicts.Has(n.Image) {
+		return c.Copy.Conflicts.Export(name)
+	}
+	return c.Copy.OpenReadOnly(name, func() {})
+}
+
+func (c Contents) describe(n api.ContentName) (api.Content, error) {
+	device, err := c.open(n)
+	if err != nil {
+		return api.Content{}, err
+	}
+	content, st := api.Content{Name: n, Size: device.Info().Size}, c.Copy.Store
+	_ = device.Close(context.Background()) // it has written nothing
+	image, ok := st.Lookup(n.Image)
+	if !ok { // a conflict image or a removed one, which never changes
+		return content, nil
+	}
+	content.Name.Image = st.Identity().ImageUUID(image.ID())
+	switch snapshot, ok := image.Snapshot(n.Snapshot); {
+	case ok:
+		content.Name.Snapshot = snapshot.UUID()
+	case n.Snapshot != "":
+		return content, fault.New(fault.NotFound, "the snapshot %q was removed", n.Snapshot)
+	case image.Local():
+		return content, fault.New(fault.Denied, "image %s has the feature %s: it has no snapshots, and is served only by the NBD server of its primary's node",
+			c.Catalog.Name.Join(image.Name()), events.FeatureLocal)
+	case image.Quarantine() != nil:
+		return content, fault.New(fault.Busy, "image %s is quarantined here, and lacks everything from %v on; what it has can be read over NBD",
+			c.Catalog.Name.Join(image.Name()), image.Quarantine().From)
+	case c.Catalog.ReadOnly:
+		content.Versions = st.ShownVersions(image)
+	default: // reads also see writes that are not applied, and so have no version yet
+		content.Writable = true
+	}
+	return content, nil
+}
+
+func (c Contents) mapData(ctx context.Context, r api.ContentRequest) (api.DataMap, error) {
+	device, err := c.open(r.ContentName)
+	if err != nil {
+		return api.DataMap{}, err
+	}
+	defer func() { _ = device.Close(ctx) }() // it has written nothing
+	extents, err := device.Extents(ctx, r.Offset, min(r.Length, mappedBytesMax))
+	m := api.DataMap{Next: r.Offset}
+	for _, e := range extents {
+		if len(m.Data) == mappedRangesMax {
+			break
+		}
+		if !e.Zero {
+			m.Data = append(m.Data, api.ByteRange{Offset: m.Next, Length: e.Length})
+		}
+		m.Next += e.Length
+	}
+	return m, err
+}
+
+func (c Contents) read(ctx context.Context, r api.ContentRequest, send func([]byte) error) error {
+	if r.Length == 0 || r.Length > api.ContentReadMax {
+		return fault.New(fault.Usage, "a read takes 1 to %d bytes, not %d", api.ContentReadMax, r.Length)
+	}
+	device, err := c.open(r.ContentName)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = device.Close(ctx) }() // it has written nothing
+	data := make([]byte, r.Length)
+	if err := device.ReadAt(ctx, data, r.Offset); err != nil {
+		return err
+	}
+	return send(data)
+}

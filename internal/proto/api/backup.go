@@ -1,0 +1,126 @@
+package api
+
+import "tidemark/events"
+
+// Requests that start a job at the host of a directory. The job may have failed by the time of the reply.
+const (
+	BackupCreate  = "backup.create"  // BackupRequest -> Job
+	BackupRestore = "backup.restore" // BackupRestoreRequest -> Job
+)
+
+// Requests about a backup repository, served by any node that has it; see [RepoSubject] and [rpc.OnLong].
+const (
+	RepoInit     = "init"     // RepoInitRequest -> Repo
+	RepoPassword = "password" // Nothing -> Nothing
+	RepoList     = "list"     // BackupListRequest -> []Backup, oldest first
+	RepoVerify   = "verify"   // BackupVerifyRequest -> BackupsVerified
+	RepoRemove   = "remove"   // BackupRemoveRequest -> BackupsRemoved
+)
+
+// RepoSubjects matches every request about a repository.
+const RepoSubjects = repoPrefix + ">"
+
+const repoPrefix = "tidemark.api.backup."
+
+// RepoLists matches [RepoList] for every repository.
+const RepoLists = repoPrefix + "*." + RepoList
+
+// RepoSubject returns the subject of a request about a repository.
+func RepoSubject(repo, request string) string { return repoPrefix + events.Token(repo) + "." + request }
+
+// Backup describes a backup.
+type Backup struct {
+	ID        string          `json:"id"`
+	Repo      string          `json:"repo"`
+	State     string          `json:"state"` // complete, unfinished or unreadable
+	Directory string          `json:"directory"`
+	Site      string          `json:"site"`
+	Label     string          `json:"label"`
+	Snapshot  string          `json:"snapshot"`
+	Position  events.Position `json:"position"`
+	Time      events.Instant  `json:"time"` // of the snapshot
+	// Bytes is the data of its images, without zeroes. ReadBytes were read to make it, and StoredBytes were added to the
+	// repository.
+	Bytes       uint64 `json:"bytes"`
+	ReadBytes   uint64 `json:"read_bytes"`
+	StoredBytes uint64 `json:"stored_bytes"`
+	// Images is left out in a [Job]. Omitted names the images of the directory that the backup lacks.
+	Images  []BackupImage `json:"images,omitempty"`
+	Omitted []string      `json:"omitted,omitempty"`
+}
+
+// BackupImage is an image in a backup.
+type BackupImage struct {
+	Names []string `json:"names"`
+	Size  uint64   `json:"size"`  // bytes
+	Bytes uint64   `json:"bytes"` // without zeroes
+}
+
+// BackupRequest starts a backup of a directory.
+type BackupRequest struct {
+	Repo string `json:"repo"`
+	// Snapshot names a snapshot of the whole directory. Without it a primary takes one, and a replica uses its newest.
+	Snapshot string `json:"snapshot,omitempty"`
+	// Label is stored in the backup.
+	Label     string `json:"label,omitempty"`
+	Bandwidth uint64 `json:"bandwidth,omitempty"` // bytes read per second; 0: no limit
+}
+
+// BackupRestoreRequest starts to restore a backup into a directory that is primary.
+type BackupRestoreRequest struct {
+	Repo string `json:"repo"`
+	ID   string `json:"id"`
+	// Image selects one image. Without it all are restored, and the directory may have no others.
+	Image     string `json:"image,omitempty"`
+	Bandwidth uint64 `json:"bandwidth,omitempty"`
+}
+
+// RepoInitRequest creates a repository.
+type RepoInitRequest struct {
+	ChunkBytes uint64 `json:"chunk_bytes,omitempty"` // 0: 2 MiB
+}
+
+// Repo describes a repository.
+type Repo struct {
+	Repo       string `json:"repo"`
+	ChunkBytes uint64 `json:"chunk_bytes"`
+}
+
+// BackupListRequest selects backups. An empty field selects all. With an ID, the backup must be complete.
+type BackupListRequest struct {
+	Directory string `json:"directory,omitempty"`
+	Label     string `json:"label,omitempty"`
+	ID        string `json:"id,omitempty"`
+}
+
+// BackupVerifyRequest verifies some backups, or else all complete ones.
+type BackupVerifyRequest struct {
+	IDs       []string `json:"ids,omitempty"`
+	Bandwidth uint64   `json:"bandwidth,omitempty"`
+}
+
+// BackupsVerified is the result of a verification.
+type BackupsVerified struct {
+	Backups      int    `json:"backups"`
+	CheckedBytes uint64 `json:"checked_bytes"`
+	// DamagedChunks are missing or damaged, and have no substitute in the repository.
+	DamagedChunks int             `json:"damaged_chunks"`
+	Damaged       []DamagedBackup `json:"damaged"`
+}
+
+// DamagedBackup is a backup that cannot be restored whole.
+type DamagedBackup struct {
+	ID    string `json:"id"`
+	Cause string `json:"cause"` // the first that was found
+}
+
+// BackupRemoveRequest removes some backups, and then deletes all that no backup needs.
+type BackupRemoveRequest struct {
+	IDs []string `json:"ids,omitempty"`
+}
+
+// BackupsRemoved is the result of [RepoRemove].
+type BackupsRemoved struct {
+	Removed       []string `json:"removed"`
+	DeletedChunks int      `json:"deleted_chunks"`
+}

@@ -1,0 +1,52 @@
+package api
+
+// Requests that read an image or a snapshot, served by the host of its directory. The host keeps no state for them, so
+// a caller may repeat each one at the next host, and leaves nothing if it dies. Releases up to 0.2.0 do not serve them.
+const (
+	ContentInfo = "content.info" // ContentName -> Content
+	ContentMap  = "content.map"  // ContentRequest -> DataMap
+	// ContentRead is answered with a series of one message, the data; see [rpc.OnSeries].
+	ContentRead = "content.read" // ContentRequest
+)
+
+// ContentReadMax bounds the length of a [ContentRead], in bytes. The answer fits into a message of any NATS server.
+const ContentReadMax = 512 << 10
+
+// ContentName names an image or, if Snapshot is set, a snapshot of it.
+type ContentName struct {
+	Image    string `json:"image"`
+	Snapshot string `json:"snapshot,omitempty"`
+}
+
+// Content describes what a [ContentName] shows. If two descriptions are equal and not Writable, all reads between them
+// have seen the same state.
+type Content struct {
+	// Name has UUIDs where there are any, so it survives a rename.
+	Name ContentName `json:"name"`
+	Size uint64      `json:"size"` // bytes
+	// Writable is set for an image of a primary. Only a snapshot of it stays the same.
+	Writable bool `json:"writable,omitempty"`
+	// Versions changes whenever a replica applies a change to the image.
+	Versions string `json:"versions,omitempty"`
+}
+
+// ByteRange is a part of an image.
+type ByteRange struct {
+	Offset uint64 `json:"offset"`
+	Length uint64 `json:"length"`
+}
+
+// End returns the offset after the range.
+func (r ByteRange) End() uint64 { return r.Offset + r.Length }
+
+// ContentRequest names a range of an image or a snapshot.
+type ContentRequest struct {
+	ContentName
+	ByteRange
+}
+
+// DataMap lists the data at the start of a range, in ascending order. All else before Next reads as zeroes.
+type DataMap struct {
+	Data []ByteRange `json:"data"`
+	Next uint64      `json:"next"` // the next offset to request; the range's end if nothing is left
+}

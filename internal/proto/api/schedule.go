@@ -1,0 +1,75 @@
+package api
+
+import "tidemark/events"
+
+// Requests about a directory's schedules, served by its primary. [Status] lists them at every site.
+const (
+	ScheduleCreate = "schedule.create" // ScheduleCreateRequest -> ScheduleResult
+	ScheduleRun    = "schedule.run"    // ScheduleRequest -> ScheduleResult
+	ScheduleRemove = "schedule.remove" // ScheduleRequest -> Nothing
+)
+
+// Requests about the schedules of trees, served by the policy service.
+const (
+	TreeScheduleCreate = "tidemark.api.directory.schedule-create" // TreeScheduleCreateRequest -> Schedule
+	TreeScheduleList   = "tidemark.api.directory.schedule-list"   // Nothing -> []Schedule
+	TreeScheduleRemove = "tidemark.api.directory.schedule-remove" // TreeScheduleRequest -> Nothing
+)
+
+// ScheduleRequest names a schedule.
+type ScheduleRequest struct {
+	Name string `json:"name"`
+	// DryRun validates the request and reports its result, but changes nothing.
+	DryRun bool `json:"dry_run,omitempty"`
+}
+
+// ScheduleCreateRequest creates a schedule. One of that name is an error, unless Replace or DryRun is set.
+type ScheduleCreateRequest struct {
+	ScheduleRequest
+	Settings events.ScheduleSettings `json:"settings"`
+	Replace  bool                    `json:"replace,omitempty"`
+}
+
+// TreeScheduleRequest names a schedule of the tree at a path.
+type TreeScheduleRequest struct {
+	events.DirectoryName
+	Name string `json:"name"`
+}
+
+// TreeScheduleCreateRequest creates a schedule for the tree at a path.
+type TreeScheduleCreateRequest struct {
+	events.DirectoryName
+	ScheduleCreateRequest
+}
+
+// Schedule describes a schedule of a directory or, if Directory is empty, of a tree.
+type Schedule struct {
+	Name      string `json:"name"`
+	Directory string `json:"directory,omitempty"`
+	// Tree is POOL/DIR/..., for the schedule of a tree and for those that its directories have from it.
+	Tree string `json:"tree,omitempty"`
+	events.ScheduleSettings
+	// Snapshots counts the snapshots of the directory that the schedule has taken, and that still exist. LastSnapshot is
+	// the newest of them, which was taken at LastTaken, AgeSeconds ago.
+	Snapshots    int            `json:"snapshots"`
+	LastSnapshot string         `json:"last_snapshot,omitempty"`
+	LastTaken    events.Instant `json:"last_snapshot_time,omitempty"`
+	AgeSeconds   float64        `json:"last_snapshot_age_seconds,omitempty"`
+	// Next is the time that it runs for next. A replica reports neither this nor Overdue.
+	Next events.Instant `json:"next,omitempty"`
+	// Overdue is set while a snapshot that is due cannot be taken, and Error then says why.
+	Overdue bool   `json:"overdue,omitempty"`
+	Error   string `json:"error,omitempty"`
+}
+
+// ScheduleResult is what creating or running a schedule has done, or would do.
+type ScheduleResult struct {
+	Schedule
+	DryRun bool `json:"dry_run,omitempty"`
+	// Snapshot is the name of the snapshot that a run has taken.
+	Snapshot string `json:"snapshot,omitempty"`
+	// Removed are the expired snapshots, as POOL/DIR/IMAGE@SNAPSHOT. Held are those that stay for now, because they are
+	// protected, open or part of a job.
+	Removed []string `json:"removed"`
+	Held    []string `json:"held,omitempty"`
+}

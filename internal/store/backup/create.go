@@ -1,0 +1,245 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sync/singleflight"
+)
+
+// Content is a snapshot of an image. It never changes. ReadAt is called concurrently.
+type Content interface {
+	// NextData returns an offset, from the given one on, before which all reads as zeroes. At the end it returns the size
+	// or more.
+	NextData(offset uint64) (uint64, error)
+	// Knows reports whether Changed can compare with the snapshot that has a UUID.
+	Knows(snapshot string) bool
+	// Changed reports whether a range may differ from that snapshot. If it cannot tell, it reports true.
+	Changed(snapshot string, offset, length uint64) bool
+	// ReadAt fills p.
+	ReadAt(ctx context.Context, p []byte, offset uint64) error
+}
+
+// creation is a backup that is being made.
+type creation struct {
+	*Repository
+	head     Backup
+	contents []Content // by image
+	meter    Meter
+	avoid    keys // by name: the chunks that are announced or damaged
+
+	uploads      singleflight.Group // by hash, so that equal chunks in flight are stored once
+	objects      atomic.Uint64
+	read, stored atomic.Uint64
+}
+
+// Create makes a backup, and returns its head once it is committed. b describes it, with an ID of [NewID], and contents
+// has the content of each of its images.
+func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, meter Meter) (Backup, error) {
+	b.Images = slices.Clone(b.Images)
+	c := &creation{Repository: r, head: b, contents: contents, meter: meter}
+	earlier, err := r.List(ctx, b.Directory)
+	if err != nil {
+		return b, err
+	}
+	if err := c.storePending(ctx, 0); err != nil {
+		return b, err
+	}
+	if err := c.readAvoided(ctx); err != nil {
+		return b, err
+	}
+	bases := make([]Image, len(contents))
+	for i := range contents {
+		bases[i] = baseOf(contents[i], earlier)
+		if err := c.expect(i, bases[i]); err != nil {
+			return b, err
+		}
+	}
+	for i, base := range bases {
+		if err := c.storeImage(ctx, i, base); err != nil {
+			return b, fmt.Errorf("image %s: %w", b.Images[i].Names[0], err)
+		}
+	}
+	if err := c.settle(ctx); err != nil {
+		return b, err
+	}
+	return c.head, c.commit(ctx)
+}
+
+// baseOf returns the newest image in a complete backup that was read from a snapshot which content knows, or else an
+// empty one.
+func baseOf(content Content, earlier []Listed) Image {
+	for _, l := range slices.Backward(earlier) {
+		for _, image := range l.Images {
+			if l.State == Complete && content.Knows(image.Snapshot) {
+				return image
+			}
+		}
+	}
+	return Image{}
+}
+
+// eachChunk calls each with the chunks of an image that may have data, and whether they may differ from the base's.
+func (c *creation) eachChunk(i int, base Image, each func(offset uint64, changed bool) error) error {
+	content, size := c.contents[i], c.head.Images[i].Size
+	for offset := uint64(0); offset < size; offset += c.ChunkBytes() {
+		next, err := content.NextData(offset)
+		if err != nil || next >= size {
+			return err
+		}
+		offset = next - next%c.ChunkBytes()
+		length := c.chunkLength(size, offset)
+		changed := length != c.chunkLength(base.Size, offset) || content.Changed(base.Snapshot, offset, length)
+		if err := each(offset, changed); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// expect tells the meter how much of an image will be read.
+func (c *creation) expect(i int, base Image) error {
+	return c.eachChunk(i, base, func(offset uint64, changed bool) error {
+		if changed {
+			c.meter.Expect(c.chunkLength(c.head.Images[i].Size, offset))
+		}
+		return nil
+	})
+}
+
+// storeImage stores the changed chunks of an image, and its list.
+func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
+	image := &c.head.Images[i]
+	image.Lists, image.Bytes = []string{}, 0
+	unchanged := cursor{repository: c.Repository, parts: base.Lists}
+	var entries []entry
+	flush := func() error {
+		name, bytes, err := c.storePart(ctx, i, entries)
+		if name != "" {
+			image.Lists, image.Bytes = append(image.Lists, name), image.Bytes+bytes
+		}
+		entries = entries[:0]
+		return err
+	}
+	err := c.eachChunk(i, base, func(offset uint64, changed bool) (err error) {
+		e := entry{offset: offset}
+		if !changed {
+			switch e.chunk, err = unchanged.seek(ctx, offset); {
+			case isLost(err): // the base only spares reading
+				c.meter.Expect(c.chunkLength(image.Size, offset))
+			case err != nil || e.chunk == "":
+				return err
+			}
+		}
+		if entries = append(entries, e); len(entries) < c.limits.partChunks {
+			return nil
+		}
+		return flush()
+	})
+	if err != nil {
+		return err
+	}
+	return flush()
+}
+
+// storePart reads and stores the chunks of the entries that have none, and then stores the entries as a part. It
+// returns the part's name, which is empty if all are zeroes, and the sum of its chunks.
+func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name string, bytes uint64, err error) {
+	var unread []*entry
+	for j := range entries {
+		if entries[j].chunk == "" {
+			unread = append(unread, &entries[j])
+		}
+	}
+	err = inParallel(ctx, unread, func(ctx context.Context, _ int, e *entry) (err error) {
+		e.chunk, err = c.storeChunk(ctx, i, e.offset)
+		return err
+	})
+	entries = slices.DeleteFunc(entries, func(e entry) bool { return e.chunk == "" })
+	if err != nil || len(entries) == 0 {
+		return "", 0, err
+	}
+	for _, e := range entries {
+		bytes += c.chunkLength(c.head.Images[i].Size, e.offset)
+	}
+	name = listsFolder + c.newSuffix()
+	_, err = c.put(ctx, name, append([]byte(name+"\n"), encodePart(entries)...))
+	return name, bytes, err
+}
+
+func (c *creation) newSuffix() string {
+	return fmt.Sprintf("%s-%d", runOf(c.head.ID), c.objects.Add(1))
+}
+
+// storeChunk reads a chunk, and returns an object that has its content, or "" if it is all zeroes.
+func (c *creation) storeChunk(ctx context.Context, i int, offset uint64) (name chunkName, err error) {
+	length := c.chunkLength(c.head.Images[i].Size, offset)
+	if err := c.meter.Admit(ctx, length); err != nil {
+		return "", err
+	}
+	err = c.withChunk(ctx, func(buffer []byte) error {
+		content := buffer[:length]
+		if err := c.contents[i].ReadAt(ctx, content, offset); err != nil || IsZero(content) {
+			return err
+		}
+		hash := c.hash(content)
+		found, err, _ := c.uploads.Do(hash, func() (any, error) { return c.findOrUpload(ctx, hash, content) })
+		name, _ = found.(chunkName)
+		return err
+	})
+	if err == nil {
+		c.read.Add(length)
+		c.meter.Done(length)
+	}
+	return name, err
+}
+
+func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte) (chunkName, error) {
+	found, err := c.withHash(ctx, hash)
+	if err != nil {
+		return "", err
+	}
+	for _, name := range found {
+		if !c.avoid.has(name.nameKey()) {
+			return name, nil
+		}
+	}
+	name := hashPrefix(hash) + "-" + c.newSuffix()
+	size, err := c.put(ctx, name, content)
+	c.stored.Add(uint64(size))
+	return chunkName(name), err
+}
+
+// IsZero reports whether all bytes are zero.
+func IsZero(p []byte) bool {
+	return len(p) == 0 || p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1])
+}
+
+// cursor reads a list in the order of its offsets.
+type cursor struct {
+	repository *Repository
+	parts      []string
+	entries    []entry
+	err        error
+}
+
+// seek returns the chunk at an offset, or "" if the list has none. Offsets must ascend. The first error sticks.
+func (c *cursor) seek(ctx context.Context, offset uint64) (chunkName, error) {
+	for c.err == nil {
+		switch {
+		case len(c.entries) == 0 && len(c.parts) > 0:
+			c.entries, c.err = c.repository.getPart(ctx, c.parts[0])
+			c.parts = c.parts[1:]
+		case len(c.entries) == 0 || c.entries[0].offset > offset:
+			return "", nil
+		case c.entries[0].offset == offset:
+			return c.entries[0].chunk, nil
+		default:
+			c.entries = c.entries[1:]
+		}
+	}
+	return "", c.err
+}

@@ -1,0 +1,27 @@
+package journal
+
+import (
+	"context"
+
+	"tidemark/internal/host/backups"
+	"tidemark/internal/nbd"
+	"tidemark/services/journal/internal/ops"
+)
+
+// backupPrimary returns the operations with which backups take snapshots, and restores make images.
+func (od *openDirectory) backupPrimary() *backups.Primary {
+	return &backups.Primary{
+		Snapshots: od.snapshots, Images: od.images, Settled: od.operations.AwaitSettled,
+		Open: func(ctx context.Context, name string) (nbd.Device, error) {
+			image, err := ops.FindImage(od.Store, name)
+			if err != nil {
+				return nil, err
+			}
+			session, err := od.openSession(ctx, image, name, false)
+			if err != nil {
+				return nil, err
+			}
+			return session, nil
+		},
+	}
+}

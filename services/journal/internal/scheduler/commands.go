@@ -1,0 +1,118 @@
+package scheduler
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+)
+
+// Create serves [api.ScheduleCreate]. The schedule takes over the snapshots of earlier ones of its name, and prunes them
+// at once.
+func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
+	if err := schedule.Check(r.Name, r.Settings); err != nil {
+		return api.ScheduleResult{}, err
+	}
+	defer s.Wake()
+	one := store.Schedule{Name: r.Name, Settings: r.Settings}
+	err := s.command(ctx, r.DryRun, ops.Operation{Frees: true, Intend: func() (events.Event, error) {
+		if _, exists := s.table().Find(r.Name); exists && !r.Replace && !r.DryRun {
+			return nil, fault.New(fault.Exists, "schedule %q exists: --replace changes it", r.Name)
+		}
+		intent := s.setting(one)
+		one.Done = intent.Since
+		return intent, confusable.Check(r.Name, slices.Values(s.names()))
+	}})
+	if err != nil {
+		return api.ScheduleResult{}, err
+	}
+	return s.finish(ctx, one, r.DryRun, events.ScheduleRan{}), nil
+}
+
+// Run serves [api.ScheduleRun]: it takes a snapshot now, and prunes. The schedule's times stay as they are.
+func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.ScheduleResult, error) {
+	if _, err := s.find(r.Name); err != nil { // before any lease is recalled
+		return api.ScheduleResult{}, err
+	}
+	defer s.Wake()
+	var one store.Schedule
+	var ran events.ScheduleRan
+	err := s.command(ctx, r.DryRun, ops.Operation{Recalls: ops.EveryImage, Intend: func() (_ events.Event, err error) {
+		if one, err = s.find(r.Name); err == nil {
+			ran, err = s.runIntent(r.Name, s.cfg.Now(), true)
+		}
+		return ran, err
+	}})
+	if err != nil {
+		if !r.DryRun && fault.CodeOf(err) != fault.NotFound {
+			s.cfg.Copy.Dir.EmitAbout(r.Name, events.ScheduleFailed, "take a snapshot on request: "+err.Error())
+		}
+		return api.ScheduleResult{}, err
+	}
+	return s.finish(ctx, one, r.DryRun, ran), nil
+}
+
+// Remove serves [api.ScheduleRemove]. The schedule's snapshots stay.
+func (s *Scheduler) Remove(ctx context.Context, r api.ScheduleRequest) error {
+	defer s.Wake()
+	return s.command(ctx, r.DryRun, ops.Operation{Frees: true, Intend: func() (events.Event, error) {
+		one, err := s.find(r.Name)
+		if tree, wanted := s.cfg.Trees()[r.Name]; wanted && (err != nil || one.Tree != "") {
+			root := s.ofTree(tree).Tree
+			err = fault.New(fault.Busy, "schedule %q is that of the tree %s: `%s` removes it from all its directories", r.Name, root, hints.Command("schedule", "remove", root, r.Name))
+		}
+		return events.ScheduleRemoved{Name: r.Name}, err
+	}})
+}
+
+func (s *Scheduler) find(name string) (store.Schedule, error) {
+	one, found := s.table().Find(name)
+	if !found {
+		return one, fault.New(fault.NotFound, "there is no schedule %.100q", name)
+	}
+	return one, nil
+}
+
+// command logs the operation of a command or, for a dry run, only checks it.
+func (s *Scheduler) command(ctx context.Context, dryRun bool, op ops.Operation) error {
+	if dryRun {
+		intent, err := op.Intend()
+		if err != nil {
+			return err
+		}
+		return cmp.Or(s.checkRevision(), s.check(intent))
+	}
+	// An operation that has begun outlasts its request. The rounds must see its effect even then.
+	op.OnEnd = func() {
+		if s.cfg.Ops.AwaitSettled(s.cfg.Ops.Context()) == nil && ctx.Err() != nil {
+			s.Wake()
+		}
+	}
+	return s.log(ctx, op)
+}
+
+// finish prunes after a command, and describes the result. ran is zero unless the command has taken a snapshot.
+func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool, ran events.ScheduleRan) api.ScheduleResult {
+	calendar, err := s.calendar(one.Settings)
+	var p pruning
+	switch {
+	case err != nil:
+	case dryRun:
+		p = s.preview(one, calendar.Zone(), ran)
+	default:
+		p, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
+	}
+	out := api.ScheduleResult{Schedule: s.describe(one), DryRun: dryRun, Snapshot: ran.Name, Removed: append([]string{}, p.removed...), Held: p.held}
+	if out.Overdue, out.Error = false, ""; err != nil { // of this command, which is done nevertheless, and not of the last round
+		out.Error = err.Error()
+	}
+	return out
+}

@@ -1,0 +1,274 @@
+package scheduler
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
+)
+
+const (
+	// roundInterval is the longest time between two rounds, and retryInterval the time after one that has failed.
+	roundInterval = time.Minute
+	retryInterval = 10 * time.Second
+	// contactTimeout is how long a directory that may have been replaced waits for its peers, which are asked every 3 s.
+	// It looks for their answer each contactInterval.
+	contactTimeout  = 15 * time.Second
+	contactInterval = time.Second
+	// stuckTimeout is how long a round may take before the schedules that wait for it count as overdue.
+	stuckTimeout = 2 * time.Minute
+)
+
+// Config is what a [Scheduler] needs from the other parts of its directory.
+type Config struct {
+	Copy      *host.Copy
+	Ops       *ops.Runner
+	Checks    *ops.Checks
+	Snapshots *ops.Snapshots
+	Now       func() time.Time
+	// Trees returns the schedules that the site's trees give the directory, by name.
+	Trees func() map[string]events.TreeScheduleSet
+	// Replaced reports whether another site may have been promoted, or is known to be, while this one could still follow it
+	// without a resync. A snapshot would end that. So rounds wait: briefly for a doubt, and for as long as it is known.
+	Replaced func() (may, is bool)
+}
+
+// Scheduler runs the schedules of one opening of a directory.
+type Scheduler struct {
+	cfg     Config
+	round   sync.Mutex // held during a round
+	running sync.WaitGroup
+
+	mu       sync.Mutex
+	ctx      context.Context //nolint:containedctx // Wake starts the goroutine under it; nil unless started
+	started  time.Time
+	wake     chan struct{} // nil while no goroutine runs
+	began    time.Time     // of the current round; zero between rounds
+	failures map[string]failure
+	// calendars saves loading a time zone for each status. Each round empties it.
+	calendars map[events.ScheduleSettings]schedule.Calendar
+}
+
+// failure is why the last round has not served a schedule.
+type failure struct {
+	err     error
+	overdue bool      // false if only the pruning has failed
+	time    time.Time // that the schedule was to run for; each gets one event
+}
+
+// New returns a scheduler. It runs no round until [Scheduler.Start].
+func New(cfg Config) *Scheduler { return &Scheduler{cfg: cfg} }
+
+// Start runs the schedules until ctx ends or stop is called, which waits for the current round.
+func (s *Scheduler) Start(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	s.mu.Lock()
+	s.ctx, s.started = ctx, s.cfg.Now()
+	s.mu.Unlock()
+	s.Wake()
+	return func() {
+		s.mu.Lock()
+		s.ctx = nil
+		s.mu.Unlock()
+		cancel()
+		s.running.Wait()
+	}
+}
+
+// Wake requests a round. Call it after the directory's schedules or those of its trees have changed.
+func (s *Scheduler) Wake() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.wake != nil:
+		wait.Wake(s.wake)
+	case s.ctx != nil && len(s.names()) > 0:
+		ctx, wake := s.ctx, make(chan struct{}, 1)
+		s.wake = wake
+		s.running.Go(func() { s.run(ctx, wake) })
+	}
+}
+
+// Running reports whether the scheduler has a goroutine.
+func (s *Scheduler) Running() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.wake != nil
+}
+
+// names returns the sorted names of the schedules that the directory has, or is to get from a tree.
+func (s *Scheduler) names() []string {
+	names := slices.Collect(maps.Keys(s.cfg.Trees()))
+	for _, one := range s.table().Schedules {
+		names = append(names, one.Name)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+func (s *Scheduler) table() store.ScheduleTable { return s.cfg.Copy.Store.Schedules() }
+
+// run does rounds until ctx ends or no schedule is left.
+func (s *Scheduler) run(ctx context.Context, wake <-chan struct{}) {
+	for ctx.Err() == nil {
+		next := s.Round(ctx)
+		if s.retire() {
+			return
+		}
+		select {
+		case <-time.After(next):
+		case <-wake:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// retire reports whether no schedule is left. The next Wake then starts another goroutine.
+func (s *Scheduler) retire() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.names()) > 0 {
+		return false
+	}
+	s.wake, s.failures, s.calendars = nil, nil, nil
+	return true
+}
+
+// Round serves every schedule once, and returns the time until the next round.
+func (s *Scheduler) Round(ctx context.Context) time.Duration {
+	s.round.Lock()
+	defer s.round.Unlock()
+	s.mu.Lock()
+	s.began, s.calendars = s.cfg.Now(), nil
+	justStarted, before := s.began.Sub(s.started).Abs() < contactTimeout, s.failures
+	s.mu.Unlock()
+
+	may, replaced := s.cfg.Replaced()
+	if may && !replaced && justStarted {
+		s.endRound(before)
+		return contactInterval
+	}
+	next, failures := s.cfg.Now().Add(roundInterval), map[string]failure{}
+	for _, name := range s.names() {
+		again, f := s.serve(ctx, name, replaced)
+		if again.Before(next) {
+			next = again
+		}
+		if f.err == nil || ctx.Err() != nil || errors.Is(f.err, writer.ErrClosed) {
+			continue
+		}
+		if was, failed := before[name]; !failed || !was.time.Equal(f.time) || was.overdue != f.overdue {
+			s.report(name, f.err)
+		}
+		failures[name] = f
+	}
+	s.endRound(failures)
+	return min(next.Sub(s.cfg.Now()), roundInterval)
+}
+
+func (s *Scheduler) endRound(failures map[string]failure) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.began, s.failures = time.Time{}, failures
+}
+
+func (s *Scheduler) report(name string, err error) {
+	s.cfg.Copy.Dir.Log.Warn("a schedule has failed, and is tried again", "schedule", name, "error", err)
+	s.cfg.Copy.Dir.EmitAbout(name, events.ScheduleFailed, err.Error())
+}
+
+// serve does the steps of a round for one schedule, and returns when it needs the next round.
+func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (again time.Time, f failure) {
+	retry := func() time.Time { return s.cfg.Now().Add(retryInterval) }
+	if replaced {
+		return retry(), failure{err: fault.New(fault.SplitBrain, "another site is primary too, and a snapshot here would make a resync necessary"), overdue: true}
+	}
+	treeErr := s.followTree(ctx, name)
+	one, found := s.table().Find(name)
+	if !found {
+		return retry(), failure{err: treeErr, overdue: true}
+	}
+	calendar, err := s.calendar(one.Settings)
+	if err != nil {
+		return retry(), failure{err: err, overdue: true}
+	}
+	now := s.cfg.Now()
+	f.time = upcoming(calendar, one, now)
+	if again = f.time; !f.time.After(now) {
+		again, err = calendar.Next(f.time), s.takeDue(ctx, one, f.time)
+	}
+	pruned, pruneErr := s.prune(ctx, one, calendar.Zone())
+	f.err, f.overdue = cmp.Or(err, treeErr, pruneErr), err != nil || treeErr != nil
+	switch {
+	case f.err != nil && retry().Before(again):
+		return retry(), f
+	case f.err == nil && len(pruned.removed) == removalsMax:
+		return now, f
+	}
+	return again, f
+}
+
+// upcoming returns the time that a schedule runs for next.
+func upcoming(c schedule.Calendar, one store.Schedule, now time.Time) time.Time {
+	return c.Upcoming(time.Unix(0, int64(one.Done)), now) // zero is a time here: that of a clock that was never set
+}
+
+func (s *Scheduler) calendar(settings events.ScheduleSettings) (schedule.Calendar, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c, known := s.calendars[settings]; known {
+		return c, nil
+	}
+	c, err := schedule.NewCalendar(settings)
+	if err == nil && s.wake != nil {
+		if s.calendars == nil {
+			s.calendars = map[events.ScheduleSettings]schedule.Calendar{}
+		}
+		s.calendars[settings] = c
+	}
+	return c, err
+}
+
+// Describe describes the directory's schedules, by name. It includes those of trees that it has failed to repeat.
+func (s *Scheduler) Describe() (all []api.Schedule) {
+	for _, name := range s.names() {
+		one, found := s.table().Find(name)
+		if !found {
+			one = s.ofTree(s.cfg.Trees()[name])
+			one.Name, one.Done = name, events.InstantOf(s.cfg.Now())
+		}
+		if out := s.describe(one); found || out.Overdue {
+			all = append(all, out)
+		}
+	}
+	return all
+}
+
+func (s *Scheduler) describe(one store.Schedule) api.Schedule {
+	out, now := s.cfg.Copy.DescribeSchedule(one), s.cfg.Now()
+	if calendar, err := s.calendar(one.Settings); err == nil {
+		out.Next = events.InstantOf(upcoming(calendar, one, now))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f, failed := s.failures[one.Name]; failed {
+		out.Overdue, out.Error = f.overdue, f.err.Error()
+	}
+	if stuck := !s.began.IsZero() && now.Sub(s.began) > stuckTimeout; stuck && !out.Overdue && !out.Next.Time().After(now) {
+		out.Overdue, out.Error = true, "it waits for other operations on the directory"
+	}
+	return out
+}

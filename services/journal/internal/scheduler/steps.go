@@ -1,0 +1,236 @@
+package scheduler
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+)
+
+const (
+	// timeLayout is the time in a snapshot's name: ISO 8601 without colons, which the URLs of qemu and others dislike.
+	timeLayout = "20060102T150405Z"
+	// removalsMax is how many snapshots are removed before the schedules get their turn to take one.
+	removalsMax = 256
+)
+
+// errObsolete ends an operation whose reason has gone while it waited for the lock.
+var errObsolete = errors.New("the step is no longer needed")
+
+// log runs an operation of [events.RevisionSchedules], and waits until it is applied.
+func (s *Scheduler) log(ctx context.Context, op ops.Operation) error {
+	if err := s.checkRevision(); err != nil {
+		return err
+	}
+	op.Isolation = ops.Ordered
+	if _, err := s.cfg.Ops.Run(ctx, op); err != nil {
+		return err
+	}
+	return s.cfg.Ops.AwaitSettled(ctx)
+}
+
+func (s *Scheduler) checkRevision() error {
+	return s.cfg.Copy.Dir.RequireRevision(events.RevisionSchedules, "schedules")
+}
+
+// setting returns the intent that gives the directory a schedule. One that it replaces passes on the time that is done,
+// unless the times change.
+func (s *Scheduler) setting(one store.Schedule) events.ScheduleSet {
+	since := events.InstantOf(s.cfg.Now())
+	if was, found := s.table().Find(one.Name); found {
+		if was.Settings.KeepCounts = one.Settings.KeepCounts; was.Settings == one.Settings {
+			since = was.Done
+		}
+	}
+	return events.ScheduleSet{Name: one.Name, Settings: one.Settings, Since: since, Tree: one.Tree, Site: one.Site}
+}
+
+func (s *Scheduler) site() string { return s.cfg.Copy.Dir.Service.Node.Site.UUID }
+
+// ofTree returns the schedule that a directory has from a tree of this site.
+func (s *Scheduler) ofTree(t events.TreeScheduleSet) store.Schedule {
+	return store.Schedule{Name: t.Name, Settings: t.Settings, Tree: api.TreeName(events.DirectoryName{Pool: t.Pool, Path: t.Path}), Site: s.site()}
+}
+
+// followTree makes a schedule agree with this site's trees. The directory's own schedule of that name prevails. One from
+// another site's tree stays, unless a tree here has that name: so it survives a fail-over.
+func (s *Scheduler) followTree(ctx context.Context, name string) error {
+	intend := func() (events.Event, error) {
+		has, found := s.table().Find(name)
+		tree, wanted := s.cfg.Trees()[name]
+		want := s.ofTree(tree)
+		switch want.Done = has.Done; {
+		case wanted && (!found || has.Tree != "" && has != want):
+			return s.setting(want), nil
+		case !wanted && found && has.Site == s.site():
+			return events.ScheduleRemoved{Name: name}, nil
+		}
+		return nil, errObsolete
+	}
+	_, err := intend()
+	if err == nil {
+		err = s.log(ctx, ops.Operation{Frees: true, Intend: intend})
+	}
+	return unlessObsolete("follow the schedule of its tree", err)
+}
+
+func unlessObsolete(step string, err error) error {
+	if err == nil || errors.Is(err, errObsolete) {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", step, err)
+}
+
+// takeDue takes the snapshot for a time that is due. In a directory without an image to snapshot, the time stays due.
+func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Time) error {
+	if !s.cfg.Snapshots.HasImages() {
+		return nil
+	}
+	err := s.log(ctx, ops.Operation{Recalls: ops.EveryImage, Intend: func() (events.Event, error) {
+		if now, _ := s.table().Find(one.Name); now != one {
+			return nil, errObsolete
+		}
+		return s.runIntent(one.Name, due, false)
+	}})
+	return unlessObsolete("take a snapshot", err)
+}
+
+// runIntent returns the intent of a schedule's run for a time.
+func (s *Scheduler) runIntent(name string, at time.Time, manual bool) (events.ScheduleRan, error) {
+	e, _, err := s.cfg.Snapshots.CreationIntent("", s.freeName(name+"-"+at.UTC().Format(timeLayout)))
+	return events.ScheduleRan{Schedule: name, Due: events.InstantOf(at), Manual: manual, Name: e.Name, First: e.First, Images: e.Images}, err
+}
+
+// freeName returns name, or name-N if a snapshot has it or such a form of it. N is higher than theirs, so that the name of
+// a snapshot that was just pruned does not return.
+func (s *Scheduler) freeName(name string) string {
+	var highest uint64
+	for _, image := range s.images() {
+		for _, info := range image.Snapshots() {
+			if info.Name == name {
+				highest = max(highest, 1)
+			} else if rest, ok := strings.CutPrefix(info.Name, name+"-"); ok {
+				n, _ := strconv.ParseUint(rest, 10, 32) // zero for what is no number
+				highest = max(highest, n)
+			}
+		}
+	}
+	if highest == 0 {
+		return name
+	}
+	return fmt.Sprint(name, "-", highest+1)
+}
+
+func (s *Scheduler) images() (all []*store.Image) {
+	st := s.cfg.Copy.Store
+	for _, info := range st.Images() {
+		if image, ok := st.Image(info.ID); ok {
+			all = append(all, image)
+		}
+	}
+	return all
+}
+
+// ownSnapshot is a snapshot of one image that a schedule has taken.
+type ownSnapshot struct {
+	removal  events.SnapshotRemoved
+	name     string // POOL/DIR/IMAGE@SNAPSHOT
+	time     time.Time
+	position events.Position
+}
+
+// expired returns the snapshots that a schedule no longer keeps, as if the run next had taken place, which may be zero.
+// Each image is counted by itself, so one that gets no more snapshots, such as a quarantined one, keeps those it has.
+func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events.ScheduleRan) (all []ownSnapshot) {
+	times := map[events.SnapshotID]time.Time{}
+	for _, taken := range s.table().Snapshots {
+		for _, id := range taken.IDs {
+			if taken.Schedule == one.Name {
+				times[id] = taken.Due.Time()
+			}
+		}
+	}
+	for _, image := range s.images() {
+		var series []ownSnapshot
+		for _, info := range image.Snapshots() {
+			if at, own := times[info.ID]; own {
+				removal := events.SnapshotRemoved{Image: image.ID(), Snapshot: info.ID}
+				series = append(series, ownSnapshot{removal, s.cfg.Copy.Dir.Name.Join(image.Name()) + "@" + info.Name, at, info.Position})
+			}
+		}
+		if slices.Contains(next.Images, image.ID()) {
+			series = append(series, ownSnapshot{time: next.Due.Time()})
+		}
+		all = append(all, schedule.Expired(series, func(o ownSnapshot) time.Time { return o.time }, one.Settings.KeepCounts, zone)...)
+	}
+	return all
+}
+
+// pruning lists expired snapshots by name; see [api.ScheduleResult].
+type pruning struct{ removed, held []string }
+
+// check returns why an intent would be refused now, or nil.
+func (s *Scheduler) check(intent events.Event) error {
+	_, err := s.cfg.Copy.Store.Check(intent)
+	return cmp.Or(s.cfg.Checks.Allow(events.EffectOf(intent)), err)
+}
+
+// checkRemoval returns why an expired snapshot must stay now, or nil. The store knows nothing of a backup that reads it.
+func (s *Scheduler) checkRemoval(o ownSnapshot) error {
+	for _, job := range s.cfg.Copy.Dir.Backups.Open() {
+		if job.Type == events.JobBackup && job.Backup.Position == o.position {
+			return fault.New(fault.Busy, "backup %s is reading it", job.ID)
+		}
+	}
+	return s.check(o.removal)
+}
+
+// preview returns what prune would do after the run next, which may be zero.
+func (s *Scheduler) preview(one store.Schedule, zone *time.Location, next events.ScheduleRan) (p pruning) {
+	for _, o := range s.expired(one, zone, next) {
+		if s.checkRemoval(o) == nil {
+			p.removed = append(p.removed, o.name)
+		} else {
+			p.held = append(p.held, o.name)
+		}
+	}
+	return p
+}
+
+// prune removes up to removalsMax of a schedule's expired snapshots.
+func (s *Scheduler) prune(ctx context.Context, one store.Schedule, zone *time.Location) (p pruning, err error) {
+	for _, o := range s.expired(one, zone, events.ScheduleRan{}) {
+		if err = s.checkRemoval(o); err == nil { // a held one need not wait for the lock in every round
+			_, err = s.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Frees: true, Intend: func() (events.Event, error) {
+				t := s.table()
+				if now, _ := t.Find(one.Name); now.Settings != one.Settings || !t.Has(o.removal.Snapshot) {
+					return nil, errObsolete
+				}
+				return o.removal, nil
+			}})
+		}
+		switch code := fault.CodeOf(err); {
+		case err == nil:
+			p.removed = append(p.removed, o.name)
+		case code == fault.Busy:
+			p.held = append(p.held, o.name)
+		case code != fault.NotFound && !errors.Is(err, errObsolete):
+			return p, fmt.Errorf("remove %s: %w", o.name, err)
+		}
+		if len(p.removed) == removalsMax {
+			break
+		}
+	}
+	return p, nil
+}

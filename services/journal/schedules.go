@@ -1,0 +1,52 @@
+package journal
+
+import (
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/services/journal/internal/scheduler"
+)
+
+// newScheduler connects a scheduler to the other parts of the directory, which must exist.
+func (od *openDirectory) newScheduler() *scheduler.Scheduler {
+	return scheduler.New(scheduler.Config{
+		Copy: od.Copy, Ops: od.operations, Checks: od.checks, Snapshots: od.snapshots, Now: od.res.deps.now, Replaced: od.replaced,
+		Trees: func() map[string]events.TreeScheduleSet { return od.res.overrides.treeSchedules(od.Dir.Name) },
+	})
+}
+
+// replaced implements [scheduler.Config].Replaced. Only a primary that has logged nothing since it came back is held up:
+// one that was just promoted, or that clients write to, needs its snapshots more than a fail-back without a resync.
+func (od *openDirectory) replaced() (may, is bool) {
+	head, reason := od.Applier.Marks().Logged, od.claim.Load().Reason
+	if head.Position.Entry() > 0 || reason == events.TagPromoted || reason == events.TagForced {
+		return false, false
+	}
+	replicas := od.replication(od.journalClients(), head).Replicas
+	return mayBeReplaced(head, replicas, time.Now(), od.timeouts().ReplicaSilence), od.res.peerCopies.hasPrimary()
+}
+
+func (od *openDirectory) scheduleHandlers() []rpc.Handler {
+	s := od.schedules
+	return []rpc.Handler{
+		onChangeWithReply(od, api.ScheduleCreate, s.Create), onChangeWithReply(od, api.ScheduleRun, s.Run), onChange(od, api.ScheduleRemove, s.Remove, noReply),
+	}
+}
+
+// treeSchedules returns the schedules that the site's trees give a directory, by name.
+func (c *overrides) treeSchedules(name events.DirectoryName) map[string]events.TreeScheduleSet {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.trees.For(name)
+}
+
+// wakeSchedulers makes the directories look at the schedules of their trees. One that is not ready does so when it is.
+func (s *Service) wakeSchedulers() {
+	for _, d := range s.directories.All() {
+		if od, err := d.current(); err == nil {
+			od.schedules.Wake()
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package command
+
+import (
+	"context"
+	"maps"
+
+	"tidemark/events"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// treeScheduleCreate records a tree's schedule. The owners of the tree's directories read the fact, and do the rest.
+func (c *Commands) treeScheduleCreate(ctx context.Context, r api.TreeScheduleCreateRequest) (api.Schedule, error) {
+	root, err := state.CheckName(r.DirectoryName)
+	if err != nil {
+		return api.Schedule{}, err
+	}
+	if err := schedule.Check(r.Name, r.Settings); err != nil {
+		return api.Schedule{}, err
+	}
+	set := events.TreeScheduleSet{Pool: root.Pool, Path: root.Path, Name: r.Name, Settings: r.Settings, At: statelog.Now()}
+	tree := api.TreeName(root)
+	_, err = c.stateLog.Change(ctx, "create a schedule for "+tree, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		others := st.Schedules.At(root)
+		switch _, exists := others[r.Name]; {
+		case st.Pools[root.Pool] == nil:
+			return nil, state.NoPoolError(root.Pool)
+		case exists && !r.Replace && !r.DryRun:
+			return nil, fault.New(fault.Exists, "%s: schedule %q exists: --replace changes it", tree, r.Name)
+		case !exists && len(others) >= events.SchedulesMax:
+			return nil, fault.New(fault.NoSpace, "%s has %d schedules, the most there can be", tree, len(others))
+		}
+		if err := confusable.Check(r.Name, maps.Keys(others)); err != nil || r.DryRun {
+			return nil, err
+		}
+		return &set, nil
+	})
+	return describeTreeSchedule(set), err
+}
+
+func describeTreeSchedule(s events.TreeScheduleSet) api.Schedule {
+	return api.Schedule{Name: s.Name, Tree: api.TreeName(events.DirectoryName{Pool: s.Pool, Path: s.Path}), ScheduleSettings: s.Settings}
+}
+
+func (c *Commands) treeScheduleList(ctx context.Context, _ api.Nothing) ([]api.Schedule, error) {
+	if err := c.stateLog.Sync(ctx); err != nil {
+		return nil, err
+	}
+	all := []api.Schedule{}
+	for _, s := range statelog.Get(c.stateLog, func(st *state.State) []events.TreeScheduleSet { return st.Schedules.All() }) {
+		all = append(all, describeTreeSchedule(s))
+	}
+	return all, nil
+}
+
+func (c *Commands) treeScheduleRemove(ctx context.Context, r api.TreeScheduleRequest) (api.Nothing, error) {
+	root, err := state.CheckName(r.DirectoryName)
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	_, err = c.stateLog.Change(ctx, "remove a schedule of "+api.TreeName(root), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		if _, exists := st.Schedules.At(root)[r.Name]; !exists {
+			return nil, fault.New(fault.NotFound, "%s has no schedule %.100q", api.TreeName(root), r.Name)
+		}
+		return &events.TreeScheduleRemoved{Pool: root.Pool, Path: root.Path, Name: r.Name, At: statelog.Now()}, nil
+	})
+	return api.Nothing{}, err
+}
+
+// removeTreeSchedules removes the schedules of a pool that has no directory, so that a later pool of its name starts
+// without them. It precedes the pool's removal, which can thus be repeated if it is interrupted.
+func (c *Commands) removeTreeSchedules(ctx context.Context, pool string) error {
+	for found := true; found; {
+		_, err := c.stateLog.Change(ctx, "remove the schedules of pool "+pool, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+			for _, s := range st.Schedules.All() {
+				if s.Pool == pool && st.DirectoriesIn(pool) == 0 {
+					return &events.TreeScheduleRemoved{Pool: pool, Path: s.Path, Name: s.Name, At: statelog.Now()}, nil
+				}
+			}
+			found = false
+			return nil, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
