@@ -16,13 +16,14 @@ import (
 
 func TestEveryCommandHasExamplesThatParse(t *testing.T) {
 	unused := examples()
+	word, afterCommand := regexp.MustCompile(`'[^']*'|\S+`), regexp.MustCompile(`[#|<>].*`)
 	eachCommand(newRoot(&cli{}), func(cmd *cobra.Command) {
 		delete(unused, cmd.CommandPath())
 		if !strings.Contains(cmd.Example, cmd.CommandPath()) {
 			t.Errorf("examples.txt has no example of %q", cmd.CommandPath())
 		}
 		for line := range strings.Lines(cmd.Example) {
-			if words := strings.Fields(regexp.MustCompile(`[#|<>].*`).ReplaceAllString(line, "")); len(words) > 0 {
+			if words := word.FindAllString(afterCommand.ReplaceAllString(line, ""), -1); len(words) > 0 {
 				parseExample(t, words)
 			}
 		}
