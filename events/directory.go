@@ -45,6 +45,19 @@ type Source struct {
 	Node string `json:"node"`
 	// Drill is set when that directory was a replica: the clone rehearses a fail-over.
 	Drill bool `json:"drill,omitempty"`
+	// Image is set if the clone starts with one image, made from a snapshot. Position is then zero, which no history
+	// reaches: a release that skips this field must fail, and not clone the whole directory.
+	Image *SourceImage `json:"image,omitempty"`
+}
+
+// SourceImage is the only image that a cloned directory starts with.
+type SourceImage struct {
+	Name     string            `json:"name"`
+	Metadata map[string]string `json:"metadata,omitempty"`
+	// From names the snapshot for people, as POOL/DIR/IMAGE@SNAPSHOT. The UUIDs find it even after a rename.
+	From         string `json:"from"`
+	ImageUUID    string `json:"image_uuid"`
+	SnapshotUUID string `json:"snapshot_uuid"`
 }
 
 // DirectoryTracked records that this site follows the directory of the same name at a peer.

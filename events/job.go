@@ -33,6 +33,9 @@ const (
 	JobBackupRestore JobType = "backup-restore"
 )
 
+// JobClone copies a snapshot into a new image. It is recorded only with the files of the copy that it fills.
+const JobClone JobType = "clone"
+
 // JobState is the state of a job.
 type JobState string
 

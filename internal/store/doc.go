@@ -223,6 +223,7 @@
 //
 // A file with two names is never written or punched: not by entries (a checkpoint has closed its layer before it is
 // linked), nor by compaction. Only a repair writes to it, to restore what it always showed, and a scrub adds checksums.
+// [Store.CloneSnapshot] shares the layers of one snapshot in the same way.
 // A copy that has dropped a restore point locally cannot follow a restore to it: [ErrNoRestorePoint].
 //
 // # When a step fails
@@ -325,7 +326,7 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
-//	                recovery.go watch.go
+//	                recovery.go watch.go forkimage.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go

@@ -100,10 +100,14 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	if _, err := source.restorePoints.usable(f.from); err != nil { // it may have been dropped meanwhile
 		return 0, err
 	}
-	from, ls := source.layers.byID[id], f.store.layers
+	return f.store.layers.share(source.layers.byID[id])
+}
+
+// share adds a closed layer of another store, whose applying is held. The result is that of [Fork.share].
+func (ls *layerStore) share(from *layer) (parent LayerID, err error) {
 	record := from.record()
 	l := newLayerOf(record)
-	l.parent, ls.next = &layer{id: record.Parent}, max(ls.next, id+1)
+	l.parent, ls.next = &layer{id: record.Parent}, max(ls.next, from.id+1)
 	ls.add(l)
 	if from.used > 0 {
 		if err := ls.link(l, from); err != nil {

@@ -1,0 +1,100 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// CloneSnapshot makes a store in dir, which must be on the same filesystem. Its one image has the content of a snapshot,
+// whose layer files it shares as a [Fork] does. at is the time of its first mark. If it fails, dir does not exist or is
+// whole.
+func (st *Store) CloneSnapshot(ctx context.Context, dir string, id Identity, image events.SourceImage, at events.Instant) (err error) {
+	f := &Fork{fsys: st.files.FS, dir: dir}
+	if err := DropFork(f.fsys, dir); err != nil {
+		return err
+	}
+	if f.store, err = Create(f.fsys, ForkDir(dir), id); err != nil {
+		return err
+	}
+	if err = f.beginAtSnapshot(st, image); err == nil {
+		err = f.Install(ctx, at)
+	}
+	return errors.Join(err, f.Discard())
+}
+
+// beginAtSnapshot is [Fork.begin] for a snapshot. The fork's position is the source's present one, which no version in
+// a shared layer exceeds.
+func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
+	source.core.compacting.Lock() // closed layers stay as they are
+	defer source.core.compacting.Unlock()
+	if !source.Consistent() {
+		return fault.New(fault.NotReady, "%w", ErrSyncing)
+	}
+	snapshot, err := source.snapshotOf(image)
+	if err != nil {
+		return err
+	}
+	// Checkpoint first, so that after a crash the source cannot find a shared layer active and write to it.
+	if _, err := source.checkpoint(); err != nil {
+		return err
+	}
+	top, err := f.shareSnapshot(source, snapshot)
+	if err != nil {
+		return err
+	}
+	st := f.store
+	id := st.catalogue.nextImage
+	for _, l := range st.layers.byID {
+		l.owner = id // compaction would copy the data out of another image's layers
+	}
+	st.restorePoints.used = true // its files are shared
+	return f.arrange(&RestorePoint{NextImage: id + 1, NextSnapshot: st.catalogue.nextSnapshot, Images: []ImageRecord{{
+		ID: id, Name: image.Name, Size: snapshot.size, ObjectSize: snapshot.objectSize, Version: f.until, Layer: top,
+		Metadata: maps.Clone(image.Metadata), SnapshotLimit: events.SnapshotsMax,
+	}}})
+}
+
+// snapshotOf returns the snapshot that an image is to be made from, if this copy has its content.
+func (st *Store) snapshotOf(image events.SourceImage) (*Snapshot, error) {
+	if img, ok := st.Lookup(image.ImageUUID); ok {
+		if snapshot, ok := img.Snapshot(image.SnapshotUUID); ok {
+			return snapshot, snapshot.CheckContent()
+		}
+	}
+	return nil, errSnapshotGone()
+}
+
+func errSnapshotGone() error { return fault.New(fault.NotFound, "the snapshot was removed") }
+
+// shareSnapshot links the chain of a snapshot into the fork, and returns the number of its uppermost layer.
+func (f *Fork) shareSnapshot(source *Store, snapshot *Snapshot) (LayerID, error) {
+	source.core.applying.Lock()
+	defer source.core.applying.Unlock()
+	if source.catalogue.snapshots[snapshot.id] != snapshot {
+		return 0, errSnapshotGone()
+	}
+	f.until = source.progress.currentApplied().Position
+	for l := snapshot.layer; l != nil; l = l.parent {
+		if _, err := f.store.layers.share(l); err != nil {
+			return 0, fmt.Errorf("share layer %d: %w", l.id, err)
+		}
+	}
+	return snapshot.layer.id, nil
+}
+
+// CheckMetadata returns an error unless one image can have all of these metadata.
+func CheckMetadata(metadata map[string]string) error {
+	a := attributes{metadata: map[string]string{}}
+	for key, value := range metadata {
+		if err := a.checkMetadata(key, value); err != nil {
+			return err
+		}
+		a.metadata[key] = value
+	}
+	return nil
+}
