@@ -213,7 +213,7 @@ func (c Catalog) Refusals() []rpc.Handler {
 		}),
 	}
 	for _, request := range []string{
-		api.ImageCreate, api.ImageResize, api.ImageRename, api.ImageLink, api.ImageClone,
+		api.ImageCreate, api.ImageResize, api.ImageRename, api.ImageLink, api.ImageClone, api.ImageCopy,
 		api.ImageFlatten, api.ImageFeature, api.ImageFill, api.ImageCompare, api.MetadataSet, api.MetadataUnset,
 		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
 		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,

@@ -57,7 +57,7 @@ func (c Contents) describe(n api.ContentName) (api.Content, error) {
 	if !ok { // a conflict image or a removed one, which never changes
 		return content, nil
 	}
-	content.Name.Image = st.Identity().ImageUUID(image.ID())
+	content.Name.Image, content.ObjectSize = st.Identity().ImageUUID(image.ID()), image.ObjectSize()
 	switch snapshot, ok := image.Snapshot(n.Snapshot); {
 	case ok:
 		content.Name.Snapshot = snapshot.UUID()
@@ -107,8 +107,12 @@ func (c Contents) read(ctx context.Context, r api.ContentRequest, send func([]by
 	}
 	defer func() { _ = device.Close(ctx) }() // it has written nothing
 	data := make([]byte, r.Length)
-	if err := device.ReadAt(ctx, data, r.Offset); err != nil {
+	switch err := device.ReadAt(ctx, data, r.Offset); {
+	case err == nil:
+		return send(data)
+	case len(c.Copy.Store.Integrity().DamageOf(err)) > 0: // its repair has failed, so the caller need not ask again
+		return fault.New(fault.Corrupt, "%w", err)
+	default:
 		return err
 	}
-	return send(data)
 }

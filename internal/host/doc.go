@@ -9,7 +9,7 @@
 //	              Health                       the condition of a copy, as it is reported to policy
 //	requests      Catalog, Journal, Conflicts  queries about images, snapshots and the journal
 //	              Exports, ReadOnlyExport      images over NBD
-//	              Contents                     images by request, for `image export`
+//	              Contents                     images by request, for `image export` and copying clones
 //	              SyncSource                   lets followers register, copy and verify
 //	              Reporting, Metrics           the status of all directories of the service
 //	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head

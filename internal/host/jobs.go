@@ -36,7 +36,7 @@ type Jobs struct {
 	Others func(ctx context.Context) ([]api.Job, error)
 	// Scrubs lists and controls the scrubs. It may be nil.
 	Scrubs *scrub.Scrubber
-	// Backups lists and controls the backups and their restores. It may be nil.
+	// Backups lists and controls the backups, their restores and the clones that copy. It may be nil.
 	Backups *backups.Runner
 	// Control executes a command on another job (pause, cancel, ...). It is already checked against the job's state.
 	Control func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
@@ -63,7 +63,7 @@ func (j Jobs) Handlers() []rpc.Handler {
 			if job.Type == events.JobScrub {
 				return j.Scrubs.Control(ctx, job.ID, r)
 			}
-			if job.Backup != nil {
+			if job.Backup != nil || job.Type == events.JobClone {
 				return j.Backups.Control(job.ID, r)
 			}
 			return j.Control(ctx, job, r)
@@ -118,7 +118,7 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 		scrubs, _ := j.scrubs()
 		backups, _ := j.backups()
 		all = append(all, slices.Concat(others, scrubs, backups)...)
-		slices.SortStableFunc(all, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
+		slices.SortStableFunc(all, byCreation)
 		return all, err
 	}
 	if j.Catalog.Store == nil {
@@ -131,11 +131,16 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 		}
 		return job.Involves(image.ID()) && job.Intent.Type != events.JobRestore
 	})
-	if len(all) > 0 {
+	clones, _ := j.backups()
+	clones = slices.DeleteFunc(clones, func(job api.Job) bool { return job.Image != r.Image })
+	if all = append(all, clones...); len(all) > 0 {
+		slices.SortStableFunc(all, byCreation)
 		return all, nil
 	}
 	return []api.Job{}, err
 }
+
+func byCreation(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) }
 
 // Find returns the job that a request refers to. If several match, it prefers the newest that is not concluded.
 func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {

@@ -252,7 +252,11 @@ func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onP
 	if err := d.Service.Bus.CheckSpace(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
 		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
 	}
-	fork, at, err := hm.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, onProgress)
+	id := store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}
+	if r.Image != nil {
+		return api.Nothing{}, hm.copy.Store.CloneSnapshot(ctx, folder, id, *r.Image, events.InstantOf(time.Now()))
+	}
+	fork, at, err := hm.Fork(ctx, r.Position, folder, id, onProgress)
 	if err != nil {
 		return api.Nothing{}, err
 	}

@@ -24,6 +24,7 @@
 //	writer       positions, batches, the append: the write path
 //	ops          operations on images and snapshots, and the operation lock
 //	jobs         commit, flatten, restore
+//	clones       images that are copied from a snapshot of another directory
 //	scheduler    snapshots by schedule, and their retention
 //	syncmirror   flushes that wait for another site
 //	attach       gateways and programs, their rights and their recovery

@@ -72,6 +72,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.ImageRename, od.images.Rename, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
 		onChange(od, api.ImageLink, od.images.Link, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onChange(od, api.ImageClone, od.images.Clone, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
+		rpc.On(api.HostSubject(od.Dir.ID, api.ImageCopy), od.copyImage),
 		onChange(od, api.ImageFill, od.ranges.Fill, noReply),
 		onChange(od, api.ImageCompare, od.ranges.Compare, noReply),
 		onChange(od, api.MetadataSet, od.images.SetMetadata, noReply),

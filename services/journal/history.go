@@ -3,6 +3,7 @@ package journal
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -172,14 +173,21 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 		return fault.New(fault.Corrupt, "the files of this clone are not in %s at node %s, and it is not made from %s a second time; it goes on when they are put back",
 			d.dir.Folder(), d.deps.Node.Name, from.Name)
 	}
+	what := fmt.Sprintf("%s as of %v", from.Name, from.Position)
+	switch {
+	case from.Image != nil:
+		what = from.Image.From
+	case from.Position == 0:
+		return fault.New(fault.Busy, "a policy service or a notifier of an earlier release has left out which snapshot of %s is to be cloned: upgrade every node", from.Name)
+	}
 	subject := api.HostSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
-	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name}
+	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name, Image: from.Image}
 	if _, err := rpc.CallLong[api.Nothing](ctx, d.deps.Bus.Conn(), subject, request, d.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
 		code := fault.CodeOf(err)
 		if code == fault.Corrupt || rpc.IsNoResponder(err) { // the problem is not in this directory
 			code = fault.NotReady
 		}
-		return fault.New(code, "clone %s as of %v: %s", from.Name, from.Position, err.Error())
+		return fault.New(code, "clone %s: %s", what, err.Error())
 	}
 	return nil
 }

@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/clones"
 	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/jobs"
 	"tidemark/services/journal/internal/ops"
@@ -53,6 +54,7 @@ type openDirectory struct {
 	ranges       *export.RangeWriter
 	jobs         *jobs.Manager
 	history      *historyOperations
+	clones       *clones.Copier
 	schedules    *scheduler.Scheduler
 	clientServer *attach.Server
 }
@@ -313,6 +315,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		d.becameReady(od)
 		defer od.schedules.Start(inner)()
 		group.Go(func() error { return od.jobs.Run(inner) })
+		group.Go(func() error { od.clones.RemoveLeftovers(inner); return nil })
 		group.Go(func() error { return od.History.Run(inner, od.history.recordMaintenance) })
 		return od.local.keepOpen(inner)
 	})
@@ -340,6 +343,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
 	od.ranges = export.NewRangeWriter(od.Store, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
+	od.clones = od.newCopier()
 	od.schedules = od.newScheduler()
 	od.history = &historyOperations{store: od.Store, dir: od.Dir, manager: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.history.replicas = func() (events.Mark, []api.Replica) {

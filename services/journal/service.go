@@ -341,7 +341,8 @@ type Timeouts struct {
 	// SiteAway is how long a synchronous flush waits until the other site counts as away: longer than a follower takes
 	// to notice a dead link and dial again.
 	SiteAway time.Duration
-	// CloneSilence is how long the host of a clone's source may report no progress while it builds the clone.
+	// CloneSilence is how long the host of a clone's source may report no progress while it builds the clone, or
+	// fail to answer while a snapshot is copied from it.
 	CloneSilence time.Duration
 	// TrashRead bounds the read of a piece of a removed image from another directory.
 	TrashRead time.Duration

@@ -148,8 +148,8 @@ var attempts = []struct {
 		[]string{"tidemark.pool.key_invited", "$JS.API.STREAM.PURGE.POOLS", "$JS.API.STREAM.MSG.DELETE.POOLS"},
 	},
 	{grants.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientList)},
-	{grants.Service("east", grants.Journal), ofHolder(api.PastClone), ofHolder(api.PastRestore, api.PastSet)},
-	{grants.Service("east", grants.Policy), ofHolder(api.SessionList), ofHolder(api.PastClone)},
+	{grants.Service("east", grants.Journal), ofHolder(api.PastClone, api.ContentMap, api.ContentRead), ofHolder(api.PastRestore, api.PastSet)},
+	{grants.Service("east", grants.Policy), ofHolder(api.SessionList, api.ContentInfo, api.ImageCopy), ofHolder(api.PastClone, api.ContentRead)},
 	{grants.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.PastClone, api.PastRestore, api.PastAround, api.JobControl)},
 	{
 		grants.Joining("east", "vms"),

@@ -94,8 +94,11 @@ func hosting(site, service string) Grant {
 	}
 }
 
-// cloning returns the grant that the journal service needs to open a clone for the first time.
-func cloning() Grant { return Grant{Publish: []string{api.HostSubject("*", api.PastClone)}} }
+// cloning returns the grant that the journal service needs to open a clone for the first time, and to copy a snapshot
+// of another directory.
+func cloning() Grant {
+	return Grant{Publish: []string{api.HostSubject("*", api.PastClone), api.HostSubject("*", api.ContentMap), api.HostSubject("*", api.ContentRead)}}
+}
 
 // copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
 func copying() Grant {
@@ -123,6 +126,7 @@ func policy() Grant {
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
 				api.HostSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
 				api.HostSubject("*", api.ImageList), api.HostSubject("*", api.SessionList),
+				api.HostSubject("*", api.ContentInfo), api.HostSubject("*", api.ImageInfo), api.HostSubject("*", api.ImageCopy), // to clone an image
 				// A pool that follows another of the site asks here what it would ask a peer.
 				api.SharedResolves, api.SharedLists, api.HostSubject("*", api.HistoryRead), rpc.PaceSubjects,
 				events.FenceSubject("*"),
@@ -216,7 +220,7 @@ func Gateway(string) Grant {
 // Driver returns the grant of a volume driver: that of a gateway, and the requests that manage directories, images and
 // snapshots, and evict clients. It reads no stream, and changes no pool, peer, key or role.
 func Driver(site string) Grant {
-	volumes := Grant{Publish: []string{api.SiteInfo, api.PoolList, api.DirectoryCreate, api.DirectoryClone, api.DirectoryRemove}}
+	volumes := Grant{Publish: []string{api.SiteInfo, api.PoolList, api.DirectoryCreate, api.DirectoryClone, api.CloneImage, api.DirectoryRemove}}
 	for _, request := range []string{
 		api.DirectoryStatus, api.ImageCreate, api.ImageInfo, api.ImageResize, api.ImageRemove, api.ImageClone, api.ImageFlatten,
 		api.MetadataList, api.MetadataSet, api.MetadataUnset,

@@ -3,6 +3,7 @@
 //
 // A backup reads a snapshot of the whole directory from the node's copy. It holds no lock while it waits for a
 // repository, so a slow one delays nothing else. A restore writes as a client would, so it is logged and mirrored.
+// The runner also carries the jobs that copy a snapshot into a clone: see [Runner.Start].
 //
 // # When a step fails
 //
@@ -16,7 +17,7 @@
 //
 // # Files
 //
-//	jobs           runner.go create.go restore.go
+//	jobs           runner.go create.go restore.go other.go
 //	repositories   repositories.go
 //	parts          snapshot.go meter.go
 package backups

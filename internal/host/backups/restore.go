@@ -190,7 +190,7 @@ func (r *restoration) fill(ctx context.Context, image backup.Image) error {
 		return err
 	}
 	err = r.from.Read(ctx, r.id, image, r.meter, func(ctx context.Context, p []byte, offset uint64) error {
-		return writeSparse(ctx, device, p, offset)
+		return WriteSparse(ctx, device, p, offset)
 	})
 	if closeErr := device.Close(ctx); err == nil {
 		return closeErr
@@ -221,8 +221,8 @@ func (r *restoration) enableFeatures(ctx context.Context, image backup.Image) er
 	return nil
 }
 
-// writeSparse writes the blocks of p that are not all zeroes, so that a new image takes no more space than the old one.
-func writeSparse(ctx context.Context, device nbd.Device, p []byte, offset uint64) (err error) {
+// WriteSparse writes the blocks of p that are not all zeroes, so that a new image takes no more space than the old one.
+func WriteSparse(ctx context.Context, device nbd.Device, p []byte, offset uint64) (err error) {
 	results, writes := make(chan error, len(p)/store.BlockSize+1), 0
 	isZero := func(at int) bool { return backup.IsZero(p[at:min(at+store.BlockSize, len(p))]) }
 	for from := 0; from < len(p); from += store.BlockSize {

@@ -124,7 +124,7 @@ func (r *Runner) load() {
 	}
 	var jobs []*job
 	for _, j := range stored {
-		if j.Backup != nil {
+		if j.Backup != nil || j.Type == events.JobClone {
 			jobs = append(jobs, &job{Job: j})
 		}
 	}
@@ -256,6 +256,9 @@ func (r *Runner) launch(j *job, do work) error {
 		return fault.New(fault.NotReady, "the copy of %s here is not open, or its first sync has not ended", r.cfg.Directory)
 	}
 	for _, other := range r.jobs {
+		if j.Backup == nil || other.Backup == nil { // see [Runner.Start]
+			continue
+		}
 		if other.Ending == "" && (j.Type != events.JobBackup || other.Type != events.JobBackup || other.repository == j.repository) {
 			return fault.New(fault.Busy, "job %s of %s with repository %s has not ended", other.Type, other.Name, other.Backup.Repo)
 		}

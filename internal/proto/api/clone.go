@@ -21,6 +21,16 @@ type CloneImageRequest struct {
 	Bandwidth uint64            `json:"bandwidth,omitempty"` // of a copy, in bytes per second; 0: no limit
 }
 
+// Repeats reports whether a request with the metadata asked repeats the one that has made an image with the metadata has.
+func Repeats(asked, has map[string]string) bool {
+	for key, value := range asked {
+		if got, ok := has[key]; !ok || got != value {
+			return false
+		}
+	}
+	return len(asked) > 0
+}
+
 // ClonedImage says how far a [CloneImage] has come. With neither Image nor Job, the new directory is still being built.
 type ClonedImage struct {
 	Directory Directory `json:"directory,omitzero"` // of the new image

@@ -1,5 +1,15 @@
 package api
 
+import (
+	"context"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/rpc"
+)
+
 // Requests that read an image or a snapshot, served by the host of its directory. The host keeps no state for them, so
 // a caller may repeat each one at the next host, and leaves nothing if it dies. Releases up to 0.2.0 do not serve them.
 const (
@@ -24,6 +34,8 @@ type Content struct {
 	// Name has UUIDs where there are any, so it survives a rename.
 	Name ContentName `json:"name"`
 	Size uint64      `json:"size"` // bytes
+	// ObjectSize is zero for a conflict image or a removed one.
+	ObjectSize uint64 `json:"object_size,omitempty"` // bytes
 	// Writable is set for an image of a primary. Only a snapshot of it stays the same.
 	Writable bool `json:"writable,omitempty"`
 	// Versions changes whenever a replica applies a change to the image.
@@ -43,6 +55,20 @@ func (r ByteRange) End() uint64 { return r.Offset + r.Length }
 type ContentRequest struct {
 	ContentName
 	ByteRange
+}
+
+// ReadContent sends a [ContentRead] to the host of a directory.
+func ReadContent(ctx context.Context, nc *nats.Conn, directory events.DirectoryID, r ContentRequest) ([]byte, error) {
+	series, err := rpc.CallSeries(nc, HostSubject(directory, ContentRead), r)
+	if err != nil {
+		return nil, err
+	}
+	defer series.Close()
+	data, err := series.Next(ctx)
+	if err == nil && uint64(len(data)) != r.Length {
+		return nil, fault.New(fault.Corrupt, "the host has sent %d bytes instead of %d", len(data), r.Length)
+	}
+	return data, err
 }
 
 // DataMap lists the data at the start of a range, in ascending order. All else before Next reads as zeroes.

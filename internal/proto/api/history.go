@@ -113,6 +113,8 @@ type PastCloneRequest struct {
 	Into     events.DirectoryID   `json:"into"`
 	Name     events.DirectoryName `json:"name"`
 	Node     string               `json:"node"`
+	// Image replaces Position: the folder gets only that image. Releases up to 0.2.0 refuse it.
+	Image *events.SourceImage `json:"image,omitempty"`
 }
 
 // RestoreRequest starts a restore job.

@@ -47,6 +47,8 @@ type Job struct {
 	// Automatic is set for a scrub that no operator has requested. Scrub is the result of one that has completed or failed.
 	Automatic bool         `json:"automatic,omitempty"`
 	Scrub     *ScrubResult `json:"scrub,omitempty"`
+	// Source is the snapshot that a clone copies, as POOL/DIR/IMAGE@SNAPSHOT.
+	Source string `json:"source,omitempty"`
 	// Backup is the backup that the job makes or restores.
 	Backup *Backup `json:"backup,omitempty"`
 }

@@ -60,15 +60,7 @@ func (c *Client) ReadContent(ctx context.Context, d api.Directory, r api.Content
 	if err != nil {
 		return nil, err
 	}
-	series, err := rpc.CallSeries(b.Conn(), api.HostSubject(d.ID, api.ContentRead), r)
-	if err != nil {
-		return nil, err
-	}
-	defer series.Close()
-	data, err := series.Next(ctx)
-	if err == nil && uint64(len(data)) != r.Length {
-		return nil, fault.New(fault.Corrupt, "the host has sent %d bytes instead of %d", len(data), r.Length)
-	}
+	data, err := api.ReadContent(ctx, b.Conn(), d.ID, r)
 	return data, c.hostError(ctx, d, api.ContentRead, err)
 }
 

@@ -23,11 +23,18 @@ import (
 
 func newClone(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "clone POOL/DIR/IMAGE@SNAPSHOT NEWIMAGE", Short: "Create an image from a protected snapshot, or a directory from a moment", Args: takes(2, 2),
-		Long: `Creates an image with the size and content of a snapshot. It takes no space
-until it is written. The snapshot must be protected, and stays protected while
-it has clones; 'tidemark flatten' detaches a clone. NEWIMAGE is in the same
-directory: give its name alone or POOL/DIR/NEWIMAGE.
+		Use: "clone POOL/DIR/IMAGE@SNAPSHOT NEWIMAGE", Short: "Create an image from a snapshot, or a directory from a moment", Args: takes(2, 2),
+		Long: `Creates an image with the size and content of a snapshot.
+
+In the same directory (give NEWIMAGE as a name alone, or in full) it takes no space
+until it is written. The snapshot must be protected, and stays protected while it has
+clones; 'tidemark flatten' detaches a clone.
+
+In another directory (POOL/OTHER/NAME) it is an independent image, and the snapshot
+need not be protected. A directory that does not exist is created: it shares the
+snapshot's blocks, and is ready at once. Into an existing directory a job copies them.
+The command then prints the job, or with --wait the image, which gets its name only
+when it is whole.
 
 'tidemark clone POOL/DIR --at MOMENT POOL/NEWDIR' creates a directory with all images
 as they were at one moment, and returns when it takes writes. The new directory shares
@@ -39,6 +46,7 @@ images.
 ` + momentHelp,
 	}
 	at := atFlag(cmd, "clone a whole directory as of this moment")
+	elsewhere := cloneElsewhereFlags(cmd.Flags())
 	ofImage := c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 		return cloneImage(ctx, c, s, args[0], args[1])
 	})
@@ -48,6 +56,9 @@ images.
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if at.String() != "" {
 			return ofDirectory(cmd, args)
+		}
+		if from, to, ok := inTwoDirectories(args[0], args[1]); ok {
+			return c.action(func(ctx context.Context, _ []string) error { return elsewhere.run(ctx, c, from, to) })(cmd, args)
 		}
 		return ofImage(cmd, args)
 	}

@@ -165,7 +165,9 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("role:", d.Role)
 		t.Row("node:", d.Node)
 		t.Row("mapping:", d.State)
-		if from := d.ClonedFrom; from != nil {
+		if from := d.ClonedFrom; from != nil && from.Image != nil {
+			t.Row("cloned from:", from.Image.From)
+		} else if from != nil {
 			t.Row("cloned from:", from.Name+" at "+resolvedText(api.ResolvedPoint{Time: from.Time, Position: from.Position}))
 		}
 		if d.DrillSince != 0 {

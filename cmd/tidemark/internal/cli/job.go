@@ -29,10 +29,10 @@ func newJob(c *cli) *cobra.Command {
 		newJobList(c), newJobInfo(c), newJobWait(c), newJobPivot(c), newJobCancel(c),
 		newJobVerb(c, events.JobPause, "Pause a job until it is resumed"),
 		newJobVerb(c, events.JobResume, "Resume a paused job"), newJobLimit(c))
-	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync, a
-verification, a scrub and a backup are jobs of a directory. A job outlives the command
+	cmd.Long = `A commit, a flatten and a clone are jobs of an image; a restore, a first sync, a resync,
+a verification, a scrub and a backup are jobs of a directory. A job outlives the command
 that started it, and most outlive a restart. One that has ended stays listed for 7 days;
-of scrubs, the last four, and of backups, the last 16.
+of scrubs, the last four, and of backups and clones, the last 16.
 The commands take the name of an image or directory, and act on its newest job.`
 	return cmd
 }
@@ -279,6 +279,7 @@ func showJob(c *cli, job api.Job) error {
 			{"progress", jobProgress(job)},
 			{"result", result},
 			{"backup", backup},
+			{"source", job.Source},
 			{"ready at", ready},
 			{"bandwidth", jobBandwidth(job)},
 			{"on error", string(job.OnError)},

@@ -69,6 +69,7 @@ func (c *Commands) Handlers() []rpc.Handler {
 
 		rpc.On(api.DirectoryCreate, c.directoryCreate),
 		rpc.On(api.DirectoryClone, c.directoryClone),
+		rpc.On(api.CloneImage, c.cloneImage),
 		rpc.On(api.DirectoryRemove, c.directoryRemove),
 		rpc.On(api.JournalSet, c.journalSet),
 		rpc.On(api.MirrorAdd, c.mirrorAdd),

@@ -211,9 +211,9 @@
 //
 // # Clones
 //
-// A directory can start from a point in time of another one. It shares the source's files, so until it has been opened
-// it is mapped only to the source's node, it cannot be demoted, and its source cannot be removed. Every acquire names
-// the source. The journal service builds the copy, without a time limit.
+// A directory can start from a point in time of another one, or from one of its snapshots. It shares the source's files,
+// so until it has been opened it is mapped only to the source's node, it cannot be demoted, and its source cannot be
+// removed. Every acquire names the source. The journal service builds the copy, without a time limit.
 //
 // The clone of a replica is a drill, and is omitted when peers list a pool. A drill, a clone that was never opened, and
 // with force any clone, is removed with all its images, unless an NBD client has it open.

@@ -249,6 +249,25 @@ func (s *State) CloneSource(id events.DirectoryID, at api.ResolvedPoint) (*event
 	return source, nil
 }
 
+// ImageSource is [State.CloneSource] for a clone of one snapshot, which is never a drill. It returns nil if the
+// snapshot's node runs no journal service, so that the content must be copied.
+func (s *State) ImageSource(id events.DirectoryID, image events.SourceImage, now events.Instant) (*events.Source, error) {
+	if v := newView(s, id, 0, ""); v != nil && v.owner.hostAcquired() && s.cloneBuilder(&events.Source{Node: v.owner.Node}) == "" {
+		return nil, nil
+	}
+	source, err := s.CloneSource(id, api.ResolvedPoint{Time: now})
+	if err == nil {
+		source.Drill, source.Image = false, &image
+	}
+	return source, err
+}
+
+// IsUnbuilt reports whether a directory exists, and is a clone that no node has acquired yet.
+func (s *State) IsUnbuilt(id events.DirectoryID) bool {
+	d := s.Directories[id]
+	return d != nil && s.isUnbuiltClone(d)
+}
+
 // cloneBuilder returns the only node that can build a clone, or "" while it runs no journal service.
 func (s *State) cloneBuilder(source *events.Source) string {
 	if _, alive := s.Instances[Key{source.Node, events.ServiceJournal}]; alive {

@@ -30,7 +30,7 @@ type Timeouts struct {
 	CatchUp time.Duration `expires:"normally"`
 	// Request bounds the request to a site about its copy, the connection included.
 	Request time.Duration `expires:"normally"`
-	// Holder bounds the request to a directory's host before a removal.
+	// Holder bounds the request to a directory's host before a removal, or for the clone of an image.
 	Holder time.Duration `expires:"normally"`
 	// ClusterStatus is how long `cluster status` waits for the hosts. It exceeds an owner's wait for a silent log.
 	ClusterStatus time.Duration `expires:"normally"`

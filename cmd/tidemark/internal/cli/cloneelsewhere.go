@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// cloneElsewhere is `clone` of a snapshot into another directory.
+type cloneElsewhere struct {
+	wait      bool
+	bandwidth uint64
+}
+
+func cloneElsewhereFlags(flags *pflag.FlagSet) *cloneElsewhere {
+	o := new(cloneElsewhere)
+	flags.BoolVar(&o.wait, "wait", false, "if a job copies the snapshot, wait for it and print the image")
+	flags.Var((*flagvalue.Rate)(&o.bandwidth), "bandwidth", "bytes per second that such a job may copy, like 10MiB; 0: no bound")
+	return o
+}
+
+// inTwoDirectories parses a snapshot and an image. It reports false unless both are full names, in different directories.
+func inTwoDirectories(snapshot, image string) (from, to events.ImageName, ok bool) {
+	from, fromErr := admin.ParseSnapshot(snapshot)
+	to, toErr := admin.ParseImage(image)
+	return from, to, fromErr == nil && toErr == nil && from.DirectoryName != to.DirectoryName
+}
+
+func (o *cloneElsewhere) run(ctx context.Context, c *cli, from, to events.ImageName) error {
+	s := c.client()
+	defer s.Close()
+	cloned, err := requestClone(ctx, c, s, api.CloneImageRequest{From: from, To: to, Bandwidth: o.bandwidth})
+	switch {
+	case err != nil:
+		return err
+	case cloned.Job != nil && !o.wait:
+		c.Infof("%s has its name when the job has completed: `%s` waits for that", to, hints.Command("job", "wait", to.String()))
+		return showJob(c, *cloned.Job)
+	case cloned.Image == nil:
+		image, err := awaitClonedImage(ctx, c, s, cloned, to)
+		if err != nil {
+			return err
+		}
+		cloned.Image = &image
+	}
+	return c.Show(*cloned.Image, func(t *term.Table) { imageRows(t, *cloned.Image) })
+}
+
+// requestClone sends the request to policy, and repeats it while a directory is not ready.
+func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImageRequest) (api.ClonedImage, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	cloned, err := admin.Retry(ctx, s, func() (api.ClonedImage, error) {
+		if _, err := s.Resolve(ctx, r.From.DirectoryName); err != nil {
+			return api.ClonedImage{}, err
+		}
+		cloned, err := admin.Call[api.ClonedImage](ctx, s, api.CloneImage, r)
+		if admin.IsNoResponder(err) { // although policy has just answered
+			err = fault.New(fault.Busy, "the site runs a release that cannot clone between directories: upgrade its nodes")
+		}
+		return cloned, err
+	})
+	if err != nil {
+		return cloned, s.ExplainDirectorySnapshot(ctx, r.From, err)
+	}
+	return cloned, nil
+}
+
+// awaitClonedImage waits for the job that copies an image, or for the new directory that has it.
+func awaitClonedImage(ctx context.Context, c *cli, s *admin.Client, cloned api.ClonedImage, name events.ImageName) (image api.Image, err error) {
+	d := cloned.Directory
+	if cloned.Job != nil {
+		if _, err = awaitSuccess(ctx, c, s, d, *cloned.Job); fault.CodeOf(err) == fault.NotFound && isForgotten(ctx, c, s, d, *cloned.Job) {
+			err = nil // the image says how it has ended
+		}
+	} else if d, err = awaitClone(ctx, c, s, d); err != nil {
+		err = fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, d.Name, hints.Command("dir", "remove", d.Name))
+	} else if d.State != overview.Mapped {
+		err = abandonClone(ctx, c, s, d)
+	}
+	if err != nil {
+		return image, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	image, err = admin.CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	if fault.CodeOf(err) == fault.NotFound && cloned.Job != nil {
+		err = fmt.Errorf("%s was interrupted when another node took %s over; start it again", jobTitle(*cloned.Job), d.Name)
+	}
+	return image, err
+}
+
+// isForgotten reports whether the host of a directory does not know a job, as after a take-over.
+func isForgotten(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	_, err := admin.CallHostRetry[api.Job](ctx, s, d, api.JobInfo, api.JobRequest{ID: job.ID})
+	return fault.CodeOf(err) == fault.NotFound
+}

@@ -1,0 +1,272 @@
+// Package clones makes an image by copying a snapshot from any directory of the site. It reads by requests to that
+// directory's host, which checks every block, and writes as a client would, so the image is logged and mirrored.
+//
+//	create NAME.cloning-XXXXXXXX ──► set the metadata ──► write, make safe ──► rename to NAME
+//
+// The rename commits it. The ending of the temporary name comes from the image's own UUID. So every copy of the
+// directory can tell an unfinished clone from a user's image, without a record.
+//
+// # When a step fails
+//
+//   - The source's host does not answer, as in a restart or a take-over: the request is repeated for a while.
+//   - The job fails or is cancelled: it removes its image.
+//   - The directory is closed, or the process dies: the job fails. The next primary, at any node or site, removes the
+//     image: see [Copier.RemoveLeftovers].
+package clones
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/backup"
+	"tidemark/services/journal/internal/export"
+	"tidemark/services/journal/internal/ops"
+)
+
+// runningMax bounds the clones that one directory copies at a time.
+const runningMax = 256
+
+// Config has the parts of an open directory that a [Copier] uses.
+type Config struct {
+	Copy      *host.Copy
+	Catalog   host.Catalog
+	Ops       *ops.Runner
+	Images    *ops.Images
+	Snapshots *ops.Snapshots
+	Open      export.OpenFunc
+	// Replaced reports whether another site may have been promoted, so that a new entry could cause a split brain.
+	Replaced func() bool
+	// SourceTimeout is how long the host of a source may fail to answer.
+	SourceTimeout time.Duration
+}
+
+// Copier runs the clones of one opening of a directory.
+type Copier struct {
+	cfg   Config
+	reads chan struct{} // one element for each piece in memory; see piecesMax
+
+	mu      sync.Mutex
+	running map[string]*clone // by the image's final name
+}
+
+// clone is a running job.
+type clone struct {
+	api.ImageCopyRequest
+	job   string        // its ID
+	image atomic.Uint32 // its [events.ImageID], from before the image is logged
+}
+
+// New returns a copier. Its jobs run in the directory's runner of backups, which must be attached.
+func New(cfg Config) *Copier {
+	return &Copier{cfg: cfg, reads: make(chan struct{}, piecesMax), running: map[string]*clone{}}
+}
+
+// Copy answers [api.ImageCopy].
+func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedImage, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if running := c.running[r.Image]; running != nil {
+		if !api.Repeats(r.Metadata, running.Metadata) {
+			return api.ClonedImage{}, fault.New(fault.Exists, "image %q is being cloned from %s", r.Image, running.From.Name)
+		}
+		jobs := c.cfg.Copy.Dir.Backups.Open() // a job leaves running before it ends
+		return api.ClonedImage{Job: &jobs[slices.IndexFunc(jobs, func(j api.Job) bool { return j.ID == running.job })]}, nil
+	}
+	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil { // a job that has just ended has renamed its image
+		return api.ClonedImage{}, err
+	}
+	if image, ok := c.cfg.Copy.Store.Lookup(r.Image); ok {
+		if !api.Repeats(r.Metadata, image.Metadata()) {
+			return api.ClonedImage{}, fault.New(fault.Exists, "image %q exists", r.Image)
+		}
+		described, err := c.cfg.Catalog.Image(r.Image)
+		return api.ClonedImage{Image: &described}, err
+	}
+	if r.From == nil {
+		return api.ClonedImage{}, nil
+	}
+	job, err := c.start(r)
+	return api.ClonedImage{Job: &job}, err
+}
+
+// start starts the job of a request. mu is held.
+func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
+	if len(c.running) >= runningMax {
+		return api.Job{}, fault.New(fault.Busy, "%d images are being cloned into it, which is the maximum: wait for one", runningMax)
+	}
+	id, err := site.NewID()
+	err = cmp.Or(err, ops.CheckImage(r.Image, r.From.Content.Size, r.From.Content.ObjectSize), store.CheckMetadata(r.Metadata), ops.CheckNewName(c.cfg.Copy.Store, r.Image))
+	if err != nil {
+		return api.Job{}, err
+	}
+	dir, one := c.cfg.Copy.Dir, &clone{ImageCopyRequest: r, job: "clone-" + id}
+	described := api.Job{ID: one.job, Name: dir.Name.Join(r.Image), Image: r.Image, Type: events.JobClone, Source: r.From.Name, Bandwidth: r.Bandwidth}
+	job, err := dir.Backups.Start(described, func(ctx, open context.Context, m backup.Meter) error { return c.run(ctx, open, one, m) })
+	if err == nil {
+		c.running[r.Image] = one
+	}
+	return job, err
+}
+
+// run is the work of a job. A cancel ends ctx, and open lasts as long as the directory is open.
+func (c *Copier) run(ctx, open context.Context, one *clone, m backup.Meter) error {
+	err := c.build(ctx, open, one, m)
+	c.mu.Lock()
+	delete(c.running, one.Image)
+	c.mu.Unlock()
+	if err := c.removeUnfinished(open); err != nil { // also those that an earlier job could not remove
+		c.cfg.Copy.Dir.Log.Info("the image of an unfinished clone is removed later", "error", err)
+	}
+	return err
+}
+
+// build makes the image. It refers to the image by its UUID, which no user can give to another. A cancel does not end
+// the wait for its creation or its rename, which might then be logged after the job has cleaned up.
+func (c *Copier) build(ctx, open context.Context, one *clone, m backup.Meter) error {
+	from := source{CopySource: *one.From, nc: c.cfg.Copy.Dir.Service.Bus.Conn(), timeout: c.cfg.SourceTimeout}
+	err := from.eachPiece(ctx, func(piece api.ByteRange) error {
+		m.Expect(piece.Length)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	uuid, err := c.create(open, one)
+	if err != nil {
+		return err
+	}
+	for key, value := range one.Metadata {
+		if err := c.cfg.Images.SetMetadata(ctx, api.MetadataRequest{Image: uuid, Key: key, Value: value}); err != nil {
+			return err
+		}
+	}
+	image, err := c.settledImage(ctx, uuid)
+	if err != nil {
+		return err
+	}
+	session, err := c.cfg.Open(ctx, image, image.Name(), false)
+	if err != nil {
+		return err
+	}
+	err = from.copyTo(ctx, session, m, c.reads)
+	if err := cmp.Or(err, session.Close(ctx)); err != nil { // Close makes the writes safe
+		return err
+	}
+	if err := c.removeSnapshots(ctx, uuid); err != nil {
+		return err
+	}
+	return c.cfg.Images.Rename(open, api.ImageNameRequest{Image: uuid, NewName: one.Image})
+}
+
+// create creates the image under its temporary name, and returns its UUID.
+func (c *Copier) create(ctx context.Context, one *clone) (uuid string, err error) {
+	st, content := c.cfg.Copy.Store, one.From.Content
+	_, err = c.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
+		id := st.NextImageID()
+		one.image.Store(uint32(id))
+		uuid = st.Identity().ImageUUID(id)
+		name := events.DeriveName(one.Image, temporaryEnding(uuid))
+		return events.ImageCreated{Image: id, Name: name, Size: content.Size, ObjectSize: content.ObjectSize}, ops.CheckImageLimit(st)
+	}})
+	return uuid, err
+}
+
+// temporaryEnding returns how the name of the image with a UUID ends while the image is filled.
+func temporaryEnding(uuid string) string { return ".cloning-" + uuid[:8] }
+
+func (c *Copier) settledImage(ctx context.Context, name string) (*store.Image, error) {
+	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil {
+		return nil, err
+	}
+	return ops.FindImage(c.cfg.Copy.Store, name)
+}
+
+// removeSnapshots removes the snapshots of an unfinished image, such as those of a schedule. They may have only a part
+// of its content, and would prevent its removal.
+func (c *Copier) removeSnapshots(ctx context.Context, name string) error {
+	image, err := c.settledImage(ctx, name)
+	if err != nil {
+		return err
+	}
+	for _, s := range image.Snapshots() {
+		if err := unlessGone(c.cfg.Snapshots.Remove(ctx, api.SnapRequest{Image: name, Snapshot: s.Name})); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func unlessGone(err error) error {
+	if fault.CodeOf(err) == fault.NotFound {
+		return nil
+	}
+	return err
+}
+
+// RemoveLeftovers removes the images of clones that an earlier opening has not finished. It returns when none is left,
+// or when ctx ends.
+func (c *Copier) RemoveLeftovers(ctx context.Context) {
+	for backoff := (wait.Backoff{First: time.Second, Max: time.Minute}); ; {
+		leftovers, err := c.leftovers(ctx)
+		if err == nil && len(leftovers) == 0 {
+			return
+		}
+		if err == nil && !c.cfg.Replaced() {
+			err = c.removeUnfinished(ctx)
+		}
+		if err != nil && ctx.Err() == nil {
+			c.cfg.Copy.Dir.Log.Warn("the image of an unfinished clone cannot be removed yet", "error", err)
+		}
+		if !wait.Sleep(ctx, backoff.Next()) {
+			return
+		}
+	}
+}
+
+// removeUnfinished makes one attempt to remove each of the leftovers.
+func (c *Copier) removeUnfinished(ctx context.Context) error {
+	leftovers, err := c.leftovers(ctx)
+	for _, name := range leftovers {
+		failed := c.removeSnapshots(ctx, name)
+		if failed == nil {
+			failed = c.cfg.Images.Remove(ctx, api.ImageRequest{Image: name})
+		}
+		err = errors.Join(err, unlessGone(failed))
+	}
+	return err
+}
+
+// leftovers returns the names of the images that have only their temporary names, and no job. One that is renamed
+// afterwards is thus not removed.
+func (c *Copier) leftovers(ctx context.Context) (names []string, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil { // under mu: no job that has ended can have a rename to come
+		return nil, err
+	}
+	st := c.cfg.Copy.Store
+	images := st.Images() // first: a job records the number of its image before the image exists
+	filling := make(map[events.ImageID]bool, len(c.running))
+	for _, one := range c.running {
+		filling[events.ImageID(one.image.Load())] = true
+	}
+	for _, image := range images {
+		if uuid := st.Identity().ImageUUID(image.ID); len(image.Names) == 1 && strings.HasSuffix(image.Name, temporaryEnding(uuid)) && !filling[image.ID] {
+			names = append(names, image.Name)
+		}
+	}
+	return names, nil
+}

@@ -1,0 +1,132 @@
+package clones
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host/backups"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/backup"
+)
+
+const (
+	// piecesMax bounds the pieces that all clones into a directory read and write at a time.
+	piecesMax = 8
+	// gapBytesMax is the largest hole that is read rather than skipped, which would take another request.
+	gapBytesMax = 32 << 10
+	// attemptTimeout bounds one attempt at a request, which a host may have taken with it when it died.
+	attemptTimeout = 10 * time.Second
+)
+
+// source reads a snapshot through the host of its directory.
+type source struct {
+	api.CopySource
+	nc      *nats.Conn
+	timeout time.Duration // see [Config].SourceTimeout
+}
+
+// directory returns the source's ID as a token of a subject, in which a wildcard would reach every directory.
+func (s source) directory() events.DirectoryID {
+	return events.DirectoryID(events.Token(string(s.Directory)))
+}
+
+func (s source) request(r api.ByteRange) api.ContentRequest {
+	return api.ContentRequest{ContentName: s.Content.Name, ByteRange: r}
+}
+
+// eachPiece calls f, in order, with ranges that cover the snapshot's data, and can each be read by one request.
+func (s source) eachPiece(ctx context.Context, f func(api.ByteRange) error) error {
+	for offset := uint64(0); offset < s.Content.Size; {
+		m, err := repeat(ctx, s, func(ctx context.Context) (api.DataMap, error) {
+			rest := api.ByteRange{Offset: offset, Length: s.Content.Size - offset}
+			return rpc.Call[api.DataMap](ctx, s.nc, api.HostSubject(s.directory(), api.ContentMap), s.request(rest))
+		})
+		if err != nil {
+			return err
+		}
+		if m.Next <= offset {
+			return fault.New(fault.Corrupt, "the map of %s ends at byte %d", s.Name, offset)
+		}
+		for piece := range pieces(m.Data) {
+			if err := f(piece); err != nil {
+				return err
+			}
+		}
+		offset = m.Next
+	}
+	return nil
+}
+
+// pieces joins ascending ranges across small holes, and cuts them at [api.ContentReadMax] bytes.
+func pieces(data []api.ByteRange) iter.Seq[api.ByteRange] {
+	return func(yield func(api.ByteRange) bool) {
+		for i := 0; i < len(data); {
+			from, to := data[i].Offset, data[i].End()
+			for i++; i < len(data) && data[i].Offset-to <= gapBytesMax; i++ {
+				to = data[i].End()
+			}
+			for ; from < to; from += api.ContentReadMax {
+				if !yield(api.ByteRange{Offset: from, Length: min(to-from, api.ContentReadMax)}) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// copyTo writes the snapshot's data to an empty device, without its zeroes. Each piece under way takes one of slots.
+func (s source) copyTo(ctx context.Context, device nbd.Device, m backup.Meter, slots chan struct{}) error {
+	group, ctx := errgroup.WithContext(ctx)
+	err := s.eachPiece(ctx, func(piece api.ByteRange) error {
+		if err := m.Admit(ctx, piece.Length); err != nil {
+			return err
+		}
+		select {
+		case slots <- struct{}{}:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		group.Go(func() error {
+			defer func() { <-slots }()
+			data, err := repeat(ctx, s, func(ctx context.Context) ([]byte, error) {
+				return api.ReadContent(ctx, s.nc, s.directory(), s.request(piece))
+			})
+			if err != nil {
+				return err
+			}
+			defer m.Done(piece.Length)
+			return backups.WriteSparse(ctx, device, data, piece.Offset)
+		})
+		return nil
+	})
+	return cmp.Or(group.Wait(), err) // a piece that fails cancels the walk
+}
+
+// repeat sends a request to the source until it is answered or refused for good, or the source's timeout has passed.
+func repeat[Reply any](ctx context.Context, s source, call func(context.Context) (Reply, error)) (Reply, error) {
+	deadline, backoff := time.Now().Add(s.timeout), wait.Backoff{First: 50 * time.Millisecond, Max: time.Second}
+	for {
+		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+		reply, err := call(attempt)
+		cancel()
+		switch code := fault.CodeOf(err); {
+		case err == nil:
+			return reply, nil
+		case code == fault.NotFound:
+			return reply, fault.New(code, "%s was removed before it was read to its end", s.Name)
+		case code == fault.Corrupt, code == fault.Usage, time.Now().After(deadline), !wait.Sleep(ctx, backoff.Next()):
+			return reply, fmt.Errorf("read %s: %w", s.Name, err)
+		}
+	}
+}

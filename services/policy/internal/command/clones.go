@@ -1,0 +1,187 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// cloneImage answers [api.CloneImage]. It keeps no record of its own: a repeated request finds the directory in the
+// state, and the job or the image at the directory's host.
+func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api.ClonedImage, error) {
+	r, err := checkCloneImage(r)
+	if err != nil {
+		return api.ClonedImage{}, err
+	}
+	target, err := c.describeActive(ctx, r.To.DirectoryName)
+	created := false
+	if fault.CodeOf(err) == fault.NotFound {
+		target, created, err = c.createForClone(ctx, r)
+	}
+	if err != nil {
+		return api.ClonedImage{}, err
+	}
+	var cloned api.ClonedImage
+	switch {
+	case target.unbuilt:
+		err = c.checkBuild(ctx, r, target, created)
+	case created && target.ClonedFrom != nil:
+		// Without an answer the caller asks again, as if the directory were still being built.
+		if image, err := callHost[api.Image](ctx, c, target.Directory, api.ImageInfo, api.ImageRequest{Image: r.To.Image}); err == nil {
+			cloned.Image = &image
+		}
+	default:
+		cloned, err = c.copyImage(ctx, r, target.Directory)
+	}
+	cloned.Directory = target.Directory
+	return cloned, err
+}
+
+// checkCloneImage validates a request, and returns it with clean paths.
+func checkCloneImage(r api.CloneImageRequest) (_ api.CloneImageRequest, err error) {
+	for _, name := range []*events.ImageName{&r.From, &r.To} {
+		if name.DirectoryName, err = state.CheckName(name.DirectoryName); err != nil {
+			return r, err
+		}
+		if err := events.CheckName(name.Image); err != nil {
+			return r, fault.New(fault.Usage, "image: %w", err)
+		}
+	}
+	if err := events.CheckName(r.From.Snapshot); err != nil {
+		return r, fault.New(fault.Usage, "the snapshot to clone: %w", err)
+	}
+	if r.To.Snapshot != "" {
+		return r, fault.New(fault.Usage, "a clone is an image, and its name has no snapshot")
+	}
+	bytes := 0
+	for key, value := range r.Metadata {
+		bytes += len(key) + len(value)
+	}
+	if bytes > api.CloneMetadataBytesMax {
+		return r, fault.New(fault.Usage, "a clone starts with at most %d bytes of metadata, not %d", api.CloneMetadataBytesMax, bytes)
+	}
+	return r, store.CheckMetadata(r.Metadata)
+}
+
+// activeDirectory is a directory that is not being removed.
+type activeDirectory struct {
+	api.Directory
+	unbuilt bool       // see [state.State.IsUnbuilt]
+	failure fault.Code // of its Error
+}
+
+func (c *Commands) describeActive(ctx context.Context, name events.DirectoryName) (activeDirectory, error) {
+	return statelog.Query(ctx, c.stateLog, func(st *state.State) (activeDirectory, error) {
+		d, err := st.FindActive(name)
+		if err != nil {
+			return activeDirectory{}, err
+		}
+		active := activeDirectory{Directory: st.Describe(d.ID, statelog.Now()), unbuilt: st.IsUnbuilt(d.ID)}
+		if a := st.Assignments[d.ID]; a != nil && a.Owner.Failure != nil {
+			active.failure = a.Owner.Failure.Code
+		}
+		return active, nil
+	})
+}
+
+// createForClone creates the directory of a clone: with the image if it can share the snapshot's files, and otherwise
+// empty. created is false if another request has created the directory meanwhile.
+func (c *Commands) createForClone(ctx context.Context, r api.CloneImageRequest) (d activeDirectory, created bool, err error) {
+	from, err := c.findSnapshot(ctx, r.From)
+	if err != nil {
+		return d, false, err
+	}
+	image := events.SourceImage{
+		Name: r.To.Image, Metadata: r.Metadata, From: from.Name, ImageUUID: from.Content.Name.Image, SnapshotUUID: from.Content.Name.Snapshot,
+	}
+	made, createErr := c.createPrimary(ctx, r.To.DirectoryName, func(st *state.State) (*events.Source, error) {
+		return st.ImageSource(from.Directory, image, statelog.Now())
+	})
+	if createErr != nil && fault.CodeOf(createErr) != fault.Exists {
+		return d, false, createErr
+	}
+	if d, err = c.describeActive(ctx, r.To.DirectoryName); err != nil {
+		return d, false, cmp.Or(createErr, err)
+	}
+	return d, d.ID == made.ID, nil
+}
+
+// findSnapshot has the host of a snapshot describe it.
+func (c *Commands) findSnapshot(ctx context.Context, name events.ImageName) (*api.CopySource, error) {
+	d, err := c.describeActive(ctx, name.DirectoryName)
+	if err != nil {
+		return nil, err
+	}
+	content, err := callHost[api.Content](ctx, c, d.Directory, api.ContentInfo, api.ContentName{Image: name.Image, Snapshot: name.Snapshot})
+	if err == nil && content.ObjectSize == 0 {
+		err = fault.New(fault.Usage, "%s is kept by one node only, and cannot be cloned: export it, and import that", name)
+	}
+	return &api.CopySource{Directory: d.ID, Name: name.String(), Content: content}, err
+}
+
+// checkBuild returns nil if a directory that is not built yet will have the image of a request. If building it has
+// failed, checkBuild removes it, so that the name is free for another attempt. The error has the code of the failure,
+// so a caller repeats the request if the source was only restarting.
+func (c *Commands) checkBuild(ctx context.Context, r api.CloneImageRequest, d activeDirectory, created bool) error {
+	switch image := d.ClonedFrom.Image; {
+	case image == nil || image.Name != r.To.Image:
+		return fault.New(fault.NotReady, "the directory %s is still being built", d.Name)
+	case d.Error == "" && (created || api.Repeats(r.Metadata, image.Metadata)):
+		return nil
+	case d.Error == "":
+		return fault.New(fault.Exists, "image %s is being cloned from %s", r.To, image.From)
+	}
+	why := fault.New(cmp.Or(d.failure, fault.Internal), "%s cannot be built: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))
+	err := c.removeDirectory(ctx, r.To.DirectoryName, func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+		if !st.IsUnbuilt(d.ID) {
+			return nil, fault.New(fault.NotReady, "the directory %s has changed meanwhile", name)
+		}
+		return findPrimary(st, name)
+	}, false)
+	if err != nil {
+		return fmt.Errorf("%s; nor is it removed again: %w", why.Error(), err)
+	}
+	return why
+}
+
+// copyImage has the host of an existing directory copy the snapshot. It first asks for the result of an earlier request,
+// which needs no snapshot.
+func (c *Commands) copyImage(ctx context.Context, r api.CloneImageRequest, d api.Directory) (api.ClonedImage, error) {
+	request := api.ImageCopyRequest{Image: r.To.Image, Metadata: r.Metadata, Bandwidth: r.Bandwidth}
+	cloned, err := callHost[api.ClonedImage](ctx, c, d, api.ImageCopy, request)
+	if err != nil || cloned.Image != nil || cloned.Job != nil {
+		return cloned, err
+	}
+	if request.From, err = c.findSnapshot(ctx, r.From); err != nil {
+		return cloned, err
+	}
+	return callHost[api.ClonedImage](ctx, c, d, api.ImageCopy, request)
+}
+
+// callHost sends a request about a clone to the host of a directory. A host that lists its images, but does not answer
+// the request, is of an earlier release.
+func callHost[Reply any](ctx context.Context, c *Commands, d api.Directory, request string, body any) (Reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
+	defer cancel()
+	nc, subject := c.bus.Conn(), api.HostSubject(d.ID, request)
+	reply, err := rpc.Call[Reply](ctx, nc, subject, body)
+	if !rpc.IsNoResponder(err) {
+		return reply, err
+	}
+	if _, err := rpc.Call[[]api.Image](ctx, nc, api.HostSubject(d.ID, api.ImageList), api.Nothing{}); err != nil {
+		return reply, fault.New(fault.NotReady, "no node serves the directory %s now: %s", d.Name, cmp.Or(d.Error, d.Reason, "try again in a moment"))
+	}
+	if reply, err = rpc.Call[Reply](ctx, nc, subject, body); rpc.IsNoResponder(err) { // it may have just opened
+		err = fault.New(fault.Busy, "directory %s is hosted by a release that cannot clone between directories: upgrade node %s", d.Name, d.Node)
+	}
+	return reply, err
+}
