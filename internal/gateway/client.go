@@ -61,6 +61,7 @@ type Config struct {
 	Writeback bool          // request leases
 	// Gateway is set if the client serves [Client.Exports] to guests, which outlive their connections and this process.
 	Gateway bool
+	Boot    string // identifies this boot of the machine; empty: the kernel's id
 	Log     *slog.Logger
 	FS      vfs.FS        // nil: the operating system's
 	Budget  memory.Budget // zero if memory is not limited
@@ -132,6 +133,7 @@ func (cfg Config) env() (c clientEnv, err error) {
 		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
 		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback, budget: cfg.Budget, runningLinks: new(atomic.Int32),
 		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), refusalsChanged: new(wait.Signal),
+		boot: cmp.Or(cfg.Boot, thisBoot()),
 	}
 	if err := cfg.Check(); err != nil {
 		return c, err
@@ -202,6 +204,7 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 		l.pump()
 	})
 	prepare(l)
+	l.restoreMappings()
 	l.restoreReservations()
 	var ctx context.Context
 	ctx, l.stop = context.WithCancelCause(c.ctx)

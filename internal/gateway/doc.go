@@ -39,4 +39,6 @@
 //   - An image that has lost an acknowledged write stays in error until it is reopened. At a gateway, package loss
 //     decides when that is possible.
 //   - A gateway reserves the right to write for a guest whose connection has broken, even across its own restart.
+//   - A block device has a mapping (mapping.go), which keeps its hold until it is unmapped. Its helper resumes that
+//     mapping by id, never the image by name (device.go). A mapping that has ended never continues.
 package gateway

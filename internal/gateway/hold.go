@@ -110,6 +110,7 @@ func (l *link) confirm(h *hold, owners clienttable.Hold) {
 	switch h.since = owners.Since; {
 	case h.mode >= events.Writing && owners.Mode < events.Writing:
 		h.mode, h.handedOverAt = owners.Mode, owners.Since
+		l.failMappings(h, true, "its right to write was handed over")
 		l.repark(h)
 	case h.mode < events.Writing && owners.Mode >= events.Writing: // a fail-over has lost the hand-over
 		h.mode, h.handedOverAt = owners.Mode, 0
@@ -179,7 +180,7 @@ func (l *link) isReserved(h *hold) bool {
 
 // reserve begins or renews a reservation, if the hold needs one.
 func (l *link) reserve(h *hold) {
-	if l.losses == nil || h.err != nil || !h.hasGuest() {
+	if l.losses == nil || h.err != nil || !h.hasGuest() || l.mappedWriter(h) != nil {
 		return
 	}
 	h.refs, l.users = h.refs+1, l.users+1
@@ -214,8 +215,8 @@ func (l *link) restoreReservations() {
 		return
 	}
 	for _, d := range l.state.Writing {
-		h := &hold{Description: d, mode: events.Writing, restored: true, seen: map[uint64]events.Position{}}
-		l.holds[d.Subject] = h
+		h := cmp.Or(l.holds[d.Subject], &hold{Description: d, seen: map[uint64]events.Position{}}) // a mapping may have one
+		h.mode, h.restored, l.holds[d.Subject] = events.Writing, true, h
 		l.reserve(h)
 	}
 }

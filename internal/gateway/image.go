@@ -110,6 +110,7 @@ type Image struct {
 	info    nbd.Info
 	session token
 	cleared events.Position // when an operator had last cleared the image's losses, as the session began
+	mapping *mapping        // nil unless the session is a device's
 
 	// These are guarded by the link's lock.
 	writer bool // the session has requested the right to write
@@ -173,7 +174,11 @@ func (i *Image) Take(ctx context.Context) error {
 
 // change submits a change for this session; see [link.change].
 func (i *Image) change(r *request) {
-	if !i.writer {
+	if !i.writer && i.mapping == nil {
+		if !i.hold.shared && i.link.mappedWriter(i.hold) != nil {
+			i.link.answer(&r.waiter, i.link.errMapped(i.info.Name))
+			return
+		}
 		i.hold.writers++
 	}
 	i.writer, i.wrote = true, i.wrote || r.entry.Event != nil
@@ -249,14 +254,17 @@ func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done 
 	return i.link.wait(ctx, answered, func(w *waiter) bool { return w.group == group })
 }
 
-// start is [link.start], but fails once the session is closed.
+// start is [link.start], but fails once the session is closed, or its mapping has ended.
 func (i *Image) start(w *waiter, done func(error), begin func()) {
 	i.link.start(w, i.hold, done, func() {
-		if i.closed {
+		switch err := i.mapping.err(); {
+		case err != nil:
+			i.link.answer(w, err)
+		case i.closed:
 			i.link.answer(w, errAbandoned)
-			return
+		default:
+			begin()
 		}
-		begin()
 	})
 }
 
@@ -298,7 +306,7 @@ func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
 				return clientproto.ErrMalformed
 			}
 			l.recordRead(i.hold, c.Offset, a.Versions)
-			return i.hold.err
+			return cmp.Or(i.hold.err, l.checkRead(i.mapping, a.Versions))
 		}
 		err := l.await(ctx, &c.waiter, i.hold, func() {
 			c.after = l.overlapping(i.hold, c.Offset, c.Length)
@@ -369,19 +377,30 @@ func (i *Image) end(broken bool) (wrote bool) {
 
 // Close implements [nbd.Device]. If ctx ends first, the link continues to deliver the acknowledged writes.
 func (i *Image) Close(ctx context.Context) (err error) {
-	if c := (&call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold}); i.end(false) {
-		err = i.link.await(ctx, &c.waiter, i.hold, func() {
-			c.after = i.link.cache.last
-			i.link.dispatch(c)
-		})
+	if i.end(false) {
+		err = i.link.flush(ctx, i.hold)
 	}
+	return cmp.Or(err, awaitRelease(ctx, i.release))
+}
+
+// flush makes the acknowledged writes durable, on behalf of no session.
+func (l *link) flush(ctx context.Context, h *hold) error {
+	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: h}
+	return l.await(ctx, &c.waiter, h, func() {
+		c.after = l.cache.last
+		l.dispatch(c)
+	})
+}
+
+// awaitRelease calls release, and returns its result. If ctx ends first, the release continues.
+func awaitRelease(ctx context.Context, release func(done func(error))) error {
 	released := make(chan error, 1)
-	i.release(func(err error) { released <- err })
+	release(func(err error) { released <- err })
 	select {
-	case why := <-released:
-		return cmp.Or(err, why)
+	case err := <-released:
+		return err
 	case <-ctx.Done():
-		return cmp.Or(err, ctx.Err())
+		return ctx.Err()
 	}
 }
 
@@ -394,16 +413,22 @@ func (i *Image) release(done func(error)) {
 	if i.writer {
 		h.writers--
 	}
-	keep := events.Caching
-	switch {
-	case h.writers > 0:
-	case l.isReserved(h): // a lease would block snapshots while this gateway is stopped
-		keep = events.Writing
-	case i.writer && !i.broken:
-		keep, h.handedOverAt = events.Reserving, 0
-	}
-	l.release(h, keep, done)
+	l.release(h, l.modeToKeep(h, i.writer && !i.broken), done)
 	l.pump()
+}
+
+// modeToKeep returns the highest mode that a hold needs after one of its users has gone. writerLeft is set if that was
+// a writer which will not return; its hand-over is then forgotten.
+func (l *link) modeToKeep(h *hold, writerLeft bool) events.HoldMode {
+	switch m := l.mappedWriter(h); {
+	case h.writers > 0, m != nil && m.session != nil:
+	case l.isReserved(h), m != nil: // a lease would block snapshots while this gateway is stopped
+		return events.Writing
+	case writerLeft:
+		h.handedOverAt = 0
+		return events.Reserving
+	}
+	return events.Caching
 }
 
 // Exports returns the images of the client's sites, for an NBD server. It needs [Config.Gateway].

@@ -40,6 +40,7 @@ type clientEnv struct {
 	writeback bool
 	fs        vfs.FS
 	data      string
+	boot      string
 	logger    *slog.Logger
 	losses    *loss.Tracker // nil unless it is a gateway
 	// refusalsChanged is notified when the client begins or ceases to be able to use a site.
@@ -231,8 +232,9 @@ type hold struct {
 	mode      events.HoldMode // the mode that the owner has granted
 	requested events.HoldMode // the highest mode requested by Open
 	since     events.Position // the version at which the right to write began; cached writes are based on it
-	refs      int             // counts the sessions, and the reservation if there is one
-	writers   int             // counts the sessions that have requested the right to write
+	refs      int             // counts the sessions, the mappings, and the reservation if there is one
+	mappings  int
+	writers   int // counts the sessions that have requested the right to write
 	shared    bool
 	// lowering counts the requests that lower its mode and have no outcome yet.
 	lowering int
@@ -267,20 +269,26 @@ func (l *link) answer(w *waiter, err error) {
 
 // cancel fails the chosen waiters with err. Their requests are not sent again, unless they lower or end a hold.
 func (l *link) cancel(err error, chosen func(*waiter) bool) {
-	drop := func(w *waiter) bool {
-		if w.done == nil || !chosen(w) {
-			return false
-		}
-		l.answer(w, err)
-		return true
-	}
+	l.cancelRequests(err, chosen)
+	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool { return l.failChosen(&c.waiter, err, chosen) && c.ID == 0 })
+}
+
+// cancelRequests is like cancel, but leaves the calls alone, so it is safe while an answer is being handled.
+func (l *link) cancelRequests(err error, chosen func(*waiter) bool) {
 	for _, r := range l.requests {
-		r.abandoned = drop(&r.waiter) && !r.endsHold() && !r.lowers || r.abandoned
+		r.abandoned = l.failChosen(&r.waiter, err, chosen) && !r.endsHold() && !r.lowers || r.abandoned
 	}
 	for _, h := range l.holds {
-		h.parked = slices.DeleteFunc(h.parked, func(r *request) bool { return drop(&r.waiter) })
+		h.parked = slices.DeleteFunc(h.parked, func(r *request) bool { return l.failChosen(&r.waiter, err, chosen) })
 	}
-	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool { return drop(&c.waiter) && c.ID == 0 })
+}
+
+func (l *link) failChosen(w *waiter, err error, chosen func(*waiter) bool) bool {
+	if w.done == nil || !chosen(w) {
+		return false
+	}
+	l.answer(w, err)
+	return true
 }
 
 // refusal returns why new requests are currently rejected, or nil. h may be nil.
@@ -303,11 +311,12 @@ func (l *link) timeoutError() error {
 	return fault.New(fault.Timeout, "no owner has served %s within %v: %w", l.state.Directory, l.timeout, l.outage.why)
 }
 
-// expire ends the reservations and fails the waiters that have timed out.
+// expire ends the reservations and mappings, and fails the waiters that have timed out.
 func (l *link) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.unlock()
 	l.expireReservations(now)
+	l.expireMappings(now)
 	before, out := len(l.callbacks), l.refusal(nil, now) != nil
 	l.cancel(l.timeoutError(), func(w *waiter) bool { return !w.since.IsZero() && (out || now.Sub(w.since) > l.timeout) })
 	if len(l.callbacks) > before {

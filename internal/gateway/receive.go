@@ -267,8 +267,8 @@ func (l *link) failHold(h *hold, why string) {
 	}
 	h.err = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.err)
-	// A reservation alone is no loss: its guest may be gone for good.
-	if hasSessions := h.refs > 1 || h.refs == 1 && !l.isReserved(h); hasSessions && h.Snapshot == 0 {
+	// A reservation alone is no loss: its guest may be gone for good. A device remembers its failure itself.
+	if guests := h.refs - h.mappings; (guests > 1 || guests == 1 && !l.isReserved(h)) && h.Snapshot == 0 {
 		l.recordLoss(h.Image, l.state.Seen, why)
 		if l.isReserved(h) {
 			l.endReservation(h.Image)
@@ -281,5 +281,6 @@ func (l *link) failHold(h *hold, why string) {
 		l.answer(&r.waiter, h.err)
 	}
 	h.parked = nil
+	l.failMappings(h, false, why)
 	l.recordWriting(h)
 }

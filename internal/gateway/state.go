@@ -29,6 +29,7 @@ type linkState struct {
 	// Writing are the images whose right to write a gateway reserves for its guests after a restart.
 	Writing []clientproto.Description `json:"writing,omitempty"`
 	Written positions                 `json:"written,omitempty"`
+	Mapped  []*mapping                `json:"mapped,omitempty"`
 }
 
 // positions has the position of a gateway's last change to each image that is not shared.

@@ -182,6 +182,8 @@ func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*
 		h.ack(opt)
 	case wire.OptListMetaContext, wire.OptSetMetaContext:
 		h.answerMetaContext(ctx, opt, data)
+	case wire.OptPrivate:
+		return h.private(ctx, data), nil
 	default:
 		h.refuse(opt, wire.RepErrUnsup, "the option is not supported")
 	}

@@ -184,6 +184,24 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *neg
 	return h.enterTransmission(ctx, name)
 }
 
+// private answers [wire.OptPrivate]. If that opens a device, it returns the negotiated parameters.
+func (h *handshake) private(ctx context.Context, data []byte) *negotiated {
+	if h.server.private == nil {
+		h.refuse(wire.OptPrivate, wire.RepErrUnsup, "the option is not supported")
+		return nil
+	}
+	openCtx, cancel := h.openContext(ctx)
+	defer cancel()
+	reply, dev := h.server.private(openCtx, data)
+	h.reply(wire.OptPrivate, wire.RepPrivate, reply)
+	h.ack(wire.OptPrivate)
+	if dev == nil {
+		return nil
+	}
+	h.setDevice(ctx, dev, dev.Info().Name)
+	return h.enterTransmission(ctx, h.devName)
+}
+
 // optionReader reads the fields of an option's data. After a read beyond the end, bad is set and everything reads as
 // zero.
 type optionReader struct {

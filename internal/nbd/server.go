@@ -39,6 +39,8 @@ type Config struct {
 	HangsUp bool
 	// Memory lowers Limits to the budget of the process. It may be nil.
 	Memory *memory.Guard
+	// Private answers [wire.OptPrivate], and may be nil. If it returns a device, the connection enters transmission.
+	Private func(ctx context.Context, request []byte) (reply []byte, _ Device)
 }
 
 // Server serves exports to NBD clients.
@@ -48,6 +50,7 @@ type Server struct {
 	limits   Limits
 	tls      *tls.Config // nil: none
 	hangsUp  bool
+	private  func(context.Context, []byte) ([]byte, Device)
 	metrics  *metrics
 	buffers  buffers
 	requests sync.Pool
@@ -66,6 +69,7 @@ func New(c Config) *Server {
 		limits:       l,
 		tls:          c.TLS,
 		hangsUp:      c.HangsUp,
+		private:      c.Private,
 		metrics:      newMetrics(c.Registerer),
 		admission:    admission{sessionsMax: l.Connections, handshakesMax: l.Handshakes},
 		budget:       semaphore.NewWeighted(int64(l.BytesTotal)),

@@ -2,6 +2,7 @@ package nbdclient
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -151,6 +152,23 @@ func List(ctx context.Context, network, address string) ([]string, error) {
 		return nil, err
 	}
 	return names, h.request(wire.OptAbort, nil, nil)
+}
+
+// Private sends [wire.OptPrivate], and returns the server's answer and the connection, which the caller must close. The
+// answer says whether the connection has entered transmission. ctx bounds the call.
+func Private(ctx context.Context, network, address string, request []byte) (reply []byte, _ net.Conn, err error) {
+	h, detach, err := dial(ctx, network, address)
+	if err != nil {
+		return nil, nil, err
+	}
+	err = h.request(wire.OptPrivate, request, func(_ wire.OptReply, b []byte) error {
+		reply = b
+		return nil
+	})
+	if err = cmp.Or(detach(), err); err != nil {
+		return nil, nil, errors.Join(err, h.conn.Close())
+	}
+	return reply, h.conn, nil
 }
 
 // params are the results of the handshake.

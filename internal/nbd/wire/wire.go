@@ -51,6 +51,8 @@ const (
 	OptStructuredReply Option = 8
 	OptListMetaContext Option = 9
 	OptSetMetaContext  Option = 10
+	// OptPrivate is Tidemark's own. It is answered by one [RepPrivate], and may enter transmission as [OptGo] does.
+	OptPrivate Option = 0x54444d4b // "TDMK"
 )
 
 // OptReply is the kind of an answer to an option. Those with [OptReplyError] set are refusals, whose data is a message
@@ -66,6 +68,7 @@ const (
 	RepServer           OptReply = 2
 	RepInfo             OptReply = 3
 	RepMetaContext      OptReply = 4
+	RepPrivate          OptReply = 0x54444d4b
 	RepErrUnsup                  = OptReplyError | 1
 	RepErrPolicy                 = OptReplyError | 2
 	RepErrInvalid                = OptReplyError | 3

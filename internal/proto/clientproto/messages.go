@@ -16,7 +16,7 @@ const (
 	Flush                      // makes acknowledged writes durable
 	AwaitRight                 // RightRequest -> RightReply: waits for other writers to leave, or revokes the right of absent ones
 
-	Lookup    // Name, or the call's subject -> Description, or Opened
+	Lookup    // LookupRequest -> Description, or Opened
 	Recovered // Recovery -> RecoveryResult; ends the replay on each new connection, and precedes all other calls
 	Returned  // acknowledges the recall in [Leases] whose number is the call's ID; it has no answer
 	Leave     // the client has no holds, and the owner may forget it
@@ -32,6 +32,14 @@ const (
 type Name struct {
 	Image    string `json:"image"`
 	Snapshot string `json:"snapshot,omitempty"`
+}
+
+// LookupRequest asks for the named image or, without a name, for the call's subject. Release 0.2.0 ignores the options.
+type LookupRequest struct {
+	Name
+	Content bool `json:"content,omitempty"` // also return [Opened.Content], which is costly for a large image
+	// Mapped says that a block device has the right to write. It will not give that up, so it does not count as idle.
+	Mapped bool `json:"mapped,omitempty"`
 }
 
 // Description describes an image or a snapshot to a client.
@@ -50,6 +58,8 @@ type Opened struct {
 	Description
 	Shared  bool            `json:"shared,omitempty"`
 	Cleared events.Position `json:"cleared,omitzero"` // see [clienttable.Table]
+	// Content is the newest version among the image's objects.
+	Content *events.Position `json:"content,omitempty"`
 }
 
 // RightRequest specifies how a client waits for other writers.
@@ -58,11 +68,21 @@ type RightRequest struct {
 	// Yielded is the position at which the client handed the image over. If another client has written since, it does not
 	// wait.
 	Yielded events.Position `json:"yielded,omitzero"`
+	// Identify asks for [RightReply.Rival] in place of the error that another writer causes.
+	Identify bool `json:"identify,omitempty"`
 }
 
 // RightReply has Again set if a patient client should retry, because an idle writer still has the right to write.
 type RightReply struct {
-	Again bool `json:"again,omitempty"`
+	Again bool   `json:"again,omitempty"`
+	Rival *Rival `json:"rival,omitempty"`
+}
+
+// Rival is the client that keeps another from writing.
+type Rival struct {
+	Client  string `json:"client"`
+	Name    string `json:"name"`
+	Refusal string `json:"refusal"` // the message for the user
 }
 
 // Recovery is sent by a client that has replayed all its requests.

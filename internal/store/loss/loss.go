@@ -126,6 +126,22 @@ func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 	t.trySave()
 }
 
+// Check returns the error that a new session on the named image would get, or nil. It does not count as a report.
+func (t *Tracker) Check(image Image, cleared events.Position, name string) error {
+	g := t.join(image, cleared)
+	defer t.leave(image, g, false, false)
+	if r := g.loss.Load(); r != nil {
+		return r.err(name)
+	}
+	return nil
+}
+
+// Reported counts an image's loss as reported, by a device that has returned errors without a session.
+func (t *Tracker) Reported(image Image) {
+	g := t.join(image, 0)
+	t.leave(image, g, g.loss.Load() != nil, false)
+}
+
 func (t *Tracker) trySave() {
 	if err := t.save(); err != nil {
 		t.log.Error("the stored losses are out of date", "error", err)
@@ -179,7 +195,10 @@ func (s *session) result(err error) error {
 	if !s.broken.Load() {
 		s.gotError.Store(true)
 	}
-	name := s.Info().Name
+	return r.err(s.Info().Name)
+}
+
+func (r *record) err(name string) error {
 	return fault.New(fault.VersionMismatch, "image %s is in error: %s; shut its guest down, or run `%s`, and open it again",
 		name, r.Reason, hints.Command("client", "clear", name))
 }

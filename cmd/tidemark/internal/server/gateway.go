@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -19,6 +20,7 @@ import (
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/ioflusher"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/program"
@@ -159,7 +161,8 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	metrics.MustRegister(client.Collector())
 	server := nbd.New(nbd.Config{
 		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics, TLS: cfg.nbdCertificate.Config(), HangsUp: true, Memory: guard,
-		Limits: nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
+		Private: serveHelpers(client, log),
+		Limits:  nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 	var actors []actor
 	for _, l := range listeners {
@@ -187,6 +190,19 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 		log.Warn("could not notify the service manager of readiness", "error", err)
 	}
 	return runActors(ctx, log, actors)
+}
+
+// serveHelpers answers the helpers of block devices. The first one makes the gateway a part of a device's path.
+func serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context, []byte) ([]byte, nbd.Device) {
+	mark := sync.OnceFunc(func() {
+		if err := ioflusher.Set(); err != nil {
+			log.Warn(ioflusher.Warning, "error", err)
+		}
+	})
+	return func(ctx context.Context, request []byte) ([]byte, nbd.Device) {
+		mark()
+		return client.ServeHelper(ctx, request)
+	}
 }
 
 // closeGateway closes the client. Undelivered writes stay in the front log, so they are not an error.

@@ -241,6 +241,9 @@ func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.C
 		cc.conn.AwaitBacklog(backlog)
 	}
 	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
+	if answer.Err == nil && h.Mode == events.Reading && h.Snapshot == 0 { // only such a hold allows a rollback
+		answer.Err = toClientError(cc.server.cfg.Ops.AwaitSettled(ctx))
+	}
 	buffer, _ := readBuffers.Get().(*[]byte)
 	defer readBuffers.Put(buffer)
 	if answer.Err == nil {
@@ -290,9 +293,8 @@ func (cc *clientConn) executeCall(ctx context.Context, h *handle, c clientproto.
 	case clientproto.AwaitRight:
 		return withBody(c, func(req clientproto.RightRequest) (clientproto.RightReply, error) { return cc.awaitRight(ctx, h, req) })
 	case clientproto.Lookup:
-		return withBody(c, func(name clientproto.Name) (clientproto.Opened, error) {
-			d, err := cc.lookUp(ctx, c.Subject, name)
-			return clientproto.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: srv.table.Cleared(d.Image)}, err
+		return withBody(c, func(req clientproto.LookupRequest) (clientproto.Opened, error) {
+			return cc.answerLookup(ctx, h, c.Subject, req)
 		})
 	case clientproto.Recovered:
 		return withBody(c, func(report clientproto.Recovery) (clientproto.RecoveryResult, error) {
@@ -318,7 +320,29 @@ func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto
 	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
 		return clientproto.RightReply{Again: true}, nil
 	}
+	if rivals := cc.server.rights.otherWriters(h.image, cc.id); req.Identify && fault.CodeOf(err) == fault.Busy && len(rivals) > 0 {
+		return clientproto.RightReply{Rival: &clientproto.Rival{Client: rivals[0].Client.String(), Name: rivals[0].Name, Refusal: err.Error()}}, nil
+	}
 	return clientproto.RightReply{}, toClientError(err)
+}
+
+// answerLookup executes the call Lookup. h is nil unless the client holds the subject s.
+func (cc *clientConn) answerLookup(ctx context.Context, h *handle, s clienttable.Subject, req clientproto.LookupRequest) (clientproto.Opened, error) {
+	d, err := cc.lookUp(ctx, s, req.Name)
+	opened := clientproto.Opened{Description: d, Cleared: cc.server.table.Cleared(d.Image)}
+	if err != nil || h == nil {
+		return opened, err
+	}
+	opened.Shared = h.image.Shared()
+	if req.Mapped && h.Mode >= events.Writing {
+		h.activity.recordChange(false)
+	}
+	if req.Content && h.Snapshot == 0 {
+		applier := cc.server.cfg.Applier // reads also show the writes that are not applied yet
+		err = applier.AwaitApplied(ctx, applier.Marks().Logged.Position)
+		opened.Content = new(h.image.ContentVersion())
+	}
+	return opened, toClientError(err)
 }
 
 func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) (any, error) {

@@ -1,0 +1,2 @@
+// Package device maps images to block devices of this host.
+package device

@@ -1,0 +1,349 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/deviceproto"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/loss"
+)
+
+const (
+	// describeInterval is how often the owner is asked for the size and name of a mapped image.
+	describeInterval = time.Second
+	// writerPollInterval is how often a new mapping checks whether another writer of this gateway has left.
+	writerPollInterval = 20 * time.Millisecond
+)
+
+var errNotMapped = fault.New(deviceproto.Ended, "the gateway no longer has the image open for this device: its log says why")
+
+// ServeHelper answers a request of package deviceproto. It implements [nbd.Config].Private, and needs [Config.Gateway].
+func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.Device) {
+	s, err := c.serveHelper(ctx, request)
+	if s != nil {
+		return asJSON(s.reply)(nil), s
+	}
+	var reply deviceproto.Reply
+	if err != nil {
+		reply.Code, reply.Message = fault.CodeOf(err), err.Error()
+	}
+	if errors.Is(err, context.Canceled) { // the gateway is stopping
+		reply.Code = fault.NotReady
+	}
+	if taken, ok := errors.AsType[*takenError](err); ok {
+		reply.Writer = &taken.by
+	}
+	return asJSON(reply)(nil), nil
+}
+
+func (c *Client) serveHelper(ctx context.Context, request []byte) (*deviceSession, error) {
+	var req deviceproto.Request
+	if err := json.Unmarshal(request, &req); err != nil || req.ID == "" || len(req.ID) > deviceproto.IDMax {
+		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
+	}
+	name, err := events.ParseImage(req.Image)
+	if err != nil {
+		return nil, fault.New(fault.Usage, "%w", err)
+	}
+	switch req.Verb {
+	case deviceproto.Map:
+		return c.mapImage(ctx, name, req)
+	case deviceproto.Resume:
+		l, m, err := c.findMapping(name.DirectoryName, req.ID)
+		if err != nil {
+			return nil, err
+		}
+		return l.resumeMapping(ctx, m, req.Image)
+	case deviceproto.Unmap:
+		if f := req.Failed; f != nil {
+			c.losses.Reported(loss.Image{History: f.History, ID: f.Image})
+		}
+		return nil, c.unmap(ctx, name.DirectoryName, req.ID)
+	}
+	return nil, fault.New(fault.Usage, "this gateway has no request %.20q for devices: upgrade it", req.Verb)
+}
+
+// findMapping returns a mapping with its link. It starts no link, because one with a mapping never leaves.
+func (c *Client) findMapping(name events.DirectoryName, id string) (*link, *mapping, error) {
+	c.mu.Lock()
+	l, closed := c.links[name], c.ctx.Err() != nil
+	c.mu.Unlock()
+	switch {
+	case closed:
+		return nil, nil, errClosed
+	case l == nil:
+		return nil, nil, errNotMapped
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	if m := l.findMapping(id); m != nil {
+		return l, m, nil
+	}
+	return nil, nil, errNotMapped
+}
+
+// mapImage begins a mapping, and returns its first session.
+func (c *Client) mapImage(ctx context.Context, name events.ImageName, req deviceproto.Request) (*deviceSession, error) {
+	if err := c.unmap(ctx, name.DirectoryName, req.ID); err != nil { // the helper may have missed the reply to an earlier try
+		return nil, err
+	}
+	d, err := c.Directory(ctx, name.DirectoryName)
+	if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	image, err := d.Open(ctx, name.Image, name.Snapshot, req.ReadOnly)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = image.Close(ctx) }() // it has not written
+	if image.info.ReadOnly && !req.ReadOnly {
+		return nil, fault.New(fault.ReadOnly, "%s cannot be written: map it with --read-only", name)
+	}
+	l, m := d.link, &mapping{ID: req.ID, Boot: c.boot, ReadOnly: req.ReadOnly}
+	opened, err := l.describe(ctx, image.hold, clientproto.LookupRequest{Content: req.ReadOnly})
+	if err == nil {
+		err = l.beginMapping(ctx, m, image, opened)
+	}
+	if err != nil {
+		return nil, err
+	}
+	s, err := l.resumeMapping(ctx, m, req.Image)
+	if err == nil && !m.ReadOnly {
+		if err = s.take(ctx); err != nil {
+			s.detach()
+		}
+	}
+	if err != nil {
+		l.dropMapping(m, nil)
+		return nil, err
+	}
+	return s, nil
+}
+
+// takenError is the refusal of a mapping because the image has another writer.
+type takenError struct {
+	error
+	by deviceproto.Writer
+}
+
+func (e *takenError) Unwrap() error { return e.error }
+
+// beginMapping records a mapping of an open image. All sessions of a gateway share one right to write, so the owner
+// cannot keep them apart: beginMapping waits a moment for another writer at this gateway to leave, and then refuses.
+func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opened clientproto.Opened) error {
+	h := image.hold
+	try := func() (mayPass bool, err error) {
+		l.mu.Lock()
+		defer l.unlock()
+		if h.Snapshot == 0 {
+			err = l.losses.Check(loss.Image{History: l.state.History, ID: h.Image}, image.cleared, image.info.Name)
+		}
+		if err = cmp.Or(l.refusal(h, time.Now()), err); err != nil {
+			return false, err
+		}
+		if !m.ReadOnly && !h.shared {
+			if mayPass, err = l.checkNoWriter(h, image.info.Name); err != nil {
+				return mayPass, &takenError{err, deviceproto.Writer{Client: l.hello.Client.String(), Name: l.hello.Name}}
+			}
+		}
+		// An owner of release 0.2.0 does not report the content's version.
+		m.Image, m.Shared, m.Base = opened.Description, opened.Shared, *cmp.Or(opened.Content, new(max(h.since, l.state.Seen)))
+		l.state.Mapped = append(l.state.Mapped, m)
+		l.attachMapping(m, h)
+		l.save()
+		l.commit()
+		return false, nil
+	}
+	for deadline := time.Now().Add(helperAwayTimeout + expireInterval); ; {
+		if mayPass, err := try(); !mayPass || time.Now().After(deadline) || !wait.Sleep(ctx, writerPollInterval) {
+			return err
+		}
+	}
+}
+
+// checkNoWriter returns an error if a guest or a device of this gateway writes to an image, and whether that may end
+// soon. It ends the mapping of a helper that has been away for helperAwayTimeout.
+func (l *link) checkNoWriter(h *hold, name string) (mayPass bool, err error) {
+	if m := l.mappedWriter(h); m != nil && m.session == nil && time.Since(m.since) > helperAwayTimeout {
+		l.failMapping(m, "the image was mapped again while its helper was away")
+		m.unneeded = true
+	}
+	l.releaseMappings(nil)
+	switch m := l.mappedWriter(h); {
+	case m != nil:
+		return m.session == nil || m.Ended != "", l.errMapped(name)
+	case h.writers > 0 || l.isReserved(h) || h.hasGuest() && h.lowering == 0:
+		return true, fault.New(fault.Busy, "image %s is being written by a guest of this gateway (%s): end that first or, if the guest is gone, run `%s`",
+			name, l.hello.Name, hints.Command("client", "clear", name))
+	}
+	return false, nil
+}
+
+func (l *link) errMapped(name string) error {
+	return fault.New(fault.Busy, "image %s is mapped for writing at this gateway (%s): unmap it first, or allow several writers with `%s`",
+		name, l.hello.Name, hints.Command("image", "feature", "enable", name, events.FeatureShared))
+}
+
+// describe asks the owner for the present state of a hold's image.
+func (l *link) describe(ctx context.Context, h *hold, req clientproto.LookupRequest) (clientproto.Opened, error) {
+	return callJSON[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: h}, req)
+}
+
+// unmap flushes and ends a mapping, if there is one. If ctx ends first, the link still releases the image.
+func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string) error {
+	l, m, err := c.findMapping(name, id)
+	switch {
+	case errors.Is(err, errNotMapped):
+		return nil
+	case err != nil:
+		return err
+	}
+	if err = l.flush(ctx, m.hold); fault.CodeOf(err) == deviceproto.Ended { // the device has returned that error
+		err = nil
+	}
+	return cmp.Or(err, awaitRelease(ctx, func(done func(error)) { l.dropMapping(m, done) }))
+}
+
+// dropMapping ends a mapping that has no device. done is as for [link.releaseMappings].
+func (l *link) dropMapping(m *mapping, done func(error)) {
+	l.mu.Lock()
+	defer l.unlock()
+	l.endMapping(m, "it was unmapped")
+	m.unneeded = true
+	l.commit()
+	l.releaseMappings(done)
+}
+
+// deviceSession is one connection of a device's helper.
+type deviceSession struct {
+	*Image
+	reply  deviceproto.Reply
+	ended  <-chan struct{}
+	hangUp context.CancelFunc // closes ended
+}
+
+// resumeMapping returns a new session of a mapping, once the owner has confirmed its hold.
+func (l *link) resumeMapping(ctx context.Context, m *mapping, name string) (*deviceSession, error) {
+	lasting, hangUp := context.WithCancel(context.WithoutCancel(ctx))
+	s := &deviceSession{Image: &Image{link: l, hold: m.hold, mapping: m}, ended: lasting.Done(), hangUp: hangUp}
+	l.mu.Lock()
+	previous := m.session
+	m.session = s
+	l.sessions++
+	l.unlock()
+	if previous != nil { // a write that it still has must not follow those that the helper sends from now on
+		previous.detach()
+	}
+	var err error
+	if s.reply, err = s.describe(ctx, true); err != nil {
+		s.detach()
+		return nil, err
+	}
+	s.info = nbd.Info{Name: name, Size: s.reply.Size, ReadOnly: m.ReadOnly}
+	go s.watch(lasting)
+	return s, nil
+}
+
+// describe returns what the helper must know about the image now, or why the mapping cannot continue. A new session
+// also has the content verified, because the image may have gone back in time while nothing remembered its reads.
+func (s *deviceSession) describe(ctx context.Context, isNew bool) (deviceproto.Reply, error) {
+	l, m := s.link, s.mapping
+	opened, err := l.describe(ctx, m.hold, clientproto.LookupRequest{Content: isNew && m.ReadOnly, Mapped: !m.ReadOnly})
+	l.mu.Lock()
+	defer l.unlock()
+	switch {
+	case l.err != nil && !IsClosed(l.err):
+		l.failMapping(m, l.err.Error())
+	case err == nil:
+		m.Shared, m.hold.shared = opened.Shared, opened.Shared
+		if m.watchesContent() && opened.Content != nil && *opened.Content != m.Base {
+			l.failMapping(m, reasonChanged)
+			l.commit()
+		}
+	}
+	reply := deviceproto.Reply{Identity: deviceproto.Identity{History: l.state.History, Image: m.Image.Image}, Size: opened.Size}
+	if opened.Name != m.Image.Name {
+		reply.NewName = l.state.Directory.Join(opened.Name)
+	}
+	return reply, cmp.Or(m.err(), err)
+}
+
+// watch ends the session when the helper's knowledge is out of date.
+func (s *deviceSession) watch(ctx context.Context) {
+	defer s.hangUp()
+	for wait.Sleep(ctx, describeInterval) {
+		if now, err := s.describe(ctx, false); err == nil && now != s.reply || fault.CodeOf(err) == deviceproto.Ended {
+			return
+		}
+	}
+}
+
+// take acquires the right to write. Unlike a guest's first write, it does not wait for an idle writer.
+func (s *deviceSession) take(ctx context.Context) error {
+	c := &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: s.hold}
+	reply, err := callJSON[clientproto.RightReply](ctx, s.link, c, clientproto.RightRequest{Identify: true})
+	if r := reply.Rival; r != nil {
+		return &takenError{fault.New(fault.Busy, "%s", r.Refusal), deviceproto.Writer{Client: r.Client, Name: r.Name}}
+	}
+	if err == nil {
+		err = s.Take(ctx)
+	}
+	if fault.CodeOf(err) == fault.Busy {
+		return &takenError{error: err}
+	}
+	return err
+}
+
+// Ended implements [nbd.Device].
+func (s *deviceSession) Ended() <-chan struct{} { return s.ended }
+
+// detach closes the session to requests, and reports whether it was the mapping's current one.
+func (s *deviceSession) detach() (current bool) {
+	s.hangUp()
+	s.end(false)
+	l, m := s.link, s.mapping
+	l.mu.Lock()
+	defer l.unlock()
+	if current = m.session == s; current {
+		m.session, m.since = nil, time.Now()
+	}
+	return current
+}
+
+// Abandon implements [nbd.Abandoner]. The mapping keeps the right to write, so no reservation is needed.
+func (s *deviceSession) Abandon() { s.end(false) }
+
+// Close implements [nbd.Device]. It gives up the lease, which would block snapshots while this gateway is stopped.
+func (s *deviceSession) Close(ctx context.Context) error {
+	l, h := s.link, s.hold
+	if !s.detach() || !s.end(false) {
+		return nil
+	}
+	if err := l.flush(ctx, h); err != nil {
+		if fault.CodeOf(err) == deviceproto.Ended { // the device reports it
+			return nil
+		}
+		return err
+	}
+	return awaitRelease(ctx, func(done func(error)) {
+		l.mu.Lock()
+		defer l.unlock()
+		if s.mapping.Ended != "" {
+			l.answer(&waiter{done: done}, nil)
+			return
+		}
+		h.refs, l.users = h.refs+1, l.users+1 // the mapping keeps its own reference
+		l.release(h, l.modeToKeep(h, false), done)
+		l.pump()
+	})
+}

@@ -1,0 +1,178 @@
+package gateway
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/deviceproto"
+)
+
+// helperAwayTimeout is how long a mapping keeps another device of this gateway out while its helper is not connected. A
+// helper that runs returns much sooner.
+const helperAwayTimeout = 5 * time.Second
+
+// mapping keeps an image open for a block device, across the connections of its helper and restarts of the gateway. It
+// has one reference to the hold, which its sessions share. The exported fields are stored in the link's state.
+//
+// A device continues only while the gateway has its mapping, and the owner has confirmed the hold after every break. So
+// a record that is lost makes a device fail, and never lets it continue on other content.
+type mapping struct {
+	ID       string                  `json:"id"`
+	Boot     string                  `json:"boot"` // no device outlasts its machine's boot
+	Image    clientproto.Description `json:"image"`
+	ReadOnly bool                    `json:"read_only,omitempty"`
+	Shared   bool                    `json:"shared,omitempty"`
+	// Base is the newest version of the content that a read-only device has found. Reading a later one ends the mapping.
+	Base  events.Position `json:"base,omitzero"`
+	Ended string          `json:"ended,omitempty"` // why it cannot continue
+
+	hold    *hold
+	session *deviceSession // nil while the helper is away
+	since   time.Time      // when the helper left, or the mapping ended
+	// unneeded is set once no helper will ask why the mapping has ended.
+	unneeded bool
+}
+
+// thisBoot returns the id of this boot of the machine, or "" if it has none.
+func thisBoot() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, mappings of an earlier boot expire
+	return strings.TrimSpace(string(id))
+}
+
+// err returns why the mapping has ended, or nil. m may be nil.
+func (m *mapping) err() error {
+	if m == nil || m.Ended == "" {
+		return nil
+	}
+	return fault.New(deviceproto.Ended, "%s", m.Ended)
+}
+
+// watchesContent reports whether the image can change under the device without ending its hold.
+func (m *mapping) watchesContent() bool { return m.ReadOnly && !m.Shared && m.Image.Snapshot == 0 }
+
+func (l *link) findMapping(id string) *mapping {
+	if i := slices.IndexFunc(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.unneeded }); i >= 0 {
+		return l.state.Mapped[i]
+	}
+	return nil
+}
+
+// mappedWriter returns a writable mapping of a hold, or nil.
+func (l *link) mappedWriter(h *hold) *mapping {
+	if i := slices.IndexFunc(l.state.Mapped, func(m *mapping) bool { return m.hold == h && !m.ReadOnly }); i >= 0 {
+		return l.state.Mapped[i]
+	}
+	return nil
+}
+
+// attachMapping gives a mapping its reference to a hold.
+func (l *link) attachMapping(m *mapping, h *hold) {
+	m.hold, m.since = h, time.Now()
+	h.refs, h.mappings, l.users = h.refs+1, h.mappings+1, l.users+1
+}
+
+// restoreMappings holds the images that an earlier process had mapped. The recovery then confirms or fails those holds.
+func (l *link) restoreMappings() {
+	for _, m := range l.state.Mapped {
+		h := l.holds[m.Image.Subject]
+		if h == nil {
+			h = &hold{Description: m.Image, mode: events.Reading, shared: m.Shared, seen: map[uint64]events.Position{}}
+			l.holds[h.Subject] = h
+		}
+		if !m.ReadOnly {
+			h.mode, h.restored = events.Writing, true
+		}
+		if m.Boot != l.boot {
+			m.Ended, m.unneeded = "the machine has restarted", true
+		}
+		l.attachMapping(m, h)
+	}
+}
+
+// endMapping makes a device fail from now on. The mapping keeps its hold until [link.releaseMappings].
+func (l *link) endMapping(m *mapping, why string) {
+	if m.Ended != "" {
+		return
+	}
+	m.Ended, m.since = why, time.Now()
+	if s := m.session; s != nil {
+		s.hangUp()
+		l.cancelRequests(m.err(), func(w *waiter) bool { return w.session == &s.session })
+	}
+	if l.log != nil {
+		l.save()
+	}
+}
+
+// failMapping is [link.endMapping] for a device that is still in use.
+func (l *link) failMapping(m *mapping, why string) {
+	if m.Ended == "" {
+		l.logger.Error("a device returns errors until it is unmapped", "image", l.state.Directory.Join(m.Image.Name), "why", why)
+		l.endMapping(m, why)
+	}
+}
+
+// failMappings fails the mappings of a hold, or only the writable ones.
+func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
+	for _, m := range l.state.Mapped {
+		if m.hold == h && (!m.ReadOnly || !onlyWritable) {
+			l.failMapping(m, why)
+		}
+	}
+}
+
+const reasonChanged = "another client has changed the image since it was mapped"
+
+// checkRead returns why a device must not see data of these versions, or nil. m may be nil.
+func (l *link) checkRead(m *mapping, versions []events.Position) error {
+	if m != nil && m.watchesContent() && len(versions) > 0 && slices.Max(versions) > m.Base {
+		l.failMapping(m, reasonChanged)
+	}
+	return m.err()
+}
+
+// expireMappings ends the mappings whose helper has been away for the link's timeout, and releases those that have
+// ended. It counts only time in which a helper could have resumed.
+func (l *link) expireMappings(now time.Time) {
+	for _, m := range l.state.Mapped {
+		switch away := now.Sub(m.since); {
+		case l.stage != serving:
+			m.since = now
+		case away < helperAwayTimeout:
+		case m.Ended != "":
+			m.unneeded = true
+		case m.session == nil && away > l.timeout:
+			l.failMapping(m, "its helper was away for too long")
+		}
+	}
+	l.releaseMappings(nil)
+}
+
+// releaseMappings forgets the mappings that are no longer needed, and ends or lowers their holds. It does nothing unless
+// the link is serving: a link that was restored does not know its next request's number before that. done, which may be
+// nil, is called when the owner has executed the last release, or at once.
+func (l *link) releaseMappings(done func(error)) {
+	for l.stage == serving && l.err == nil {
+		isUnneeded := func(m *mapping) bool { return m.unneeded }
+		i := slices.IndexFunc(l.state.Mapped, isUnneeded)
+		if i < 0 {
+			break
+		}
+		m := l.state.Mapped[i]
+		l.state.Mapped = slices.Delete(l.state.Mapped, i, i+1)
+		l.save()
+		var released func(error)
+		if !slices.ContainsFunc(l.state.Mapped, isUnneeded) {
+			released, done = done, nil
+		}
+		m.hold.mappings--
+		l.release(m.hold, l.modeToKeep(m.hold, !m.ReadOnly), released)
+		l.pump()
+	}
+	l.answer(&waiter{done: done}, nil)
+}

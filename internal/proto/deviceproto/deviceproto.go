@@ -1,0 +1,66 @@
+// Package deviceproto is the protocol between a gateway and the helper of a block device. A [Request] and its [Reply]
+// are the JSON of a private NBD option. After a successful [Map] or [Resume] the connection carries NBD requests, with
+// simple replies.
+//
+// The gateway ends such a session whenever the reply would now be different, so a helper learns of a new size or a
+// failure by resuming. Helpers keep running through upgrades of the gateway: only add to these messages.
+package deviceproto
+
+import (
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Verb is the operation of a [Request].
+type Verb string
+
+// The verbs.
+const (
+	// Map begins a mapping: it opens the image and, unless the request is read-only, takes the right to write.
+	Map Verb = "map"
+	// Resume continues a mapping, and ends its previous session. It fails with [Ended] if the mapping cannot continue.
+	// After any other error the helper tries again.
+	Resume Verb = "resume"
+	// Unmap flushes and ends a mapping. It succeeds if there is none.
+	Unmap Verb = "unmap"
+)
+
+// Ended is the code of the error that says that a mapping has ended for good.
+const Ended = fault.VersionMismatch
+
+// IDMax bounds the id of a mapping, in bytes.
+const IDMax = 64
+
+// Request is a helper's message.
+type Request struct {
+	Verb     Verb   `json:"verb"`
+	ID       string `json:"id"`    // of the mapping; the helper chooses it at random
+	Image    string `json:"image"` // the name under which it is mapped
+	ReadOnly bool   `json:"read_only,omitempty"`
+	// Failed is set in the Unmap of a device that has returned errors since its mapping ended. A loss of that image then
+	// counts as reported.
+	Failed *Identity `json:"failed,omitempty"`
+}
+
+// Identity identifies an image. Its name can pass to another.
+type Identity struct {
+	History string         `json:"history"`
+	Image   events.ImageID `json:"image"`
+}
+
+// Reply is a gateway's answer.
+type Reply struct {
+	Identity Identity `json:"identity,omitzero"`
+	Size     uint64   `json:"size,omitempty"`     // bytes
+	NewName  string   `json:"new_name,omitempty"` // set if the image was renamed while it was mapped
+
+	Code    fault.Code `json:"code,omitempty"` // set if the request has failed
+	Message string     `json:"message,omitempty"`
+	Writer  *Writer    `json:"writer,omitempty"` // set if it has failed because the image has another writer
+}
+
+// Writer is the client that has the right to write an image. Its fields are empty if that is not known.
+type Writer struct {
+	Client string `json:"client,omitempty"`
+	Name   string `json:"name,omitempty"`
+}
