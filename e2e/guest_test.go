@@ -18,29 +18,16 @@ func TestGuest(t *testing.T) {
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	needGuest(t)
-	east, _ := threeMasters(t)
-	west := startSite(t, "west")
-	first := east.owner(clusterImage, east.nodes...)
-	first.createImage(qemuImage, "1MiB")
-	first.createImage(kernelImage, "1MiB")
-	peers(t, "vms", first, west)
-	west.must("mirror", "add", clusterDirectory)
-	awaitLevel(t, first, west, clusterDirectory)
-	east.awaitWhole(clusterDirectory)
-	g := bootGuest(t, startGateway(t, []string{east.url(), west.url()}).socket)
+	east, west, through := gatewayOfTwoSites(t, func(first *site) {
+		first.createImage(qemuImage, "1MiB")
+		first.createImage(kernelImage, "1MiB")
+	})
+	g := bootGuest(t, through.socket)
 	goesOn := func(after string) {
 		t.Helper()
 		t.Logf("longest request at %s: %s", after, g.ask("work"))
 	}
-	goesOn("the start")
-
-	first = east.owner(clusterImage, east.nodes...)
-	first.kill()
-	goesOn("a take-over")
-
-	east.owner(clusterImage, east.but(first)...).must("mirror", "demote", clusterDirectory)
-	west.promote(clusterDirectory)
-	goesOn("a fail-over")
+	takeOverAndFailOver(east, west, goesOn)
 
 	west.terminate()
 	west.start()
@@ -54,6 +41,35 @@ func TestGuest(t *testing.T) {
 	if holds := fmt.Sprintf("%x %x", west.digest(qemuImage), west.digest(kernelImage)); holds != wrote {
 		t.Errorf("the guest wrote %s, and west holds %s", wrote, holds)
 	}
+}
+
+// gatewayOfTwoSites returns a cluster, a site that mirrors its clusterDirectory, and a gateway that knows both. prepare
+// creates the images.
+func gatewayOfTwoSites(t *testing.T, prepare func(first *site)) (east *cluster, west *site, _ *gateway) {
+	t.Helper()
+	east, _ = threeMasters(t)
+	west = startSite(t, "west")
+	first := east.owner(clusterImage, east.nodes...)
+	prepare(first)
+	peers(t, "vms", first, west)
+	west.must("mirror", "add", clusterDirectory)
+	awaitLevel(t, first, west, clusterDirectory)
+	east.awaitWhole(clusterDirectory)
+	return east, west, startGateway(t, []string{east.url(), west.url()})
+}
+
+// takeOverAndFailOver kills the owner of clusterDirectory, and then fails that over to west. It calls goesOn first, and
+// after each.
+func takeOverAndFailOver(east *cluster, west *site, goesOn func(after string)) {
+	goesOn("the start")
+
+	first := east.owner(clusterImage, east.nodes...)
+	first.kill()
+	goesOn("a take-over")
+
+	east.owner(clusterImage, east.but(first)...).must("mirror", "demote", clusterDirectory)
+	west.promote(clusterDirectory)
+	goesOn("a fail-over")
 }
 
 // TestGuestReconnects ends the gateway under qemu's NBD client, while a supervisor holds the socket.

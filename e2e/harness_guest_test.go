@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -48,12 +49,25 @@ func fileOf(t *testing.T, name string) []byte {
 	return content
 }
 
-// vm is a virtual machine that runs testdata/guest, which says what it does and answers.
+// vm is a virtual machine that runs a program of testdata, which says what it does and answers.
 type vm struct {
 	t       *testing.T
 	console net.Conn
 	lines   *bufio.Scanner
 	qemu    *process
+	// expectsErrors is set once the kernel's messages about failed requests no longer fail the test.
+	expectsErrors bool
+}
+
+// machineConfig describes a virtual machine.
+type machineConfig struct {
+	init      string            // the package of its first program
+	initArgs  []string          // of that program
+	programs  map[string]string // this machine's, by their path in the guest
+	modules   []string          // besides guestModules
+	megabytes int
+	qemuArgs  []string
+	port      func(net.Conn) // serves the host's end of the guest's virtio port
 }
 
 // needGuest skips a test if no guest can be made here.
@@ -63,13 +77,24 @@ func needGuest(t *testing.T) {
 		t.Skip("SKIPPED: the guest runs this machine's nbd-client, which has to be for linux/amd64")
 	}
 	need(t, "qemu-system-x86_64", "nbd-client")
-	if _, err := os.Stat(filepath.Join(guestKernel, "vmlinuz")); err != nil {
+	if _, err := os.Stat(filepath.Join(guestKernel, "xfs.ko")); err != nil {
 		sitetest.Missing(t, "the guest's kernel is missing: run .ci/run tools")
 	}
 }
 
 // bootGuest attaches two disks by the recipes for qemu and nbd-client, and returns when the guest writes to both.
 func bootGuest(t *testing.T, socket string) *vm {
+	t.Helper()
+	client, _ := toolPath("nbd-client") // the test has needed it
+	return bootMachine(t, machineConfig{
+		init: "./testdata/guest", initArgs: append([]string{"nbd-client"}, recipe(t, "nbd-client", unitSocket)...),
+		programs: map[string]string{"/nbd-client": client}, megabytes: 256, qemuArgs: recipe(t, "qemu-system-x86_64", socket),
+		port: func(port net.Conn) { leadOn(port, socket) },
+	})
+}
+
+// bootMachine returns when the guest says that it is ready.
+func bootMachine(t *testing.T, cfg machineConfig) *vm {
 	t.Helper()
 	dir := shortDir(t)
 	listen := func(name string) *net.UnixListener {
@@ -80,18 +105,23 @@ func bootGuest(t *testing.T, socket string) *vm {
 		t.Cleanup(func() { _ = l.Close() }) // nothing is written to it
 		return l
 	}
-	console := listen("console")
-	go leadOn(listen("port"), socket)
+	console, ports := listen("console"), listen("port")
+	go func() {
+		if port, err := ports.Accept(); err == nil {
+			defer port.Close()
+			cfg.port(port)
+		}
+	}()
 	program, _ := toolPath("qemu-system-x86_64") // the test has needed it
 	g := &vm{t: t}
 	g.qemu = startProcess(t, "qemu", filepath.Join(dir, "log"), append([]string{
-		program, "-accel", "tcg", "-m", "256", "-nodefaults", "-display", "none", "-no-reboot",
-		"-kernel", filepath.Join(guestKernel, "vmlinuz"), "-initrd", makeInitramfs(t, dir),
+		program, "-accel", "tcg", "-m", fmt.Sprint(cfg.megabytes), "-nodefaults", "-display", "none", "-no-reboot",
+		"-kernel", filepath.Join(guestKernel, "vmlinuz"), "-initrd", makeInitramfs(t, dir, cfg),
 		// On a busy host the kernel's test of its timer fails.
-		"-append", "console=ttyS0 quiet panic=-1 no_timer_check cryptomgr.notests -- nbd-client " + strings.Join(recipe(t, "nbd-client", unitSocket), " "),
+		"-append", "console=ttyS0 quiet panic=-1 no_timer_check cryptomgr.notests -- " + strings.Join(cfg.initArgs, " "),
 		"-serial", "unix:" + filepath.Join(dir, "console"),
 		"-chardev", "socket,id=port,path=" + filepath.Join(dir, "port"), "-device", "virtio-serial-pci", "-device", "virtserialport,chardev=port",
-	}, recipe(t, "qemu-system-x86_64", socket)...)...)
+	}, cfg.qemuArgs...)...)
 	_ = console.SetDeadline(time.Now().Add(waitTimeout)) // or Accept fails
 	var err error
 	if g.console, err = console.Accept(); err != nil {
@@ -104,12 +134,7 @@ func bootGuest(t *testing.T, socket string) *vm {
 }
 
 // leadOn connects the guest's port to a socket, once the guest asks for it with a byte. The guest reports a failure.
-func leadOn(l net.Listener, socket string) {
-	port, err := l.Accept()
-	if err != nil {
-		return
-	}
-	defer port.Close()
+func leadOn(port net.Conn, socket string) {
 	if _, err := port.Read(make([]byte, 1)); err != nil {
 		return
 	}
@@ -126,7 +151,7 @@ func leadOn(l net.Listener, socket string) {
 func (g *vm) ask(order string) string {
 	g.t.Helper()
 	_, _ = fmt.Fprintln(g.console, order) // if the guest has ended, its last lines say why
-	return g.hear(order)
+	return g.hear(strings.Fields(order)[0])
 }
 
 // hear returns the rest of the guest's next line, which has to begin with a word. An I/O error that only the kernel
@@ -138,7 +163,7 @@ func (g *vm) hear(word string) string {
 	for g.lines.Scan() {
 		line := g.lines.Text()
 		heard = append(heard, line)
-		if contains(line, "guest: error") || contains(line, "I/O error") {
+		if contains(line, "guest: error") || contains(line, "I/O error") && !g.expectsErrors {
 			break
 		}
 		if _, rest, ok := strings.Cut(line, "guest: "+word); ok {
@@ -149,19 +174,23 @@ func (g *vm) hear(word string) string {
 	return ""
 }
 
-// makeInitramfs writes the guest's files as a cpio archive: its program, the modules, and nbd-client with its libraries.
-func makeInitramfs(t *testing.T, dir string) string {
+// makeInitramfs writes the guest's files as a cpio archive: its programs with their libraries, and the modules.
+func makeInitramfs(t *testing.T, dir string, cfg machineConfig) string {
 	t.Helper()
-	build := exec.Command("go", "build", "-ldflags=-s", "-o", filepath.Join(dir, "init"), "./testdata/guest")
+	build := exec.Command("go", "build", "-ldflags=-s", "-o", filepath.Join(dir, "init"), cfg.init)
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the guest: %v\n%s", err, out)
 	}
-	client, _ := toolPath("nbd-client") // the test has needed it
-	files := map[string]string{"/init": filepath.Join(dir, "init"), "/nbd-client": client}
-	for _, library := range regexp.MustCompile(`/\S+`).FindAllString(runTool(t, dir, "ldd", client), -1) {
-		files[library] = library
+	files := map[string]string{"/init": filepath.Join(dir, "init")}
+	for name, program := range cfg.programs {
+		files[name] = program
+		libraries, _ := tryTool(t, dir, "ldd", program) // it fails for a static program
+		for _, library := range regexp.MustCompile(`/\S+`).FindAllString(libraries, -1) {
+			files[library] = library
+		}
 	}
-	for i, module := range guestModules {
+	for i, module := range slices.Concat(guestModules, cfg.modules) {
 		files[fmt.Sprintf("/modules/%02d", i)] = filepath.Join(guestKernel, module+".ko")
 	}
 

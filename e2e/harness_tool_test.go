@@ -23,6 +23,7 @@ func toolPackages() map[string]string {
 		"ip": "iproute2", "ss": "iproute2", "chromium": "chromium",
 		"qemu-storage-daemon": "qemu-system-common", "qemu-system-x86_64": "qemu-system-x86",
 		"age": "age", "zstd": "zstd", "jq": "jq", "script": "bsdutils",
+		"mkfs.xfs": "xfsprogs", "xfs_repair": "xfsprogs", "nbdfuse": "libnbd-bin", "blkdiscard": "util-linux", "losetup": "mount",
 		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
 	}
 }

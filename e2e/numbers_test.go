@@ -13,9 +13,9 @@ import (
 
 // fioJob is what the measurements read off fio's report.
 type fioJob struct {
-	Write struct {
+	Read, Write struct {
 		IOPS float64 `json:"iops"`
-	} `json:"write"`
+	}
 }
 
 // numbersRounds skips a measurement, which needs a quiet machine, unless TIDEMARK_NUMBERS

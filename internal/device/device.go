@@ -1,9 +1,6 @@
 package device
 
-import (
-	"context"
-	"fmt"
-)
+import "context"
 
 // Mapper maps images to block devices of one host. [Host] does so itself, and [Remote] asks the process that runs
 // [Serve]. Its methods may be called concurrently, also from several processes. Errors carry fault codes.
@@ -12,7 +9,7 @@ type Mapper interface {
 	// gateway, it returns that device, also if its state is [Failed] or [Dead]. In another mode it fails with exists.
 	//
 	// It fails with not_found if there is no such image, with read_only if it cannot be written, and with a [*HeldError]
-	// if it has another writer. A device that is not returned, for example because ctx has ended, may still appear.
+	// if it has another writer. If ctx ends, the device may still appear.
 	Map(ctx context.Context, req Request) (Device, error)
 	// Unmap flushes and removes a device, and gives up the right to write. name is the image, the device's path or its
 	// link. It fails with not_found if that is not mapped, and with busy if the device is mounted or open.
@@ -25,16 +22,18 @@ type Mapper interface {
 type Request struct {
 	Image    string `json:"image"` // POOL/DIR/IMAGE, or POOL/DIR/IMAGE@SNAPSHOT, which is always read-only
 	ReadOnly bool   `json:"read_only,omitempty"`
-	// Exclusive makes Map fail with exists if the image is mapped already.
-	Exclusive bool `json:"exclusive,omitempty"`
+	// Additional asks for a new device even if the image has one. The gateway refuses a second writer, unless the image is
+	// shared.
+	Additional bool `json:"additional,omitempty"`
 }
 
 // Device is a mapped image.
 type Device struct {
 	Image    string `json:"image"`
-	Path     string `json:"device"` // such as /dev/nbd0 or /dev/loop3
-	Link     string `json:"link"`   // a symbolic link to Path, which is the same for each map of the image
-	Size     uint64 `json:"size"`   // bytes, as the kernel has it; it follows the image's within about a second
+	Path     string `json:"device"`             // such as /dev/nbd0 or /dev/loop3; empty if a dead device is gone
+	Link     string `json:"link"`               // a symbolic link to Path, which is the same for each map of the image
+	NewName  string `json:"new_name,omitempty"` // set if the image was renamed since it was mapped
+	Size     uint64 `json:"size"`               // bytes, as the kernel has it; it follows the image's within about a second
 	ReadOnly bool   `json:"read_only"`
 	State    State  `json:"state"`
 	Reason   string `json:"reason,omitempty"` // why the state is not [Connected]
@@ -65,14 +64,12 @@ const (
 
 // HeldError is the refusal of a writable map because the image has another writer. Its fault code is busy.
 type HeldError struct {
-	Image string `json:"image"`
+	Message string `json:"message"`
 	// Client and Name are the writer's id and name, as in `tidemark client list`. A gateway's name is its --name. Both are
-	// empty if the writer is connected directly to the owner's NBD server.
+	// empty if the writer is connected directly to the owner's NBD server, or if the owner is of release 0.2.0.
 	Client string `json:"client,omitempty"`
 	Name   string `json:"name,omitempty"`
 }
 
 // Error names the image and its writer.
-func (e *HeldError) Error() string {
-	return fmt.Sprintf("image %s is being written by client %s (%s)", e.Image, e.Client, e.Name)
-}
+func (e *HeldError) Error() string { return e.Message }

@@ -1,52 +1,108 @@
 package device
 
 import (
-	"context"
-	"errors"
+	"cmp"
 	"log/slog"
-	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/fault"
 )
 
-// The defaults of a [Host].
+// The defaults of a [Host], and the socket on which the unit tidemark-devices.service listens.
 const (
 	GatewayDefault = "/run/tidemark-gateway/nbd"
 	StateDefault   = "/run/tidemark-devices"
 	LinksDefault   = "/dev/tidemark"
+	SocketDefault  = StateDefault + "/control.sock"
 )
 
-// Host is the [Mapper] that starts helpers itself. They outlive the calling process, but not its container or systemd
-// unit. It needs root. Empty fields take their defaults.
+// Host is the [Mapper] that starts helpers itself. They outlive the calling process, but not its container. It needs
+// Linux, and root. Empty fields take their defaults.
 type Host struct {
 	Gateway string // the gateway's unix socket
-	State   string // the folder of the devices' records; it must not outlast a reboot
+	State   string // the folder of the devices' records
 	Links   string // the folder of the devices' links
 	Driver  Driver // empty: NBD if the kernel has it, else FUSE
-	// Helper is the command line of a helper, a program that calls RunHelper. The default is this program's `map helper`.
+	// Helper is the command line of a program that calls [RunHelper]. The default is this program's `map helper`.
 	Helper []string
 	Log    *slog.Logger // for warnings; nil discards them
 }
 
-// Map implements [Mapper].
-func (Host) Map(context.Context, Request) (Device, error) { return Device{}, errors.ErrUnsupported }
+// IsHelper reports whether a process with this command line was started as a helper, and must call [RunHelper].
+func IsHelper(args []string) bool { return len(args) > 2 && args[1] == "map" && args[2] == "helper" }
 
-// Unmap implements [Mapper].
-func (Host) Unmap(context.Context, string) error { return errors.ErrUnsupported }
+// withDefaults fills in the defaults. It makes paths absolute, because helpers run in another folder.
+func (h Host) withDefaults() (_ Host, err error) {
+	if h.Driver != "" && h.Driver != NBD && h.Driver != FUSE {
+		return h, fault.New(fault.Usage, "there is no driver %.20q: it is %s or %s", h.Driver, NBD, FUSE)
+	}
+	h.Gateway = cmp.Or(strings.TrimPrefix(h.Gateway, "unix:"), GatewayDefault)
+	h.State, h.Links = cmp.Or(h.State, StateDefault), cmp.Or(h.Links, LinksDefault)
+	h.Log = cmp.Or(h.Log, slog.New(slog.DiscardHandler))
+	for _, path := range []*string{&h.Gateway, &h.State, &h.Links} {
+		if *path, err = filepath.Abs(*path); err != nil {
+			return h, err
+		}
+	}
+	return h, nil
+}
 
-// List implements [Mapper].
-func (Host) List(context.Context) ([]Device, error) { return nil, errors.ErrUnsupported }
+// reusable returns the device that answers a request, or nil if a new one is needed.
+func reusable(all []*record, req Request, gateway string) (*record, error) {
+	all = filter(all, func(r *record) bool { return r.Image == req.Image && r.Gateway == gateway })
+	if req.Additional || len(all) == 0 {
+		return nil, nil
+	}
+	switch r := best(filter(all, func(r *record) bool { return r.ReadOnly == req.ReadOnly })); {
+	case r == nil:
+		return nil, fault.New(fault.Exists, "%s is mapped as %s in the other mode: unmap it first", req.Image, all[0].Path)
+	case r.NewName != "":
+		return nil, fault.New(fault.Exists, "%s was mapped as %s, and has been renamed to %s since: unmap it first", req.Image, r.Path, r.NewName)
+	default:
+		return r, nil
+	}
+}
 
-// Serve answers the requests of [Remote] with m, until ctx ends.
-func Serve(context.Context, net.Listener, Mapper) error { return errors.ErrUnsupported }
+// best returns the device that an image's name stands for, or nil if there is none: one that works before one that does
+// not, then a writable one, then the newest.
+func best(all []*record) *record {
+	if len(all) == 0 {
+		return nil
+	}
+	rank := func(r *record) int {
+		n := 0
+		if r.State == Connected || r.State == Waiting {
+			n += 2
+		}
+		if !r.ReadOnly {
+			n++
+		}
+		return n
+	}
+	return slices.MaxFunc(all, func(a, b *record) int { return cmp.Or(rank(a)-rank(b), a.Created.Compare(b.Created)) })
+}
 
-// Remote is the [Mapper] that asks `tidemark map serve`. It connects for each call, and fails with not_ready while
-// nothing listens.
-type Remote struct{ Socket string }
+// named returns the device that a name stands for: its path, its link or its image. Of an image's several devices it
+// takes the only one of the given gateway.
+func named(all []*record, name, gateway string) (*record, error) {
+	found := filter(all, func(r *record) bool { return name == r.Image || name != "" && (name == r.Path || name == r.Link) })
+	if own := filter(found, func(r *record) bool { return r.Gateway == gateway }); len(own) == 1 {
+		found = own
+	}
+	if working := filter(found, func(r *record) bool { return r.Path != "" }); len(found) > 1 && len(working) <= 1 {
+		found = append(working, found...)[:1]
+	}
+	switch len(found) {
+	case 0:
+		return nil, fault.New(fault.NotFound, "%.300q is not mapped: see `tidemark map list`", name)
+	case 1:
+		return found[0], nil
+	}
+	return nil, fault.New(fault.Usage, "%s has %d devices: name one, such as %s", found[0].Image, len(found), best(found).Path)
+}
 
-// Map implements [Mapper].
-func (Remote) Map(context.Context, Request) (Device, error) { return Device{}, errors.ErrUnsupported }
-
-// Unmap implements [Mapper].
-func (Remote) Unmap(context.Context, string) error { return errors.ErrUnsupported }
-
-// List implements [Mapper].
-func (Remote) List(context.Context) ([]Device, error) { return nil, errors.ErrUnsupported }
+func filter(all []*record, keep func(*record) bool) []*record {
+	return slices.DeleteFunc(slices.Clone(all), func(r *record) bool { return !keep(r) })
+}

@@ -29,6 +29,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/daemon/gctuner"
+	"tidemark/internal/device"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -36,6 +37,9 @@ import (
 
 // Main runs the command line of this process and exits.
 func Main() {
+	if device.IsHelper(os.Args) { // a host runs many, so they build no commands and keep no heap in reserve
+		os.Exit(device.RunHelper())
+	}
 	ctx, stop := untilSignal(context.Background())
 	go gctuner.Run(ctx, store.Freed())
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
@@ -141,7 +145,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 		newPool(c), newDir(c), newImage(c), newSnap(c), newClone(c), newFlatten(c), newJournal(c), newMirror(c), newCluster(c),
 		newCommit(c), newJob(c), newScrub(c), newHistory(c), newMark(c), newSchedule(c), newRestore(c), newBackup(c),
 		newWebhook(c), newEvents(c), newDecode(c), newBench(c), newAccess(c), newHealth(c), newMend(c), newVersion(c), newMan(c),
-		newContext(c),
+		newContext(c), newMap(c), newUnmap(c),
 	)
 	addHelp(c, root)
 	return root

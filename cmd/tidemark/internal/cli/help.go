@@ -44,7 +44,7 @@ func tasks() []task {
 	return []task{
 		{"Server commands", "demo serve gateway config"},
 		{"Access commands", "access context"},
-		{"Image commands", "pool dir image client"},
+		{"Image commands", "pool dir image map unmap client"},
 		{"Snapshot and history commands", "snap schedule clone flatten commit job history mark restore backup"},
 		{"Mirroring and cluster commands", "mirror cluster"},
 		{"Monitoring commands", "status df health events webhook"},

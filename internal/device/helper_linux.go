@@ -1,0 +1,233 @@
+package device
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"os/signal"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/ioflusher"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/deviceproto"
+)
+
+const (
+	// lockDescriptor is where a helper finds the lock of its image.
+	lockDescriptor = 3
+	// upkeepInterval is how often a helper repeats a resize that has failed, and checks whether it has become idle.
+	upkeepInterval = 2 * time.Second
+)
+
+// report is what a helper prints, once the device is usable or cannot be made.
+type report struct {
+	Device   Device    `json:"device,omitzero"`
+	Error    *failure  `json:"error,omitempty"`
+	Warnings []warning `json:"warnings,omitempty"`
+}
+
+type warning struct {
+	What  string `json:"what"`
+	Error string `json:"error"`
+}
+
+// helper is the process that serves one device.
+type helper struct {
+	log      *slog.Logger
+	relay    relay
+	kernel   *kernelEnd
+	warnings []warning
+	resized  chan struct{} // wakes the upkeep
+
+	mu        sync.Mutex
+	record    record
+	imageSize uint64 // the record has the device's size
+}
+
+// RunHelper is the whole work of a helper, and returns its exit code. It reads its record from the standard input, and
+// gives up if that is closed before the gateway has answered. It ends when the kernel has removed the device.
+func RunHelper() int {
+	// The end of a session or a unit must not take the disk from a mounted file system.
+	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGPIPE)
+	unix.Umask(0o022)
+	h := &helper{log: slog.New(slog.NewTextHandler(os.Stderr, nil)), resized: make(chan struct{}, 1)}
+	h.relay.pending = map[uint64]*request{}
+	if err := json.NewDecoder(io.LimitReader(os.Stdin, callMax)).Decode(&h.record); err != nil || h.record.ID == "" {
+		h.log.Error("a helper is started by `tidemark map`, not by hand", "error", err)
+		return 2
+	}
+	ctx := context.Background()
+	wanted, unwanted := context.WithCancel(ctx)
+	go func() {
+		_, _ = io.Copy(io.Discard, os.Stdin)
+		unwanted()
+	}()
+	err := h.start(ctx, wanted)
+	_ = unix.Close(lockDescriptor)
+	h.mu.Lock()
+	result := report{h.record.Device, failureOf(explain(err)), h.warnings}
+	h.mu.Unlock()
+	_ = json.NewEncoder(os.Stdout).Encode(result) // the caller may have gone
+	if err != nil {
+		return 1
+	}
+	h.keepUp()
+	if err := h.snapshot().relink(ctx); err != nil {
+		h.log.Warn("the link of the device stays", "error", err)
+	}
+	return 0
+}
+
+func (h *helper) warn(what string, err error) {
+	h.log.Warn("the device has a limitation", "what", what, "error", err)
+	h.warnings = append(h.warnings, warning{what, err.Error()})
+}
+
+// start gets the mapping, and makes the device. wanted bounds the wait for the gateway. After an error, the caller of
+// Map removes whatever exists.
+func (h *helper) start(ctx, wanted context.Context) error {
+	if err := ioflusher.Set(); err != nil {
+		h.warn(ioflusher.Warning, err)
+	}
+	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0) // it needs the same right, and frees next to nothing
+	r := h.snapshot()
+	reply, conn, err := askUntil(wanted, r, deviceproto.Map, func(err error) bool {
+		code := fault.CodeOf(err)
+		isMissing := errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.EINVAL)
+		return isMissing || code != fault.NotReady && code != fault.Timeout
+	})
+	if err != nil {
+		return err
+	}
+	r.Size, r.Identity, r.State, r.Reason, r.PID = reply.Size, reply.Identity, Connected, "", os.Getpid()
+	h.record, h.imageSize = *r, r.Size
+	if r.Size == 0 {
+		return fault.New(fault.Usage, "%s has no size: resize it first", r.Image)
+	}
+	go h.relay.run(conn, func() (net.Conn, error) { return h.resume(ctx) })
+	if h.kernel, err = h.attach(r); err != nil {
+		return err
+	}
+	if err := h.update(func(own *record) { own.Path, own.Driver = h.kernel.path, r.Driver }); err != nil {
+		return err
+	}
+	if err := h.snapshot().relink(ctx); err != nil {
+		h.warn("the device may lack its link", err)
+	}
+	return nil
+}
+
+// attach makes the device with r's driver or, if it names none, with the first that works. It sets that driver.
+func (h *helper) attach(r *record) (*kernelEnd, error) {
+	if r.Driver != FUSE {
+		kernel, err := attachNBD(r, &h.relay)
+		if err == nil || r.Driver == NBD {
+			r.Driver = NBD
+			return kernel, err
+		}
+		if !errors.Is(err, errNoNBD) {
+			h.warn("the kernel's NBD client fails, so the device uses FUSE", err)
+		}
+	}
+	r.Driver = FUSE
+	return attachFUSE(r, &h.relay)
+}
+
+// snapshot returns a copy of the record.
+func (h *helper) snapshot() *record {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return new(h.record)
+}
+
+// update changes the record, and stores it if it differs. Only `map list` reads the result, so most callers continue after
+// an error, which update logs.
+func (h *helper) update(change func(*record)) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	before := h.record
+	if change(&h.record); h.record == before {
+		return nil
+	}
+	if r := h.record; r.State != before.State {
+		h.log.Info("the device's state has changed", "state", r.State, "reason", r.Reason)
+	}
+	return h.record.save()
+}
+
+// resume returns a new connection to the gateway, however long that takes, or why the device cannot continue.
+func (h *helper) resume(ctx context.Context) (net.Conn, error) {
+	setState := func(state State, reason string) {
+		if err := h.update(func(r *record) { r.State, r.Reason, r.HasFailed = state, reason, state == Failed }); err != nil {
+			h.log.Warn("the device's record is out of date", "error", err)
+		}
+	}
+	setState(Waiting, "it is reconnecting to its gateway")
+	wait.Sleep(ctx, retryMin)
+	reply, conn, err := askUntil(ctx, h.snapshot(), deviceproto.Resume, func(err error) bool {
+		if fault.CodeOf(err) == deviceproto.Ended {
+			return true
+		}
+		setState(Waiting, err.Error())
+		return false
+	})
+	if err != nil {
+		setState(Failed, err.Error())
+		return nil, err
+	}
+	h.mu.Lock()
+	h.record.NewName, h.imageSize = reply.NewName, reply.Size
+	h.mu.Unlock()
+	setState(Connected, "")
+	wait.Wake(h.resized)
+	return conn, nil
+}
+
+// keepUp gives the device the image's size, and returns memory to the system when requests have ceased. It returns when
+// the device is gone. A resize may wait for requests, so the relay's goroutine cannot do it.
+func (h *helper) keepUp() {
+	tick := time.NewTicker(upkeepInterval)
+	defer tick.Stop()
+	debug.FreeOSMemory()
+	var seen, freedAt uint64 // counts of requests
+	for {
+		select {
+		case <-h.kernel.gone:
+			return
+		case <-h.resized:
+		case <-tick.C:
+			now := h.relay.submitted()
+			if now == seen && now != freedAt {
+				debug.FreeOSMemory()
+				debug.FreeOSMemory() // pools keep their buffers for one collection
+				freedAt = now
+			}
+			seen = now
+		}
+		if err := h.followSize(); err != nil {
+			h.log.Warn("the device does not have the image's new size", "error", err)
+		}
+	}
+}
+
+func (h *helper) followSize() error {
+	h.mu.Lock()
+	has, wants := h.record.Size, h.imageSize
+	h.mu.Unlock()
+	if wants <= has {
+		return nil
+	}
+	if err := h.kernel.resize(wants); err != nil {
+		return err
+	}
+	return h.update(func(r *record) { r.Size = wants })
+}

@@ -1,0 +1,204 @@
+package device
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/deviceproto"
+)
+
+const (
+	// exitTimeout is how long a helper gets to end after its device has gone.
+	exitTimeout = 5 * time.Second
+	// gatewayAwayTimeout is how long an unmap waits for a gateway that does not listen, as during its restart.
+	gatewayAwayTimeout = 3 * time.Second
+	// undoTimeout bounds the undoing of a map that has failed.
+	undoTimeout = 3 * time.Second
+)
+
+// Map implements [Mapper].
+func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
+	name, err := events.ParseImage(req.Image)
+	if err != nil {
+		return Device{}, fault.New(fault.Usage, "%w", err)
+	}
+	req.Image, req.ReadOnly = name.String(), req.ReadOnly || name.Snapshot != ""
+	if h, err = h.withDefaults(); err != nil {
+		return Device{}, err
+	}
+	locked, err := lock(ctx, h.State, req.Image)
+	if err != nil {
+		return Device{}, err
+	}
+	defer locked.Close()
+	all, err := readRecords(h.State, req.Image)
+	if err != nil {
+		return Device{}, err
+	}
+	for _, r := range filter(all, func(r *record) bool { return r.Path == "" }) {
+		h.undo(ctx, r)
+	}
+	switch r, err := reusable(filter(all, func(r *record) bool { return r.Path != "" }), req, h.Gateway); {
+	case err != nil:
+		return Device{}, err
+	case r != nil:
+		return r.Device, nil
+	}
+	r := &record{ID: rand.Text(), Created: time.Now(), Folder: h.State, Links: h.Links, Device: Device{
+		Image: req.Image, Link: filepath.Join(h.Links, req.Image), ReadOnly: req.ReadOnly, Driver: h.Driver, Gateway: h.Gateway,
+		State: Waiting, Reason: "it is being mapped",
+	}}
+	result, err := h.startHelper(ctx, r, locked)
+	if err = cmp.Or(err, result.Error.err()); err != nil {
+		poll(context.WithoutCancel(ctx), exitTimeout, func() bool { return !r.hasHelper() })
+		r.observe()
+		h.undo(ctx, r)
+		return Device{}, cmp.Or(interrupted(ctx), err)
+	}
+	for _, w := range result.Warnings {
+		h.Log.Warn("a device has a limitation", "image", r.Image, "what", w.What, "error", w.Error)
+	}
+	return result.Device, nil
+}
+
+// interrupted returns ctx's error if that was canceled. After a timeout, the helper's error says more.
+func interrupted(ctx context.Context) error {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return ctx.Err()
+	}
+	return nil
+}
+
+// startHelper stores a record, starts its helper, and returns the helper's report.
+func (h Host) startHelper(ctx context.Context, r *record, locked *os.File) (result report, err error) {
+	if len(h.Helper) == 0 {
+		program, err := os.Executable()
+		if err != nil {
+			return result, err
+		}
+		h.Helper = []string{program, "map", "helper"}
+	}
+	log, err := os.OpenFile(r.file(".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return result, err
+	}
+	defer log.Close()
+	if err := cmp.Or(unix.Flock(int(log.Fd()), unix.LOCK_EX), r.save()); err != nil {
+		return result, err
+	}
+	cmd := exec.Command(h.Helper[0], append(slices.Clone(h.Helper[1:]), r.Image)...) // the name is only for ps
+	cmd.Dir, cmd.Stderr, cmd.ExtraFiles, cmd.SysProcAttr = "/", log, []*os.File{locked}, &syscall.SysProcAttr{Setsid: true}
+	orders, inErr := cmd.StdinPipe()
+	reports, outErr := cmd.StdoutPipe()
+	if err := cmp.Or(inErr, outErr, cmd.Start()); err != nil {
+		return result, fmt.Errorf("start the device's helper: %w", err)
+	}
+	defer func() { go cmd.Wait() }() //nolint:errcheck // it only collects the process, whenever that ends
+	err = json.NewEncoder(orders).Encode(r)
+	defer context.AfterFunc(ctx, func() { _ = orders.Close() })() // which makes the helper give up
+	if err = cmp.Or(err, json.NewDecoder(reports).Decode(&result)); err != nil {
+		said, _ := os.ReadFile(r.file(".log")) // it only adds to the message
+		return result, fmt.Errorf("the device's helper has ended (%w): %.500s", err, said)
+	}
+	return result, nil
+}
+
+// undo removes what a failed map, or a device that is gone, has left. It does not wait for a gateway that is away, which
+// ends the mapping later by itself.
+func (h Host) undo(ctx context.Context, r *record) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
+	err := r.removeDevice(ctx)
+	if err == nil {
+		_, _, _ = ask(ctx, r.Gateway, r.request(deviceproto.Unmap))
+		err = errors.Join(r.relink(ctx), r.remove())
+	}
+	if err != nil {
+		h.Log.Warn("the remains of a device stay", "image", r.Image, "error", err)
+	}
+}
+
+// Unmap implements [Mapper].
+func (h Host) Unmap(ctx context.Context, name string) (err error) {
+	if h, err = h.withDefaults(); err != nil {
+		return err
+	}
+	r, locked, err := h.lockNamed(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer locked.Close()
+	if err := r.removeDevice(ctx); err != nil {
+		return err
+	}
+	poll(ctx, exitTimeout, func() bool { return !r.hasHelper() })
+	began := time.Now()
+	_, _, err = askUntil(ctx, r, deviceproto.Unmap, func(err error) bool {
+		return fault.CodeOf(err) != fault.NotReady || errors.Is(err, errNoGateway) && time.Since(began) > gatewayAwayTimeout
+	})
+	if err != nil && !r.ReadOnly && !r.HasFailed {
+		h.Log.Warn("the gateway has not confirmed the unmap: it delivers the last writes, and gives up the image, when it can", "image", r.Image, "error", err)
+	}
+	return errors.Join(r.relink(context.WithoutCancel(ctx)), r.remove())
+}
+
+// lockNamed returns the record of a device, and the lock of its image.
+func (h Host) lockNamed(ctx context.Context, name string) (*record, *os.File, error) {
+	if target, err := filepath.EvalSymlinks(name); err == nil && filepath.IsAbs(name) {
+		name = target
+	} else if image, err := events.ParseImage(name); err == nil {
+		name = image.String()
+	}
+	find := func(image string) (*record, error) {
+		all, err := readRecords(h.State, image)
+		if err != nil {
+			return nil, err
+		}
+		return named(all, name, h.Gateway)
+	}
+	r, err := find("")
+	if err != nil {
+		return nil, nil, err
+	}
+	locked, err := lock(ctx, h.State, r.Image)
+	if err != nil {
+		return nil, nil, err
+	}
+	if r, err = find(r.Image); err != nil { // it may have changed during the wait
+		return nil, nil, errors.Join(err, locked.Close())
+	}
+	return r, locked, nil
+}
+
+// List implements [Mapper].
+func (h Host) List(context.Context) (_ []Device, err error) {
+	if h, err = h.withDefaults(); err != nil {
+		return nil, err
+	}
+	all, err := readRecords(h.State, "")
+	devices := []Device{}
+	for _, r := range all {
+		if r.Path != "" || r.State == Dead { // others are still being mapped
+			devices = append(devices, r.Device)
+		}
+	}
+	slices.SortFunc(devices, func(a, b Device) int {
+		return cmp.Or(strings.Compare(a.Image, b.Image), strings.Compare(a.Path, b.Path))
+	})
+	return devices, err
+}

@@ -1,0 +1,207 @@
+package device
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/mdlayher/genetlink"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+
+	"tidemark/internal/nbd/wire"
+)
+
+// The commands, attributes and flags of linux/nbd-netlink.h and linux/nbd.h.
+const (
+	nbdConnect     = 1
+	nbdDisconnect  = 2
+	nbdReconfigure = 3
+
+	nbdIndex       = 1
+	nbdSize        = 2
+	nbdBlockSize   = 3
+	nbdTimeout     = 4
+	nbdServerFlags = 5
+	nbdClientFlags = 6
+	nbdSockets     = 7
+	nbdBackend     = 10
+	nbdSocketItem  = 1
+	nbdSocketFD    = 1
+
+	nbdDisconnectOnClose = 1 << 1
+
+	nbdPrefix = "/dev/nbd"
+)
+
+var errNoNBD = errors.New("the kernel has no NBD client, or this is not the host's network namespace")
+
+// commandNBD sends a command to the kernel's NBD client. Asking for its family makes the kernel load its module.
+func commandNBD(command uint8, fill func(*netlink.AttributeEncoder)) (reply []byte, _ error) {
+	conn, err := genetlink.Dial(nil)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoNBD, err)
+	}
+	defer conn.Close()
+	family, err := conn.GetFamily("nbd")
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoNBD, err)
+	}
+	attributes := netlink.NewAttributeEncoder()
+	fill(attributes)
+	data, err := attributes.Encode()
+	if err != nil {
+		return nil, err
+	}
+	message := genetlink.Message{Header: genetlink.Header{Command: command, Version: family.Version}, Data: data}
+	if command != nbdConnect { // which alone has a reply of its own
+		_, err = conn.Execute(message, family.ID, netlink.Request|netlink.Acknowledge)
+		return nil, err
+	}
+	replies, err := conn.Execute(message, family.ID, netlink.Request)
+	if err != nil || len(replies) == 0 {
+		return nil, err
+	}
+	return replies[0].Data, nil
+}
+
+// commandDevice sends a command about an existing device.
+func commandDevice(path string, command uint8, fill func(*netlink.AttributeEncoder)) error {
+	index, err := strconv.ParseUint(strings.TrimPrefix(path, nbdPrefix), 10, 32)
+	if err == nil {
+		_, err = commandNBD(command, func(a *netlink.AttributeEncoder) {
+			a.Uint32(nbdIndex, uint32(index))
+			fill(a)
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("configure %s: %w", path, err)
+	}
+	return nil
+}
+
+// reconfigureNBD changes one setting of a device. The kernel refuses that if the device has another id.
+func reconfigureNBD(path, id string, attribute uint16, value uint64) error {
+	return commandDevice(path, nbdReconfigure, func(a *netlink.AttributeEncoder) {
+		a.String(nbdBackend, id)
+		a.Uint64(attribute, value)
+	})
+}
+
+func disconnectNBD(path string) error {
+	return commandDevice(path, nbdDisconnect, func(*netlink.AttributeEncoder) {})
+}
+
+func disconnectNBDAtLastClose(path, id string, disconnect bool) error {
+	if disconnect {
+		return reconfigureNBD(path, id, nbdClientFlags, nbdDisconnectOnClose)
+	}
+	return reconfigureNBD(path, id, nbdClientFlags, 0)
+}
+
+// attachNBD makes a device of the kernel's NBD client. The kernel gets a socket to this process and not one to the
+// gateway, so it never sees a connection break.
+func attachNBD(r *record, y *relay) (*kernelEnd, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	ours, kernels := os.NewFile(uintptr(pair[0]), "nbd"), os.NewFile(uintptr(pair[1]), "nbd")
+	defer ours.Close()
+	defer kernels.Close()
+	conn, err := net.FileConn(ours)
+	if err != nil {
+		return nil, err
+	}
+	gone := make(chan struct{})
+	go func() {
+		defer close(gone)
+		serveKernel(conn, y)
+	}()
+	path, err := connectNBD(r, pair[1])
+	if id := r.ID; err == nil && hasID(path, NBD, id) {
+		return &kernelEnd{path, func(size uint64) error { return reconfigureNBD(path, id, nbdSize, size) }, gone}, nil
+	} else if err == nil {
+		err = errors.Join(errors.New("the kernel's NBD client does not show which image a device has: it needs Linux 5.14"), disconnectNBD(path))
+	}
+	return nil, errors.Join(err, conn.Close())
+}
+
+// connectNBD gives a socket to an unused device, and returns its path.
+func connectNBD(r *record, socket int) (string, error) {
+	flags := uint64(wire.FlagHasFlags | wire.FlagSendFlush | wire.FlagSendFUA | wire.FlagSendTrim | wire.FlagSendWriteZeroes)
+	if r.ReadOnly {
+		flags = wire.FlagHasFlags | wire.FlagReadOnly
+	}
+	reply, err := commandNBD(nbdConnect, func(a *netlink.AttributeEncoder) {
+		a.Uint64(nbdSize, r.Size)
+		a.Uint64(nbdBlockSize, sectorBytes)
+		a.Uint64(nbdServerFlags, flags)
+		a.Uint64(nbdTimeout, 0) // a pause has no limit
+		a.String(nbdBackend, r.ID)
+		a.Nested(nbdSockets, func(a *netlink.AttributeEncoder) error {
+			a.Nested(nbdSocketItem, func(a *netlink.AttributeEncoder) error {
+				a.Uint32(nbdSocketFD, uint32(socket))
+				return nil
+			})
+			return nil
+		})
+	})
+	if err != nil {
+		return "", err
+	}
+	attributes, err := netlink.NewAttributeDecoder(reply)
+	for err == nil && attributes.Next() {
+		if attributes.Type() == nbdIndex {
+			return fmt.Sprint(nbdPrefix, attributes.Uint32()), attributes.Err()
+		}
+	}
+	return "", errors.Join(errors.New("the kernel has not named the NBD device"), err)
+}
+
+// serveKernel relays the kernel's requests until it disconnects. The device's queue bounds how many are pending.
+func serveKernel(conn net.Conn, y *relay) {
+	defer conn.Close()
+	var replying sync.Mutex
+	buffers := sync.Pool{New: func() any { return new([]byte) }}
+	requests := bufio.NewReaderSize(conn, readBufferBytes)
+	for header := make([]byte, wire.RequestSize); ; {
+		if _, err := io.ReadFull(requests, header); err != nil {
+			return
+		}
+		asked, ok := wire.ParseRequest(header)
+		if !ok || asked.Command == wire.CmdDisconnect {
+			return
+		}
+		size := wire.SimpleSize // the reply's header precedes the data
+		if asked.Command == wire.CmdRead || asked.Command == wire.CmdWrite {
+			size += int(min(asked.Length, wire.PayloadDefault)) // which is the kernel's limit too
+		}
+		buffer, _ := buffers.Get().(*[]byte)
+		if cap(*buffer) < size {
+			*buffer = make([]byte, size)
+		}
+		reply := (*buffer)[:size]
+		r := &request{Request: asked, data: reply[wire.SimpleSize:], done: func(errno wire.Errno) {
+			if header := wire.AppendSimple(reply[:0], errno, asked.Cookie); asked.Command != wire.CmdRead || errno != 0 {
+				reply = header
+			}
+			replying.Lock()
+			defer replying.Unlock()
+			_, _ = conn.Write(reply) // the reader sees a broken socket too
+			buffers.Put(buffer)
+		}}
+		if asked.Command == wire.CmdWrite {
+			if _, err := io.ReadFull(requests, r.data); err != nil {
+				return
+			}
+		}
+		y.submit(r)
+	}
+}

@@ -1,0 +1,71 @@
+package device
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/deviceproto"
+)
+
+// record is a device as its state folder has it. Helpers keep running through upgrades: only add to it.
+type record struct {
+	Device
+	ID       string               `json:"id"`
+	Created  time.Time            `json:"created"`
+	Identity deviceproto.Identity `json:"identity,omitzero"`
+	Folder   string               `json:"folder"` // the state folder
+	Links    string               `json:"links"`  // the folder of links
+	// HasFailed stays set if the helper of a failed device dies.
+	HasFailed bool `json:"has_failed,omitempty"`
+}
+
+func (r *record) file(ending string) string { return filepath.Join(r.Folder, r.ID+ending) }
+
+// save replaces the record's file. It does not sync, because no device outlasts the machine's memory.
+func (r *record) save() error {
+	text, _ := json.Marshal(r) // plain data always encode
+	if err := os.WriteFile(r.file(".new"), text, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(r.file(".new"), r.file(".json"))
+}
+
+// request returns the device's message to its gateway.
+func (r *record) request(verb deviceproto.Verb) deviceproto.Request {
+	req := deviceproto.Request{Verb: verb, ID: r.ID, Image: r.Image, ReadOnly: r.ReadOnly}
+	if verb == deviceproto.Unmap && r.HasFailed {
+		req.Failed = &r.Identity
+	}
+	return req
+}
+
+// failure is an error as it passes between processes.
+type failure struct {
+	Code    fault.Code `json:"code"`
+	Message string     `json:"message"`
+	Held    *HeldError `json:"held,omitempty"`
+}
+
+// failureOf returns nil for nil.
+func failureOf(err error) *failure {
+	if err == nil {
+		return nil
+	}
+	held, _ := errors.AsType[*HeldError](err)
+	return &failure{fault.CodeOf(err), err.Error(), held}
+}
+
+// err reverses [failureOf].
+func (f *failure) err() error {
+	switch {
+	case f == nil:
+		return nil
+	case f.Held != nil:
+		return fault.New(f.Code, "%w", f.Held)
+	}
+	return fault.New(f.Code, "%s", f.Message)
+}

@@ -1,0 +1,205 @@
+package device
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/nbd/wire"
+	"tidemark/internal/proto/deviceproto"
+)
+
+const (
+	// A helper tries to reach its gateway after delays within these bounds.
+	retryMin, retryMax = 5 * time.Millisecond, 200 * time.Millisecond
+	// readBufferBytes holds many small replies. Larger data bypasses it.
+	readBufferBytes = 64 << 10
+)
+
+// errNoGateway marks the failure to reach a gateway, as opposed to its refusal.
+var errNoGateway = errors.New("no gateway answers")
+
+// ask sends a request to a gateway. After a map or a resume it returns the session's connection.
+func ask(ctx context.Context, socket string, req deviceproto.Request) (reply deviceproto.Reply, _ net.Conn, _ error) {
+	text, _ := json.Marshal(req) // plain data always encode
+	text, conn, err := nbdclient.Private(ctx, "unix", socket, text)
+	_, refused := errors.AsType[*nbdclient.RefusedError](err)
+	switch {
+	case refused && req.Verb == deviceproto.Resume:
+		return reply, nil, fault.New(fault.NotReady, "%s: %w", socket, err)
+	case refused:
+		return reply, nil, fault.New(fault.Denied, "%s is not the socket of a gateway, or that is too old or too busy for devices: %w", socket, err)
+	case errors.Is(err, fs.ErrPermission):
+		return reply, nil, fault.New(fault.Denied, "%w", err)
+	case err != nil:
+		return reply, nil, fault.New(fault.NotReady, "%w at %s: %w", errNoGateway, socket, err)
+	}
+	switch err = json.Unmarshal(text, &reply); {
+	case reply.Writer != nil:
+		err = fault.New(fault.Busy, "%w", &HeldError{Message: reply.Message, Client: reply.Writer.Client, Name: reply.Writer.Name})
+	case reply.Code != "":
+		err = fault.New(reply.Code, "%s", reply.Message)
+	case err == nil && req.Verb != deviceproto.Unmap:
+		return reply, conn, nil
+	}
+	_ = conn.Close() // it carries nothing more
+	return reply, nil, err
+}
+
+// request is a request of the kernel.
+type request struct {
+	wire.Request
+	data []byte // what to write, or where to read to; the relay uses it until it calls done
+	done func(wire.Errno)
+}
+
+// relay passes a device's requests to its gateway, and resends the unanswered ones on each new connection.
+//
+// Sending a write twice is harmless: until it is answered, the kernel sends nothing that depends on it. And the gateway
+// executes nothing of an earlier connection after it has accepted a new one.
+type relay struct {
+	sending sync.Mutex // held while requests go out; taken before mu
+
+	mu      sync.Mutex
+	conn    net.Conn // nil while the gateway is away
+	pending map[uint64]*request
+	cookie  uint64 // of the last request
+	failed  bool
+}
+
+// submit calls r.done once, from any goroutine.
+func (y *relay) submit(r *request) {
+	y.sending.Lock()
+	defer y.sending.Unlock()
+	y.mu.Lock()
+	conn, failed := y.conn, y.failed
+	if !failed {
+		y.cookie++
+		r.Cookie, y.pending[y.cookie] = y.cookie, r
+	}
+	y.mu.Unlock()
+	if failed {
+		r.done(wire.EIO)
+	} else if conn != nil {
+		send(conn, r)
+	}
+}
+
+// send writes a request. After an error it closes the connection, so that [relay.receive] ends too.
+func send(conn net.Conn, r *request) {
+	pieces := net.Buffers{r.Append(make([]byte, 0, wire.RequestSize))}
+	if r.Command == wire.CmdWrite {
+		pieces = append(pieces, r.data)
+	}
+	if _, err := pieces.WriteTo(conn); err != nil {
+		_ = conn.Close()
+	}
+}
+
+// submitted returns the number of requests so far.
+func (y *relay) submitted() uint64 {
+	y.mu.Lock()
+	defer y.mu.Unlock()
+	return y.cookie
+}
+
+// run serves the requests through conn, and then through the connections that resume returns. Once that fails, all
+// requests fail.
+func (y *relay) run(conn net.Conn, resume func() (net.Conn, error)) {
+	replies := bufio.NewReaderSize(nil, readBufferBytes)
+	for err := error(nil); err == nil; conn, err = resume() {
+		var resending sync.WaitGroup
+		resending.Go(func() { y.resend(conn) }) // a gateway stops reading while its replies are not read
+		replies.Reset(conn)
+		for y.receive(replies) == nil {
+		}
+		_ = conn.Close() // it is broken
+		resending.Wait()
+		y.mu.Lock()
+		y.conn = nil
+		y.mu.Unlock()
+	}
+	y.sending.Lock()
+	defer y.sending.Unlock()
+	y.mu.Lock()
+	defer y.mu.Unlock()
+	for _, r := range y.pending {
+		r.done(wire.EIO)
+	}
+	y.pending, y.failed = nil, true
+}
+
+// resend begins to use a connection, first for the unanswered requests.
+func (y *relay) resend(conn net.Conn) {
+	y.sending.Lock()
+	defer y.sending.Unlock()
+	y.mu.Lock()
+	y.conn = conn
+	var all []*request
+	for _, cookie := range slices.Sorted(maps.Keys(y.pending)) {
+		all = append(all, y.pending[cookie])
+	}
+	y.mu.Unlock()
+	for _, r := range all {
+		send(conn, r)
+	}
+}
+
+// receive completes one request. An error means that the connection is of no more use, and the request stays pending.
+func (y *relay) receive(replies *bufio.Reader) error {
+	header, err := replies.Peek(wire.SimpleSize)
+	if err != nil {
+		return err
+	}
+	errno := wire.Errno(binary.BigEndian.Uint32(header[4:]))
+	y.mu.Lock()
+	r := y.pending[binary.BigEndian.Uint64(header[8:])]
+	y.mu.Unlock()
+	switch {
+	case r == nil || binary.BigEndian.Uint32(header) != wire.MagicSimple:
+		return errors.New("the gateway's reply is malformed")
+	case errno == wire.ESHUTDOWN:
+		return errno
+	}
+	_, _ = replies.Discard(wire.SimpleSize) // they are buffered
+	if r.Command == wire.CmdRead && errno == 0 {
+		if _, err := io.ReadFull(replies, r.data); err != nil {
+			return err
+		}
+	}
+	y.mu.Lock()
+	delete(y.pending, r.Cookie)
+	y.mu.Unlock()
+	r.done(errno)
+	return nil
+}
+
+// askUntil repeats a request until it succeeds, final accepts its error, or ctx ends. In the last case it returns the
+// last error that ctx has not caused, if there was one.
+func askUntil(ctx context.Context, r *record, verb deviceproto.Verb, final func(error) bool) (reply deviceproto.Reply, conn net.Conn, err error) {
+	for backoff := (wait.Backoff{First: retryMin, Max: retryMax}); ; {
+		before := err
+		switch reply, conn, err = ask(ctx, r.Gateway, r.request(verb)); {
+		case err == nil:
+			return reply, conn, nil
+		case ctx.Err() != nil && before != nil:
+			return reply, nil, before
+		case ctx.Err() != nil:
+			return reply, nil, fault.New(fault.Timeout, "the gateway at %s has not answered for %s in time: its log says what it waits for", r.Gateway, r.Image)
+		case final(err) || !wait.Sleep(ctx, backoff.Next()):
+			return reply, nil, err
+		}
+	}
+}

@@ -1,0 +1,129 @@
+package device
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/fault"
+)
+
+const (
+	// callMax and answerMax bound the messages of a [Remote], in bytes.
+	callMax, answerMax = 64 << 10, 64 << 20
+	// callTimeout bounds a call whose caller sets no earlier deadline.
+	callTimeout = 10 * time.Minute
+)
+
+// call is the one request of a connection to [Serve]. Exactly one field is set.
+type call struct {
+	Map   *Request `json:"map,omitempty"`
+	Unmap *string  `json:"unmap,omitempty"`
+	List  bool     `json:"list,omitempty"`
+}
+
+type answer struct {
+	Device  Device   `json:"device,omitzero"`
+	Devices []Device `json:"devices,omitempty"`
+	Error   *failure `json:"error,omitempty"`
+}
+
+// Serve answers the requests of [Remote] with m, until ctx ends. It closes l. Any client of l can make devices of all
+// images, so only root should reach it.
+func Serve(ctx context.Context, l net.Listener, m Mapper) error {
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	defer l.Close()
+	defer context.AfterFunc(ctx, func() { _ = l.Close() })() // which ends Accept
+	for {
+		conn, err := l.Accept()
+		switch {
+		case err == nil:
+			calls.Go(func() { serveCall(ctx, conn, m) })
+		case ctx.Err() == nil:
+			return fmt.Errorf("accept requests for devices: %w", err)
+		default:
+			return nil
+		}
+	}
+}
+
+// serveCall answers one call. It cancels that if the caller hangs up.
+func serveCall(ctx context.Context, conn net.Conn, m Mapper) {
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now().Add(time.Second)) })() // time to send the error
+	var c call
+	err := json.NewDecoder(io.LimitReader(conn, callMax)).Decode(&c)
+	go func() {
+		_, _ = io.Copy(io.Discard, conn)
+		cancel()
+	}()
+	var a answer
+	switch {
+	case err != nil:
+		err = fault.New(fault.Usage, "read the request: %w", err)
+	case c.Map != nil:
+		a.Device, err = m.Map(ctx, *c.Map)
+	case c.Unmap != nil:
+		err = m.Unmap(ctx, *c.Unmap)
+	case c.List:
+		a.Devices, err = m.List(ctx)
+	default:
+		err = fault.New(fault.Usage, "`tidemark map serve` does not know this request: upgrade it")
+	}
+	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
+		err = fault.New(fault.NotReady, "`tidemark map serve` is stopping: %w", err)
+	}
+	a.Error = failureOf(err)
+	_ = json.NewEncoder(conn).Encode(a) // a caller that has gone asks again
+}
+
+// Remote is the [Mapper] that asks `tidemark map serve`. It connects for each call, and fails with not_ready while
+// nothing listens, or if that process ends during the call.
+type Remote struct{ Socket string }
+
+// Map implements [Mapper].
+func (r Remote) Map(ctx context.Context, req Request) (Device, error) {
+	a, err := r.call(ctx, call{Map: &req})
+	return a.Device, err
+}
+
+// Unmap implements [Mapper].
+func (r Remote) Unmap(ctx context.Context, name string) error {
+	_, err := r.call(ctx, call{Unmap: &name})
+	return err
+}
+
+// List implements [Mapper].
+func (r Remote) List(ctx context.Context) ([]Device, error) {
+	a, err := r.call(ctx, call{List: true})
+	return a.Devices, err
+}
+
+func (r Remote) call(ctx context.Context, c call) (a answer, err error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", r.Socket)
+	if err == nil {
+		defer conn.Close()
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // which ends the call
+		if err = json.NewEncoder(conn).Encode(c); err == nil {
+			err = json.NewDecoder(io.LimitReader(conn, answerMax)).Decode(&a)
+		}
+	}
+	switch {
+	case err == nil:
+		return a, a.Error.err()
+	case ctx.Err() != nil:
+		return answer{}, fmt.Errorf("wait for `tidemark map serve` at %s: %w", r.Socket, ctx.Err())
+	case errors.Is(err, fs.ErrPermission):
+		return answer{}, fault.New(fault.Denied, "only root may map images: %w", err)
+	}
+	return answer{}, fault.New(fault.NotReady, "`tidemark map serve` does not answer at %s: %w", r.Socket, err)
+}

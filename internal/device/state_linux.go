@@ -1,0 +1,179 @@
+package device
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+)
+
+// pollInterval is how often a lock, a helper or a device is checked while something waits for it.
+const pollInterval = 5 * time.Millisecond
+
+// poll reports whether done has become true before ctx ended or the timeout passed. Zero is no timeout.
+func poll(ctx context.Context, timeout time.Duration, done func() bool) bool {
+	for began := time.Now(); !done(); {
+		if timeout > 0 && time.Since(began) > timeout || !wait.Sleep(ctx, pollInterval) {
+			return false
+		}
+	}
+	return true
+}
+
+// lock locks a name in a state folder, until all copies of the returned file are closed.
+func lock(ctx context.Context, folder, name string) (*os.File, error) {
+	if err := os.MkdirAll(folder, 0o700); err != nil {
+		return nil, explain(err)
+	}
+	file, err := os.OpenFile(filepath.Join(folder, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, explain(err)
+	}
+	hash := fnv.New64a()
+	_, _ = hash.Write([]byte(name)) // it does not fail
+	if !poll(ctx, 0, func() bool {
+		err = unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(hash.Sum64() >> 2), Len: 1})
+		return !errors.Is(err, unix.EAGAIN)
+	}) {
+		err = fmt.Errorf("another command is mapping or unmapping %s: %w", name, ctx.Err())
+	}
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
+}
+
+// explain names the usual cause of a denied permission.
+func explain(err error) error {
+	if errors.Is(err, fs.ErrPermission) {
+		return fault.New(fault.Denied, "block devices need root, and in a container its privileges: %w", err)
+	}
+	return err
+}
+
+// readRecords returns the records of a state folder, or only those of an image, as the kernel sees them now.
+func readRecords(folder, image string) (all []*record, _ error) {
+	entries, err := os.ReadDir(folder)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		id, isRecord := strings.CutSuffix(e.Name(), ".json")
+		if !isRecord {
+			continue
+		}
+		r := &record{}
+		switch text, err := os.ReadFile(filepath.Join(folder, e.Name())); {
+		case errors.Is(err, fs.ErrNotExist): // it was just unmapped
+		case err != nil:
+			return nil, explain(err)
+		case json.Unmarshal(text, r) != nil || r.ID != id: // not a record, or one that a power cut has torn
+		case image == "" || r.Image == image:
+			r.Folder = folder // another container may see it elsewhere
+			r.observe()
+			all = append(all, r)
+		}
+	}
+	return all, explain(err)
+}
+
+// observe corrects what a dead helper could not record.
+func (r *record) observe() {
+	if r.hasHelper() {
+		return
+	}
+	r.State, r.Reason = Dead, "its helper has ended"
+	if r.Path == "" { // it may have died right after it made the device
+		r.Path, r.Driver = findDevice(r.ID)
+	} else if !r.hasDevice() {
+		r.Path = ""
+	}
+}
+
+// hasHelper reports whether the device's helper runs. Unlike its pid, a lock means the same in every container.
+func (r *record) hasHelper() bool {
+	log, err := os.Open(r.file(".log"))
+	if err != nil {
+		return !errors.Is(err, fs.ErrNotExist)
+	}
+	defer log.Close()
+	return unix.Flock(int(log.Fd()), unix.LOCK_SH|unix.LOCK_NB) != nil
+}
+
+// remove deletes the record's files, the record itself last.
+func (r *record) remove() error {
+	return errors.Join(os.RemoveAll(r.file(".log")), os.RemoveAll(r.file(".new")), os.RemoveAll(r.file(".json")))
+}
+
+// relink points the link of a record's image to its best device, or removes it if there is none.
+func (r *record) relink(ctx context.Context) error {
+	locked, err := lock(ctx, r.Folder, "the links")
+	if err != nil {
+		return err
+	}
+	defer locked.Close()
+	all, err := readRecords(r.Folder, r.Image)
+	if err != nil {
+		return err
+	}
+	target := best(filter(all, func(other *record) bool { return other.Link == r.Link && other.hasDevice() }))
+	for _, other := range append(filter(all, func(other *record) bool { return other.ID != r.ID }), r) {
+		err = errors.Join(err, other.tellUdev(target != nil && other.ID == target.ID))
+	}
+	if target == nil {
+		return errors.Join(err, removeLink(r.Link, r.Links))
+	}
+	fresh := filepath.Join(r.Links, "@new") // no pool has this name
+	if err := errors.Join(os.MkdirAll(filepath.Dir(r.Link), 0o755), os.RemoveAll(fresh), os.Symlink(target.Path, fresh)); err != nil {
+		return errors.Join(err, os.RemoveAll(fresh))
+	}
+	return errors.Join(err, os.Rename(fresh, r.Link), os.RemoveAll(fresh))
+}
+
+// removeLink removes a link, and the folders below top that this leaves empty.
+func removeLink(link, top string) error {
+	if info, err := os.Lstat(link); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+		if err := os.Remove(link); err != nil && !errors.Is(err, fs.ErrNotExist) { // udev removes it too
+			return err
+		}
+	}
+	for folder := filepath.Dir(link); len(folder) > len(top) && unix.Rmdir(folder) == nil; {
+		folder = filepath.Dir(folder)
+	}
+	return nil
+}
+
+// tellUdev records whether a device has its image's link, and has udev read that. systemd mounts a path under /dev only
+// after udev has announced it.
+func (r *record) tellUdev(hasLink bool) error {
+	if r.Path == "" {
+		return nil
+	}
+	file := filepath.Join(r.Folder, "udev", filepath.Base(r.Path))
+	text := fmt.Sprintf("TIDEMARK_ID=%s\nTIDEMARK_LINK=%s\n", r.ID, strings.TrimPrefix(r.Link, "/dev/"))
+	before, _ := os.ReadFile(file) // it may be missing, or be that of another device with this number
+	var err error
+	switch {
+	case hasLink == (string(before) == text):
+		return nil
+	case hasLink:
+		err = errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600))
+	default:
+		err = os.Remove(file)
+	}
+	if _, absent := os.Stat("/run/udev/control"); err != nil || absent != nil || r.Folder != StateDefault {
+		return err
+	}
+	return os.WriteFile(attributeFile(r.Path, "uevent"), []byte("change"), 0)
+}

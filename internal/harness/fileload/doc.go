@@ -1,0 +1,2 @@
+// Package fileload is a checksummed workload for a mounted file system, on Linux.
+package fileload
