@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -26,18 +27,21 @@ func ReadUnit(dir, name string) (Unit, error) {
 	if err := u.read(filepath.Join(dir, name)); err != nil {
 		return u, err
 	}
+	files := map[string]string{} // by name: one in a more specific folder replaces another
 	for _, folder := range dropIns(name) {
 		entries, err := os.ReadDir(filepath.Join(dir, folder))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return u, err
 		}
-		for _, e := range entries { // sorted by name, as systemd reads them
-			if filepath.Ext(e.Name()) != ".conf" {
-				continue
+		for _, e := range entries {
+			if filepath.Ext(e.Name()) == ".conf" {
+				files[e.Name()] = filepath.Join(dir, folder, e.Name())
 			}
-			if err := u.read(filepath.Join(dir, folder, e.Name())); err != nil {
-				return u, err
-			}
+		}
+	}
+	for _, file := range slices.Sorted(maps.Keys(files)) { // as systemd reads them
+		if err := u.read(files[file]); err != nil {
+			return u, err
 		}
 	}
 	return u, nil

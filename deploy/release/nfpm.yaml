@@ -26,6 +26,7 @@ contents:
   - {expand: true, src: "${STAGE}/${ARCH}/nats-server", dst: /usr/libexec/tidemark/nats-server}
   - {expand: true, src: "${STAGE}/units", dst: /usr/lib/systemd/system, type: tree}
   - {expand: true, src: "${STAGE}/doc/deploy/systemd/tidemark.sysusers", dst: /usr/lib/sysusers.d/tidemark.conf}
+  - {expand: true, src: "${STAGE}/doc/deploy/udev/59-tidemark.rules", dst: /usr/lib/udev/rules.d/}
 
   # The example users stay out of /etc: each site creates its own keys.
   - {expand: true, src: "${STAGE}/doc/deploy/systemd/tidemark.env", dst: /etc/tidemark/, type: config|noreplace}

@@ -1,0 +1,80 @@
+package device
+
+import (
+	"errors"
+	"io"
+	"net"
+	"testing"
+
+	"tidemark/internal/nbd/wire"
+)
+
+// fakeGateway is the far end of one of a relay's connections.
+type fakeGateway struct {
+	t *testing.T
+	net.Conn
+}
+
+func (g fakeGateway) expect(command wire.Command, data string) (cookie uint64) {
+	g.t.Helper()
+	b := make([]byte, wire.RequestSize+len(data))
+	_, err := io.ReadFull(g, b)
+	r, _ := wire.ParseRequest(b)
+	if err != nil || r.Command != command || string(b[wire.RequestSize:]) != data {
+		g.t.Fatalf("the gateway gets %q (%v), want command %d with %q", b, err, command, data)
+	}
+	return r.Cookie
+}
+
+func (g fakeGateway) answer(cookie uint64, errno wire.Errno, data string) {
+	_, _ = g.Write(append(wire.AppendSimple(nil, errno, cookie), data...)) // the results show a failure
+}
+
+func TestRelayResendsOnlyWhatWasNotAnswered(t *testing.T) {
+	y, next := &relay{pending: map[uint64]*request{}}, make(chan net.Conn, 1)
+	resume := func() (net.Conn, error) {
+		if conn := <-next; conn != nil {
+			return conn, nil
+		}
+		return nil, errors.New("the mapping has ended")
+	}
+	connect := func() fakeGateway {
+		near, far := net.Pipe()
+		next <- near
+		return fakeGateway{t, far}
+	}
+	submit := func(command wire.Command, data []byte) <-chan wire.Errno {
+		done := make(chan wire.Errno, 1)
+		y.submit(&request{wire.Request{Command: command, Length: uint32(len(data))}, data, func(errno wire.Errno) { done <- errno }})
+		return done
+	}
+	read := make([]byte, 4)
+	results := []<-chan wire.Errno{submit(wire.CmdWrite, []byte("full")), submit(wire.CmdWrite, []byte("late")), submit(wire.CmdRead, read), submit(wire.CmdFlush, nil)}
+	g := connect()
+	go y.run(<-next, resume)
+
+	full, _, half, _ := g.expect(wire.CmdWrite, "full"), g.expect(wire.CmdWrite, "late"), g.expect(wire.CmdRead, ""), g.expect(wire.CmdFlush, "")
+	g.answer(full, wire.ENOSPC, "")
+	g.answer(half, 0, "ol")
+	g.Close()
+
+	g = connect()
+	late, whole, _ := g.expect(wire.CmdWrite, "late"), g.expect(wire.CmdRead, ""), g.expect(wire.CmdFlush, "")
+	g.answer(whole, 0, "data")
+	g.answer(late, wire.ESHUTDOWN, "")
+
+	g = connect()
+	late, _ = g.expect(wire.CmdWrite, "late"), g.expect(wire.CmdFlush, "")
+	g.answer(late, 0, "")
+	g.Close()
+	close(next)
+
+	for i, want := range []wire.Errno{wire.ENOSPC, 0, 0, wire.EIO} {
+		if got := <-results[i]; got != want {
+			t.Errorf("request %d ends with %v, want %v", i, got, want)
+		}
+	}
+	if got := <-submit(wire.CmdFlush, nil); got != wire.EIO || string(read) != "data" {
+		t.Errorf("a later request ends with %v, and the read has %q", got, read)
+	}
+}
