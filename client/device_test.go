@@ -3,6 +3,7 @@ package client_test
 import (
 	"encoding/json"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"tidemark/internal/base/fault"
@@ -125,6 +126,25 @@ func TestMappingIsRefusedBesideAnotherWriter(t *testing.T) {
 		t.Errorf("the writer is %+v", by)
 	}
 	second.awaitLeft()
+}
+
+// A map that its helper has given up must not take the right later.
+func TestUnmapCancelsAMapThatWaits(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", gateway.Config{})
+	s.sever("h")
+	request, err := json.Marshal(deviceproto.Request{Verb: deviceproto.Map, ID: "p", Image: directory + "/n"})
+	must(t, err)
+	var answered atomic.Bool
+	go func() {
+		h.client.ServeHelper(t.Context(), request)
+		answered.Store(true)
+	}()
+	s.await("the map ends", func() bool {
+		h.helper("p", false).must(deviceproto.Unmap)
+		return answered.Load()
+	})
 }
 
 func TestMappingFollowsAForcedPromotionByReplay(t *testing.T) {

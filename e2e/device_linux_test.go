@@ -7,8 +7,6 @@ import (
 	"sync"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
 	"tidemark/internal/harness/fileload"
@@ -116,13 +114,13 @@ func TestMountedFileSystemSeesOnlyPauses(t *testing.T) {
 				runTool(t, "", "xfs_growfs", folder)
 			}
 			h.awaitProgress(l, "a resize")
-			h.must(errors.Join(l.Stop(), unix.Unmount(folder, 0)))
+			h.must(errors.Join(l.Stop(), h.unmount(folder)))
 			h.unmap(mappedImage)
 
 			path = h.attach(startGateway(t, []string{s.url()}), mappedImage)
 			runTool(t, "", c.check[0], c.check[1], path)
 			folder = h.mount(path, c.kind)
-			h.must(errors.Join(l.Verify(folder), unix.Unmount(folder, 0)))
+			h.must(errors.Join(l.Verify(folder), h.unmount(folder)))
 			h.unmap(path)
 		})
 	}
@@ -143,7 +141,7 @@ func TestMountedFileSystemFollowsItsDirectory(t *testing.T) {
 	g.kill()
 	g.start()
 	h.awaitProgress(l, "a kill of the gateway")
-	h.must(errors.Join(l.Stop(), unix.Unmount(folder, 0)))
+	h.must(errors.Join(l.Stop(), h.unmount(folder)))
 	h.unmap(path)
 	h.must(l.Verify(h.mount(h.attach(g, mappedImage), "ext4")))
 }

@@ -52,7 +52,12 @@ func loopOnNBDFuse(t *testing.T, uri string) string {
 	t.Cleanup(func() { _ = unix.Unmount(folder, unix.MNT_DETACH) }) // nbdfuse may have failed to mount
 	await(t, waitTimeout, "nbdfuse serves", func() error { return unix.Access(filepath.Join(folder, "disk"), unix.W_OK) })
 	path := strings.TrimSpace(runTool(t, dir, "losetup", "--find", "--show", "--direct-io=on", filepath.Join(folder, "disk")))
-	t.Cleanup(func() { runTool(t, dir, "losetup", "--detach", path) })
+	loop, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = loop.Close() }) // which now removes the device
+	runTool(t, dir, "losetup", "--detach", path)
 	return path
 }
 

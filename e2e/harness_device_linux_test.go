@@ -43,7 +43,7 @@ func newDeviceHost(t *testing.T) *deviceHost {
 			}
 		}
 		for _, folder := range h.mounts {
-			_ = unix.Unmount(folder, unix.MNT_DETACH) // most are unmounted already
+			_, _ = unix.Unmount(folder, unix.MNT_DETACH), os.Remove(folder) // most are gone already
 		}
 		for _, d := range h.list() {
 			if d.Path != "" {
@@ -75,8 +75,7 @@ func (h *deviceHost) attach(g *gateway, image string, flags ...string) string {
 	return path
 }
 
-// unmap waits while a device is busy: a process of another test that has entered a new mount namespace keeps a copy of its
-// mount.
+// unmap waits while a device is busy, because the kernel ends a detached mount in the background.
 func (h *deviceHost) unmap(name string) {
 	h.t.Helper()
 	var r result
@@ -143,6 +142,11 @@ func (h *deviceHost) mount(path, kind string) string {
 	h.mounts = append(h.mounts, folder)
 	h.must(errors.Join(os.Mkdir(folder, 0o700), unix.Mount(path, folder, kind, 0, "")))
 	return folder
+}
+
+// unmount also removes the folder, which ends the copies of the mount in the namespaces of other tests.
+func (h *deviceHost) unmount(folder string) error {
+	return errors.Join(unix.Unmount(folder, 0), os.Remove(folder))
 }
 
 func (h *deviceHost) awaitProgress(l *fileload.Load, after string) {

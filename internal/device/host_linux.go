@@ -27,6 +27,8 @@ const (
 	exitTimeout = 5 * time.Second
 	// gatewayAwayTimeout is how long an unmap waits for a gateway that does not listen, as during its restart.
 	gatewayAwayTimeout = 3 * time.Second
+	// releaseTimeout is how long an unmap waits for a gateway that listens, and for its owner.
+	releaseTimeout = 30 * time.Second
 	// undoTimeout bounds the undoing of a map that has failed.
 	undoTimeout = 3 * time.Second
 )
@@ -146,15 +148,23 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	if err := r.removeDevice(ctx); err != nil {
 		return err
 	}
+	// The device is gone, so the right to write must go too, even if the caller does not wait.
+	timeout := releaseTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, max(time.Until(deadline), undoTimeout))
+	}
+	ctx = context.WithoutCancel(ctx)
 	poll(ctx, exitTimeout, func() bool { return !r.hasHelper() })
+	releasing, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	began := time.Now()
-	_, _, err = askUntil(ctx, r, deviceproto.Unmap, func(err error) bool {
+	_, _, err = askUntil(releasing, r, deviceproto.Unmap, func(err error) bool {
 		return fault.CodeOf(err) != fault.NotReady || errors.Is(err, errNoGateway) && time.Since(began) > gatewayAwayTimeout
 	})
 	if err != nil && !r.ReadOnly && !r.HasFailed {
 		h.Log.Warn("the gateway has not confirmed the unmap: it delivers the last writes, and gives up the image, when it can", "image", r.Image, "error", err)
 	}
-	return errors.Join(r.relink(context.WithoutCancel(ctx)), r.remove())
+	return errors.Join(r.relink(ctx), r.remove())
 }
 
 // lockNamed returns the record of a device, and the lock of its image.

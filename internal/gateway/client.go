@@ -74,6 +74,8 @@ type Client struct {
 	stop    context.CancelCauseFunc
 	lock    io.Closer
 	running sync.WaitGroup
+	// beginning has a *context.CancelFunc for each mapping that is being begun, by id.
+	beginning sync.Map
 
 	mu    sync.Mutex
 	links map[events.DirectoryName]*link

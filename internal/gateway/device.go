@@ -96,6 +96,10 @@ func (c *Client) mapImage(ctx context.Context, name events.ImageName, req device
 	if err := c.unmap(ctx, name.DirectoryName, req.ID); err != nil { // the helper may have missed the reply to an earlier try
 		return nil, err
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c.beginning.Store(req.ID, &cancel)
+	defer c.beginning.CompareAndDelete(req.ID, &cancel)
 	d, err := c.Directory(ctx, name.DirectoryName)
 	if err != nil {
 		return nil, err
@@ -201,6 +205,10 @@ func (l *link) describe(ctx context.Context, h *hold, req clientproto.LookupRequ
 
 // unmap flushes and ends a mapping, if there is one. If ctx ends first, the link still releases the image.
 func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string) error {
+	stored, _ := c.beginning.Load(id)
+	if cancel, ok := stored.(*context.CancelFunc); ok { // its helper has given up waiting
+		(*cancel)()
+	}
 	l, m, err := c.findMapping(name, id)
 	switch {
 	case errors.Is(err, errNotMapped):
