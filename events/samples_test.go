@@ -188,7 +188,9 @@ func sampleEvents() map[string]Event {
 	return all
 }
 
-var sampleSchedule = ScheduleSettings{3600, "30 2 * * *", "Europe/Berlin", KeepCounts{1, 24, 7, 4, 300}}
+var sampleSchedule = ScheduleSettings{
+	3600, "30 2 * * *", "Europe/Berlin", KeepCounts{1, 24, 7, 4, 300}, true, BackupSettings{"offsite", 10 << 20, KeepCounts{2, 3, 14, 8, 12}},
+}
 
 // firstEvents are those of the first batches that were ever written.
 func firstEvents() map[string]Event {

@@ -26,6 +26,22 @@ type ScheduleSettings struct {
 	Cron         string `json:"cron,omitempty"`
 	TimeZone     string `json:"time_zone,omitempty"` // of Cron and of the periods that are kept; empty: UTC
 	KeepCounts
+	// Freeze runs the freeze and thaw hooks of the hosts that have the images open, around each snapshot.
+	Freeze bool           `json:"freeze,omitempty"`
+	Backup BackupSettings `json:"backup,omitzero"`
+}
+
+// BackupSettings say where a schedule backs up its snapshots, and which of those backups it keeps. The zero value makes
+// no backups.
+type BackupSettings struct {
+	Repo      string `json:"repo"`
+	Bandwidth uint64 `json:"bandwidth,omitempty"` // bytes read per second; 0: no limit
+	KeepCounts
+}
+
+// SameTimes reports whether two schedules are due at the same times.
+func (s ScheduleSettings) SameTimes(other ScheduleSettings) bool {
+	return s.EverySeconds == other.EverySeconds && s.Cron == other.Cron && s.TimeZone == other.TimeZone
 }
 
 // ScheduleSet records a schedule of the directory. It replaces one of the same name.
@@ -76,14 +92,19 @@ func (ScheduleRemoved) kind() eventKind { return kindScheduleRemoved }
 func (ScheduleRan) kind() eventKind     { return kindScheduleRan }
 
 // scheduleSettingsFields is how many fields of [ScheduleSettings] this release writes and requires.
-const scheduleSettingsFields = 8
+const scheduleSettingsFields = 16
 
 func (e ScheduleSet) append(b []byte) []byte {
 	s := e.Settings
 	b = appendArray(appendString(b, e.Name), scheduleSettingsFields)
 	b = appendString(appendString(appendUint(b, uint64(s.EverySeconds)), s.Cron), s.TimeZone)
-	b = appendUints(b, uint64(s.Last), uint64(s.Hourly), uint64(s.Daily), uint64(s.Weekly), uint64(s.Monthly))
+	b = appendBool(appendKeepCounts(b, s.KeepCounts), s.Freeze)
+	b = appendKeepCounts(appendUint(appendString(b, s.Backup.Repo), s.Backup.Bandwidth), s.Backup.KeepCounts)
 	return appendString(appendString(appendUint(b, uint64(e.Since)), e.Tree), e.Site)
+}
+
+func appendKeepCounts(b []byte, k KeepCounts) []byte {
+	return appendUints(b, uint64(k.Last), uint64(k.Hourly), uint64(k.Daily), uint64(k.Weekly), uint64(k.Monthly))
 }
 
 func (e ScheduleRemoved) append(b []byte) []byte { return appendString(b, e.Name) }
@@ -112,12 +133,16 @@ func (r *reader) scheduleSettings() ScheduleSettings {
 	if r.err == nil && fields < scheduleSettingsFields {
 		r.fail("a schedule has too few settings")
 	}
-	count := func() uint32 { return r.uint32("a count of snapshots") }
-	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), KeepCounts{count(), count(), count(), count(), count()}}
+	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), r.keepCounts(), r.bool(), BackupSettings{r.string(), r.uint(), r.keepCounts()}}
 	for range fields - scheduleSettingsFields {
 		r.skip()
 	}
 	return s
+}
+
+func (r *reader) keepCounts() KeepCounts {
+	count := func() uint32 { return r.uint32("a count to keep") }
+	return KeepCounts{count(), count(), count(), count(), count()}
 }
 
 // TreeScheduleSet records a schedule for every directory at and below a path that is primary at this site, including

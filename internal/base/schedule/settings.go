@@ -35,8 +35,15 @@ func CheckName(name string) error {
 	return nil
 }
 
-// WhenText says when a schedule is due, such as "every 1h30m" or "30 2 * * * (UTC)".
+// WhenText says when and how a schedule takes snapshots, such as "every 1h30m" or "30 2 * * * (UTC), frozen".
 func WhenText(s events.ScheduleSettings) string {
+	if s.Freeze {
+		return timesText(s) + ", frozen"
+	}
+	return timesText(s)
+}
+
+func timesText(s events.ScheduleSettings) string {
 	if s.Cron != "" {
 		return s.Cron + " (" + cmp.Or(s.TimeZone, "UTC") + ")"
 	}

@@ -84,6 +84,7 @@ schedule of its name has taken, and none that is renamed, protected or open.`,
 	cmd.Flags().StringVar(&r.Settings.Cron, "cron", "", "the times, as the five fields of a crontab line, like '30 2 * * *', or like @daily")
 	cmd.Flags().StringVar(&r.Settings.TimeZone, "time-zone", "", "the zone of --cron and of the periods to keep, like Europe/Berlin (default UTC)")
 	keepFlags(cmd, "keep-", &r.Settings.KeepCounts)
+	cmd.Flags().BoolVar(&r.Settings.Freeze, "freeze", false, "run the freeze and thaw hooks around each snapshot; if that fails, take it unfrozen and warn")
 	cmd.Flags().BoolVar(&r.Replace, "replace", false, "replace all settings of the schedule of that name, if there is one")
 	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the next time, and the snapshots that these settings would remove now")
 	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) (err error) {

@@ -48,10 +48,8 @@ func (s *Scheduler) checkRevision() error {
 // unless the times change.
 func (s *Scheduler) setting(one store.Schedule) events.ScheduleSet {
 	since := events.InstantOf(s.cfg.Now())
-	if was, found := s.table().Find(one.Name); found {
-		if was.Settings.KeepCounts = one.Settings.KeepCounts; was.Settings == one.Settings {
-			since = was.Done
-		}
+	if was, found := s.table().Find(one.Name); found && was.Settings.SameTimes(one.Settings) {
+		since = was.Done
 	}
 	return events.ScheduleSet{Name: one.Name, Settings: one.Settings, Since: since, Tree: one.Tree, Site: one.Site}
 }
