@@ -90,6 +90,7 @@ const (
 	kindScheduleSet     eventKind = 96
 	kindScheduleRemoved eventKind = 97
 	kindScheduleRan     eventKind = 98
+	kindSnapshotsFrozen eventKind = 99
 )
 
 // An entry is encoded as [kind, version, [before…], fields…]. The part's index and count follow the fields of the kind.
@@ -110,7 +111,7 @@ func fieldCount(k eventKind) (fields int, known bool) {
 	case kindFlushed:
 		return 0, true
 	case kindImageRemoved, kindImageFlattened, kindOperationStarted, kindRestorePointsDropped, kindRestorePointSet,
-		kindScheduleRemoved:
+		kindScheduleRemoved, kindSnapshotsFrozen:
 		return 1, true
 	case kindImageResized, kindImageLinked, kindImageUnlinked, kindMetadataRemoved, kindSnapshotRemoved,
 		kindSnapshotProtected, kindSnapshotUnprotected, kindSnapshotRolledBack, kindSnapshotLimitChanged,
@@ -241,7 +242,7 @@ const (
 	RevisionLocal     Revision = 1 // [FeatureLocal]
 	RevisionJobs      Revision = 2 // jobs and restore points: job.go, history.go
 	RevisionShared    Revision = 3 // [FeatureShared]
-	RevisionSchedules Revision = 4 // schedule.go
+	RevisionSchedules Revision = 4 // schedule.go, freeze.go
 
 	// RevisionNewest is the newest revision that this program reads.
 	RevisionNewest = RevisionSchedules

@@ -136,7 +136,7 @@ func TestRefusedJournalMessages(t *testing.T) {
 		{"unknown kind with a wrong checksum", rotten, ErrCorrupt},
 		{"object part", samplePart().Encode(), ErrFormat},
 		{"another number of fields", sealed(tooMany), ErrCorrupt},
-		{"unknown kind of entry", edit(kindAt, 99), ErrFormat},
+		{"unknown kind of entry", edit(kindAt, 127), ErrFormat},
 		{"kind of entry zero", edit(kindAt, 0), ErrFormat},
 		{"entry 0", edit(13, mpUint32, 0, 0, 0, 0), ErrCorrupt},
 		{"entries beyond the tag's end", sealed(twoEntriesAt(t, MaxEntry)), ErrCorrupt},

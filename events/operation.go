@@ -328,6 +328,9 @@ func (r *reader) intent() Event {
 
 // intentFields reads the fields of an event that can be an intent. It returns nil for another kind.
 func (r *reader) intentFields(k eventKind) Event {
+	if k == kindSnapshotsFrozen {
+		return SnapshotsFrozen{list(r, r.snapshot)}
+	}
 	if k >= kindScheduleSet {
 		return r.scheduleEvent(k)
 	}

@@ -182,6 +182,7 @@ func sampleEvents() map[string]Event {
 		"schedule_set":           ScheduleSet{"nightly", sampleSchedule, sampleInstant, "vms/prod/...", "00ee"},
 		"schedule_removed":       ScheduleRemoved{"nightly"},
 		"schedule_ran":           ScheduleRan{"nightly", sampleInstant, true, "nightly-20261218T013000Z", 5, []ImageID{1, 3}},
+		"snapshots_frozen":       SnapshotsFrozen{[]SnapshotID{5, 6}},
 		"operation_started":      OperationStarted{Intent: SnapshotsCreated{Name: "noon", First: 5, Images: []ImageID{3}}},
 		"operation_finished":     OperationFinished{Started: At(0x2007, 40), Failure: "busy"},
 	})

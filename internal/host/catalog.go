@@ -187,7 +187,7 @@ func (c Catalog) appendSnapshots(all []api.Snapshot, image *store.Image, name st
 func (c Catalog) DescribeSnapshot(image string, s store.SnapshotInfo) api.Snapshot {
 	return api.Snapshot{
 		ID: s.ID, Name: c.Name.Join(image) + "@" + s.Name, Image: image, Snapshot: s.Name, Size: s.Size,
-		Position: s.Position, Created: s.Created, Protected: s.Protected, Group: s.Group,
+		Position: s.Position, Created: s.Created, Protected: s.Protected, Group: s.Group, Frozen: s.Frozen,
 		Children: s.Children, UsedBytes: s.UsedBytes, UUID: store.SnapshotUUID(s.ID, s.Position, s.Created),
 	}
 }

@@ -266,7 +266,7 @@ func (img *Image) record() ImageRecord {
 func (s *Snapshot) record() SnapshotRecord {
 	return SnapshotRecord{
 		ID: s.id, Image: s.image.id, Name: s.name, Size: s.size, Position: s.position, Created: s.created,
-		Protected: s.protected, Group: s.group, Layer: s.layer.id,
+		Protected: s.protected, Group: s.group, Layer: s.layer.id, Frozen: s.frozen,
 	}
 }
 
@@ -308,7 +308,7 @@ func (cat *catalogue) build(rs *records) {
 		img := cat.images[record.Image]
 		s := &Snapshot{
 			catalogue: cat, objectSize: img.objectSize, image: img, id: record.ID, name: record.Name, size: record.Size, position: record.Position, created: record.Created,
-			protected: record.Protected, group: record.Group, layer: cat.layers.byID[record.Layer],
+			protected: record.Protected, group: record.Group, frozen: record.Frozen, layer: cat.layers.byID[record.Layer],
 			removed: make(chan struct{}), stale: true,
 		}
 		cat.snapshots[s.id] = s
@@ -347,7 +347,7 @@ func (cat *catalogue) outline(unfinished []Operation) Outline {
 	}
 	for _, snapshot := range cat.snapshots {
 		record := snapshot.record()
-		record.Layer = 0
+		record.Layer, record.Frozen = 0, false // a copy that an earlier release has made or served lacks the flag
 		o.Snapshots = append(o.Snapshots, record)
 	}
 	slices.SortFunc(o.Images, func(a, b ImageRecord) int { return cmp.Compare(a.ID, b.ID) })

@@ -379,7 +379,10 @@ func appendSnapshot(b []byte, record SnapshotRecord) []byte {
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	return appendString(b, record.Name)
+	if b = appendString(b, record.Name); record.Frozen {
+		b = binary.AppendUvarint(b, boolToUint(true))
+	}
+	return b
 }
 
 func (d *decoder) snapshot() SnapshotRecord {
@@ -387,6 +390,7 @@ func (d *decoder) snapshot() SnapshotRecord {
 		ID: events.SnapshotID(d.uint32()), Image: events.ImageID(d.uint32()), Size: d.Uint(),
 		Position: events.Position(d.Uint()), Created: events.Instant(d.Uint()),
 		Protected: d.bool(), Group: d.bool(), Layer: LayerID(d.uint32()), Name: d.string(),
+		Frozen: d.Len() > 0 && d.bool(),
 	}
 }
 

@@ -421,6 +421,7 @@ type SnapshotInfo struct {
 	Created   events.Instant    `json:"created"`    // when its entry was published
 	Protected bool              `json:"protected"`  // cannot be removed, may have clones
 	Group     bool              `json:"group"`      // was taken of the whole directory
+	Frozen    bool              `json:"frozen"`     // see [events.SnapshotsFrozen]
 	Children  int               `json:"children"`   // number of clones based on it
 	UsedBytes uint64            `json:"used_bytes"` // of its own layer, in whole blocks
 }
@@ -443,6 +444,7 @@ type Snapshot struct {
 	image     *Image // changes with a pivot
 	name      string
 	protected bool
+	frozen    bool
 
 	stale    bool // its record differs from the metadata; guarded by core.applying
 	recorded bool // the metadata have a record of it; guarded by core.applying
@@ -478,11 +480,11 @@ func (s *Snapshot) info(children int) SnapshotInfo {
 	_, used := s.catalogue.usage(s.image, s.layer)
 	return SnapshotInfo{
 		ID: s.id, Name: s.name, Size: s.size, Position: s.position, Created: s.created,
-		Protected: s.protected, Group: s.group, Children: children, UsedBytes: used,
+		Protected: s.protected, Group: s.group, Frozen: s.frozen, Children: children, UsedBytes: used,
 	}
 }
 
-// change modifies a snapshot's name or protection, and marks it for the next checkpoint.
+// change modifies a snapshot's name or flags, and marks it for the next checkpoint.
 func (s *Snapshot) change(f func()) {
 	s.catalogue.core.mu.Lock()
 	defer s.catalogue.core.mu.Unlock()

@@ -61,6 +61,10 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 }
 
 func (ops *operations) execute(intent events.Event, at stamp, before []events.Position) error {
+	if e, ok := intent.(events.SnapshotsFrozen); ok {
+		ops.catalogue.markFrozen(e)
+		return nil
+	}
 	switch events.RevisionOf(intent) {
 	case events.RevisionJobs:
 		return ops.jobs.apply(intent, at)
@@ -410,6 +414,15 @@ func (cat *catalogue) changeSnapshot(s *Snapshot, intent events.Event, at stamp)
 		s.change(func() { s.protected = false })
 	case events.SnapshotRolledBack:
 		cat.rebase(s.image, s.layer, s.size, blockEnd(s.size), at)
+	}
+}
+
+// markFrozen records that snapshots are frozen, if they still exist.
+func (cat *catalogue) markFrozen(e events.SnapshotsFrozen) {
+	for _, id := range e.Snapshots {
+		if s := cat.snapshots[id]; s != nil {
+			s.change(func() { s.frozen = true })
+		}
 	}
 }
 

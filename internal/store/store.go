@@ -390,6 +390,9 @@ func (st *Store) Unfinished() []Operation {
 func (st *Store) Check(intent events.Event) (before []events.Position, err error) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
+	if _, ok := intent.(events.SnapshotsFrozen); ok {
+		return nil, nil
+	}
 	if events.RevisionOf(intent) == events.RevisionJobs {
 		if e, ok := intent.(events.ImageRestored); ok { // another owner may have started it
 			_, err = st.restorePoints.layerOf(e)

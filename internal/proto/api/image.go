@@ -63,6 +63,7 @@ type Snapshot struct {
 	Created   events.Instant    `json:"created"`
 	Protected bool              `json:"protected"`
 	Group     bool              `json:"group"`      // made of the whole directory
+	Frozen    bool              `json:"frozen"`     // made while the hosts that had the image open were frozen
 	Children  int               `json:"children"`   // clones that are based on it
 	UsedBytes uint64            `json:"used_bytes"` // that this copy stores only for the snapshot
 }
@@ -71,6 +72,13 @@ type Snapshot struct {
 type SnapRequest struct {
 	Image    string `json:"image"`
 	Snapshot string `json:"snapshot"`
+}
+
+// SnapCreateRequest asks for a snapshot. With Freeze, the request fails unless the snapshot is frozen. Releases 0.1.0 and
+// 0.2.0 reject that field.
+type SnapCreateRequest struct {
+	SnapRequest
+	Freeze bool `json:"freeze,omitempty"`
 }
 
 // SnapRenameRequest asks for another name of a snapshot.

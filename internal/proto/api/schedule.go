@@ -60,6 +60,8 @@ type Schedule struct {
 	// Overdue is set while a snapshot that is due cannot be taken, and Error then says why.
 	Overdue bool   `json:"overdue,omitempty"`
 	Error   string `json:"error,omitempty"`
+	// Unfrozen says why the last run could not freeze its snapshot. Only the owner that did the run reports it.
+	Unfrozen string `json:"unfrozen,omitempty"`
 }
 
 // ScheduleResult is what creating or running a schedule has done, or would do.

@@ -316,6 +316,8 @@ func importsOf(number int, l journaltext.Line, event events.Event) ([]importLine
 	case events.JobCreated, events.JobChanged, events.JobConcluded,
 		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped, events.ScheduleSet, events.ScheduleRemoved:
 		return nil, nil
+	case events.SnapshotsFrozen: // the import may have other content
+		return nil, nil
 	case events.JobBecameReady:
 		return nil, notImportable("an active commit became ready")
 	case events.ImageRestored:

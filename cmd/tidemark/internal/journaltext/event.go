@@ -59,6 +59,7 @@ func intents() []events.Event {
 		events.ScheduleSet{},
 		events.ScheduleRemoved{},
 		events.ScheduleRan{},
+		events.SnapshotsFrozen{},
 	}
 }
 
