@@ -1,0 +1,94 @@
+package freezer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"path/filepath"
+
+	"tidemark/events"
+)
+
+// SocketDefault is where the systemd unit listens.
+const SocketDefault = "/run/tidemark-freezer.sock"
+
+// messageBytesMax bounds what either end of a connection sends.
+const messageBytesMax = 1 << 20
+
+// request begins a freeze.
+type request struct {
+	Images []string `json:"images"`
+	Data   string   `json:"data"` // the caller's data folder
+}
+
+// check refuses what a hook could take for a flag, a path outside a folder, or several lines.
+func (r request) check() error {
+	if len(r.Images) == 0 || !filepath.IsAbs(r.Data) {
+		return errors.New("a request names images, and a data folder by its absolute path")
+	}
+	for _, image := range r.Images {
+		if name, err := events.ParseImage(image); err != nil || name.Snapshot != "" || name.String() != image {
+			return fmt.Errorf("%.100q is not the name of an image", image)
+		}
+	}
+	return nil
+}
+
+// reply reports that the images are frozen, or else is the result of the freeze.
+type reply struct {
+	Frozen bool   `json:"frozen,omitempty"`
+	Held   bool   `json:"held,omitempty"`
+	Error  string `json:"error,omitempty"`
+}
+
+// Func freezes the users of images, calls frozen, and thaws them once thaw is closed. It returns nil only if the freeze
+// has held until then. If ctx ends, it returns at once, and the thaw follows.
+type Func func(ctx context.Context, images []string, frozen func(), thaw <-chan struct{}) error
+
+// At returns the [Func] that asks the server at a socket. data is the caller's data folder, whose file system must not
+// be frozen.
+func At(socket, data string) Func {
+	return func(ctx context.Context, images []string, frozen func(), thaw <-chan struct{}) error {
+		data, err := filepath.Abs(data)
+		if err != nil {
+			return err
+		}
+		conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: socket, Net: "unix"})
+		if err != nil {
+			return fmt.Errorf("no freezer runs its hooks; start tidemark-freezer.socket there: %w", err)
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		context.AfterFunc(ctx, func() { _ = conn.Close() }) // the server notices any end
+		if err := json.NewEncoder(conn).Encode(request{images, data}); err != nil {
+			return fmt.Errorf("ask its freezer: %w", err)
+		}
+		go func() {
+			select {
+			case <-thaw:
+				_ = conn.CloseWrite() // the read below reports a broken connection
+			case <-ctx.Done():
+			}
+		}()
+		return readReplies(conn, frozen)
+	}
+}
+
+func readReplies(conn io.Reader, frozen func()) error {
+	for replies := json.NewDecoder(io.LimitReader(conn, messageBytesMax)); ; {
+		var r reply
+		switch err := replies.Decode(&r); {
+		case err != nil:
+			return fmt.Errorf("its freezer has gone: %w", err)
+		case r.Frozen:
+			frozen()
+		case r.Held:
+			return nil
+		default:
+			return errors.New(r.Error)
+		}
+	}
+}

@@ -1,0 +1,158 @@
+package freezer
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/vfs"
+)
+
+// The names in the state folder; see the package comment.
+const (
+	folderPrefix = "freeze-"
+	requestFile  = "request"
+	hooksFolder  = "hooks"
+	freezingFile = "freezing"
+)
+
+// freeze is one request, from its first hook until its last thaw.
+type freeze struct {
+	request
+	cfg    *Config
+	folder string
+	hooks  []*hook // those that must still be thawed, by name
+}
+
+func createFreeze(cfg *Config, r request) (f *freeze, err error) {
+	f = &freeze{request: r, cfg: cfg}
+	text, err := json.Marshal(r)
+	if err != nil {
+		return nil, err
+	}
+	if f.folder, err = os.MkdirTemp(cfg.State, folderPrefix); err != nil {
+		return nil, fmt.Errorf("record the freeze: %w", err)
+	}
+	if err := os.WriteFile(f.path(requestFile), text, 0o600); err != nil {
+		return nil, errors.Join(fmt.Errorf("record the freeze: %w", err), os.RemoveAll(f.folder))
+	}
+	return f, nil
+}
+
+// loadFreeze reads the folder of a freeze.
+func loadFreeze(cfg *Config, folder string) (*freeze, error) {
+	f := &freeze{cfg: cfg, folder: folder}
+	started, err := os.ReadDir(f.path(hooksFolder))
+	if errors.Is(err, fs.ErrNotExist) { // no hook has run, and the request may be incomplete
+		return f, nil
+	}
+	text, readErr := os.ReadFile(f.path(requestFile))
+	if err := cmp.Or(err, readErr, json.Unmarshal(text, &f.request)); err != nil {
+		return nil, err
+	}
+	for _, e := range started {
+		f.hooks = append(f.hooks, f.hook(e.Name()))
+	}
+	return f, nil
+}
+
+func (f *freeze) path(names ...string) string {
+	return filepath.Join(f.folder, filepath.Join(names...))
+}
+
+func (f *freeze) hook(name string) *hook {
+	spare := slices.Concat([]string{"/", f.cfg.State, f.cfg.Hooks, f.Data}, f.cfg.Spare)
+	return &hook{
+		program: filepath.Join(f.cfg.Hooks, name), folder: f.path(hooksFolder, name), images: f.Images, log: f.cfg.Log,
+		env: append(slices.Clone(f.cfg.Env), "TIDEMARK_FREEZE_SPARE="+strings.Join(spare, "\n")),
+	}
+}
+
+// freeze runs the hooks until one fails or ctx ends. Whatever it returns, the caller must thaw.
+func (f *freeze) freeze(ctx context.Context) error {
+	names, err := listHooks(f.cfg.Hooks)
+	if err != nil {
+		return err
+	}
+	freezing, err := inheritableLock(f.path(freezingFile))
+	if err != nil {
+		return fmt.Errorf("record the freeze: %w", err)
+	}
+	defer func() { _ = freezing.Close() }() // it is empty
+	missing := slices.Clone(f.Images)
+	for _, name := range names {
+		h := f.hook(name)
+		if err := os.MkdirAll(h.folder, 0o700); err != nil { // this commits the hook to a thaw
+			return fmt.Errorf("record the freeze: %w", err)
+		}
+		if h.frozen, err = h.run(ctx, "freeze", freezing); errors.Is(err, errNotStarted) {
+			return errors.Join(err, os.Remove(h.folder))
+		}
+		if f.hooks = append(f.hooks, h); err != nil {
+			return err
+		}
+		missing = without(missing, h.frozen)
+	}
+	// What still has the lock now was left running on purpose, to be ended by the thaw.
+	if err := os.Remove(f.path(freezingFile)); err != nil || len(missing) == 0 {
+		return err
+	}
+	return fmt.Errorf("no hook in %s has frozen the user of %s", f.cfg.Hooks, missing[0])
+}
+
+// without returns the images that are not among others.
+func without(images, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(images), func(image string) bool { return slices.Contains(others, image) })
+}
+
+// stillFreezing reports whether a process of a hook may yet freeze something.
+func (f *freeze) stillFreezing() bool {
+	if _, err := os.Stat(f.path(freezingFile)); errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
+	lock, err := vfs.OS().Lock(f.path(freezingFile))
+	return err != nil || lock.Close() != nil
+}
+
+// thaw runs the thaw of each hook that needs one, in reverse order. done is set if no further one is needed. The error
+// says why the freeze does not count as held.
+func (f *freeze) thaw() (done bool, err error) {
+	late := f.stillFreezing() // before the thaw, which must follow the end of that
+	failures, lost := make([]error, len(f.hooks)), make([]error, len(f.hooks))
+	var running sync.WaitGroup
+	for i, h := range slices.Backward(f.hooks) {
+		ended := make(chan struct{})
+		running.Go(func() {
+			defer close(ended)
+			ctx, cancel := context.WithTimeout(context.Background(), f.cfg.Timeouts.Thaw)
+			defer cancel()
+			var held []string
+			held, failures[i] = h.thaw(ctx)
+			if images := without(h.frozen, held); len(images) > 0 {
+				lost[i] = fmt.Errorf("hook %s does not confirm that %s was still frozen", h.name(), images[0])
+			}
+		})
+		select {
+		case <-ended:
+		case <-time.After(f.cfg.Timeouts.Order):
+		}
+	}
+	running.Wait()
+	var again []*hook
+	for i, h := range f.hooks {
+		if late || failures[i] != nil {
+			again = append(again, h)
+		}
+	}
+	f.hooks = again
+	return len(again) == 0, cmp.Or(cmp.Or(failures...), cmp.Or(lost...))
+}

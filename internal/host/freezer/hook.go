@@ -1,0 +1,160 @@
+package freezer
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+)
+
+// complaintBytesMax is how much of the end of a hook's standard error is reported.
+const complaintBytesMax = 512
+
+// errNotStarted means that a hook has done nothing.
+var errNotStarted = errors.New("it was not started")
+
+// listHooks returns the sorted names of the hooks in a folder: its executable files, except those that editors and
+// package managers leave.
+func listHooks(folder string) (names []string, err error) {
+	entries, err := os.ReadDir(folder)
+	if err != nil {
+		return nil, fmt.Errorf("list the hooks: %w", err)
+	}
+	for _, e := range entries {
+		name, ending := e.Name(), filepath.Ext(e.Name())
+		if name[0] == '.' || strings.HasSuffix(name, "~") || strings.HasPrefix(ending, ".dpkg-") || strings.HasPrefix(ending, ".rpm") {
+			continue
+		}
+		info, err := os.Stat(filepath.Join(folder, name))
+		if err != nil {
+			return nil, fmt.Errorf("list the hooks: %w", err)
+		}
+		if info.Mode().IsRegular() && info.Mode()&0o111 != 0 {
+			names = append(names, name)
+		}
+	}
+	return names, nil
+}
+
+// checkOwner refuses a file or folder through which another user could have this process run a program.
+func checkOwner(path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || stat.Uid != 0 && int(stat.Uid) != os.Geteuid() || info.Mode()&0o022 != 0 {
+		return fmt.Errorf("other users can change %s: give it to root, and run chmod go-w on it", path)
+	}
+	return nil
+}
+
+// inheritableLock creates and locks a file. The lock lasts until all processes that have inherited the file have ended.
+func inheritableLock(path string) (*os.File, error) {
+	file, err := os.Create(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
+}
+
+// hook is one program's part in a freeze.
+type hook struct {
+	program string
+	folder  string // its working folder
+	images  []string
+	env     []string
+	log     *slog.Logger
+	frozen  []string // the images that its freeze has printed
+}
+
+func (h *hook) name() string { return filepath.Base(h.program) }
+
+// thaw runs the hook's thaw. Removing the hook is the way to give up one that always fails.
+func (h *hook) thaw(ctx context.Context) (held []string, err error) {
+	if _, err := os.Lstat(h.program); errors.Is(err, fs.ErrNotExist) {
+		h.log.Error("a hook was removed before its thaw", "hook", h.name(), "images", h.images)
+		return nil, nil
+	}
+	return h.run(ctx, "thaw")
+}
+
+// run runs the hook, and returns those of the images that it has printed.
+//
+// Its output goes to files without a name. A pipe would make this wait for the hook's children, and would kill a hook
+// in the middle of its thaw if this process died.
+func (h *hook) run(ctx context.Context, verb string, inherited ...*os.File) (printed []string, err error) {
+	var output [2]*os.File
+	for i := range output {
+		if output[i], err = os.CreateTemp(h.folder, ".output"); err == nil {
+			defer func() { _ = output[i].Close() }() // this process only reads it
+			err = os.Remove(output[i].Name())
+		}
+		if err != nil {
+			return nil, fmt.Errorf("hook %s %s: %w: %w", h.name(), verb, errNotStarted, err)
+		}
+	}
+	cmd := exec.Command(h.program, append([]string{verb}, h.images...)...)
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = h.folder, h.env, output[0], output[1], inherited
+	err = runGroup(ctx, cmd)
+	switch complaint := endOf(output[1]); {
+	case err != nil && complaint != "":
+		return nil, fmt.Errorf("hook %s %s: %w: %s", h.name(), verb, err, complaint)
+	case err != nil:
+		return nil, fmt.Errorf("hook %s %s: %w", h.name(), verb, err)
+	case complaint != "":
+		h.log.Info("a hook has a remark", "hook", h.name(), "verb", verb, "text", complaint)
+	}
+	for lines := bufio.NewScanner(io.NewSectionReader(output[0], 0, messageBytesMax)); lines.Scan(); {
+		if line := strings.TrimSpace(lines.Text()); slices.Contains(h.images, line) {
+			printed = append(printed, line)
+		}
+	}
+	return printed, nil
+}
+
+// runGroup runs a command in a process group of its own, which it kills if the command fails or ctx ends. It does not
+// wait for what it has killed, because a freeze or a thaw inside the kernel ignores that.
+func runGroup(ctx context.Context, cmd *exec.Cmd) error {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	err := cmp.Or(context.Cause(ctx), checkOwner(filepath.Dir(cmd.Path)), checkOwner(cmd.Path))
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", errNotStarted, err)
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	select {
+	case err = <-ended:
+	case <-ctx.Done():
+		err = fmt.Errorf("it was killed before it had finished: %w", context.Cause(ctx))
+	}
+	if err != nil {
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // the group may be empty
+	}
+	return err
+}
+
+// endOf returns the end of a file's text, as one line.
+func endOf(file *os.File) string {
+	info, err := file.Stat()
+	if err != nil {
+		return ""
+	}
+	text, _ := io.ReadAll(io.NewSectionReader(file, max(0, info.Size()-complaintBytesMax), complaintBytesMax)) // any part helps
+	return strings.Join(strings.Fields(strings.ToValidUTF8(string(text), "")), " ")
+}
