@@ -24,6 +24,7 @@ func toolPackages() map[string]string {
 		"qemu-storage-daemon": "qemu-system-common", "qemu-system-x86_64": "qemu-system-x86",
 		"age": "age", "zstd": "zstd", "jq": "jq", "script": "bsdutils",
 		"mkfs.xfs": "xfsprogs", "xfs_repair": "xfsprogs", "nbdfuse": "libnbd-bin", "blkdiscard": "util-linux", "losetup": "mount",
+		"fsfreeze": "util-linux", "dumpe2fs": "e2fsprogs",
 		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
 	}
 }

@@ -518,6 +518,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule cannot take the snapshot that is due, so the last good one is older than it should be"
           description: "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself."
           runbook: docs/MONITORING.md#alerts
+      - alert: SnapshotUnfrozen
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="snapshot_unfrozen"})
+        for: 5m
+        labels: { severity: warning, condition: snapshot_unfrozen }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule could not freeze the hosts for its last snapshot, which is therefore as a power cut would leave it"
+          description: "Remove the cause that `tidemark status` names, and try it with `tidemark schedule run`."
+          runbook: docs/MONITORING.md#alerts
       - alert: SplitBrain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="split_brain"})

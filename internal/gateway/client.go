@@ -25,6 +25,7 @@ import (
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host/freezer"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -65,6 +66,7 @@ type Config struct {
 	Log     *slog.Logger
 	FS      vfs.FS        // nil: the operating system's
 	Budget  memory.Budget // zero if memory is not limited
+	Freezer freezer.Func  // freezes the users of images on this host; nil if nothing does
 }
 
 // Client reads and writes images through their owners, under an identity that survives restarts.
@@ -135,7 +137,7 @@ func (cfg Config) env() (c clientEnv, err error) {
 		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
 		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback, budget: cfg.Budget, runningLinks: new(atomic.Int32),
 		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), refusalsChanged: new(wait.Signal),
-		boot: cmp.Or(cfg.Boot, thisBoot()),
+		boot: cmp.Or(cfg.Boot, thisBoot()), freezer: cfg.Freezer,
 	}
 	if err := cfg.Check(); err != nil {
 		return c, err

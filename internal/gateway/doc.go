@@ -28,6 +28,11 @@
 // The client keeps one NATS connection to each site, and never gives it up. It logs each change of its [SiteState], and
 // reports a refused key or certificate to the owners that it reaches.
 //
+// # A freeze
+//
+// The owner may order a gateway to have its host freeze some of its open images (freeze.go). The freeze ends with the
+// connection at the latest.
+//
 // # Invariants
 //
 //   - An acknowledged write is in the log, or is safe and counted in the spare file. The log is not synced, so only the

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host/freezer"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -43,6 +44,7 @@ type clientEnv struct {
 	boot      string
 	logger    *slog.Logger
 	losses    *loss.Tracker // nil unless it is a gateway
+	freezer   freezer.Func  // nil if it freezes nothing
 	// refusalsChanged is notified when the client begins or ceases to be able to use a site.
 	refusalsChanged *wait.Signal
 	// The running links divide the budget for cached writes.
@@ -77,6 +79,7 @@ type link struct {
 	// that all of it is.
 	common   events.Position
 	eviction eviction
+	thaw     chan struct{} // closed to end the last freeze; nil once it is
 }
 
 // outage records since when and why a link has made no progress. It is zero while the link makes progress.

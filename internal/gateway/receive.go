@@ -57,6 +57,8 @@ func (l *link) handleFrame(frame []byte) error {
 		return l.handleFailed(clientproto.DecodeFailed(body))
 	case clientproto.KindAnswer:
 		return l.handleAnswer(clientproto.DecodeAnswer(body))
+	case clientproto.KindFreeze:
+		return l.handleFreeze(clientproto.DecodeFreeze(body))
 	case clientproto.KindLeases:
 		leases, err := clientproto.DecodeLeases(body)
 		if l.cache.leases, l.cache.recall = leases.Images, nil; len(leases.Images) == 0 {

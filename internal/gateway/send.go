@@ -239,7 +239,7 @@ func (l *link) queueRecovered() {
 	if renumber := l.state.closeAliases(l.next - 1); renumber != nil {
 		l.renumber(holds, renumber)
 	}
-	recovery := clientproto.Recovery{Yields: true}
+	recovery := clientproto.Recovery{Yields: true, Freezes: l.freezer != nil}
 	for _, h := range holds {
 		recovery.Open = append(recovery.Open, h.Subject)
 		for object, version := range h.seen {

@@ -20,6 +20,7 @@ import (
 type cluster struct {
 	configured bool // the directory has a cluster configuration
 	masters    int
+	softMaster string         // its node, or empty
 	outage     *writer.Outage // nil while the masters have a quorum
 }
 
@@ -27,7 +28,7 @@ type cluster struct {
 func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 	switch f := fact.(type) {
 	case *events.ClusterConfigured:
-		c.configured, c.masters = true, f.Masters
+		c.configured, c.masters, c.softMaster = true, f.Masters, f.SoftMaster
 	case *events.QuorumChanged:
 		if f.Outcome == events.OutcomeAgreed {
 			c.outage = nil

@@ -25,6 +25,7 @@
 //	ops          operations on images and snapshots, and the operation lock
 //	jobs         commit, flatten, restore
 //	clones       images that are copied from a snapshot of another directory
+//	freeze       the freeze of the hosts around a snapshot
 //	scheduler    snapshots by schedule, and their retention
 //	syncmirror   flushes that wait for another site
 //	attach       gateways and programs, their rights and their recovery

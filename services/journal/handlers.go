@@ -97,7 +97,7 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	}
 	id := od.Dir.ID
 	return []rpc.Handler{
-		onChangeWithReply(od, api.SnapCreate, od.snapshots.Create),
+		onChangeWithReply(od, api.SnapCreate, od.createSnapshot),
 		onChange(od, api.SnapRemove, od.snapshots.Remove, noReply),
 		onChange(od, api.SnapRollback, od.snapshots.Rollback, noReply),
 		onChange(od, api.SnapLimit, od.snapshots.Limit, noReply),

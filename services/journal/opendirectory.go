@@ -23,6 +23,7 @@ import (
 	"tidemark/services/journal/internal/attach"
 	"tidemark/services/journal/internal/clones"
 	"tidemark/services/journal/internal/export"
+	"tidemark/services/journal/internal/freeze"
 	"tidemark/services/journal/internal/jobs"
 	"tidemark/services/journal/internal/ops"
 	"tidemark/services/journal/internal/scheduler"
@@ -55,6 +56,7 @@ type openDirectory struct {
 	jobs         *jobs.Manager
 	history      *historyOperations
 	clones       *clones.Copier
+	freezes      *freeze.Coordinator
 	schedules    *scheduler.Scheduler
 	clientServer *attach.Server
 }
@@ -344,6 +346,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	})
 	od.ranges = export.NewRangeWriter(od.Store, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
 	od.clones = od.newCopier()
+	od.freezes = od.newFreezes()
 	od.schedules = od.newScheduler()
 	od.history = &historyOperations{store: od.Store, dir: od.Dir, manager: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.history.replicas = func() (events.Mark, []api.Replica) {

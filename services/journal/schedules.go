@@ -13,7 +13,8 @@ import (
 func (od *openDirectory) newScheduler() *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
 		Copy: od.Copy, Ops: od.operations, Checks: od.checks, Snapshots: od.snapshots, Now: od.res.deps.now, Replaced: od.replaced,
-		Trees: func() map[string]events.TreeScheduleSet { return od.res.overrides.treeSchedules(od.Dir.Name) },
+		Freezes: od.freezes,
+		Trees:   func() map[string]events.TreeScheduleSet { return od.res.overrides.treeSchedules(od.Dir.Name) },
 	})
 }
 

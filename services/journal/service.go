@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
 	"tidemark/internal/host/backups"
+	"tidemark/internal/host/freezer"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
@@ -53,6 +54,8 @@ type Deps struct {
 	Scrubs *scrub.Node
 	// Repositories are the backup repositories of the process. It may be nil.
 	Repositories backups.Repositories
+	// Freezer freezes the users of images on this host, for the node's own NBD clients. It may be nil.
+	Freezer freezer.Func
 	// Settings configures group commit; the zero value is [DefaultSettings].
 	Settings Settings
 	// Servers lets reads continue while all other NATS servers are down; nil if this process embeds none.
@@ -346,6 +349,9 @@ type Timeouts struct {
 	CloneSilence time.Duration
 	// TrashRead bounds the read of a piece of a removed image from another directory.
 	TrashRead time.Duration
+	// Freeze is how long the hosts may take to freeze: less than a freezer waits before it thaws by itself. Thaw is how
+	// long they may take to confirm.
+	Freeze, Thaw time.Duration
 
 	// ClientAway is how long a client may be disconnected before it counts as away: longer than it needs to come back
 	// after a restart of either end. It is also how long a second writer waits for a connected one, so that a guest can
@@ -387,6 +393,8 @@ func DefaultTimeouts() Timeouts {
 		SiteAway:       4 * time.Second,
 		CloneSilence:   30 * time.Second,
 		TrashRead:      30 * time.Second,
+		Freeze:         20 * time.Second,
+		Thaw:           10 * time.Second,
 		ClientAway:     5 * time.Second,
 		Election:       5 * time.Second,
 		StaleLeader:    5 * time.Second,

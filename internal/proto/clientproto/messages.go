@@ -20,6 +20,10 @@ const (
 	Recovered // Recovery -> RecoveryResult; ends the replay on each new connection, and precedes all other calls
 	Returned  // acknowledges the recall in [Leases] whose number is the call's ID; it has no answer
 	Leave     // the client has no holds, and the owner may forget it
+
+	// These report on the [Freeze] whose ID is the call's, and have no answer.
+	Frozen // the images are frozen
+	Thawed // the freeze has ended; the body is empty if it held until the owner ended it, and else the text of an error
 )
 
 // Bounds of calls.
@@ -93,6 +97,8 @@ type Recovery struct {
 	Read []Seen `json:"read,omitempty"`
 	// Yields is set if it supports hand-overs. Release 0.2.0 would continue to read after another client has written.
 	Yields bool `json:"yields,omitempty"`
+	// Freezes is set if it takes a [Freeze]. Programs do not, and release 0.2.0 would end the connection.
+	Freezes bool `json:"freezes,omitempty"`
 }
 
 // Seen is the newest version of an object that a client has read.

@@ -7,6 +7,7 @@
 //	KindCall     by id     ──►
 //	                       ◄──   KindAnswer
 //	                       ◄──   KindLeases
+//	                       ◄──   KindFreeze
 //
 // A request is an [events.Entry] as the client wants it journalled. Its Version and Before determine its kind:
 //
@@ -47,6 +48,7 @@ const (
 	KindAnswer
 	KindLeases
 	KindSoft
+	KindFreeze
 )
 
 // ErrMalformed is returned for an invalid frame.
@@ -164,6 +166,25 @@ func DecodeLeases(frame []byte) (Leases, error) {
 	r := newReader(frame)
 	l := Leases{r.Uint(), list[events.ImageID](&r)}
 	return l, r.check()
+}
+
+// Freeze orders a gateway to have its host freeze images. Each Freeze ends the one before, so one without images orders
+// the thaw. The end of the connection does too. The gateway calls [Frozen] and [Thawed] with the ID.
+type Freeze struct {
+	ID     uint64
+	Images []events.ImageID
+}
+
+// Append appends the frame.
+func (f Freeze) Append(b []byte) []byte {
+	return appendList(appendNumbers(append(b, KindFreeze), f.ID), f.Images)
+}
+
+// DecodeFreeze decodes a [Freeze].
+func DecodeFreeze(frame []byte) (Freeze, error) {
+	r := newReader(frame)
+	f := Freeze{r.Uint(), list[events.ImageID](&r)}
+	return f, r.check()
 }
 
 // IsTransient reports whether an error is caused by the owner's state, not by the request. Such a request is retried.

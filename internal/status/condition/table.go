@@ -42,6 +42,7 @@ const (
 	StrayFiles         Name = "stray_files"
 	ScrubOverdue       Name = "scrub_overdue"
 	SnapshotOverdue    Name = "snapshot_overdue"
+	SnapshotUnfrozen   Name = "snapshot_unfrozen"
 )
 
 // The conditions between sites.
@@ -165,6 +166,10 @@ func scheduleRows() []Condition {
 		Name: SnapshotOverdue, Rank: Lagging, From: Hosts, Alert: "SnapshotOverdue", For: 5 * time.Minute,
 		Summary: "a schedule cannot take the snapshot that is due, so the last good one is older than it should be",
 		Do:      "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself.",
+	}, {
+		Name: SnapshotUnfrozen, Rank: Lagging, From: Hosts, Alert: "SnapshotUnfrozen", For: 5 * time.Minute,
+		Summary: "a schedule could not freeze the hosts for its last snapshot, which is therefore as a power cut would leave it",
+		Do:      "Remove the cause that `tidemark status` names, and try it with `tidemark schedule run`.",
 	}}
 }
 

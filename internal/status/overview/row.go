@@ -98,7 +98,7 @@ func (row Row) Warnings() []Warning {
 		found = append(found, w)
 	}
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
-	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings())
+	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings(), row.freezeWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))

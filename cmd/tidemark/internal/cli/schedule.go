@@ -186,6 +186,7 @@ longer keeps. The schedule's times stay as they are. For a tree it runs the
 schedule of that name in each of its primary directories that has one.`,
 	}
 	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the snapshots that would be taken and removed")
+	cmd.PreRun = func(*cobra.Command, []string) { c.allowFreeze() }
 	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error {
 		if r.Name = name; !scope.Tree {
 			return callSchedule(ctx, c, s, scope, api.ScheduleRun, r)
@@ -255,6 +256,9 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 	for _, s := range all {
 		if s.Error != "" {
 			t.Message(fmt.Sprintf("schedule %s of %s fails: %s", s.Name, s.Directory, term.OneLine(s.Error)))
+		}
+		if s.Unfrozen != "" {
+			t.Message(fmt.Sprintf("the last snapshot of schedule %s of %s is not frozen: %s", s.Name, s.Directory, term.OneLine(s.Unfrozen)))
 		}
 	}
 }

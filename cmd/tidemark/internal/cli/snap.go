@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -35,14 +36,31 @@ func newSnap(c *cli) *cobra.Command {
 		newSnapLimit(c))
 }
 
+// freezeTimeout replaces the default of --timeout for a command that may wait for hosts to freeze and to thaw.
+const freezeTimeout = time.Minute
+
 func newSnapCreate(c *cli) *cobra.Command {
-	return &cobra.Command{
+	var r api.SnapCreateRequest
+	cmd := &cobra.Command{
 		Use: "create POOL/DIR[/IMAGE]@SNAPSHOT", Short: "Create a snapshot of an image or of a whole directory",
-		Long: "Creates a read-only snapshot that contains every write acknowledged so far." + groupHelp,
+		Long: `Creates a read-only snapshot that contains every write acknowledged so far.
+
+With --freeze, each host that has the images open freezes their file systems or
+guests meanwhile: see 'tidemark help freezer'. The command then fails, and leaves
+no snapshot, unless every host confirms that its freeze held. It waits a minute,
+unless --timeout is given.` + groupHelp,
 		Args: takes(1, 1),
+		PreRun: func(*cobra.Command, []string) {
+			if r.Freeze {
+				c.allowFreeze()
+			}
+		},
 		RunE: c.requestTarget(func(ctx context.Context, s *admin.Client, t admin.Target) error {
-			made, err := admin.CallHostRetry[[]api.Snapshot](ctx, s, t.Directory, api.SnapCreate, api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot})
-			if err != nil {
+			r.SnapRequest = api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot}
+			made, err := admin.CallHostRetry[[]api.Snapshot](ctx, s, t.Directory, api.SnapCreate, r)
+			if rpc.IsUnknownField(err) {
+				return fault.New(fault.Busy, "the node that serves %s runs a version without --freeze: update it", t.Directory.Name)
+			} else if err != nil {
 				return err
 			}
 			if t.Image == "" {
@@ -52,6 +70,15 @@ func newSnapCreate(c *cli) *cobra.Command {
 			}
 			return c.Show(term.List(made), func(t *term.Table) { snapshotRows(t, made...) })
 		}),
+	}
+	cmd.Flags().BoolVar(&r.Freeze, "freeze", false, "run the freeze and thaw hooks of the hosts that have the images open")
+	return cmd
+}
+
+// allowFreeze gives the command the time for a freeze, unless --timeout is given.
+func (c *cli) allowFreeze() {
+	if !c.site.changed("timeout") {
+		c.timeout = freezeTimeout
 	}
 }
 
@@ -217,12 +244,8 @@ func snapshotLimitText(limit uint32) string {
 }
 
 func snapshotRows(t *term.Table, snapshots ...api.Snapshot) {
-	t.Row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID")
+	t.Row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID", "FROZEN")
 	for _, s := range snapshots {
-		protected := "no"
-		if s.Protected {
-			protected = "yes"
-		}
-		t.Row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), protected, s.Children, s.UUID)
+		t.Row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), yesNo(s.Protected), s.Children, s.UUID, yesNo(s.Frozen))
 	}
 }

@@ -78,6 +78,7 @@ type Config struct {
 	cluster          clusterFlags
 	webhooks         webhookFlags
 	backups          backupFlags
+	freezer          freezerSocket
 	insecure         bool
 	newSite          bool
 }
@@ -105,6 +106,7 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	cfg.cluster.register(f)
 	cfg.webhooks.register(f)
 	cfg.backups.register(f)
+	cfg.freezer.register(f)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
 
@@ -300,7 +302,7 @@ func flagNeeds() []flagNeed {
 		},
 		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections", "backup-repo"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
 		{
-			[]string{"journal-"},
+			[]string{"journal-", "freezer"},
 			func(cfg *Config) bool { return cfg.serves(serviceJournal) },
 			"this process does not run the journal service: give it to the one that does",
 		},

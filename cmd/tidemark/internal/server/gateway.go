@@ -26,6 +26,7 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/gateway"
+	"tidemark/internal/host/freezer"
 	"tidemark/internal/nbd"
 )
 
@@ -46,6 +47,7 @@ type Gateway struct {
 	ownerTimeout             time.Duration
 	nbdTLS                   tlsFlags
 	http                     gatewayHTTP
+	freezer                  freezerSocket
 	insecure                 bool
 
 	// Validate sets these.
@@ -65,6 +67,7 @@ func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)
 	cfg.http.register(f)
+	cfg.freezer.register(f)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without a token or TLS")
 }
 
@@ -141,6 +144,7 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 		return err
 	}
 	cfg.client.Log, cfg.client.Budget = log, guard.Budget()
+	cfg.client.Freezer = freezer.At(string(cfg.freezer), cfg.data)
 	client, err := gateway.Open(cfg.client)
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/host"
+	"tidemark/internal/host/freezer"
 	"tidemark/internal/host/scrub"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog"
@@ -76,7 +77,7 @@ func (p *process) createServices(context.Context) error {
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Scrubs: scrubs, Servers: p.servers(),
 				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
-				Repositories: p.cfg.backups.repositories,
+				Repositories: p.cfg.backups.repositories, Freezer: freezer.At(string(p.cfg.freezer), p.cfg.data),
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner

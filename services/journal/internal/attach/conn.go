@@ -59,6 +59,8 @@ type clientConn struct {
 
 	report atomic.Pointer[api.SiteReport] // the client's last
 
+	freezes freezes
+
 	mu      sync.Mutex
 	handles map[clienttable.Subject]*handle
 	own     map[events.Position]struct{} // see [clientConn.newestForeign]
@@ -197,6 +199,9 @@ func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	case c.Verb == clientproto.Returned:
 		cc.recallAcked.Store(c.ID)
 		cc.server.rights.changed.Notify()
+		return nil
+	case c.Verb == clientproto.Frozen, c.Verb == clientproto.Thawed:
+		cc.freezes.report(c)
 		return nil
 	case cc.calls.Add(1) > clientproto.CallsMax:
 		return clientproto.ErrMalformed

@@ -206,6 +206,7 @@ const spacePollInterval = time.Second
 // the other clients have replayed too, since they may bring back data that this one has read.
 func (cc *clientConn) endReplay(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
+	cc.freezes.supported.Store(report.Freezes)
 	cc.replayed.Store(true)
 	srv.window.finish(cc.id)
 	var result clientproto.RecoveryResult

@@ -228,16 +228,22 @@ func (k SessionKey) Writes(image events.ImageID) bool { return k.Image == image 
 type Sessions struct {
 	mu   sync.Mutex
 	open map[SessionKey]int
+	// writers counts the sessions that have ever been opened for writing, by image.
+	writers map[events.ImageID]uint64
 }
 
 // NewSessions returns an empty set of sessions.
-func NewSessions() *Sessions { return &Sessions{open: map[SessionKey]int{}} }
+func NewSessions() *Sessions {
+	return &Sessions{open: map[SessionKey]int{}, writers: map[events.ImageID]uint64{}}
+}
 
 // Add registers a session. The returned function unregisters it, and may be called more than once.
 func (s *Sessions) Add(key SessionKey) func() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.open[key]++
+	if s.open[key]++; !key.ReadOnly {
+		s.writers[key.Image]++
+	}
 	return sync.OnceFunc(func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -258,6 +264,13 @@ func (s *Sessions) Count(match func(SessionKey) bool) int {
 		}
 	}
 	return n
+}
+
+// Writers returns how many sessions have ever opened an image for writing.
+func (s *Sessions) Writers(image events.ImageID) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.writers[image]
 }
 
 // Keys returns the keys of the open sessions, in no particular order.

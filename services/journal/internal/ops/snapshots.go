@@ -52,8 +52,14 @@ func NewSnapshots(r *Runner, catalog host.Catalog, local LocalImages) *Snapshots
 // Create takes a snapshot of an image, or of all images at one position. It returns when the snapshot is safe. The
 // store shows it once it is applied; see [Runner.AwaitSettled].
 func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
+	made, _, err := o.Take(ctx, r)
+	return made, err
+}
+
+// Take is [Snapshots.Create], and also returns the intent.
+func (o *Snapshots) Take(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, events.SnapshotsCreated, error) {
 	if err := CheckName(r.Snapshot); err != nil {
-		return nil, err
+		return nil, events.SnapshotsCreated{}, err
 	}
 	var made []api.Snapshot
 	out, err := o.runner.Run(ctx, Operation{Isolation: Ordered, Recalls: ImageNamed(o.store, r.Image), Intend: func() (events.Event, error) {
@@ -66,13 +72,14 @@ func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapsh
 		return intent, err
 	}})
 	if err != nil {
-		return nil, err
+		return nil, events.SnapshotsCreated{}, err
 	}
 	for i := range made {
 		made[i].Position, made[i].Created = out.Position, out.At
 		made[i].UUID = store.SnapshotUUID(made[i].ID, out.Position, out.At)
 	}
-	return made, nil
+	intent, _ := out.intent.(events.SnapshotsCreated)
+	return made, intent, nil
 }
 
 // CreationIntent returns the intent for a snapshot of imageName, or of all images if that is empty, and the images

@@ -39,18 +39,23 @@ func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (ap
 
 // Run serves [api.ScheduleRun]: it takes a snapshot now, and prunes. The schedule's times stay as they are.
 func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.ScheduleResult, error) {
-	if _, err := s.find(r.Name); err != nil { // before any lease is recalled
+	one, err := s.find(r.Name) // before any lease is recalled
+	if err != nil {
 		return api.ScheduleResult{}, err
 	}
 	defer s.Wake()
-	var one store.Schedule
 	var ran events.ScheduleRan
-	err := s.command(ctx, r.DryRun, ops.Operation{Recalls: ops.EveryImage, Intend: func() (_ events.Event, err error) {
+	op := ops.Operation{Recalls: ops.EveryImage, Intend: func() (_ events.Event, err error) {
 		if one, err = s.find(r.Name); err == nil {
 			ran, err = s.runIntent(r.Name, s.cfg.Now(), true)
 		}
 		return ran, err
-	}})
+	}}
+	if r.DryRun {
+		err = s.command(ctx, true, op)
+	} else {
+		err = s.frozen(ctx, one, s.cfg.Now(), &ran, func() error { return s.command(ctx, false, op) })
+	}
 	if err != nil {
 		if !r.DryRun && fault.CodeOf(err) != fault.NotFound {
 			s.cfg.Copy.Dir.EmitAbout(r.Name, events.ScheduleFailed, "take a snapshot on request: "+err.Error())

@@ -20,6 +20,7 @@
 //   - The owner dies: the next one does a round at once, which makes up the latest missed time and finishes the pruning.
 //   - The snapshot is refused (a limit, a job, no space, a client that is away with a lease, an older copy): the
 //     schedule is overdue, and is tried again soon. Pruning still runs, and counts only the snapshots that exist.
+//   - The hosts cannot be frozen: the snapshot is taken all the same, and the schedule warns until its next run.
 //   - An expired snapshot is protected, open or part of a job: it stays, and a later round removes it.
 //   - Another site may have been promoted meanwhile: see Config.Replaced.
 package scheduler

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/freeze"
 	"tidemark/services/journal/internal/ops"
 	"tidemark/services/journal/internal/writer"
 )
@@ -38,6 +39,7 @@ type Config struct {
 	Ops       *ops.Runner
 	Checks    *ops.Checks
 	Snapshots *ops.Snapshots
+	Freezes   *freeze.Coordinator
 	Now       func() time.Time
 	// Trees returns the schedules that the site's trees give the directory, by name.
 	Trees func() map[string]events.TreeScheduleSet
@@ -51,6 +53,8 @@ type Scheduler struct {
 	cfg     Config
 	round   sync.Mutex // held during a round
 	running sync.WaitGroup
+	// unfrozen says, by schedule, why the last run has taken its snapshot unfrozen.
+	unfrozen sync.Map
 
 	mu       sync.Mutex
 	ctx      context.Context //nolint:containedctx // Wake starts the goroutine under it; nil unless started
@@ -259,6 +263,7 @@ func (s *Scheduler) Describe() (all []api.Schedule) {
 
 func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	out, now := s.cfg.Copy.DescribeSchedule(one), s.cfg.Now()
+	out.Unfrozen = s.whyUnfrozen(one)
 	if calendar, err := s.calendar(one.Settings); err == nil {
 		out.Next = events.InstantOf(upcoming(calendar, one, now))
 	}

@@ -95,12 +95,15 @@ func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Ti
 	if !s.cfg.Snapshots.HasImages() {
 		return nil
 	}
-	err := s.log(ctx, ops.Operation{Recalls: ops.EveryImage, Intend: func() (events.Event, error) {
+	var ran events.ScheduleRan
+	op := ops.Operation{Recalls: ops.EveryImage, Intend: func() (_ events.Event, err error) {
 		if now, _ := s.table().Find(one.Name); now != one {
 			return nil, errObsolete
 		}
-		return s.runIntent(one.Name, due, false)
-	}})
+		ran, err = s.runIntent(one.Name, due, false)
+		return ran, err
+	}}
+	err := s.frozen(ctx, one, due, &ran, func() error { return s.log(ctx, op) })
 	return unlessObsolete("take a snapshot", err)
 }
 

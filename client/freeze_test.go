@@ -1,0 +1,108 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+
+	"tidemark/internal/gateway"
+	"tidemark/internal/proto/api"
+)
+
+// freezing is a freeze that a gateway has begun. The test plays its freezer.
+type freezing struct {
+	images []string
+	frozen func()
+	thaw   <-chan struct{}
+	gone   <-chan struct{} // the gateway no longer waits, which thaws too
+	result chan error
+}
+
+func (s *site) freezingHost(name string, writeback bool) (*host, <-chan freezing) {
+	begun := make(chan freezing, 1)
+	freezer := func(ctx context.Context, images []string, frozen func(), thaw <-chan struct{}) error {
+		f := freezing{images, frozen, thaw, ctx.Done(), make(chan error, 1)}
+		begun <- f
+		select {
+		case err := <-f.result:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return s.host(name, gateway.Config{Writeback: writeback, Freezer: freezer}), begun
+}
+
+func (s *site) snapFrozen(name string) <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		_, err := try[[]api.Snapshot](s, api.SnapCreate, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Snapshot: name}, Freeze: true})
+		done <- err
+	}()
+	return done
+}
+
+func (s *site) wantFreezeFailed(done <-chan error, texts ...string) {
+	s.t.Helper()
+	s.wantError("the snapshot", <-done, "busy", texts...)
+	if left := ask[[]api.Snapshot](s, api.SnapList, api.ImageRequest{}); len(left) > 0 {
+		s.t.Fatalf("snapshots are left: %+v", left)
+	}
+}
+
+func TestEveryGatewayFreezes(t *testing.T) {
+	s := withImage(t)
+	a, atA := s.freezingHost("a", true)
+	b, atB := s.freezingHost("b", false)
+	writer := a.connect()
+	b.connect()
+	round := func(result error, letter byte) <-chan error {
+		done := s.snapFrozen("s")
+		first, second := <-atA, <-atB
+		if !slices.Equal(first.images, []string{directory + "/n"}) {
+			t.Errorf("%q are frozen", first.images)
+		}
+		second.frozen()
+		must(t, <-writer.begin(0, letter, false)) // a freeze writes, and may need the right to
+		first.frozen()
+		<-first.thaw
+		<-second.thaw
+		must(t, <-writer.begin(0, 'z', true)) // so does a thaw
+		first.result <- nil
+		second.result <- result
+		return done
+	}
+	s.wantFreezeFailed(round(errors.New("thawed\nearly"), 'x'), "gateway b: thawed?early")
+	must(t, <-round(nil, 'y'))
+	if all := ask[[]api.Snapshot](s, api.SnapList, api.ImageRequest{}); len(all) != 1 || !all[0].Frozen {
+		t.Errorf("the snapshots are %+v", all)
+	}
+	if cells, err := s.connect(s.owner.Exports(), "n@s").read(); err != nil || cells[0] != 'y' {
+		t.Errorf("the snapshot has %q, %v", cells, err)
+	}
+}
+
+func TestGatewayThawsWithoutItsOwner(t *testing.T) {
+	s := withImage(t)
+	a, atA := s.freezingHost("a", false)
+	b, atB := s.freezingHost("b", false)
+	a.connect()
+	b.connect()
+	done := s.snapFrozen("s")
+	first, second := <-atA, <-atB
+	first.frozen()
+	s.sever("a")
+	<-first.gone
+	<-second.thaw
+	second.result <- errors.New("it was killed")
+	s.wantFreezeFailed(done, "gateway a: its connection has ended")
+	s.await("a is away", func() bool { return s.known("a").State != api.ClientConnected })
+	s.wantFreezeFailed(s.snapFrozen("s"), "(a) has n open, and is not connected")
+}
+
+func TestClientWithoutHooksPreventsAFreeze(t *testing.T) {
+	s := withImage(t)
+	s.host("old", gateway.Config{}).connect()
+	s.wantFreezeFailed(s.snapFrozen("s"), "(old) has n open", "runs no hooks")
+}

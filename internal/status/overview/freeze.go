@@ -1,0 +1,24 @@
+package overview
+
+import (
+	"fmt"
+	"strings"
+
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// freezeWarnings reports the schedules that could not freeze their last snapshot, all in one warning.
+func (row Row) freezeWarnings() []Warning {
+	var unfrozen []string
+	for _, s := range row.Schedules {
+		if s.Unfrozen != "" {
+			unfrozen = append(unfrozen, fmt.Sprintf("the last snapshot of schedule %s is not frozen: %s", s.Name, s.Unfrozen))
+		}
+	}
+	if len(unfrozen) == 0 {
+		return nil
+	}
+	do := "remove the cause; the next run tries again: " + hints.Command("schedule", "list", row.Directory)
+	return []Warning{row.warning(condition.SnapshotUnfrozen, do, "%s", strings.Join(unfrozen, "; "))}
+}

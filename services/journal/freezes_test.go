@@ -1,0 +1,176 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host/freezer"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/overview"
+)
+
+// freezeRig is an owner of the images a and b, whose freezer the test replaces.
+type freezeRig struct {
+	*jobRig
+	freezer atomic.Pointer[freezer.Func]
+}
+
+func newFreezeRig(t *testing.T) *freezeRig {
+	t.Helper()
+	t.Parallel()
+	r := &freezeRig{jobRig: &jobRig{t: t, at: sitetest.Start(t, "east")}}
+	r.open()
+	create(t, r.d, "a", piece)
+	create(t, r.d, "b", piece)
+	r.freezeBy(func(_ context.Context, images []string, _ func(), _ <-chan struct{}) error {
+		t.Errorf("%q are frozen for nothing", images)
+		return errors.New("unexpected")
+	})
+	return r
+}
+
+func (r *freezeRig) open() {
+	r.t.Helper()
+	r.s, r.stop = with(r.t, r.at, func(d *Deps) {
+		d.now = func() time.Time { return time.Unix(1800, 0) }
+		d.Freezer = func(ctx context.Context, images []string, frozen func(), thaw <-chan struct{}) error {
+			return (*r.freezer.Load())(ctx, images, frozen, thaw)
+		}
+	})
+	r.d = acquire(r.t, r.s)
+}
+
+func (r *freezeRig) freezeBy(f freezer.Func) { r.freezer.Store(&f) }
+
+// holding returns a freezer that calls before, freezes, and returns result at the thaw.
+func holding(before func(images []string), result error) freezer.Func {
+	return func(_ context.Context, images []string, frozen func(), thaw <-chan struct{}) error {
+		if before != nil {
+			before(images)
+		}
+		frozen()
+		<-thaw
+		return result
+	}
+}
+
+func refusing(context.Context, []string, func(), <-chan struct{}) error {
+	return errors.New("no agent")
+}
+
+func frozenSnapshot(image, name string) api.SnapCreateRequest {
+	return api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}, Freeze: true}
+}
+
+// lists demands the directory's snapshots. A star follows those that are frozen.
+func (r *freezeRig) lists(want string) {
+	r.t.Helper()
+	var got []string
+	for _, s := range must[[]api.Snapshot](r.t, r.at, r.d, api.SnapList, api.ImageRequest{}) {
+		got = append(got, s.Image+"@"+s.Snapshot+map[bool]string{true: "*"}[s.Frozen])
+	}
+	if strings.Join(got, " ") != want {
+		r.t.Fatalf("the snapshots are %q, want %q", got, want)
+	}
+}
+
+func TestFrozenSnapshotIsRecorded(t *testing.T) {
+	r := newFreezeRig(t)
+	r.snap("a", "plain")
+	guest := r.guest("a")
+	r.do(api.SnapCreate, frozenSnapshot("b", "idle"))
+	reader := r.guest("b@idle")
+	r.refused(fault.Exists, "plain", api.SnapCreate, frozenSnapshot("", "plain"))
+	r.freezeBy(holding(func(images []string) {
+		if !slices.Equal(images, []string{"vms/prod/a"}) {
+			t.Errorf("%q are frozen", images)
+		}
+	}, nil))
+	if made := must[[]api.Snapshot](t, r.at, r.d, api.SnapCreate, frozenSnapshot("", "all")); len(made) != 2 || !made[0].Frozen || !made[1].Frozen {
+		t.Errorf("the reply is %+v", made)
+	}
+	r.do(api.SnapRename, api.SnapRenameRequest{Image: "a", Snapshot: "all", NewName: "kept"})
+	const want = "a@plain a@kept* b@idle* b@all*"
+	r.lists(want)
+	wantNil(t, reader.Close(t.Context()))
+	r.leaves(guest)
+	r.stop()
+	r.open()
+	r.lists(want)
+
+	outline, err := r.d.opened.Store.Outline()
+	wantNil(t, err)
+	for _, s := range outline.Snapshots {
+		if s.Frozen {
+			t.Errorf("a copy that lacks the flag would differ in %+v", s)
+		}
+	}
+}
+
+func TestFreezeThatFailsLeavesNoSnapshot(t *testing.T) {
+	r := newFreezeRig(t)
+	r.guest("a")
+	r.freezeBy(refusing)
+	r.refused(fault.Busy, "cannot freeze: node "+r.at.Node.Name+": no agent", api.SnapCreate, frozenSnapshot("", "s"))
+	r.freezeBy(holding(nil, errors.New("the guest has rebooted")))
+	r.refused(fault.Busy, "the guest has rebooted; the snapshot is removed again", api.SnapCreate, frozenSnapshot("", "s"))
+	r.lists("")
+	for _, meanwhile := range []func([]string){
+		func([]string) { _ = open(t, r.s, "vms/prod/b").Close(t.Context()) },
+		func([]string) { create(t, r.d, "c", piece) },
+	} {
+		r.freezeBy(holding(meanwhile, nil))
+		r.refused(fault.Busy, "an image was created or opened meanwhile", api.SnapCreate, frozenSnapshot("", "s"))
+	}
+	r.freezeBy(holding(nil, nil))
+	r.do(api.SnapCreate, frozenSnapshot("", "s"))
+	r.lists("a@s* b@s* c@s*")
+}
+
+func TestNoFreezeWithASoftMasterOrAnOlderCopy(t *testing.T) {
+	r := newFreezeRig(t)
+	r.guest("a")
+	r.s.overrides.evolveCluster(r.d.dir.ID, &events.ClusterConfigured{Masters: 1, SoftMaster: "n3"})
+	r.refused(fault.Busy, "the soft master at n3", api.SnapCreate, frozenSnapshot("", "s"))
+	register(t, r.s, r.d, "west.old", r.d.opened.Applier.Marks().Logged)
+	r.refused(fault.Busy, "the copy west.old", api.SnapCreate, frozenSnapshot("", "s"))
+	r.lists("")
+}
+
+func TestScheduleTakesItsSnapshotUnfrozenAndWarns(t *testing.T) {
+	r := newFreezeRig(t)
+	guest := r.guest("a")
+	schedule := hourly(1)
+	schedule.Settings.Freeze = true
+	r.do(api.ScheduleCreate, schedule)
+	r.do(api.ScheduleRun, api.ScheduleRequest{Name: "h", DryRun: true})
+	for _, c := range []struct {
+		freezer freezer.Func
+		why     string
+	}{{refusing, "no agent"}, {holding(nil, errors.New("rebooted")), "rebooted"}, {holding(nil, nil), ""}} {
+		r.freezeBy(c.freezer)
+		result := must[api.ScheduleResult](t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h"})
+		name := result.Snapshot + map[bool]string{true: "*"}[c.why == ""]
+		r.lists("a@" + name + " b@" + name)
+		warns := slices.ContainsFunc(overview.RowOfStatus(api.ReportedStatus{Status: r.d.localStatus()}).Warnings(),
+			func(w overview.Warning) bool { return w.Condition == condition.SnapshotUnfrozen })
+		if warns != (c.why != "") || !strings.Contains(result.Unfrozen, c.why) {
+			t.Errorf("%q: the status warns: %v, and the result is %+v", c.why, warns, result)
+		}
+	}
+	r.leaves(guest)
+	r.stop()
+	told := slices.DeleteFunc(notes(t, r.at), func(n events.LifecycleNoted) bool { return n.What != events.FreezeFailed })
+	if len(told) != 2 {
+		t.Errorf("the events are %+v", told)
+	}
+}

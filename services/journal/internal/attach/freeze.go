@@ -1,0 +1,99 @@
+package attach
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/services/journal/internal/freeze"
+	"tidemark/services/journal/internal/ops"
+)
+
+// freezeErrorMax bounds the error that a gateway reports of a freeze, in bytes. A longer one is cut.
+const freezeErrorMax = 1024
+
+// FreezeHosts returns the clients that may write to some images. It fails if one of them cannot be ordered to freeze.
+func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, err error) {
+	holds := srv.table.Holds(func(h clienttable.Hold) bool { return h.Mode > events.Reading && slices.Contains(images, h.Image) })
+	byClient := map[events.ClientID][]events.ImageID{}
+	for _, h := range holds {
+		byClient[h.Client] = append(byClient[h.Client], h.Image)
+	}
+	for _, h := range slices.CompactFunc(holds, func(a, b clienttable.ClientHold) bool { return a.Client == b.Client }) {
+		cc := srv.connOf(h.Client)
+		switch {
+		case cc == nil || wait.Fired(cc.ended) || !cc.serving.Load():
+			return nil, ops.ErrHeld(srv.cfg.Copy, h, "has %s open, and is not connected")
+		case !cc.freezes.supported.Load():
+			return nil, ops.ErrHeld(srv.cfg.Copy, h, "has %s open, and is a program or an older gateway, which runs no hooks")
+		}
+		hosts = append(hosts, freeze.Host{Name: "gateway " + h.Name, Freeze: func(ctx context.Context, frozen func(), thaw <-chan struct{}) error {
+			return cc.freeze(ctx, byClient[h.Client], frozen, thaw)
+		}})
+	}
+	return hosts, nil
+}
+
+// freezes passes a gateway's reports to the freeze that waits for them. A directory has one freeze at a time.
+type freezes struct {
+	supported atomic.Bool
+
+	mu     sync.Mutex
+	last   uint64 // its ID
+	frozen func()
+	result chan error
+}
+
+// begin returns the ID of a new freeze, and the channel for its result.
+func (f *freezes) begin(frozen func()) (id uint64, result <-chan error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.last, f.frozen, f.result = f.last+1, frozen, make(chan error, 1)
+	return f.last, f.result
+}
+
+// report takes the call Frozen or Thawed. It ignores those about a freeze that is over.
+func (f *freezes) report(c clientproto.Call) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch {
+	case c.ID != f.last || f.result == nil:
+		return
+	case c.Verb == clientproto.Frozen:
+		f.frozen()
+		return
+	case len(c.Body) == 0:
+		f.result <- nil
+	default:
+		f.result <- errors.New(printable(string(c.Body[:min(len(c.Body), freezeErrorMax)])))
+	}
+	f.result = nil
+}
+
+// freeze implements [freeze.Host].Freeze.
+func (cc *clientConn) freeze(ctx context.Context, images []events.ImageID, frozen func(), thaw <-chan struct{}) error {
+	id, result := cc.freezes.begin(frozen)
+	cc.conn.Send(true, clientproto.Freeze{ID: id, Images: images}.Append)
+	orderThaw := sync.OnceFunc(func() { cc.conn.Send(true, clientproto.Freeze{}.Append) })
+	defer orderThaw()
+	for {
+		select {
+		case <-thaw:
+			orderThaw()
+			thaw = nil
+		case err := <-result:
+			return err
+		case <-cc.conn.Done():
+			return errors.New("its connection has ended")
+		case <-ctx.Done():
+			return fmt.Errorf("it has not answered: %w", ctx.Err())
+		}
+	}
+}

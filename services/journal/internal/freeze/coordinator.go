@@ -1,0 +1,180 @@
+package freeze
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
+)
+
+// Config is what a [Coordinator] needs from the other parts of its directory.
+type Config struct {
+	Copy      *host.Copy
+	Writer    *writer.Writer
+	Ops       *ops.Runner
+	Checks    *ops.Checks
+	Snapshots *ops.Snapshots
+	Sessions  *ops.Sessions
+	// Hosts returns the hosts that may write to some images, or why one of them cannot be frozen.
+	Hosts    func([]events.ImageID) ([]Host, error)
+	Timeouts Timeouts
+}
+
+// Coordinator does the freezes of one opening of a directory, one at a time.
+type Coordinator struct {
+	cfg  Config
+	turn chan struct{} // contains a token during a freeze
+}
+
+// NewCoordinator returns a coordinator.
+func NewCoordinator(cfg Config) *Coordinator {
+	return &Coordinator{cfg: cfg, turn: make(chan struct{}, 1)}
+}
+
+// Freeze is the time from [Coordinator.Begin] until [Freeze.End].
+type Freeze struct {
+	*Coordinator
+	hosts *group
+	// writers has [ops.Sessions.Writers] of each image, from before the hosts were found.
+	writers map[events.ImageID]uint64
+}
+
+// Begin freezes the hosts for the snapshot that r names. Unless it fails, the caller must call [Freeze.End] or
+// [Freeze.Cancel].
+func (c *Coordinator) Begin(ctx context.Context, r api.SnapRequest) (_ *Freeze, err error) {
+	select {
+	case c.turn <- struct{}{}:
+	case <-ctx.Done():
+		return nil, fault.New(fault.Timeout, "another freeze of the directory is under way: %w", ctx.Err())
+	}
+	defer func() {
+		if err != nil {
+			<-c.turn
+		}
+	}()
+	images, err := c.check(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	f := &Freeze{Coordinator: c, writers: map[events.ImageID]uint64{}}
+	for _, image := range images {
+		f.writers[image] = c.cfg.Sessions.Writers(image)
+	}
+	hosts, err := c.cfg.Hosts(images)
+	if err == nil {
+		f.hosts, err = freezeAll(ctx, hosts, c.cfg.Timeouts)
+	}
+	if err != nil {
+		return nil, fault.New(fault.Busy, "cannot freeze: %w", err)
+	}
+	return f, nil
+}
+
+// check returns the images of a snapshot, or why it would be refused. It spares guests a freeze that serves nothing, and
+// the wait for space or for the operation lock.
+func (c *Coordinator) check(ctx context.Context, r api.SnapRequest) ([]events.ImageID, error) {
+	if err := cmp.Or(ops.CheckName(r.Snapshot), c.checkRevision()); err != nil {
+		return nil, err
+	}
+	if err := c.cfg.Writer.AwaitSpace(ctx, diskspace.Data); err != nil {
+		return nil, err
+	}
+	var intent events.SnapshotsCreated
+	err := c.cfg.Ops.WithLock(ctx, func(ctx context.Context) (err error) {
+		if err := c.cfg.Ops.AwaitSettled(ctx); err != nil {
+			return err
+		}
+		if intent, _, err = c.cfg.Snapshots.CreationIntent(r.Image, r.Snapshot); err != nil {
+			return err
+		}
+		_, err = c.cfg.Copy.Store.Check(intent)
+		return cmp.Or(c.cfg.Checks.Allow(intent), err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return intent.Images, nil
+}
+
+func (c *Coordinator) checkRevision() error {
+	return c.cfg.Copy.Dir.RequireRevision(events.RevisionSchedules, "frozen snapshots")
+}
+
+// Cancel thaws the hosts, if no snapshot was taken.
+func (f *Freeze) Cancel() {
+	_ = f.hosts.end() // nothing depends on whether it has held
+	<-f.turn
+}
+
+// End thaws the hosts, and records that the snapshots that were taken meanwhile are frozen, or returns why they are not.
+func (f *Freeze) End(ctx context.Context, taken events.SnapshotsCreated) error {
+	writers := f.checkWriters(taken.Images) // before the thaw, after which any may come
+	err := f.hosts.end()
+	<-f.turn
+	if err = cmp.Or(err, writers); err != nil {
+		return fault.New(fault.Busy, "the freeze has not held: %w", err)
+	}
+	var record events.SnapshotsFrozen
+	for i := range taken.Images {
+		record.Snapshots = append(record.Snapshots, taken.First+events.SnapshotID(i))
+	}
+	intend := func() (events.Event, error) { return record, f.checkRevision() }
+	if _, err := f.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Ordered, Frees: true, Intend: intend}); err != nil {
+		return fmt.Errorf("record the freeze: %w", err)
+	}
+	return nil
+}
+
+// checkWriters returns an error if one of some images may have had a writer that was not frozen.
+func (f *Freeze) checkWriters(images []events.ImageID) error {
+	if slices.ContainsFunc(images, func(image events.ImageID) bool {
+		before, known := f.writers[image]
+		return !known || f.cfg.Sessions.Writers(image) != before
+	}) {
+		return errors.New("an image was created or opened meanwhile")
+	}
+	return nil
+}
+
+// Create serves [api.SnapCreate] with a freeze. If that does not hold, it removes the snapshot, so that the request can
+// be repeated.
+func (c *Coordinator) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
+	f, err := c.Begin(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	made, intent, err := c.cfg.Snapshots.Take(ctx, r)
+	if err != nil {
+		f.Cancel()
+		return nil, err
+	}
+	if err := f.End(ctx, intent); err != nil {
+		return nil, c.withdraw(ctx, intent, err)
+	}
+	for i := range made {
+		made[i].Frozen = true
+	}
+	return made, nil
+}
+
+// withdraw removes snapshots that are not frozen, and returns cause with what has become of them.
+func (c *Coordinator) withdraw(ctx context.Context, taken events.SnapshotsCreated, cause error) error {
+	for i, image := range taken.Images {
+		intend := func() (events.Event, error) {
+			return events.SnapshotRemoved{Image: image, Snapshot: taken.First + events.SnapshotID(i)}, nil
+		}
+		if _, err := c.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Frees: true, Intend: intend}); err != nil && fault.CodeOf(err) != fault.NotFound {
+			return fault.New(fault.Busy, "%w; the snapshot was taken, and cannot be removed: %w", cause, err)
+		}
+	}
+	return fault.New(fault.Busy, "%w; the snapshot is removed again", cause)
+}
