@@ -32,6 +32,7 @@ contents:
   - {expand: true, src: "${STAGE}/doc/deploy/systemd/tidemark.env", dst: /etc/tidemark/, type: config|noreplace}
   - {expand: true, src: "${STAGE}/doc/deploy/nats/nats-server.*", dst: /etc/tidemark/nats/, type: config|noreplace}
   - {expand: true, src: "${STAGE}/doc/deploy/nats/listen*.conf", dst: /etc/tidemark/nats/, type: config|noreplace}
+  - {expand: true, src: "${STAGE}/doc/deploy/freeze.d/*", dst: /etc/tidemark/freeze.d/, type: config|noreplace, file_info: {mode: 0755}}
 
   - {expand: true, src: "${STAGE}/doc", dst: /usr/share/doc/tidemark, type: tree}
   - {expand: true, src: "${STAGE}/man/*.1.gz", dst: /usr/share/man/man1/}
