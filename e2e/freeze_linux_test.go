@@ -5,7 +5,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
@@ -19,6 +21,7 @@ const frozenImage = "vms/db/my disk"
 type hookHost struct {
 	t                  *testing.T
 	dir, socket, mount string
+	undo               []func()
 	*process
 }
 
@@ -57,10 +60,19 @@ func (h *hookHost) start() {
 	h.awaitReady(h.t)
 }
 
-// atEnd runs a tool when the test ends, whose context is over by then.
+// atEnd runs a tool at detach, or else when the test ends, whose context is over by then.
 func (h *hookHost) atEnd(tool string, args ...string) {
 	path, _ := toolPath(tool)
-	h.t.Cleanup(func() { _ = exec.Command(path, args...).Run() }) // the test may have done it
+	undo := sync.OnceFunc(func() { _ = exec.Command(path, args...).Run() }) // the test may have done it
+	h.undo = append(h.undo, undo)
+	h.t.Cleanup(undo)
+}
+
+// detach reverses attach. A test that restarts its site must call it, because the cleanups would end the site first.
+func (h *hookHost) detach() {
+	for _, undo := range slices.Backward(h.undo) {
+		undo()
+	}
 }
 
 // attach mounts a new ext4 on an export, and links its device in a folder.
@@ -171,6 +183,7 @@ func TestThawAlwaysFollows(t *testing.T) {
 	wire := newLink(t, s.nats, 0)
 	g := startGateway(t, []string{wire.URL()}, "--freezer", h.socket)
 	h.attach(g.socket, "other")
+	defer h.detach()
 	const waiting = "#!/bin/sh\n[ $1 = thaw ] || { cd %s; touch reached; while [ -e reached ]; do sleep 0.05; done; }\n"
 	h.tool("sh", "-c", `printf "$0" "$1" >hooks/90-wait; chmod 755 hooks/90-wait`, waiting, h.dir)
 	proceed := func() { h.tool("rm", "reached") }
@@ -193,7 +206,7 @@ func TestThawAlwaysFollows(t *testing.T) {
 	} {
 		t.Log(c.name)
 		ended := make(chan result, 1)
-		go func() { ended <- s.run("snap", "create", "vms/db@s", "--freeze", "--timeout", "40s") }()
+		go func() { ended <- s.run("snap", "create", "vms/db@s", "--freeze", "--timeout", "30s") }()
 		await(t, waitTimeout, "the file system is frozen", func() error {
 			_, err := os.Stat(h.dir + "/reached")
 			return err

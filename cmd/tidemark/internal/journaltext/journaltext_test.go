@@ -98,7 +98,7 @@ func TestKindsAreComplete(t *testing.T) {
 		"snapshot_unprotected snapshot_rolled_back snapshot_limit_changed " +
 		"job_created job_changed job_became_ready job_decided job_concluded " +
 		"history_configured restore_point_set restore_points_dropped image_restored schedule_set schedule_removed schedule_ran " +
-		"written discarded zeroed pattern_written compare_written " +
+		"snapshots_frozen written discarded zeroed pattern_written compare_written " +
 		"flushed operation_started operation_finished"
 	if got := strings.Join(names, " "); got != want {
 		t.Errorf("kinds are\n%s, want\n%s", got, want)
