@@ -245,3 +245,27 @@ func TestScheduleFreezesTheClientsOfANode(t *testing.T) {
 	}
 	h.write("second")
 }
+
+func TestFrozenSnapshotOfAMappedImage(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	h := startHookHost(t)
+	s := startSite(t, "east")
+	s.createImage(frozenImage, "16MiB")
+	g := startGateway(t, []string{s.url()}, "--freezer", h.socket)
+	devices := newDeviceHost(t)
+	devices.links = h.dir + "/mapped"
+	device := devices.attach(g, frozenImage)
+	if e := s.refused(5, "busy", "snap", "create", "vms/db@s", "--freeze"); !contains(e.Message, "has frozen the user of "+frozenImage) {
+		t.Errorf("without a mount: %+v", e)
+	}
+	h.tool("mkfs.ext4", "-q", device)
+	h.mount = devices.mount(device, "ext4")
+	h.write("first")
+	s.must("snap", "create", "vms/db@s", "--freeze")
+	h.write("second")
+	if needsRecovery, hasFile := h.inspect(s, "s", "first"); needsRecovery || !hasFile {
+		t.Errorf("it needs recovery: %v; it has the unsynced file: %v", needsRecovery, hasFile)
+	}
+	devices.must(devices.unmount(h.mount))
+}
