@@ -285,10 +285,16 @@ func (st *Store) applyEntry(e *events.Entry, at stamp) error {
 		w.record(e.Event)
 	}
 	if c, ok := changeOf(e.Event); ok {
+		if v := st.Vault(); v != nil {
+			v.beforeWrite(c.image, at)
+		}
 		return st.planChange(&c, at, e.Before)
 	}
 	if err := st.executePlan(); err != nil {
 		return err
+	}
+	if v := st.Vault(); v != nil {
+		v.beforeEntry(e.Event, at)
 	}
 	defer st.waiters.structureChanged()
 	switch ev := e.Event.(type) {

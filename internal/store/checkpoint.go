@@ -114,6 +114,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	}
 	st.progress.gather(c)
 	st.clients.gather(c)
+	st.Vault().gather(c)
 	c.trash = st.trash.takeRecord()
 	c.state = st.stateRecord(c.state.objects)
 	st.core.metaDirty = false

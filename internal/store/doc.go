@@ -226,6 +226,18 @@
 // [Store.CloneSnapshot] shares the layers of one snapshot in the same way.
 // A copy that has dropped a restore point locally cannot follow a restore to it: [ErrNoRestorePoint].
 //
+// # Vaults
+//
+// A vault is a second store next to a replica, DIR.vault-N. It is filled from the replica ([Store.FillFrom]), applies the
+// same journal, and serves no one. So it is free to differ from the history in two ways ([Vault]):
+//
+//   - It sets restore points of its own: as time passes, and before an entry that removes something. They take numbers
+//     of layers, so it translates the number that a restore names.
+//   - It keeps its own points and the marks when an entry drops them. Only [Vault.Advance] lets them expire.
+//
+// A point that time causes is not repeated by replay, so it is never set while the store recovers, and a checkpoint
+// follows it before the next entry. A point that an entry causes is repeated at the same position.
+//
 // # When a step fails
 //
 //   - Crash between Apply and Checkpoint: the files hold any mixture of the writes. [Open] returns to the last
@@ -326,7 +338,7 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
-//	                recovery.go watch.go forkimage.go
+//	                recovery.go watch.go forkimage.go vault.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go

@@ -40,9 +40,7 @@ func (ops *operations) start(e events.OperationStarted, at stamp) error {
 // finish applies an operation's intent, or just drops the operation if it failed. The finish of an unknown operation
 // changes nothing.
 func (ops *operations) finish(e events.OperationFinished, at stamp, before []events.Position) error {
-	i, found := slices.BinarySearchFunc(ops.unfinished, e.Started, func(o Operation, at events.Position) int {
-		return cmp.Compare(o.Started, at)
-	})
+	i, found := ops.index(e.Started)
 	if !found {
 		return nil
 	}
@@ -58,6 +56,24 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 	ops.ended = append(ops.ended, e.Started)
 	ops.core.metaDirty = true
 	return nil
+}
+
+func (ops *operations) index(started events.Position) (int, bool) {
+	return slices.BinarySearchFunc(ops.unfinished, started, func(o Operation, at events.Position) int { return cmp.Compare(o.Started, at) })
+}
+
+// intentOf returns the intent that an entry other than a change of data is about to apply, or nil for none.
+func (ops *operations) intentOf(e events.Event) events.Event {
+	switch e := e.(type) {
+	case events.Flushed, events.OperationStarted:
+		return nil
+	case events.OperationFinished:
+		if i, found := ops.index(e.Started); found && e.Failure == "" {
+			return ops.unfinished[i].Intent
+		}
+		return nil
+	}
+	return e
 }
 
 func (ops *operations) execute(intent events.Event, at stamp, before []events.Position) error {

@@ -246,6 +246,7 @@ type commit struct {
 	jobsAndPoints  func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
 	clients        func(*bbolt.Tx) error // the same for the client table
 	schedules      func(*bbolt.Tx) error // for the schedule table
+	vault          func(*bbolt.Tx) error // for the record of a vault
 	damage         func(*bbolt.Tx) error // and for the known damage
 	fileFailures   map[uint32]fileFailure
 	goneFiles      []uint32
@@ -271,7 +272,7 @@ func (m *metadata) store(c *commit) error {
 			if err := c.storeHistory(tx); err != nil {
 				return err
 			}
-			for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.damage} {
+			for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.vault, c.damage} {
 				if store == nil {
 					continue
 				}

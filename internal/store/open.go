@@ -167,7 +167,7 @@ func (st *Store) load() error {
 		if err := errors.Join(st.trash.load(tx), st.jobs.load(tx), st.restorePoints.load(tx, s), st.clients.load(tx), st.catalogue.loadSchedules(tx)); err != nil {
 			return err
 		}
-		if err := st.catalogue.loadQuarantine(tx); err != nil {
+		if err := errors.Join(st.catalogue.loadQuarantine(tx), st.loadVault(tx)); err != nil {
 			return err
 		}
 		if err := st.failed.load(tx); err != nil {

@@ -71,6 +71,8 @@ type RestorePoints struct {
 	saved     []*RestorePoint // as recorded in the metadata
 	used      bool            // restore points were ever enabled or set, so files may be shared: see state.extended
 	transient bool            // in a [Fork], which retains no restore points
+	// intercept is set in a vault, which may change an intent before it is applied.
+	intercept func(events.Event, stamp) events.Event
 }
 
 // Points returns the history's retention, its restore points, oldest first, and a channel that is closed when either
@@ -188,6 +190,9 @@ func (p *RestorePoints) check(intent events.Event) error {
 
 // apply applies a validated intent about restore points.
 func (p *RestorePoints) apply(intent events.Event, at stamp) error {
+	if p.intercept != nil {
+		intent = p.intercept(intent, at)
+	}
 	switch e := intent.(type) {
 	case events.HistoryConfigured:
 		if !p.transient {
@@ -229,6 +234,16 @@ func (p *RestorePoints) drop(positions []events.Position) {
 	p.replace(p.retention, slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool {
 		return slices.Contains(positions, point.Position)
 	}))
+}
+
+// unname takes the name from the point at a position.
+func (p *RestorePoints) unname(position events.Position) {
+	points := slices.Clone(p.points)
+	if i := slices.IndexFunc(points, func(point *RestorePoint) bool { return point.Position == position && point.Name != "" }); i >= 0 {
+		unnamed := *points[i]
+		unnamed.Name, points[i] = "", &unnamed
+		p.replace(p.retention, points)
+	}
 }
 
 // Drop drops restore points in this copy only. The next checkpoint records that. It fails with the code not_ready while

@@ -41,6 +41,7 @@ type Store struct {
 	waiters       *Waiters
 	integrity     *Integrity
 	compactor     *Compactor
+	vault         *Vault // nil in an ordinary store
 
 	syncLimit int      // how many files a checkpoint syncs at a time
 	watches   []*Watch // guarded by core.applying

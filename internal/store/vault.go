@@ -1,0 +1,467 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// vaultInfix separates a directory's id from a vault's number in the name of the vault's folder.
+const vaultInfix = ".vault-"
+
+// VaultDir returns the folder of one of the vaults next to the store in dir.
+func VaultDir(dir string, number uint32) string {
+	return dir + vaultInfix + strconv.FormatUint(uint64(number), 10)
+}
+
+// ParseVaultDir is the inverse of [VaultDir]. It returns the name of the store's folder, and zero for any other folder.
+func ParseVaultDir(folder string) (name string, number uint32) {
+	name, digits, _ := strings.Cut(filepath.Base(folder), vaultInfix)
+	n, err := strconv.ParseUint(digits, 10, 32)
+	if err != nil || VaultDir(name, uint32(n)) != filepath.Base(folder) {
+		return "", 0
+	}
+	return name, uint32(n)
+}
+
+// A point that a removal causes costs a credit. Every point is a layer for each image, so without this limit the primary
+// would decide how many layers a vault has.
+const (
+	creditsMax         = 256
+	creditsPerInterval = 4
+)
+
+// RetainedPoint is a restore point that no entry can drop.
+type RetainedPoint struct {
+	Position events.Position `json:"position"`
+	// Time is when its last change arrived, or its mark was set, by this node's clock. It is zero for a mark that is older
+	// than the vault.
+	Time events.Instant `json:"time,omitzero"`
+	Mark string         `json:"mark,omitempty"` // the name that the primary gave it
+	Own  bool           `json:"own,omitempty"`  // the vault has set it
+	// Mirrored is set while the primary has a restore point at this position too.
+	Mirrored bool `json:"mirrored,omitempty"`
+	// Ageing is set once it is neither the vault's newest own point nor a mark of the primary. Age counts from then.
+	Ageing bool          `json:"ageing,omitempty"`
+	Age    time.Duration `json:"age,omitempty"`
+}
+
+// vaultRecord is the part of a vault's metadata that other stores lack.
+type vaultRecord struct {
+	Keep   time.Duration   `json:"keep"`
+	Points []RetainedPoint `json:"points"` // by position
+	// Since is the running time since the last periodic point, and Idle that since the vault ceased to be current.
+	Since   time.Duration `json:"since"`
+	Idle    time.Duration `json:"idle"`
+	Credits int           `json:"credits"`
+
+	// The newest own point, and the first numbers of images and snapshots that it lacks.
+	Newest       events.Position   `json:"newest"`
+	NextImage    events.ImageID    `json:"next_image"`
+	NextSnapshot events.SnapshotID `json:"next_snapshot"`
+	// What has happened since that point: when the last change arrived (zero if none has), and which images were written.
+	Changed events.Instant          `json:"changed"`
+	Written map[events.ImageID]bool `json:"written"`
+
+	// Own points use up numbers of layers, so the numbers differ from those in the journal. Origins has the primary's
+	// numbers of the layers that existed at the newest own point. Those of later layers are lower by Skew.
+	Origins map[LayerID]LayerID `json:"origins"`
+	Skew    LayerID             `json:"skew"`
+}
+
+// Vault is the part of a store that retains restore points against the will of the primary: see the package comment.
+// Calls of its methods must not overlap with each other, nor with [Store.ApplyRun].
+type Vault struct {
+	store *Store
+
+	// Guarded by core.applying.
+	vaultRecord
+	stale    bool           // the record differs from the metadata
+	from, to events.Instant // the messages that are being applied have arrived between these
+}
+
+// Vault returns the store's vault, or nil for an ordinary store.
+func (st *Store) Vault() *Vault { return st.vault }
+
+func (st *Store) setVault(v *Vault) { st.vault, st.restorePoints.intercept = v, v.intercept }
+
+// fillCheckpointBytes is how much [Store.FillFrom] copies between two checkpoints.
+const fillCheckpointBytes = 256 << 20
+
+// FillFrom is a whole first sync from another store of this process, which keeps running. The caller then applies the
+// journal from [Store.Applied] on. admit is called before bytes are written, and its error ends the sync.
+func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes uint64) error) error {
+	defer source.compactor.PinLayers()()
+	start, err := source.SyncStart()
+	if err != nil {
+		return err
+	}
+	if err := st.BeginSync(start); err != nil {
+		return err
+	}
+	var object ObjectCopy
+	unsaved := uint64(0)
+	for _, l := range start.WithoutEmpty(start.Layers) {
+		objects, err := source.reader.LayerObjects(l.ID)
+		if err != nil { // an entry has dropped the layer, and replay will too
+			continue
+		}
+		for index, bytes := range objects {
+			if object, err = source.reader.CopyObject(l.ID, index, object.Data); errors.Is(err, ErrNotFound) {
+				break
+			}
+			if err = cmp.Or(err, ctx.Err(), admit(bytes)); err == nil {
+				err = st.InstallObject(l.ID, index, object)
+			}
+			if unsaved += bytes; err == nil && unsaved >= fillCheckpointBytes {
+				unsaved = 0
+				_, err = st.checkpoint()
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	reached, release := source.PauseApply() // a step that is under way may be in the copies
+	release()
+	return st.EndSync(reached, reached)
+}
+
+// BecomeVault durably turns a complete store into a vault. It retains the present state and the marks.
+func (st *Store) BecomeVault(keep time.Duration, now events.Instant) error {
+	if !st.Complete() {
+		return fault.New(fault.NotReady, "%w", ErrSyncing)
+	}
+	if err := st.CheckIntact(); err != nil {
+		return err
+	}
+	v := &Vault{store: st, vaultRecord: vaultRecord{Keep: keep, Credits: creditsMax, Changed: now}}
+	return v.change(func() {
+		st.setVault(v)
+		for _, point := range st.restorePoints.points {
+			if point.Name != "" {
+				v.Points = append(v.Points, RetainedPoint{Position: point.Position, Mark: point.Name, Mirrored: true})
+			}
+		}
+		v.setPointAtEnd()
+	})
+}
+
+// change calls f between two messages, and takes a checkpoint before any other is applied. Replay cannot repeat what f
+// does, and would otherwise find later writes in a layer that f has closed.
+func (v *Vault) change(f func()) error {
+	st := v.store
+	st.core.gate.Lock()
+	defer st.core.gate.Unlock()
+	st.core.applying.Lock()
+	err := st.core.usable()
+	if err == nil {
+		f()
+		v.stale, st.core.metaDirty = true, true
+	}
+	st.core.applying.Unlock()
+	if err == nil {
+		_, err = st.checkpoint()
+	}
+	return err
+}
+
+// Apply is [Store.ApplyRun] for messages that have arrived at this node between two times. The times in the messages
+// count only within those.
+func (v *Vault) Apply(ms []events.JournalMessage, seq uint64, from, to events.Instant) error {
+	v.from, v.to = from, to
+	return v.store.ApplyRun(ms, seq)
+}
+
+// Rejects reports whether an error of [Store.ApplyRun] means that the entries do not fit the store's state, so that
+// reopening does not help.
+func Rejects(err error) bool {
+	return !errors.As(err, new(*GapError)) && (isRejection(err) || errors.Is(err, ErrNoRestorePoint))
+}
+
+// Tick is a period of running time.
+type Tick struct {
+	Elapsed time.Duration
+	// Keep is how long points are retained, or zero to leave that unchanged. Interval is the time between two points.
+	Keep, Interval time.Duration
+	// Current is false if the vault's replica has moved on without it: another vault has taken its place, or the node no
+	// longer hosts a replica.
+	Current bool
+}
+
+// Advance durably lets time pass: it sets a point if one is due, and drops those that have expired. It reports whether
+// the whole vault has expired. The newest point of a current vault never expires.
+func (v *Vault) Advance(t Tick) (expired bool, err error) {
+	st := v.store
+	err = v.change(func() {
+		v.Keep, v.Since, v.Idle = cmp.Or(t.Keep, v.Keep), v.Since+t.Elapsed, v.Idle+t.Elapsed
+		if t.Current {
+			v.Idle = 0
+		}
+		v.age(t.Elapsed)
+		due := v.Since+t.Elapsed > t.Interval // the next tick would be late
+		if (due || !t.Current) && v.Changed != 0 && !st.Recovering() && v.setPointAtEnd() && due {
+			v.Since, v.Credits = 0, min(v.Credits+creditsPerInterval, creditsMax)
+		}
+		expired = v.Idle > v.Keep+t.Elapsed
+	})
+	return expired && err == nil, err
+}
+
+// age ages the points that have been superseded for a whole tick, and drops those that are old enough.
+func (v *Vault) age(elapsed time.Duration) {
+	var drop []events.Position
+	kept := v.Points[:0]
+	for _, p := range v.Points {
+		if p.Ageing {
+			p.Age += elapsed
+		}
+		p.Ageing = p.Position != v.Newest && (p.Mark == "" || !p.Mirrored)
+		if p.Age < v.Keep {
+			kept = append(kept, p)
+		} else if !p.Mirrored {
+			drop = append(drop, p.Position)
+		}
+	}
+	if v.Points = kept; len(drop) > 0 {
+		v.store.restorePoints.drop(drop)
+	}
+}
+
+// find returns the retained point at a position, or nil.
+func (v *Vault) find(position events.Position) *RetainedPoint {
+	if i, found := v.index(position); found {
+		return &v.Points[i]
+	}
+	return nil
+}
+
+func (v *Vault) index(position events.Position) (int, bool) {
+	return slices.BinarySearchFunc(v.Points, position, func(p RetainedPoint, at events.Position) int { return cmp.Compare(p.Position, at) })
+}
+
+func (v *Vault) setPointAtEnd() bool {
+	end := v.store.progress.applied
+	return v.setPoint(stamp{position: end.Position, time: end.Time, bytes: end.Bytes})
+}
+
+// setPoint retains the present state, which is that at a position. It reports false, and does nothing, while an image is
+// quarantined: such a point could not be cloned, and must not supersede one that can.
+func (v *Vault) setPoint(at stamp) bool {
+	st, points := v.store, v.store.restorePoints
+	if st.CheckIntact() != nil {
+		return false
+	}
+	mirrored := len(points.points) > 0 && points.points[len(points.points)-1].Position == at.position
+	if !mirrored {
+		v.closeLayers(at)
+	}
+	if v.find(at.position) == nil {
+		v.Points = append(v.Points, RetainedPoint{Position: at.position, Mirrored: mirrored})
+	}
+	p := v.find(at.position)
+	p.Own, p.Time, p.Ageing, p.Age = true, cmp.Or(p.Time, v.Changed), false, 0
+	v.Newest, v.NextImage, v.NextSnapshot = at.position, st.catalogue.nextImage, st.catalogue.nextSnapshot
+	v.Changed, v.Written = 0, nil
+	return true
+}
+
+// closeLayers sets a restore point that the primary does not have. It records the origins of all layers that a restore
+// may yet name.
+func (v *Vault) closeLayers(at stamp) {
+	cat, points := v.store.catalogue, v.store.restorePoints
+	origins := map[LayerID]LayerID{}
+	for _, point := range points.points {
+		if p := v.find(point.Position); p == nil || p.Mirrored {
+			for _, id := range point.layers() {
+				origins[id] = v.origin(id)
+			}
+		}
+	}
+	for _, s := range cat.snapshots {
+		origins[s.layer.id] = v.origin(s.layer.id)
+	}
+	points.set(RestorePoint{}, at)
+	for _, img := range cat.images {
+		origins[img.active.id] = v.origin(img.active.parent.id) // at the primary the two are one layer
+	}
+	v.Origins, v.Skew = origins, v.Skew+LayerID(len(cat.images))
+}
+
+// origin returns the number that a layer has at the primary.
+func (v *Vault) origin(id LayerID) LayerID { return cmp.Or(v.Origins[id], id-v.Skew) }
+
+// The methods from here to spare are called while entries are applied. What they decide depends only on the last
+// checkpoint and the entries since, so replay decides the same.
+
+// arrival returns when an entry has arrived at this node.
+func (v *Vault) arrival(at stamp) events.Instant { return max(1, v.from, min(at.time, v.to)) }
+
+// beforeWrite is called for an entry that changes data.
+func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
+	if v.Written == nil {
+		v.Written = map[events.ImageID]bool{}
+	}
+	v.Written[image], v.Changed, v.stale = true, max(v.Changed, v.arrival(at)), true
+}
+
+// beforeEntry is called for any other entry, when all earlier ones are executed. It sets a point before a removal.
+func (v *Vault) beforeEntry(e events.Event, at stamp) {
+	intent := v.store.operations.intentOf(e)
+	removes, loses := v.weigh(intent)
+	// An attack often begins with removals. While there are credits to spare, the writes up to there are saved too.
+	wanted := loses || removes && len(v.Written) > 0 && v.Credits > creditsMax/2
+	if wanted && v.Credits > 0 && v.setPoint(stamp{position: at.position - 1, time: at.time, bytes: at.bytes}) {
+		v.Credits--
+	}
+	switch intent.(type) {
+	case nil, events.RestorePointSet, events.RestorePointsDropped, events.HistoryConfigured, events.ScheduleSet, events.ScheduleRemoved:
+	default:
+		v.Changed = max(v.Changed, v.arrival(at))
+	}
+	v.stale = true
+}
+
+// weigh reports whether an intent removes something that users can name, and whether it loses content that no point has.
+func (v *Vault) weigh(intent events.Event) (removes, loses bool) {
+	isNew := func(s events.SnapshotID) bool { return s >= v.NextSnapshot }
+	switch e := intent.(type) {
+	case events.ImageRemoved:
+		return true, v.Written[e.Image] || e.Image >= v.NextImage
+	case events.SnapshotRolledBack:
+		return true, v.Written[e.Image]
+	case events.SnapshotRemoved:
+		return true, isNew(e.Snapshot)
+	case events.JobDecided:
+		return len(e.Remove) > 0, slices.ContainsFunc(e.Remove, isNew)
+	case events.JobCreated:
+		return false, e.Type == events.JobRestore && v.Changed != 0
+	case events.RestorePointsDropped:
+		return slices.ContainsFunc(e.Points, func(at events.Position) bool {
+			p := v.find(at)
+			return p != nil && p.Mark != ""
+		}), false
+	}
+	return false, false
+}
+
+// intercept returns what an intent about restore points means for a vault.
+func (v *Vault) intercept(intent events.Event, at stamp) events.Event {
+	switch e := intent.(type) {
+	case events.RestorePointSet:
+		if e.Name != "" && v.store.CheckIntact() == nil {
+			v.Points = append(v.Points, RetainedPoint{Position: at.position, Time: v.arrival(at), Mark: e.Name, Mirrored: true})
+		}
+	case events.RestorePointsDropped:
+		return events.RestorePointsDropped{Points: slices.DeleteFunc(slices.Clone(e.Points), v.spare)}
+	case events.ImageRestored:
+		if point, err := v.store.restorePoints.usable(e.Point); err == nil && e.Layer != 0 {
+			layers := point.layers()
+			if i := slices.IndexFunc(layers, func(id LayerID) bool { return v.origin(id) == LayerID(e.Layer) }); i >= 0 {
+				e.Layer = uint32(layers[i])
+			}
+		}
+		return e
+	}
+	return intent
+}
+
+// spare reports whether a point that the primary drops is to stay. Its name then becomes free.
+func (v *Vault) spare(position events.Position) bool {
+	i, found := v.index(position)
+	if !found {
+		return false
+	}
+	if p := v.Points[i]; p.Mirrored && position > v.Newest { // a mark that did not last for an interval
+		if v.Credits == 0 {
+			v.Points = slices.Delete(v.Points, i, i+1)
+			return false
+		}
+		v.Credits--
+	}
+	v.Points[i].Mirrored = false
+	v.store.restorePoints.unname(position)
+	return true
+}
+
+// VaultPoint is a retained point with its content.
+type VaultPoint struct {
+	RetainedPoint
+	Content *RestorePoint // must not be modified
+	// Left is the running time until it expires, or negative if its time has not begun to run.
+	Left time.Duration
+}
+
+// List returns the retained points, oldest first.
+func (v *Vault) List() []VaultPoint {
+	v.store.core.applying.Lock()
+	defer v.store.core.applying.Unlock()
+	var all []VaultPoint
+	for _, point := range v.store.restorePoints.points {
+		p := v.find(point.Position)
+		if p == nil || point.Partial {
+			continue
+		}
+		left := time.Duration(-1)
+		if p.Ageing || v.Idle > 0 {
+			left = max(0, v.Keep-max(p.Age, v.Idle))
+		}
+		all = append(all, VaultPoint{*p, point, left})
+	}
+	return all
+}
+
+// Clone makes a new store in dir from a retained point. The two share files.
+func (v *Vault) Clone(ctx context.Context, position events.Position, dir string, id Identity) error {
+	p := v.find(position)
+	if p == nil {
+		return fault.New(fault.NotFound, "%w %v", ErrNoRestorePoint, position)
+	}
+	f, err := v.store.Fork(dir, id, position, position)
+	if err != nil {
+		return err
+	}
+	// A primary that begins a restore and never ends it must not make the later points unusable.
+	f.store.jobs.set(slices.DeleteFunc(f.store.jobs.open(), Job.Restores))
+	if err = f.FinishReplay(); err == nil {
+		err = f.Install(ctx, cmp.Or(p.Time, events.InstantOf(time.Now())))
+	}
+	return errors.Join(err, f.Discard())
+}
+
+// keyVault is the record that only a vault has.
+const keyVault = "vault"
+
+// gather adds the record to a checkpoint if it has changed. v may be nil. applying is held.
+func (v *Vault) gather(c *commit) {
+	if v == nil || !v.stale {
+		return
+	}
+	record := v.vaultRecord
+	record.Points, record.Written = slices.Clone(v.Points), maps.Clone(v.Written)
+	v.stale, c.vault = false, func(tx *bbolt.Tx) error { return putJSON(tx, bucketMain, []byte(keyVault), record) }
+}
+
+// loadVault reads the record of a vault, if the store is one.
+func (st *Store) loadVault(tx *bbolt.Tx) error {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyVault)) == nil {
+		return nil
+	}
+	st.setVault(&Vault{store: st})
+	if err := readJSON(tx, keyVault, &st.Vault().vaultRecord); err != nil {
+		return fmt.Errorf("the retained points: %w", err)
+	}
+	return nil
+}
