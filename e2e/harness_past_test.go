@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/auth/keys"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -32,8 +33,16 @@ func (s *site) begin(args ...string) *process {
 // inquire asks a site over NATS, which is far cheaper than a command, until it answers.
 func inquire[T any](s *site, subject string, body any) (reply T) {
 	s.t.Helper()
+	options := []nats.Option{nats.Timeout(waitTimeout)}
+	if s.ca != "" { // it requires keys too
+		key, err := keys.Load(s.creds)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		options = append(append(options, key.Options()...), nats.RootCAs(s.ca))
+	}
 	await(s.t, waitTimeout, subject+" at "+s.name, func() error {
-		nc, err := nats.Connect(s.url(), nats.Timeout(waitTimeout))
+		nc, err := nats.Connect(s.url(), options...)
 		if err != nil {
 			return err
 		}

@@ -45,6 +45,8 @@ type Source struct {
 	Node string `json:"node"`
 	// Drill is set when that directory was a replica: the clone rehearses a fail-over.
 	Drill bool `json:"drill,omitempty"`
+	// Vault is set if the point in time is one that Node has retained. It is the number of the vault there.
+	Vault uint32 `json:"vault,omitempty"`
 	// Image is set if the clone starts with one image, made from a snapshot. Position is then zero, which no history
 	// reaches: a release that skips this field must fail, and not clone the whole directory.
 	Image *SourceImage `json:"image,omitempty"`
@@ -181,7 +183,10 @@ type DirectoryConfigured struct {
 	AutoResync bool `json:"auto_resync,omitempty"`
 	// KeepRemoved is how long an image that was removed at the primary can be restored here. Zero disables this.
 	KeepRemoved time.Duration `json:"keep_removed,omitempty"` // nanoseconds
-	At          Instant       `json:"at"`
+	// Retain is how long the replica keeps its own past. Only a negative value discards what it has kept: zero may come
+	// from a release that does not know the setting, or from a stream that was rebuilt.
+	Retain time.Duration `json:"retain,omitempty"` // nanoseconds
+	At     Instant       `json:"at"`
 }
 
 // ResyncRequested records that an operator gives up the changes that this site's copy has and the primary lacks. Number

@@ -586,6 +586,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the journal no longer keeps what a replica needs"
           description: "Run `tidemark mirror resync` at the replica's site."
           runbook: docs/MONITORING.md#alerts
+      - alert: RetentionStalled
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="retention_stalled"})
+        for: 1m
+        labels: { severity: warning, condition: retention_stalled }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica retains no new points, or has stopped replicating to keep those that it has"
+          description: "Add space, or retain less with `tidemark mirror set --retain`. First make sure that the primary is not under attack."
+          runbook: docs/MONITORING.md#alerts
       - alert: PeerUnreachable
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="peer_unreachable"})

@@ -34,6 +34,7 @@ type Copy struct {
 	History    *HistoryManager
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
+	admit    func() error // see [OpenOptions]; it may be nil
 	borrowed bool
 	staging  bool // the copy is being filled next to the node's copy, as background work
 	ended    chan struct{}
@@ -51,6 +52,10 @@ type OpenOptions struct {
 	Primary func() string
 	// Compactable reports whether layers may be merged. If it is nil, they may be as soon as [Copy.Maintain] runs.
 	Compactable func() bool
+	// Needed returns the position after which this node needs the journal for more than the copy. It may be nil.
+	Needed func() events.Position
+	// Admit returns [bus.ErrFull] while [Copy.Accept] must wait with entries, although the disk has space. It may be nil.
+	Admit func() error
 }
 
 // Open opens the node's copy of a directory with this site's journal, which other copies may follow. If a resync has
@@ -73,15 +78,19 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	}
 	primary, compactable := o.Primary, o.Compactable
 	o.Applier.TrimBelow = func() events.Position {
-		if primary == nil {
-			return s.Clients.Needed(d.ID, d.Name.Pool, "")
+		needed, except := applier.Everything, ""
+		if o.Needed != nil {
+			needed = o.Needed()
 		}
-		return s.Clients.Needed(d.ID, d.Name.Pool, primary())
+		if primary != nil {
+			except = primary()
+		}
+		return min(needed, s.Clients.Needed(d.ID, d.Name.Pool, except))
 	}
 	o.Applier.Mirrored = func() bool { return primary != nil || s.Clients.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
 	c := newMeteredCopy(d, st, journal, o.Applier, true)
-	c.History = &HistoryManager{copy: c}
+	c.History, c.admit = &HistoryManager{copy: c}, o.Admit
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool {
 		return (compactable == nil || compactable()) && s.Bus.CheckSpace(diskspace.Recovery) == nil
@@ -313,6 +322,10 @@ func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err erro
 	subject := events.EntriesSubject
 	if _, isTag := m.Decoded.(*events.TagClaimed); isTag {
 		subject = events.TagSubject
+	} else if c.admit != nil {
+		if err := c.admit(); err != nil {
+			return 0, err
+		}
 	}
 	return c.Journal.Append(ctx, subject(c.Dir.Service.Node.Site.Name, c.Dir.ID), m.Data, c.Applier.LastSequence())
 }

@@ -235,30 +235,36 @@ func (hm *HistoryManager) read(ctx context.Context, first, last uint64, each fun
 	})
 }
 
-// clone serves [api.PastClone]. An existing clone counts as success, because the reply to an earlier request may have
-// been lost.
+// clone serves [api.PastClone].
 func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
 	d := hm.copy.Dir
+	return api.Nothing{}, d.Service.BuildClone(d.Name.String(), r, func(folder string, id store.Identity) error {
+		if r.Image != nil {
+			return hm.copy.Store.CloneSnapshot(ctx, folder, id, *r.Image, events.InstantOf(time.Now()))
+		}
+		fork, at, err := hm.Fork(ctx, r.Position, folder, id, onProgress)
+		if err != nil {
+			return err
+		}
+		return errors.Join(fork.Install(ctx, at), fork.Discard())
+	})
+}
+
+// BuildClone checks a request for a clone of the directory called source, and lets build make the clone's store. An
+// existing clone counts as success, because the reply to an earlier request may have been lost.
+func (s Service) BuildClone(source string, r api.PastCloneRequest, build func(folder string, id store.Identity) error) error {
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
-		return api.Nothing{}, fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
+		return fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
 	}
-	if r.Node != d.Service.Node.Name {
-		return api.Nothing{}, fault.New(fault.NotReady, "the files of %s are at node %s, not at %.100s", d.Name, d.Service.Node.Name, r.Node)
+	if r.Node != s.Node.Name {
+		return fault.New(fault.NotReady, "the files of %s are at node %s, not at %.100s", source, s.Node.Name, r.Node)
 	}
-	folder := d.Service.Node.ReplicaDir(r.Into)
-	if exists, err := d.Service.FS.Exists(folder); exists || err != nil {
-		return api.Nothing{}, err
+	folder := s.Node.ReplicaDir(r.Into)
+	if exists, err := s.FS.Exists(folder); exists || err != nil {
+		return err
 	}
-	if err := d.Service.Bus.CheckSpace(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
-		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
+	if err := s.Bus.CheckSpace(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
+		return fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", source, err)
 	}
-	id := store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}
-	if r.Image != nil {
-		return api.Nothing{}, hm.copy.Store.CloneSnapshot(ctx, folder, id, *r.Image, events.InstantOf(time.Now()))
-	}
-	fork, at, err := hm.Fork(ctx, r.Position, folder, id, onProgress)
-	if err != nil {
-		return api.Nothing{}, err
-	}
-	return api.Nothing{}, errors.Join(fork.Install(ctx, at), fork.Discard())
+	return build(folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)})
 }

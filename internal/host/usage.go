@@ -249,6 +249,8 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 		out.Kind = api.CopyStaging
 	} else if store.IsRefused(filepath.Base(folder)) {
 		out.Kind = api.CopyKept
+	} else if _, number := store.ParseVaultDir(folder); number != 0 {
+		out.Kind = api.CopyVault
 	}
 	c, open := m.open[folder]
 	var usage store.Usage
@@ -275,6 +277,9 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 	err := diskspace.Walk(ctx, folder, func(f diskspace.File) {
 		m.noteLeftover(out.Folder, f.Bytes)
 		space := takeUses(f.Bytes, layers[f.Path], out.Kind == api.CopyKept)
+		if out.Kind == api.CopyVault {
+			space.HistoryBytes, space.OtherBytes = space.OtherBytes, 0
+		}
 		if f.Inode != 0 {
 			out.Linked[f.Inode] = space
 			return

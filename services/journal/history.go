@@ -182,7 +182,11 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 	}
 	subject := api.HostSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name, Image: from.Image}
-	if _, err := rpc.CallLong[api.Nothing](ctx, d.deps.Bus.Conn(), subject, request, d.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
+	var body any = request
+	if from.Vault != 0 {
+		subject, body = api.VaultSubject(from.Node, api.PastClone), api.VaultCloneRequest{PastCloneRequest: request, Directory: from.Directory, Vault: from.Vault}
+	}
+	if _, err := rpc.CallLong[api.Nothing](ctx, d.deps.Bus.Conn(), subject, body, d.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
 		code := fault.CodeOf(err)
 		if code == fault.Corrupt || rpc.IsNoResponder(err) { // the problem is not in this directory
 			code = fault.NotReady

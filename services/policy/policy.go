@@ -91,7 +91,9 @@ func New(d Deps) *Service {
 		monitor:    peering.NewMonitor(peerConfig),
 		trees:      &treeFollower{stateLog: l, remote: client, log: log, timeouts: t},
 		sweeper:    &sweeper{stateLog: l, bus: d.Bus, log: log, due: make(chan struct{}, 1)},
-		commands:   command.New(command.Config{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t, FullStreams: compaction.Full}),
+		commands: command.New(command.Config{
+			StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t, FullStreams: compaction.Full, CheckReleases: compaction.CheckReleases,
+		}),
 	}
 	pairing := peering.NewPairing(peerConfig, s.commands, m.joinsDenied)
 	s.handlers = slices.Concat(s.trees.handlers(), s.monitor.Handlers(), s.commands.Handlers(), pairing.Handlers())

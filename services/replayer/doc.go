@@ -26,6 +26,7 @@
 //	standby      a copy inside the site: follows the site's journal, rebuilds from the owner
 //	verify       compares a replica with its source, and repairs it
 //	softmaster   stores the writes to a standby in a soft log, and delivers them to the owner
+//	retain       keeps the past of replicas in vaults, whatever their primaries do
 //	follow       replication from one source into one copy, and that copy's status
 //	syncqueue    the site's queue of first syncs and resyncs
 //	config       the directories' settings and the service's timeouts

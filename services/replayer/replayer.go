@@ -25,6 +25,7 @@ import (
 	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
 	"tidemark/services/replayer/internal/mirror"
+	"tidemark/services/replayer/internal/retain"
 	"tidemark/services/replayer/internal/softmaster"
 	"tidemark/services/replayer/internal/standby"
 	"tidemark/services/replayer/internal/syncqueue"
@@ -79,6 +80,7 @@ type Service struct {
 	directories *config.Directories
 	queue       *syncqueue.Queue
 	soft        *softmaster.Manager
+	vaults      *retain.Manager
 }
 
 // New returns a service that follows nothing until it runs.
@@ -101,6 +103,7 @@ func New(deps Deps) *Service {
 	}
 	s.links.Budget = deps.Bus.Memory().Budget()
 	s.directories = config.NewDirectories(s.queue.Forget)
+	s.vaults = retain.New(shared, s.directories)
 	s.soft = softmaster.New(softmaster.Config{
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
@@ -130,6 +133,10 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	POOLS ──> clients ──> source ──journal, objects──> Follower.Run ──> journal here ──> applier
 //	DIRECTORIES ──> settings ─────────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
+	if err := s.vaults.Load(); err != nil {
+		return fmt.Errorf("%s: %w", events.ServiceReplayer, err)
+	}
+	defer s.vaults.Close(ctx)
 	group, inner := errgroup.WithContext(ctx)
 	defer s.shared.Events.Start(ctx)()
 	defer s.links.Close()
@@ -146,7 +153,8 @@ func (s *Service) Run(ctx context.Context) error {
 			return nil
 		}
 		s.soft.Resume(inner)
-		return s.shared.Run(inner, s, func() { close(s.started) })
+		group.Go(func() error { s.vaults.Run(inner); return nil })
+		return s.shared.Run(inner, s, func() { close(s.started) }, s.vaults.Handlers()...)
 	})
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("%s: %w", events.ServiceReplayer, err)
@@ -182,7 +190,7 @@ func (s *Service) newFollower(r *events.AcquireRequested) *mirror.Follower {
 	dir := s.directory(host.NewDirectory(s.shared, r))
 	dir.Resync = follow.ResyncRequest{Number: r.Resync, Keep: r.KeepRefused, HostedElsewhere: r.Elsewhere, History: r.History}
 	return mirror.NewFollower(dir, r.Epoch, mirror.Config{
-		Links: s.links, Queue: s.queue, Departures: &s.departures, Background: &s.followers, JournalBytesMax: s.deps.JournalBytesMax,
+		Links: s.links, Queue: s.queue, Departures: &s.departures, Background: &s.followers, Vaults: s.vaults, JournalBytesMax: s.deps.JournalBytesMax,
 	})
 }
 
@@ -264,6 +272,7 @@ func (s *Service) statuses() []api.ReportedStatus {
 		all[i] = api.ReportedStatus{Status: f.Status.Describe(), Following: api.Following{
 			Delay: settings.Delay.Seconds(), TargetRPO: settings.TargetRPO.Seconds(), Limit: settings.SyncRate,
 			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved.Seconds(),
+			Retain: max(settings.Retain, 0).Seconds(),
 		}}
 		if last := f.Verifier.Last(); last != nil {
 			all[i].Mismatches = last.Mismatches

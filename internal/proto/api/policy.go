@@ -221,6 +221,8 @@ type Clone struct {
 	events.DirectoryName
 	Source events.DirectoryID `json:"source"`
 	At     ResolvedPoint      `json:"at"` // see [PastFind]
+	// Vault is set if At is a retained point. Releases up to 0.2.0 refuse it.
+	Vault VaultID `json:"vault,omitzero"`
 }
 
 // Removal asks for a directory to be removed. It must contain no images, unless it is a drill (the clone of a replica).
@@ -273,6 +275,8 @@ type Following struct {
 	AutoResync bool `json:"auto_resync"`
 	// KeepRemoved is how long images that were removed at the primary can be restored here.
 	KeepRemoved float64 `json:"keep_removed_seconds"`
+	// Retain is how long the replica keeps its own past, whatever the primary does.
+	Retain float64 `json:"retain_seconds,omitempty"`
 }
 
 // Promote asks for a directory to become primary here.
@@ -329,6 +333,7 @@ type MirrorSettings struct {
 	Paused      *bool          `json:"paused,omitempty"`
 	AutoResync  *bool          `json:"auto_resync,omitempty"`
 	KeepRemoved *time.Duration `json:"keep_removed,omitempty"` // nanoseconds, 0 to [SettingMax]
+	Retain      *time.Duration `json:"retain,omitempty"`       // likewise; 0 discards what is retained
 }
 
 // PlacementSettings changes how the site spreads replicas over its nodes. Nil fields stay unchanged. With nothing set,

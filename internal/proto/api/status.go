@@ -198,6 +198,8 @@ type Status struct {
 	Progress   *rpc.Progress    `json:"progress,omitempty"` // of a first sync or resync
 	Jobs       []Job            `json:"jobs,omitempty"`     // that are not concluded
 	Retained   *RetainedHistory `json:"past,omitempty"`     // as of the last check; nil if no history is retained
+	// Retention is set at a replica that is to keep its own past.
+	Retention *Retention `json:"retention,omitempty"`
 	// Split is set while this history and another site's have diverged, or the other site is primary too.
 	Split *Split `json:"split,omitempty"`
 	// Failures and Recoveries count, at a follower, how often following failed permanently and how often it resumed, since

@@ -79,6 +79,7 @@ const (
 	CopyLocal   CopyKind = "local"   // the content of local images
 	CopyStaging CopyKind = "staging" // being filled by a resync or a clone
 	CopyKept    CopyKind = "kept"    // replaced, and kept for its diverged writes or its trash
+	CopyVault   CopyKind = "vault"   // the past that a replica retains
 	CopyClosed  CopyKind = "closed"  // no host has it open: an old copy, or that of a service that is down
 	CopyJournal CopyKind = "journal" // the directory's streams and front logs
 	CopySoftLog CopyKind = "soft"    // the log of a soft master

@@ -51,6 +51,7 @@ const (
 	ReplicaUnheard      Name = "replica_unheard"
 	ReplicaStalled      Name = "replica_stalled"
 	ReplicaDisconnected Name = "replica_disconnected"
+	RetentionStalled    Name = "retention_stalled"
 	PeerUnreachable     Name = "peer_unreachable"
 	SynchronousWaiting  Name = "synchronous_waiting"
 	SynchronousDegraded Name = "synchronous_degraded"
@@ -246,6 +247,10 @@ func mirrorRows() []Condition {
 		Name: ReplicaDisconnected, Rank: Broken, From: Hosts, Alert: "ReplicaDisconnected", For: 30 * time.Second, Overlaps: []string{"ReplicaStalled"},
 		Summary: "the journal no longer keeps what a replica needs",
 		Do:      "Run `tidemark mirror resync` at the replica's site.",
+	}, {
+		Name: RetentionStalled, Rank: Lagging, From: Hosts, Alert: "RetentionStalled", For: time.Minute,
+		Summary: "a replica retains no new points, or has stopped replicating to keep those that it has",
+		Do:      "Add space, or retain less with `tidemark mirror set --retain`. First make sure that the primary is not under attack.",
 	}, {
 		Name: PeerUnreachable, Rank: Broken, From: Peers, Alert: "PeerUnreachable", For: time.Minute,
 		Summary: "this site and a peer cannot reach each other in both directions",

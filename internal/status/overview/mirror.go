@@ -113,6 +113,9 @@ func SettingsText(d api.Directory) string {
 	if d.AutoResync {
 		all = append(all, "resyncs by itself")
 	}
+	if d.Retain > 0 {
+		all = append(all, "retains "+Seconds(d.Retain))
+	}
 	if d.WhenAway != "" {
 		all = append(all, synchronySetting(d))
 	}

@@ -27,6 +27,8 @@ type Row struct {
 	Jobs []api.Job `json:"-"`
 	// HistoryNearlyFull is as in [api.RetainedHistory].
 	HistoryNearlyFull bool `json:"history_nearly_full,omitempty"`
+	// Retention is as in [api.Status].
+	Retention *api.Retention `json:"retention,omitempty"`
 	// Scrub is as in [api.Status].
 	Scrub *api.ScrubStatus `json:"scrub,omitempty"`
 	// Schedules is as in [api.Status].
@@ -51,6 +53,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
 		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub, Schedules: status.Schedules,
+		Retention: status.Retention,
 	}
 }
 
@@ -98,7 +101,7 @@ func (row Row) Warnings() []Warning {
 		found = append(found, w)
 	}
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
-	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings(), row.freezeWarnings())
+	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings(), row.freezeWarnings(), row.retentionWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))
@@ -120,6 +123,19 @@ func (row Row) Warnings() []Warning {
 		found[i] = mergeFileLimit(w)
 	}
 	return found
+}
+
+// retentionWarnings reports a replica that is to keep its own past, and gets no new points.
+func (row Row) retentionWarnings() []Warning {
+	do := "add space, or retain less: " + hints.Command("mirror", "set", row.Directory, "--retain", "AGE")
+	switch r := row.Retention; {
+	case r != nil && r.Full != "":
+		return []Warning{row.warning(condition.RetentionStalled, do, "replication has stopped, so that nothing retained is dropped: %s", r.Full)}
+	case r != nil && r.Error != "":
+		do = "remove the cause; it is tried again by itself: " + hints.Command("mirror", "retained", row.Directory)
+		return []Warning{row.warning(condition.RetentionStalled, do, "it retains no new points: %s", r.Error)}
+	}
+	return nil
 }
 
 // jobWarnings reports the jobs that an error has paused, at the site where they can be resumed.

@@ -190,7 +190,7 @@ func (s usageSum) addCopy(c api.CopyUsage) {
 	if d := s.directories[c.ID]; d != nil {
 		d.Add(c.Space)
 		d.SharedBytes, d.Copies = d.SharedBytes+c.SharedBytes, append(d.Copies, c)
-	} else if c.Kind == api.CopyClosed || c.Kind == api.CopyKept || c.Kind == api.CopySoftLog { // an open one is of a new directory
+	} else if c.Kind == api.CopyClosed || c.Kind == api.CopyKept || c.Kind == api.CopyVault || c.Kind == api.CopySoftLog { // an open one is of a new directory
 		s.node(c.Node).addLeftover(c.Folder, c.UsedBytes)
 	}
 }

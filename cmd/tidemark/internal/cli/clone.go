@@ -113,6 +113,9 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 	if d.State != overview.Mapped {
 		return abandonClone(ctx, c, s, d)
 	}
+	if d.ClonedFrom.Vault != 0 { // a retained point need not be the last change before the time
+		at.Time = 0
+	}
 	c.Infof("%s is %s as of %s", name, source, chosenText(api.ResolvedPoint{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}, at))
 	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 }
@@ -125,18 +128,18 @@ func createClone(ctx context.Context, c *cli, s *admin.Client, source, name even
 	if err != nil {
 		return d, err
 	}
-	found, err := admin.CallHostUnlessStalled[api.ResolvedPoint](ctx, s, d, api.PastFind, at)
+	found, vault, err := findMoment(ctx, c, s, d, at)
 	if err != nil {
 		return d, err
 	}
-	for d.Node == "" && wait.Sleep(ctx, admin.RetryDelay) { // the host answers before policy has recorded it
+	for d.Node == "" && vault.Number == 0 && wait.Sleep(ctx, admin.RetryDelay) { // the host answers before policy has recorded it
 		if d, err = s.Resolve(ctx, source); err != nil {
 			return d, err
 		}
 	}
 	for { // retry while the files of an earlier clone of that name are being deleted
 		_, resolveErr := s.Resolve(ctx, name)
-		clone, err := admin.Call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
+		clone, err := admin.Call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found, Vault: vault})
 		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(resolveErr) == fault.NotFound || !wait.Sleep(ctx, admin.RetryDelay) {
 			return clone, err
 		}

@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
@@ -40,7 +41,7 @@ func newMirror(c *cli) *cobra.Command {
 		newMirrorPromote(c),
 		newMirrorDemote(c),
 		newMirrorResync(c), newMirrorSet(c), newMirrorDirmap(c), newMirrorDiscard(c), newMirrorDistribution(c), newMirrorDaemons(c), newMirrorPlacement(c), newMirrorVerify(c),
-		newMirrorAvailable(c), newMirrorPause(c), newMirrorResume(c), newMirrorTrash(c),
+		newMirrorAvailable(c), newMirrorPause(c), newMirrorResume(c), newMirrorTrash(c), newMirrorRetained(c),
 		newPeer(c),
 	)
 }
@@ -295,14 +296,16 @@ func newMirrorSet(c *cli) *cobra.Command {
 	var delay, target, removed time.Duration
 	var resync bool
 	var limit flagvalue.Rate
+	var retain flagvalue.Retention
 	cmd := &cobra.Command{
-		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1),
+		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1), Long: retainHelp,
 	}
 	flagvalue.DurationVar(cmd.Flags(), &delay, "delay", 0, "make the replica lag its primary by this much; 0s: no delay")
 	flagvalue.DurationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica lags by more than this; 0s: never")
 	cmd.Flags().Var(&limit, "limit", "bytes per second that a first sync or resync may fetch, like 10MiB; 0: no bound")
 	cmd.Flags().BoolVar(&resync, "auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
 	flagvalue.DurationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
+	cmd.Flags().Var(&retain, "retain", "how long the replica keeps its own past, whatever the primary does, like 7d; 0 or off: discard it")
 	synchronous := newSynchronousFlags(cmd)
 	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 		request := api.MirrorSettings{DirectoryName: name}
@@ -321,9 +324,17 @@ func newMirrorSet(c *cli) *cobra.Command {
 		if cmd.Flags().Changed("keep-removed") {
 			request.KeepRemoved = &removed
 		}
+		if cmd.Flags().Changed("retain") {
+			request.Retain = (*time.Duration)(&retain.Duration)
+		}
 		d, err := c.mirrorSet(ctx, s, request, synchronous)
-		if err != nil {
+		if request.Retain != nil && rpc.IsUnknownField(err) {
+			return fault.New(fault.VersionMismatch, "a node of this site runs an earlier release, which retains nothing: upgrade every node first")
+		} else if err != nil {
 			return err
+		}
+		if retain.Duration > 0 {
+			c.awaitRetention(ctx, s, d)
 		}
 		return c.showDirmap(ctx, s, d)
 	})
@@ -347,9 +358,9 @@ func (c *cli) mirrorSet(ctx context.Context, s *admin.Client, r api.MirrorSettin
 
 func checkSettings(r api.MirrorSettings) error {
 	if r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
-		return fault.New(fault.Usage, "nothing is to be set: give --synchronous, --delay, --target-rpo, --limit, --auto-resync or --keep-removed")
+		return fault.New(fault.Usage, "nothing is to be set: give --synchronous, --delay, --target-rpo, --limit, --auto-resync, --keep-removed or --retain")
 	}
-	for flag, d := range map[string]*time.Duration{"delay": r.Delay, "target-rpo": r.TargetRPO, "keep-removed": r.KeepRemoved} {
+	for flag, d := range map[string]*time.Duration{"delay": r.Delay, "target-rpo": r.TargetRPO, "keep-removed": r.KeepRemoved, "retain": r.Retain} {
 		if d != nil && (*d < 0 || *d > api.SettingMax) {
 			return fault.New(fault.Usage, "--%s %s: it is from 0s to %s", flag, *d, api.SettingMax)
 		}

@@ -30,6 +30,8 @@ type Config struct {
 	Timeouts timeouts.Timeouts
 	// FullStreams returns the control streams that fill up.
 	FullStreams func() []api.FullStream
+	// CheckReleases returns an error while a process of an earlier release runs. flaw says why that matters.
+	CheckReleases func(ctx context.Context, flaw string) error
 }
 
 // Commands answers the requests of operators, and the queries of peers.
@@ -41,12 +43,13 @@ type Commands struct {
 	log      *slog.Logger
 	timeouts timeouts.Timeouts
 
-	fullStreams func() []api.FullStream
+	fullStreams   func() []api.FullStream
+	checkReleases func(ctx context.Context, flaw string) error
 }
 
 // New returns the commands of a site.
 func New(c Config) *Commands {
-	return &Commands{c.StateLog, c.Bus, c.Remote, c.Node, c.Log, c.Timeouts, c.FullStreams}
+	return &Commands{c.StateLog, c.Bus, c.Remote, c.Node, c.Log, c.Timeouts, c.FullStreams, c.CheckReleases}
 }
 
 // Handlers returns the handlers of all commands and queries.

@@ -265,6 +265,9 @@ func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryNam
 		if err == nil {
 			err = st.CheckNoPendingClones(d)
 		}
+		if err == nil && d.Settings.Retain > 0 {
+			err = fault.New(fault.Busy, "the directory %s retains its past, which would be lost: `%s` discards that", name, hints.Command("mirror", "set", name.String(), "--retain", "off"))
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -291,7 +294,12 @@ func (c *Commands) directoryClone(ctx context.Context, r api.Clone) (api.Directo
 	if r.Source == "" || r.At.Position == 0 {
 		return api.Directory{}, fault.New(fault.Usage, "a clone needs a source and a position")
 	}
-	return c.createPrimary(ctx, r.DirectoryName, func(st *state.State) (*events.Source, error) { return st.CloneSource(r.Source, r.At) })
+	return c.createPrimary(ctx, r.DirectoryName, func(st *state.State) (*events.Source, error) {
+		if r.Vault.Number != 0 {
+			return st.RetainedSource(r.Source, r.At, r.Vault)
+		}
+		return st.CloneSource(r.Source, r.At)
+	})
 }
 
 // isDisposableClone reports whether a directory is a clone that may be removed with its images: a drill, any clone with

@@ -122,6 +122,11 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 	if err := checkSettings(r); err != nil {
 		return api.Directory{}, err
 	}
+	if r.Retain != nil && *r.Retain > c.retention(name) {
+		if err := c.checkReleases(ctx, "which would retain nothing"); err != nil {
+			return api.Directory{}, err
+		}
+	}
 	var id events.DirectoryID
 	_, err = c.stateLog.Change(ctx, "configure "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := st.FindActive(name)
@@ -139,7 +144,7 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 		return &events.DirectoryConfigured{
 			Directory: id, Pool: name.Pool,
 			Delay: settings.Delay, TargetRPO: settings.TargetRPO, SyncRate: settings.SyncRate,
-			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved, At: statelog.Now(),
+			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved, Retain: settings.Retain, At: statelog.Now(),
 		}, nil
 	})
 	if err != nil {
@@ -148,11 +153,21 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 	return c.describeIfKnown(id, name)
 }
 
+// retention returns how long a directory retains its past, or zero.
+func (c *Commands) retention(name events.DirectoryName) time.Duration {
+	return statelog.Get(c.stateLog, func(st *state.State) time.Duration {
+		if d, err := st.FindActive(name); err == nil {
+			return max(d.Settings.Retain, 0)
+		}
+		return 0
+	})
+}
+
 func checkSettings(r api.MirrorSettings) error {
 	if r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
 		return fault.New(fault.Usage, "nothing is to be set: give a delay, a target RPO, a limit, or whether it is paused or resyncs by itself")
 	}
-	for what, d := range map[string]*time.Duration{"delay": r.Delay, "target RPO": r.TargetRPO, "time to keep removed images": r.KeepRemoved} {
+	for what, d := range map[string]*time.Duration{"delay": r.Delay, "target RPO": r.TargetRPO, "time to keep removed images": r.KeepRemoved, "time to retain": r.Retain} {
 		if d != nil && (*d < 0 || *d > api.SettingMax) {
 			return fault.New(fault.Usage, "%s %s: it is from 0s to %s", what, *d, api.SettingMax)
 		}

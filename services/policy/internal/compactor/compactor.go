@@ -131,7 +131,7 @@ func (c *Compactor) compactDue(ctx context.Context) error {
 		return nil
 	}
 	if slices.ContainsFunc(c.streams, (*stream).lacksBarrier) {
-		if err := c.checkReleases(ctx); err != nil {
+		if err := c.CheckReleases(ctx, "which cannot read a compacted stream"); err != nil {
 			return err
 		}
 	}

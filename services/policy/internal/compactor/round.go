@@ -25,8 +25,11 @@ const (
 	awaitDelayMax = time.Second
 )
 
-// checkReleases returns an error while a process of an earlier release runs, which the barrier would stop.
-func (c *Compactor) checkReleases(ctx context.Context) error {
+// CheckReleases returns an error while a process of an earlier release is known to run. flaw says why that matters.
+func (c *Compactor) CheckReleases(ctx context.Context, flaw string) error {
+	if c.cfg.Earlier == nil {
+		return nil
+	}
 	nodes := statelog.Get(c.cfg.StateLog, func(st *state.State) (nodes []string) {
 		for k := range st.Instances {
 			nodes = append(nodes, k.Node)
@@ -39,7 +42,7 @@ func (c *Compactor) checkReleases(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("look for processes of earlier releases: %w", err)
 	case len(earlier) > 0:
-		return fault.New(fault.VersionMismatch, "an earlier release, which cannot read a compacted stream, still runs: %s", strings.Join(earlier, ", "))
+		return fault.New(fault.VersionMismatch, "an earlier release, %s, still runs: %s", flaw, strings.Join(earlier, ", "))
 	}
 	return nil
 }

@@ -103,6 +103,7 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 		Following: api.Following{
 			Delay: v.d.Settings.Delay.Seconds(), TargetRPO: v.d.Settings.TargetRPO.Seconds(), Limit: v.d.Settings.SyncRate,
 			Paused: v.d.Settings.Paused, AutoResync: v.d.Settings.AutoResync, KeepRemoved: v.d.Settings.KeepRemoved.Seconds(),
+			Retain: max(v.d.Settings.Retain, 0).Seconds(),
 		},
 	}
 	out.WhenAway, out.SingleMaster = v.d.Journal.Synchronous, s.hasSingleMaster(v.d)

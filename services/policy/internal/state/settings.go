@@ -17,12 +17,13 @@ type Settings struct {
 
 	Paused, AutoResync bool
 	KeepRemoved        time.Duration
+	Retain             time.Duration // negative once it was turned off
 }
 
 func settingsOf(f *events.DirectoryConfigured) Settings {
 	return Settings{
 		Delay: f.Delay, TargetRPO: f.TargetRPO, SyncRate: f.SyncRate,
-		Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: f.KeepRemoved,
+		Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: f.KeepRemoved, Retain: f.Retain,
 	}
 }
 
@@ -34,6 +35,9 @@ func (s Settings) With(r api.MirrorSettings) Settings {
 	override(&s.Paused, r.Paused)
 	override(&s.AutoResync, r.AutoResync)
 	override(&s.KeepRemoved, r.KeepRemoved)
+	if r.Retain != nil {
+		s.Retain = cmp.Or(*r.Retain, -1)
+	}
 	return s
 }
 

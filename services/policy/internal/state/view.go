@@ -268,6 +268,21 @@ func (s *State) IsUnbuilt(id events.DirectoryID) bool {
 	return d != nil && s.isUnbuiltClone(d)
 }
 
+// RetainedSource is [State.CloneSource] for a point in a vault, which needs no host.
+func (s *State) RetainedSource(id events.DirectoryID, at api.ResolvedPoint, vault api.VaultID) (*events.Source, error) {
+	d := s.Directories[id]
+	if d == nil || d.Removing {
+		return nil, fault.New(fault.NotFound, "the directory to be cloned no longer exists")
+	}
+	source := &events.Source{
+		Directory: id, Name: d.Name.String(), Position: at.Position, Time: at.Time, Node: vault.Node, Vault: vault.Number, Drill: d.Intent.Role == events.Slave,
+	}
+	if s.cloneBuilder(source) == "" {
+		return nil, fault.New(fault.NotReady, "%s", noBuilderReason(source))
+	}
+	return source, nil
+}
+
 // cloneBuilder returns the only node that can build a clone, or "" while it runs no journal service.
 func (s *State) cloneBuilder(source *events.Source) string {
 	if _, alive := s.Instances[Key{source.Node, events.ServiceJournal}]; alive {

@@ -18,6 +18,7 @@ type Settings struct {
 	// While Paused, nothing is received or applied. For AutoResync see [events.DirectoryConfigured].
 	Paused, AutoResync bool
 	KeepRemoved        time.Duration
+	Retain             time.Duration // see [events.DirectoryConfigured] for zero and less
 }
 
 // Directories is a fold of the stream DIRECTORIES: the settings and seats of every directory.
@@ -67,7 +68,7 @@ func (c *Directories) Apply(fact events.Fact) {
 	case *events.DirectoryConfigured:
 		id, settings = f.Directory, Settings{
 			Delay: max(f.Delay, 0), TargetRPO: max(f.TargetRPO, 0), SyncRate: f.SyncRate,
-			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0),
+			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0), Retain: f.Retain,
 		}
 	case *events.DemotionRequested: // a directory that was paused before its promotion follows its next primary
 		id = f.Directory

@@ -60,6 +60,9 @@ func (st *Status) Describe() api.Status {
 	if job := st.Jobs.latest.Load(); job != nil && job.Type != "" && job.Ending == "" {
 		s.Jobs = []api.Job{st.WithProgress(*job)}
 	}
+	if st.dir.Retention != nil {
+		s.Retention = st.dir.Retention(st.dir.ID)
+	}
 	full := st.Shortage()
 	st.mu.Lock()
 	own := st.openCopy

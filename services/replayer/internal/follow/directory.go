@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
@@ -24,6 +25,8 @@ type Directory struct {
 	Resync   ResyncRequest // the newest resync request when the directory was acquired
 	Config   *config.Directories
 	Timeouts *config.Timeouts
+	// Retention describes what a replica retains of its past. It is nil for a standby.
+	Retention func(events.DirectoryID) *api.Retention
 }
 
 // ResyncRequest is an operator's request to discard the history that only this site has. Requests are numbered, and a

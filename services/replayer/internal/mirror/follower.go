@@ -20,6 +20,7 @@ import (
 	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/retain"
 	"tidemark/services/replayer/internal/syncqueue"
 	"tidemark/services/replayer/internal/verify"
 )
@@ -33,6 +34,7 @@ type Follower struct {
 	Verifier    *verify.Verifier
 	RateLimiter *follow.RateLimiter // limits the transfer from sources
 
+	vaults          *retain.Manager
 	journalBytesMax int64
 	keepAll         atomic.Bool   // store all received messages before stopping
 	noCopyYet       atomic.Bool   // the last attempt to open found a journal but no files
@@ -46,6 +48,7 @@ type Config struct {
 	Queue           *syncqueue.Queue
 	Departures      *Departures
 	Background      async.Background
+	Vaults          *retain.Manager
 	JournalBytesMax int64 // of each journal at this site; zero means no limit
 }
 
@@ -53,11 +56,12 @@ type Config struct {
 func NewFollower(dir *follow.Directory, epoch uint64, c Config) *Follower {
 	parts, limiter := follow.NewParts(dir, c.Queue, c.Background), follow.NewRateLimiter(0)
 	dir.Mark = func() events.Mark { return parts.Status.Marks().Applied }
+	dir.Retention = c.Vaults.Status
 	parts.Slot.SetEpoch(epoch)
 	return &Follower{
 		Parts: parts, RateLimiter: limiter, Verifier: verify.New(dir, parts.Status),
-		Selector:        &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background},
-		journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
+		Selector: &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background},
+		vaults:   c.Vaults, journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
 	}
 }
 
@@ -214,6 +218,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	group.Go(func() error { return own.AwaitReplay(inner) })
 	group.Go(func() error { return f.RunTrash(inner, own) })
 	group.Go(func() error { return own.History.Run(inner, nil) })
+	group.Go(func() error { f.vaults.Follow(inner, f.Dir, own); return nil })
 	group.Go(func() error {
 		f.awaitFirstSync(inner, own)
 		if own.AwaitReplay(inner) == nil && inner.Err() == nil {
@@ -396,6 +401,8 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 		},
 		Primary:     f.Status.Primary.SiteID,
 		Compactable: own.Consistent,
+		Needed:      func() events.Position { return f.vaults.Needed(f.Dir.ID) },
+		Admit:       func() error { return f.vaults.Admit(f.Dir.ID) },
 	})
 	if err != nil {
 		return nil, err

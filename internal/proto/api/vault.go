@@ -1,0 +1,68 @@
+package api
+
+import "tidemark/events"
+
+// VaultSubject returns the subject of a request about the points that a node retains. Its replayer answers, whether or
+// not it hosts the directory. A key may send these requests if it may send them to every directory, which no peer's may:
+//
+//	PastInfo    VaultRequest -> Vaults
+//	PastClone   VaultCloneRequest -> Nothing
+func VaultSubject(node, request string) string {
+	return SeatSubject(events.SeatID{Directory: "vaults", Node: node}, request)
+}
+
+// VaultID names one of the stores in which a site retains the past of a directory.
+type VaultID struct {
+	Node   string `json:"node"`
+	Number uint32 `json:"vault"`
+}
+
+// VaultRequest asks for the points of a directory that follow a position in a vault, or for the first ones.
+type VaultRequest struct {
+	Directory events.DirectoryID `json:"directory"`
+	Vault     uint32             `json:"vault,omitempty"`
+	After     events.Position    `json:"after,omitzero"`
+}
+
+// VaultCloneRequest is a [PastCloneRequest] for a retained point.
+type VaultCloneRequest struct {
+	PastCloneRequest
+	Directory events.DirectoryID `json:"directory"`
+	Vault     uint32             `json:"vault"`
+}
+
+// Vaults is what one node retains of a directory.
+type Vaults struct {
+	Points []RetainedPoint `json:"points"` // by vault and position
+	More   bool            `json:"more,omitempty"`
+	// Errors has the reason for each vault that cannot be read.
+	Errors []string `json:"errors,omitempty"`
+}
+
+// RetainedPoint is a state of a directory that its replica has kept.
+type RetainedPoint struct {
+	VaultID
+	Position events.Position `json:"position"`
+	// Time is when this site had the state, by its own clock. It is missing for a mark that is older than the vault.
+	// PrimaryTime is what the primary has written into the journal, which proves nothing.
+	Time        events.Instant `json:"time,omitzero"`
+	PrimaryTime events.Instant `json:"primary_time"`
+	Mark        string         `json:"mark,omitempty"`
+	Images      int            `json:"images"`
+	Snapshots   int            `json:"snapshots"`
+	// LastWith names some of the images and snapshots that the vault's next point, or its present, lacks. LastWithCount
+	// counts all of them.
+	LastWith      []string `json:"last_with"`
+	LastWithCount int      `json:"last_with_count"`
+	// ExpiresIn is the running time that it has left. It is null until a later state has superseded the point.
+	ExpiresIn *float64 `json:"expires_in_seconds"`
+}
+
+// Retention is how a replica's retention fares at the node that hosts it.
+type Retention struct {
+	// Active is set while the replica has a vault that follows it.
+	Active bool `json:"active"`
+	// Full is why replication waits for space. Error is any other reason why no new points are retained.
+	Full  string `json:"full,omitempty"`
+	Error string `json:"error,omitempty"`
+}

@@ -1,0 +1,57 @@
+package policy_test
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy"
+)
+
+func TestRetentionNeedsCurrentNodesAndEndsOnlyOnRequest(t *testing.T) {
+	t.Parallel()
+	w, name := newWorld(t, "west"), dir("vms", "/a")
+	var upgraded atomic.Bool
+	p := policy.New(policy.Deps{
+		Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts()),
+		Earlier: func(context.Context, []string) ([]string, error) {
+			return slices.DeleteFunc([]string{"node old"}, func(string) bool { return upgraded.Load() }), nil
+		},
+	})
+	w.run("policy", p.Run)
+	w.ready("policy", p.Ready())
+	w.mirroredPool("vms")
+	call[api.Directory](w, api.MirrorAdd, name)
+	retain := func(d time.Duration) api.MirrorSettings { return api.MirrorSettings{DirectoryName: name, Retain: &d} }
+	recorded := func() (last time.Duration) {
+		for _, fact := range w.facts(events.StreamDirectories) {
+			if f, ok := fact.(*events.DirectoryConfigured); ok {
+				last = f.Retain
+			}
+		}
+		return last
+	}
+
+	w.refused(fault.VersionMismatch, api.MirrorSet, retain(time.Hour), "node old")
+	upgraded.Store(true)
+	w.refused(fault.Usage, api.MirrorSet, retain(-time.Hour), "retain")
+	call[api.Directory](w, api.MirrorSet, retain(time.Hour))
+	limit := uint64(1)
+	if d := call[api.Directory](w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Limit: &limit}); d.Retain != 3600 || recorded() != time.Hour {
+		t.Errorf("another setting has changed it to %v: %+v", recorded(), d.Following)
+	}
+	w.refused(fault.Busy, api.MirrorRemove, name, "--retain off")
+
+	upgraded.Store(false) // space must be freed even then
+	w.refused(fault.VersionMismatch, api.MirrorSet, retain(2*time.Hour), "node old")
+	call[api.Directory](w, api.MirrorSet, retain(time.Minute))
+	if d := call[api.Directory](w, api.MirrorSet, retain(0)); d.Retain != 0 || recorded() >= 0 {
+		t.Errorf("off is recorded as %v: %+v", recorded(), d.Following)
+	}
+}

@@ -1,0 +1,24 @@
+// Package retain keeps the past of replicas, whatever their primaries write or remove (`mirror set --retain`).
+//
+// The past is in vaults ([store.Vault]): stores next to the replica's copy that no entry, resync or removal of a seat
+// deletes. The [Manager] belongs to the node, not to a follower. So it ages, lists and clones a directory's vaults also
+// when the copy has failed, is fenced, has moved away or was promoted.
+//
+//	replica's copy ──once──> vault <──as far as the copy has applied it── this site's journal
+//
+// Only a directory's newest vault is fed, and only while the replica is open here (feed.go). The journal retains what
+// that vault has not committed. If the journal no longer continues the vault, as after a resync, a new one is filled.
+//
+// A vault is current while it is the newest and this node has the replica's seat. The newest point of a current vault
+// never expires. Any other vault is deleted when it has not been current for the retention. All times are running time
+// of this service, from the monotonic clock.
+//
+// # When a step fails
+//
+//   - A crash before a vault has its first point: the next start deletes it, and it is filled again.
+//   - A crash later: the vault replays the journal from its checkpoint. Its points are closed layers, and need no replay.
+//   - The disk is nearly full: the vault waits, and so does replication ([Manager.Admit]). Both stop while a clone can
+//     still be made.
+//   - A new vault does not fit: replication continues, and the old vault stays current.
+//   - A vault cannot be opened: it stays until the operator turns retention off.
+package retain

@@ -1,0 +1,331 @@
+package retain
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/config"
+)
+
+const (
+	// A retention has pointsMin points, or more if they would be further apart than pointIntervalMax.
+	pointsMin        = 24
+	pointIntervalMin = time.Second
+	pointIntervalMax = time.Hour
+	// ticksPerInterval is how often time is recorded between two points. A crash forgets the time since the last tick,
+	// which only keeps points longer.
+	ticksPerInterval = 60
+	tickIntervalMin  = 250 * time.Millisecond
+	// compactionPauseFactor is the ratio of the pause after a step of compaction to the step's duration.
+	compactionPauseFactor = 3
+	// settleTimeout is how long a listing waits for the vault to reach the replica, and settleInterval how often it looks.
+	settleTimeout  = 3 * time.Second
+	settleInterval = 20 * time.Millisecond
+)
+
+// intervals returns the time between two points of a retention, and between two ticks. Zero is an unknown retention.
+func intervals(keep time.Duration) (point, tick time.Duration) {
+	point = min(max(cmp.Or(keep/pointsMin, pointIntervalMax), pointIntervalMin), pointIntervalMax)
+	return point, max(point/ticksPerInterval, tickIntervalMin)
+}
+
+// Manager has the vaults of a node.
+type Manager struct {
+	service  *host.Service
+	settings *config.Directories
+	added    wait.Signal // notified when there is a new vault
+
+	mu   sync.Mutex
+	dirs map[events.DirectoryID]*directory
+}
+
+// directory is the state of one directory's retention. Guarded by Manager.mu.
+type directory struct {
+	vaults    []*vault // by number; replaced, never modified
+	ticked    time.Time
+	keep      time.Duration // the setting at that tick
+	failed    error         // of that tick
+	compacted bool          // compaction has found nothing more to do since then
+
+	replica *host.Copy // while it is followed
+	// needed is the position after which the newest vault needs the journal. It is zero until that is known.
+	needed  events.Position
+	active  bool  // the newest vault follows the replica
+	starved error // why that vault waits for space
+	stalled error // why else it is not fed
+}
+
+// New returns a manager that knows no vault yet.
+func New(service *host.Service, settings *config.Directories) *Manager {
+	return &Manager{service: service, settings: settings, dirs: map[events.DirectoryID]*directory{}}
+}
+
+// update calls f with a directory's state, which it creates if necessary.
+func (m *Manager) update(id events.DirectoryID, f func(*directory)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.dirs[id] == nil {
+		m.dirs[id] = &directory{ticked: time.Now()}
+	}
+	f(m.dirs[id])
+}
+
+// state returns a copy of a directory's state.
+func (m *Manager) state(id events.DirectoryID) directory {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return *cmp.Or(m.dirs[id], &directory{})
+}
+
+func (m *Manager) directories() []events.DirectoryID {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Collect(maps.Keys(m.dirs))
+}
+
+func (m *Manager) newVault(id events.DirectoryID, number uint32) *vault {
+	return &vault{service: m.service, number: number, folder: store.VaultDir(m.service.Node.ReplicaDir(id), number)}
+}
+
+// add adds a vault to those that age.
+func (m *Manager) add(id events.DirectoryID, v *vault) {
+	m.update(id, func(d *directory) {
+		d.vaults = slices.SortedFunc(slices.Values(append(slices.Clone(d.vaults), v)), func(a, b *vault) int { return cmp.Compare(a.number, b.number) })
+	})
+	m.added.Notify()
+}
+
+// remove deletes a vault.
+func (m *Manager) remove(ctx context.Context, id events.DirectoryID, v *vault) error {
+	if err := v.destroy(ctx); err != nil {
+		return err
+	}
+	m.update(id, func(d *directory) {
+		d.vaults = slices.DeleteFunc(slices.Clone(d.vaults), func(other *vault) bool { return other == v })
+	})
+	m.service.Log.Info("a vault of retained points was deleted", "folder", v.folder)
+	return nil
+}
+
+// Load finds the node's vaults. It must precede all other calls.
+func (m *Manager) Load() error {
+	names, err := m.service.FS.ReadDir(m.service.Node.ReplicaDir(""))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("look for retained points: %w", err)
+	}
+	for _, name := range names {
+		if id, number := store.ParseVaultDir(name); number != 0 {
+			m.add(events.DirectoryID(id), m.newVault(events.DirectoryID(id), number))
+		}
+	}
+	return nil
+}
+
+// Close closes all vaults. No replica may be followed any more.
+func (m *Manager) Close(ctx context.Context) {
+	for _, id := range m.directories() {
+		for _, v := range m.state(id).vaults {
+			if err := v.close(ctx); err != nil {
+				m.service.Log.Error("a vault was not closed cleanly", "folder", v.folder, "error", err)
+			}
+		}
+	}
+}
+
+// Run sets, ages and drops points, and frees their space, until ctx ends. The settings must be loaded.
+func (m *Manager) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed, added := m.settings.Changed(), m.added.Watch()
+		var next <-chan time.Time
+		var delays []time.Duration
+		for _, id := range m.directories() {
+			if len(m.state(id).vaults) > 0 {
+				delays = append(delays, min(m.tick(ctx, id), m.compact(ctx, id)))
+			}
+		}
+		if len(delays) > 0 {
+			next = time.After(slices.Min(delays))
+		}
+		select {
+		case <-next:
+		case <-changed:
+		case <-added:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// tick advances a directory's vaults if that is due, or its retention has changed. It returns the time until the next.
+func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration {
+	d, keep, now := m.state(id), m.settings.Settings(id).Retain, time.Now()
+	point, interval := intervals(max(keep, 0))
+	elapsed := now.Sub(d.ticked)
+	if elapsed < interval && keep == d.keep {
+		return interval - elapsed
+	}
+	hosted := m.settings.OwnerSettings(id).Retain > 0 && m.settings.Owner(id) == m.service.Node.Name
+	t := store.Tick{Elapsed: min(elapsed, 2*interval), Keep: keep, Interval: point, Current: hosted} // a pause is no running time
+	var failed error
+	for _, v := range slices.Backward(d.vaults) {
+		expired, err := keep < 0, error(nil)
+		if !expired {
+			err = v.use(func(st *store.Store) (err error) {
+				expired, err = st.Vault().Advance(t)
+				return err
+			})
+		}
+		if t.Current = t.Current && err != nil; expired || errors.Is(err, errNoPoints) { // an unreadable vault supersedes none
+			err = m.remove(ctx, id, v)
+		}
+		if err != nil {
+			failed = fmt.Errorf("vault %d: %w", v.number, err)
+		}
+	}
+	if failed != nil && d.failed == nil {
+		m.service.Log.Error("retained points cannot be maintained", "id", id, "error", failed)
+	}
+	m.update(id, func(d *directory) { d.ticked, d.keep, d.failed, d.compacted = now, keep, failed, false })
+	return interval
+}
+
+// compact takes a step of compaction in each vault of a directory, and returns the time until the next.
+// Once there is nothing left, it rests until the next tick.
+func (m *Manager) compact(ctx context.Context, id events.DirectoryID) time.Duration {
+	d, began, again := m.state(id), time.Now(), false
+	if d.compacted {
+		return pointIntervalMax
+	}
+	for _, v := range d.vaults {
+		err := v.use(func(st *store.Store) error {
+			more, err := st.Compactor().Compact(context.WithoutCancel(ctx))
+			again = again || more
+			return err
+		})
+		if err != nil {
+			m.update(id, func(d *directory) { d.failed = fmt.Errorf("vault %d: %w", v.number, err) })
+		}
+	}
+	m.update(id, func(d *directory) { d.compacted = !again })
+	return compactionPauseFactor * time.Since(began)
+}
+
+// Needed returns the position after which a directory's vault needs this site's journal.
+func (m *Manager) Needed(id events.DirectoryID) events.Position {
+	if m.settings.Settings(id).Retain <= 0 {
+		return applier.Everything
+	}
+	return m.state(id).needed
+}
+
+// Admit returns an error while a replica must not store further entries, because its vault has no space for them.
+func (m *Manager) Admit(id events.DirectoryID) error {
+	d := m.state(id)
+	if d.replica == nil || len(d.vaults) == 0 && d.starved == nil {
+		return nil
+	}
+	return cmp.Or(d.starved, m.service.Bus.FitsBackground(0))
+}
+
+// Status describes the retention of a replica that this node hosts. It returns nil if there is to be none.
+func (m *Manager) Status(id events.DirectoryID) *api.Retention {
+	if m.settings.Settings(id).Retain <= 0 {
+		return nil
+	}
+	d := m.state(id)
+	status := &api.Retention{Active: d.active}
+	if full := m.Admit(id); full != nil {
+		status.Full = full.Error()
+	}
+	if err := cmp.Or(d.stalled, d.failed); err != nil {
+		status.Error = err.Error()
+	}
+	return status
+}
+
+// Handlers returns the handlers of the requests at [api.VaultSubject]. None of them changes a vault.
+func (m *Manager) Handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.VaultSubject(m.service.Node.Name, api.PastInfo), m.list),
+		rpc.OnLong(api.VaultSubject(m.service.Node.Name, api.PastClone), m.clone),
+	}
+}
+
+func (m *Manager) list(ctx context.Context, r api.VaultRequest) (out api.Vaults, _ error) {
+	if r.Vault == 0 {
+		m.settle(ctx, r.Directory)
+	}
+	var all []api.RetainedPoint
+	for _, v := range m.state(r.Directory).vaults {
+		points, err := v.list()
+		if all = append(all, points...); err != nil {
+			out.Errors = append(out.Errors, err.Error())
+		}
+	}
+	out.Points, out.More = page(all, r)
+	return out, nil
+}
+
+// pageBytes is about the most that one reply lists, and pointBytes what a point takes there without its names.
+const (
+	pageBytes  = 256 << 10
+	pointBytes = 256
+)
+
+// page returns the points that answer a request, and whether more follow.
+func page(all []api.RetainedPoint, r api.VaultRequest) (points []api.RetainedPoint, more bool) {
+	bytes := 0
+	for _, p := range all {
+		if cmp.Or(cmp.Compare(p.Number, r.Vault), cmp.Compare(p.Position, r.After)) <= 0 {
+			continue
+		}
+		if bytes >= pageBytes {
+			return points, true
+		}
+		points, bytes = append(points, p), bytes+pointBytes+len(strings.Join(p.LastWith, ""))
+	}
+	return points, false
+}
+
+// settle waits briefly until the vault has all that the replica shows.
+func (m *Manager) settle(ctx context.Context, id events.DirectoryID) {
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	d := m.state(id)
+	if d.replica == nil {
+		return
+	}
+	for shown := d.replica.Store.Applied().Position; d.needed < shown && d.starved == nil && wait.Sleep(ctx, settleInterval); {
+		d = m.state(id)
+	}
+}
+
+func (m *Manager) clone(ctx context.Context, r api.VaultCloneRequest, _ func(rpc.Progress)) (api.Nothing, error) {
+	vaults := m.state(r.Directory).vaults
+	i := slices.IndexFunc(vaults, func(v *vault) bool { return v.number == r.Vault })
+	return api.Nothing{}, m.service.BuildClone("the retained point", r.PastCloneRequest, func(folder string, id store.Identity) (failed error) {
+		if i < 0 {
+			return fault.New(fault.NotFound, "node %s no longer retains it", m.service.Node.Name)
+		}
+		err := vaults[i].use(func(st *store.Store) error {
+			failed = st.Vault().Clone(ctx, r.Position, folder, id) // no reason to reopen the vault
+			return nil
+		})
+		return cmp.Or(err, failed)
+	})
+}

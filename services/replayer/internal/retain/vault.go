@@ -1,0 +1,139 @@
+package retain
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+var (
+	// errNoPoints is the error of a folder that a crash has left before it had a point, or while it was deleted.
+	errNoPoints = errors.New("it has no points")
+	errClosed   = errors.New("it has expired, or its service has stopped")
+)
+
+// vault is one vault's folder. Its store is opened on demand, and again after a failure.
+type vault struct {
+	service *host.Service
+	number  uint32
+	folder  string
+
+	mu     sync.Mutex // serialises all uses of the store
+	store  *store.Store
+	closed bool // for good
+}
+
+// use calls f with the open store. After an error the store is closed, and so returns to its last checkpoint.
+func (v *vault) use(f func(*store.Store) error) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err := v.open(); err != nil {
+		return err
+	}
+	err := f(v.store)
+	if err != nil {
+		err, v.store = errors.Join(err, v.store.Close()), nil
+	}
+	return err
+}
+
+func (v *vault) open() error {
+	switch {
+	case v.closed:
+		return fault.New(fault.NotFound, "%w", errClosed)
+	case v.store != nil:
+		return nil
+	}
+	st, err := store.Open(v.service.FS, v.folder)
+	switch {
+	case errors.Is(err, store.ErrNotFound):
+		return errNoPoints
+	case err != nil:
+		return err
+	case st.Vault() == nil:
+		return errors.Join(errNoPoints, st.Close())
+	}
+	st.Compactor().KeepWithin(v.service.Bus)
+	v.store = st
+	return nil
+}
+
+// close closes the store for good, at a checkpoint if it can.
+func (v *vault) close(ctx context.Context) (err error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.closed = true; v.store != nil {
+		_, err = v.store.Checkpoint(context.WithoutCancel(ctx))
+		err, v.store = errors.Join(err, v.store.Close()), nil
+	}
+	return err
+}
+
+// destroy deletes the vault. Its clones keep the files that they share.
+func (v *vault) destroy(ctx context.Context) error {
+	_ = v.close(ctx) // its last changes no longer matter
+	if err := store.Destroy(v.service.FS, v.folder); err != nil && !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
+// list describes the vault's points, oldest first.
+func (v *vault) list() (all []api.RetainedPoint, err error) {
+	err = v.use(func(st *store.Store) error {
+		present, err := st.Outline()
+		next := &store.RestorePoint{Images: present.Images, Snapshots: present.Snapshots}
+		for _, p := range slices.Backward(st.Vault().List()) {
+			all = append(all, describe(api.VaultID{Node: v.service.Node.Name, Number: v.number}, p, next))
+			next = p.Content
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("vault %d at node %s: %w", v.number, v.service.Node.Name, err)
+	}
+	slices.Reverse(all)
+	return all, nil
+}
+
+// lastWithMax is how many names describe the removals after one point.
+const lastWithMax = 32
+
+// describe describes a point, and what it has that next lacks.
+func describe(id api.VaultID, p store.VaultPoint, next *store.RestorePoint) api.RetainedPoint {
+	images, snapshots := map[events.ImageID]bool{}, map[events.SnapshotID]bool{}
+	for _, img := range next.Images {
+		images[img.ID] = true
+	}
+	for _, s := range next.Snapshots {
+		snapshots[s.ID] = true
+	}
+	gone, names := []string{}, map[events.ImageID]string{}
+	for _, img := range p.Content.Images {
+		if names[img.ID] = img.Name; !images[img.ID] {
+			gone = append(gone, img.Name)
+		}
+	}
+	for _, s := range p.Content.Snapshots {
+		if !snapshots[s.ID] {
+			gone = append(gone, names[s.Image]+"@"+s.Name)
+		}
+	}
+	out := api.RetainedPoint{
+		VaultID: id, Position: p.Position, Time: p.Time, PrimaryTime: p.Content.Time, Mark: p.Mark,
+		Images: len(p.Content.Images), Snapshots: len(p.Content.Snapshots),
+		LastWith: gone[:min(len(gone), lastWithMax)], LastWithCount: len(gone),
+	}
+	if left := p.Left.Seconds(); left >= 0 {
+		out.ExpiresIn = &left
+	}
+	return out
+}
