@@ -3,14 +3,22 @@ package e2e_test
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/versitygw"
 	"tidemark/internal/proto/api"
 )
 
@@ -155,12 +163,45 @@ func (m *backupModel) remove() {
 	delete(m.backups, id)
 }
 
+// moveToBucket puts an empty vault into a real S3 server, through a proxy that throttles some requests, loses others, and
+// loses the answers to still others.
+func (v vault) moveToBucket() {
+	target, err := url.Parse(versitygw.Start(v.t, "tester", "secret"))
+	if err != nil {
+		v.t.Fatal(err)
+	}
+	pass := httputil.NewSingleHostReverseProxy(target)
+	pass.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
+	var requests atomic.Int64
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch requests.Add(1) % 41 {
+		case 0:
+			http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+		case 13:
+			panic(http.ErrAbortHandler)
+		case 29:
+			pass.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
+		default:
+			pass.ServeHTTP(w, r)
+		}
+	}))
+	v.t.Cleanup(proxy.Close)
+	text := "url: s3://backups/model\nendpoint: " + proxy.URL + "\naccess_key: tester\nsecret_key: secret\npassword: open sesame\n"
+	if err := os.WriteFile(v.file, []byte(text), 0o600); err != nil {
+		v.t.Fatal(err)
+	}
+}
+
 // TestBackupsEqualTheModel makes a backup after each thing that can happen to a directory, in a random order. At the end
-// an empty site restores all of them.
+// an empty site restores all of them. The repository is in versitygw if that is available, and else in a folder.
 func TestBackupsEqualTheModel(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	v := newVault(t)
+	if versitygw.Available() {
+		v.moveToBucket()
+	}
 	east, west := startSite(t, "east", v.flag()), startSite(t, "west", v.flag())
 	peers(t, "vms", east, west)
 	east.must(inVault("init", "--chunk-size", "32KiB")...)

@@ -6,18 +6,19 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+
+	"tidemark/internal/harness/versitygw"
 )
 
-// startS3 starts versitygw if [versitygwVariable] is set, and otherwise the part of S3 that a repository needs, which
+// startS3 starts versitygw if that is available, and otherwise the part of S3 that a repository needs, which
 // checks no signature. It returns the URL.
 func startS3(t *testing.T) string {
-	if program := os.Getenv(versitygwVariable); program != "" {
-		return startVersitygw(t, program)
+	if versitygw.Available() {
+		return versitygw.Start(t, accessKey, secretKey)
 	}
 	server := httptest.NewServer(&fakeS3{buckets: map[string]map[string][]byte{}})
 	t.Cleanup(server.Close)
