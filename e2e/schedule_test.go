@@ -108,3 +108,91 @@ func TestScheduleFollowsAFailOver(t *testing.T) {
 	east.must("mirror", "demote", "vms/a")
 	east.awaitScheduled(t)
 }
+
+// The site that takes over lacks the repository at first. Once it has that, it continues the series of the other site.
+func TestConditionOfAnOverdueBackup(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	v := newVault(t)
+	east, west := pair(t, v.flag())
+	o := observe(t, west)
+	east.must(inVault("init")...)
+	east.createImage("vms/a/disk", "1MiB")
+	east.put("vms/a/disk", 0, incompressible(4096))
+	west.must("mirror", "add", "vms/a")
+	east.must("schedule", "create", "vms/a", "s", leapDay, "--keep-last=1", "--backup=vault", "--backup-keep-last=1")
+	east.awaitBackupsOf(t, query[api.ScheduleResult](east, "schedule", "run", "vms/a", "s").Snapshot)
+	awaitLevel(t, east, west, "vms/a")
+	east.mustUnused("mirror", "demote", "vms/a")
+	west.promote("vms/a")
+	o.expect(condition.BackupOverdue, "vms/a")
+	if failures := west.lifecycle("backup_failed"); len(failures) != 1 || !contains(failures[0], "has no repository") {
+		t.Errorf("events: %q", failures)
+	}
+
+	west.terminate()
+	west.flags = append(west.flags, v.flag())
+	west.start()
+	o.expectEnded(condition.BackupOverdue, "vms/a")
+	if b := west.awaitBackupsOf(t, query[api.ScheduleResult](west, "schedule", "run", "vms/a", "s").Snapshot)[0]; b.Site != "west" || b.ReadBytes > 0 {
+		t.Errorf("%+v", b)
+	}
+	metrics, err := httpText(west.http, "/metrics")
+	if err != nil || !contains(metrics, `tidemark_last_backup_age_seconds{directory="vms/a",pool="vms",repo="vault",role="master",schedule="s"}`) {
+		t.Errorf("the age is not exported (%v):\n%s", err, metrics)
+	}
+}
+
+func TestScheduledBackupFollowsATakeOver(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "east", newVault(t).flag())
+	c.start(c.nodes...)
+	c.nodes[0].createImage("vms/a/disk", "1MiB")
+	c.keepThrice("vms/a")
+	owner := c.owner("vms/a/disk", c.nodes...)
+	owner.put("vms/a/disk", 0, incompressible(4096))
+	owner.must(inVault("init")...)
+	owner.must("schedule", "create", "vms/a", "s", leapDay, "--backup=vault", "--backup-bandwidth=1")
+	taken := query[api.ScheduleResult](owner, "schedule", "run", "vms/a", "s").Snapshot
+	await(t, waitTimeout, "the backup has begun", func() error {
+		all := query[[]api.Backup](owner, inVault("list", "--all")...)
+		return unless(len(all) == 1, "%+v", all)
+	})
+	owner.must("schedule", "create", "vms/a", "s", leapDay, "--backup=vault", "--replace")
+	owner.kill()
+	c.but(owner)[0].awaitBackupsOf(t, taken)
+}
+
+// A tree's schedule at the replica's site backs up once for each new snapshot, at its own times.
+func TestTreeScheduleBacksUpReplicas(t *testing.T) {
+	t.Parallel()
+	east, west := startSite(t, "east"), startSite(t, "west", newVault(t).flag())
+	peers(t, "vms", east, west)
+	west.must(inVault("init")...)
+	west.must("schedule", "create", "vms/...", "s", "--every=5s", "--backup=vault", "--backup-keep-last=2")
+	east.createImage("vms/a/disk", "1MiB")
+	west.must("mirror", "add", "vms/a")
+	var taken []string
+	for _, name := range []string{"monday", "tuesday", "wednesday"} {
+		east.must("snap", "create", "vms/a@"+name)
+		taken = append(taken, name)
+		west.awaitBackupsOf(t, taken[max(0, len(taken)-2):]...)
+	}
+}
+
+func TestTreeScheduleWaitsForTheLastNode(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "east")
+	first, last := c.nodes[0], c.nodes[2]
+	last.binary = secondRelease.program(t)
+	c.startWithImage()
+	create := []string{"schedule", "create", "vms/...", "s", leapDay}
+	if r := first.run(create...); r.code != 5 || !contains(r.stderr, "node "+last.node()) {
+		t.Errorf("%s", r)
+	}
+	last.terminate()
+	last.binary = tidemark
+	c.start(last)
+	c.awaitWhole(clusterDirectory)
+	first.must(create...)
+}

@@ -147,12 +147,15 @@ func (r *reader) keepCounts() KeepCounts {
 
 // TreeScheduleSet records a schedule for every directory at and below a path that is primary at this site, including
 // later ones. It replaces one of the same path and name. The owner of each directory repeats it as a [ScheduleSet].
+// If it makes backups, it also backs up the replicas there.
 type TreeScheduleSet struct {
 	Pool     string           `json:"pool"`
 	Path     string           `json:"path"` // "/" is the whole pool
 	Name     string           `json:"name"`
 	Settings ScheduleSettings `json:"settings"`
 	At       Instant          `json:"at"`
+	// OfDirectory is set for a schedule of the directory at Path alone, which only backs up. It is in no journal.
+	OfDirectory bool `json:"of_directory,omitempty"`
 }
 
 // TreeScheduleRemoved records that a tree's schedule has ended.
@@ -161,6 +164,8 @@ type TreeScheduleRemoved struct {
 	Path string  `json:"path"`
 	Name string  `json:"name"`
 	At   Instant `json:"at"`
+	// OfDirectory is as in [TreeScheduleSet].
+	OfDirectory bool `json:"of_directory,omitempty"`
 }
 
 // Kind and Subject implement [Fact].

@@ -527,6 +527,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule could not freeze the hosts for its last snapshot, which is therefore as a power cut would leave it"
           description: "Remove the cause that `tidemark status` names, and try it with `tidemark schedule run`."
           runbook: docs/MONITORING.md#alerts
+      - alert: BackupOverdue
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_overdue"})
+        for: 15m
+        labels: { severity: warning, condition: backup_overdue }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule cannot make its backups or remove the expired ones, so the last good one may be older than it should be"
+          description: "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself."
+          runbook: docs/MONITORING.md#alerts
       - alert: SplitBrain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="split_brain"})

@@ -192,12 +192,14 @@ func (c Catalog) DescribeSnapshot(image string, s store.SnapshotInfo) api.Snapsh
 	}
 }
 
+func notPrimaryError(name events.DirectoryName) error {
+	return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", name)
+}
+
 // Refusals returns handlers that reject the requests that only a primary can serve. Conflict images belong to this node
 // alone, so they can still be removed.
 func (c Catalog) Refusals() []rpc.Handler {
-	refuse := func() error {
-		return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", c.Name)
-	}
+	refuse := func() error { return notPrimaryError(c.Name) }
 	handlers := []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if c.Conflicts.Has(r.Image) {
@@ -216,9 +218,9 @@ func (c Catalog) Refusals() []rpc.Handler {
 		api.ImageCreate, api.ImageResize, api.ImageRename, api.ImageLink, api.ImageClone, api.ImageCopy,
 		api.ImageFlatten, api.ImageFeature, api.ImageFill, api.ImageCompare, api.MetadataSet, api.MetadataUnset,
 		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
-		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
+		api.SnapLimit, api.SnapKeep, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
 		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
-		api.ScheduleCreate, api.ScheduleRun, api.ScheduleRemove,
+		api.ScheduleRemove,
 		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ClientHandOver, api.ClientClearImage,
 	} {
 		handlers = append(handlers, rpc.On(api.HostSubject(c.ID, request),

@@ -232,6 +232,7 @@ func (c *Copy) Describe(s *api.Status) {
 	if !c.borrowed {
 		c.describeScrubs(s)
 		s.Jobs = append(s.Jobs, c.Dir.Backups.Open()...)
+		s.Schedules, s.Backups = c.Dir.Backups.Describe()
 	}
 	for _, schedule := range c.Store.Schedules().Schedules {
 		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))

@@ -131,7 +131,7 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 	m.blocks.collect(ch, name, s.BadBlocks)
 	m.scrubs.collect(s.Scrub, gauge)
-	m.schedules.collect(s.Schedules, gauge)
+	m.schedules.collect(s.Schedules, s.Backups, gauge)
 }
 
 // blockMetrics are the metrics that every copy has, also a standby.

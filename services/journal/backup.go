@@ -11,7 +11,7 @@ import (
 // backupPrimary returns the operations with which backups take snapshots, and restores make images.
 func (od *openDirectory) backupPrimary() *backups.Primary {
 	return &backups.Primary{
-		Snapshots: od.snapshots, Images: od.images, Settled: od.operations.AwaitSettled,
+		Snapshots: od.snapshots, Images: od.images, Settled: od.operations.AwaitSettled, Released: od.schedules.Wake,
 		Open: func(ctx context.Context, name string) (nbd.Device, error) {
 			image, err := ops.FindImage(od.Store, name)
 			if err != nil {

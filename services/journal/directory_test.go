@@ -366,7 +366,7 @@ func TestDefaultTimeouts(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	to := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}).deps.Timeouts
 	const want = "{Full:30s Append:30s Drain:30s FrontClose:10s Quorum:15s Release:10s LagGrace:10s ReplicaSilence:7s " +
-		"SiteAway:4s CloneSilence:30s TrashRead:30s Freeze:20s Thaw:10s ClientAway:5s Election:5s StaleLeader:5s ReleaseFaulty:1s " +
+		"SiteAway:4s CloneSilence:30s TrashRead:30s Freeze:20s Thaw:10s ExportSilence:2m0s ClientAway:5s Election:5s StaleLeader:5s ReleaseFaulty:1s " +
 		"DiskCheck:1s Announce:2s CloseNotice:1s Acquire:10s Resume:30s Accept:2s PeerRequest:5s}"
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the service runs with\n%s, want\n%s", got, want)

@@ -100,6 +100,7 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 		onChangeWithReply(od, api.SnapCreate, od.createSnapshot),
 		onChange(od, api.SnapRemove, od.snapshots.Remove, noReply),
 		onChange(od, api.SnapRollback, od.snapshots.Rollback, noReply),
+		rpc.On(api.HostSubject(id, api.SnapKeep), od.exports.keep),
 		onChange(od, api.SnapLimit, od.snapshots.Limit, noReply),
 		rpc.On(api.HostSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, od.snapshots.Protect, r.Snapshot)

@@ -58,6 +58,7 @@ type openDirectory struct {
 	clones       *clones.Copier
 	freezes      *freeze.Coordinator
 	schedules    *scheduler.Scheduler
+	exports      *exportSnapshots
 	clientServer *attach.Server
 }
 
@@ -307,7 +308,8 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		}
 		group.Go(receive)
 		group.Go(func() error { od.LeadScrubs(inner, true); return nil })
-		defer od.AllowBackups(inner, od.backupPrimary())()
+		defer od.exports.start()()
+		defer od.AllowBackups(inner, od.backupPrimary(), od.backupOnlySchedules)()
 		stop, err := d.dir.Serve(inner, od.withCurrentSettings(od.handlers())...)
 		if err != nil {
 			return err
@@ -348,6 +350,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	od.clones = od.newCopier()
 	od.freezes = od.newFreezes()
 	od.schedules = od.newScheduler()
+	od.exports = &exportSnapshots{store: od.Store, operations: od.operations, timeout: deps.Timeouts.ExportSilence, heard: map[string]time.Time{}}
 	od.history = &historyOperations{store: od.Store, dir: od.Dir, manager: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.history.replicas = func() (events.Mark, []api.Replica) {
 		head := od.Applier.Marks().Logged

@@ -43,9 +43,18 @@ func (c *overrides) treeSchedules(name events.DirectoryName) map[string]events.T
 	return c.trees.For(name)
 }
 
+// backupOnlySchedules returns the schedules that the directory has kept from its time as a replica, by name.
+func (od *openDirectory) backupOnlySchedules() map[string]events.TreeScheduleSet {
+	c := od.res.overrides
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.trees.BackupOnly(od.Dir.Name, events.Master)
+}
+
 // wakeSchedulers makes the directories look at the schedules of their trees. One that is not ready does so when it is.
 func (s *Service) wakeSchedulers() {
 	for _, d := range s.directories.All() {
+		d.dir.Backups.Wake()
 		if od, err := d.current(); err == nil {
 			od.schedules.Wake()
 		}

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -20,7 +21,8 @@ import (
 // scheduleRig is a jobRig whose schedules have a clock of their own. It starts at 2026-05-01 10:30 UTC.
 type scheduleRig struct {
 	*jobRig
-	clock atomic.Int64
+	clock        atomic.Int64
+	repositories backups.Repositories
 }
 
 func newScheduleRig(t *testing.T, prepare ...func(*scheduleRig)) *scheduleRig {
@@ -40,6 +42,7 @@ func (r *scheduleRig) open() {
 	r.t.Helper()
 	r.s, r.stop = with(r.t, r.at, func(d *Deps) {
 		d.now, d.Timeouts.Full = func() time.Time { return time.Unix(0, r.clock.Load()) }, time.Millisecond
+		d.Repositories = r.repositories
 	})
 	r.d = acquire(r.t, r.s)
 }

@@ -352,6 +352,8 @@ type Timeouts struct {
 	// Freeze is how long the hosts may take to freeze: less than a freezer waits before it thaws by itself. Thaw is how
 	// long they may take to confirm.
 	Freeze, Thaw time.Duration
+	// ExportSilence is how long the snapshot of an `image export` stays without a word from that command.
+	ExportSilence time.Duration
 
 	// ClientAway is how long a client may be disconnected before it counts as away: longer than it needs to come back
 	// after a restart of either end. It is also how long a second writer waits for a connected one, so that a guest can
@@ -395,6 +397,7 @@ func DefaultTimeouts() Timeouts {
 		TrashRead:      30 * time.Second,
 		Freeze:         20 * time.Second,
 		Thaw:           10 * time.Second,
+		ExportSilence:  2 * time.Minute,
 		ClientAway:     5 * time.Second,
 		Election:       5 * time.Second,
 		StaleLeader:    5 * time.Second,

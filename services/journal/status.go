@@ -76,7 +76,7 @@ func (d *directory) localStatus() api.Status {
 func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
 	s.Tag, s.Jobs = od.claim.Load().Tag, append(od.jobs.API().Open(), s.Jobs...)
-	s.Schedules = od.schedules.Describe()
+	s.Schedules = append(od.schedules.Describe(), slices.DeleteFunc(s.Schedules, func(one api.Schedule) bool { return !one.BackupOnly })...)
 	clients := od.journalClients()
 	s.Clients = od.describeClients(clients, s.Position)
 	host.AddConflicts(s, host.RefusedWrites(od.Store)) // replicas have them too, but cannot remove them

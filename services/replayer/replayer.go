@@ -104,6 +104,11 @@ func New(deps Deps) *Service {
 	s.links.Budget = deps.Bus.Memory().Budget()
 	s.directories = config.NewDirectories(s.queue.Forget)
 	s.vaults = retain.New(shared, s.directories)
+	s.directories.OnSchedules = func() {
+		for _, f := range s.followers.All() {
+			f.Dir.Backups.Wake()
+		}
+	}
 	s.soft = softmaster.New(softmaster.Config{
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,

@@ -17,6 +17,11 @@ func Check(name string, s events.ScheduleSettings) error {
 	if _, err := NewCalendar(s); err != nil {
 		return fault.New(fault.Usage, "%w", err)
 	}
+	if s.Backup != (events.BackupSettings{}) {
+		if err := events.CheckName(s.Backup.Repo); err != nil {
+			return fault.New(fault.Usage, "the backups need the name of a repository, as --backup REPO: %w", err)
+		}
+	}
 	// An image needs a place for the next snapshot before the oldest goes.
 	if sum := uint64(s.Last) + uint64(s.Hourly) + uint64(s.Daily) + uint64(s.Weekly) + uint64(s.Monthly); sum >= events.SnapshotsMax {
 		return fault.New(fault.Usage, "the counts to keep add up to %d: the most is %d", sum, events.SnapshotsMax-1)
@@ -69,4 +74,13 @@ func KeepText(k events.KeepCounts) string {
 		}
 	}
 	return cmp.Or(strings.Join(parts, ", "), "all")
+}
+
+// BackupText says where a schedule backs up and which backups it keeps, such as "offsite: 7 daily". It is empty for one
+// that makes none.
+func BackupText(b events.BackupSettings) string {
+	if b.Repo == "" {
+		return ""
+	}
+	return b.Repo + ": " + KeepText(b.KeepCounts)
 }

@@ -9,26 +9,32 @@ import (
 	"tidemark/events"
 )
 
+// Root is what a schedule of the site applies to: the tree at a path, or only the directory there.
+type Root struct {
+	events.DirectoryName
+	OfDirectory bool
+}
+
 // Trees is the fold of the schedules of a site's trees, by the tree's root and the schedule's name. The zero value is
 // ready for use.
 type Trees struct {
-	ByRoot map[events.DirectoryName]map[string]events.TreeScheduleSet
+	ByRoot map[Root]map[string]events.TreeScheduleSet
 }
 
 // Evolve applies a fact of the stream DIRECTORIES. For a snapshot of the stream, fold its facts into a new value.
 func (t *Trees) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.TreeScheduleSet:
-		root := events.DirectoryName{Pool: f.Pool, Path: f.Path}
+		root := Root{events.DirectoryName{Pool: f.Pool, Path: f.Path}, f.OfDirectory}
 		if t.ByRoot == nil {
-			t.ByRoot = map[events.DirectoryName]map[string]events.TreeScheduleSet{}
+			t.ByRoot = map[Root]map[string]events.TreeScheduleSet{}
 		}
 		if t.ByRoot[root] == nil {
 			t.ByRoot[root] = map[string]events.TreeScheduleSet{}
 		}
 		t.ByRoot[root][f.Name] = *f
 	case *events.TreeScheduleRemoved:
-		root := events.DirectoryName{Pool: f.Pool, Path: f.Path}
+		root := Root{events.DirectoryName{Pool: f.Pool, Path: f.Path}, f.OfDirectory}
 		if delete(t.ByRoot[root], f.Name); len(t.ByRoot[root]) == 0 {
 			delete(t.ByRoot, root)
 		}
@@ -39,7 +45,7 @@ func (t *Trees) Evolve(fact events.Fact) {
 }
 
 // At returns the schedules of the tree with this root, by name. The caller must not modify them.
-func (t *Trees) At(root events.DirectoryName) map[string]events.TreeScheduleSet {
+func (t *Trees) At(root Root) map[string]events.TreeScheduleSet {
 	return t.ByRoot[root]
 }
 
@@ -49,6 +55,12 @@ func (t *Trees) All() (all []events.TreeScheduleSet) {
 		all = slices.AppendSeq(all, maps.Values(ofRoot))
 	}
 	slices.SortFunc(all, func(a, b events.TreeScheduleSet) int {
+		if a.Pool == b.Pool && a.Path == b.Path && a.OfDirectory != b.OfDirectory {
+			if a.OfDirectory {
+				return 1
+			}
+			return -1
+		}
 		return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Name, b.Name))
 	})
 	return all
@@ -57,7 +69,7 @@ func (t *Trees) All() (all []events.TreeScheduleSet) {
 // For returns the schedules that apply to a directory, by name, or nil if there is none. Of several with one name, that
 // of the nearest tree applies.
 func (t *Trees) For(directory events.DirectoryName) (found map[string]events.TreeScheduleSet) {
-	for root := directory; ; root.Path = path.Dir(root.Path) {
+	for root := (Root{DirectoryName: directory}); ; root.Path = path.Dir(root.Path) {
 		if outer := maps.Clone(t.ByRoot[root]); outer != nil {
 			maps.Copy(outer, found)
 			found = outer
@@ -66,4 +78,16 @@ func (t *Trees) For(directory events.DirectoryName) (found map[string]events.Tre
 			return found
 		}
 	}
+}
+
+// BackupOnly returns the schedules that back up a directory without taking snapshots, by name: its own at this site and,
+// at a replica, those of its trees that make backups.
+func (t *Trees) BackupOnly(directory events.DirectoryName, role events.Role) map[string]events.TreeScheduleSet {
+	found := map[string]events.TreeScheduleSet{}
+	if role != events.Master {
+		maps.Copy(found, t.For(directory))
+		maps.DeleteFunc(found, func(_ string, s events.TreeScheduleSet) bool { return s.Settings.Backup.Repo == "" })
+	}
+	maps.Copy(found, t.ByRoot[Root{directory, true}])
+	return found
 }

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
 	"tidemark/internal/store/backup"
 )
 
@@ -24,6 +25,8 @@ type Primary struct {
 	Images    Images
 	// Settled blocks until the store shows every change that was acknowledged before.
 	Settled func(context.Context) error
+	// Released is called when a schedule's backups may need fewer snapshots; see [Runner.Needs].
+	Released func()
 	// Open opens an image for writing. Closing it makes the writes safe.
 	Open func(ctx context.Context, image string) (nbd.Device, error)
 }
@@ -49,16 +52,25 @@ func (r *Runner) Create(ctx context.Context, request api.BackupRequest) (api.Job
 	if err := events.CheckName(request.Label); err != nil && request.Label != "" {
 		return api.Job{}, fault.New(fault.Usage, "label: %w", err)
 	}
+	j, err := r.create(request, backup.Scheduled{})
+	if err != nil {
+		return api.Job{}, err
+	}
+	return r.awaitBegin(ctx, j), nil
+}
+
+func (r *Runner) create(request api.BackupRequest, scheduled backup.Scheduled) (*job, error) {
 	now, directory := time.Now(), r.cfg.Directory.String()
 	head := backup.Backup{
 		ID: backup.NewID(directory, now), Directory: directory, Site: r.cfg.Site, Writer: r.cfg.Writer, Label: request.Label,
-		Started: events.InstantOf(now),
+		Started: events.InstantOf(now), Scheduled: scheduled,
 	}
 	described := api.Job{ID: head.ID, Type: events.JobBackup, Backup: &api.Backup{
 		ID: head.ID, Repo: request.Repo, State: string(backup.Unfinished), Directory: directory, Site: head.Site, Label: head.Label,
+		Schedule: scheduled.Name,
 	}}
 	busy := func() bool { return r.cfg.Busy() && time.Since(now) > yieldDelay }
-	return r.start(ctx, described, &meter{bandwidth: request.Bandwidth, busy: busy}, func(ctx context.Context, o *opening, j *job) error {
+	return r.start(described, &meter{bandwidth: request.Bandwidth, busy: busy}, func(ctx context.Context, o *opening, j *job) error {
 		if request.Snapshot != "" || o.Primary == nil {
 			return r.backUp(ctx, o, j, head, request.Snapshot)
 		}
@@ -66,9 +78,25 @@ func (r *Runner) Create(ctx context.Context, request api.BackupRequest) (api.Job
 	})
 }
 
+// basePrefix begins the names of the snapshots that backups take. The repository's name, a dash and the backup's ID follow.
+const basePrefix = "backup-"
+
+// IsBase reports whether a snapshot is one that a backup has taken for itself, and that only spares the next one reading.
+func IsBase(s store.SnapshotInfo) bool {
+	rest, ok := strings.CutPrefix(s.Name, basePrefix)
+	for ok && !backup.IsID(rest) {
+		_, rest, ok = strings.Cut(rest, "-")
+	}
+	return ok && s.Group
+}
+
+func (r *Runner) noSnapshotError() error {
+	return fault.New(fault.NotFound, "there is no snapshot of the whole directory to back up: take one at the primary, with `tidemark snap create %s@NAME`", r.cfg.Directory)
+}
+
 // snapshotAndBackUp takes a snapshot for a backup. That stays as the base of the next backup, in place of earlier ones.
 func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *job, head backup.Backup) error {
-	prefix := "backup-" + j.repository.name + "-"
+	prefix := basePrefix + j.repository.name + "-"
 	own := prefix + head.ID
 	if _, err := o.Primary.Snapshots.Create(o.ctx, api.SnapRequest{Snapshot: own}); err != nil {
 		return err
@@ -101,7 +129,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 	if !ok && snapshot != "" {
 		return fault.New(fault.NotFound, "there is no snapshot %.300q of the whole directory here", snapshot)
 	} else if !ok {
-		return fault.New(fault.NotFound, "a replica backs up its newest snapshot of the whole directory, and has none: take one at the primary, with `tidemark snap create %s@NAME`", r.cfg.Directory)
+		return r.noSnapshotError()
 	}
 	contents, err := collect(&head, o.Store, o.Repairs, of)
 	if err != nil {
@@ -118,6 +146,9 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 		return j.repository.explain(err)
 	}
 	r.setBackup(j, j.repository.describe(head, backup.Complete))
+	r.mu.Lock()
+	r.setLast(j.repository.name, head)
+	r.mu.Unlock()
 	if err := opened.DiscardEarlier(ctx, head); err != nil && !errors.Is(err, context.Canceled) {
 		r.cfg.Log.Warn("unfinished backups were not removed", "error", err, "see", hints.Command("backup", "list", "--all", "--repo", j.repository.name))
 	}

@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 
 	"tidemark/events"
@@ -19,6 +22,10 @@ import (
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store/backup"
 )
+
+// scheduledMax is how many schedules of a process back up to one repository at a time, and how many others list it. The
+// directories of a tree are all due at once.
+const scheduledMax = 4
 
 // Access is what it takes to open a repository.
 type Access struct {
@@ -41,6 +48,12 @@ type Repository struct {
 	readAccess ReadAccess
 	opening    singleflight.Group // because scrypt takes much memory
 
+	scheduled, listing *semaphore.Weighted // of [scheduledMax]
+	pruning            *semaphore.Weighted // of one; it guards prunedFor
+	// pruneRequests counts the calls of pruneOnce, and prunedFor those that a prune has served.
+	pruneRequests atomic.Uint64
+	prunedFor     uint64
+
 	mu     sync.Mutex
 	access *Access
 	opened *backup.Repository
@@ -48,7 +61,10 @@ type Repository struct {
 
 // NewRepository returns a repository without contacting it.
 func NewRepository(name string, readAccess ReadAccess) *Repository {
-	return &Repository{name: name, readAccess: readAccess}
+	return &Repository{
+		name: name, readAccess: readAccess,
+		scheduled: semaphore.NewWeighted(scheduledMax), listing: semaphore.NewWeighted(scheduledMax), pruning: semaphore.NewWeighted(1),
+	}
 }
 
 func (r *Repository) open(ctx context.Context) (*backup.Repository, error) {
@@ -166,10 +182,55 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 	return all, err
 }
 
+// listSeries returns the complete backups of a series, in the order of their making.
+func (r *Repository) listSeries(ctx context.Context, directory, series string) ([]backup.Backup, error) {
+	opened, err := r.open(ctx) // before the turn, so that all learn at once of a repository that is gone
+	if err == nil {
+		err = r.listing.Acquire(ctx, 1)
+	}
+	if err != nil {
+		return nil, r.explain(err)
+	}
+	defer r.listing.Release(1)
+	all, err := opened.List(ctx, directory)
+	return ofSeries(all, series), r.explain(err)
+}
+
+// ofSeries returns the complete backups of a series, in the order of their making.
+func ofSeries(all []backup.Listed, series string) (found []backup.Backup) {
+	for _, l := range all {
+		if l.State == backup.Complete && l.Scheduled.Series == series {
+			found = append(found, l.Backup)
+		}
+	}
+	slices.SortStableFunc(found, func(a, b backup.Backup) int { return cmp.Compare(a.Scheduled.Number, b.Scheduled.Number) })
+	return found
+}
+
+// pruneOnce returns after a prune that has begun after the call. A prune reads the lists of all directories, so the
+// callers that wait together share one.
+func (r *Repository) pruneOnce(ctx context.Context, opened *backup.Repository) error {
+	request := r.pruneRequests.Add(1)
+	if err := r.pruning.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.pruning.Release(1)
+	if r.prunedFor >= request {
+		return nil
+	}
+	requests := r.pruneRequests.Load()
+	_, err := opened.Prune(ctx)
+	if err == nil {
+		r.prunedFor = requests
+	}
+	return err
+}
+
 func (r *Repository) describe(b backup.Backup, state backup.State) *api.Backup {
 	return &api.Backup{
 		ID: b.ID, Repo: r.name, State: string(state), Directory: b.Directory, Site: b.Site, Label: b.Label, Snapshot: b.Snapshot,
 		Position: b.Position, Time: b.Time, Bytes: b.Bytes(), ReadBytes: b.ReadBytes, StoredBytes: b.StoredBytes, Omitted: b.Omitted,
+		Schedule: b.Scheduled.Name,
 	}
 }
 

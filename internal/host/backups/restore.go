@@ -24,7 +24,7 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 	described := api.Job{
 		ID: backup.NewID(r.cfg.Directory.String(), time.Now()), Type: events.JobBackupRestore, Backup: &api.Backup{ID: request.ID, Repo: request.Repo},
 	}
-	return r.start(ctx, described, &meter{bandwidth: request.Bandwidth}, func(ctx context.Context, o *opening, j *job) error {
+	j, err := r.start(described, &meter{bandwidth: request.Bandwidth}, func(ctx context.Context, o *opening, j *job) error {
 		if o.Primary == nil {
 			return fault.New(fault.NotPrimary, "directory %s is not primary at this site: restore into a new directory", r.cfg.Directory)
 		}
@@ -53,6 +53,10 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 		}
 		return err
 	})
+	if err != nil {
+		return api.Job{}, err
+	}
+	return r.awaitBegin(ctx, j), nil
 }
 
 // restoration is the work of a restore.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -21,10 +22,11 @@ import (
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/internal/store/backup"
 )
 
 const (
-	// recordName is the file in a copy's folder that has its jobs, as JSON.
+	// recordName is the file in a copy's folder that has its [record], as JSON.
 	recordName = "backups"
 	// endedMax is how many jobs stay listed after their end.
 	endedMax = 16
@@ -37,6 +39,7 @@ type Config struct {
 	Directory events.DirectoryName
 	// Site and Node are names. Writer identifies the directory at this site.
 	Site, Node, Writer string
+	SiteUUID           string
 	Repositories       Repositories
 	FS                 vfs.FS
 	Folder             string // of the copy
@@ -44,6 +47,8 @@ type Config struct {
 	Emit               func(with string, what events.Lifecycle, detail string)
 	// Busy reports whether guests use the node.
 	Busy func() bool
+	// Wakeup is notified after the copy has changed, and at other times too.
+	Wakeup *wait.Signal
 }
 
 // Copy is an open, complete copy of the directory.
@@ -51,18 +56,59 @@ type Copy struct {
 	Store   *store.Store
 	Repairs *repair.Repairer
 	Primary *Primary // nil at a replica
+	// SiteSchedules returns the schedules of the site that only back up the directory, by name.
+	SiteSchedules func() map[string]events.TreeScheduleSet
+}
+
+// released tells a primary that a backup may no longer need a snapshot.
+func (c Copy) released() {
+	if c.Primary != nil {
+		c.Primary.Released()
+	}
 }
 
 // Runner runs the backups and restores of a directory at one node.
 type Runner struct {
-	cfg     Config
-	changed wait.Signal
-	saving  sync.Mutex // before mu; it orders the writes of the record
+	cfg       Config
+	changed   wait.Signal
+	replanned wait.Signal
+	saving    sync.Mutex // before mu; it orders the writes of the record
 
 	mu      sync.Mutex
 	loaded  bool
 	opening *opening // nil while no copy is attached
 	jobs    []*job   // oldest first
+	last    map[origin]good
+}
+
+// origin is what makes backups: a schedule, or else the commands for a repository. One field is set.
+type origin struct{ Schedule, Repo string }
+
+// good is the last good backup of an origin.
+type good struct {
+	Repo     string `json:"repo"`
+	Schedule string `json:"schedule,omitempty"`
+	ID       string `json:"id"`
+	moment
+}
+
+func (g good) origin() origin {
+	if g.Schedule != "" {
+		return origin{Schedule: g.Schedule}
+	}
+	return origin{Repo: g.Repo}
+}
+
+// setLast records a complete backup as the last good one of its origin. It needs the runner's lock.
+func (r *Runner) setLast(repo string, b backup.Backup) {
+	g := good{repo, b.Scheduled.Name, b.ID, moment{b.Position, b.Time, b.Scheduled.Due}}
+	r.last[g.origin()] = g
+}
+
+// record is what a runner stores.
+type record struct {
+	Jobs []api.Job `json:"jobs"`
+	Last []good    `json:"last"`
 }
 
 // opening is the time for which a copy is attached.
@@ -70,6 +116,7 @@ type opening struct {
 	Copy
 	ctx     context.Context //nolint:containedctx // a job outlives the request that starts it
 	running sync.WaitGroup
+	series  map[string]*series // by the name of the plan; guarded by Runner.mu
 }
 
 // job is a backup or a restore. Only its goroutine changes api.Job, under the runner's lock.
@@ -78,32 +125,35 @@ type job struct {
 	meter      *meter // nil once it has ended
 	cancel     context.CancelCauseFunc
 	cancelled  bool
+	err        error // of its work; valid once ended is closed
 	repository *Repository
 	// prepared is closed when the job has its snapshot, begun when it has opened the repository too, and ended at its end.
 	prepared, begun, ended chan struct{}
 }
 
 var (
+	errJobRuns     = errors.New("has not ended")
 	errCancelled   = errors.New("cancelled")
 	errInterrupted = errors.New("it was interrupted when the directory was closed or its process ended; start it again")
 )
 
 // NewRunner returns a runner without a copy.
-func NewRunner(cfg Config) *Runner { return &Runner{cfg: cfg} }
+func NewRunner(cfg Config) *Runner { return &Runner{cfg: cfg, last: map[origin]good{}} }
 
-// Attach lets jobs run on a copy until ctx ends or detach is called. detach waits for them.
+// Attach lets jobs and the backups of schedules run on a copy until ctx ends or detach is called. detach waits for them.
 func (r *Runner) Attach(ctx context.Context, c Copy) (detach func()) {
 	r.load()
 	ctx, cancel := context.WithCancel(ctx)
-	o := &opening{Copy: c, ctx: ctx}
+	o := &opening{Copy: c, ctx: ctx, series: map[string]*series{}}
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	r.opening = o
+	r.mu.Unlock()
+	r.Wake()
 	return func() {
 		r.mu.Lock()
 		r.opening = nil
+		cancel() // under the lock, so that a series which finds no opening knows why
 		r.mu.Unlock()
-		cancel()
 		o.running.Wait()
 	}
 }
@@ -114,7 +164,7 @@ func (r *Runner) load() {
 		return
 	}
 	r.loaded = true
-	var stored []api.Job
+	var stored record
 	data, err := vfs.ReadWhole(r.cfg.FS, filepath.Join(r.cfg.Folder, recordName))
 	if err == nil {
 		err = json.Unmarshal(data, &stored)
@@ -123,13 +173,16 @@ func (r *Runner) load() {
 		r.cfg.Log.Warn("the backup jobs of this copy cannot be read, and are forgotten", "error", err)
 	}
 	var jobs []*job
-	for _, j := range stored {
+	for _, j := range stored.Jobs {
 		if j.Backup != nil || j.Type == events.JobClone {
 			jobs = append(jobs, &job{Job: j})
 		}
 	}
 	r.mu.Lock()
 	r.jobs = slices.Clone(jobs)
+	for _, g := range stored.Last {
+		r.last[g.origin()] = g
+	}
 	r.mu.Unlock()
 	for _, j := range jobs {
 		if j.Ending == "" {
@@ -143,7 +196,10 @@ func (r *Runner) save() {
 	r.saving.Lock()
 	defer r.saving.Unlock()
 	jobs, _ := r.Jobs()
-	data, err := json.Marshal(jobs)
+	r.mu.Lock()
+	last := slices.Collect(maps.Values(r.last))
+	r.mu.Unlock()
+	data, err := json.Marshal(record{jobs, last})
 	if err == nil {
 		err = vfs.WriteWhole(r.cfg.FS, filepath.Join(r.cfg.Folder, recordName), data)
 	}
@@ -218,20 +274,31 @@ func (r *Runner) Control(id string, request api.JobVerbRequest) (api.Job, error)
 // work is the work of a job. Its own context ends with a cancel, and the opening's does not.
 type work func(ctx context.Context, o *opening, j *job) error
 
-// start starts a job. It returns when the job is prepared, and has opened the repository or taken long to.
-func (r *Runner) start(ctx context.Context, described api.Job, m *meter, do work) (api.Job, error) {
+// repository returns a repository of the node.
+func (r *Runner) repository(name string) (*Repository, error) {
+	if found := r.cfg.Repositories[name]; found != nil {
+		return found, nil
+	}
+	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, has no repository %.80q: give its `serve` --backup-repo NAME=FILE",
+		r.cfg.Node, r.cfg.Directory, name)
+}
+
+// start starts a job.
+func (r *Runner) start(described api.Job, m *meter, do work) (*job, error) {
+	repository, err := r.repository(described.Backup.Repo)
+	if err != nil {
+		return nil, err
+	}
 	j := &job{
-		Job: described, meter: m, repository: r.cfg.Repositories[described.Backup.Repo],
+		Job: described, meter: m, repository: repository,
 		prepared: make(chan struct{}), begun: make(chan struct{}), ended: make(chan struct{}),
 	}
 	j.Name, j.State, j.Created = r.cfg.Directory.String(), events.JobIsRunning, events.InstantOf(time.Now())
-	if j.repository == nil {
-		return api.Job{}, fault.New(fault.NotFound, "node %s, which hosts %s, has no repository %.80q: give its `serve` --backup-repo NAME=FILE",
-			r.cfg.Node, r.cfg.Directory, described.Backup.Repo)
-	}
-	if err := r.launch(j, do); err != nil {
-		return api.Job{}, err
-	}
+	return j, r.launch(j, do)
+}
+
+// awaitBegin describes a job when it is prepared, and has opened the repository or taken long to.
+func (r *Runner) awaitBegin(ctx context.Context, j *job) api.Job {
 	select {
 	case <-j.prepared:
 	case <-j.ended:
@@ -245,7 +312,21 @@ func (r *Runner) start(ctx context.Context, described api.Job, m *meter, do work
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return j.describe(), nil
+	return j.describe()
+}
+
+func (r *Runner) closedError() error {
+	return fault.New(fault.NotReady, "the copy of %s here is not open, or its first sync has not ended", r.cfg.Directory)
+}
+
+// conflicting returns an error if one of some jobs keeps a new one from running.
+func conflicting(jobs []api.Job, kind events.JobType, repo string) error {
+	for _, other := range jobs {
+		if other.Ending == "" && other.Backup != nil && (kind != events.JobBackup || other.Type != events.JobBackup || other.Backup.Repo == repo) {
+			return fault.New(fault.Busy, "job %s of %s with repository %s %w", other.Type, other.Name, other.Backup.Repo, errJobRuns)
+		}
+	}
+	return nil
 }
 
 func (r *Runner) launch(j *job, do work) error {
@@ -253,14 +334,14 @@ func (r *Runner) launch(j *job, do work) error {
 	defer r.mu.Unlock()
 	o := r.opening
 	if o == nil {
-		return fault.New(fault.NotReady, "the copy of %s here is not open, or its first sync has not ended", r.cfg.Directory)
+		return r.closedError()
 	}
 	for _, other := range r.jobs {
-		if j.Backup == nil || other.Backup == nil { // see [Runner.Start]
-			continue
+		if j.Backup == nil { // see [Runner.Start]
+			break
 		}
-		if other.Ending == "" && (j.Type != events.JobBackup || other.Type != events.JobBackup || other.repository == j.repository) {
-			return fault.New(fault.Busy, "job %s of %s with repository %s has not ended", other.Type, other.Name, other.Backup.Repo)
+		if err := conflicting([]api.Job{other.Job}, j.Type, j.Backup.Repo); err != nil {
+			return err
 		}
 	}
 	r.jobs = append(r.jobs, j)
@@ -279,6 +360,7 @@ func (r *Runner) launch(j *job, do work) error {
 		default:
 			err = errInterrupted
 		}
+		j.err = err
 		r.end(j, err)
 	})
 	return nil

@@ -36,6 +36,7 @@ type Backup struct {
 	Directory string          `json:"directory"`
 	Site      string          `json:"site"`
 	Label     string          `json:"label"`
+	Schedule  string          `json:"schedule,omitempty"` // that has made it
 	Snapshot  string          `json:"snapshot"`
 	Position  events.Position `json:"position"`
 	Time      events.Instant  `json:"time"` // of the snapshot
@@ -47,6 +48,20 @@ type Backup struct {
 	// Images is left out in a [Job]. Omitted names the images of the directory that the backup lacks.
 	Images  []BackupImage `json:"images,omitempty"`
 	Omitted []string      `json:"omitted,omitempty"`
+}
+
+// LastBackup is the last good backup of a directory in a repository: that of a schedule or, if Schedule is empty, the
+// last that a command has made at this node.
+type LastBackup struct {
+	Repo     string `json:"repo"`
+	Schedule string `json:"schedule,omitempty"`
+	// ID is empty if none is known. Time is when its snapshot was taken, AgeSeconds ago.
+	ID         string         `json:"id,omitempty"`
+	Time       events.Instant `json:"time,omitempty"`
+	AgeSeconds float64        `json:"age_seconds,omitempty"`
+	// Overdue is set while the schedule cannot make backups. Error says why, or else why expired ones stay.
+	Overdue bool   `json:"overdue,omitempty"`
+	Error   string `json:"error,omitempty"`
 }
 
 // BackupImage is an image in a backup.

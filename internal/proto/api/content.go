@@ -2,6 +2,8 @@ package api
 
 import (
 	"context"
+	"regexp"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -18,6 +20,18 @@ const (
 	// ContentRead is answered with a series of one message, the data; see [rpc.OnSeries].
 	ContentRead = "content.read" // ContentRequest
 )
+
+// SnapKeep tells a primary that the export which takes a snapshot still runs. The export sends it first, and then each
+// [SnapKeepInterval]. The primary removes the snapshot of an export that falls silent. SnapRequest -> Nothing
+const SnapKeep = "snap.keep"
+
+// SnapKeepInterval is the time between the requests [SnapKeep] of an export.
+const SnapKeepInterval = 5 * time.Second
+
+var exportSnapshot = regexp.MustCompile(`^export-\d{8}T\d{6}Z-[a-z2-7]{6}$`)
+
+// IsExportSnapshot reports whether a name is that of a snapshot which an export has taken for itself.
+func IsExportSnapshot(name string) bool { return exportSnapshot.MatchString(name) }
 
 // ContentReadMax bounds the length of a [ContentRead], in bytes. The answer fits into a message of any NATS server.
 const ContentReadMax = 512 << 10

@@ -2,7 +2,8 @@ package api
 
 import "tidemark/events"
 
-// Requests about a directory's schedules, served by its primary. [Status] lists them at every site.
+// Requests about a directory's schedules, served by its primary. [Status] lists them at every site. For a schedule that
+// only makes backups, a replica serves the run, and the dry run of the creation.
 const (
 	ScheduleCreate = "schedule.create" // ScheduleCreateRequest -> ScheduleResult
 	ScheduleRun    = "schedule.run"    // ScheduleRequest -> ScheduleResult
@@ -34,12 +35,16 @@ type ScheduleCreateRequest struct {
 type TreeScheduleRequest struct {
 	events.DirectoryName
 	Name string `json:"name"`
+	// OfDirectory is as in [events.TreeScheduleSet].
+	OfDirectory bool `json:"of_directory,omitempty"`
 }
 
 // TreeScheduleCreateRequest creates a schedule for the tree at a path.
 type TreeScheduleCreateRequest struct {
 	events.DirectoryName
 	ScheduleCreateRequest
+	// OfDirectory is as in [events.TreeScheduleSet].
+	OfDirectory bool `json:"of_directory,omitempty"`
 }
 
 // Schedule describes a schedule of a directory or, if Directory is empty, of a tree.
@@ -49,13 +54,17 @@ type Schedule struct {
 	// Tree is POOL/DIR/..., for the schedule of a tree and for those that its directories have from it.
 	Tree string `json:"tree,omitempty"`
 	events.ScheduleSettings
+	// BackupOnly is set for a schedule of this site that takes no snapshots of the directory, and backs up the newest.
+	BackupOnly bool `json:"backup_only,omitempty"`
+	// LastBackup is nil unless the schedule makes backups at this site.
+	LastBackup *LastBackup `json:"last_backup,omitempty"`
 	// Snapshots counts the snapshots of the directory that the schedule has taken, and that still exist. LastSnapshot is
 	// the newest of them, which was taken at LastTaken, AgeSeconds ago.
 	Snapshots    int            `json:"snapshots"`
 	LastSnapshot string         `json:"last_snapshot,omitempty"`
 	LastTaken    events.Instant `json:"last_snapshot_time,omitempty"`
 	AgeSeconds   float64        `json:"last_snapshot_age_seconds,omitempty"`
-	// Next is the time that it runs for next. A replica reports neither this nor Overdue.
+	// Next is the time that it runs for next. For its primary's schedules, a replica reports neither this nor Overdue.
 	Next events.Instant `json:"next,omitempty"`
 	// Overdue is set while a snapshot that is due cannot be taken, and Error then says why.
 	Overdue bool   `json:"overdue,omitempty"`
@@ -68,10 +77,12 @@ type Schedule struct {
 type ScheduleResult struct {
 	Schedule
 	DryRun bool `json:"dry_run,omitempty"`
-	// Snapshot is the name of the snapshot that a run has taken.
+	// Snapshot is the name of the snapshot that a run has taken or, with BackupOnly, backs up.
 	Snapshot string `json:"snapshot,omitempty"`
 	// Removed are the expired snapshots, as POOL/DIR/IMAGE@SNAPSHOT. Held are those that stay for now, because they are
-	// protected, open or part of a job.
+	// protected, open, part of a job, or the base of the next backup.
 	Removed []string `json:"removed"`
 	Held    []string `json:"held,omitempty"`
+	// RemovedBackups are the IDs of the backups that expire. Only a dry run has them, because they go in the background.
+	RemovedBackups []string `json:"removed_backups,omitempty"`
 }

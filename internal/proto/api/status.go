@@ -219,6 +219,8 @@ type Status struct {
 	Scrub *ScrubStatus `json:"scrub,omitempty"`
 	// Schedules are the directory's schedules, by name.
 	Schedules []Schedule `json:"schedules,omitempty"`
+	// Backups are its last good backups, by repository and schedule.
+	Backups []LastBackup `json:"backups,omitempty"`
 	// Conflicts are the first [ConflictImagesMax] conflict images that this host can remove.
 	Conflicts []ConflictImage `json:"conflict_images,omitempty"`
 	Replication

@@ -43,6 +43,7 @@ const (
 	ScrubOverdue       Name = "scrub_overdue"
 	SnapshotOverdue    Name = "snapshot_overdue"
 	SnapshotUnfrozen   Name = "snapshot_unfrozen"
+	BackupOverdue      Name = "backup_overdue"
 )
 
 // The conditions between sites.
@@ -171,6 +172,10 @@ func scheduleRows() []Condition {
 		Name: SnapshotUnfrozen, Rank: Lagging, From: Hosts, Alert: "SnapshotUnfrozen", For: 5 * time.Minute,
 		Summary: "a schedule could not freeze the hosts for its last snapshot, which is therefore as a power cut would leave it",
 		Do:      "Remove the cause that `tidemark status` names, and try it with `tidemark schedule run`.",
+	}, {
+		Name: BackupOverdue, Rank: Lagging, From: Hosts, Alert: "BackupOverdue", For: 15 * time.Minute,
+		Summary: "a schedule cannot make its backups or remove the expired ones, so the last good one may be older than it should be",
+		Do:      "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself.",
 	}}
 }
 

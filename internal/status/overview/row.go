@@ -33,6 +33,8 @@ type Row struct {
 	Scrub *api.ScrubStatus `json:"scrub,omitempty"`
 	// Schedules is as in [api.Status].
 	Schedules []api.Schedule `json:"schedules,omitempty"`
+	// Backups is as in [api.Status].
+	Backups []api.LastBackup `json:"backups,omitempty"`
 	// Standbys are those that have or had damaged blocks, by node.
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
 }
@@ -53,7 +55,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
 		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub, Schedules: status.Schedules,
-		Retention: status.Retention,
+		Retention: status.Retention, Backups: status.Backups,
 	}
 }
 
@@ -101,7 +103,7 @@ func (row Row) Warnings() []Warning {
 		found = append(found, w)
 	}
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
-	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings(), row.freezeWarnings(), row.retentionWarnings())
+	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings(), row.freezeWarnings(), row.backupWarnings(), row.retentionWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))

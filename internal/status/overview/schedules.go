@@ -27,10 +27,34 @@ func (row Row) scheduleWarnings() []Warning {
 			overdue = append(overdue, fmt.Sprintf("the snapshot of schedule %s is overdue (last good one: %s): %s", s.Name, SnapshotAgeText(s), s.Error))
 		}
 	}
-	if len(overdue) == 0 {
+	return row.warnOfSchedules(condition.SnapshotOverdue, overdue)
+}
+
+// BackupAgeText formats the age of a last good backup.
+func BackupAgeText(b api.LastBackup) string {
+	if b.ID == "" {
+		return "none"
+	}
+	return Seconds(math.Round(b.AgeSeconds)) + " ago"
+}
+
+// backupWarnings reports the schedules whose backups fail, all in one warning.
+func (row Row) backupWarnings() []Warning {
+	var failing []string
+	for _, b := range row.Backups {
+		if b.Overdue {
+			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s", b.Schedule, BackupAgeText(b), b.Error))
+		} else if b.Error != "" {
+			failing = append(failing, fmt.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
+		}
+	}
+	return row.warnOfSchedules(condition.BackupOverdue, failing)
+}
+
+func (row Row) warnOfSchedules(c condition.Name, messages []string) []Warning {
+	if len(messages) == 0 {
 		return nil
 	}
-	message := strings.Join(overdue, "; ")
-	do := cmp.Or(commandsIn(overdue[0]), "remove the cause; it is tried again by itself: "+hints.Command("schedule", "list", row.Directory))
-	return []Warning{row.warning(condition.SnapshotOverdue, do, "%s", message)}
+	do := cmp.Or(commandsIn(messages[0]), "remove the cause; it is tried again by itself: "+hints.Command("schedule", "list", row.Directory))
+	return []Warning{row.warning(c, do, "%s", strings.Join(messages, "; "))}
 }

@@ -30,11 +30,23 @@ type Backup struct {
 	Time     events.Instant  `json:"time"` // of the snapshot
 	Started  events.Instant  `json:"started"`
 	Images   []Image         `json:"images"`
+	// Scheduled is zero unless a schedule has made it.
+	Scheduled Scheduled `json:"scheduled,omitzero"`
 	// Omitted names the images of the directory that did not have the snapshot.
 	Omitted []string `json:"omitted,omitempty"`
 	// ReadBytes were read from the images, and StoredBytes were added to the repository for chunks.
 	ReadBytes   uint64 `json:"read_bytes"`
 	StoredBytes uint64 `json:"stored_bytes"`
+}
+
+// Scheduled is the place of a backup among those of a schedule.
+type Scheduled struct {
+	Name string `json:"name"`
+	// Series is the same in all backups that the schedule may remove, and in no other.
+	Series string `json:"series"`
+	// Number orders the series without a clock: it exceeds that of every earlier backup.
+	Number uint64         `json:"number"`
+	Due    events.Instant `json:"due"` // the time that it was made for
 }
 
 // Image is an image in a backup.

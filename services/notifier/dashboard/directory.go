@@ -102,17 +102,38 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	if r.Durability != "" {
 		position.More = "durability " + r.Durability
 	}
-	return append([]Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}, scheduleFigures(r.Schedules, now)...)
+	return slices.Concat([]Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}, scheduleFigures(r.Schedules, now), backupFigures(r.Backups, now))
 }
 
 // scheduleFigures give the age of each schedule's last snapshot.
 func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
 	for _, s := range all {
+		if s.BackupOnly {
+			continue
+		}
 		f := Figure{Name: "Last snapshot of " + s.Name, Value: none, More: schedule.WhenText(s.ScheduleSettings)}
 		if s.Snapshots > 0 {
 			f.Value = shortSeconds(max(0, now.Sub(s.LastTaken.Time()).Seconds())) + " ago"
 		}
 		if s.Overdue {
+			f.More, f.Level = "overdue; "+f.More, Warning
+		}
+		figures = append(figures, f)
+	}
+	return figures
+}
+
+// backupFigures give the ages of the last good backups.
+func backupFigures(all []api.LastBackup, now time.Time) (figures []Figure) {
+	for _, b := range all {
+		f := Figure{Name: "Last backup to " + b.Repo, Value: none, More: "by command"}
+		if b.Schedule != "" {
+			f.More = "schedule " + b.Schedule
+		}
+		if b.ID != "" {
+			f.Value = shortSeconds(max(0, now.Sub(b.Time.Time()).Seconds())) + " ago"
+		}
+		if b.Overdue {
 			f.More, f.Level = "overdue; "+f.More, Warning
 		}
 		figures = append(figures, f)

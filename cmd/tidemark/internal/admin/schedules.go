@@ -82,11 +82,15 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 		unknown = append(unknown, "the schedules of trees are not listed: "+ExplainNoSchedules(err).Error())
 	}
 	all = slices.DeleteFunc(all, func(one api.Schedule) bool {
-		tree, _ := ParseScope(one.Tree) // policy has checked it
+		tree, _ := ParseScope(cmp.Or(one.Tree, one.Directory)) // policy has checked it
 		return !s.has(tree.DirectoryName)
 	})
 	for _, a := range CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus) {
 		more, err := schedulesOf(a)
+		// Policy lists a replica's own schedules too, so those of a replica that is gone or closed can still be found.
+		all = slices.DeleteFunc(all, func(one api.Schedule) bool {
+			return one.Directory == a.Directory.Name && one.BackupOnly && findSchedule(more, one.Name, true).Name != ""
+		})
 		if all = append(all, more...); err != nil {
 			unknown = append(unknown, fmt.Sprintf("the schedules of %s are not listed: %v", a.Directory.Name, err))
 		}
@@ -99,6 +103,45 @@ func schedulesOf(a Answer[api.Status]) ([]api.Schedule, error) {
 		return nil, fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without schedules; its state is %s", a.Directory.Name, a.Reply.State)
 	}
 	return a.Reply.Schedules, a.Err
+}
+
+// findSchedule returns the schedule of a name among those that only make backups, or among the others. It is zero if there
+// is none.
+func findSchedule(all []api.Schedule, name string, backupOnly bool) api.Schedule {
+	if i := slices.IndexFunc(all, func(s api.Schedule) bool { return s.Name == name && s.BackupOnly == backupOnly }); i >= 0 {
+		return all[i]
+	}
+	return api.Schedule{}
+}
+
+// RemoveSchedule removes a schedule of a directory's journal, or else one of this site that only backs it up.
+func (c *Client) RemoveSchedule(ctx context.Context, directory events.DirectoryName, name string) error {
+	_, err := CallByName[api.Nothing](ctx, c, directory, api.ScheduleRemove, api.ScheduleRequest{Name: name})
+	if code := fault.CodeOf(err); code != fault.NotFound && code != fault.NotPrimary {
+		return err
+	}
+	_, siteErr := Call[api.Nothing](ctx, c, api.TreeScheduleRemove, api.TreeScheduleRequest{DirectoryName: directory, Name: name, OfDirectory: true})
+	if fault.CodeOf(siteErr) == fault.NotFound {
+		return err
+	} else if siteErr == nil {
+		c.AwaitBackupOnly(ctx, directory, name, nil)
+	}
+	return siteErr
+}
+
+// AwaitBackupOnly waits briefly until the host of a directory has its own schedule of a name that only makes backups with
+// the settings want, or no longer has it if want is nil. So the next command finds the change.
+func (c *Client) AwaitBackupOnly(ctx context.Context, directory events.DirectoryName, name string, want *events.ScheduleSettings) {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
+	defer cancel()
+	for {
+		all, _, err := c.Schedules(ctx, Scope{DirectoryName: directory})
+		has := findSchedule(all, name, true)
+		own := has.Name != "" && has.Tree == ""
+		if err != nil || want == nil && !own || want != nil && own && has.ScheduleSettings == *want || !wait.Sleep(ctx, RetryDelay) {
+			return
+		}
+	}
 }
 
 // AwaitTreeSchedule waits briefly until the primary directories of a tree have its schedule of a name with the settings
@@ -138,12 +181,13 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 // followsTree reports whether a directory with these schedules has dealt with a change of a tree's schedule, and what is
 // unexpected about the outcome.
 func followsTree(all []api.Schedule, tree Scope, name string, want *events.ScheduleSettings) (done bool, warning string) {
-	i := slices.IndexFunc(all, func(s api.Schedule) bool { return s.Name == name })
-	if i < 0 {
-		return want == nil, ""
+	has := findSchedule(all, name, false)
+	if has.LastBackup != nil {
+		has.Error = cmp.Or(has.Error, has.LastBackup.Error)
 	}
-	has := all[i]
 	switch {
+	case has.Name == "":
+		return want == nil, ""
 	case want == nil:
 		return has.Tree != tree.String(), ""
 	case !tree.Yields(has):
@@ -152,21 +196,19 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 	return has.Overdue || has.Tree == tree.String() && has.ScheduleSettings == *want, has.Error
 }
 
-// CallTree sends a request about a schedule to the primary directories of a tree that selects accepts, given their
-// schedule of that name, which is zero if they have none. The answers are in the order of the directories.
-func (c *Client) CallTree(ctx context.Context, tree Scope, name string, selects func(api.Schedule) bool, request string, body any) ([]Answer[api.ScheduleResult], error) {
-	dirs, err := c.primariesIn(ctx, tree)
+// CallTree sends a request about a schedule to the directories of a tree that selects accepts, given their role and their
+// schedule of that name, which is zero if they have none. A replica's is one that only makes backups. The answers are in
+// the order of the directories.
+func (c *Client) CallTree(ctx context.Context, tree Scope, name string, selects func(api.Schedule, events.Role) bool, request string, body any) ([]Answer[api.ScheduleResult], error) {
+	dirs, err := c.directoriesIn(ctx, tree)
 	if err != nil {
 		return nil, err
 	}
 	var answers []Answer[api.ScheduleResult]
 	for _, a := range CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus) {
 		all, err := schedulesOf(a)
-		var has api.Schedule
-		if i := slices.IndexFunc(all, func(s api.Schedule) bool { return s.Name == name }); i >= 0 {
-			has = all[i]
-		}
-		if err != nil || selects(has) {
+		primary := a.Directory.Role == events.Master
+		if err != nil && primary || selects(findSchedule(all, name, !primary), a.Directory.Role) {
 			answers = append(answers, Answer[api.ScheduleResult]{Directory: a.Directory, Err: err})
 		}
 	}

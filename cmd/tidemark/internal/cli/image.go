@@ -149,7 +149,8 @@ func newImageRemove(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove POOL/DIR/IMAGE", Short: "Remove an image and its data, or one of several names", Args: takes(1, 1),
 		Long: `Removes a name of an image. With its last name the image and its data are gone: that is
-refused while it has snapshots, or a client has it open.`,
+refused while it has snapshots, or a client has it open. The snapshots that 'backup create'
+has taken for itself go with it.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			name, err := admin.ParseImage(args[0])
 			if err != nil {

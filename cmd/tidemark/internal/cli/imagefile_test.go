@@ -277,9 +277,7 @@ func exportIsOfOneMoment(t *testing.T, s siteUnderTest) {
 	p := s.begin(t, "image export vms/moment/disk -")
 	first := p.take(t, 1)
 	s.run(t, "", "image", "fill", "vms/moment/disk", "--offset", "0", "--length", "8MiB", "--pattern", "ee")
-	if code, _, messages := s.try(t, "", "image", "export", "vms/moment/disk", os.DevNull); code != 0 || !strings.Contains(messages, "vms/moment/disk@export-") {
-		t.Errorf("a second export: exit code %d: %s", code, messages)
-	}
+	s.run(t, "", "image", "export", "vms/moment/disk", os.DevNull) // a second one leaves the snapshot of the first
 	s.run(t, "", "image", "rename", "vms/moment/disk", "renamed")
 	if !bytes.Equal(append(first, p.end(t, 0, "100% of 8MiB")...), data) {
 		t.Error("the export has other content")

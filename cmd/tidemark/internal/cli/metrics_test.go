@@ -124,10 +124,12 @@ func TestMetricsOfAPair(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("whsec_"+base64.StdEncoding.EncodeToString(make([]byte, 32))+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	repo := filepath.Join(t.TempDir(), "repo.toml")
+	mustSucceed(t, os.WriteFile(repo, []byte("url = 'file://"+t.TempDir()+"'\npassword = 'secret'\n"), 0o600))
 	cert, key := writeCertificate(t)
 	p := &twoSites{
 		t:    t,
-		east: startServe(t, "--nbd-tls-cert", cert, "--nbd-tls-key", key, "--data", t.TempDir(), "--site", "east", "--node", "e1", "--webhook", takes.URL, "--webhook-secret-file", secret, "--webhook-allow-private"),
+		east: startServe(t, "--nbd-tls-cert", cert, "--nbd-tls-key", key, "--data", t.TempDir(), "--site", "east", "--node", "e1", "--webhook", takes.URL, "--webhook-secret-file", secret, "--webhook-allow-private", "--backup-repo", "vault="+repo),
 		west: startServe(t, "--data", t.TempDir(), "--site", "west", "--node", "w1"),
 	}
 	p.mirror("vms/prod")
@@ -135,6 +137,8 @@ func TestMetricsOfAPair(t *testing.T) {
 	p.must(p.west, "", "mirror", "verify", "vms/prod")
 	p.must(p.east, "", "schedule", "create", "vms/prod", "s", "--cron", "0 0 29 2 *", "--keep-last", "1")
 	p.must(p.east, "", "schedule", "run", "vms/prod", "s")
+	p.must(p.east, "", "backup", "init", "--repo", "vault")
+	p.must(p.east, "", "backup", "create", "vms/prod", "--repo", "vault", "--wait")
 	p.must(p.east, "", "mirror", "set", "vms/prod", "--synchronous")
 	all := scrape{}
 	before, follower := all.take(t, p.east.values["http"]), all.take(t, p.west.values["http"])

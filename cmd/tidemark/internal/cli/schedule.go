@@ -24,7 +24,7 @@ import (
 const scopeUsage = "POOL/DIR|POOL/TREE/..."
 
 func newSchedule(c *cli) *cobra.Command {
-	return group("schedule", "Take and remove snapshots by schedule", newScheduleCreate(c), newScheduleList(c), newScheduleRun(c), newScheduleRemove(c))
+	return group("schedule", "Take snapshots and make backups by schedule, and remove the old ones", newScheduleCreate(c), newScheduleList(c), newScheduleRun(c), newScheduleRemove(c))
 }
 
 // requestSchedule is [cli.request] for a command whose arguments are a directory or a tree, and a schedule.
@@ -56,14 +56,14 @@ func (k *keepCount) String() string { return strconv.FormatUint(uint64(*k), 10) 
 // Type names the value in the help.
 func (*keepCount) Type() string { return "count" }
 
-// keepFlags gives a command the flags of a retention. Their names begin with prefix.
-func keepFlags(cmd *cobra.Command, prefix string, keep *events.KeepCounts) {
+// keepFlags gives a command the flags of a retention. Their names begin with prefix, and what is the thing kept.
+func keepFlags(cmd *cobra.Command, prefix, what string, keep *events.KeepCounts) {
 	f := cmd.Flags()
-	f.Var((*keepCount)(&keep.Last), prefix+"last", "keep this many of the newest")
-	f.Var((*keepCount)(&keep.Hourly), prefix+"hourly", "keep the newest one of this many hours")
-	f.Var((*keepCount)(&keep.Daily), prefix+"daily", "keep the newest one of this many days")
-	f.Var((*keepCount)(&keep.Weekly), prefix+"weekly", "keep the newest one of this many weeks")
-	f.Var((*keepCount)(&keep.Monthly), prefix+"monthly", "keep the newest one of this many months")
+	f.Var((*keepCount)(&keep.Last), prefix+"last", "keep this many of the newest "+what+"s")
+	f.Var((*keepCount)(&keep.Hourly), prefix+"hourly", "keep the newest "+what+" of this many hours")
+	f.Var((*keepCount)(&keep.Daily), prefix+"daily", "keep the newest "+what+" of this many days")
+	f.Var((*keepCount)(&keep.Weekly), prefix+"weekly", "keep the newest "+what+" of this many weeks")
+	f.Var((*keepCount)(&keep.Monthly), prefix+"monthly", "keep the newest "+what+" of this many months")
 }
 
 func newScheduleCreate(c *cli) *cobra.Command {
@@ -78,15 +78,22 @@ The schedule moves with the directory's primary, and makes up one missed run.
 
 A snapshot stays if any --keep flag keeps it; without one, all stay. Periods
 without a snapshot do not count. A schedule removes only the snapshots that a
-schedule of its name has taken, and none that is renamed, protected or open.`,
+schedule of its name has taken, and none that is renamed, protected or open.
+
+--backup REPO also backs up each snapshot, in the background, and the flags
+--backup-keep-... say which of those backups stay. At a replica such a schedule
+takes no snapshots: it backs up the newest one, and is a setting of that site.`,
 	}
 	flagvalue.DurationVar(cmd.Flags(), &every, "every", 0, "the interval, like 15m or 1d; at least 5s")
 	cmd.Flags().StringVar(&r.Settings.Cron, "cron", "", "the times, as the five fields of a crontab line, like '30 2 * * *', or like @daily")
 	cmd.Flags().StringVar(&r.Settings.TimeZone, "time-zone", "", "the zone of --cron and of the periods to keep, like Europe/Berlin (default UTC)")
-	keepFlags(cmd, "keep-", &r.Settings.KeepCounts)
+	keepFlags(cmd, "keep-", "snapshot", &r.Settings.KeepCounts)
+	cmd.Flags().StringVar(&r.Settings.Backup.Repo, "backup", "", "back up to the repository of this `name`, as in serve --backup-repo")
+	keepFlags(cmd, "backup-keep-", "backup", &r.Settings.Backup.KeepCounts)
+	cmd.Flags().Var((*flagvalue.Rate)(&r.Settings.Backup.Bandwidth), "backup-bandwidth", "bytes that the backup of a directory reads per second, like 10MiB; 0: no bound")
 	cmd.Flags().BoolVar(&r.Settings.Freeze, "freeze", false, "run the freeze and thaw hooks around each snapshot; if that fails, take it unfrozen and warn")
 	cmd.Flags().BoolVar(&r.Replace, "replace", false, "replace all settings of the schedule of that name, if there is one")
-	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the next time, and the snapshots that these settings would remove now")
+	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the next time, and the snapshots and backups that these settings would remove now")
 	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) (err error) {
 		if cmd.Flags().Changed("every") == cmd.Flags().Changed("cron") {
 			return fault.New(fault.Usage, "schedule create needs either --every or --cron")
@@ -97,6 +104,16 @@ schedule of its name has taken, and none that is renamed, protected or open.`,
 		r.Name, r.Settings = name, typedSettings(r.Settings, every)
 		if err := schedule.Check(name, r.Settings); err != nil {
 			return err
+		}
+		if cmd.Flags().Changed("backup") && r.Settings.Backup.Repo == "" { // as from a variable that is not set
+			return fault.New(fault.Usage, "--backup: the name of the repository is empty")
+		}
+		if !scope.Tree && r.Settings.Backup.Repo != "" {
+			if d, err := s.Resolve(ctx, scope.DirectoryName); err != nil {
+				return err
+			} else if d.Role != events.Master {
+				return createReplicaSchedule(ctx, c, s, scope, r)
+			}
 		}
 		if scope.Tree {
 			err = createTreeSchedule(ctx, c, s, scope, r)
@@ -114,6 +131,7 @@ schedule of its name has taken, and none that is renamed, protected or open.`,
 // typedSettings completes the settings of the flags, and removes what only their typing has added.
 func typedSettings(s events.ScheduleSettings, every time.Duration) events.ScheduleSettings {
 	s.EverySeconds, s.Cron, s.TimeZone = uint32(every/time.Second), term.OneLine(s.Cron), strings.TrimSpace(s.TimeZone)
+	s.Backup.Repo = strings.TrimSpace(s.Backup.Repo)
 	if strings.EqualFold(s.TimeZone, "UTC") {
 		s.TimeZone = "UTC"
 	}
@@ -129,23 +147,58 @@ func callSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Scop
 	return c.Show(result, func(t *term.Table) { scheduleResultRows(t, result) })
 }
 
-func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin.Scope, r api.ScheduleCreateRequest) error {
-	made, err := admin.Call[api.Schedule](ctx, s, api.TreeScheduleCreate, api.TreeScheduleCreateRequest{DirectoryName: tree.DirectoryName, ScheduleCreateRequest: r})
+// createSiteSchedule asks policy to store a schedule of the site.
+func createSiteSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
+	request := api.TreeScheduleCreateRequest{DirectoryName: scope.DirectoryName, ScheduleCreateRequest: r, OfDirectory: !scope.Tree}
+	made, err := admin.Call[api.Schedule](ctx, s, api.TreeScheduleCreate, request)
+	if calendar, err := schedule.NewCalendar(r.Settings); err == nil {
+		made.Next = events.InstantOf(calendar.Next(time.Now()))
+	}
+	return api.ScheduleResult{Schedule: made, DryRun: r.DryRun, Removed: []string{}}, err
+}
+
+// createReplicaSchedule creates a schedule that only makes backups. The replica's host checks it first.
+func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica admin.Scope, r api.ScheduleCreateRequest) error {
+	if r.Settings.Freeze || r.Settings.KeepCounts != (events.KeepCounts{}) {
+		c.Warn("a replica takes no snapshots, so --freeze and --keep-... are ignored; --backup-keep-... is for its backups")
+		r.Settings.Freeze, r.Settings.KeepCounts = false, events.KeepCounts{}
+	}
+	trial := r
+	trial.DryRun = true
+	preview, err := admin.CallByName[api.ScheduleResult](ctx, s, replica.DirectoryName, api.ScheduleCreate, trial)
 	if err != nil {
 		return err
 	}
-	result := api.ScheduleResult{Schedule: made, DryRun: r.DryRun, Removed: []string{}}
-	if calendar, err := schedule.NewCalendar(r.Settings); err == nil {
-		result.Next = events.InstantOf(calendar.Next(time.Now()))
+	result, err := createSiteSchedule(ctx, s, replica, r)
+	if err != nil {
+		return err
+	}
+	if result.Error = preview.Error; r.DryRun {
+		result.RemovedBackups = preview.RemovedBackups
+	} else {
+		s.AwaitBackupOnly(ctx, replica.DirectoryName, r.Name, &r.Settings)
+	}
+	return c.Show(result, func(t *term.Table) { scheduleResultRows(t, result) })
+}
+
+func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin.Scope, r api.ScheduleCreateRequest) error {
+	result, err := createSiteSchedule(ctx, s, tree, r)
+	if err != nil {
+		return err
 	}
 	if r.DryRun {
-		answers, err := s.CallTree(ctx, tree, r.Name, tree.Yields, api.ScheduleCreate, r)
+		answers, err := s.CallTree(ctx, tree, r.Name, func(has api.Schedule, role events.Role) bool {
+			return tree.Yields(has) && (role == events.Master || r.Settings.Backup.Repo != "")
+		}, api.ScheduleCreate, r)
 		if err != nil {
 			return err
 		}
 		for _, a := range answers {
-			if result.Removed, result.Held = append(result.Removed, a.Reply.Removed...), append(result.Held, a.Reply.Held...); a.Err != nil {
+			result.Removed, result.Held = append(result.Removed, a.Reply.Removed...), append(result.Held, a.Reply.Held...)
+			if result.RemovedBackups = append(result.RemovedBackups, a.Reply.RemovedBackups...); a.Err != nil {
 				c.Warn(a.Err.Error())
+			} else if a.Reply.Error != "" {
+				c.Warn(a.Directory.Name + ": " + a.Reply.Error)
 			}
 		}
 	} else {
@@ -156,9 +209,10 @@ func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin
 
 func newScheduleList(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "list [" + scopeUsage + "]", Short: "List schedules, with their last snapshot and their next time", Args: takes(0, 1),
+		Use: "list [" + scopeUsage + "]", Short: "List schedules, with their last snapshot and backup, and their next time", Args: takes(0, 1),
 		Long: `Lists the schedules of a directory, of a tree or pool with its directories, or of
-the whole site. A replica lists those of its primary, without the next time.`,
+the whole site. A replica lists those of its primary, without the next time, and
+those of its own site that back it up.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) (err error) {
 			var scope admin.Scope
 			if len(args) > 0 {
@@ -183,20 +237,23 @@ func newScheduleRun(c *cli) *cobra.Command {
 		Use: "run " + scopeUsage + " NAME", Short: "Run a schedule now: take a snapshot, and remove the expired ones", Args: takes(2, 2),
 		Long: `Takes a snapshot that counts as one of the schedule, and removes those that it no
 longer keeps. The schedule's times stay as they are. For a tree it runs the
-schedule of that name in each of its primary directories that has one.`,
+schedule of that name in each of its primary directories that has one.
+
+Its backup follows in the background: 'job list' shows it. A schedule of a
+replica backs up the newest snapshot, unless it has done so already.`,
 	}
-	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the snapshots that would be taken and removed")
+	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the snapshot that would be taken, and the snapshots and backups that would be removed")
 	cmd.PreRun = func(*cobra.Command, []string) { c.allowFreeze() }
 	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error {
 		if r.Name = name; !scope.Tree {
 			return callSchedule(ctx, c, s, scope, api.ScheduleRun, r)
 		}
-		answers, err := s.CallTree(ctx, scope, name, func(has api.Schedule) bool { return has.Name != "" }, api.ScheduleRun, r)
+		answers, err := s.CallTree(ctx, scope, name, func(has api.Schedule, _ events.Role) bool { return has.Name != "" }, api.ScheduleRun, r)
 		if err != nil {
 			return err
 		}
 		if len(answers) == 0 {
-			return fault.New(fault.NotFound, "no primary directory of %s has a schedule %q", scope, name)
+			return fault.New(fault.NotFound, "no directory of %s runs a schedule %q", scope, name)
 		}
 		return showTreeRun(c, answers)
 	})
@@ -226,12 +283,12 @@ func showTreeRun(c *cli, answers []admin.Answer[api.ScheduleResult]) error {
 
 func newScheduleRemove(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove " + scopeUsage + " NAME", Short: "Remove a schedule; its snapshots stay", Args: takes(2, 2),
-		Long: `Ends a schedule. Its snapshots stay until you remove them, or until a later
-schedule of the same name takes them over.`,
+		Use: "remove " + scopeUsage + " NAME", Short: "Remove a schedule; its snapshots and backups stay", Args: takes(2, 2),
+		Long: `Ends a schedule. Its snapshots and backups stay until you remove them, or until a
+later schedule of the same name takes them over.`,
 		RunE: c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) (err error) {
 			if !scope.Tree {
-				_, err = admin.CallByName[api.Nothing](ctx, s, scope.DirectoryName, api.ScheduleRemove, api.ScheduleRequest{Name: name})
+				err = s.RemoveSchedule(ctx, scope.DirectoryName, name)
 			} else if _, err = admin.Call[api.Nothing](ctx, s, api.TreeScheduleRemove, api.TreeScheduleRequest{DirectoryName: scope.DirectoryName, Name: name}); err == nil {
 				c.Warn(s.AwaitTreeSchedule(ctx, scope, name, nil)...)
 			}
@@ -244,14 +301,29 @@ schedule of the same name takes them over.`,
 }
 
 func scheduleRows(t *term.Table, all ...api.Schedule) {
-	t.Row("OF", "SCHEDULE", "WHEN", "KEEPS", "SNAPSHOTS", "LAST", "NEXT", "FROM")
+	head := []any{"OF", "SCHEDULE", "WHEN", "KEEPS", "SNAPSHOTS", "LAST", "NEXT", "FROM", "BACKUPS", "LAST BACKUP"}
+	if !slices.ContainsFunc(all, func(s api.Schedule) bool { return s.Backup.Repo != "" }) {
+		head = head[:len(head)-2]
+	}
+	t.Row(head...)
 	for _, s := range all {
-		when, keeps := schedule.WhenText(s.ScheduleSettings), schedule.KeepText(s.KeepCounts)
-		if s.Directory == "" {
-			t.Row(s.Tree, s.Name, when, keeps, "", "", nextText(s), "")
-		} else {
-			t.Row(s.Directory, s.Name, when, keeps, s.Snapshots, overview.SnapshotAgeText(s), nextText(s), s.Tree)
+		var keeps, snapshots, last, from, lastBackup string
+		if !s.BackupOnly {
+			keeps = schedule.KeepText(s.KeepCounts)
 		}
+		if s.Directory != "" {
+			if from = s.Tree; !s.BackupOnly {
+				snapshots, last = strconv.Itoa(s.Snapshots), overview.SnapshotAgeText(s)
+			}
+		}
+		if s.LastBackup != nil {
+			lastBackup = lastBackupText(*s.LastBackup)
+		}
+		cells := []any{
+			cmp.Or(s.Directory, s.Tree), s.Name, schedule.WhenText(s.ScheduleSettings), keeps, snapshots, last, nextText(s), from,
+			schedule.BackupText(s.Backup), lastBackup,
+		}
+		t.Row(cells[:len(head)]...)
 	}
 	for _, s := range all {
 		if s.Error != "" {
@@ -260,7 +332,17 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 		if s.Unfrozen != "" {
 			t.Message(fmt.Sprintf("the last snapshot of schedule %s of %s is not frozen: %s", s.Name, s.Directory, term.OneLine(s.Unfrozen)))
 		}
+		if s.LastBackup != nil && s.LastBackup.Error != "" {
+			t.Message(fmt.Sprintf("the backups of schedule %s of %s fail: %s", s.Name, s.Directory, term.OneLine(s.LastBackup.Error)))
+		}
 	}
+}
+
+func lastBackupText(b api.LastBackup) string {
+	if b.Overdue {
+		return overview.BackupAgeText(b) + ", overdue"
+	}
+	return overview.BackupAgeText(b)
 }
 
 func nextText(s api.Schedule) string {
@@ -280,20 +362,26 @@ func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 	}
 	scheduleRows(t, all...)
 	for _, r := range results {
-		took, removed := "took ", "removed "
+		took, removed, backs := "took ", "removed ", "backing up "
 		if r.DryRun {
-			took, removed = "would take ", "would remove "
+			took, removed, backs = "would take ", "would remove ", "would back up "
 		}
-		if r.Snapshot != "" {
+		if r.Snapshot != "" && !r.BackupOnly {
 			t.Line(took + r.Directory + "@" + r.Snapshot)
+		}
+		if r.Snapshot != "" && r.Backup.Repo != "" {
+			t.Line(backs + r.Directory + "@" + r.Snapshot + " to " + r.Backup.Repo)
 		}
 		for _, name := range r.Removed {
 			t.Line(removed + name)
 		}
 		for _, name := range r.Held {
-			t.Line("expired, but protected or in use: " + name)
+			t.Line("expired, but protected, in use or the base of a backup: " + name)
 		}
-		if r.DryRun && len(r.Removed) == 0 {
+		for _, id := range r.RemovedBackups {
+			t.Line(removed + "backup " + id)
+		}
+		if r.DryRun && len(r.Removed)+len(r.RemovedBackups) == 0 && r.Error == "" {
 			t.Line(removed + "nothing of " + cmp.Or(r.Directory, r.Tree))
 		}
 	}
@@ -301,14 +389,31 @@ func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 
 // lastSnapshotRows lists the last snapshot of each schedule of the directories in a status.
 func lastSnapshotRows(t *term.Table, rows []overview.Row) {
-	if !slices.ContainsFunc(rows, func(d overview.Row) bool { return len(d.Schedules) > 0 }) {
+	takesSnapshots := func(s api.Schedule) bool { return !s.BackupOnly }
+	if !slices.ContainsFunc(rows, func(d overview.Row) bool { return slices.ContainsFunc(d.Schedules, takesSnapshots) }) {
 		return
 	}
 	t.Gap()
 	t.Row("SNAPSHOTS OF", "SCHEDULE", "LAST", "NEXT")
 	for _, d := range rows {
 		for _, s := range d.Schedules {
-			t.Row(d.Directory, s.Name, overview.SnapshotAgeText(s), nextText(s))
+			if takesSnapshots(s) {
+				t.Row(d.Directory, s.Name, overview.SnapshotAgeText(s), nextText(s))
+			}
+		}
+	}
+}
+
+// lastBackupRows lists the last good backups of the directories in a status.
+func lastBackupRows(t *term.Table, rows []overview.Row) {
+	if !slices.ContainsFunc(rows, func(d overview.Row) bool { return len(d.Backups) > 0 }) {
+		return
+	}
+	t.Gap()
+	t.Row("BACKUPS OF", "REPOSITORY", "SCHEDULE", "LAST")
+	for _, d := range rows {
+		for _, b := range d.Backups {
+			t.Row(d.Directory, b.Repo, b.Schedule, lastBackupText(b))
 		}
 	}
 }

@@ -211,6 +211,7 @@ func (s siteStatus) directoryRows(t *term.Table) {
 	}
 	scrubRows(t, shown)
 	lastSnapshotRows(t, shown)
+	lastBackupRows(t, shown)
 }
 
 func (s siteStatus) jobRows(t *term.Table) {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"regexp"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -14,6 +14,7 @@ import (
 	"tidemark/cmd/tidemark/internal/diskfile"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 )
@@ -27,9 +28,7 @@ const (
 	firstCheckReads = 512
 )
 
-// exportSnapshot matches the names of [newSnapshotName].
-var exportSnapshot = regexp.MustCompile(`^export-\d{8}T\d{6}Z-[a-z2-7]{6}$`)
-
+// newSnapshotName returns a name that [api.IsExportSnapshot] accepts.
 func newSnapshotName() string {
 	return "export-" + time.Now().UTC().Format("20060102T150405Z") + "-" + strings.ToLower(rand.Text()[:6])
 }
@@ -66,7 +65,7 @@ func (s Session) Export(ctx context.Context, name events.ImageName, file string,
 	defer target.Close()
 	if e.content.Writable {
 		snapshot := api.SnapRequest{Image: e.content.Name.Image, Snapshot: newSnapshotName()}
-		e.warnOfSnapshots(ctx)
+		defer e.keepSnapshot(ctx, snapshot)()
 		defer func() {
 			bar.End()
 			e.removeSnapshot(ctx, snapshot, err)
@@ -105,13 +104,25 @@ func (e *exporter) snapshotCommand(verb, snapshot string) string {
 	return hints.Command("snap", verb, e.name.Join(e.name.Image)+"@"+snapshot)
 }
 
-// warnOfSnapshots names the snapshots that other exports have taken of the image.
-func (e *exporter) warnOfSnapshots(ctx context.Context) {
-	all, _ := callHost[[]api.Snapshot](ctx, e.Session, e.directory, api.SnapList, api.ImageRequest{Image: e.content.Name.Image}) // the next request reports it
-	for _, s := range all {
-		if exportSnapshot.MatchString(s.Snapshot) {
-			e.Console.Warn(fmt.Sprintf("another export is running, or was killed; in that case, run `%s`", e.snapshotCommand("remove", s.Snapshot)))
+// keepSnapshot tells the primary, until stop is called, that the export needs its snapshot. It does so also while the
+// export waits for a pipe.
+func (e *exporter) keepSnapshot(ctx context.Context, r api.SnapRequest) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	keep := func() {
+		ctx, cancel := context.WithTimeout(ctx, api.SnapKeepInterval)
+		defer cancel()
+		_, _ = admin.CallHost[api.Nothing](ctx, e.Site, e.directory, api.SnapKeep, r) // the next one makes up for it
+	}
+	keep()
+	var keeping sync.WaitGroup
+	keeping.Go(func() {
+		for wait.Sleep(ctx, api.SnapKeepInterval) {
+			keep()
 		}
+	})
+	return func() {
+		cancel()
+		keeping.Wait()
 	}
 }
 

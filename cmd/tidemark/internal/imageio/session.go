@@ -14,8 +14,8 @@
 // # Export
 //
 // An export sends requests for which the host keeps no state. It reads a snapshot, which it takes if the image can be
-// written. A replica can take none, so there it checks that the image has not changed. If it is killed, its snapshot
-// stays. No other export can know that, and so only warns of it.
+// written. A replica can take none, so there it checks that the image has not changed. If it is killed, the primary
+// removes its snapshot; see [api.SnapKeep].
 package imageio
 
 import (

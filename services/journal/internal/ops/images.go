@@ -1,7 +1,9 @@
 package ops
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +12,7 @@ import (
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -165,16 +168,50 @@ func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
 	if _, inStore := o.store.Lookup(r.Image); !inStore && o.conflicts.Has(r.Image) {
 		return o.conflicts.Remove(r.Image) // these images are not journaled
 	}
-	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
-	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
-		if len(image.Names()) > 1 {
+	var bases []events.SnapshotRemoved
+	remove := func() error {
+		op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
+		return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (_ events.Event, err error) {
+			if len(image.Names()) == 1 {
+				bases, err = o.basesInTheWay(image)
+				return events.ImageRemoved{Image: image.ID()}, err
+			}
 			if host.NameOf(image, r.Image) != r.Image {
 				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each name separately, not by UUID", r.Image, image.Names())
 			}
 			return events.ImageUnlinked{Image: image.ID(), Name: r.Image}, nil
+		})
+	}
+	if err := remove(); !errors.Is(err, errHasBases) {
+		return err
+	}
+	for _, base := range bases {
+		if _, err := o.runner.Run(ctx, Operation{Isolation: Shared, Frees: true, Intend: func() (events.Event, error) { return base, nil }}); err != nil {
+			return err
 		}
-		return events.ImageRemoved{Image: image.ID()}, nil
-	})
+	}
+	return remove()
+}
+
+var errHasBases = fault.New(fault.Busy, "a backup has taken a snapshot of the image meanwhile")
+
+// basesInTheWay returns errHasBases, and the removals of an image's snapshots, if only those prevent its removal and
+// backups have taken them all for themselves. No user has asked for those, and they are of no use without the image.
+func (o *Images) basesInTheWay(image *store.Image) (bases []events.SnapshotRemoved, err error) {
+	if allow := o.runner.hooks.Allow; allow != nil && image.HasSnapshots() {
+		err = allow(events.ImageRemoved{Image: image.ID()})
+	}
+	for _, s := range image.Snapshots() {
+		if !backups.IsBase(s) || s.Protected {
+			return nil, nil // the store refuses
+		}
+		err = cmp.Or(err, o.runner.copy.Dir.Backups.Reads(s.Position))
+		bases = append(bases, events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID})
+	}
+	if err != nil || len(bases) == 0 {
+		return nil, err
+	}
+	return bases, errHasBases
 }
 
 // Rename replaces one name of an image.

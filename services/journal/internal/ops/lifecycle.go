@@ -109,7 +109,11 @@ func historyAnnouncements(st *store.Store, intent events.Event) (all []announcem
 func scheduleAnnouncements(intent events.Event) []announcement {
 	switch e := intent.(type) {
 	case events.ScheduleSet:
-		return announce(events.ScheduleWasSet, e.Name, "%s; keeps %s", schedule.WhenText(e.Settings), schedule.KeepText(e.Settings.KeepCounts))
+		keeps := schedule.KeepText(e.Settings.KeepCounts)
+		if backups := schedule.BackupText(e.Settings.Backup); backups != "" {
+			keeps += "; backs up to " + backups
+		}
+		return announce(events.ScheduleWasSet, e.Name, "%s; keeps %s", schedule.WhenText(e.Settings), keeps)
 	case events.ScheduleRemoved:
 		return announce(events.ScheduleWasRemoved, e.Name, "")
 	}

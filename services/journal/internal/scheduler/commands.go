@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/schedule"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
@@ -18,7 +19,7 @@ import (
 // Create serves [api.ScheduleCreate]. The schedule takes over the snapshots of earlier ones of its name, and prunes them
 // at once.
 func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
-	if err := schedule.Check(r.Name, r.Settings); err != nil {
+	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Copy.Dir.Backups.CheckPlan(r.Settings)); err != nil {
 		return api.ScheduleResult{}, err
 	}
 	defer s.Wake()
@@ -41,6 +42,9 @@ func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (ap
 func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.ScheduleResult, error) {
 	one, err := s.find(r.Name) // before any lease is recalled
 	if err != nil {
+		if b := s.cfg.Copy.Dir.Backups; b.HasBackupOnly(r.Name) {
+			return b.RunBackupOnly(ctx, r)
+		}
 		return api.ScheduleResult{}, err
 	}
 	defer s.Wake()
@@ -68,14 +72,18 @@ func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.Schedul
 // Remove serves [api.ScheduleRemove]. The schedule's snapshots stay.
 func (s *Scheduler) Remove(ctx context.Context, r api.ScheduleRequest) error {
 	defer s.Wake()
-	return s.command(ctx, r.DryRun, ops.Operation{Frees: true, Intend: func() (events.Event, error) {
+	intend := func() (events.Event, error) {
 		one, err := s.find(r.Name)
 		if tree, wanted := s.cfg.Trees()[r.Name]; wanted && (err != nil || one.Tree != "") {
 			root := s.ofTree(tree).Tree
 			err = fault.New(fault.Busy, "schedule %q is that of the tree %s: `%s` removes it from all its directories", r.Name, root, hints.Command("schedule", "remove", root, r.Name))
 		}
 		return events.ScheduleRemoved{Name: r.Name}, err
-	}})
+	}
+	if _, err := intend(); err != nil { // before an older copy can object: the name may be that of a schedule of the site
+		return err
+	}
+	return s.command(ctx, r.DryRun, ops.Operation{Frees: true, Intend: intend})
 }
 
 func (s *Scheduler) find(name string) (store.Schedule, error) {
@@ -108,14 +116,18 @@ func (s *Scheduler) command(ctx context.Context, dryRun bool, op ops.Operation) 
 func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool, ran events.ScheduleRan) api.ScheduleResult {
 	calendar, err := s.calendar(one.Settings)
 	var p pruning
+	var expiredBackups []string
 	switch {
 	case err != nil:
 	case dryRun:
 		p = s.preview(one, calendar.Zone(), ran)
+		expiredBackups, err = s.cfg.Copy.Dir.Backups.Preview(ctx, backups.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
 	default:
+		s.cfg.Copy.Dir.Backups.Wake()
 		p, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
 	}
 	out := api.ScheduleResult{Schedule: s.describe(one), DryRun: dryRun, Snapshot: ran.Name, Removed: append([]string{}, p.removed...), Held: p.held}
+	out.RemovedBackups = expiredBackups
 	if out.Overdue, out.Error = false, ""; err != nil { // of this command, which is done nevertheless, and not of the last round
 		out.Error = err.Error()
 	}

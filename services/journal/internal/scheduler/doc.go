@@ -13,6 +13,8 @@
 //	take              ScheduleRan: the snapshot, and the record that its time is done
 //	prune             SnapshotRemoved, for each expired snapshot of each image
 //
+// The backups of a schedule are made beside the rounds, by package backups, which each round only wakes.
+//
 // Commands run beside the rounds. So every step checks again, under the operation lock, what it has decided on.
 //
 // # When a step fails
@@ -21,6 +23,6 @@
 //   - The snapshot is refused (a limit, a job, no space, a client that is away with a lease, an older copy): the
 //     schedule is overdue, and is tried again soon. Pruning still runs, and counts only the snapshots that exist.
 //   - The hosts cannot be frozen: the snapshot is taken all the same, and the schedule warns until its next run.
-//   - An expired snapshot is protected, open or part of a job: it stays, and a later round removes it.
+//   - An expired snapshot is protected, open, part of a job or the base of a backup: it stays, and a later round removes it.
 //   - Another site may have been promoted meanwhile: see Config.Replaced.
 package scheduler

@@ -180,6 +180,7 @@ func (s *Scheduler) Round(ctx context.Context) time.Duration {
 		failures[name] = f
 	}
 	s.endRound(failures)
+	s.cfg.Copy.Dir.Backups.Wake()
 	return min(next.Sub(s.cfg.Now()), roundInterval)
 }
 

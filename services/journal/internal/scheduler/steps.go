@@ -187,12 +187,10 @@ func (s *Scheduler) check(intent events.Event) error {
 	return cmp.Or(s.cfg.Checks.Allow(events.EffectOf(intent)), err)
 }
 
-// checkRemoval returns why an expired snapshot must stay now, or nil. The store knows nothing of a backup that reads it.
+// checkRemoval returns why an expired snapshot must stay now, or nil. The store knows nothing of backups.
 func (s *Scheduler) checkRemoval(o ownSnapshot) error {
-	for _, job := range s.cfg.Copy.Dir.Backups.Open() {
-		if job.Type == events.JobBackup && job.Backup.Position == o.position {
-			return fault.New(fault.Busy, "backup %s is reading it", job.ID)
-		}
+	if err := s.cfg.Copy.Dir.Backups.Needs(o.position); err != nil {
+		return err
 	}
 	return s.check(o.removal)
 }

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"maps"
 
@@ -22,10 +23,17 @@ func (c *Commands) treeScheduleCreate(ctx context.Context, r api.TreeScheduleCre
 	if err := schedule.Check(r.Name, r.Settings); err != nil {
 		return api.Schedule{}, err
 	}
-	set := events.TreeScheduleSet{Pool: root.Pool, Path: root.Path, Name: r.Name, Settings: r.Settings, At: statelog.Now()}
-	tree := api.TreeName(root)
+	if r.OfDirectory && r.Settings.Backup.Repo == "" {
+		return api.Schedule{}, fault.New(fault.Usage, "the schedule of a replica needs a repository")
+	}
+	if err := c.checkReleases(ctx, "would ignore this schedule"); err != nil {
+		return api.Schedule{}, err
+	}
+	set := events.TreeScheduleSet{Pool: root.Pool, Path: root.Path, Name: r.Name, Settings: r.Settings, At: statelog.Now(), OfDirectory: r.OfDirectory}
+	described := describeTreeSchedule(set)
+	tree := cmp.Or(described.Tree, described.Directory)
 	_, err = c.stateLog.Change(ctx, "create a schedule for "+tree, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		others := st.Schedules.At(root)
+		others := st.Schedules.At(schedule.Root{DirectoryName: root, OfDirectory: r.OfDirectory})
 		switch _, exists := others[r.Name]; {
 		case st.Pools[root.Pool] == nil:
 			return nil, state.NoPoolError(root.Pool)
@@ -39,11 +47,15 @@ func (c *Commands) treeScheduleCreate(ctx context.Context, r api.TreeScheduleCre
 		}
 		return &set, nil
 	})
-	return describeTreeSchedule(set), err
+	return described, err
 }
 
 func describeTreeSchedule(s events.TreeScheduleSet) api.Schedule {
-	return api.Schedule{Name: s.Name, Tree: api.TreeName(events.DirectoryName{Pool: s.Pool, Path: s.Path}), ScheduleSettings: s.Settings}
+	root := events.DirectoryName{Pool: s.Pool, Path: s.Path}
+	if s.OfDirectory {
+		return api.Schedule{Name: s.Name, Directory: root.String(), ScheduleSettings: s.Settings, BackupOnly: true}
+	}
+	return api.Schedule{Name: s.Name, Tree: api.TreeName(root), ScheduleSettings: s.Settings}
 }
 
 func (c *Commands) treeScheduleList(ctx context.Context, _ api.Nothing) ([]api.Schedule, error) {
@@ -63,10 +75,10 @@ func (c *Commands) treeScheduleRemove(ctx context.Context, r api.TreeScheduleReq
 		return api.Nothing{}, err
 	}
 	_, err = c.stateLog.Change(ctx, "remove a schedule of "+api.TreeName(root), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		if _, exists := st.Schedules.At(root)[r.Name]; !exists {
+		if _, exists := st.Schedules.At(schedule.Root{DirectoryName: root, OfDirectory: r.OfDirectory})[r.Name]; !exists {
 			return nil, fault.New(fault.NotFound, "%s has no schedule %.100q", api.TreeName(root), r.Name)
 		}
-		return &events.TreeScheduleRemoved{Pool: root.Pool, Path: root.Path, Name: r.Name, At: statelog.Now()}, nil
+		return &events.TreeScheduleRemoved{Pool: root.Pool, Path: root.Path, Name: r.Name, At: statelog.Now(), OfDirectory: r.OfDirectory}, nil
 	})
 	return api.Nothing{}, err
 }
@@ -78,7 +90,7 @@ func (c *Commands) removeTreeSchedules(ctx context.Context, pool string) error {
 		_, err := c.stateLog.Change(ctx, "remove the schedules of pool "+pool, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 			for _, s := range st.Schedules.All() {
 				if s.Pool == pool && st.DirectoriesIn(pool) == 0 {
-					return &events.TreeScheduleRemoved{Pool: pool, Path: s.Path, Name: s.Name, At: statelog.Now()}, nil
+					return &events.TreeScheduleRemoved{Pool: pool, Path: s.Path, Name: s.Name, At: statelog.Now(), OfDirectory: s.OfDirectory}, nil
 				}
 			}
 			found = false

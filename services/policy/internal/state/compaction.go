@@ -93,9 +93,9 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryForgotten:
 		return unique, true
 	case *events.TreeScheduleSet:
-		return scheduleSlot(f.Pool, f.Path, f.Name), true
+		return scheduleSlot(f.Pool, f.Path, f.Name, f.OfDirectory), true
 	case *events.TreeScheduleRemoved:
-		delete(c.kept, scheduleSlot(f.Pool, f.Path, f.Name))
+		delete(c.kept, scheduleSlot(f.Pool, f.Path, f.Name, f.OfDirectory))
 		return slot{}, false
 	case *events.InstanceAdded:
 		c.recordJoin(f)
@@ -117,7 +117,10 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 	return unique, true
 }
 
-func scheduleSlot(pool, path, name string) slot {
+func scheduleSlot(pool, path, name string, ofDirectory bool) slot {
+	if ofDirectory {
+		return slot{kind: "directory schedule", name: pool + path, detail: name}
+	}
 	return slot{kind: "schedule", name: pool + path, detail: name}
 }
 

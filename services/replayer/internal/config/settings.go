@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/schedule"
 	"tidemark/internal/stream/bus"
 )
 
@@ -25,12 +26,15 @@ type Settings struct {
 type Directories struct {
 	loaded      chan struct{}
 	onForgotten func(events.DirectoryID)
+	// OnSchedules is called after the site's schedules may have changed. Set it before Watch.
+	OnSchedules func()
 
 	mu      sync.Mutex
 	byID    map[events.DirectoryID]Settings // only those that differ from the zero Settings
 	members map[events.DirectoryID]membership
 	vacated map[events.SeatID]time.Time // when each removal of a standby's seat was received
-	changed chan struct{}               // closed at the next change
+	trees   schedule.Trees
+	changed chan struct{} // closed at the next change
 }
 
 // membership is the part of a directory's seats that the replayer needs.
@@ -46,6 +50,7 @@ func NewDirectories(forgotten func(events.DirectoryID)) *Directories {
 	return &Directories{
 		loaded: make(chan struct{}), byID: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
 		members: map[events.DirectoryID]membership{}, vacated: map[events.SeatID]time.Time{}, onForgotten: forgotten,
+		OnSchedules: func() {},
 	}
 }
 
@@ -93,8 +98,15 @@ func (c *Directories) Apply(fact events.Fact) {
 		id = f.Directory
 		c.updateMembership(id, func(s *membership) { *s = membership{} })
 		c.onForgotten(id)
+	case *events.TreeScheduleSet, *events.TreeScheduleRemoved:
+		c.mu.Lock()
+		c.trees.Evolve(f)
+		c.mu.Unlock()
+		c.OnSchedules()
+		return
 	case *events.StreamSnapshot:
 		c.restore(f)
+		c.OnSchedules()
 		return
 	default:
 		return
@@ -125,7 +137,7 @@ func (c *Directories) restore(snapshot *events.StreamSnapshot) {
 			restored.vacated[seat] = since
 		}
 	}
-	c.byID, c.members, c.vacated = restored.byID, restored.members, restored.vacated
+	c.byID, c.members, c.vacated, c.trees = restored.byID, restored.members, restored.vacated, restored.trees
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
@@ -204,6 +216,13 @@ func (c *Directories) Settings(id events.DirectoryID) Settings {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.byID[id]
+}
+
+// Schedules returns the schedules of the site that back up a replica, by name.
+func (c *Directories) Schedules(name events.DirectoryName) map[string]events.TreeScheduleSet {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.trees.BackupOnly(name, events.Slave)
 }
 
 // Changed returns a channel that is closed at the next change of any directory's settings. To miss no change, call it

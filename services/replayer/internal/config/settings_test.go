@@ -18,7 +18,7 @@ func TestSnapshotGivesTheSameDirectories(t *testing.T) {
 		c := NewDirectories(func(id events.DirectoryID) { forgotten[id] = true })
 		return histories.Reader{
 			Evolve: func(_ string, _ uint64, fact events.Fact) { c.Apply(fact) },
-			State:  func() any { return []any{c.byID, c.members, c.vacated, forgotten} },
+			State:  func() any { return []any{c.byID, c.members, c.vacated, c.trees, forgotten} },
 		}
 	}, cmp.Comparer(func(time.Time, time.Time) bool { return true }))
 }

@@ -222,7 +222,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	group.Go(func() error {
 		f.awaitFirstSync(inner, own)
 		if own.AwaitReplay(inner) == nil && inner.Err() == nil {
-			defer own.AllowBackups(inner, nil)()
+			defer own.AllowBackups(inner, nil, func() map[string]events.TreeScheduleSet { return f.Dir.Config.Schedules(f.Dir.Name) })()
 			own.LeadScrubs(inner, false)
 		}
 		return nil

@@ -1,0 +1,132 @@
+package journal
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+)
+
+// exportSnapshots removes the snapshots of `image export` commands that have stopped sending [api.SnapKeep], as killed
+// ones have. It has a timer only while there is such a snapshot.
+type exportSnapshots struct {
+	store      *store.Store
+	operations *ops.Runner
+	timeout    time.Duration // Timeouts.ExportSilence
+	sweeping   sync.WaitGroup
+
+	mu      sync.Mutex
+	heard   map[string]time.Time // by the name of the snapshot
+	timer   *time.Timer          // nil unless a sweep is to come
+	stopped bool
+}
+
+// start looks at the snapshots that an earlier opening has left. Their exports may go on, so they get the whole timeout.
+// stop waits for a sweep that is under way.
+func (e *exportSnapshots) start() (stop func()) {
+	for _, s := range e.find() {
+		e.hear(s.name)
+	}
+	return func() {
+		e.mu.Lock()
+		if e.stopped = true; e.timer != nil {
+			e.timer.Stop()
+		}
+		e.mu.Unlock()
+		e.sweeping.Wait()
+	}
+}
+
+// keep serves [api.SnapKeep].
+func (e *exportSnapshots) keep(_ context.Context, r api.SnapRequest) (api.Nothing, error) {
+	if !api.IsExportSnapshot(r.Snapshot) {
+		return api.Nothing{}, fault.New(fault.Usage, "%.100q is not the snapshot of an export", r.Snapshot)
+	}
+	e.hear(r.Snapshot)
+	return api.Nothing{}, nil
+}
+
+func (e *exportSnapshots) hear(name string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if len(e.heard) < events.SnapshotsMax { // a sweep finds the others
+		e.heard[name] = time.Now()
+	}
+	e.sweepLater()
+}
+
+// sweepLater needs mu.
+func (e *exportSnapshots) sweepLater() {
+	if e.timer == nil && !e.stopped {
+		e.timer = time.AfterFunc(e.timeout/4, e.sweep)
+	}
+}
+
+// exportSnapshot is a snapshot that an export has taken.
+type exportSnapshot struct {
+	name    string
+	removal events.SnapshotRemoved
+}
+
+func (e *exportSnapshots) find() (found []exportSnapshot) {
+	for _, info := range e.store.Images() {
+		if image, ok := e.store.Image(info.ID); ok {
+			for _, s := range image.Bases() {
+				if name := s.Name(); api.IsExportSnapshot(name) {
+					found = append(found, exportSnapshot{name, events.SnapshotRemoved{Image: info.ID, Snapshot: s.ID()}})
+				}
+			}
+		}
+	}
+	return found
+}
+
+func (e *exportSnapshots) sweep() {
+	e.mu.Lock()
+	if e.stopped {
+		e.mu.Unlock()
+		return
+	}
+	e.sweeping.Add(1)
+	defer e.sweeping.Done()
+	e.mu.Unlock()
+
+	found := e.find()
+	for _, s := range e.abandoned(found) {
+		// One that is protected or open is refused, and the next sweep tries again.
+		_, _ = e.operations.Run(e.operations.Context(), ops.Operation{Isolation: ops.Shared, Frees: true, Intend: func() (events.Event, error) {
+			return s.removal, nil
+		}})
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.timer = nil; len(e.heard) > 0 {
+		e.sweepLater()
+	}
+}
+
+// abandoned returns those of the snapshots whose exports are silent. It forgets the silent exports that have none.
+func (e *exportSnapshots) abandoned(found []exportSnapshot) (silent []exportSnapshot) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	exists := map[string]bool{}
+	for _, s := range found {
+		exists[s.name] = true
+		if at, known := e.heard[s.name]; !known {
+			e.heard[s.name] = time.Now()
+		} else if time.Since(at) > e.timeout {
+			silent = append(silent, s)
+		}
+	}
+	for name, at := range e.heard {
+		if !exists[name] && time.Since(at) > e.timeout {
+			delete(e.heard, name)
+		}
+	}
+	return silent
+}

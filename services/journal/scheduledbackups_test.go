@@ -1,0 +1,221 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host/backups"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/backup"
+	"tidemark/internal/store/backup/bucket"
+)
+
+// unsteadyStorage is a folder whose reads a test can make fail, and whose writes it can hold up.
+type unsteadyStorage struct {
+	backup.Storage
+	gone, stalled atomic.Bool
+	changed       wait.Signal
+}
+
+func (s *unsteadyStorage) Get(ctx context.Context, name string, limit int) ([]byte, error) {
+	if s.gone.Load() {
+		return nil, errors.New("the bucket is gone")
+	}
+	return s.Storage.Get(ctx, name, limit)
+}
+
+func (s *unsteadyStorage) Put(ctx context.Context, name string, data []byte) error {
+	for changed := s.changed.Watch(); s.stalled.Load() && ctx.Err() == nil; changed = s.changed.Watch() {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return s.Storage.Put(ctx, name, data)
+}
+
+// backupRig is a scheduleRig with the repository vault, and the schedule h that backs up to it.
+type backupRig struct {
+	*scheduleRig
+	storage *unsteadyStorage
+	vault   *backups.Repository
+}
+
+func newBackupRig(t *testing.T, keepBackups uint32) backupRig {
+	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
+	wantNil(t, err)
+	_, err = backup.Init(t.Context(), folder, "password", backup.Settings{ChunkBytes: 4096, WorkFactor: 1})
+	wantNil(t, err)
+	r := backupRig{storage: &unsteadyStorage{Storage: folder}}
+	r.vault = backups.NewRepository("vault", sync.OnceValues(func() (*backups.Access, error) {
+		return &backups.Access{Storage: r.storage, Password: "password"}, nil
+	}))
+	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backups.Repositories{"vault": r.vault} })
+	r.change(0)
+	r.do(api.ScheduleCreate, backingUp(keepBackups))
+	return r
+}
+
+func backingUp(keepLast uint32) api.ScheduleCreateRequest {
+	r := hourly(1)
+	r.Settings.Backup, r.Replace = events.BackupSettings{Repo: "vault", KeepCounts: events.KeepCounts{Last: keepLast}}, true
+	return r
+}
+
+// change gives one of the image's chunks a content of its own.
+func (r backupRig) change(chunk byte) {
+	r.t.Helper()
+	r.do(api.ImageFill, api.ImageFillRequest{Image: "a", Offset: 4096 * uint64(chunk), Length: 4096, Pattern: []byte{chunk + 1}})
+}
+
+// awaitBackups waits until the repository has complete backups of exactly these snapshots, which are given sorted.
+func (r backupRig) awaitBackups(want string) (all []api.Backup) {
+	r.t.Helper()
+	sitetest.Eventually(r.t, "there are backups of "+want, func() bool {
+		var names []string
+		all, _ = r.vault.List(r.t.Context(), api.BackupListRequest{})
+		for _, b := range all {
+			if b.State == "complete" {
+				names = append(names, b.Snapshot)
+			}
+		}
+		slices.Sort(names)
+		return strings.Join(names, " ") == want && len(r.d.dir.Backups.Open()) == 0
+	})
+	return all
+}
+
+func (r backupRig) awaitSnapshots(want string) {
+	r.t.Helper()
+	sitetest.Eventually(r.t, "the snapshots are "+want, func() bool { return r.snapshots("a") == want })
+}
+
+func (r backupRig) awaitLast(what string, ok func(api.LastBackup) bool) (last api.LastBackup) {
+	r.t.Helper()
+	sitetest.Eventually(r.t, what, func() bool {
+		last = *r.d.localStatus().Schedules[0].LastBackup
+		return ok(last)
+	})
+	return last
+}
+
+func TestScheduleRemovesOnlyItsOwnBackupsWhateverTheClock(t *testing.T) {
+	r := newBackupRig(t, 2)
+	r.do(api.SnapCreate, snapRequest("", "mine"))
+	r.do(api.BackupCreate, api.BackupRequest{Repo: "vault", Snapshot: "mine", Label: "h"})
+	r.awaitBackups("mine")
+	r.roundsAt("2026-05-01 11:00")
+	first := r.awaitBackups("h-20260501T110000Z mine")[1]
+	r.roundsAt("2126-01-01 00:10")
+	r.awaitBackups("h-20260501T110000Z h-21260101T000000Z mine")
+
+	lower := backingUp(1)
+	lower.DryRun = true
+	for request, body := range map[string]any{api.ScheduleCreate: lower, api.ScheduleRun: lower.ScheduleRequest} {
+		if got := must[api.ScheduleResult](t, r.at, r.d, request, body); !slices.Equal(got.RemovedBackups, []string{first.ID}) {
+			t.Errorf("the dry run of %s: %+v", request, got)
+		}
+	}
+	r.roundsAt("1970-01-01 00:01")
+	r.awaitBackups("h-19700101T000000Z h-21260101T000000Z mine")
+	r.do(api.ScheduleCreate, backingUp(1))
+	r.awaitBackups("h-19700101T000000Z mine")
+
+	other := backingUp(1)
+	other.Settings.Backup.Repo = "other"
+	r.refused(fault.NotFound, "has no repository", api.ScheduleCreate, other)
+}
+
+func TestScheduleSparesTheBaseThroughAnOutageAndARestart(t *testing.T) {
+	r := newBackupRig(t, 1)
+	r.roundsAt("2026-05-01 11:00")
+	first := r.awaitBackups("h-20260501T110000Z")[0]
+	r.storage.gone.Store(true)
+	r.change(1)
+	r.roundsAt("2026-05-01 12:00")
+	r.awaitLast("it is overdue", func(b api.LastBackup) bool { return b.Overdue })
+	r.stop()
+	r.open()
+	r.roundsAt("2026-05-01 13:00")
+	if last := r.awaitLast("it is overdue again", func(b api.LastBackup) bool { return b.Overdue }); last.ID != first.ID || !strings.Contains(last.Error, "is gone") {
+		t.Errorf("%+v", last)
+	}
+	r.awaitSnapshots("h-20260501T110000Z h-20260501T130000Z")
+
+	r.storage.gone.Store(false)
+	r.roundsAt("2026-05-01 14:00")
+	r.awaitBackups("h-20260501T140000Z")
+	r.awaitSnapshots("h-20260501T140000Z")
+	r.awaitLast("it is good", func(b api.LastBackup) bool { return b.Error == "" && b.ID != first.ID })
+	jobs, _ := r.d.dir.Backups.Jobs()
+	var read uint64
+	for _, j := range jobs {
+		read += j.Backup.ReadBytes
+	}
+	if read != 2*4096 {
+		t.Errorf("the backups have read %d bytes, and not each chunk once", read)
+	}
+}
+
+func TestStalledBackupDelaysNoSnapshot(t *testing.T) {
+	r := newBackupRig(t, 0)
+	r.storage.stalled.Store(true)
+	r.roundsAt("2026-05-01 11:00")
+	sitetest.Eventually(t, "the backup reads its snapshot", func() bool {
+		open := r.d.dir.Backups.Open()
+		return len(open) == 1 && open[0].Backup.Position != 0
+	})
+	r.roundsAt("2026-05-01 12:00", "2026-05-01 13:00")
+	r.has("a", "h-20260501T110000Z h-20260501T130000Z")
+	r.storage.stalled.Store(false)
+	r.storage.changed.Notify()
+	r.awaitBackups("h-20260501T110000Z h-20260501T130000Z")
+}
+
+func TestImageGoesWithTheSnapshotsOfItsBackups(t *testing.T) {
+	r := newBackupRig(t, 0)
+	r.storage.stalled.Store(true)
+	base := must[api.Job](t, r.at, r.d, api.BackupCreate, api.BackupRequest{Repo: "vault"}).Backup.Snapshot
+	r.refused(fault.Busy, "is reading it", api.ImageRemove, api.ImageRequest{Image: "a"})
+	r.storage.stalled.Store(false)
+	r.storage.changed.Notify()
+	r.awaitBackups(base)
+
+	r.do(api.SnapCreate, snapRequest("a", "mine"))
+	r.refused(fault.Busy, "2 snapshots", api.ImageRemove, api.ImageRequest{Image: "a"})
+	r.do(api.SnapRemove, snapRequest("a", "mine"))
+	r.has("a", base)
+	r.do(api.ImageRemove, api.ImageRequest{Image: "a"})
+}
+
+func TestSnapshotOfASilentExportIsRemoved(t *testing.T) {
+	const running, killed = "export-20260501T110000Z-aaaaaa", "export-20260501T110000Z-bbbbbb"
+	r := newScheduleRig(t)
+	for _, name := range []string{running, killed, "export-mine"} {
+		r.do(api.SnapCreate, snapRequest("a", name))
+	}
+	r.stop()
+	r.open()
+	e := r.d.opened.exports
+	e.sweep()
+	r.has("a", running+" "+killed+" export-mine")
+
+	e.mu.Lock()
+	for name := range e.heard {
+		e.heard[name] = time.Now().Add(-2 * e.timeout)
+	}
+	e.mu.Unlock()
+	r.do(api.SnapKeep, snapRequest("a", running))
+	e.sweep()
+	r.has("a", running+" export-mine")
+}
