@@ -2,6 +2,7 @@ package journal
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,7 +18,8 @@ import (
 type exportSnapshots struct {
 	store      *store.Store
 	operations *ops.Runner
-	timeout    time.Duration // Timeouts.ExportSilence
+	timeout    time.Duration         // Timeouts.ExportSilence
+	replaced   func() (may, is bool) // as for the scheduler: a removal would then make a resync necessary
 	sweeping   sync.WaitGroup
 
 	mu      sync.Mutex
@@ -100,6 +102,9 @@ func (e *exportSnapshots) sweep() {
 	for _, s := range e.abandoned(found) {
 		// One that is protected or open is refused, and the next sweep tries again.
 		_, _ = e.operations.Run(e.operations.Context(), ops.Operation{Isolation: ops.Shared, Frees: true, Intend: func() (events.Event, error) {
+			if may, is := e.replaced(); may || is || !slices.Contains(e.find(), s) { // it may have been renamed meanwhile
+				return nil, fault.New(fault.Busy, "the snapshot stays")
+			}
 			return s.removal, nil
 		}})
 	}

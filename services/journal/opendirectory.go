@@ -350,7 +350,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	od.clones = od.newCopier()
 	od.freezes = od.newFreezes()
 	od.schedules = od.newScheduler()
-	od.exports = &exportSnapshots{store: od.Store, operations: od.operations, timeout: deps.Timeouts.ExportSilence, heard: map[string]time.Time{}}
+	od.exports = &exportSnapshots{store: od.Store, operations: od.operations, timeout: deps.Timeouts.ExportSilence, replaced: od.replaced, heard: map[string]time.Time{}}
 	od.history = &historyOperations{store: od.Store, dir: od.Dir, manager: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.history.replicas = func() (events.Mark, []api.Replica) {
 		head := od.Applier.Marks().Logged

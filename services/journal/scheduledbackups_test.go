@@ -150,7 +150,7 @@ func TestScheduleSparesTheBaseThroughAnOutageAndARestart(t *testing.T) {
 	if last := r.awaitLast("it is overdue again", func(b api.LastBackup) bool { return b.Overdue }); last.ID != first.ID || !strings.Contains(last.Error, "is gone") {
 		t.Errorf("%+v", last)
 	}
-	r.awaitSnapshots("h-20260501T110000Z h-20260501T130000Z")
+	r.awaitSnapshots("h-20260501T110000Z h-20260501T120000Z h-20260501T130000Z") // another owner might have backed up either
 
 	r.storage.gone.Store(false)
 	r.roundsAt("2026-05-01 14:00")

@@ -27,26 +27,28 @@ type Plan struct {
 
 func (p Plan) repo() string { return p.Settings.Backup.Repo }
 
-// plans returns the plans of a copy, sorted by name. Of two with one name, that of the journal applies.
-func (c Copy) plans() []Plan {
+// plans returns the plans of a copy, sorted by name. Of two with one name, that of the journal applies, unless the node
+// lacks its repository, as it may after a promotion.
+func (o *opening) plans() []Plan {
 	byName := map[string]Plan{}
-	for name, s := range c.SiteSchedules() {
+	for name, s := range o.SiteSchedules() {
 		p := Plan{Name: name, Settings: s.Settings, BackupOnly: true, Since: s.At}
 		if !s.OfDirectory {
 			p.Tree = api.TreeName(events.DirectoryName{Pool: s.Pool, Path: s.Path})
 		}
 		byName[name] = p
 	}
-	for _, s := range c.Store.Schedules().Schedules {
-		if c.Primary != nil && s.Settings.Backup.Repo != "" {
+	for _, s := range o.Store.Schedules().Schedules {
+		_, taken := byName[s.Name]
+		if repo := s.Settings.Backup.Repo; o.Primary != nil && repo != "" && (!taken || o.repositories[repo] != nil) {
 			byName[s.Name] = Plan{Name: s.Name, Settings: s.Settings}
 		}
 	}
 	return slices.SortedFunc(maps.Values(byName), func(a, b Plan) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-func (c Copy) plan(name string) (Plan, bool) {
-	for _, p := range c.plans() {
+func (o *opening) plan(name string) (Plan, bool) {
+	for _, p := range o.plans() {
 		if p.Name == name {
 			return p, true
 		}
@@ -86,15 +88,29 @@ func (c Copy) newest(p Plan) (m moment, s store.SnapshotInfo) {
 	return moment{}, s
 }
 
-// expired returns the IDs of the backups of a series that a schedule does not keep.
+// expired returns the IDs of the backups of a series that a schedule does not keep. An image that the newest lacks, such as
+// a quarantined one, is counted by itself, and so keeps the backups that it has.
 func expired(series []backup.Backup, s events.ScheduleSettings) (ids []string, err error) {
 	calendar, err := schedule.NewCalendar(s)
-	if err != nil {
+	if err != nil || len(series) == 0 {
 		return nil, err
 	}
 	due := func(b backup.Backup) time.Time { return b.Scheduled.Due.Time() }
-	for _, b := range schedule.Expired(series, due, s.Backup.KeepCounts, calendar.Zone()) {
-		ids = append(ids, b.ID)
+	expiredOf := func(some []backup.Backup) (ids []string) {
+		for _, b := range schedule.Expired(some, due, s.Backup.KeepCounts, calendar.Zone()) {
+			ids = append(ids, b.ID)
+		}
+		return ids
+	}
+	ids = expiredOf(series)
+	for _, name := range series[len(series)-1].Omitted {
+		with := slices.DeleteFunc(slices.Clone(series), func(b backup.Backup) bool {
+			return !slices.ContainsFunc(b.Images, func(i backup.Image) bool { return slices.Contains(i.Names, name) })
+		})
+		surplus := expiredOf(with)
+		for _, b := range with {
+			ids = slices.DeleteFunc(ids, func(id string) bool { return id == b.ID && !slices.Contains(surplus, id) })
+		}
 	}
 	return ids, nil
 }

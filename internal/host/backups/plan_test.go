@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/store"
 	"tidemark/internal/store/backup"
+	"tidemark/internal/store/lineage"
 )
 
 func TestOnlyANewerSnapshotIsBackedUp(t *testing.T) {
@@ -39,10 +40,35 @@ func TestRetentionGoesByNumbersAndStaysInItsSeries(t *testing.T) {
 		listed("running", "ours", 4, 2027, backup.Unfinished), listed("future", "ours", 2, 2126, backup.Complete),
 	}
 	for keep, want := range map[events.KeepCounts][]string{{}: nil, {Last: 1}: {"first", "future"}, {Monthly: 2}: {"first"}} {
-		got, err := expired(ofSeries(all, "ours"), events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: keep}})
+		got, err := expired(ofSeries(all, "ours", lineage.History{}), events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: keep}})
 		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("%+v: %q, %v", keep, got, err)
 		}
+	}
+}
+
+func TestRetentionSparesWhatOnlyOldBackupsHave(t *testing.T) {
+	var all []backup.Listed
+	add := func(id string, at events.Position, omitted []string, images ...string) {
+		b := backup.Backup{ID: id, Position: at, Omitted: omitted, Scheduled: backup.Scheduled{Series: "s", Number: uint64(len(all))}}
+		for _, name := range images {
+			b.Images = append(b.Images, backup.Image{Names: []string{name}})
+		}
+		all = append(all, backup.Listed{Backup: b, State: backup.Complete})
+	}
+	add("of a forgotten tag", events.At(1, 5), nil, "a", "b")
+	add("the last with b", events.At(3, 7), nil, "a", "b")
+	add("with lost writes", events.At(3, 8), nil, "a", "b")
+	add("of another primary", events.At(4, 1), nil, "a", "b")
+	add("without b", events.At(5, 1), []string{"b"}, "a")
+	add("newest", events.At(5, 2), []string{"b"}, "a")
+	add("of another primary, later", events.At(6, 1), nil, "a", "b")
+	history := lineage.History{Tags: []events.TagClaimed{
+		{Tag: 3, Predecessor: events.Mark{Position: events.At(2, 9)}}, {Tag: 5, Predecessor: events.Mark{Position: events.At(3, 7)}},
+	}}
+	got, err := expired(ofSeries(all, "s", history), events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: events.KeepCounts{Last: 1}}})
+	if err != nil || !slices.Equal(got, []string{"of a forgotten tag", "without b"}) {
+		t.Errorf("%q, %v", got, err)
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store/backup"
+	"tidemark/internal/store/lineage"
 )
 
 // scheduledMax is how many schedules of a process back up to one repository at a time, and how many others list it. The
@@ -54,9 +55,29 @@ type Repository struct {
 	pruneRequests atomic.Uint64
 	prunedFor     uint64
 
-	mu     sync.Mutex
-	access *Access
-	opened *backup.Repository
+	mu        sync.Mutex
+	access    *Access
+	opened    *backup.Repository
+	restoring []string // the ID of the backup of each restore that runs
+}
+
+// pin keeps the schedules of this process from removing a backup, until unpin is called.
+func (r *Repository) pin(id string) (unpin func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.restoring = append(r.restoring, id)
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		i := slices.Index(r.restoring, id)
+		r.restoring = slices.Delete(r.restoring, i, i+1)
+	}
+}
+
+func (r *Repository) pinned(id string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Contains(r.restoring, id)
 }
 
 // NewRepository returns a repository without contacting it.
@@ -183,7 +204,7 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 }
 
 // listSeries returns the complete backups of a series, in the order of their making.
-func (r *Repository) listSeries(ctx context.Context, directory, series string) ([]backup.Backup, error) {
+func (r *Repository) listSeries(ctx context.Context, directory, series string, history lineage.History) ([]backup.Backup, error) {
 	opened, err := r.open(ctx) // before the turn, so that all learn at once of a repository that is gone
 	if err == nil {
 		err = r.listing.Acquire(ctx, 1)
@@ -193,13 +214,14 @@ func (r *Repository) listSeries(ctx context.Context, directory, series string) (
 	}
 	defer r.listing.Release(1)
 	all, err := opened.List(ctx, directory)
-	return ofSeries(all, series), r.explain(err)
+	return ofSeries(all, series, history), r.explain(err)
 }
 
-// ofSeries returns the complete backups of a series, in the order of their making.
-func ofSeries(all []backup.Listed, series string) (found []backup.Backup) {
+// ofSeries returns the complete backups of a series, in the order of their making. It leaves out those of a history that
+// has diverged from this one: they are another primary's, or have the only copy of writes that a fail-over has lost.
+func ofSeries(all []backup.Listed, series string, history lineage.History) (found []backup.Backup) {
 	for _, l := range all {
-		if l.State == backup.Complete && l.Scheduled.Series == series {
+		if l.State == backup.Complete && l.Scheduled.Series == series && !history.Lacks(l.Position) {
 			found = append(found, l.Backup)
 		}
 	}

@@ -28,6 +28,7 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 		if o.Primary == nil {
 			return fault.New(fault.NotPrimary, "directory %s is not primary at this site: restore into a new directory", r.cfg.Directory)
 		}
+		defer j.repository.pin(request.ID)()
 		close(j.prepared)
 		opened, err := j.repository.open(ctx)
 		if err != nil {

@@ -114,9 +114,10 @@ type record struct {
 // opening is the time for which a copy is attached.
 type opening struct {
 	Copy
-	ctx     context.Context //nolint:containedctx // a job outlives the request that starts it
-	running sync.WaitGroup
-	series  map[string]*series // by the name of the plan; guarded by Runner.mu
+	ctx          context.Context //nolint:containedctx // a job outlives the request that starts it
+	running      sync.WaitGroup
+	repositories Repositories
+	series       map[string]*series // by the name of the plan; guarded by Runner.mu
 }
 
 // job is a backup or a restore. Only its goroutine changes api.Job, under the runner's lock.
@@ -144,7 +145,7 @@ func NewRunner(cfg Config) *Runner { return &Runner{cfg: cfg, last: map[origin]g
 func (r *Runner) Attach(ctx context.Context, c Copy) (detach func()) {
 	r.load()
 	ctx, cancel := context.WithCancel(ctx)
-	o := &opening{Copy: c, ctx: ctx, series: map[string]*series{}}
+	o := &opening{Copy: c, ctx: ctx, series: map[string]*series{}, repositories: r.cfg.Repositories}
 	r.mu.Lock()
 	r.opening = o
 	r.mu.Unlock()

@@ -75,6 +75,8 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 		last.Overdue, last.Error = s.overdue, s.failure.Error()
 	case !s.late.IsZero() && time.Now().After(s.late):
 		last.Overdue, last.Error = true, "it is paused, is too slow, or waits for other backups: `tidemark job list`"
+	case p.BackupOnly && s.late.IsZero() && !s.stale.IsZero() && time.Now().After(s.stale) && len(o.Store.Images()) > 0:
+		last.Overdue, last.Error = true, "no newer snapshot of the whole directory has arrived: check the schedules of its primary"
 	}
 	return api.Schedule{
 		Name: p.Name, Directory: r.cfg.Directory.String(), Tree: p.Tree, ScheduleSettings: p.Settings, BackupOnly: p.BackupOnly,
@@ -94,7 +96,7 @@ func (r *Runner) Needs(position events.Position) error {
 		return nil
 	}
 	for name, s := range r.opening.series {
-		if s.guess == position || r.last[origin{Schedule: name}].Position == position {
+		if position <= s.unsure || r.last[origin{Schedule: name}].Position == position {
 			return fault.New(fault.Busy, "it is the base of the next backup of schedule %s", name)
 		}
 	}
@@ -133,12 +135,17 @@ func (r *Runner) Preview(ctx context.Context, p Plan, next events.Instant) ([]st
 	}
 	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
 	defer cancel()
-	all, err := repository.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p))
+	all, err := r.list(ctx, o, repository, p)
 	if err != nil {
 		return nil, fmt.Errorf("its backups cannot be listed: %w", err)
 	}
 	if next != 0 {
-		all = append(all, backup.Backup{Scheduled: backup.Scheduled{Due: next}})
+		var further backup.Backup // it will have the images of the last one
+		if len(all) > 0 {
+			further = all[len(all)-1]
+		}
+		further.ID, further.Scheduled.Due = "", next
+		all = append(all, further)
 	}
 	return expired(all, p.Settings)
 }

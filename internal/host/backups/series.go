@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -14,6 +15,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/backup"
+	"tidemark/internal/store/lineage"
 )
 
 const (
@@ -26,6 +28,8 @@ const (
 	snapshotInterval = time.Second
 	// lateTimeout is the least time for which a backup may be under way before it counts as overdue.
 	lateTimeout = time.Hour
+	// staleTimeout is the same for the wait for a newer snapshot. It allows for a primary that takes one a day.
+	staleTimeout = 26 * time.Hour
 )
 
 // series makes and removes the backups of one plan, in a goroutine of its own. All that it must remember is in the
@@ -36,7 +40,8 @@ type series struct {
 	name   string
 
 	// Guarded by Runner.mu.
-	guess     events.Position // the likely base, until the first attempt to read the repository has ended
+	unsure    events.Position // any snapshot up to here may be the base, until the repository has been read
+	stale     time.Time       // from then on, a plan that waits for a newer snapshot is overdue
 	requested events.Instant  // the time of a manual run that is not done
 	next      events.Instant  // of a plan that has its own times
 	late      time.Time       // from then on, the attempt that is under way is overdue
@@ -68,7 +73,7 @@ func (r *Runner) Wake() {
 	for _, p := range o.plans() {
 		if o.series[p.Name] == nil {
 			newest, _ := o.newest(p)
-			s := &series{Runner: r, opened: o, name: p.Name, guess: newest.Position}
+			s := &series{Runner: r, opened: o, name: p.Name, unsure: newest.Position}
 			o.series[p.Name] = s
 			o.running.Go(func() { s.run(o.ctx) })
 		}
@@ -154,7 +159,9 @@ func (s *series) upcoming(p Plan) events.Instant {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.next = s.requested; s.next == 0 && err == nil {
-		s.next = events.InstantOf(s.calendar.Upcoming(time.Unix(0, int64(cmp.Or(s.lastOf(p).Due, p.Since))), time.Now()))
+		done := time.Unix(0, int64(cmp.Or(s.lastOf(p).Due, p.Since)))
+		s.next = events.InstantOf(s.calendar.Upcoming(done, time.Now()))
+		s.stale = done.Add(max(s.calendar.Next(s.calendar.Next(done)).Sub(done), staleTimeout))
 	}
 	return s.next
 }
@@ -208,10 +215,12 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 		s.setLate()
 		all, err = s.read(ctx, repository, p)
 	}
-	s.mu.Lock()
-	s.guess = 0
-	s.mu.Unlock()
-	s.opened.released()
+	if err == nil || missing != nil {
+		s.mu.Lock()
+		s.unsure = 0
+		s.mu.Unlock()
+		s.opened.released()
+	}
 	g := s.goalOf(p)
 	if err != nil {
 		return g, err
@@ -252,9 +261,13 @@ func (r *Runner) seriesOf(o *opening, p Plan) string {
 	return id
 }
 
+func (r *Runner) list(ctx context.Context, o *opening, repository *Repository, p Plan) ([]backup.Backup, error) {
+	return repository.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p), lineage.History{Tags: o.Store.Tags()})
+}
+
 // read returns the backups of the series, and takes the newest as the last good one.
 func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]backup.Backup, error) {
-	all, err := repository.listSeries(ctx, s.cfg.Directory.String(), s.seriesOf(s.opened, p))
+	all, err := s.list(ctx, s.opened, repository, p)
 	if err != nil {
 		return nil, err
 	}
@@ -317,6 +330,7 @@ func (e jobError) Unwrap() error { return e.error }
 
 func (s *series) removeExpired(ctx context.Context, repository *Repository, p Plan, all []backup.Backup) error {
 	ids, err := expired(all, p.Settings)
+	ids = slices.DeleteFunc(ids, repository.pinned)
 	if now, _ := s.opened.plan(p.Name); err != nil || now != p || len(ids) == 0 && !s.unpruned {
 		return err
 	}

@@ -79,6 +79,18 @@ func (h History) Covers(other History) bool {
 	return kind == Same || kind == Lagging
 }
 
+// Lacks reports whether a history is known not to pass through a position, however its last tag goes on.
+func (h History) Lacks(at events.Position) bool {
+	switch i, found := h.find(at.Tag()); {
+	case found:
+		return i+1 < len(h.Tags) && at > h.exit(i).Position
+	case i > 0:
+		return true
+	default:
+		return len(h.Tags) > 0 && at > h.Tags[0].Predecessor.Position
+	}
+}
+
 func relation(kind Kind, ours, theirs History, common events.Mark, exact bool) Relation {
 	return Relation{kind, common, exact, ours.after(common), theirs.after(common)}
 }
