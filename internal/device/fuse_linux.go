@@ -2,6 +2,7 @@ package device
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -15,6 +16,30 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
+// The version, operations and notifications of linux/fuse.h.
+const (
+	fuseMajor, fuseMinor = 7, 31
+
+	fuseLookup      = 1
+	fuseForget      = 2
+	fuseGetAttr     = 3
+	fuseOpen        = 14
+	fuseRead        = 15
+	fuseWrite       = 16
+	fuseStatFS      = 17
+	fuseFsync       = 20
+	fuseInit        = 26
+	fuseInterrupt   = 36
+	fuseBatchForget = 42
+	fuseFallocate   = 43
+
+	fuseNotifyInvalidate = 2
+	fuseNotifyStore      = 4
+
+	// The sizes of the headers of a request, of a write with its arguments, and of a reply.
+	fuseInBytes, fuseWriteInBytes, fuseOutBytes = 40, 80, 16
+)
+
 const (
 	// The file system is a folder with one file.
 	fileNode = fuse.FUSE_ROOT_ID + 1
@@ -26,44 +51,37 @@ const (
 	zeroBytesMax = 1 << 30
 	// discardBytes is the granularity of discards. The loop device takes it from the file system's block size.
 	discardBytes = 4 << 10
-	// loopTriesMax bounds how often another process may take the free loop device first.
-	loopTriesMax = 1000
 )
 
 // imageFile is a FUSE file system that presents a relay as one file.
+//
+// It takes only its types from go-fuse. That package's server blocks a thread for each request, and the switches between
+// threads would be a large part of the time of a small one.
 type imageFile struct {
-	fuse.RawFileSystem
-	relay *relay
-	name  string
-	size  atomic.Uint64
+	kernel *os.File
+	relay  *relay
+	size   atomic.Uint64
 }
 
 // attachFUSE makes a loop device on a FUSE file.
 func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
-	f := &imageFile{RawFileSystem: fuse.NewDefaultRawFileSystem(), relay: y, name: "tidemark-" + r.ID}
-	f.size.Store(r.Size)
 	connection, root, err := mountFUSE()
 	if err != nil {
 		return nil, fmt.Errorf("mount a FUSE file system: %w", err)
 	}
 	defer unix.Close(root) //nolint:errcheck // nothing is written
-	server, err := fuse.NewServer(f, fmt.Sprint("/dev/fd/", connection), &fuse.MountOptions{
-		MaxBackground: fuseRequestsMax, CongestionThreshold: fuseRequestsMax, MaxWrite: fuseBytesMax,
-		ExtraCapabilities: fuse.CAP_ASYNC_DIO, DisableXAttrs: true, DisableSplice: true, ExplicitDataCacheControl: true,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("serve a FUSE file system: %w", err)
-	}
+	f := &imageFile{kernel: os.NewFile(uintptr(connection), "/dev/fuse"), relay: y}
+	f.size.Store(r.Size)
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
-		server.Serve()
+		f.serve()
 	}()
 	access := unix.O_RDWR
 	if r.ReadOnly {
 		access = unix.O_RDONLY // which makes the loop device read-only
 	}
-	file, err := unix.Openat(root, f.name, access|unix.O_DIRECT|unix.O_CLOEXEC, 0)
+	file, err := unix.Openat(root, "tidemark-"+r.ID, access|unix.O_DIRECT|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open the FUSE file: %w", err)
 	}
@@ -72,7 +90,7 @@ func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
 	if err != nil {
 		return nil, fmt.Errorf("set up a loop device: %w", err)
 	}
-	return &kernelEnd{path, func(size uint64) error { return f.resize(server, path, size) }, gone}, nil
+	return &kernelEnd{path, func(size uint64) error { return cmp.Or(f.grow(size), resizeLoop(path)) }, gone}, nil
 }
 
 // mountFUSE returns a FUSE connection and the root of its file system. That is attached to no folder: so no mount
@@ -83,7 +101,7 @@ func mountFUSE() (connection, root int, err error) {
 		return 0, 0, err
 	}
 	defer unix.Close(system) //nolint:errcheck // nothing is written
-	if connection, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
+	if connection, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err != nil {
 		return 0, 0, fmt.Errorf("open /dev/fuse: %w", err)
 	}
 	for key, value := range map[string]int{"fd": connection, "user_id": os.Geteuid(), "group_id": os.Getegid(), "max_read": fuseBytesMax} {
@@ -100,46 +118,48 @@ func mountFUSE() (connection, root int, err error) {
 	return connection, root, nil
 }
 
-// attachLoop gives a file to an unused loop device, and returns its path.
-func attachLoop(file int) (path string, err error) {
-	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
-	if err != nil {
-		return "", err
-	}
-	defer control.Close()
-	config := &unix.LoopConfig{Fd: uint32(file), Size: sectorBytes, Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_DIRECT_IO}}
-	for range loopTriesMax {
-		var number int
-		if number, err = unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE); err != nil {
-			break
-		}
-		path = fmt.Sprint("/dev/loop", number)
-		err = controlLoop(path, unix.O_RDWR, func(fd int) error { return unix.IoctlLoopConfigure(fd, config) })
-		if !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.ENXIO) {
-			break
+// serve executes the kernel's requests until the file system has ended.
+func (f *imageFile) serve() {
+	defer f.kernel.Close()
+	for buffer := make([]byte, fuseWriteInBytes+fuseBytesMax); ; {
+		switch n, err := f.kernel.Read(buffer); {
+		case err == nil:
+			f.execute(buffer[:n])
+		case !errors.Is(err, unix.ENOENT): // which means that a request was taken back
+			return
 		}
 	}
-	return path, err
 }
 
-func controlLoop(path string, access int, control func(fd int) error) error {
-	loop, err := os.OpenFile(path, access, 0)
-	if err != nil {
-		return err
+// execute begins a request. It does not keep in.
+func (f *imageFile) execute(in []byte) {
+	order := binary.NativeEndian
+	operation, id, node, args := order.Uint32(in[4:]), order.Uint64(in[8:]), order.Uint64(in[16:]), in[fuseInBytes:]
+	switch operation {
+	case fuseRead, fuseWrite:
+		f.transfer(id, order.Uint64(args[8:]), order.Uint32(args[16:]), in[fuseWriteInBytes:])
+	case fuseFsync: // a loop device turns flushes into it, and follows each FUA write with one
+		f.relay.submit(&request{Request: wire.Request{Command: wire.CmdFlush}, done: func(errno wire.Errno) { f.reply(id, statusOf(errno)) }})
+	case fuseFallocate:
+		offset, length, mode := order.Uint64(args[8:]), order.Uint64(args[16:]), order.Uint32(args[24:])
+		go func() { f.reply(id, f.zero(offset, length, mode)) }()
+	case fuseInit:
+		f.reply(id, 0, fuse.InitOut{
+			Major: fuseMajor, Minor: fuseMinor, Flags: fuse.CAP_ASYNC_DIO | fuse.CAP_BIG_WRITES | fuse.CAP_MAX_PAGES,
+			MaxBackground: fuseRequestsMax, CongestionThreshold: fuseRequestsMax, MaxWrite: fuseBytesMax, MaxPages: uint16(fuseBytesMax / os.Getpagesize()),
+		})
+	case fuseLookup: // only this process can reach the folder
+		f.reply(id, 0, fuse.EntryOut{NodeId: fileNode, EntryValid: math.MaxInt32, Attr: f.attributes(fileNode)})
+	case fuseGetAttr:
+		f.reply(id, 0, fuse.AttrOut{AttrValid: math.MaxInt32, Attr: f.attributes(node)})
+	case fuseStatFS: // without it the loop device offers no discard
+		f.reply(id, 0, fuse.StatfsOut{Bsize: discardBytes, Frsize: discardBytes})
+	case fuseOpen: // the device has a cache already
+		f.reply(id, 0, fuse.OpenOut{OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES | fuse.FOPEN_NOFLUSH})
+	case fuseForget, fuseBatchForget, fuseInterrupt: // they take no reply
+	default:
+		f.reply(id, unix.ENOSYS)
 	}
-	return errors.Join(control(int(loop.Fd())), loop.Close())
-}
-
-// resize makes the file and its loop device larger. An image cannot shrink while it is mapped.
-func (f *imageFile) resize(server *fuse.Server, path string, size uint64) error {
-	f.size.Store(size)
-	// The kernel ignores new attributes of a file that is being written, but not data beyond its end. No read sees that
-	// byte, because all bypass the cache.
-	if status := server.InodeNotifyStoreCache(fileNode, int64(size-1), []byte{0}); !status.Ok() {
-		return fmt.Errorf("extend the FUSE file: %v", status)
-	}
-	server.InodeNotify(fileNode, 0, 0) // drops that byte
-	return controlLoop(path, unix.O_RDONLY, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_SET_CAPACITY, 0) })
 }
 
 func (f *imageFile) attributes(node uint64) fuse.Attr {
@@ -149,80 +169,87 @@ func (f *imageFile) attributes(node uint64) fuse.Attr {
 	return fuse.Attr{Ino: node, Mode: unix.S_IFREG | 0o600, Nlink: 1, Size: f.size.Load(), Blksize: discardBytes}
 }
 
-// Lookup implements [fuse.RawFileSystem].
-func (f *imageFile) Lookup(_ <-chan struct{}, _ *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	if name != f.name {
-		return fuse.ENOENT
+// transfer relays a write or, if there is no data, a read.
+func (f *imageFile) transfer(id, offset uint64, length uint32, data []byte) {
+	const writeOutBytes = 8
+	buffer := f.relay.buffer(fuseOutBytes + max(int(length), writeOutBytes))
+	r := &request{Request: wire.Request{Command: wire.CmdRead, Offset: offset, Length: length}, data: (*buffer)[fuseOutBytes:][:length]}
+	if copy(r.data, data) > 0 {
+		r.Command = wire.CmdWrite
 	}
-	*out = fuse.EntryOut{NodeId: fileNode, EntryValid: math.MaxInt32, Attr: f.attributes(fileNode)}
-	return fuse.OK
-}
-
-// GetAttr implements [fuse.RawFileSystem].
-func (f *imageFile) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	*out = fuse.AttrOut{AttrValid: math.MaxInt32, Attr: f.attributes(in.NodeId)}
-	return fuse.OK
-}
-
-// StatFs implements [fuse.RawFileSystem]. Without it the loop device offers no discard.
-func (*imageFile) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	*out = fuse.StatfsOut{Bsize: discardBytes, Frsize: discardBytes}
-	return fuse.OK
-}
-
-// Open implements [fuse.RawFileSystem]. The device has a cache already.
-func (*imageFile) Open(_ <-chan struct{}, _ *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	out.OpenFlags = fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES | fuse.FOPEN_NOFLUSH
-	return fuse.OK
-}
-
-// Read implements [fuse.RawFileSystem].
-func (f *imageFile) Read(_ <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fuse.ReadResult, fuse.Status) {
-	buffer = buffer[:in.Size]
-	if status := f.do(wire.Request{Command: wire.CmdRead, Offset: in.Offset, Length: in.Size}, buffer); !status.Ok() {
-		return nil, status // go-fuse drops the status of a read that has a result
+	r.done = func(errno wire.Errno) {
+		defer f.relay.buffers.Put(buffer)
+		out := (*buffer)[:fuseOutBytes+length]
+		switch {
+		case errno != 0:
+			out = out[:fuseOutBytes]
+		case r.Command == wire.CmdWrite:
+			out = binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(out[:fuseOutBytes], length), 0)
+		}
+		_ = f.send(out, id, -int32(statusOf(errno))) // serve sees the end of the file system too
 	}
-	return fuse.ReadResultData(buffer), fuse.OK
+	f.relay.submit(r)
 }
 
-// Write implements [fuse.RawFileSystem].
-func (f *imageFile) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	return uint32(len(data)), f.do(wire.Request{Command: wire.CmdWrite, Offset: in.Offset, Length: uint32(len(data))}, data)
-}
-
-// Fsync implements [fuse.RawFileSystem]. A loop device turns flushes into it, and follows each FUA write with one.
-func (f *imageFile) Fsync(<-chan struct{}, *fuse.FsyncIn) fuse.Status {
-	return f.do(wire.Request{Command: wire.CmdFlush}, nil)
-}
-
-// Fallocate implements [fuse.RawFileSystem]. A loop device turns discards and the writing of zeroes into it.
-func (f *imageFile) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+// zero relays an fallocate, into which a loop device turns discards and the writing of zeroes, and waits for it.
+func (f *imageFile) zero(offset, length uint64, mode uint32) (status unix.Errno) {
 	r := wire.Request{Command: wire.CmdTrim} // a trimmed range of an image reads as zeroes
-	switch in.Mode &^ unix.FALLOC_FL_KEEP_SIZE {
+	switch mode &^ unix.FALLOC_FL_KEEP_SIZE {
 	case unix.FALLOC_FL_PUNCH_HOLE:
 	case unix.FALLOC_FL_ZERO_RANGE:
 		r = wire.Request{Command: wire.CmdWriteZeroes, Flags: wire.CmdFlagNoHole}
 	default:
-		return fuse.ENOTSUP
+		return unix.EOPNOTSUPP
 	}
-	status := fuse.OK
-	for at := uint64(0); at < in.Length && status.Ok(); at += zeroBytesMax {
-		r.Offset, r.Length = in.Offset+at, uint32(min(in.Length-at, zeroBytesMax))
-		status = f.do(r, nil)
+	result := make(chan wire.Errno, 1)
+	for at := uint64(0); at < length && status == 0; at += zeroBytesMax {
+		r.Offset, r.Length = offset+at, uint32(min(length-at, zeroBytesMax))
+		f.relay.submit(&request{Request: r, done: func(errno wire.Errno) { result <- errno }})
+		status = statusOf(<-result)
 	}
 	return status
 }
 
-// do relays a request, and waits for its result.
-func (f *imageFile) do(r wire.Request, data []byte) fuse.Status {
-	result := make(chan wire.Errno, 1)
-	f.relay.submit(&request{Request: r, data: data, done: func(errno wire.Errno) { result <- errno }})
-	switch <-result {
+// statusOf returns the kernel's error for a gateway's. Any other could make it stop sending that kind of request.
+func statusOf(errno wire.Errno) unix.Errno {
+	switch errno {
 	case 0:
-		return fuse.OK
+		return 0
 	case wire.ENOSPC:
-		return fuse.Status(unix.ENOSPC)
+		return unix.ENOSPC
 	default:
-		return fuse.EIO
+		return unix.EIO
 	}
+}
+
+// grow makes the file larger. An image cannot shrink while it is mapped.
+func (f *imageFile) grow(size uint64) error {
+	f.size.Store(size)
+	// The kernel ignores new attributes of a file that is being written, but not data beyond its end. No read sees that
+	// byte, because all bypass the cache.
+	return errors.Join(
+		f.send(fuseMessage(fuse.NotifyStoreOut{Nodeid: fileNode, Offset: size - 1, Size: 1}, byte(0)), 0, fuseNotifyStore),
+		f.send(fuseMessage(fuse.NotifyInvalInodeOut{Ino: fileNode}), 0, fuseNotifyInvalidate))
+}
+
+func (f *imageFile) reply(id uint64, status unix.Errno, body ...any) {
+	_ = f.send(fuseMessage(body...), id, -int32(status)) // serve sees the end of the file system too
+}
+
+// fuseMessage encodes values of fixed size, after room for the header.
+func fuseMessage(body ...any) []byte {
+	out := make([]byte, fuseOutBytes)
+	for _, part := range body {
+		out, _ = binary.Append(out, binary.NativeEndian, part) // it fails only for other values
+	}
+	return out
+}
+
+// send fills in the header of a message, and writes that. A notification has no id, and its kind as the status.
+func (f *imageFile) send(out []byte, id uint64, status int32) error {
+	binary.NativeEndian.PutUint32(out, uint32(len(out)))
+	binary.NativeEndian.PutUint32(out[4:], uint32(status))
+	binary.NativeEndian.PutUint64(out[8:], id)
+	_, err := f.kernel.Write(out)
+	return err
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"os/signal"
+	"runtime"
 	"runtime/debug"
 	"sync"
 	"time"
@@ -59,6 +60,7 @@ func RunHelper() int {
 	// The end of a session or a unit must not take the disk from a mounted file system.
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGPIPE)
 	unix.Umask(0o022)
+	runtime.GOMAXPROCS(1) // it only copies, and a second thread would be woken for work that the first has done by then
 	h := &helper{log: slog.New(slog.NewTextHandler(os.Stderr, nil)), resized: make(chan struct{}, 1)}
 	h.relay.pending = map[uint64]*request{}
 	if err := json.NewDecoder(io.LimitReader(os.Stdin, callMax)).Decode(&h.record); err != nil || h.record.ID == "" {

@@ -169,7 +169,6 @@ func connectNBD(r *record, socket int) (string, error) {
 func serveKernel(conn net.Conn, y *relay) {
 	defer conn.Close()
 	var replying sync.Mutex
-	buffers := sync.Pool{New: func() any { return new([]byte) }}
 	requests := bufio.NewReaderSize(conn, readBufferBytes)
 	for header := make([]byte, wire.RequestSize); ; {
 		if _, err := io.ReadFull(requests, header); err != nil {
@@ -183,10 +182,7 @@ func serveKernel(conn net.Conn, y *relay) {
 		if asked.Command == wire.CmdRead || asked.Command == wire.CmdWrite {
 			size += int(min(asked.Length, wire.PayloadDefault)) // which is the kernel's limit too
 		}
-		buffer, _ := buffers.Get().(*[]byte)
-		if cap(*buffer) < size {
-			*buffer = make([]byte, size)
-		}
+		buffer := y.buffer(size)
 		reply := (*buffer)[:size]
 		r := &request{Request: asked, data: reply[wire.SimpleSize:], done: func(errno wire.Errno) {
 			if header := wire.AppendSimple(reply[:0], errno, asked.Cookie); asked.Command != wire.CmdRead || errno != 0 {
@@ -195,7 +191,7 @@ func serveKernel(conn net.Conn, y *relay) {
 			replying.Lock()
 			defer replying.Unlock()
 			_, _ = conn.Write(reply) // the reader sees a broken socket too
-			buffers.Put(buffer)
+			y.buffers.Put(buffer)
 		}}
 		if asked.Command == wire.CmdWrite {
 			if _, err := io.ReadFull(requests, r.data); err != nil {

@@ -70,6 +70,7 @@ type request struct {
 // Sending a write twice is harmless: until it is answered, the kernel sends nothing that depends on it. And the gateway
 // executes nothing of an earlier connection after it has accepted a new one.
 type relay struct {
+	buffers sync.Pool  // of *[]byte, for the data of requests
 	sending sync.Mutex // held while requests go out; taken before mu
 
 	mu      sync.Mutex
@@ -77,6 +78,14 @@ type relay struct {
 	pending map[uint64]*request
 	cookie  uint64 // of the last request
 	failed  bool
+}
+
+// buffer returns at least size bytes, which the caller should put back into buffers.
+func (y *relay) buffer(size int) *[]byte {
+	if b, ok := y.buffers.Get().(*[]byte); ok && len(*b) >= size {
+		return b
+	}
+	return new(make([]byte, size))
 }
 
 // submit calls r.done once, from any goroutine.
