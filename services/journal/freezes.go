@@ -14,7 +14,7 @@ import (
 func (od *openDirectory) newFreezes() *freeze.Coordinator {
 	return freeze.NewCoordinator(freeze.Config{
 		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Checks: od.checks, Snapshots: od.snapshots, Sessions: od.res.sessions,
-		Hosts: od.freezeHosts, Timeouts: freeze.Timeouts{Freeze: od.timeouts().Freeze, Thaw: od.timeouts().Thaw},
+		AwaitClients: od.clientServer.AwaitHolders, Hosts: od.freezeHosts, Timeouts: freeze.Timeouts{Freeze: od.timeouts().Freeze, Thaw: od.timeouts().Thaw},
 	})
 }
 

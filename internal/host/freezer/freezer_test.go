@@ -3,6 +3,7 @@ package freezer
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -347,4 +348,14 @@ func TestStartDropsAFreezeWithoutHooks(t *testing.T) {
 	r.write("state/"+folderPrefix+"1/"+requestFile, `{"ima`)
 	r.start()
 	r.awaitThawed()
+}
+
+func TestBlockedLogDelaysNoThaw(t *testing.T) {
+	r := newRig(t)
+	unread, blocked := io.Pipe()
+	defer unread.Close()
+	r.cfg.Log = slog.New(slog.NewTextHandler(blocked, nil))
+	r.hook("a", "echo remark >&2; "+confirm, confirm)
+	r.start()
+	r.freeze(disk).holds()
 }

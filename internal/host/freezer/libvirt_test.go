@@ -3,6 +3,7 @@ package freezer
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
@@ -21,6 +22,7 @@ domname) echo name-of-$2; exit ;;
 domblklist) exec sed 's/^/ vda      /' $2.disks ;;
 esac
 echo $1:$2 >>calls
+while [ $1 = domfsfreeze ] && [ -e $T/$2.slow ]; do sleep 0.02; done
 [ -e $2.disks ] || { echo "error: Requested operation is not valid: domain is not running" >&2; exit 1; }
 [ -e $2.error ] && { cat $2.error >&2; exit 1; }
 if [ $1 = domfsthaw ]; then
@@ -95,5 +97,24 @@ func TestLibvirtHookWaitsForAnotherDirectory(t *testing.T) {
 		second.holds()
 	case err := <-second.result:
 		t.Fatal(err)
+	}
+}
+
+func TestLibvirtHookThawsALateFreezeAndTheOthersOnce(t *testing.T) {
+	r := newLibvirtRig(t)
+	r.write("db.slow", "")
+	c := r.ask(disk, disk+"2")
+	r.awaitText("calls", "domfsfreeze:db")
+	sitetest.Eventually(t, "web is frozen", func() bool {
+		marks, _ := filepath.Glob(r.path("state/*/hooks/libvirt/.web.frozen"))
+		return len(marks) > 0
+	})
+	c.thaw()
+	c.fails("it was killed")
+	r.must(os.Remove(r.path("db.slow")))
+	r.awaitThawed()
+	calls := r.read("calls")
+	if _, err := os.Stat(r.path("db.frozen")); err == nil || strings.Count(calls, "domfsthaw:db") < 2 || strings.Count(calls, "domfsthaw:web") != 1 {
+		t.Errorf("db is frozen: %v; the calls are %q", err == nil, calls)
 	}
 }

@@ -41,6 +41,8 @@ func DefaultTimeouts() Timeouts {
 const (
 	// connectionsMax bounds the freezes that are asked for at a time. Further callers wait to be accepted.
 	connectionsMax = 256
+	// linesMax bounds the lines that wait for the log. Further ones are dropped.
+	linesMax = 256
 	// A thaw that must be repeated waits retryDelayMin at first, and then longer, up to retryDelayMax.
 	retryDelayMin, retryDelayMax = 50 * time.Millisecond, 4 * time.Second
 )
@@ -71,6 +73,25 @@ type Server struct {
 	claimed map[string]bool // the images of the freezes that are not yet thawed
 }
 
+// detachedLog never waits, because the log may be on a frozen file system, and the thaw would wait with it.
+type detachedLog struct {
+	slog.Handler
+	waiting chan struct{}
+}
+
+// Handle implements [slog.Handler].
+func (l detachedLog) Handle(ctx context.Context, r slog.Record) error {
+	select {
+	case l.waiting <- struct{}{}:
+		go func(r slog.Record) {
+			_ = l.Handler.Handle(ctx, r) // there is no other place to report it
+			<-l.waiting
+		}(r.Clone())
+	default:
+	}
+	return nil
+}
+
 // Open locks the state folder. The caller must then call [Server.Serve].
 func Open(cfg Config) (_ *Server, err error) {
 	for _, folder := range []*string{&cfg.Hooks, &cfg.State} { // hooks run in another folder
@@ -84,6 +105,7 @@ func Open(cfg Config) (_ *Server, err error) {
 	if err := checkOwner(cfg.State); err != nil {
 		return nil, fault.New(fault.Denied, "%w", err)
 	}
+	cfg.Log = slog.New(detachedLog{cfg.Log.Handler(), make(chan struct{}, linesMax)})
 	s := &Server{cfg: cfg, claimed: map[string]bool{}}
 	if s.lock, err = vfs.OS().Lock(filepath.Join(cfg.State, "lock")); errors.Is(err, vfs.ErrLocked) {
 		return nil, fault.New(fault.Busy, "another freezer runs on %s", cfg.State)

@@ -19,6 +19,28 @@ import (
 // freezeErrorMax bounds the error that a gateway reports of a freeze, in bytes. A longer one is cut.
 const freezeErrorMax = 1024
 
+// AwaitHolders waits until no recovery runs, and each client with an image open is served or counts as away.
+func (srv *Server) AwaitHolders(ctx context.Context) error {
+	if err := srv.AwaitRecovery(ctx); err != nil {
+		return err
+	}
+	reconnects := func(h clienttable.ClientHold) bool {
+		if away, isAway := srv.away(h.Client); isAway {
+			return away < srv.cfg.AwayTimeout
+		}
+		cc := srv.connOf(h.Client)
+		return cc != nil && !cc.serving.Load()
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*srv.cfg.AwayTimeout)
+	defer cancel()
+	for slices.ContainsFunc(srv.table.Holds(func(h clienttable.Hold) bool { return h.Mode > events.Reading }), reconnects) {
+		if !wait.Sleep(ctx, rightsPollInterval) {
+			break // FreezeHosts names the client
+		}
+	}
+	return nil
+}
+
 // FreezeHosts returns the clients that may write to some images. It fails if one of them cannot be ordered to freeze.
 func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, err error) {
 	holds := srv.table.Holds(func(h clienttable.Hold) bool { return h.Mode > events.Reading && slices.Contains(images, h.Image) })

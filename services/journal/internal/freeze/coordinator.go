@@ -24,6 +24,8 @@ type Config struct {
 	Checks    *ops.Checks
 	Snapshots *ops.Snapshots
 	Sessions  *ops.Sessions
+	// AwaitClients waits for the gateways that are reconnecting.
+	AwaitClients func(context.Context) error
 	// Hosts returns the hosts that may write to some images, or why one of them cannot be frozen.
 	Hosts    func([]events.ImageID) ([]Host, error)
 	Timeouts Timeouts
@@ -61,48 +63,48 @@ func (c *Coordinator) Begin(ctx context.Context, r api.SnapRequest) (_ *Freeze, 
 			<-c.turn
 		}
 	}()
-	images, err := c.check(ctx, r)
-	if err != nil {
+	// Guests are spared a freeze that serves nothing, and the wait for space or for the operation lock.
+	if err := cmp.Or(ops.CheckName(r.Snapshot), c.checkRevision()); err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(c.cfg.AwaitClients(ctx), c.cfg.Writer.AwaitSpace(ctx, diskspace.Data)); err != nil {
 		return nil, err
 	}
 	f := &Freeze{Coordinator: c, writers: map[events.ImageID]uint64{}}
-	for _, image := range images {
-		f.writers[image] = c.cfg.Sessions.Writers(image)
+	var hosts []Host
+	if err := c.cfg.Ops.WithLock(ctx, func(ctx context.Context) (err error) { hosts, err = f.plan(ctx, r); return err }); err != nil {
+		return nil, err
 	}
-	hosts, err := c.cfg.Hosts(images)
-	if err == nil {
-		f.hosts, err = freezeAll(ctx, hosts, c.cfg.Timeouts)
-	}
-	if err != nil {
-		return nil, fault.New(fault.Busy, "cannot freeze: %w", err)
+	if f.hosts, err = freezeAll(ctx, hosts, c.cfg.Timeouts); err != nil {
+		return nil, errCannotFreeze(err)
 	}
 	return f, nil
 }
 
-// check returns the images of a snapshot, or why it would be refused. It spares guests a freeze that serves nothing, and
-// the wait for space or for the operation lock.
-func (c *Coordinator) check(ctx context.Context, r api.SnapRequest) ([]events.ImageID, error) {
-	if err := cmp.Or(ops.CheckName(r.Snapshot), c.checkRevision()); err != nil {
+func errCannotFreeze(err error) error { return fault.New(fault.Busy, "cannot freeze: %w", err) }
+
+// plan checks that a snapshot would be allowed, counts the writers of its images, and returns their hosts. The caller
+// holds the operation lock: without it, a gateway that is opening an image could be counted, and yet have no hold.
+func (f *Freeze) plan(ctx context.Context, r api.SnapRequest) ([]Host, error) {
+	if err := f.cfg.Ops.AwaitSettled(ctx); err != nil {
 		return nil, err
 	}
-	if err := c.cfg.Writer.AwaitSpace(ctx, diskspace.Data); err != nil {
-		return nil, err
-	}
-	var intent events.SnapshotsCreated
-	err := c.cfg.Ops.WithLock(ctx, func(ctx context.Context) (err error) {
-		if err := c.cfg.Ops.AwaitSettled(ctx); err != nil {
-			return err
-		}
-		if intent, _, err = c.cfg.Snapshots.CreationIntent(r.Image, r.Snapshot); err != nil {
-			return err
-		}
-		_, err = c.cfg.Copy.Store.Check(intent)
-		return cmp.Or(c.cfg.Checks.Allow(intent), err)
-	})
+	intent, _, err := f.cfg.Snapshots.CreationIntent(r.Image, r.Snapshot)
 	if err != nil {
 		return nil, err
 	}
-	return intent.Images, nil
+	_, err = f.cfg.Copy.Store.Check(intent)
+	if err = cmp.Or(f.cfg.Checks.Allow(intent), err); err != nil {
+		return nil, err
+	}
+	for _, image := range intent.Images {
+		f.writers[image] = f.cfg.Sessions.Writers(image)
+	}
+	hosts, err := f.cfg.Hosts(intent.Images)
+	if err != nil {
+		return nil, errCannotFreeze(err)
+	}
+	return hosts, nil
 }
 
 func (c *Coordinator) checkRevision() error {

@@ -30,14 +30,20 @@ var errObsolete = errors.New("the step is no longer needed")
 
 // log runs an operation of [events.RevisionSchedules], and waits until it is applied.
 func (s *Scheduler) log(ctx context.Context, op ops.Operation) error {
+	if err := s.logSafe(ctx, op); err != nil {
+		return err
+	}
+	return s.cfg.Ops.AwaitSettled(ctx)
+}
+
+// logSafe is log, but waits only until the operation is safe.
+func (s *Scheduler) logSafe(ctx context.Context, op ops.Operation) error {
 	if err := s.checkRevision(); err != nil {
 		return err
 	}
 	op.Isolation = ops.Ordered
-	if _, err := s.cfg.Ops.Run(ctx, op); err != nil {
-		return err
-	}
-	return s.cfg.Ops.AwaitSettled(ctx)
+	_, err := s.cfg.Ops.Run(ctx, op)
+	return err
 }
 
 func (s *Scheduler) checkRevision() error {
@@ -103,7 +109,10 @@ func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Ti
 		ran, err = s.runIntent(one.Name, due, false)
 		return ran, err
 	}}
-	err := s.frozen(ctx, one, due, &ran, func() error { return s.log(ctx, op) })
+	err := s.frozen(ctx, one, due, &ran, func() error { return s.logSafe(ctx, op) }) // the thaw need not wait for the store
+	if err == nil {
+		err = s.cfg.Ops.AwaitSettled(ctx)
+	}
 	return unlessObsolete("take a snapshot", err)
 }
 
