@@ -127,9 +127,9 @@ type state struct {
 	operations   uint64
 	objects      uint64
 
-	// extended is set if a job is open, or if restore points were ever retained. The record is then longer, so that
-	// release 0.1.0, which supports neither, refuses it. That release would merge retained layers and write to shared
-	// files.
+	// extended is set if a job is open, or if restore points were ever retained or files shared. The record is then
+	// longer, so that release 0.1.0, which supports none of these, refuses it. That release would merge retained layers
+	// and write to shared files.
 	extended bool
 	points   uint64
 }

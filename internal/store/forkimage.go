@@ -39,6 +39,11 @@ func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
 	if err != nil {
 		return err
 	}
+	source.core.applying.Lock()
+	if !source.restorePoints.used { // its files are about to be shared
+		source.restorePoints.used, source.core.metaDirty = true, true
+	}
+	source.core.applying.Unlock()
 	// Checkpoint first, so that after a crash the source cannot find a shared layer active and write to it.
 	if _, err := source.checkpoint(); err != nil {
 		return err

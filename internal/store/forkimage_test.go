@@ -74,3 +74,16 @@ func TestCloneSnapshotSharesChecksums(t *testing.T) {
 	clone := &specimen{owner: &owner{t: t, j: s.j, r: reopen(t, vfs.OS(), dir)}}
 	clone.wantStates(1, "gBug")
 }
+
+// Release 0.1.0 would write to the shared files of either store.
+func TestCloneSnapshotExtendsTheStateOfItsSource(t *testing.T) {
+	s := newSpecimen(t)
+	s.write(snapshotOfFirst(1))
+	_, err := s.r.checkpoint()
+	s.must(err)
+	s.must(s.r.CloneSnapshot(t.Context(), newDir(t), testIdentity(), sourceImage(s.r, 1), 1))
+	s.must(s.r.Close())
+	if !reopen(t, vfs.OS(), s.r.files.dir).restorePoints.used {
+		t.Error("the source does not record that it shares files")
+	}
+}

@@ -69,7 +69,7 @@ type RestorePoints struct {
 	// Guarded by core.applying.
 	layerRefs map[LayerID]int // how many points reference each layer
 	saved     []*RestorePoint // as recorded in the metadata
-	used      bool            // restore points were ever enabled or set, so files may be shared: see state.extended
+	used      bool            // files may be shared, as restore points were ever enabled or set, or a snapshot cloned: see state.extended
 	transient bool            // in a [Fork], which retains no restore points
 	// intercept is set in a vault, which may change an intent before it is applied.
 	intercept func(events.Event, stamp) events.Event
