@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -63,14 +64,20 @@ func (s *site) awaitImages(dir string, want ...string) {
 	})
 }
 
-// beginSlowClone starts a clone of templateSnapshot, and returns when it has its temporary image.
-func (s *site) beginSlowClone(image string) {
+// beginSlowClone starts a clone of templateSnapshot, and returns the name of its temporary image.
+func (s *site) beginSlowClone(image string) (temporary string) {
 	s.t.Helper()
 	s.must("clone", templateSnapshot, image, "--bandwidth", "1KiB")
 	await(s.t, waitTimeout, "the clone has an image", func() error {
 		images, err := try[[]api.Image](s, "image", "list", filepath.Dir(image))
-		return errors.Join(err, unless(slices.ContainsFunc(images, func(i api.Image) bool { return contains(i.Name, image+".cloning-") }), "there are %v", images))
+		for _, i := range images {
+			if contains(i.Name, image+".cloning-") {
+				temporary = i.Name
+			}
+		}
+		return errors.Join(err, unless(temporary != "", "there are %v", images))
 	})
+	return temporary
 }
 
 // Both kinds of clone are mirrored and fail over without their source. The snapshot of a replica serves too.
@@ -125,8 +132,15 @@ func TestCloneElsewhereFailsCleanly(t *testing.T) {
 		s.awaitImages("vms/web")
 	}
 
-	s.beginSlowClone("vms/web/disk")
-	s.must("snap", "create", "vms/web@meanwhile")
+	// An image that its job cannot remove goes later.
+	reader := s.dial(s.beginSlowClone("vms/web/disk"))
+	s.must("job", "cancel", "vms/web/disk")
+	hangUp(reader)
+	s.awaitImages("vms/web")
+
+	temporary := s.beginSlowClone("vms/web/disk")
+	s.refused(3, "not_found", "snap", "create", "vms/web@meanwhile") // it has no other image
+	s.must("snap", "create", temporary+"@meanwhile")
 	s.kill()
 	s.start()
 	demandFailure("interrupted")
@@ -213,6 +227,40 @@ func TestCloneRequestCanBeRepeated(t *testing.T) {
 			t.Errorf("bad metadata: %v", err)
 		}
 	}
+}
+
+// More clones than a directory queues operations all complete.
+func TestManyClonesIntoOneDirectory(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	s := startSite(t, "east")
+	s.createImage(templateImage, "1MiB")
+	s.must("snap", "create", templateSnapshot)
+	s.createImage("vms/group/a", "1MiB")
+	nc, err := nats.Connect(s.url(), nats.Timeout(waitTimeout))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+	from, _ := events.ParseImage(templateSnapshot)
+	metadata := map[string]string{"a": "1", "b": "2", "c": "3", "d": "4", "e": "5", "f": "6"}
+	want := []string{"a"}
+	var requests errgroup.Group
+	requests.SetLimit(32)
+	for i := range 150 {
+		to, _ := events.ParseImage(fmt.Sprintf("vms/group/disk%03d", i))
+		want = append(want, to.Image)
+		requests.Go(func() error {
+			_, err := rpc.CallTaken[api.ClonedImage](ctx, nc, api.CloneImage, api.CloneImageRequest{From: from, To: to, Metadata: metadata})
+			return err
+		})
+	}
+	if err := requests.Wait(); err != nil {
+		t.Fatal(err)
+	}
+	s.awaitImages("vms/group", want...)
 }
 
 // After a kill at any step, a clone into a new directory is whole, or was never begun.

@@ -95,7 +95,7 @@ func awaitClonedImage(ctx context.Context, c *cli, s *admin.Client, cloned api.C
 	defer cancel()
 	image, err = admin.CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
 	if fault.CodeOf(err) == fault.NotFound && cloned.Job != nil {
-		err = fmt.Errorf("%s was interrupted when another node took %s over; start it again", jobTitle(*cloned.Job), d.Name)
+		err = fmt.Errorf("%s has made no image, and is no longer listed, as after a take-over of %s; start it again", jobTitle(*cloned.Job), d.Name)
 	}
 	return image, err
 }

@@ -9,7 +9,7 @@
 // # When a step fails
 //
 //   - The source's host does not answer, as in a restart or a take-over: the request is repeated for a while.
-//   - The job fails or is cancelled: it removes its image.
+//   - The job fails or is cancelled: it removes its image, or leaves that to [Copier.RemoveLeftovers] if it cannot.
 //   - The directory is closed, or the process dies: the job fails. The next primary, at any node or site, removes the
 //     image: see [Copier.RemoveLeftovers].
 package clones
@@ -19,7 +19,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,8 +35,12 @@ import (
 	"tidemark/services/journal/internal/ops"
 )
 
-// runningMax bounds the clones that one directory copies at a time.
-const runningMax = 256
+const (
+	// runningMax bounds the clones that one directory copies at a time.
+	runningMax = 256
+	// operatingMax bounds those that wait in the directory's queue of operations, which must keep room for others.
+	operatingMax = ops.QueueMax / 8
+)
 
 // Config has the parts of an open directory that a [Copier] uses.
 type Config struct {
@@ -55,8 +58,11 @@ type Config struct {
 
 // Copier runs the clones of one opening of a directory.
 type Copier struct {
-	cfg   Config
-	reads chan struct{} // one element for each piece in memory; see piecesMax
+	cfg        Config
+	reads      chan struct{} // one element for each piece in memory; see piecesMax
+	operating  chan struct{} // one element for each job in [Copier.operate]
+	removalDue chan struct{} // signaled when a job could not remove its image
+	removing   sync.Mutex    // before mu; jobs that fail together remove each image once
 
 	mu      sync.Mutex
 	running map[string]*clone // by the image's final name
@@ -71,7 +77,10 @@ type clone struct {
 
 // New returns a copier. Its jobs run in the directory's runner of backups, which must be attached.
 func New(cfg Config) *Copier {
-	return &Copier{cfg: cfg, reads: make(chan struct{}, piecesMax), running: map[string]*clone{}}
+	return &Copier{
+		cfg: cfg, reads: make(chan struct{}, piecesMax), operating: make(chan struct{}, operatingMax), removalDue: make(chan struct{}, 1),
+		running: map[string]*clone{},
+	}
 }
 
 // Copy answers [api.ImageCopy].
@@ -127,10 +136,25 @@ func (c *Copier) run(ctx, open context.Context, one *clone, m backup.Meter) erro
 	c.mu.Lock()
 	delete(c.running, one.Image)
 	c.mu.Unlock()
-	if err := c.removeUnfinished(open); err != nil { // also those that an earlier job could not remove
-		c.cfg.Copy.Dir.Log.Info("the image of an unfinished clone is removed later", "error", err)
+	if err != nil && c.removeUnfinished(open) != nil {
+		wait.Wake(c.removalDue)
 	}
 	return err
+}
+
+// operate calls f, which runs operations, when it is the job's turn. It repeats f while the queue of operations is full.
+func (c *Copier) operate(ctx context.Context, f func() error) error {
+	select {
+	case c.operating <- struct{}{}:
+		defer func() { <-c.operating }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	for backoff := (wait.Backoff{First: 10 * time.Millisecond, Max: time.Second}); ; {
+		if err := f(); !errors.Is(err, ops.ErrQueueFull) || !wait.Sleep(ctx, backoff.Next()) {
+			return err
+		}
+	}
 }
 
 // build makes the image. It refers to the image by its UUID, which no user can give to another. A cancel does not end
@@ -144,12 +168,17 @@ func (c *Copier) build(ctx, open context.Context, one *clone, m backup.Meter) er
 	if err != nil {
 		return err
 	}
-	uuid, err := c.create(open, one)
+	var uuid string
+	err = c.operate(ctx, func() (err error) {
+		uuid, err = c.create(open, one)
+		return err
+	})
 	if err != nil {
 		return err
 	}
 	for key, value := range one.Metadata {
-		if err := c.cfg.Images.SetMetadata(ctx, api.MetadataRequest{Image: uuid, Key: key, Value: value}); err != nil {
+		request := api.MetadataRequest{Image: uuid, Key: key, Value: value}
+		if err := c.operate(ctx, func() error { return c.cfg.Images.SetMetadata(ctx, request) }); err != nil {
 			return err
 		}
 	}
@@ -165,10 +194,12 @@ func (c *Copier) build(ctx, open context.Context, one *clone, m backup.Meter) er
 	if err := cmp.Or(err, session.Close(ctx)); err != nil { // Close makes the writes safe
 		return err
 	}
-	if err := c.removeSnapshots(ctx, uuid); err != nil {
-		return err
-	}
-	return c.cfg.Images.Rename(open, api.ImageNameRequest{Image: uuid, NewName: one.Image})
+	return c.operate(ctx, func() error {
+		if err := c.removeSnapshots(ctx, uuid); err != nil {
+			return err
+		}
+		return c.cfg.Images.Rename(open, api.ImageNameRequest{Image: uuid, NewName: one.Image})
+	})
 }
 
 // create creates the image under its temporary name, and returns its UUID.
@@ -178,14 +209,11 @@ func (c *Copier) create(ctx context.Context, one *clone) (uuid string, err error
 		id := st.NextImageID()
 		one.image.Store(uint32(id))
 		uuid = st.Identity().ImageUUID(id)
-		name := events.DeriveName(one.Image, temporaryEnding(uuid))
+		name := events.DeriveName(one.Image, ops.CloningSuffix(uuid))
 		return events.ImageCreated{Image: id, Name: name, Size: content.Size, ObjectSize: content.ObjectSize}, ops.CheckImageLimit(st)
 	}})
 	return uuid, err
 }
-
-// temporaryEnding returns how the name of the image with a UUID ends while the image is filled.
-func temporaryEnding(uuid string) string { return ".cloning-" + uuid[:8] }
 
 func (c *Copier) settledImage(ctx context.Context, name string) (*store.Image, error) {
 	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil {
@@ -194,8 +222,8 @@ func (c *Copier) settledImage(ctx context.Context, name string) (*store.Image, e
 	return ops.FindImage(c.cfg.Copy.Store, name)
 }
 
-// removeSnapshots removes the snapshots of an unfinished image, such as those of a schedule. They may have only a part
-// of its content, and would prevent its removal.
+// removeSnapshots removes the snapshots that a user has taken of an unfinished image. They may have only a part of its
+// content, and would prevent its removal.
 func (c *Copier) removeSnapshots(ctx context.Context, name string) error {
 	image, err := c.settledImage(ctx, name)
 	if err != nil {
@@ -216,9 +244,20 @@ func unlessGone(err error) error {
 	return err
 }
 
-// RemoveLeftovers removes the images of clones that an earlier opening has not finished. It returns when none is left,
-// or when ctx ends.
+// RemoveLeftovers removes the unfinished images that an earlier opening or a failed job has left, until ctx ends.
 func (c *Copier) RemoveLeftovers(ctx context.Context) {
+	for {
+		c.removeUntilGone(ctx)
+		select {
+		case <-c.removalDue:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// removeUntilGone returns when there are no leftovers, or when ctx ends.
+func (c *Copier) removeUntilGone(ctx context.Context) {
 	for backoff := (wait.Backoff{First: time.Second, Max: time.Minute}); ; {
 		leftovers, err := c.leftovers(ctx)
 		if err == nil && len(leftovers) == 0 {
@@ -238,6 +277,8 @@ func (c *Copier) RemoveLeftovers(ctx context.Context) {
 
 // removeUnfinished makes one attempt to remove each of the leftovers.
 func (c *Copier) removeUnfinished(ctx context.Context) error {
+	c.removing.Lock()
+	defer c.removing.Unlock()
 	leftovers, err := c.leftovers(ctx)
 	for _, name := range leftovers {
 		failed := c.removeSnapshots(ctx, name)
@@ -264,7 +305,7 @@ func (c *Copier) leftovers(ctx context.Context) (names []string, err error) {
 		filling[events.ImageID(one.image.Load())] = true
 	}
 	for _, image := range images {
-		if uuid := st.Identity().ImageUUID(image.ID); len(image.Names) == 1 && strings.HasSuffix(image.Name, temporaryEnding(uuid)) && !filling[image.ID] {
+		if ops.IsUnfinishedClone(st, image) && !filling[image.ID] {
 			names = append(names, image.Name)
 		}
 	}

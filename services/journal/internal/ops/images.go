@@ -69,6 +69,14 @@ func IsOrphan(r *store.Store, image *store.Image) bool {
 	return strings.HasSuffix(image.Name(), OrphanSuffix(image.ID())) && len(image.Names()) == 1 && slices.Contains(r.Clients().Orphans(), image.ID())
 }
 
+// CloningSuffix returns the name suffix of the image with a UUID while a snapshot is copied into it.
+func CloningSuffix(uuid string) string { return ".cloning-" + uuid[:8] }
+
+// IsUnfinishedClone reports whether an image has only the temporary name of a clone that is copied.
+func IsUnfinishedClone(r *store.Store, image store.ImageInfo) bool {
+	return len(image.Names) == 1 && strings.HasSuffix(image.Name, CloningSuffix(r.Identity().ImageUUID(image.ID)))
+}
+
 // CheckDistinctName refuses a new image name that could be confused with the name of another image. It ignores the
 // names of the image except (0 for none), which may be renamed to another spelling of its own name.
 func CheckDistinctName(r *store.Store, name string, except events.ImageID) error {

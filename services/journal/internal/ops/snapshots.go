@@ -103,7 +103,7 @@ func (o *Snapshots) HasImages() bool {
 }
 
 // selectImages returns the named image or, without a name, all images that are neither local nor quarantined. It leaves
-// out orphans too, because a snapshot would prevent their removal.
+// out orphans too, because a snapshot would prevent their removal, and unfinished clones, whose snapshots do not last.
 func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	if name != "" {
 		image, err := FindImage(o.store, name)
@@ -114,12 +114,12 @@ func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	}
 	var images []*store.Image
 	for _, info := range o.store.Images() {
-		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() && !IsOrphan(o.store, image) {
+		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() && !IsOrphan(o.store, image) && !IsUnfinishedClone(o.store, info) {
 			images = append(images, image)
 		}
 	}
 	if len(images) == 0 {
-		return nil, fault.New(fault.NotFound, "the directory has no image to snapshot (local and quarantined images are excluded)")
+		return nil, fault.New(fault.NotFound, "the directory has no image to snapshot (local and quarantined images are excluded, as are unfinished clones)")
 	}
 	return images, nil
 }
