@@ -58,7 +58,7 @@ const (
 // It takes only its types from go-fuse. That package's server blocks a thread for each request, and the switches between
 // threads would be a large part of the time of a small one.
 type imageFile struct {
-	kernel *os.File
+	kernel rawIO
 	relay  *relay
 	size   atomic.Uint64
 }
@@ -70,11 +70,13 @@ func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
 		return nil, fmt.Errorf("mount a FUSE file system: %w", err)
 	}
 	defer unix.Close(root) //nolint:errcheck // nothing is written
-	f := &imageFile{kernel: os.NewFile(uintptr(connection), "/dev/fuse"), relay: y}
+	kernel := os.NewFile(uintptr(connection), "/dev/fuse")
+	f := &imageFile{kernel: newRawIO(kernel), relay: y}
 	f.size.Store(r.Size)
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
+		defer kernel.Close()
 		f.serve()
 	}()
 	access := unix.O_RDWR
@@ -120,7 +122,6 @@ func mountFUSE() (connection, root int, err error) {
 
 // serve executes the kernel's requests until the file system has ended.
 func (f *imageFile) serve() {
-	defer f.kernel.Close()
 	for buffer := make([]byte, fuseWriteInBytes+fuseBytesMax); ; {
 		switch n, err := f.kernel.Read(buffer); {
 		case err == nil:

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"net"
 	"os"
 	"os/signal"
 	"runtime"
@@ -115,7 +114,7 @@ func (h *helper) start(ctx, wanted context.Context) error {
 	if r.Size == 0 {
 		return fault.New(fault.Usage, "%s has no size: resize it first", r.Image)
 	}
-	go h.relay.run(conn, func() (net.Conn, error) { return h.resume(ctx) })
+	go h.relay.run(rawSocket(conn), func() (io.ReadWriteCloser, error) { return h.resume(ctx) })
 	if h.kernel, err = h.attach(r); err != nil {
 		return err
 	}
@@ -167,7 +166,7 @@ func (h *helper) update(change func(*record)) error {
 }
 
 // resume returns a new connection to the gateway, however long that takes, or why the device cannot continue.
-func (h *helper) resume(ctx context.Context) (net.Conn, error) {
+func (h *helper) resume(ctx context.Context) (io.ReadWriteCloser, error) {
 	setState := func(state State, reason string) {
 		if err := h.update(func(r *record) { r.State, r.Reason, r.HasFailed = state, reason, state == Failed }); err != nil {
 			h.log.Warn("the device's record is out of date", "error", err)
@@ -191,7 +190,7 @@ func (h *helper) resume(ctx context.Context) (net.Conn, error) {
 	h.mu.Unlock()
 	setState(Connected, "")
 	wait.Wake(h.resized)
-	return conn, nil
+	return rawSocket(conn), nil
 }
 
 // keepUp gives the device the image's size, and returns memory to the system when requests have ceased. It returns when

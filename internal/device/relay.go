@@ -26,6 +26,8 @@ const (
 	retryMin, retryMax = 5 * time.Millisecond, 200 * time.Millisecond
 	// readBufferBytes holds many small replies. Larger data bypasses it.
 	readBufferBytes = 64 << 10
+	// joinedBytesMax is how much of a write's data is copied, to be sent with its header.
+	joinedBytesMax = 32 << 10
 )
 
 // errNoGateway marks the failure to reach a gateway, as opposed to its refusal.
@@ -72,9 +74,10 @@ type request struct {
 type relay struct {
 	buffers sync.Pool  // of *[]byte, for the data of requests
 	sending sync.Mutex // held while requests go out; taken before mu
+	out     []byte     // guarded by sending
 
 	mu      sync.Mutex
-	conn    net.Conn // nil while the gateway is away
+	conn    io.WriteCloser // nil while the gateway is away
 	pending map[uint64]*request
 	cookie  uint64 // of the last request
 	failed  bool
@@ -102,17 +105,22 @@ func (y *relay) submit(r *request) {
 	if failed {
 		r.done(wire.EIO)
 	} else if conn != nil {
-		send(conn, r)
+		y.send(conn, r)
 	}
 }
 
 // send writes a request. After an error it closes the connection, so that [relay.receive] ends too.
-func send(conn net.Conn, r *request) {
-	pieces := net.Buffers{r.Append(make([]byte, 0, wire.RequestSize))}
-	if r.Command == wire.CmdWrite {
-		pieces = append(pieces, r.data)
+func (y *relay) send(conn io.WriteCloser, r *request) {
+	var rest []byte
+	if y.out = r.Append(y.out[:0]); r.Command == wire.CmdWrite {
+		joined := min(len(r.data), joinedBytesMax)
+		y.out, rest = append(y.out, r.data[:joined]...), r.data[joined:]
 	}
-	if _, err := pieces.WriteTo(conn); err != nil {
+	_, err := conn.Write(y.out)
+	if err == nil && len(rest) > 0 {
+		_, err = conn.Write(rest)
+	}
+	if err != nil {
 		_ = conn.Close()
 	}
 }
@@ -126,7 +134,7 @@ func (y *relay) submitted() uint64 {
 
 // run serves the requests through conn, and then through the connections that resume returns. Once that fails, all
 // requests fail.
-func (y *relay) run(conn net.Conn, resume func() (net.Conn, error)) {
+func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, error)) {
 	replies := bufio.NewReaderSize(nil, readBufferBytes)
 	for err := error(nil); err == nil; conn, err = resume() {
 		var resending sync.WaitGroup
@@ -151,7 +159,7 @@ func (y *relay) run(conn net.Conn, resume func() (net.Conn, error)) {
 }
 
 // resend begins to use a connection, first for the unanswered requests.
-func (y *relay) resend(conn net.Conn) {
+func (y *relay) resend(conn io.WriteCloser) {
 	y.sending.Lock()
 	defer y.sending.Unlock()
 	y.mu.Lock()
@@ -162,7 +170,7 @@ func (y *relay) resend(conn net.Conn) {
 	}
 	y.mu.Unlock()
 	for _, r := range all {
-		send(conn, r)
+		y.send(conn, r)
 	}
 }
 

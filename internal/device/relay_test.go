@@ -32,7 +32,7 @@ func (g fakeGateway) answer(cookie uint64, errno wire.Errno, data string) {
 
 func TestRelayResendsOnlyWhatWasNotAnswered(t *testing.T) {
 	y, next := &relay{pending: map[uint64]*request{}}, make(chan net.Conn, 1)
-	resume := func() (net.Conn, error) {
+	resume := func() (io.ReadWriteCloser, error) {
 		if conn := <-next; conn != nil {
 			return conn, nil
 		}
