@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
 
 // SizeUnits are the units of a size above the byte, each 1024 times the one before.
-const SizeUnits = "KMGTPE"
+const SizeUnits = quantity.SizeUnits
 
 // Size formats a number of bytes. Whole units have no fraction.
 func Size(n uint64) string {

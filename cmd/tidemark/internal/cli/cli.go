@@ -27,6 +27,7 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/daemon/gctuner"
 	"tidemark/internal/device"
@@ -259,7 +260,7 @@ func takes(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < least || len(args) > most {
 			for _, arg := range args {
-				if flagvalue.IsSizeUnit(arg) {
+				if quantity.IsSizeUnit(arg) {
 					return fmt.Errorf("%q stands alone: write a size as one word, like 1%s", arg, arg)
 				}
 			}

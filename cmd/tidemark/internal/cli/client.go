@@ -12,10 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -229,8 +229,8 @@ clients send those writes again. A client may have read data that stays lost. Wi
 	f := cmd.Flags()
 	f.Var(optional(&r.Lenient, "mode", parseReads), "reads", "strict or lenient (initially strict)")
 	f.VarPF(optional(&r.CommitOnSharing, "bool", parseBool), "commit-on-sharing", "", "make one client's write safe before another client reads or overwrites the same object").NoOptDefVal = "true"
-	f.Var(optional(&r.Window, "duration", flagvalue.ParseDuration), "window", "how long a recovery waits for a client, 100ms to 1h (initially 15s)")
-	f.Var(optional(&r.KeepFor, "duration", flagvalue.ParseDuration), "keep-for", "how long a client may be away before it is stale (initially 7d)")
+	f.Var(optional(&r.Window, "duration", quantity.ParseDuration), "window", "how long a recovery waits for a client, 100ms to 1h (initially 15s)")
+	f.Var(optional(&r.KeepFor, "duration", quantity.ParseDuration), "keep-for", "how long a client may be away before it is stale (initially 7d)")
 	f.Var(optional(&r.KeepMost, "int", parseClientCount), "keep-most", "how many clients that are away are kept (initially 1024)")
 	return cmd
 }

@@ -18,6 +18,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -317,7 +318,7 @@ func clientStateText(client api.JournalClient) string {
 // [api.JournalSetRequest].
 
 func parseBytes(text string) (int64, error) {
-	n, err := flagvalue.ParseSize(text)
+	n, err := quantity.ParseSize(text)
 	return int64(min(n, math.MaxInt64)), err
 }
 
@@ -330,7 +331,7 @@ func parsePositiveDuration(text string) (time.Duration, error) {
 }
 
 func parseDurationOrNone(text string) (time.Duration, error) {
-	d, err := flagvalue.ParseDuration(text)
+	d, err := quantity.ParseDuration(text)
 	switch {
 	case err == nil && d < 0:
 		return 0, fmt.Errorf("duration %q: it must not be negative", text)

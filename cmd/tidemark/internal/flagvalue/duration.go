@@ -3,12 +3,12 @@ package flagvalue
 import (
 	"errors"
 	"fmt"
-	"math"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"tidemark/internal/base/quantity"
 )
 
 // Duration is a flag for a duration in the forms that users type: 90s, 1h30m, 7d, 1.5 h, 2 weeks.
@@ -22,7 +22,7 @@ func DurationVar(f *pflag.FlagSet, d *time.Duration, name string, value time.Dur
 
 // Set implements pflag.Value.
 func (d *Duration) Set(text string) error {
-	v, err := ParseDuration(text)
+	v, err := quantity.ParseDuration(text)
 	if err == nil {
 		*d = Duration(v)
 	}
@@ -39,59 +39,6 @@ func (d *Duration) String() string {
 
 // Type implements pflag.Value.
 func (d *Duration) Type() string { return "duration" }
-
-// ParseDuration parses the value of a [Duration].
-func ParseDuration(text string) (time.Duration, error) {
-	if d, err := time.ParseDuration(text); err == nil {
-		return d, nil
-	}
-	syntaxError := func() (time.Duration, error) {
-		return 0, fmt.Errorf("duration %q: write it like 90s, 1h30m or 7d", text)
-	}
-	var sum time.Duration
-	rest := strings.TrimSpace(text)
-	if rest == "" {
-		return syntaxError()
-	}
-	span := regexp.MustCompile(`^([0-9]+(?:[.,][0-9]+)?)\s*([a-zµ]+)\s*`)
-	for rest != "" {
-		m := span.FindStringSubmatch(rest)
-		if m == nil {
-			return syntaxError()
-		}
-		unit, known := unitOfTime(m[2])
-		number, err := parseDecimal(m[1])
-		if !known || err != nil {
-			return syntaxError()
-		}
-		n, _ := number.Float64()
-		if sum += time.Duration(n * float64(unit)); n*float64(unit) >= math.MaxInt64 || sum < 0 {
-			return 0, fmt.Errorf("duration %q: it is too long", text)
-		}
-		rest = rest[len(m[0]):]
-	}
-	return sum, nil
-}
-
-// unitOfTime returns the length of a unit, given its abbreviation or name.
-func unitOfTime(name string) (time.Duration, bool) {
-	const day = 24 * time.Hour
-	switch name {
-	case "ms":
-		return time.Millisecond, true
-	case "s", "sec", "second", "seconds":
-		return time.Second, true
-	case "m", "min", "minute", "minutes":
-		return time.Minute, true
-	case "h", "hour", "hours":
-		return time.Hour, true
-	case "d", "day", "days":
-		return day, true
-	case "w", "week", "weeks":
-		return 7 * day, true
-	}
-	return 0, false
-}
 
 // Expiry is a flag for a validity period, given as a duration or as the time at which it ends.
 type Expiry time.Duration

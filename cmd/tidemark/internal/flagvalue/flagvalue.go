@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/status/overview"
 )
 
@@ -24,7 +25,7 @@ func (l *LagBytes) Set(text string) error {
 		*l = -1
 		return nil
 	}
-	v, err := ParseSize(text)
+	v, err := quantity.ParseSize(text)
 	if err == nil {
 		*l = LagBytes(v)
 	}
@@ -54,7 +55,7 @@ func (l *LagDuration) Set(text string) error {
 		*l = -1
 		return nil
 	}
-	v, err := ParseDuration(text)
+	v, err := quantity.ParseDuration(text)
 	if err != nil || v <= 0 {
 		return fmt.Errorf("duration %q: write it like 90m, 48h or 7d, or never", text)
 	}

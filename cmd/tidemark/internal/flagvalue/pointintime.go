@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 )
 
@@ -82,7 +83,7 @@ func looksLikeTime(text string) bool {
 func parsePastTime(text string, now time.Time) (time.Time, error) {
 	text = strings.ToLower(strings.Join(strings.Fields(text), " "))
 	if span := strings.TrimSuffix(strings.TrimPrefix(text, "-"), " ago"); span != text {
-		back, err := ParseDuration(span)
+		back, err := quantity.ParseDuration(span)
 		if err == nil && back < 0 {
 			err = errors.New("that is in the future")
 		}

@@ -1,0 +1,112 @@
+// Package quantity parses sizes, rates and durations in the forms that users type.
+package quantity
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"math/big"
+	"strings"
+)
+
+// SizeUnits are the first letters of the units of size, from KiB upwards.
+const SizeUnits = "KMGTPE"
+
+// ParseSize parses a number of bytes: 512, 64KiB, 1.5 GiB, 10G. All units are powers of 1024.
+func ParseSize(text string) (uint64, error) {
+	number, unit := splitQuantity(text)
+	n, err := parseDecimal(number)
+	if err != nil {
+		return 0, fmt.Errorf("size %q: %w", text, err)
+	}
+	shift, ok := unitShift(strings.ToUpper(unit))
+	if !ok {
+		return 0, fmt.Errorf("size %q: the unit is one of K, M, G, T or KiB, MiB, GiB, TiB", text)
+	}
+	if shift == 0 && !n.IsInt() { // 1.5 without a unit is a typo, and could shrink an image
+		return 0, fmt.Errorf("size %q: it lacks a unit: %w", text, errSizeForm)
+	}
+	n.Mul(n, new(big.Rat).SetInt64(1<<shift))
+	if !n.IsInt() {
+		n = roundUpToSectors(n)
+	}
+	switch {
+	case n.Sign() == 0:
+		return 0, fmt.Errorf("size %q: it must be more than zero", text)
+	case !n.Num().IsInt64():
+		return 0, fmt.Errorf("size %q: it is too large", text)
+	}
+	return n.Num().Uint64(), nil
+}
+
+// roundUpToSectors rounds a fractional number of bytes, such as 1.3G, up to whole sectors, so that the disk does not end in
+// a partial sector.
+func roundUpToSectors(n *big.Rat) *big.Rat {
+	const sector = 512
+	n.Quo(n, big.NewRat(sector, 1))
+	whole := new(big.Int).Quo(n.Num(), n.Denom())
+	whole.Add(whole, big.NewInt(1))
+	return n.SetInt(whole.Mul(whole, big.NewInt(sector)))
+}
+
+// splitQuantity separates a number from its unit. A space may precede the unit.
+func splitQuantity(text string) (number, unit string) {
+	text = strings.TrimSpace(text)
+	number = strings.TrimRightFunc(text, func(r rune) bool { return r != '.' && r != ',' && (r < '0' || r > '9') })
+	return number, strings.TrimSpace(text[len(number):])
+}
+
+// errSizeForm shows how a size is written.
+var errSizeForm = errors.New("write it like 512, 64KiB, 1.5GiB or 10G")
+
+// parseDecimal parses a number with a decimal point or comma. It rejects a number in which that could be a thousands
+// separator: 1,500 means 1.5 in some locales and 1500 in others.
+func parseDecimal(number string) (*big.Rat, error) {
+	const digitsMax = 20
+	whole, fraction, hasFraction := strings.Cut(strings.Replace(number, ",", ".", 1), ".")
+	if whole == "" || hasFraction && fraction == "" || len(number) > digitsMax || strings.Trim(whole+fraction, "0123456789") != "" {
+		return nil, errSizeForm
+	}
+	if len(fraction) == 3 && strings.Trim(whole, "0") != "" {
+		return nil, fmt.Errorf("it may mean %s%s or %s.%s: write it without a point or comma", whole, fraction, whole, strings.TrimRight(fraction, "0"))
+	}
+	n, ok := new(big.Rat).SetString(whole + "." + fraction + "0")
+	if !ok {
+		return nil, errSizeForm
+	}
+	return n, nil
+}
+
+// unitShift returns the base-2 logarithm of a size unit, which must be in upper case.
+func unitShift(unit string) (int, bool) {
+	if unit == "" || unit == "B" {
+		return 0, true
+	}
+	i := strings.IndexByte(SizeUnits, unit[0])
+	return 10 * (i + 1), i >= 0 && (len(unit) == 1 || unit[1:] == "IB")
+}
+
+// ParseRate parses bytes or bits per second: 10MiB/s, 100 Mbit/s.
+func ParseRate(text string) (uint64, error) {
+	size := strings.TrimSuffix(strings.TrimSpace(text), "/s")
+	number, unit := splitQuantity(size)
+	perUnit, bits := map[string]int64{"bit": 1, "kbit": 1e3, "mbit": 1e6, "gbit": 1e9}[strings.ToLower(unit)]
+	if !bits {
+		return ParseSize(size)
+	}
+	n, err := parseDecimal(number)
+	if err != nil {
+		return 0, fmt.Errorf("rate %q: %w", text, err)
+	}
+	bytes, _ := n.Mul(n, big.NewRat(perUnit, 8)).Float64()
+	if bytes < 1 || bytes >= math.MaxInt64 {
+		return 0, fmt.Errorf("rate %q: it is out of range", text)
+	}
+	return uint64(bytes), nil
+}
+
+// IsSizeUnit reports whether a word is a unit like GiB.
+func IsSizeUnit(word string) bool {
+	_, ok := unitShift(strings.ToUpper(word))
+	return ok && len(word) == len("GiB")
+}
