@@ -105,11 +105,10 @@ func TestInvitedRolesHaveTheirLimits(t *testing.T) {
 		"gateway": {[]string{"image list vms/prod"}, []string{"image create vms/prod/b --size 1MiB", "client evict vms/prod"}},
 		"monitor": {[]string{"status", "image info vms/prod/a"}, []string{"image remove vms/prod/a", "client evict vms/prod"}},
 		"driver": {[]string{
-			"pool list", "dir create vms/v1", "image create vms/v1/disk --size 1MiB", "image resize vms/v1/disk --size 2MiB",
-			"image meta set vms/v1/disk format begun", "image info vms/v1/disk", "snap create vms/v1/disk@s", "snap protect vms/v1/disk@s",
-			"clone vms/v1/disk@s copy", "flatten vms/v1/copy", "image remove vms/v1/copy", "snap unprotect vms/v1/disk@s",
+			"dir create vms/v1", "image create vms/v1/disk --size 1MiB", "image resize vms/v1/disk --size 2MiB",
+			"image meta set vms/v1/disk format begun", "image info vms/v1/disk", "snap create vms/v1/disk@s",
 			"snap list vms/v1/disk", "snap remove vms/v1/disk@s", "client list vms/v1", "dir list vms", "image remove vms/v1/disk", "dir remove vms/v1",
-		}, []string{"mirror peer list vms", "journal reset vms/prod --no-progress"}},
+		}, []string{"mirror peer list vms", "journal reset vms/prod --no-progress", "snap rollback vms/prod/a@s", "snap unprotect vms/prod/a@s"}},
 	} {
 		as := operator.commands.invite(t, role).commands
 		for _, command := range c.may {

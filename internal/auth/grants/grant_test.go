@@ -132,8 +132,8 @@ var attempts = []struct {
 	},
 	{
 		grants.Driver("east"),
-		append(ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ImageCreate, api.ImageRemove), api.DirectoryCreate, api.DirectoryClone),
-		append(ofHolder(api.JournalReset, api.SyncBegin, api.PastRestore, api.ClientSet),
+		append(ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ImageCreate, api.ImageRemove), api.DirectoryCreate, api.CloneImage),
+		append(ofHolder(api.JournalReset, api.SyncBegin, api.PastRestore, api.ClientSet, api.SnapRollback, api.SnapUnprotect),
 			api.PeerToken, api.MirrorPromote, api.MirrorDemote, api.PoolRemove, api.AccessInvite, api.AccessList, api.AccessRevoke, api.AccessAdmitted,
 			"$JS.API.STREAM.INFO.POOLS", "$JS.API.CONSUMER.CREATE.JOURNAL_a.c", "tidemark.pool.key_invited", "_INBOX.x.y"),
 	},

@@ -217,16 +217,19 @@ func Gateway(string) Grant {
 	}
 }
 
-// Driver returns the grant of a volume driver: that of a gateway, and the requests that manage directories, images and
-// snapshots, and evict clients. It reads no stream, and changes no pool, peer, key or role.
+// Driver returns the grant of a volume driver: that of a gateway, and the requests that package volume sends. It reads no
+// stream, and changes no pool, peer, key or role.
 func Driver(site string) Grant {
-	volumes := Grant{Publish: []string{api.SiteInfo, api.PoolList, api.DirectoryCreate, api.DirectoryClone, api.CloneImage, api.DirectoryRemove}}
+	volumes := Grant{Publish: []string{
+		api.DirectoryCreate, api.DirectoryRemove, api.CloneImage, api.ClusterSet,
+		api.SiteInfo, api.ReportSubjects(events.ServiceJournal), // for the free space
+	}}
 	for _, request := range []string{
-		api.DirectoryStatus, api.ImageCreate, api.ImageInfo, api.ImageResize, api.ImageRemove, api.ImageClone, api.ImageFlatten,
-		api.MetadataList, api.MetadataSet, api.MetadataUnset,
-		api.SnapCreate, api.SnapList, api.SnapRemove, api.SnapProtect, api.SnapUnprotect,
-		api.PastInfo, api.PastFind, api.JobList, api.JobInfo, api.JobWait, // for clones
-		api.ClientList, api.ClientEvict,
+		api.DirectoryStatus, api.ImageCreate, api.ImageInfo, api.ImageResize, api.ImageRename, api.ImageFeature, api.ImageRemove,
+		api.MetadataList, api.MetadataSet, api.ContentMap, api.SnapCreate, api.SnapList, api.SnapRemove,
+		api.PastInfo, api.PastSet, api.ScheduleCreate, api.ScheduleRemove,
+		api.JobInfo, api.JobWait, api.JobControl, // for clones
+		api.SessionList, api.ClientList, api.ClientHandOver, api.ClientEvict,
 	} {
 		volumes.Publish = append(volumes.Publish, api.HostSubject("*", request))
 	}

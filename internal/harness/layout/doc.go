@@ -11,7 +11,7 @@
 //
 // Inside internal, an area imports only itself and the areas to its right:
 //
-//	harness daemon device gateway host mirror cluster store stream status auth proto nbd base
+//	harness daemon volume device gateway host mirror cluster store stream status auth proto nbd base
 //
 // # Budgets
 //

@@ -96,7 +96,7 @@ func folderIn(parent, path string) string {
 
 // areas are the folders of internal, from the bottom up.
 var areas = []string{
-	"base", "nbd", "proto", "auth", "status", "stream", "store", "cluster", "mirror", "host", "gateway", "device", "daemon", "harness",
+	"base", "nbd", "proto", "auth", "status", "stream", "store", "cluster", "mirror", "host", "gateway", "device", "volume", "daemon", "harness",
 }
 
 // stateImports are the packages whose types and pure functions policy's state uses.

@@ -1,0 +1,296 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+// resumeTimeout is for how long an interrupted clone of a volume is resumed. Later it starts again, with the volume's
+// current content.
+const resumeTimeout = time.Hour
+
+// Create creates a volume. If there is one of that name, pool and group, it returns that one as it is.
+//
+// If ctx ends while the site copies a source, the copy goes on, and the next call waits for it. [Site.Delete] removes
+// what an unfinished call has left.
+func (s *Site) Create(ctx context.Context, name string, o Options) (Volume, error) {
+	c, err := newCreation(s, name, o)
+	if err != nil {
+		return Volume{}, err
+	}
+	for {
+		v, err := s.find(ctx, c.id)
+		switch {
+		case errors.Is(err, errForeign):
+			return Volume{}, fault.New(fault.Exists, "%w: choose another name", err)
+		case fault.CodeOf(err) != fault.NotFound:
+			return v.Volume, err
+		}
+		switch err := c.run(ctx); {
+		case err == nil:
+		case errors.Is(err, errRemoved) && wait.Sleep(ctx, pollInterval): // with the last volume that it had
+		case errors.Is(err, errRemoved):
+			return Volume{}, ctx.Err()
+		case ctx.Err() != nil, mayPass(err):
+			return Volume{}, err
+		default:
+			// The caller will not come again, nor delete what it takes for missing. But another's attempt may have succeeded.
+			_ = c.abandon(ctx) // the first error says more
+			if v, findErr := s.find(ctx, c.id); findErr == nil {
+				return v.Volume, nil
+			}
+			return Volume{}, err
+		}
+	}
+}
+
+// mayPass reports whether an error says that the site cannot be asked now.
+func mayPass(err error) bool {
+	return slices.Contains([]fault.Code{fault.Timeout, fault.NotReady, fault.NoQuorum, fault.Fenced}, fault.CodeOf(err))
+}
+
+// creation is the making of one volume.
+type creation struct {
+	Options
+	site   *Site
+	name   string
+	id     ID
+	target events.ImageName
+	// draft is the name of the image until it is complete. Attempts that would give it other content do not share it.
+	draft string
+}
+
+func newCreation(s *Site, name string, o Options) (c creation, err error) {
+	if err := o.check(); err != nil {
+		return c, err
+	}
+	if o.Size, err = roundSize(o.Size); err != nil {
+		return c, err
+	}
+	if o.From == "" {
+		o.Size = cmp.Or(o.Size, SizeDefault)
+		if err := checkFits(o.FileSystem, o.Size); err != nil {
+			return c, err
+		}
+	}
+	c = creation{Options: o, site: s, name: name}
+	if c.id, err = NewID(o.Pool, o.Group, name); err != nil {
+		return c, err
+	}
+	c.target, err = c.id.parse()
+	c.draft = c.target.Image + newInfix + digest(fmt.Sprintf("%d %t %s", o.Size, o.Shared, o.From))
+	return c, err
+}
+
+// isDraft reports whether an image is the draft, or the copy that becomes it.
+func (c creation) isDraft(image string) bool { return strings.HasPrefix(image, c.draft) }
+
+// run does the steps of a creation, each of which may have been done before.
+func (c creation) run(ctx context.Context) error {
+	record := Record{Name: c.name, From: c.From, FileSystem: c.FileSystem, MountOptions: c.MountOptions, Created: time.Now().UTC().Truncate(time.Second)}
+	var d directory
+	var err error
+	if c.From == "" {
+		d, err = c.createEmpty(ctx)
+	} else {
+		d, record.FileSystem, err = c.createClone(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if err := c.configure(ctx, d); err != nil {
+		return err
+	}
+	text, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	if err := d.setMetadata(ctx, c.draft, keyRecord, string(text)); err != nil {
+		return err
+	}
+	return d.rename(ctx, c.draft, c.target.Image) // this commits
+}
+
+func (c creation) createEmpty(ctx context.Context) (directory, error) {
+	made, err := callPolicy[api.Directory](ctx, c.site.nc, api.DirectoryCreate, c.target.DirectoryName)
+	d := newDirectory(c.site.nc, made)
+	if fault.CodeOf(err) == fault.Exists {
+		if d, err = resolve(ctx, c.site.nc, c.target.DirectoryName); fault.CodeOf(err) == fault.NotFound {
+			err = fault.New(fault.NotFound, "directory %s %w", c.target.DirectoryName, errRemoved)
+		}
+	}
+	if err != nil {
+		return d, err
+	}
+	return d, unless(fault.Exists, d.do(ctx, api.ImageCreate, api.ImageCreateRequest{Image: c.draft, Size: c.Size}))
+}
+
+// configure applies the settings to the draft and its directory.
+func (c creation) configure(ctx context.Context, d directory) error {
+	if c.Shared {
+		if err := d.do(ctx, api.ImageFeature, api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}); err != nil {
+			return err
+		}
+	}
+	if c.Masters != 0 {
+		if _, err := callPolicy[any](ctx, d.nc, api.ClusterSet, api.ClusterSettings{DirectoryName: d.name, Masters: &c.Masters}); err != nil {
+			return err
+		}
+	}
+	if c.History != 0 {
+		if err := d.do(ctx, api.PastSet, api.PastSetRequest{Keep: &c.History}); err != nil {
+			return err
+		}
+	}
+	if c.Schedule == (events.ScheduleSettings{}) {
+		return nil
+	}
+	return d.setSchedule(ctx, c.Schedule)
+}
+
+// setSchedule gives the directory the volumes' schedule. It leaves an equal one alone, which keeps its next time.
+func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSettings) error {
+	all, err := d.schedules(ctx)
+	if err != nil || slices.ContainsFunc(all, func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }) {
+		return err
+	}
+	return d.do(ctx, api.ScheduleCreate, api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true})
+}
+
+func (c creation) workSnapshot() string { return workSnapshotFor(c.target.DirectoryName, c.draft) }
+
+// workSnapshotFor names the snapshot through which a volume is cloned into a draft.
+func workSnapshotFor(d events.DirectoryName, draft string) string {
+	return workPrefix + "clone-" + digest(d.Join(draft))
+}
+
+// removeWorkSnapshot removes that snapshot, if source is the id of a volume.
+func (s *Site) removeWorkSnapshot(ctx context.Context, source, name string) error {
+	return unless(fault.NotFound, s.inDirectory(ctx, ID(source), func(d directory, image string) error { return d.removeSnapshot(ctx, image, name) }))
+}
+
+// createClone makes the draft from the source, and returns the file system that the volume has.
+func (c creation) createClone(ctx context.Context) (_ directory, fileSystem string, _ error) {
+	source, snapshot, size, err := c.findSource(ctx)
+	if err != nil {
+		return directory{}, "", err
+	}
+	switch {
+	case c.Size != 0 && c.Size < size:
+		return directory{}, "", fault.New(fault.Usage, "%w: %s has %d bytes, which is more than %d", ErrSize, c.From, size, c.Size)
+	case c.FileSystem != "" && source.FileSystem != "" && c.FileSystem != source.FileSystem:
+		return directory{}, "", fault.New(fault.Usage, "%s has %s, not %s", c.From, source.FileSystem, c.FileSystem)
+	}
+	through := snapshot == ""
+	if through {
+		snapshot = c.workSnapshot()
+		if err := c.takeWorkSnapshot(ctx, source); err != nil {
+			return directory{}, "", err
+		}
+	}
+	d, image, err := c.clone(ctx, events.ImageName{DirectoryName: source.dir.name, Image: source.image.Image, Snapshot: snapshot})
+	if err == nil && through {
+		err = source.dir.removeSnapshot(ctx, source.image.Image, snapshot)
+	}
+	if err == nil && image.Size < c.Size {
+		err = d.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: c.draft, Size: c.Size})
+	}
+	return d, cmp.Or(c.FileSystem, source.FileSystem), err
+}
+
+// findSource returns the volume to clone, its snapshot if the source is one, and the size of that.
+func (c creation) findSource(ctx context.Context) (_ found, snapshot string, size uint64, _ error) {
+	if strings.Contains(c.From, "@") {
+		s, err := c.site.findSnapshot(ctx, SnapshotID(c.From))
+		return s.of, s.Name, s.Size, err
+	}
+	v, err := c.site.find(ctx, ID(c.From))
+	return v, "", v.Size, err
+}
+
+// takeWorkSnapshot takes the snapshot to clone, unless an earlier attempt has, and is not outdated.
+func (c creation) takeWorkSnapshot(ctx context.Context, source found) error {
+	snapshots, err := source.dir.snapshots(ctx, source.image.Image)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(snapshots, func(s api.Snapshot) bool { return s.Snapshot == c.workSnapshot() }); i >= 0 {
+		if time.Since(snapshots[i].Created.Time()) < resumeTimeout {
+			return nil
+		}
+		if current, err := c.copyIsCurrent(ctx); err != nil || current {
+			return err
+		}
+	}
+	if err := unless(fault.NotFound, c.abandon(ctx)); err != nil {
+		return err
+	}
+	return source.takeSnapshot(ctx, c.workSnapshot())
+}
+
+// copyIsCurrent reports whether the draft is being copied, or that has ended only a short while ago.
+func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
+	err := c.site.inDirectory(ctx, c.id, func(d directory, _ string) error {
+		job, err := call[api.Job](ctx, d, api.JobInfo, api.JobRequest{Image: c.draft})
+		current = err == nil && (job.Ending == "" || time.Since(job.Ended.Time()) < resumeTimeout)
+		return err
+	})
+	return current, unless(fault.NotFound, err)
+}
+
+// clone clones a snapshot into the draft, and waits until that is complete.
+func (c creation) clone(ctx context.Context, from events.ImageName) (directory, api.Image, error) {
+	request := api.CloneImageRequest{
+		From: from, To: events.ImageName{DirectoryName: c.target.DirectoryName, Image: c.draft}, Metadata: map[string]string{keySource: c.From},
+	}
+	for began := time.Now(); ; {
+		reply, err := callPolicy[api.ClonedImage](ctx, c.site.nc, api.CloneImage, request)
+		if fault.CodeOf(err) == fault.Busy && time.Since(began) < settleTimeout { // a directory of that name is being removed
+			err = nil
+		}
+		d := newDirectory(c.site.nc, reply.Directory)
+		switch {
+		case err != nil:
+			return d, api.Image{}, err
+		case reply.Image != nil:
+			return d, *reply.Image, nil
+		case reply.Job != nil:
+			err = d.awaitJob(ctx, *reply.Job)
+		}
+		if err == nil && !wait.Sleep(ctx, pollInterval) || ctx.Err() != nil {
+			err = fault.New(fault.Timeout, "%s is still being copied to %s: repeat the request to wait for it", c.From, c.id)
+		}
+		if err != nil {
+			return d, api.Image{}, err
+		}
+	}
+}
+
+// awaitJob waits for a while, and returns the error of a job that has failed. A job does not outlast a take-over.
+func (d directory) awaitJob(ctx context.Context, job api.Job) error {
+	// Without an answer, the next request for the clone finds out what has become of it.
+	job, _ = call[api.Job](ctx, d, api.JobWait, api.JobRequest{Image: job.Image, ID: job.ID})
+	if job.Error != "" || job.Ending == events.JobCancelled {
+		return fault.New(cmp.Or(job.Code, fault.Internal), "the copy into %s has stopped: %s", d.name, cmp.Or(job.Error, "it was cancelled"))
+	}
+	return nil
+}
+
+// abandon removes what the attempts of a creation have made.
+func (c creation) abandon(ctx context.Context) error {
+	if err := c.site.removeWorkSnapshot(ctx, c.From, c.workSnapshot()); err != nil {
+		return err
+	}
+	return c.site.inDirectory(ctx, c.id, func(d directory, _ string) error { return d.tidy(ctx, c.isDraft) })
+}

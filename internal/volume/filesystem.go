@@ -1,0 +1,176 @@
+package volume
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const (
+	// headBytes is how much of a device is read to recognise its content. It includes the superblocks.
+	headBytes = 4096
+	// ext4SlackBytes is more than a group of blocks needs for its tables. ext4 leaves out a last group that has no space
+	// besides those.
+	ext4SlackBytes = 16 << 20
+	// messageBytesMax bounds the part of a tool's output that an error quotes.
+	messageBytesMax = 600
+)
+
+// content is what the beginning of a device shows.
+type content struct {
+	fileSystem string // empty if it is none that volumes have
+	zero       bool
+	// undersized is set for an ext4 that could use more of the device.
+	undersized bool
+}
+
+// inspect flushes a device, and reads its beginning.
+func inspect(device string) (content, error) {
+	f, err := os.Open(device)
+	if err != nil {
+		return content{}, err
+	}
+	defer f.Close()
+	if err := f.Sync(); err != nil {
+		return content{}, err
+	}
+	head := make([]byte, headBytes)
+	if _, err := io.ReadFull(f, head); err != nil {
+		return content{}, err
+	}
+	size, err := f.Seek(0, io.SeekEnd)
+	return recognise(head, uint64(size)), err
+}
+
+// recognise tells what a device of a size contains from its first [headBytes]. It does not count a file system whose
+// making was interrupted: mkfs.ext4 writes its superblock last, and mkfs.xfs ends by clearing sb_inprogress.
+func recognise(head []byte, size uint64) content {
+	// The offsets are those of struct ext4_super_block, in Documentation/filesystems/ext4/super.rst of Linux.
+	const magic, incompat64Bit = 0xEF53, 0x80
+	const xfsInProgress = 126 // in struct xfs_dsb
+	super := head[1024:]
+	field := func(offset int) uint64 { return uint64(binary.LittleEndian.Uint32(super[offset:])) }
+	switch {
+	case bytes.HasPrefix(head, []byte("XFSB")) && head[xfsInProgress] != 0:
+		return content{}
+	case bytes.HasPrefix(head, []byte("XFSB")):
+		return content{fileSystem: XFS}
+	case binary.LittleEndian.Uint16(super[0x38:]) != magic:
+		return content{zero: len(bytes.Trim(head, "\x00")) == 0}
+	}
+	blocks, first, perGroup, blockSize := field(0x04), field(0x14), field(0x20), uint64(1024)<<field(0x18)
+	if field(0x60)&incompat64Bit != 0 {
+		blocks |= field(0x150) << 32
+	}
+	slack := uint64(blockBytes)
+	if perGroup == 0 || (blocks-first)%perGroup == 0 {
+		slack = ext4SlackBytes
+	}
+	return content{fileSystem: Ext4, undersized: size >= blocks*blockSize+slack}
+}
+
+// checkFormattable refuses a format that is bound to fail.
+func checkFormattable(fileSystem string, size uint64) error {
+	if err := checkFits(fileSystem, size); err != nil {
+		return err
+	}
+	_, err := findTool("mkfs." + fileSystem)
+	return err
+}
+
+// makeFileSystem formats a device, whatever it contains, and returns when that is durable.
+func makeFileSystem(fileSystem, device string) error {
+	// Discarding would take long on a large device, and free nothing.
+	args := []string{"-q", "-F", "-b", strconv.Itoa(blockBytes), "-m", "0", "-E", "nodiscard", device}
+	if fileSystem == XFS {
+		args = []string{"-q", "-f", "-K", device}
+		// Newer versions turn on features that a host with an older kernel cannot mount. Older ones lack the switches.
+		for _, off := range [][]string{{"-i", "nrext64=0"}, {"-n", "parent=0"}, {"-i", "exchange=0"}} {
+			if runTool("mkfs.xfs", slices.Concat([]string{"-N"}, off, args)...) == nil { // a dry run
+				args = slices.Concat(off, args)
+			}
+		}
+	}
+	if err := runTool("mkfs."+fileSystem, args...); err != nil {
+		return err
+	}
+	c, err := inspect(device)
+	if err == nil && c.fileSystem != fileSystem {
+		err = fmt.Errorf("mkfs.%s has left no file system on %s", fileSystem, device)
+	}
+	return err
+}
+
+func mountFileSystem(fileSystem, device, target string, options []string) error {
+	if fileSystem == XFS { // a clone has the UUID of its source, which may be mounted here too
+		options = append([]string{"nouuid"}, options...)
+	}
+	return runTool("mount", "-t", fileSystem, "-o", cmp.Or(strings.Join(options, ","), "rw"), device, target)
+}
+
+// growMounted makes a mounted file system fill its device.
+func growMounted(m Mount, device string) error {
+	if m.FileSystem == XFS {
+		return runTool("xfs_growfs", "-d", m.Target)
+	}
+	if c, err := inspect(device); err != nil || !c.undersized {
+		return err
+	}
+	if !canGrowMountedExt4() {
+		return errors.New("a mounted ext4 can be grown only with the capability CAP_SYS_RESOURCE, which this process lacks: it grows when it is mounted again")
+	}
+	return runTool("resize2fs", device)
+}
+
+// growUnmountedExt4 makes an ext4 fill its device. An interruption can damage it.
+func growUnmountedExt4(device string) error {
+	const corrected = 1
+	var exit *exec.ExitError
+	if err := runTool("e2fsck", "-f", "-p", device); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != corrected) {
+		return err
+	}
+	return runTool("resize2fs", device)
+}
+
+var effectiveCapabilities = regexp.MustCompile(`(?m)^CapEff:\s*([0-9a-f]+)$`)
+
+func canGrowMountedExt4() bool {
+	const capSysResource = 24
+	status, _ := os.ReadFile("/proc/self/status") // without it, nothing matches
+	m := effectiveCapabilities.FindSubmatch(status)
+	if m == nil {
+		return false
+	}
+	set, err := strconv.ParseUint(string(m[1]), 16, 64)
+	return err == nil && set&(1<<capSysResource) != 0
+}
+
+// runTool runs a program to its end. It takes no context: a caller that gives up comes again, and should then find the
+// step done.
+func runTool(tool string, args ...string) error {
+	path, err := findTool(tool)
+	if err != nil {
+		return err
+	}
+	if output, err := exec.Command(path, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %.*s", tool, err, messageBytesMax, strings.Join(strings.Fields(string(output)), " "))
+	}
+	return nil
+}
+
+func findTool(tool string) (path string, _ error) {
+	path, err := exec.LookPath(tool)
+	if err != nil {
+		return "", fmt.Errorf("%w: volumes need mount, e2fsprogs for ext4, and xfsprogs for xfs", err)
+	}
+	return path, nil
+}

@@ -1,0 +1,312 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/device"
+	"tidemark/internal/proto/api"
+)
+
+// growthSnapshot has a volume as it was before its ext4 was grown unmounted.
+const growthSnapshot = workPrefix + "before-growth"
+
+// Host attaches and mounts volumes on this machine, which needs root. The caller must not make two calls for one volume
+// at a time.
+type Host struct {
+	Site    *Site
+	Devices device.Mapper
+	Log     *slog.Logger // for warnings; nil discards them
+}
+
+// Device returns the device of a volume, or not_found if it is not attached here. It does not need the site.
+func (h Host) Device(ctx context.Context, id ID) (device.Device, error) {
+	all, err := h.Devices.List(ctx)
+	if err != nil {
+		return device.Device{}, err
+	}
+	i := slices.IndexFunc(all, func(d device.Device) bool { return d.Image == string(id) })
+	if i < 0 || id.Name() == "" {
+		return device.Device{}, fault.New(fault.NotFound, "volume %.200q is not attached to this host", id)
+	}
+	return all[i], nil
+}
+
+// Broken reports whether a device answers every request with an error, until it is detached.
+func Broken(d device.Device) bool { return d.State == device.Failed || d.State == device.Dead }
+
+// Attach maps a volume, and returns the path of its device. It fails with a [*device.HeldError] while another host writes
+// to the volume. It replaces a broken device, unless that is in use.
+func (h Host) Attach(ctx context.Context, id ID, readOnly bool) (path string, _ error) {
+	v, err := h.Site.find(ctx, id)
+	if err != nil {
+		return "", err
+	}
+	if path, err = h.attach(ctx, id, readOnly); err != nil || readOnly {
+		return path, err
+	}
+	return path, v.endFormat(ctx) // what is written from now on is no half of a file system
+}
+
+func (h Host) attach(ctx context.Context, id ID, readOnly bool) (path string, _ error) {
+	request := device.Request{Image: string(id), ReadOnly: readOnly}
+	d, err := h.Devices.Map(ctx, request)
+	if err != nil || !Broken(d) {
+		return d.Path, err
+	}
+	if err := h.Detach(ctx, id); err != nil {
+		return "", fmt.Errorf("the device of volume %s has failed (%s), and cannot be replaced: %w", id, d.Reason, err)
+	}
+	d, err = h.Devices.Map(ctx, request)
+	return d.Path, err
+}
+
+// Detach removes a volume's device, so that another host can attach it. It fails with busy while the device is in use. A
+// volume that is not attached is no error.
+func (h Host) Detach(ctx context.Context, id ID) error {
+	if id.Name() == "" { // Unmap would also take the path of a device
+		return nil
+	}
+	return unless(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
+}
+
+// EndRequests makes a dead device fail the requests that its helper had taken. On the kernel's NBD client they would
+// otherwise wait for ever, and so would an unmount. It leaves any other device alone.
+func (h Host) EndRequests(ctx context.Context, d device.Device) error {
+	if d.State != device.Dead {
+		return nil
+	}
+	return unless(fault.Busy, h.Detach(ctx, ID(d.Image)))
+}
+
+// MountOptions say how to mount a volume. They add to those that it was created with.
+type MountOptions struct {
+	FileSystem string // empty: the volume's, or else whichever it has, or else ext4
+	Options    []string
+	// ReadOnly affects only the mount. The host still takes the right to write, so that no other changes the file system.
+	ReadOnly bool
+}
+
+// Mount attaches a volume, formats it if it is proven empty, mounts it at target, and tries to make its file system fill it.
+// It creates target. If the volume is not mounted in the end, it is not attached either.
+func (h Host) Mount(ctx context.Context, id ID, target string, o MountOptions) error {
+	if err := checkMount(o.FileSystem, o.Options); err != nil {
+		return err
+	}
+	target, err := filepath.Abs(target)
+	if err != nil {
+		return err
+	}
+	if m, mounted, err := MountAt(target); err != nil {
+		return err
+	} else if mounted {
+		return h.confirm(ctx, id, m, o)
+	}
+	if v, err := h.Site.find(ctx, id); err != nil {
+		return err
+	} else if v.Shared {
+		return fault.New(fault.Usage, "volume %s is shared, so it can be used only as a raw block device", id)
+	}
+	path, err := h.attach(ctx, id, false)
+	if err != nil {
+		return err
+	}
+	if err := h.mount(ctx, id, path, target, o); err != nil {
+		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
+		defer cancel()
+		_ = h.Detach(cleanup, id) // it is refused if the volume is mounted, here or at another path
+		return fmt.Errorf("volume %s: %w", id, err)
+	}
+	return nil
+}
+
+// confirm checks that an existing mount is what [Host.Mount] would make, and does its last step.
+func (h Host) confirm(ctx context.Context, id ID, m Mount, o MountOptions) error {
+	d, err := h.Device(ctx, id)
+	if unless(fault.NotFound, err) != nil {
+		return err
+	}
+	switch number, err := DeviceNumber(d.Path); {
+	case Broken(d):
+		return fault.New(fault.Fenced, "the device of volume %s has failed (%s): end all that use it, so that it is unmounted", id, d.Reason)
+	case err != nil || number != m.Device:
+		return fault.New(fault.Exists, "another file system than that of volume %.200s is mounted at %s", id, m.Target)
+	case o.FileSystem != "" && o.FileSystem != m.FileSystem, o.ReadOnly && !m.ReadOnly:
+		return fault.New(fault.Exists, "volume %s is mounted at %s in another way", id, m.Target)
+	}
+	h.tryGrowing(id, m, d.Path)
+	return nil
+}
+
+// tryGrowing is [growMounted] for a mount that is of use even if it does not grow.
+func (h Host) tryGrowing(id ID, m Mount, device string) {
+	if m.ReadOnly || m.FileSystem == Ext4 && !canGrowMountedExt4() {
+		return
+	}
+	if err := growMounted(m, device); err != nil {
+		h.warnNotGrown(id, err)
+	}
+}
+
+func (h Host) warnNotGrown(id ID, err error) {
+	if h.Log != nil {
+		h.Log.Warn("a file system may be smaller than its volume", "volume", id, "error", err)
+	}
+}
+
+// mount does the steps of [Host.Mount] that need the right to write.
+func (h Host) mount(ctx context.Context, id ID, path, target string, o MountOptions) error {
+	v, err := h.Site.find(ctx, id) // again: until now another host could change it
+	if err != nil {
+		return err
+	}
+	wanted := cmp.Or(o.FileSystem, v.FileSystem)
+	c, err := v.formatIfEmpty(ctx, path, cmp.Or(wanted, Ext4))
+	if err != nil {
+		return err
+	}
+	if wanted != "" && wanted != c.fileSystem {
+		return fault.New(fault.Usage, "it has %s, not %s", c.fileSystem, wanted)
+	}
+	options := slices.Concat(v.MountOptions, o.Options)
+	if o.ReadOnly {
+		options = append(options, "ro")
+	}
+	if c.fileSystem == Ext4 && !slices.Contains(options, "ro") {
+		if err := h.growUnmounted(ctx, v, c, path); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(target, 0o750); err != nil {
+		return err
+	}
+	if err := mountFileSystem(c.fileSystem, path, target, options); err != nil {
+		return err
+	}
+	m, mounted, err := MountAt(target)
+	if !mounted {
+		return cmp.Or(err, fmt.Errorf("mount has not mounted it with the options %q", options))
+	}
+	h.tryGrowing(id, m, path)
+	return nil
+}
+
+// formatIfEmpty formats the volume's device if that can lose nothing, and returns what it contains then.
+func (v found) formatIfEmpty(ctx context.Context, path, fileSystem string) (content, error) {
+	c, err := inspect(path)
+	if err != nil {
+		return c, err
+	}
+	if c.fileSystem != "" {
+		// A forced promotion may have lost the record of the format's end, while the gateway has replayed the writes.
+		return c, v.endFormat(ctx)
+	}
+	if !v.halfFormatted() {
+		if empty, err := v.hasNoData(ctx); err != nil {
+			return c, err
+		} else if !empty || !c.zero {
+			return c, fault.New(fault.Usage, "it has data, but neither ext4 nor xfs, so it is not formatted: repair it, or use it as a raw block device")
+		}
+	}
+	if err := checkFormattable(fileSystem, v.Size); err != nil {
+		return c, err
+	}
+	if err := v.recordTime(ctx, keyFormatBegun); err != nil {
+		return c, err
+	}
+	if err := makeFileSystem(fileSystem, path); err != nil {
+		return c, err
+	}
+	return content{fileSystem: fileSystem}, v.recordTime(ctx, keyFormatEnded)
+}
+
+// endFormat makes sure that a format which has begun is not repeated.
+func (v found) endFormat(ctx context.Context) error {
+	if !v.halfFormatted() {
+		return nil
+	}
+	return v.recordTime(ctx, keyFormatEnded)
+}
+
+// recordTime sets a key of the metadata. It names the image by its UUID, so that a late request meets no namesake.
+func (v found) recordTime(ctx context.Context, key string) error {
+	return v.dir.setMetadata(ctx, v.image.UUID, key, time.Now().UTC().Format(time.RFC3339))
+}
+
+// hasNoData asks the site whether the whole volume reads as zeroes.
+func (v found) hasNoData(ctx context.Context) (bool, error) {
+	for next := uint64(0); next < v.Size; {
+		rest := api.ByteRange{Offset: next, Length: v.Size - next}
+		m, err := call[api.DataMap](ctx, v.dir, api.ContentMap, api.ContentRequest{ContentName: api.ContentName{Image: v.image.Image}, ByteRange: rest})
+		if err != nil || len(m.Data) > 0 || m.Next <= next {
+			return false, err
+		}
+		next = m.Next
+	}
+	return true, nil
+}
+
+// growUnmounted grows an ext4 before it is mounted for writing, if that is the only way. That is not journaled, so a
+// snapshot guards it. The snapshot of an interrupted attempt serves the next, and goes before the volume is written again.
+func (h Host) growUnmounted(ctx context.Context, v found, c content, path string) error {
+	needed := c.undersized && !canGrowMountedExt4()
+	if !needed && v.image.Snapshots == 0 {
+		return nil
+	}
+	if elsewhere, err := mountsOf(path); err != nil || len(elsewhere) > 0 {
+		return err
+	}
+	if needed {
+		if err := v.dir.takeSnapshot(ctx, v.image.Image, growthSnapshot); err != nil {
+			h.warnNotGrown(v.ID, err)
+		} else if err := growUnmountedExt4(path); err != nil {
+			return fmt.Errorf("%w; the snapshot %s@%s has it as it was before", err, v.ID, growthSnapshot)
+		}
+	}
+	return v.dir.removeSnapshot(ctx, v.image.Image, growthSnapshot)
+}
+
+// mountsOf returns the mounts of the device at a path.
+func mountsOf(path string) ([]Mount, error) {
+	number, err := DeviceNumber(path)
+	if err != nil {
+		return nil, err
+	}
+	all, err := ReadMounts("self")
+	return slices.DeleteFunc(all, func(m Mount) bool { return m.Device != number }), err
+}
+
+// Grow waits until a volume's device has the size that [Site.Expand] has given it, and grows its file system if that is
+// mounted. It returns the size.
+func (h Host) Grow(ctx context.Context, id ID) (size uint64, _ error) {
+	v, err := h.Site.find(ctx, id)
+	if err != nil {
+		return 0, err
+	}
+	d, err := repeat(ctx, func() (device.Device, error) {
+		d, err := h.Device(ctx, id)
+		if err == nil && d.Size < v.Size {
+			err = fault.New(fault.NotReady, "the device of volume %s has %d of its %d bytes, and is %s", id, d.Size, v.Size, d.State)
+		}
+		return d, err
+	})
+	if err != nil {
+		return 0, err
+	}
+	mounts, err := mountsOf(d.Path)
+	if err != nil || len(mounts) == 0 {
+		return d.Size, err
+	}
+	i := slices.IndexFunc(mounts, func(m Mount) bool { return !m.ReadOnly })
+	if i < 0 {
+		return 0, fault.New(fault.ReadOnly, "volume %s is mounted read-only, so its file system cannot grow", id)
+	}
+	return d.Size, growMounted(mounts[i], d.Path)
+}

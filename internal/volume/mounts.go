@@ -1,0 +1,131 @@
+package volume
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"tidemark/internal/base/fault"
+)
+
+// Mount is an entry of the kernel's table of mounts.
+type Mount struct {
+	Target     string
+	Root       string // the folder of the file system that Target shows; not "/" for most bind mounts
+	FileSystem string
+	Device     uint64 // as in stat(2)
+	ReadOnly   bool
+}
+
+// ReadMounts returns the mounts that a process sees, the newest last. process is its number, or "self".
+func ReadMounts(process string) ([]Mount, error) {
+	text, err := os.ReadFile(filepath.Join("/proc", process, "mountinfo"))
+	if err != nil {
+		return nil, err
+	}
+	return parseMounts(string(text))
+}
+
+// parseMounts parses a file mountinfo; see proc_pid_mountinfo(5).
+func parseMounts(text string) (all []Mount, _ error) {
+	for line := range strings.Lines(text) {
+		before, after, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " - ")
+		ofMount, ofFileSystem := strings.Split(before, " "), strings.Split(after, " ")
+		if len(ofMount) < 6 || len(ofFileSystem) < 3 {
+			return nil, fmt.Errorf("the table of mounts has the line %.200q", line)
+		}
+		var major, minor uint32
+		if _, err := fmt.Sscanf(ofMount[2], "%d:%d", &major, &minor); err != nil {
+			return nil, fmt.Errorf("the table of mounts has the device %.20q", ofMount[2])
+		}
+		all = append(all, Mount{
+			Target: unescape(ofMount[4]), Root: unescape(ofMount[3]), FileSystem: ofFileSystem[0], Device: unix.Mkdev(major, minor),
+			ReadOnly: slices.Contains(strings.Split(ofMount[5]+","+ofFileSystem[2], ","), "ro"),
+		})
+	}
+	return all, nil
+}
+
+var octalEscape = regexp.MustCompile(`\\[0-3][0-7]{2}`)
+
+func unescape(path string) string {
+	return octalEscape.ReplaceAllStringFunc(path, func(escape string) string {
+		b, _ := strconv.ParseUint(escape[1:], 8, 8) // the pattern has checked it
+		return string([]byte{byte(b)})
+	})
+}
+
+// MountAt returns the topmost mount at a path, and whether there is one. It does not touch the mounted file system, which
+// may have failed.
+func MountAt(path string) (_ Mount, ok bool, _ error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return Mount{}, false, err
+	}
+	parent, err := filepath.EvalSymlinks(filepath.Dir(path))
+	if errors.Is(err, fs.ErrNotExist) {
+		return Mount{}, false, nil
+	} else if err != nil {
+		return Mount{}, false, err
+	}
+	all, err := ReadMounts("self")
+	for _, m := range slices.Backward(all) {
+		if m.Target == filepath.Join(parent, filepath.Base(path)) {
+			return m, true, nil
+		}
+	}
+	return Mount{}, false, err
+}
+
+// Unmount unmounts whatever is mounted at a path, and leaves the path. Nothing to unmount is no error.
+func Unmount(target string) error {
+	for {
+		m, mounted, err := MountAt(target)
+		if !mounted {
+			return err
+		}
+		if err := unix.Unmount(m.Target, 0); errors.Is(err, unix.EBUSY) {
+			return fault.New(fault.Busy, "%s cannot be unmounted: a process uses it", target)
+		} else if err != nil {
+			return &fs.PathError{Op: "unmount", Path: target, Err: err}
+		}
+	}
+}
+
+// Stats says how full a file system is.
+type Stats struct{ Bytes, Inodes Usage }
+
+// Usage counts bytes or inodes. Used and Available leave out what the file system reserves.
+type Usage struct{ Total, Used, Available uint64 }
+
+// Statistics returns the usage of the file system that contains a path.
+func Statistics(path string) (Stats, error) {
+	var s unix.Statfs_t
+	if err := unix.Statfs(path, &s); errors.Is(err, fs.ErrNotExist) {
+		return Stats{}, fault.New(fault.NotFound, "there is no path %s", path)
+	} else if err != nil {
+		return Stats{}, &fs.PathError{Op: "statfs", Path: path, Err: err}
+	}
+	block := uint64(s.Bsize)
+	return Stats{
+		Bytes:  Usage{Total: s.Blocks * block, Used: (s.Blocks - s.Bfree) * block, Available: s.Bavail * block},
+		Inodes: Usage{Total: s.Files, Used: s.Files - s.Ffree, Available: s.Ffree},
+	}, nil
+}
+
+// DeviceNumber returns the number by which [Mount] names the block device at a path.
+func DeviceNumber(path string) (uint64, error) {
+	var s unix.Stat_t
+	if err := unix.Stat(path, &s); err != nil {
+		return 0, &fs.PathError{Op: "stat", Path: path, Err: err}
+	}
+	return uint64(s.Rdev), nil
+}

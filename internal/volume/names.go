@@ -1,0 +1,173 @@
+package volume
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// ID is the name of a volume's image: POOL/volumes/NAME/disk, or POOL/groups/GROUP/NAME. It is valid at a replica too.
+type ID string
+
+// SnapshotID is the name of a volume's snapshot: ID@NAME. It stays valid when the volume is deleted.
+type SnapshotID string
+
+const (
+	// NameBytesMax bounds the name that a caller gives to a volume or a snapshot.
+	NameBytesMax = 255
+	// idBytesMax is CSI's limit on ids. snapshotBytesMax is the part of it that a volume leaves to its snapshots, and fits
+	// the names that Kubernetes gives them.
+	idBytesMax       = 128
+	snapshotBytesMax = len("snapshot-") + 36
+	digestDigits     = 20
+
+	ownFolder   = "volumes"
+	groupFolder = "groups"
+	ownImage    = "disk"
+
+	newInfix     = "~new-"
+	deletedInfix = "~deleted-"
+	copyInfix    = ".cloning-" // the site appends it to a new image's name while it copies the source
+)
+
+const plainPattern = `[A-Za-z0-9][A-Za-z0-9._-]*`
+
+var (
+	plainName = regexp.MustCompile(`^` + plainPattern + `$`)
+	// shortName matches the results of [shorten].
+	shortName = regexp.MustCompile(fmt.Sprintf(`^%s(~[0-9a-f]{%d})?$`, plainPattern, digestDigits))
+	plainRun  = regexp.MustCompile(plainPattern)
+)
+
+// NewID returns the id of the volume of a name. group is empty for a volume with a directory of its own.
+func NewID(pool, group, name string) (ID, error) {
+	if err := events.CheckName(pool); err != nil {
+		return "", fault.New(fault.Usage, "pool: %w", err)
+	}
+	if group != "" && !plainName.MatchString(group) {
+		return "", fault.New(fault.Usage, "group %.100q: use letters, digits and . - _, and begin with a letter or digit", group)
+	}
+	if err := checkName("volume", name); err != nil {
+		return "", err
+	}
+	before, after := pool+"/"+ownFolder+"/", "/"+ownImage
+	if group != "" {
+		before, after = pool+"/"+groupFolder+"/"+group+"/", ""
+	}
+	space := idBytesMax - len("@") - snapshotBytesMax - len(before+after)
+	if excess := len("x~") + digestDigits - space; excess > 0 {
+		return "", fault.New(fault.Usage, "%.100q is %d bytes too long for the id of a volume: choose a shorter pool or group", before, excess)
+	}
+	return ID(before + shorten(name, space) + after), nil
+}
+
+// SnapshotName returns what the site calls the snapshot to which a caller has given a name.
+func SnapshotName(name string) string { return shorten(name, snapshotBytesMax) }
+
+func checkName(of, name string) error {
+	if name == "" || len(name) > NameBytesMax {
+		return fault.New(fault.Usage, "the name of a %s has 1 to %d bytes, not %d", of, NameBytesMax, len(name))
+	}
+	return nil
+}
+
+// shorten returns a name itself if it is plain and fits, and otherwise a readable part of it with a digest of the whole.
+func shorten(name string, bytes int) string {
+	if len(name) <= bytes && plainName.MatchString(name) {
+		return name
+	}
+	part := plainRun.FindString(name)
+	if part == "" {
+		part = "x"
+	}
+	return part[:min(len(part), bytes-len("~")-digestDigits)] + "~" + digest(name)
+}
+
+func digest(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return hex.EncodeToString(sum[:])[:digestDigits]
+}
+
+// parse returns the name of the volume's image. What is no id names no volume, so the error is not_found.
+func (id ID) parse() (events.ImageName, error) {
+	name, err := events.ParseImage(string(id))
+	if err != nil || name.Snapshot != "" || name.String() != string(id) || nameIn(name.DirectoryName, name.Image) == "" {
+		return name, errNoVolume(id)
+	}
+	return name, nil
+}
+
+// Name returns the part of an id that names the volume, or "" if it is no id. A long or unusual name is shortened there.
+func (id ID) Name() string {
+	name, err := id.parse()
+	if err != nil {
+		return ""
+	}
+	return nameIn(name.DirectoryName, name.Image)
+}
+
+// OwnID reverses [ID.Name] for a volume with a directory of its own. It reports whether the result is an id.
+func OwnID(pool, name string) (ID, bool) {
+	id := ID(pool + "/" + ownFolder + "/" + name + "/" + ownImage)
+	return id, id.Name() != ""
+}
+
+// splitPath returns the folder and the name of a directory for volumes, and empty strings for any other directory.
+func splitPath(path string) (folder, name string) {
+	folder, name, _ = strings.Cut(strings.TrimPrefix(path, "/"), "/")
+	if folder != ownFolder && folder != groupFolder || !shortName.MatchString(name) {
+		return "", ""
+	}
+	return folder, name
+}
+
+// nameIn returns the name of the volume that an image would be, or "" if no volume has such an image.
+func nameIn(d events.DirectoryName, image string) string {
+	switch folder, name := splitPath(d.Path); {
+	case folder == ownFolder && image == ownImage:
+		return name
+	case folder == groupFolder && shortName.MatchString(image):
+		return image
+	}
+	return ""
+}
+
+func (id SnapshotID) split() (_ ID, name string) {
+	volume, name, _ := strings.Cut(string(id), "@")
+	return ID(volume), name
+}
+
+// state is where a volume is between its creation and its removal.
+type state int
+
+const (
+	present state = iota
+	creating
+	deleted
+)
+
+var stateSuffix = regexp.MustCompile(`(` + newInfix + `[0-9a-f]+(` + regexp.QuoteMeta(copyInfix) + `\w+)?|` + deletedInfix + `[0-9]+)$`)
+
+// stateOf returns the name that an image has while its volume is present, and the state that its current name stands for.
+func stateOf(image string) (string, state) {
+	suffix := stateSuffix.FindString(image)
+	switch base := strings.TrimSuffix(image, suffix); {
+	case suffix == "":
+		return base, present
+	case strings.HasPrefix(suffix, newInfix):
+		return base, creating
+	default:
+		return base, deleted
+	}
+}
+
+func errNoVolume(id ID) error { return fault.New(fault.NotFound, "there is no volume %.200q", id) }
+
+func errNoSnapshot(id SnapshotID) error {
+	return fault.New(fault.NotFound, "there is no snapshot %.400q", id)
+}

@@ -1,0 +1,265 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// The keys of an image's metadata.
+const (
+	keyRecord      = "volume"
+	keySource      = "volume.source" // by it the site recognises a repeated request for a clone
+	keyFormatBegun = "volume.format-begun"
+	keyFormatEnded = "volume.format-ended"
+)
+
+// concurrentCallsMax bounds the directories that a list queries at a time.
+const concurrentCallsMax = 32
+
+// Site manages the volumes of a site. Its methods may be called concurrently, and their errors carry fault codes.
+type Site struct{ nc *nats.Conn }
+
+// NewSite returns the site at the other end of a connection. A key in the role driver has the rights that it needs.
+func NewSite(nc *nats.Conn) *Site { return &Site{nc: nc} }
+
+// Volume describes a volume.
+type Volume struct {
+	ID     ID
+	Size   uint64 // bytes
+	Shared bool
+	Record
+}
+
+// Record is what a volume was created with. Its image's metadata have it as JSON.
+type Record struct {
+	Name         string    `json:"name"`
+	From         string    `json:"from,omitempty"`
+	FileSystem   string    `json:"fs,omitempty"`
+	MountOptions []string  `json:"mount_options,omitempty"`
+	Created      time.Time `json:"created"`
+}
+
+// found is a volume as the site has just shown it.
+type found struct {
+	Volume
+	dir      directory
+	image    api.Image
+	metadata map[string]string
+}
+
+// halfFormatted reports whether a format has begun and not ended.
+func (v found) halfFormatted() bool {
+	return v.metadata[keyFormatBegun] != "" && v.metadata[keyFormatEnded] == ""
+}
+
+// errForeign is the cause of the not_found for an image that has a volume's name, but not its record.
+var errForeign = errors.New("was not made as a volume")
+
+// describe returns the volume that an image is, or was before its deletion.
+func (d directory) describe(ctx context.Context, image api.Image) (found, error) {
+	base, _ := stateOf(image.Image)
+	v := found{dir: d, image: image}
+	v.ID, v.Size, v.Shared = ID(d.name.Join(base)), image.Size, slices.Contains(image.Features, events.FeatureShared)
+	var err error
+	if v.metadata, err = d.metadata(ctx, image.Image); err != nil {
+		return found{}, err
+	}
+	if json.Unmarshal([]byte(v.metadata[keyRecord]), &v.Record) != nil {
+		return found{}, fault.New(fault.NotFound, "image %s %w", image.Name, errForeign)
+	}
+	// A restored backup or a cloned directory has the record of its original.
+	if short := v.ID.Name(); shorten(v.Name, max(len(short), len("x~")+digestDigits)) != short {
+		v.Name = short
+	}
+	return v, nil
+}
+
+func (d directory) find(ctx context.Context, name string) (found, error) {
+	image, err := call[api.Image](ctx, d, api.ImageInfo, api.ImageRequest{Image: name})
+	if err == nil && image.Image != name { // it was taken for a UUID
+		err = errNoVolume(ID(d.name.Join(name)))
+	}
+	if err != nil {
+		return found{}, err
+	}
+	return d.describe(ctx, image)
+}
+
+// inDirectory calls f with the directory of a volume and the name of its image.
+func (s *Site) inDirectory(ctx context.Context, id ID, f func(d directory, image string) error) error {
+	name, err := id.parse()
+	if err != nil {
+		return err
+	}
+	d, err := resolve(ctx, s.nc, name.DirectoryName)
+	if err != nil {
+		return err
+	}
+	return f(d, name.Image)
+}
+
+func (s *Site) find(ctx context.Context, id ID) (v found, _ error) {
+	err := s.inDirectory(ctx, id, func(d directory, image string) (err error) {
+		v, err = d.find(ctx, image)
+		return err
+	})
+	if fault.CodeOf(err) == fault.NotFound && !errors.Is(err, errForeign) {
+		err = errNoVolume(id)
+	}
+	return v, err
+}
+
+// Get describes a volume.
+func (s *Site) Get(ctx context.Context, id ID) (Volume, error) {
+	v, err := s.find(ctx, id)
+	return v.Volume, err
+}
+
+// List returns the volumes of a pool, or of all if pool is empty, sorted by id. If some directories do not answer, it
+// returns the volumes of the others together with the error.
+func (s *Site) List(ctx context.Context, pool string) ([]Volume, error) {
+	all, err := gather(ctx, s.nc, pool, func(d directory) (some []Volume, _ error) {
+		images, err := d.images(ctx)
+		for _, image := range images {
+			if nameIn(d.name, image.Image) == "" {
+				continue
+			}
+			if v, err := d.describe(ctx, image); err == nil {
+				some = append(some, v.Volume)
+			} else if fault.CodeOf(err) != fault.NotFound {
+				return some, err
+			}
+		}
+		return some, err
+	})
+	slices.SortFunc(all, func(a, b Volume) int { return cmp.Compare(a.ID, b.ID) })
+	return all, err
+}
+
+// gather joins what list returns for each directory of a pool that may have volumes, and returns the first error.
+func gather[T any](ctx context.Context, nc *nats.Conn, pool string, list func(directory) ([]T, error)) ([]T, error) {
+	dirs, err := callPolicy[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{Pool: pool})
+	if err != nil {
+		return nil, unless(fault.NotFound, err)
+	}
+	parts := make([][]T, len(dirs))
+	var calls errgroup.Group
+	calls.SetLimit(concurrentCallsMax)
+	for i, d := range dirs {
+		if folder, _ := splitPath(d.Path); folder != "" {
+			calls.Go(func() (err error) {
+				parts[i], err = list(newDirectory(nc, d))
+				return unless(fault.NotFound, err)
+			})
+		}
+	}
+	err = calls.Wait()
+	return slices.Concat(parts...), err
+}
+
+// Expand makes a volume at least as large as size. [Host.Grow] then grows its file system.
+func (s *Site) Expand(ctx context.Context, id ID, size uint64) (Volume, error) {
+	size, err := roundSize(size)
+	if err != nil {
+		return Volume{}, err
+	}
+	v, err := s.find(ctx, id)
+	if err != nil || v.Size >= size {
+		return v.Volume, err
+	}
+	v.Size = size
+	return v.Volume, v.dir.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: v.image.Image, Size: size})
+}
+
+// Capacity returns how many bytes can still be written on the site's fullest node, since a volume may have a copy on any.
+// Volumes take space only as they are written, so their sizes may add up to more.
+func (s *Site) Capacity(ctx context.Context) (uint64, error) {
+	site, err := callPolicy[api.Site](ctx, s.nc, api.SiteInfo, api.Nothing{})
+	if err != nil {
+		return 0, err
+	}
+	hosts := slices.DeleteFunc(site.Instances, func(i api.Instance) bool { return i.Service != events.ServiceJournal })
+	var free []uint64
+	for _, disk := range overview.FetchReports(ctx, s.nc, hosts, true).Disks {
+		free = append(free, disk.FreeBytes-min(disk.FreeBytes, disk.ReserveBytes))
+	}
+	if len(free) == 0 {
+		return 0, fault.New(fault.NotReady, "no node reports its free space")
+	}
+	return slices.Min(free), nil
+}
+
+// Holder is a gateway or a program that has a volume open.
+type Holder struct {
+	Client string // its id
+	Name   string // of a gateway: its --name
+	// Connected is false for a holder that is away. It may be dead, or return.
+	Connected bool
+	Writes    bool
+}
+
+func (h Holder) is(nameOrID string) bool { return h.Name == nameOrID || h.Client == nameOrID }
+
+// Holders lists the holders of a volume.
+func (s *Site) Holders(ctx context.Context, id ID) ([]Holder, error) {
+	v, err := s.find(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return v.holders(ctx)
+}
+
+func (v found) holders(ctx context.Context) (all []Holder, _ error) {
+	clients, err := call[[]api.KnownClient](ctx, v.dir, api.ClientList, api.Nothing{})
+	for _, c := range clients {
+		for _, open := range c.Open {
+			if slices.Contains(v.image.Names, open.Image) {
+				connected := c.State == api.ClientConnected || c.State == api.ClientRecovering
+				all = append(all, Holder{Client: c.ID.String(), Name: c.Name, Connected: connected, Writes: open.Mode == "write" || open.Mode == "lease"})
+			}
+		}
+	}
+	return all, err
+}
+
+// HandOver takes the right to write to a volume from its connected holder of a name or an id, so that another host can
+// attach it. That holder's device fails from then on. Its other volumes are not affected.
+func (s *Site) HandOver(ctx context.Context, id ID, holder string) error {
+	v, err := s.find(ctx, id)
+	if err != nil {
+		return err
+	}
+	holders, err := v.holders(ctx)
+	if !slices.ContainsFunc(holders, func(h Holder) bool { return h.is(holder) && h.Connected && h.Writes }) {
+		return err // attaching evicts a holder that is away
+	}
+	return v.dir.do(ctx, api.ClientHandOver, api.ImageRequest{Image: v.image.Image})
+}
+
+// Evict takes a volume from its holders of a name or an id, whose devices fail from then on. They lose the other volumes
+// of its group too.
+func (s *Site) Evict(ctx context.Context, id ID, holder string) error {
+	v, err := s.find(ctx, id)
+	if err != nil {
+		return err
+	}
+	holders, err := v.holders(ctx)
+	for _, h := range holders {
+		if h.is(holder) {
+			err = errors.Join(err, unless(fault.NotFound, v.dir.do(ctx, api.ClientEvict, api.ClientRequest{Client: h.Client})))
+		}
+	}
+	return err
+}

@@ -1,0 +1,160 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+)
+
+// workPrefix begins the names of the snapshots that this package takes for the length of one call. No name from
+// [SnapshotName] begins with it.
+const workPrefix = "~volume-"
+
+// Snapshot describes a snapshot of a volume.
+type Snapshot struct {
+	ID      SnapshotID
+	Volume  ID     // which may be deleted
+	Name    string // see [SnapshotName]
+	Size    uint64 // bytes
+	Created time.Time
+}
+
+// foundSnapshot is a snapshot as the site has just shown it.
+type foundSnapshot struct {
+	Snapshot
+	of found
+}
+
+// volumeSnapshots lists the snapshots of the directory's volumes, including the deleted ones. Unless only is empty, it
+// selects the volume with an image of that name.
+func (d directory) volumeSnapshots(ctx context.Context, only string) ([]foundSnapshot, error) {
+	for {
+		all, err := d.tryVolumeSnapshots(ctx, only)
+		if fault.CodeOf(err) != fault.NotFound || errors.Is(err, errRemoved) {
+			return all, err
+		}
+		// An image was renamed or removed meanwhile. Its snapshots may still exist.
+		if !wait.Sleep(ctx, pollInterval) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []foundSnapshot, _ error) {
+	images, err := d.images(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, image := range images {
+		base, state := stateOf(image.Image)
+		if image.Snapshots == 0 || state == creating || only != "" && base != only || nameIn(d.name, base) == "" {
+			continue
+		}
+		v, err := d.describe(ctx, image)
+		if errors.Is(err, errForeign) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		listed, err := d.snapshots(ctx, image.Image)
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range listed {
+			if !strings.HasPrefix(s.Snapshot, workPrefix) {
+				id := SnapshotID(string(v.ID) + "@" + s.Snapshot)
+				all = append(all, foundSnapshot{Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()}, v})
+			}
+		}
+	}
+	return all, nil
+}
+
+func (d directory) findSnapshot(ctx context.Context, image, name string) (foundSnapshot, error) {
+	all, err := d.volumeSnapshots(ctx, image)
+	if err != nil {
+		return foundSnapshot{}, err
+	}
+	all = slices.DeleteFunc(all, func(s foundSnapshot) bool { return s.Name != name })
+	if len(all) == 0 {
+		return foundSnapshot{}, errNoSnapshot(SnapshotID(d.name.Join(image) + "@" + name))
+	}
+	// Only `tidemark snap create` can repeat a name that a deleted volume's snapshot has. The id stays with the first.
+	return slices.MinFunc(all, func(a, b foundSnapshot) int { return cmp.Compare(a.of.image.ID, b.of.image.ID) }), nil
+}
+
+func (s *Site) findSnapshot(ctx context.Context, id SnapshotID) (snapshot foundSnapshot, _ error) {
+	volume, name := id.split()
+	err := s.inDirectory(ctx, volume, func(d directory, image string) (err error) {
+		snapshot, err = d.findSnapshot(ctx, image, name)
+		return err
+	})
+	if fault.CodeOf(err) == fault.NotFound {
+		err = errNoSnapshot(id)
+	}
+	return snapshot, err
+}
+
+// GetSnapshot describes a snapshot.
+func (s *Site) GetSnapshot(ctx context.Context, id SnapshotID) (Snapshot, error) {
+	snapshot, err := s.findSnapshot(ctx, id)
+	return snapshot.Snapshot, err
+}
+
+// Snapshots lists the snapshots of a volume, or of all volumes if id is empty, sorted by id. They include those of
+// schedules. A volume that does not exist has none.
+func (s *Site) Snapshots(ctx context.Context, id ID) ([]Snapshot, error) {
+	var listed []foundSnapshot
+	var err error
+	if id == "" {
+		listed, err = gather(ctx, s.nc, "", func(d directory) ([]foundSnapshot, error) { return d.volumeSnapshots(ctx, "") })
+	} else {
+		err = s.inDirectory(ctx, id, func(d directory, image string) (err error) {
+			listed, err = d.volumeSnapshots(ctx, image)
+			return err
+		})
+	}
+	all := make([]Snapshot, len(listed))
+	for i, one := range listed {
+		all[i] = one.Snapshot
+	}
+	slices.SortFunc(all, func(a, b Snapshot) int { return cmp.Compare(a.ID, b.ID) })
+	return all, unless(fault.NotFound, err)
+}
+
+// CreateSnapshot takes a snapshot of a volume, or returns the one that the volume has of that name.
+func (s *Site) CreateSnapshot(ctx context.Context, id ID, name string) (Snapshot, error) {
+	if err := checkName("snapshot", name); err != nil {
+		return Snapshot{}, err
+	}
+	v, err := s.find(ctx, id)
+	if err != nil {
+		return Snapshot{}, err
+	}
+	name = SnapshotName(name)
+	snapshot, err := v.dir.findSnapshot(ctx, v.image.Image, name)
+	if fault.CodeOf(err) == fault.NotFound {
+		if err = v.takeSnapshot(ctx, name); err == nil {
+			snapshot, err = v.dir.findSnapshot(ctx, v.image.Image, name)
+		}
+	}
+	if err == nil && snapshot.of.image.ID != v.image.ID {
+		return Snapshot{}, fault.New(fault.Exists, "a deleted volume of the same name has the snapshot %s", snapshot.ID)
+	}
+	return snapshot.Snapshot, err
+}
+
+// takeSnapshot takes a snapshot from which a volume may be made. That one could not tell half a file system from data.
+func (v found) takeSnapshot(ctx context.Context, name string) error {
+	if v.halfFormatted() {
+		return fault.New(fault.NotReady, "volume %s is being formatted: if that was interrupted, mount it once", v.ID)
+	}
+	return v.dir.takeSnapshot(ctx, v.image.Image, name)
+}
