@@ -25,6 +25,7 @@ func toolPackages() map[string]string {
 		"age": "age", "zstd": "zstd", "jq": "jq", "script": "bsdutils",
 		"mkfs.xfs": "xfsprogs", "xfs_repair": "xfsprogs", "nbdfuse": "libnbd-bin", "blkdiscard": "util-linux", "losetup": "mount",
 		"fsfreeze": "util-linux", "dumpe2fs": "e2fsprogs",
+		"docker": "docker.io", "dockerd": "docker.io", "sqlite3": "sqlite3", "busybox": "busybox-static",
 		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
 	}
 }

@@ -42,7 +42,7 @@ type task struct{ title, commands string }
 // tasks returns the groups in the order in which a new user meets them. A title ends in "commands".
 func tasks() []task {
 	return []task{
-		{"Server commands", "demo serve gateway freezer config"},
+		{"Server commands", "demo serve gateway freezer docker-plugin config"},
 		{"Access commands", "access context"},
 		{"Image commands", "pool dir image map unmap client"},
 		{"Snapshot and history commands", "snap schedule clone flatten commit job history mark restore backup"},

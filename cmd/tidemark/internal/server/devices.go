@@ -2,10 +2,8 @@ package server
 
 import (
 	"context"
-	"fmt"
 	"io"
-	"os"
-	"path/filepath"
+	"net"
 
 	"tidemark/internal/device"
 )
@@ -15,19 +13,5 @@ func ServeDevices(ctx context.Context, socket string, host device.Host, out io.W
 	if _, err := host.List(ctx); err != nil { // refuses bad settings now, and not at the first request
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(socket), 0o700); err != nil {
-		return fmt.Errorf("make the socket's folder: %w", err)
-	}
-	l, err := listen(ctx, UnixPrefix+socket)
-	if err != nil {
-		return err
-	}
-	defer l.Close()
-	if _, err := fmt.Fprintln(out, "ready socket="+socket); err != nil {
-		return fmt.Errorf("print the ready line: %w", err)
-	}
-	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		host.Log.Warn("could not notify the service manager of readiness", "error", err)
-	}
-	return device.Serve(ctx, l, host)
+	return ServeSocket(ctx, socket, host.Log, out, func(ctx context.Context, l net.Listener) error { return device.Serve(ctx, l, host) })
 }

@@ -1,0 +1,16 @@
+// Package dockerplugin serves Docker's protocol for volume plugins, on top of package volume.
+//
+// A volume is mounted once, at FOLDER/NAME/fs, and containers get its subfolder "data". So they see no lost+found, which
+// databases object to, and a container cannot start on the bare mount point.
+//
+// # When a volume is released
+//
+// Docker announces each user with Mount and Unmount, but those do not always pair up: `docker cp` repeats a container's
+// id, and a crash of Docker or a restart of the plugin loses calls. So the plugin stores no counts. It releases a volume
+// when no process has a bind mount of it, and no user that was announced within the last minute may still be starting.
+// It checks that at each Unmount, at its start and every few seconds. A mistake is harmless, because the kernel keeps a
+// device that is in use.
+//
+// The folder FOLDER/NAME exists from before a volume is attached until after it is detached. It tells the plugin's
+// devices from those that an operator has mapped.
+package dockerplugin

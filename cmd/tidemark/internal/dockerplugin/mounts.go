@@ -1,0 +1,230 @@
+package dockerplugin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/device"
+	"tidemark/internal/volume"
+)
+
+const (
+	// startTimeout is how long Docker may take from a Mount until a container has the volume.
+	startTimeout = time.Minute
+	// usersMax bounds the users of a volume that are counted.
+	usersMax = 1 << 16
+)
+
+// users are those that Docker has announced for a volume, since the plugin's start.
+type users struct {
+	turn    chan struct{} // holds a token while a request for the volume runs, and so guards the fields below waiting
+	waiting int           // requests that have the turn or wait for it; guarded by Plugin.mu
+
+	counts    map[string]int // by id
+	lastMount time.Time
+}
+
+func (u *users) add(id string, now time.Time) {
+	if u.lastMount = now; len(u.counts) < usersMax {
+		u.counts[id]++
+	}
+}
+
+func (u *users) remove(id string) {
+	if u.counts[id]--; u.counts[id] <= 0 {
+		delete(u.counts, id)
+	}
+}
+
+// mayBeStarting reports whether a user may need the volume that the kernel does not show yet.
+func (u *users) mayBeStarting(now time.Time) bool {
+	return len(u.counts) > 0 && now.Sub(u.lastMount) < startTimeout
+}
+
+// withUsers calls f with the users of a volume, while no other call does.
+func (p *Plugin) withUsers(ctx context.Context, id volume.ID, f func(*users) error) error {
+	p.mu.Lock()
+	u := p.users[id]
+	if u == nil {
+		u = &users{turn: make(chan struct{}, 1), counts: map[string]int{}}
+		p.users[id] = u
+	}
+	u.waiting++
+	p.mu.Unlock()
+	defer func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if u.waiting--; u.waiting == 0 && len(u.counts) == 0 {
+			delete(p.users, id)
+		}
+	}()
+	select {
+	case u.turn <- struct{}{}:
+		defer func() { <-u.turn }()
+		return f(u)
+	case <-ctx.Done():
+		return fault.New(fault.Timeout, "an earlier request for volume %s has not ended: is the gateway running?", id)
+	}
+}
+
+func (p *Plugin) folderOf(id volume.ID) string { return filepath.Join(p.cfg.Folder, id.Name()) }
+func (p *Plugin) targetOf(id volume.ID) string { return filepath.Join(p.folderOf(id), "fs") }
+func (p *Plugin) dataOf(id volume.ID) string   { return filepath.Join(p.targetOf(id), "data") }
+
+// mountpoint returns the path that containers get, or "" if the volume is not mounted.
+func (p *Plugin) mountpoint(id volume.ID) string {
+	if _, mounted, _ := volume.MountAt(p.targetOf(id)); !mounted { // Docker only shows it
+		return ""
+	}
+	return p.dataOf(id)
+}
+
+func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
+	site, id, err := p.locate(r.Name)
+	if err != nil {
+		return reply{}, err
+	}
+	host := volume.Host{Site: site, Devices: p.cfg.Devices, Log: p.cfg.Log}
+	return reply{Mountpoint: p.dataOf(id)}, p.withUsers(ctx, id, func(u *users) error {
+		if d, err := host.Device(ctx, id); err == nil && volume.Broken(d) {
+			clear(u.counts) // none of them can start on it
+			if err := p.releaseIfUnused(ctx, id, u, bindMounts); err != nil {
+				return err
+			}
+		}
+		// After a failure the folder stays for a sweep, because a device may still appear.
+		if err := os.MkdirAll(p.folderOf(id), 0o700); err != nil {
+			return err
+		}
+		if err := host.Mount(ctx, id, p.targetOf(id), volume.MountOptions{}); err != nil {
+			return err
+		}
+		if err := makeDataFolder(p.dataOf(id)); err != nil {
+			return err
+		}
+		u.add(r.ID, time.Now())
+		return nil
+	})
+}
+
+// makeDataFolder creates the folder with the mode of Docker's own volumes. One that exists keeps its mode and owner.
+func makeDataFolder(path string) error {
+	const mode = 0o755
+	if info, err := os.Lstat(path); err == nil && !info.IsDir() {
+		return fmt.Errorf("%s is not a folder", path)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := os.Mkdir(path, mode); err != nil {
+		return err
+	}
+	return os.Chmod(path, mode) // whatever the umask
+}
+
+func (p *Plugin) unmount(ctx context.Context, r request) (reply, error) {
+	id, err := p.idOf(r.Name)
+	if err != nil {
+		return reply{}, err
+	}
+	return reply{}, p.withUsers(ctx, id, func(u *users) error {
+		u.remove(r.ID)
+		return p.releaseIfUnused(ctx, id, u, bindMounts)
+	})
+}
+
+// releaseIfUnused unmounts and detaches a volume, unless it has a user. bound is [bindMounts]. It does not need the site.
+func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bound func() (map[uint64]bool, error)) error {
+	if _, err := os.Lstat(p.folderOf(id)); err != nil || u.mayBeStarting(time.Now()) {
+		return unlessMissing(err)
+	}
+	target := p.targetOf(id)
+	if m, mounted, err := volume.MountAt(target); err != nil {
+		return err
+	} else if mounted {
+		if devices, err := bound(); err != nil || devices[m.Device] {
+			return err
+		}
+	}
+	clear(u.counts)
+	host := volume.Host{Devices: p.cfg.Devices}
+	if d, err := host.Device(ctx, id); err == nil { // Detach reports any error
+		if err := host.EndRequests(ctx, d); err != nil {
+			return err
+		}
+	}
+	if err := volume.Unmount(target); err != nil {
+		return err
+	}
+	// A mount namespace that was made meanwhile has a copy of the mount. Removing the mount point ends those.
+	if err := unlessMissing(os.Remove(target)); err != nil {
+		return err
+	}
+	if err := host.Detach(ctx, id); err != nil {
+		return err
+	}
+	return os.Remove(p.folderOf(id))
+}
+
+func unlessMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// bindMounts returns the devices of which any process has a subfolder mounted, as a container has of its volumes.
+func bindMounts() (map[uint64]bool, error) {
+	entries, err := os.ReadDir("/proc")
+	devices, seen := map[uint64]bool{}, map[string]bool{}
+	for _, e := range entries {
+		if _, err := strconv.Atoi(e.Name()); err != nil {
+			continue
+		}
+		// Errors say that the process has ended.
+		namespace, err := os.Readlink(filepath.Join("/proc", e.Name(), "ns/mnt"))
+		if err != nil || seen[namespace] {
+			continue
+		}
+		mounts, err := volume.ReadMounts(e.Name())
+		seen[namespace] = err == nil
+		for _, m := range mounts {
+			devices[m.Device] = devices[m.Device] || m.Root != "/"
+		}
+	}
+	return devices, err
+}
+
+// sweep releases the volumes whose last user has ended without an Unmount.
+func (p *Plugin) sweep(ctx context.Context) {
+	entries, err := os.ReadDir(p.cfg.Folder)
+	if unlessMissing(err) != nil {
+		p.cfg.Log.Warn("unused volumes cannot be found", "error", err)
+	}
+	// One look at the processes serves all volumes. A container that it misses has had its Mount within startTimeout.
+	bound := sync.OnceValues(bindMounts)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout/2)
+	defer cancel()
+	devices, _ := p.cfg.Devices.List(ctx) // a release reports the error
+	for _, e := range entries {
+		id, ok := volume.OwnID(p.cfg.Pool, e.Name())
+		if !ok || !e.IsDir() || ctx.Err() != nil {
+			continue
+		}
+		// A container cannot end while it waits for a dead device, and neither can a request that has the turn.
+		if i := slices.IndexFunc(devices, func(d device.Device) bool { return d.Image == string(id) }); i >= 0 {
+			_ = volume.Host{Devices: p.cfg.Devices}.EndRequests(ctx, devices[i]) // the next sweep tries again
+		}
+		if err := p.withUsers(ctx, id, func(u *users) error { return p.releaseIfUnused(ctx, id, u, bound) }); err != nil && ctx.Err() == nil {
+			p.cfg.Log.Warn("an unused volume is not released yet", "volume", id, "error", err)
+		}
+	}
+}

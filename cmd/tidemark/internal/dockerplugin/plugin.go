@@ -1,0 +1,151 @@
+package dockerplugin
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/device"
+	"tidemark/internal/volume"
+)
+
+// Config describes a plugin.
+type Config struct {
+	Pool   string // of its volumes
+	Folder string // in which it mounts them; an absolute path
+	// Connect returns the site. It is called for each request that needs one, so the plugin can start before its site.
+	Connect func() (*volume.Site, error)
+	Devices device.Mapper
+	Log     *slog.Logger
+}
+
+// Plugin is a volume plugin for one pool.
+type Plugin struct {
+	cfg Config
+
+	mu    sync.Mutex
+	users map[volume.ID]*users // of the volumes that have any, or that a request is for
+}
+
+// New returns a plugin, or an error if the pool cannot have volumes.
+func New(cfg Config) (*Plugin, error) {
+	_, err := volume.NewID(cfg.Pool, "", "any")
+	return &Plugin{cfg: cfg, users: map[volume.ID]*users{}}, err
+}
+
+func (p *Plugin) idOf(name string) (volume.ID, error) { return volume.NewID(p.cfg.Pool, "", name) }
+
+// locate returns the site and the id of a volume.
+func (p *Plugin) locate(name string) (*volume.Site, volume.ID, error) {
+	id, err := p.idOf(name)
+	if err != nil {
+		return nil, "", err
+	}
+	site, err := p.cfg.Connect()
+	return site, id, err
+}
+
+func (p *Plugin) create(ctx context.Context, r request) (reply, error) {
+	o, err := p.parseOptions(r.Opts)
+	if err != nil {
+		return reply{}, err
+	}
+	site, err := p.cfg.Connect()
+	if err == nil {
+		_, err = site.Create(ctx, r.Name, o)
+	}
+	return reply{}, err
+}
+
+// parseOptions parses the options of a new volume, whose source may be given as NAME or NAME@SNAPSHOT.
+func (p *Plugin) parseOptions(given map[string]string) (volume.Options, error) {
+	o, err := volume.ParseOptions(given)
+	switch {
+	case err != nil:
+		return o, err
+	case o.Pool != "" && o.Pool != p.cfg.Pool:
+		return o, fault.New(fault.Usage, "option pool: this plugin serves only the pool %s", p.cfg.Pool)
+	case o.Group != "" || o.Shared:
+		return o, fault.New(fault.Usage, "the options group and shared are not for Docker's volumes")
+	}
+	o.Pool = p.cfg.Pool
+	if o.From == "" || strings.Contains(o.From, "/") {
+		return o, nil
+	}
+	name, snapshot, hasSnapshot := strings.Cut(o.From, "@")
+	id, err := p.idOf(name)
+	if o.From = string(id); hasSnapshot && err == nil {
+		o.From, err = o.From+"@"+snapshot, events.CheckName(snapshot)
+	}
+	if err != nil {
+		return o, fault.New(fault.Usage, "option from: %w", err)
+	}
+	return o, nil
+}
+
+func (p *Plugin) remove(ctx context.Context, r request) (reply, error) {
+	site, id, err := p.locate(r.Name)
+	if err != nil {
+		return reply{}, err
+	}
+	return reply{}, p.withUsers(ctx, id, func(u *users) error {
+		clear(u.counts) // Docker removes no volume that one of its containers refers to
+		if err := p.releaseIfUnused(ctx, id, u, bindMounts); err != nil {
+			return err
+		}
+		return site.Delete(ctx, id)
+	})
+}
+
+func (p *Plugin) get(ctx context.Context, r request) (reply, error) {
+	site, id, err := p.locate(r.Name)
+	if err != nil {
+		return reply{}, err
+	}
+	v, err := site.Get(ctx, id)
+	if fault.CodeOf(err) == fault.NotFound { // Docker sends no Remove after this, even if an earlier one was interrupted
+		if err := site.Tidy(ctx, id); err != nil {
+			p.cfg.Log.Warn("a removed volume still takes space", "volume", id, "error", err)
+		}
+	}
+	if err != nil {
+		return reply{}, err
+	}
+	d := description{Name: r.Name, Mountpoint: p.mountpoint(id), CreatedAt: v.Created, Status: map[string]any{"image": id, "size": v.Size}}
+	if v.From != "" {
+		d.Status["from"] = v.From
+	}
+	return reply{Volume: &d}, nil
+}
+
+func (p *Plugin) list(ctx context.Context, _ request) (reply, error) {
+	site, err := p.cfg.Connect()
+	if err != nil {
+		return reply{}, err
+	}
+	all, err := site.List(ctx, p.cfg.Pool)
+	var out reply
+	for _, v := range all {
+		if id, _ := p.idOf(v.Name); id == v.ID { // and not one of a group
+			out.Volumes = append(out.Volumes, description{Name: v.Name, Mountpoint: p.mountpoint(id), CreatedAt: v.Created})
+		}
+	}
+	if err != nil && len(out.Volumes) == 0 {
+		return reply{}, fmt.Errorf("list the volumes: %w", err)
+	} else if err != nil { // Docker would drop the whole list
+		p.cfg.Log.Warn("some volumes are not listed", "error", err)
+	}
+	return out, nil
+}
+
+func (p *Plugin) path(_ context.Context, r request) (reply, error) {
+	id, err := p.idOf(r.Name)
+	if err != nil {
+		return reply{}, err
+	}
+	return reply{Mountpoint: p.mountpoint(id)}, nil
+}
