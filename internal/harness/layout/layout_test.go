@@ -142,6 +142,19 @@ func TestImportDirection(t *testing.T) {
 	}
 }
 
+// The driver is a program of its own, so that every node and command does without gRPC.
+func TestProgramHasNoGRPC(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", module+"cmd/tidemark", module+"client").Output()
+	if err != nil || !bytes.Contains(out, []byte(jetStream)) {
+		t.Fatalf("go list: %v\n%s", err, out)
+	}
+	for path := range strings.Lines(string(out)) {
+		if strings.HasPrefix(path, "google.golang.org/grpc") || strings.HasPrefix(path, "github.com/container-storage-interface/") {
+			t.Errorf("tidemark contains %s", strings.TrimSpace(path))
+		}
+	}
+}
+
 func TestEveryPackageIsInAnArea(t *testing.T) {
 	for _, p := range list(t) {
 		if area := areaOf(p.ImportPath); area != "" && !slices.Contains(areas, area) {

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package driver
+
+import "errors"
+
+func bindMount(string, string, bool) error { return errors.ErrUnsupported }
