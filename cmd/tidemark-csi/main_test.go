@@ -1,0 +1,93 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+)
+
+// roleVariable makes the test's program run as tidemark-csi, or as csi-sanity.
+const roleVariable = "TIDEMARK_TEST_CSI_ROLE"
+
+const mib = 1 << 20
+
+// tidemark is the path of that program, which TestMain builds for the medium tests.
+var tidemark string
+
+func TestMain(m *testing.M) {
+	switch os.Getenv(roleVariable) {
+	case "driver":
+		main()
+		return
+	case "sanity":
+		runSanity(os.Args[1], os.Args[2], os.Args[3], os.Args[4])
+		return
+	}
+	os.Exit(sitetest.WithoutContexts(func() int {
+		folder, err := os.MkdirTemp("", "tidemark-csi-")
+		defer os.RemoveAll(folder)
+		if tidemark = filepath.Join(folder, "tidemark"); err == nil && sitetest.MediumRun() {
+			err = errors.Join(sitetest.SetParallelism(2), sitetest.Build(tidemark))
+		}
+		if err != nil {
+			fmt.Fprintln(os.Stderr, "build tidemark:", err)
+			return 1
+		}
+		return m.Run()
+	}))
+}
+
+// runSanity needs a process of its own, because the suite runs only once, and refuses go test's -count and -parallel.
+func runSanity(accessType, node, controller, folder string) {
+	cfg := sanity.NewTestConfig()
+	cfg.Address, cfg.ControllerAddress, cfg.StagingPath, cfg.TargetPath = "unix:"+node, "unix:"+controller, folder+"/staging", folder+"/pod"
+	cfg.TestVolumeAccessType, cfg.TestVolumeSize, cfg.TestVolumeExpandSize = accessType, 32*mib, 64*mib
+	sanity.Test(exitOnFailure{}, cfg)
+}
+
+type exitOnFailure struct{}
+
+func (exitOnFailure) Fail() { os.Exit(1) }
+
+func TestWrongUsageIsExplained(t *testing.T) {
+	for line, want := range map[string]string{
+		"":                  "name a command",
+		"serve":             `no command "serve"`,
+		"node --endpoint x": "--endpoint",
+		"node":              "give --devices, --gateway-prefix, --kubernetes, --nats-url, --node, --socket",
+		"controller extra":  `"extra" is not a flag`,
+		"setup --data d --pool p --nats-url nats://127.0.0.1:1 --kubernetes 127.0.0.1:1": "https://",
+	} {
+		err := run(t.Context(), strings.Fields(line), t.Output(), slog.New(slog.DiscardHandler))
+		if fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v, want %q", line, err, want)
+		}
+	}
+}
+
+func TestListenReplacesOnlyADeadSocket(t *testing.T) {
+	t.Chdir(t.TempDir()) // the whole path may be too long for a socket
+	first, err := listen(t.Context(), "socket")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := listen(t.Context(), "socket"); fault.CodeOf(err) != fault.Busy {
+		t.Errorf("beside a running driver: %v", err)
+	}
+	first.Close()
+	if err := os.WriteFile("file", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := listen(t.Context(), "file"); err == nil {
+		t.Error("a file was replaced")
+	}
+}
