@@ -69,7 +69,7 @@ func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
 	if err != nil {
 		return nil, fmt.Errorf("mount a FUSE file system: %w", err)
 	}
-	defer unix.Close(root) //nolint:errcheck // nothing is written
+	defer unix.Close(root)
 	kernel := os.NewFile(uintptr(connection), "/dev/fuse")
 	f := &imageFile{kernel: newRawIO(kernel), relay: y}
 	f.size.Store(r.Size)
@@ -87,7 +87,7 @@ func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the FUSE file: %w", err)
 	}
-	defer unix.Close(file) //nolint:errcheck // nothing is written
+	defer unix.Close(file)
 	path, err := attachLoop(file)
 	if err != nil {
 		return nil, fmt.Errorf("set up a loop device: %w", err)
@@ -102,7 +102,7 @@ func mountFUSE() (connection, root int, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	defer unix.Close(system) //nolint:errcheck // nothing is written
+	defer unix.Close(system)
 	if connection, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err != nil {
 		return 0, 0, fmt.Errorf("open /dev/fuse: %w", err)
 	}

@@ -21,9 +21,8 @@ const (
 	Returned  // acknowledges the recall in [Leases] whose number is the call's ID; it has no answer
 	Leave     // the client has no holds, and the owner may forget it
 
-	// These report on the [Freeze] whose ID is the call's, and have no answer.
-	Frozen // the images are frozen
-	Thawed // the freeze has ended; the body is empty if it held until the owner ended it, and else the text of an error
+	Frozen // the images of the [Freeze] whose ID is the call's are frozen; it has no answer
+	Thawed // likewise, that freeze has ended; the body is empty if it held until the owner ended it, and else the text of an error
 )
 
 // Bounds of calls.

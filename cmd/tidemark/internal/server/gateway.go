@@ -200,7 +200,7 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 func serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context, []byte) ([]byte, nbd.Device) {
 	mark := sync.OnceFunc(func() {
 		if err := ioflusher.Set(); err != nil {
-			log.Warn(ioflusher.Warning, "error", err)
+			log.Warn(ioflusher.Warning, "error", err) //nolint:sloglint // a constant of another package
 		}
 	})
 	return func(ctx context.Context, request []byte) ([]byte, nbd.Device) {
