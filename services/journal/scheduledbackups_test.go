@@ -24,22 +24,34 @@ import (
 type unsteadyStorage struct {
 	backup.Storage
 	gone, stalled atomic.Bool
-	changed       wait.Signal
+	// Only for chunks: writes fail, and reads are held up.
+	refusing, slow atomic.Bool
+	changed        wait.Signal
+}
+
+// await returns when a switch is off.
+func (s *unsteadyStorage) await(ctx context.Context, on *atomic.Bool) {
+	for changed := s.changed.Watch(); on.Load() && ctx.Err() == nil; changed = s.changed.Watch() {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
 }
 
 func (s *unsteadyStorage) Get(ctx context.Context, name string, limit int) ([]byte, error) {
 	if s.gone.Load() {
 		return nil, errors.New("the bucket is gone")
 	}
+	if strings.HasPrefix(name, "chunks/") {
+		s.await(ctx, &s.slow)
+	}
 	return s.Storage.Get(ctx, name, limit)
 }
 
 func (s *unsteadyStorage) Put(ctx context.Context, name string, data []byte) error {
-	for changed := s.changed.Watch(); s.stalled.Load() && ctx.Err() == nil; changed = s.changed.Watch() {
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
+	if s.await(ctx, &s.stalled); s.refusing.Load() && strings.HasPrefix(name, "chunks/") {
+		return errors.New("the chunk is refused")
 	}
 	return s.Storage.Put(ctx, name, data)
 }
@@ -57,13 +69,18 @@ func newBackupRig(t *testing.T, keepBackups uint32) backupRig {
 	_, err = backup.Init(t.Context(), folder, "password", backup.Settings{ChunkBytes: 4096, WorkFactor: 1})
 	wantNil(t, err)
 	r := backupRig{storage: &unsteadyStorage{Storage: folder}}
-	r.vault = backups.NewRepository("vault", sync.OnceValues(func() (*backups.Access, error) {
-		return &backups.Access{Storage: r.storage, Password: "password"}, nil
-	}))
+	r.vault = r.repository("vault")
 	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backups.Repositories{"vault": r.vault} })
 	r.change(0)
 	r.do(api.ScheduleCreate, backingUp(keepBackups))
 	return r
+}
+
+// repository returns the rig's storage under a name.
+func (r backupRig) repository(name string) *backups.Repository {
+	return backups.NewRepository(name, sync.OnceValues(func() (*backups.Access, error) {
+		return &backups.Access{Storage: r.storage, Password: "password"}, nil
+	}))
 }
 
 func backingUp(keepLast uint32) api.ScheduleCreateRequest {
@@ -180,6 +197,72 @@ func TestStalledBackupDelaysNoSnapshot(t *testing.T) {
 	r.storage.stalled.Store(false)
 	r.storage.changed.Notify()
 	r.awaitBackups("h-20260501T110000Z h-20260501T130000Z")
+}
+
+func TestFailingScheduleLeavesOneUnfinishedBackup(t *testing.T) {
+	r := newBackupRig(t, 0)
+	r.storage.refusing.Store(true)
+	for _, hour := range []string{"11", "12", "13"} {
+		r.roundsAt("2026-05-01 " + hour + ":00")
+		sitetest.Eventually(t, "only the try of "+hour+":00 is left", func() bool {
+			all, _ := r.vault.List(t.Context(), api.BackupListRequest{})
+			return len(all) == 1 && all[0].Snapshot == "h-20260501T"+hour+"0000Z" && len(r.d.dir.Backups.Open()) == 0
+		})
+	}
+	r.storage.refusing.Store(false)
+	r.roundsAt("2026-05-01 14:00")
+	if all := r.awaitBackups("h-20260501T140000Z"); len(all) != 1 {
+		t.Errorf("after a success: %+v", all)
+	}
+}
+
+func TestScheduleSparesABackupDuringItsRestore(t *testing.T) {
+	r := newBackupRig(t, 3)
+	r.roundsAt("2026-05-01 11:00")
+	first := r.awaitBackups("h-20260501T110000Z")[0]
+	r.roundsAt("2026-05-01 12:00")
+	r.awaitBackups("h-20260501T110000Z h-20260501T120000Z")
+	r.roundsAt("2026-05-01 13:00")
+	r.awaitBackups("h-20260501T110000Z h-20260501T120000Z h-20260501T130000Z")
+	r.do(api.ImageRename, api.ImageNameRequest{Image: "a", NewName: "b"})
+
+	r.storage.slow.Store(true)
+	r.do(api.BackupRestore, api.BackupRestoreRequest{Repo: "vault", ID: first.ID, Image: "a"})
+	r.do(api.ScheduleCreate, backingUp(1))
+	sitetest.Eventually(t, "only the other expired backup is removed", func() bool {
+		all, _ := r.vault.List(t.Context(), api.BackupListRequest{})
+		return len(all) == 2 && all[0].ID == first.ID
+	})
+	r.storage.slow.Store(false)
+	r.storage.changed.Notify()
+	r.awaitBackups("h-20260501T110000Z h-20260501T130000Z")
+	if jobs, _ := r.d.dir.Backups.Jobs(); jobs[len(jobs)-1].Ending != events.JobCompleted {
+		t.Errorf("the restore: %+v", jobs[len(jobs)-1])
+	}
+	r.roundsAt("2026-05-01 14:00")
+	r.awaitBackups("h-20260501T140000Z")
+}
+
+// After a promotion the directory has the journal's schedule h, and the one that this site gave it as a replica.
+func TestTwoSchedulesOfOneName(t *testing.T) {
+	r := newBackupRig(t, 0)
+	r.roundsAt("2026-05-01 11:00")
+	r.awaitBackups("h-20260501T110000Z")
+	own := &events.TreeScheduleSet{Pool: "vms", Path: "/prod", Name: "h", OfDirectory: true, At: 1, Settings: backingUp(0).Settings}
+	own.Settings.Backup.Repo = "own"
+	backsUpTo := func(want string, repositories backups.Repositories) {
+		t.Helper()
+		r.stop()
+		r.repositories = repositories
+		r.open()
+		r.publish(own)
+		sitetest.Eventually(t, "it backs up to "+want, func() bool {
+			_, last := r.d.dir.Backups.Describe()
+			return len(last) == 1 && last[0].Repo == want && last[0].ID != "" && last[0].Error == ""
+		})
+	}
+	backsUpTo("own", backups.Repositories{"own": r.repository("own")})
+	backsUpTo("vault", backups.Repositories{"own": r.repository("own"), "vault": r.vault})
 }
 
 func TestImageGoesWithTheSnapshotsOfItsBackups(t *testing.T) {

@@ -66,22 +66,30 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 	last := r.lastOf(p).describe()
 	last.Repo, last.Schedule = p.repo(), p.Name
 	s := cmp.Or(o.series[p.Name], &series{})
-	switch _, missing := r.repository(p.repo()); {
-	case missing != nil:
+	last.Overdue, last.Error = s.trouble(time.Now(), p.BackupOnly && len(o.Store.Images()) > 0)
+	if _, missing := r.repository(p.repo()); missing != nil {
 		last.Overdue, last.Error = true, missing.Error()
-	case errors.Is(s.failure, errCancelled):
-		last.Overdue, last.Error = true, "its job was cancelled"
-	case s.failure != nil:
-		last.Overdue, last.Error = s.overdue, s.failure.Error()
-	case !s.late.IsZero() && time.Now().After(s.late):
-		last.Overdue, last.Error = true, "it is paused, is too slow, or waits for other backups: `tidemark job list`"
-	case p.BackupOnly && s.late.IsZero() && !s.stale.IsZero() && time.Now().After(s.stale) && len(o.Store.Images()) > 0:
-		last.Overdue, last.Error = true, "no newer snapshot of the whole directory has arrived: check the schedules of its primary"
 	}
 	return api.Schedule{
 		Name: p.Name, Directory: r.cfg.Directory.String(), Tree: p.Tree, ScheduleSettings: p.Settings, BackupOnly: p.BackupOnly,
 		Next: s.next, LastBackup: &last,
 	}
+}
+
+// trouble says what is wrong with a series, if anything, and whether that makes a backup overdue. awaitsSnapshots is set
+// if its snapshots come from elsewhere. It needs the runner's lock.
+func (s *series) trouble(now time.Time, awaitsSnapshots bool) (overdue bool, why string) {
+	switch {
+	case errors.Is(s.failure, errCancelled):
+		return true, "its job was cancelled"
+	case s.failure != nil:
+		return s.overdue, s.failure.Error()
+	case !s.late.IsZero() && now.After(s.late):
+		return true, "it is paused, is too slow, or waits for other backups: `tidemark job list`"
+	case awaitsSnapshots && s.late.IsZero() && !s.stale.IsZero() && now.After(s.stale):
+		return true, "no newer snapshot of the whole directory has arrived: check the schedules of its primary"
+	}
+	return false, ""
 }
 
 // Needs returns an error with the code [fault.Busy] if a backup is reading the snapshots at a position, or if the next

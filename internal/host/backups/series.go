@@ -161,7 +161,7 @@ func (s *series) upcoming(p Plan) events.Instant {
 	if s.next = s.requested; s.next == 0 && err == nil {
 		done := time.Unix(0, int64(cmp.Or(s.lastOf(p).Due, p.Since)))
 		s.next = events.InstantOf(s.calendar.Upcoming(done, time.Now()))
-		s.stale = done.Add(max(s.calendar.Next(s.calendar.Next(done)).Sub(done), staleTimeout))
+		s.stale = s.deadline(done, staleTimeout)
 	}
 	return s.next
 }
@@ -242,13 +242,16 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 	return g, err
 }
 
-// setLate lets an attempt take until the second of the next times.
+// setLate sets the time from which the attempt that begins now is overdue.
 func (s *series) setLate() {
-	now := time.Now()
-	allowed := max(s.calendar.Next(s.calendar.Next(now)).Sub(now), lateTimeout)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.late = now.Add(allowed)
+	s.late = s.deadline(time.Now(), lateTimeout)
+}
+
+// deadline returns the second of the schedule's times after from, but allows at least so long.
+func (s *series) deadline(from time.Time, least time.Duration) time.Time {
+	return from.Add(max(s.calendar.Next(s.calendar.Next(from)).Sub(from), least))
 }
 
 // seriesOf identifies the backups of a plan. A directory's history is the same at all sites, and differs from that of
