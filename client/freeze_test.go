@@ -3,10 +3,18 @@ package client_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net"
+	"os"
+	"runtime"
 	"slices"
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 )
 
@@ -105,4 +113,51 @@ func TestClientWithoutHooksPreventsAFreeze(t *testing.T) {
 	s := withImage(t)
 	s.host("old", gateway.Config{}).connect()
 	s.wantFreezeFailed(s.snapFrozen("s"), "(old) has n open", "runs no hooks")
+}
+
+func TestNoFreezeAfterAGuestHasVanished(t *testing.T) {
+	s := withImage(t)
+	a, _ := s.freezingHost("a", false)
+	a.connect().put(0, 'x')
+	s.sever("a")
+	s.await("a is away", func() bool { return s.known("a").State != api.ClientConnected })
+	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	s.wantFreezeFailed(s.snapFrozen("s"), "a writer has not closed")
+
+	b, _ := s.freezingHost("b", false)
+	ask[any](s, api.ImageFeature, api.ImageFeatureRequest{Image: "n", Feature: events.FeatureShared, Enabled: true}) // it gets no reservation
+	b.connect().put(0, 'y').drop()
+	s.wantFreezeFailed(s.snapFrozen("s"), "a writer has not closed")
+	b.connect().put(0, 'z').disconnect()
+	must(t, <-s.snapFrozen("s"))
+}
+
+func TestGatewayVouchesForOneProgramOnly(t *testing.T) {
+	s := withImage(t)
+	a, atA := s.freezingHost("a", false)
+	server := nbd.New(nbd.Config{Exports: a.client.Exports(), Log: s.Log})
+	dialer := func(network, address string) func() {
+		listener, err := new(net.ListenConfig).Listen(s.ctx, network, address)
+		must(t, err)
+		sitetest.Run(t, func(ctx context.Context) error { return server.Serve(ctx, listener) })
+		return func() {
+			conn, err := nbdclient.Dial(s.ctx, network, listener.Addr().String(), directory+"/n")
+			must(t, err)
+			t.Cleanup(func() { _ = conn.Close(context.Background()) })
+		}
+	}
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux names the process at a socket")
+	}
+	local, remote := dialer("unix", fmt.Sprint("@tidemark-freeze-", os.Getpid())), dialer("tcp", "127.0.0.1:0")
+	local()
+	local() // one program may have several connections
+	done := s.snapFrozen("s")
+	f := <-atA
+	remote()
+	f.frozen()
+	<-f.thaw
+	f.result <- nil
+	s.wantFreezeFailed(done, "has opened an image meanwhile")
+	s.wantFreezeFailed(s.snapFrozen("s"), "has several NBD clients")
 }

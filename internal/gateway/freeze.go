@@ -4,6 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -24,21 +28,34 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 		return nil
 	}
 	var images []string
+	opens := map[*hold]int{}
 	for _, id := range order.Images {
 		h := l.holds[clienttable.Subject{Image: id}]
 		if h == nil {
 			reportThawed(l.conn, order.ID, errors.New("it is closing an image"))
 			return nil
 		}
-		images = append(images, l.state.Directory.Join(h.Name))
+		name, users := l.state.Directory.Join(h.Name), slices.Sorted(maps.Keys(h.guests))
+		if l.mappedWriter(h) != nil {
+			if !h.shared { // only the device can write
+				images = append(images, name)
+				continue
+			}
+			users = append(users, "a device")
+		}
+		if len(users) > 1 {
+			reportThawed(l.conn, order.ID, fmt.Errorf("%s has several NBD clients, and a hook can vouch for only one: %s", name, strings.Join(users, ", ")))
+			return nil
+		}
+		images, opens[h] = append(images, name), h.opens
 	}
 	l.thaw = make(chan struct{})
-	go l.freeze(l.conn, order.ID, images, l.thaw)
+	go l.freeze(l.conn, order.ID, images, opens, l.thaw)
 	return nil
 }
 
-// freeze has images frozen until thaw is closed or conn ends. It runs without the lock.
-func (env *clientEnv) freeze(conn *transport.Conn, id uint64, images []string, thaw <-chan struct{}) {
+// freeze has images frozen until thaw is closed or conn ends. opens has the counts of their holds. It runs without the lock.
+func (l *link) freeze(conn *transport.Conn, id uint64, images []string, opens map[*hold]int, thaw <-chan struct{}) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() {
@@ -49,7 +66,15 @@ func (env *clientEnv) freeze(conn *transport.Conn, id uint64, images []string, t
 		}
 	}()
 	frozen := func() { conn.Send(true, (&clientproto.Call{ID: id, Verb: clientproto.Frozen}).Append) }
-	reportThawed(conn, id, env.freezer(ctx, images, frozen, thaw))
+	err := l.freezer(ctx, images, frozen, thaw)
+	l.mu.Lock()
+	defer l.unlock()
+	for h, before := range opens {
+		if h.opens != before {
+			err = cmp.Or(err, errors.New("another NBD client has opened an image meanwhile"))
+		}
+	}
+	reportThawed(conn, id, err)
 }
 
 func reportThawed(conn *transport.Conn, id uint64, err error) {

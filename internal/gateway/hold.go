@@ -158,6 +158,9 @@ func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 // modeRequest fills in r as a request to set the hold's mode, and returns r.
 func (h *hold) modeRequest(r *request, mode events.HoldMode) *request {
 	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
+	if h.abandoned && mode == events.Unheld {
+		r.entry.Notice.Text = clientproto.Abandoned
+	}
 	return r
 }
 
@@ -217,6 +220,7 @@ func (l *link) restoreReservations() {
 	for _, d := range l.state.Writing {
 		h := cmp.Or(l.holds[d.Subject], &hold{Description: d, seen: map[uint64]events.Position{}}) // a mapping may have one
 		h.mode, h.restored, l.holds[d.Subject] = events.Writing, true, h
+		h.abandoned = h.mappings == 0
 		l.reserve(h)
 	}
 }

@@ -111,6 +111,7 @@ type Image struct {
 	session token
 	cleared events.Position // when an operator had last cleared the image's losses, as the session began
 	mapping *mapping        // nil unless the session is a device's
+	user    string          // see [nbd.User]; empty if the session cannot write
 
 	// These are guarded by the link's lock.
 	writer bool // the session has requested the right to write
@@ -162,6 +163,13 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	l.sessions++
 	i.hold.Size, i.hold.shared, i.cleared = opened.Size, opened.Shared, opened.Cleared
 	name := events.ImageName{DirectoryName: l.state.Directory, Image: image, Snapshot: snapshot}.String()
+	if h := i.hold; !readOnly && nbd.User(ctx) != "" {
+		if h.guests == nil {
+			h.guests = map[string]int{}
+		}
+		i.user = nbd.User(ctx)
+		h.guests[i.user], h.opens = h.guests[i.user]+1, h.opens+1
+	}
 	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: opened.Size, ReadOnly: readOnly}
 	return i, nil
 }
@@ -181,6 +189,7 @@ func (i *Image) change(r *request) {
 		}
 		i.hold.writers++
 	}
+	i.hold.abandoned = i.hold.abandoned && i.writer
 	i.writer, i.wrote = true, i.wrote || r.entry.Event != nil
 	i.link.change(r)
 }
@@ -364,6 +373,12 @@ func (i *Image) end(broken bool) (wrote bool) {
 	if !i.closed {
 		i.closed, i.broken = true, broken
 		l.sessions--
+		h.abandoned = h.abandoned || broken && i.wrote
+		if h.guests[i.user] > 1 {
+			h.guests[i.user]--
+		} else {
+			delete(h.guests, i.user)
+		}
 		switch {
 		case broken && (i.wrote || h.writers == 0): // without a writer, this may be a guest that has reconnected
 			l.reserve(h)

@@ -239,6 +239,11 @@ type hold struct {
 	mappings  int
 	writers   int // counts the sessions that have requested the right to write
 	shared    bool
+	// guests counts the writable sessions of each [nbd.User], and opens all that there have been.
+	guests map[string]int
+	opens  int
+	// abandoned is set from when a writer vanishes until another session writes.
+	abandoned bool
 	// lowering counts the requests that lower its mode and have no outcome yet.
 	lowering int
 	// restored is set if an earlier process acquired the right to write. This process requests it again to update since,

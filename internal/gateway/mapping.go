@@ -88,7 +88,7 @@ func (l *link) restoreMappings() {
 			h.mode, h.restored = events.Writing, true
 		}
 		if m.Boot != l.boot {
-			m.Ended, m.unneeded = "the machine has restarted", true
+			m.Ended, m.unneeded, h.abandoned = "the machine has restarted", true, h.abandoned || !m.ReadOnly
 		}
 		l.attachMapping(m, h)
 	}

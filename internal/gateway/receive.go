@@ -254,6 +254,7 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 			l.failHold(h, cmp.Or(result.Reason, "the directory does not have it open for this client any more"))
 		}
 		if l.isReserved(h) && result.Cleared[h.Image] > l.reserved[h.Image].at {
+			h.abandoned = false
 			l.endReservation(h.Image)
 		}
 	}

@@ -3,6 +3,7 @@ package nbd
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"strings"
 
@@ -108,13 +109,39 @@ type Bitmap struct {
 	Extents func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
 }
 
-type clientKey struct{}
+type (
+	clientKey       struct{}
+	userKey         struct{}
+	disconnectedKey struct{}
+)
 
 // Client returns the client's address, for display, from the context of [Exports.Open]. For any other context it
 // returns "".
 func Client(ctx context.Context) string {
 	client, _ := ctx.Value(clientKey{}).(string)
 	return client
+}
+
+// User identifies the program of a client, from the context of [Exports.Open]. Connections have the same user only
+// if they are known to come from one process, which takes a unix socket. For any other context it returns "".
+func User(ctx context.Context) string {
+	user, _ := ctx.Value(userKey{}).(string)
+	return user
+}
+
+// Disconnected reports, from the context of [Device.Close], whether the client has ended the session with DISC, of its
+// own accord. Otherwise it may still use the export, or has died with it in use.
+func Disconnected(ctx context.Context) bool { return ctx.Value(disconnectedKey{}) == true }
+
+func userOf(conn net.Conn) string {
+	socket, isUnix := socketOf(conn).(*net.UnixConn)
+	if !isUnix {
+		return conn.RemoteAddr().String()
+	}
+	if pid := peerProcess(socket); pid != 0 {
+		return fmt.Sprint("process ", pid)
+	}
+	return fmt.Sprintf("connection %p", socket)
 }
 
 func clientOf(conn net.Conn) string {

@@ -32,7 +32,8 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	}
 	openCtx, cancel := h.openContext(ctx)
 	defer cancel()
-	dev, err := h.server.exports.Open(context.WithValue(openCtx, clientKey{}, clientOf(h.conn)), name)
+	named := context.WithValue(context.WithValue(openCtx, clientKey{}, clientOf(h.conn)), userKey{}, userOf(h.conn))
+	dev, err := h.server.exports.Open(named, name)
 	if err != nil {
 		return nil, err
 	}

@@ -70,6 +70,7 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 
 	s.reads = newReadQueue(s.server.limits.ReadsPerConn, func(r *request) { s.serveQueued(work, r) })
 	reason := s.serve(work)
+	disconnected := errors.Is(reason, errDisconnect) && !s.ending.Load()
 	if s.abandoner != nil && !errors.Is(reason, errDisconnect) {
 		s.abandoner.Abandon()
 	}
@@ -88,7 +89,7 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 
 	closing, cancelClosing := context.WithTimeout(context.WithoutCancel(ctx), s.server.limits.DrainTimeout)
 	defer cancelClosing()
-	if err := s.dev.Close(closing); err != nil {
+	if err := s.dev.Close(context.WithValue(closing, disconnectedKey{}, disconnected)); err != nil {
 		log.Error("closing an export failed: its last writes may not be safe", keyError, err)
 	}
 	switch {

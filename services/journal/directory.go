@@ -22,6 +22,7 @@ import (
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/freeze"
 	"tidemark/services/journal/internal/ops"
 	"tidemark/services/journal/internal/writer"
 )
@@ -63,6 +64,7 @@ type dirResources struct {
 	source     *events.Source // of a clone
 	lease      *lease.Lease   // of the incarnation that acquired the directory
 	sessions   *ops.Sessions
+	unclosed   *freeze.Unclosed
 	peerCopies *peerCopies
 	copies     copies
 }
@@ -71,7 +73,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := host.NewDirectory(s.shared, r)
 	res := &dirResources{
 		environment: s.environment, dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
-		sessions: ops.NewSessions(), peerCopies: newPeerCopies(dir),
+		sessions: ops.NewSessions(), unclosed: freeze.NewUnclosed(dir.Service.FS, dir.Folder(), dir.Log), peerCopies: newPeerCopies(dir),
 		copies: copies{overrides: s.overrides, clients: s.clients, site: s.deps.Node.Site.UUID, id: r.Directory},
 	}
 	return &directory{

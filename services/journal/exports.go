@@ -87,6 +87,9 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 	}
 	s.Settled, s.Recovered = od.operations.AwaitSettled, od.clientServer.AwaitRecovery
 	s.Arbitrate(od.clientServer)
+	if nbd.Client(ctx) != "" {
+		s.BeginWriting = func() func(bool) { return od.res.unclosed.Begin(image.ID()) }
+	}
 	od.clientServer.OpenedDirect(ctx, image)
 	b.session, b.Device = s, export.UnderLease(od.res.lease, s)
 	if readOnly || s.Image().Quarantine() != nil {
@@ -118,8 +121,11 @@ func (od *openDirectory) openSnapshot(ctx context.Context, image *store.Image, n
 // listSessions lists the clients that have the directory's images and snapshots open.
 func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
 	all := []api.Session{}
+	listed := map[ops.SessionKey]bool{}
 	for _, key := range od.res.sessions.Keys() {
-		if image, ok := od.Store.Image(key.Image); ok && key.Client != "" {
+		key.User = "" // the clients of one socket share a line
+		if image, ok := od.Store.Image(key.Image); ok && key.Client != "" && !listed[key] {
+			listed[key] = true
 			all = append(all, api.Session{Image: image.Name(), Client: key.Client})
 		}
 	}
@@ -134,7 +140,8 @@ func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessi
 
 // openSession registers and opens a session on an image, in whichever journal has its content.
 func (od *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *export.Session, err error) {
-	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx)}) // first, so that no move or job starts afterwards
+	// First, so that no move or job starts afterwards.
+	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx)})
 	switch err = od.jobs.AdmitSession(image.ID(), readOnly); {
 	case err != nil:
 	case od.local.isMoving(image.ID()):

@@ -4,9 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/status/hints"
 	"tidemark/services/journal/internal/freeze"
 )
 
@@ -32,14 +35,10 @@ func (od *openDirectory) freezeHosts(images []events.ImageID) ([]freeze.Host, er
 		return nil, fmt.Errorf("the soft master at %s takes writes of which the owner does not know", now.softMaster)
 	}
 	hosts, err := od.clientServer.FreezeHosts(images)
-	var names []string
-	for _, key := range od.res.sessions.Keys() {
-		if image, ok := od.Store.Image(key.Image); ok && key.Client != "" && !key.ReadOnly && slices.Contains(images, key.Image) {
-			names = append(names, od.Dir.Name.Join(image.Name()))
-		}
+	if err != nil {
+		return nil, err
 	}
-	slices.Sort(names)
-	names = slices.Compact(names)
+	names, err := od.usedHere(images)
 	switch deps := &od.res.deps; {
 	case err != nil || len(names) == 0:
 		return hosts, err
@@ -50,4 +49,38 @@ func (od *openDirectory) freezeHosts(images []events.ImageID) ([]freeze.Host, er
 			return deps.Freezer(ctx, names, frozen, thaw)
 		}}), nil
 	}
+}
+
+// usedHere returns the names of those images that an NBD client of this node may write to. It fails if no hook could
+// vouch for one of the images.
+func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ error) {
+	users, held := map[events.ImageID][]string{}, map[events.ImageID]bool{}
+	for _, key := range od.res.sessions.Keys() {
+		if key.Client != "" && !key.ReadOnly && !slices.Contains(users[key.Image], key.User) {
+			users[key.Image] = append(users[key.Image], key.User)
+		}
+	}
+	for _, h := range od.Store.Clients().Holds(func(h clienttable.Hold) bool { return h.Mode > events.Reading }) {
+		held[h.Image] = true
+	}
+	for _, id := range images {
+		image, ok := od.Store.Image(id)
+		if !ok {
+			continue
+		}
+		name, open := od.Dir.Name.Join(image.Name()), len(users[id]) > 0 || held[id]
+		remedy := fmt.Sprintf("if it is unused, and may be taken as it was left, run `%s`", hints.Command("client", "clear", name))
+		switch {
+		case len(users[id]) > 1:
+			return nil, fmt.Errorf("%s has several NBD clients, and a hook can vouch for only one: %s", name, strings.Join(users[id], ", "))
+		case (!open || image.Shared()) && od.res.unclosed.Has(id):
+			return nil, fmt.Errorf("a writer has not closed %s, and may be reconnecting: %s", name, remedy)
+		case !open && freeze.WrittenElsewhere(od.Store.Tags(), image.ContentVersion, image.Snapshots(), od.Store.Clients().Cleared(id)):
+			return nil, fmt.Errorf("%s was last written at another node, and its writer may not have closed it: %s", name, remedy)
+		case len(users[id]) == 1:
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names, nil
 }

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/freezer"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -173,4 +174,81 @@ func TestScheduleTakesItsSnapshotUnfrozenAndWarns(t *testing.T) {
 	if len(told) != 2 {
 		t.Errorf("the events are %+v", told)
 	}
+}
+
+func TestNoFreezeOfAnImageThatItsWriterHasNotClosed(t *testing.T) {
+	r := newFreezeRig(t)
+	const refusal = "a writer has not closed vms/prod/a"
+	writing := func(image string) *nbdclient.Conn {
+		guest := r.guest(image)
+		wantNil(t, guest.WriteAt(t.Context(), []byte("mounted"), 0, true))
+		return guest
+	}
+	vanish := func(guest *nbdclient.Conn) {
+		ended, end := context.WithCancel(t.Context())
+		end()
+		_ = guest.Close(ended) // without DISC
+		sitetest.Eventually(t, "the session has ended", func() bool { return len(r.d.sessions.Keys()) == 0 })
+	}
+	vanish(writing("a"))
+	r.leaves(r.guest("a")) // one that only reads proves nothing
+	r.refused(fault.Busy, refusal, api.SnapCreate, frozenSnapshot("", "s"))
+	r.leaves(writing("a"))
+	vanish(r.guest("a"))
+	r.do(api.SnapCreate, frozenSnapshot("", "closed"))
+
+	r.leaves(writing("b"))
+	writing("a")
+	r.stop()
+	r.open()
+	r.refused(fault.Busy, refusal, api.SnapCreate, frozenSnapshot("", "s"))
+	r.do(api.SnapCreate, frozenSnapshot("b", "idle"))
+	r.do(api.ClientClearImage, api.ImageRequest{Image: "a"})
+	r.do(api.SnapCreate, frozenSnapshot("a", "cleared"))
+	r.lists("a@closed* a@cleared* b@closed* b@idle*")
+}
+
+func TestNoFreezeOfAnImageWithSeveralClients(t *testing.T) {
+	r := newFreezeRig(t)
+	r.guest("a")
+	r.guest("a")
+	r.refused(fault.Busy, "vms/prod/a has several NBD clients", api.SnapCreate, frozenSnapshot("", "s"))
+}
+
+func TestScheduleWarnsOfASnapshotThatNoRunHasReported(t *testing.T) {
+	r := newFreezeRig(t)
+	schedule := hourly(1)
+	schedule.Settings.Freeze = true
+	r.do(api.ScheduleCreate, schedule)
+	for why, f := range map[string]freezer.Func{"no freeze was confirmed for it": refusing, "": holding(nil, nil)} {
+		r.guest("b")
+		r.freezeBy(f)
+		r.do(api.ScheduleRun, api.ScheduleRequest{Name: "h"})
+		r.stop()
+		r.open()
+		if got := r.d.localStatus().Schedules[0].Unfrozen; got != why {
+			t.Errorf("after a restart: %q, want %q", got, why)
+		}
+	}
+}
+
+func TestScheduleThawsBeforeTheStoreHasItsSnapshot(t *testing.T) {
+	r := newFreezeRig(t)
+	r.guest("a")
+	schedule := hourly(1)
+	schedule.Settings.Freeze = true
+	r.do(api.ScheduleCreate, schedule)
+	r.freezeBy(func(ctx context.Context, _ []string, frozen func(), thaw <-chan struct{}) error {
+		_, resume := r.d.opened.Store.PauseApply()
+		defer resume()
+		frozen()
+		select {
+		case <-thaw:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	})
+	name := must[api.ScheduleResult](t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h"}).Snapshot
+	r.lists("a@" + name + "* b@" + name + "*")
 }

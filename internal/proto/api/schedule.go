@@ -69,7 +69,7 @@ type Schedule struct {
 	// Overdue is set while a snapshot that is due cannot be taken, and Error then says why.
 	Overdue bool   `json:"overdue,omitempty"`
 	Error   string `json:"error,omitempty"`
-	// Unfrozen says why the last run could not freeze its snapshot. Only the owner that did the run reports it.
+	// Unfrozen says why the last run could not freeze its snapshot. Only the owner reports it.
 	Unfrozen string `json:"unfrozen,omitempty"`
 }
 

@@ -168,6 +168,9 @@ func DecodeLeases(frame []byte) (Leases, error) {
 	return l, r.check()
 }
 
+// Abandoned is the text of the notice with which a gateway closes an image whose writer has vanished without closing it.
+const Abandoned = "abandoned"
+
 // Freeze orders a gateway to have its host freeze images. Each Freeze ends the one before, so one without images orders
 // the thaw. The end of the connection does too. The gateway calls [Frozen] and [Thawed] with the ID.
 type Freeze struct {

@@ -63,6 +63,20 @@ func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, er
 	return hosts, nil
 }
 
+// noteUnclosed records the images that a notice of the owner takes from their writer, or that an operator clears.
+func (srv *Server) noteUnclosed(n events.Notice) {
+	switch {
+	case n.What == events.ImageCleared:
+		srv.cfg.Unclosed.Remove(n.Image)
+	case n.What == events.ClientEvicted, n.What == events.ClientLeft, n.What == events.ImageHeld && n.Mode == events.Unheld && n.Snapshot == 0:
+		for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Mode >= events.Writing && (n.Image == 0 || h.Image == n.Image) }) {
+			if h.Client == n.Client {
+				srv.cfg.Unclosed.Add(h.Image)
+			}
+		}
+	}
+}
+
 // freezes passes a gateway's reports to the freeze that waits for them. A directory has one freeze at a time.
 type freezes struct {
 	supported atomic.Bool

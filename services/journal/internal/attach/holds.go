@@ -136,6 +136,9 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	var base []events.Position
 	switch held := cc.handle(subject); {
 	case n.Mode == events.Unheld:
+		if held != nil && e.Notice.Text == clientproto.Abandoned {
+			srv.cfg.Unclosed.Add(n.Image)
+		}
 	case n.Mode < events.Writing:
 		h, err := cc.open(ctx, clienttable.Hold{Subject: subject, Mode: n.Mode})
 		if err != nil {
@@ -160,6 +163,9 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 		}
 		if base, err = srv.baseVersion(ctx, held.image, e); err != nil {
 			return err
+		}
+		if held.Mode < events.Writing {
+			srv.cfg.Unclosed.Remove(n.Image)
 		}
 	}
 	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}

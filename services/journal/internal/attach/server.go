@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/freeze"
 	"tidemark/services/journal/internal/ops"
 	"tidemark/services/journal/internal/writer"
 )
@@ -59,6 +60,7 @@ type Config struct {
 	Ops       *ops.Runner
 	Snapshots *ops.Snapshots
 	Sessions  *ops.Sessions
+	Unclosed  *freeze.Unclosed
 	// Claim returns the latest claim of this opening.
 	Claim func() *events.TagClaimed
 	// BlockedByJob reports whether a job keeps writers from an image.
@@ -127,6 +129,7 @@ func (srv *Server) withLock(ctx context.Context, f func(context.Context) error) 
 // lock.
 func (srv *Server) logNotices(notices ...events.Notice) error {
 	for _, n := range notices {
+		srv.noteUnclosed(n)
 		if err := srv.logEntry(n.Entry()); err != nil {
 			return err
 		}

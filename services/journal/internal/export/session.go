@@ -26,6 +26,10 @@ import (
 // Session is one client's handle on an image that this node owns. It implements [nbd.Device].
 type Session struct {
 	host.View
+	// BeginWriting, if set, is called before the first change. Its result is told whether the client has closed the image.
+	BeginWriting func() (end func(closed bool))
+	endWriting   atomic.Pointer[func(closed bool)]
+
 	image     *store.Image
 	copy      *host.Copy
 	writer    *writer.Writer // of the journal that contains the image
@@ -102,10 +106,14 @@ func (s *Session) acquireRight(ctx context.Context) error {
 		return err
 	}
 	right, err := s.clients.AcquireDirect(ctx, s.image)
-	if err == nil {
-		s.right.Store(right)
+	if err != nil {
+		return err
 	}
-	return err
+	if s.right.Store(right); s.BeginWriting != nil {
+		end := s.BeginWriting()
+		s.endWriting.Store(&end)
+	}
+	return nil
 }
 
 // beginChange acquires the right to write, and blocks a hand-over until [Session.endChange].
@@ -123,7 +131,12 @@ func (s *Session) endChange() {
 }
 
 // Release ends the session without a sync, and gives up its right to write.
-func (s *Session) Release() {
+func (s *Session) Release() { s.release(false) }
+
+func (s *Session) release(closed bool) {
+	if end := s.endWriting.Load(); end != nil {
+		(*end)(closed)
+	}
 	if s.onRelease != nil {
 		s.onRelease()
 	}
@@ -212,7 +225,7 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 
 // Close implements [nbd.Device]. Afterwards every change acknowledged to the session is safe.
 func (s *Session) Close(ctx context.Context) error {
-	s.Release() // first: the client has gone, and its script's next command may need the image closed
+	s.release(nbd.Disconnected(ctx)) // first: the client has gone, and its script's next command may need the image closed
 	if err := s.copy.Applier.Sync(ctx); err != nil || !s.wrote.Load() {
 		return err
 	}

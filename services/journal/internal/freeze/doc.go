@@ -6,6 +6,8 @@
 //
 // The operation lock is not held in between, because a freeze writes, and a gateway may need the lock for that.
 //
+// An image that no client has open needs no host, unless its last writer may not have closed it ([Unclosed]).
+//
 // # When a step fails
 //
 //   - A host cannot freeze, or takes too long: all are thawed at once, and Begin fails.

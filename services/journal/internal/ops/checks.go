@@ -219,6 +219,7 @@ type SessionKey struct {
 	Snapshot events.SnapshotID // 0: the image itself
 	ReadOnly bool
 	Client   string // its address; empty for a command
+	User     string // identifies its program
 }
 
 // Writes reports whether the session may write to an image.

@@ -55,10 +55,10 @@ func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.Schedul
 		}
 		return ran, err
 	}}
-	if r.DryRun {
-		err = s.command(ctx, true, op)
+	if one.Settings.Freeze && !r.DryRun {
+		err = s.logFrozen(ctx, r.Name, s.cfg.Now(), op, &ran)
 	} else {
-		err = s.frozen(ctx, one, s.cfg.Now(), &ran, func() error { return s.command(ctx, false, op) })
+		err = s.command(ctx, r.DryRun, op)
 	}
 	if err != nil {
 		if !r.DryRun && fault.CodeOf(err) != fault.NotFound {

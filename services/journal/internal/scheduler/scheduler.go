@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
@@ -55,6 +56,7 @@ type Scheduler struct {
 	running sync.WaitGroup
 	// unfrozen says, by schedule, why the last run has taken its snapshot unfrozen.
 	unfrozen sync.Map
+	freezing atomic.Int32 // counts the runs whose snapshot may yet be recorded as frozen
 
 	mu       sync.Mutex
 	ctx      context.Context //nolint:containedctx // Wake starts the goroutine under it; nil unless started

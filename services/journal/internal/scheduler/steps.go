@@ -109,11 +109,10 @@ func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Ti
 		ran, err = s.runIntent(one.Name, due, false)
 		return ran, err
 	}}
-	err := s.frozen(ctx, one, due, &ran, func() error { return s.logSafe(ctx, op) }) // the thaw need not wait for the store
-	if err == nil {
-		err = s.cfg.Ops.AwaitSettled(ctx)
+	if one.Settings.Freeze {
+		return unlessObsolete("take a snapshot", s.logFrozen(ctx, one.Name, due, op, &ran))
 	}
-	return unlessObsolete("take a snapshot", err)
+	return unlessObsolete("take a snapshot", s.log(ctx, op))
 }
 
 // runIntent returns the intent of a schedule's run for a time.

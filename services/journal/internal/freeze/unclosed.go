@@ -1,0 +1,105 @@
+package freeze
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/store"
+)
+
+// Unclosed has the images that their last writer has not closed. That writer may be reconnecting, or has died, and either
+// way its file system is still mounted. An empty file in the copy's folder marks each such image, and each that an NBD
+// client of this node writes to, so a kill of the node leaves the right marks. It outlasts an opening.
+type Unclosed struct {
+	fs     vfs.FS
+	folder string
+	log    *slog.Logger
+
+	mu       sync.Mutex
+	writers  map[events.ImageID]int  // the node's NBD sessions that have written
+	vanished map[events.ImageID]bool // also if no mark could be made
+}
+
+// NewUnclosed returns the unclosed images of the copy in a folder.
+func NewUnclosed(fsys vfs.FS, folder string, log *slog.Logger) *Unclosed {
+	return &Unclosed{fs: fsys, folder: folder, log: log, writers: map[events.ImageID]int{}, vanished: map[events.ImageID]bool{}}
+}
+
+// Begin records that an NBD client of this node is about to write. It may be the writer that had vanished. Only the
+// first call of end counts.
+func (u *Unclosed) Begin(image events.ImageID) (end func(closed bool)) {
+	u.change(image, 1, false)
+	var once sync.Once
+	return func(closed bool) {
+		once.Do(func() {
+			u.mu.Lock()
+			defer u.mu.Unlock()
+			u.set(image, -1, !closed || u.vanished[image])
+		})
+	}
+}
+
+// Add records that a writer has vanished.
+func (u *Unclosed) Add(image events.ImageID) { u.change(image, 0, true) }
+
+// Remove records that another writer, or an operator, has taken charge of an image.
+func (u *Unclosed) Remove(image events.ImageID) { u.change(image, 0, false) }
+
+// Has reports whether a writer of an image may have vanished.
+func (u *Unclosed) Has(image events.ImageID) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	marked, err := u.fs.Exists(u.path(image))
+	return u.vanished[image] || u.writers[image] == 0 && (marked || err != nil)
+}
+
+func (u *Unclosed) path(image events.ImageID) string {
+	return filepath.Join(u.folder, fmt.Sprint("unclosed-", image))
+}
+
+func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.set(image, writers, vanished)
+}
+
+// set adds to the count of an image's writers, and updates its mark. A mark that fails must not fail a guest.
+func (u *Unclosed) set(image events.ImageID, writers int, vanished bool) {
+	u.writers[image], u.vanished[image] = u.writers[image]+writers, vanished
+	wanted := vanished || u.writers[image] > 0
+	if !wanted {
+		delete(u.writers, image)
+		delete(u.vanished, image)
+	}
+	marked, err := u.fs.Exists(u.path(image))
+	switch {
+	case marked && !wanted:
+		err = u.fs.Remove(u.path(image)) // no sync: a mark that returns only prevents a freeze
+	case wanted && !marked:
+		var file vfs.File
+		if file, err = u.fs.Create(u.path(image)); err == nil {
+			err = errors.Join(file.Close(), u.fs.SyncDir(u.folder))
+		}
+	}
+	if err != nil {
+		u.log.Warn("a restart would forget whether an image was closed", "image", image, "error", err)
+	}
+}
+
+// WrittenElsewhere reports whether an image was last written before this node became its owner, so that it cannot know
+// how the writer has left. A later frozen snapshot, or an operator's clear at a position, removes the doubt.
+func WrittenElsewhere(tags []events.TagClaimed, written func() events.Position, snapshots []store.SnapshotInfo, cleared events.Position) bool {
+	for _, t := range slices.Backward(tags) {
+		if here := tags[len(tags)-1]; t.Site != here.Site || t.Node != here.Node {
+			at := written()
+			return at.Tag() <= t.Tag && cleared < at && !slices.ContainsFunc(snapshots, func(s store.SnapshotInfo) bool { return s.Frozen && s.Position >= at })
+		}
+	}
+	return false
+}
