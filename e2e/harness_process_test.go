@@ -206,15 +206,17 @@ func tailOf(file string) string {
 }
 
 // checkLog fails the test if a log says that the program is broken, and keeps the log
-// of a test that failed.
-func checkLog(t testing.TB, name, file string) {
+// of a test that failed. NATS may refuse the subjects that contain one of revoked.
+func checkLog(t testing.TB, name, file string, revoked ...string) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Error(err)
 		return
 	}
 	for _, line := range refusedByNATS(string(text)) {
-		t.Errorf("%s: %s", filepath.Base(file), line)
+		if !slices.ContainsFunc(revoked, func(part string) bool { return strings.Contains(line, part) }) {
+			t.Errorf("%s: %s", filepath.Base(file), line)
+		}
 	}
 	for _, bad := range []string{"WARNING: DATA RACE", "panic: ", "fatal error: ", "impossible transition"} {
 		if at := bytes.Index(text, []byte(bad)); at >= 0 {

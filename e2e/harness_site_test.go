@@ -24,6 +24,9 @@ import (
 
 // site is one site under test. It keeps its folder, addresses and flags over restarts.
 type site struct {
+	// revoked has parts of the subjects that the test takes from this site while it uses them.
+	revoked []string
+
 	t      testing.TB
 	name   string
 	dir    string // for everything: data, sockets, logs
@@ -46,7 +49,7 @@ func newSite(t testing.TB, name string, flags ...string) *site {
 	s.socket = filepath.Join(s.dir, "nbd")
 	t.Cleanup(func() {
 		for _, log := range s.logs {
-			checkLog(t, s.node()+"-"+strings.TrimSuffix(filepath.Base(log), ".log"), log)
+			checkLog(t, s.node()+"-"+strings.TrimSuffix(filepath.Base(log), ".log"), log, s.revoked...)
 		}
 	})
 	return s

@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"context"
+	"log/slog"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/bus"
 )
 
 // retained returns the points that a site retains of a directory.
@@ -96,10 +98,14 @@ func TestAttackerAtThePrimary(t *testing.T) {
 	west.demandCatalogue(dir, catalogue{})
 	before := west.retained(dir)
 	demandPeerIsRefused(t, east, west, dir, before[0])
-	west.kill() // east would refuse its next requests, and the harness takes a refusal for a missing grant
+	// A removal ends the feeds just as a move to another node does. West asks for new ones, and by then its grant is gone.
+	west.revoked = []string{string(east.directoryID(dir))}
 	east.must("dir", "remove", dir)
+	await(t, waitTimeout, "west knows of the removal", func() error {
+		m := west.mirror(dir)
+		return unless(contains(m.Error, "there is no directory"), "%+v", m)
+	})
 	east.must("mirror", "peer", "remove", "vms", "west")
-	west.start()
 
 	west.demandPast(dir, "night", atNight)
 	west.demandPast(dir, evening, inTheEvening)
@@ -256,6 +262,32 @@ func TestRetainedPointsOutlastTheJournal(t *testing.T) {
 	west.terminate()
 	west.start()
 	west.demandPast(dir, then, want)
+}
+
+// An earlier release rewrites the settings without the retention.
+func TestRetainedPointsOutlastTheSetting(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	const dir, disk = "vms/db", "vms/db/disk"
+	east, west := pair(t)
+	east.createImage(disk, "1MiB")
+	east.put(disk, 0, filled(1, 1<<20))
+	east.must("mark", dir, "night")
+	west.retain(east, dir, "7d")
+	want := catalogueOf(east, dir)
+	east.must("mark", dir, "night", "--remove")
+	east.put(disk, 0, filled(0xee, 1<<20))
+	awaitLevel(t, east, west, dir)
+	b, err := bus.Connect(bus.Config{Name: "earlier release", URL: west.url(), Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	if _, err := b.Publish(t.Context(), events.StreamDirectories, &events.DirectoryConfigured{Pool: "vms", Directory: west.directoryID(dir)}); err != nil {
+		t.Fatal(err)
+	}
+	await(t, waitTimeout, "the setting is gone", func() error { return unless(query[api.Directory](west, "dir", "info", dir).Retain == 0, "it is there") })
+	west.demandPast(dir, "night", want)
 }
 
 // The points stay at their node, and the replica's next node begins its own.

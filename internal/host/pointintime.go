@@ -238,7 +238,7 @@ func (hm *HistoryManager) read(ctx context.Context, first, last uint64, each fun
 // clone serves [api.PastClone].
 func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
 	d := hm.copy.Dir
-	return api.Nothing{}, d.Service.BuildClone(d.Name.String(), r, func(folder string, id store.Identity) error {
+	return api.Nothing{}, d.Service.BuildClone(d.Name.String(), r, diskspace.Data, func(folder string, id store.Identity) error {
 		if r.Image != nil {
 			return hm.copy.Store.CloneSnapshot(ctx, folder, id, *r.Image, events.InstantOf(time.Now()))
 		}
@@ -252,7 +252,7 @@ func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onP
 
 // BuildClone checks a request for a clone of the directory called source, and lets build make the clone's store. An
 // existing clone counts as success, because the reply to an earlier request may have been lost.
-func (s Service) BuildClone(source string, r api.PastCloneRequest, build func(folder string, id store.Identity) error) error {
+func (s Service) BuildClone(source string, r api.PastCloneRequest, use diskspace.Use, build func(folder string, id store.Identity) error) error {
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
 		return fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
 	}
@@ -263,7 +263,7 @@ func (s Service) BuildClone(source string, r api.PastCloneRequest, build func(fo
 	if exists, err := s.FS.Exists(folder); exists || err != nil {
 		return err
 	}
-	if err := s.Bus.CheckSpace(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
+	if err := s.Bus.CheckSpace(use); err != nil { // a clone needs files even if nothing is replayed
 		return fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", source, err)
 	}
 	return build(folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)})

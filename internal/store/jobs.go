@@ -148,7 +148,8 @@ func (js *Jobs) set(all []Job) {
 
 // adopt installs the jobs from the metadata or from a source. Their images must exist.
 func (js *Jobs) adopt(all []Job) error {
-	for _, j := range all {
+	// In the order in which they became ready, because whether one can depends on the others.
+	for _, j := range slices.SortedFunc(slices.Values(all), func(a, b Job) int { return cmp.Compare(a.Ready.Position, b.Ready.Position) }) {
 		if !j.ServesParentReads() {
 			continue
 		}

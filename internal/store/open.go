@@ -233,6 +233,9 @@ func erase(fsys vfs.FS, dir string) error {
 // is deleted last.
 const removedName = "removed"
 
+// ErrNoStore is matched only by the error for a folder without a store. [ErrNotFound] can also be the cause of damage.
+var ErrNoStore = errors.New("no store there")
+
 // ErrLost is matched by the error for a folder that has a store's files but not its metadata. These were lost, are not
 // yet restored, or are on a volume that is not mounted. Only [Destroy] changes such a folder.
 var ErrLost = errors.New("the metadata of the copy are missing")
@@ -274,7 +277,7 @@ func requireStore(fsys vfs.FS, dir string) error {
 	if err := checkNotLost(fsys, dir); err != nil {
 		return err
 	}
-	return fault.New(fault.NotFound, "no store there: %w", ErrNotFound)
+	return fault.New(fault.NotFound, "%w: %w", ErrNoStore, ErrNotFound)
 }
 
 // wipe removes everything but the lock from a store's folder. A crash leaves the unchanged store, a folder marked as

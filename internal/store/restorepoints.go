@@ -317,6 +317,7 @@ const (
 	keyJobs      = "jobs"
 	keySurplus   = "surplus" // missing while there is none; earlier releases ignore it
 	keyHistory   = "history"
+	keyVault     = "vault"  // only a vault has it
 	bucketPoints = "points" // position, 8 bytes
 )
 
@@ -418,6 +419,12 @@ func (js *Jobs) load(tx *bbolt.Tx) error {
 		if err := readJSON(tx, keySurplus, &js.surplus); err != nil {
 			return err
 		}
+	}
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyVault)) != nil { // forged entries must not lock its points away
+		all = slices.DeleteFunc(all, func(j Job) bool {
+			_, _, err := js.pair(j)
+			return j.ServesParentReads() && err != nil
+		})
 	}
 	defer func() { js.stale, js.core.metaDirty = false, false }()
 	return js.adopt(all)

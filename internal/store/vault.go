@@ -441,9 +441,6 @@ func (v *Vault) Clone(ctx context.Context, position events.Position, dir string,
 	return errors.Join(err, f.Discard())
 }
 
-// keyVault is the record that only a vault has.
-const keyVault = "vault"
-
 // gather adds the record to a checkpoint if it has changed. v may be nil. applying is held.
 func (v *Vault) gather(c *commit) {
 	if v == nil || !v.stale {

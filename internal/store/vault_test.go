@@ -251,3 +251,42 @@ func TestParseVaultDir(t *testing.T) {
 		}
 	}
 }
+
+// The store accepts jobs that no owner would log. They must not keep a vault from opening.
+func TestForgedJobsLockNoPointAway(t *testing.T) {
+	o := ownerOfClone(t)
+	next := o.r.NextSnapshotID()
+	o.log(events.SnapshotsCreated{Name: "t", First: next, Images: []events.ImageID{2}}, events.SnapshotProtected{Image: 2, Snapshot: next},
+		events.ImageCloned{Image: 3, Name: "d", Parent: 2, Snapshot: next})
+	w := withVault(o, vfs.OS(), time.Hour, func() {})
+	first := w.positions()[0]
+	forge := func(intent events.Event) events.Position { // past the model, which would refuse it
+		t.Helper()
+		before, err := w.v.Check(intent)
+		w.must(err)
+		at, b := w.v.Applied(), events.NewBatchBuilder(nil)
+		b.Append(events.Entry{Event: events.OperationStarted{Intent: intent}})
+		b.Append(events.Entry{Before: before, Event: events.OperationFinished{Started: at.Position + 1}})
+		data, _ := b.Seal(at.Position.Tag(), at, 0, 1)
+		m, err := events.DecodeJournal(data)
+		w.must(err)
+		w.must(w.v.Vault().Apply([]events.JournalMessage{m}, 1, 1, 1))
+		return m.Ends().Position
+	}
+	reopens := func() {
+		t.Helper()
+		_, err := w.v.Checkpoint(t.Context())
+		w.must(err)
+		w.kill()
+		w.must(w.v.Vault().Clone(t.Context(), first, newDir(t), testIdentity()))
+	}
+	upper, lower := forge(events.JobCreated{Type: events.JobActiveCommit, Image: 3}), forge(events.JobCreated{Type: events.JobActiveCommit, Image: 2})
+	forge(events.JobBecameReady{Job: lower})
+	forge(events.JobBecameReady{Job: upper})
+	reopens()
+	if ready := w.v.jobs.open(); len(ready) != 2 {
+		t.Errorf("the jobs are %+v", ready)
+	}
+	forge(events.JobDecided{Job: upper, Ending: events.JobPivoted}) // it removes the clone of the other job
+	reopens()
+}

@@ -97,7 +97,7 @@ func (d *noneToFollow) FitsBackground(bytes uint64) error {
 func (d *noneToFollow) Wrote(bytes int) { d.spare.Add(-int64(bytes)) }
 
 // newPairOn is newPair with disks at west.
-func newPairOn(t *testing.T, disk *noneToFollow) (east, west *party) {
+func newPairOn(t *testing.T, disk bus.Space) (east, west *party) {
 	t.Helper()
 	at := sitetest.Start(t, "west")
 	guarded, err := bus.Connect(bus.Config{

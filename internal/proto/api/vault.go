@@ -50,6 +50,8 @@ type RetainedPoint struct {
 	Mark        string         `json:"mark,omitempty"`
 	Images      int            `json:"images"`
 	Snapshots   int            `json:"snapshots"`
+	// Restoring is set if the primary was in the middle of a restore, so that no guest has ever had this state.
+	Restoring bool `json:"restoring,omitempty"`
 	// LastWith names some of the images and snapshots that the vault's next point, or its present, lacks. LastWithCount
 	// counts all of them.
 	LastWith      []string `json:"last_with"`
@@ -62,7 +64,7 @@ type RetainedPoint struct {
 type Retention struct {
 	// Active is set while the replica has a vault that follows it.
 	Active bool `json:"active"`
-	// Full is why replication waits for space. Error is any other reason why no new points are retained.
+	// Full is why replication waits for space. Error is any other fault. Unless Active is set, no new points are retained.
 	Full  string `json:"full,omitempty"`
 	Error string `json:"error,omitempty"`
 }

@@ -135,6 +135,9 @@ func (row Row) retentionWarnings() []Warning {
 		return []Warning{row.warning(condition.RetentionStalled, do, "replication has stopped, so that nothing retained is dropped: %s", r.Full)}
 	case r != nil && r.Error != "":
 		do = "remove the cause; it is tried again by itself: " + hints.Command("mirror", "retained", row.Directory)
+		if r.Active {
+			return []Warning{row.warning(condition.RetentionStalled, do, "its retained points need attention: %s", r.Error)}
+		}
 		return []Warning{row.warning(condition.RetentionStalled, do, "it retains no new points: %s", r.Error)}
 	}
 	return nil

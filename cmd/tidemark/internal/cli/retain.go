@@ -76,6 +76,9 @@ func retainedRows(t *term.Table, points []api.RetainedPoint) {
 		if more := p.LastWithCount - namesShownMax; more > 0 {
 			gone += fmt.Sprintf(" and %d more", more)
 		}
+		if p.Restoring {
+			when += " (during a restore)"
+		}
 		t.Row(p.Position, when, p.Mark, p.Images, p.Snapshots, p.Node, expires, gone)
 	}
 }
@@ -95,10 +98,10 @@ func (c *cli) awaitRetention(ctx context.Context, s *admin.Client, d api.Directo
 			break
 		}
 		switch r := cmp.Or(status.Retention, &api.Retention{}); {
+		case r.Active:
+			return
 		case r.Error != "":
 			c.Infof("%s retains no new points yet: %s", d.Name, r.Error)
-			return
-		case r.Active:
 			return
 		}
 	}
@@ -112,10 +115,18 @@ func findMoment(ctx context.Context, c *cli, s *admin.Client, d api.Directory, a
 		found, err := admin.CallHostUnlessStalled[api.ResolvedPoint](ctx, s, d, api.PastFind, at)
 		return found, api.VaultID{}, err
 	}
-	if d.Retain == 0 || at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute {
+	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute {
 		return inHistory()
 	}
-	points, incomplete := s.RetainedPoints(ctx, d)
+	if d.Retain == 0 && d.Role == events.Master { // this site writes the history, so that is asked first
+		if found, none, err := inHistory(); fault.CodeOf(err) != fault.NotFound {
+			return found, none, err
+		}
+	}
+	points, incomplete := s.RetainedPoints(ctx, d) // vaults outlast a setting that was lost
+	if d.Retain == 0 && len(points) == 0 {
+		return inHistory()
+	}
 	if incomplete != nil {
 		c.Infof("some retained points may be missing: %v", incomplete)
 	}
@@ -133,6 +144,8 @@ func findMoment(ctx context.Context, c *cli, s *admin.Client, d api.Directory, a
 			err = fmt.Errorf("%w; nor is it among the points that `%s` lists", err, list)
 		}
 		return found, none, err
+	case p.Restoring:
+		c.Infof("%v is from the middle of a restore: its images may be partly restored", p.Position)
 	case at.Time != 0 && mirrored.Position > p.Position:
 		c.Infof("this site has retained %v for that time; by the primary's clock it was at %v, which --at takes too", p.Position, mirrored.Position)
 	}
@@ -162,9 +175,9 @@ func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events
 	return first, nil
 }
 
-// pointAtTime is choosePoint for a time: the last point that this site had by then.
+// pointAtTime is choosePoint for a time: the last point that this site had by then, outside a restore.
 func pointAtTime(points []api.RetainedPoint, at events.Instant, mirrored events.Position, role events.Role) *api.RetainedPoint {
-	timed := slices.DeleteFunc(slices.Clone(points), func(p api.RetainedPoint) bool { return p.Time == 0 })
+	timed := slices.DeleteFunc(slices.Clone(points), func(p api.RetainedPoint) bool { return p.Time == 0 || p.Restoring })
 	later := slices.IndexFunc(timed, func(p api.RetainedPoint) bool { return p.Time > at })
 	switch {
 	case len(timed) == 0, later < 0 && role == events.Master && mirrored != 0: // this site has written the history since

@@ -18,6 +18,7 @@ func TestChoosePoint(t *testing.T) {
 		{VaultID: old, Position: 30, Time: 300, Mark: "twice"},
 		{VaultID: resynced, Position: 20, Mark: "night"},
 		{VaultID: resynced, Position: 40, Time: 400, Mark: "twice", PrimaryTime: 150},
+		{VaultID: resynced, Position: 45, Time: 450, Restoring: true},
 	}
 	const history, refused = -1, -2
 	for name, c := range map[string]struct {
@@ -34,6 +35,8 @@ func TestChoosePoint(t *testing.T) {
 		"idle until the first point":         {at: api.PointInTime{Time: 60}, want: 1},
 		"before the retention":               {at: api.PointInTime{Time: 40}, mirrored: 7, want: history},
 		"forged before the retention":        {at: api.PointInTime{Time: 40}, mirrored: 40, want: 1},
+		"during a restore":                   {at: api.PointInTime{Time: 450}, want: 5},
+		"the position of that":               {at: api.PointInTime{Position: 45}, want: 6},
 		"a position":                         {at: api.PointInTime{Position: 30}, mirrored: 30, want: 3},
 		"another position":                   {at: api.PointInTime{Position: 31}, mirrored: 31, want: history},
 		"a mark from before the retention":   {at: api.PointInTime{Mark: "early"}, want: 0},

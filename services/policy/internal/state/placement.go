@@ -40,10 +40,10 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 
 // mayMove reports whether balancing may move a directory. It must be a settled, complete, unpaused replica whose
 // primary is reachable. A master stays with its data. An owner with copies stays too, because it could displace one of
-// them.
+// them. So does a replica that retains its past, whose points would expire at the old node.
 func (v *view) mayMove() bool {
 	return v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing && !v.d.Settings.Paused &&
-		v.owner.settled() && !v.isSyncing() && !v.primaryUnreachable() && !v.d.Mapping.hasCopies()
+		v.d.Settings.Retain <= 0 && v.owner.settled() && !v.isSyncing() && !v.primaryUnreachable() && !v.d.Mapping.hasCopies()
 }
 
 // isSyncing reports whether the replica was last measured in its first sync or a resync, which a move would restart.

@@ -301,18 +301,20 @@ func TestFailingNodeIsLeft(t *testing.T) {
 	}
 }
 
-// A paused copy is kept where it is: at another node there would be none.
-func TestPausedReplicasAreNotMoved(t *testing.T) {
-	f := newFleet(t, "a")
-	f.track("p", 0, 6)
-	f.settle()
-	for id := range f.state.Directories {
-		f.publish(events.StreamDirectories, &events.DirectoryConfigured{Directory: id, Pool: "p", Paused: true})
-	}
-	f.pass(DefaultThrottle)
-	f.join("b")
-	f.settle()
-	if f.moves != 0 {
-		t.Errorf("%d moved", f.moves)
+// A paused copy is kept where it is: at another node there would be none. So is one that retains its past.
+func TestPausedAndRetainingReplicasAreNotMoved(t *testing.T) {
+	for _, settings := range []events.DirectoryConfigured{{Paused: true}, {Retain: time.Hour}} {
+		f := newFleet(t, "a")
+		f.track("p", 0, 6)
+		f.settle()
+		for id := range f.state.Directories {
+			f.publish(events.StreamDirectories, &events.DirectoryConfigured{Directory: id, Pool: "p", Paused: settings.Paused, Retain: settings.Retain})
+		}
+		f.pass(DefaultThrottle)
+		f.join("b")
+		f.settle()
+		if f.moves != 0 {
+			t.Errorf("%+v: %d moved", settings, f.moves)
+		}
 	}
 }

@@ -17,8 +17,10 @@
 //
 //   - A crash before a vault has its first point: the next start deletes it, and it is filled again.
 //   - A crash later: the vault replays the journal from its checkpoint. Its points are closed layers, and need no replay.
-//   - The disk is nearly full: the vault waits, and so does replication ([Manager.Admit]). Both stop while a clone can
-//     still be made.
+//     What it may have applied before needs no new space, so that much is replayed on a full disk too.
+//   - The disk is nearly full: replication waits ([Manager.Admit]). The vault goes on down to the reserve, because that
+//     lets the journal be trimmed. Both stop while a clone can still be made.
 //   - A new vault does not fit: replication continues, and the old vault stays current.
-//   - A vault cannot be opened: it stays until the operator turns retention off.
+//   - A vault's store keeps failing: a new one is filled. One that cannot be opened stays until the operator deletes it.
+//   - A vault has bad blocks: a new one is filled once the replica has none.
 package retain

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
@@ -22,10 +23,16 @@ const (
 	// A vault applies about stepBytes of the journal at once, and at most checkpointBytes between two checkpoints.
 	stepBytes       = 8 << 20
 	checkpointBytes = 64 << 20
+	// tightStepBytes replaces both while space is short.
+	tightStepBytes = 1 << 20
+	// failuresMax is how often in a row a vault's store may fail before a new vault takes its place.
+	failuresMax = 5
 	// roundInterval is the pause after a round that had little to do. It bounds the rate of checkpoints.
 	roundInterval = time.Second
 	// retryDelayMax bounds the backoff after a failure.
 	retryDelayMax = time.Minute
+	// repairTimeout is how long a new vault waits for the repair of its replica.
+	repairTimeout = time.Minute
 	// lastRoundTimeout bounds the round with which a vault catches up before its replica is closed.
 	lastRoundTimeout = 2 * time.Second
 )
@@ -63,8 +70,10 @@ type feeder struct {
 	// next is the sequence of the message that continues the mark at. It is zero if it must be searched for.
 	next uint64
 	at   events.Mark
+	redo events.Position // up to here the vault replays what it may have applied before a crash
 	// since is when the vault last had all that the replica had applied. Later messages have arrived after that.
-	since time.Time
+	since    time.Time
+	failures int // of the vault's store, since its last good round
 }
 
 func (f *feeder) update(change func(*directory)) { f.manager.update(f.dir.ID, change) }
@@ -90,15 +99,18 @@ func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 		if time.Since(began) > retryDelayMax {
 			backoff.Reset()
 		}
+		if errors.As(err, new(storeError)) && !errors.Is(diskspace.WrapFull(err, ""), diskspace.ErrFull) {
+			f.failures++
+		}
 		switch {
 		case ctx.Err() != nil:
-		case f.vault != nil && (errors.Is(err, errEnded) || errors.Is(err, errNoPoints) || errors.Is(err, errClosed)):
+		case f.vault != nil && (f.failures >= failuresMax || errors.Is(err, errEnded) || errors.Is(err, errNoPoints) || errors.Is(err, errClosed)):
 			f.dir.Log.Info("later points go to a new vault", "vault", f.vault.number, "reason", err)
 			f.vault = nil
 			f.update(func(d *directory) { d.active = false })
 		default:
 			f.dir.Log.Error("no new points are retained", "error", err)
-			f.update(func(d *directory) { d.stalled = err })
+			f.update(func(d *directory) { d.active, d.stalled = false, err })
 			wait.Sleep(ctx, backoff.Next())
 		}
 	}
@@ -136,6 +148,7 @@ func (f *feeder) follow(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		f.failures = 0
 		damage, err := f.damage()
 		if err != nil {
 			return err
@@ -163,13 +176,24 @@ func (f *feeder) follow(ctx context.Context) error {
 	}
 }
 
-// damage returns why the vault cannot set points. It ends a vault that lacks an image which the replica has.
+// damageOf returns what the points of a store would lack.
+func damageOf(st *store.Store) error {
+	if err := st.CheckIntact(); err != nil {
+		return fmt.Errorf("no new points can be set: %w", err)
+	}
+	if len(st.Integrity().Damaged()) > 0 {
+		return errors.New("they have bad blocks, and so has the replica: a new vault follows once that is repaired")
+	}
+	return nil
+}
+
+// damage returns what the vault's points lack. It ends a vault that is damaged while the replica is not.
 func (f *feeder) damage() (damage, err error) {
 	err = f.vault.use(func(st *store.Store) error {
-		damage = st.CheckIntact()
+		damage = damageOf(st)
 		return nil
 	})
-	if damage != nil && f.replica.Store.CheckIntact() == nil {
+	if damage != nil && (damageOf(f.replica.Store) == nil || errors.Is(damage, store.ErrQuarantined) && f.replica.Store.CheckIntact() == nil) {
 		return nil, fmt.Errorf("%w: %w", errEnded, damage)
 	}
 	return damage, err
@@ -177,23 +201,21 @@ func (f *feeder) damage() (damage, err error) {
 
 // fill makes a new vault, and gives it its first point. It begins only if the whole copy fits.
 func (f *feeder) fill(ctx context.Context) (err error) {
-	service, source, number := f.dir.Service, f.replica.Store, uint32(1)
-	if err := service.Bus.FitsBackground(source.Compactor().Used()); err != nil {
+	if err := f.dir.Service.Bus.FitsBackground(f.replica.Store.Compactor().Used()); err != nil {
 		return err
 	}
-	f.update(func(d *directory) {
-		if d.needed, d.stalled = 0, nil; len(d.vaults) > 0 {
-			number = d.vaults[len(d.vaults)-1].number + 1
-		}
-	})
-	v := f.manager.newVault(f.dir.ID, number)
-	if v.store, err = store.Create(service.FS, v.folder, store.Identity{Directory: f.dir.ID, Name: f.dir.Name}); err == nil {
-		v.store.Compactor().KeepWithin(service.Bus)
-		f.next, f.since = 0, time.Now()
-		err = v.store.FillFrom(ctx, source, f.charge)
+	v, err := f.create()
+	if err != nil {
+		return err
 	}
+	f.update(func(d *directory) { d.needed, d.stalled = 0, nil })
+	f.next, f.since, f.failures = 0, time.Now(), 0
+	err = v.store.FillFrom(ctx, f.replica.Store, f.charge)
 	for err == nil && !v.store.Consistent() {
 		_, err = f.round(ctx, v)
+	}
+	if err == nil {
+		err = cmp.Or(f.repairReplica(ctx, v.store.Integrity().Damaged()), recordReach(v.store, v.store.Applied().Position))
 	}
 	if keep := f.dir.Settings().Retain; err == nil && keep > 0 {
 		if err = v.store.BecomeVault(keep, events.InstantOf(time.Now())); err == nil { // this commits the vault
@@ -205,6 +227,51 @@ func (f *feeder) fill(ctx context.Context) (err error) {
 	return errors.Join(cmp.Or(err, context.Canceled), v.destroy(ctx))
 }
 
+// create makes the empty store of the next vault. A store that has appeared in its folder, as from a backup of the disk,
+// counts as a vault from then on.
+func (f *feeder) create() (*vault, error) {
+	number := uint32(1)
+	if all := f.manager.state(f.dir.ID).vaults; len(all) > 0 {
+		number = all[len(all)-1].number + 1
+	}
+	for service := f.dir.Service; ; number++ {
+		v := f.manager.newVault(f.dir.ID, number)
+		st, err := store.Create(service.FS, v.folder, store.Identity{Directory: f.dir.ID, Name: f.dir.Name})
+		switch {
+		case errors.Is(err, store.ErrExists), errors.Is(err, store.ErrLost):
+			f.manager.add(f.dir.ID, v)
+		case err != nil:
+			return nil, err
+		default:
+			st.Compactor().KeepWithin(service.Bus)
+			v.store = st
+			return v, nil
+		}
+	}
+}
+
+// repairReplica has the replica repair the bad blocks that a new vault got from it. It fails if the replica then has none,
+// so that the copy is made again. Otherwise a vault with bad blocks is better than none.
+func (f *feeder) repairReplica(ctx context.Context, copied []store.Damage) error {
+	var found []store.Damage
+	for _, d := range copied {
+		damage, err := f.replica.Store.Integrity().Recheck(d.Layer, d.Index, d.Blocks)
+		if err != nil {
+			return err
+		}
+		found = append(found, damage...)
+	}
+	if len(found) > 0 && f.replica.Repairs != nil {
+		ctx, cancel := context.WithTimeout(ctx, repairTimeout)
+		defer cancel()
+		_, _ = f.replica.Repairs.Repair(ctx, found...) // the store shows what is left
+	}
+	if len(copied) > 0 && damageOf(f.replica.Store) == nil {
+		return errors.New("the replica had bad blocks, which are repaired by now")
+	}
+	return nil
+}
+
 // charge accounts for bytes that a vault is about to write, or returns [bus.ErrFull].
 func (f *feeder) charge(bytes uint64) error {
 	err := f.dir.Service.Bus.FitsBackground(bytes)
@@ -214,11 +281,19 @@ func (f *feeder) charge(bytes uint64) error {
 	return err
 }
 
-// awaitSpace is charge that waits. Replication waits meanwhile too, so that the vault gets the space that becomes free.
-func (f *feeder) awaitSpace(ctx context.Context, bytes uint64) error {
-	for {
-		full := f.charge(bytes)
+// tight reports whether replication stops for lack of space, or is about to.
+func (f *feeder) tight() bool { return f.dir.Service.Bus.FitsBackground(stepBytes) != nil }
+
+// awaitSpace is charge for a vault that has points. That may use more of the disk than replication, because the space that
+// both wait for may be in the journal, which is trimmed only as far as the vault is. Replication waits whenever the vault does.
+func (f *feeder) awaitSpace(ctx context.Context, bytes int) error {
+	for disks := f.dir.Service.Bus; ; {
+		account := disks.Account()
+		account.Set(int64(bytes))
+		full := disks.CheckSpace(diskspace.Data)
+		account.Set(0)
 		if f.update(func(d *directory) { d.starved = full }); full == nil {
+			disks.Wrote(bytes)
 			return nil
 		}
 		f.replica.Applier.RequestTrim()
@@ -244,6 +319,9 @@ func (f *feeder) round(ctx context.Context, v *vault) (bytes int, err error) {
 		if level, err = f.commit(ctx, v, target); err != nil {
 			return 0, err
 		}
+		if f.tight() {
+			f.replica.Applier.RequestTrim()
+		}
 	}
 	f.since = began
 	return bytes, nil
@@ -255,6 +333,7 @@ func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (leve
 		if level = st.Applied().Same(target); level { // before a crash it was not ahead of the replica either
 			st.FinishRecovery()
 		}
+		finishRecovery(st)
 		committed, err := st.Checkpoint(context.WithoutCancel(ctx))
 		if err == nil {
 			f.update(func(d *directory) { d.needed = committed.Position })
@@ -268,7 +347,9 @@ func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (leve
 func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 	var at events.Mark
 	err := v.use(func(st *store.Store) error {
-		at = st.Applied()
+		if at, f.redo = st.Applied(), 0; st.Recovering() {
+			f.redo, _ = reach(st)
+		}
 		return nil
 	})
 	if !at.Same(f.at) {
@@ -296,22 +377,26 @@ func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 // read applies the messages up to target, or about checkpointBytes of them.
 func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes int, err error) {
 	var step []events.JournalMessage
-	applied, end := 0, f.at
+	cost, end, tight := 0, f.at, f.tight()
 	err = f.replica.Journal.ReadTo(ctx, f.next, f.replica.Applier.LastSequence(), func(stored bus.Message) error {
 		m, err := events.DecodeJournal(stored.Data)
 		if err != nil || !m.Follows(end) {
 			return errors.Join(fmt.Errorf("%w at message %d", errEnded, stored.Sequence), err)
 		}
 		step, bytes, end = append(step, m), bytes+len(stored.Data), m.Ends()
-		last := end.Position >= target.Position
-		if b, ok := m.(*events.Batch); !last && (ok && b.Open() || bytes-applied < stepBytes) {
+		b, isBatch := m.(*events.Batch)
+		if cost += len(stored.Data); isBatch {
+			cost += f.growth(v, b)
+		}
+		last := end.Position >= target.Position || end.Position == f.redo
+		if large := cost >= stepBytes || tight && cost >= tightStepBytes; !last && (isBatch && b.Open() || !large) {
 			return nil
 		}
-		if err := f.apply(ctx, v, step, stored.Sequence, bytes-applied); err != nil {
+		if err := f.apply(ctx, v, step, stored.Sequence, cost); err != nil {
 			return err
 		}
-		step, applied, f.at, f.next = nil, bytes, end, stored.Sequence+1
-		if last || bytes >= checkpointBytes {
+		step, cost, f.at, f.next = nil, 0, end, stored.Sequence+1
+		if tight = f.tight(); last || tight || bytes >= checkpointBytes {
 			return errEnough
 		}
 		return nil
@@ -326,17 +411,22 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 	return 0, err
 }
 
-// apply applies one step, whose messages have so many bytes.
-func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessage, sequence uint64, bytes int) error {
-	for _, m := range step {
-		if b, ok := m.(*events.Batch); ok {
-			bytes += f.growth(v, b)
-		}
+// apply applies one step, which may take so many bytes.
+func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessage, sequence uint64, bytes int) (err error) {
+	end := step[len(step)-1].Ends().Position
+	switch {
+	case v != f.vault: // it is being filled, and must not hold up replication
+		err = f.charge(uint64(bytes))
+	case end > f.redo: // the others were admitted before
+		err = f.awaitSpace(ctx, bytes)
 	}
-	if err := f.awaitSpace(ctx, uint64(bytes)); err != nil {
+	if err != nil {
 		return err
 	}
-	err := v.use(func(st *store.Store) error {
+	err = v.use(func(st *store.Store) error {
+		if err := recordReach(st, end); err != nil {
+			return err
+		}
 		if st.Vault() == nil { // it is being filled
 			return st.ApplyRun(step, sequence)
 		}
@@ -348,10 +438,10 @@ func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessa
 	return err
 }
 
-// growth returns what a batch adds to a vault beyond its own size.
+// growth returns what a batch adds to a vault beyond its own size. Even the smallest write may take a whole block.
 func (f *feeder) growth(v *vault, b *events.Batch) (bytes int) {
 	_ = v.use(func(st *store.Store) error { // if it cannot be opened, applying fails too
-		bytes = st.Growth(b.Entries...)
+		bytes = len(b.Entries)*store.BlockSize + st.Growth(b.Entries...)
 		return nil
 	})
 	return bytes

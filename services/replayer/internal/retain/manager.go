@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
@@ -69,6 +70,17 @@ type directory struct {
 	active  bool  // the newest vault follows the replica
 	starved error // why that vault waits for space
 	stalled error // why else it is not fed
+}
+
+// explain describes the error of a vault, which may be nil.
+func (d *directory) explain(v *vault, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case len(d.vaults) > 0 && v != d.vaults[len(d.vaults)-1]:
+		return fmt.Errorf("the older vault %d fails, and does not expire meanwhile; to give up its points, delete %s: %w", v.number, v.folder, err)
+	}
+	return fmt.Errorf("vault %d: %w", v.number, err)
 }
 
 // New returns a manager that knows no vault yet.
@@ -193,9 +205,7 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 		if t.Current = t.Current && err != nil; expired || errors.Is(err, errNoPoints) { // an unreadable vault supersedes none
 			err = m.remove(ctx, id, v)
 		}
-		if err != nil {
-			failed = fmt.Errorf("vault %d: %w", v.number, err)
-		}
+		failed = cmp.Or(failed, d.explain(v, err))
 	}
 	if failed != nil && d.failed == nil {
 		m.service.Log.Error("retained points cannot be maintained", "id", id, "error", failed)
@@ -218,7 +228,7 @@ func (m *Manager) compact(ctx context.Context, id events.DirectoryID) time.Durat
 			return err
 		})
 		if err != nil {
-			m.update(id, func(d *directory) { d.failed = fmt.Errorf("vault %d: %w", v.number, err) })
+			m.update(id, func(d *directory) { d.failed = cmp.Or(d.failed, d.explain(v, err)) })
 		}
 	}
 	m.update(id, func(d *directory) { d.compacted = !again })
@@ -318,7 +328,8 @@ func (m *Manager) settle(ctx context.Context, id events.DirectoryID) {
 func (m *Manager) clone(ctx context.Context, r api.VaultCloneRequest, _ func(rpc.Progress)) (api.Nothing, error) {
 	vaults := m.state(r.Directory).vaults
 	i := slices.IndexFunc(vaults, func(v *vault) bool { return v.number == r.Vault })
-	return api.Nothing{}, m.service.BuildClone("the retained point", r.PastCloneRequest, func(folder string, id store.Identity) (failed error) {
+	// It only links files, and is needed most when an attack has filled the disk.
+	return api.Nothing{}, m.service.BuildClone("the retained point", r.PastCloneRequest, diskspace.Admitted, func(folder string, id store.Identity) (failed error) {
 		if i < 0 {
 			return fault.New(fault.NotFound, "node %s no longer retains it", m.service.Node.Name)
 		}

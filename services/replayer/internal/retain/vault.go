@@ -36,13 +36,41 @@ func (v *vault) use(f func(*store.Store) error) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if err := v.open(); err != nil {
-		return err
+		return storeError{err}
 	}
 	err := f(v.store)
 	if err != nil {
-		err, v.store = errors.Join(err, v.store.Close()), nil
+		err, v.store = storeError{errors.Join(err, v.store.Close())}, nil
 	}
 	return err
+}
+
+// storeError is an error of a vault's store, and not of the journal.
+type storeError struct{ error }
+
+func (e storeError) Unwrap() error { return e.error }
+
+// recordReach durably records that a vault may be applied up to a position, unless it may already go further. It uses the
+// store's due marker, with a position for the sequence, because a vault can outlast a journal.
+func recordReach(st *store.Store, to events.Position) error {
+	if at, known := reach(st); known && at >= to || !known && st.Recovering() {
+		return nil
+	}
+	return st.Markers().RecordDue(uint64(to))
+}
+
+// reach returns the position beyond which nothing was ever applied to a vault.
+func reach(st *store.Store) (_ events.Position, known bool) {
+	at, known := st.Markers().RecordedDue()
+	return events.Position(at), known
+}
+
+// finishRecovery ends the recovery of a vault that has again all that it had before a crash. Until then it sets no points
+// and frees no space.
+func finishRecovery(st *store.Store) {
+	if at, known := reach(st); known && st.Applied().Position >= at {
+		st.FinishRecovery()
+	}
 }
 
 func (v *vault) open() error {
@@ -54,7 +82,7 @@ func (v *vault) open() error {
 	}
 	st, err := store.Open(v.service.FS, v.folder)
 	switch {
-	case errors.Is(err, store.ErrNotFound):
+	case errors.Is(err, store.ErrNoStore):
 		return errNoPoints
 	case err != nil:
 		return err
@@ -62,6 +90,7 @@ func (v *vault) open() error {
 		return errors.Join(errNoPoints, st.Close())
 	}
 	st.Compactor().KeepWithin(v.service.Bus)
+	finishRecovery(st)
 	v.store = st
 	return nil
 }
@@ -130,7 +159,8 @@ func describe(id api.VaultID, p store.VaultPoint, next *store.RestorePoint) api.
 	out := api.RetainedPoint{
 		VaultID: id, Position: p.Position, Time: p.Time, PrimaryTime: p.Content.Time, Mark: p.Mark,
 		Images: len(p.Content.Images), Snapshots: len(p.Content.Snapshots),
-		LastWith: gone[:min(len(gone), lastWithMax)], LastWithCount: len(gone),
+		Restoring: slices.ContainsFunc(p.Content.Jobs, store.Job.Restores),
+		LastWith:  gone[:min(len(gone), lastWithMax)], LastWithCount: len(gone),
 	}
 	if left := p.Left.Seconds(); left >= 0 {
 		out.ExpiresIn = &left
