@@ -243,9 +243,17 @@ func snapshotLimitText(limit uint32) string {
 	return strconv.FormatUint(uint64(limit), 10)
 }
 
+// snapshotRows has the column FROZEN only if a snapshot is frozen, because scripts take the UUID from the end of a line.
 func snapshotRows(t *term.Table, snapshots ...api.Snapshot) {
-	t.Row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID", "FROZEN")
+	anyFrozen := slices.ContainsFunc(snapshots, func(s api.Snapshot) bool { return s.Frozen })
+	row := func(cells ...any) {
+		if !anyFrozen {
+			cells = cells[:len(cells)-1]
+		}
+		t.Row(cells...)
+	}
+	row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID", "FROZEN")
 	for _, s := range snapshots {
-		t.Row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), yesNo(s.Protected), s.Children, s.UUID, yesNo(s.Frozen))
+		row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), yesNo(s.Protected), s.Children, s.UUID, yesNo(s.Frozen))
 	}
 }
