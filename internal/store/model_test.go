@@ -103,6 +103,8 @@ func (m *model) before(e events.Event) []events.Position {
 			return m.before(o.Intent)
 		}
 		return nil
+	case events.ScheduleRan:
+		return m.before(e.Snapshots())
 	case events.SnapshotsCreated:
 		var out []events.Position
 		for _, id := range e.Images {
@@ -157,6 +159,8 @@ func (m *model) do(e events.Event, at events.Position) {
 		m.trash = maps.Clone(m.trash)
 		m.trash[e.Image] = m.images[e.Image]
 		delete(m.images, e.Image)
+	case events.ScheduleRan:
+		m.do(e.Snapshots(), at)
 	case events.SnapshotsCreated:
 		for i, id := range e.Images {
 			img := m.images[id]

@@ -41,6 +41,8 @@ func ParseVaultDir(folder string) (name string, number uint32) {
 const (
 	creditsMax         = 256
 	creditsPerInterval = 4
+	// creditsReserved are not spent on scheduled snapshots. Those expire all day, and would leave none for an attack.
+	creditsReserved = creditsMax * 3 / 4
 )
 
 // RetainedPoint is a restore point that no entry can drop.
@@ -323,6 +325,9 @@ func (v *Vault) beforeEntry(e events.Event, at stamp) {
 	removes, loses := v.weigh(intent)
 	// An attack often begins with removals. While there are credits to spare, the writes up to there are saved too.
 	wanted := loses || removes && len(v.Written) > 0 && v.Credits > creditsMax/2
+	if removal, ok := intent.(events.SnapshotRemoved); ok && v.store.catalogue.schedules.table.Has(removal.Snapshot) {
+		wanted = wanted && v.Credits > creditsReserved
+	}
 	if wanted && v.Credits > 0 && v.setPoint(stamp{position: at.position - 1, time: at.time, bytes: at.bytes}) {
 		v.Credits--
 	}

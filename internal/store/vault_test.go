@@ -214,6 +214,30 @@ func TestFloodOfRemovalsAddsBoundedPoints(t *testing.T) {
 	w.checkPoints()
 }
 
+func TestExpiriesLeaveCreditsForAnAttack(t *testing.T) {
+	o := ownerOfClone(t)
+	o.log(events.ScheduleSet{Name: "often", Settings: events.ScheduleSettings{EverySeconds: 60}})
+	w := withVault(o, vfs.OS(), 100*time.Hour, func() {})
+	w.v.Vault().Credits = creditsReserved + 2
+	for range 5 {
+		id := o.r.NextSnapshotID()
+		o.write(fillBlocks(1, 0, 1, 1))
+		o.log(events.ScheduleRan{Schedule: "often", Name: "often-1", First: id, Images: []events.ImageID{1}})
+		o.log(events.SnapshotRemoved{Image: 1, Snapshot: id})
+	}
+	w.feed()
+	if got := w.positions(); len(got) != 1+2 || w.v.Vault().Credits != creditsReserved {
+		t.Errorf("after five expiries: %v, and %d credits", got, w.v.Vault().Credits)
+	}
+	id := o.r.NextSnapshotID()
+	o.log(events.SnapshotsCreated{Name: "mine", First: id, Images: []events.ImageID{1}}, events.SnapshotRemoved{Image: 1, Snapshot: id})
+	w.feed()
+	if got := w.positions(); len(got) != 1+2+1 {
+		t.Errorf("after another removal: %v", got)
+	}
+	w.checkPoints()
+}
+
 func TestEndlessRestoreSpoilsNoRetainedPoint(t *testing.T) {
 	o := ownerOfClone(t)
 	w := withVault(o, vfs.OS(), time.Hour, func() {})
