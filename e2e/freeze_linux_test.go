@@ -173,6 +173,27 @@ func TestFrozenSnapshotNeedsNoRecovery(t *testing.T) {
 	h.tool("fsfreeze", "--unfreeze", h.mount) // it fails if the hook has thawed what it did not freeze
 }
 
+// A frozen file system would stay so without its mount, and keep its device, as when a container stops.
+func TestFrozenFileSystemStaysMountedUntilItsThaw(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	h := startHookHost(t)
+	s := startSite(t, "east")
+	s.createImage(frozenImage, "16MiB")
+	h.attach(s.socket, "other")
+	device, thaw := h.tool("readlink", "other/"+frozenImage), make(chan struct{})
+	err := freezer.At(h.socket, s.data())(t.Context(), []string{frozenImage}, func() {
+		defer close(thaw)
+		if said := h.tool("sh", "-c", `LC_ALL=C umount "$0" 2>&1 && mount "$1" "$0"; true`, h.mount, device); !contains(said, "busy") {
+			t.Errorf("while it is frozen, umount says %q", said)
+		}
+	}, thaw)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.tool("umount", h.mount)
+}
+
 // A hook after the shipped one keeps the freeze from ending, while the test does something.
 func TestThawAlwaysFollows(t *testing.T) {
 	sitetest.Long(t)
