@@ -265,6 +265,8 @@ func TestParametersOfAClass(t *testing.T) {
 		_, err := c.CreateVolume(t.Context(), claim{name: "wrong", use: data.use, parameters: map[string]string{key: "many"}}.request())
 		requireRefusal(t, err, codes.InvalidArgument, words)
 	}
+	_, refusal := c.CreateVolume(t.Context(), claim{name: "wrong", use: data.use, parameters: map[string]string{"schedule": "1h", "freeze": "true"}}.request())
+	requireRefusal(t, refusal, codes.InvalidArgument, "no freezer")
 	c.requireEmpty()
 }
 

@@ -157,6 +157,9 @@ func optionsOf(req *csi.CreateVolumeRequest) (volume.Options, error) {
 	if o.Size != 0 || o.From != "" {
 		return o, fault.New(fault.Usage, "a storage class cannot set size or from: a claim does")
 	}
+	if o.Schedule.Freeze {
+		return o, fault.New(fault.Usage, "a storage class cannot set freeze: the driver's nodes run no freezer")
+	}
 	for _, c := range req.GetVolumeCapabilities() {
 		a, err := accessOf(c)
 		if err != nil {
