@@ -277,6 +277,53 @@ func TestAGroupKeepsItsScheduleUntilItsLastVolume(t *testing.T) {
 	v.awaitDirectories()
 }
 
+// A snapshot of the directory also includes the deleted volume of the same name.
+func TestASnapshotMeansTheVolumeOfItsTime(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	v, ctx := startVolumes(t), t.Context()
+	id := v.create("db", "size=1M")
+	v.write(id, 0, "monday")
+	monday := v.snapshot(id, "monday")
+	v.delete(id)
+	v.create("db", "from="+string(monday), "schedule=52w")
+	v.write(id, 0, "friday")
+	friday := volume.SnapshotID(string(id) + "@" + query[api.ScheduleResult](v.site, "schedule", "run", "v/volumes/db", "volume").Snapshot)
+	v.site.must("snap", "create", string(monday))
+	v.has(v.create("new", "from="+string(friday)), 0, "friday")
+	v.has(v.create("old", "from="+string(monday)), 0, "monday")
+	if all, err := v.Snapshots(ctx, id); err != nil || len(all) != 2 {
+		t.Errorf("the snapshots: %+v, %v", all, err)
+	}
+
+	v.site.must("snap", "create", "v/volumes/db@both")
+	both := volume.SnapshotID(id + "@both")
+	v.is("", v.DeleteSnapshot(ctx, both))
+	_, err := v.GetSnapshot(ctx, both)
+	v.is(fault.NotFound, err)
+}
+
+func TestDeletingAVolumeSparesTheBackupOfItsGroup(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	v, ctx := startVolumes(t, newVault(t).flag()), t.Context()
+	v.site.must(inVault("init")...)
+	data, log := v.create("data", "group=shop", "size=1M"), v.create("log", "group=shop", "size=1M")
+	v.write(data, 0, "rows")
+	v.write(log, 0, "changes")
+	v.awaitClosed(log)
+	v.site.must(inVault("create", "v/groups/shop", "--bandwidth", "1")...)
+	if err := v.Delete(ctx, log); fault.CodeOf(err) != fault.Busy || !contains(err.Error(), "has read it") {
+		t.Fatalf("during the backup: %v", err)
+	}
+	v.site.must("job", "limit", "v/groups/shop", "0")
+	v.site.must("job", "wait", "v/groups/shop")
+	v.is("", v.Delete(ctx, log))
+	if left := query[[]api.Image](v.site, "image", "list", "v/groups/shop"); len(left) != 1 {
+		t.Errorf("the images: %+v", left)
+	}
+}
+
 func TestDeletingAVolumeEndsItsCopy(t *testing.T) {
 	t.Parallel()
 	v := startVolumes(t)
@@ -317,10 +364,13 @@ func TestVolumeIDsAreValidAtAReplica(t *testing.T) {
 	atWest.is(fault.NotPrimary, atWest.Delete(ctx, id))
 	atWest.is(fault.NotPrimary, atWest.DeleteSnapshot(ctx, snapshot))
 	atWest.has(atWest.create("drill", "from="+string(snapshot)), 0, "rows")
+	west.must("mirror", "set", "v/volumes/db", "--retain", "7d")
 	east.must("mirror", "demote", "v/volumes/db")
 	west.promote("v/volumes/db")
 	_, err := atWest.Expand(ctx, id, 2<<20)
 	atWest.is("", errors.Join(err, atWest.DeleteSnapshot(ctx, snapshot)))
+	atWest.delete(id)
+	atWest.awaitDirectories("v/volumes/db", "v/volumes/drill") // the first for what it retains
 }
 
 // A draft without the snapshot that it was made from is of an earlier time, or of an earlier volume of that name.

@@ -161,8 +161,8 @@ func (c creation) configure(ctx context.Context, d directory) error {
 
 // setSchedule gives the directory the volumes' schedule. It leaves an equal one alone, which keeps its next time.
 func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSettings) error {
-	all, err := d.schedules(ctx)
-	if err != nil || slices.ContainsFunc(all, func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }) {
+	status, err := d.status(ctx)
+	if err != nil || slices.ContainsFunc(status.Schedules, func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }) {
 		return err
 	}
 	return d.do(ctx, api.ScheduleCreate, api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true})

@@ -16,7 +16,8 @@ import (
 // Delete deletes a volume, unless it is in use. One that does not exist is no error.
 //
 // The snapshots that schedules and backups have taken go with it. Its image stays under another name for as long as it
-// has other snapshots, and its directory for as long as that has anything else.
+// has other snapshots, and its directory for as long as that has anything else. While a backup reads it together with
+// images that stay, the volume is gone, but the error is busy: repeat the call to free its space.
 func (s *Site) Delete(ctx context.Context, id ID) error {
 	return unless(fault.NotFound, s.inDirectory(ctx, id, func(d directory, image string) error {
 		if err := d.requirePrimary(); err != nil {
@@ -72,12 +73,15 @@ func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 		if err := d.requirePrimary(); err != nil {
 			return err
 		}
-		snapshot, err := d.findSnapshot(ctx, image, name)
-		if err == nil { // by the image's UUID, because the volume's deletion may rename it
-			err = d.removeSnapshot(ctx, snapshot.of.image.UUID, name)
-		}
+		all, err := d.findSnapshots(ctx, image, name)
 		if err := unless(fault.NotFound, err); err != nil {
 			return err
+		}
+		for _, snapshot := range slices.Backward(all) { // so that the id never passes to a deleted volume
+			// By the image's UUID, because the volume's deletion may rename it.
+			if err := d.removeSnapshot(ctx, snapshot.of.image.UUID, name); err != nil {
+				return err
+			}
 		}
 		return d.tidyDeleted(ctx, image)
 	}))
@@ -113,9 +117,14 @@ func (d directory) tryTidy(ctx context.Context, selects func(image string) bool)
 	if err != nil {
 		return err
 	}
-	schedules, err := d.schedules(ctx)
+	status, err := d.status(ctx)
 	if err != nil {
 		return err
+	}
+	schedules := status.Schedules
+	var spared []api.Job // a backup of nothing but what goes may fail
+	if slices.ContainsFunc(images, func(image api.Image) bool { return !selects(image.Image) }) {
+		spared = status.Jobs
 	}
 	// The schedule goes first, or it could take another snapshot.
 	if i := slices.IndexFunc(schedules, isOwnSchedule); i >= 0 {
@@ -126,7 +135,7 @@ func (d directory) tryTidy(ctx context.Context, selects func(image string) bool)
 	kept := len(images)
 	for _, image := range images {
 		if selects(image.Image) {
-			gone, err := d.discard(ctx, image.Image, schedules)
+			gone, err := d.discard(ctx, image.Image, schedules, spared)
 			if gone || fault.CodeOf(err) == fault.NotFound {
 				kept--
 			} else if err != nil {
@@ -173,8 +182,9 @@ func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, goi
 	return d.setSchedule(ctx, s.ScheduleSettings)
 }
 
-// discard removes the automatic snapshots of an image, and the image if it has no others.
-func (d directory) discard(ctx context.Context, image string, schedules []api.Schedule) (gone bool, _ error) {
+// discard removes the automatic snapshots of an image, and the image if it has no others. It refuses if that would make
+// a backup among the spared jobs fail.
+func (d directory) discard(ctx context.Context, image string, schedules []api.Schedule, spared []api.Job) (gone bool, _ error) {
 	if _, state := stateOf(image); state == creating {
 		if err := d.endCloning(ctx, image); err != nil {
 			return false, err
@@ -188,7 +198,14 @@ func (d directory) discard(ctx context.Context, image string, schedules []api.Sc
 	for _, s := range snapshots {
 		if !isAutomatic(s, schedules) {
 			gone = false
-		} else if err := d.removeSnapshot(ctx, image, s.Snapshot); err != nil {
+			continue
+		}
+		for _, job := range spared {
+			if job.Type == events.JobBackup && job.Backup != nil && job.Backup.Position == s.Position {
+				return false, fault.New(fault.Busy, "%s stays until backup %s has read it: repeat the request then", d.name.Join(image), job.ID)
+			}
+		}
+		if err := d.removeSnapshot(ctx, image, s.Snapshot); err != nil {
 			return false, err
 		}
 	}
@@ -237,8 +254,11 @@ func isAutomatic(s api.Snapshot, schedules []api.Schedule) bool {
 	return backupName.MatchString(s.Snapshot)
 }
 
-// removeIfEmpty removes the directory, unless it has a mark. The site itself refuses if it has an image.
+// removeIfEmpty removes the directory, unless it has a mark or a retention. The site itself refuses if it has an image.
 func (d directory) removeIfEmpty(ctx context.Context) error {
+	if d.retains {
+		return nil
+	}
 	history, err := call[api.RetainedHistory](ctx, d, api.PastInfo, api.Nothing{})
 	if err != nil || len(history.Marks) > 0 {
 		return err

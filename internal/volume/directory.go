@@ -50,10 +50,12 @@ type directory struct {
 	id      events.DirectoryID
 	name    events.DirectoryName
 	primary bool
+	retains bool // it has a retention, which outlasts a promotion
 }
 
 func newDirectory(nc *nats.Conn, d api.Directory) directory {
-	return directory{nc: nc, id: d.ID, name: events.DirectoryName{Pool: d.Pool, Path: d.Path}, primary: d.Role == events.Master}
+	name := events.DirectoryName{Pool: d.Pool, Path: d.Path}
+	return directory{nc: nc, id: d.ID, name: name, primary: d.Role == events.Master, retains: d.Retain > 0}
 }
 
 func resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (directory, error) {
@@ -142,13 +144,14 @@ func unless(code fault.Code, err error) error {
 	return err
 }
 
-func (d directory) schedules(ctx context.Context) ([]api.Schedule, error) {
-	return repeat(ctx, func() ([]api.Schedule, error) {
+// status returns the status of the directory, once that is open.
+func (d directory) status(ctx context.Context) (api.Status, error) {
+	return repeat(ctx, func() (api.Status, error) {
 		status, err := call[api.Status](ctx, d, api.DirectoryStatus, api.Nothing{})
 		if err == nil && status.Contents == nil { // its silence about schedules proves nothing
 			err = fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without volumes; its state is %s", d.name, status.State)
 		}
-		return status.Schedules, err
+		return status, err
 	})
 }
 

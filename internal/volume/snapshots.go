@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 )
@@ -28,7 +29,8 @@ type Snapshot struct {
 // foundSnapshot is a snapshot as the site has just shown it.
 type foundSnapshot struct {
 	Snapshot
-	of found
+	of       found
+	position events.Position
 }
 
 // volumeSnapshots lists the snapshots of the directory's volumes, including the deleted ones. Unless only is empty, it
@@ -70,24 +72,42 @@ func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []f
 		for _, s := range listed {
 			if !strings.HasPrefix(s.Snapshot, workPrefix) {
 				id := SnapshotID(string(v.ID) + "@" + s.Snapshot)
-				all = append(all, foundSnapshot{Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()}, v})
+				all = append(all, foundSnapshot{Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()}, v, s.Position})
 			}
 		}
 	}
 	return all, nil
 }
 
-func (d directory) findSnapshot(ctx context.Context, image, name string) (foundSnapshot, error) {
+// compareSnapshots sorts by id, and among those that share one puts first the snapshot that it means.
+//
+// A volume and deleted ones of its name can have snapshots of one name. The id stays with the earliest. If that is of the
+// whole directory, it means the newest volume: the others were deleted by then.
+func compareSnapshots(a, b foundSnapshot) int {
+	return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.position, b.position), cmp.Compare(b.of.image.ID, a.of.image.ID))
+}
+
+// findSnapshots returns the snapshot that an id means, and then those of deleted volumes that were taken with it.
+func (d directory) findSnapshots(ctx context.Context, image, name string) ([]foundSnapshot, error) {
 	all, err := d.volumeSnapshots(ctx, image)
 	if err != nil {
-		return foundSnapshot{}, err
+		return nil, err
 	}
 	all = slices.DeleteFunc(all, func(s foundSnapshot) bool { return s.Name != name })
 	if len(all) == 0 {
-		return foundSnapshot{}, errNoSnapshot(SnapshotID(d.name.Join(image) + "@" + name))
+		return nil, errNoSnapshot(SnapshotID(d.name.Join(image) + "@" + name))
 	}
-	// Only `tidemark snap create` can repeat a name that a deleted volume's snapshot has. The id stays with the first.
-	return slices.MinFunc(all, func(a, b foundSnapshot) int { return cmp.Compare(a.of.image.ID, b.of.image.ID) }), nil
+	slices.SortFunc(all, compareSnapshots)
+	earliest := all[0].position
+	return slices.DeleteFunc(all, func(s foundSnapshot) bool { return s.position != earliest }), nil
+}
+
+func (d directory) findSnapshot(ctx context.Context, image, name string) (foundSnapshot, error) {
+	all, err := d.findSnapshots(ctx, image, name)
+	if err != nil {
+		return foundSnapshot{}, err
+	}
+	return all[0], nil
 }
 
 func (s *Site) findSnapshot(ctx context.Context, id SnapshotID) (snapshot foundSnapshot, _ error) {
@@ -121,11 +141,12 @@ func (s *Site) Snapshots(ctx context.Context, id ID) ([]Snapshot, error) {
 			return err
 		})
 	}
+	slices.SortFunc(listed, compareSnapshots)
+	listed = slices.CompactFunc(listed, func(a, b foundSnapshot) bool { return a.ID == b.ID })
 	all := make([]Snapshot, len(listed))
 	for i, one := range listed {
 		all[i] = one.Snapshot
 	}
-	slices.SortFunc(all, func(a, b Snapshot) int { return cmp.Compare(a.ID, b.ID) })
 	return all, unless(fault.NotFound, err)
 }
 

@@ -101,11 +101,15 @@ func (c *Controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequ
 		return nil, err
 	}
 	defer unlock()
-	if err := c.Site.Delete(ctx, id); fault.CodeOf(err) != fault.Busy {
-		return &csi.DeleteVolumeResponse{}, c.unlessReplica(err)
+	refusal := c.Site.Delete(ctx, id)
+	if fault.CodeOf(refusal) != fault.Busy {
+		return &csi.DeleteVolumeResponse{}, c.unlessReplica(refusal)
 	}
-	holders, err := c.Site.Holders(ctx, id) // a node that is gone never unstages
-	if err != nil {
+	// A node that is gone never unstages.
+	holders, err := c.Site.Holders(ctx, id)
+	if fault.CodeOf(err) == fault.NotFound { // the volume is gone, but its space is not free yet
+		return nil, refusal
+	} else if err != nil {
 		return nil, err
 	}
 	for _, h := range holders {

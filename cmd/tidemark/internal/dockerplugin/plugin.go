@@ -107,7 +107,8 @@ func (p *Plugin) get(ctx context.Context, r request) (reply, error) {
 		return reply{}, err
 	}
 	v, err := site.Get(ctx, id)
-	if fault.CodeOf(err) == fault.NotFound { // Docker sends no Remove after this, even if an earlier one was interrupted
+	// Docker sends no further Remove for a removed volume, even if one was interrupted. A new volume may have its name.
+	if err == nil || fault.CodeOf(err) == fault.NotFound {
 		if err := site.Tidy(ctx, id); err != nil {
 			p.cfg.Log.Warn("a removed volume still takes space", "volume", id, "error", err)
 		}
