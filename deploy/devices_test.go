@@ -3,6 +3,7 @@ package deploy_test
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -27,13 +28,41 @@ func TestDeviceUnitsLeaveTheirHelpersAlone(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if u.Get("Service", "KillMode") != "process" || u.Get("Service", "PrivateDevices")+u.Get("Unit", "Requires")+u.Get("Service", "RuntimeDirectory") != "" ||
-			u.Get("Unit", "After") != "tidemark-gateway.service" {
+			!strings.Contains(u.Get("Unit", "After"), "tidemark-gateway.service") {
 			t.Errorf("%s can take a device away, or cannot make one", name)
 		}
 		instance := strings.Replace(name, "@.", "@vms-db-disk0.", 1)
 		if out, err := output(t, exec.CommandContext(bounded(t), "systemd-analyze", "verify", "--root="+root, "--man=no", instance)); err != nil || out != "" {
 			t.Errorf("verify %s: %v\n%s", name, err, out)
 		}
+	}
+}
+
+// Units stop in reverse order, and only through units that are active.
+func TestDevicesStopBeforeASiteOnTheirHost(t *testing.T) {
+	const target = "tidemark-devices-pre.target"
+	var names []string
+	for name, u := range units(t) {
+		if names = append(names, installed(name)); !slices.Contains(u.All("Unit", "Before"), target) {
+			t.Errorf("%s may stop while a device is mounted", name)
+		}
+	}
+	for name, first := range map[string]string{
+		"tidemark-map@.service": target, "tidemark-devices.service": target, "tidemark-docker-plugin.service": "tidemark-devices.service",
+	} {
+		u, err := deploy.ReadUnit(unitFolder, name)
+		if err != nil || !strings.Contains(u.Get("Unit", "Wants"), first) || !strings.Contains(u.Get("Unit", "After"), first) {
+			t.Errorf("%s does not want and follow %s (%v)", name, first, err)
+		}
+		names = append(names, installed(name))
+	}
+	root := systemRoot(t)
+	all := "[Unit]\nWants=remote-fs.target " + strings.Join(names, " ") + "\n" // one transaction, in which a cycle shows
+	if err := os.WriteFile(filepath.Join(root, "etc/systemd/system/all.target"), []byte(all), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := output(t, exec.CommandContext(bounded(t), "systemd-analyze", "verify", "--root="+root, "--man=no", "all.target")); err != nil || out != "" {
+		t.Errorf("verify: %v\n%s", err, out)
 	}
 }
 
