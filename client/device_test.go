@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/deviceproto"
 )
 
@@ -172,8 +173,11 @@ func TestMappingNeverContinuesOverALoss(t *testing.T) {
 	p.wantRefused(deviceproto.Resume, deviceproto.Ended, "")
 	next := h.helper("next", false)
 	next.wantRefused(deviceproto.Map, fault.VersionMismatch, "client clear")
+	p.ask(deviceproto.Unmap) // its device has returned no error
+	h.restart()
+	next.wantRefused(deviceproto.Map, fault.VersionMismatch, "client clear")
 	p.req.Failed = &p.last.Identity
-	p.must(deviceproto.Unmap)
+	p.ask(deviceproto.Unmap)
 	next.must(deviceproto.Map).want("a")
 }
 
@@ -192,4 +196,78 @@ func TestReadOnlyMappingEndsAtAChange(t *testing.T) {
 	device.wantEIO()
 	s.wantError("a read of unchanged data", device.device.ReadAt(s.ctx, make([]byte, 1), 0), "version_mismatch")
 	away.wantRefused(deviceproto.Resume, deviceproto.Ended, "changed")
+}
+
+func TestReadOnlyMappingEndsIfItsContentIsLost(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	s.play("b write n 0 a; b close n")
+	point := s.point()
+	s.play("b write n 0 b; b close n")
+	h := s.host("h", gateway.Config{})
+	p := h.helper("p", true)
+	p.must(deviceproto.Map).want("b")
+	h.restart() // which forgets the reads
+	device := p.must(deviceproto.Resume)
+	s.promoteByForce(point)
+	s.back("h")
+	device.wantEIO()
+	p.wantRefused(deviceproto.Resume, deviceproto.Ended, "lacks changes")
+}
+
+func TestMappingEndsIfAResizeIsLost(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", gateway.Config{})
+	p := h.helper("p", false)
+	p.must(deviceproto.Map)
+	point := s.point()
+	s.play("b resize n 8")
+	p.must(deviceproto.Resume)
+	h.kill()
+	s.promoteByForce(point)
+	h.start()
+	p.wantRefused(deviceproto.Resume, deviceproto.Ended, "smaller")
+}
+
+func TestReadOnlyMappingDoesNotKeepAGuestsRight(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", gateway.Config{})
+	h.helper("reading", true).must(deviceproto.Map)
+	h.connect().put(0, 'a').drop()
+	s.wantMode("h", "write")
+	s.clearImage()
+	s.await("the right is given up", func() bool { return s.mode("h") != "write" })
+	s.play("b write n 1 b; b close n")
+	h.helper("writing", false).must(deviceproto.Map).want("ab")
+}
+
+func TestIdleMappingGivesUpItsLease(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", gateway.Config{Writeback: true})
+	p := h.helper("p", false)
+	p.must(deviceproto.Map).drop()
+	s.wantMode("h", "write")
+	p.must(deviceproto.Resume).put(0, 'a')
+	h.restart()
+	s.wantMode("h", "lease")
+	p.must(deviceproto.Resume).drop()
+	s.wantMode("h", "write")
+	p.must(deviceproto.Resume).put(1, 'b').want("ab")
+}
+
+func TestEvictedMappingLeavesTheNextGuestAlone(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", gateway.Config{})
+	p := h.helper("p", false)
+	device := p.must(deviceproto.Map).put(0, 'a')
+	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "h"})
+	device.wantEIO()
+	h.connect().put(1, 'b')
+	h.restart()
+	h.connect().put(2, 'c').want("abc")
+	p.wantRefused(deviceproto.Resume, deviceproto.Ended, "")
 }

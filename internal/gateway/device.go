@@ -93,7 +93,8 @@ func (c *Client) findMapping(name events.DirectoryName, id string) (*link, *mapp
 
 // mapImage begins a mapping, and returns its first session.
 func (c *Client) mapImage(ctx context.Context, name events.ImageName, req deviceproto.Request) (*deviceSession, error) {
-	if err := c.unmap(ctx, name.DirectoryName, req.ID); err != nil { // the helper may have missed the reply to an earlier try
+	// The helper may have missed the reply to an earlier try.
+	if err := c.unmap(ctx, name.DirectoryName, req.ID); err != nil && fault.CodeOf(err) != deviceproto.Ended {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -160,8 +161,10 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 				return mayPass, &takenError{err, deviceproto.Writer{Client: l.hello.Client.String(), Name: l.hello.Name}}
 			}
 		}
-		// An owner of release 0.2.0 does not report the content's version.
-		m.Image, m.Shared, m.Base = opened.Description, opened.Shared, *cmp.Or(opened.Content, new(max(h.since, l.state.Seen)))
+		m.Image, m.Shared, m.Base, m.BaseIsBound = opened.Description, opened.Shared, max(h.since, l.state.Seen), true
+		if opened.Content != nil {
+			l.adoptContent(m, *opened.Content)
+		}
 		l.state.Mapped = append(l.state.Mapped, m)
 		l.attachMapping(m, h)
 		l.save()
@@ -203,7 +206,7 @@ func (l *link) describe(ctx context.Context, h *hold, req clientproto.LookupRequ
 	return callJSON[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: h}, req)
 }
 
-// unmap flushes and ends a mapping, if there is one. If ctx ends first, the link still releases the image.
+// unmap is [deviceproto.Unmap]. If ctx ends first, the link still releases the image.
 func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string) error {
 	stored, _ := c.beginning.Load(id)
 	if cancel, ok := stored.(*context.CancelFunc); ok { // its helper has given up waiting
@@ -216,9 +219,7 @@ func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string
 	case err != nil:
 		return err
 	}
-	if err = l.flush(ctx, m.hold); fault.CodeOf(err) == deviceproto.Ended { // the device has returned that error
-		err = nil
-	}
+	err = l.flush(ctx, m.hold)
 	return cmp.Or(err, awaitRelease(ctx, func(done func(error)) { l.dropMapping(m, done) }))
 }
 
@@ -236,6 +237,7 @@ func (l *link) dropMapping(m *mapping, done func(error)) {
 type deviceSession struct {
 	*Image
 	reply  deviceproto.Reply
+	found  clientproto.Description // by the last lookup without a name
 	ended  <-chan struct{}
 	hangUp context.CancelFunc // closes ended
 }
@@ -266,24 +268,38 @@ func (l *link) resumeMapping(ctx context.Context, m *mapping, name string) (*dev
 // also has the content verified, because the image may have gone back in time while nothing remembered its reads.
 func (s *deviceSession) describe(ctx context.Context, isNew bool) (deviceproto.Reply, error) {
 	l, m := s.link, s.mapping
-	opened, err := l.describe(ctx, m.hold, clientproto.LookupRequest{Content: isNew && m.ReadOnly, Mapped: !m.ReadOnly})
+	opened, err := s.lookUp(ctx, isNew)
 	l.mu.Lock()
 	defer l.unlock()
 	switch {
 	case l.err != nil && !IsClosed(l.err):
 		l.failMapping(m, l.err.Error())
-	case err == nil:
-		m.Shared, m.hold.shared = opened.Shared, opened.Shared
-		if m.watchesContent() && opened.Content != nil && *opened.Content != m.Base {
-			l.failMapping(m, reasonChanged)
-			l.commit()
-		}
+	case err == nil && l.err == nil && m.session == s: // an earlier session's answer may be out of date
+		l.followImage(m, opened)
+		l.commit()
 	}
 	reply := deviceproto.Reply{Identity: deviceproto.Identity{History: l.state.History, Image: m.Image.Image}, Size: opened.Size}
 	if opened.Name != m.Image.Name {
 		reply.NewName = l.state.Directory.Join(opened.Name)
 	}
 	return reply, cmp.Or(m.err(), err)
+}
+
+// lookUp asks the owner about the image. A lookup without a name counts as an open, which recalls other clients' leases.
+// So a poll asks by name, for as long as that leads to the image.
+func (s *deviceSession) lookUp(ctx context.Context, isNew bool) (clientproto.Opened, error) {
+	req := clientproto.LookupRequest{Content: isNew && s.mapping.ReadOnly, Mapped: !s.mapping.ReadOnly}
+	if byName := req; !isNew && s.found.Snapshot == 0 {
+		byName.Image = s.found.Name
+		if opened, err := s.link.describe(ctx, s.hold, byName); err == nil && opened.Subject == s.found.Subject {
+			return opened, nil
+		}
+	}
+	opened, err := s.link.describe(ctx, s.hold, req)
+	if err == nil {
+		s.found = opened.Description
+	}
+	return opened, err
 }
 
 // watch ends the session when the helper's knowledge is out of date.
@@ -334,14 +350,16 @@ func (s *deviceSession) Abandon() { s.end(false) }
 // Close implements [nbd.Device]. It gives up the lease, which would block snapshots while this gateway is stopped.
 func (s *deviceSession) Close(ctx context.Context) error {
 	l, h := s.link, s.hold
-	if !s.detach() || !s.end(false) {
+	if !s.detach() || s.mapping.ReadOnly {
 		return nil
 	}
-	if err := l.flush(ctx, h); err != nil {
-		if fault.CodeOf(err) == deviceproto.Ended { // the device reports it
+	if wrote := s.end(false); wrote {
+		switch err := l.flush(ctx, h); {
+		case fault.CodeOf(err) == deviceproto.Ended: // the device reports it
 			return nil
+		case err != nil:
+			return err
 		}
-		return err
 	}
 	return awaitRelease(ctx, func(done func(error)) {
 		l.mu.Lock()

@@ -114,6 +114,8 @@ func (l *link) confirm(h *hold, owners clienttable.Hold) {
 		l.repark(h)
 	case h.mode < events.Writing && owners.Mode >= events.Writing: // a fail-over has lost the hand-over
 		h.mode, h.handedOverAt = owners.Mode, 0
+	case h.restored && l.mappedWriter(h) != nil: // it may have a lease to give up
+		h.mode = owners.Mode
 	}
 }
 
@@ -140,6 +142,9 @@ func (l *link) repark(h *hold) {
 func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 	r := &request{waiter: waiter{done: done, since: time.Now()}}
 	h.refs, l.users = h.refs-1, l.users-1
+	if h.refs > 0 && h.refs == h.mappings { // no guest remains that could need the right to write
+		keep = min(keep, l.modeToKeep(h, true))
+	}
 	switch current := l.holds[h.Subject]; {
 	case l.err != nil, current != nil && current != h, h.refs > 0 && (h.err != nil || h.mode <= keep):
 		l.answer(&r.waiter, nil)

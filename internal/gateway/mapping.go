@@ -28,8 +28,11 @@ type mapping struct {
 	ReadOnly bool                    `json:"read_only,omitempty"`
 	Shared   bool                    `json:"shared,omitempty"`
 	// Base is the newest version of the content that a read-only device has found. Reading a later one ends the mapping.
-	Base  events.Position `json:"base,omitzero"`
-	Ended string          `json:"ended,omitempty"` // why it cannot continue
+	Base events.Position `json:"base,omitzero"`
+	// BaseIsBound is set while Base is only an upper bound. An owner of release 0.2.0 does not report the content's version.
+	BaseIsBound bool   `json:"base_is_bound,omitempty"`
+	Ended       string `json:"ended,omitempty"` // why it cannot continue
+	HoldFailed  bool   `json:"hold_failed,omitempty"`
 
 	hold    *hold
 	session *deviceSession // nil while the helper is away
@@ -78,6 +81,8 @@ func (l *link) attachMapping(m *mapping, h *hold) {
 
 // restoreMappings holds the images that an earlier process had mapped. The recovery then confirms or fails those holds.
 func (l *link) restoreMappings() {
+	// Another may have opened such an image since, and must not share its new hold with the mapping.
+	l.state.Mapped = slices.DeleteFunc(l.state.Mapped, func(m *mapping) bool { return m.HoldFailed })
 	for _, m := range l.state.Mapped {
 		h := l.holds[m.Image.Subject]
 		if h == nil {
@@ -121,12 +126,47 @@ func (l *link) failMapping(m *mapping, why string) {
 func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
 	for _, m := range l.state.Mapped {
 		if m.hold == h && (!m.ReadOnly || !onlyWritable) {
+			m.HoldFailed = h.err != nil
 			l.failMapping(m, why)
 		}
 	}
 }
 
 const reasonChanged = "another client has changed the image since it was mapped"
+
+// followImage records the owner's description of a mapped image, or fails the mapping if its device cannot follow.
+func (l *link) followImage(m *mapping, now clientproto.Opened) {
+	m.Shared, m.hold.shared = now.Shared, now.Shared
+	if now.Size < m.Image.Size {
+		l.failMapping(m, "the image has become smaller, because a fail-over has lost a resize")
+	} else if now.Size > m.Image.Size {
+		m.Image.Size = now.Size
+		l.save()
+	}
+	switch {
+	case !m.watchesContent() || now.Content == nil:
+	case m.BaseIsBound && *now.Content <= m.Base:
+		l.adoptContent(m, *now.Content)
+		l.save()
+	case *now.Content != m.Base:
+		l.failMapping(m, reasonChanged)
+	}
+}
+
+// adoptContent sets a mapping's base. That counts as seen, so that the link learns of a history which lacks it.
+func (l *link) adoptContent(m *mapping, version events.Position) {
+	m.Base, m.BaseIsBound, l.state.Seen = version, false, max(l.state.Seen, version)
+}
+
+// failLostBases fails the read-only mappings whose content the owner's history may lack. Their holds cannot tell: a
+// device still has in its cache what it has read through an earlier process.
+func (l *link) failLostBases() {
+	for _, m := range l.state.Mapped {
+		if m.watchesContent() && l.common != 0 && m.Base > l.common {
+			l.failMapping(m, "the primary lacks changes that the image had when it was mapped")
+		}
+	}
+}
 
 // checkRead returns why a device must not see data of these versions, or nil. m may be nil.
 func (l *link) checkRead(m *mapping, versions []events.Position) error {

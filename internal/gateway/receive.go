@@ -258,6 +258,7 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 			l.endReservation(h.Image)
 		}
 	}
+	l.failLostBases()
 	l.save() // with the positions that the replays were given
 	l.stage, l.common = serving, 0
 }

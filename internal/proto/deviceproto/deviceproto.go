@@ -21,7 +21,7 @@ const (
 	// Resume continues a mapping, and ends its previous session. It fails with [Ended] if the mapping cannot continue.
 	// After any other error the helper tries again.
 	Resume Verb = "resume"
-	// Unmap flushes and ends a mapping. It succeeds if there is none.
+	// Unmap flushes and ends a mapping. It succeeds if there is none. [Ended] means that only the flush has failed.
 	Unmap Verb = "unmap"
 )
 
