@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
 	"tidemark/internal/harness/fileload"
@@ -238,6 +240,79 @@ func TestUnmapCleansUpAfterAKilledHelper(t *testing.T) {
 	s.must("image", "remove", mappedImage)
 	if left, err := filepath.Glob(filepath.Join(h.state, "*.*")); len(left) > 0 {
 		t.Errorf("the state has %v (%v)", left, err)
+	}
+}
+
+func TestDeadDevicesLinkNeverLeadsToAnother(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	s, g, h := withDevices(t, "1MiB")
+	s.createImage("vms/db/next", "1MiB")
+	path, link := h.attach(g, mappedImage), filepath.Join(h.links, mappedImage)
+	h.killHelper(path)
+	loop, err := os.Open(path)
+	h.must(err)
+	h.must(errors.Join(unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_CLR_FD, 0), loop.Close())) // as `losetup -d` does
+	h.awaitState("", device.Dead)
+
+	next := h.attach(g, "vms/db/next")
+	if target, err := os.Readlink(link); err == nil {
+		t.Fatalf("the link still leads to %s", target)
+	}
+	if files, err := os.ReadDir(filepath.Join(h.state, "udev")); len(files) != 1 {
+		t.Errorf("udev finds %v (%v)", files, err)
+	}
+	h.must(os.Symlink(next, link)) // as if it had stayed
+	h.unmap(link)
+	if all := h.list(); len(all) != 1 || all[0].Path != next {
+		t.Errorf("the list is %+v", all)
+	}
+}
+
+func TestUnmapEndsOnlyALossThatWasTold(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	const idle, told, unattended = guestDirectory + "/idle", guestDirectory + "/told", guestDirectory + "/unattended"
+	images, h := []string{idle, told, unattended}, newDeviceHost(t)
+	east, west := pair(t)
+	for _, image := range images {
+		east.createImage(image, "1MiB")
+	}
+	west.must("mirror", "add", guestDirectory)
+	awaitLevel(t, east, west, guestDirectory)
+	g := startGateway(t, []string{east.url(), west.url()})
+	west.terminate()
+	for _, image := range images {
+		h.put(h.attach(g, image), 0, 'a')
+		h.unmap(image)
+	}
+	g.terminate() // no front log has the writes any more
+	g.start()
+	driver := device.Host{Gateway: g.socket, State: h.state, Links: h.links, Driver: device.FUSE, Helper: []string{tidemark, "map", "helper"}}
+	paths := map[string]string{}
+	for _, image := range images {
+		d, err := driver.Map(t.Context(), device.Request{Image: image, Unattended: image == unattended})
+		h.must(err)
+		paths[image] = d.Path
+	}
+	east.kill()
+	west.start()
+	west.must("mirror", "promote", "--force", guestDirectory)
+
+	for _, image := range images {
+		if h.awaitState(paths[image], device.Failed); image != idle {
+			h.wantEIO(paths[image], true)
+		}
+		if r := h.run("unmap", image); r.code != 0 || !contains(r.stderr, "may lack some of its writes") {
+			t.Fatal(r)
+		}
+		if image != told {
+			if r := h.tryMap(g, image); r.code == 0 || !contains(r.stderr, "client clear "+image) {
+				t.Fatal(r)
+			}
+			west.must("client", "clear", image)
+		}
+		h.want(h.attach(g, image), 0, 0)
 	}
 }
 

@@ -56,12 +56,13 @@ type helper struct {
 // RunHelper is the whole work of a helper, and returns its exit code. It reads its record from the standard input, and
 // gives up if that is closed before the gateway has answered. It ends when the kernel has removed the device.
 func RunHelper() int {
-	// The end of a session or a unit must not take the disk from a mounted file system.
+	// A hang-up or a shutdown must not take the disk from a mounted file system.
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGPIPE)
 	unix.Umask(0o022)
 	runtime.GOMAXPROCS(1) // it only copies, and a second thread would be woken for work that the first has done by then
 	h := &helper{log: slog.New(slog.NewTextHandler(os.Stderr, nil)), resized: make(chan struct{}, 1)}
 	h.relay.pending = map[uint64]*request{}
+	h.relay.telling = func() { _ = h.update(func(r *record) { r.Told = true }) } // without the record, a loss stays
 	if err := json.NewDecoder(io.LimitReader(os.Stdin, callMax)).Decode(&h.record); err != nil || h.record.ID == "" {
 		h.log.Error("a helper is started by `tidemark map`, not by hand", "error", err)
 		return 2
@@ -168,7 +169,7 @@ func (h *helper) update(change func(*record)) error {
 // resume returns a new connection to the gateway, however long that takes, or why the device cannot continue.
 func (h *helper) resume(ctx context.Context) (io.ReadWriteCloser, error) {
 	setState := func(state State, reason string) {
-		if err := h.update(func(r *record) { r.State, r.Reason, r.HasFailed = state, reason, state == Failed }); err != nil {
+		if err := h.update(func(r *record) { r.State, r.Reason = state, reason }); err != nil {
 			h.log.Warn("the device's record is out of date", "error", err)
 		}
 	}

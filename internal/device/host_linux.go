@@ -48,10 +48,14 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 		return Device{}, err
 	}
 	defer locked.Close()
-	all, err := readRecords(h.State, req.Image)
+	all, err := readRecords(h.State, "")
 	if err != nil {
 		return Device{}, err
 	}
+	for _, r := range filter(all, func(r *record) bool { return r.formerPath != "" }) { // the new device may get that path
+		h.unlinkDead(ctx, r)
+	}
+	all = filter(all, func(r *record) bool { return r.Image == req.Image })
 	for _, r := range filter(all, func(r *record) bool { return r.Path == "" }) {
 		h.undo(ctx, r)
 	}
@@ -61,7 +65,7 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 	case r != nil:
 		return r.Device, nil
 	}
-	r := &record{ID: rand.Text(), Created: time.Now(), Folder: h.State, Links: h.Links, Device: Device{
+	r := &record{ID: rand.Text(), Created: time.Now(), Folder: h.State, Links: h.Links, Unattended: req.Unattended, Device: Device{
 		Image: req.Image, Link: filepath.Join(h.Links, req.Image), ReadOnly: req.ReadOnly, Driver: h.Driver, Gateway: h.Gateway,
 		State: Waiting, Reason: "it is being mapped",
 	}}
@@ -76,6 +80,13 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 		h.Log.Warn("a device has a limitation", "image", r.Image, "what", w.What, "error", w.Error)
 	}
 	return result.Device, nil
+}
+
+// unlinkDead takes the link from a dead device, so that it never leads to the next one with that number.
+func (h Host) unlinkDead(ctx context.Context, r *record) {
+	if err := r.relink(ctx); err != nil {
+		h.Log.Warn("the link of a dead device stays", "link", r.Link, "error", err)
+	}
 }
 
 // interrupted returns ctx's error if that was canceled. After a timeout, the helper's error says more.
@@ -145,6 +156,9 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 		return err
 	}
 	defer locked.Close()
+	if r.State == Dead { // after a refusal too, it may go at its last close
+		h.unlinkDead(ctx, r)
+	}
 	if err := r.removeDevice(ctx); err != nil {
 		return err
 	}
@@ -161,7 +175,14 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	_, _, err = askUntil(releasing, r, deviceproto.Unmap, func(err error) bool {
 		return fault.CodeOf(err) != fault.NotReady || errors.Is(err, errNoGateway) && time.Since(began) > gatewayAwayTimeout
 	})
-	if err != nil && !r.ReadOnly && !r.HasFailed {
+	const mayLack = "the device has failed, so the image may lack some of its writes"
+	switch {
+	case r.ReadOnly:
+	case r.State == Failed:
+		h.Log.Warn(mayLack, "image", r.Image, "reason", r.Reason)
+	case fault.CodeOf(err) == deviceproto.Ended:
+		h.Log.Warn(mayLack, "image", r.Image, "reason", err)
+	case err != nil:
 		h.Log.Warn("the gateway has not confirmed the unmap: it delivers the last writes, and gives up the image, when it can", "image", r.Image, "error", err)
 	}
 	return errors.Join(r.relink(ctx), r.remove())
@@ -169,19 +190,18 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 
 // lockNamed returns the record of a device, and the lock of its image.
 func (h Host) lockNamed(ctx context.Context, name string) (*record, *os.File, error) {
-	if target, err := filepath.EvalSymlinks(name); err == nil && filepath.IsAbs(name) {
+	all, err := readRecords(h.State, "")
+	if err != nil {
+		return nil, nil, err
+	}
+	if slices.ContainsFunc(all, func(r *record) bool { return r.Link == filepath.Clean(name) }) {
+		name = filepath.Clean(name) // not its target: a dead device's number may be another's by now
+	} else if target, err := filepath.EvalSymlinks(name); err == nil && filepath.IsAbs(name) {
 		name = target
 	} else if image, err := events.ParseImage(name); err == nil {
 		name = image.String()
 	}
-	find := func(image string) (*record, error) {
-		all, err := readRecords(h.State, image)
-		if err != nil {
-			return nil, err
-		}
-		return named(all, name, h.Gateway)
-	}
-	r, err := find("")
+	r, err := named(all, name, h.Gateway)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -189,7 +209,10 @@ func (h Host) lockNamed(ctx context.Context, name string) (*record, *os.File, er
 	if err != nil {
 		return nil, nil, err
 	}
-	if r, err = find(r.Image); err != nil { // it may have changed during the wait
+	if all, err = readRecords(h.State, r.Image); err == nil { // it may have changed during the wait
+		r, err = named(all, name, h.Gateway)
+	}
+	if err != nil {
 		return nil, nil, errors.Join(err, locked.Close())
 	}
 	return r, locked, nil

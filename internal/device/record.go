@@ -19,8 +19,11 @@ type record struct {
 	Identity deviceproto.Identity `json:"identity,omitzero"`
 	Folder   string               `json:"folder"` // the state folder
 	Links    string               `json:"links"`  // the folder of links
-	// HasFailed stays set if the helper of a failed device dies.
-	HasFailed bool `json:"has_failed,omitempty"`
+	// Told is set once the device has failed, and has answered a request with EIO.
+	Told       bool `json:"told,omitempty"`
+	Unattended bool `json:"unattended,omitempty"` // see [Request]
+
+	formerPath string // of a dead device that is gone
 }
 
 func (r *record) file(ending string) string { return filepath.Join(r.Folder, r.ID+ending) }
@@ -37,7 +40,7 @@ func (r *record) save() error {
 // request returns the device's message to its gateway.
 func (r *record) request(verb deviceproto.Verb) deviceproto.Request {
 	req := deviceproto.Request{Verb: verb, ID: r.ID, Image: r.Image, ReadOnly: r.ReadOnly}
-	if verb == deviceproto.Unmap && r.HasFailed {
+	if verb == deviceproto.Unmap && r.Told && !r.Unattended && !r.ReadOnly {
 		req.Failed = &r.Identity
 	}
 	return req

@@ -72,6 +72,11 @@ type request struct {
 // Sending a write twice is harmless: until it is answered, the kernel sends nothing that depends on it. And the gateway
 // executes nothing of an earlier connection after it has accepted a new one.
 type relay struct {
+	// telling is called whenever the kernel learns that the relay has failed for good, from an EIO.
+	telling func()
+	// endsWithEIO is set if that is the connection's last answer: a gateway fails its requests before it hangs up.
+	endsWithEIO bool // used only by the goroutine of run
+
 	buffers sync.Pool  // of *[]byte, for the data of requests
 	sending sync.Mutex // held while requests go out; taken before mu
 	out     []byte     // guarded by sending
@@ -103,6 +108,7 @@ func (y *relay) submit(r *request) {
 	}
 	y.mu.Unlock()
 	if failed {
+		y.telling()
 		r.done(wire.EIO)
 	} else if conn != nil {
 		y.send(conn, r)
@@ -140,6 +146,7 @@ func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, 
 		var resending sync.WaitGroup
 		resending.Go(func() { y.resend(conn) }) // a gateway stops reading while its replies are not read
 		replies.Reset(conn)
+		y.endsWithEIO = false
 		for y.receive(replies) == nil {
 		}
 		_ = conn.Close() // it is broken
@@ -152,6 +159,9 @@ func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, 
 	defer y.sending.Unlock()
 	y.mu.Lock()
 	defer y.mu.Unlock()
+	if y.endsWithEIO || len(y.pending) > 0 {
+		y.telling()
+	}
 	for _, r := range y.pending {
 		r.done(wire.EIO)
 	}
@@ -199,6 +209,7 @@ func (y *relay) receive(replies *bufio.Reader) error {
 	y.mu.Lock()
 	delete(y.pending, r.Cookie)
 	y.mu.Unlock()
+	y.endsWithEIO = errno == wire.EIO
 	r.done(errno)
 	return nil
 }

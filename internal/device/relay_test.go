@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync"
 	"testing"
 
 	"tidemark/internal/nbd/wire"
@@ -30,8 +31,31 @@ func (g fakeGateway) answer(cookie uint64, errno wire.Errno, data string) {
 	_, _ = g.Write(append(wire.AppendSimple(nil, errno, cookie), data...)) // the results show a failure
 }
 
+func TestRelayTellsOfItsFailureOnlyByEIO(t *testing.T) {
+	for last, want := range map[wire.Errno]bool{0: false, wire.ENOSPC: false, wire.EIO: true} {
+		told := false
+		y := &relay{pending: map[uint64]*request{}, telling: func() { told = true }}
+		flush := func() { y.submit(&request{Request: wire.Request{Command: wire.CmdFlush}, done: func(wire.Errno) {}}) }
+		flush()
+		near, far := net.Pipe()
+		var running sync.WaitGroup
+		running.Go(func() {
+			y.run(near, func() (io.ReadWriteCloser, error) { return nil, errors.New("the mapping has ended") })
+		})
+		g := fakeGateway{t, far}
+		g.answer(g.expect(wire.CmdFlush, ""), last, "")
+		g.Close()
+		if running.Wait(); told != want {
+			t.Errorf("after the answer %v, told is %t", last, told)
+		}
+		if flush(); !told {
+			t.Error("a later request tells nothing")
+		}
+	}
+}
+
 func TestRelayResendsOnlyWhatWasNotAnswered(t *testing.T) {
-	y, next := &relay{pending: map[uint64]*request{}}, make(chan net.Conn, 1)
+	y, next := &relay{pending: map[uint64]*request{}, telling: func() {}}, make(chan net.Conn, 1)
 	resume := func() (io.ReadWriteCloser, error) {
 		if conn := <-next; conn != nil {
 			return conn, nil

@@ -1,6 +1,7 @@
 package device
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -97,7 +98,7 @@ func (r *record) observe() {
 	if r.Path == "" { // it may have died right after it made the device
 		r.Path, r.Driver = findDevice(r.ID)
 	} else if !r.hasDevice() {
-		r.Path = ""
+		r.Path, r.formerPath = "", r.Path
 	}
 }
 
@@ -116,7 +117,8 @@ func (r *record) remove() error {
 	return errors.Join(os.RemoveAll(r.file(".log")), os.RemoveAll(r.file(".new")), os.RemoveAll(r.file(".json")))
 }
 
-// relink points the link of a record's image to its best device, or removes it if there is none.
+// relink points the link of a record's image to its best device, or removes it if there is none. A dead device gets no
+// link, because no helper removes that when the device's number passes to another.
 func (r *record) relink(ctx context.Context) error {
 	locked, err := lock(ctx, r.Folder, "the links")
 	if err != nil {
@@ -127,7 +129,7 @@ func (r *record) relink(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	target := best(filter(all, func(other *record) bool { return other.Link == r.Link && other.hasDevice() }))
+	target := best(filter(all, func(other *record) bool { return other.Link == r.Link && other.State != Dead && other.hasDevice() }))
 	for _, other := range append(filter(all, func(other *record) bool { return other.ID != r.ID }), r) {
 		err = errors.Join(err, other.tellUdev(target != nil && other.ID == target.ID))
 	}
@@ -157,10 +159,11 @@ func removeLink(link, top string) error {
 // tellUdev records whether a device has its image's link, and has udev read that. systemd mounts a path under /dev only
 // after udev has announced it.
 func (r *record) tellUdev(hasLink bool) error {
-	if r.Path == "" {
+	path := cmp.Or(r.Path, r.formerPath)
+	if path == "" {
 		return nil
 	}
-	file := filepath.Join(r.Folder, "udev", filepath.Base(r.Path))
+	file := filepath.Join(r.Folder, "udev", filepath.Base(path))
 	text := fmt.Sprintf("TIDEMARK_ID=%s\nTIDEMARK_LINK=%s\n", r.ID, strings.TrimPrefix(r.Link, "/dev/"))
 	before, _ := os.ReadFile(file) // it may be missing, or be that of another device with this number
 	var err error
@@ -175,5 +178,8 @@ func (r *record) tellUdev(hasLink bool) error {
 	if _, absent := os.Stat("/run/udev/control"); err != nil || absent != nil || r.Folder != StateDefault {
 		return err
 	}
-	return os.WriteFile(attributeFile(r.Path, "uevent"), []byte("change"), 0)
+	if err = os.WriteFile(attributeFile(path, "uevent"), []byte("change"), 0); errors.Is(err, fs.ErrNotExist) {
+		return nil // the kernel has deleted the device
+	}
+	return err
 }

@@ -43,7 +43,8 @@ func (h Host) Device(ctx context.Context, id ID) (device.Device, error) {
 func Broken(d device.Device) bool { return d.State == device.Failed || d.State == device.Dead }
 
 // Attach maps a volume, and returns the path of its device. It fails with a [*device.HeldError] while another host writes
-// to the volume. It replaces a broken device, unless that is in use.
+// to the volume. It replaces a broken device, unless that is in use. After a loss of writes it fails, until an operator
+// has run `client clear`.
 func (h Host) Attach(ctx context.Context, id ID, readOnly bool) (path string, _ error) {
 	v, err := h.Site.find(ctx, id)
 	if err != nil {
@@ -56,7 +57,7 @@ func (h Host) Attach(ctx context.Context, id ID, readOnly bool) (path string, _ 
 }
 
 func (h Host) attach(ctx context.Context, id ID, readOnly bool) (path string, _ error) {
-	request := device.Request{Image: string(id), ReadOnly: readOnly}
+	request := device.Request{Image: string(id), ReadOnly: readOnly, Unattended: true}
 	d, err := h.Devices.Map(ctx, request)
 	if err != nil || !Broken(d) {
 		return d.Path, err
