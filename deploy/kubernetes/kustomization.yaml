@@ -17,9 +17,9 @@ resources:
 images:
   - {name: tidemark, newTag: latest}
   - {name: tidemark-csi, newTag: latest}
-  - {name: csi-provisioner, newTag: v6.3.0}
-  - {name: csi-resizer, newTag: v2.2.1}
-  - {name: csi-snapshotter, newTag: v8.6.0}
+  - {name: csi-provisioner, newTag: v6.4.1}
+  - {name: csi-resizer, newTag: v2.3.1}
+  - {name: csi-snapshotter, newTag: v8.7.1}
   - {name: csi-node-driver-registrar, newTag: v2.17.0}
   - {name: livenessprobe, newTag: v2.19.0}
 
