@@ -24,9 +24,9 @@ import (
 type unsteadyStorage struct {
 	backup.Storage
 	gone, stalled atomic.Bool
-	// Only for chunks: writes fail, and reads are held up.
-	refusing, slow atomic.Bool
-	changed        wait.Signal
+	slow          atomic.Bool  // reads of chunks are held up
+	refused       atomic.Value // the folders in which writes fail, as a []string
+	changed       wait.Signal
 }
 
 // await returns when a switch is off.
@@ -50,8 +50,10 @@ func (s *unsteadyStorage) Get(ctx context.Context, name string, limit int) ([]by
 }
 
 func (s *unsteadyStorage) Put(ctx context.Context, name string, data []byte) error {
-	if s.await(ctx, &s.stalled); s.refusing.Load() && strings.HasPrefix(name, "chunks/") {
-		return errors.New("the chunk is refused")
+	s.await(ctx, &s.stalled)
+	folder, _, _ := strings.Cut(name, "/")
+	if refused, _ := s.refused.Load().([]string); slices.Contains(refused, folder) {
+		return errors.New("the object is refused")
 	}
 	return s.Storage.Put(ctx, name, data)
 }
@@ -199,17 +201,24 @@ func TestStalledBackupDelaysNoSnapshot(t *testing.T) {
 	r.awaitBackups("h-20260501T110000Z h-20260501T130000Z")
 }
 
-func TestFailingScheduleLeavesOneUnfinishedBackup(t *testing.T) {
+// A prune spares the chunks of an unfinished backup, so that one must stay. Tries without progress must not pile up.
+func TestFailingScheduleKeepsOnlyTriesThatStoredChunks(t *testing.T) {
 	r := newBackupRig(t, 0)
-	r.storage.refusing.Store(true)
+	r.storage.refused.Store([]string{"lists"})
 	for _, hour := range []string{"11", "12", "13"} {
 		r.roundsAt("2026-05-01 " + hour + ":00")
-		sitetest.Eventually(t, "only the try of "+hour+":00 is left", func() bool {
-			all, _ := r.vault.List(t.Context(), api.BackupListRequest{})
-			return len(all) == 1 && all[0].Snapshot == "h-20260501T"+hour+"0000Z" && len(r.d.dir.Backups.Open()) == 0
+		sitetest.Eventually(t, "the try of "+hour+":00 has ended", func() bool {
+			jobs, _ := r.d.dir.Backups.Jobs()
+			return len(r.d.dir.Backups.Open()) == 0 && slices.ContainsFunc(jobs, func(j api.Job) bool {
+				return j.Backup != nil && j.Backup.Snapshot == "h-20260501T"+hour+"0000Z"
+			})
 		})
+		if all, err := r.vault.List(t.Context(), api.BackupListRequest{}); len(all) != 1 || all[0].Snapshot != "h-20260501T110000Z" {
+			t.Fatalf("after the try of %s:00: %+v, %v", hour, all, err)
+		}
+		r.storage.refused.Store([]string{"lists", "chunks"})
 	}
-	r.storage.refusing.Store(false)
+	r.storage.refused.Store([]string{})
 	r.roundsAt("2026-05-01 14:00")
 	if all := r.awaitBackups("h-20260501T140000Z"); len(all) != 1 {
 		t.Errorf("after a success: %+v", all)

@@ -143,9 +143,6 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 	}
 	close(j.begun)
 	if head, err = opened.Create(ctx, head, contents, j.meter); err != nil {
-		if head.Scheduled.Name != "" { // a schedule tries again and again
-			_ = opened.DiscardEarlier(ctx, head) // err says what is wrong, and the next try repeats this
-		}
 		return j.repository.explain(err)
 	}
 	r.setBackup(j, j.repository.describe(head, backup.Complete))

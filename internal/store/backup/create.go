@@ -41,32 +41,41 @@ type creation struct {
 func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, meter Meter) (Backup, error) {
 	b.Images = slices.Clone(b.Images)
 	c := &creation{Repository: r, head: b, contents: contents, meter: meter}
-	earlier, err := r.List(ctx, b.Directory)
-	if err != nil {
+	if err := c.storeAll(ctx); err != nil {
+		// A schedule tries again and again. Only tries that have stored chunks stay, because they keep those from a prune.
+		if b.Scheduled.Name != "" && c.stored.Load() == 0 {
+			_ = r.Remove(ctx, b.ID) // err says what is wrong, and a later success removes what is left
+		}
 		return b, err
+	}
+	return c.head, c.commit(ctx)
+}
+
+// storeAll stores all of the backup but its commit.
+func (c *creation) storeAll(ctx context.Context) error {
+	earlier, err := c.List(ctx, c.head.Directory)
+	if err != nil {
+		return err
 	}
 	if err := c.storePending(ctx, 0); err != nil {
-		return b, err
+		return err
 	}
 	if err := c.readAvoided(ctx); err != nil {
-		return b, err
+		return err
 	}
-	bases := make([]Image, len(contents))
-	for i := range contents {
-		bases[i] = baseOf(contents[i], earlier)
+	bases := make([]Image, len(c.contents))
+	for i, content := range c.contents {
+		bases[i] = baseOf(content, earlier)
 		if err := c.expect(i, bases[i]); err != nil {
-			return b, err
+			return err
 		}
 	}
 	for i, base := range bases {
 		if err := c.storeImage(ctx, i, base); err != nil {
-			return b, fmt.Errorf("image %s: %w", b.Images[i].Names[0], err)
+			return fmt.Errorf("image %s: %w", c.head.Images[i].Names[0], err)
 		}
 	}
-	if err := c.settle(ctx); err != nil {
-		return b, err
-	}
-	return c.head, c.commit(ctx)
+	return c.settle(ctx)
 }
 
 // baseOf returns the newest image in a complete backup that was read from a snapshot which content knows, or else an

@@ -32,17 +32,13 @@ func explainFull(err error) error {
 	return fmt.Errorf("%w; a few KiB must be stored before anything is deleted: raise the quota, or delete some other file", err)
 }
 
-// DiscardEarlier removes the unfinished backups that the writer of a backup had begun before it. If that has failed,
-// it stays in their place, to keep the chunks for the next. If it has stored nothing, they all stay.
+// DiscardEarlier removes the unfinished backups that the writer of a complete backup had begun before it.
 func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) error {
 	h, err := r.listHeads(ctx, "")
-	if err != nil || !h.committed[b.ID] && len(h.pending[b.ID]) == 0 {
+	if err != nil {
 		return err
 	}
 	for id, pending := range h.pending {
-		if id == b.ID && !h.committed[id] {
-			continue
-		}
 		earlier, err := r.getHead(ctx, pending[0], id)
 		switch {
 		case isLost(err) || err == nil && (earlier.Writer != b.Writer || earlier.Started > b.Started):
