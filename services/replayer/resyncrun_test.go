@@ -255,8 +255,12 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 		after := int(stride*(request-1) + 1)
 		west.stop()
 		var mu sync.Mutex
+		var started atomic.Bool // a service that fails at its start is never ready
 		n, dead := 0, make(chan struct{})
 		fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+			if !started.Load() {
+				return nil
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			if n++; n < after {
@@ -270,6 +274,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 		west.follower = New(Deps{Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30, FS: fsys})
 		west.stop = sitetest.Run(t, west.follower.Run)
 		<-west.follower.Ready()
+		started.Store(true)
 		_, err := west.follower.Acquire(t.Context(), &events.AcquireRequested{
 			Assignment: events.Assignment{Operation: "5", Directory: west.id, Role: events.Slave, Epoch: 2},
 			Pool:       "vms", Path: "/prod", Resync: request, KeepRefused: request%2 == 1,
