@@ -97,7 +97,7 @@ func (r *record) removeAtLastClose(flags int, remove bool) error {
 	if err != nil {
 		return fmt.Errorf("open %s: %w", r.Path, err)
 	}
-	defer unix.Close(fd) //nolint:errcheck // nothing is written
+	defer unix.Close(fd)
 	switch {
 	case !r.hasDevice(): // from here on, its number cannot pass to another
 		return nil
