@@ -132,6 +132,18 @@ func TestNoFreezeAfterAGuestHasVanished(t *testing.T) {
 	must(t, <-s.snapFrozen("s"))
 }
 
+func TestGuestThatVanishesAfterAHandOverDoesNotCount(t *testing.T) {
+	s := withImage(t)
+	a, _ := s.freezingHost("a", false)
+	b, _ := s.freezingHost("b", false)
+	first := a.connect().put(0, 'x')
+	s.handOver()
+	b.connect().put(0, 'y').disconnect()
+	first.wantEIO().drop()
+	a.awaitLeft()
+	must(t, <-s.snapFrozen("s"))
+}
+
 func TestGatewayVouchesForOneProgramOnly(t *testing.T) {
 	s := withImage(t)
 	a, atA := s.freezingHost("a", false)

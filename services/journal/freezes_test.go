@@ -197,6 +197,14 @@ func TestNoFreezeOfAnImageThatItsWriterHasNotClosed(t *testing.T) {
 	vanish(r.guest("a"))
 	r.do(api.SnapCreate, frozenSnapshot("", "closed"))
 
+	source := writing("a")
+	r.do(api.ClientHandOver, api.ImageRequest{Image: "a"})
+	target := writing("a")
+	wantNil(t, target.ReadAt(t.Context(), make([]byte, 1), 0)) // its write is applied
+	wantNil(t, target.Close(t.Context()))
+	vanish(source)
+	r.do(api.SnapCreate, frozenSnapshot("a", "moved"))
+
 	r.leaves(writing("b"))
 	writing("a")
 	r.stop()
@@ -205,7 +213,7 @@ func TestNoFreezeOfAnImageThatItsWriterHasNotClosed(t *testing.T) {
 	r.do(api.SnapCreate, frozenSnapshot("b", "idle"))
 	r.do(api.ClientClearImage, api.ImageRequest{Image: "a"})
 	r.do(api.SnapCreate, frozenSnapshot("a", "cleared"))
-	r.lists("a@closed* a@cleared* b@closed* b@idle*")
+	r.lists("a@closed* a@moved* a@cleared* b@closed* b@idle*")
 }
 
 func TestNoFreezeOfAnImageWithSeveralClients(t *testing.T) {

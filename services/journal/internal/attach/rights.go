@@ -465,6 +465,11 @@ func (d *DirectRight) Flushed() { d.activity.recordFlush() }
 // HandedOver reports whether the right has been handed over to another writer.
 func (d *DirectRight) HandedOver() bool { return d.handedOverAt.Load() != 0 }
 
+// Overtaken reports whether that other writer has changed the image.
+func (d *DirectRight) Overtaken() bool {
+	return d.HandedOver() && d.image.ContentVersion() > events.Position(d.handedOverAt.Load())
+}
+
 // HandOver ends the right of an image's writer, once all its writes are safe. The writer keeps the image open.
 func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply api.HandOver, err error) {
 	image, err := ops.FindImage(srv.cfg.Store, req.Image)
@@ -517,6 +522,11 @@ func (r *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yi
 		return errHandedOver
 	}
 	return nil
+}
+
+// overtaken reports whether a client has handed its image over, and another has written since.
+func (r *rights) overtaken(ctx context.Context, h *handle) bool {
+	return h.HandedOver && errors.Is(r.checkUnchangedSince(ctx, h.image, h.Since), errHandedOver)
 }
 
 // ClearImage records in the journal that an operator accepts the losses of an image, and disconnects the clients that
