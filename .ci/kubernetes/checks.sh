@@ -35,6 +35,12 @@ ready() { await kubectl wait --for condition=Ready "${@/#/pod/}"; }
 # Writes a file of random bytes into a pod's volume, and keeps its checksum outside the volume.
 write() { on "$1" "dd if=/dev/urandom of=/data/$2 bs=1M count=8 conv=fsync status=none; sync /data; sha256sum /data/$2" >"$work/$2.sum"; }
 
+# cannot_write POD MESSAGE. The pod must still run scripts, or the write would fail for that reason.
+cannot_write() {
+	on "$1" true
+	if write "$1" refused; then fail "$2"; fi
+}
+
 # Checks that a pod's volume has exactly these files, as they were written.
 has() { on "$1" 'find /data -maxdepth 1 -type f | sort | xargs sha256sum' | diff - <(cd "$work" && cat $(printf '%s.sum\n' "${@:2}" | sort)); }
 
@@ -63,6 +69,8 @@ patches() {
 	for pair in Deployment:tidemark-controller DaemonSet:tidemark-node; do
 		patch_containers "${pair%:*}" "${pair#*:}" '{name: probe, $patch: delete}, {name: driver, livenessProbe: null}'
 	done
+	# After a failure, only loop devices are cleaned up.
+	patch_containers DaemonSet tidemark-gateway '{name: devices, env: [{name: TIDEMARK_DEVICE_DRIVER, value: fuse}]}'
 	# No container can have a capability that the machine withholds.
 	setpriv --dump | grep -q '^Capability bounding set:.*sys_resource' ||
 		patch_containers DaemonSet tidemark-gateway '{name: gateway, securityContext: {capabilities: {add: null}}}'
@@ -159,7 +167,9 @@ raw_volume_is_shared() {
 
 # The snapshotter only asks for group snapshots, and works without them.
 check_roles() {
-	if grep -rh 'is forbidden' "$work"/n?/log/pods | grep -v volumegroupsnapshot; then fail "a role lacks a right"; fi
+	local refusals
+	refusals=$(grep -rhs 'is forbidden' "$work"/n?/log/pods) || true # a log may go while it is read
+	if grep -v volumegroupsnapshot <<<"$refusals" | grep .; then fail "a role lacks a right"; fi
 }
 
 # The second apply runs the job again, beside the running site. Volumes stay mounted while the driver restarts.
@@ -196,7 +206,7 @@ gateway_restarts() {
 # Without a drain, so the devices at that node die under their pods.
 gateway_pod_is_replaced() {
 	gateway_at n3 delete --timeout 10m
-	if write clone refused; then fail "a device works without its helper"; fi
+	cannot_write clone "a device works without its helper"
 	kubectl delete --timeout 10m pod clone
 	pod clone n3 clone
 	ready clone
@@ -217,7 +227,7 @@ volume_is_taken_from_a_node_out_of_service() {
 	kubectl taint node n2 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute
 	pod db-3 n3 db
 	ready db-3
-	if write db-2 refused; then fail "the former node can still write"; fi
+	cannot_write db-2 "the former node can still write"
 	has db-3 first second third fourth fifth
 	kubectl delete --timeout 10m pod db-2
 	kubectl taint node n2 node.kubernetes.io/out-of-service-
