@@ -312,6 +312,31 @@ func TestStorageWithNoRoomAtAllIsExplained(t *testing.T) {
 	}
 }
 
+// tryScheduled makes a schedule's backup while the storage has no room for the objects that match.
+func (n node) tryScheduled(refuses func(name string) bool, all ...*snapshot) {
+	n.t.Helper()
+	n.around = func(verb, name string, request func() error) error {
+		if verb == "put" && refuses(name) {
+			return fault.New(fault.NoSpace, "full")
+		}
+		return request()
+	}
+	b, contents := headFor("vms/db", all...)
+	b.Scheduled.Name = "hourly"
+	if _, err := n.Create(n.t.Context(), b, contents, &counter{}); fault.CodeOf(err) != fault.NoSpace {
+		n.t.Fatalf("the try: %v", err)
+	}
+	n.around = nil
+}
+
+func TestTryWhoseChunksAreRefusedLeavesNoHead(t *testing.T) {
+	n := newNode(t)
+	n.tryScheduled(func(name string) bool { return strings.HasPrefix(name, chunksFolder) }, newSnapshot("ab"))
+	if left := n.under(pendingFolder); len(left) > 0 {
+		t.Errorf("%v is left", left)
+	}
+}
+
 func TestKillAtEveryStepOfABackup(t *testing.T) {
 	n := newNode(t)
 	victim := openNode(n.memory)

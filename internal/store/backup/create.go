@@ -218,8 +218,11 @@ func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte
 	}
 	name := hashPrefix(hash) + "-" + c.newSuffix()
 	size, err := c.put(ctx, name, content)
+	if err != nil {
+		return "", err
+	}
 	c.stored.Add(uint64(size))
-	return chunkName(name), err
+	return chunkName(name), nil
 }
 
 // IsZero reports whether all bytes are zero.
