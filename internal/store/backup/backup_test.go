@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -335,6 +336,44 @@ func TestTryWhoseChunksAreRefusedLeavesNoHead(t *testing.T) {
 	if left := n.under(pendingFolder); len(left) > 0 {
 		t.Errorf("%v is left", left)
 	}
+}
+
+func TestTryWithoutProgressLeavesNothing(t *testing.T) {
+	for _, refused := range [][]string{{"chunks"}, {"chunks", "discarded"}} {
+		n := newNode(t)
+		unchanged := newSnapshot("ab")
+		n.backUp(unchanged)
+		before := n.under("")
+		n.tryScheduled(func(name string) bool {
+			folder, _, _ := strings.Cut(name, "/")
+			return slices.Contains(refused, folder)
+		}, unchanged, newSnapshot("c"))
+		if left := slices.DeleteFunc(n.under(""), func(name string) bool { return slices.Contains(before, name) }); len(left) > 0 {
+			t.Errorf("without room for %v, %v is left", refused, left)
+		}
+	}
+}
+
+func TestLateHeadOfATryDoesNotStopPrunes(t *testing.T) {
+	n := newNode(t)
+	s := newSnapshot("ab")
+	n.backUp(s)
+	var late func() error
+	n.around = func(verb, name string, request func() error) error {
+		if verb == "put" && strings.HasPrefix(name, pendingFolder) && strings.HasSuffix(name, ".1") {
+			late = request
+			return errKilled
+		}
+		return request()
+	}
+	b, contents := headFor("vms/db", s)
+	b.Scheduled.Name = "hourly"
+	if _, err := n.Create(t.Context(), b, contents, &counter{}); !errors.Is(err, errKilled) {
+		t.Fatal(err)
+	}
+	n.prune()
+	n.must(late())
+	n.prune()
 }
 
 func TestKillAtEveryStepOfABackup(t *testing.T) {

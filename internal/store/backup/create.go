@@ -30,25 +30,46 @@ type creation struct {
 	contents []Content // by image
 	meter    Meter
 	avoid    keys // by name: the chunks that are announced or damaged
+	// listInDoubt says that the put of a pending head which names parts has failed, so the head may still arrive.
+	listInDoubt bool
 
 	uploads      singleflight.Group // by hash, so that equal chunks in flight are stored once
 	objects      atomic.Uint64
 	read, stored atomic.Uint64
 }
 
-// Create makes a backup, and returns its head once it is committed. b describes it, with an ID of [NewID], and contents
-// has the content of each of its images.
+// Create makes a backup, and returns its head once it is committed. b describes it, with an ID of [NewID] that no
+// other call has had, and contents has the content of each of its images.
 func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, meter Meter) (Backup, error) {
 	b.Images = slices.Clone(b.Images)
 	c := &creation{Repository: r, head: b, contents: contents, meter: meter}
 	if err := c.storeAll(ctx); err != nil {
 		// A schedule tries again and again. Only tries that have stored chunks stay, because they keep those from a prune.
 		if b.Scheduled.Name != "" && c.stored.Load() == 0 {
-			_ = r.Remove(ctx, b.ID) // err says what is wrong, and a later success removes what is left
+			_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
 		}
 		return b, err
 	}
 	return c.head, c.commit(ctx)
+}
+
+// withdraw removes a backup that has sent no commit. Unlike [Repository.Remove] it stores nothing, so it works on full
+// storage, and leaves nothing.
+func (c *creation) withdraw(ctx context.Context) error {
+	if c.listInDoubt { // if that head arrived after its parts have gone, it would stop all prunes
+		return c.Remove(ctx, c.head.ID)
+	}
+	// The heads go first, because a prune accepts a missing part only from a backup that has none.
+	for _, prefix := range []string{pendingFolder + c.head.ID + ".", listsFolder + runOf(c.head.ID) + "-"} {
+		own, err := names(ctx, c.storage, prefix)
+		if err == nil {
+			err = c.deleteAll(ctx, own)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // storeAll stores all of the backup but its commit.

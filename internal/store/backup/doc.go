@@ -41,6 +41,8 @@
 //   - A backup fails or is killed: its pending heads stay, and protect its chunks for the next attempt.
 //     [Repository.Remove] or [Repository.DiscardEarlier] ends that. Neither can know that the backup has stopped, so
 //     they first store discarded/ID, which voids a later commit.
+//   - A schedule's backup fails before it has stored a chunk: it deletes its own heads and parts. It has sent no commit,
+//     so it stores discarded/ID only if a pending list may still arrive.
 //   - A prune fails or is killed: its announcement stays, because a delete may still arrive. Backups avoid those
 //     chunks. A later prune withdraws the announcement when none of them exists.
 //   - A list cannot be read: prunes stop until that backup is removed. A backup does not use it as its base.

@@ -163,6 +163,33 @@ func TestRandomOrders(t *testing.T) {
 	})
 }
 
+// TestTryWithdrawsAtEveryStepOfAPrune lets a schedule's try fail after it has stored its list, while a prune reads that.
+func TestTryWithdrawsAtEveryStepOfAPrune(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		pruner, s := openNode(n.memory), newSnapshot("a")
+		kept := n.backUp(s)
+		n.must(n.Remove(t.Context(), n.backUp(newSnapshot("b")).ID))
+		b, contents := headFor("vms/db", s)
+		try := &creation{Repository: n.Repository, head: b, contents: contents, meter: &counter{}}
+		n.must(try.storeAll(t.Context()))
+		reset := n.save()
+		for steps, more := 0, true; more; steps++ {
+			reset()
+			prune := startActor(pruner, func(_, name string) bool { return !strings.HasPrefix(name, chunksFolder) }, func() error {
+				_, err := pruner.Prune(t.Context())
+				return err
+			})
+			more = prune.step(steps)
+			n.must(try.withdraw(t.Context()))
+			prune.step(-1)
+			if err := n.differs(kept.ID, s); err != nil || prune.err != nil {
+				t.Fatalf("after %d steps: %v; the prune: %v", steps, err, prune.err)
+			}
+		}
+	})
+}
+
 // TestDiscardedBackupNeverCounts removes a backup at each of its steps, and prunes, before it goes on to commit.
 func TestDiscardedBackupNeverCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

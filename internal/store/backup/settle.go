@@ -42,6 +42,7 @@ func (c *creation) readAvoided(ctx context.Context) error {
 func (c *creation) settle(ctx context.Context) error {
 	for round := 1; round <= roundsMax; round++ {
 		if err := c.storePending(ctx, round); err != nil {
+			c.listInDoubt = true
 			return err
 		}
 		if err := c.readAvoided(ctx); err != nil {
