@@ -227,6 +227,33 @@ func TestCommitThatIsLostFails(t *testing.T) {
 	}
 }
 
+func TestCommitThatIsNotConfirmedFails(t *testing.T) {
+	for _, removed := range []bool{true, false} {
+		n := newNode(t)
+		writer, s, committed := openNode(n.memory), newSnapshot("a"), false
+		writer.around = func(verb, name string, request func() error) error {
+			if committed {
+				return errKilled
+			}
+			if id, ok := strings.CutPrefix(name, backupsFolder); ok && verb == "put" {
+				if committed = true; removed {
+					n.must(n.Remove(t.Context(), id))
+				}
+			}
+			return request()
+		}
+		b, err := writer.try(s)
+		if !errors.Is(err, errKilled) || !strings.Contains(err.Error(), "could not be confirmed") {
+			t.Errorf("removed: %v; the backup: %v", removed, err)
+		}
+		next := n.backUp(s)
+		n.must(n.DiscardEarlier(t.Context(), next))
+		if err := n.differs(b.ID, s); removed != (err != nil) || len(n.under(pendingFolder)) > 0 {
+			t.Errorf("removed: %v; a restore: %v; pending: %v", removed, err, n.under(pendingFolder))
+		}
+	}
+}
+
 func TestHeadThatIsListedButNotFoundStopsThePrune(t *testing.T) {
 	n := newNode(t)
 	n.backUp(newSnapshot("ab"))

@@ -43,6 +43,8 @@
 //     they first store discarded/ID, which voids a later commit.
 //   - A schedule's backup fails before it has stored a chunk: it deletes its own heads and parts. It has sent no commit,
 //     so it stores discarded/ID only if a pending list may still arrive.
+//   - A backup cannot list its heads after its commit: it fails, because it may have been discarded. If it was not, it
+//     is complete all the same.
 //   - A prune fails or is killed: its announcement stays, because a delete may still arrive. Backups avoid those
 //     chunks. A later prune withdraws the announcement when none of them exists.
 //   - A list cannot be read: prunes stop until that backup is removed. A backup does not use it as its base.

@@ -121,9 +121,11 @@ func (c *creation) commit(ctx context.Context) error {
 	h, err := c.headsOf(ctx, c.head.ID)
 	if errors.Is(err, errNoBackup) {
 		return errDiscarded()
+	} else if err != nil { // it may have been discarded
+		return fmt.Errorf("backup %s was stored, but could not be confirmed; it counts only if it is listed as complete: %w", c.head.ID, err)
 	}
 	_ = c.deleteAll(ctx, h.pending[c.head.ID]) // those that stay do no harm, and the next backup deletes them
-	if err == nil && !h.committed[c.head.ID] {
+	if !h.committed[c.head.ID] {
 		return fault.New(fault.Corrupt, "the storage does not list the backup that it has just stored")
 	}
 	return nil
