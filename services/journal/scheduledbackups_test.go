@@ -3,6 +3,7 @@ package journal
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -222,6 +223,37 @@ func TestFailingScheduleKeepsOnlyTriesThatStoredChunks(t *testing.T) {
 	r.roundsAt("2026-05-01 14:00")
 	if all := r.awaitBackups("h-20260501T140000Z"); len(all) != 1 {
 		t.Errorf("after a success: %+v", all)
+	}
+}
+
+// No backup expires here, so only the discarded try can be the reason for a prune.
+func TestScheduleFreesTheChunksOfItsFailedTries(t *testing.T) {
+	r := newBackupRig(t, 0)
+	r.storage.refused.Store([]string{"lists"})
+	r.roundsAt("2026-05-01 11:00")
+	r.awaitLast("the try has failed", func(b api.LastBackup) bool { return b.Error != "" })
+	r.do(api.ImageFill, api.ImageFillRequest{Image: "a", Length: 4096, Pattern: []byte{0xff}})
+	chunks := func() (all []string) {
+		for shard := range 256 {
+			wantNil(t, r.storage.List(t.Context(), fmt.Sprintf("chunks/%02x/", shard), func(name string) { all = append(all, name) }))
+		}
+		return all
+	}
+	ofTry := chunks()
+	if len(ofTry) != 1 {
+		t.Fatalf("the try has stored %v", ofTry)
+	}
+	r.storage.refused.Store([]string{"lists", "chunks"})
+	r.roundsAt("2026-05-01 12:00")
+	sitetest.Eventually(t, "no try reads the first snapshot", func() bool {
+		jobs, _ := r.d.dir.Backups.Jobs()
+		return jobs[len(jobs)-1].Backup.Snapshot == "h-20260501T120000Z" && jobs[len(jobs)-1].Ending != ""
+	})
+	r.storage.refused.Store([]string{})
+	r.roundsAt("2026-05-01 13:00")
+	r.awaitLast("it is good", func(b api.LastBackup) bool { return b.Error == "" && b.ID != "" })
+	if left := chunks(); len(left) != 1 || left[0] == ofTry[0] {
+		t.Errorf("the try has stored %v, and the repository has %v", ofTry, left)
 	}
 }
 

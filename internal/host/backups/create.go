@@ -148,8 +148,13 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 	r.setBackup(j, j.repository.describe(head, backup.Complete))
 	r.mu.Lock()
 	r.setLast(j.repository.name, head)
+	series := o.series[head.Scheduled.Name] // nil for a manual backup
 	r.mu.Unlock()
-	if err := opened.DiscardEarlier(ctx, head); err != nil && !errors.Is(err, context.Canceled) {
+	removed, err := opened.DiscardEarlier(ctx, head)
+	if removed && series != nil {
+		series.unpruned = true
+	}
+	if err != nil && !errors.Is(err, context.Canceled) {
 		r.cfg.Log.Warn("unfinished backups were not removed", "error", err, "see", hints.Command("backup", "list", "--all", "--repo", j.repository.name))
 	}
 	return nil

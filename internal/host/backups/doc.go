@@ -19,6 +19,7 @@
 //   - The copy is closed, or the process dies: the job fails. The next backup finds the chunks that were stored.
 //   - A backup fails: it removes the snapshot that it has taken. If it cannot, the next successful one does.
 //   - The backup of a schedule fails, or its repository cannot be read: the schedule is overdue, and tries again.
+//     Its next success removes the failed tries, and prunes.
 //   - The process dies after a schedule has removed a backup: the chunks go with the next prune.
 //   - A restore fails: it removes its images, which have temporary names until all are whole. If it cannot, the next
 //     restore of that backup does.

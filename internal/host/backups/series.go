@@ -48,10 +48,10 @@ type series struct {
 	failure   error
 	overdue   bool // false if only a removal has failed
 
-	// Used only by the goroutine.
+	// Used only by the goroutine, and by its job while it waits for that.
 	calendar   schedule.Calendar
 	calendarOf events.ScheduleSettings
-	unpruned   bool // backups were removed, but not yet their chunks
+	unpruned   bool // backups or failed tries were removed, but not yet their chunks
 }
 
 // goal is the work that a series has to do. Without a snapshot or a time, it only removes expired backups.

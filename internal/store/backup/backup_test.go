@@ -246,8 +246,8 @@ func TestCommitThatIsNotConfirmedFails(t *testing.T) {
 		if !errors.Is(err, errKilled) || !strings.Contains(err.Error(), "could not be confirmed") {
 			t.Errorf("removed: %v; the backup: %v", removed, err)
 		}
-		next := n.backUp(s)
-		n.must(n.DiscardEarlier(t.Context(), next))
+		_, err = n.DiscardEarlier(t.Context(), n.backUp(s))
+		n.must(err)
 		if err := n.differs(b.ID, s); removed != (err != nil) || len(n.under(pendingFolder)) > 0 {
 			t.Errorf("removed: %v; a restore: %v; pending: %v", removed, err, n.under(pendingFolder))
 		}
@@ -422,7 +422,8 @@ func TestKillAtEveryStepOfABackup(t *testing.T) {
 				t.Fatalf("step %d: %v", step, err)
 			}
 			next := n.backUp(tuesday)
-			n.must(errors.Join(n.differs(next.ID, tuesday), n.DiscardEarlier(t.Context(), next)))
+			_, err = n.DiscardEarlier(t.Context(), next)
+			n.must(errors.Join(err, n.differs(next.ID, tuesday)))
 			uploads := 0
 			for name := range n.used {
 				if strings.HasPrefix(name, chunksFolder) {

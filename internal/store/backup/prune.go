@@ -32,11 +32,12 @@ func explainFull(err error) error {
 	return fmt.Errorf("%w; a few KiB must be stored before anything is deleted: raise the quota, or delete some other file", err)
 }
 
-// DiscardEarlier removes the unfinished backups that the writer of a complete backup had begun before it.
-func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) error {
+// DiscardEarlier removes the unfinished backups that the writer of a complete backup had begun before it. It reports
+// whether it has removed any, also with an error. Their space is freed by the next [Repository.Prune].
+func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool, err error) {
 	h, err := r.listHeads(ctx, "")
 	if err != nil {
-		return err
+		return false, err
 	}
 	for id, pending := range h.pending {
 		earlier, err := r.getHead(ctx, pending[0], id)
@@ -48,12 +49,13 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) error {
 			err = r.deleteAll(ctx, pending)
 		default:
 			err = r.Remove(ctx, id)
+			removed = removed || err == nil
 		}
 		if err != nil && !errors.Is(err, errNoBackup) {
-			return err
+			return removed, err
 		}
 	}
-	return nil
+	return removed, nil
 }
 
 // Prune deletes the objects that no backup needs, and returns how many chunks those were.
