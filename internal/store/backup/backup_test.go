@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"runtime/metrics"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"tidemark/internal/base/fault"
 )
@@ -517,6 +520,37 @@ func TestOnlyInitCreatesARepository(t *testing.T) {
 	n.flip(n.under(keysFolder)[0])
 	if current, err := n.Current(t.Context()); current || err != nil {
 		t.Errorf("with a damaged key: %v, %v", current, err)
+	}
+}
+
+func TestRepositoriesTakeTurnsAtScrypt(t *testing.T) {
+	const scryptBytes = 1 << 10 << workFactorDefault
+	m := &memory{t: t, objects: map[string][]byte{}, used: map[string]bool{}}
+	if _, err := Init(t.Context(), m, testPassword, Settings{}); err != nil {
+		t.Fatal(err)
+	}
+	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
+	heap := func() uint64 {
+		metrics.Read(sample)
+		return sample[0].Value.Uint64()
+	}
+	before := heap()
+	var ended atomic.Int32
+	passwords := []string{testPassword, "wrong"}
+	for _, password := range passwords {
+		go func() {
+			defer ended.Add(1)
+			if _, err := Open(t.Context(), m, password); (err == nil) != (password == testPassword) {
+				t.Errorf("with the password %q: %v", password, err)
+			}
+		}()
+	}
+	most := before
+	for tick := time.Tick(time.Millisecond); int(ended.Load()) < len(passwords); <-tick {
+		most = max(most, heap())
+	}
+	if most-before > scryptBytes*3/2 {
+		t.Errorf("the heap has grown by %d MiB", (most-before)>>20)
 	}
 }
 

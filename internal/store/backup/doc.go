@@ -55,7 +55,7 @@
 //
 // The chunks in flight are bounded for each [Repository], and lists are handled a part at a time. There is no index:
 // a chunk is found by listing the names that begin with its hash. Work that compares all chunks does so in as many
-// passes, over some shards each, as keep its sets within bounds.
+// passes, over some shards each, as keep its sets within bounds. A process runs scrypt for one key at a time.
 //
 // # Files
 //

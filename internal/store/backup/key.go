@@ -13,6 +13,7 @@ import (
 	"math/bits"
 	"runtime/debug"
 	"strings"
+	"sync"
 	"time"
 
 	"filippo.io/age"
@@ -76,13 +77,19 @@ func (k key) seal(password string) ([]byte, error) {
 	}
 	to.SetWorkFactor(k.WorkFactor)
 	settings, _ := json.Marshal(k.Settings) // numbers always encode
+	scrypting.Lock()
 	defer k.releaseScrypt()
 	return encrypt(fmt.Appendf(nil, "# %s\n%s\n", settings, k.identity), to)
 }
 
-// releaseScrypt returns scrypt's memory, which would otherwise set the heap's next goal.
-func (k key) releaseScrypt() {
-	if k.WorkFactor >= workFactorDefault {
+// scrypting is held from before scrypt runs until its memory is returned. No request is sent meanwhile, so storage that
+// hangs delays no other repository.
+var scrypting sync.Mutex //nolint:gochecknoglobals // it bounds the memory of the process, whatever its repositories
+
+// releaseScrypt returns scrypt's memory, which would otherwise set the heap's next goal, and unlocks scrypting.
+func (k *key) releaseScrypt() {
+	defer scrypting.Unlock()
+	if k.WorkFactor == 0 || k.WorkFactor >= workFactorDefault { // a wrong password leaves it unknown
 		debug.FreeOSMemory()
 	}
 }
@@ -102,6 +109,8 @@ func readKey(ctx context.Context, s Storage, name, password string) (k key, err 
 	} else if err != nil {
 		return k, err
 	}
+	scrypting.Lock()
+	defer k.releaseScrypt()
 	text, err := decrypt(k.sealed, with, nil)
 	if err != nil {
 		return k, errPassword
@@ -110,7 +119,6 @@ func readKey(ctx context.Context, s Storage, name, password string) (k key, err 
 	if err := json.Unmarshal([]byte(settings), &k.Settings); err != nil {
 		return k, damaged(name, "it has no settings")
 	}
-	defer k.releaseScrypt()
 	if err := k.check(); err != nil {
 		return k, err
 	}
