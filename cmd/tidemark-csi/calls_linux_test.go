@@ -4,17 +4,23 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"tidemark/internal/device"
+	"tidemark/internal/harness/fileload"
+	"tidemark/internal/harness/sitetest"
 )
 
 const (
@@ -173,6 +179,43 @@ func requireContent(t *testing.T, path, version string) {
 	got := make([]byte, mib)
 	if _, err := f.ReadAt(got, 0); err != nil || !bytes.Equal(got, contentOf(version)) {
 		t.Errorf("%s does not have the version %q (%v)", path, version, err)
+	}
+}
+
+// startLoad runs the checksummed workload in a pod's folder. It ends before the node is released, which its open files
+// would prevent.
+func (n *node) startLoad(folder string) *fileload.Load {
+	load := fileload.Start(folder)
+	n.t.Cleanup(func() {
+		if n.t.Failed() {
+			n.killHelpers() // the writers and the unmount may wait for a gateway or an owner that does not return
+		}
+		load.Stop()
+	})
+	return load
+}
+
+// killHelpers makes the node's devices fail their requests.
+func (n *node) killHelpers() {
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
+	defer cancel()
+	devices, err := n.devices.List(ctx)
+	for _, d := range devices {
+		if d.State != device.Dead && d.PID > 0 {
+			err = errors.Join(err, syscall.Kill(d.PID, syscall.SIGKILL))
+		}
+	}
+	if err != nil {
+		n.t.Errorf("kill the helpers of node %s: %v", n.name, err)
+	}
+}
+
+func awaitProgress(t *testing.T, load *fileload.Load, after string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
+	defer cancel()
+	if err := load.Progress(ctx); err != nil {
+		t.Fatalf("after %s: %v", after, err)
 	}
 }
 

@@ -326,6 +326,47 @@ exec tail -f /dev/null
 	requireContent(t, n.startPod(v)+"/file", "without a driver")
 }
 
+// TestWorkloadSurvivesKills kills the driver, the gateway and the owner in turn, while a pod writes and checks its files.
+func TestWorkloadSurvivesKills(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	for kind, size := range map[string]int64{"ext4": 32 * mib, "xfs": 320 * mib} {
+		t.Run(kind, func(t *testing.T) {
+			c, a := installWithNode(t)
+			v := c.create(claim{name: "db", size: size, use: fileSystem(kind)})
+			load := a.startLoad(a.startPod(v))
+			awaitProgress(t, load, "the start")
+			for _, victim := range []struct {
+				name string
+				*process
+				pauses bool // the volume waits for it
+			}{
+				{"the node's driver", a.driver, false},
+				{"the controller", c.controller, false},
+				{"the gateway", a.gateway, true},
+				{"the owner", c.site[0], true},
+			} {
+				victim.kill()
+				if !victim.pauses {
+					awaitProgress(t, load, "the kill of "+victim.name)
+				}
+				victim.restart()
+				awaitProgress(t, load, "the restart of "+victim.name)
+			}
+			must(t, load.Stop())
+			a.stopPod(v)
+
+			// The gateway of another node can have the files only from the site.
+			for _, n := range []*node{a, c.addNode("b")} {
+				must(t, load.Verify(n.startPod(v)))
+				n.stopPod(v)
+			}
+			must(t, c.delete(v))
+			c.requireEmpty()
+		})
+	}
+}
+
 // TestVolumeMovesFromANodeThatIsGone has a node whose gateway and pods run on, whatever Kubernetes says of it.
 func TestVolumeMovesFromANodeThatIsGone(t *testing.T) {
 	c, a := installWithNode(t)
