@@ -144,6 +144,15 @@ func TestGuestThatVanishesAfterAHandOverDoesNotCount(t *testing.T) {
 	must(t, <-s.snapFrozen("s"))
 }
 
+func TestGuestThatVanishesWithoutASuccessorCounts(t *testing.T) {
+	s := withImage(t)
+	a, _ := s.freezingHost("a", false)
+	a.connect().put(0, 'x')
+	s.handOver()
+	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	s.wantFreezeFailed(s.snapFrozen("s"), "a writer has not closed")
+}
+
 func TestGatewayVouchesForOneProgramOnly(t *testing.T) {
 	s := withImage(t)
 	a, atA := s.freezingHost("a", false)

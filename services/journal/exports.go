@@ -88,7 +88,11 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 	s.Settled, s.Recovered = od.operations.AwaitSettled, od.clientServer.AwaitRecovery
 	s.Arbitrate(od.clientServer)
 	if nbd.Client(ctx) != "" {
-		s.BeginWriting = func() func(bool) { return od.res.unclosed.Begin(image.ID()) }
+		s.BeginWriting = func() func(bool) {
+			unclosed := od.res.unclosed
+			end := unclosed.Begin(image.ID())
+			return func(closed bool) { end(closed || s.WriteRight().HandedOver() && unclosed.Succeeded(image.ID())) }
+		}
 	}
 	od.clientServer.OpenedDirect(ctx, image)
 	b.session, b.Device = s, export.UnderLease(od.res.lease, s)

@@ -199,9 +199,11 @@ func TestNoFreezeOfAnImageThatItsWriterHasNotClosed(t *testing.T) {
 
 	source := writing("a")
 	r.do(api.ClientHandOver, api.ImageRequest{Image: "a"})
-	target := writing("a")
-	wantNil(t, target.ReadAt(t.Context(), make([]byte, 1), 0)) // its write is applied
-	wantNil(t, target.Close(t.Context()))
+	vanish(source)
+	r.refused(fault.Busy, refusal, api.SnapCreate, frozenSnapshot("", "s"))
+	source = writing("a")
+	r.do(api.ClientHandOver, api.ImageRequest{Image: "a"})
+	wantNil(t, writing("a").Close(t.Context()))
 	vanish(source)
 	r.do(api.SnapCreate, frozenSnapshot("a", "moved"))
 

@@ -69,12 +69,17 @@ func (srv *Server) noteUnclosed(n events.Notice) {
 	case n.What == events.ImageCleared:
 		srv.cfg.Unclosed.Remove(n.Image)
 	case n.What == events.ClientEvicted, n.What == events.ClientLeft, n.What == events.ImageHeld && n.Mode == events.Unheld && n.Snapshot == 0:
-		for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Mode >= events.Writing && (n.Image == 0 || h.Image == n.Image) }) {
-			if h.Client == n.Client {
+		for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return n.Image == 0 || h.Image == n.Image }) {
+			if h.Client == n.Client && (h.Mode >= events.Writing || h.HandedOver) && !srv.hasSuccessor(h.Hold) {
 				srv.cfg.Unclosed.Add(h.Image)
 			}
 		}
 	}
+}
+
+// hasSuccessor reports whether a hold was handed over, and someone else has taken charge of its image.
+func (srv *Server) hasSuccessor(h clienttable.Hold) bool {
+	return h.HandedOver && srv.cfg.Unclosed.Succeeded(h.Image)
 }
 
 // freezes passes a gateway's reports to the freeze that waits for them. A directory has one freeze at a time.

@@ -136,7 +136,7 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	var base []events.Position
 	switch held := cc.handle(subject); {
 	case n.Mode == events.Unheld:
-		if held != nil && e.Notice.Text == clientproto.Abandoned && !srv.rights.overtaken(ctx, held) {
+		if held != nil && e.Notice.Text == clientproto.Abandoned && !srv.hasSuccessor(held.Hold) {
 			srv.cfg.Unclosed.Add(n.Image)
 		}
 	case n.Mode < events.Writing:

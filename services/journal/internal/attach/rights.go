@@ -465,11 +465,6 @@ func (d *DirectRight) Flushed() { d.activity.recordFlush() }
 // HandedOver reports whether the right has been handed over to another writer.
 func (d *DirectRight) HandedOver() bool { return d.handedOverAt.Load() != 0 }
 
-// Overtaken reports whether that other writer has changed the image.
-func (d *DirectRight) Overtaken() bool {
-	return d.HandedOver() && d.image.ContentVersion() > events.Position(d.handedOverAt.Load())
-}
-
 // HandOver ends the right of an image's writer, once all its writes are safe. The writer keeps the image open.
 func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply api.HandOver, err error) {
 	image, err := ops.FindImage(srv.cfg.Store, req.Image)
@@ -489,6 +484,7 @@ func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply ap
 	direct := slices.Clone(srv.rights.direct[image.ID()])
 	srv.rights.mu.Unlock()
 	for _, d := range direct {
+		srv.cfg.Unclosed.HandOver(image.ID())
 		reply.From, err = directWriter, errors.Join(err, d.handOver(ctx))
 	}
 	if len(direct) > 0 { // any client that has the right by now is the next writer
@@ -503,6 +499,7 @@ func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply ap
 			if h.Spoiled {
 				n = events.Notice{What: events.ClientEvicted, Client: h.Client, Image: h.Image, Text: srv.table.Get(h.Client).Reason}
 			}
+			srv.cfg.Unclosed.HandOver(h.Image)
 			if err := srv.logNotices(n); err != nil {
 				return err
 			}
@@ -522,11 +519,6 @@ func (r *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yi
 		return errHandedOver
 	}
 	return nil
-}
-
-// overtaken reports whether a client has handed its image over, and another has written since.
-func (r *rights) overtaken(ctx context.Context, h *handle) bool {
-	return h.HandedOver && errors.Is(r.checkUnchangedSince(ctx, h.image, h.Since), errHandedOver)
 }
 
 // ClearImage records in the journal that an operator accepts the losses of an image, and disconnects the clients that

@@ -135,7 +135,7 @@ func (s *Session) Release() { s.release(false) }
 
 func (s *Session) release(closed bool) {
 	if end := s.endWriting.Load(); end != nil {
-		(*end)(closed || s.right.Load().Overtaken()) // how the image is left is then up to its next writer
+		(*end)(closed)
 	}
 	if s.onRelease != nil {
 		s.onRelease()

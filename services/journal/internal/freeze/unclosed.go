@@ -24,11 +24,16 @@ type Unclosed struct {
 	mu       sync.Mutex
 	writers  map[events.ImageID]int  // the node's NBD sessions that have written
 	vanished map[events.ImageID]bool // also if no mark could be made
+	// succeeded has the images that were handed over, and says whether someone has taken charge since.
+	succeeded map[events.ImageID]bool
 }
 
 // NewUnclosed returns the unclosed images of the copy in a folder.
 func NewUnclosed(fsys vfs.FS, folder string, log *slog.Logger) *Unclosed {
-	return &Unclosed{fs: fsys, folder: folder, log: log, writers: map[events.ImageID]int{}, vanished: map[events.ImageID]bool{}}
+	return &Unclosed{
+		fs: fsys, folder: folder, log: log,
+		writers: map[events.ImageID]int{}, vanished: map[events.ImageID]bool{}, succeeded: map[events.ImageID]bool{},
+	}
 }
 
 // Begin records that an NBD client of this node is about to write. It may be the writer that had vanished. Only the
@@ -51,6 +56,21 @@ func (u *Unclosed) Add(image events.ImageID) { u.change(image, 0, true) }
 // Remove records that another writer, or an operator, has taken charge of an image.
 func (u *Unclosed) Remove(image events.ImageID) { u.change(image, 0, false) }
 
+// HandOver records that the writer of an image is about to lose its right, and to keep the image open.
+func (u *Unclosed) HandOver(image events.ImageID) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.succeeded[image] = false
+}
+
+// Succeeded reports whether another writer, or an operator, has taken charge of an image since its hand-over. How the
+// former writer leaves then no longer matters.
+func (u *Unclosed) Succeeded(image events.ImageID) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.succeeded[image]
+}
+
 // Has reports whether a writer of an image may have vanished.
 func (u *Unclosed) Has(image events.ImageID) bool {
 	u.mu.Lock()
@@ -66,6 +86,9 @@ func (u *Unclosed) path(image events.ImageID) string {
 func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+	if _, handedOver := u.succeeded[image]; handedOver && !vanished {
+		u.succeeded[image] = true
+	}
 	u.set(image, writers, vanished)
 }
 
