@@ -2,6 +2,7 @@ package backup
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
@@ -67,10 +68,10 @@ func TestPruneAndBackupStalledAtEveryStep(t *testing.T) {
 		run := func(i, j, k int) (moreI, moreJ, moreK bool) {
 			reset()
 			var b Backup
-			begun := false
+			var begun atomic.Bool // requests run in parallel
 			backup := startActor(writer, func(verb, name string) bool {
-				begun = begun || verb == "put" // before that it only looks for a base
-				return begun && stalls(verb, name)
+				begun.CompareAndSwap(false, verb == "put") // before that it only looks for a base
+				return begun.Load() && stalls(verb, name)
 			}, func() (err error) {
 				b, err = writer.try(s)
 				return err
