@@ -301,8 +301,8 @@ func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 	sitetest.Eventually(t, "nothing is behind", func() bool { return lag() == (api.Lag{}) })
 }
 
-// A message that is long on its way over a slow link is no standstill: status says how fast the copy
-// catches up, and for how long.
+// A write that is long on its way over a slow link is no standstill, although none of its messages is applied before
+// the last has arrived. Status says how fast the copy catches up, and for how long.
 func TestSlowLinkIsNoStandstill(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -320,8 +320,8 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	west.sameAs(east)
 	const rate = 400 * faultlink.Kbit
 	line.SetSpeed(faultlink.Speed{Rate: rate})
-	for range 8 { // 18 s each: it lags far for as long as the test may take
-		east.write("disk0", noise(900<<10), 8<<20)
+	for range 4 { // 42 s each, the first message within 11: it lags far for as long as the test may take
+		east.write("disk0", noise(2<<20), 8<<20)
 	}
 	// The rate is that of the last seconds, in which a busy machine may have held up the link.
 	for began, right := time.Now(), 0; ; <-time.After(time.Second) {
@@ -333,7 +333,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 		if right++; lag.Rate < rate/2 || lag.Rate > 2*rate || lag.Left == 0 {
 			right = 0
 		}
-		if after > DefaultTimeouts().Stall+5*time.Second && right >= 3 {
+		if after > DefaultTimeouts().Stall+15*time.Second && right >= 3 {
 			break
 		}
 		if after > sitetest.WaitTimeout {

@@ -90,6 +90,14 @@ func (c *Copy) received() events.Mark {
 	return logged
 }
 
+// awaitsSource reports whether the copy can apply nothing until more arrives: it has applied all that it has received,
+// except perhaps the beginning of a write that takes several messages.
+func (c *Copy) awaitsSource() bool {
+	p := c.Applier.Progress()
+	_, buffered := c.Inbox.Oldest()
+	return c.received().Position <= p.Applied || !buffered && !p.Busy && p.Due > p.Applied
+}
+
 // Unsynced reports whether the copy is empty or its first sync has not ended.
 func (c *Copy) Unsynced() bool { return Unsynced(c.Store) }
 

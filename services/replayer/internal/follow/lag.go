@@ -163,7 +163,7 @@ type progressSample struct {
 
 func (st *Status) sampleProgress() progressSample {
 	p := progressSample{applied: st.Marks().Applied.Position}
-	if own := st.Copy(); own != nil && own.received().Position <= p.applied { // receiving does not count as progress while messages wait to be applied
+	if own := st.Copy(); own != nil && own.awaitsSource() { // receiving does not count as progress while messages wait to be applied
 		p.received = st.receivedBytes()
 	}
 	if copied := st.Progress(time.Now()); copied != nil {
