@@ -134,6 +134,7 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	}
 	var opened []*handle
 	var base []events.Position
+	takesCharge := false
 	switch held := cc.handle(subject); {
 	case n.Mode == events.Unheld:
 		if held != nil && e.Notice.Text == clientproto.Abandoned && !srv.hasSuccessor(held.Hold) {
@@ -164,9 +165,7 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 		if base, err = srv.baseVersion(ctx, held.image, e); err != nil {
 			return err
 		}
-		if held.Mode < events.Writing {
-			srv.cfg.Unclosed.Remove(n.Image)
-		}
+		takesCharge = held.Mode < events.Writing
 	}
 	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}
 	if image, ok := srv.cfg.Store.Image(n.Image); ok {
@@ -174,6 +173,9 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	}
 	if err = srv.logEntry(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
 		go cc.closeWhenSpace() // the client does not retry
+	}
+	if takesCharge && err == nil {
+		srv.cfg.Unclosed.Remove(n.Image)
 	}
 	cc.refreshHandles(opened...)
 	return err

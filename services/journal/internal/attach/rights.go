@@ -393,8 +393,8 @@ func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
 	return nil
 }
 
-// handOver gives the right up, once all its changes are safe.
-func (d *DirectRight) handOver(ctx context.Context) error {
+// handOver gives the right up, once all its changes are safe. It calls record before another writer can have the right.
+func (d *DirectRight) handOver(ctx context.Context, record func(events.ImageID)) error {
 	d.placing.Lock()
 	defer d.placing.Unlock()
 	if d.rights.writer.MustPark() { // parked changes are not placed yet
@@ -406,6 +406,7 @@ func (d *DirectRight) handOver(ctx context.Context) error {
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
 	d.handedOverAt.CompareAndSwap(0, uint64(d.rights.copy.Applier.Marks().Logged.Position))
+	record(d.image.ID())
 	d.remove()
 	return nil
 }
@@ -484,8 +485,7 @@ func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply ap
 	direct := slices.Clone(srv.rights.direct[image.ID()])
 	srv.rights.mu.Unlock()
 	for _, d := range direct {
-		srv.cfg.Unclosed.HandOver(image.ID())
-		reply.From, err = directWriter, errors.Join(err, d.handOver(ctx))
+		reply.From, err = directWriter, errors.Join(err, d.handOver(ctx, srv.cfg.Unclosed.HandOver))
 	}
 	if len(direct) > 0 { // any client that has the right by now is the next writer
 		return reply, err
