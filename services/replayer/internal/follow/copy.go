@@ -93,9 +93,8 @@ func (c *Copy) received() events.Mark {
 // awaitsSource reports whether the copy can apply nothing until more arrives: it has applied all that it has received,
 // except perhaps the beginning of a write that takes several messages.
 func (c *Copy) awaitsSource() bool {
-	p := c.Applier.Progress()
-	_, buffered := c.Inbox.Oldest()
-	return c.received().Position <= p.Applied || !buffered && !p.Busy && p.Due > p.Applied
+	p, received := c.Applier.Progress(), c.received().Position
+	return received <= p.Applied || received <= p.Due && !p.Busy
 }
 
 // Unsynced reports whether the copy is empty or its first sync has not ended.
