@@ -186,7 +186,7 @@ func TestJournalWithoutAHolder(t *testing.T) {
 	site.stop(t)
 	damageEnd(t, data, journal)
 	site = startServe(t, "--data", data, "--node", "n1", "--services", "policy,notifier")
-	_, messages = run(1, "journal", "export", "--no-error", "vms/db", "-", "--timeout", "3s")
+	_, messages = run(1, "journal", "export", "--no-error", "vms/db", "-")
 	if !strings.Contains(messages, "message 1 is left out") || strings.Count(messages, "left out") != 2 {
 		t.Errorf("a damaged end: %s", messages)
 	}
