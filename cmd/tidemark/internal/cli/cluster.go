@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -401,24 +402,29 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 		r.cli.Infof("%s holds nothing any more: stop its processes. If a server of an outside NATS cluster leaves with it, add another first, then `nats server cluster peer-remove` it", r.node)
 		return nil
 	}
+	return r.removeServer(ctx)
+}
+
+// removeServer moves the streams away from the node's NATS server. Another node that is busy copying them can miss a
+// roll call, and so count as down for a moment. That refusal ends the removal only if it lasts.
+func (r *nodeRemoval) removeServer(ctx context.Context) error {
 	return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, func(left api.Removing) string {
 		if left.Done {
 			return ""
 		}
 		return fmt.Sprintf("%s still keeps %d streams; %d are being copied", r.node, left.Streams, left.Short)
-	})
+	}, fault.Busy)
 }
 
 // pollRemoval repeats a request until describeRemaining returns "" for the reply, and prints each new description. It
-// tolerates errors from elections and from the departing server for up to --timeout.
-func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, describeRemaining func(Reply) string) error {
+// tolerates errors from elections and from the departing server, and those with further codes, for up to --timeout.
+func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, describeRemaining func(Reply) string, tolerated ...fault.Code) error {
+	tolerated = append(tolerated, fault.Timeout, fault.NoQuorum, fault.NotReady)
 	for answered := time.Now(); ; {
 		reqCtx, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalCallTimeout))
 		reply, err := admin.Call[Reply](reqCtx, r.site, subject, request)
 		cancel()
-		code := fault.CodeOf(err)
-		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.NotReady
-		if err != nil && (!transient || time.Since(answered) > r.cli.timeout) {
+		if err != nil && (!slices.Contains(tolerated, fault.CodeOf(err)) || time.Since(answered) > r.cli.timeout) {
 			return err
 		}
 		if err == nil {

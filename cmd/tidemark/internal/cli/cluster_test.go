@@ -10,11 +10,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/daemon/streamrepair"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
@@ -214,6 +217,28 @@ func TestNodesJoinAndLeave(t *testing.T) {
 	n3.stop(t)
 	replace("n3", 5, "n1", "n4", "n5")
 	f.refused(f.launch(3), "was removed")
+}
+
+// A node that is busy copying streams can miss a roll call, and then counts as down for one step.
+func TestRemovalOutlastsAMissedRollCall(t *testing.T) {
+	t.Parallel()
+	site := sitetest.Start(t, "east")
+	var steps atomic.Int32
+	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler), rpc.On(api.ServerRemove, func(context.Context, api.ServerRemoval) (api.Removing, error) {
+		if steps.Add(1) == 1 {
+			return api.Removing{}, fault.New(fault.Busy, "too few nodes run")
+		}
+		return api.Removing{Done: true}, nil
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	r := &nodeRemoval{cli: &cli{timeout: sitetest.WaitTimeout}, site: admin.New(admin.Config{URL: site.Server.URL()}), node: "n2"}
+	defer r.site.Close()
+	if err := r.removeServer(t.Context()); err != nil {
+		t.Error(err)
+	}
 }
 
 // A node whose streams are gone does not know the other nodes.
