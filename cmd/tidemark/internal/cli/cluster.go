@@ -417,7 +417,7 @@ func (r *nodeRemoval) removeServer(ctx context.Context) error {
 }
 
 // pollRemoval repeats a request until describeRemaining returns "" for the reply, and prints each new description. It
-// tolerates errors from elections and from the departing server, and those with further codes, for up to --timeout.
+// tolerates errors from elections and from the departing server for up to --timeout, and also the codes in tolerated.
 func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, describeRemaining func(Reply) string, tolerated ...fault.Code) error {
 	tolerated = append(tolerated, fault.Timeout, fault.NoQuorum, fault.NotReady)
 	for answered := time.Now(); ; {

@@ -79,7 +79,7 @@ func (srv *Server) noteUnclosed(n events.Notice) {
 
 // hasSuccessor reports whether a hold was handed over, and someone else has taken charge of its image.
 func (srv *Server) hasSuccessor(h clienttable.Hold) bool {
-	return h.HandedOver && srv.cfg.Unclosed.Succeeded(h.Image)
+	return h.HandedOver && srv.cfg.Unclosed.HasSuccessor(h.Image)
 }
 
 // freezes passes a gateway's reports to the freeze that waits for them. A directory has one freeze at a time.

@@ -24,15 +24,15 @@ type Unclosed struct {
 	mu       sync.Mutex
 	writers  map[events.ImageID]int  // the node's NBD sessions that have written
 	vanished map[events.ImageID]bool // also if no mark could be made
-	// succeeded has the images that were handed over, and says whether someone has taken charge since.
-	succeeded map[events.ImageID]bool
+	// successor has the images that were handed over, and says whether someone has taken charge since.
+	successor map[events.ImageID]bool
 }
 
 // NewUnclosed returns the unclosed images of the copy in a folder.
 func NewUnclosed(fsys vfs.FS, folder string, log *slog.Logger) *Unclosed {
 	return &Unclosed{
 		fs: fsys, folder: folder, log: log,
-		writers: map[events.ImageID]int{}, vanished: map[events.ImageID]bool{}, succeeded: map[events.ImageID]bool{},
+		writers: map[events.ImageID]int{}, vanished: map[events.ImageID]bool{}, successor: map[events.ImageID]bool{},
 	}
 }
 
@@ -60,15 +60,15 @@ func (u *Unclosed) Remove(image events.ImageID) { u.change(image, 0, false) }
 func (u *Unclosed) HandOver(image events.ImageID) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.succeeded[image] = false
+	u.successor[image] = false
 }
 
-// Succeeded reports whether another writer, or an operator, has taken charge of an image since its hand-over. How the
+// HasSuccessor reports whether another writer, or an operator, has taken charge of an image since its hand-over. How the
 // former writer leaves then no longer matters.
-func (u *Unclosed) Succeeded(image events.ImageID) bool {
+func (u *Unclosed) HasSuccessor(image events.ImageID) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.succeeded[image]
+	return u.successor[image]
 }
 
 // Has reports whether a writer of an image may have vanished.
@@ -86,8 +86,8 @@ func (u *Unclosed) path(image events.ImageID) string {
 func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if _, handedOver := u.succeeded[image]; handedOver && !vanished {
-		u.succeeded[image] = true
+	if _, handedOver := u.successor[image]; handedOver && !vanished {
+		u.successor[image] = true
 	}
 	u.set(image, writers, vanished)
 }
