@@ -99,11 +99,12 @@ func (r backupRig) change(chunk byte) {
 }
 
 // awaitBackups waits until the repository has complete backups of exactly these snapshots, which are given sorted.
-func (r backupRig) awaitBackups(want string) (all []api.Backup) {
+// It returns the backups in any state, as the last job has left them.
+func (r backupRig) awaitBackups(want string) []api.Backup {
 	r.t.Helper()
 	sitetest.Eventually(r.t, "there are backups of "+want, func() bool {
 		var names []string
-		all, _ = r.vault.List(r.t.Context(), api.BackupListRequest{})
+		all, _ := r.vault.List(r.t.Context(), api.BackupListRequest{})
 		for _, b := range all {
 			if b.State == "complete" {
 				names = append(names, b.Snapshot)
@@ -112,6 +113,9 @@ func (r backupRig) awaitBackups(want string) (all []api.Backup) {
 		slices.Sort(names)
 		return strings.Join(names, " ") == want && len(r.d.dir.Backups.Open()) == 0
 	})
+	// A job discards earlier tries after its commit, so the list above may be older than its end.
+	all, err := r.vault.List(r.t.Context(), api.BackupListRequest{})
+	wantNil(r.t, err)
 	return all
 }
 
