@@ -3,6 +3,7 @@ package journal
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -216,6 +217,37 @@ func TestNoFreezeOfAnImageThatItsWriterHasNotClosed(t *testing.T) {
 	r.do(api.ClientClearImage, api.ImageRequest{Image: "a"})
 	r.do(api.SnapCreate, frozenSnapshot("a", "cleared"))
 	r.lists("a@closed* a@moved* a@cleared* b@closed* b@idle*")
+}
+
+func TestMarkOfAnUnclosedImageGoesWithTheImage(t *testing.T) {
+	r := newFreezeRig(t)
+	for _, image := range []string{"a", "b"} {
+		wantNil(t, r.guest(image).WriteAt(t.Context(), []byte("mounted"), 0, true))
+	}
+	r.stop()
+	r.open()
+	r.do(api.ImageRemove, api.ImageRequest{Image: "a"})
+	r.do(api.SnapCreate, snapRequest("b", "s")) // the store may apply a removal only after its reply
+	if marks, err := filepath.Glob(filepath.Join(r.d.dir.Folder(), "unclosed-*")); len(marks) != 1 {
+		t.Errorf("the marks are %q, %v", marks, err)
+	}
+	r.refused(fault.Busy, "a writer has not closed vms/prod/b", api.SnapCreate, frozenSnapshot("", "f"))
+}
+
+// A new schedule takes over the snapshots of its name, so only the reason of the warning changes.
+func TestReasonOfAFailedFreezeGoesWithItsSchedule(t *testing.T) {
+	r := newFreezeRig(t)
+	r.guest("a")
+	r.freezeBy(refusing)
+	schedule := hourly(1)
+	schedule.Settings.Freeze = true
+	r.do(api.ScheduleCreate, schedule)
+	r.do(api.ScheduleRun, api.ScheduleRequest{Name: "h"})
+	r.do(api.ScheduleRemove, api.ScheduleRequest{Name: "h"})
+	r.do(api.ScheduleCreate, schedule)
+	if why := r.d.localStatus().Schedules[0].Unfrozen; why != "no freeze was confirmed for it" {
+		t.Errorf("the reason is %q", why)
+	}
 }
 
 func TestNoFreezeOfAnImageWithSeveralClients(t *testing.T) {

@@ -332,7 +332,11 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	before := func(ctx context.Context, op ops.Operation) (func(), error) {
 		return od.clientServer.BeforeOperation(ctx, op)
 	}
-	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Before: before, After: od.local.afterOperation, Announce: true})
+	after := func(ctx context.Context) {
+		od.local.afterOperation(ctx)
+		od.res.unclosed.Sweep(func(id events.ImageID) bool { _, ok := od.Store.Image(id); return ok })
+	}
+	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Before: before, After: after, Announce: true})
 	od.local.main = mainJournal{writer: od.writer, operations: od.operations, checks: od.checks, session: od.mirroredSession}
 	od.images, od.snapshots = ops.NewImages(od.operations, od.local), ops.NewSnapshots(od.operations, od.catalog(), od.local)
 	od.jobs = jobs.NewManager(jobs.Config{

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -79,8 +80,24 @@ func (u *Unclosed) Has(image events.ImageID) bool {
 	return u.vanished[image] || u.writers[image] == 0 && (marked || err != nil)
 }
 
+// Sweep forgets the images that no longer exist.
+func (u *Unclosed) Sweep(exists func(events.ImageID) bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	maps.DeleteFunc(u.successor, func(image events.ImageID, _ bool) bool { return !exists(image) })
+	names, _ := u.fs.ReadDir(u.folder) // a later sweep finds what this one misses
+	for _, name := range names {
+		var image events.ImageID
+		if _, err := fmt.Sscanf(name, markFormat, &image); err == nil && !exists(image) {
+			u.set(image, 0, false)
+		}
+	}
+}
+
+const markFormat = "unclosed-%d"
+
 func (u *Unclosed) path(image events.ImageID) string {
-	return filepath.Join(u.folder, fmt.Sprint("unclosed-", image))
+	return filepath.Join(u.folder, fmt.Sprintf(markFormat, image))
 }
 
 func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {

@@ -83,7 +83,11 @@ func (s *Scheduler) Remove(ctx context.Context, r api.ScheduleRequest) error {
 	if _, err := intend(); err != nil { // before an older copy can object: the name may be that of a schedule of the site
 		return err
 	}
-	return s.command(ctx, r.DryRun, ops.Operation{Frees: true, Intend: intend})
+	err := s.command(ctx, r.DryRun, ops.Operation{Frees: true, Intend: intend})
+	if err == nil && !r.DryRun {
+		s.unfrozen.Delete(r.Name)
+	}
+	return err
 }
 
 func (s *Scheduler) find(name string) (store.Schedule, error) {

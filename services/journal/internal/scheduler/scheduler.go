@@ -206,6 +206,7 @@ func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (agai
 	treeErr := s.followTree(ctx, name)
 	one, found := s.table().Find(name)
 	if !found {
+		s.unfrozen.Delete(name)
 		return retry(), failure{err: treeErr, overdue: true}
 	}
 	calendar, err := s.calendar(one.Settings)
