@@ -377,8 +377,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	hasServer := r.site.InEmbeddedCluster()
 	var noServer error
 	if hasServer {
-		err := pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
-		if fault.CodeOf(err) == fault.NotFound {
+		if err := r.check(ctx); fault.CodeOf(err) == fault.NotFound {
 			hasServer, noServer = false, err
 		} else if err != nil {
 			return err
@@ -403,6 +402,18 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 		return nil
 	}
 	return r.removeServer(ctx)
+}
+
+// check returns the reason for which the removal of the node's NATS server would be refused. A busy node can miss a roll
+// call, so too few nodes count only if they do so twice. Waiting longer would delay a refusal that is right.
+func (r *nodeRemoval) check(ctx context.Context) error {
+	once := func() error {
+		return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
+	}
+	if err := once(); fault.CodeOf(err) != fault.Busy {
+		return err
+	}
+	return once()
 }
 
 // removeServer moves the streams away from the node's NATS server. Another node that is busy copying them can miss a

@@ -225,7 +225,7 @@ func TestRemovalOutlastsAMissedRollCall(t *testing.T) {
 	site := sitetest.Start(t, "east")
 	var steps atomic.Int32
 	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler), rpc.On(api.ServerRemove, func(context.Context, api.ServerRemoval) (api.Removing, error) {
-		if steps.Add(1) == 1 {
+		if steps.Add(1)%2 == 1 {
 			return api.Removing{}, fault.New(fault.Busy, "too few nodes run")
 		}
 		return api.Removing{Done: true}, nil
@@ -236,8 +236,11 @@ func TestRemovalOutlastsAMissedRollCall(t *testing.T) {
 	defer stop()
 	r := &nodeRemoval{cli: &cli{timeout: sitetest.WaitTimeout}, site: admin.New(admin.Config{URL: site.Server.URL()}), node: "n2"}
 	defer r.site.Close()
+	if err := r.check(t.Context()); err != nil {
+		t.Errorf("the check: %v", err)
+	}
 	if err := r.removeServer(t.Context()); err != nil {
-		t.Error(err)
+		t.Errorf("the removal: %v", err)
 	}
 }
 
