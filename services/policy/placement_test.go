@@ -77,13 +77,13 @@ func TestRebalance(t *testing.T) {
 		}
 		return held == 2
 	})
-	var mapped events.Instant
+	mapped := map[events.DirectoryID]events.Instant{}
 	for _, f := range w.facts(events.StreamDirectories) {
 		if m, ok := f.(*events.DirectoryMapped); ok && m.Epoch == 1 {
-			mapped = max(mapped, m.At)
+			mapped[m.Directory] = m.At
 		}
-		if m, ok := f.(*events.DirectoryMapped); ok && m.Epoch == 2 && m.At.Sub(mapped) < throttle-time.Second {
-			t.Errorf("%s moved %s after the last was mapped", m.Directory, m.At.Sub(mapped))
+		if m, ok := f.(*events.DirectoryMapped); ok && m.Epoch == 2 && m.At.Sub(mapped[m.Directory]) < throttle {
+			t.Errorf("%s moved %s after it was mapped", m.Directory, m.At.Sub(mapped[m.Directory]))
 		}
 	}
 	for _, f := range w.facts(events.StreamNotifications) {
