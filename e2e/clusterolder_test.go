@@ -2,6 +2,8 @@ package e2e_test
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -42,6 +44,27 @@ func (s *site) emptyData(t *testing.T) {
 func (s *site) removeStampFile() {
 	if err := os.Remove(s.data() + ".guests.stamp"); err != nil {
 		s.t.Fatal(err)
+	}
+}
+
+// awaitSeen waits until s has recorded the present age of each other node's store. A node that has just joined serves
+// before the others have done that.
+func (s *site) awaitSeen(others ...*site) {
+	s.t.Helper()
+	type stamps struct {
+		Stamp int64
+		Seen  map[string]int64
+	}
+	read := func(n *site) (record stamps) {
+		text, err := os.ReadFile(filepath.Join(n.data(), "nats", "stamp.json"))
+		if err := cmp.Or(err, json.Unmarshal(text, &record)); err != nil {
+			s.t.Fatal(err)
+		}
+		return record
+	}
+	for _, n := range others {
+		stamp := read(n).Stamp
+		await(s.t, waitTimeout, s.node()+" has seen "+n.node(), func() error { return unless(read(s).Seen[n.node()] >= stamp, "not yet") })
 	}
 }
 
@@ -107,6 +130,7 @@ func loseMajority(t *testing.T, seen bool) (c *cluster, restore func()) {
 	if seen {
 		c.start(n1)
 		c.awaitWhole(clusterDirectory)
+		n3.awaitSeen(n1)
 	}
 	n3.terminate()
 	if !seen {
@@ -202,6 +226,7 @@ func TestNodesAreRestoredTogether(t *testing.T) {
 			}
 			c.start(c.nodes...)
 			c.flushBlock(c.nodes...) // of two that are restored, only the third keeps it
+			c.nodes[2].awaitSeen(c.nodes[:2]...)
 			stop()
 			for _, restore := range restores {
 				restore()
