@@ -144,9 +144,15 @@ func (h *deviceHost) mount(path, kind string) string {
 	return folder
 }
 
-// unmount also removes the folder, which ends the copies of the mount in the namespaces of other tests.
-func (h *deviceHost) unmount(folder string) error {
-	return errors.Join(unix.Unmount(folder, 0), os.Remove(folder))
+// unmount also removes the folder, which ends the copies of the mount in the namespaces of other tests. A program
+// that any test starts has copies of this process's open files until its exec, so the mount can be busy for a moment.
+func (h *deviceHost) unmount(folder string) (err error) {
+	h.t.Helper()
+	await(h.t, waitTimeout, "nothing uses "+folder, func() error {
+		err = unix.Unmount(folder, 0)
+		return unless(!errors.Is(err, unix.EBUSY), "it is busy")
+	})
+	return errors.Join(err, os.Remove(folder))
 }
 
 func (h *deviceHost) awaitProgress(l *fileload.Load, after string) {

@@ -139,9 +139,16 @@ func (n *node) startPod(v claim) string {
 	return n.path(v, "pod")
 }
 
+// stopPod waits for a busy mount, as the kubelet does: a program that any test starts has copies of this process's open
+// files until its exec.
 func (n *node) stopPod(v claim) {
 	n.t.Helper()
-	must(n.t, n.unpublish(v, "pod"))
+	var err error
+	sitetest.Eventually(n.t, "nothing uses the pod's volume", func() bool {
+		err = n.unpublish(v, "pod")
+		return !strings.Contains(status.Convert(err).Message(), "a process uses it")
+	})
+	must(n.t, err)
 	must(n.t, n.unstage(v))
 }
 
