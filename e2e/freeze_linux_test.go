@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"encoding/json"
 	"errors"
 	"os"
 	"os/exec"
@@ -9,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/freezer"
@@ -21,6 +23,7 @@ const frozenImage = "vms/db/my disk"
 type hookHost struct {
 	t                  *testing.T
 	dir, socket, mount string
+	timeouts           freezer.Timeouts // of its next start
 	undo               []func()
 	*process
 }
@@ -31,7 +34,7 @@ func startHookHost(t *testing.T) *hookHost {
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
 		sitetest.Missing(t, "only root mounts disks, and this one needs /dev/fuse")
 	}
-	h := &hookHost{t: t, dir: shortDir(t)}
+	h := &hookHost{t: t, dir: shortDir(t), timeouts: freezer.DefaultTimeouts()}
 	h.socket, h.mount = h.dir+"/socket", h.dir+"/a mount"
 	h.tool("install", "-D", "-m", "755", "-t", "hooks", mustAbs(t, "../deploy/freeze.d/60-fsfreeze"))
 	h.start()
@@ -56,6 +59,8 @@ func (h *hookHost) start() {
 	h.t.Helper()
 	cmd := exec.Command(tidemark, "freezer", "--socket", h.socket, "--hooks", "hooks", "--state", "state")
 	cmd.Dir, cmd.Env = h.dir, append(os.Environ(), "TIDEMARK_DEVICE_LINKS="+h.dir+"/mapped", "TIDEMARK_OTHER_DEVICE_LINKS="+h.dir+"/other")
+	timeouts, _ := json.Marshal(map[string]any{"Freezer": h.timeouts}) // it has only numbers
+	cmd.Env = append(cmd.Env, "TEST_TIMEOUTS="+string(timeouts))
 	h.process = startCommand(h.t, "freezer", h.dir+"/freezer.log", cmd)
 	h.awaitReady(h.t)
 }
@@ -211,7 +216,7 @@ func TestThawAlwaysFollows(t *testing.T) {
 
 	for _, c := range []struct {
 		name, text string
-		happen     func()
+		happen     func() // without it, the freeze reaches its limit
 	}{
 		{"the freezer is killed", "its freezer has gone", func() { h.kill(); h.start() }},
 		{"the freezer stops", "the freezer is stopping", func() { h.stop(t); h.start() }},
@@ -222,17 +227,23 @@ func TestThawAlwaysFollows(t *testing.T) {
 			wire.Heal()
 		}},
 		{"the site is killed", "", func() { s.kill(); s.start() }},
-		{"the hook hangs", "has reached its limit of 25s", func() {}},
 		{"an operator thaws", "does not confirm", func() { h.tool("fsfreeze", "--unfreeze", h.mount); proceed() }},
+		{"the hook hangs", "has reached its limit of 4s", nil},
 	} {
-		t.Log(c.name)
+		if t.Log(c.name); c.happen == nil {
+			h.timeouts.Hold = 4 * time.Second
+			h.stop(t)
+			h.start()
+		}
 		ended := make(chan result, 1)
 		go func() { ended <- s.run("snap", "create", "vms/db@s", "--freeze", "--timeout", "30s") }()
 		await(t, waitTimeout, "the file system is frozen", func() error {
 			_, err := os.Stat(h.dir + "/reached")
-			return err
+			return unless(err == nil || c.happen == nil && len(ended) > 0, "%v", err) // on a busy machine, the limit can come first
 		})
-		c.happen()
+		if c.happen != nil {
+			c.happen()
+		}
 		h.write("after")
 		if r := <-ended; r.code == 0 || !contains(r.stderr, c.text) {
 			t.Errorf("%s: %v", c.name, r)

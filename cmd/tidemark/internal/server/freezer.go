@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,7 +72,8 @@ func (cfg *Freezer) Run(ctx context.Context, log *slog.Logger, out io.Writer) (e
 			return err
 		}
 	}
-	c.Spare, c.Env, c.Timeouts, c.Log = append(c.Spare, unitFolders()...), hookEnvironment(os.Environ()), freezer.DefaultTimeouts(), log
+	c.Spare, c.Env, c.Log = append(c.Spare, unitFolders()...), hookEnvironment(os.Environ()), log
+	c.Timeouts = cmp.Or(ProcessTimeouts().Freezer, freezer.DefaultTimeouts())
 	server, err := freezer.Open(c)
 	if err != nil {
 		return err

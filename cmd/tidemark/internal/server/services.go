@@ -39,6 +39,7 @@ type Timeouts struct {
 	Replayer replayer.Timeouts
 	Policy   policy.Timeouts
 	Notifier notifier.Timeouts
+	Freezer  freezer.Timeouts
 }
 
 type namedService struct {
