@@ -31,9 +31,11 @@ func resumes(t *testing.T, west *site, dir string, heal func()) {
 // TestLinks lets the link between two sites fail in every way while east goes on being written:
 // replay goes on within two seconds of the link's return, and in the end both hold the same, by
 // content.
+//
+// It does not run in parallel, because this process carries the link's packets. If other tests starve it, TCP lengthens
+// its retransmission timeout, and one lost packet can silence the link for as long as a dead one.
 func TestLinks(t *testing.T) {
 	sitetest.Long(t)
-	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west, link := cabledPair(t)
 	const dir, image = "vms/prod", "vms/prod/a"
