@@ -40,7 +40,7 @@ func (s *site) emptyData(t *testing.T) {
 	runTool(t, "", "find", s.data(), "-mindepth", "1", "-delete")
 }
 
-// removeStampFile leaves a node as it is under the systemd units, or after a rollback of its whole machine.
+// removeStampFile leaves a node as it is after a rollback of its whole machine.
 func (s *site) removeStampFile() {
 	if err := os.Remove(s.data() + ".guests.stamp"); err != nil {
 		s.t.Fatal(err)
@@ -135,6 +135,7 @@ func loseMajority(t *testing.T, seen bool) (c *cluster, restore func()) {
 	n3.terminate()
 	if !seen {
 		c.start(n1)
+		n2.awaitSeen(n1)
 	}
 	c.flushBlock(n1, n2)
 	await(t, waitTimeout, "n2 has applied the block", func() error { return unless(n2.hasBlock(clusterImage), "not yet") })

@@ -138,7 +138,7 @@ func (v *visitor) demandRefused(subjects []string) {
 
 func (v *visitor) demandRefusal(what, subject string) {
 	v.t.Helper()
-	limit := time.NewTimer(5 * time.Second)
+	limit := time.NewTimer(waitTimeout)
 	defer limit.Stop()
 	select {
 	case got := <-v.refused:

@@ -17,8 +17,9 @@ func TestTooFewFiles(t *testing.T) {
 	s.within = []string{"bash", "-c", `ulimit -n 120; exec "$0" "$@"`}
 	s.start()
 	s.must("pool", "create", "vms")
+	// The first failure must come from the limit, so the timeout outlasts a stall of a busy machine.
 	for i := 0; ; i++ {
-		if r := s.run("image", "create", fmt.Sprintf("vms/%d/disk", i), "--size", "1MiB", "--timeout", "2s"); r.code != 0 {
+		if r := s.run("image", "create", fmt.Sprintf("vms/%d/disk", i), "--size", "1MiB", "--timeout", "20s"); r.code != 0 {
 			t.Log(r)
 			break
 		}

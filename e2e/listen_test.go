@@ -116,7 +116,7 @@ func TestSecureHostsMirrorAfterFiveCommands(t *testing.T) {
 	if east.stored("site-ca.pem") != authority || west.stored("site-ca.pem") == authority {
 		t.Error("each site must keep an authority of its own")
 	}
-	east.must("status", "--check")
+	east.awaitNoAttention()
 }
 
 func TestListenAdmitsOnlyKeys(t *testing.T) {

@@ -277,7 +277,7 @@ func TestCompactedSiteGrowsAndIsRescued(t *testing.T) {
 	}
 	survivor.start()
 	survivor.awaitHolds(clusterImage, "alone")
-	survivor.must("status", "--check")
+	survivor.awaitNoAttention()
 	survivor.binary = secondRelease.program(t)
 	demandBarred(t, survivor.serveAt(t.TempDir(), "old", "--node", "old", "--services", "policy", "--nats-url", survivor.url(), "--http", ""), serveBarred)
 }

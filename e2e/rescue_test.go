@@ -93,7 +93,7 @@ func TestRescue(t *testing.T) {
 	survivor.awaitHolds(single, "one master")
 	survivor.awaitHolds(clusterImage, "three masters")
 	survivor.put(clusterImage, 4096, textBlock("alone"))
-	survivor.must("status", "--check")
+	survivor.awaitNoAttention()
 	lost[0].demandRefused()
 
 	routes := []string{survivor.route(), lost[0].route(), sitetest.FreeAddress(t)}

@@ -108,9 +108,8 @@ func TestOneDeadEndpoint(t *testing.T) {
 	closed.Close()
 	works := newEndpoint(t, nil)
 	s, _ := r.start(func(s *Service) {
-		for _, w := range s.workers {
-			w.poster.timeout = 3 * time.Second
-		}
+		// Only for the one that hangs: a post to another that timed out on a busy machine would be repeated.
+		s.workers[0].poster.timeout = 3 * time.Second
 	}, hangs.url, floods.url, closed.URL, works.url)
 	r.note("one", "two", "three")
 	works.await("one", "two", "three")
