@@ -111,7 +111,7 @@ func (c *cluster) demandBlock(then *site) {
 			c.t.Errorf("%s lacks the flushed block", n.node())
 		}
 	}
-	await(c.t, waitTimeout, "nothing needs attention", func() error { _, err := try[any](then, "status", "--check"); return err })
+	then.awaitNoAttention()
 	then.kill()
 	c.flushBlock(c.but(then)...)
 }

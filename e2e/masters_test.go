@@ -76,7 +76,7 @@ func TestSingleMastersAreNamed(t *testing.T) {
 	if shown := n.must("status"); !strings.HasSuffix(shown, "one master\n") {
 		t.Errorf("the directory's row does not show it:\n%s", shown)
 	}
-	await(t, waitTimeout, "nothing needs attention", func() error { r := n.run("status", "--check"); return unless(r.code == 0, "%s", r) })
+	n.awaitNoAttention()
 	if got := query[status](n, "status").SingleMasters; !slices.Equal(got, []string{clusterDirectory}) {
 		t.Errorf("status names %q", got)
 	}
