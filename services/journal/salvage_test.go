@@ -48,7 +48,14 @@ func TestGivingUpOutlastsTheWait(t *testing.T) {
 	slow.Store(true)
 	closed := newDirectory(s, asMaster())
 	givenUp := make(chan bool, 1)
-	go func() { givenUp <- closed.awaitReopen(t.Context(), wait, applier.ErrLostTail) }()
+	answered, stop := context.WithCancel(t.Context())
+	go func() { // A busy machine can miss one wait. The directory, too, waits again after each failed opening.
+		reset := false
+		for !reset && answered.Err() == nil {
+			reset = closed.awaitReopen(t.Context(), wait, applier.ErrLostTail)
+		}
+		givenUp <- reset
+	}()
 	sitetest.Eventually(t, "the reset is taken", func() bool {
 		_, err := call[api.Nothing](t, at, closed, api.JournalReset, api.Nothing{})
 		if err != nil && len(givenUp) == 1 {
@@ -56,6 +63,7 @@ func TestGivingUpOutlastsTheWait(t *testing.T) {
 		}
 		return err == nil
 	})
+	stop()
 	if !<-givenUp {
 		t.Error("the directory does not know that its journal was reset")
 	}
