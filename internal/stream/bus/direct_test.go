@@ -20,6 +20,7 @@ import (
 type wire struct {
 	server                *natsd.Server
 	dials, closes, pings  atomic.Int64
+	unacknowledged        atomic.Bool // something was sent since the last acknowledgement of an append
 	refuse                atomic.Bool // connections
 	loseWrites, loseReads atomic.Bool // of what is appended
 	hold                  atomic.Bool // what is read, until the connection is closed
@@ -47,6 +48,9 @@ func (c *wired) Write(p []byte) (int, error) {
 	if c.wire.loseWrites.Load() {
 		return 0, errWire
 	}
+	if string(p) != "PONG\r\n" {
+		c.wire.unacknowledged.Store(true)
+	}
 	return c.Conn.Write(p)
 }
 
@@ -54,6 +58,9 @@ func (c *wired) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if bytes.Contains(p[:n], []byte("PING\r\n")) {
 		c.wire.pings.Add(1)
+	}
+	if bytes.Contains(p[:n], []byte(`"seq":`)) && !bytes.Contains(p[:n], []byte(`"error":`)) {
+		c.wire.unacknowledged.Store(false)
 	}
 	if c.wire.hold.Load() {
 		<-c.closed
@@ -202,12 +209,13 @@ func TestOwnConnectionCarriesAnyLength(t *testing.T) {
 		if err != nil || seq != last+1 {
 			t.Fatalf("%d bytes: %d, %v", n, seq, err)
 		}
+		// A log looks up or repeats what its connection fails to carry. Closes prove nothing: an idle one is closed too.
+		if w.unacknowledged.Load() {
+			t.Fatalf("%d bytes were not acknowledged on the log's own connection", n)
+		}
 		last = seq
 		if m, err := l.Get(within(t), seq); err != nil || !bytes.Equal(m.Data, data) {
 			t.Errorf("%d bytes were not kept: %v", n, err)
 		}
-	}
-	if w.dials.Load() != 1 || w.closes.Load() != 0 {
-		t.Errorf("%d connections were made, %d closed", w.dials.Load(), w.closes.Load())
 	}
 }
