@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
@@ -130,18 +131,26 @@ func (h *helper) start(ctx, wanted context.Context) error {
 
 // attach makes the device with r's driver or, if it names none, with the first that works. It sets that driver.
 func (h *helper) attach(r *record) (*kernelEnd, error) {
-	if r.Driver != FUSE {
-		kernel, err := attachNBD(r, &h.relay)
-		if err == nil || r.Driver == NBD {
-			r.Driver = NBD
-			return kernel, err
-		}
-		if !errors.Is(err, errNoNBD) {
-			h.warn("the kernel's NBD client fails, so the device uses FUSE", err)
-		}
+	switch r.Driver {
+	case NBD:
+		return attachNBD(r, &h.relay)
+	case FUSE:
+		return attachFUSE(r, &h.relay)
+	}
+	r.Driver = NBD
+	kernel, nbdErr := attachNBD(r, &h.relay)
+	if nbdErr == nil {
+		return kernel, nil
 	}
 	r.Driver = FUSE
-	return attachFUSE(r, &h.relay)
+	kernel, err := attachFUSE(r, &h.relay)
+	if err != nil {
+		return nil, fmt.Errorf("no driver works: %s: %w; %s: %w", NBD, nbdErr, FUSE, err)
+	}
+	if !errors.Is(nbdErr, errNoNBD) {
+		h.warn("the kernel's NBD client fails, so the device uses FUSE", nbdErr)
+	}
+	return kernel, nil
 }
 
 // snapshot returns a copy of the record.

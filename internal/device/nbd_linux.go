@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"strconv"
 	"strings"
 	"sync"
@@ -40,9 +41,16 @@ const (
 	nbdPrefix = "/dev/nbd"
 )
 
-var errNoNBD = errors.New("the kernel has no NBD client, or this is not the host's network namespace")
+var errNoNBD = errors.New("the module nbd is not loaded, or this is not the host's network namespace")
 
-// commandNBD sends a command to the kernel's NBD client. Asking for its family makes the kernel load its module.
+// loadNBD loads the kernel's NBD client, and reports whether it has. Only newer kernels do that by themselves when they
+// are asked for the client. It uses the program that they would use, and so obeys an administrator's blacklist.
+func loadNBD() bool {
+	modprobe, err := os.ReadFile("/proc/sys/kernel/modprobe")
+	return err == nil && exec.Command(strings.TrimSpace(string(modprobe)), "-q", "-b", "nbd").Run() == nil
+}
+
+// commandNBD sends a command to the kernel's NBD client.
 func commandNBD(command uint8, fill func(*netlink.AttributeEncoder)) (reply []byte, _ error) {
 	conn, err := genetlink.Dial(nil)
 	if err != nil {
@@ -50,6 +58,9 @@ func commandNBD(command uint8, fill func(*netlink.AttributeEncoder)) (reply []by
 	}
 	defer conn.Close()
 	family, err := conn.GetFamily("nbd")
+	if err != nil && command == nbdConnect && loadNBD() {
+		family, err = conn.GetFamily("nbd")
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errNoNBD, err)
 	}
