@@ -76,7 +76,7 @@ func (c *cluster) setup() *process {
 // operator runs a command of tidemark with the operator's key.
 func (c *cluster) operator(args ...string) (string, error) {
 	args = append(args, "--nats-url", "tls://"+c.address("tidemark-0", "4222"), "--creds", c.root+"/data-tidemark-0/site/operator.nk")
-	out, err := exec.Command(tidemark, args...).CombinedOutput()
+	out, err := exec.Command(*tidemark, args...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%q: %w: %s", args, err, out)
 	}
@@ -139,7 +139,7 @@ func (c *cluster) run(kind, workload, name, pod, node string, more ...string) *p
 		p.spec.Args[i] = c.move(arg, pod, folders)
 	}
 	p.spec.Args = append(slices.DeleteFunc(p.spec.Args, func(arg string) bool { return c.alone && strings.HasPrefix(arg, "--cluster-") }), more...)
-	p.program = tidemark
+	p.program = *tidemark
 	if p.spec.Image == "tidemark-csi" {
 		p.program, p.env = os.Args[0], append(p.env, roleVariable+"=driver")
 		p.spec.Args = append(p.spec.Args, "--service-account="+c.api.Account)
@@ -309,7 +309,7 @@ func (c *cluster) addNode(name string) *node {
 	c.api.SetNode(name)
 	n := &node{t: t, name: name, kubelet: filepath.Join(c.root, name, "pods and plugins"), tools: filepath.Join(c.root, name, "tools")}
 	n.gateway = c.run("DaemonSet", "tidemark-gateway", "gateway", "gateway-"+name, name)
-	devices := c.run("DaemonSet", "tidemark-gateway", "devices", "gateway-"+name, name, "--driver=fuse")
+	devices := c.run("DaemonSet", "tidemark-gateway", "devices", "gateway-"+name, name, "--driver="+*deviceDriver)
 	n.driver = c.run("DaemonSet", "tidemark-node", "driver", "node-"+name, name)
 	n.driver.env[0] = strings.Replace(n.driver.env[0], "PATH=", "PATH="+n.tools+":", 1) // from its next start on
 	n.gateway.awaitReady()
@@ -349,7 +349,11 @@ func needMounts(t *testing.T) {
 	if os.Geteuid() != 0 {
 		sitetest.Missing(t, "only root may mount")
 	}
-	for _, file := range []string{"/dev/fuse", "/dev/loop-control", "/sbin/mkfs.ext4", "/sbin/mkfs.xfs"} {
+	files := []string{"/sbin/mkfs.ext4", "/sbin/mkfs.xfs"}
+	if *deviceDriver == string(device.FUSE) {
+		files = append(files, "/dev/fuse", "/dev/loop-control")
+	}
+	for _, file := range files {
 		if _, err := os.Stat(file); err != nil {
 			sitetest.Missing(t, err.Error())
 		}

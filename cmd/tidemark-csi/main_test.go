@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -20,8 +21,11 @@ const roleVariable = "TIDEMARK_TEST_CSI_ROLE"
 
 const mib = 1 << 20
 
-// tidemark is the path of that program, which TestMain builds for the medium tests.
-var tidemark string
+// .ci/boot sets these flags in a host that has the kernel's NBD client, but no compiler.
+var (
+	tidemark     = flag.String("tidemark", "", "the path of that program; by default TestMain builds it")
+	deviceDriver = flag.String("device-driver", "fuse", "the driver of the block devices")
+)
 
 func TestMain(m *testing.M) {
 	switch os.Getenv(roleVariable) {
@@ -35,8 +39,9 @@ func TestMain(m *testing.M) {
 	os.Exit(sitetest.WithoutContexts(func() int {
 		folder, err := os.MkdirTemp("", "tidemark-csi-")
 		defer os.RemoveAll(folder)
-		if tidemark = filepath.Join(folder, "tidemark"); err == nil && sitetest.MediumRun() {
-			err = errors.Join(sitetest.SetParallelism(2), sitetest.Build(tidemark))
+		if flag.Parse(); err == nil && sitetest.MediumRun() && *tidemark == "" {
+			*tidemark = filepath.Join(folder, "tidemark")
+			err = errors.Join(sitetest.SetParallelism(2), sitetest.Build(*tidemark))
 		}
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "build tidemark:", err)

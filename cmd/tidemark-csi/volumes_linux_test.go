@@ -326,6 +326,34 @@ exec tail -f /dev/null
 	requireContent(t, n.startPod(v)+"/file", "without a driver")
 }
 
+// TestKilledHelperFailsItsRequests: on the kernel's NBD client they wait until the driver ends them, and until then the
+// kubelet cannot kill the pod.
+func TestKilledHelperFailsItsRequests(t *testing.T) {
+	sitetest.Long(t)
+	c, n := installWithNode(t)
+	v := c.create(claim{name: "db", size: 32 * mib, use: fileSystem("ext4")})
+	file := n.startPod(v) + "/file"
+	must(t, write(file, "kept"))
+	devices, err := n.devices.List(t.Context())
+	must(t, err)
+	n.gateway.kill()
+	written := make(chan error, 1)
+	go func() { written <- write(file+"2", "never") }()
+	sitetest.Eventually(t, "the helper has a request", func() bool {
+		counts, err := os.ReadFile("/sys/block/" + filepath.Base(devices[0].Path) + "/inflight")
+		return err == nil && strings.ContainsAny(string(counts), "123456789")
+	})
+	n.killHelpers()
+	n.gateway.restart()
+	n.driver.restart() // it looks for dead devices at its start, and then only at an interval
+	sitetest.Eventually(t, "the write ends", func() bool { return len(written) > 0 })
+	if <-written == nil {
+		t.Error("the write has succeeded")
+	}
+	n.stopPod(v)
+	requireContent(t, n.startPod(v)+"/file", "kept")
+}
+
 // TestWorkloadSurvivesKills kills the driver, the gateway and the owner in turn, while a pod writes and checks its files.
 func TestWorkloadSurvivesKills(t *testing.T) {
 	sitetest.Long(t)

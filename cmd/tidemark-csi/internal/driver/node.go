@@ -36,7 +36,7 @@ func (n *Node) register(s grpc.ServiceRegistrar) { csi.RegisterNodeServer(s, n) 
 // WatchDevices fails the requests of dead devices until ctx ends. On the kernel's NBD client they would wait for ever, so
 // their pods could not end, and the kubelet would never unstage.
 func (n *Node) WatchDevices(ctx context.Context) {
-	for wait.Sleep(ctx, watchInterval) {
+	for watching := true; watching; watching = wait.Sleep(ctx, watchInterval) {
 		all, _ := n.Host.Devices.List(ctx) // their service is down when they have just died
 		for _, d := range all {
 			if d.State != device.Dead {
