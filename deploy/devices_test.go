@@ -49,6 +49,7 @@ func TestDevicesStopBeforeASiteOnTheirHost(t *testing.T) {
 	}
 	for name, first := range map[string]string{
 		"tidemark-map@.service": target, "tidemark-devices.service": target, "tidemark-docker-plugin.service": "tidemark-devices.service",
+		"tidemark-map-shutdown.service": target,
 	} {
 		u, err := deploy.ReadUnit(unitFolder, name)
 		if err != nil || !strings.Contains(u.Get("Unit", "Wants"), first) || !strings.Contains(u.Get("Unit", "After"), first) {

@@ -25,6 +25,30 @@ func withDevices(t *testing.T, size string, flags ...string) (*site, *gateway, *
 	return s, startGateway(t, []string{s.url()}, append(flags, "--name", "hv1")...), newDeviceHost(t)
 }
 
+// TestShutdownEndsAllDevices leaves out a device that stays in use: the sync of this machine would wait for the paused
+// devices of other tests. .ci/boot has one.
+func TestShutdownEndsAllDevices(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	need(t, "mkfs.ext4", "unshare")
+	s, g, h := withDevices(t, "16MiB")
+	path := h.attach(g, mappedImage)
+	runTool(t, "", "mkfs.ext4", "-q", path)
+	s.must("image", "create", "vms/db/dead", "--size", "1MiB")
+	h.killHelper(h.attach(g, "vms/db/dead"))
+
+	// In this process's mount namespace, other tests could copy the mount, and so keep the device in use.
+	const script = `mount "$1" "$2" && printf unsynced >"$2/file" && exec "$3" map shutdown --state "$4" --timeout "$5" 2>&1`
+	out := runTool(t, "", "unshare", "--mount", "sh", "-c", script, "sh", path, t.TempDir(), tidemark, h.state, waitTimeout.String())
+	if left := h.list(); out != "shut down all devices\n" || len(left) > 0 {
+		t.Fatalf("the shutdown prints %q, and leaves %+v", out, left)
+	}
+	folder := h.mount(h.attach(g, mappedImage), "ext4")
+	if content := fileOf(t, filepath.Join(folder, "file")); string(content) != "unsynced" {
+		t.Errorf("the file has %q", content)
+	}
+}
+
 func TestMapAndUnmap(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -4,6 +4,7 @@ package device
 
 import (
 	"context"
+	"time"
 
 	"tidemark/internal/base/fault"
 )
@@ -18,6 +19,9 @@ func (Host) Unmap(context.Context, string) error { return errNotLinux }
 
 // List implements [Mapper].
 func (Host) List(context.Context) ([]Device, error) { return nil, errNotLinux }
+
+// ShutDown fails.
+func (Host) ShutDown(context.Context, time.Duration) error { return errNotLinux }
 
 // RunHelper fails.
 func RunHelper() int { return 1 }

@@ -97,7 +97,7 @@ It uses the kernel's NBD client, or else a loop device on FUSE. A process named
 	flags.register(cmd, "gateway", "state", "links", "driver", "socket")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "make a device that cannot be written, and needs no right to write")
 	cmd.Flags().BoolVar(&reuse, "reuse", false, "if the image is mapped in this way already, print that device")
-	cmd.AddCommand(newMapList(c), newMapServe(c))
+	cmd.AddCommand(newMapList(c), newMapServe(c), newMapShutdown(c))
 	return cmd
 }
 
@@ -146,6 +146,24 @@ is failed or dead returns errors until it is unmapped.`,
 		}),
 	}
 	flags.register(cmd, "state", "socket")
+	return cmd
+}
+
+func newMapShutdown(c *cli) *cobra.Command {
+	var flags deviceFlags
+	cmd := &cobra.Command{
+		Use: "shutdown", Short: "End all block devices, before this host shuts down", Args: takes(0, 0),
+		Long: `Unmounts and unmaps every device of this host. It waits for --timeout while a device
+is in use. It then syncs all file systems, and makes the remaining devices fail, as in
+a crash. Run it before the gateway stops: the unit tidemark-map-shutdown does.`,
+		RunE: c.action(func(ctx context.Context, _ []string) error {
+			if err := flags.localHost(c).ShutDown(ctx, c.timeout); err != nil {
+				return err
+			}
+			return c.ShowDone("shut down", "all devices")
+		}),
+	}
+	flags.register(cmd, "state")
 	return cmd
 }
 
