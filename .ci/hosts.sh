@@ -1,0 +1,26 @@
+# What .ci/systemd and .ci/boot share: both start hosts with Debian and the package, and run the manual's commands there.
+PATH=$PATH:/usr/sbin:/sbin
+
+BASE_PACKAGES=systemd,systemd-sysv,dbus,udev,kmod,e2fsprogs,xfsprogs,libnbd-bin
+BASE=/var/cache/tidemark-systemd/$(cksum <<<$BASE_PACKAGES | cut -d' ' -f1)
+
+fail() { echo "$*" >&2 && exit 1; }
+
+# Makes the folder $BASE, the root file system that each host copies.
+prepare_hosts() {
+	compgen -G 'dist/*.deb' >/dev/null || fail "dist/ has no package; run .ci/run package"
+	if ! hash debootstrap systemd-nspawn depmod 2>/dev/null; then
+		apt-get update -qq
+		apt-get install -y -qq --no-install-recommends debootstrap systemd-container kmod
+	fi
+	[[ ! -d $BASE ]] || return 0
+	rm -rf --one-file-system "$BASE.new"
+	mkdir -p "$BASE.new"
+	unshare --mount debootstrap --variant=minbase --include=$BASE_PACKAGES bookworm "$BASE.new" >/dev/null
+	mv "$BASE.new" "$BASE"
+}
+
+# Prints the code blocks of a language in one section of a page.
+blocks() {
+	awk -v language="$1" -v title="## $3" '/^##/ { here = $0 == title } /^```$/ { code = 0 } here && code; $0 == "```" language { code = 1 }' "$2" | grep .
+}
