@@ -8,6 +8,8 @@
 // the unanswered ones after it has reconnected. The gateway decides whether a device may continue (package deviceproto).
 // A helper stores no data, and takes no commands.
 //
+// A device pauses while its gateway is away, so [Host.ShutDown] ends all devices before a host stops its gateway for good.
+//
 // # State
 //
 // The state folder of a [Host] has these files:
