@@ -49,6 +49,30 @@ func TestShutdownEndsAllDevices(t *testing.T) {
 	}
 }
 
+// A file system that is mounted inside a device's belongs to somebody else, who may still need it.
+func TestShutdownLeavesOtherMounts(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	need(t, "mkfs.ext4", "unshare")
+	s, g, h := withDevices(t, "16MiB")
+	s.must("image", "create", "vms/db/idle", "--size", "16MiB")
+	outer, idle := h.attach(g, mappedImage), h.attach(g, "vms/db/idle")
+	runTool(t, "", "mkfs.ext4", "-q", outer)
+	runTool(t, "", "mkfs.ext4", "-q", idle)
+
+	// The end of the idle device shows that the shutdown is under way.
+	const script = `exec 2>&1
+		mount --mkdir "$1" "$3/outer"; mount --mkdir "$2" "$3/idle"; mount --mkdir -t tmpfs none "$3/outer/other"
+		"$4" map shutdown --state "$5" --timeout "$6" &
+		while "$4" map list --state "$5" | grep -q vms/db/idle; do kill -0 $!; done
+		umount "$3/outer/other"
+		wait $!`
+	out := runTool(t, "", "unshare", "--mount", "sh", "-ec", script, "sh", outer, idle, t.TempDir(), tidemark, h.state, waitTimeout.String())
+	if left := h.list(); out != "shut down all devices\n" || len(left) > 0 {
+		t.Fatalf("the shutdown prints %q, and leaves %+v", out, left)
+	}
+}
+
 func TestMapAndUnmap(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -82,7 +82,8 @@ func (h Host) unmapWhenUnused(ctx context.Context, r *record) error {
 			_ = h.Unmap(ctx, r.name())
 		}
 		if r.hasDevice() { // if it is not mounted that is no error, and Unmap reports a mount that stays
-			_ = exec.Command("umount", "--all-targets", "--recursive", r.Path).Run()
+			// Not --recursive: that takes other file systems from their users, even if this one then stays.
+			_ = exec.Command("umount", "--all-targets", r.Path).Run()
 		}
 		if err := h.Unmap(ctx, r.name()); err == nil || fault.CodeOf(err) == fault.NotFound {
 			return nil
