@@ -97,7 +97,7 @@ func (h *hookHost) attach(socket, links string) {
 	h.atEnd("losetup", "--detach", device)
 	h.tool("mkfs.ext4", "-q", "-E", "nodiscard", device)
 	h.tool("mount", device, h.mount)
-	h.atEnd("umount", h.mount)
+	h.atEnd("umount", "--lazy", h.mount) // a child that another test is starting may still have a file of it open
 	h.atEnd("sh", "-c", `PATH=$PATH:/usr/sbin; mountpoint -q "$0" && fsfreeze --unfreeze "$0"`, h.mount)
 	h.tool("ln", "-s", device, link)
 }
