@@ -49,7 +49,7 @@ func TestShutdownEndsAllDevices(t *testing.T) {
 	}
 }
 
-// A file system that is mounted inside a device's belongs to somebody else, who may still need it.
+// A service may still need a file system that is mounted inside a device's.
 func TestShutdownLeavesOtherMounts(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
