@@ -20,6 +20,7 @@ type release struct {
 var (
 	firstRelease  = newRelease("0.1.0", "b62cf7b922def75c456e54ca77be64f1c43036fc")
 	secondRelease = newRelease("0.2.0", "f14a67bdc73a3c681f05a2c66848e43df8736c35")
+	thirdRelease  = newRelease("0.3.0", "cef1df13fbadc446e7711c88aa4b163de431ee02")
 )
 
 // releasesVariable names a folder with the binaries tidemark-VERSION, which are then not built.
