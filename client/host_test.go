@@ -39,18 +39,27 @@ func (s *site) host(name string, config gateway.Config) *host {
 
 func (h *host) start() {
 	h.site.t.Helper()
-	var err error
 	h.site.back(h.name)
+	h.open()
+}
+
+// open starts the host, and leaves its link as it is.
+func (h *host) open() {
+	h.site.t.Helper()
+	var err error
 	h.client, err = gateway.Open(h.config)
 	must(h.site.t, err)
 }
 
-// kill closes no session. The owner sees the pipe end, unless the link is severed.
-func (h *host) kill() {
+// stop closes the host without waiting, and returns what it says about its front logs.
+func (h *host) stop() error {
 	ended, end := context.WithCancel(context.Background())
 	end()
-	_ = h.client.Close(ended) // it says that something stays in the folder
+	return h.client.Close(ended)
 }
+
+// kill closes no session. The owner sees the pipe end, unless the link is severed.
+func (h *host) kill() { _ = h.stop() }
 
 func (h *host) restart() {
 	h.site.t.Helper()

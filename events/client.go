@@ -61,7 +61,7 @@ type NoticeKind string
 // The kinds of notices, with the fields that each sets besides Client.
 const (
 	ClientJoined   NoticeKind = "joined"   // Line, Last; Text is the client's name. The client's earlier state is void.
-	ClientLeft     NoticeKind = "left"     // the client's state is deleted
+	ClientLeft     NoticeKind = "left"     // the client's state is deleted; Line is set unless the client has asked for that
 	ClientMissed   NoticeKind = "missed"   // a recovery went on without the client; Gap
 	ClientReturned NoticeKind = "returned" // the client has recovered late
 	ClientEvicted  NoticeKind = "evicted"  // from Image, or from all images if that is zero; Text is the reason

@@ -266,7 +266,8 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 // Close waits, until ctx ends, for links without users to deliver their pending writes, and then stops all links. It
-// returns an error if a front log is left. The next [Open] resumes that log.
+// returns an error if a front log is left: at a gateway, only if that has undelivered requests. The next [Open] resumes
+// the log.
 func (c *Client) Close(ctx context.Context) error {
 	c.mu.Lock()
 	links := slices.Collect(maps.Values(c.links))
@@ -279,7 +280,7 @@ func (c *Client) Close(ctx context.Context) error {
 			case <-ctx.Done():
 			}
 		}
-		if name, hasLog := l.hasLog(); hasLog {
+		if name, unfinished := l.unfinished(); unfinished {
 			pending = append(pending, name.String())
 		}
 	}

@@ -46,10 +46,25 @@ func (l *link) hasUsers() bool {
 	return l.users > 0
 }
 
-func (l *link) hasLog() (events.DirectoryName, bool) {
+// unfinished reports whether the next process has to complete the link's work. A gateway also keeps a front log for
+// its mappings and reservations, so there only an undelivered request counts.
+func (l *link) unfinished() (events.DirectoryName, bool) {
 	l.mu.Lock()
 	defer l.unlock()
-	return l.state.Directory, l.log != nil
+	return l.state.Directory, l.log != nil && (l.losses == nil || l.undelivered().count > 0)
+}
+
+// undelivered returns the acknowledged requests that the owner may lack, and the bytes of their data.
+func (l *link) undelivered() (all load) {
+	if l.log != nil && l.log.reopened { // its requests are queued only once an owner has answered
+		all = l.log.inherited
+	}
+	for _, r := range l.requests {
+		if !r.retired && (r.cached || r.replay) {
+			all.count, all.bytes = all.count+1, all.bytes+dataBytes(r.entry)
+		}
+	}
+	return all
 }
 
 // unreportedEviction returns the eviction if no user has received it yet, or else zero. l may be nil.

@@ -68,7 +68,7 @@ type frontLog struct {
 	highest, floor uint64
 	limit          int64  // [segmentBytes]
 	reopened       bool   // it may lack outcomes that an earlier process never received
-	inherited      int    // the bytes of the cached writes without an outcome that it had when it was opened
+	inherited      load   // the cached writes without an outcome that it had when it was opened
 	failing        bool   // the last write failed
 	pending        []byte // frames that are not written yet
 	spareSerial    uint64 // of the last [spareRecord]
@@ -216,7 +216,7 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 		s.State.Seen = max(s.State.Seen, e.Version)
 		s.State.Written.record(e, e.Version)
 		if e.Version == 0 {
-			l.inherited += dataBytes(e)
+			l.inherited.count, l.inherited.bytes = l.inherited.count+1, l.inherited.bytes+dataBytes(e)
 		}
 	}
 	if err := l.openFiles(); err != nil {

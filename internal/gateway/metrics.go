@@ -97,16 +97,14 @@ type backlog struct {
 func (l *link) backlog(now time.Time) backlog {
 	l.mu.Lock()
 	defer l.unlock()
-	b := backlog{sessions: l.sessions}
+	b := backlog{sessions: l.sessions, undelivered: l.undelivered().bytes}
 	count := func(w *waiter) {
 		if w.done != nil && !w.since.IsZero() {
 			b.waiting, b.wait = b.waiting+1, max(b.wait, now.Sub(w.since))
 		}
 	}
 	for _, r := range l.requests {
-		if count(&r.waiter); !r.retired && (r.cached || r.replay) {
-			b.undelivered += dataBytes(r.entry)
-		}
+		count(&r.waiter)
 	}
 	for _, c := range l.calls.all {
 		if c.Verb != clientproto.AwaitRight { // it stands for the parked requests
@@ -117,9 +115,6 @@ func (l *link) backlog(now time.Time) backlog {
 		for _, r := range h.parked {
 			count(&r.waiter)
 		}
-	}
-	if l.log != nil && l.log.reopened { // its requests are queued only once an owner has answered
-		b.undelivered += l.log.inherited
 	}
 	if !l.outage.since.IsZero() {
 		b.outage = now.Sub(l.outage.since)

@@ -37,6 +37,13 @@ func (cs *Clients) Get(id events.ClientID) *clienttable.Client {
 	return cs.table.Clients[id].Clone()
 }
 
+// Dismissed returns what remains of a client that the owner has removed: see [clienttable.Table.FindDismissed].
+func (cs *Clients) Dismissed(id events.ClientID, line uint64) (_ clienttable.Dismissed, found bool) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.table.FindDismissed(id, line)
+}
+
 // Holds returns the holds that match, each with its client: see [clienttable.Table.Holds].
 func (cs *Clients) Holds(of func(clienttable.Hold) bool) []clienttable.ClientHold {
 	cs.mu.Lock()

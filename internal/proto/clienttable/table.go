@@ -27,6 +27,9 @@ type Table struct {
 	Orphans  []events.ImageID                   `json:"orphans,omitempty"`
 	// Cleared has the position of the last [events.ImageCleared] of each image.
 	Cleared map[events.ImageID]events.Position `json:"cleared,omitempty"`
+	// Dismissed are the latest clients that the owner has removed, oldest first. A copy that an older release maintained
+	// may lack some.
+	Dismissed []Dismissed `json:"dismissed,omitempty"`
 }
 
 // Client is one client's record.
@@ -101,7 +104,7 @@ func Effective(p events.ClientPolicy) events.ClientPolicy {
 
 // Empty reports whether the table has no content.
 func (t *Table) Empty() bool {
-	return len(t.Clients) == 0 && len(t.Orphans)+len(t.Replayed)+len(t.Cleared) == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
+	return len(t.Clients) == 0 && len(t.Orphans)+len(t.Replayed)+len(t.Cleared)+len(t.Dismissed) == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
 }
 
 // Clone returns a copy of the table. Either can be folded without affecting the other.
@@ -109,6 +112,7 @@ func (t *Table) Clone() Table {
 	clone := *t
 	clone.Clients, clone.Orphans = maps.Clone(t.Clients), slices.Clone(t.Orphans)
 	clone.Replayed, clone.Cleared = maps.Clone(t.Replayed), maps.Clone(t.Cleared)
+	clone.Dismissed = slices.Clone(t.Dismissed)
 	for id, c := range clone.Clients {
 		clone.Clients[id] = c.Clone()
 	}
@@ -126,6 +130,9 @@ func (c *Client) Clone() *Client {
 	return &clone
 }
 
+// FullyEvicted reports whether the client was evicted, and has no hold left.
+func (c *Client) FullyEvicted() bool { return c.Evicted && len(c.Holds) == 0 }
+
 // Valid reports whether a table from an untrusted source is safe to fold on.
 func (t *Table) Valid() bool {
 	for id, c := range t.Clients {
@@ -133,7 +140,7 @@ func (t *Table) Valid() bool {
 			return false
 		}
 	}
-	return true
+	return len(t.Dismissed) <= dismissedMax && !slices.ContainsFunc(t.Dismissed, func(d Dismissed) bool { return len(d.Refusals) > OutcomesMax })
 }
 
 // ClientHold is a hold with its client.
@@ -245,7 +252,11 @@ func (t *Table) applyNotice(n *events.Notice, version events.Position, requested
 			t.Clients = map[events.ClientID]*Client{}
 		}
 		t.Clients[n.Client] = &Client{ID: n.Client, Name: n.Text, Line: n.Line, Last: n.Last, Joined: version, Position: version}
+		t.readmit(t.Clients[n.Client])
 	case events.ClientLeft:
+		if c := t.Clients[n.Client]; c != nil && c.Line == n.Line {
+			t.dismiss(c)
+		}
 		delete(t.Clients, n.Client)
 	default:
 		if c := t.Clients[n.Client]; c != nil {

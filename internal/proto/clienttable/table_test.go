@@ -134,3 +134,34 @@ func TestEvictionFromAnImageLastsUntilThatImageIsOpenedOrCleared(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheLatestDismissedClientsAreRemembered(t *testing.T) {
+	j := joined()
+	if j.note(events.Notice{What: events.ClientLeft}); !j.Empty() {
+		t.Errorf("after a client has left by itself: %+v", j.Table)
+	}
+	for id := events.ClientID(1); id <= dismissedMax+1; id++ {
+		j.log(events.Notice{What: events.ClientJoined, Client: id, Line: 1}.Entry())
+		j.log(events.Notice{What: events.ClientLeft, Client: id, Line: 1}.Entry())
+	}
+	_, oldest := j.FindDismissed(1, 1)
+	if _, next := j.FindDismissed(2, 1); oldest || !next || !j.Valid() {
+		t.Errorf("%d are remembered; the oldest: %t, the next: %t", len(j.Dismissed), oldest, next)
+	}
+}
+
+func TestDismissedClientGetsItsRefusalsOnlyWhereItStopped(t *testing.T) {
+	for name, c := range map[string]struct {
+		line, last uint64
+		refusals   int
+	}{"there": {1, 2, 1}, "earlier, under an older owner": {1, 1, 0}, "in another epoch": {2, 2, 0}} {
+		j := joined()
+		j.write(1, 0)
+		j.log(events.Entry{Event: events.Written{Image: 2}, Request: events.Request{Client: me, Number: 2, Refused: true}})
+		j.note(events.Notice{What: events.ClientLeft, Line: 1})
+		j.note(events.Notice{What: events.ClientJoined, Line: c.line, Last: c.last})
+		if got := j.Clients[me].Outcomes; len(got) != c.refusals || j.Dismissed != nil {
+			t.Errorf("%s: outcomes %+v, dismissed %+v", name, got, j.Dismissed)
+		}
+	}
+}

@@ -60,7 +60,7 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 	switch {
 	case recovering:
 		return api.ClientRecovering
-	case c.Evicted && len(c.Holds) == 0:
+	case c.FullyEvicted():
 		return api.ClientEvicted
 	case !isAway:
 		return api.ClientConnected
@@ -119,15 +119,25 @@ func (srv *Server) selectClients(idOrName string, fallback func(api.KnownClient)
 	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), idOrName)
 }
 
-// remove disconnects the chosen clients and journals the notice n for each. It returns their previous state.
-func (srv *Server) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
+// eviction returns the notice that ends all holds of a client.
+func eviction(id events.ClientID, why string) events.Notice {
+	return events.Notice{What: events.ClientEvicted, Client: id, Text: why}
+}
+
+// dismissal returns the notice that removes a client which has not asked to leave. The caller holds the operation lock.
+func (srv *Server) dismissal(id events.ClientID) events.Notice {
+	return events.Notice{What: events.ClientLeft, Client: id, Line: srv.table.Get(id).Line}
+}
+
+// remove disconnects the chosen clients and journals a notice for each. It returns their previous state.
+func (srv *Server) remove(ctx context.Context, notice func(events.ClientID) events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
 	var clients []api.KnownClient
 	err := srv.withLock(ctx, func(openCtx context.Context) (err error) {
 		if clients, err = choose(); err != nil {
 			return err
 		}
 		for _, c := range clients {
-			n.Client = c.ID
+			n := notice(c.ID)
 			if err := srv.disconnect(openCtx, c.ID); err != nil {
 				return err
 			}
@@ -147,7 +157,8 @@ func (srv *Server) remove(ctx context.Context, n events.Notice, choose func() ([
 
 // Evict ends all holds of a client, or of all clients that are away.
 func (srv *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
-	return srv.remove(ctx, events.Notice{What: events.ClientEvicted, Text: "an operator has evicted it"}, func() ([]api.KnownClient, error) {
+	notice := func(id events.ClientID) events.Notice { return eviction(id, "an operator has evicted it") }
+	return srv.remove(ctx, notice, func() ([]api.KnownClient, error) {
 		return srv.selectClients(req.Client, func(c api.KnownClient) bool {
 			_, isAway := srv.away(c.ID)
 			return isAway && c.State != api.ClientEvicted
@@ -157,7 +168,7 @@ func (srv *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.Know
 
 // Clear removes from the table a client that is away or evicted, or all clients that are stale or evicted.
 func (srv *Server) Clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
-	return srv.remove(ctx, events.Notice{What: events.ClientLeft}, func() ([]api.KnownClient, error) {
+	return srv.remove(ctx, srv.dismissal, func() ([]api.KnownClient, error) {
 		clients, err := srv.selectClients(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
 		for _, c := range clients {
 			if _, isAway := srv.away(c.ID); !isAway && c.State != api.ClientEvicted {
@@ -189,8 +200,7 @@ func (srv *Server) pruneClients() error {
 	all := srv.List()
 	known := len(all)
 	for _, c := range expiredClients(all, srv.table.Policy(), srv.cfg.AwayTimeout) {
-		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many clients were away"}
-		if err := srv.logNotices(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
+		if err := srv.logNotices(eviction(c.ID, "it was away for too long, or too many clients were away"), srv.dismissal(c.ID)); err != nil {
 			return err
 		}
 		known--

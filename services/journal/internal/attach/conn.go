@@ -41,6 +41,10 @@ type clientConn struct {
 	ended       chan struct{}
 	endedAt     time.Time
 
+	// The operation lock guards these fields.
+	knownEviction events.Position           // the version of the eviction that the recovery has reported, or zero
+	conflictNames map[events.ImageID]string // of the last conflict image for each image; see [Server.admit]
+
 	// These fields belong to the reading goroutine. Once that has ended, the operation lock guards hadRequest.
 	last       uint64 // the number of the last request
 	hadRequest bool
@@ -70,6 +74,7 @@ func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *c
 	return &clientConn{
 		server: srv, id: c.ID, name: c.Name, incarnation: req.Incarnation, known: req.State.Images, last: c.Last, ended: make(chan struct{}),
 		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
+		conflictNames: map[events.ImageID]string{},
 	}
 }
 
@@ -411,7 +416,7 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 // evicted from only some of its images still has holds, and is removed.) The caller holds the operation lock.
 func (cc *clientConn) leave(openCtx context.Context) error {
 	srv := cc.server
-	if c := srv.table.Get(cc.id); c == nil || c.Evicted && len(c.Holds) == 0 || srv.connOf(cc.id) != cc {
+	if c := srv.table.Get(cc.id); c == nil || c.FullyEvicted() || srv.connOf(cc.id) != cc {
 		return nil
 	}
 	defer cc.refreshHandles()

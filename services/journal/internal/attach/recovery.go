@@ -91,7 +91,7 @@ func (srv *Server) BeginRecovery(ctx context.Context) error {
 // awaitedClients returns the clients that a recovery would wait for.
 func (srv *Server) awaitedClients() (ids []events.ClientID) {
 	for id, c := range srv.table.All().Clients {
-		if _, isAway := srv.away(id); isAway && c.Gap == 0 && (!c.Evicted || len(c.Holds) > 0) {
+		if _, isAway := srv.away(id); isAway && c.Gap == 0 && !c.FullyEvicted() {
 			ids = append(ids, id)
 		}
 	}
@@ -269,7 +269,7 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 		}
 	}
 	if c.Evicted {
-		result.Reason = c.Reason
+		result.Reason, cc.knownEviction = c.Reason, c.EvictedAt
 	}
 	return result, err
 }

@@ -239,11 +239,15 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	if err := errors.Join(srv.disconnect(ctx, req.Client), srv.markBoot()); err != nil {
 		return reply, err
 	}
+	earlier := srv.connUnderSameEviction(req)
 	c, err := srv.register(req, here)
 	if err != nil {
 		return reply, err
 	}
 	cc := newClientConn(srv, req, c)
+	if earlier != nil && earlier.soft == nil { // the rest of its refused writes goes where the first have gone
+		cc.conflictNames = earlier.conflictNames
+	}
 	if reply.Common < req.State.Seen {
 		cc.gap = reply.Common
 		if err := errors.Join(srv.suspectLoss(cc.gap), srv.claimAbove(req.State.Seen.Tag())); err != nil {
@@ -260,6 +264,21 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	reply.State.Line, reply.State.Joined = c.Line, c.Joined
 	srv.start(ctx, cc, offered)
 	return reply, nil
+}
+
+// connUnderSameEviction returns a client's last connection if the owner has reported an eviction on it, and the client
+// has opened nothing since, whether or not it was cleared. Otherwise it returns nil. The caller holds the operation
+// lock.
+func (srv *Server) connUnderSameEviction(req api.AttachRequest) *clientConn {
+	dismissed, _ := srv.table.Dismissed(req.Client, req.State.Line)
+	at := dismissed.EvictedAt
+	if c := srv.table.Get(req.Client); c != nil && c.Line == req.State.Line && c.Evicted {
+		at = c.EvictedAt
+	}
+	if cc := srv.connOf(req.Client); cc != nil && at != 0 && at == cc.knownEviction {
+		return cc
+	}
+	return nil
 }
 
 // idInUse reports whether another process is connected under a client's ID. There is one exception: a connection that
@@ -279,30 +298,41 @@ func (srv *Server) idInUse(req api.AttachRequest) bool {
 func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.Client, error) {
 	c := srv.table.Get(req.Client)
 	var notices []events.Notice
-	evict := func(why string) {
-		notices = append(notices, events.Notice{What: events.ClientEvicted, Client: req.Client, Text: why})
-	}
 	switch {
-	case c != nil && c.Line == req.State.Line:
-		if c.Last < req.Floor && (c.EvictedAt < srv.cfg.Claim().Mark.Position || !c.Evicted || len(c.Holds) > 0) {
-			evict(lostBeyondReplay(c.Last, req.Floor))
-		}
-	default:
+	case c == nil || c.Line != req.State.Line:
+		notices = srv.joinNotices(req, here)
 		if err := srv.pruneClients(); err != nil {
 			return nil, err
 		}
-		notices = append(notices, events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.State.Line, Text: printable(req.Name)})
-		if here.has(req.State.Joined) { // it is no longer known which of its last requests were executed
-			notices[0].Last = max(req.Committed, req.Floor)
-			evict("it was cleared while it was away")
-		} else if req.Floor > 0 {
-			evict(lostBeyondReplay(0, req.Floor))
-		}
+	case c.Last < req.Floor && (c.EvictedAt < srv.cfg.Claim().Mark.Position || !c.FullyEvicted()):
+		notices = append(notices, eviction(req.Client, lostBeyondReplay(c.Last, req.Floor)))
 	}
 	if err := srv.logNotices(notices...); err != nil {
 		return nil, err
 	}
 	return srv.table.Get(req.Client), nil
+}
+
+// joinNotices returns the notices that admit a client whose epoch the table lacks. A dismissed client continues after
+// its last request in the journal, so that none is executed or refused twice. The caller holds the operation lock.
+func (srv *Server) joinNotices(req api.AttachRequest, here history) []events.Notice {
+	joined := events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.State.Line, Text: printable(req.Name)}
+	why := "it was cleared while it was away"
+	switch dismissed, found := srv.table.Dismissed(req.Client, req.State.Line); {
+	case found:
+		joined.Last = dismissed.Last
+		// The client knows of its eviction already, or has no holds to lose: a soft master never says where it joined.
+		if srv.connUnderSameEviction(req) != nil || req.State.Joined == 0 {
+			return []events.Notice{joined}
+		}
+	case here.has(req.State.Joined): // it is no longer known which of its last requests were executed
+		joined.Last = max(req.Committed, req.Floor)
+	case req.Floor > 0:
+		why = lostBeyondReplay(0, req.Floor)
+	default:
+		return []events.Notice{joined}
+	}
+	return []events.Notice{joined, eviction(req.Client, why)}
 }
 
 // start serves a client until its connection or ctx ends.

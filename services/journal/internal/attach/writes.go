@@ -295,14 +295,14 @@ func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write cl
 func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error) error {
 	id, offset, length, _ := events.Range(e.Event)
 	conflict := cc.conflicts[id]
-	create := conflict == nil || cc.server.cfg.Writer.Removed(conflict) || conflict.ReadOnly() || offset+length > conflict.Size()
+	create := !cc.canSaveIn(conflict, offset+length)
 	// The last refusal spoiled only the hold of that time, and the client may have reopened the image since.
 	if h := cc.handle(clienttable.Subject{Image: id}); create || h != nil && !h.Spoiled {
 		target := cc.describeAsKnown(id)
 		target.Size = max(target.Size, (offset+length+ops.SectorBytes-1)/ops.SectorBytes*ops.SectorBytes)
 		if create {
 			var err error
-			if conflict, err = cc.createConflictImage(ctx, target); err != nil {
+			if conflict, err = cc.prepareConflictImage(ctx, id, target); err != nil {
 				return err
 			}
 		}
@@ -345,32 +345,48 @@ func (cc *clientConn) describeAsKnown(id events.ImageID) clientproto.Description
 	return d
 }
 
-// createConflictImage creates an empty image like target, with metadata that name target and the client.
-func (cc *clientConn) createConflictImage(ctx context.Context, target clientproto.Description) (*store.Image, error) {
+// canSaveIn reports whether a conflict image, which may be nil, can take a change that ends at an offset.
+func (cc *clientConn) canSaveIn(conflict *store.Image, end uint64) bool {
+	return conflict != nil && !cc.server.cfg.Writer.Removed(conflict) && !conflict.ReadOnly() && end <= conflict.Size()
+}
+
+// prepareConflictImage returns the image for the refused writes to target, with metadata that name target and the
+// client. That is the image that an earlier connection has begun, or else a new one like target.
+func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageID, target clientproto.Description) (*store.Image, error) {
 	cfg := &cc.server.cfg
-	var created events.ImageCreated
-	intents := []func() (events.Event, error){
-		func() (events.Event, error) {
-			name := host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
-			created = events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
-			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(cfg.Store))
-		},
-		func() (events.Event, error) {
-			return events.MetadataSet{Image: created.Image, Key: host.ConflictOfKey, Value: target.Name}, nil
-		},
-		func() (events.Event, error) {
-			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientKey, Value: cc.id.String()}, nil
-		},
-		func() (events.Event, error) { // the client may have left the table when an operator looks
-			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientNameKey, Value: cmp.Or(cc.name, cc.id.String())}, nil
-		},
+	run := func(intend func() (events.Event, error)) error {
+		_, err := cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Recovers: true, Intend: intend})
+		return err
 	}
-	for _, intend := range intents {
-		if _, err := cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Recovers: true, Intend: intend}); err != nil {
+	var name string
+	if err := cc.server.withLock(ctx, func(context.Context) error { name = cc.conflictNames[id]; return nil }); err != nil {
+		return nil, err
+	}
+	if begun, _ := ops.FindImage(cfg.Store, name); !cc.canSaveIn(begun, target.Size) { // an operator may have renamed it
+		if err := run(func() (events.Event, error) {
+			name = host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
+			cc.conflictNames[id] = name
+			created := events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
+			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(cfg.Store))
+		}); err != nil {
 			return nil, err
 		}
 	}
-	return ops.FindImage(cfg.Store, created.Name)
+	conflict, err := ops.FindImage(cfg.Store, name)
+	if err != nil {
+		return nil, err
+	}
+	for _, set := range []events.MetadataSet{
+		{Key: host.ConflictOfKey, Value: target.Name},
+		{Key: host.ConflictClientKey, Value: cc.id.String()},
+		{Key: host.ConflictClientNameKey, Value: cmp.Or(cc.name, cc.id.String())}, // the client may have left the table when an operator looks
+	} {
+		set.Image = conflict.ID()
+		if err := run(func() (events.Event, error) { return set, nil }); err != nil {
+			return nil, err
+		}
+	}
+	return conflict, nil
 }
 
 // printable replaces the unprintable characters of a client's name, which appears in tables and logs.

@@ -1,0 +1,54 @@
+package clienttable
+
+import (
+	"slices"
+
+	"tidemark/events"
+)
+
+// dismissedMax bounds the records of dismissed clients, most of which never return.
+const dismissedMax = 256
+
+// Dismissed is what remains of a client that the owner has removed, and that may still have its front log. If it
+// returns, it need not send a request again that the journal has. The record is immutable.
+type Dismissed struct {
+	ID   events.ClientID `json:"id"`
+	Line uint64          `json:"line"`
+	Last uint64          `json:"last"`
+	// Refusals are the outcomes of the refused requests that it may not have received.
+	Refusals []Outcome `json:"refusals,omitempty"`
+	// EvictedAt is the version of the eviction that had left it without holds, or zero.
+	EvictedAt events.Position `json:"evicted_at,omitzero"`
+}
+
+// FindDismissed returns what remains of a client's epoch.
+func (t *Table) FindDismissed(id events.ClientID, line uint64) (_ Dismissed, found bool) {
+	if i := slices.IndexFunc(t.Dismissed, func(d Dismissed) bool { return d.ID == id && d.Line == line }); i >= 0 {
+		return t.Dismissed[i], true
+	}
+	return Dismissed{}, false
+}
+
+func (t *Table) dismiss(c *Client) {
+	d := Dismissed{ID: c.ID, Line: c.Line, Last: c.Last}
+	if c.FullyEvicted() {
+		d.EvictedAt = c.EvictedAt
+	}
+	for _, o := range c.Outcomes {
+		if o.Refused {
+			d.Refusals = append(d.Refusals, Outcome{Number: o.Number, Version: o.Version, Refused: true})
+		}
+	}
+	t.Dismissed = append(t.Dismissed[max(0, len(t.Dismissed)+1-dismissedMax):], d)
+}
+
+// readmit returns its refusals to a client that has just joined, if it continues where it was dismissed. An owner of an
+// older release lets it continue elsewhere.
+func (t *Table) readmit(c *Client) {
+	if d, found := t.FindDismissed(c.ID, c.Line); found && d.Last == c.Last {
+		c.Outcomes = slices.Clone(d.Refusals)
+	}
+	if t.Dismissed = slices.DeleteFunc(t.Dismissed, func(d Dismissed) bool { return d.ID == c.ID }); len(t.Dismissed) == 0 {
+		t.Dismissed = nil // as after it was stored and loaded
+	}
+}
