@@ -71,6 +71,9 @@ const (
 	// BlocksRepaired means that damaged blocks of the image With were replaced by those of another copy. Standbys publish
 	// it too. See [LifecycleNoted].Repair.
 	BlocksRepaired Lifecycle = "blocks_repaired"
+	// FilesRestored means that files of a copy were deleted or replaced while in use, and that the node has written them
+	// again from their open descriptors. Standbys publish it too.
+	FilesRestored Lifecycle = "files_restored"
 
 	VerifyStarted    Lifecycle = "verify_started"
 	VerifyEnded      Lifecycle = "verify_ended"

@@ -500,6 +500,24 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a scrub has found copies that differ, and no majority tells which is right"
           description: "Check disks and memory. Write the ranges that status names again, then run `tidemark scrub`."
           runbook: docs/MONITORING.md#alerts
+      - alert: FilesLost
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="files_lost"})
+        for: 1m
+        labels: { severity: critical, condition: files_lost }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: files of a copy were deleted or replaced while in use, so only the running process still has them"
+          description: "Do not stop that node, which writes them again by itself. Remove the obstacle if `tidemark status` names one."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ChecksumsLost
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="checksums_lost"})
+        for: 1m
+        labels: { severity: warning, condition: checksums_lost }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a file of checksums was missing, so the blocks of its layer are served unchecked"
+          description: "Find out what has deleted it, then run `tidemark scrub`."
+          runbook: docs/MONITORING.md#alerts
       - alert: ScrubOverdue
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="scrub_overdue"})

@@ -15,6 +15,7 @@
 //	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head
 //	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from this one
 //	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines
+//	              Service.WatchFiles           restore and report files that were deleted or replaced while open
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	              Copy.LeadScrubs              read and repair all copies of the site (package scrub)
 //	              Copy.AllowBackups            copy snapshots to a repository, and restore them (package backups)

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
@@ -13,8 +14,9 @@ import (
 )
 
 // newRepairer returns the repairer for one of the directory's stores. A store that is not mirrored, that of local images
-// or a staging copy, has no other copies and emits no events.
+// or a staging copy, has no other copies and emits no events about blocks. It also has the store's lost files restored.
 func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer {
+	d.watchFiles(st)
 	cfg := repair.Config{Store: st, Tally: &d.repairs, Log: d.Log, Emit: func(string, events.Lifecycle, string, *events.RepairNote) {}}
 	if mirrored {
 		cfg.Others = d.otherCopies()
@@ -74,13 +76,15 @@ func (d *Directory) BadBlocks(open *Copy) (b api.BadBlocks) {
 		b = open.Repairs.Describe()
 	}
 	b.RepairedBlocks = d.repairs.Repaired()
+	d.Service.files.describe(d.ID, &b)
 	if cause := d.repairs.Failing(time.Now()); cause != nil {
 		b.DiskFailing = cause.Error()
 	}
 	return b
 }
 
-// Sound returns the health of a copy that works, whatever damage its blocks have.
+// Sound returns the health of a copy that works, whatever damage its blocks have. One with lost files counts as
+// failing and not as faulty, so that it stays open unless policy has a better one: its descriptors may have the only copy.
 func (c *Copy) Sound() Health {
-	return Health{Condition: events.CopySound, Damaged: c.Repairs.Damaged(), Failing: c.Dir.repairs.Failing(time.Now())}
+	return Health{Condition: events.CopySound, Damaged: c.Repairs.Damaged(), Failing: cmp.Or(c.files().unsafe(), c.Dir.repairs.Failing(time.Now()))}
 }

@@ -105,7 +105,7 @@ func (c *Copy) damagedRanges(nameOf func(string) string) (texts []string) {
 
 func (c *Copy) scrubbed() *scrub.Copy {
 	return &scrub.Copy{
-		Blocks: c.Store.Integrity(), Repairs: c.Repairs, Compare: c.Compare,
+		Blocks: c.Store.Integrity(), Repairs: c.Repairs, Compare: c.Compare, RestoreFiles: c.files().restoreNow,
 		Checkpoint: func(ctx context.Context) error {
 			_, err := c.Store.Checkpoint(ctx)
 			return err

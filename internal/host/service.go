@@ -60,6 +60,7 @@ type Service struct {
 
 	permissions *repair.Permissions
 	meter       *meter
+	files       *fileWatch
 }
 
 // NewService returns the common part of a service that hosts nothing yet.
@@ -68,7 +69,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
 		Requests: rpc.NewMux(b.Conn(), log), Scrubs: scrub.NewNode(), meter: newMeter(node),
-		permissions: repair.WatchPermissions(b.Conn(), log),
+		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 	}
 	s.Feeds.Admissions, s.Feeds.Memory = &s.Clients.admissions, b.Memory()
 	return s
@@ -80,6 +81,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
 	group.Go(func() error { s.sampleDisks(inner); return nil })
+	go s.files.run(inner)
 	group.Go(func() error {
 		if err := s.Clients.AwaitLoaded(inner); err != nil {
 			return err

@@ -105,6 +105,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	}
 	snap := st.layers.gather() // first, because it may set metaDirty
 	c := &snap.commit
+	c.lostChecksums = st.lost.gather(st.integrity.lacksChecksums)
 	c.damage = st.integrity.gather()
 	if st.core.metaDirty {
 		st.catalogue.gatherRecords(c)

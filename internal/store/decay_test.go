@@ -257,7 +257,7 @@ func (d *decay) startFork(c *decayingCopy) {
 	if !ok {
 		return
 	}
-	f, err := c.Fork(newDir(d.t), testIdentity(), from, until)
+	f, err := c.Fork(newDir(d.t), cloneIdentity(), from, until)
 	d.must(err)
 	for _, m := range d.j.messages {
 		d.must(f.Replay(m))

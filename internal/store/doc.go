@@ -213,6 +213,19 @@
 //     matches a copy that is ahead, if the block has returned to those bytes there. The block is then wrong until this
 //     copy has caught up.
 //
+// # Files that are deleted, replaced or exchanged
+//
+// A descriptor outlives its file's name, so reads and scrubs do not notice that the name is gone. [HeldFiles] compares
+// each name with its descriptor, and writes a file that has lost its name again from there, while the store is in use.
+// [Store.Close] does that too, because the descriptor may have the only copy. Whatever has taken the name becomes a stray.
+//
+// A descriptor does not help if the file is overwritten in place. In a layer, checksums find that. In the metadata, each
+// transaction first checks that the file is as the last one left it, or a checkpoint would add its changes to an older
+// state. If it is not, the store fails, and is reopened with the file as it is.
+//
+// A checksum does not say which layer it belongs to. So a data file has its directory and name in an extended attribute,
+// and [Open] refuses one that has another's (labels.go).
+//
 // # Jobs, restore points and forks
 //
 // [Jobs] and [RestorePoints] are derived from entries like images, and are part of checkpoints and of a first sync.
@@ -338,15 +351,15 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
-//	                recovery.go watch.go forkimage.go vault.go
+//	                recovery.go watch.go forkimage.go vault.go heldfiles.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go schedules.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
-//	                fragments.go checksumcache.go
+//	                fragments.go checksumcache.go labels.go lostchecksums.go
 //	positions       progress.go markers.go
-//	metadata        metadata.go codec.go records.go compat.go
+//	metadata        metadata.go codec.go records.go metafile.go compat.go
 //	basics          core.go errors.go objects.go radix.go objectcopy.go blockset.go
 package store

@@ -32,7 +32,7 @@ func TestCloneSnapshotSharesAndOutlastsItsSource(t *testing.T) {
 	s.write(events.SnapshotsCreated{Name: "s2", First: 2, Images: []events.ImageID{2}})
 	want, dir, from := wholeImage(t, s.image(2)), newDir(t), sourceImage(s.r, 2)
 	s.write(fillBlocks(2, 0, 30, 3))
-	s.must(s.r.CloneSnapshot(t.Context(), dir, testIdentity(), from, 1))
+	s.must(s.r.CloneSnapshot(t.Context(), dir, cloneIdentity(), from, 1))
 
 	clone := reopen(t, vfs.OS(), dir)
 	compactAll(t, clone)
@@ -60,7 +60,7 @@ func TestCloneSnapshotSharesAndOutlastsItsSource(t *testing.T) {
 	}
 
 	dir = newDir(t)
-	err := s.r.CloneSnapshot(t.Context(), dir, testIdentity(), from, 1)
+	err := s.r.CloneSnapshot(t.Context(), dir, cloneIdentity(), from, 1)
 	if left, _ := vfs.OS().Exists(ForkDir(dir)); fault.CodeOf(err) != fault.NotFound || left {
 		t.Errorf("the clone of a removed snapshot: %v; its fork is left: %v", err, left)
 	}
@@ -70,7 +70,7 @@ func TestCloneSnapshotSharesChecksums(t *testing.T) {
 	s, dir := newSpecimen(t), newDir(t)
 	s.mix()
 	s.write(snapshotOfFirst(1))
-	s.must(s.r.CloneSnapshot(t.Context(), dir, testIdentity(), sourceImage(s.r, 1), 1))
+	s.must(s.r.CloneSnapshot(t.Context(), dir, cloneIdentity(), sourceImage(s.r, 1), 1))
 	clone := &specimen{owner: &owner{t: t, j: s.j, r: reopen(t, vfs.OS(), dir)}}
 	clone.wantStates(1, "gBug")
 }
@@ -81,7 +81,7 @@ func TestCloneSnapshotExtendsTheStateOfItsSource(t *testing.T) {
 	s.write(snapshotOfFirst(1))
 	_, err := s.r.checkpoint()
 	s.must(err)
-	s.must(s.r.CloneSnapshot(t.Context(), newDir(t), testIdentity(), sourceImage(s.r, 1), 1))
+	s.must(s.r.CloneSnapshot(t.Context(), newDir(t), cloneIdentity(), sourceImage(s.r, 1), 1))
 	s.must(s.r.Close())
 	if !reopen(t, vfs.OS(), s.r.files.dir).restorePoints.used {
 		t.Error("the source does not record that it shares files")

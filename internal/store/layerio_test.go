@@ -297,7 +297,7 @@ func TestForkSharesChecksums(t *testing.T) {
 	s.write(snapshotOfFirst(1))
 	s.wantStates(1, "gBug")
 	point, dir := s.log(events.RestorePointSet{}), newDir(t)
-	f, err := s.r.Fork(dir, testIdentity(), point, point)
+	f, err := s.r.Fork(dir, cloneIdentity(), point, point)
 	s.must(err)
 	s.must(errors.Join(f.FinishReplay(), f.Install(t.Context(), 1)))
 	clone := &specimen{owner: &owner{t: t, j: s.j, r: reopen(t, vfs.OS(), dir)}}

@@ -271,7 +271,7 @@ func (ls *layerStore) openFiles() error {
 func (ls *layerStore) open(l *layer) error {
 	file, err := ls.files.openLarge(layerPath(ls.files.dir, l.number), l.layouts.data)
 	if errors.Is(err, fs.ErrNotExist) {
-		return corrupt("a file of layer %d is missing: %w", l.id, err)
+		return corrupt("a file of layer %d is missing: %w; put it back, or create it empty to go on with its blocks as damaged", l.id, err)
 	} else if err != nil {
 		return fmt.Errorf("open layer %d: %w", l.id, err)
 	}
@@ -315,7 +315,7 @@ func (ls *layerStore) adoptSpareFiles() error {
 
 // createMissingChecksums creates the checksum files that an opened store lacks: all in that of an earlier release. If a
 // file was lost, its layer's blocks first become unproven, durably, because an empty file would make them bad.
-func (ls *layerStore) createMissingChecksums(meta *metadata) error {
+func (ls *layerStore) createMissingChecksums(meta *metadata, lost *lostChecksums) error {
 	var lacking []*layer
 	var c commit
 	for _, l := range ls.byID {
@@ -325,15 +325,17 @@ func (ls *layerStore) createMissingChecksums(meta *metadata) error {
 		if lacking = append(lacking, l); l.unproven < l.used {
 			l.distrust()
 			c.addObjects(l)
-			ls.files.lost = append(ls.files.lost, filepath.Base(checksumPath(ls.files.dir, l.number)))
+			lost.add(filepath.Base(checksumPath(ls.files.dir, l.number)))
 		}
 	}
 	if len(lacking) == 0 {
 		return nil
 	}
-	slices.Sort(ls.files.lost)
 	if len(c.objects) > 0 {
-		if err := meta.update(func(tx *bbolt.Tx) error { return c.storeObjects(tx.Bucket([]byte(bucketObjects))) }); err != nil {
+		err := meta.update(func(tx *bbolt.Tx) error {
+			return errors.Join(c.storeObjects(tx.Bucket([]byte(bucketObjects))), lost.store(tx))
+		})
+		if err != nil {
 			return fmt.Errorf("record that checksums are lost: %w", err)
 		}
 	}
@@ -416,13 +418,27 @@ const (
 // that is older than the file.
 type layerFiles struct {
 	vfs.FS
-	dir    string   // of the store
-	next   uint32   // number of the next file; guarded by core.applying
-	strays []string // see [Store.Strays]; never changed once opened
-	lost   []string // see [Store.LostChecksums]; likewise
+	dir       string             // of the store
+	directory events.DirectoryID // for the labels of files
+	next      uint32             // number of the next file; guarded by core.applying
 
-	mu    sync.Mutex
-	fresh []string // marker files; guarded by mu
+	mu     sync.Mutex
+	fresh  []string // marker files; guarded by mu
+	strays []string // see [Store.Strays]; guarded by mu once the store is open
+}
+
+func (f *layerFiles) currentStrays() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.strays)
+}
+
+func (f *layerFiles) addStray(name string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !slices.Contains(f.strays, name) {
+		f.strays = append(f.strays, name)
+	}
 }
 
 // Create implements [vfs.FS].
@@ -437,7 +453,11 @@ func (f *layerFiles) Create(name string) (vfs.File, error) {
 	f.mu.Lock()
 	f.fresh = append(f.fresh, name+freshSuffix)
 	f.mu.Unlock()
-	return f.FS.Create(name)
+	file, err := f.FS.Create(name)
+	if err == nil {
+		f.label(name)
+	}
+	return file, err
 }
 
 // takeFresh returns the markers created since its last call.

@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"io"
 	"os"
 	"runtime/debug"
+	"sync"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -50,7 +52,16 @@ const (
 )
 
 // metadata is the database of everything but image data. A commit is one transaction.
-type metadata struct{ db *bbolt.DB }
+type metadata struct {
+	// mu is held during a transaction, and while the file is checked or replaced.
+	mu    sync.Mutex
+	db    *bbolt.DB
+	file  *os.File  // that of db
+	stamp fileStamp // as the last transaction has left it
+	// broken is set once the file is found changed, or a transaction has panicked. bbolt may still hold its locks then, so
+	// it is not called again.
+	broken error
+}
 
 // objectKey is the key of an object's record. Keys sort by file, then by index.
 type objectKey [12]byte
@@ -95,9 +106,7 @@ func openBolt(path string) (*metadata, error) {
 		return err
 	})
 	if err != nil && file != nil {
-		// After a panic the mapping remains, and would retain the lock unless it is released explicitly.
-		_ = unix.Flock(int(file.Fd()), unix.LOCK_UN)
-		_ = file.Close()
+		abandonBolt(file)
 	}
 	switch {
 	case errors.Is(err, bolterrors.ErrInvalid), errors.Is(err, bolterrors.ErrChecksum), errors.Is(err, bolterrors.ErrVersionMismatch):
@@ -105,7 +114,18 @@ func openBolt(path string) (*metadata, error) {
 	case err != nil:
 		return nil, fmt.Errorf("open metadata %s: %w", path, err)
 	}
-	return &metadata{db}, nil
+	m := &metadata{db: db, file: file}
+	if m.stamp, err = stampOf(file); err != nil {
+		return nil, errors.Join(err, m.close())
+	}
+	return m, nil
+}
+
+// abandonBolt closes the file of a database without bbolt. The mapping remains, and would retain the lock unless that
+// is released explicitly.
+func abandonBolt(file *os.File) {
+	_ = unix.Flock(int(file.Fd()), unix.LOCK_UN)
+	_ = file.Close()
 }
 
 // createMetadata durably creates the metadata of an empty store. newJournal is the value for [Store.NewJournal], and
@@ -154,7 +174,15 @@ func openMetadata(path string) (*metadata, error) {
 	return openBolt(path)
 }
 
-func (m *metadata) close() error { return catchCorruption("close metadata", m.db.Close) }
+func (m *metadata) close() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.broken != nil {
+		abandonBolt(m.file)
+		return nil
+	}
+	return catchCorruption("close metadata", m.db.Close)
+}
 
 // put seals and stores a record.
 func put(tx *bbolt.Tx, bucket string, key, record []byte) error {
@@ -163,6 +191,11 @@ func put(tx *bbolt.Tx, bucket string, key, record []byte) error {
 
 // view runs f over the metadata, checking that all buckets are there.
 func (m *metadata) view(f func(tx *bbolt.Tx) error) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := m.checkUnchanged(); err != nil {
+		return err
+	}
 	return catchCorruption("read metadata", func() error {
 		return m.db.View(func(tx *bbolt.Tx) error {
 			for _, name := range buckets() {
@@ -177,7 +210,23 @@ func (m *metadata) view(f func(tx *bbolt.Tx) error) error {
 
 // update runs f in a durable transaction.
 func (m *metadata) update(f func(tx *bbolt.Tx) error) error {
-	return catchCorruption("write metadata", func() error { return m.db.Update(f) })
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := m.checkUnchanged(); err != nil {
+		return err
+	}
+	returned := false
+	err := catchCorruption("write metadata", func() error {
+		err := m.db.Update(f)
+		returned = true
+		return err
+	})
+	if !returned {
+		m.broken = err
+	}
+	var stampErr error
+	m.stamp, stampErr = stampOf(m.file)
+	return cmp.Or(err, stampErr)
 }
 
 // readRecord reads one required record.
@@ -248,6 +297,7 @@ type commit struct {
 	schedules      func(*bbolt.Tx) error // for the schedule table
 	vault          func(*bbolt.Tx) error // for the record of a vault
 	damage         func(*bbolt.Tx) error // and for the known damage
+	lostChecksums  func(*bbolt.Tx) error // deletes the record of lost checksum files; nil: unchanged
 	fileFailures   map[uint32]fileFailure
 	goneFiles      []uint32
 	goneObjects    []objectKey
@@ -261,39 +311,37 @@ type objectRecord struct {
 
 // store durably writes a commit, in one transaction.
 func (m *metadata) store(c *commit) error {
-	return catchCorruption("write metadata", func() error {
-		return m.db.Update(func(tx *bbolt.Tx) error {
-			if err := c.storeObjects(tx.Bucket([]byte(bucketObjects))); err != nil {
+	return m.update(func(tx *bbolt.Tx) error {
+		if err := c.storeObjects(tx.Bucket([]byte(bucketObjects))); err != nil {
+			return err
+		}
+		if err := c.storeGone(tx); err != nil {
+			return err
+		}
+		if err := c.storeHistory(tx); err != nil {
+			return err
+		}
+		for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.vault, c.damage, c.lostChecksums} {
+			if store == nil {
+				continue
+			}
+			if err := store(tx); err != nil {
 				return err
 			}
-			if err := c.storeGone(tx); err != nil {
-				return err
-			}
-			if err := c.storeHistory(tx); err != nil {
-				return err
-			}
-			for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.vault, c.damage} {
-				if store == nil {
-					continue
-				}
-				if err := store(tx); err != nil {
-					return err
-				}
-			}
-			if err := c.storeRecords(tx); err != nil {
-				return err
-			}
-			if err := errors.Join(c.storeQuarantine(tx), c.storeTrash(tx), putFileFailures(tx, c.fileFailures)); err != nil {
-				return err
-			}
-			if err := putIdentity(tx, c.identity); err != nil {
-				return err
-			}
-			if err := put(tx, bucketMain, []byte(keyResync), appendResync([]byte{recordVersion}, c.resync)); err != nil {
-				return err
-			}
-			return put(tx, bucketMain, []byte(keyState), appendState([]byte{recordVersion}, c.state))
-		})
+		}
+		if err := c.storeRecords(tx); err != nil {
+			return err
+		}
+		if err := errors.Join(c.storeQuarantine(tx), c.storeTrash(tx), putFileFailures(tx, c.fileFailures)); err != nil {
+			return err
+		}
+		if err := putIdentity(tx, c.identity); err != nil {
+			return err
+		}
+		if err := put(tx, bucketMain, []byte(keyResync), appendResync([]byte{recordVersion}, c.resync)); err != nil {
+			return err
+		}
+		return put(tx, bucketMain, []byte(keyState), appendState([]byte{recordVersion}, c.state))
 	})
 }
 

@@ -119,13 +119,19 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 	st := newStore(fsys, dir, lock, meta)
 	err = confirmDamage(path, st.load())
 	if err == nil {
+		st.held.device, err = vfs.DeviceOf(dir)
+	}
+	if err == nil {
+		err = st.layers.checkLabels(st.restorePoints.used)
+	}
+	if err == nil {
 		err = st.markers.load()
 	}
 	if err == nil {
 		err = st.meta.upgrade()
 	}
 	if err == nil {
-		err = st.layers.createMissingChecksums(st.meta)
+		err = st.layers.createMissingChecksums(st.meta, st.lost)
 	}
 	if err == nil {
 		err = st.layers.adoptSpareFiles()
@@ -149,6 +155,7 @@ func (st *Store) load() error {
 		if err != nil {
 			return err
 		}
+		st.files.directory = st.progress.identity.Directory
 		if err := st.operations.load(tx, s.operations); err != nil {
 			return err
 		}
@@ -167,7 +174,7 @@ func (st *Store) load() error {
 		if err := errors.Join(st.trash.load(tx), st.jobs.load(tx), st.restorePoints.load(tx, s), st.clients.load(tx), st.catalogue.loadSchedules(tx)); err != nil {
 			return err
 		}
-		if err := errors.Join(st.catalogue.loadQuarantine(tx), st.loadVault(tx)); err != nil {
+		if err := errors.Join(st.catalogue.loadQuarantine(tx), st.loadVault(tx), st.lost.load(tx)); err != nil {
 			return err
 		}
 		if err := st.failed.load(tx); err != nil {
@@ -179,8 +186,14 @@ func (st *Store) load() error {
 }
 
 // Close closes the store and releases its lock. It takes no checkpoint, so messages applied since the last one must be
-// applied again, as after a crash.
+// applied again, as after a crash. It first restores the files that only its descriptors still hold: see [HeldFiles].
 func (st *Store) Close() error {
+	err := st.held.restoreLast()
+	return errors.Join(err, st.close())
+}
+
+// close is Close without the restoring.
+func (st *Store) close() error {
 	st.core.checkpointing.Lock()
 	defer st.core.checkpointing.Unlock()
 	st.core.applying.Lock()
@@ -203,7 +216,7 @@ func (st *Store) Close() error {
 }
 
 func (st *Store) closeFiles() error {
-	return errors.Join(st.layers.close(), st.markers.close(), st.meta.close(), st.lock.Close())
+	return errors.Join(st.layers.close(), st.markers.close(), st.meta.close(), st.held.unlock())
 }
 
 // Destroy removes a store and everything in its folder, and completes a removal that a crash interrupted. It fails with
@@ -321,7 +334,7 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, st.Close()) }() // it is not written to again
+	defer func() { err = errors.Join(err, st.close()) }() // it is not written to again, and its metadata are replaced on purpose
 	// The markers describe the old journal.
 	for _, marker := range []string{safeName, dueName, metaNewName} {
 		if err := fsys.RemoveAll(filepath.Join(dir, marker)); err != nil {

@@ -251,7 +251,7 @@ func firstOf(m events.JournalMessage) events.Position {
 // fork returns a copy's fork at a position, and what that has to be.
 func (o *owner) fork(r *Store, dir string, from, until events.Position) (*Fork, *model) {
 	o.t.Helper()
-	f, err := r.Fork(dir, testIdentity(), from, until)
+	f, err := r.Fork(dir, cloneIdentity(), from, until)
 	o.must(err)
 	for _, m := range o.j.messages {
 		o.must(f.Replay(m))

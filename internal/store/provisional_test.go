@@ -113,7 +113,7 @@ func TestProvisionalChecksumsArePulled(t *testing.T) {
 func (s *specimen) cloneDirectory() *specimen {
 	s.t.Helper()
 	point, dir := s.log(events.RestorePointSet{}), newDir(s.t)
-	f, err := s.r.Fork(dir, testIdentity(), point, point)
+	f, err := s.r.Fork(dir, cloneIdentity(), point, point)
 	s.must(err)
 	s.must(errors.Join(f.FinishReplay(), f.Install(s.t.Context(), 1)))
 	return &specimen{owner: &owner{t: s.t, j: s.j, r: reopen(s.t, vfs.OS(), dir)}}

@@ -235,7 +235,7 @@ func TestRepairRestoresASharedLayerForBothDirectories(t *testing.T) {
 	w.log(fillBlocks(1, 0, 8, 1))
 	point := w.j.operation(events.RestorePointSet{})
 	w.log()
-	fork, err := w.ours.Fork(newDir(t), testIdentity(), point, point)
+	fork, err := w.ours.Fork(newDir(t), cloneIdentity(), point, point)
 	w.must(err)
 	defer fork.Discard()
 	w.flip(1, 3)

@@ -48,7 +48,7 @@ func TestNoForkInTheMiddleOfARestore(t *testing.T) {
 	point := o.log(events.RestorePointSet{})
 	o.log(events.JobCreated{Type: events.JobRestore, Moment: point})
 	o.restoreTo(point, point)
-	f, err := o.r.Fork(newDir(t), testIdentity(), point, o.j.mark.Position)
+	f, err := o.r.Fork(newDir(t), cloneIdentity(), point, o.j.mark.Position)
 	o.must(err)
 	for _, m := range o.j.messages {
 		o.must(f.Replay(m))
@@ -122,7 +122,7 @@ func TestFirstSyncThatLacksALayerHasNoUsableRestorePoint(t *testing.T) {
 	follower := create1(t, smallFiles{vfs.OS(), 16 << 10}, newDir(t))
 	copyAll(t, o.r, follower)
 	follower = o.reopened(follower)
-	if _, err := follower.Fork(newDir(t), testIdentity(), point, point); !errors.Is(err, ErrNoRestorePoint) {
+	if _, err := follower.Fork(newDir(t), cloneIdentity(), point, point); !errors.Is(err, ErrNoRestorePoint) {
 		t.Error(err)
 	}
 	o.j.now.check(t, follower)
@@ -136,7 +136,7 @@ func TestForksAreMadeWhileTheSourceGoesOn(t *testing.T) {
 			at := o.log(events.RestorePointSet{})
 			want, forked := o.j.now.forked(at), make(chan error, 1)
 			go func() {
-				f, err := o.r.Fork(dir, testIdentity(), at, at)
+				f, err := o.r.Fork(dir, cloneIdentity(), at, at)
 				if err == nil {
 					err = errors.Join(f.FinishReplay(), want.differs(f.store), f.Discard())
 				}

@@ -152,6 +152,24 @@ func (in *Integrity) Totals() Totals {
 	return t
 }
 
+// lacksChecksums reports whether a block that a scrub would read has its unproven bit. applying is held.
+func (in *Integrity) lacksChecksums() (lacks bool) {
+	if !in.progress.consistent() {
+		return true // it is not yet known what shows them
+	}
+	t := in.tree()
+	for _, l := range in.layers.byID {
+		if l.unproven == 0 || lacks {
+			continue
+		}
+		l.objects.each(0, func(index uint64, o *object) bool {
+			lacks = lacks || o.unproven != nil && t.shownIntact(storedObject{l, index}).Intersect(o.unproven.blockSet()) != nil
+			return !lacks
+		})
+	}
+	return lacks
+}
+
 // RecentBytes is [Integrity.Totals] without the damage. It never waits, so that a hung disk blocks no status. While the
 // store is being changed, the bytes are those of an earlier call of either.
 func (in *Integrity) RecentBytes() Totals {

@@ -21,13 +21,14 @@ import (
 // one goroutine, the applier, may call [Store.ApplyRun], and [Store.Stage] must be called in journal order.
 type Store struct {
 	dir  string
-	lock io.Closer
 	meta *metadata
 	core *core
 
 	markers       *Markers
 	closed        *closedMarker
 	files         *layerFiles
+	held          *HeldFiles
+	lost          *lostChecksums
 	failed        *failedFiles
 	progress      *progress
 	layers        *layerStore
@@ -55,9 +56,11 @@ type Store struct {
 
 // newStore creates the empty parts of a store and connects them.
 func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
-	st := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, markers: newMarkers(fsys, dir), syncLimit: syncsMax}
+	tracker := vfs.Track(fsys)
+	st := &Store{dir: dir, meta: meta, core: &core{}, markers: newMarkers(tracker, dir), lost: &lostChecksums{}, syncLimit: syncsMax}
 	st.closed = &closedMarker{fs: fsys, dir: dir}
-	st.files = &layerFiles{FS: fsys, dir: dir}
+	st.files = &layerFiles{FS: tracker, dir: dir}
+	st.held = &HeldFiles{core: st.core, fs: tracker, dir: dir, files: st.files, meta: meta, lock: lock}
 	st.failed = &failedFiles{meta: meta}
 	st.progress = &progress{core: st.core}
 	st.layers = &layerStore{core: st.core, files: st.files, bad: &damageRecord{}, byID: make(map[LayerID]*layer)}
@@ -84,6 +87,7 @@ func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 		jobs: st.jobs, restorePoints: st.restorePoints, checkpointer: st, step: defaultStep(),
 	}
 	// These point to parts that are created later.
+	st.held.compactor = st.compactor
 	st.catalogue.trash = st.trash
 	st.catalogue.restorePoints, st.operations.jobs, st.restorePoints.jobs, st.restorePoints.pinned = st.restorePoints, st.jobs, st.jobs, st.compactor.pinned
 	return st
@@ -122,15 +126,18 @@ func (st *Store) Tags() []events.TagClaimed {
 // images. Either the metadata are older than the files, or power was lost just before a checkpoint named them. They
 // stay until an operator deletes them, or restores metadata that name them.
 func (st *Store) Strays() []string {
-	return slices.DeleteFunc(slices.Clone(st.files.strays), func(name string) bool {
+	return slices.DeleteFunc(st.files.currentStrays(), func(name string) bool {
 		there, err := st.files.Exists(filepath.Join(st.files.dir, layersFolder, name))
 		return err == nil && !there // an operator has deleted it since the store was opened
 	})
 }
 
-// LostChecksums returns the checksum files that were missing when the store was opened. The blocks of their layers have
-// become unproven.
-func (st *Store) LostChecksums() []string { return slices.Clone(st.files.lost) }
+// LostChecksums returns the checksum files that were missing at this opening or an earlier one, so that the blocks of
+// their layers became unproven. It returns none from the checkpoint on at which all blocks have checksums again.
+func (st *Store) LostChecksums() []string { return st.lost.current() }
+
+// HeldFiles returns the part that finds and restores files which were deleted or replaced while the store is open.
+func (st *Store) HeldFiles() *HeldFiles { return st.held }
 
 // Markers returns the store's safe and due markers.
 func (st *Store) Markers() *Markers { return st.markers }
@@ -288,13 +295,11 @@ func (st *Store) SetFrontLog(number uint64) error {
 	if err != nil || recorded == number {
 		return err
 	}
-	err = catchCorruption("name the front log", func() error {
-		return st.meta.db.Update(func(tx *bbolt.Tx) error {
-			if number == 0 {
-				return tx.Bucket([]byte(bucketMain)).Delete([]byte(keyFrontLog))
-			}
-			return put(tx, bucketMain, []byte(keyFrontLog), binary.AppendUvarint([]byte{recordVersion}, number))
-		})
+	err = st.meta.update(func(tx *bbolt.Tx) error {
+		if number == 0 {
+			return tx.Bucket([]byte(bucketMain)).Delete([]byte(keyFrontLog))
+		}
+		return put(tx, bucketMain, []byte(keyFrontLog), binary.AppendUvarint([]byte{recordVersion}, number))
 	})
 	if err != nil {
 		return st.core.fail(fmt.Errorf("name the front log in the metadata: %w", err))

@@ -144,7 +144,7 @@ func TestWhatAnotherDirectorySharesIsNotFreed(t *testing.T) {
 	if u := o.usage(); u.Bytes(ForMark) != 10*BlockSize || u.Removals[1].Bytes != 10*BlockSize {
 		t.Errorf("before the clone: %+v", u)
 	}
-	f, err := o.r.Fork(newDir(t), testIdentity(), at, at)
+	f, err := o.r.Fork(newDir(t), cloneIdentity(), at, at)
 	o.must(err)
 	defer func() { o.must(f.Discard()) }()
 	mark := o.usage().Removals[1]

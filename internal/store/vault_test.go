@@ -62,7 +62,7 @@ func (w *vaulted) checkPoints() {
 	w.t.Helper()
 	for _, at := range w.positions() {
 		dir := newDir(w.t)
-		w.must(w.v.Vault().Clone(w.t.Context(), at, dir, testIdentity()))
+		w.must(w.v.Vault().Clone(w.t.Context(), at, dir, cloneIdentity()))
 		clone := reopen(w.t, w.v.files.FS, dir)
 		if err := w.j.at(w.first, at).forked(at).differs(clone); err != nil {
 			w.t.Fatalf("retained point %v: %v", at, err)
@@ -302,7 +302,7 @@ func TestForgedJobsLockNoPointAway(t *testing.T) {
 		_, err := w.v.Checkpoint(t.Context())
 		w.must(err)
 		w.kill()
-		w.must(w.v.Vault().Clone(t.Context(), first, newDir(t), testIdentity()))
+		w.must(w.v.Vault().Clone(t.Context(), first, newDir(t), cloneIdentity()))
 	}
 	upper, lower := forge(events.JobCreated{Type: events.JobActiveCommit, Image: 3}), forge(events.JobCreated{Type: events.JobActiveCommit, Image: 2})
 	forge(events.JobBecameReady{Job: lower})

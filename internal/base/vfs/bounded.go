@@ -13,7 +13,8 @@ import (
 //
 // A descriptor is closed only while it is not in use, and after all writes through it were synced through it: another
 // descriptor might never see a writeback error. If that sync fails, the file stays open, and its next Sync returns the
-// error. While all descriptors are in use, the limit may be exceeded.
+// error. Nor is the descriptor of a [Detached] file closed, because it is all that is left of it. While all descriptors
+// are in use, the limit may be exceeded.
 type Bounded struct {
 	FS
 	openMax int
@@ -56,6 +57,8 @@ type boundedFile struct {
 	fs   *Bounded
 	name string
 	used atomic.Bool // since the clock hand last passed it
+
+	tracker *Tracker // nil if it is not tracked; set before the file is used
 
 	// mu is held for reading while the handle is used, and for writing while it is opened or
 	// closed.
@@ -153,6 +156,9 @@ func (f *boundedFile) tryRelease() (done bool) {
 	}
 	defer f.mu.Unlock()
 	if f.handle == nil || f.unsynced() || f.failed.Load() != nil {
+		return false
+	}
+	if _, rewriting := f.handle.(*mirror); rewriting || Detached(f.name, f.handle) {
 		return false
 	}
 	_ = f.drop() // everything is synced, so an error loses no data
@@ -321,5 +327,6 @@ func (f *boundedFile) Close() error {
 		return fmt.Errorf("%s: %w", f.name, fs.ErrClosed)
 	}
 	f.closed = true
+	f.tracker.forget(f)
 	return f.drop()
 }

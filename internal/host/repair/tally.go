@@ -57,6 +57,9 @@ func (o occasions) with(now time.Time, interval time.Duration, limit int) occasi
 // Repaired returns how many blocks were repaired.
 func (t *Tally) Repaired() uint64 { return t.repaired.Load() }
 
+// Restored counts blocks as repaired whose files were written again.
+func (t *Tally) Restored(blocks uint64) { t.repaired.Add(blocks) }
+
 // Failing returns why the disk counts as failing, or nil. It does for an hour after repairs could not be written or
 // did not hold, or further blocks could not be read, again and again. Wrong bytes are no symptom, however many there
 // are: if they are repaired, the disk works, and if they have no good copy, another node would do no better.

@@ -43,6 +43,9 @@ type Copy struct {
 	Compare func(context.Context, compare.Options) (compare.Result, error)
 	// Checkpoint stores the copy's known damage, repairs and proofs.
 	Checkpoint func(context.Context) error
+	// RestoreFiles writes the files again that were deleted or replaced, which reads through their descriptors do not
+	// notice. It returns the blocks of those that stay lost, and a description of them.
+	RestoreFiles func(context.Context) (lost uint64, text string)
 	// Ranges describes the first damaged ranges.
 	Ranges func() []string
 }
@@ -122,6 +125,7 @@ func (w *worker) bandwidth() (uint64, <-chan struct{}) {
 
 // finish does what is left of the pass.
 func (w *worker) finish(ctx context.Context) error {
+	w.copy.RestoreFiles(ctx) // first, so that the new files are read
 	if err := w.checkObjects(ctx); err != nil {
 		return err
 	}
@@ -135,6 +139,7 @@ func (w *worker) finish(ctx context.Context) error {
 	if _, err := w.copy.Repairs.Repair(ctx, w.copy.Blocks.Damaged()...); err != nil {
 		return err
 	}
+	lost, lostText := w.copy.RestoreFiles(ctx)
 	if err := w.copy.Checkpoint(ctx); err != nil {
 		return err
 	}
@@ -146,6 +151,9 @@ func (w *worker) finish(ctx context.Context) error {
 	// The repairer's total lacks a repair that is just ending, and those before a restart.
 	bad := w.pass.Bad + compared.Outvoted
 	found.RepairedBlocks = max(found.RepairedBlocks, bad-min(bad, found.DamagedBlocks))
+	if lost > 0 {
+		found.DamagedBlocks, found.Damaged = found.DamagedBlocks+lost, append(found.Damaged, lostText)
+	}
 	w.pass.Done, w.pass.Compared, w.unstored = true, compare.Result{}, false
 	w.publish()
 	return nil

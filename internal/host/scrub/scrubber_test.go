@@ -137,8 +137,9 @@ func (s *seat) start(others func() []Member) *seat {
 	s.stop()
 	c := &Copy{
 		Blocks: s.disk, Repairs: s.disk, Ranges: func() []string { return nil },
-		Compare:    func(context.Context, compare.Options) (compare.Result, error) { return compare.Result{}, nil },
-		Checkpoint: func(context.Context) error { s.checkpoints.Add(1); return nil },
+		Compare:      func(context.Context, compare.Options) (compare.Result, error) { return compare.Result{}, nil },
+		Checkpoint:   func(context.Context) error { s.checkpoints.Add(1); return nil },
+		RestoreFiles: func(context.Context) (uint64, string) { return 0, "" },
 	}
 	scrubber := New(s.cfg)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -132,10 +132,25 @@ type BadBlocks struct {
 	RepairedBlocks uint64 `json:"repaired_blocks,omitempty"`
 	// DiskFailing is why the disk counts as failing, or empty.
 	DiskFailing string `json:"disk_failing,omitempty"`
+	// LostFiles has an item for each of the directory's folders at the node that has such files.
+	LostFiles []LostFiles `json:"lost_files,omitempty"`
+	// LostChecksums names the first files of checksums that were found missing, until a scrub has replaced them.
+	LostChecksums []string `json:"lost_checksums,omitempty"`
+}
+
+// LostFiles are files that were deleted or replaced while a node has them open, and that it has not written again yet.
+type LostFiles struct {
+	Folder string   `json:"folder"`
+	Files  []string `json:"files"` // the first ones, relative to Folder
+	Count  int      `json:"count"`
+	// Unrestored is why the last attempt to write them again has failed.
+	Unrestored string `json:"unrestored,omitempty"`
 }
 
 // NeedAttention reports whether there is more to report than successful repairs.
-func (b BadBlocks) NeedAttention() bool { return len(b.Unreadable) > 0 || b.DiskFailing != "" }
+func (b BadBlocks) NeedAttention() bool {
+	return len(b.Unreadable)+len(b.LostFiles)+len(b.LostChecksums) > 0 || b.DiskFailing != ""
+}
 
 // StandbyBlocks is [BadBlocks] for the standby at a node.
 type StandbyBlocks struct {

@@ -40,6 +40,8 @@ const (
 	JournalNearlyFull  Name = "journal_nearly_full"
 	HistoryNearlyFull  Name = "history_nearly_full"
 	StrayFiles         Name = "stray_files"
+	FilesLost          Name = "files_lost"
+	ChecksumsLost      Name = "checksums_lost"
 	ScrubOverdue       Name = "scrub_overdue"
 	SnapshotOverdue    Name = "snapshot_overdue"
 	SnapshotUnfrozen   Name = "snapshot_unfrozen"
@@ -156,6 +158,14 @@ func scrubRows() []Condition {
 		Name: CopiesDiffer, Rank: Grave, From: Hosts, Alert: "CopiesDiffer",
 		Summary: "a scrub has found copies that differ, and no majority tells which is right",
 		Do:      "Check disks and memory. Write the ranges that status names again, then run `tidemark scrub`.",
+	}, {
+		Name: FilesLost, Rank: Grave, From: Hosts, Alert: "FilesLost", For: time.Minute,
+		Summary: "files of a copy were deleted or replaced while in use, so only the running process still has them",
+		Do:      "Do not stop that node, which writes them again by itself. Remove the obstacle if `tidemark status` names one.",
+	}, {
+		Name: ChecksumsLost, Rank: Lagging, From: Hosts, Alert: "ChecksumsLost", For: time.Minute,
+		Summary: "a file of checksums was missing, so the blocks of its layer are served unchecked",
+		Do:      "Find out what has deleted it, then run `tidemark scrub`.",
 	}, {
 		Name: ScrubOverdue, Rank: Undelivered, From: Hosts, Alert: "ScrubOverdue", For: time.Hour,
 		Summary: "no scrub of a directory has completed for much longer than its pool's interval",

@@ -32,7 +32,7 @@ func (row Row) RepairedInAll() uint64 {
 	return blocks
 }
 
-// blockWarnings reports the damaged images of the copy at a node, and its failing disk.
+// blockWarnings reports the damaged images of the copy at a node, its lost files, and its failing disk.
 func (row Row) blockWarnings(node string, b api.BadBlocks) (found []Warning) {
 	for ranges := b.Unreadable; len(ranges) > 0; {
 		first := ranges[0]
@@ -53,7 +53,33 @@ func (row Row) blockWarnings(node string, b api.BadBlocks) (found []Warning) {
 	if b.DiskFailing != "" && !faulty { // clusterWarnings reports a faulty one
 		found = append(found, row.warning(condition.CopyFaulty, "replace the disk of node "+node, "its copy at node %s stays in use, but %s", node, b.DiskFailing))
 	}
+	return append(found, row.fileWarnings(node, b)...)
+}
+
+// fileWarnings reports the lost files and checksums of the copy at a node.
+func (row Row) fileWarnings(node string, b api.BadBlocks) (found []Warning) {
+	for _, lost := range b.LostFiles {
+		hint := "do not stop node " + node + " before it has written them again"
+		if lost.Unrestored != "" {
+			hint = "remove that obstacle, and do not stop node " + node + " before it has written them again; if that is impossible, save the images first: " +
+				hints.Command("image", "export", row.Directory+"/IMAGE", "FILE")
+		}
+		found = append(found, row.warning(condition.FilesLost, hint, "at node %s, %s", node, LostFilesText(lost)))
+	}
+	if len(b.LostChecksums) > 0 {
+		found = append(found, row.warning(condition.ChecksumsLost, hints.Command("scrub", row.Directory),
+			"its copy at node %s has lost the checksums in %s, so those blocks are unproven", node, Some(b.LostChecksums, 1)))
+	}
 	return found
+}
+
+// LostFilesText describes lost files, and why they are not restored.
+func LostFilesText(lost api.LostFiles) string {
+	text := fmt.Sprintf("%d files in %s were deleted or replaced while in use: %s", lost.Count, lost.Folder, Some(lost.Files, 3))
+	if lost.Unrestored != "" {
+		text += "; not written again: " + lost.Unrestored
+	}
+	return text
 }
 
 // UnreadableText describes the first of an image's damaged ranges, and what shows it.

@@ -484,6 +484,12 @@ func (a *Applier) RequestCheckpoint() {
 	wait.Wake(a.taskDue)
 }
 
+// CheckStore makes an idle applier use its store, so that it ends if the store has failed.
+func (a *Applier) CheckStore() {
+	wait.Wake(a.checkpointDue)
+	a.RequestCheckpoint()
+}
+
 // SetSourceHead records how far a follower's source is safe. If that is far ahead, the backlog is written back while it
 // is applied, and checkpointed as soon as it is applied. Delayed messages are not a backlog.
 func (a *Applier) SetSourceHead(head events.Mark) {

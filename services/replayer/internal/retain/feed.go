@@ -244,6 +244,7 @@ func (f *feeder) create() (*vault, error) {
 			return nil, err
 		default:
 			st.Compactor().KeepWithin(service.Bus)
+			service.WatchFiles(st)
 			v.store = st
 			return v, nil
 		}

@@ -90,6 +90,7 @@ func (v *vault) open() error {
 		return errors.Join(errNoPoints, st.Close())
 	}
 	st.Compactor().KeepWithin(v.service.Bus)
+	v.service.WatchFiles(st)
 	finishRecovery(st)
 	v.store = st
 	return nil

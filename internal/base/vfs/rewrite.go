@@ -1,0 +1,237 @@
+package vfs
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// rewriteSuffix names a file until it is complete.
+	rewriteSuffix = ".rewrite"
+	// rewriteChunk is how many bytes are copied while the file's users wait.
+	rewriteChunk = 1 << 20
+)
+
+// ErrGone is returned by [Tracked.Rewrite] for a file that has neither its name nor a descriptor.
+var ErrGone = errors.New("it was deleted while it had no open descriptor")
+
+// Rewrite durably copies the file from its descriptor to a new file of its name, and continues with that one. Reads and
+// writes go on meanwhile. vacate is called just before the new file takes the name, to save whatever has it. After an
+// error the file is as it was. A file that is closed meanwhile is no error. Calls must not be concurrent.
+func (t Tracked) Rewrite(vacate func() error) (err error) {
+	f, fsys, temporary := t.f, t.f.fs.FS, t.f.name+rewriteSuffix
+	if err := fsys.RemoveAll(temporary); err != nil {
+		return err
+	}
+	m := &mirror{}
+	if m.to, err = fsys.Create(temporary); err != nil {
+		return err
+	}
+	if err = f.beginMirror(m); err == nil {
+		err = f.fill(m)
+		err = f.endMirror(m, err, func() error { return install(fsys, temporary, f.name, vacate) })
+	}
+	if err == nil {
+		_ = m.File.Close() // nothing depends on it any more
+		return fsys.SyncDir(filepath.Dir(f.name))
+	}
+	_, _ = m.to.Close(), fsys.Remove(temporary) // the next call removes it too
+	if errors.Is(err, fs.ErrClosed) {
+		return nil
+	}
+	return err
+}
+
+func install(fsys FS, temporary, name string, vacate func() error) error {
+	if err := vacate(); err != nil {
+		return err
+	}
+	return fsys.Rename(temporary, name)
+}
+
+// beginMirror makes m the file's handle.
+func (f *boundedFile) beginMirror(m *mirror) error {
+	for {
+		f.mu.Lock()
+		if m.File = f.handle; m.File != nil {
+			f.handle = m
+		}
+		f.mu.Unlock()
+		if m.File != nil {
+			return nil
+		}
+		if err := f.open(f.fs.FS.Open); isAbsent(err) {
+			return ErrGone
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+// fill copies the content to the mirror's new file.
+func (f *boundedFile) fill(m *mirror) error {
+	buffer := make([]byte, rewriteChunk)
+	for off, more := int64(0), true; more; {
+		err := fs.ErrClosed
+		f.mu.Lock()
+		if !f.closed {
+			off, more, err = copyChunk(m.to, m.File, off, buffer)
+		}
+		f.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+	return m.to.Sync() // most of it, while the users go on
+}
+
+// endMirror makes the new file the handle if it is whole, and commit succeeds. Otherwise the old one stays. err is the
+// result of fill.
+func (f *boundedFile) endMirror(m *mirror, err error, commit func() error) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed {
+		return fs.ErrClosed
+	}
+	f.handle = m.File
+	if err != nil {
+		return err
+	}
+	if failed := m.failed.Load(); failed != nil {
+		return *failed
+	}
+	if err := m.to.Sync(); err != nil {
+		return err
+	}
+	if err := commit(); err != nil {
+		return err
+	}
+	f.handle = m.to
+	return nil
+}
+
+// copyChunk copies the next data at or after off, and returns where to continue. It leaves holes as they are. At the
+// end of the data it gives the new file its size.
+func copyChunk(to, from File, off int64, buffer []byte) (next int64, more bool, err error) {
+	size, err := from.Size()
+	if err != nil {
+		return 0, false, err
+	}
+	off, end := nextData(from, off, size)
+	if off >= size {
+		return 0, false, to.Truncate(size)
+	}
+	chunk := buffer[:min(end-off, int64(len(buffer)))]
+	if n, err := from.ReadAt(chunk, off); n < len(chunk) {
+		return 0, false, err
+	}
+	_, err = to.WriteAt(chunk, off)
+	return off + int64(len(chunk)), true, err
+}
+
+// nextData returns the first range at or after off that may have data. It begins at size if there is none.
+func nextData(f File, off, size int64) (from, to int64) {
+	seeker, ok := f.(io.Seeker)
+	if !ok {
+		return off, size
+	}
+	from, err := seeker.Seek(off, unix.SEEK_DATA)
+	if errors.Is(err, unix.ENXIO) {
+		return size, size
+	}
+	if err == nil {
+		to, err = seeker.Seek(from, unix.SEEK_HOLE)
+	}
+	if err != nil { // the file system does not track holes
+		return off, size
+	}
+	return from, to
+}
+
+// mirror is the handle of a file that is being rewritten. It repeats each change in the new file. An error there fails
+// only the rewriting.
+type mirror struct {
+	File
+	to     File
+	failed atomic.Pointer[error]
+}
+
+func (m *mirror) both(change func(File) error) error {
+	err := change(m.File)
+	if failed := errors.Join(err, change(m.to)); failed != nil {
+		m.failed.CompareAndSwap(nil, &failed)
+	}
+	return err
+}
+
+// WriteAt implements [File].
+func (m *mirror) WriteAt(p []byte, off int64) (int, error) {
+	if err := m.WriteVector([][]byte{p}, off); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// WriteVector implements [File].
+func (m *mirror) WriteVector(pieces [][]byte, off int64) error {
+	return m.both(func(f File) error { return f.WriteVector(pieces, off) })
+}
+
+// Truncate implements [File].
+func (m *mirror) Truncate(size int64) error {
+	return m.both(func(f File) error { return f.Truncate(size) })
+}
+
+// PunchHole implements [File].
+func (m *mirror) PunchHole(off, length int64) error {
+	return m.both(func(f File) error { return f.PunchHole(off, length) })
+}
+
+// ZeroRange implements [File].
+func (m *mirror) ZeroRange(off, length int64) error {
+	return m.both(func(f File) error { return f.ZeroRange(off, length) })
+}
+
+// RewriteIdle is [Tracked.Rewrite] for a file that nothing changes meanwhile. The caller opens the new file itself.
+func RewriteIdle(fsys FS, name string, from *os.File, vacate func() error) error {
+	temporary, buffer := name+rewriteSuffix, make([]byte, rewriteChunk)
+	if err := fsys.RemoveAll(temporary); err != nil {
+		return err
+	}
+	to, err := fsys.Create(temporary)
+	if err != nil {
+		return err
+	}
+	for off, more := int64(0), true; more && err == nil; {
+		off, more, err = copyChunk(to, osFile{from}, off, buffer)
+	}
+	if err = errors.Join(err, to.Sync(), to.Close()); err == nil {
+		err = install(fsys, temporary, name, vacate)
+	}
+	if err != nil {
+		return errors.Join(err, fsys.Remove(temporary))
+	}
+	return fsys.SyncDir(filepath.Dir(name))
+}
+
+// Device identifies a mounted file system.
+type Device uint64
+
+// DeviceOf returns the file system that has a folder, or that would get it if it were created.
+func DeviceOf(dir string) (Device, error) {
+	info, err := os.Stat(dir)
+	switch {
+	case isAbsent(err) && dir != filepath.Dir(dir):
+		return DeviceOf(filepath.Dir(dir))
+	case err != nil:
+		return 0, fmt.Errorf("find the file system of a folder: %w", err)
+	}
+	return Device(statOf(info).Dev), nil
+}

@@ -1,0 +1,128 @@
+package vfs
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+)
+
+// statter is an open file of the operating system, or a lock on one.
+type statter interface{ Stat() (fs.FileInfo, error) }
+
+// Detached reports whether an open file or a held lock has lost its name: it was deleted or moved, or another file has
+// taken its place. An error such as EIO proves nothing, so the result is then false.
+func Detached(name string, open any) bool {
+	file, ok := open.(statter)
+	if !ok {
+		return false
+	}
+	held, err := file.Stat()
+	if err != nil {
+		return false
+	}
+	named, err := os.Stat(name)
+	return isAbsent(err) || err == nil && !os.SameFile(held, named)
+}
+
+func isAbsent(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)
+}
+
+// Tracker is a filesystem that remembers the files which are open through it, so that it can find those that have lost
+// their names, and write them again. It tracks files only on top of a [Bounded].
+type Tracker struct {
+	FS
+
+	mu   sync.Mutex // taken last
+	open map[*boundedFile]struct{}
+}
+
+// Track wraps a filesystem. If that is a Tracker, it does not see the files of the new one.
+func Track(fsys FS) *Tracker {
+	if other, ok := fsys.(*Tracker); ok {
+		fsys = other.FS
+	}
+	return &Tracker{FS: fsys, open: map[*boundedFile]struct{}{}}
+}
+
+// Open implements [FS].
+func (t *Tracker) Open(name string) (File, error) { return t.add(t.FS.Open(name)) }
+
+// Create implements [FS].
+func (t *Tracker) Create(name string) (File, error) { return t.add(t.FS.Create(name)) }
+
+func (t *Tracker) add(file File, err error) (File, error) {
+	if f, ok := file.(*boundedFile); ok {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		f.tracker, t.open[f] = t, struct{}{}
+	}
+	return file, err
+}
+
+// forget is called for a file that is closed. t may be nil.
+func (t *Tracker) forget(f *boundedFile) {
+	if t != nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.open, f)
+	}
+}
+
+// Files returns the open files, by name. It calls no system.
+func (t *Tracker) Files() []Tracked {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all := make([]Tracked, 0, len(t.open))
+	for f := range maps.Keys(t.open) {
+		all = append(all, Tracked{f})
+	}
+	slices.SortFunc(all, func(a, b Tracked) int { return strings.Compare(a.Name(), b.Name()) })
+	return all
+}
+
+// Tracked is a file that is open through a [Tracker].
+type Tracked struct{ f *boundedFile }
+
+// Name returns the name under which the file was opened.
+func (t Tracked) Name() string { return t.f.name }
+
+// Detached is [Detached] for the file. Of one that has no descriptor at present, it knows only whether the name exists.
+func (t Tracked) Detached() bool {
+	t.f.mu.RLock()
+	defer t.f.mu.RUnlock()
+	if t.f.handle != nil || t.f.closed {
+		return Detached(t.f.name, t.f.descriptor())
+	}
+	_, err := os.Stat(t.f.name)
+	return isAbsent(err)
+}
+
+// Allocated returns the bytes that the file takes on the disk, or zero if that is not known.
+func (t Tracked) Allocated() uint64 {
+	t.f.mu.RLock()
+	defer t.f.mu.RUnlock()
+	if file, ok := t.f.descriptor().(statter); ok {
+		if info, err := file.Stat(); err == nil {
+			return uint64(statOf(info).Blocks) * 512
+		}
+	}
+	return 0
+}
+
+// descriptor returns the file that has the content, or nil if there is no handle. f.mu is held.
+func (f *boundedFile) descriptor() File {
+	if m, ok := f.handle.(*mirror); ok {
+		return m.File
+	}
+	return f.handle
+}
+
+func statOf(info fs.FileInfo) *syscall.Stat_t {
+	return info.Sys().(*syscall.Stat_t) //nolint:errcheck // it is one on every system that this package is built for
+}

@@ -1,0 +1,239 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
+)
+
+const (
+	// filesCheckInterval is how often the files of the open stores are compared with their names. A node with very many
+	// rests filesRestFactor times as long as that took.
+	filesCheckInterval = 2 * time.Second
+	filesRestFactor    = 200
+	// restoreIntervalMax bounds the backoff between attempts to restore files.
+	restoreIntervalMax = 30 * time.Second
+	// lostFilesMax is how many files a status names.
+	lostFilesMax = 8
+)
+
+// fileWatch finds the files of a service's open stores that were deleted or replaced, and has them restored; see
+// [store.HeldFiles]. One goroutine checks all stores, so that an idle directory needs no timer. A nil *fileWatch watches
+// nothing.
+type fileWatch struct {
+	mu     sync.Mutex
+	stores map[events.DirectoryID][]*watchedStore
+}
+
+// watchedStore is one opening of a store. Only a [Copy] has the two functions.
+type watchedStore struct {
+	store    *store.Store
+	log      *slog.Logger
+	restored func(store.LostFiles)
+	failed   func() // makes the host reopen the store
+
+	mu        sync.Mutex
+	lost      store.LostFiles // at the last check
+	why       error           // the last attempt has failed
+	backoff   wait.Backoff
+	due       time.Time     // of the next attempt
+	restoring chan struct{} // closed when the attempt ends; nil while none runs
+}
+
+// WatchFiles has the lost files of a store restored and reported, until the store is closed. A [Copy] does that itself.
+func (s Service) WatchFiles(st *store.Store) { s.files.add(&watchedStore{store: st, log: s.Log}) }
+
+// watchFiles is [Service.WatchFiles] for the store of a [Copy].
+func (d *Directory) watchFiles(st *store.Store) {
+	restored := func(lost store.LostFiles) {
+		d.repairs.Restored(lost.Blocks())
+		d.Emit(events.FilesRestored, overview.Some(lost.Names, lostFilesMax))
+	}
+	failed := func() {
+		if open := d.Service.meter.copies()[st.Folder()]; open.store == st {
+			open.applier.CheckStore()
+		}
+	}
+	d.Service.files.add(&watchedStore{store: st, log: d.Log, restored: restored, failed: failed})
+}
+
+// files returns the watch of the copy's store, or one that nothing checks if the service has none.
+func (c *Copy) files() *watchedStore {
+	for _, s := range c.Dir.Service.files.of(c.Store.Identity().Directory) {
+		if s.store == c.Store {
+			return s
+		}
+	}
+	return &watchedStore{store: c.Store, log: c.Dir.Log}
+}
+
+// of returns the stores of a directory, of which some may be closed.
+func (w *fileWatch) of(id events.DirectoryID) []*watchedStore {
+	if w == nil {
+		return nil
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.stores[id]
+}
+
+func (w *fileWatch) add(s *watchedStore) {
+	if w == nil {
+		return
+	}
+	id := s.store.Identity().Directory
+	s.backoff = wait.Backoff{First: filesCheckInterval, Max: restoreIntervalMax}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.stores[id] = append(slices.DeleteFunc(slices.Clone(w.stores[id]), (*watchedStore).closed), s)
+}
+
+func (s *watchedStore) closed() bool { return s.store.HeldFiles().Closed() }
+
+// open forgets the closed stores, and returns the others.
+func (w *fileWatch) open() []*watchedStore {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for id, stores := range w.stores {
+		if slices.ContainsFunc(stores, (*watchedStore).closed) {
+			w.stores[id] = slices.DeleteFunc(slices.Clone(stores), (*watchedStore).closed)
+		}
+		if len(w.stores[id]) == 0 {
+			delete(w.stores, id)
+		}
+	}
+	return slices.Concat(slices.Collect(maps.Values(w.stores))...)
+}
+
+// run checks the stores until ctx ends. A hung disk can block it, so nothing waits for its end.
+func (w *fileWatch) run(ctx context.Context) {
+	for rest := filesCheckInterval; w != nil && wait.Sleep(ctx, wait.Until(rest)); {
+		var busy time.Duration
+		for _, s := range w.open() {
+			began := time.Now()
+			s.check(began)
+			busy += min(time.Since(began), filesCheckInterval/filesRestFactor) // the rest was a wait for a checkpoint
+		}
+		rest = min(max(filesCheckInterval, busy*filesRestFactor), restoreIntervalMax)
+	}
+}
+
+// check looks for lost files. It restores them once two checks have found the same, so that it gets in the way of no
+// command that is still deleting or moving files.
+func (s *watchedStore) check(now time.Time) {
+	lost := s.store.HeldFiles().Lost()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.restoring != nil:
+	case len(lost.Names) == 0:
+		s.lost, s.why, s.due = lost, nil, time.Time{}
+		s.backoff.Reset()
+	case !slices.Equal(lost.Names, s.lost.Names):
+		s.lost = lost
+		s.log.Error("files of a copy were deleted or replaced while in use", "folder", s.store.Folder(), "files", overview.Some(lost.Names, lostFilesMax))
+	case !now.Before(s.due):
+		s.restore()
+	}
+}
+
+// restore starts an attempt unless one runs, and returns a channel that is closed when it ends. mu is held. Closing the
+// store waits for the attempt.
+func (s *watchedStore) restore() <-chan struct{} {
+	if s.restoring == nil {
+		s.restoring = make(chan struct{})
+		go func() {
+			lost, err := s.store.HeldFiles().Restore()
+			s.announce(lost, err)
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if s.lost, s.why = (store.LostFiles{}), err; err != nil {
+				s.lost, s.due = lost, time.Now().Add(s.backoff.Next())
+			}
+			close(s.restoring)
+			s.restoring = nil
+		}()
+	}
+	return s.restoring
+}
+
+// announce reports the result of an attempt.
+func (s *watchedStore) announce(lost store.LostFiles, err error) {
+	switch {
+	case err != nil:
+		s.log.Error("lost files of a copy cannot be written again", "folder", s.store.Folder(), "error", err)
+		if s.failed != nil && s.store.HeldFiles().Failed() {
+			s.failed()
+		}
+	case len(lost.Names) > 0:
+		s.log.Warn("lost files of a copy were written again", "folder", s.store.Folder(), "files", overview.Some(lost.Names, lostFilesMax))
+		if s.restored != nil {
+			s.restored(lost)
+		}
+	}
+}
+
+// restoreNow restores the files that are lost at this moment, for a scrub. It returns the blocks of those that stay
+// lost, and a description of them.
+func (s *watchedStore) restoreNow(ctx context.Context) (blocks uint64, text string) {
+	s.mu.Lock()
+	done := s.restore()
+	s.mu.Unlock()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+	if lost := s.describe(); lost != nil && lost.Unrestored != "" {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.lost.Blocks(), overview.LostFilesText(*lost)
+	}
+	return 0, ""
+}
+
+// describe returns the files that were lost at the last check, or nil.
+func (s *watchedStore) describe() *api.LostFiles {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.lost.Names) == 0 || s.closed() {
+		return nil
+	}
+	lost := &api.LostFiles{Folder: s.store.Folder(), Files: s.lost.Names[:min(len(s.lost.Names), lostFilesMax)], Count: len(s.lost.Names)}
+	if s.why != nil {
+		lost.Unrestored = s.why.Error()
+	}
+	return lost
+}
+
+// unsafe returns an error while the store could not be opened again after a crash.
+func (s *watchedStore) unsafe() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.lost.Vital {
+		return nil
+	}
+	return fmt.Errorf("files of it were deleted or replaced while in use, such as %s", filepath.Join(s.store.Folder(), s.lost.Names[0]))
+}
+
+// describe adds to b the lost files of all stores of a directory, and the lost checksums of those that a scrub reads.
+func (w *fileWatch) describe(id events.DirectoryID, b *api.BadBlocks) {
+	for _, s := range w.of(id) {
+		if lost := s.describe(); lost != nil {
+			b.LostFiles = append(b.LostFiles, *lost)
+		}
+		if s.restored != nil && !s.closed() {
+			b.LostChecksums = append(b.LostChecksums, s.store.LostChecksums()...)
+		}
+	}
+}

@@ -1,0 +1,210 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+)
+
+// replacedSuffix is added to the name of a file that had taken the place of one of the store's, before it becomes a
+// stray. So it is never taken for a stray of the store's own, which Open would put back.
+const replacedSuffix = ".replaced"
+
+// HeldFiles finds the files of an open store that were deleted or replaced, and writes them again from their
+// descriptors. Reads, entries and checkpoints go on meanwhile.
+type HeldFiles struct {
+	core      *core
+	fs        *vfs.Tracker
+	dir       string
+	device    vfs.Device // of dir, when the store was opened
+	files     *layerFiles
+	meta      *metadata
+	compactor *Compactor // it knows the disk's space
+
+	restoring sync.Mutex // held while files are restored; taken first
+	ended     bool       // the store is being closed; guarded by restoring
+
+	mu   sync.Mutex // taken last
+	lock io.Closer  // of the store's folder; nil once it is released
+}
+
+// LostFiles are files of an open store that were deleted or replaced.
+type LostFiles struct {
+	Names []string // relative to the store's folder
+	Bytes uint64   // that they take, without the metadata
+	// Vital is set if the store could not be opened again as it is. It does not need its lock or its markers for that.
+	Vital bool
+}
+
+// Blocks returns the size of the files in blocks, and at least one for each.
+func (l LostFiles) Blocks() uint64 { return max(l.Bytes/BlockSize, uint64(len(l.Names))) }
+
+// Closed reports whether the store is closed.
+func (h *HeldFiles) Closed() bool { return errors.Is(h.core.usable(), ErrClosed) }
+
+// Failed reports whether the store has failed or is closed.
+func (h *HeldFiles) Failed() bool { return h.core.usable() != nil }
+
+// Lost returns the files that were deleted or replaced. It costs two system calls for each file, and changes nothing.
+func (h *HeldFiles) Lost() LostFiles {
+	lost, _ := h.find()
+	return lost
+}
+
+// find is Lost, and also returns the tracked ones among the files.
+func (h *HeldFiles) find() (lost LostFiles, tracked []vfs.Tracked) {
+	if h.meta.lost() && !h.Closed() {
+		lost.Names, lost.Vital = append(lost.Names, metaName), true
+	}
+	for _, f := range h.fs.Files() {
+		if f.Detached() {
+			name, _ := filepath.Rel(h.dir, f.Name()) // it is in that folder
+			lost.Names, lost.Bytes, tracked = append(lost.Names, name), lost.Bytes+f.Allocated(), append(tracked, f)
+			lost.Vital = lost.Vital || filepath.Dir(name) == layersFolder
+		}
+	}
+	if h.lockLost() {
+		lost.Names = append(lost.Names, lockName)
+	}
+	return lost, tracked
+}
+
+func (h *HeldFiles) lockLost() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return vfs.Detached(filepath.Join(h.dir, lockName), h.lock)
+}
+
+// Restore durably writes the lost files again, and returns them. After an error some may be restored, and the call can
+// be repeated. If the content of one is gone too, the others are restored, and then the store fails with
+// [fault.Corrupt].
+func (h *HeldFiles) Restore() (LostFiles, error) {
+	h.restoring.Lock()
+	defer h.restoring.Unlock()
+	return h.restore(h.compactor.disk)
+}
+
+// restoreLast is Restore for a store that is about to be closed. It may use the disk's reserve, because it is the last
+// chance. The next opening reports the files that are gone.
+func (h *HeldFiles) restoreLast() error {
+	h.restoring.Lock()
+	defer h.restoring.Unlock()
+	lost, err := h.restore(nil)
+	if h.ended = true; err == nil || fault.CodeOf(err) == fault.Corrupt {
+		return nil
+	}
+	return fmt.Errorf("close store in %s: %s was deleted or replaced, and cannot be written again: %w", h.dir, lost.Names[0], err)
+}
+
+// restore is Restore with restoring held. disk may be nil. The metadata come last, because they rely on the other files.
+func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
+	if h.ended {
+		return LostFiles{}, nil
+	}
+	lost, tracked := h.find()
+	if len(lost.Names) == 0 {
+		return lost, nil
+	}
+	if err := h.prepare(); err != nil { // first, because entries and checkpoints need the folders too
+		return lost, err
+	}
+	if disk != nil && lost.Vital && lost.Bytes > disk.SpareBackground() {
+		return lost, fault.New(fault.NoSpace, "the disk has no space for another %d MiB", (lost.Bytes+1<<20-1)>>20)
+	}
+	var gone error
+	for _, f := range h.withSharedChecksums(tracked) {
+		switch err := f.Rewrite(func() error { return h.vacate(f.Name()) }); {
+		case errors.Is(err, vfs.ErrGone):
+			gone = corrupt("%s is lost: %w", f.Name(), err)
+		case err != nil:
+			return lost, err
+		default:
+			h.files.label(f.Name())
+		}
+	}
+	err := h.meta.restore(h.fs.FS, func() error { // a marker that came with other metadata says nothing about ours
+		return errors.Join(h.vacate(filepath.Join(h.dir, metaName)), h.fs.RemoveAll(filepath.Join(h.dir, closedName)))
+	})
+	if err = errors.Join(gone, err); fault.CodeOf(err) == fault.Corrupt {
+		return lost, h.core.fail(err)
+	}
+	return lost, err
+}
+
+// prepare restores the folders and the lock.
+func (h *HeldFiles) prepare() error {
+	if device, err := vfs.DeviceOf(h.dir); err != nil {
+		return err
+	} else if device != h.device {
+		return errors.New("the file system of the copy is no longer mounted there")
+	}
+	if err := h.fs.MkdirAll(filepath.Join(h.dir, layersFolder)); err != nil {
+		return err
+	}
+	if h.lockLost() {
+		lock, err := takeLock(h.fs, h.dir) // it fails if another store has been opened in the folder
+		if err != nil {
+			return err
+		}
+		_ = h.replaceLock(lock) // the old one locks nothing
+	}
+	return errors.Join(h.fs.SyncDir(h.dir), h.fs.SyncDir(filepath.Dir(h.dir)))
+}
+
+// withSharedChecksums puts before some files the checksums of their layers, if another directory shares those. A data
+// file that is written again is no longer shared, and then its checksums must not be either: see layer.shared.
+func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) {
+	numbers := map[uint32]bool{}
+	for _, f := range lost {
+		if name := filepath.Base(f.Name()); strings.Contains(name, layerSuffix) {
+			numbers[fileNumber(name)] = true
+		}
+	}
+	for _, f := range h.fs.Files() {
+		if name := filepath.Base(f.Name()); strings.Contains(name, checksumSuffix) && numbers[fileNumber(name)] && !slices.Contains(lost, f) {
+			if linked, _ := h.fs.Linked(f.Name()); linked {
+				all = append(all, f)
+			}
+		}
+	}
+	return append(all, lost...)
+}
+
+// vacate makes a stray of the file that has taken the name of a layer's file or of the metadata, if there is one. It
+// may be another layer's, or an operator's only backup.
+func (h *HeldFiles) vacate(path string) error {
+	name, folder := filepath.Base(path), filepath.Join(h.dir, layersFolder)
+	if there, err := h.fs.Exists(path); err != nil || !there || name != metaName && filepath.Dir(path) != folder {
+		return err
+	}
+	if linked, _ := h.fs.Linked(path); linked { // it has another name
+		return nil
+	}
+	kept := filepath.Join(folder, name+replacedSuffix)
+	if err := h.fs.Rename(path, kept); err != nil {
+		return err
+	}
+	if err := h.files.renameToStray(kept); err != nil {
+		return err
+	}
+	h.files.addStray(filepath.Base(kept) + straySuffix)
+	return nil
+}
+
+// replaceLock releases the store's lock, and keeps another one in its place.
+func (h *HeldFiles) replaceLock(lock io.Closer) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	old := h.lock
+	h.lock = lock
+	return old.Close()
+}
+
+func (h *HeldFiles) unlock() error { return h.replaceLock(nil) }

@@ -1,0 +1,58 @@
+package store
+
+import (
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/vfs"
+)
+
+// labelOf returns the label of a data file: DIRECTORY/N.img.
+func (f *layerFiles) labelOf(path string) string {
+	return string(f.directory) + "/" + filepath.Base(path)
+}
+
+// label records in a layer's data file which one it is. It ignores other files, whose checksums tie them to that one.
+func (f *layerFiles) label(path string) {
+	if strings.HasSuffix(path, layerSuffix) {
+		vfs.SetLabel(path, f.labelOf(path))
+	}
+}
+
+// checkLabels refuses data files that were made for other layers, as after two were exchanged together with their
+// checksums. It labels those that have no label. A store that ever shared files may have those of other directories.
+func (ls *layerStore) checkLabels(shares bool) error {
+	var wrong, unlabelled []string
+	for _, id := range slices.Sorted(maps.Keys(ls.byID)) {
+		l := ls.byID[id]
+		if !l.needsFiles() {
+			continue
+		}
+		path := layerPath(ls.files.dir, l.number)
+		label := vfs.Label(path)
+		switch directory, name, _ := strings.Cut(label, "/"); {
+		case label == ls.files.labelOf(path):
+		case label == "":
+			unlabelled = append(unlabelled, path)
+		case directory == string(ls.files.directory):
+			wrong = append(wrong, filepath.Base(path)+" was written as "+name)
+		case !shares:
+			wrong = append(wrong, filepath.Base(path)+" was written as "+name+" of directory "+directory)
+		}
+	}
+	if len(wrong) > 0 {
+		return corrupt("files in %s belong to other layers: %s; give each its own name back, together with its %s file",
+			filepath.Join(ls.files.dir, layersFolder), strings.Join(wrong[:min(len(wrong), namedFilesMax)], ", "), checksumSuffix)
+	}
+	for _, path := range unlabelled {
+		if linked, err := ls.files.Linked(path); err == nil && !linked { // the other directory may be the one that made it
+			ls.files.label(path)
+		}
+	}
+	return nil
+}
+
+// namedFilesMax is how many files a message or a record names.
+const namedFilesMax = 8
