@@ -106,6 +106,10 @@ func fixtures() []fixture {
 		factFixture("head_heard_source", &HeadHeard{
 			Directory: sampleID, Client: "west.n1", Source: "east", Head: sampleMark(), At: sampleInstant,
 		}),
+		factFixture("head_heard_reads", &HeadHeard{
+			Directory: sampleID, Client: "west.n1", Source: "east", Head: sampleMark(), At: sampleInstant, Reads: RevisionSchedules,
+		}),
+		factFixture("head_reads", &HeadAdvanced{Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleInstant, Reads: RevisionSchedules}),
 		factFixture("head_passed_on", &HeadAdvanced{
 			Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleInstant,
 			Origin: &Origin{Logged: sampleMark(), At: sampleInstant, Age: 1500 * time.Millisecond},
@@ -229,6 +233,8 @@ func TestGoldenIsComplete(t *testing.T) {
 		"batch_all":                   true,
 		"directory_measured_unheard":  true,
 		"head_heard_source":           true,
+		"head_heard_reads":            true,
+		"head_reads":                  true,
 		"head_passed_on":              true,
 		"head_passed_on_site":         true,
 		"lifecycle_derived":           true,

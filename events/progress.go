@@ -76,6 +76,8 @@ type HeadAdvanced struct {
 	// It is nil at a primary, and if the history has no primary.
 	Origin *Origin `json:"origin,omitempty"`
 	At     Instant `json:"at"`
+	// Reads is the revision that the sender and all its followers can read. Releases up to 0.3.0 do not send it.
+	Reads Revision `json:"reads,omitempty"`
 }
 
 // Origin is the logged mark of a primary at the last contact with it.
@@ -101,6 +103,8 @@ type HeadHeard struct {
 	Primary string  `json:"primary,omitempty"`
 	Head    Mark    `json:"head"`
 	At      Instant `json:"at"`
+	// Reads is the source's [HeadAdvanced.Reads].
+	Reads Revision `json:"reads,omitempty"`
 }
 
 func (*PositionCommitted) Kind() string { return "position_committed" }

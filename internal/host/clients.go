@@ -17,8 +17,6 @@ import (
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/hints"
-	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -140,7 +138,7 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	}
 	release := c.positions.Pin(f.Directory, f.Client, f.Mark.Position)
 	defer release()
-	f.Role, f.Registered = events.Slave, true
+	f.Role, f.Registered, f.Reads = events.Slave, true, c.registeredRevision(f)
 	if known, err := c.find(f.Directory, f.Client); err == nil {
 		f.LagAllowed = known[0].LagAllowed // until its next report
 	}
@@ -290,6 +288,7 @@ func (a Admission) Register(ctx context.Context, f events.PositionCommitted) err
 // RetainForFormerPrimary is called when a directory is promoted here, and does not block. It registers the former primary, the
 // author of the claim last, as a client at mark, so that it can follow from there when it returns. As for any client,
 // entries are retained only up to the journal's limits. It does nothing unless that site is a peer that may follow.
+// reads is a revision that the history proves it to support.
 func (c *Clients) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
 	if last == nil || last.Site == c.node.Site.UUID {
 		return nil
@@ -299,7 +298,8 @@ func (c *Clients) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id eve
 		return nil
 	}
 	return c.publish(ctx, b, events.PositionCommitted{
-		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: formerPrimaryRole, Registered: true, Reads: reads,
+		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: formerPrimaryRole, Registered: true,
+		Reads: max(reads, c.heardRevision(id, peer.Site)),
 	}, events.ClientConnected)
 }
 
@@ -389,53 +389,6 @@ func (c *Clients) IsDuplicated(id events.DirectoryID, client string) bool {
 	return c.positions.Duplicated(id, client)
 }
 
-// Oldest returns the client of a directory's journal that supports the lowest revision, or a record without a name if
-// all support this program's. It ignores the clients of the site whose UUID is followed, and disconnected clients,
-// which read nothing until they are admitted again.
-func (c *Clients) Oldest(id events.DirectoryID, followed string) events.PositionCommitted {
-	oldest := events.PositionCommitted{Reads: events.RevisionNewest}
-	for _, f := range c.Others(id) {
-		if f.Reads < oldest.Reads && f.State != events.ClientDisconnected && f.Site != followed {
-			oldest = f
-		}
-	}
-	return oldest
-}
-
-// RequireRevision returns an error if a known copy cannot read the entries of a revision. The error names the copy to
-// update.
-func (d *Directory) RequireRevision(revision events.Revision, what string) error {
-	oldest := d.Service.Clients.Oldest(d.ID, "")
-	if oldest.Reads >= revision {
-		return nil
-	}
-	return fault.New(fault.Busy,
-		"the copy %s, or one that follows it, has not said that it understands %s: let it connect with a version that does, or give that copy up (`%s`)",
-		oldest.Client, what, hints.Command("journal", "disconnect", d.Name.String(), "--client", oldest.Client))
-}
-
-// usesJobEntries reports whether the store has an open job, a restore point or a history limit. Entries of
-// [events.RevisionJobs] are then appended to the journal without a further command.
-func usesJobEntries(st *store.Store) bool {
-	keep, points, _ := st.RestorePoints().Points()
-	_, working := st.Jobs().Find(store.Job.Open)
-	return working || len(points) > 0 || keep.Keep > 0
-}
-
-// AppliedRevision returns a revision that the last owner of a store's history is known to support.
-func AppliedRevision(st *store.Store) events.Revision {
-	if len(st.Schedules().Schedules) > 0 { // their snapshots prove nothing: without a schedule, an older site may be primary
-		return events.RevisionSchedules
-	}
-	if slices.ContainsFunc(st.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
-		return events.RevisionShared
-	}
-	if jobs, _ := st.Jobs().All(); len(jobs) > 0 || usesJobEntries(st) {
-		return events.RevisionJobs
-	}
-	return 0
-}
-
 // Reports stores the position reports of followers at other sites in POSITIONS. Followers cannot publish there
 // themselves. A follower can therefore report only for clients of its own site, and this site is the stream's only
 // writer.
@@ -463,6 +416,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	f := request.Position
 	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, rpc.Reads(ctx)
 	f.Copying, f.LagAllowed = false, rpc.LagAllowed(ctx)
+	f.At = events.InstantOf(time.Now()) // it orders the clients of a site, whose clocks may differ
 	known, err := r.lastRecord(ctx, f.Client)
 	switch {
 	case err != nil:

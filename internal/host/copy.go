@@ -189,6 +189,7 @@ func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again
 	again, err := c.Heads.publish(c.Applier.LastSequence(), moved, func() *events.HeadAdvanced {
 		now := time.Now()
 		head := &events.HeadAdvanced{Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now)}
+		head.Reads = c.Dir.Service.Clients.Oldest(c.Dir.ID, "").Reads
 		amend(head, now)
 		return head
 	})
@@ -410,7 +411,8 @@ const originTimeout = 2500 * time.Millisecond
 // headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
 // always counts as changed, because followers assume that nothing has changed unless they receive a head.
 func headChanged(last, head *events.HeadAdvanced) bool {
-	if last == nil || last.Pressed != head.Pressed || !slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) {
+	if last == nil || last.Pressed != head.Pressed || last.Reads != head.Reads ||
+		!slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) {
 		return true
 	}
 	if head.Origin == nil {

@@ -19,6 +19,7 @@ type Positions struct {
 	mu      sync.Mutex
 	known   chan struct{} // closed when the stream was read to its end once
 	clients map[events.DirectoryID]map[string]*client
+	heard   map[events.DirectoryID]events.HeadHeard
 	signals map[events.DirectoryID]*wait.Signal
 }
 
@@ -43,7 +44,10 @@ const Everything = ^events.Position(0)
 
 // NewPositions returns an empty Positions.
 func NewPositions() *Positions {
-	return &Positions{known: make(chan struct{}), clients: map[events.DirectoryID]map[string]*client{}, signals: map[events.DirectoryID]*wait.Signal{}}
+	return &Positions{
+		known: make(chan struct{}), clients: map[events.DirectoryID]map[string]*client{},
+		heard: map[events.DirectoryID]events.HeadHeard{}, signals: map[events.DirectoryID]*wait.Signal{},
+	}
 }
 
 // Signal returns a directory's signal, which Positions notifies on each fact about one of its clients.
@@ -74,11 +78,22 @@ func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 		switch f := f.(type) {
 		case *events.PositionCommitted:
 			p.Record(seq, *f)
+		case *events.HeadHeard:
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.heard[f.Directory] = *f
 		case *events.PositionsSwept:
 			p.forget(f.Directories)
 		}
 		return nil
 	})
+}
+
+// Heard returns the last head that any node of this site has saved as a directory's replica, or the zero value.
+func (p *Positions) Heard(id events.DirectoryID) events.HeadHeard {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.heard[id]
 }
 
 // forget drops all that is known of removed directories.
@@ -87,6 +102,7 @@ func (p *Positions) forget(ids []events.DirectoryID) {
 	defer p.mu.Unlock()
 	for _, id := range ids {
 		delete(p.clients, id)
+		delete(p.heard, id)
 		delete(p.signals, id)
 	}
 }

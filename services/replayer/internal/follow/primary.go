@@ -144,12 +144,13 @@ const headSaveInterval = 5 * time.Second
 
 // saveHeads saves the source's head until ctx ends, so that its last position is known after a restart.
 func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
-	var saved events.Position
+	var saved events.HeadHeard
 	for poller, first := t.dir.Wakeup.Poller(), true; ; first = false {
 		ended := !poller.Next(ctx, headSaveInterval, !first)
 		fact := t.headFact()
-		if fact.Head.Position != saved || ended && fact.Head.Position != 0 { // also save when an idle primary was last seen
-			saved = fact.Head.Position
+		changed := fact.Head.Position != saved.Head.Position || fact.Reads != saved.Reads
+		if changed || ended && fact.Head.Position != 0 { // also save when an idle primary was last seen
+			saved = fact
 			if err := t.publishHead(ctx, fact); err != nil {
 				t.dir.Log.Warn("saving the source's head failed", "error", err)
 			}
@@ -165,7 +166,7 @@ func (t *PrimaryTracker) headFact() events.HeadHeard {
 	state := t.snapshot()
 	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Clients.Self(), Source: state.headSite, At: events.InstantOf(state.lastSeen())}
 	if state.head != nil {
-		fact.Head = state.head.Logged
+		fact.Head, fact.Reads = state.head.Logged, state.head.Reads
 		if state.head.Origin != nil {
 			fact.Primary = cmp.Or(state.head.Origin.Site, state.namedPrimary)
 		}
@@ -199,7 +200,7 @@ func (t *PrimaryTracker) Load(ctx context.Context) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.state.head == nil {
-		t.state.head, t.state.headAt = &events.HeadAdvanced{Directory: t.dir.ID, Logged: saved.Head}, saved.At.Time()
+		t.state.head, t.state.headAt = &events.HeadAdvanced{Directory: t.dir.ID, Logged: saved.Head, Reads: saved.Reads}, saved.At.Time()
 		if saved.Primary != "" {
 			t.state.head.Origin = &events.Origin{Site: saved.Primary}
 		}

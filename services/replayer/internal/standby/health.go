@@ -143,7 +143,7 @@ func (h *healthReporter) run(ctx context.Context) {
 }
 
 // updateRegistration disconnects the copy from the journal or reconnects it, as [follow.JournalShouldWait] decides, and
-// updates dropped.
+// updates dropped. It also replaces a record of another release: an idle copy commits nothing that would do so.
 func (h *healthReporter) updateRegistration(ctx context.Context, condition events.Condition) error {
 	if h.filling.Load() {
 		return nil
@@ -160,8 +160,8 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 		}
 	}
 	wanted := (connected || own != nil) && follow.JournalShouldWait(connected, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes))
-	if wanted != connected {
-		if err := h.announce(ctx, mark, wanted, wanted); err != nil {
+	if wanted != connected || known && record.Reads != events.RevisionNewest {
+		if err := h.announce(ctx, mark, wanted, wanted && !connected); err != nil {
 			return err
 		}
 	}

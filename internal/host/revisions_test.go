@@ -1,0 +1,66 @@
+package host_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/host"
+)
+
+func TestOldestCountsTheLatestClientOfAnotherSite(t *testing.T) {
+	t.Parallel()
+	at, clients, f, _ := foldClients(t)
+	register := func(client, site string, reads events.Revision, copying bool) {
+		t.Helper()
+		f.Client, f.Site, f.Reads, f.Copying = client, site, reads, copying
+		if err := clients.Register(t.Context(), at.Bus, f); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect := func(when, client string) {
+		t.Helper()
+		if got := clients.Oldest(f.Directory, "").Client; got != client {
+			t.Errorf("%s: the oldest is %q, want %q", when, got, client)
+		}
+	}
+	register("west.w1", "west", events.RevisionShared, false)
+	register("west.w1", "west", events.RevisionNewest, false)
+	expect("after a registration, which says nothing of the client's followers", "west.w1")
+	register("west.w2", "west", events.RevisionNewest, false)
+	expect("after a registration from another node", "west.w2")
+	if _, err := clients.Disconnect(t.Context(), at.Bus, f.Directory, "west.w1"); err != nil {
+		t.Fatal(err)
+	}
+	expect("without the silent client", "west.w2")
+	register("west.w3", "west", events.RevisionNewest, true)
+	expect("after a new copy at a third node", "")
+
+	register("east.n2", at.Node.Site.UUID, events.RevisionShared, false)
+	register("east.n3", at.Node.Site.UUID, events.RevisionNewest, false)
+	expect("at this site, where each node has a copy", "east.n2")
+}
+
+func TestRefusalOfARevisionFirstOffersToLook(t *testing.T) {
+	t.Parallel()
+	for _, standby := range []bool{true, false} {
+		at, clients, f, _ := foldClients(t)
+		if !standby {
+			f.Site = "west"
+		}
+		if err := clients.Register(t.Context(), at.Bus, f); err != nil {
+			t.Fatal(err)
+		}
+		d := host.NewDirectory(&host.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Clients: clients},
+			&events.AcquireRequested{Assignment: events.Assignment{Directory: f.Directory}, Pool: "vms", Path: "/db"})
+		err := d.RequireRevision(events.RevisionSchedules, "schedules")
+		if err == nil {
+			t.Fatal("a copy that has said nothing is presumed to read schedules")
+		}
+		first := regexp.MustCompile("`tidemark [^`]*`").FindString(err.Error())
+		if !strings.Contains(first, " status vms/db") || standby && strings.Contains(err.Error(), "disconnect") {
+			t.Errorf("standby %v: %v", standby, err)
+		}
+	}
+}
