@@ -170,11 +170,14 @@ type ServerTrouble struct {
 	Node string `json:"node"`
 	// Withheld is why the server does not vote.
 	Withheld string `json:"withheld,omitempty"`
+	// Advice is set if the site waits for that vote. It says what the operator can do, and what that costs.
+	Advice string `json:"advice,omitempty"`
 	// Stuck counts the Raft groups in which it lags and makes no progress.
 	Stuck int `json:"stuck,omitempty"`
-	// Older and Diverged are the folders of the stores that it has moved away, by reason.
+	// Older, Diverged and Damaged are the folders of the stores that it has moved away, by reason.
 	Older    []string `json:"older,omitempty"`
 	Diverged []string `json:"diverged,omitempty"`
+	Damaged  []string `json:"damaged,omitempty"`
 }
 
 // Server is one NATS server of the site.

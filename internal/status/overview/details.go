@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -153,7 +154,7 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 	for _, t := range troubles {
 		warn := func(c condition.Name, message, do string) { found = append(found, Warn(c, t.Node, message, do)) }
 		if t.Withheld != "" {
-			warn(condition.ServerNotVoting, "its NATS server does not vote: "+t.Withheld, "start the other nodes: it then copies their streams")
+			warn(condition.ServerNotVoting, "its NATS server does not vote: "+t.Withheld, cmp.Or(t.Advice, "start the other nodes: it then copies their streams"))
 		}
 		if t.Stuck > 0 {
 			warn(condition.ServerNotVoting, fmt.Sprintf("its NATS server is lagging and does not catch up (Raft groups: %d), so the loss of another node can stop the site", t.Stuck),
@@ -162,6 +163,10 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 		for _, folder := range t.Diverged {
 			warn(condition.WritesStranded, "the site went on from a node with an older data folder, and may have lost what was acknowledged after that was copied; this node's NATS store of that time is in "+folder,
 				"check the images and settings that changed then, and the conflict images that status lists; then delete that folder")
+		}
+		for _, folder := range t.Damaged {
+			warn(condition.StoreDamaged, "its NATS store was damaged, and has been replaced by a copy of the others; the old one is in "+folder,
+				"check that node's disk, and delete that folder when `tidemark cluster nodes` shows the node current")
 		}
 		for _, folder := range t.Older {
 			warn(condition.OldStore, "it started from an older data folder, and has moved that NATS store to "+folder, "delete that folder when `tidemark cluster nodes` shows the node current")

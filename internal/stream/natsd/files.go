@@ -19,6 +19,9 @@ func streamsFolder(dir string) string {
 	return filepath.Join(dir, server.JetStreamStoreDir, account, "streams")
 }
 
+// raftFolder has a folder for each Raft group.
+func raftFolder(dir string) string { return filepath.Join(storeFolder(dir), systemAccount, "_js_") }
+
 // HasStream reports whether a server's folder ([Config].Dir) has a stream. The server need not run.
 func HasStream(dir, stream string) (bool, error) {
 	_, err := os.Stat(filepath.Join(streamsFolder(dir), stream))
@@ -50,6 +53,13 @@ func exists(name string) (bool, error) {
 		return false, nil
 	}
 	return err == nil, err
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // writeDurably replaces a file in the server's folder, atomically and durably.

@@ -294,8 +294,10 @@ func retryLogged(ctx context.Context, cfg Config, what string, try func() error)
 // checkStartable refuses a store that a server with cfg would damage, or open only in part. It has the side effects of
 // [checkStore], and marks the store of a completed growth as clustered.
 func checkStartable(cfg Config) error {
-	if err := checkStore(cfg); err != nil {
-		return err
+	if cfg.Cluster == nil { // a member checks its store in [newVoter]
+		if err := checkStore(cfg); err != nil {
+			return err
+		}
 	}
 	g, err := readGrowth(cfg.Dir)
 	switch {

@@ -22,10 +22,11 @@ type serverLog struct {
 	log    *slog.Logger
 	limits *limitLog
 	frozen chan<- struct{}
+	member *Member // nil for a single server
 }
 
 func newServerLog(cfg Config) serverLog {
-	return serverLog{cfg.Log, &limitLog{log: cfg.Log, connections: cfg.connections(), logged: map[string]time.Time{}}, cfg.frozen}
+	return serverLog{cfg.Log, &limitLog{log: cfg.Log, connections: cfg.connections(), logged: map[string]time.Time{}}, cfg.frozen, cfg.member}
 }
 
 func (l serverLog) Noticef(format string, v ...any) {
@@ -33,8 +34,16 @@ func (l serverLog) Noticef(format string, v ...any) {
 }
 
 func (l serverLog) Warnf(format string, v ...any) {
-	if detail := fmt.Sprintf(format, v...); !l.limits.reportRoute(detail) {
+	detail := fmt.Sprintf(format, v...)
+	if l.noteCorruption(detail); !l.limits.reportRoute(detail) {
 		l.log.Warn("nats server", "detail", detail)
+	}
+}
+
+// noteCorruption tells a member that its server has read an invalid record. The server never repairs that.
+func (l serverLog) noteCorruption(detail string) {
+	if l.member != nil && (strings.Contains(detail, "malformed or corrupt message") || strings.Contains(detail, "indexCacheBuf corrupt")) {
+		l.member.corrupt.Store(true)
 	}
 }
 
@@ -45,6 +54,7 @@ var portOrID = regexp.MustCompile(`:\d+( |->|: )`)
 
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
+	l.noteCorruption(detail)
 	if frozenByShortage(detail) {
 		select {
 		case l.frozen <- struct{}{}:

@@ -43,6 +43,7 @@ type Member struct {
 	stop    func()
 	voter   *voter
 	stuck   atomic.Pointer[map[string]int] // see [report].Stuck
+	corrupt atomic.Bool                    // the running server has read an invalid record
 	// lastRemovalStep is when any member last took a step of a removal.
 	lastRemovalStep atomic.Pointer[time.Time]
 }
@@ -56,9 +57,6 @@ func (s *Server) Member() *Member { return s.cfg.member }
 func startMember(ctx context.Context, cfg Config) (s *Server, err error) {
 	if cfg.member, err = newMember(ctx, cfg); err != nil {
 		return nil, err
-	}
-	if err := restorePins(cfg); err != nil { // before the store can be quarantined
-		return nil, refuseStore(err)
 	}
 	cfg.withheld = cfg.member.voter.currentStatus().Withheld
 	if s, err = runWithoutMarkers(ctx, cfg); err != nil {
@@ -125,6 +123,7 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	})
 	running.Go(func() { m.keepVoting(background) })
 	running.Go(func() { m.watchFollowers(background) })
+	running.Go(func() { m.watchLogEnds(background) })
 	running.Go(func() {
 		for wait.Sleep(background, spreadInterval) {
 			m.spread(background)

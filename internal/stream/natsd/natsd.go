@@ -46,12 +46,15 @@
 // acknowledges messages that are in no block file yet. All members derive the keys for their routes from one secret.
 // Before a member runs, its folder and its neighbours must agree with its name and its site.
 //
-//	cluster.go    configuration, elections, routes, neighbours
-//	member.go     start, the record of removed nodes, the site's keys
-//	roll.go       the members' status reports; followers that do not catch up
-//	placement.go  removing a server; spreading replicas over zones
-//	voting.go     a member with an older copy of its folder does not vote
-//	restart.go    a member starts JetStream, recovers from a failed disk, and resigns if its disk hangs
+//	cluster.go      configuration, elections, routes, neighbours
+//	member.go       start, the record of removed nodes, the site's keys
+//	roll.go         the members' status reports; followers that do not catch up
+//	placement.go    removing a server; spreading replicas over zones
+//	voting.go       a member with an older copy of its folder does not vote
+//	lostrecords.go  nor does one that has lost records, until a majority has them
+//	inspect.go      finding lost records in a store, with the help of logends.go
+//	quarantine.go   the stores that a member has given up
+//	restart.go      a member starts JetStream, recovers from a failed disk, and resigns if its disk hangs
 //
 // # From one server to a cluster
 //
@@ -431,13 +434,7 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 		}),
 	}
 	if m := s.Member(); m != nil {
-		handlers = append(handlers, rpc.On(api.ServerRemove, m.Remove),
-			rpc.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
-				if r.Troubles {
-					return api.Servers{Troubles: m.Troubles()}, nil
-				}
-				return m.Servers(ctx)
-			}))
+		handlers = append(handlers, rpc.On(api.ServerRemove, m.Remove), m.listHandler())
 	}
 	return handlers
 }

@@ -118,7 +118,8 @@ func (r *Rescue) fill(ctx context.Context) error {
 		if err := linkStream(filepath.Join(streamsFolder(r.cfg.Dir), name), to, events.TakesWrites(name)); err != nil {
 			return err
 		}
-		if err := errors.Join(unshareInvalid(to), makeSingle(to)); err != nil {
+		index := filepath.Join(to, blocksFolder, indexFile) // it may be ahead of the blocks: see [streamSpans.dropIndexesAhead]
+		if err := errors.Join(unshareInvalid(to), makeSingle(to), ignoreMissing(os.Remove(index))); err != nil {
 			return err
 		}
 	}
@@ -254,7 +255,7 @@ func finishRescue(cfg Config) error {
 		return err
 	}
 	if drafted {
-		for _, name := range []string{server.JetStreamStoreDir, membershipFile, growthFile, singleFolder, supersededFile, clusteredFile} {
+		for _, name := range []string{server.JetStreamStoreDir, membershipFile, growthFile, singleFolder, supersededFile, logEndsFile, clusteredFile} {
 			if err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(moved, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}

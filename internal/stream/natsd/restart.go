@@ -131,6 +131,9 @@ func (m *Member) storeFault() error {
 	if !m.srv().JetStreamEnabled() {
 		return errors.New("JetStream has shut down, as it does when its disk is full")
 	}
+	if m.corrupt.Load() && m.voter.dispensable() { // until then its vote is worth more than its repair
+		return errors.New("JetStream has read an invalid record")
+	}
 	for _, e := range m.srv().Healthz(&server.HealthzOptions{Details: true}).Errors {
 		for _, sign := range []string{"write error", "apply error"} {
 			if strings.Contains(e.Error, sign) {
@@ -176,7 +179,16 @@ func (m *Member) revive(ctx context.Context) error {
 	if err := m.stopJetStream(ctx); err != nil {
 		return err
 	}
-	return m.startJetStream(ctx)
+	found, err := inspectStore(m.cfg, m.corrupt.Swap(false))
+	if err != nil {
+		return err
+	}
+	if found.Damage == "" { // a torn record is the write that failed, and was not acknowledged
+		return m.reopen(ctx)
+	}
+	m.voter.withhold(found)
+	m.voter.reviewSoon()
+	return errors.New(found.Damage)
 }
 
 func (m *Member) stopJetStream(ctx context.Context) error {
@@ -193,11 +205,16 @@ func (m *Member) stopJetStream(ctx context.Context) error {
 	return nil
 }
 
-// startJetStream replaces the server, whose JetStream is off, by one that runs it. After an error it runs without.
+// startJetStream checks the store, which may have changed while the member waited, and opens it.
 func (m *Member) startJetStream(ctx context.Context) error {
 	if err := checkStore(m.cfg); err != nil {
 		return err
 	}
+	return m.reopen(ctx)
+}
+
+// reopen replaces the server, whose JetStream is off, by one that runs it. After an error it runs without.
+func (m *Member) reopen(ctx context.Context) error {
 	cfg := m.server.cfg
 	cfg.withheld = false
 	err := m.replaceServer(ctx, cfg)
@@ -270,7 +287,7 @@ func (m *Member) probeDisk() error {
 // resign steps down in every Raft group. A step-down that blocks on the disk holds the lock that heartbeats need, so
 // the others elect a leader either way.
 func (m *Member) resign() {
-	groups, _ := os.ReadDir(filepath.Join(m.cfg.Dir, server.JetStreamStoreDir, "SYS", "_js_")) // none before the first start
+	groups, _ := os.ReadDir(raftFolder(m.cfg.Dir)) // none before the first start
 	for _, name := range groups {
 		if group := raftGroup(m.srv(), name.Name()); group != nil {
 			go func() { _ = group.StepDown() }() // it fails if another server leads

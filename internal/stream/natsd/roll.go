@@ -11,10 +11,12 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -30,6 +32,8 @@ type rollCall struct {
 	Removed []string `json:"removed,omitempty"`
 	// Streams requests counts of the streams, which takes a while if there are thousands.
 	Streams bool `json:"streams,omitempty"`
+	// Logs requests the ends of the Raft logs.
+	Logs bool `json:"logs,omitempty"`
 	// Removing is set if the caller takes a step of a removal.
 	Removing bool `json:"removing,omitempty"`
 	// Stamped is set if the caller has stamped its store for the first time since its start.
@@ -54,8 +58,17 @@ type report struct {
 	Leaderless int              `json:"leaderless,omitempty"`
 	// Stuck counts, by [peerID], the groups that it leads in which a server does not catch up.
 	Stuck map[string]int `json:"stuck,omitempty"`
+	// Logs are the ends of its Raft logs. It is nil unless they were requested, and from releases up to 0.3.0.
+	Logs logEnds `json:"logs,omitzero"`
 	storeStatus
+
+	// Only the member itself has these.
+	goals logEnds // see [roll.goals]
+	data  string  // its data folder
 }
+
+// fresh reports whether a member has begun without streams, and has never followed a leader. Its vote does not count.
+func (r report) fresh() bool { return r.Stamp != 0 && len(r.Members) == 0 }
 
 // tally counts the streams that one server keeps.
 type tally struct {
@@ -102,10 +115,10 @@ func (m *Member) answerRoll(request rollCall) report {
 		r.Stuck = *stuck
 	}
 	if request.Stamped {
-		select {
-		case m.voter.wake <- struct{}{}:
-		default:
-		}
+		m.voter.reviewSoon()
+	}
+	if request.Logs {
+		r.Logs = m.voter.logEnds()
 	}
 	if !request.Streams {
 		return r
@@ -160,6 +173,30 @@ func oneIf(counts bool) int {
 		return 1
 	}
 	return 0
+}
+
+// listHandler answers [api.ServerList]. It needs no quorum.
+func (m *Member) listHandler() rpc.Handler {
+	return rpc.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
+		if r.Troubles {
+			return api.Servers{Troubles: m.Troubles()}, nil
+		}
+		return m.Servers(ctx)
+	})
+}
+
+// ServeList answers [api.ServerList] for a member whose process cannot serve [Server.Handlers] yet, until stop is called.
+func (s *Server) ServeList(ctx context.Context) (stop func(), err error) {
+	nc, err := nats.Connect("", s.InProcess(), reconnecting)
+	if err != nil {
+		return nil, err
+	}
+	end, err := rpc.Serve(ctx, nc, s.cfg.Log, s.Member().listHandler())
+	if err != nil {
+		nc.Close()
+		return nil, err
+	}
+	return func() { end(); nc.Close() }, nil
 }
 
 // Servers describes the cluster.
@@ -265,13 +302,7 @@ func (before stalls) stuck(now time.Time) map[string]int {
 func (m *Member) watchFollowers(ctx context.Context) {
 	var stalled stalls
 	for wait.Sleep(ctx, storeCheckInterval) {
-		groups := map[string]server.RaftzGroup{}
-		for _, name := range []string{systemAccount, account} {
-			if found := m.srv().Raftz(&server.RaftzOptions{AccountFilter: name}); found != nil {
-				maps.Copy(groups, (*found)[name])
-			}
-		}
-		stalled = stalled.next(groups, time.Now())
+		stalled = stalled.next(m.groups(), time.Now())
 		stuck := stalled.stuck(time.Now())
 		m.stuck.Store(&stuck)
 	}
@@ -294,16 +325,21 @@ func (m *Member) Troubles() []api.ServerTrouble {
 func (all roll) troubles() (found []api.ServerTrouble) {
 	for _, r := range all {
 		t := api.ServerTrouble{Node: r.Node}
-		if _, t.Withheld = all.doubt(r); !r.Withheld {
-			t.Withheld = ""
+		if r.Withheld {
+			_, doubt := all.doubt(r) // releases up to 0.3.0 give no reason
+			t.Withheld, t.Advice = cmp.Or(r.Reason, doubt), r.Advice
+		} else {
 			for _, leader := range all {
 				t.Stuck += leader.Stuck[peerID(r.Node)]
 			}
 		}
 		for _, folder := range r.Quarantined {
-			if isDiverged(folder) {
+			switch {
+			case quarantinedAs(folder, diverged):
 				t.Diverged = append(t.Diverged, folder)
-			} else {
+			case quarantinedAs(folder, damaged):
+				t.Damaged = append(t.Damaged, folder)
+			default:
 				t.Older = append(t.Older, folder)
 			}
 		}

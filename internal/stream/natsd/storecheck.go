@@ -32,13 +32,15 @@ import (
 //
 // So checkStore refuses the store after a system error, and saves copies of the blocks with invalid records. It reads
 // only what a start reads anyway: of a journal that was closed cleanly, that is the last block.
-func checkStore(cfg Config) error {
-	err := restorePins(cfg)
+func checkStore(cfg Config) error { return (&storeCheck{cfg: cfg}).run() }
+
+func (c *storeCheck) run() error {
+	err := restorePins(c.cfg)
 	if err == nil {
-		err = (&storeCheck{cfg: cfg}).checkPath(storeFolder(cfg.Dir))
+		err = c.checkPath(storeFolder(c.cfg.Dir))
 	}
 	if err == nil {
-		err = tryCreate(streamsFolder(cfg.Dir))
+		err = tryCreate(streamsFolder(c.cfg.Dir))
 	}
 	if err != nil {
 		return refuseStore(err)
@@ -75,8 +77,10 @@ func tryCreate(dir string) error {
 
 // storeCheck is one pass over a store.
 type storeCheck struct {
-	cfg    Config
-	buffer bytes.Buffer
+	cfg      Config
+	thorough bool               // also reads the blocks that the server's start skips
+	onBlock  func(checkedBlock) // is called with each block of a stream that was read, in order; it may be nil
+	buffer   bytes.Buffer
 }
 
 // checkPath checks a file, or a folder recursively, and follows symbolic links as the server does.
@@ -153,10 +157,11 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		return err
 	}
 	slices.Sort(numbers)
-	if events.TakesWrites(name) || events.IsKept(name) {
-		if trusted, err := c.indexTrusted(name, files, numbers); err != nil {
+	indexed := false
+	if (events.TakesWrites(name) || events.IsKept(name)) && !c.thorough {
+		if indexed, err = c.indexTrusted(name, files, numbers); err != nil {
 			return err
-		} else if trusted {
+		} else if indexed {
 			numbers = numbers[len(numbers)-1:] // only the last block is read, when the journal is opened
 		}
 	}
@@ -174,12 +179,16 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		bad := badBlock{stream: name, number: n}
 		if cut != nil {
 			bad.torn = cut.torn
-		} else if bad.valid = validBytes(name, n, content); bad.valid == len(content) {
-			continue
-		} else {
+		} else if bad.valid = validBytes(name, n, content); bad.valid < len(content) {
 			// A purge rewrites the first block of a control stream without a sync. No reader needs that block.
 			purged := n == numbers[0] && slices.Contains(events.CompactedStreams(), name)
 			bad.torn = (n >= unsynced || purged) && looksTorn(content, bad.valid)
+		}
+		if c.onBlock != nil && !isRaftLog {
+			c.onBlock(checkedBlock{bad, files.path(n), content, indexed})
+		}
+		if cut == nil && bad.valid == len(content) {
+			continue
 		}
 		if err := bad.save(c.cfg, content); err != nil {
 			return err
@@ -191,7 +200,16 @@ func (c *storeCheck) checkBlocks(dir string) error {
 	return nil
 }
 
-// indexTrusted reports whether the server will open a stream from its index, without reading its blocks.
+// checkedBlock is a block of a stream, which may be valid to its end.
+type checkedBlock struct {
+	badBlock
+	file    string
+	content []byte
+	indexed bool // the earlier blocks were not read
+}
+
+// indexTrusted reports whether the server will open a stream from its index, without reading its blocks, and whether
+// those are as long as the index says.
 func (c *storeCheck) indexTrusted(stream string, files *blockFiles, numbers []uint64) (bool, error) {
 	content, err := c.read(filepath.Join(files.dir, indexFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -202,6 +220,11 @@ func (c *storeCheck) indexTrusted(stream string, files *blockFiles, numbers []ui
 	index, ok := decodeIndex(stream, content)
 	if !ok || !slices.Equal(index.blocks, numbers) {
 		return false, nil
+	}
+	for i, n := range numbers {
+		if info, err := os.Stat(files.path(n)); err != nil || uint64(info.Size()) < index.bytes[i] { //nolint:gosec // a size is not negative
+			return false, err
+		}
 	}
 	end, err := fileEnd(files.path(numbers[len(numbers)-1]))
 	return bytes.Equal(end, index.lastChecksum), err

@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"hash"
-	"io/fs"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -75,6 +75,19 @@ func validBytes(stream string, number uint64, block []byte) int {
 
 func recordLength(record []byte) int { return int(binary.LittleEndian.Uint32(record) &^ headersFlag) }
 
+// records yields each of a series of valid records.
+func records(valid []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for rest := valid; len(rest) >= recordHeader && !bytes.HasPrefix(valid, []byte(compressedMagic)); rest = rest[recordLength(rest):] {
+			if !yield(rest[:recordLength(rest)]) {
+				return
+			}
+		}
+	}
+}
+
+func recordSequence(record []byte) uint64 { return binary.LittleEndian.Uint64(record[4:]) }
+
 // looksTorn reports whether an interrupted write explains the invalid record at an offset: the block ends in it, or
 // one of its sectors was never written.
 func looksTorn(block []byte, offset int) bool {
@@ -101,7 +114,9 @@ func looksTorn(block []byte, offset int) bool {
 
 // blockIndex is what the server compares with the folder before it trusts its index.
 type blockIndex struct {
+	last         uint64   // the stream's last sequence
 	blocks       []uint64 // ascending
+	bytes        []uint64 // of the messages in each of them
 	lastChecksum []byte   // the end of the last block
 }
 
@@ -116,14 +131,15 @@ func decodeIndex(stream string, file []byte) (index blockIndex, ok bool) {
 		return index, false
 	}
 	r := &varints{rest: file[2:end]}
-	r.nth(6) // the stream's totals
+	index.last = r.nth(5) // among the stream's totals
+	r.nth(1)
 	for subjects := r.nth(1); subjects > 0 && !r.failed; subjects-- {
 		r.skip(r.nth(1))
 		r.nth(3)
 	}
 	for blocks := r.nth(1); blocks > 0 && !r.failed; blocks-- {
-		index.blocks = append(index.blocks, r.nth(1))
-		deleted := r.nth(6)
+		index.blocks, index.bytes = append(index.blocks, r.nth(1)), append(index.bytes, r.nth(1))
+		deleted := r.nth(5)
 		if r.nth(2); deleted > 0 {
 			_, n, err := avl.Decode(r.rest)
 			if err != nil {
@@ -170,9 +186,11 @@ func (r *varints) skip(n uint64) {
 // TestRescueReplaysTheRaftLog checks them against it.
 const (
 	recordUnused      = 3 << 62 // bits in the index of an erased record or a tombstone
-	appendHeaderBytes = 40      // leader, term, commit, previous term, previous index
+	recordTombstone   = 1 << 62
+	appendHeaderBytes = 40 // leader, term, commit, previous term, previous index
 
 	opMessage           = 4
+	opPurge             = 5
 	opCompressedMessage = 14
 	opBatchMessage      = 16
 	opBatchCommit       = 17
@@ -189,28 +207,39 @@ type proposal struct {
 
 // raftLogs returns the folder of each stream's Raft log in a clustered server's folder.
 func raftLogs(dir string) (map[string]string, error) {
-	root := filepath.Join(storeFolder(dir), systemAccount, "_js_")
-	groups, err := os.ReadDir(root)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	groups, err := os.ReadDir(raftFolder(dir))
+	if ignoreMissing(err) != nil {
 		return nil, err
 	}
 	folders, created := map[string]string{}, map[string]time.Time{}
 	for _, group := range groups {
-		folder := filepath.Join(root, group.Name())
-		text, err := os.ReadFile(filepath.Join(folder, server.JetStreamMetaFile))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		folder := filepath.Join(raftFolder(dir), group.Name())
+		stream, err := streamOfLog(folder)
+		if err != nil {
 			return nil, err
 		}
-		var info server.FileStreamInfo
-		if json.Unmarshal(text, &info) != nil || info.Metadata["type"] != "stream" {
-			continue
-		}
 		// A stream that was deleted and created again may have left an older log.
-		if stream := info.Metadata["stream"]; info.Created.After(created[stream]) {
-			folders[stream], created[stream] = folder, info.Created
+		if stream.created.After(created[stream.name]) {
+			folders[stream.name], created[stream.name] = folder, stream.created
 		}
 	}
 	return folders, nil
+}
+
+// loggedStream is the stream of a Raft log, and when that log was created.
+type loggedStream struct {
+	name    string
+	created time.Time
+}
+
+// streamOfLog returns zero if a log is not known to be a stream's.
+func streamOfLog(folder string) (loggedStream, error) {
+	text, err := os.ReadFile(filepath.Join(folder, server.JetStreamMetaFile))
+	var info server.FileStreamInfo
+	if err != nil || json.Unmarshal(text, &info) != nil || info.Metadata["type"] != "stream" {
+		return loggedStream{}, ignoreMissing(err)
+	}
+	return loggedStream{info.Metadata["stream"], info.Created}, nil
 }
 
 // readRaftLog calls f with each message in a log, in order. It returns errRaftLog at the first damaged record.
@@ -241,15 +270,14 @@ func readRaftLog(folder string, f func(proposal) error) error {
 // raftReader decodes a log's records. It holds back the messages of an atomic batch until that is committed.
 type raftReader struct {
 	deliver func(proposal) error
+	purged  func(operation []byte) // it may be nil
 	batch   []proposal
 }
 
 // records decodes a series of valid records of a Raft log, which have neither subject nor headers.
 func (r *raftReader) records(b []byte) error {
-	for len(b) > 0 {
-		record := b[:recordLength(b)]
-		b = b[len(record):]
-		if index := binary.LittleEndian.Uint64(record[4:]); index == 0 || index&recordUnused != 0 {
+	for record := range records(b) {
+		if index := recordSequence(record); index == 0 || index&recordUnused != 0 {
 			continue
 		}
 		if err := r.entries(&fields{rest: record[recordHeader : len(record)-checksumBytes]}); err != nil {
@@ -274,8 +302,8 @@ func (r *raftReader) entries(in *fields) error {
 	return in.err
 }
 
-// operation decodes one Raft entry and delivers its message, or holds it back if its batch is incomplete. It skips
-// other operations, such as purges: the owner of a journal trims it again.
+// operation decodes one Raft entry and delivers its message, or holds it back if its batch is incomplete. A rescue
+// needs no other operations, not even purges: the owner of a journal trims it again.
 func (r *raftReader) operation(op byte, b []byte) error {
 	in, complete := &fields{rest: b}, op != opBatchMessage
 	if op == opBatchMessage || op == opBatchCommit {
@@ -290,6 +318,9 @@ func (r *raftReader) operation(op byte, b []byte) error {
 		}
 	} else {
 		r.batch = nil
+	}
+	if op == opPurge && r.purged != nil {
+		r.purged(b)
 	}
 	if op != opMessage && op != opCompressedMessage {
 		return in.err

@@ -2,7 +2,6 @@ package natsd
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -131,6 +129,11 @@ type storeStatus struct {
 	Restored map[string]stamp `json:"restored,omitempty"`
 	// Quarantined are the folders of the stores that the member has quarantined.
 	Quarantined []string `json:"aside,omitempty"`
+	// lostRecords is set until the member votes or is renewed.
+	lostRecords
+	// Reason and Advice are those of the last decision, if that was to withhold the vote.
+	Reason string `json:"reason,omitempty"`
+	Advice string `json:"advice,omitempty"`
 }
 
 // doubt is why a store must not vote.
@@ -143,6 +146,10 @@ const (
 	// diverged: another node has voted with an older folder meanwhile, so this store may hold entries that it considers
 	// committed and the others lack. NATS never repairs that: the server lags forever, or serves them.
 	diverged doubt = "diverged"
+	// damaged: the store has lost records, or the server cannot open it.
+	damaged doubt = "damaged"
+	// torn: a log may have lost its last record. That only delays the vote, so the other members do not doubt the store.
+	torn doubt = "torn"
 )
 
 // roll is the reports of all members that answer.
@@ -160,6 +167,9 @@ func (all roll) doubt(r report) (doubt, string) {
 		if o.skips(r.Seen[o.Node]) {
 			return diverged, fmt.Sprintf("node %s came back with an older data folder while it was away, so its streams may have diverged", o.Node)
 		}
+	}
+	if r.Damage != "" {
+		return damaged, "its NATS store is damaged: " + r.Damage
 	}
 	return noDoubt, ""
 }
@@ -201,42 +211,71 @@ type decision struct {
 	step    step
 	doubt   doubt
 	reason  string
+	advice  string // what the operator can do, if the site cannot go on by itself
 	doubted map[string]stamp
 }
 
-// decide returns what the member self does with its store. A store without doubt votes. One in doubt is renewed if the
-// others have a leader and a quorum without it. If all members have replied and too few are healthy, it votes anyway,
-// unless it is outdated. Otherwise it withholds its vote, the zero step.
-func (all roll) decide(self report) decision {
-	var result decision
-	if result.doubt, result.reason = all.doubt(self); result.doubt == noDoubt {
-		if self.Withheld && !self.Empty && len(all) < 2 { // no other member has replied that could reveal an older copy
-			return result
-		}
-		if result.step = vote; all.restores(self) { // it must remember that: its next roll calls may reach no other member
-			result.doubted = map[string]stamp{self.Node: self.Stamp}
-		}
-		return result
-	}
-	result.doubted = map[string]stamp{}
-	healthy, storing, led, size := 0, 0, false, max(Replicas, len(self.Members)+1)
+// census counts the other members that can vote.
+type census struct {
+	healthy, storing int // storing are the healthy ones that vote now
+	leaderless       int // streams of those
+	quorum           int
+	led              bool
+}
+
+func (all roll) count(self report) census {
+	c := census{quorum: groupQuorum(self, metaGroup)}
 	for _, r := range all {
-		if d, _ := all.doubt(r); d != noDoubt {
-			result.doubted[r.Node] = r.Stamp
-		} else if r.Stamp == 0 || len(r.Members) > 0 { // otherwise it has never followed a leader, and its vote does not count
-			healthy, storing = healthy+1, storing+oneIf(!r.Withheld)
-			if r.Leader {
-				led, size = true, len(r.Peers)+1
-			}
+		if r.Node == self.Node || !all.trusts(r) || r.fresh() {
+			continue
+		}
+		c.healthy, c.storing, c.leaderless = c.healthy+1, c.storing+oneIf(!r.Withheld), c.leaderless+r.Leaderless
+		if r.Leader {
+			c.led, c.quorum = true, (len(r.Peers)+1)/2+1
 		}
 	}
-	switch quorum, outdated := size/2+1, all.outdated(); {
-	case led && storing >= quorum:
+	return c
+}
+
+// enough reports whether they can elect a leader, and serves whether they have.
+func (c census) enough() bool { return c.healthy >= c.quorum }
+func (c census) serves() bool { return c.led && c.storing >= c.quorum }
+
+// decide returns what the member self does with its store. A store without doubt votes.
+func (all roll) decide(self report) decision {
+	switch d, reason := all.doubt(self); {
+	case d == damaged:
+		return all.decideDamaged(self, reason)
+	case d != noDoubt:
+		return all.decideOlder(self, d, reason)
+	case all.restores(self) && (!self.Withheld || len(all) > 1): // it must remember that: its next roll calls may reach no other member
+		return decision{step: vote, doubted: map[string]stamp{self.Node: self.Stamp}}
+	case len(self.Torn) > 0:
+		return all.decideTorn(self)
+	case self.Withheld && !self.Empty && len(all) < 2: // no other member has replied that could reveal an older copy
+		return decision{}
+	}
+	return decision{step: vote}
+}
+
+// decideOlder decides for a store that is older or has diverged. It is renewed if the others have a leader and a quorum
+// without it. If all members have replied and too few are healthy, it votes anyway, unless it is outdated. Otherwise it
+// withholds its vote, the zero step.
+func (all roll) decideOlder(self report, why doubt, reason string) decision {
+	result := decision{doubt: why, reason: reason, doubted: map[string]stamp{}}
+	for _, r := range all {
+		if d, _ := all.doubt(r); d == older || d == diverged {
+			result.doubted[r.Node] = r.Stamp
+		}
+	}
+	switch census, outdated := all.count(self), all.outdated(); {
+	case census.serves():
 		result.step = renew
-	case healthy >= quorum:
+	case census.enough():
 		result.reason += "; it votes again when the other nodes have elected a leader"
 	case !all.complete(self):
 		result.reason += "; it votes again when a majority of the other nodes runs without it, or all nodes run"
+		result.advice = adviseEmptyFolder + "the writes that only it and this node's newer folder held are then lost"
 	case slices.Contains(outdated, self.Node):
 		result.step = renew
 	default:
@@ -280,32 +319,35 @@ const (
 	// degradedRollInterval is how often stores are stamped while a member is down, and a write depends on each of the
 	// others. A copy of a folder that is more recent than that is not detected.
 	degradedRollInterval = 500 * time.Millisecond
-	// quarantinedStorePrefix begins the name of a whole store in quarantineFolder. The doubt and the time follow.
-	quarantinedStorePrefix = "store-"
 )
 
 // voter lets a member's JetStream run only while its store may vote. [roll.decide] has the rules.
 type voter struct {
 	cfg  Config
-	wake chan struct{} // another member has stamped its store for the first time
+	wake chan struct{} // see reviewSoon
 	// switching is held while JetStream is started or stopped.
 	switching sync.Mutex
 	warned    bool // about a stamp that could not be written
 
-	mu       sync.Mutex
-	status   storeStatus // its maps and slices are replaced, never changed
-	decision decision
-	roll     roll  // the last one
-	admitted bool  // it has followed a leader, and has sent its stamp to the others
-	failure  error // why JetStream could not be started
+	mu          sync.Mutex
+	status      storeStatus // its maps and slices are replaced, never changed
+	ends, goals logEnds     // replaced, never changed; ends is never nil
+	decision    decision
+	roll        roll  // the last one
+	admitted    bool  // it has followed a leader, and has sent its stamp to the others
+	failure     error // why JetStream could not be started
 }
 
-// newVoter reads the stamps, and withholds the vote until a roll call. A store without Raft logs, or one that has just
+// newVoter inspects the store, reads the stamps, and withholds the vote until a roll call. A store without Raft logs, or one that has just
 // grown, has no Raft history to lose: it gets a first stamp, and votes at once.
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
 	v.status = storeStatus{External: readExternalStamp(cfg).Stamp, Unproven: true, Quarantined: quarantinedStores(cfg.Dir)}
-	voted, err := exists(filepath.Join(storeFolder(cfg.Dir), systemAccount, "_js_"))
+	found, err := inspectStore(cfg, false)
+	if err != nil {
+		return nil, err
+	}
+	voted, err := exists(raftFolder(cfg.Dir))
 	if err != nil {
 		return nil, err
 	}
@@ -317,9 +359,40 @@ func newVoter(cfg Config) (*voter, error) {
 		v.beginEmpty()
 		return v, nil
 	}
-	v.status.Withheld = true
+	v.withhold(found)
 	v.status.stampRecord, err = readStamp(cfg)
 	return v, err
+}
+
+// withhold records that JetStream is off, and what its store holds.
+func (v *voter) withhold(found inspection) {
+	if found.Damage != "" {
+		v.cfg.Log.Error("the NATS store of this node is damaged", "damage", found.Damage)
+	}
+	v.change(func(s *storeStatus) {
+		s.Withheld, s.lostRecords, v.ends, v.goals = true, found.lostRecords, found.ends, nil
+	})
+}
+
+// reviewSoon ends the wait for the next roll call.
+func (v *voter) reviewSoon() {
+	select {
+	case v.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (v *voter) logEnds() logEnds {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.ends
+}
+
+// report returns the member's own part of the roll.
+func (v *voter) report() report {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return report{Node: v.cfg.Name, Logs: v.ends, storeStatus: v.status, goals: v.goals, data: filepath.Dir(v.cfg.Dir)}
 }
 
 func (v *voter) currentStatus() storeStatus {
@@ -353,7 +426,10 @@ func (v *voter) beginEmpty() {
 	if !v.write(record) {
 		record.Stamp = 0
 	}
-	v.change(func(s *storeStatus) { s.stampRecord, s.Empty, s.Unproven, s.Restored = record, true, true, nil })
+	_ = os.Remove(filepath.Join(v.cfg.Dir, logEndsFile)) // otherwise the next sample overwrites it
+	v.change(func(s *storeStatus) {
+		s.stampRecord, s.Empty, s.Unproven, s.Restored, s.lostRecords, v.ends = record, true, true, nil, lostRecords{}, logEnds{}
+	})
 }
 
 // write stores a record, and then the external stamp. A full disk must not keep a node from starting, so errors are
@@ -400,25 +476,26 @@ func (v *voter) waiting() (reason string, admitted bool, err error) {
 	defer v.mu.Unlock()
 	if v.decision.doubt != noDoubt && v.decision.step == withhold {
 		reason = "this node does not vote: " + v.decision.reason
+		if v.decision.advice != "" {
+			reason += ". To go on, " + v.decision.advice
+		}
 	}
 	return reason, v.admitted && !v.status.Withheld, v.failure
+}
+
+// dispensable reports whether a quorum of other members voted at the last roll call.
+func (v *voter) dispensable() bool {
+	self := v.report()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	c := v.roll.count(self)
+	return c.storing >= c.quorum
 }
 
 func (v *voter) wasAdmitted() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.admitted
-}
-
-// quarantinedStores lists the stores that a member has quarantined.
-func quarantinedStores(dir string) (folders []string) {
-	entries, _ := os.ReadDir(filepath.Join(dir, quarantineFolder)) // usually there is no such folder
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), quarantinedStorePrefix) {
-			folders = append(folders, filepath.Join(dir, quarantineFolder, e.Name()))
-		}
-	}
-	return folders
 }
 
 // startServer starts a server, with JetStream off if the member withholds its vote. The option is cleared only during
@@ -458,17 +535,25 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	}
 	rollCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	reports, _ := m.callRoll(rollCtx, rollCall{Streams: reason != ""}) // the replies that did arrive count
-	self := report{Node: m.cfg.Name, storeStatus: v.currentStatus()}
+	lost := v.currentStatus().any()
+	reports, _ := m.callRoll(rollCtx, rollCall{Streams: reason != "", Logs: lost}) // the replies that did arrive count
+	self := v.report()
 	all := append(slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node }), self)
 	if ctx.Err() != nil || slices.Contains(m.removed(), self.Node) {
 		return rollInterval
 	}
-	decision := all.decide(self)
-	err := m.carryOut(ctx, decision)
+	if self.any() && !lost { // found during the call, which did not ask for the logs
+		return 0
+	}
+	decision, goals := all.decide(self), all.goals(self)
+	var err error
+	if decision.step != vote || self.Withheld {
+		err = m.carryOut(ctx, decision)
+	}
 	quarantined := quarantinedStores(m.cfg.Dir)
 	v.mu.Lock()
-	v.roll, v.decision, v.failure, v.status.Quarantined = all, decision, err, quarantined
+	v.roll, v.decision, v.goals, v.failure = all, decision, goals, err
+	v.status.Quarantined, v.status.Reason, v.status.Advice = quarantined, decision.reason, decision.advice
 	started := v.admitted
 	v.mu.Unlock()
 	switch {
@@ -499,9 +584,6 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 // carryOut stops or starts JetStream according to a decision.
 func (m *Member) carryOut(ctx context.Context, decision decision) error {
 	v := m.voter
-	if decision.step == vote && !v.currentStatus().Withheld {
-		return nil
-	}
 	v.switching.Lock()
 	defer v.switching.Unlock()
 	if !v.currentStatus().Withheld && decision.step != restore {
@@ -530,101 +612,17 @@ func (m *Member) carryOut(ctx context.Context, decision decision) error {
 	}
 	if v.currentStatus().Withheld {
 		if err := m.startJetStream(ctx); err != nil {
-			return err
+			return explainDamage(err, v.currentStatus().Damage, m.cfg.Dir)
 		}
 	}
-	v.change(func(s *storeStatus) { s.Withheld = false })
+	v.change(func(s *storeStatus) { s.Withheld, s.lostRecords = false, lostRecords{} })
 	return nil
 }
 
-// quarantineStore moves the store into quarantineFolder in one rename: after a crash the store is still in doubt, or
-// the node starts empty.
-func (m *Member) quarantineStore(decision decision) error {
-	name := quarantinedStorePrefix + string(decision.doubt) + time.Now().UTC().Format("-20060102T150405.000Z")
-	kept := filepath.Join(m.cfg.Dir, quarantineFolder, name)
-	if err := errors.Join(os.MkdirAll(kept, 0o700), syncName(m.cfg.fsync(), filepath.Dir(kept)), syncName(m.cfg.fsync(), m.cfg.Dir)); err != nil {
+// explainDamage adds the cause and the remedy to the error of a server that did not start with a damaged store.
+func explainDamage(err error, damage, dir string) error {
+	if damage == "" {
 		return err
 	}
-	if err := move(m.cfg, storeFolder(m.cfg.Dir), storeFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others", "reason", decision.reason, "kept", kept)
-	return nil
-}
-
-// DivergedStores reads the stores that a member has quarantined because the site continued without some of their
-// messages. Its value is the [Config].Dir of that member.
-type DivergedStores string
-
-func isDiverged(folder string) bool {
-	return strings.HasPrefix(filepath.Base(folder), quarantinedStorePrefix+string(diverged))
-}
-
-// holding returns the stores that have a stream, oldest first.
-func (dir DivergedStores) holding(stream string) []string {
-	return slices.DeleteFunc(quarantinedStores(string(dir)), func(store string) bool {
-		there, _ := exists(filepath.Join(streamsFolder(store), stream)) // an unreadable store is skipped
-		return !isDiverged(store) || !there
-	})
-}
-
-// Has reports whether one of the stores has a stream.
-func (dir DivergedStores) Has(stream string) bool { return len(dir.holding(stream)) > 0 }
-
-// Read calls f with the messages of a stream from a sequence on, one store after the other, so a sequence may repeat.
-func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error {
-	for _, store := range dir.holding(stream) {
-		if err := readBlocks(store, stream, from, f); err != nil {
-			return err
-		}
-		logs, err := raftLogs(store)
-		if err == nil && logs[stream] != "" { // after a kill the newest messages are only there
-			err = readRaftLog(logs[stream], func(p proposal) error {
-				if p.after+1 < from {
-					return nil
-				}
-				return f(p.after+1, p.data)
-			})
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func readBlocks(store, stream string, from uint64, f func(sequence uint64, data []byte) error) error {
-	files := &blockFiles{dir: filepath.Join(streamsFolder(store), stream, blocksFolder)}
-	numbers, err := files.list()
-	if err != nil {
-		return err
-	}
-	slices.Sort(numbers)
-	for _, n := range numbers {
-		block, err := os.ReadFile(files.path(n))
-		if err != nil {
-			return err
-		}
-		if err := readRecords(block[:validBytes(stream, n, block)], from, f); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// readRecords calls f with the messages in a series of valid records.
-func readRecords(records []byte, from uint64, f func(sequence uint64, data []byte) error) error {
-	for ; len(records) > 0; records = records[recordLength(records):] {
-		sequence := binary.LittleEndian.Uint64(records[4:])
-		data := records[recordHeader+int(binary.LittleEndian.Uint16(records[20:])) : recordLength(records)-checksumBytes]
-		if binary.LittleEndian.Uint32(records)&headersFlag != 0 {
-			data = data[min(len(data), 4+int(binary.LittleEndian.Uint32(data))):]
-		}
-		if sequence >= from && sequence&recordUnused == 0 {
-			if err := f(sequence, data); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
+	return fmt.Errorf("%w; %s: move %s out of its folder, and this node copies the streams from the others", err, damage, storeFolder(dir))
 }

@@ -2,8 +2,11 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -58,12 +61,31 @@ func (c *Client) readState(ctx context.Context, policyErr error) (*policy.State,
 	if err != nil {
 		return nil, err
 	}
+	if err := c.withheldVote(ctx, b.Conn()); err != nil {
+		return nil, fault.New(fault.CodeOf(policyErr), "the site has no quorum: %w", err)
+	}
 	state, err := policy.Read(ctx, b)
 	if err != nil {
 		return nil, policyErr
 	}
 	c.fromLog = true
 	return state, nil
+}
+
+// withheldVote returns an error if the site waits for the vote of one of its NATS servers. No service runs then.
+func (c *Client) withheldVote(ctx context.Context, nc *nats.Conn) error {
+	if !strings.HasPrefix(nc.ConnectedClusterName(), events.EmbeddedCluster) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
+	defer cancel()
+	servers, _ := rpc.Call[api.Servers](ctx, nc, api.ServerList, api.ServerListRequest{Troubles: true}) // without it the caller has a vaguer error
+	for _, t := range servers.Troubles {
+		if t.Advice != "" {
+			return fmt.Errorf("node %s does not vote: %s. To go on, %s", t.Node, t.Withheld, t.Advice)
+		}
+	}
+	return nil
 }
 
 // Instances lists the running services. If no policy service runs, it reads the control streams instead.

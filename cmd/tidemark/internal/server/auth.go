@@ -217,15 +217,23 @@ func readSecretWord(flag, file, what string, bytesMin, bytesMax int) (string, er
 
 // syncUsers keeps the embedded server's users current until ctx ends: the site's own users and the peer users.
 func (p *process) syncUsers(ctx context.Context) error {
-	var own []grants.User
+	own, err := p.ownUsers(p.node.Site.Name)
+	if err != nil {
+		return err
+	}
+	return usersync.RunEmbedded(ctx, p.bus, p.nats, p.node.Site.Name, p.node.Name, own, p.log.With("part", "gate"))
+}
+
+// ownUsers returns the users whose keys are in the data folder.
+func (p *process) ownUsers(site string) (own []grants.User, err error) {
 	for name, key := range p.creds.own {
-		grant, err := GrantOf(p.node.Site.Name, name)
+		grant, err := GrantOf(site, name)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		own = append(own, grant.User(key.Public()))
 	}
-	return usersync.RunEmbedded(ctx, p.bus, p.nats, p.node.Site.Name, p.node.Name, own, p.log.With("part", "gate"))
+	return own, nil
 }
 
 // The site's own users, besides its services.

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/natsd"
 )
 
@@ -200,8 +201,15 @@ func (p *process) watchCluster(ctx context.Context) {
 	m := p.member()
 	p.clusterWait.hasLeader = make(chan struct{})
 	go func() {
+		var stopExplaining func()
 		for logWait := p.waitLogger("waiting for other nodes: a site's first start needs all of them, a later one a majority"); ; {
 			awaited, err := m.Awaited(ctx)
+			if stuck := len(awaited) > 0 && slices.ContainsFunc(m.Troubles(), hasAdvice); stuck && stopExplaining == nil {
+				stopExplaining, _ = p.explainWait(ctx) // it fails while the server is replaced, and is tried again
+			} else if !stuck && stopExplaining != nil {
+				stopExplaining()
+				stopExplaining = nil
+			}
 			if err != nil {
 				p.cancel(err)
 				return
@@ -220,6 +228,20 @@ func (p *process) watchCluster(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}()
+}
+
+func hasAdvice(t api.ServerTrouble) bool { return t.Advice != "" }
+
+// explainWait lets commands ask a starting node why its site waits for a vote, which can last until an operator acts.
+func (p *process) explainWait(ctx context.Context) (stop func(), err error) {
+	own, err := p.ownUsers(p.cfg.site)
+	if err == nil {
+		err = p.nats.SetFirstUsers(own)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return p.nats.ServeList(ctx)
 }
 
 // waitLogger returns a function that logs the reason for a wait, with repetitions rate-limited.

@@ -1,0 +1,297 @@
+package natsd
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/events"
+)
+
+// lostRecords says what a member's store lacks of what its server has written.
+type lostRecords struct {
+	// Damage describes the first damage that was found, and names its file.
+	Damage string `json:"damage,omitempty"`
+	// Torn are the groups whose log ends in an incomplete record, or is gone. A crash explains that, and so does damage.
+	Torn []string `json:"torn,omitempty"`
+}
+
+func (l lostRecords) any() bool { return l.Damage != "" || len(l.Torn) > 0 }
+
+// inspection is the result of [inspectStore].
+type inspection struct {
+	lostRecords
+	// ends are where the logs end. In a damaged store they are how far the logs are known to have reached.
+	ends logEnds
+}
+
+// inspectStore is [checkStore] for a member, and also finds the records that its store has lost. The server would
+// drop what follows them, or skip them, and vote as if it had never had them. With thorough, every block is read.
+func inspectStore(cfg Config, thorough bool) (inspection, error) {
+	streams := streamSpans{}
+	if err := (&storeCheck{cfg: cfg, thorough: thorough, onBlock: streams.add}).run(); err != nil {
+		return inspection{}, err
+	}
+	found, err := inspectLogs(cfg.Dir, streams)
+	if err == nil {
+		err = streams.dropIndexesAhead(cfg)
+	}
+	if err != nil {
+		return found, refuseStore(err)
+	}
+	return found, nil
+}
+
+func inspectLogs(dir string, streams streamSpans) (inspection, error) {
+	found, recorded := inspection{ends: logEnds{}}, readLogEnds(dir)
+	owners, err := raftLogs(dir)
+	if err != nil {
+		return found, err
+	}
+	groups, err := os.ReadDir(raftFolder(dir))
+	if err != nil {
+		return found, ignoreMissing(err)
+	}
+	for _, group := range groups {
+		name, folder := group.Name(), filepath.Join(raftFolder(dir), group.Name())
+		if !group.IsDir() {
+			continue
+		}
+		log, err := scanRaftLog(folder)
+		if err != nil {
+			return found, err
+		}
+		stream, _ := streamOfLog(folder) // raftLogs has read it
+		if _, was := recorded[name]; stream.name != "" && !was && (owners[stream.name] != folder || streams[stream.name] == nil) {
+			continue // a leftover of a deleted stream
+		}
+		if found.ends[name] = log.end; log.end.before(recorded[name]) {
+			found.ends[name] = recorded[name]
+			log.damaged("%s ends at entry %d, and had reached entry %d", folder, log.end.Index, recorded[name].Index)
+		}
+		if span := streams[stream.name]; span != nil {
+			log.compare(span, stream.name)
+		}
+		if found.Damage == "" {
+			found.Damage = log.damage
+		}
+		if log.torn {
+			found.Torn = append(found.Torn, name)
+		}
+	}
+	for name, end := range recorded {
+		if _, there := found.ends[name]; !there && name == metaGroup {
+			found.Damage, found.ends[name] = filepath.Join(raftFolder(dir), name)+" is missing", end
+		} else if !there { // its stream may have been deleted since the last sample
+			found.Torn = append(found.Torn, name)
+		}
+	}
+	return found, nil
+}
+
+// raftLog is what the files of one Raft group hold.
+type raftLog struct {
+	folder string
+	end    logEnd // of the entries that the server will keep
+	torn   bool
+	damage string
+	// The group's stream has no message after last, and must have those from first on. first is zero if that is unknown.
+	first, last uint64
+	// snapshotted is the last message that the log cannot replay.
+	snapshotted uint64
+}
+
+// damaged records the log's first damage.
+func (l *raftLog) damaged(format string, args ...any) {
+	if l.damage == "" {
+		l.damage = fmt.Sprintf(format, args...)
+	}
+}
+
+func scanRaftLog(folder string) (*raftLog, error) {
+	l := &raftLog{folder: folder}
+	if err := l.readSnapshot(); err != nil {
+		return nil, err
+	}
+	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
+	numbers, err := files.list()
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(numbers)
+	reader := &raftReader{deliver: l.propose, purged: l.purge}
+	for i, n := range numbers {
+		block, err := os.ReadFile(files.path(n))
+		if err != nil {
+			return nil, err
+		}
+		valid := validBytes(filepath.Base(folder), n, block)
+		for record := range records(block[:valid]) {
+			index := recordSequence(record)
+			if index&recordUnused != 0 || index <= l.end.Index {
+				continue
+			}
+			entry := &fields{rest: record[recordHeader:]}
+			if entry.take(peerIDBytes); index != l.end.Index+1 {
+				l.damaged("%s lacks the entries from %d to %d", folder, l.end.Index+1, index-1)
+				return l, nil
+			}
+			l.end = logEnd{entry.number(8), index}
+			if reader.records(record) != nil { // its checksum is right, so the server reads it
+				l.first = 0
+			}
+		}
+		if valid < len(block) {
+			if l.torn = i == len(numbers)-1 && looksTorn(block, valid); !l.torn {
+				l.damaged("%s is invalid from byte %d on", files.path(n), valid)
+			}
+			break
+		}
+	}
+	return l, nil
+}
+
+// A Raft snapshot is: term, index, length of the peers, peers, the state of the group's stream, checksum.
+const (
+	snapshotsFolder = "snapshots"
+	snapshotName    = "snap.%d.%d" // term and index
+	peerIDBytes     = 8
+)
+
+// readSnapshot reads the group's newest snapshot, if it has one. The server does not start the group if that is invalid.
+func (l *raftLog) readSnapshot() error {
+	entries, err := os.ReadDir(filepath.Join(l.folder, snapshotsFolder))
+	for _, entry := range entries {
+		var end logEnd
+		_, _ = fmt.Sscanf(entry.Name(), snapshotName, &end.Term, &end.Index) // the comparison fails for any other name
+		if entry.Name() == fmt.Sprintf(snapshotName, end.Term, end.Index) && l.end.before(end) {
+			l.end = end
+		}
+	}
+	if err != nil || l.end == (logEnd{}) {
+		return ignoreMissing(err)
+	}
+	file := filepath.Join(l.folder, snapshotsFolder, fmt.Sprintf(snapshotName, l.end.Term, l.end.Index))
+	content, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	h, end := keyedHash(filepath.Base(l.folder)), max(len(content)-checksumBytes, 0)
+	_, _ = h.Write(content[:end]) // writing to a hash cannot fail
+	if !bytes.Equal(h.Sum(nil), content[end:]) {
+		l.damaged("%s fails its checksum", file)
+		return nil
+	}
+	in := &fields{rest: content[:end]}
+	if held := (logEnd{in.number(8), in.number(8)}); held != l.end {
+		l.damaged("%s holds another snapshot", file)
+	}
+	in.sized(4)
+	if state, err := server.DecodeStreamState(in.rest); err == nil { // otherwise the group is not a stream's
+		l.first, l.last, l.snapshotted = max(state.FirstSeq, 1), state.LastSeq, state.LastSeq
+	}
+	return nil
+}
+
+func (l *raftLog) propose(p proposal) error {
+	if p.after == 0 {
+		l.first = max(l.first, 1)
+	}
+	l.last = max(l.last, p.after+1)
+	return nil
+}
+
+func (l *raftLog) purge(operation []byte) {
+	var purge struct {
+		Last    uint64                         `json:"last_seq"`
+		Request server.JSApiStreamPurgeRequest `json:"request"`
+	}
+	switch {
+	case json.Unmarshal(operation, &purge) != nil:
+		l.first = 0
+	case l.first == 0:
+	case purge.Request.Sequence > 0:
+		l.first = max(l.first, purge.Request.Sequence)
+	default:
+		l.first = max(l.first, purge.Last+1)
+	}
+}
+
+// compare checks a log and its stream against each other. A stream that merely ends early is no damage: the server
+// replays the log, or asks the leader.
+func (l *raftLog) compare(s *streamSpan, stream string) {
+	switch {
+	case l.first == 0:
+	case s.last > l.last:
+		l.damaged("%s ends at message %d of stream %s, which has %d", l.folder, l.last, stream, s.last)
+	case s.gapless > l.first:
+		l.damaged("%s lacks messages before %d", s.dir, s.gapless)
+	case s.invalid != "" && s.last < l.snapshotted:
+		l.damaged("%s is invalid", s.invalid)
+	}
+}
+
+// streamSpan says which messages the blocks of a stream hold.
+type streamSpan struct {
+	dir  string
+	last uint64
+	// gapless is the first message after the last unexplained gap; zero if there is none. A journal is only ever trimmed
+	// at its start, so all of its gaps count. Of another stream only those count that follow an invalid record.
+	gapless uint64
+	cut     bool   // the previous block ended in an invalid record
+	invalid string // the first block with an invalid record that no crash explains
+}
+
+type streamSpans map[string]*streamSpan
+
+// add extends a stream's span by its next block.
+func (all streamSpans) add(b checkedBlock) {
+	s := all[b.stream]
+	if s == nil {
+		s = &streamSpan{dir: filepath.Dir(b.file)}
+		all[b.stream] = s
+	}
+	dense, held := (events.TakesWrites(b.stream) || events.IsKept(b.stream)) && !b.indexed, s.last
+	for record := range records(b.content[:b.valid]) {
+		sequence := recordSequence(record)
+		if sequence&recordTombstone != 0 {
+			s.last = max(s.last, sequence&^recordUnused) // a purged stream keeps its end in one
+			continue
+		}
+		if sequence &^= recordUnused; sequence > held+1 && (dense || s.cut) {
+			s.gapless = sequence
+		}
+		held, s.last, s.cut = max(held, sequence), max(s.last, sequence), false
+	}
+	if b.valid < len(b.content) {
+		if s.cut = true; !b.torn && s.invalid == "" {
+			s.invalid = b.file
+		}
+	}
+}
+
+// dropIndexesAhead removes the index of each stream that names later messages than the blocks hold. The server syncs a
+// replicated stream's index, but not its blocks. After a power cut it would take the missing messages for deleted, and
+// skip them when it replays the Raft log.
+func (all streamSpans) dropIndexesAhead(cfg Config) error {
+	streams, err := storedStreams(cfg.Dir)
+	for _, stream := range streams {
+		file := filepath.Join(streamsFolder(cfg.Dir), stream, blocksFolder, indexFile)
+		content, err := os.ReadFile(file)
+		if ignoreMissing(err) != nil {
+			return err
+		}
+		index, _ := decodeIndex(stream, content)
+		if s := all[stream]; index.last > 0 && (s == nil || index.last > s.last) {
+			if err := os.Remove(file); err != nil {
+				return err
+			}
+		}
+	}
+	return err
+}

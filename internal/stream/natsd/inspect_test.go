@@ -1,0 +1,147 @@
+package natsd
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+const inspectedStream = "JOURNAL_inspected"
+
+// usedMember returns the folder of a member as a kill leaves it. Its journal has three blocks and was trimmed, and the
+// journal's Raft log has a snapshot and later entries.
+func usedMember(t *testing.T) string {
+	t.Helper()
+	servers := members(t, "", "", "")
+	l, m := must(connectLocal(servers[1]))(t), servers[0].Member()
+	var stream jetstream.Stream
+	until(t, "the stream is made", func(ctx context.Context) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		// The limit makes the server choose small blocks.
+		stream, err = l.js.CreateStream(ctx, jetstream.StreamConfig{Name: inspectedStream, Subjects: []string{"s"}, Replicas: Replicas, MaxBytes: 120_000})
+		return err
+	})
+	last := uint64(0)
+	publish := func(count int) {
+		for range count {
+			last++
+			until(t, "a message is stored", func(ctx context.Context) error {
+				_, err := l.js.Publish(ctx, "s", []byte(strings.Repeat(rand.Text(), 300)), jetstream.WithMsgID(fmt.Sprint(last)))
+				return err
+			})
+		}
+		until(t, "n1 has the messages", func(context.Context) error {
+			if streams := m.streams(); len(streams) != 1 || streams[0].State.LastSeq != last {
+				return fmt.Errorf("%+v", streams)
+			}
+			return nil
+		})
+	}
+	publish(6)
+	if err := m.revive(t.Context()); err != nil { // a server that stops takes snapshots
+		t.Fatal(err)
+	}
+	publish(6)
+	until(t, "it is trimmed", func(ctx context.Context) error { return stream.Purge(ctx, jetstream.WithPurgeSequence(2)) })
+	publish(2)
+	dir := t.TempDir()
+	until(t, "its folder is copied", func(context.Context) error { // a temporary file may vanish meanwhile
+		m.recordLogEnds()
+		return errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(servers[0].cfg.Dir)))
+	})
+	return dir
+}
+
+func TestInspectionFindsLostRecords(t *testing.T) {
+	t.Parallel()
+	original := usedMember(t)
+	change := func(f func([]byte) []byte) func(string) error {
+		return func(file string) error { return os.WriteFile(file, f(must(os.ReadFile(file))(t)), 0o600) }
+	}
+	flip := func(at func(length int) int) func(string) error {
+		return change(func(b []byte) []byte { b[at(len(b))] ^= 1; return b })
+	}
+	flipMiddle, flipLast := flip(func(n int) int { return n / 2 }), flip(func(n int) int { return n - 20 })
+	dropRecord := change(func(b []byte) []byte {
+		all := slices.Collect(records(b))
+		return b[:len(b)-len(all[len(all)-1])]
+	})
+	empty := change(func([]byte) []byte { return nil })
+	tear := change(func(b []byte) []byte { return append(b, b[:100]...) })
+	const (
+		log, logSnapshot = "jetstream/SYS/_js_/S-*/msgs/*.blk", "jetstream/SYS/_js_/S-*/snapshots/*"
+		blocks           = "jetstream/TIDEMARK/streams/*/msgs/"
+	)
+	for name, c := range map[string]struct {
+		files      string // the last of them is changed
+		change     func(file string) error
+		unrecorded bool // the ends of the logs are not known
+		damage     string
+		torn       bool
+	}{
+		"intact":                    {files: log, change: func(string) error { return nil }},
+		"an incomplete append":      {files: log, change: tear, torn: true},
+		"a bit in the log":          {files: log, change: flipMiddle, unrecorded: true, damage: ".blk is invalid"},
+		"a bit in its last record":  {files: log, change: flipLast, unrecorded: true, damage: ".blk is invalid"},
+		"its last record is gone":   {files: log, change: dropRecord, damage: "had reached"},
+		"its stream has more":       {files: log, change: empty, unrecorded: true, damage: "which has 14"},
+		"its block is gone":         {files: log, change: os.Remove, damage: "had reached"},
+		"its folder is gone":        {files: "jetstream/SYS/_js_/S-*", change: os.RemoveAll, torn: true},
+		"a bit in its snapshot":     {files: logSnapshot, change: flipMiddle, damage: "fails its checksum"},
+		"its snapshot is empty":     {files: logSnapshot, change: empty, damage: "fails its checksum"},
+		"its snapshot is gone":      {files: logSnapshot, change: os.Remove, unrecorded: true, damage: "lacks the entries from 1"},
+		"a bit in a meta snapshot":  {files: "jetstream/SYS/_js_/_meta_/snapshots/*", change: flipMiddle, damage: "_meta_/snapshots/snap."},
+		"the meta group is gone":    {files: "jetstream/SYS/_js_/_meta_", change: os.RemoveAll, damage: "_meta_ is missing"},
+		"the first block is gone":   {files: blocks + "1.blk", change: os.Remove, damage: "lacks messages"},
+		"a block has lost a record": {files: blocks + "2.blk", change: dropRecord, damage: "lacks messages"},
+		"a bit in a block":          {files: blocks + "2.blk", change: flipMiddle, damage: "lacks messages"},
+		"the log replays the rest":  {files: blocks + "*.blk", change: os.Remove},
+		"the record is damaged":     {files: logEndsFile, change: flip(func(int) int { return 40 })},
+	} {
+		dir := t.TempDir()
+		if err := os.CopyFS(dir, os.DirFS(original)); err != nil {
+			t.Fatal(err)
+		}
+		files := must(filepath.Glob(filepath.Join(dir, c.files)))(t)
+		if len(files) == 0 {
+			t.Fatalf("%s: there is no %s", name, c.files)
+		}
+		err := c.change(files[len(files)-1])
+		if c.unrecorded {
+			err = errors.Join(err, os.Remove(filepath.Join(dir, logEndsFile)))
+		}
+		found, inspectErr := inspectStore(config(dir), false)
+		if err := errors.Join(err, inspectErr); err != nil || !strings.Contains(found.Damage, c.damage) || c.damage == "" && (found.Damage != "" || c.torn != found.any()) {
+			t.Errorf("%s: %+v, %v", name, found, err)
+		}
+	}
+}
+
+// A power cut can leave a stream's index, which is synced, ahead of its blocks, which are not.
+func TestIndexAheadOfItsBlocksIsDropped(t *testing.T) {
+	t.Parallel()
+	dir, blocks, last := stoppedJournal(t, 1<<20)
+	for _, lost := range []bool{false, true} {
+		if block := filepath.Join(blocks, "1.blk"); lost {
+			if err := os.Truncate(block, int64(recordLength(must(os.ReadFile(block))(t)))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		must(inspectStore(config(dir), false))(t)
+		s := start(t, config(dir))
+		if end := connect(t, s).last(); lost && end != 1 || !lost && end != last {
+			t.Errorf("lost %v: the stream ends at %d of %d", lost, end, last)
+		}
+		s.Stop()
+	}
+}

@@ -1,0 +1,130 @@
+package natsd
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/internal/base/wait"
+)
+
+// A Raft log that has lost whole records, or whole files, looks intact. So a member keeps recording how far its logs
+// reach, and compares them with that record at its next start. The file is not synced: an older or torn one only
+// detects less.
+const (
+	logEndsFile = "log-ends" // in Config.Dir: a checksum, and [logEnds] as JSON, on one line
+	// The ends are sampled every logEndsInterval, plus logEndsIntervalPerGroup for each group, which bounds the cost.
+	logEndsInterval         = 100 * time.Millisecond
+	logEndsIntervalPerGroup = time.Millisecond
+)
+
+// logEnd is the last entry of a Raft log. Of two logs of a group, the one with the later end has every committed entry
+// of the other.
+type logEnd struct {
+	Term  uint64 `json:"term"`
+	Index uint64 `json:"index"`
+}
+
+func (e logEnd) compare(other logEnd) int {
+	return cmp.Or(cmp.Compare(e.Term, other.Term), cmp.Compare(e.Index, other.Index))
+}
+
+func (e logEnd) before(other logEnd) bool { return e.compare(other) < 0 }
+
+// logEnds are the ends of a server's Raft logs, by group.
+type logEnds map[string]logEnd
+
+func logEndsLine(text []byte) []byte {
+	return fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(text), text)
+}
+
+// readLogEnds returns the recorded ends; none if the file is missing or invalid.
+func readLogEnds(dir string) (ends logEnds) {
+	content, _ := os.ReadFile(filepath.Join(dir, logEndsFile))
+	line, _, _ := bytes.Cut(content, []byte("\n"))
+	_, text, _ := bytes.Cut(line, []byte(" "))
+	if !bytes.HasPrefix(content, logEndsLine(text)) || json.Unmarshal(text, &ends) != nil {
+		return nil
+	}
+	return ends
+}
+
+// write overwrites the file in place. Replacing or truncating it would make ext4 write it out at once.
+func (ends logEnds) write(dir string) error {
+	text, err := json.Marshal(ends)
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(filepath.Join(dir, logEndsFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(logEndsLine(text))
+	return errors.Join(err, f.Close())
+}
+
+// groups returns the Raft groups that this server runs.
+func (m *Member) groups() map[string]server.RaftzGroup {
+	groups := map[string]server.RaftzGroup{}
+	for _, name := range []string{systemAccount, account} {
+		if found := m.srv().Raftz(&server.RaftzOptions{AccountFilter: name}); found != nil {
+			maps.Copy(groups, (*found)[name])
+		}
+	}
+	return groups
+}
+
+// watchLogEnds records the ends of the logs until ctx ends, and once more then.
+func (m *Member) watchLogEnds(ctx context.Context) {
+	for running := true; running; {
+		running = wait.Sleep(ctx, logEndsInterval+time.Duration(len(m.voter.logEnds()))*logEndsIntervalPerGroup)
+		m.recordLogEnds()
+	}
+}
+
+// recordLogEnds samples the logs of a member that votes.
+func (m *Member) recordLogEnds() {
+	v := m.voter
+	if !v.switching.TryLock() {
+		return
+	}
+	defer v.switching.Unlock()
+	if v.currentStatus().Withheld {
+		return
+	}
+	ends, was := logEnds{}, v.logEnds()
+	for name, g := range m.groups() {
+		ends[name] = logEnd{g.PTerm, g.PIndex}
+	}
+	// A server that is starting or has failed does not run all of its groups. A healthy one does: other logs are leftovers.
+	idle := maps.Clone(was)
+	maps.DeleteFunc(idle, func(name string, _ logEnd) bool {
+		_, runs := ends[name]
+		return runs || !hasLog(m.cfg.Dir, name)
+	})
+	if len(idle) > 0 && (!m.srv().JetStreamEnabled() || m.srv().Healthz(&server.HealthzOptions{}).Error != "") {
+		maps.Copy(ends, idle)
+	}
+	if maps.Equal(ends, was) {
+		return
+	}
+	v.mu.Lock()
+	v.ends = ends
+	v.mu.Unlock()
+	_ = ends.write(m.cfg.Dir) // a failing disk is reported by the server
+}
+
+func hasLog(dir, group string) bool {
+	there, err := exists(filepath.Join(raftFolder(dir), group))
+	return there || err != nil
+}

@@ -1,0 +1,166 @@
+package natsd
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/internal/status/hints"
+)
+
+// A server that has lost records of a Raft log may have acknowledged them. An entry that it alone shared with the leader
+// is then on no majority, and its vote can elect a leader that lacks the entry. So it withholds its vote until that
+// cannot happen. For each group it notes a goal, the latest end among the other members' logs, and waits until a
+// majority has reached that goal. The functions here are pure; inspect.go finds the lost records.
+
+// holders returns the ends of a group's log at the other members whose stores are not in doubt.
+func (all roll) holders(self report, group string) (ends []logEnd) {
+	for _, r := range all {
+		if end, has := r.Logs[group]; has && r.Node != self.Node && all.trusts(r) {
+			ends = append(ends, end)
+		}
+	}
+	return ends
+}
+
+func (all roll) trusts(r report) bool { d, _ := all.doubt(r); return d == noDoubt }
+
+// groupQuorum returns the majority of a group that a member is in.
+func groupQuorum(self report, group string) int {
+	if group == metaGroup {
+		return max(Replicas, len(self.Members)+1)/2 + 1
+	}
+	return Replicas/2 + 1
+}
+
+// atRisk returns the groups in which a member may have lost records. A damaged store is given up as a whole.
+func (r report) atRisk() []string {
+	if r.Damage != "" {
+		return slices.Concat(slices.Collect(maps.Keys(r.Logs)), r.Torn)
+	}
+	return r.Torn
+}
+
+// goals adds to a member's goals those of the groups for which enough members have replied: one of them has each
+// committed entry. A goal never moves, or it could not be reached under load.
+func (all roll) goals(self report) logEnds {
+	goals := logEnds{}
+	maps.Copy(goals, self.goals)
+	complete := all.complete(self)
+	for _, group := range self.atRisk() {
+		ends := all.holders(self, group)
+		if _, set := goals[group]; !set && (complete || len(ends) >= groupQuorum(self, group)) {
+			goals[group] = slices.MaxFunc(append(ends, logEnd{}), logEnd.compare)
+		}
+	}
+	return goals
+}
+
+// exposed returns the groups in which a member's vote could still cost a committed entry.
+func (all roll) exposed(self report) []string {
+	census, goals := all.count(self), all.goals(self)
+	if slices.ContainsFunc(all, func(r report) bool { return r.Logs == nil }) { // releases up to 0.3.0 report no logs
+		if census.serves() && census.leaderless == 0 {
+			return nil
+		}
+		return self.atRisk()
+	}
+	return slices.DeleteFunc(slices.Clone(self.atRisk()), func(group string) bool {
+		ends := all.holders(self, group)
+		own, has := self.Logs[group]
+		if len(ends) == 0 && (census.serves() || !has && len(all) > 1) { // its stream was deleted
+			return true
+		}
+		goal, set := goals[group]
+		reached := slices.DeleteFunc(ends, func(end logEnd) bool { return end.before(goal) })
+		return set && (len(reached) >= groupQuorum(self, group) || self.Damage == "" && !own.before(goal))
+	})
+}
+
+// decideTorn decides for a member whose only fault is an incomplete record at the end of some logs. It keeps its store.
+func (all roll) decideTorn(self report) decision {
+	exposed := all.exposed(self)
+	if len(exposed) == 0 || all.complete(self) && all.waitsInstead(self) {
+		return decision{step: vote}
+	}
+	result := decision{doubt: torn, reason: fmt.Sprintf("the end of its Raft log %s is missing, as after a power cut, and may have held an acknowledged write", slices.Min(exposed))}
+	if all.count(self).enough() {
+		result.reason += "; it votes again when the other nodes have caught up with each other"
+	} else {
+		result.reason += "; it votes again when the other nodes run"
+		result.advice = adviseEmptyFolder + "a write that only it and this node's missing record held is then lost"
+	}
+	return result
+}
+
+// waitsInstead reports whether another member stays out of the elections that a torn one waits for. They then need its
+// vote, and its vote is harmless: of three members, the two that vote include the one with the latest log.
+func (all roll) waitsInstead(self report) bool {
+	var waiting roll
+	for _, r := range all {
+		if r.Node != self.Node && (!all.trusts(r) || r.fresh()) && !all.count(self).enough() {
+			return true
+		}
+		if r.Withheld && all.trusts(r) && len(all.exposed(r)) > 0 {
+			waiting = append(waiting, r)
+		}
+	}
+	// After a power cut several are torn. One waits: if possible one that does not alone have the latest of another's logs.
+	slices.SortFunc(waiting, func(a, b report) int { return strings.Compare(a.Node, b.Node) })
+	dispensable := slices.IndexFunc(waiting, func(candidate report) bool {
+		return !slices.ContainsFunc(waiting, func(r report) bool {
+			return r.Node != candidate.Node && slices.ContainsFunc(all.exposed(r), func(group string) bool { return all.leads(candidate, group) })
+		})
+	})
+	return waiting[max(dispensable, 0)].Node != self.Node
+}
+
+// leads reports whether a member's log of a group ends later than those of all others.
+func (all roll) leads(r report, group string) bool {
+	return !slices.ContainsFunc(all.holders(r, group), func(end logEnd) bool { return !end.before(r.Logs[group]) })
+}
+
+// decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
+func (all roll) decideDamaged(self report, reason string) decision {
+	result, census := decision{doubt: damaged, reason: reason, doubted: map[string]stamp{}}, all.count(self)
+	replaceable := true
+	for _, r := range all {
+		if d, _ := all.doubt(r); d == damaged {
+			result.doubted[r.Node] = r.Stamp
+			replaceable = replaceable && all.covers(r)
+		}
+	}
+	complete := all.complete(self)
+	switch {
+	case census.serves() && len(all.exposed(self)) == 0:
+		result.step = renew
+	case census.enough():
+		result.reason += "; it copies the streams of the other nodes when those have caught up with each other"
+	case complete && replaceable:
+		result.step = renew
+	case complete && !slices.ContainsFunc(all, report.fresh): // several are damaged, and each may have what another lacks
+		result.step = restore
+	default:
+		result.reason += "; it copies the streams of the other nodes when a majority runs without it"
+		result.advice = "start the nodes that are away. If they are lost for good, stop the site and run `" + hints.Command("cluster", "rescue", "--data", self.data) +
+			"` at node " + self.Node + ": it shows what is left, and asks before it goes on with that node alone. Acknowledged writes in and after the damaged records may then be lost"
+		if replaceable {
+			result.advice = adviseEmptyFolder + "the writes that only it and this node's damaged store held are then lost"
+		}
+	}
+	return result
+}
+
+// adviseEmptyFolder is continued by what that costs.
+const adviseEmptyFolder = "start the nodes that are away. If one is lost for good, start it with an empty --data under its old name; "
+
+// covers reports whether trusted members have logs that reach as far as those of a damaged one are known to have.
+func (all roll) covers(r report) bool {
+	for group, had := range r.Logs {
+		if !slices.ContainsFunc(all.holders(r, group), func(end logEnd) bool { return !end.before(had) }) {
+			return false
+		}
+	}
+	return true
+}

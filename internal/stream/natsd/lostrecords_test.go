@@ -1,0 +1,104 @@
+package natsd
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// stopped is a member of three that starts, with logs of the groups a and b that end at these entries.
+func stopped(name string, a, b uint64, changes ...func(*report)) report {
+	r := report{Node: name, Logs: logEnds{metaGroup: {1, 1}, "a": {1, a}, "b": {1, b}}, data: "/data"}
+	r.storeStatus = storeStatus{Withheld: true, Unproven: true, stampRecord: stampRecord{Stamp: 100}}
+	for _, other := range []string{"n1", "n2", "n3"} {
+		if other != name {
+			r.Members = append(r.Members, peerID(other))
+		}
+	}
+	for _, change := range changes {
+		change(&r)
+	}
+	return r
+}
+
+func tornIn(groups ...string) func(*report) { return func(r *report) { r.Torn = groups } }
+
+func TestDecideOnLostRecords(t *testing.T) {
+	broken := func(r *report) { r.Damage = "a file" }
+	votes := func(r *report) { r.Withheld = false }
+	leads := func(r *report) { r.Withheld, r.Leader, r.Peers = false, true, map[string]string{"x": "", "y": ""} }
+	empty := func(r *report) {
+		r.Logs, r.storeStatus = logEnds{}, storeStatus{Empty: true, stampRecord: stampRecord{Stamp: 300}}
+	}
+	released := func(r *report) { r.Logs = nil }
+	electing := func(r *report) { r.Leaderless = 1 }
+	olderFolder := func(r *report) { r.External = 200 }
+	aims := func(index uint64) func(*report) { return func(r *report) { r.goals = logEnds{"a": {1, index}} } }
+	lacksA := func(r *report) { delete(r.Logs, "a") }
+	for name, c := range map[string]struct {
+		all    roll // the first one decides
+		step   step
+		advice string
+	}{
+		"torn, alone":                      {roll{stopped("n1", 5, 5, tornIn("a"))}, withhold, "empty --data"},
+		"torn, a node is away":             {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 5, 5)}, withhold, "empty --data"},
+		"torn, one other is ahead":         {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 4, 5), stopped("n3", 6, 5)}, withhold, ""},
+		"torn, in another log":             {roll{stopped("n1", 5, 5, tornIn("b")), stopped("n2", 4, 5), stopped("n3", 6, 5)}, vote, ""},
+		"torn, no other is ahead":          {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 4, 5), stopped("n3", 5, 5)}, vote, ""},
+		"torn, both others are ahead":      {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 6, 5)}, vote, ""},
+		"torn, they go on writing":         {roll{stopped("n1", 5, 5, tornIn("a"), aims(6)), stopped("n2", 7, 5, votes), stopped("n3", 9, 5, leads)}, vote, ""},
+		"torn, the lost node is replaced":  {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 0, 0, empty)}, vote, ""},
+		"torn, another is damaged":         {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 6, 5, broken)}, vote, ""},
+		"torn, another is older":           {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 1, 1, olderFolder)}, vote, ""},
+		"older, another is torn":           {roll{stopped("n3", 1, 1, olderFolder), stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5)}, withhold, ""},
+		"its stream was deleted":           {roll{stopped("n1", 0, 5, tornIn("a"), lacksA), stopped("n2", 0, 5, lacksA)}, vote, ""},
+		"its log was deleted":              {roll{stopped("n1", 0, 5, tornIn("a"), lacksA), stopped("n2", 4, 5)}, withhold, "empty --data"},
+		"damaged, a node is away":          {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes)}, withhold, "cluster rescue --data /data"},
+		"damaged, the other has as much":   {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes)}, withhold, "empty --data"},
+		"damaged, one other lags":          {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes), stopped("n3", 6, 5, leads)}, withhold, ""},
+		"damaged, it has caught up":        {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes), stopped("n3", 6, 5, leads)}, renew, ""},
+		"damaged, replaced node, covered":  {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes), stopped("n3", 0, 0, empty)}, renew, ""},
+		"damaged, replaced node, had more": {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes), stopped("n3", 0, 0, empty)}, withhold, "cluster rescue"},
+		"two are damaged, one has all":     {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, broken), stopped("n3", 6, 5)}, renew, ""},
+		"two are damaged, and had more":    {roll{stopped("n1", 4, 5, broken), stopped("n2", 6, 5, broken), stopped("n3", 5, 5)}, restore, ""},
+		"an earlier release elects":        {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes, electing), stopped("n3", 6, 5, leads)}, withhold, ""},
+		"an earlier release serves":        {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes), stopped("n3", 6, 5, leads)}, renew, ""},
+	} {
+		if d := c.all.decide(c.all[0]); d.step != c.step || !strings.Contains(d.advice, c.advice) || c.advice == "" && d.advice != "" {
+			t.Errorf("%s: %+v", name, d)
+		}
+	}
+}
+
+// After a power cut, any logs may be torn, and any member may be ahead. A majority must always vote. If the logs of
+// one member are torn, or those of one group, no two voters may both lack an entry that one of them may have had.
+func TestPowerCutAlwaysLeavesASafeMajority(t *testing.T) {
+	const bitsPerMember = 4 // for each of two groups: is it ahead, is it torn
+	for bits := range 1 << (3 * bitsPerMember) {
+		var all roll
+		tornMembers, tornGroups := 0, map[string]bool{}
+		for i, name := range []string{"n1", "n2", "n3"} {
+			own := uint64(bits) >> (i * bitsPerMember)
+			r := stopped(name, 5+own&1, 5+own>>1&1)
+			for j, group := range []string{"a", "b"} {
+				if own>>(2+j)&1 == 1 {
+					r.Torn, tornGroups[group] = append(r.Torn, group), true
+				}
+			}
+			all, tornMembers = append(all, r), tornMembers+min(len(r.Torn), 1)
+		}
+		voters := slices.DeleteFunc(slices.Clone(all), func(r report) bool { return all.decide(r).step != vote })
+		if len(voters) < 2 {
+			t.Fatalf("%d vote of %+v", len(voters), all)
+		}
+		for _, ahead := range all {
+			others := slices.DeleteFunc(slices.Clone(voters), func(r report) bool { return r.Node == ahead.Node })
+			for group := range tornGroups {
+				mayHaveHad := slices.ContainsFunc(others, func(r report) bool { return slices.Contains(r.Torn, group) })
+				if len(others) == 2 && all.leads(ahead, group) && mayHaveHad && (tornMembers == 1 || len(tornGroups) == 1) {
+					t.Fatalf("the last entry of %s in %s can be outvoted: %+v", ahead.Node, group, all)
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,118 @@
+package natsd
+
+import (
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// quarantinedStorePrefix begins the name of a whole store in quarantineFolder. The doubt and the time follow.
+const quarantinedStorePrefix = "store-"
+
+// quarantinedStores lists the stores that a member has quarantined.
+func quarantinedStores(dir string) (folders []string) {
+	entries, _ := os.ReadDir(filepath.Join(dir, quarantineFolder)) // usually there is no such folder
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), quarantinedStorePrefix) {
+			folders = append(folders, filepath.Join(dir, quarantineFolder, e.Name()))
+		}
+	}
+	return folders
+}
+
+// quarantineStore moves the store into quarantineFolder in one rename: after a crash the store is still in doubt, or
+// the node starts empty.
+func (m *Member) quarantineStore(decision decision) error {
+	name := quarantinedStorePrefix + string(decision.doubt) + time.Now().UTC().Format("-20060102T150405.000Z")
+	kept := filepath.Join(m.cfg.Dir, quarantineFolder, name)
+	if err := errors.Join(os.MkdirAll(kept, 0o700), syncName(m.cfg.fsync(), filepath.Dir(kept)), syncName(m.cfg.fsync(), m.cfg.Dir)); err != nil {
+		return err
+	}
+	if err := move(m.cfg, storeFolder(m.cfg.Dir), storeFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others", "reason", decision.reason, "kept", kept)
+	return nil
+}
+
+// DivergedStores reads the stores that a member has quarantined because the site continued without some of their
+// messages. Its value is the [Config].Dir of that member.
+type DivergedStores string
+
+func quarantinedAs(folder string, why doubt) bool {
+	return strings.HasPrefix(filepath.Base(folder), quarantinedStorePrefix+string(why))
+}
+
+// holding returns the stores that have a stream, oldest first.
+func (dir DivergedStores) holding(stream string) []string {
+	return slices.DeleteFunc(quarantinedStores(string(dir)), func(store string) bool {
+		there, _ := exists(filepath.Join(streamsFolder(store), stream)) // an unreadable store is skipped
+		return !quarantinedAs(store, diverged) || !there
+	})
+}
+
+// Has reports whether one of the stores has a stream.
+func (dir DivergedStores) Has(stream string) bool { return len(dir.holding(stream)) > 0 }
+
+// Read calls f with the messages of a stream from a sequence on, one store after the other, so a sequence may repeat.
+func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error {
+	for _, store := range dir.holding(stream) {
+		if err := readBlocks(store, stream, from, f); err != nil {
+			return err
+		}
+		logs, err := raftLogs(store)
+		if err == nil && logs[stream] != "" { // after a kill the newest messages are only there
+			err = readRaftLog(logs[stream], func(p proposal) error {
+				if p.after+1 < from {
+					return nil
+				}
+				return f(p.after+1, p.data)
+			})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func readBlocks(store, stream string, from uint64, f func(sequence uint64, data []byte) error) error {
+	files := &blockFiles{dir: filepath.Join(streamsFolder(store), stream, blocksFolder)}
+	numbers, err := files.list()
+	if err != nil {
+		return err
+	}
+	slices.Sort(numbers)
+	for _, n := range numbers {
+		block, err := os.ReadFile(files.path(n))
+		if err != nil {
+			return err
+		}
+		if err := readRecords(block[:validBytes(stream, n, block)], from, f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readRecords calls f with the messages in a series of valid records.
+func readRecords(valid []byte, from uint64, f func(sequence uint64, data []byte) error) error {
+	for record := range records(valid) {
+		sequence := recordSequence(record)
+		data := record[recordHeader+int(binary.LittleEndian.Uint16(record[20:])) : len(record)-checksumBytes]
+		if binary.LittleEndian.Uint32(record)&headersFlag != 0 {
+			data = data[min(len(data), 4+int(binary.LittleEndian.Uint32(data))):]
+		}
+		if sequence >= from && sequence&recordUnused == 0 {
+			if err := f(sequence, data); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
