@@ -101,7 +101,10 @@ func TestRollingUpgrade(t *testing.T) {
 }
 
 // upgradeNodeByNode restarts each node with the program under test, and checks that no acknowledged write is lost.
-func (c *cluster) upgradeNodeByNode(l *load) {
+func (c *cluster) upgradeNodeByNode(l *load) { c.replaceNodeByNode(l, tidemark) }
+
+// replaceNodeByNode is upgradeNodeByNode for any binary.
+func (c *cluster) replaceNodeByNode(l *load, binary string) {
 	for _, node := range c.nodes {
 		owner := c.owner(clusterImage, c.nodes...)
 		w := l.start(owner)
@@ -113,7 +116,7 @@ func (c *cluster) upgradeNodeByNode(l *load) {
 			l.goOn(owner)
 			w = l.start(owner)
 		}
-		node.binary = tidemark
+		node.binary = binary
 		c.start(node)
 		w.awaitWrites(100)
 		w.end() // no write has failed at an owner that stayed

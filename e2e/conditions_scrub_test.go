@@ -31,7 +31,7 @@ func TestConditionOfAnOverdueScrub(t *testing.T) {
 func TestConditionOfDifferingCopies(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
-	c, _ := storedCluster(t)
+	c, _ := storedCluster(t, secondRelease)
 	for i, n := range c.nodes {
 		layers, err := filepath.Glob(filepath.Join(n.data(), "replicas", "*", "layers", "1.img"))
 		if err != nil || len(layers) != 1 {

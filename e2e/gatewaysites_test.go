@@ -25,10 +25,10 @@ func TestGatewayNeverReturnsToAReplacedPrimary(t *testing.T) {
 	neverReturnsToAReplacedPrimary(t, tidemark)
 }
 
-func TestGatewayNeverReturnsToAReplacedPrimaryOfSecondRelease(t *testing.T) {
+func TestGatewayNeverReturnsToAReplacedPrimaryOfARelease(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	neverReturnsToAReplacedPrimary(t, secondRelease.program(t))
+	eachReleaseSinceSecond(t, neverReturnsToAReplacedPrimary)
 }
 
 func neverReturnsToAReplacedPrimary(t *testing.T, siteBinary string) {

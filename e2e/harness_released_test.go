@@ -13,8 +13,8 @@ import (
 
 // release is a published version, which users run beside the program under test.
 type release struct {
-	version string
-	build   func() (binary string, err error) // builds once for all tests
+	version, commit string
+	build           func() (binary string, err error) // builds once for all tests
 }
 
 var (
@@ -27,7 +27,7 @@ var (
 const releasesVariable = "TIDEMARK_RELEASES"
 
 func newRelease(version, commit string) release {
-	return release{version, sync.OnceValues(func() (string, error) {
+	return release{version, commit, sync.OnceValues(func() (string, error) {
 		if dir := os.Getenv(releasesVariable); dir != "" {
 			return exec.LookPath(filepath.Join(dir, "tidemark-"+version))
 		}
@@ -43,6 +43,35 @@ func (r release) program(t *testing.T) string {
 		sitetest.Missing(t, err.Error())
 	}
 	return binary
+}
+
+// withReleases runs a test with the binary of each of these releases.
+func withReleases(t *testing.T, test func(t *testing.T, old string), releases ...release) {
+	t.Helper()
+	for _, r := range releases {
+		t.Run(r.version, func(t *testing.T) {
+			t.Parallel()
+			test(t, r.program(t))
+		})
+	}
+}
+
+// eachRelease runs a test with the binary of each release.
+func eachRelease(t *testing.T, test func(t *testing.T, old string)) {
+	t.Helper()
+	withReleases(t, test, firstRelease, secondRelease, thirdRelease)
+}
+
+// eachEarlyRelease is eachRelease for those that have no checksums, and cannot read compacted control streams.
+func eachEarlyRelease(t *testing.T, test func(t *testing.T, old string)) {
+	t.Helper()
+	withReleases(t, test, firstRelease, secondRelease)
+}
+
+// eachReleaseSinceSecond is eachRelease for those that have clusters and gateways.
+func eachReleaseSinceSecond(t *testing.T, test func(t *testing.T, old string)) {
+	t.Helper()
+	withReleases(t, test, secondRelease, thirdRelease)
 }
 
 // buildCommit builds the program from the repository's history.

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -67,7 +68,13 @@ func unpackStore(t *testing.T, archive, lock string) (dir string) {
 func (s *site) adopt(folder string) {
 	s.t.Helper()
 	s.flags = append(s.flags, "--journal-lag-age", "never") // the archive grows older than any limit
-	if err := os.Rename(folder, s.data()); err != nil {
+	err := os.Rename(folder, s.data())
+	for _, suffix := range []string{".guests", ".guests.stamp"} { // the guestbook, which releases since 0.3.0 keep
+		if failed := os.Rename(folder+suffix, s.data()+suffix); !errors.Is(failed, os.ErrNotExist) {
+			err = errors.Join(err, failed)
+		}
+	}
+	if err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -108,6 +115,9 @@ func unpack(archive, dir string) error {
 	}
 }
 
+// storeQueues has a mutex for each lock of [lockStores]. The tests of one run wait there, so that they need no deadline.
+var storeQueues sync.Map
+
 // lockStores waits until no other test, in any process, serves a store, and blocks the others until the test ends.
 func lockStores(t *testing.T, lock string) {
 	t.Helper()
@@ -116,6 +126,9 @@ func lockStores(t *testing.T, lock string) {
 		sitetest.Missing(t, fmt.Sprintf("a loopback address besides 127.0.0.1: %v", err))
 	}
 	_ = probe.Close()
+	queue, _ := storeQueues.LoadOrStore(lock, new(sync.Mutex))
+	queue.(*sync.Mutex).Lock()
+	t.Cleanup(queue.(*sync.Mutex).Unlock)
 	file, err := os.OpenFile(filepath.Join(os.TempDir(), lock), os.O_CREATE|os.O_RDONLY, 0o644)
 	if err != nil {
 		t.Fatal(err)

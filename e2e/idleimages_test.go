@@ -29,7 +29,7 @@ func (s *site) layerFiles() int {
 	return len(files)
 }
 
-// A release lists no empty layers, and asks for the objects of each.
+// A release before 0.3.0 lists no empty layers, and asks for the objects of each.
 func TestEmptyLayersAreMirroredWithAReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

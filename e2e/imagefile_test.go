@@ -78,8 +78,8 @@ func TestImportAndExportSurviveATakeOver(t *testing.T) {
 	}
 }
 
-// A cluster is upgraded node by node, so a new command can meet an owner of the last release.
-func TestImportAndExportAtTheLastRelease(t *testing.T) {
+// A cluster is upgraded node by node, so a new command can meet an owner of release 0.2.0.
+func TestImportAndExportAtTheSecondRelease(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	s := newSite(t, "east")

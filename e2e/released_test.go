@@ -86,7 +86,10 @@ func liveTogether(t *testing.T, east, west *site) {
 func TestGatewayWithReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	old := secondRelease.program(t)
+	eachReleaseSinceSecond(t, gatewayWith)
+}
+
+func gatewayWith(t *testing.T, old string) {
 	for name, c := range map[string]struct{ site, gateway, cache string }{
 		"old site":               {site: old, cache: "none"},
 		"old site, writeback":    {site: old, cache: "writeback"},
@@ -122,7 +125,7 @@ func TestGatewayWithReleasedVersion(t *testing.T) {
 	}
 }
 
-// The last release knows no hand-over, and must not show its guest what the next writer has written.
+// Release 0.2.0 knows no hand-over, and must not show its guest what the next writer has written.
 func TestHandOverFailsTheGuestOfAReleasedGateway(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -141,18 +144,20 @@ func TestHandOverFailsTheGuestOfAReleasedGateway(t *testing.T) {
 	demandEIO(t, first.conn)
 }
 
-// TestRollingUpgradeFromRelease replaces the last release at one node after the other, under a writer.
+// TestRollingUpgradeFromRelease replaces a release at one node after the other, under a writer.
 func TestRollingUpgradeFromRelease(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	c := newCluster(t, "east")
-	for _, node := range c.nodes {
-		node.binary = secondRelease.program(t)
-	}
-	l := c.startWithImage()
-	c.upgradeNodeByNode(l)
-	c.nodes[0].scrubFinds(clusterDirectory, 0)
-	for _, node := range c.nodes {
-		l.demandComplete(node)
-	}
+	eachReleaseSinceSecond(t, func(t *testing.T, old string) {
+		c := newCluster(t, "east")
+		for _, node := range c.nodes {
+			node.binary = old
+		}
+		l := c.startWithImage()
+		c.upgradeNodeByNode(l)
+		c.nodes[0].scrubFinds(clusterDirectory, 0)
+		for _, node := range c.nodes {
+			l.demandComplete(node)
+		}
+	})
 }

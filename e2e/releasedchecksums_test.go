@@ -19,17 +19,6 @@ import (
 // refusedFormat is what a release says of a copy with checksums.
 const refusedFormat = "has version 4"
 
-// eachRelease runs a test with the binary of each release.
-func eachRelease(t *testing.T, test func(t *testing.T, old string)) {
-	t.Helper()
-	for _, r := range []release{firstRelease, secondRelease} {
-		t.Run(r.version, func(t *testing.T) {
-			t.Parallel()
-			test(t, r.program(t))
-		})
-	}
-}
-
 // copyFiles returns a digest of each file of the node's copies, by path.
 func (s *site) copyFiles() map[string][sha256.Size]byte {
 	s.t.Helper()
@@ -87,11 +76,11 @@ func mixedPair(t *testing.T, old string) (current, older *site) {
 	return current, older
 }
 
-// A release would write data without their checksums, so it must leave alone a copy that was only opened here.
+// An early release would write data without their checksums, so it must leave alone a copy that was only opened here.
 func TestReleasesRefuseCopiesWithChecksums(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, old string) {
+	eachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/a"
 		east, west := newSite(t, "east"), newSite(t, "west")
 		run := func(binary string) {
@@ -154,7 +143,7 @@ func demandRefusal(t *testing.T, old, image string, nodes ...*site) {
 	}
 }
 
-// Standbys of the last release replace their copies only from an owner, and none can open the directory.
+// Standbys of 0.2.0 replace their copies only from an owner, and none can open the directory.
 func TestReleaseRefusesAClusterWithChecksums(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -203,7 +192,7 @@ func TestConflictImageOfAReleaseStaysReadable(t *testing.T) {
 	})
 }
 
-// A standby of the last release replaces any copy that it cannot open. None of the checksums may outlast that.
+// A standby of 0.2.0 replaces any copy that it cannot open. None of the checksums may outlast that.
 func TestReleasedStandbyLeavesNoChecksums(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -231,11 +220,11 @@ func TestReleasedStandbyLeavesNoChecksums(t *testing.T) {
 	l.demandComplete(node)
 }
 
-// A release would serve a bad block as good, so its first sync waits until the block is cured.
+// An early release would serve a bad block as good, so its first sync waits until the block is cured.
 func TestBadBlockNeverGoesToARelease(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, old string) {
+	eachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/disk"
 		east, west := mixedPair(t, old)
 		content := incompressible(64 << 10)
@@ -256,7 +245,7 @@ func TestBadBlockNeverGoesToARelease(t *testing.T) {
 	})
 }
 
-// A release has no checksums, but its bytes repair a block if they match the checksum here.
+// A release repairs a block. If it has no checksums, its bytes must match the checksum here.
 func TestReleaseRepairsAndVerifiesItsPeer(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

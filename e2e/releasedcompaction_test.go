@@ -85,7 +85,7 @@ const (
 func TestSiteThatAReleaseHasFilled(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, old string) {
+	eachEarlyRelease(t, func(t *testing.T, old string) {
 		east, west := newSite(t, "east"), newSite(t, "west")
 		east.binary, west.binary = old, old
 		east.start()
@@ -162,7 +162,7 @@ func (s *site) controlBlocks() map[string]string {
 func TestReleasedProcessesAtAnOutsideServer(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, old string) {
+	eachEarlyRelease(t, func(t *testing.T, old string) {
 		i := install(t, "east")
 		i.startAll()
 		i.createImage("vms/prod/a", "8MiB")

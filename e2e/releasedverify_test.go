@@ -22,11 +22,11 @@ func followedWithSnapshots(t *testing.T, primary, replica *site, dir string) (co
 	return content
 }
 
-// A release has no checksums. Its blocks repair those whose checksums they pass, and never replace a good one.
+// An early release has no checksums. Its blocks repair those whose checksums they pass, and never replace a good one.
 func TestVerifyAgainstARelease(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, old string) {
+	eachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/disk"
 		replica, source := mixedPair(t, old)
 		content := followedWithSnapshots(t, source, replica, dir)
@@ -49,11 +49,11 @@ func TestVerifyAgainstARelease(t *testing.T) {
 	})
 }
 
-// A release repairs its copy from good blocks, and is given no bad one.
+// An early release repairs its copy from good blocks, and is given no bad one.
 func TestReleaseVerifiesAgainstChecksums(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, old string) {
+	eachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/disk"
 		source, replica := mixedPair(t, old)
 		content := followedWithSnapshots(t, source, replica, dir)

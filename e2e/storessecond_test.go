@@ -18,19 +18,28 @@ import (
 func TestStoredBySecondRelease(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	t.Run("sites", openStoredSites)
-	t.Run("cluster", openStoredCluster)
+	t.Run("sites", func(t *testing.T) { openStoredSites(t, secondRelease, (*site).proveByScrub) })
+	t.Run("cluster", func(t *testing.T) { openStoredCluster(t, secondRelease, (*site).proveByScrub) })
 }
 
-func openStoredSites(t *testing.T) {
-	dir, want := unpackSecond(t, "sites")
-	east, west := newSite(t, "east"), newSite(t, "west")
+// scrubCheck scrubs a directory that has so many copies at a site, and checks the result.
+type scrubCheck func(s *site, directory string, copies int)
+
+// storedPair returns the two sites of an unpacked archive, which have not been started.
+func storedPair(t *testing.T, dir string, flags ...string) (east, west *site) {
+	east, west = newSite(t, "east", flags...), newSite(t, "west", flags...)
 	east.nats, west.nats = "127.83.18.1:14391", "127.83.18.2:14392"
+	east.adopt(filepath.Join(dir, east.name))
+	west.adopt(filepath.Join(dir, west.name))
+	return east, west
+}
+
+func openStoredSites(t *testing.T, r release, scrub scrubCheck) {
+	dir, want := r.unpack(t, "sites")
+	east, west := storedPair(t, dir)
 	sites := map[string]*site{"east": east, "west": west}
-	for name, s := range sites {
-		s.adopt(filepath.Join(dir, name))
-		s.launch()
-	}
+	east.launch()
+	west.launch()
 	g := newGateway(t, []string{east.url()}, "--name", "host-1", "--cache", "writeback")
 	if err := os.Rename(filepath.Join(dir, "gateway"), g.data()); err != nil {
 		t.Fatal(err)
@@ -39,8 +48,8 @@ func openStoredSites(t *testing.T) {
 	east.awaitReady(t)
 	west.awaitReady(t)
 	want.awaitContents(t, sites)
-	east.proveByScrub("vms/db", 1)
-	west.proveByScrub("vms/db", 1)
+	scrub(east, "vms/db", 1)
+	scrub(west, "vms/db", 1)
 
 	if len(want.Moments) == 0 {
 		t.Fatal("the archive names no moment")
@@ -69,8 +78,8 @@ func openStoredSites(t *testing.T) {
 }
 
 // storedCluster returns the nodes of the archive, which have not been started.
-func storedCluster(t *testing.T) (*cluster, storeManifest) {
-	dir, want := unpackSecond(t, "cluster")
+func storedCluster(t *testing.T, r release) (*cluster, storeManifest) {
+	dir, want := r.unpack(t, "cluster")
 	c := &cluster{t: t}
 	routes := []string{"127.83.18.11:16391", "127.83.18.12:16391", "127.83.18.13:16391"}
 	for i, route := range routes {
@@ -84,25 +93,48 @@ func storedCluster(t *testing.T) (*cluster, storeManifest) {
 // proveByScrub checks that a directory of an earlier release has unproven data until it is scrubbed, and no damage.
 func (s *site) proveByScrub(directory string, copies int) {
 	s.t.Helper()
-	proof := func() *api.ScrubStatus {
-		rows := query[struct{ Directories []overview.Row }](s, "status").Directories
-		return rows[slices.IndexFunc(rows, func(r overview.Row) bool { return r.Directory == directory })].Scrub
-	}
-	if before := proof(); before.UnprovenBytes == 0 || before.Last != nil || before.Overdue {
+	if before := s.scrubStatus(directory); before.UnprovenBytes == 0 || before.Last != nil || before.Overdue {
 		s.t.Fatalf("%s at %s before a scrub: %+v", directory, s.name, before)
 	}
-	r := query[api.ScrubResult](s, "scrub", directory, "--wait")
+	s.scrubWithoutFindings(directory, copies)
+}
+
+func (s *site) scrubStatus(directory string) *api.ScrubStatus {
+	s.t.Helper()
+	rows := query[struct{ Directories []overview.Row }](s, "status").Directories
+	return rows[slices.IndexFunc(rows, func(r overview.Row) bool { return r.Directory == directory })].Scrub
+}
+
+// scrubWithoutFindings checks that a scrub finds no damage, and leaves all data proven.
+func (s *site) scrubWithoutFindings(directory string, copies int) {
+	s.t.Helper()
+	r := whenIdle[api.ScrubResult](s, "scrub", directory, "--wait")
 	if r.CheckedBytes == 0 || r.ScrubCounts != (api.ScrubCounts{CheckedBytes: r.CheckedBytes}) || len(r.Copies) < copies || r.NotScrubbed() != nil {
 		s.t.Fatalf("the scrub of %s at %s: %+v", directory, s.name, r)
 	}
-	if after := proof(); after.UnprovenBytes != 0 || after.ProvenBytes == 0 {
+	if after := s.scrubStatus(directory); after.UnprovenBytes != 0 || after.ProvenBytes == 0 {
 		s.t.Errorf("%s at %s after a scrub: %+v", directory, s.name, after)
 	}
 }
 
-func openStoredCluster(t *testing.T) {
+// whenIdle is query for a command that starts a job. An archive grows older, so its site may begin with a scrub or a
+// scheduled backup of its own.
+func whenIdle[T any](s *site, args ...string) (reply T) {
+	s.t.Helper()
+	var r result
+	await(s.t, waitTimeout, "no other job runs", func() error {
+		r = s.run(append(args, "-o", "json")...)
+		return unless(r.code != exitRefused, "%s", r)
+	})
+	if err := json.Unmarshal([]byte(r.stdout), &reply); err != nil || r.code != 0 {
+		s.t.Fatalf("at %s: %s: %v", s.name, r, err)
+	}
+	return reply
+}
+
+func openStoredCluster(t *testing.T, r release, scrub scrubCheck) {
 	const image = "vms/db/disk0"
-	c, want := storedCluster(t)
+	c, want := storedCluster(t, r)
 	nodes := map[string]*site{}
 	for _, n := range c.nodes {
 		nodes[n.node()] = n
@@ -111,7 +143,7 @@ func openStoredCluster(t *testing.T) {
 	want.awaitContents(t, nodes)
 
 	c.awaitSynced("vms/db")
-	c.nodes[0].proveByScrub("vms/db", 3)
+	scrub(c.nodes[0], "vms/db", 3)
 	want.awaitContents(t, nodes)
 	c.owner(image, c.nodes...).put(image, 0, textBlock("new"))
 	for name, n := range nodes {
@@ -124,16 +156,26 @@ type storeManifest struct {
 	Sums    [][3]string       // site or node, image, SHA-256
 	Blocks  [][3]any          // site or node, image, number of acknowledged blocks
 	Moments map[string]string // the SHA-256 of vms/db/disk0 at a mark or position
+
+	// Only the archive "protected" has these.
+	Backups      map[string]string // the SHA-256 of vms/db/disk0 in each backup
+	Gone         string            // the SHA-256 of vms/db/gone, which was removed
+	Acknowledged int               // blocks of vms/db/load
 }
 
-func unpackSecond(t *testing.T, kind string) (dir string, want storeManifest) {
+// unpack unpacks an archive of the second release or a later one.
+func (r release) unpack(t *testing.T, kind string) (dir string, want storeManifest) {
 	t.Helper()
-	dir = unpackStore(t, "testdata/stores/f14a67b-"+kind+".tar.gz", "tidemark-second.lock")
+	archives, err := filepath.Glob("testdata/stores/" + r.commit[:7] + "*-" + kind + ".tar.gz")
+	if err != nil || len(archives) != 1 {
+		t.Fatalf("the archive %q of %s: %v, %v", kind, r.version, archives, err)
+	}
+	dir = unpackStore(t, archives[0], "tidemark-second.lock")
 	text, err := os.ReadFile(filepath.Join(dir, "expected.json"))
 	if err == nil {
 		err = json.Unmarshal(text, &want)
 	}
-	if err != nil || len(want.Sums) == 0 || len(want.Blocks) == 0 {
+	if err != nil || len(want.Sums) == 0 || len(want.Blocks)+want.Acknowledged == 0 {
 		t.Fatalf("expected.json: %+v, %v", want, err)
 	}
 	return dir, want

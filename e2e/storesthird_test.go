@@ -1,0 +1,99 @@
+package e2e_test
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+)
+
+// TestStoredByThirdRelease opens what 0.3.0 left when it was killed in mid-work, and goes on with it.
+// testdata/stores/README.md says what the archives contain.
+func TestStoredByThirdRelease(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	t.Run("sites", func(t *testing.T) { openStoredSites(t, thirdRelease, (*site).demandProven) })
+	t.Run("cluster", func(t *testing.T) { openStoredCluster(t, thirdRelease, (*site).demandProven) })
+	t.Run("protected", openStoredProtection)
+}
+
+// demandProven checks that all of a directory's data has its stored checksums, and passes them.
+func (s *site) demandProven(directory string, copies int) {
+	s.t.Helper()
+	if before := s.scrubStatus(directory); before.UnprovenBytes != 0 || before.ProvenBytes == 0 {
+		s.t.Errorf("%s at %s before a scrub: %+v", directory, s.name, before)
+	}
+	s.scrubWithoutFindings(directory, copies)
+}
+
+func openStoredProtection(t *testing.T) {
+	const dir = "vms/db"
+	folder, want := thirdRelease.unpack(t, "protected")
+	config := filepath.Join(folder, "repo.yaml")
+	if err := os.WriteFile(config, []byte("url: file://"+filepath.Join(folder, "repo")+"\npassword: a toy\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	east, west := storedPair(t, folder, "--backup-repo=attic="+config)
+	empty := newSite(t, "north", "--backup-repo=attic="+config)
+	east.spoilStored(filled(1, 2*storedBlock)) // only the stored checksums can tell
+	sites := map[string]*site{"east": east, "west": west, "north": empty}
+	for _, s := range sites {
+		s.launch()
+	}
+	for _, s := range sites {
+		s.awaitReady(t)
+	}
+	awaitLevel(t, east, west, dir)
+	for _, name := range []string{"east", "west"} {
+		want.Blocks = append(want.Blocks, [3]any{name, dir + "/load", float64(want.Acknowledged)})
+	}
+	want.awaitContents(t, sites)
+	await(t, waitTimeout, "east reports the repair", func() error {
+		return unless(len(east.lifecycle("blocks_repaired")) > 0, "there is no such event")
+	})
+
+	if east.scrubStatus(dir).Last == nil {
+		t.Error("the record of the scrub is gone")
+	}
+	if removed := query[[]any](east, "dir", "list", "churn"); len(removed) > 0 {
+		t.Errorf("%d directories are back that were removed before a compaction", len(removed))
+	}
+	for directory, name := range map[string]string{dir: "yearly", "vms/tree/new": "monthly"} {
+		all := query[[]api.Schedule](east, "schedule", "list", directory)
+		if !slices.ContainsFunc(all, func(s api.Schedule) bool { return s.Name == name }) {
+			t.Errorf("%s has lost its schedule %s: %+v", directory, name, all)
+		}
+	}
+	west.must("clone", dir, "--at", "kept", "vms/rescue")
+	if err := (storedContent{image: "vms/rescue/gone", sum: want.Gone}).check(west); err != nil {
+		t.Errorf("the vault's point: %v", err)
+	}
+	useStoredBackups(t, east, empty, want.Backups)
+}
+
+// useStoredBackups restores each backup at an empty site. The primary then adds one, and removes the oldest.
+func useStoredBackups(t *testing.T, primary, empty *site, backups map[string]string) {
+	t.Helper()
+	const repo = "--repo=attic"
+	ids := slices.Sorted(maps.Keys(backups)) // an id begins with its time
+	if len(ids) != 2 {
+		t.Fatalf("the archive names the backups %v", ids)
+	}
+	for _, id := range ids {
+		restored := "vms/r" + backups[id][:8]
+		empty.must("backup", "restore", id, restored, repo, "--wait")
+		if err := (storedContent{image: restored + "/disk0", sum: backups[id]}).check(empty); err != nil {
+			t.Errorf("the backup %s: %v", id, err)
+		}
+		if owner := empty.must("image", "meta", "get", restored+"/disk0", "owner"); owner != "sales\n" {
+			t.Errorf("the metadata of the backup %s: %q", id, owner)
+		}
+	}
+	whenIdle[api.Backup](primary, "backup", "create", "vms/db", repo, "--wait")
+	primary.must("backup", "remove", ids[0], repo)
+	primary.must("backup", "verify", repo)
+}
