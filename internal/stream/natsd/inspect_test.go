@@ -17,9 +17,9 @@ import (
 
 const inspectedStream = "JOURNAL_inspected"
 
-// usedMember returns the folder of a member as a kill leaves it. Its journal has three blocks and was trimmed, and the
-// journal's Raft log has a snapshot and later entries.
-func usedMember(t *testing.T) string {
+// usedMember returns a running member. Its journal has several blocks and was trimmed, and the journal's Raft log has a
+// snapshot and later entries.
+func usedMember(t *testing.T) (*Member, jetstream.Stream) {
 	t.Helper()
 	servers := members(t, "", "", "")
 	l, m := must(connectLocal(servers[1]))(t), servers[0].Member()
@@ -54,17 +54,47 @@ func usedMember(t *testing.T) string {
 	publish(6)
 	until(t, "it is trimmed", func(ctx context.Context) error { return stream.Purge(ctx, jetstream.WithPurgeSequence(2)) })
 	publish(2)
-	dir := t.TempDir()
-	until(t, "its folder is copied", func(context.Context) error { // a temporary file may vanish meanwhile
-		m.recordLogEnds()
-		return errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(servers[0].cfg.Dir)))
+	return m, stream
+}
+
+// The start of a server that was stopped in order does not read the older blocks of a journal.
+func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
+	t.Parallel()
+	m, stream := usedMember(t)
+	block := filepath.Join(streamsFolder(m.cfg.Dir), inspectedStream, blocksFolder, "2.blk")
+	content := must(os.ReadFile(block))(t)
+	content[len(content)/2] ^= 1
+	if err := errors.Join(os.WriteFile(block, content, 0o600), m.revive(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	until(t, "its store is quarantined", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		reader, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Replicas: 1, MemoryStorage: true}) // at any member
+		if err == nil {
+			_, err = reader.FetchNoWait(100)
+		}
+		if stores := quarantinedStores(m.cfg.Dir); len(stores) != 1 || !quarantinedAs(stores[0], damaged) {
+			return fmt.Errorf("%v: %w", stores, err)
+		}
+		return nil
 	})
-	return dir
+	until(t, "it has the journal again", func(context.Context) error {
+		if streams := m.streams(); len(streams) != 1 || streams[0].State.Msgs != 13 {
+			return fmt.Errorf("%+v", streams)
+		}
+		return nil
+	})
 }
 
 func TestInspectionFindsLostRecords(t *testing.T) {
 	t.Parallel()
-	original := usedMember(t)
+	m, _ := usedMember(t)
+	original := t.TempDir()
+	until(t, "its folder is copied, as a kill leaves it", func(context.Context) error { // a temporary file may vanish meanwhile
+		m.recordLogEnds()
+		return errors.Join(os.RemoveAll(original), os.CopyFS(original, os.DirFS(m.cfg.Dir)))
+	})
 	change := func(f func([]byte) []byte) func(string) error {
 		return func(file string) error { return os.WriteFile(file, f(must(os.ReadFile(file))(t)), 0o600) }
 	}

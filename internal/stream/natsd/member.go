@@ -347,11 +347,20 @@ func (m *membership) addRemoved(removed []string) {
 const clusteredFile = "clustered"
 
 // Clustered reports whether a server's folder ([Config].Dir) has been used in a cluster.
-func Clustered(dir string) (bool, error) { return exists(filepath.Join(dir, clusteredFile)) }
+func Clustered(dir string) (bool, error) {
+	if marked, err := exists(filepath.Join(dir, clusteredFile)); marked || err != nil {
+		return marked, err
+	}
+	// The mark may be lost. Only a clustered server has a meta group, and only a growth runs one without the mark.
+	if growing, err := exists(filepath.Join(dir, growthFile)); growing || err != nil {
+		return false, err
+	}
+	return exists(filepath.Join(raftFolder(dir), metaGroup))
+}
 
 // markClustered durably records that a store belongs to a clustered server.
 func markClustered(cfg Config) error {
-	if marked, err := Clustered(cfg.Dir); marked || err != nil {
+	if marked, err := exists(filepath.Join(cfg.Dir, clusteredFile)); marked || err != nil {
 		return err
 	}
 	return writeDurably(cfg, clusteredFile, nil)

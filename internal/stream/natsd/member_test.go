@@ -169,6 +169,19 @@ func TestFolderWithAProbeIsMarkedAsAMembers(t *testing.T) {
 	}
 }
 
+// Taken for a single server's, the store would grow into its own cluster.
+func TestMemberThatLostItsMarkIsStillOne(t *testing.T) {
+	t.Parallel()
+	at, dir := clusterAddresses(t, Replicas), t.TempDir()
+	start(t, clustered(dir, "n1", at[0], at)).Stop()
+	if err := os.Remove(filepath.Join(dir, clusteredFile)); err != nil {
+		t.Fatal(err)
+	}
+	if !must(Clustered(dir))(t) {
+		t.Error("its next start would take the cluster's streams for a single server's")
+	}
+}
+
 // A server whose disk is full shuts JetStream down, and NATS never starts it again.
 func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
 	t.Parallel()
