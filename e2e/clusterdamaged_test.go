@@ -104,7 +104,7 @@ func TestDamagedNodeIsRescuedAsStatusSays(t *testing.T) {
 	other.changeNATSFile(raftBlocks, recordText, flipBitAt)
 	away.launch()
 	other.launchUntil(notVoting, 1)
-	other.awaitAdvice("cluster rescue --data "+other.data(), "may then be lost")
+	other.awaitAdvice("cluster rescue --data "+other.data(), "are then lost")
 	away.terminate()
 	other.terminate()
 	other.rescue()

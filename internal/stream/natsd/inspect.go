@@ -2,6 +2,7 @@ package natsd
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -38,9 +39,6 @@ func inspectStore(cfg Config, thorough bool) (inspection, error) {
 		return inspection{}, err
 	}
 	found, err := inspectLogs(cfg.Dir, streams)
-	if err == nil {
-		err = streams.dropIndexesAhead(cfg)
-	}
 	if err != nil {
 		return found, refuseStore(err)
 	}
@@ -70,12 +68,17 @@ func inspectLogs(dir string, streams streamSpans) (inspection, error) {
 		if _, was := recorded[name]; stream.name != "" && !was && (owners[stream.name] != folder || streams[stream.name] == nil) {
 			continue // a leftover of a deleted stream
 		}
-		if found.ends[name] = log.end; log.end.before(recorded[name]) {
+		found.ends[name] = log.end
+		switch {
+		case !log.end.before(recorded[name]):
+		case stream.name == "" && name != metaGroup: // the server was removing the folder
+			log.torn = true
+		default:
 			found.ends[name] = recorded[name]
 			log.damaged("%s ends at entry %d, and had reached entry %d", folder, log.end.Index, recorded[name].Index)
 		}
-		if span := streams[stream.name]; span != nil {
-			log.compare(span, stream.name)
+		if stream.name != "" {
+			log.compare(cmp.Or(streams[stream.name], &streamSpan{}), filepath.Join(streamsFolder(dir), stream.name))
 		}
 		if found.Damage == "" {
 			found.Damage = log.damage
@@ -104,6 +107,7 @@ type raftLog struct {
 	first, last uint64
 	// snapshotted is the last message that the log cannot replay.
 	snapshotted uint64
+	deleted     server.DeleteBlocks // before that message
 }
 
 // damaged records the log's first damage.
@@ -193,7 +197,7 @@ func (l *raftLog) readSnapshot() error {
 	}
 	in.sized(4)
 	if state, err := server.DecodeStreamState(in.rest); err == nil { // otherwise the group is not a stream's
-		l.first, l.last, l.snapshotted = max(state.FirstSeq, 1), state.LastSeq, state.LastSeq
+		l.first, l.last, l.snapshotted, l.deleted = max(state.FirstSeq, 1), state.LastSeq, state.LastSeq, state.Deleted
 	}
 	return nil
 }
@@ -222,29 +226,58 @@ func (l *raftLog) purge(operation []byte) {
 	}
 }
 
-// compare checks a log and its stream against each other. A stream that merely ends early is no damage: the server
-// replays the log, or asks the leader.
-func (l *raftLog) compare(s *streamSpan, stream string) {
-	switch {
-	case l.first == 0:
-	case s.last > l.last:
-		l.damaged("%s ends at message %d of stream %s, which has %d", l.folder, l.last, stream, s.last)
-	case s.gapless > l.first:
-		l.damaged("%s lacks messages before %d", s.dir, s.gapless)
-	case s.invalid != "" && s.last < l.snapshotted:
-		l.damaged("%s is invalid", s.invalid)
+// compare checks a log and the stream in a folder against each other. At its start the server cuts the stream back to
+// the snapshot and replays the log, so only earlier messages can be lost. If the stream merely ends before the snapshot,
+// as during a catch-up, the server asks the leader, unless the stream's index makes it take the rest for deleted.
+func (l *raftLog) compare(s *streamSpan, folder string) {
+	if l.first == 0 {
+		return
+	}
+	if s.last > l.last {
+		l.damaged("%s ends at message %d of stream %s, which has %d", l.folder, l.last, filepath.Base(folder), s.last)
+	}
+	gaps := s.gaps
+	if s.last < l.snapshotted && (s.invalid || indexedEnd(folder) > s.last) {
+		gaps = append(gaps, gap{s.last + 1, l.snapshotted})
+	}
+	for _, g := range gaps {
+		if from, to := max(g.from, l.first), min(g.to, l.snapshotted); from <= to && l.deletedIn(from, to) <= to-from {
+			l.damaged("%s lacks the messages from %d to %d", folder, from, to)
+		}
 	}
 }
 
+// deletedIn counts the messages of a range that the snapshot lists as deleted.
+func (l *raftLog) deletedIn(from, to uint64) (count uint64) {
+	for _, block := range l.deleted {
+		block.Range(func(sequence uint64) bool {
+			if from <= sequence && sequence <= to {
+				count++
+			}
+			return sequence < to
+		})
+	}
+	return count
+}
+
+// indexedEnd returns the last sequence in a stream's index; zero if there is none.
+func indexedEnd(folder string) uint64 {
+	content, _ := os.ReadFile(filepath.Join(folder, blocksFolder, indexFile)) // the store check has read it
+	index, _ := decodeIndex(filepath.Base(folder), content)
+	return index.last
+}
+
+// gap is a range of missing messages.
+type gap struct{ from, to uint64 }
+
 // streamSpan says which messages the blocks of a stream hold.
 type streamSpan struct {
-	dir  string
 	last uint64
-	// gapless is the first message after the last unexplained gap; zero if there is none. A journal is only ever trimmed
-	// at its start, so all of its gaps count. Of another stream only those count that follow an invalid record.
-	gapless uint64
-	cut     bool   // the previous block ended in an invalid record
-	invalid string // the first block with an invalid record that no crash explains
+	// gaps are all those of a journal or a control stream, from which only purges delete. Other streams drop messages by
+	// themselves, so their gaps count only after an invalid record.
+	gaps    []gap
+	cut     bool // the previous block ended in an invalid record
+	invalid bool // a block has an invalid record that no crash explains
 }
 
 type streamSpans map[string]*streamSpan
@@ -253,10 +286,10 @@ type streamSpans map[string]*streamSpan
 func (all streamSpans) add(b checkedBlock) {
 	s := all[b.stream]
 	if s == nil {
-		s = &streamSpan{dir: filepath.Dir(b.file)}
+		s = &streamSpan{}
 		all[b.stream] = s
 	}
-	dense, held := (events.TakesWrites(b.stream) || events.IsKept(b.stream)) && !b.indexed, s.last
+	dense, held := (events.TakesWrites(b.stream) || slices.Contains(events.CompactedStreams(), b.stream)) && !b.indexed, s.last
 	for record := range records(b.content[:b.valid]) {
 		sequence := recordSequence(record)
 		if sequence&recordTombstone != 0 {
@@ -264,34 +297,11 @@ func (all streamSpans) add(b checkedBlock) {
 			continue
 		}
 		if sequence &^= recordUnused; sequence > held+1 && (dense || s.cut) {
-			s.gapless = sequence
+			s.gaps = append(s.gaps, gap{held + 1, sequence - 1})
 		}
 		held, s.last, s.cut = max(held, sequence), max(s.last, sequence), false
 	}
 	if b.valid < len(b.content) {
-		if s.cut = true; !b.torn && s.invalid == "" {
-			s.invalid = b.file
-		}
+		s.cut, s.invalid = true, s.invalid || !b.torn
 	}
-}
-
-// dropIndexesAhead removes the index of each stream that names later messages than the blocks hold. The server syncs a
-// replicated stream's index, but not its blocks. After a power cut it would take the missing messages for deleted, and
-// skip them when it replays the Raft log.
-func (all streamSpans) dropIndexesAhead(cfg Config) error {
-	streams, err := storedStreams(cfg.Dir)
-	for _, stream := range streams {
-		file := filepath.Join(streamsFolder(cfg.Dir), stream, blocksFolder, indexFile)
-		content, err := os.ReadFile(file)
-		if ignoreMissing(err) != nil {
-			return err
-		}
-		index, _ := decodeIndex(stream, content)
-		if s := all[stream]; index.last > 0 && (s == nil || index.last > s.last) {
-			if err := os.Remove(file); err != nil {
-				return err
-			}
-		}
-	}
-	return err
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
@@ -61,7 +62,7 @@ func usedMember(t *testing.T) (*Member, jetstream.Stream) {
 func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
 	t.Parallel()
 	m, stream := usedMember(t)
-	block := filepath.Join(streamsFolder(m.cfg.Dir), inspectedStream, blocksFolder, "2.blk")
+	block := filepath.Join(streamsFolder(m.cfg.Dir), inspectedStream, blocksFolder, "1.blk")
 	content := must(os.ReadFile(block))(t)
 	content[len(content)/2] ^= 1
 	if err := errors.Join(os.WriteFile(block, content, 0o600), m.revive(t.Context())); err != nil {
@@ -107,6 +108,12 @@ func TestInspectionFindsLostRecords(t *testing.T) {
 		return b[:len(b)-len(all[len(all)-1])]
 	})
 	empty := change(func([]byte) []byte { return nil })
+	removeBlocks := func(file string) (err error) {
+		for _, block := range must(filepath.Glob(filepath.Join(filepath.Dir(file), "*.blk")))(t) {
+			err = errors.Join(err, os.Remove(block))
+		}
+		return err
+	}
 	tear := change(func(b []byte) []byte { return append(b, b[:100]...) })
 	const (
 		log, logSnapshot = "jetstream/SYS/_js_/S-*/msgs/*.blk", "jetstream/SYS/_js_/S-*/snapshots/*"
@@ -132,10 +139,12 @@ func TestInspectionFindsLostRecords(t *testing.T) {
 		"its snapshot is gone":      {files: logSnapshot, change: os.Remove, unrecorded: true, damage: "lacks the entries from 1"},
 		"a bit in a meta snapshot":  {files: "jetstream/SYS/_js_/_meta_/snapshots/*", change: flipMiddle, damage: "_meta_/snapshots/snap."},
 		"the meta group is gone":    {files: "jetstream/SYS/_js_/_meta_", change: os.RemoveAll, damage: "_meta_ is missing"},
-		"the first block is gone":   {files: blocks + "1.blk", change: os.Remove, damage: "lacks messages"},
-		"a block has lost a record": {files: blocks + "2.blk", change: dropRecord, damage: "lacks messages"},
-		"a bit in a block":          {files: blocks + "2.blk", change: flipMiddle, damage: "lacks messages"},
+		"the first block is gone":   {files: blocks + "1.blk", change: os.Remove, damage: "lacks the messages"},
+		"a block has lost a record": {files: blocks + "1.blk", change: dropRecord, damage: "lacks the messages"},
+		"a bit in a block":          {files: blocks + "1.blk", change: flipMiddle, damage: "lacks the messages"},
 		"the log replays the rest":  {files: blocks + "*.blk", change: os.Remove},
+		"the log replays a hole":    {files: blocks + "3.blk", change: dropRecord},
+		"all blocks are gone":       {files: blocks + "1.blk", change: removeBlocks, damage: "lacks the messages"},
 		"the record is damaged":     {files: logEndsFile, change: flip(func(int) int { return 40 })},
 	} {
 		dir := t.TempDir()
@@ -157,21 +166,12 @@ func TestInspectionFindsLostRecords(t *testing.T) {
 	}
 }
 
-// A power cut can leave a stream's index, which is synced, ahead of its blocks, which are not.
-func TestIndexAheadOfItsBlocksIsDropped(t *testing.T) {
-	t.Parallel()
-	dir, blocks, last := stoppedJournal(t, 1<<20)
-	for _, lost := range []bool{false, true} {
-		if block := filepath.Join(blocks, "1.blk"); lost {
-			if err := os.Truncate(block, int64(recordLength(must(os.ReadFile(block))(t)))); err != nil {
-				t.Fatal(err)
-			}
+// Compaction purges single subjects of a control stream.
+func TestPurgedMessagesAreNoGap(t *testing.T) {
+	for missing, lost := range map[gap]bool{{3, 4}: false, {3, 5}: true, {2, 4}: true} {
+		log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: server.DeleteBlocks{&server.DeleteRange{First: 3, Num: 2}}}
+		if log.compare(&streamSpan{last: 9, gaps: []gap{missing}}, t.TempDir()); (log.damage != "") != lost {
+			t.Errorf("%v: %q", missing, log.damage)
 		}
-		must(inspectStore(config(dir), false))(t)
-		s := start(t, config(dir))
-		if end := connect(t, s).last(); lost && end != 1 || !lost && end != last {
-			t.Errorf("lost %v: the stream ends at %d of %d", lost, end, last)
-		}
-		s.Stop()
 	}
 }

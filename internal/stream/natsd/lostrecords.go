@@ -17,7 +17,7 @@ import (
 // holders returns the ends of a group's log at the other members whose stores are not in doubt.
 func (all roll) holders(self report, group string) (ends []logEnd) {
 	for _, r := range all {
-		if end, has := r.Logs[group]; has && r.Node != self.Node && all.trusts(r) {
+		if end, has := r.Logs[group]; has && r.Node != self.Node && all.trusts(r) && !r.fresh() {
 			ends = append(ends, end)
 		}
 	}
@@ -59,8 +59,8 @@ func (all roll) goals(self report) logEnds {
 
 // exposed returns the groups in which a member's vote could still cost a committed entry.
 func (all roll) exposed(self report) []string {
-	census, goals := all.count(self), all.goals(self)
-	if slices.ContainsFunc(all, func(r report) bool { return r.Logs == nil }) { // releases up to 0.3.0 report no logs
+	census, goals, complete := all.count(self), all.goals(self), all.complete(self)
+	if all.lacksLogs() {
 		if census.serves() && census.leaderless == 0 {
 			return nil
 		}
@@ -69,13 +69,28 @@ func (all roll) exposed(self report) []string {
 	return slices.DeleteFunc(slices.Clone(self.atRisk()), func(group string) bool {
 		ends := all.holders(self, group)
 		own, has := self.Logs[group]
-		if len(ends) == 0 && (census.serves() || !has && len(all) > 1) { // its stream was deleted
+		if len(ends) == 0 && (census.serves() && complete || !has && len(all) > 1) { // its stream was deleted
 			return true
 		}
 		goal, set := goals[group]
-		reached := slices.DeleteFunc(ends, func(end logEnd) bool { return end.before(goal) })
+		// An empty log catches up only after an election, in which NATS counts its vote only if all members take part.
+		reached := slices.DeleteFunc(ends, func(end logEnd) bool { return end.before(goal) && end.Index > 0 })
 		return set && (len(reached) >= groupQuorum(self, group) || self.Damage == "" && !own.before(goal))
 	})
+}
+
+// lacksLogs reports whether a member runs a release up to 0.3.0, which does not report its logs.
+func (all roll) lacksLogs() bool {
+	return slices.ContainsFunc(all, func(r report) bool { return r.Logs == nil })
+}
+
+// spares reports whether the others can elect leaders without a member, in each group that is exposed.
+func (all roll) spares(self report) bool {
+	complete := all.complete(self)
+	return all.count(self).enough() && (all.lacksLogs() || !slices.ContainsFunc(all.exposed(self), func(group string) bool {
+		holders := len(all.holders(self, group))
+		return holders < groupQuorum(self, group) && (holders > 0 || !complete)
+	}))
 }
 
 // decideTorn decides for a member whose only fault is an incomplete record at the end of some logs. It keeps its store.
@@ -85,7 +100,7 @@ func (all roll) decideTorn(self report) decision {
 		return decision{step: vote}
 	}
 	result := decision{doubt: torn, reason: fmt.Sprintf("the end of its Raft log %s is missing, as after a power cut, and may have held an acknowledged write", slices.Min(exposed))}
-	if all.count(self).enough() {
+	if all.spares(self) {
 		result.reason += "; it votes again when the other nodes have caught up with each other"
 	} else {
 		result.reason += "; it votes again when the other nodes run"
@@ -97,11 +112,11 @@ func (all roll) decideTorn(self report) decision {
 // waitsInstead reports whether another member stays out of the elections that a torn one waits for. They then need its
 // vote, and its vote is harmless: of three members, the two that vote include the one with the latest log.
 func (all roll) waitsInstead(self report) bool {
+	if !all.spares(self) && slices.ContainsFunc(all, func(r report) bool { return !all.trusts(r) || r.fresh() }) {
+		return true
+	}
 	var waiting roll
 	for _, r := range all {
-		if r.Node != self.Node && (!all.trusts(r) || r.fresh()) && !all.count(self).enough() {
-			return true
-		}
 		if r.Withheld && all.trusts(r) && len(all.exposed(r)) > 0 {
 			waiting = append(waiting, r)
 		}
@@ -124,9 +139,10 @@ func (all roll) leads(r report, group string) bool {
 // decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
 func (all roll) decideDamaged(self report, reason string) decision {
 	result, census := decision{doubt: damaged, reason: reason, doubted: map[string]stamp{}}, all.count(self)
-	replaceable := true
+	replaceable, inDoubt := true, 0
 	for _, r := range all {
-		if d, _ := all.doubt(r); d == damaged {
+		d, _ := all.doubt(r)
+		if inDoubt += oneIf(d != noDoubt); d == damaged {
 			result.doubted[r.Node] = r.Stamp
 			replaceable = replaceable && all.covers(r)
 		}
@@ -135,16 +151,16 @@ func (all roll) decideDamaged(self report, reason string) decision {
 	switch {
 	case census.serves() && len(all.exposed(self)) == 0:
 		result.step = renew
-	case census.enough():
+	case all.spares(self):
 		result.reason += "; it copies the streams of the other nodes when those have caught up with each other"
 	case complete && replaceable:
 		result.step = renew
-	case complete && !slices.ContainsFunc(all, report.fresh): // several are damaged, and each may have what another lacks
+	case complete && inDoubt > 1 && !slices.ContainsFunc(all, report.fresh): // each may have what another lacks
 		result.step = restore
 	default:
 		result.reason += "; it copies the streams of the other nodes when a majority runs without it"
-		result.advice = "start the nodes that are away. If they are lost for good, stop the site and run `" + hints.Command("cluster", "rescue", "--data", self.data) +
-			"` at node " + self.Node + ": it shows what is left, and asks before it goes on with that node alone. Acknowledged writes in and after the damaged records may then be lost"
+		result.advice = "start the nodes that are away. If one is lost for good, stop the site, and compare what `" + hints.Command("cluster", "rescue", "--data", self.data) +
+			"` shows at node " + self.Node + " with what it shows at the others. It asks before it goes on with one node alone; the writes that the chosen node lacks are then lost"
 		if replaceable {
 			result.advice = adviseEmptyFolder + "the writes that only it and this node's damaged store held are then lost"
 		}

@@ -34,39 +34,69 @@ func TestDecideOnLostRecords(t *testing.T) {
 	electing := func(r *report) { r.Leaderless = 1 }
 	olderFolder := func(r *report) { r.External = 200 }
 	aims := func(index uint64) func(*report) { return func(r *report) { r.goals = logEnds{"a": {1, index}} } }
+	emptyA := func(r *report) { r.Logs["a"] = logEnd{} }
 	lacksA := func(r *report) { delete(r.Logs, "a") }
 	for name, c := range map[string]struct {
 		all    roll // the first one decides
 		step   step
 		advice string
 	}{
-		"torn, alone":                      {roll{stopped("n1", 5, 5, tornIn("a"))}, withhold, "empty --data"},
-		"torn, a node is away":             {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 5, 5)}, withhold, "empty --data"},
-		"torn, one other is ahead":         {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 4, 5), stopped("n3", 6, 5)}, withhold, ""},
-		"torn, in another log":             {roll{stopped("n1", 5, 5, tornIn("b")), stopped("n2", 4, 5), stopped("n3", 6, 5)}, vote, ""},
-		"torn, no other is ahead":          {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 4, 5), stopped("n3", 5, 5)}, vote, ""},
-		"torn, both others are ahead":      {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 6, 5)}, vote, ""},
-		"torn, they go on writing":         {roll{stopped("n1", 5, 5, tornIn("a"), aims(6)), stopped("n2", 7, 5, votes), stopped("n3", 9, 5, leads)}, vote, ""},
-		"torn, the lost node is replaced":  {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 0, 0, empty)}, vote, ""},
-		"torn, another is damaged":         {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 6, 5, broken)}, vote, ""},
-		"torn, another is older":           {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 1, 1, olderFolder)}, vote, ""},
-		"older, another is torn":           {roll{stopped("n3", 1, 1, olderFolder), stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5)}, withhold, ""},
-		"its stream was deleted":           {roll{stopped("n1", 0, 5, tornIn("a"), lacksA), stopped("n2", 0, 5, lacksA)}, vote, ""},
-		"its log was deleted":              {roll{stopped("n1", 0, 5, tornIn("a"), lacksA), stopped("n2", 4, 5)}, withhold, "empty --data"},
-		"damaged, a node is away":          {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes)}, withhold, "cluster rescue --data /data"},
-		"damaged, the other has as much":   {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes)}, withhold, "empty --data"},
-		"damaged, one other lags":          {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes), stopped("n3", 6, 5, leads)}, withhold, ""},
-		"damaged, it has caught up":        {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes), stopped("n3", 6, 5, leads)}, renew, ""},
-		"damaged, replaced node, covered":  {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes), stopped("n3", 0, 0, empty)}, renew, ""},
-		"damaged, replaced node, had more": {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes), stopped("n3", 0, 0, empty)}, withhold, "cluster rescue"},
-		"two are damaged, one has all":     {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, broken), stopped("n3", 6, 5)}, renew, ""},
-		"two are damaged, and had more":    {roll{stopped("n1", 4, 5, broken), stopped("n2", 6, 5, broken), stopped("n3", 5, 5)}, restore, ""},
-		"an earlier release elects":        {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes, electing), stopped("n3", 6, 5, leads)}, withhold, ""},
-		"an earlier release serves":        {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes), stopped("n3", 6, 5, leads)}, renew, ""},
+		"torn, alone":                       {roll{stopped("n1", 5, 5, tornIn("a"))}, withhold, "empty --data"},
+		"torn, a node is away":              {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 5, 5)}, withhold, "empty --data"},
+		"torn, one other is ahead":          {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 4, 5), stopped("n3", 6, 5)}, withhold, ""},
+		"torn, in another log":              {roll{stopped("n1", 5, 5, tornIn("b")), stopped("n2", 4, 5), stopped("n3", 6, 5)}, vote, ""},
+		"torn, no other is ahead":           {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 4, 5), stopped("n3", 5, 5)}, vote, ""},
+		"torn, both others are ahead":       {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 6, 5)}, vote, ""},
+		"torn, they go on writing":          {roll{stopped("n1", 5, 5, tornIn("a"), aims(6)), stopped("n2", 7, 5, votes), stopped("n3", 9, 5, leads)}, vote, ""},
+		"torn, the lost node is replaced":   {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 0, 0, empty)}, vote, ""},
+		"torn, another is damaged":          {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 6, 5, broken)}, vote, ""},
+		"torn, another is older":            {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5), stopped("n3", 1, 1, olderFolder)}, vote, ""},
+		"older, another is torn":            {roll{stopped("n3", 1, 1, olderFolder), stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5)}, withhold, ""},
+		"its stream was deleted":            {roll{stopped("n1", 0, 5, tornIn("a"), lacksA), stopped("n2", 0, 5, lacksA)}, vote, ""},
+		"its log was deleted":               {roll{stopped("n1", 0, 5, tornIn("a"), lacksA), stopped("n2", 4, 5)}, withhold, "empty --data"},
+		"damaged, a node is away":           {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes)}, withhold, "cluster rescue --data /data"},
+		"damaged, the other has as much":    {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes)}, withhold, "empty --data"},
+		"damaged, one other lags":           {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes), stopped("n3", 6, 5, leads)}, withhold, ""},
+		"damaged, it has caught up":         {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes), stopped("n3", 6, 5, leads)}, renew, ""},
+		"damaged, replaced node, covered":   {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes), stopped("n3", 0, 0, empty)}, renew, ""},
+		"damaged, replaced node, had more":  {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, votes), stopped("n3", 0, 0, empty)}, withhold, "cluster rescue"},
+		"two are damaged, one has all":      {roll{stopped("n1", 6, 5, broken), stopped("n2", 4, 5, broken), stopped("n3", 6, 5)}, renew, ""},
+		"two are damaged, and had more":     {roll{stopped("n1", 4, 5, broken), stopped("n2", 6, 5, broken), stopped("n3", 5, 5)}, restore, ""},
+		"damaged, one has yet to get a log": {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes, emptyA), stopped("n3", 6, 5, leads)}, renew, ""},
+		"torn, one has yet to get a log":    {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5, votes, emptyA), stopped("n3", 6, 5, leads)}, vote, ""},
+		"an earlier release elects":         {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes, electing), stopped("n3", 6, 5, leads)}, withhold, ""},
+		"an earlier release serves":         {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes), stopped("n3", 6, 5, leads)}, renew, ""},
 	} {
 		if d := c.all.decide(c.all[0]); d.step != c.step || !strings.Contains(d.advice, c.advice) || c.advice == "" && d.advice != "" {
 			t.Errorf("%s: %+v", name, d)
 		}
+	}
+}
+
+// In a larger cluster the meta group has a majority, while a stream's group may have none.
+func TestDecideOnLostRecordsAmongFive(t *testing.T) {
+	node := func(name string, changes ...func(*report)) report {
+		r := stopped(name, 5, 5, changes...)
+		r.Members = nil
+		for _, other := range []string{"n1", "n2", "n3", "n4", "n5"} {
+			if other != name {
+				r.Members = append(r.Members, peerID(other))
+			}
+		}
+		return r
+	}
+	broken := func(r *report) { r.Damage = "a file" }
+	ahead := func(r *report) { r.Logs["a"] = logEnd{1, 6} }
+	outside := func(r *report) { r.Withheld, r.Logs = false, logEnds{metaGroup: {1, 1}} }
+	n4, n5 := node("n4", outside), node("n5", outside, func(r *report) { r.Leader, r.Peers = true, map[string]string{"1": "", "2": "", "3": "", "4": ""} })
+	if all := (roll{node("n1", broken, ahead), node("n2"), n4, n5}); all.decide(all[0]).step != withhold || all.decide(all[0]).advice == "" {
+		t.Errorf("a replica is away: %+v", all.decide(all[0]))
+	}
+	if all := (roll{node("n1", tornIn("a")), node("n2", broken), node("n3", ahead), n4, n5}); all.decide(all[0]).step != vote {
+		t.Errorf("another replica is damaged: %+v", all.decide(all[0]))
+	}
+	if all := (roll{node("n1", broken), node("n2", broken), node("n3"), n4, n5}); all.decide(all[0]).step != renew {
+		t.Errorf("two replicas are damaged: %+v", all.decide(all[0]))
 	}
 }
 

@@ -118,8 +118,7 @@ func (r *Rescue) fill(ctx context.Context) error {
 		if err := linkStream(filepath.Join(streamsFolder(r.cfg.Dir), name), to, events.TakesWrites(name)); err != nil {
 			return err
 		}
-		index := filepath.Join(to, blocksFolder, indexFile) // it may be ahead of the blocks: see [streamSpans.dropIndexesAhead]
-		if err := errors.Join(unshareInvalid(to), makeSingle(to), ignoreMissing(os.Remove(index))); err != nil {
+		if err := errors.Join(unshareInvalid(to), makeSingle(to)); err != nil {
 			return err
 		}
 	}

@@ -179,10 +179,11 @@ func (m *Member) revive(ctx context.Context) error {
 	if err := m.stopJetStream(ctx); err != nil {
 		return err
 	}
-	found, err := inspectStore(m.cfg, m.corrupt.Swap(false))
+	found, err := inspectStore(m.cfg, m.corrupt.Load())
 	if err != nil {
 		return err
 	}
+	m.corrupt.Store(false)
 	if found.Damage == "" { // a torn record is the write that failed, and was not acknowledged
 		return m.reopen(ctx)
 	}

@@ -185,7 +185,7 @@ func (c *storeCheck) checkBlocks(dir string) error {
 			bad.torn = (n >= unsynced || purged) && looksTorn(content, bad.valid)
 		}
 		if c.onBlock != nil && !isRaftLog {
-			c.onBlock(checkedBlock{bad, files.path(n), content, indexed})
+			c.onBlock(checkedBlock{bad, content, indexed})
 		}
 		if cut == nil && bad.valid == len(content) {
 			continue
@@ -203,7 +203,6 @@ func (c *storeCheck) checkBlocks(dir string) error {
 // checkedBlock is a block of a stream, which may be valid to its end.
 type checkedBlock struct {
 	badBlock
-	file    string
 	content []byte
 	indexed bool // the earlier blocks were not read
 }

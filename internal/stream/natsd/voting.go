@@ -370,7 +370,7 @@ func (v *voter) withhold(found inspection) {
 		v.cfg.Log.Error("the NATS store of this node is damaged", "damage", found.Damage)
 	}
 	v.change(func(s *storeStatus) {
-		s.Withheld, s.lostRecords, v.ends, v.goals = true, found.lostRecords, found.ends, nil
+		s.Withheld, s.lostRecords, v.ends = true, found.lostRecords, found.ends
 	})
 }
 
@@ -552,7 +552,10 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	}
 	quarantined := quarantinedStores(m.cfg.Dir)
 	v.mu.Lock()
-	v.roll, v.decision, v.goals, v.failure = all, decision, goals, err
+	v.roll, v.decision, v.goals, v.failure = all, decision, nil, err
+	if decision.step == withhold { // otherwise they are done with, and would be too low for a later loss
+		v.goals = goals
+	}
 	v.status.Quarantined, v.status.Reason, v.status.Advice = quarantined, decision.reason, decision.advice
 	started := v.admitted
 	v.mu.Unlock()
