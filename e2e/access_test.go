@@ -101,6 +101,9 @@ func TestGuardedSites(t *testing.T) {
 	l.demandComplete(west)
 
 	peerMayOnlyFollow(t, east, west, cert)
+	if guest(t, east, cert, west.sharedKey()) != nil {
+		t.Error("a new peer can log in with its site key")
+	}
 
 	east.must("mirror", "demote", "vms/prod")
 	west.promote("vms/prod")
@@ -120,12 +123,13 @@ func TestGuardedSites(t *testing.T) {
 	awaitLevel(t, east, west, "vms/prod")
 	sameContent(t, east, west, "vms/prod/a")
 
+	pairingKeys := []*keys.Key{east.keyAt(west), west.keyAt(east)}
 	removedPeerIsOut(t, east, west, cert)
 	r := west.run("mirror", "peer", "import-token", "vms", "--token-file", file, "-o", "json")
 	if e := r.problem(t); r.code == 0 {
 		t.Errorf("a token was used twice: %+v", e)
 	}
-	secretsAreNowhere(t, []*site{east, west}, token)
+	secretsAreNowhere(t, []*site{east, west}, token, pairingKeys...)
 }
 
 // guest comes in at a site with a key; nil if it is refused.
@@ -207,11 +211,7 @@ func bearerMayOnlyJoin(t *testing.T, s *site, cert string, key *keys.Key) {
 // peerMayOnlyFollow tries with the key of a site what is not a peer's.
 func peerMayOnlyFollow(t *testing.T, at, of *site, cert string) {
 	t.Helper()
-	key, err := keys.Load(filepath.Join(of.data(), "site.nk"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	nc := awaitGuest(t, at, cert, key)
+	nc := awaitGuest(t, at, cert, of.keyAt(at))
 	defer nc.Close()
 	private, shared := directoryID(at, "private/secret"), directoryID(at, "vms/prod")
 	stream := events.JournalStream(events.DirectoryName{Pool: "private", Path: "/secret"}, private)
@@ -240,10 +240,7 @@ func directoryID(s *site, name string) events.DirectoryID {
 // in again.
 func removedPeerIsOut(t *testing.T, at, of *site, cert string) {
 	t.Helper()
-	key, err := keys.Load(filepath.Join(of.data(), "site.nk"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	key := of.keyAt(at)
 	nc := awaitGuest(t, at, cert, key)
 	at.must("mirror", "peer", "remove", "vms", of.name)
 	await(t, waitTimeout, "the connection of the former peer is closed", func() error {
@@ -254,9 +251,9 @@ func removedPeerIsOut(t *testing.T, at, of *site, cert string) {
 	}
 }
 
-// secretsAreNowhere looks for the secrets of a token and of key files in all that the sites
+// secretsAreNowhere looks for the secrets of a token, of key files and of derived keys in all that the sites
 // have written and show: logs at debug level, the store of NATS, status.
-func secretsAreNowhere(t *testing.T, sites []*site, token string) {
+func secretsAreNowhere(t *testing.T, sites []*site, token string, derived ...*keys.Key) {
 	t.Helper()
 	content := tokenContent(t, token)
 	secrets := map[string]string{"the token": token, "its secret": content["secret"].(string), "its seed": content["seed"].(string)}
@@ -276,6 +273,13 @@ func secretsAreNowhere(t *testing.T, sites []*site, token string) {
 			}
 			secrets[file] = strings.TrimSpace(string(text))
 		}
+	}
+	for _, key := range derived {
+		seed, err := key.Seed()
+		if err != nil {
+			t.Fatal(err)
+		}
+		secrets["the seed of "+key.Public()] = seed
 	}
 	for _, s := range sites {
 		shown := s.must("status", "-o", "json") + s.must("mirror", "peer", "list", "vms", "-o", "json") + s.must("events")

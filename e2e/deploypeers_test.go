@@ -33,7 +33,8 @@ func TestDeployedPeers(t *testing.T) {
 	l := newLoad(t, 16<<20, "vms/prod/a")
 	failOverAndBack(t, l, east, west)
 
-	key := west.siteKey()
+	east.awaitShutOut(west.siteKey())
+	key := pairingKey(t, west.siteKey(), west.site, east.site)
 	t.Run("peer", func(t *testing.T) { east.visit(t, key).demandRefused(east.notForPeers()) })
 	t.Run("token", func(t *testing.T) {
 		bearer := bearerOf(t, east.must("mirror", "peer", "create-token", "vms"))
@@ -119,7 +120,7 @@ func (i *installation) notForPeers() []string {
 	}
 }
 
-// siteKey is the key with which a site comes in at others.
+// siteKey is the key from which a site derives its pairing keys.
 func (i *installation) siteKey() *keys.Key {
 	i.t.Helper()
 	key, err := keys.Load(filepath.Join(i.dir, "tidemark/node/site.nk"))

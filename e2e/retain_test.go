@@ -11,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -121,10 +120,7 @@ func TestAttackerAtThePrimary(t *testing.T) {
 // demandPeerIsRefused sends west, with east's key as its peer, the requests that could end or use its retention.
 func demandPeerIsRefused(t *testing.T, east, west *site, dir string, p api.RetainedPoint) {
 	t.Helper()
-	key, err := keys.Load(filepath.Join(east.data(), "site.nk"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	key := east.keyAt(west)
 	refusals := make(chan error, 16)
 	nc, err := nats.Connect(west.url(), append(key.Options(), nats.RootCAs(west.ca),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { refusals <- err }))...)

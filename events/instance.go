@@ -34,7 +34,7 @@ type Heartbeat struct {
 }
 
 // InstanceAdded records the first heartbeat of a service of a node, or of a new incarnation of it. It is repeated once
-// if a notifier of an earlier release left out the failure timeout.
+// if a notifier of an earlier release left out a trait.
 type InstanceAdded struct {
 	Node        string `json:"node"`
 	Service     string `json:"service"`
@@ -60,6 +60,8 @@ type Traits struct {
 	FailureTimeout FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 	// Authority is the certificate, in PEM, of the site's own authority, if that has signed the certificate at URL.
 	Authority string `json:"authority,omitempty"`
+	// PairingKeys is set by a release that supports [PairingKeys].
+	PairingKeys bool `json:"pairing_keys,omitempty"`
 }
 
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.

@@ -79,8 +79,8 @@ type TokenCreated struct {
 	Key string `json:"key,omitempty"`
 }
 
-// PeerAdded records that another site became a peer of a pool, or that a peer has a new address. In the second case all
-// other fields are unchanged, including At.
+// PeerAdded records that another site became a peer of a pool, or that a peer has a new address or other
+// [PairingKeys]. In the second case all other fields are unchanged, including At.
 type PeerAdded struct {
 	Pool string `json:"pool"`
 	Peer string `json:"peer"` // the peer site's UUID
@@ -95,8 +95,8 @@ type PeerAdded struct {
 	// only at the site that created it.
 	Token string  `json:"token,omitempty"`
 	At    Instant `json:"at"`
-	// Key is the public key with which the peer connects to this site. If it is empty, the peer can connect only if this
-	// site requires no authentication.
+	// Key is the public half of the peer's site key, with which it signs its messages, and connects to this site unless
+	// PairingKeyOnly is set. If it is empty, the peer can connect only if this site requires no authentication.
 	Key string `json:"key,omitempty"`
 	// Auth is set if the peer's NATS requires authentication. This site then connects with its own key.
 	Auth bool `json:"auth,omitempty"`
@@ -108,6 +108,18 @@ type PeerAdded struct {
 	// Authority is the certificate, in PEM, of the peer's own authority. It is trusted for this peer alone, and no other
 	// is. Like URL it may change. Releases 0.1.0 and 0.2.0 ignore it.
 	Authority string `json:"authority,omitempty"`
+	PairingKeys
+}
+
+// PairingKeys says how two sites log in at each other. A site's pairing key is one that it uses at a single peer, so
+// that no other peer can pass on a challenge for it. Releases up to 0.3.0 ignore these fields, and use the site keys.
+type PairingKeys struct {
+	// PairingKey is the public half of the peer's pairing key, which this site admits.
+	PairingKey string `json:"pairing_key,omitempty"`
+	// PairingKeyOnly is set once the peer uses PairingKey. This site then refuses the peer's site key.
+	PairingKeyOnly bool `json:"pairing_key_only,omitempty"`
+	// DialsWithPairingKey is set while this site logs in at the peer with its own pairing key.
+	DialsWithPairingKey bool `json:"dials_with_pairing_key,omitempty"`
 }
 
 // PoolThere returns the pool's name at the peer.

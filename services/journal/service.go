@@ -161,7 +161,7 @@ func (s *Service) Run(ctx context.Context) error {
 		return s.shared.Run(inner, s, func() { close(s.started) }, rpc.OnEach(api.LocalAbandon, s.stranded.abandon))
 	})
 	group.Go(func() error { return s.followSettings(inner) })
-	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[api.Endpoint]*nats.Conn{}}
+	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}
 	group.Go(func() error { return peerWatch.run(inner) })
 	return group.Wait()
 }

@@ -35,13 +35,13 @@ type splitBrainWatch struct {
 	deps        Deps
 	clients     *host.Clients
 	directories func() []*directory
-	conns       map[api.Endpoint]*nats.Conn
+	conns       map[peers.Endpoint]*nats.Conn
 	// settled has the directories that needed no query, each with a channel that is closed when that may have changed.
 	settled map[*directory]<-chan struct{}
 }
 
 func (w *splitBrainWatch) run(ctx context.Context) error {
-	defer w.closeConnsIf(func(api.Endpoint) bool { return true })
+	defer w.closeConnsIf(func(peers.Endpoint) bool { return true })
 	for {
 		select {
 		case <-wait.Tick(watchInterval):
@@ -61,7 +61,7 @@ type survey struct {
 // poll queries every peer once. A peer that does not reply changes nothing.
 func (w *splitBrainWatch) poll(ctx context.Context) {
 	surveys := w.surveys(ctx)
-	w.closeConnsIf(func(at api.Endpoint) bool {
+	w.closeConnsIf(func(at peers.Endpoint) bool {
 		return !slices.ContainsFunc(surveys, func(s survey) bool { return peers.EndpointOf(s.peer) == at })
 	})
 	var group errgroup.Group
@@ -160,7 +160,7 @@ func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 }
 
 // closeConnsIf closes and forgets the peer connections whose endpoint matches.
-func (w *splitBrainWatch) closeConnsIf(matches func(api.Endpoint) bool) {
+func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 	for at, conn := range w.conns {
 		if matches(at) {
 			conn.Close()

@@ -139,7 +139,7 @@ func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 			Node: k.Node, Service: k.Service, Incarnation: latest.incarnation, Traits: latest.traits, Lease: latest.lease, At: events.InstantOf(now),
 		}
 	}
-	return addFailureTimeout(k, known, latest)
+	return completeTraits(k, known, latest)
 }
 
 const (

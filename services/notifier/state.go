@@ -15,8 +15,9 @@ type Instance struct {
 	Alive       bool
 	Since       events.Instant
 	Lease       uint64 // see [events.InstanceAdded]
-	// FailureTimeout is that of [events.Traits].
+	// FailureTimeout and PairingKeys are those of [events.Traits].
 	FailureTimeout events.FailureTimeout
+	PairingKeys    bool
 	// Silent is when the instance was presumed dead for lack of heartbeats. It is zero if the instance is alive or has
 	// left.
 	Silent events.Instant
@@ -88,7 +89,7 @@ func (s *State) applyAdded(f *events.InstanceAdded) {
 		i.addFormer(i.Incarnation)
 	}
 	i.Incarnation, i.Alive, i.Since, i.Silent = f.Incarnation, true, f.At, 0
-	i.Lease, i.FailureTimeout = f.Lease, f.FailureTimeout
+	i.Lease, i.FailureTimeout, i.PairingKeys = f.Lease, f.FailureTimeout, f.PairingKeys
 	s.Instances[k] = i
 }
 

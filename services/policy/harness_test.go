@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -38,6 +39,7 @@ type world struct {
 	bus    *bus.Bus
 	node   site.Node
 	log    *slog.Logger
+	dialer peers.Dialer
 
 	mu    sync.Mutex // protects what follows
 	read  map[string]uint64
@@ -60,8 +62,14 @@ func newLoggedWorld(t *testing.T, name string, log *slog.Logger) *world {
 // newUncheckedWorld is for a site whose streams will not have its whole history.
 func newUncheckedWorld(t *testing.T, name string, log *slog.Logger) *world {
 	t.Helper()
+	return startWorld(t, name, log, false)
+}
+
+// startWorld starts a site's NATS, which requires keys if auth is set.
+func startWorld(t *testing.T, name string, log *slog.Logger, auth bool) *world {
+	t.Helper()
 	server, err := natsd.Start(t.Context(), natsd.Config{
-		Name: name, Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Log: log,
+		Name: name, Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Log: log, Auth: auth,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -76,13 +84,13 @@ func newUncheckedWorld(t *testing.T, name string, log *slog.Logger) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.node = site.Node{Site: instance, Name: "node-1", Incarnation: "inc-1", URL: server.URL()}
+	w.node = site.Node{Site: instance, Name: "node-1", Incarnation: "inc-1", URL: server.URL(), Auth: auth}
 	return w
 }
 
 func (w *world) connect() *bus.Bus {
 	w.t.Helper()
-	b, err := bus.Connect(bus.Config{Name: "test", URL: w.server.URL(), Log: w.log})
+	b, err := bus.Connect(bus.Config{Name: "test", URL: w.server.URL(), Log: w.log, Options: w.server.Key().Options()})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -115,7 +123,9 @@ func (w *world) run(what string, f func(context.Context) error) (stop func()) {
 
 func (w *world) startPolicy() (*policy.Service, func()) {
 	w.t.Helper()
-	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(w.t, policy.DefaultTimeouts())})
+	p := policy.New(policy.Deps{
+		Bus: w.connect(), Node: w.node, Log: w.log, Dialer: w.dialer, Timeouts: sitetest.Timeouts(w.t, policy.DefaultTimeouts()),
+	})
 	stop := w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 	return p, stop

@@ -50,8 +50,31 @@ func newPoolUsers(before *poolUsers) *poolUsers {
 
 // formerPeer is a site that may still connect to find out that it is no longer a peer.
 type formerPeer struct {
-	key   string
+	was   events.PeerAdded
 	until events.Instant
+}
+
+// loginKeys returns the valid keys with which a peer may log in: both while it switches to its pairing key.
+func loginKeys(peer events.PeerAdded) []string {
+	all := []string{peer.PairingKey}
+	if !peer.PairingKeyOnly {
+		all = append(all, peer.Key)
+	}
+	return slices.DeleteFunc(all, func(key string) bool { return !nkeys.IsValidPublicUserKey(key) })
+}
+
+// formerKeys returns the keys with which a former peer may log in. If it still shares another pool, they are those of
+// that pool, which may have changed since the removal.
+func (u *PeerUsers) formerKeys(f formerPeer) (all []string) {
+	for _, p := range u.pools {
+		if peer, ok := p.peers[f.was.Peer]; ok && peer.Key == f.was.Key {
+			all = append(all, loginKeys(peer)...)
+		}
+	}
+	if all == nil {
+		return loginKeys(f.was)
+	}
+	return all
 }
 
 type tokenUser struct {
@@ -146,9 +169,9 @@ func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 	switch was := p.peers[f.Peer]; {
 	case !nkeys.IsValidPublicUserKey(was.Key):
 	case f.ByPeer:
-		p.former[f.Peer] = formerPeer{was.Key, f.At + events.Instant(joinGrace)}
+		p.former[f.Peer] = formerPeer{was, f.At + events.Instant(joinGrace)}
 	case was.Direction == events.SendOnly:
-		p.former[f.Peer] = formerPeer{was.Key, f.At + events.Instant(formerPeerRetention)}
+		p.former[f.Peer] = formerPeer{was, f.At + events.Instant(formerPeerRetention)}
 	}
 	delete(p.peers, f.Peer)
 	for id, t := range p.tokens {
@@ -161,8 +184,8 @@ func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 
 // removalReported shortens a former peer's access to the time needed to deliver the reply that reports its removal.
 func (p *poolUsers) removalReported(f *events.PeerRemovalTold) {
-	if was, ok := p.former[f.Peer]; ok {
-		p.former[f.Peer] = formerPeer{was.key, min(was.until, f.At+events.Instant(joinGrace))}
+	if former, ok := p.former[f.Peer]; ok {
+		p.former[f.Peer] = formerPeer{former.was, min(former.until, f.At+events.Instant(joinGrace))}
 	}
 }
 
@@ -217,10 +240,13 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 	}
 	for name, p := range u.pools {
 		for _, peer := range p.peers {
-			if nkeys.IsValidPublicUserKey(peer.Key) && peer.Direction != events.ReceiveOnly {
-				user := of(peer.Key)
+			if peer.Direction == events.ReceiveOnly {
+				continue
+			}
+			for _, key := range loginKeys(peer) {
+				user := of(key)
 				user.grants, user.hellos = append(user.grants, u.poolGrant(name, p)), append(user.hellos, hello(name))
-				user.parts = u.addParts(user.parts, peer.Key, name, p)
+				user.parts = u.addParts(user.parts, key, name, p)
 			}
 		}
 		for _, t := range p.tokens {
@@ -230,8 +256,11 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 			}
 		}
 		for _, f := range p.former {
-			if admits(f.until) {
-				user := of(f.key)
+			if !admits(f.until) {
+				continue
+			}
+			for _, key := range u.formerKeys(f) {
+				user := of(key)
 				user.hellos = append(user.hellos, hello(name))
 			}
 		}

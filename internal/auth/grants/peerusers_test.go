@@ -198,3 +198,25 @@ func TestPeersOfARemovedPool(t *testing.T) {
 	s.say(&events.PeerRemovalTold{Pool: "vms", Peer: "s", At: noon})
 	s.demand("it knows", noon+events.Instant(time.Minute))
 }
+
+// A peer's site key stops working when it has switched, also for a pool that it shared before.
+func TestPairingKeyReplacesTheSiteKey(t *testing.T) {
+	s := newStage(t)
+	west := func(pool string, k events.PairingKeys) *events.PeerAdded {
+		return &events.PeerAdded{Pool: pool, Peer: "w", Key: s.key("site"), Direction: events.SendOnly, PairingKeys: k}
+	}
+	admitted := events.PairingKeys{PairingKey: s.key("pairing")}
+	switched := events.PairingKeys{PairingKey: s.key("pairing"), PairingKeyOnly: true}
+	s.say(&events.PoolCreated{Pool: "vms"}, &events.PoolCreated{Pool: "old"},
+		west("vms", events.PairingKeys{}), west("old", events.PairingKeys{}), &events.PeerRemoved{Pool: "old", Peer: "w", At: noon})
+	s.demand("before the switch", noon, "site")
+	s.say(west("vms", admitted))
+	s.demand("during the switch", noon, "pairing", "site")
+	s.say(west("vms", switched))
+	s.demand("after the switch", noon, "pairing")
+	if !s.may("pairing", "tidemark.api.shared.vms.list") || !s.may("pairing", "tidemark.api.shared.old.leave") {
+		t.Error("the pairing key lacks a permission of the site key")
+	}
+	s.say(&events.PeerRemoved{Pool: "vms", Peer: "w", At: noon}, &events.PeerRemovalTold{Pool: "old", Peer: "w", At: noon})
+	s.demand("after the removal", noon+events.Instant(time.Minute), "pairing")
+}

@@ -4,6 +4,9 @@ package keys
 
 import (
 	"bytes"
+	"crypto/ed25519"
+	"crypto/hkdf"
+	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -109,6 +112,25 @@ func (k *Key) store(file string) error {
 		return err
 	}
 	return os.Link(draft.Name(), file)
+}
+
+// Pairing derives from a site's key the key with which that site logs in at the peer with a UUID. All nodes of the site
+// get the same one, so none stores it. It reveals nothing of k, or of the key for another peer.
+func (k *Key) Pairing(peer string) (*Key, error) {
+	secret, err := k.pair.Seed()
+	if err != nil {
+		return nil, fmt.Errorf("derive a pairing key: %w", err)
+	}
+	// Peers store the public half, so these words must never change.
+	seed, err := hkdf.Key(sha256.New, secret, []byte("tidemark site"), "pairing key for "+peer, ed25519.SeedSize)
+	if err != nil {
+		return nil, fmt.Errorf("derive a pairing key: %w", err)
+	}
+	pair, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, seed)
+	if err != nil {
+		return nil, fmt.Errorf("derive a pairing key: %w", err)
+	}
+	return of(pair)
 }
 
 // Public returns the public half.

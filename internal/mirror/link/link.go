@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/peers"
-	"tidemark/internal/proto/api"
 )
 
 // Links are the links of one service to its peers.
@@ -31,20 +30,14 @@ type Links struct {
 	running sync.WaitGroup
 
 	mu    sync.Mutex
-	links map[key]*pending
+	links map[peers.Endpoint]*pending // a peer that has moved gets another link
 }
 
 // New returns the links of a service that has none yet.
 func New(name string, dialer peers.Dialer, log *slog.Logger) *Links {
-	l := &Links{name: name, dialer: dialer, log: log, links: map[key]*pending{}}
+	l := &Links{name: name, dialer: dialer, log: log, links: map[peers.Endpoint]*pending{}}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l
-}
-
-// key identifies a link: a peer that has moved gets another.
-type key struct {
-	peer string
-	at   api.Endpoint
 }
 
 // pending is the result of dialling a link, or a dial in progress.
@@ -113,7 +106,7 @@ const idleTimeout = 5 * time.Second
 
 // Join returns a link to a peer, and connects if there is none. The caller must call Leave.
 func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) {
-	at := key{peer.Peer, peers.EndpointOf(peer)}
+	at := peers.EndpointOf(peer)
 	for {
 		p := l.findOrDial(at, peer)
 		select {
@@ -135,7 +128,7 @@ func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) 
 }
 
 // findOrDial returns the live or pending link to a peer, or begins to dial one.
-func (l *Links) findOrDial(at key, peer events.PeerAdded) *pending {
+func (l *Links) findOrDial(at peers.Endpoint, peer events.PeerAdded) *pending {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if p := l.links[at]; p != nil && (p.link == nil || p.link.Ended.Err() == nil) {

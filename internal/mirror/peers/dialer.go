@@ -28,7 +28,7 @@ import (
 // Dialer holds the credentials with which a site connects to others. The zero value has no key, and trusts the system's
 // certificates.
 type Dialer struct {
-	// Key is the site's own, the same for all its nodes; nil: it has none.
+	// Key is the site's own, the same for all its nodes; nil: it has none. The pairing keys are derived from it.
 	Key *keys.Key
 	// Trust verifies the certificate of a peer that has no authority of its own; nil: the system's authorities.
 	Trust *tls.Config
@@ -45,6 +45,31 @@ func (d Dialer) Public() string {
 	return d.Key.Public()
 }
 
+// PairingKey returns the public half of the site's pairing key for the peer with a UUID; empty: it has none.
+func (d Dialer) PairingKey(peer string) string {
+	if d.Key == nil {
+		return ""
+	}
+	key, err := d.Key.Pairing(peer)
+	if err != nil {
+		return ""
+	}
+	return key.Public()
+}
+
+// loginKey returns the key with which the site logs in at a peer, or nil if the peer requires none.
+func (d Dialer) loginKey(peer events.PeerAdded) (*keys.Key, error) {
+	switch {
+	case !peer.Auth:
+		return nil, nil //nolint:nilnil // a nil key does not authenticate
+	case d.Key == nil:
+		return nil, fault.New(fault.Denied, "site %s admits only known users, and this process has no key of this site: name it with --site-key", peer.Site)
+	case peer.DialsWithPairingKey:
+		return d.Key.Pairing(peer.Peer)
+	}
+	return d.Key, nil
+}
+
 // Route returns the URL and options for a connection to a peer.
 func (d Dialer) Route(peer events.PeerAdded) (url string, options []nats.Option, err error) {
 	if peer.SameSite {
@@ -56,13 +81,11 @@ func (d Dialer) Route(peer events.PeerAdded) (url string, options []nats.Option,
 
 // Options returns what a connection to a peer needs besides its address.
 func (d Dialer) Options(peer events.PeerAdded) ([]nats.Option, error) {
-	if !peer.Auth {
-		return d.With(nil, peer.Authority)
+	key, err := d.loginKey(peer)
+	if err != nil {
+		return nil, err
 	}
-	if d.Key == nil {
-		return nil, fault.New(fault.Denied, "site %s admits only known users, and this process has no key of this site: name it with --site-key", peer.Site)
-	}
-	return d.With(d.Key, peer.Authority)
+	return d.With(key, peer.Authority)
 }
 
 // With returns the options for a connection to another site that authenticates with key, or not at all if key is nil.
@@ -82,9 +105,16 @@ func (d Dialer) With(key *keys.Key, authority string) ([]nats.Option, error) {
 	return options, nil
 }
 
-// EndpointOf returns where and how a peer is reached. Connections to equal endpoints are interchangeable.
-func EndpointOf(peer events.PeerAdded) api.Endpoint {
-	return api.Endpoint{URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority}
+// Endpoint is where and how a peer is reached. Connections to equal endpoints are interchangeable.
+type Endpoint struct {
+	api.Endpoint
+	peer       string
+	pairingKey bool
+}
+
+// EndpointOf returns the endpoint of a peer.
+func EndpointOf(peer events.PeerAdded) Endpoint {
+	return Endpoint{api.Endpoint{URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority}, peer.Peer, peer.Auth && peer.DialsWithPairingKey}
 }
 
 // ClassifyDialError classifies a failure to reach another site's NATS by what an operator must do about it. whose
@@ -122,7 +152,11 @@ const connectTimeout = 5 * time.Second
 // Visit connects to another site for a few requests. They should use the returned context, which ends when one of them
 // is denied. leave closes the connection, as does the end of ctx.
 func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (nc *nats.Conn, visit context.Context, leave func(), err error) {
-	options, err := d.Options(peer)
+	key, err := d.loginKey(peer)
+	if err != nil {
+		return nil, ctx, nil, err
+	}
+	options, err := d.With(key, peer.Authority)
 	if err != nil {
 		return nil, ctx, nil, err
 	}
@@ -136,8 +170,8 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 				end(errDenied)
 			}
 		}))
-	if peer.Auth {
-		options = append(options, nats.CustomInboxPrefix(grants.HelloInbox(d.Public())))
+	if key != nil {
+		options = append(options, nats.CustomInboxPrefix(grants.HelloInbox(key.Public())))
 	}
 	if nc, err = Reach(peer.URL, options...); err != nil {
 		end(nil)
@@ -184,10 +218,10 @@ func Cause(err error) string {
 	return err.Error()
 }
 
-// signedBytes returns the bytes that are signed for a request from site to site, with the key that the site connects
-// with. A grant proves that some peer of the pool sent the request; the signature proves which.
+// signedBytes returns the bytes that are signed for a request from site to site, with the site's key.
+// A grant proves that some peer of the pool sent the request; the signature proves which.
 //
-// The same key signs the nonces of every NATS server that the site connects to, and such a server may choose its nonce.
+// The same key signs the nonce of any peer that refuses the pairing key, and that peer may choose its nonce.
 // A nonce is always UTF-8 text, so these bytes begin with a byte that no text has. They include the subject, which
 // names the request and the pool.
 func signedBytes(subject string, body []byte) []byte {

@@ -45,7 +45,7 @@ type JoinRequest struct {
 	Direction events.Direction `json:"direction"`
 	// Number is the importing site's number; zero is not checked.
 	Number uint16 `json:"number"`
-	// Key is the public key with which the importing site will connect.
+	// Key is the public half of the importing site's key.
 	Key string `json:"key,omitempty"`
 	// Auth is set if the NATS at URL requires authentication.
 	Auth bool `json:"auth,omitempty"`
@@ -53,6 +53,16 @@ type JoinRequest struct {
 	RemotePool string `json:"remote_pool,omitempty"`
 	// Authority is that of [Endpoint], for URL. Releases 0.1.0 and 0.2.0 reject the field.
 	Authority string `json:"authority,omitempty"`
+	// Offer has a [KeyOffer] as its body. Releases up to 0.3.0 reject the field.
+	Offer *Signed `json:"key_offer,omitempty"`
+}
+
+// KeyOffer names a site's pairing key during a join. The site signs it with its site key.
+type KeyOffer struct {
+	Correspondents
+	Endpoint          // of the sender; empty if it only receives
+	Token      string `json:"token"` // the token's public id
+	PairingKey string `json:"pairing_key"`
 }
 
 // JoinReply identifies the joined site, and lists the site numbers that are taken.
@@ -65,8 +75,10 @@ type JoinReply struct {
 	// Taken is set if the importing site's number is among Numbers. That site was not admitted, and retries with another
 	// number.
 	Taken bool `json:"taken"`
-	// Key is the public key with which the answering site will connect.
+	// Key is the public half of the answering site's key.
 	Key string `json:"key,omitempty"`
+	// Offer is set if the answering site has accepted the request's offer. It has a [KeyOffer] as its body.
+	Offer *Signed `json:"key_offer,omitempty"`
 }
 
 // Peer is another site that shares a pool.
@@ -82,6 +94,8 @@ type Peer struct {
 	SameSite bool `json:"same_site,omitempty"`
 	// OwnAuthority is set if the peer's certificates are from its own authority, as with `serve --listen`.
 	OwnAuthority bool `json:"own_authority,omitempty"`
+	// PairingKeys is set if the two sites no longer log in at each other with their site keys.
+	PairingKeys bool `json:"pairing_keys,omitempty"`
 }
 
 // PeerRemoveRequest names a peer by UUID or site name.
@@ -126,6 +140,8 @@ type Contact struct {
 	URL  string `json:"url"` // where it is reached
 	// Pools are the pools that the peer shares.
 	Pools []string `json:"pools"`
+	// SiteKeyRefused is set if this site refuses the peer's site key, the only one that releases up to 0.3.0 have.
+	SiteKeyRefused bool `json:"site_key_refused,omitempty"`
 	Reach
 }
 
@@ -181,6 +197,12 @@ type Hello struct {
 	Pools   []string `json:"pools"` // that the sender believes it shares with the other site, by their names there
 	// Answering is set if this hello is sent while answering another. The receiver replies from its current state.
 	Answering bool `json:"answering,omitempty"`
+	// PairingKey is the public half of the sender's pairing key. It is empty while a node there runs a release up to 0.3.0.
+	PairingKey string `json:"pairing_key,omitempty"`
+	// DialsWithPairingKey is set if the sender no longer needs its site key to log in.
+	DialsWithPairingKey bool `json:"dials_with_pairing_key,omitempty"`
+	// AdmitsPairingKey is set if the sender admits the receiver's pairing key.
+	AdmitsPairingKey bool `json:"admits_pairing_key,omitempty"`
 }
 
 // HelloReply is the reply to a [Hello].
@@ -193,6 +215,10 @@ type HelloReply struct {
 	BackError string       `json:"back_error,omitempty"`
 	// Ended are those of the pools that are no longer shared.
 	Ended []Ending `json:"ended,omitempty"`
+	// HasPairingKey is set unless a node of the replying site runs a release up to 0.3.0.
+	HasPairingKey bool `json:"has_pairing_key,omitempty"`
+	// AdmitsPairingKey is set if the replying site admits the sender's pairing key.
+	AdmitsPairingKey bool `json:"admits_pairing_key,omitempty"`
 }
 
 // Ending names a peering of two sites that has ended. The pool has its name at the receiving site.

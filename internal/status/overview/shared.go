@@ -81,12 +81,24 @@ func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []W
 	}
 	var found []Warning
 	for _, t := range causes {
-		found = append(found, t.warning(affected[t], m, now))
+		w := t.warning(affected[t], m, now)
+		if t.state == api.ReplicaSilent && needsItsPairingKey(contacts, t.of) {
+			w.Do += Or + "if it has gone back to release 0.3.0 or earlier, remove the peer there, and import a new token"
+		}
+		found = append(found, w)
 	}
 	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
 		return affected[sharedCause{api.ReplicaSilent, p.Site}] != nil && p.BackError == ""
 	})
 	return append(found, PeerWarnings(contacts, now)...)
+}
+
+// needsItsPairingKey reports whether a site stays locked out after going back to a release without pairing keys. This
+// site asks any other peer for its version, but has no address of one that only receives.
+func needsItsPairingKey(contacts api.Contacts, site string) bool {
+	return slices.ContainsFunc(contacts.Peers, func(p api.Contact) bool {
+		return p.Site == site && p.State == api.ReceivesOnly && p.SiteKeyRefused
+	})
 }
 
 func (c sharedCause) warning(rows []Row, m Map, now time.Time) Warning {

@@ -88,7 +88,7 @@ func texts(field string) []string {
 		return []string{string(events.BalanceCount), string(events.BalanceSize)}
 	case "Reason":
 		return []string{events.ReasonSilent, "left"}
-	case "Key":
+	case "Key", "PairingKey":
 		return []string{"", userKey(1), userKey(2)}
 	case "Pool", "Node", "Peer", "Directory", "Name":
 		return []string{"a", "b"}
@@ -141,10 +141,10 @@ func (w *world) fill(v reflect.Value, field string) {
 func (w *world) adjust(fact events.Fact) bool {
 	switch f := fact.(type) {
 	case *events.PeerAdded:
-		if len(w.peers) > 0 && w.random.IntN(2) == 0 { // it has moved
-			url := f.URL
+		if len(w.peers) > 0 && w.random.IntN(2) == 0 { // it has moved, or has other keys
+			url, keys := f.URL, f.PairingKeys
 			*f = w.peers[len(w.peers)-1]
-			f.URL = url
+			f.URL, f.PairingKeys = url, keys
 		}
 		w.peers = append(w.peers, *f)
 	case *events.InstanceAdded:

@@ -13,14 +13,18 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// This file supports peers that run release 0.1.0 or 0.2.0.
+// This file supports peers that run a release up to 0.3.0.
 
 // requestJoin sends a join request. Release 0.1.0 rejects the field for another pool name. It does not need that name
 // for a receive-only peer, to which it sends no requests, so the request is then repeated without it. Release
-// 0.2.0, which may answer while a cluster is upgraded, rejects the authority; hellos bring that later.
+// 0.2.0, which may answer while a cluster is upgraded, rejects the authority; hellos bring that later. All
+// of them reject the offer of a pairing key.
 func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
 	reply, err := rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
 	switch {
+	case r.Offer != nil && rpc.IsUnknownField(err):
+		r.Offer = nil
+		return requestJoin(ctx, nc, r)
 	case r.Authority != "" && fault.CodeOf(err) == fault.Usage && strings.Contains(err.Error(), `unknown field "authority"`):
 		r.Authority = ""
 		return requestJoin(ctx, nc, r)

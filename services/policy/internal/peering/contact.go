@@ -35,6 +35,8 @@ type contact struct {
 	helloDenied, leaveDenied time.Time
 	unanswered               int // consecutive hellos without a responder
 	reverse                  api.ContactState
+	// keyUnused counts the consecutive replies by which the peer admitted a pairing key that the visit had not used.
+	keyUnused int
 	// answering is set while this site answers the peer's hello with a hello of its own.
 	answering    bool
 	announced    map[string]api.Address // the address that each node of the peer last announced
@@ -55,6 +57,8 @@ func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) t
 		switch {
 		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
 			return retryDelay(c.unanswered, to.Hello)
+		case c.keyUnused > 0: // its NATS server admits the key a moment later
+			return retryDelay(c.keyUnused, to.Hello)
 		case c.reverse == api.ContactUnknown:
 			return reverseCheckDelay
 		}
@@ -190,7 +194,10 @@ func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 	}
 	for _, r := range relations {
 		p := r.Peer
-		c := api.Contact{Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, Reach: api.Reach{State: api.ReceivesOnly}}
+		c := api.Contact{
+			Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, Reach: api.Reach{State: api.ReceivesOnly},
+			SiteKeyRefused: p.PairingKeyOnly && m.node.Auth,
+		}
 		if p.URL != "" {
 			known := m.contacts.get(p)
 			c.Reach = known.Reach

@@ -22,6 +22,9 @@
 // site stores it in the peer's record, and trusts it for that peer alone. A hello changes it only like an address: if
 // the peer has signed it, and answers under the new authority.
 //
+// A site logs in at each peer with a pairing key, while all nodes of both sites support that. A join exchanges these keys
+// (offer.go). An older pairing switches through hellos, and also switches back through them (keys.go).
+//
 // An import contacts the other site first, and adds the peer last. If it is interrupted, it can be repeated with the
 // same token, and adds nothing twice.
 //

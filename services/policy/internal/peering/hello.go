@@ -38,6 +38,7 @@ func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) 
 	if statelog.Get(m.stateLog, func(st *state.State) bool { return st.IsFollowedBy(conn.relation.Site) }) {
 		hello.Address = m.ownAddress()
 	}
+	m.describeKeys(&hello, conn)
 	pool := conn.relation.RemoteNames[conn.relation.HelloPool]
 	request, err := m.dialer.Sign(api.SharedHello(pool), pool, hello)
 	if err != nil {
@@ -80,7 +81,7 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	if err := json.Unmarshal(signed.Body, &hello); err != nil {
 		return reply, fault.New(fault.Usage, "hello: %w", err)
 	}
-	reply = api.HelloReply{Site: m.node.Site.UUID}
+	reply = api.HelloReply{Site: m.node.Site.UUID, HasPairingKey: m.pairingKey(hello.From) != ""}
 	if hello.To != reply.Site {
 		return reply, nil // the sender reached the wrong site, which the reply shows
 	}
@@ -93,7 +94,11 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	}
 	m.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // the sender supports hellos
 	reply.Address = m.ownAddress()
+	if peers.Proves(signed, api.SharedHello(signed.Pool), known.Key) { // also where NATS requires no keys yet
+		m.admitOffered(ctx, known, hello)
+	}
 	r := m.relationTo(hello.From)
+	reply.AdmitsPairingKey = r.Peer.PairingKey != ""
 	for _, f := range r.Former {
 		if slices.Contains(hello.Pools, f.Pool) {
 			reply.Ended = append(reply.Ended, api.Ending{Pool: f.Pool, Token: f.Token})
@@ -124,8 +129,8 @@ func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 }
 
 // checkReverse reports whether this site reaches the sender of a hello at its announced address, which it adopts if the
-// sender has moved. Unless the sender is known to be reachable, checkReverse first sends a hello in return, at most one
-// at a time.
+// sender has moved. Unless the sender is known to be reachable with the key in use, checkReverse first sends a hello in
+// return, at most one at a time.
 func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Hello) (st api.ContactState, url, why string) {
 	all := m.contacts
 	if hello.Answering {
@@ -140,9 +145,9 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 	case moved:
 		return api.Reachable, hello.URL, ""
 	}
-	first := false
+	first, keyLost := false, r.Peer.DialsWithPairingKey && !hello.AdmitsPairingKey
 	c := all.update(r.Peer, func(c *contact) {
-		first = !c.answering && c.State != api.Reachable
+		first = !c.answering && (c.State != api.Reachable || keyLost)
 		c.answering = c.answering || first
 	})
 	if first {

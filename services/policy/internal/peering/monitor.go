@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
@@ -115,22 +116,36 @@ func (m *Monitor) relationTo(site string) state.Relation {
 func (m *Monitor) awaitChange(ctx context.Context, was state.Relation, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = m.stateLog.AwaitIn(ctx, events.StreamPools, func(st *state.State) bool { // a timeout also leads to a visit
-		return !reflect.DeepEqual(st.Relation(was.Site, statelog.Now()), was)
-	})
+	var wg sync.WaitGroup
+	for _, stream := range []string{events.StreamPools, events.StreamInstances} {
+		wg.Go(func() {
+			defer cancel()
+			_ = m.stateLog.AwaitIn(ctx, stream, func(st *state.State) bool { // a timeout also leads to a visit
+				return !reflect.DeepEqual(st.Relation(was.Site, statelog.Now()), was)
+			})
+		})
+	}
+	wg.Wait()
 }
 
 // visit connects to a site, sends a hello and any pending leave requests, and returns an error if the site is
 // unreachable. If the hello is denied, it tries the other shared pools. answering is set if the visit answers that
 // site's hello, so that the site does not send another one back.
 func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) error {
-	sendsHello := time.Since(m.contacts.get(r.Peer).helloDenied) >= helloDeniedBackoff
+	known := m.contacts.get(r.Peer)
+	sendsHello := time.Since(known.helloDenied) >= helloDeniedBackoff
+	recorded := r.Peer.DialsWithPairingKey
+	r.Peer.DialsWithPairingKey = recorded || known.keyUnused > 0
 	for _, pool := range r.Shared {
 		if !sendsHello {
 			break
 		}
 		r.HelloPool = pool
 		if err := m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+			// A visit that began before another node's switch must not undo it.
+			if used := conn.relation.Peer.DialsWithPairingKey; used || recorded {
+				m.recordLogin(ctx, conn.relation.Peer, used)
+			}
 			if err := m.exchangeHello(ctx, conn, answering); err != nil {
 				return err
 			}
@@ -175,6 +190,7 @@ func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 		return err
 	}
 	update(func(c *contact) { c.recordReverse(reply.Back, reply.BackURL, reply.BackError) })
+	m.applyKeys(ctx, conn, reply)
 	if !answering {
 		_, _ = m.recordAddress(ctx, conn.relation, reply.Address) // the result is recorded in the contact
 	}
@@ -182,11 +198,16 @@ func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 	return nil
 }
 
-// withConn connects to a site for the duration of f.
+// withConn connects to a site for the duration of f. If the site refuses one of this site's two keys, withConn tries the
+// other, because either site may have been restored or rolled back. The connection's relation has the key that worked.
 func (m *Monitor) withConn(ctx context.Context, r state.Relation, f func(context.Context, peerConn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, m.timeouts.Visit)
 	defer cancel()
 	nc, connCtx, closeConn, err := m.dialer.Visit(ctx, r.Peer, m.node.Site.Name)
+	if errors.Is(err, nats.ErrAuthorization) && r.Peer.Auth {
+		r.Peer.DialsWithPairingKey = !r.Peer.DialsWithPairingKey
+		nc, connCtx, closeConn, err = m.dialer.Visit(ctx, r.Peer, m.node.Site.Name)
+	}
 	if err != nil {
 		return err
 	}

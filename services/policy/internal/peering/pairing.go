@@ -138,6 +138,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		return api.JoinReply{}, err
 	}
 	var reply api.JoinReply
+	own := c.stateLog.Endpoint(c.node)
 	_, err := c.stateLog.Change(ctx, "let site "+r.Site+" in", events.StreamPools, func(st *state.State) (events.Fact, error) {
 		if err := c.checkToken(st, r); err != nil {
 			return nil, err
@@ -152,6 +153,15 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		if err := cmp.Or(c.checkPeerName(st, r.Pool, st.Pools[r.Pool], r.UUID, r.Site), st.CheckPairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
 			return nil, err
 		}
+		joining := events.PeerAdded{
+			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
+			Number: r.Number, Token: r.Token, At: statelog.Now(), Key: r.Key, Auth: r.Auth, RemotePool: remotePoolField(r.RemotePool, r.Pool),
+			Authority: r.Authority,
+		}
+		added, err := withOffer(st, self.UUID, joining, r.Offer)
+		if err != nil {
+			return nil, err
+		}
 		numbers := c.takenNumbers(st, r.UUID)
 		reply = api.JoinReply{
 			Site: self.Name, UUID: self.UUID, Number: self.Number, Numbers: numbers,
@@ -160,10 +170,10 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		if reply.Taken {
 			return nil, nil
 		}
-		added := &events.PeerAdded{
-			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
-			Number: r.Number, Token: r.Token, At: statelog.Now(), Key: r.Key, Auth: r.Auth, RemotePool: remotePoolField(r.RemotePool, r.Pool),
-			Authority: r.Authority,
+		if added.PairingKey != "" {
+			if reply.Offer, err = c.offer(r.UUID, r.Token, own); err != nil {
+				return nil, err
+			}
 		}
 		if known, ok := st.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
@@ -333,19 +343,9 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	if c.isReceiveOnly(r.Pool, token.UUID) {
 		r.Direction = events.ReceiveAndSend // the peer already follows this site, so the peering becomes two-way
 	}
-	join := api.JoinRequest{
-		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: c.node.Site.UUID, Direction: r.Direction,
-		Key: c.dialer.Public(), RemotePool: remotePoolField(r.Pool, token.Pool),
-	}
-	if r.Direction == events.ReceiveAndSend {
-		if err := state.CheckURL(c.node.URL); err != nil {
-			return api.Peer{}, fault.New(fault.NotReady, "this site cannot be reached by a peer (--direction %s needs no address): %w", events.ReceiveOnly, err)
-		}
-		own := c.stateLog.Endpoint(c.node)
-		join.URL, join.Auth = own.URL, own.Auth
-		if token.Authority != "" { // otherwise the site may refuse the field; if not, it takes it from the first hello
-			join.Authority = own.Authority
-		}
+	join, err := c.joinRequest(r, token)
+	if err != nil {
+		return api.Peer{}, err
 	}
 	reply, err := c.join(ctx, token, join)
 	if err != nil {
@@ -365,16 +365,39 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		if err := c.checkNewPeer(st, r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
-		added = &events.PeerAdded{
+		added, err = withOffer(st, c.node.Site.UUID, events.PeerAdded{
 			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: statelog.Now(),
 			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: remotePoolField(token.Pool, r.Pool), Authority: token.Authority,
-		}
-		return added, nil
+		}, reply.Offer)
+		return added, err
 	})
 	if err != nil {
 		return api.Peer{}, err
 	}
 	return state.APIPeer(*added), nil
+}
+
+// joinRequest returns the request with which this site presents a token, but for the site's name and number.
+func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join api.JoinRequest, err error) {
+	join = api.JoinRequest{
+		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: c.node.Site.UUID, Direction: r.Direction,
+		Key: c.dialer.Public(), RemotePool: remotePoolField(r.Pool, token.Pool),
+	}
+	var own api.Endpoint
+	if r.Direction == events.ReceiveAndSend {
+		if err := state.CheckURL(c.node.URL); err != nil {
+			return join, fault.New(fault.NotReady, "this site cannot be reached by a peer (--direction %s needs no address): %w", events.ReceiveOnly, err)
+		}
+		own = c.stateLog.Endpoint(c.node)
+		join.URL, join.Auth = own.URL, own.Auth
+		if token.Authority != "" { // otherwise the site may refuse the field; if not, it takes it from the first hello
+			join.Authority = own.Authority
+		}
+	}
+	if statelog.Get(c.stateLog, (*state.State).SupportsPairingKeys) {
+		join.Offer, err = c.offer(token.UUID, token.Token, own)
+	}
+	return join, err
 }
 
 // checkImport makes the checks that need no contact with the other site.

@@ -124,14 +124,15 @@ func scheduleSlot(pool, path, name string, ofDirectory bool) slot {
 	return slot{kind: "schedule", name: pool + path, detail: name}
 }
 
-// onlyMovesPeer reports whether a fact gives a known peer another address, and changes nothing else.
+// onlyMovesPeer reports whether a fact gives a known peer another address or other pairing keys, and changes nothing
+// else.
 func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 	p := c.state.Pools[f.Pool]
 	if p == nil {
 		return false
 	}
 	was := p.Peers[f.Peer]
-	was.URL, was.Authority = f.URL, f.Authority
+	was.URL, was.Authority, was.PairingKeys = f.URL, f.Authority, f.PairingKeys
 	return was == *f
 }
 

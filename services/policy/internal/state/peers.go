@@ -97,6 +97,8 @@ type Relation struct {
 	// Former are the removed peerings that the other site may still consider valid.
 	Former      []events.PeerAdded
 	RemoteNames map[string]string // the other site's name for each shared pool
+	// SupportsPairingKeys is [State.SupportsPairingKeys].
+	SupportsPairingKeys bool
 }
 
 // LocalPool returns the shared pool that has the given name at the other site.
@@ -111,7 +113,7 @@ func (r Relation) LocalPool(there string) (pool string, ok bool) {
 
 // Relation returns the relation to a site. A site without an address is never contacted; it connects to this one.
 func (s *State) Relation(site string, now events.Instant) (r Relation) {
-	r.Site, r.RemoteNames = site, map[string]string{}
+	r.Site, r.RemoteNames, r.SupportsPairingKeys = site, map[string]string{}, s.SupportsPairingKeys()
 	newest := func(f events.PeerAdded) {
 		if r.Peer.URL == "" || f.URL != "" && f.At > r.Peer.At {
 			r.Peer = f
@@ -168,6 +170,21 @@ func (s *State) PeerSites() []string {
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
+}
+
+// SupportsPairingKeys reports whether all live nodes can use and admit pairing keys.
+func (s *State) SupportsPairingKeys() bool {
+	return s.nodeLacking(func(t events.Traits) bool { return t.PairingKeys }) == ""
+}
+
+// RecordsOf returns a site's record in each pool that it shares, sorted by pool.
+func (s *State) RecordsOf(site string) (all []events.PeerAdded) {
+	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
+		if peer, ok := s.Pools[name].Peers[site]; ok {
+			all = append(all, peer)
+		}
+	}
+	return all
 }
 
 // EndedPeers lists the peers that ended the peering themselves, latest first.

@@ -1,0 +1,274 @@
+package policy_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/usersync"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy"
+)
+
+// keyedSite starts a site that has a key and the pool vms, and whose NATS admits only its peers and tokens.
+func keyedSite(t *testing.T, name string) *peerSite {
+	t.Helper()
+	s := keyedSiteWithoutUsers(t, name)
+	s.syncUsers()
+	return s
+}
+
+func keyedSiteWithoutUsers(t *testing.T, name string) *peerSite {
+	t.Helper()
+	s := &peerSite{world: startWorld(t, name, testLog(t, name), true)}
+	var err error
+	if s.dialer.Key, err = keys.New(); err != nil {
+		t.Fatal(err)
+	}
+	s.start()
+	call[api.Pool](s.world, api.PoolCreate, api.Pool{Pool: "vms"})
+	return s
+}
+
+// syncUsers keeps the users of the site's NATS current, as a gate does.
+func (s *peerSite) syncUsers() (stop func()) {
+	b := s.connect()
+	return s.run("users", func(ctx context.Context) error { return usersync.Run(ctx, b, s.server, s.node.Site.Name, nil, s.log) })
+}
+
+func (s *peerSite) uuid() string { return s.node.Site.UUID }
+
+// keyAt returns the site's pairing key for a peer.
+func (s *peerSite) keyAt(peer *peerSite) *keys.Key {
+	s.t.Helper()
+	key, err := s.dialer.Key.Pairing(peer.uuid())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return key
+}
+
+// admits reports whether a key can log in at the site.
+func (s *peerSite) admits(key *keys.Key) bool {
+	s.t.Helper()
+	nc, err := nats.Connect(s.server.URL(), append(key.Options(), nats.NoReconnect())...)
+	if err == nil {
+		nc.Close()
+	}
+	return !errors.Is(err, nats.ErrAuthorization) // a change of users may close a connection that was admitted
+}
+
+// record publishes the record of a peer, as an earlier run has left it.
+func (s *peerSite) record(pool string, peer *peerSite, way events.Direction, k events.PairingKeys) {
+	s.t.Helper()
+	f := &events.PeerAdded{
+		Pool: pool, Peer: peer.uuid(), Site: peer.node.Site.Name, Direction: way, Key: peer.dialer.Public(), Token: "t", At: 1, PairingKeys: k,
+	}
+	if way != events.SendOnly {
+		f.URL, f.Auth = peer.server.URL(), true
+	}
+	s.publish(events.StreamPools, f)
+}
+
+// keysOf returns the newest pairing keys in a pool.
+func (s *peerSite) keysOf(pool string) (k events.PairingKeys) {
+	for _, fact := range s.facts(events.StreamPools) {
+		if f, ok := fact.(*events.PeerAdded); ok && f.Pool == pool {
+			k = f.PairingKeys
+		}
+	}
+	return k
+}
+
+// awaitLogin waits until a site dials a peer with the wanted one of its two keys, and the peer admits only that.
+func (s *peerSite) awaitLogin(at *peerSite, pairingKey bool) {
+	s.t.Helper()
+	s.eventually(s.node.Site.Name+" has switched at "+at.node.Site.Name, func() bool {
+		return s.keysOf("vms").DialsWithPairingKey == pairingKey && at.admits(s.keyAt(at)) == pairingKey && at.admits(s.dialer.Key) != pairingKey
+	})
+}
+
+// runNode records that a node has started with this release, or with an earlier one.
+func (s *peerSite) runNode(incarnation string, current bool) {
+	s.publish(events.StreamInstances, &events.InstanceAdded{
+		Node: "other", Service: events.ServiceReplayer, Incarnation: incarnation, Traits: events.Traits{PairingKeys: current},
+	})
+}
+
+func TestNewPairingNeverAdmitsTheSiteKey(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	east, west, north := keyedSite(t, "east"), keyedSite(t, "west"), keyedSite(t, "north")
+	west.follows(east.world, events.ReceiveAndSend)
+	west.follows(north.world, events.ReceiveOnly)
+	for _, s := range []*peerSite{east, west, north} {
+		for _, fact := range s.facts(events.StreamPools) {
+			if f, ok := fact.(*events.PeerAdded); ok && !f.PairingKeyOnly {
+				t.Errorf("%s has admitted a site key: %+v", s.node.Site.Name, f)
+			}
+		}
+	}
+	west.awaitLogin(east, true)
+	west.awaitLogin(north, true)
+	east.awaitLogin(west, true)
+	if east.admits(west.keyAt(north)) || north.admits(west.keyAt(east)) {
+		t.Error("a login at one peer is valid at another")
+	}
+
+	call[api.Nothing](west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	east.eventually("east has heard of the removal", func() bool { return len(east.peers()) == 0 })
+	east.follows(west.world, events.ReceiveAndSend)
+	west.awaitLogin(east, true)
+	east.awaitLogin(west, true)
+}
+
+// A crash leaves the two sites at neighbouring steps of the switch, and a restore at any two.
+func TestSwitchContinuesFromEveryStep(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ admitted, dials, only bool }{
+		"not begun":                         {},
+		"east admits both keys":             {admitted: true},
+		"west uses its pairing key":         {admitted: true, dials: true},
+		"east is restored":                  {dials: true},
+		"west is restored":                  {admitted: true, only: true},
+		"only another pool has yet to move": {admitted: true, dials: true, only: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			east, west := keyedSite(t, "east"), keyedSite(t, "west")
+			for _, s := range []*peerSite{east, west} {
+				call[api.Pool](s.world, api.PoolCreate, api.Pool{Pool: "web"})
+			}
+			west.stop()
+			atEast := events.PairingKeys{PairingKeyOnly: c.only}
+			if c.admitted {
+				atEast.PairingKey = west.keyAt(east).Public()
+			}
+			east.record("vms", west, events.SendOnly, atEast)
+			west.record("vms", east, events.ReceiveOnly, events.PairingKeys{DialsWithPairingKey: c.dials})
+			if c.dials == c.only {
+				east.record("web", west, events.SendOnly, events.PairingKeys{})
+				west.record("web", east, events.ReceiveOnly, events.PairingKeys{})
+			}
+			west.start()
+			west.awaitLogin(east, true)
+			if c.dials == c.only && !west.keysOf("web").DialsWithPairingKey {
+				t.Error("west dials with a refused key for the pool web")
+			}
+		})
+	}
+}
+
+// The gate of an external server may be down, or of an earlier release.
+func TestSwitchWaitsForTheServer(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
+	east, west := keyedSiteWithoutUsers(t, "east"), keyedSite(t, "west")
+	stopGate := east.syncUsers()
+	east.record("vms", west, events.SendOnly, events.PairingKeys{})
+	east.eventually("the site key is admitted", func() bool { return east.admits(west.dialer.Key) })
+	stopGate()
+	west.record("vms", east, events.ReceiveOnly, events.PairingKeys{DialsWithPairingKey: true})
+	east.eventually("the pairing key is known", func() bool { return east.keysOf("vms").PairingKey != "" })
+	west.awaitLogin(east, false)
+	west.awaitContact("east is reached", reached)
+	if east.keysOf("vms").PairingKeyOnly {
+		t.Error("east refuses the only key that its server admits")
+	}
+	east.syncUsers()
+	west.awaitLogin(east, true)
+}
+
+// A node of an earlier release has only the site key, and admits only that.
+func TestEarlierNodeKeepsTheSiteKeys(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
+	east, west := keyedSite(t, "east"), keyedSite(t, "west")
+	west.runNode("1", false)
+	west.eventually("west knows its node", func() bool { return len(call[api.Site](west.world, api.SiteInfo, api.Nothing{}).Instances) == 1 })
+	west.follows(east.world, events.ReceiveAndSend)
+	for i, current := range []bool{false, true, false, true} {
+		west.runNode(string(rune('2'+i)), current)
+		west.awaitLogin(east, current)
+		east.awaitLogin(west, current)
+	}
+}
+
+// North may log in at east as west, and has the hellos that west has sent it. It lacks west's signature for east.
+func TestOnlyThePeerChangesItsKeys(t *testing.T) {
+	t.Parallel()
+	east, west, north := keyedSite(t, "east"), keyedSite(t, "west"), keyedSite(t, "north")
+	for _, before := range []events.PairingKeys{{}, {PairingKey: west.keyAt(east).Public(), PairingKeyOnly: true}} {
+		east.record("vms", west, events.SendOnly, before)
+		for _, key := range []string{"", west.keyAt(north).Public()} {
+			for signer, to := range map[*peerSite]*peerSite{north: east, west: north} {
+				signed, err := signer.dialer.Sign(api.SharedHello("vms"), "vms", api.Hello{
+					Correspondents: api.Correspondents{From: west.uuid(), To: to.uuid()}, PairingKey: key, DialsWithPairingKey: true,
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
+				if _, err := try[api.HelloReply](east.world, api.SharedHello("vms"), signed); err != nil && fault.CodeOf(err) != fault.Denied {
+					t.Fatal(err)
+				}
+				if got := east.keysOf("vms"); got != before {
+					t.Fatalf("a hello from %s to %s has changed %+v to %+v", signer.node.Site.Name, to.node.Site.Name, before, got)
+				}
+			}
+		}
+	}
+}
+
+// West's pairing key depends on east's UUID, so the holder of a token must not give that UUID another address.
+func TestJoinUnderAPeersUUIDNeedsItsSignature(t *testing.T) {
+	t.Parallel()
+	east, west, north := keyedSite(t, "east"), keyedSite(t, "west"), keyedSite(t, "north")
+	east.follows(west.world, events.ReceiveAndSend)
+	call[api.Pool](west.world, api.PoolCreate, api.Pool{Pool: "web"})
+	token := call[api.PeerTokenReply](west.world, api.PeerToken, api.PeerTokenRequest{Pool: "web"}).Token
+	id, _ := content(t, token)["token"].(string)
+	secret, _ := content(t, token)["secret"].(string)
+	offer := func(by *peerSite, to string) *api.Signed {
+		signed, err := by.dialer.Sign(api.PeerJoin, "", api.KeyOffer{
+			Correspondents: api.Correspondents{From: east.uuid(), To: to}, Endpoint: api.Endpoint{URL: by.server.URL()},
+			Token: id, PairingKey: by.keyAt(west).Public(),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return &signed
+	}
+	for _, c := range []struct {
+		key   *peerSite
+		offer *api.Signed
+		why   string
+	}{
+		{east, nil, "nothing proves"},
+		{north, nil, "nothing proves"},
+		{north, offer(north, west.uuid()), "nothing proves"},
+		{east, offer(east, west.uuid()), "nothing proves"}, // it names east's address
+		{east, offer(north, west.uuid()), "invalid pairing key"},
+		{east, offer(east, north.uuid()), "invalid pairing key"},
+	} {
+		west.refused(fault.Denied, api.PeerJoin, api.JoinRequest{
+			Pool: "web", Token: id, Secret: secret, Site: "east", UUID: east.uuid(), URL: north.server.URL(), Auth: true,
+			Direction: events.ReceiveAndSend, Key: c.key.dialer.Public(), Offer: c.offer,
+		}, c.why)
+	}
+
+	call[api.Pool](east.world, api.PoolCreate, api.Pool{Pool: "web"})
+	door, _ := west.door()
+	east.refused(fault.Denied, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: forge(t, token, map[string]any{"url": door})}, "nothing proves")
+	if p := call[api.Peer](east.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: token}); !p.PairingKeys {
+		t.Errorf("the second pool has %+v", p)
+	}
+}
