@@ -24,6 +24,8 @@ import (
 	"tidemark/cmd/tidemark-csi/internal/setup"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/volume"
 )
@@ -154,7 +156,7 @@ func (c *command) serve(ctx context.Context, service func(*volume.Site, driver.F
 	site, err := bus.Connect(bus.Config{
 		Name: c.flags.Name(), URL: c.url, Creds: *creds, CA: *ca, Log: c.log,
 		// A node of the site that is starting refuses invited keys for a moment.
-		Options: []nats.Option{nats.RetryOnFailedConnect(true), nats.IgnoreAuthErrorAbort()},
+		Options: []nats.Option{nats.RetryOnFailedConnect(true), nats.IgnoreAuthErrorAbort(), detour.Allow(api.ProbeQuorum)},
 	})
 	if err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -34,8 +35,10 @@ func repeat[Reply any](ctx context.Context, request func() (Reply, error)) (Repl
 	}
 }
 
-// callPolicy sends a request to the policy service.
+// callPolicy sends a request to the policy service. Each operation begins with one, so this is where the connection
+// leaves a node that has no quorum.
 func callPolicy[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	detour.Settle(ctx, nc)
 	return repeat(ctx, func() (Reply, error) {
 		if subject == api.DirectoryList {
 			return rpc.CallParts[Reply](ctx, nc, subject, request)

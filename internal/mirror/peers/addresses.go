@@ -1,6 +1,7 @@
 package peers
 
 import (
+	"context"
 	"math/rand/v2"
 	"net"
 	"net/url"
@@ -10,7 +11,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/stream/bus"
 )
 
@@ -93,6 +97,16 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 		}
 	}
 	return nil, failure
+}
+
+// Detours returns the options with which a connection to a peer may use its other nodes; see package detour. It uses only
+// the addresses in the peer's record.
+func Detours(peer events.PeerAdded) []nats.Option {
+	if peer.SameSite || len(Addresses(peer.URL)) == 1 {
+		return nil
+	}
+	probe := func(ctx context.Context, nc *nats.Conn) error { return api.ProbePeerQuorum(ctx, nc, peer.PoolThere()) }
+	return []nats.Option{nats.IgnoreDiscoveredServers(), detour.Allow(probe, Addresses(peer.URL)...)}
 }
 
 // MoreInformative returns the more informative of two connection errors: a refusal rather than a timeout. before may be

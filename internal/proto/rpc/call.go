@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/detour"
 )
 
 // quietTimeout is how long [CallEach] waits for a further reply.
@@ -26,6 +27,11 @@ var ErrTaken = errors.New("it was taken up, and may have been carried out all th
 // [fault.Timeout] if there was no reply.
 func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{})
+}
+
+// CallDirect is [CallTaken] for a query about the connection's own server: it takes no detour.
+func CallDirect[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake}, direct: true})
 }
 
 // CallAsFollower is [Call] for a follower. It adds headers with the revision that the follower can read, and with the
@@ -61,6 +67,7 @@ type callOptions struct {
 	options options
 	header  nats.Header // of a plain request
 	command bool        // the request may change something: see [ErrTaken]
+	direct  bool        // it takes no detour
 	// With optionProgress, silence bounds the wait for each frame, and onProgress receives the progress.
 	silence    time.Duration
 	onProgress func(Progress)
@@ -75,11 +82,21 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 		return none, err
 	}
 	answer, err := roundTrip(ctx, nc, subject, body, o)
+	if undelivered(err) && !o.direct {
+		for other := range detour.Usable(ctx, nc) {
+			if answer, err = roundTrip(ctx, other.Conn, subject, body, o); !undelivered(err) {
+				break
+			}
+		}
+	}
 	if err != nil {
 		return none, noAnswerError(ctx, nc, subject, body, err)
 	}
 	return decodeAnswer[Reply](subject, answer)
 }
+
+// undelivered reports whether no service has got a request, so that it may be sent through another server.
+func undelivered(err error) bool { return IsNoResponder(err) && !errors.Is(err, ErrTaken) }
 
 // roundTrip sends a request and returns the whole answer.
 func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {

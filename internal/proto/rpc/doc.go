@@ -30,6 +30,11 @@
 // drops it. So a command that was reported as timed out does not run afterwards. A member that stops before it receives
 // "go" sends the frame "returned". If "go" was sent to that member, the caller sends the request again.
 //
+// # Detours
+//
+// A request that finds no responder is sent through the other servers of the cluster, if its connection allows that
+// (package detour). [CallEach] and [CallSeries] use only the connection's own server.
+//
 // # Release 0.1.0
 //
 // A request announces the exchange by listing its options in the header Tidemark-Exchange. Only such a request gets

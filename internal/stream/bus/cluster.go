@@ -26,6 +26,20 @@ func (b *Bus) clustered() bool {
 	return b.knownClustered.Load()
 }
 
+// ProbeLeader returns nil if a leader of the site's streams that has a majority answers through a connection. Every
+// service may send that request.
+func ProbeLeader(ctx context.Context, nc *nats.Conn) error {
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return err
+	}
+	s, err := js.Stream(ctx, events.StreamPools)
+	if err == nil && !fromCurrentLeader(s.CachedInfo()) {
+		return errUnsettled
+	}
+	return err
+}
+
 // elections tracks the leader changes of streams, so that requests need not poll, or wait for a leader that is gone. It
 // only saves time: a missed election shows as a timeout.
 type elections struct {

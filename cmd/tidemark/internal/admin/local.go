@@ -12,19 +12,25 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/gateway"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/stream/bus"
 )
 
-// dial connects to the site. A command without a key takes the operator's from the data folder of a site that serves on
-// this host with --listen, if it addresses that site's loopback listener and may read the folder.
+// dial connects to the site, in a cluster through a node that has a quorum if it reaches one. A command without a key
+// takes the operator's from the data folder of a site that serves on this host with --listen, if it addresses that
+// site's loopback listener and may read the folder.
 func (cfg Config) dial() (*bus.Bus, error) {
 	to := bus.Config{Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler)}
 	operator, noKey := cfg.localOperator()
 	if noKey == nil {
 		to.Options, to.CA = slices.Concat(cfg.Options, operator), ""
 	}
+	to.Options = append(slices.Clip(to.Options), detour.Allow(api.ProbeQuorum))
 	b, err := bus.Connect(to)
 	if err == nil {
+		detour.Settle(context.Background(), b.Conn())
+		go detour.Keep(context.Background(), b.Conn())
 		return b, nil
 	}
 	err = connectError(cfg.URL, cfg.Creds, err)

@@ -29,6 +29,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
@@ -228,6 +229,8 @@ func (p *process) connect(ctx context.Context) error {
 		cfg.Key, cfg.CA = p.nats.Key(), ""
 		cfg.Creds, cfg.Syncer, cfg.Dial = "", p.nats, p.nats.Dial
 		cfg.Options = append(cfg.Options, p.nats.InProcess())
+	} else {
+		cfg.Options = append(cfg.Options, detour.Allow(bus.ProbeLeader))
 	}
 	b, err := admin.ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
 	if err != nil {
@@ -236,6 +239,7 @@ func (p *process) connect(ctx context.Context) error {
 	p.bus = b
 	p.undo = append(p.undo, b.Close)
 	if p.nats == nil {
+		go detour.Keep(ctx, b.Conn())
 		if err := p.checkPermissions(ctx, cfg); err != nil {
 			return err
 		}

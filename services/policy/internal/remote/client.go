@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy/internal/state"
@@ -56,11 +57,15 @@ func (c *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 	if err != nil {
 		return nil, err
 	}
+	options = append(options, peers.Detours(peer)...)
 	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(c.timeouts.Request), nats.NoReconnect())...)
 	if err != nil {
 		refused := peers.ClassifyDialError(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
 	}
+	ctx, cancel := context.WithTimeout(context.Background(), c.timeouts.Request/2) // the requests need the rest
+	defer cancel()
+	detour.Settle(ctx, nc)
 	return nc, nil
 }
 

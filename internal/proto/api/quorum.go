@@ -1,0 +1,41 @@
+package api
+
+import (
+	"context"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/rpc"
+)
+
+// StaleNote is in each refusal that a policy service without a quorum derives from its last state. Clients look for it,
+// also in the refusals of earlier releases, so it must not change.
+const StaleNote = "as far as this node knows: the site has no quorum"
+
+// IsStale reports whether a refusal comes from a policy service without a quorum.
+func IsStale(err error) bool { return err != nil && strings.Contains(err.Error(), StaleNote) }
+
+// ProbeQuorum returns nil if a policy service with a quorum answers through a connection. It resolves a name, because
+// every invited key may do that. The directory need not exist.
+func ProbeQuorum(ctx context.Context, nc *nats.Conn) error {
+	return probeByResolve(ctx, nc, DirectoryResolve, "probe")
+}
+
+// ProbePeerQuorum is [ProbeQuorum] for a connection to a peer. pool is the pool's name there.
+func ProbePeerQuorum(ctx context.Context, nc *nats.Conn, pool string) error {
+	return probeByResolve(ctx, nc, SharedResolve(pool), pool)
+}
+
+func probeByResolve(ctx context.Context, nc *nats.Conn, subject, pool string) error {
+	d, err := rpc.CallDirect[Directory](ctx, nc, subject, events.DirectoryName{Pool: pool, Path: "/"})
+	switch {
+	case d.NoQuorum || IsStale(err):
+		return fault.New(fault.NoQuorum, "the node has no quorum")
+	case fault.CodeOf(err) == fault.NotFound:
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,219 @@
+// Package detour lets a NATS connection use the other servers of its cluster.
+//
+// NATS passes a message over at most one route, and its client leaves a server only when that stops answering. So a
+// client stays with a server that is cut off from the majority, or from the one server that it needs. A detour is a
+// second connection, to one other server, with the options of the main connection. It is opened when it is first needed,
+// and closed with the main connection.
+//
+//	[Others]   the detours to all servers that can be reached
+//	[Usable]   those of them that pass the connection's [Probe]
+//	[Settle]   moves the main connection to a usable server, if its own fails the probe
+//	[Keep]     does that for as long as the connection lasts
+//
+// All of them do nothing for a connection without [Allow], and for a server outside a cluster. The reasons are in
+// docs/adr/0033-detours.md.
+package detour
+
+import (
+	"context"
+	"iter"
+	"net"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// serversMax bounds the addresses that a connection remembers.
+const serversMax = 32
+
+// Probe returns nil if the server of a connection belongs to a working majority.
+type Probe func(context.Context, *nats.Conn) error
+
+// Conn is a detour. It never reconnects.
+type Conn struct {
+	*nats.Conn
+	Closed <-chan struct{}
+}
+
+// Allow is the option with which a connection may take detours: to the servers of its URL, to those in more, and to
+// those that its servers announce. probe is nil if the caller uses only [Others]. The option sets the connection's
+// dialer, and its handlers for being connected, being closed and discovering servers.
+func Allow(probe Probe, more ...string) nats.Option {
+	return func(o *nats.Options) error {
+		c := &cluster{options: o, probe: probe, listed: slices.Concat(o.Servers, more)}
+		o.CustomDialer, o.ConnectedCB, o.DiscoveredServersCB, o.ClosedCB = c, c.remember, c.remember, c.close
+		return nil
+	}
+}
+
+// cluster is what one connection knows of its cluster. It is that connection's dialer, so that any code which has the
+// connection finds it.
+type cluster struct {
+	options *nats.Options // those from which the connection has copied its own; they no longer change
+	probe   Probe
+	listed  []string
+	moving  sync.Mutex // held while the connection is moved
+
+	mu      sync.Mutex
+	name    string // empty until the connection has reached a server of a cluster
+	secure  bool   // the connection has used TLS
+	servers []*server
+	closed  bool
+}
+
+// server is one address of a cluster.
+type server struct {
+	url            *url.URL
+	conn           *Conn // guarded by cluster.mu; nil before the first dial has succeeded
+	dialed, probed memo
+}
+
+func clusterOf(nc *nats.Conn) *cluster {
+	if nc == nil {
+		return nil
+	}
+	c, _ := nc.Opts.CustomDialer.(*cluster)
+	return c
+}
+
+// Dial implements [nats.CustomDialer].
+func (c *cluster) Dial(network, address string) (net.Conn, error) {
+	return (&net.Dialer{Timeout: c.options.Timeout}).DialContext(context.Background(), network, address)
+}
+
+// remember records the addresses that the connection knows now. A server withdraws those to which it has lost its route,
+// which is when they are needed.
+func (c *cluster) remember(nc *nats.Conn) {
+	name := nc.ConnectedClusterName()
+	if name == "" {
+		return
+	}
+	var all []*url.URL
+	for _, s := range nc.ServerPool() {
+		all = append(all, s.URL)
+	}
+	for _, listed := range c.listed {
+		if u, err := url.Parse(listed); err == nil && u.Port() != "" {
+			all = append(all, u)
+		}
+	}
+	_, noTLS := nc.TLSConnectionState()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.name, c.secure = name, c.secure || noTLS == nil
+	for _, u := range all {
+		if len(c.servers) < serversMax && !slices.ContainsFunc(c.servers, func(s *server) bool { return s.url.Host == u.Host }) {
+			c.servers = append(c.servers, &server{url: u})
+		}
+	}
+}
+
+// others returns the servers apart from the one that nc is connected to. c may be nil.
+func (c *cluster) others(nc *nats.Conn) []*server {
+	if c == nil {
+		return nil
+	}
+	c.remember(nc)
+	own, _ := url.Parse(nc.ConnectedUrl()) // the client has parsed it before; it is empty while the connection is down
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return s.url.Host == own.Host })
+}
+
+func (c *cluster) close(*nats.Conn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	for _, s := range c.servers {
+		if s.conn != nil {
+			s.conn.Close()
+		}
+	}
+}
+
+// Possible reports whether a connection knows another server.
+func Possible(nc *nats.Conn) bool { return len(clusterOf(nc).others(nc)) > 0 }
+
+// Others yields a detour to each other server, as soon as it is connected. It waits only briefly for a server, and not at
+// all for one that has failed before. The attempt goes on, so a later call may yield more.
+func Others(ctx context.Context, nc *nats.Conn) iter.Seq[*Conn] {
+	return clusterOf(nc).find(ctx, nc, false)
+}
+
+// Usable is [Others] without the servers that fail the probe. A server that is cut off may still have a former owner,
+// whose answers are outdated.
+func Usable(ctx context.Context, nc *nats.Conn) iter.Seq[*Conn] {
+	return clusterOf(nc).find(ctx, nc, true)
+}
+
+func (c *cluster) find(ctx context.Context, nc *nats.Conn, probed bool) iter.Seq[*Conn] {
+	return func(yield func(*Conn) bool) {
+		if c == nil || probed && c.probe == nil {
+			return
+		}
+		servers, own := c.others(nc), nc.ConnectedServerId()
+		found := make(chan *Conn, len(servers))
+		for _, s := range servers {
+			go func() { found <- c.open(ctx, s, probed) }()
+		}
+		seen := []string{own, ""} // a server may have several addresses, and a closed detour has no id
+		for range servers {
+			if d := <-found; d != nil && !slices.Contains(seen, d.ConnectedServerId()) {
+				if seen = append(seen, d.ConnectedServerId()); !yield(d) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// open returns the detour to a server, or nil.
+func (c *cluster) open(ctx context.Context, s *server, probed bool) *Conn {
+	if !s.dialed.get(ctx, func() bool { return c.dial(s) }) {
+		return nil
+	}
+	c.mu.Lock()
+	d := s.conn
+	c.mu.Unlock()
+	if probed && !s.probed.get(ctx, func() bool { return c.passes(context.WithoutCancel(ctx), d.Conn, probeTimeout) }) {
+		return nil
+	}
+	return d
+}
+
+func (c *cluster) passes(ctx context.Context, nc *nats.Conn, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return c.probe(ctx, nc) == nil
+}
+
+// dial connects to a server, unless its detour is open.
+func (c *cluster) dial(s *server) (connected bool) {
+	c.mu.Lock()
+	o, old, ended := *c.options, s.conn, c.closed
+	o.Secure = o.Secure || c.secure // an announced address must not get the key without TLS
+	c.mu.Unlock()
+	if ended || old != nil && !old.IsClosed() {
+		return !ended
+	}
+	closed := make(chan struct{})
+	o.Url, o.Servers, o.CustomDialer = s.url.String(), nil, nil
+	o.AllowReconnect, o.RetryOnFailedConnect, o.IgnoreDiscoveredServers = false, false, true
+	o.ConnectedCB, o.DiscoveredServersCB, o.DisconnectedErrCB = nil, nil, nil
+	o.ClosedCB = func(*nats.Conn) { close(closed) }
+	nc, err := o.Connect()
+	if err != nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed || nc.ConnectedClusterName() != c.name { // the address may have gone to another site
+		nc.Close()
+		return false
+	}
+	s.conn = &Conn{nc, closed}
+	return true
+}

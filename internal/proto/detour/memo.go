@@ -1,0 +1,53 @@
+package detour
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// resultTimeout is how long the result of a dial or a probe is used.
+	resultTimeout = 500 * time.Millisecond
+	// attemptTimeout is how long after its start callers wait for a dial or a probe.
+	attemptTimeout = time.Second
+)
+
+// memo shares the result of a slow attempt among callers, so that a silent server delays only the first of them.
+type memo struct {
+	mu           sync.Mutex
+	running      chan struct{} // closed when the attempt has ended; nil if none runs
+	began, ended time.Time
+	failed       bool
+}
+
+// get reports whether the attempt succeeds. It repeats the attempt if the last result is old, and waits for that unless
+// the last attempt has failed.
+func (m *memo) get(ctx context.Context, attempt func() bool) bool {
+	m.mu.Lock()
+	if m.running == nil && time.Since(m.ended) > resultTimeout {
+		m.running, m.began = make(chan struct{}), time.Now()
+		go func() {
+			ok := attempt()
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			close(m.running)
+			m.running, m.ended, m.failed = nil, time.Now(), !ok
+		}()
+	}
+	running, failed, left := m.running, m.failed, attemptTimeout-time.Since(m.began)
+	m.mu.Unlock()
+	if running == nil || failed {
+		return !failed
+	}
+	select {
+	case <-running:
+	case <-time.After(left):
+		return false
+	case <-ctx.Done():
+		return false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return !m.failed
+}

@@ -1,0 +1,96 @@
+package detour
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// probeTimeout bounds a probe. A server without a majority may not answer at all.
+	probeTimeout = 2 * time.Second
+	// headStart is how long [Settle] probes the connection's own server alone.
+	headStart = 300 * time.Millisecond
+	// settleTimeout bounds [Settle]. It allows for an election, which the majority needs if the cut is recent.
+	settleTimeout = 5 * time.Second
+	// keepInterval is how often [Keep] probes.
+	keepInterval = 2 * time.Second
+	pollInterval = 20 * time.Millisecond
+)
+
+// Settle moves a connection to another server if that passes the probe and its own does not. It is for a caller that is
+// about to send requests. If no server passes, the connection stays, and those requests say what is wrong.
+func Settle(ctx context.Context, nc *nats.Conn) {
+	c := clusterOf(nc)
+	if !Possible(nc) || c.probe == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	failed := make(chan struct{})
+	go func() {
+		if c.probe(ctx, nc) == nil {
+			cancel()
+		} else {
+			close(failed)
+		}
+	}()
+	for delay, last := headStart, false; !last; delay = pollInterval {
+		select {
+		case <-failed:
+			last = true
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return
+		}
+		if errors.Is(nc.LastError(), nats.ErrPermissionViolation) || c.leave(ctx, nc, headStart) { // a denied probe gets no answer
+			return
+		}
+	}
+}
+
+// Keep moves a connection whenever its server fails the probe and another passes, until the connection is closed or
+// ctx ends.
+func Keep(ctx context.Context, nc *nats.Conn) {
+	c := clusterOf(nc)
+	for c != nil && wait.Sleep(ctx, wait.Until(keepInterval)) && !nc.IsClosed() {
+		if Possible(nc) && !c.passes(ctx, nc, probeTimeout) {
+			c.leave(ctx, nc, probeTimeout)
+		}
+	}
+}
+
+// leave moves the connection if there is a usable server, and reports whether there is. It first gives the connection's
+// own server one more probe, because an election fails the probes at all servers, and may have ended just now.
+func (c *cluster) leave(ctx context.Context, nc *nats.Conn, lastChance time.Duration) (found bool) {
+	for d := range Usable(ctx, nc) {
+		c.moving.Lock()
+		if !c.passes(ctx, nc, lastChance) && ctx.Err() == nil {
+			c.move(nc, d.ConnectedUrl())
+		}
+		c.moving.Unlock()
+		return true
+	}
+	return false
+}
+
+// move reconnects to the server at a URL, and waits for that.
+func (c *cluster) move(nc *nats.Conn, to string) {
+	from := nc.ConnectedUrl()
+	if to == "" || from == "" { // the detour has closed, or the connection already looks for another server
+		return
+	}
+	// The client goes on to the first server of its pool that is not the current one.
+	pool := slices.DeleteFunc(slices.Clone(c.listed), func(u string) bool { return u == to || u == from })
+	if nc.SetServerPool(slices.Concat([]string{to}, pool, []string{from})) != nil || nc.ForceReconnect() != nil {
+		return // the connection is closed
+	}
+	for began := time.Now(); nc.IsReconnecting() && time.Since(began) < probeTimeout; {
+		time.Sleep(pollInterval)
+	}
+}
