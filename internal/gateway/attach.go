@@ -35,6 +35,8 @@ const (
 type route struct {
 	site int
 	id   events.DirectoryID
+	// channel is the NATS connection of the last attach.
+	channel channel
 	// chosen is set once the link has attached. From then on no probing is needed, because the link's state prevents it
 	// from using a replaced primary.
 	chosen bool
@@ -45,6 +47,10 @@ type route struct {
 // run keeps the link attached until ctx ends or the directory is gone.
 func (l *link) run(ctx context.Context) {
 	defer close(l.ended)
+	l.paths = make([]path, len(l.sites))
+	for i, s := range l.sites {
+		l.paths[i].site = s
+	}
 	go func() {
 		for wait.Sleep(ctx, min(expireInterval, l.timeout)) {
 			l.expire(time.Now())
@@ -58,34 +64,32 @@ func (l *link) run(ctx context.Context) {
 
 // runConn opens one connection to the owner, and serves it until it breaks.
 func (l *link) runConn(ctx context.Context) error {
-	conn, reply, lost, err := l.find(ctx)
+	conn, reply, err := l.find(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	go func() { // a unix socket is only a faster path, so it ends with the NATS connection
-		select {
-		case <-lost:
+	defer context.AfterFunc(ctx, conn.Close)()
+	go func(c channel) { // a unix socket is only faster, so it ends with the NATS connection
+		if c.await(conn.Done()) {
 			_ = conn.Break(errors.New("the connection to NATS was lost"))
-		case <-ctx.Done():
-			conn.Close()
-		case <-conn.Done():
 		}
-	}()
+	}(l.route.channel)
 	if err := l.resume(conn, reply); err != nil {
 		return err
 	}
 	l.route.chosen = true
 	go l.keepReporting(ctx, l.route, conn.Done())
+	go l.watchOwner(ctx, l.route, conn.Done())
 	if err = l.receive(conn); errors.Is(err, transport.ErrSilent) {
 		l.sites[l.route.site].reconnectIfSilent()
 	}
 	return err
 }
 
-// find attaches to the first site that has an owner, and updates the route. lost is closed when that site's NATS
-// connection is lost. find stops the link if all sites fail permanently.
-func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, lost <-chan struct{}, err error) {
+// find attaches to the first site that has an owner, and updates the route. It stops the link if all sites fail
+// permanently.
+func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, err error) {
 	l.mu.Lock()
 	req := l.hello
 	req.State, req.Committed = l.state.AttachState, l.committed
@@ -101,7 +105,7 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 			if !hasLog && isPermanent(err, hasLog) { // a link with a log waits for the operator
 				l.stop(err)
 			}
-			return nil, reply, nil, err
+			return nil, reply, err
 		}
 	}
 	permanent := true
@@ -110,7 +114,6 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		if i == 0 {
 			at.id = l.route.id
 		}
-		lost = l.sites[at.site].lost.Watch()
 		at.lastCommon = candidates[at.site].lastCommon
 		why := candidates[at.site].err
 		if why == nil {
@@ -118,7 +121,7 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		}
 		if why == nil {
 			l.route = at
-			return conn, reply, lost, nil
+			return conn, reply, nil
 		}
 		switch permanent = permanent && isPermanent(why, hasLog); {
 		case err == nil:
@@ -132,7 +135,7 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	if permanent {
 		l.stop(err)
 	}
-	return nil, reply, nil, err
+	return nil, reply, err
 }
 
 // isPermanent reports whether retrying a site is pointless. A link that has a front log gives up only if the directory
@@ -148,47 +151,45 @@ func isPermanent(err error, hasLog bool) bool {
 	}
 }
 
-// attach sends the request to one site, and updates at.id. It queries policy, which may itself be down, only if the
-// directory is not at its last known id. For a probe, conn is nil.
+// attach sends the request to one site, and updates at.id and at.channel. If that fails or is slow, it starts a search
+// for a better path, which the next attempt uses. For a probe, conn is nil.
 func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
-	s := l.sites[at.site]
-	lost := s.lost.Watch()
-	nc, err := s.connection()
-	if err != nil {
-		return nil, reply, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, attachTimeout)
+	p, id := &l.paths[at.site], at.id
+	answered, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
-	go func() {
-		select {
-		case <-lost:
-			cancel()
-		case <-ctx.Done():
+	search := func() { p.search(ctx, name, id) }
+	defer func() {
+		if err != nil {
+			go search()
 		}
 	}()
-	dial := func() {
-		if req.Probe {
-			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HostSubject(at.id, api.ClientAttach), req)
-			return
-		}
-		conn, err = transport.Dial(ctx, nc, func(inbox string) (_ transport.Offer, err error) {
-			req.Inbox = inbox
-			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HostSubject(at.id, api.ClientAttach), req)
-			return reply.Offer, err
-		})
-	}
-	if at.id != "" {
-		if dial(); !rpc.IsNoResponder(err) {
-			return conn, reply, err
-		}
-	}
-	if at.id, err = s.resolve(ctx, nc, name); err != nil {
+	c, err := p.channel()
+	if at.channel = c; err != nil {
 		return nil, reply, err
 	}
-	if dial(); rpc.IsNoResponder(err) {
-		err = fault.New(fault.NotReady, "no node has %s open, or its version serves no gateways", name)
-	}
-	return conn, reply, err
+	go func() {
+		if c.await(answered.Done()) {
+			cancel()
+		}
+	}()
+	go func() {
+		for wait.Sleep(answered, stallTimeout) {
+			search()
+		}
+	}()
+	err = p.callOwner(answered, c.nc, name, &at.id, func(subject string) (err error) {
+		if req.Probe {
+			reply, err = rpc.CallTaken[api.AttachReply](answered, c.nc, subject, req)
+			return err
+		}
+		conn, err = transport.Dial(answered, c.nc, func(inbox string) (_ transport.Offer, err error) {
+			req.Inbox = inbox
+			reply, err = rpc.CallTaken[api.AttachReply](answered, c.nc, subject, req)
+			return reply.Offer, err
+		})
+		return err
+	})
+	return conn, reply, doubtSplitBrain(answered, c.nc, err)
 }
 
 // reconcile stores the state that an owner has returned, and records the losses that no replay can repair.

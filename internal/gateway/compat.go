@@ -3,11 +3,28 @@ package gateway
 import (
 	"context"
 
+	"github.com/nats-io/nats.go"
+
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
-// This file supports owners of release 0.2.0.
+// This file supports owners of earlier releases.
+
+// doubtSplitBrain returns err, unless that is a split brain which a node without a quorum has reported. An owner of
+// release 0.3.0 or earlier that is cut off takes the history of its successor for a diverged one, and the link would give
+// up its front log.
+func doubtSplitBrain(ctx context.Context, nc *nats.Conn, err error) error {
+	if fault.CodeOf(err) != fault.SplitBrain || nc.ConnectedClusterName() == "" {
+		return err
+	}
+	if why := api.ProbeQuorum(ctx, nc); why != nil && !rpc.IsNoResponder(why) {
+		return fault.New(fault.NoQuorum, "the owner at node %s may have been replaced: %s", nc.ConnectedServerName(), why.Error())
+	}
+	return err
+}
 
 // probeByAttach replaces a probe with an attach that is closed at once. Release 0.2.0 rejects probes, and returns its
 // history only to a client that attaches.

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/stream/bus"
 )
 
@@ -145,6 +146,7 @@ func (s *site) awaitReconnect(ctx context.Context, nc *nats.Conn) {
 
 func (s *site) connect(name string) (*nats.Conn, error) {
 	options := []nats.Option{
+		detour.Allow(nil),           // each link chooses its own: see [path]
 		nats.IgnoreAuthErrorAbort(), // a node that is starting may refuse every key for a moment
 		nats.CustomReconnectDelay(func(int) time.Duration { return s.retryDelay(connectDelay + rand.N(connectDelay)) }),
 		nats.DisconnectErrHandler(func(nc *nats.Conn, _ error) {

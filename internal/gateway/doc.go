@@ -28,6 +28,9 @@
 // The client keeps one NATS connection to each site, and never gives it up. It logs each change of its [SiteState], and
 // reports a refused key or certificate to the owners that it reaches.
 //
+// In a cluster that connection's node may be cut off from a directory's owner. A link whose attach or request stalls
+// therefore probes the owner through the other nodes, and goes on through one that reaches it (path.go).
+//
 // # A freeze
 //
 // The owner may order a gateway to have its host freeze some of its open images (freeze.go). The freeze ends with the

@@ -58,7 +58,8 @@ type link struct {
 	*clientEnv
 	ended chan struct{}
 	stop  context.CancelCauseFunc
-	route route // used only by the goroutine of run
+	route route  // used only by the goroutine of run
+	paths []path // one for each site; set by run
 
 	mu        sync.Mutex
 	callbacks []func() // run by unlock

@@ -63,13 +63,13 @@ func (env *clientEnv) refusedSites(at route) (all []api.RefusedSite) {
 	return all
 }
 
-func (env *clientEnv) report(ctx context.Context, at route, r api.SiteReport) error {
-	nc, err := env.sites[at.site].connection()
+func (l *link) report(ctx context.Context, at route, r api.SiteReport) error {
+	c, err := l.paths[at.site].channel()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	_, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HostSubject(at.id, api.ClientAttach), api.AttachRequest{Report: &r})
+	_, err = rpc.CallTaken[api.AttachReply](ctx, c.nc, api.HostSubject(at.id, api.ClientAttach), api.AttachRequest{Report: &r})
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -32,10 +33,30 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	d, err := rpc.Call[api.Directory](ctx, nc, api.DirectoryResolve, name)
-	if err == nil && d.Role != events.Master {
+	switch {
+	case api.IsStale(err): // the majority may have created the directory meanwhile
+		return "", fault.New(fault.NoQuorum, "%s", err.Error())
+	case err == nil && d.Role != events.Master:
 		return "", fault.New(fault.NotPrimary, "%s is not primary at %s", name, redact.URL(s.URL))
 	}
 	return d.ID, err
+}
+
+// callOwner runs call with the subject at which a directory's owner admits clients, and updates id. It queries policy,
+// which may itself be down, only if the directory is not at that id.
+func (s *site) callOwner(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id *events.DirectoryID, call func(subject string) error) (err error) {
+	if *id != "" {
+		if err := call(api.HostSubject(*id, api.ClientAttach)); !rpc.IsNoResponder(err) {
+			return err
+		}
+	}
+	if *id, err = s.resolve(ctx, nc, name); err != nil {
+		return err
+	}
+	if err = call(api.HostSubject(*id, api.ClientAttach)); rpc.IsNoResponder(err) {
+		return fault.New(fault.NotReady, "no node has %s open, or its version serves no gateways", name)
+	}
+	return err
 }
 
 // images lists the images of those primaries of the site that reply.
@@ -49,14 +70,28 @@ func (s *site) images(ctx context.Context) (names []string, err error) {
 		if d.Role != events.Master {
 			continue
 		}
-		images, _ := rpc.Call[[]api.Image](ctx, nc, api.HostSubject(d.ID, api.ImageList), api.Nothing{})
-		for _, image := range images {
+		for _, image := range imagesOf(ctx, nc, d.ID) {
 			for _, name := range image.Names {
 				names = append(names, events.DirectoryName{Pool: d.Pool, Path: d.Path}.Join(name))
 			}
 		}
 	}
 	return names, err
+}
+
+// imagesOf lists the images of a directory, through another node if the connection's does not reach its owner.
+func imagesOf(ctx context.Context, nc *nats.Conn, id events.DirectoryID) []api.Image {
+	subject := api.HostSubject(id, api.ImageList)
+	images, err := rpc.Call[[]api.Image](ctx, nc, subject, api.Nothing{})
+	if !rpc.IsNoResponder(err) {
+		return images
+	}
+	for other := range detour.Others(ctx, nc) {
+		if images, err = rpc.Call[[]api.Image](ctx, other.Conn, subject, api.Nothing{}); err == nil {
+			break
+		}
+	}
+	return images
 }
 
 // otherSitesTimeout is how long a new link waits for the other sites after one has answered as the primary.

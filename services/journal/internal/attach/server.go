@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/lease"
 	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
@@ -61,6 +62,7 @@ type Config struct {
 	Snapshots *ops.Snapshots
 	Sessions  *ops.Sessions
 	Unclosed  *freeze.Unclosed
+	Lease     *lease.Lease // of this node; nil if the site has no leases
 	// Claim returns the latest claim of this opening.
 	Claim func() *events.TagClaimed
 	// BlockedByJob reports whether a job keeps writers from an image.
@@ -203,6 +205,9 @@ func checkAttach(req api.AttachRequest) error {
 func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Report != nil {
 		return api.AttachReply{}, srv.takeReport(*req.Report)
+	}
+	if !srv.cfg.Lease.Good() { // a client that has used the next owner would be told that its history has diverged
+		return api.AttachReply{}, fault.New(fault.NoQuorum, "no quorum: another node may own %s by now", srv.cfg.Dir.Name)
 	}
 	if req.Probe {
 		return srv.history().probe(req.State)

@@ -1,0 +1,165 @@
+package gateway
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
+	"tidemark/internal/proto/rpc"
+)
+
+const (
+	// stallTimeout is how long a request or an attach may be unanswered before the link tries the site's other nodes.
+	stallTimeout = 500 * time.Millisecond
+	// searchInterval is the least time between two searches of a path.
+	searchInterval = 250 * time.Millisecond
+	// idleProbeInterval is how often a link that waits for nothing checks that its owner still is one.
+	idleProbeInterval = 5 * time.Second
+	// probeTimeout bounds the request to an owner through one node.
+	probeTimeout = 2 * time.Second
+)
+
+// path is the node through which a link reaches a site: that of the site's connection, or that of a detour. Each link
+// chooses for itself, because in a partition no node may reach the owners of all directories.
+type path struct {
+	*site
+	detour    atomic.Pointer[detour.Conn] // nil: the site's connection
+	switched  wait.Signal                 // notified when detour has changed
+	searching atomic.Bool
+}
+
+// channel is the NATS connection of a path at one time.
+type channel struct {
+	nc             *nats.Conn
+	lost, switched <-chan struct{}
+}
+
+// await returns when the channel is no longer to be used, or with false when done is closed.
+func (c channel) await(done <-chan struct{}) (ended bool) {
+	select {
+	case <-c.lost:
+	case <-c.switched:
+	case <-done:
+		return false
+	}
+	return true
+}
+
+// channel returns the path's connection, or an error while it is down.
+func (p *path) channel() (c channel, err error) {
+	c.switched = p.switched.Watch()
+	if d := p.detour.Load(); d != nil && !d.IsClosed() {
+		c.nc, c.lost = d.Conn, d.Closed
+		return c, nil
+	}
+	c.lost = p.lost.Watch()
+	c.nc, err = p.connection()
+	return c, err
+}
+
+// clustered reports whether the site has another node to try.
+func (p *path) clustered() bool { return detour.Possible(p.conn.Load()) }
+
+// search switches the path to another node, if a newer owner answers through that, or none through the present one. id
+// is the directory's last known id. It returns at once if a search is running.
+func (p *path) search(ctx context.Context, name events.DirectoryName, id events.DirectoryID) {
+	if !p.searching.CompareAndSwap(false, true) {
+		return
+	}
+	defer time.AfterFunc(searchInterval, func() { p.searching.Store(false) })
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var probing sync.WaitGroup
+	var deciding sync.Mutex
+	try := func(nc *nats.Conn, d *detour.Conn) {
+		tag, found := p.ownerThrough(ctx, nc, name, id)
+		deciding.Lock()
+		defer deciding.Unlock()
+		if found && !p.reaches(ctx, tag, name, id) && ctx.Err() == nil {
+			p.logger.Info("the directory is reached through another node", "directory", name.String(), "node", nc.ConnectedServerName())
+			p.detour.Store(d)
+			p.switched.Notify()
+			cancel()
+		}
+	}
+	current, main := p.detour.Load(), p.conn.Load()
+	if current != nil && !current.IsClosed() {
+		probing.Go(func() { try(main, nil) })
+	}
+	for d := range detour.Others(ctx, main) {
+		if d != current {
+			probing.Go(func() { try(d.Conn, d) })
+		}
+	}
+	probing.Wait()
+}
+
+// reaches reports whether an owner with at least the given tag answers through the present node. A search asks this
+// last, because an owner that has only just opened the directory answers through all nodes.
+func (p *path) reaches(ctx context.Context, least events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
+	c, err := p.channel()
+	if err != nil {
+		return false
+	}
+	tag, found := p.ownerThrough(ctx, c.nc, name, id)
+	return found && tag >= least
+}
+
+// ownerThrough returns the tag of the owner that answers through a connection.
+func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id events.DirectoryID) (_ events.Tag, found bool) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	var reply api.AttachReply
+	err := s.callOwner(ctx, nc, name, &id, func(subject string) (err error) {
+		reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, subject, api.AttachRequest{Probe: true})
+		return err
+	})
+	return reply.State.Seen.Tag(), err == nil || fault.CodeOf(err) == fault.Usage // release 0.2.0 rejects probes
+}
+
+// watchOwner searches for a better path whenever the link stalls or its owner fails a probe, until the connection to that
+// owner ends. An owner that is cut off from its cluster keeps the connection, and does not know that it was replaced.
+func (l *link) watchOwner(ctx context.Context, at route, ended <-chan struct{}) {
+	p := &l.paths[at.site]
+	if !p.clustered() {
+		return
+	}
+	var before oldest
+	for probed := time.Now(); wait.Sleep(ctx, wait.UntilTick(stallTimeout)) && !isClosed(ended); {
+		l.mu.Lock()
+		name, now := l.state.Directory, l.oldest()
+		l.unlock()
+		doubt := now.request != nil && now.request == before.request || now.call != nil && now.call == before.call
+		if before = now; !doubt && time.Since(probed) >= idleProbeInterval {
+			probed, doubt = time.Now(), !p.reaches(ctx, 0, name, at.id)
+		}
+		if doubt {
+			p.search(ctx, name, at.id)
+		}
+	}
+}
+
+// oldest is the request and the call that have waited longest for the owner. Each may be nil.
+type oldest struct {
+	request *request
+	call    *call
+}
+
+func (l *link) oldest() (o oldest) {
+	if i := slices.IndexFunc(l.requests, func(r *request) bool { return !r.retired }); i >= 0 {
+		o.request = l.requests[i]
+	}
+	if len(l.calls.all) > 0 {
+		o.call = l.calls.all[0]
+	}
+	return o
+}
