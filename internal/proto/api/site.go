@@ -19,6 +19,16 @@ type DamagedBlocks struct {
 	Folders []string `json:"folders,omitempty"`
 	// Log describes this node's server, because only one node answers [LogInfo]. Release 0.2.0 sends none.
 	Log *LogInfoReply `json:"log,omitempty"`
+	// Links is set by the server of a cluster. Releases up to 0.3.0 send none.
+	Links *Links `json:"links,omitempty"`
+}
+
+// Links names the other nodes of a cluster, as one node's NATS server sees them.
+type Links struct {
+	Linked []string `json:"linked,omitempty"` // it has a route to them
+	// It has lost its route to the rest. The Stopped refuse connections or were removed, and the Silent do not.
+	Stopped []string `json:"stopped,omitempty"`
+	Silent  []string `json:"silent,omitempty"`
 }
 
 // LogSyncRequest asks for a stream to be synced. With Trimmed it syncs the files that a purge rewrote, and with

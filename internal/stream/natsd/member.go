@@ -44,6 +44,8 @@ type Member struct {
 	voter   *voter
 	stuck   atomic.Pointer[map[string]int] // see [report].Stuck
 	corrupt atomic.Bool                    // the running server has read an invalid record
+	// linkWatch has the servers to which this one has had a route.
+	linkWatch linkWatch
 	// lastRemovalStep is when any member last took a step of a removal.
 	lastRemovalStep atomic.Pointer[time.Time]
 }
@@ -123,6 +125,7 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	})
 	running.Go(func() { m.keepVoting(background) })
 	running.Go(func() { m.watchFollowers(background) })
+	running.Go(func() { m.watchLinks(background) })
 	running.Go(func() { m.watchLogEnds(background) })
 	running.Go(func() {
 		for wait.Sleep(background, spreadInterval) {

@@ -427,7 +427,7 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
 		rpc.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
-			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir), Log: new(s.info(""))}, nil
+			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir), Log: new(s.info("")), Links: s.Member().links()}, nil
 		}),
 		rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			return s.info(siteKey), nil

@@ -1,0 +1,117 @@
+package natsd
+
+import (
+	"context"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+// knockTimeout bounds the dial that tells a stopped server from a silent one.
+const knockTimeout = 500 * time.Millisecond
+
+// linkWatch remembers the servers to which a member has had a route. NATS forgets a server with its last route, and does
+// not say why that ended.
+type linkWatch struct {
+	mu    sync.Mutex
+	peers map[string]linkedPeer // by name
+}
+
+// linkedPeer is a server that has had a route to this one.
+type linkedPeer struct {
+	id      string // of the run of the server that told its address
+	address string // where it listens for routes
+	// While there is no route, at most one of these is set: stopped if the address refuses connections.
+	stopped, silent bool
+}
+
+// routes returns one route to each server that has any, by its name.
+func (m *Member) routes() map[string]*server.RouteInfo {
+	byName := map[string]*server.RouteInfo{}
+	if all, err := m.srv().Routez(nil); err == nil {
+		for _, r := range all.Routes {
+			byName[r.RemoteName] = r
+		}
+	}
+	return byName
+}
+
+// links describes the routes of this server. It returns nil for a nil member.
+func (m *Member) links() *api.Links {
+	if m == nil {
+		return nil
+	}
+	routes := m.routes()
+	links := &api.Links{Linked: slices.Sorted(maps.Keys(routes))}
+	for name, peer := range m.linkWatch.snapshot() {
+		switch {
+		case routes[name] != nil:
+		case peer.stopped || slices.Contains(m.removed(), name):
+			links.Stopped = append(links.Stopped, name)
+		case peer.silent:
+			links.Silent = append(links.Silent, name)
+		}
+	}
+	return links
+}
+
+func (w *linkWatch) snapshot() map[string]linkedPeer {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	peers := map[string]linkedPeer{}
+	maps.Copy(peers, w.peers)
+	return peers
+}
+
+// watchLinks learns the addresses of the servers that have a route, and dials those that have lost it, until ctx ends.
+func (m *Member) watchLinks(ctx context.Context) {
+	for wait.Sleep(ctx, routePingInterval) {
+		routes, peers := m.routes(), m.linkWatch.snapshot()
+		m.learnAddresses(ctx, routes, peers)
+		for name, peer := range peers {
+			peer.stopped, peer.silent = false, false
+			if routes[name] == nil && !slices.Contains(m.removed(), name) {
+				knocking, cancel := context.WithTimeout(ctx, knockTimeout)
+				peer.stopped = refuses(knocking, peer.address)
+				peer.silent = !peer.stopped
+				cancel()
+			}
+			peers[name] = peer
+		}
+		m.linkWatch.mu.Lock()
+		m.linkWatch.peers = peers
+		m.linkWatch.mu.Unlock()
+	}
+}
+
+// learnAddresses adds the servers with a route to peers, if one of them is new or has restarted.
+func (m *Member) learnAddresses(ctx context.Context, routes map[string]*server.RouteInfo, peers map[string]linkedPeer) {
+	isNew := func(r *server.RouteInfo) bool { return peers[r.RemoteName].id != r.RemoteID }
+	if !slices.ContainsFunc(slices.Collect(maps.Values(routes)), isNew) {
+		return
+	}
+	type answer struct {
+		Server struct{ Name, ID string }
+		Data   struct{ Cluster server.ClusterOptsVarz }
+	}
+	answers, _, _ := gather[answer](ctx, m, "$SYS.REQ.SERVER.PING.VARZ", struct{}{}) // the next round asks again
+	for _, a := range answers {
+		route := routes[a.Server.Name]
+		if route == nil {
+			continue
+		}
+		host := a.Data.Cluster.Host
+		if ip := net.ParseIP(host); host == "" || ip.IsUnspecified() {
+			host = route.IP
+		}
+		peers[a.Server.Name] = linkedPeer{id: a.Server.ID, address: net.JoinHostPort(host, strconv.Itoa(a.Data.Cluster.Port))}
+	}
+}
