@@ -8,6 +8,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
+	"maps"
 	"math/big"
 	"net"
 	"net/http"
@@ -45,6 +46,7 @@ type installation struct {
 	server              *process
 	gate                *process // lets peers in
 	parts               map[string]*process
+	settings            map[string]string // variables of the environment files that a test has changed
 }
 
 // natsServer returns the path of the NATS server, of the version in go.mod.
@@ -164,12 +166,14 @@ func (i *installation) variables() map[string]string {
 			all[name] = value
 		}
 	}
-	for name, value := range map[string]string{
+	changed := map[string]string{
 		"TIDEMARK_SITE": i.name, "TIDEMARK_NODE": i.name + "-1", "TIDEMARK_NATS_URL": i.url(),
 		"TIDEMARK_NATS_MONITOR_URL": "http://" + i.monitor,
 		"TIDEMARK_NATS_CA":          i.ca, "TIDEMARK_NATS_CERT": i.certificate(), "TIDEMARK_NATS_KEY": i.certificate(),
 		"TIDEMARK_NATS_NAME": i.name + "-nats", "TIDEMARK_NATS_LISTEN": i.nats, "TIDEMARK_NATS_MONITOR": i.monitor,
-	} {
+	}
+	maps.Copy(changed, i.settings)
+	for name, value := range changed {
 		if _, known := all[name]; !known {
 			i.t.Fatalf("no environment file in %s has %s", deployFolder, name)
 		}
@@ -301,6 +305,12 @@ func (i *installation) startNATS() {
 func (i *installation) startAll() {
 	i.t.Helper()
 	i.startNATS()
+	i.startServices()
+}
+
+// startServices runs all but the NATS server.
+func (i *installation) startServices() {
+	i.t.Helper()
 	i.gate = i.runUnit("tidemark-gate.service")
 	for _, service := range services {
 		i.parts[service] = i.runUnit("tidemark-" + service + ".service")

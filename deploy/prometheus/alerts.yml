@@ -219,7 +219,7 @@ groups:
         labels: { severity: critical, condition: monitoring_blind }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the site cannot be assessed, so other problems go unreported"
-          description: "Start the policy service of a node, and check that the notifier reaches NATS."
+          description: "Start the policy service and the notifier of a node, and check that they reach NATS."
           runbook: docs/MONITORING.md#alerts
       - alert: SiteRestored
         expr: |-
@@ -341,6 +341,31 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a node started from an outdated data folder, and has moved the outdated NATS store to another folder"
           description: "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ServerNotSyncing
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_not_syncing"})
+        labels: { severity: critical, condition: server_not_syncing }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: an external NATS server does not sync every message, or is not checked, so a power cut can lose flushed writes"
+          description: "Restart it with `sync_interval: always`, and name every server in --nats-monitor."
+          runbook: docs/MONITORING.md#alerts
+      - alert: StreamUnsafe
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="stream_unsafe"})
+        labels: { severity: critical, condition: stream_unsafe }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a stream has too few replicas, or settings with which it drops messages"
+          description: "Undo the change to the stream that status names."
+          runbook: docs/MONITORING.md#alerts
+      - alert: ServerSilent
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_silent"})
+        for: 1m
+        labels: { severity: critical, condition: server_silent }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: an external NATS server is down or cut off, so one more fault can stop the site"
+          description: "Start that server, or repair the network to it and to its monitoring port."
           runbook: docs/MONITORING.md#alerts
       - alert: DirectoryNotServed
         expr: |-

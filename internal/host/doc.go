@@ -13,6 +13,7 @@
 //	              SyncSource                   lets followers register, copy and verify
 //	              Reporting, Metrics           the status of all directories of the service
 //	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head
+//	              Directory.RequireRevision    which kinds of entries all of them can read
 //	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from this one
 //	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines
 //	              Service.WatchFiles           restore and report files that were deleted or replaced while open

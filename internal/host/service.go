@@ -87,7 +87,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 			return err
 		}
 		more = append(more, s.repositoryHandlers()...)
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, s.reportDisk, s.reportDiverged),
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, s.reportDisk, s.reportNATS, s.reportDiverged),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)
@@ -128,6 +128,9 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 		return out, nil
 	})
 }
+
+// reportNATS adds the faults that the process has found in its NATS servers and streams.
+func (s Service) reportNATS(r *api.Report) { r.NATSFaults = s.Bus.Faults() }
 
 // answerQuestion reports the node's usage, or whether an old copy is needed.
 func (s Service) answerQuestion(ctx context.Context, r api.ReportRequest) (out api.Report, err error) {

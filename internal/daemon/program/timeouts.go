@@ -20,6 +20,8 @@ type Timeouts struct {
 	// Completion is how long a shell waits for names from the site.
 	Completion time.Duration
 
+	// NATSCheck is the pause between two checks of NATS servers, and of streams. With Monitor it must stay below 15 s.
+	NATSCheck time.Duration `expires:"normally"`
 	// DashboardLookup bounds the request for the dashboard's address.
 	DashboardLookup time.Duration `expires:"normally"`
 	// NBDHandshake bounds the handshake of an NBD client. The wait for the client's export may take four fifths of it.
@@ -53,6 +55,7 @@ func DefaultTimeouts() Timeouts {
 		OtherStop:       5 * time.Second,
 		Monitor:         5 * time.Second,
 		Completion:      2 * time.Second,
+		NATSCheck:       5 * time.Second,
 		DashboardLookup: time.Second,
 		NBDHandshake:    10 * time.Second,
 		NBDDrain:        5 * time.Second,

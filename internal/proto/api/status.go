@@ -74,6 +74,8 @@ type Report struct {
 	Needed string `json:"needed,omitempty"`
 	// Disk is the node's fullest disk, or nil if it is unknown.
 	Disk *Disk `json:"disk,omitempty"`
+	// NATSFaults are those that the host's process has found. Releases up to 0.3.0 check only at their start.
+	NATSFaults []NATSFault `json:"nats_faults,omitempty"`
 	// Usage answers [ReportRequest].Usage.
 	Usage *Usage `json:"usage,omitempty"`
 }

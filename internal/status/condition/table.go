@@ -11,6 +11,9 @@ const (
 	MonitoringBlind    Name = "monitoring_blind"
 	SiteRestored       Name = "site_restored"
 	StoreDamaged       Name = "store_damaged"
+	ServerNotSyncing   Name = "server_not_syncing"
+	StreamUnsafe       Name = "stream_unsafe"
+	ServerSilent       Name = "server_silent"
 	LimitReached       Name = "limit_reached"
 	CertificateRefused Name = "certificate_refused"
 	NodeSilent         Name = "node_silent"
@@ -86,7 +89,7 @@ const (
 
 // All returns the list.
 func All() []Condition {
-	return slices.Concat(siteRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), processRows())
+	return slices.Concat(siteRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), processRows())
 }
 
 func siteRows() []Condition {
@@ -97,7 +100,7 @@ func siteRows() []Condition {
 	}, {
 		Name: MonitoringBlind, Rank: Grave, From: Map, Alert: "MonitoringBlind", For: time.Minute,
 		Summary: "the site cannot be assessed, so other problems go unreported",
-		Do:      "Start the policy service of a node, and check that the notifier reaches NATS.",
+		Do:      "Start the policy service and the notifier of a node, and check that they reach NATS.",
 	}, {
 		Name: SiteRestored, Rank: Grave, From: Nodes, Alert: "SiteRestored",
 		Summary: "the site's data has gone back in time, as after a restore from a backup, so revoked keys and removed peers may have access again",
@@ -150,6 +153,22 @@ func siteRows() []Condition {
 		Name: OldStore, Rank: Noted, From: Nodes, Alert: "OldStore", For: time.Hour,
 		Summary: "a node started from an outdated data folder, and has moved the outdated NATS store to another folder",
 		Do:      "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up.",
+	}}
+}
+
+func natsRows() []Condition {
+	return []Condition{{
+		Name: ServerNotSyncing, Rank: Grave, From: Hosts, Alert: "ServerNotSyncing",
+		Summary: "an external NATS server does not sync every message, or is not checked, so a power cut can lose flushed writes",
+		Do:      "Restart it with `sync_interval: always`, and name every server in --nats-monitor.",
+	}, {
+		Name: StreamUnsafe, Rank: Grave, From: Hosts, Alert: "StreamUnsafe",
+		Summary: "a stream has too few replicas, or settings with which it drops messages",
+		Do:      "Undo the change to the stream that status names.",
+	}, {
+		Name: ServerSilent, Rank: Broken, From: Hosts, Alert: "ServerSilent", For: time.Minute,
+		Summary: "an external NATS server is down or cut off, so one more fault can stop the site",
+		Do:      "Start that server, or repair the network to it and to its monitoring port.",
 	}}
 }
 

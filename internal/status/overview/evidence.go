@@ -27,7 +27,7 @@ func (s Survey) Covers(w Warning) bool {
 		return !slices.ContainsFunc(s.Details.Contacts.Peers, func(p api.Contact) bool {
 			return p.State == api.ContactUnknown && siteName(p.Site) == w.What
 		})
-	case s.lacksNode(w):
+	case s.lacksNode(w), s.Reports.hidesSettings(w):
 		return false
 	case from == condition.Nodes:
 		return true

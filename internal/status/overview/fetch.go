@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -34,6 +35,8 @@ type Map struct {
 	Peers       []PoolPeer
 	Directories []api.Directory
 	Webhooks    []api.Webhook // as the notifier has them; nil if it did not answer
+	// NoNotifier is set if no notifier answered, although this user may ask.
+	NoNotifier bool
 }
 
 // FetchOutline fetches the map without its directories.
@@ -44,9 +47,17 @@ func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	if m.Pools, err = rpc.CallParts[[]api.Pool](ctx, nc, api.PoolList, api.Nothing{}); err != nil {
 		return m, err
 	}
-	hooks := make(chan []api.Webhook, 1)
-	go func() { hooks <- fetchWebhooks(ctx, nc) }()
-	defer func() { m.Webhooks = <-hooks }()
+	var hooks []api.Webhook
+	failure := make(chan error, 1)
+	go func() {
+		var err error
+		hooks, err = fetchWebhooks(ctx, nc)
+		failure <- err
+	}()
+	defer func() {
+		m.NoNotifier = fault.CodeOf(<-failure) == fault.Timeout
+		m.Webhooks = hooks
+	}()
 	lists := make([][]api.Peer, len(m.Pools))
 	failures := make([]error, len(m.Pools))
 	inParallel(len(m.Pools), func(i int) {
@@ -104,6 +115,8 @@ type Reports struct {
 	Diverged []api.DivergedCopy
 	Disks    map[string]api.Disk // by node
 	Standbys map[events.DirectoryID][]api.StandbyBlocks
+
+	NATSFaults []NodeFault
 }
 
 // Silence is a host that gave no report, and why.
@@ -135,6 +148,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		all.Diverged = append(all.Diverged, r.Diverged...)
 		all.addDisk(r)
 		all.addStandbys(r)
+		all.addNATSFaults(r)
 		all.Held[[2]string{hosts[i].Node, hosts[i].Service}] = r.Held
 		for _, d := range r.Directories {
 			all.add(d)
@@ -164,10 +178,10 @@ func (r Reports) Rows(directories []api.Directory) []Row {
 	return rows
 }
 
-// Warnings reports diverged copies, stuck soft masters, and the hosts that received the request but gave no report.
+// Warnings reports diverged copies, stuck soft masters, disks, faults of NATS, and the hosts that received the request
+// but gave no report.
 func (r Reports) Warnings() []Warning {
-	found := append(r.divergedWarnings(), r.softWarnings()...)
-	found = append(found, r.diskWarnings()...)
+	found := slices.Concat(r.divergedWarnings(), r.softWarnings(), r.diskWarnings(), r.natsWarnings())
 	for _, s := range r.Silent {
 		if !rpc.IsNoResponder(s.Err) {
 			found = append(found, Warn(condition.NodeSilent,

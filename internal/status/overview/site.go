@@ -30,6 +30,13 @@ func (m Map) Warnings(now time.Time) []Warning {
 			"site", "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last",
 			"start the other nodes, or repair the network between them"))
 	}
+	// Only a notifier records that a service has died, so without one the map lists all as alive. Without a quorum a
+	// notifier may run and not answer.
+	if m.NoNotifier && !m.Site.NoQuorum && len(m.Site.Instances) > 0 {
+		found = append(found, Warn(condition.MonitoringBlind,
+			"notifier", "no answer: without one, dead nodes go unnoticed, no directory is opened or taken over, and no event is sent",
+			"start the notifier service of a node"))
+	}
 	for _, i := range m.Site.Silent {
 		if events.InstantOf(now).Sub(i.Since) < SilenceRetention {
 			found = append(found, FellSilent(i.Node, i.Service))
@@ -100,16 +107,15 @@ func (m Map) DeadLetters() []Warning {
 	return found
 }
 
-// fetchWebhooks returns the notifier's webhooks, or nil if it does not reply. Silent nodes are reported separately,
-// and the rest of the status must not wait for the notifier.
-func fetchWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
+// fetchWebhooks returns the notifier's webhooks, which are not nil. The rest of the status must not wait long for it.
+func fetchWebhooks(ctx context.Context, nc *nats.Conn) ([]api.Webhook, error) {
 	within, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	hooks, err := rpc.CallParts[[]api.Webhook](within, nc, api.WebhookList, api.Nothing{})
 	if err != nil {
-		return nil
+		return nil, err
 	}
-	return append([]api.Webhook{}, hooks...)
+	return append([]api.Webhook{}, hooks...), nil
 }
 
 // PeerWarnings reports peers that are unreachable or cannot reach this site, which a fail-over or fail-back would

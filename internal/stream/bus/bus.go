@@ -106,6 +106,7 @@ type Bus struct {
 	knownClustered atomic.Bool // see clustered
 	elections      elections
 	tails          tails
+	faults         faults
 }
 
 // ConnectError is a failure to reach a server.

@@ -107,6 +107,7 @@ func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 	if have := max(l.stream.CachedInfo().Config.Replicas, 1); have < b.Replicas() {
 		return nil, fault.New(fault.NotReady, "stream %s has %d of the %d replicas that --durability quorum promises: raise it with `nats stream edit %[1]s --replicas %[3]d`", s.Name, have, b.Replicas())
 	}
+	b.faults.watch(s)
 	return l, l.applyLimit(ctx, s)
 }
 

@@ -81,7 +81,7 @@ func testTimeouts(t testing.TB) server.Timeouts {
 func TestDefaultTimeouts(t *testing.T) {
 	t.Parallel()
 	to := server.ProcessTimeouts().Timeouts
-	const want = "{NBDStop:15s ServiceStop:30s OtherStop:5s Monitor:5s Completion:2s DashboardLookup:1s NBDHandshake:10s NBDDrain:5s " +
+	const want = "{NBDStop:15s ServiceStop:30s OtherStop:5s Monitor:5s Completion:2s NATSCheck:5s DashboardLookup:1s NBDHandshake:10s NBDDrain:5s " +
 		"Embedder:5s Directories:20s GatewayOpen:30s Settle:5s Details:2s Loss:500ms OldCopies:5s}"
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the program runs with\n%s, want\n%s", got, want)

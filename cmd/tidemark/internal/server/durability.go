@@ -93,13 +93,15 @@ func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.
 
 // varz is the part of a NATS server's /varz page that the durability checks use.
 type varz struct {
-	ServerID string `json:"server_id"`
-	Cluster  struct {
+	ServerID   string `json:"server_id"`
+	ServerName string `json:"server_name"`
+	Cluster    struct {
 		Name string `json:"name"`
 	} `json:"cluster"`
 	JetStream struct {
 		Meta struct {
-			Size int `json:"cluster_size"`
+			Size   int    `json:"cluster_size"`
+			Leader string `json:"leader"`
 		} `json:"meta"`
 		Config struct {
 			SyncAlways bool `json:"sync_always"`

@@ -1,0 +1,124 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/natsd"
+)
+
+// watchNATS repeats the checks of durability.go until ctx ends, because a server can restart with other settings, and an
+// operator can edit a stream. The hosts of directories report what it finds. It stops nothing: guests come first.
+func (p *process) watchNATS(ctx context.Context) {
+	var streams sync.WaitGroup // without a quorum they do not answer, which must not delay the check of the servers
+	defer streams.Wait()
+	streams.Go(func() {
+		for wait.Sleep(ctx, p.cfg.Timeouts.NATSCheck) {
+			p.bus.CheckStreams(ctx, p.cfg.Timeouts.Monitor)
+		}
+	})
+	names := map[string]string{} // by URL, for a server that no longer answers
+	var logged []api.NATSFault
+	for running := true; running; running = wait.Sleep(ctx, p.cfg.Timeouts.NATSCheck) {
+		found := p.checkServers(ctx, names)
+		if ctx.Err() != nil {
+			return
+		}
+		p.bus.SetServerFaults(found)
+		found = p.bus.Faults()
+		for _, f := range found {
+			if !slices.Contains(logged, f) {
+				p.log.Warn("NATS does not provide the configured durability", "of", f.Of, "cause", f.Cause)
+			}
+		}
+		logged = found
+	}
+}
+
+// checkServers returns the faults of the external servers, and adds the names of those that answer to names.
+func (p *process) checkServers(ctx context.Context, names map[string]string) []api.NATSFault {
+	if p.nats != nil {
+		return nil
+	}
+	if p.cfg.natsMonitor == "" {
+		return p.checkEmbedder(ctx)
+	}
+	nc := p.bus.Conn()
+	use := serverUse{server: nc.ConnectedServerId(), cluster: nc.ConnectedClusterName(), syncs: p.cfg.durability != durabilityRelaxed}
+	all := p.cfg.queryMonitors(ctx)
+	if nc.ConnectedServerId() != use.server { // it has restarted meanwhile, with a new id
+		use.server = ""
+	}
+	for i, m := range all {
+		names[m.url] = cmp.Or(m.ServerName, names[m.url])
+		all[i].ServerName = names[m.url]
+	}
+	return serverFaults(all, use)
+}
+
+// checkEmbedder returns a fault if another process embeds the server, and has restarted with --durability relaxed.
+func (p *process) checkEmbedder(ctx context.Context) []api.NATSFault {
+	if p.cfg.durability != durabilitySync {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.Embedder)
+	defer cancel()
+	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
+	if err != nil || info.Sync != string(natsd.SyncNever) { // without an answer, no sync is answered either
+		return nil
+	}
+	return []api.NATSFault{{Kind: api.ServerUnsynced, Of: redact.URL(p.cfg.NATSURL), Cause: "the process that embeds it runs with --durability relaxed"}}
+}
+
+// serverUse describes how a process uses external servers.
+type serverUse struct {
+	server, cluster string // of its connection; empty if that is not known
+	syncs           bool   // its durability needs servers that sync
+}
+
+// serverFaults returns the faults that the replies of all monitoring endpoints show.
+func serverFaults(all []monitorReply, use serverUse) (found []api.NATSFault) {
+	ours := func(m monitorReply) bool { return m.err == nil && (use.cluster == "" || m.Cluster.Name == use.cluster) }
+	led := slices.ContainsFunc(all, func(m monitorReply) bool { return ours(m) && m.JetStream.Meta.Leader != "" })
+	answered, size, unknown := map[string]bool{}, 0, 0
+	for _, m := range all {
+		add := func(kind api.NATSFaultKind, cause string) {
+			if m.ServerName != "" && m.ServerName != m.ServerID { // a server without a name is called by its id
+				cause = "server " + m.ServerName + ": " + cause
+			}
+			found = append(found, api.NATSFault{Kind: kind, Of: m.url, Cause: cause})
+		}
+		if m.err != nil {
+			unknown++
+			add(api.ServerSilent, m.err.Error())
+			continue
+		}
+		if !ours(m) {
+			unknown++
+			add(api.ServerUnchecked, "it belongs to another cluster than --nats-url")
+			continue
+		}
+		answered[m.ServerID], size = true, max(size, m.JetStream.Meta.Size)
+		if use.syncs && !m.JetStream.Config.SyncAlways {
+			add(api.ServerUnsynced, "it runs without `sync_interval: always`")
+		}
+		if led && m.JetStream.Meta.Leader == "" {
+			add(api.ServerSilent, "it knows no leader, although the other servers have one")
+		}
+	}
+	switch named := len(answered) + unknown; {
+	case !use.syncs:
+	case named < size:
+		found = append(found, api.NATSFault{Kind: api.ServerUnchecked, Cause: fmt.Sprintf("--nats-monitor names %d of the %d NATS servers", named, size)})
+	case unknown == 0 && use.server != "" && !answered[use.server]:
+		found = append(found, api.NATSFault{Kind: api.ServerUnchecked, Cause: "--nats-monitor does not name the server that --nats-url reaches"})
+	}
+	return found
+}

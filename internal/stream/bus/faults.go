@@ -1,0 +1,125 @@
+package bus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// streamsPerCheck bounds the requests of one call of [Bus.CheckStreams].
+const streamsPerCheck = 32
+
+// faults has the results of the last checks of servers and streams. An operator can change both at any time.
+type faults struct {
+	mu      sync.Mutex
+	servers []api.NATSFault
+	streams map[string]api.NATSFault
+	logs    map[string]events.Stream // opened for writing, and not yet found deleted
+	due     []events.Stream          // not checked yet in this turn
+}
+
+// Faults returns what the last checks have found.
+func (b *Bus) Faults() []api.NATSFault {
+	f := &b.faults
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	all := slices.Clone(f.servers)
+	for _, name := range slices.Sorted(maps.Keys(f.streams)) {
+		all = append(all, f.streams[name])
+	}
+	return all
+}
+
+// SetServerFaults records the result of a check of the servers, whose settings no connection shows.
+func (b *Bus) SetServerFaults(found []api.NATSFault) {
+	b.faults.mu.Lock()
+	defer b.faults.mu.Unlock()
+	b.faults.servers = found
+}
+
+// CheckStreams checks the settings of the next few streams, among the site's own and the logs that this bus has opened
+// for writing. A stream that does not answer within timeout keeps its last result.
+func (b *Bus) CheckStreams(ctx context.Context, timeout time.Duration) {
+	for _, s := range b.faults.nextStreams() {
+		within, cancel := context.WithTimeout(ctx, timeout)
+		stream, err := b.js.Stream(within, s.Name)
+		cancel()
+		if err == nil {
+			b.faults.record(s.Name, unsafeSettings(stream.CachedInfo().Config, s, b.Replicas()))
+		} else if errors.Is(err, jetstream.ErrStreamNotFound) {
+			b.faults.forget(s.Name)
+		}
+	}
+}
+
+// unsafeSettings describes the settings with which a stream can lose messages that it has acknowledged.
+func unsafeSettings(have jetstream.StreamConfig, want events.Stream, replicas int) (found []string) {
+	note := func(unsafe bool, format string, args ...any) {
+		if unsafe {
+			found = append(found, fmt.Sprintf(format, args...))
+		}
+	}
+	note(max(have.Replicas, 1) < replicas, "it has %d of the %d replicas that durability quorum promises", max(have.Replicas, 1), replicas)
+	if want.Rolling { // it only informs, and drops messages anyway
+		return found
+	}
+	note(have.Storage != jetstream.FileStorage, "its storage is memory")
+	note(have.PersistMode == jetstream.AsyncPersistMode, "its persist_mode is async")
+	note(have.Retention != jetstream.LimitsPolicy, "its retention is not limits")
+	note(have.Discard != jetstream.DiscardNew, "its discard policy is old")
+	note(have.MaxAge > 0, "it has a max_age of %s", have.MaxAge)
+	note(have.MaxMsgsPerSubject > 0 && !want.LastPerSubject, "it has a max_msgs_per_subject of %d", have.MaxMsgsPerSubject)
+	return found
+}
+
+// watch adds a log to the streams that are checked.
+func (f *faults) watch(s events.Stream) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.logs == nil {
+		f.logs = map[string]events.Stream{}
+	}
+	f.logs[s.Name] = s
+}
+
+// forget drops a stream that was deleted.
+func (f *faults) forget(stream string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.logs, stream)
+	delete(f.streams, stream)
+}
+
+func (f *faults) nextStreams() (next []events.Stream) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.due) == 0 {
+		f.due = slices.AppendSeq(events.SiteStreams(), maps.Values(f.logs))
+	}
+	n := min(len(f.due), streamsPerCheck)
+	next, f.due = f.due[:n], f.due[n:]
+	return next
+}
+
+func (f *faults) record(stream string, unsafe []string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(unsafe) == 0 {
+		delete(f.streams, stream)
+		return
+	}
+	if f.streams == nil {
+		f.streams = map[string]api.NATSFault{}
+	}
+	f.streams[stream] = api.NATSFault{Kind: api.StreamUnsafe, Of: stream, Cause: strings.Join(unsafe, ", and ")}
+}
