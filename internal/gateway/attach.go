@@ -157,7 +157,7 @@ func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName,
 	p, id := &l.paths[at.site], at.id
 	answered, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
-	search := func() { p.search(ctx, name, id) }
+	search := func() { p.search(context.WithoutCancel(ctx), name, id) } // the context of a probe ends with it
 	defer func() {
 		if err != nil {
 			go search()
