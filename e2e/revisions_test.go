@@ -79,3 +79,29 @@ func TestPromotedReplicaKnowsWhatItsFormerPrimaryReads(t *testing.T) {
 		})
 	}
 }
+
+// The replica's site is a cluster. Its follower is killed, and leaves a record of release 0.2.0 at the primary.
+func TestUpgradeOfAnIdleReplicaClusterIsKnown(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, c := startSite(t, "east"), newCluster(t, "west")
+	for _, node := range c.nodes {
+		node.binary = secondRelease.program(t)
+	}
+	c.start(c.nodes...)
+	peers(t, "vms", east, c.nodes[0])
+	east.createImage(clusterImage, "1MiB")
+	c.nodes[0].must("mirror", "add", clusterDirectory)
+	awaitLevel(t, east, c.nodes[0], clusterDirectory)
+	c.keepThrice(clusterDirectory)
+	for _, node := range c.nodes {
+		east.refused(exitRefused, "busy", createSchedule(clusterDirectory)...)
+		node.kill()
+		awaitLevel(t, east, c.but(node)[0], clusterDirectory)
+		node.binary = ""
+		c.start(node)
+		c.awaitWhole(clusterDirectory)
+	}
+	east.mustUnless("the report of the last node is on its way", createSchedule(clusterDirectory)...)
+	awaitLevel(t, east, c.nodes[0], clusterDirectory)
+}
