@@ -16,7 +16,7 @@ import (
 
 // watchNATS repeats the checks of durability.go until ctx ends, because a server can restart with other settings, and an
 // operator can edit a stream. The hosts of directories report what it finds. It stops nothing: guests come first.
-func (p *process) watchNATS(ctx context.Context) {
+func (p *process) watchNATS(ctx context.Context) error {
 	var streams sync.WaitGroup // without a quorum they do not answer, which must not delay the check of the servers
 	defer streams.Wait()
 	streams.Go(func() {
@@ -29,7 +29,7 @@ func (p *process) watchNATS(ctx context.Context) {
 	for running := true; running; running = wait.Sleep(ctx, p.cfg.Timeouts.NATSCheck) {
 		found := p.checkServers(ctx, names)
 		if ctx.Err() != nil {
-			return
+			break
 		}
 		p.bus.SetServerFaults(found)
 		found = p.bus.Faults()
@@ -40,6 +40,7 @@ func (p *process) watchNATS(ctx context.Context) {
 		}
 		logged = found
 	}
+	return nil
 }
 
 // checkServers returns the faults of the external servers, and adds the names of those that answer to names.

@@ -357,6 +357,7 @@ func (p *process) actors(out io.Writer) []actor {
 		certificate.Register(p.metrics, shown)
 		actors = append(actors, actor{"certificates", p.watchCertificates, p.cfg.Timeouts.OtherStop})
 	}
+	actors = append(actors, actor{"checks of NATS", p.watchNATS, p.cfg.Timeouts.OtherStop})
 	if p.cfg.serves(servicePolicy) {
 		actors = append(actors, actor{"guestbook", p.runRestoreGuard, p.cfg.Timeouts.OtherStop})
 	}

@@ -63,10 +63,8 @@ func (p *process) rings() *ring.Folder {
 	return p.nats.Rings()
 }
 
-// createServices creates the configured services and the dashboard, and collects the services' NBD exports. It starts
-// the checks of NATS, which end with ctx.
-func (p *process) createServices(ctx context.Context) error {
-	go p.watchNATS(ctx)
+// createServices creates the configured services and the dashboard, and collects the services' NBD exports.
+func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
 	store.LimitChecksums(p.cfg.memory.Budget().Checksums)
 	scrubs := scrub.NewNode()
