@@ -16,7 +16,7 @@ func (c *Copy) Compare(ctx context.Context, o compare.Options) (compare.Result, 
 		}
 	}()
 	return compare.Run(ctx, compare.Config{
-		Store: c.Store, Timeouts: compare.DefaultTimeouts(),
+		Store: c.Store, Node: c.Dir.Service.Node.Name, Timeouts: compare.DefaultTimeouts(),
 		Site: compare.Others(others.Site(), c.Store, others.Self), Peers: compare.Others(peers, c.Store, others.Self),
 		Repair: func(ctx context.Context) error {
 			_, err := c.Repairs.Repair(ctx, c.Store.Integrity().Damaged()...)

@@ -41,8 +41,9 @@ type Directory struct {
 	// Backups runs the backups and restores, while the node has the owner's seat.
 	Backups *backups.Runner
 
-	seat  events.SeatID
-	ended chan struct{}
+	seat       events.SeatID
+	clonedFrom *events.Source
+	ended      chan struct{}
 	// abandoned is canceled, by abandon, when the service gives up a runner that has not ended. See
 	// [Directories.StopWithin].
 	abandoned context.Context //nolint:containedctx // a signal for context.AfterFunc
@@ -61,7 +62,7 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	d := &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
 		Token: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
-		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Clients.positions.Signal(r.Directory),
+		clonedFrom: r.ClonedFrom, Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Clients.positions.Signal(r.Directory),
 	}
 	d.scrubbers, d.Backups = newScrubbers(d), newBackups(d)
 	return d

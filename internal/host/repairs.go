@@ -29,21 +29,34 @@ func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer
 	return repair.New(cfg)
 }
 
-// otherCopies finds the site's other copies among the clients of the journal, and the peers in POOLS.
-func (d *Directory) otherCopies() repair.Copies {
-	s := d.Service
-	others := repair.Copies{
-		Conn: s.Bus.Conn(), Permissions: s.permissions, Links: s.Links, Self: s.Node.Site.UUID, Directory: d.ID, Name: d.Name,
-		Sites: func() []events.PeerAdded { return s.Clients.Peers.Mirroring(d.Name.Pool) },
+// copiesOf finds a directory's copies at other nodes among the clients of its journal, and its peers in POOLS.
+func (s Service) copiesOf(id events.DirectoryID, name events.DirectoryName) repair.Copies {
+	return repair.Copies{
+		Conn: s.Bus.Conn(), Permissions: s.permissions, Links: s.Links, Self: s.Node.Site.UUID, Directory: id, Name: name,
+		Sites: func() []events.PeerAdded { return s.Clients.Peers.Mirroring(name.Pool) },
 		Nodes: func() (nodes []string) {
-			for _, c := range s.Clients.Copies(d.ID) {
+			for _, c := range s.Clients.Copies(id) {
 				nodes = append(nodes, strings.TrimPrefix(c.Client, clientName(s.Node.Site.Name, "")))
 			}
 			return nodes
 		},
 	}
+}
+
+// otherCopies finds the directory's other copies, and those of the directory that it was cloned from.
+func (d *Directory) otherCopies() repair.Copies {
+	s := d.Service
+	others := s.copiesOf(d.ID, d.Name)
 	if d.isStandby() {
 		others.Owner = func() string { return s.OwnerOf(d.ID) }
+	}
+	if from := d.clonedFrom; from != nil {
+		name, _ := events.ParseDirectory(from.Name) // without a name it has no peers
+		parent := s.copiesOf(events.DirectoryID(events.Token(string(from.Directory))), name)
+		elsewhere := parent.Nodes
+		// The owner answers at its seat, whichever node has that, and this node may have a standby.
+		parent.Owner, parent.Nodes = func() string { return "" }, func() []string { return append(elsewhere(), s.Node.Name) }
+		others.Parent = &parent
 	}
 	return others
 }
@@ -54,7 +67,7 @@ func (d *Directory) isStandby() bool { return d.seat.Node != "" }
 // the others. complete is as in [SyncSource].
 func (c *Copy) ComparisonHandlers(complete func() bool) []rpc.Handler {
 	d, s := c.Dir, c.Dir.Service
-	handlers := []rpc.Handler{repair.Handler(c.Store.Integrity(), c.Repairs.Others, func(site string) error {
+	handlers := repair.Handlers(c.Store.Integrity(), c.Repairs.Others, func(site string) error {
 		if d.isStandby() && site != s.Node.Site.UUID {
 			return fault.New(fault.Denied, "a standby serves only its own site: ask the host of %s", d.Name)
 		}
@@ -62,7 +75,7 @@ func (c *Copy) ComparisonHandlers(complete func() bool) []rpc.Handler {
 			return err
 		}
 		return fault.New(fault.NotReady, "its copy is not complete yet")
-	})}
+	})
 	if d.isStandby() { // an owner serves this to its followers anyway
 		source := SyncSource{Catalog: c.Catalog(), Followers: Admission{Service: s}}
 		handlers = append(handlers, rpc.On(api.HostSubject(d.ID, api.HistoryRead), source.history))

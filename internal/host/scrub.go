@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -49,6 +52,13 @@ func (d *Directory) Scrubber() *scrub.Scrubber { return d.scrubbers.own }
 // complete and has replayed its journal. Only a primary has the content of local images.
 func (c *Copy) LeadScrubs(ctx context.Context, primary bool) {
 	s := c.Dir.scrubbers
+	var following sync.WaitGroup
+	defer following.Wait()
+	if !primary || c.Repairs.Others.Parent != nil {
+		following.Go(func() {
+			s.own.FollowSources(ctx, c.Store.Integrity(), func(ctx context.Context) events.Instant { return c.repairedAtSources(ctx, primary) })
+		})
+	}
 	s.own.Run(ctx, c.scrubbed(), func() (members []scrub.Member) {
 		if primary && c.Store.HasLocal() {
 			members = append(members, scrub.Member{Node: c.Dir.Service.Node.Name, Local: true, Send: s.local.Answer})
@@ -58,6 +68,42 @@ func (c *Copy) LeadScrubs(ctx context.Context, primary bool) {
 		}
 		return members
 	})
+}
+
+// repairedAtSources returns when the last scrub has ended at the peers of a replica, or at the parent of a clone, if that
+// has repaired blocks. Otherwise it returns zero.
+func (c *Copy) repairedAtSources(ctx context.Context, primary bool) (ended events.Instant) {
+	var sources []*repair.Source
+	if !primary {
+		sources = c.Repairs.Others.Peers()
+	}
+	if parent := c.Repairs.Others.Parent; parent != nil {
+		sources = append(sources, parent.Site()[0])
+	}
+	for _, source := range sources {
+		asking, cancel := context.WithTimeout(ctx, c.Repairs.Timeouts.Peer)
+		status, err := repair.Call[api.Status](asking, source, api.DirectoryStatus, api.Nothing{})
+		cancel()
+		if source.Close(); err == nil && status.Scrub != nil && status.Scrub.Last != nil && status.Scrub.Last.RepairedBlocks > 0 {
+			ended = max(ended, status.Scrub.Last.Ended)
+		}
+	}
+	return ended
+}
+
+// checkTrusted returns an error unless exactly one copy of the directory has a name.
+func (c *Copy) checkTrusted(name string) error {
+	names := []string{c.Dir.Service.Node.Name}
+	for _, other := range slices.Concat(c.Repairs.Others.Site(), c.Repairs.Others.Peers()) {
+		names = append(names, other.Short())
+	}
+	switch i := slices.Index(names, name); {
+	case i < 0:
+		return fault.New(fault.NotFound, "%s has no copy at %.100q: trust one of %s", c.Dir.Name, name, strings.Join(names, ", "))
+	case slices.Contains(names[i+1:], name):
+		return fault.New(fault.Usage, "%q is both a node and a peer: write the ranges again instead", name)
+	}
+	return nil
 }
 
 func scrubMember(standby *repair.Source) scrub.Member {
@@ -119,6 +165,11 @@ func (c *Copy) ScrubHandler(primary bool) rpc.Handler {
 	return rpc.On(api.HostSubject(c.Dir.ID, api.ScrubStart), func(ctx context.Context, r api.ScrubRequest) (api.Job, error) {
 		if !c.Store.Complete() {
 			return api.Job{}, fault.New(fault.Busy, "the copy of %s here is not complete yet: scrub it when its first sync has ended", c.Dir.Name)
+		}
+		if r.Trust != nil {
+			if err := c.checkTrusted(r.Trust.Copy); err != nil {
+				return api.Job{}, err
+			}
 		}
 		if primary { // a replica may apply with a delay
 			draining, cancel := context.WithTimeout(ctx, scrubDrainTimeout)

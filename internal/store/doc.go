@@ -226,6 +226,9 @@
 // A checksum does not say which layer it belongs to. So a data file has its directory and name in an extended attribute,
 // and [Open] refuses one that has another's (labels.go).
 //
+// A copy knows whether it has its unproven blocks from another ([Origin]), and when a repair has last replaced bytes that
+// it had served ([Integrity.Corrected]).
+//
 // # Jobs, restore points and forks
 //
 // [Jobs] and [RestorePoints] are derived from entries like images, and are part of checkpoints and of a first sync.
@@ -354,7 +357,7 @@
 //	                recovery.go watch.go forkimage.go vault.go heldfiles.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
-//	                examine.go scrub.go offer.go repair.go
+//	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go schedules.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go

@@ -35,12 +35,23 @@ func (in *Integrity) tree() *holderTree {
 	return in.cached
 }
 
-// gather returns what a checkpoint stores of the known damage, before that clears metaDirty. applying is held.
+// gather returns what a checkpoint stores of the known damage and the provenance, before that clears metaDirty. applying
+// is held.
 func (in *Integrity) gather() func(*bbolt.Tx) error {
 	if in.core.metaDirty {
 		in.cached = nil
 	}
-	return in.damage.gather()
+	storeDamage, record := in.damage.gather(), in.progress.provenance
+	if !in.progress.provenanceStale {
+		return storeDamage
+	}
+	in.progress.provenanceStale = false
+	return func(tx *bbolt.Tx) error {
+		if err := putJSON(tx, bucketMain, []byte(keyProvenance), record); err != nil || storeDamage == nil {
+			return err
+		}
+		return storeDamage(tx)
+	}
 }
 
 // Damage is bad or unreadable blocks of one object, in the layer that stores them. That name is local to this copy: see

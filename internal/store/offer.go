@@ -25,6 +25,8 @@ type Offer struct {
 	// of the bytes for an unproven one. With [ReadNothing], an unproven block has zero.
 	Sums []Checksum `json:"sums"`
 	Data []byte     `json:"data,omitempty"` // with [ReadData]: the good and unproven blocks, in order
+	// Origin is set with [ReadAll], except by release 0.3.0.
+	Origin *Origin `json:"origin,omitempty"`
 }
 
 // OfferedBlock is one block of an [Offer].
@@ -125,6 +127,9 @@ func (in *Integrity) Offer(id LayerID, index uint64, blocks BlockSet, o OfferOpt
 		}
 		for _, e := range d.parts {
 			e.protect = o.Protect
+		}
+		if o.Depth == ReadAll {
+			d.head.Origin = in.origin(d.parts)
 		}
 		return nil
 	}

@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -25,6 +26,9 @@ type progress struct {
 	tagsSaved  int
 	goneTags   []events.Tag // to be deleted by the next checkpoint
 
+	provenance      provenance
+	provenanceStale bool // it differs from the metadata
+
 	// Guarded by core.mu.
 	identity  Identity
 	tags      []events.TagClaimed
@@ -33,6 +37,23 @@ type progress struct {
 	applied   events.Mark
 	seq       uint64
 	committed commitPoint
+}
+
+// keyProvenance is the record of a store's provenance. It is missing until there is one, and earlier releases ignore it.
+const keyProvenance = "provenance"
+
+// provenance is what a store records about the bytes that it has from other copies.
+type provenance struct {
+	// Recorded is set if Copied and From are those of the store's [Origin]. Otherwise that is inferred.
+	Recorded  bool            `json:"recorded,omitempty"`
+	Copied    events.Position `json:"copied,omitempty"`
+	From      string          `json:"from,omitempty"`
+	Corrected events.Instant  `json:"corrected,omitzero"` // see [Integrity.Corrected]
+}
+
+// setProvenance changes the record, which the next checkpoint stores. applying is held.
+func (p *progress) setProvenance(record provenance) {
+	p.provenance, p.provenanceStale, p.core.metaDirty = record, true, true
 }
 
 // currentIdentity is [Store.Identity].
@@ -248,7 +269,7 @@ func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
 	p.stepEnd = s.commit.mark.Position
 	p.reach, p.syncing = s.reach, s.syncing
 	p.newJournal = tx.Bucket([]byte(bucketMain)).Get([]byte(keyNewJournal)) != nil
-	if err := p.loadResync(tx); err != nil {
+	if err := errors.Join(p.loadResync(tx), p.loadProvenance(tx)); err != nil {
 		return s, err
 	}
 	return s, p.loadTags(tx, s.tags)
@@ -284,4 +305,11 @@ func (p *progress) loadResync(tx *bbolt.Tx) error {
 		return corrupt("the resync record in the metadata is damaged")
 	}
 	return nil
+}
+
+func (p *progress) loadProvenance(tx *bbolt.Tx) error {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyProvenance)) == nil {
+		return nil
+	}
+	return readJSON(tx, keyProvenance, &p.provenance)
 }

@@ -106,6 +106,7 @@ func (in *Integrity) Repair(ctx context.Context, t Trust, offers ...Offer) (Repa
 		}
 	}
 	r := &repair{in: in}
+	defer r.record()
 	early, err := r.takeAll(t, offers)
 	if err != nil || len(early) == 0 {
 		return r.result, err
@@ -123,6 +124,17 @@ type repair struct {
 	result    Repaired
 	pending   []replacement // their data are written, and their checksums wait for the sync
 	unwritten error         // of the first block that could not be written; the others are still tried
+
+	corrected, unproven bool // it has replaced bytes that may have been served; with unproven ones
+}
+
+// record records in the store's provenance what the repair has replaced. No lock is held.
+func (r *repair) record() {
+	if r.corrected {
+		r.in.core.applying.Lock()
+		defer r.in.core.applying.Unlock()
+		r.in.recordCorrection(r.unproven)
+	}
 }
 
 // replacement is the right content for a stored block.
@@ -241,6 +253,8 @@ func (r *repair) do(action repairAction, with replacement) error {
 func (r *repair) write(with replacement) error {
 	l := with.layer
 	l.touch(l.objects.get(with.index), with.index)
+	r.unproven = r.unproven || with.sum == noChecksum
+	r.corrected = r.corrected || r.unproven || with.state != BlockBad
 	if l.unsynced = true; !with.hasRightBytes() {
 		if err := l.writeFile(with.offset()+with.block*BlockSize, with.content); err != nil {
 			return with.substitute(err)
@@ -341,6 +355,7 @@ func (in *Integrity) Overrule(ctx context.Context, offer Offer) (Repaired, error
 		return Repaired{}, err
 	}
 	r := &repair{in: in}
+	defer r.record()
 	act := func(l *layer) error { // the stripe is held if l is active
 		in.core.chain.Lock()
 		defer in.core.chain.Unlock()

@@ -299,6 +299,7 @@ func (st *Store) EndSync(reached, logged events.Position) error {
 	if err := st.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}
+	st.integrity.recordFill()
 	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}

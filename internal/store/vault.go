@@ -106,6 +106,7 @@ const fillCheckpointBytes = 256 << 20
 // journal from [Store.Applied] on. admit is called before bytes are written, and its error ends the sync.
 func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes uint64) error) error {
 	defer source.compactor.PinLayers()()
+	st.integrity.setCorrected(source.integrity.Corrected())
 	start, err := source.SyncStart()
 	if err != nil {
 		return err

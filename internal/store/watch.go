@@ -101,6 +101,7 @@ func (w *Watch) Outvote(ours Offer, block uint64, sum Checksum) (done bool, err 
 				return err
 			}
 			in.damage.add(part.storedObject, part.blocks, errOutvoted)
+			in.recordCorrection(false)
 		}
 		return nil
 	})

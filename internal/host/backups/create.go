@@ -63,7 +63,7 @@ func (r *Runner) create(request api.BackupRequest, scheduled backup.Scheduled) (
 	now, directory := time.Now(), r.cfg.Directory.String()
 	head := backup.Backup{
 		ID: backup.NewID(directory, now), Directory: directory, Site: r.cfg.Site, Writer: r.cfg.Writer, Label: request.Label,
-		Started: events.InstantOf(now), Scheduled: scheduled,
+		Started: events.InstantOf(now), Scheduled: scheduled, Full: request.Full,
 	}
 	described := api.Job{ID: head.ID, Type: events.JobBackup, Backup: &api.Backup{
 		ID: head.ID, Repo: request.Repo, State: string(backup.Unfinished), Directory: directory, Site: head.Site, Label: head.Label,
@@ -131,7 +131,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 	} else if !ok {
 		return r.noSnapshotError()
 	}
-	contents, err := collect(&head, o.Store, o.Repairs, of)
+	contents, err := collect(&head, o.Copy, r.cfg.Writer+"/"+r.cfg.Node, of)
 	if err != nil {
 		return err
 	}

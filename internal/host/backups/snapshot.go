@@ -41,8 +41,9 @@ func groupSnapshots(st *store.Store) iter.Seq[store.SnapshotInfo] {
 }
 
 // collect adds to a head the images that have a snapshot of the whole directory, and returns their contents. A
-// snapshot records no names and no metadata, so those are the current ones.
-func collect(head *backup.Backup, st *store.Store, repairs *repair.Repairer, of store.SnapshotInfo) ([]backup.Content, error) {
+// snapshot records no names and no metadata, so those are the current ones. name tells the copy from all others.
+func collect(head *backup.Backup, from Copy, name string, of store.SnapshotInfo) ([]backup.Content, error) {
+	st := from.Store
 	head.Snapshot, head.Position, head.Time = of.Name, of.Position, of.Created
 	var contents []backup.Content
 	for _, info := range st.Images() {
@@ -50,7 +51,7 @@ func collect(head *backup.Backup, st *store.Store, repairs *repair.Repairer, of 
 		if !ok {
 			continue
 		}
-		c := &content{reader: st.Reader(), repairs: repairs, objectSize: info.ObjectSize, bases: map[string]*store.Snapshot{}}
+		c := &content{reader: st.Reader(), repairs: from.Repairs, copy: name, objectSize: info.ObjectSize, bases: map[string]*store.Snapshot{}}
 		for _, s := range image.Bases() {
 			c.bases[s.UUID()] = s
 		}
@@ -89,6 +90,7 @@ type content struct {
 	view       store.View
 	objectSize uint64
 	bases      map[string]*store.Snapshot // by UUID, which stands for the same content in every copy and history
+	copy       string                     // see [store.Reader.DigestChecksums]
 	reader     *store.Reader
 	repairs    *repair.Repairer
 }
@@ -124,6 +126,11 @@ func (c *content) Changed(snapshot string, offset, length uint64) bool {
 	}
 	runs, err := c.snapshot.Changed(c.bases[snapshot], offset, length, 1)
 	return err != nil || runs[0] != store.ChangeRun{Length: length}
+}
+
+func (c *content) Checksums(ctx context.Context, snapshot string) string {
+	digest, _ := c.reader.DigestChecksums(ctx, store.View{Image: c.view.Image, Snapshot: c.bases[snapshot].ID()}, c.copy) // a read reports the cause
+	return digest
 }
 
 func (c *content) ReadAt(ctx context.Context, p []byte, offset uint64) error {

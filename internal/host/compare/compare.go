@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
 
@@ -21,6 +22,7 @@ const (
 // Config is what a comparison needs.
 type Config struct {
 	Store *store.Store
+	Node  string // that has it
 	// Site has all other copies of this site, dead or alive, and Peers all peers that may have a copy.
 	Site, Peers []Other
 	// Repair repairs the store's known damage, as far as it can.
@@ -43,6 +45,8 @@ func DefaultTimeouts() Timeouts { return Timeouts{Request: time.Minute, Lag: 5 *
 type Options struct {
 	// From is the last result that Progress got before this scrub was interrupted, or zero.
 	From Result
+	// Trust names the copy that wins where copies differ without a majority. It may be nil.
+	Trust *api.ScrubTrust
 	// Progress is called after each batch, with the bytes of data that were read here for it. It may block, and its error
 	// ends the comparison. It may be nil.
 	Progress func(ctx context.Context, sofar Result, bytesRead uint64) error
@@ -75,7 +79,9 @@ func (r Result) clone() Result {
 // comparison is one call of [Run].
 type comparison struct {
 	store  *store.Store
+	self   string // its node
 	stages []stage
+	trust  *api.ScrubTrust
 
 	result    Result
 	bytesRead uint64 // for the current batch
@@ -94,7 +100,7 @@ func Run(ctx context.Context, c Config, o Options) (Result, error) {
 	if len(c.Site) == 0 && c.Store.Integrity().Totals().UnprovenBytes == 0 {
 		return o.From, nil
 	}
-	cmp := &comparison{store: c.Store, stages: stagesOf(c), result: o.From}
+	cmp := &comparison{store: c.Store, self: c.Node, stages: stagesOf(c), trust: o.Trust, result: o.From}
 	for {
 		batch, next := cmp.nextBatch()
 		if len(batch) == 0 {
@@ -120,8 +126,8 @@ func Run(ctx context.Context, c Config, o Options) (Result, error) {
 
 func stagesOf(c Config) []stage {
 	var all []*voter
-	for _, other := range slices.Concat(c.Site, c.Peers) {
-		all = append(all, &voter{Other: other, store: c.Store, timeouts: c.Timeouts})
+	for i, other := range slices.Concat(c.Site, c.Peers) {
+		all = append(all, &voter{Other: other, peer: i >= len(c.Site), store: c.Store, timeouts: c.Timeouts})
 	}
 	site := all[:len(c.Site)]
 	stages := []stage{{depth: store.ReadNothing, voters: site}}

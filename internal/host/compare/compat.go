@@ -16,7 +16,7 @@ import (
 // Others returns sources as the other copies of a comparison of own, whatever their releases. site is our UUID.
 func Others(sources []*repair.Source, own *store.Store, site string) (all []Other) {
 	for _, s := range sources {
-		all = append(all, Other{s.Name, anyRelease{s, own, site}})
+		all = append(all, Other{s.Name, s.Short(), anyRelease{s, own, site}})
 	}
 	return all
 }

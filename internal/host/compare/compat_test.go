@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/host/compare"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -30,17 +31,21 @@ func TestEarlierReleaseVotes(t *testing.T) {
 	r.must(err)
 	t.Cleanup(stop)
 	owner := repair.Copies{Conn: site.Bus.Conn(), Directory: directory, Owner: func() string { return "old" }}.Site()
-	run := func() compare.Result {
+	run := func(trust *api.ScrubTrust) compare.Result {
 		config := a.config()
 		config.Site[0] = compare.Others(owner, a.Store, "uuid")[0]
-		return a.run(config)
+		result, err := compare.Run(t.Context(), config, compare.Options{Trust: trust})
+		r.must(err)
+		return result
 	}
-	expect(t, run(), compare.Result{Compared: blocks, Proven: blocks - 1, Outvoted: 1})
+	// It cannot say that it is no copy of c.
+	expect(t, run(nil), compare.Result{Compared: blocks, Proven: blocks - 1, Disputed: 1, Where: []string{"disk bytes 20480-24575 (a against c, old)"}})
+	expect(t, run(&api.ScrubTrust{Copy: "old"}), compare.Result{Compared: 1, Skipped: blocks - 1, Outvoted: 1, Missed: []string{"node old"}})
 	a.demand(5, 1)
 
 	r.must(a.Trash().SetRetention(day))
 	r.log(events.ImageRemoved{Image: 1})
 	r.level()
 	unprove(a)
-	expect(t, run(), compare.Result{Skipped: blocks, Missed: []string{"node old"}}) // it cannot be asked for its trash
+	expect(t, run(nil), compare.Result{Skipped: blocks, Missed: []string{"node old"}}) // it cannot be asked for its trash
 }

@@ -10,6 +10,8 @@ import (
 type vote struct {
 	kind voteKind
 	sum  store.Checksum // zero unless the vote is weak or good
+	// bad is set if the vote is only a checksum, and repeats if it does not count: see markRepeats.
+	bad, repeats bool
 }
 
 type voteKind uint8
@@ -25,9 +27,9 @@ const (
 func voteOf(b store.OfferedBlock) vote {
 	switch {
 	case b.State == store.BlockGood, b.State == store.BlockHole:
-		return vote{good, b.Sum}
+		return vote{kind: good, sum: b.Sum}
 	case b.Sum.Valid():
-		return vote{weak, b.Sum}
+		return vote{kind: weak, sum: b.Sum, bad: b.State == store.BlockBad}
 	}
 	return vote{kind: blank}
 }
@@ -38,7 +40,7 @@ type outcome uint8
 const (
 	agreed    outcome = iota // it is good, and stays
 	proven                   // it is unproven, other copies confirm it, and it becomes good
-	unopposed                // likewise, although no other copy says anything
+	unopposed                // likewise, although no independent copy confirms it
 	outvoted                 // it is wrong, and is repaired
 	disputed                 // the copies differ without a majority, and nothing changes
 	waiting                  // it stays unproven until the missed copies have voted
@@ -48,9 +50,8 @@ const (
 // for every copy, and begins with ours.
 //
 // Only good blocks can win if there are any. If these differ, or if there are none and the others differ, the winner
-// needs the votes of most copies, including those that say nothing.
+// needs the votes of most copies, including those that say nothing, and without those that repeat another.
 func decide(votes []vote) (outcome, store.Checksum) {
-	ours := votes[0]
 	best := slices.MaxFunc(votes, func(a, b vote) int { return int(a.kind) - int(b.kind) })
 	winner, found := best.sum, true
 	if slices.ContainsFunc(votes, func(v vote) bool { return v.kind == best.kind && v.sum != best.sum }) {
@@ -61,26 +62,43 @@ func decide(votes []vote) (outcome, store.Checksum) {
 		return disputed, 0
 	case best.kind != good && slices.Contains(votes, vote{kind: missed}):
 		return waiting, 0
-	case winner != ours.sum:
-		return outvoted, winner
-	case ours.kind == good:
-		return agreed, winner
-	case !slices.ContainsFunc(votes[1:], func(v vote) bool { return v.sum == winner }):
+	case best.kind != good && count(votes, winner) < 2:
 		return unopposed, winner
 	}
-	return proven, winner
+	return against(votes[0], winner), winner
+}
+
+// against returns the outcome for our block if a checksum has won.
+func against(ours vote, winner store.Checksum) outcome {
+	switch {
+	case winner != ours.sum:
+		return outvoted
+	case ours.kind == good:
+		return agreed
+	}
+	return proven
+}
+
+// count returns how many votes count for a checksum.
+func count(votes []vote, sum store.Checksum) (n int) {
+	for _, v := range votes {
+		if v.kind >= weak && v.sum == sum && !v.repeats {
+			n++
+		}
+	}
+	return n
 }
 
 // majority returns the checksum that has most of all votes, provided that one of those is of the given kind.
 func majority(votes []vote, kind voteKind) (sum store.Checksum, found bool) {
-	for _, candidate := range votes {
-		count := 0
-		for _, v := range votes {
-			if v.kind >= weak && v.sum == candidate.sum {
-				count++
-			}
+	all := 0
+	for _, v := range votes {
+		if !v.repeats {
+			all++
 		}
-		if candidate.kind == kind && 2*count > len(votes) {
+	}
+	for _, candidate := range votes {
+		if candidate.kind == kind && 2*count(votes, candidate.sum) > all {
 			return candidate.sum, true
 		}
 	}

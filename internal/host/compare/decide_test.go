@@ -17,9 +17,9 @@ func parseVotes(text string) (votes []vote) {
 		case word == "-":
 			votes = append(votes, vote{kind: blank})
 		case word == strings.ToUpper(word):
-			votes = append(votes, vote{good, sum})
+			votes = append(votes, vote{kind: good, sum: sum})
 		default:
-			votes = append(votes, vote{weak, sum})
+			votes = append(votes, vote{kind: weak, sum: sum})
 		}
 	}
 	return votes
@@ -100,7 +100,7 @@ func explore(t *testing.T, start, now [3]vote, winner store.Checksum, seen map[[
 				t.Fatalf("from %v, at %v, votes %v give %q, want %q", start, now, votes, rune(sum), rune(winner))
 			}
 			next := now
-			next[self] = vote{good, sum}
+			next[self] = vote{kind: good, sum: sum}
 			explore(t, start, next, winner, seen)
 		}
 	}

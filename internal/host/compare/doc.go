@@ -10,10 +10,20 @@
 //  1. The copies of the site send their stored checksums. No data are read. That settles the good blocks that no copy
 //     contradicts, which are normally all.
 //  2. They read the blocks, and send their states and the checksums of their bytes.
-//  3. The peers vote too, if the site has no other copy or no majority. An earlier release votes by digests.
+//  3. The peers vote too, if the site has only one independent vote, or no majority. An earlier release votes by digests.
 //
 // A copy that loses a vote stores the winning checksum. That makes its block bad, and the ordinary repair fetches the
 // bytes that match. So a crash in between is harmless, and the block is not served meanwhile.
+//
+// # Independent votes
+//
+// A copy that has taken unproven blocks from another ([store.Origin]) may repeat its rot. So among equal weak votes, those
+// of such copies do not count, or one counts if there is no other. The exception is a copy that shows that the dissenter
+// once had its bytes (origins.go). A copy of unknown origin counts as copied.
+//
+// A good block wins against any number of unproven ones, so a proof is as dangerous as an overwrite. If the site agrees
+// with only one vote, the peers are asked too. If they add none, the block is proven only where no source may have a copy
+// that differs: see awaitsSource. An operator settles the disputes that are left, with [Options].Trust.
 //
 // # Busy objects
 //

@@ -203,13 +203,13 @@ func (c *twin) Exact(_ context.Context, ours lineage.History) (after, upTo event
 
 // config returns the configuration in which the given copies are peers, and all others are at the same site.
 func (c *twin) config(peers ...*twin) compare.Config {
-	config := compare.Config{Store: c.Store, Repair: c.repair, Timeouts: compare.Timeouts{Request: sitetest.WaitTimeout, Lag: sitetest.WaitTimeout}}
+	config := compare.Config{Store: c.Store, Node: c.name, Repair: c.repair, Timeouts: compare.Timeouts{Request: sitetest.WaitTimeout, Lag: sitetest.WaitTimeout}}
 	for _, other := range c.rig.copies {
 		switch {
 		case slices.Contains(peers, other):
-			config.Peers = append(config.Peers, compare.Other{Name: other.name, Copy: other})
+			config.Peers = append(config.Peers, compare.Other{Name: other.name, Short: other.name, Copy: other})
 		case other != c:
-			config.Site = append(config.Site, compare.Other{Name: other.name, Copy: other})
+			config.Site = append(config.Site, compare.Other{Name: other.name, Short: other.name, Copy: other})
 		}
 	}
 	return config

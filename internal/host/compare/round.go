@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"tidemark/internal/base/fault"
@@ -88,7 +89,7 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 			continue
 		}
 		missing := r.missedIn(votes)
-		switch outcome, sum := decide(votes); {
+		switch outcome, sum := r.decide(s, b.Block, votes, table.voices); {
 		case outcome == agreed, outcome == waiting:
 		case !read, !r.stage.last && (outcome == disputed || outcome == unopposed):
 			open.Add(b.Block)
@@ -110,8 +111,27 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 		r.count(missing)
 	}
 	r.changed, r.open = appendBlocks(r.changed, s, changed.Except(open)), appendBlocks(r.open, s, open)
-	r.report(s, differing)
+	r.report(s, differing, table)
 	return r.prove(ours, right)
+}
+
+// decide returns the outcome for a block of an object, and the checksum that wins.
+func (r *round) decide(s store.Showing, block uint64, votes []vote, voices []voice) (outcome, store.Checksum) {
+	markRepeats(votes, voices)
+	switch outcome, sum := decide(votes); {
+	case !r.stage.last:
+		return outcome, sum
+	case outcome == unopposed && awaitsSource(votes, voices):
+		return waiting, 0
+	case outcome == disputed && r.trust.Covers(s.Name, s.Index*s.ObjectSize+block*store.BlockSize, store.BlockSize):
+		i := slices.IndexFunc(voices, func(v voice) bool { return v.name == r.trust.Copy })
+		if i >= 0 && votes[i].kind >= weak && !votes[i].bad {
+			return against(votes[0], votes[i].sum), votes[i].sum
+		}
+		return disputed, 0
+	default:
+		return outcome, sum
+	}
 }
 
 func appendBlocks(all []store.Showing, s store.Showing, blocks store.BlockSet) []store.Showing {
@@ -123,21 +143,41 @@ func appendBlocks(all []store.Showing, s store.Showing, blocks store.BlockSet) [
 
 // voteTable has the votes on each block of an object: ours, and then one for each answer.
 type voteTable struct {
-	copies uint64
+	voices []voice
 	votes  []vote
 }
 
-func (t voteTable) of(block uint64) []vote { return t.votes[block*t.copies:][:t.copies] }
+func (t voteTable) of(block uint64) []vote { return t.votes[int(block)*len(t.voices):][:len(t.voices)] }
+
+// sides names the copies that agree on a block, like " (n1, n3 against n2)". It returns "" if no two do.
+func (t voteTable) sides(block uint64) string {
+	bySum, shared := map[store.Checksum][]string{}, false
+	for i, v := range t.of(block) {
+		if v.kind >= weak {
+			shared, bySum[v.sum] = shared || bySum[v.sum] != nil, append(bySum[v.sum], t.voices[i].name)
+		}
+	}
+	if !shared {
+		return ""
+	}
+	var sides []string
+	for _, names := range bySum {
+		sides = append(sides, strings.Join(slices.Sorted(slices.Values(names)), ", "))
+	}
+	slices.Sort(sides)
+	return " (" + strings.Join(sides, " against ") + ")"
+}
 
 // votesOn returns the votes on the blocks of our offer.
 func (r *round) votesOn(ours store.Offer) voteTable {
-	t := voteTable{copies: 1 + uint64(len(r.answers))}
-	t.votes = make([]vote, 64*uint64(len(ours.Blocks))*t.copies)
+	t := voteTable{voices: make([]voice, 1+len(r.answers)), votes: make([]vote, 64*len(ours.Blocks)*(1+len(r.answers)))}
+	t.voices[0] = voice{name: r.self, origin: ours.Origin}
 	for b := range ours.All() {
 		t.of(b.Block)[0] = voteOf(b)
 	}
 	for i, a := range r.answers {
 		theirs := a.offers[place{ours.Layer, ours.Index}]
+		t.voices[1+i] = voice{name: a.from.Short, peer: a.from.peer, origin: theirs.Origin}
 		if theirs.dropped {
 			for block := range ours.Blocks.All() {
 				t.of(block)[1+i].kind = blank
@@ -164,7 +204,7 @@ func (r *round) votesOn(ours store.Offer) voteTable {
 func (r *round) missedIn(votes []vote) (names []string) {
 	for i, a := range r.answers {
 		if votes[1+i].kind == missed {
-			names = append(names, a.from)
+			names = append(names, a.from.Name)
 		}
 	}
 	return names
@@ -185,11 +225,12 @@ func (r *round) count(missing []string) {
 }
 
 // report records disputed blocks.
-func (r *round) report(s store.Showing, blocks store.BlockSet) {
+func (r *round) report(s store.Showing, blocks store.BlockSet, table voteTable) {
 	r.result.Disputed += uint64(blocks.Count())
 	for from, to := range blocks.Runs() {
 		if base := s.Index * s.ObjectSize; len(r.result.Where) < whereMax {
-			r.result.Where = append(r.result.Where, fmt.Sprintf("%s bytes %d-%d", s.Name, base+from*store.BlockSize, base+to*store.BlockSize-1))
+			where := fmt.Sprintf("%s bytes %d-%d%s", s.Name, base+from*store.BlockSize, base+to*store.BlockSize-1, table.sides(from))
+			r.result.Where = append(r.result.Where, where)
 		}
 	}
 }

@@ -30,9 +30,10 @@ type Copy interface {
 	Exact(ctx context.Context, ours lineage.History) (after, upTo events.Position, err error)
 }
 
-// Other is a copy with its name, which is the same in every scrub.
+// Other is a copy with its names, which are the same in every scrub.
 type Other struct {
-	Name string
+	Name  string // "node n2" or "site west"
+	Short string // see [repair.Source.Short]
 	Copy
 }
 
@@ -45,6 +46,7 @@ type place struct {
 // voter asks one other copy.
 type voter struct {
 	Other
+	peer     bool
 	store    *store.Store
 	timeouts Timeouts
 
@@ -55,7 +57,7 @@ type voter struct {
 
 // answer is what a copy has said about a batch.
 type answer struct {
-	from   string
+	from   *voter
 	err    error             // why it has said nothing
 	offers map[place]account // at versions that this copy has had since it read its own
 	after  events.Position   // see [lineage.ExactVersions]
@@ -78,16 +80,16 @@ func (a answer) hasNoCopy() bool { return errors.Is(a.err, repair.ErrNoCopy) }
 func (v *voter) ask(ctx context.Context, depth store.Depth, wanted []store.Showing) answer {
 	began := time.Now()
 	if v.failure != nil && (began.Before(v.askAgain) || errors.Is(v.failure, repair.ErrNoCopy)) {
-		return answer{from: v.Name, err: v.failure}
+		return answer{from: v, err: v.failure}
 	}
 	ctx, cancel := context.WithTimeout(ctx, v.timeouts.Request)
 	defer cancel()
-	a := answer{from: v.Name, offers: map[place]account{}}
+	a := answer{from: v, offers: map[place]account{}}
 	if v.failure = v.collect(ctx, depth, wanted, &a); v.failure != nil {
 		if took := time.Since(began); took >= slowFailure {
 			v.askAgain = time.Now().Add(restFactor * took)
 		}
-		return answer{from: v.Name, err: v.failure}
+		return answer{from: v, err: v.failure}
 	}
 	return a
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"tidemark/events"
@@ -81,11 +82,15 @@ func (a *attempt) askOthers(ctx context.Context) {
 	for _, s := range peers {
 		defer s.Close()
 	}
+	askParent := sync.OnceFunc(func() { a.askParent(ctx) })
 	for began := time.Now(); ; {
 		waited := time.Since(began)
 		site = a.ask(ctx, site)
 		if len(site) == 0 || len(a.lagging) == 0 || waited > a.Timeouts.Wait/4 { // a standby catches up sooner than a peer may answer
 			peers = a.ask(ctx, peers)
+		}
+		if len(a.lagging) == 0 { // before any wait: the other copies of a new clone are silent until this one has filled them
+			askParent()
 		}
 		if a.finished() || len(site)+len(peers) == 0 || waited >= a.Timeouts.Wait || !wait.Sleep(ctx, askInterval) {
 			return

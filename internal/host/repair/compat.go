@@ -10,7 +10,17 @@ import (
 	"tidemark/internal/store"
 )
 
-// This file asks the hosts of releases 0.1.0 and 0.2.0, which have no checksums.
+// This file asks the hosts of releases 0.1.0 and 0.2.0, which have no checksums, and answers those of 0.3.0.
+
+// votesForV030 returns the part of an offer that a scrub of release 0.3.0 may count. That takes each copy's vote for an
+// independent one, and its own copy's blocks then win as good ones. So if it could overrule a third copy, it gets no vote
+// on unproven blocks, and waits.
+func votesForV030(o store.Offer) store.Offer {
+	if !o.Origin.Further && !o.Origin.Inherited {
+		return o
+	}
+	return o.Only(o.Blocks.Except(blocksIn(o, store.BlockUnproven)))
+}
 
 // legacyOffers is [Source.Offers] for an earlier release. That names blocks only by image or snapshot.
 func (s *Source) legacyOffers(ctx context.Context, wanted []store.Showing) (offers []store.Offer, err error) {

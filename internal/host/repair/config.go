@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"time"
 
+	"tidemark/internal/base/wait"
 	"tidemark/internal/store"
 )
 
@@ -39,6 +40,7 @@ type shared struct {
 	in           *store.Integrity
 	events       *announcer
 	silent, lags delays
+	changed      wait.Signal
 }
 
 // Record counts and announces repaired blocks. It is exported for callers that overwrite blocks themselves.
@@ -46,8 +48,12 @@ func (s *shared) Record(r Repaired) {
 	if r.Blocks > 0 {
 		s.Tally.repaired.Add(r.Blocks)
 		s.events.add(r)
+		s.changed.Notify()
 	}
 }
+
+// Changed returns a channel that is closed at the next repair.
+func (s *shared) Changed() <-chan struct{} { return s.changed.Watch() }
 
 // Total returns how many blocks of the node's copy were repaired since the node took its seat.
 func (s *shared) Total() uint64 { return s.Tally.Repaired() }

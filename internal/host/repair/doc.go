@@ -11,7 +11,8 @@
 //
 //  1. It asks the other copies of the site at once, and takes the bytes that match our checksums as they arrive.
 //  2. It takes their good blocks that have our version, for those of ours whose checksums are lost.
-//  3. It does both with the peers. A peer's host adds its standbys' blocks where its own are not good.
+//  3. It does both with the peers. A peer's host adds its standbys' blocks where its own are not good. A clone then
+//     asks the copies of the directory that it was cloned from, for bytes that match its checksums.
 //  4. It asks the copies that lag or do not answer again, for [Timeouts].Wait. Later attempts do not wait for a copy
 //     that has used that time up, until it has recovered.
 //  5. It takes matching bytes from the copies that still lag. They come last, because our checksum may be outdated.
@@ -26,7 +27,7 @@
 // # Files
 //
 //	repairs    repairer.go image.go
-//	           attempt.go
+//	           attempt.go parent.go
 //	           config.go
 //	reports    report.go tally.go
 //	requests   serve.go source.go compat.go

@@ -113,7 +113,7 @@ func (n *node) source() []rpc.Handler {
 
 // standBy serves the node's blocks as a standby. It calls asked before each answer.
 func (n *node) standBy(name string, asked func() error) {
-	n.serve(name, append(n.source(), repair.Handler(n.st.Integrity(), repair.Copies{Directory: directory}, func(string) error { return asked() }))...)
+	n.serve(name, append(n.source(), repair.Handlers(n.st.Integrity(), repair.Copies{Directory: directory}, func(string) error { return asked() })...)...)
 }
 
 func always() error { return nil }

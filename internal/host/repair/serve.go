@@ -22,7 +22,7 @@ const (
 	standbysTimeout = 2 * time.Second
 )
 
-// request is the body of [api.VerifyBlocks].
+// request is the body of [api.VerifyBlocks] and [api.VerifyVotes].
 type request struct {
 	Site    string      `json:"site"` // UUID of the calling site
 	Objects []object    `json:"objects"`
@@ -57,9 +57,15 @@ func (r request) validate() error {
 	return nil
 }
 
-// Handler returns the handler with which a copy serves the others. admit returns an error if a site may not ask now.
-func Handler(in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
-	return rpc.On(api.HostSubject(others.Directory, api.VerifyBlocks), func(ctx context.Context, r request) (reply, error) {
+// Handlers returns the handlers with which a copy serves the others. admit returns an error if a site may not ask now.
+func Handlers(in *store.Integrity, others Copies, admit func(site string) error) []rpc.Handler {
+	return []rpc.Handler{
+		offersHandler(api.VerifyBlocks, in, others, admit), offersHandler(api.VerifyVotes, in, others, admit), findHandler(in, others, admit),
+	}
+}
+
+func offersHandler(name string, in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
+	return rpc.On(api.HostSubject(others.Directory, name), func(ctx context.Context, r request) (reply, error) {
 		if err := admit(r.Site); err != nil {
 			return reply{}, err
 		}
@@ -69,6 +75,14 @@ func Handler(in *store.Integrity, others Copies, admit func(site string) error) 
 		offers, err := ownOffers(ctx, in, r)
 		if err == nil && r.Standbys && r.Depth == store.ReadData && others.Owner == nil {
 			offers = append(offers, standbysOffers(ctx, others, offers)...)
+		}
+		for i, o := range offers {
+			if o.Origin == nil {
+				continue
+			}
+			if o.Origin.Further = len(others.Site())+len(others.Peers()) > 1; name == api.VerifyBlocks {
+				offers[i] = votesForV030(o)
+			}
 		}
 		return reply{offers}, err
 	})
@@ -106,7 +120,7 @@ func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offe
 	defer cancel()
 	missing := slices.Clone(r.Objects)
 	for theirs := range askAll(ctx, others.Site(), func(ctx context.Context, s *Source) []store.Offer {
-		theirs, _ := s.send(ctx, r) // the caller asks again later
+		theirs, _ := s.send(ctx, api.VerifyBlocks, r) // the caller asks again later
 		return theirs
 	}) {
 		for _, o := range theirs {

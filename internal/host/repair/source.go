@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/nats-io/nats.go"
@@ -45,6 +46,8 @@ type Copies struct {
 	Nodes func() []string
 	// Sites returns the peers with which the pool is mirrored.
 	Sites func() []events.PeerAdded
+	// Parent finds the copies of the directory that this one was cloned from. It is nil unless this one is a clone.
+	Parent *Copies
 }
 
 // Site returns the other copies of this site, dead or alive. The owner's comes first.
@@ -90,6 +93,12 @@ type Source struct {
 	copies Copies
 	conn   *nats.Conn // nil until a peer is connected
 	link   *link.Link
+}
+
+// Short returns the name by which commands know the copy: that of its node, site or pool.
+func (s *Source) Short() string {
+	_, short, _ := strings.Cut(s.Name, " ")
+	return short
 }
 
 // isOwner reports whether the source has the owner's seat at this site.
@@ -177,7 +186,12 @@ func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.
 	for _, w := range wanted {
 		r.Objects = append(r.Objects, object{w.Layer, w.Index, w.Blocks})
 	}
-	offers, err := s.send(ctx, r)
+	if depth == store.ReadAll {
+		if offers, err := s.send(ctx, api.VerifyVotes, r); !rpc.IsNoResponder(err) {
+			return offers, err
+		}
+	}
+	offers, err := s.send(ctx, api.VerifyBlocks, r)
 	if rpc.IsNoResponder(err) && depth == store.ReadData && s.conn != nil && s.Seat.Node == "" {
 		return s.legacyOffers(ctx, wanted)
 	}
@@ -185,8 +199,8 @@ func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.
 }
 
 // send sends a request, and validates the offers in the reply.
-func (s *Source) send(ctx context.Context, r request) ([]store.Offer, error) {
-	answer, err := Call[reply](ctx, s, api.VerifyBlocks, r)
+func (s *Source) send(ctx context.Context, name string, r request) ([]store.Offer, error) {
+	answer, err := Call[reply](ctx, s, name, r)
 	if err != nil {
 		return nil, err
 	}

@@ -17,13 +17,15 @@
 //     block is read after its request.
 //   - A job ends without a copy that cannot take part. When that copy is back, the leader starts a job of the same
 //     round, in which the copies that have finished that round do nothing.
+//   - A request that names a trusted copy replaces any running scrub, and its trust ends with its job.
+//   - A site with unproven blocks scrubs after each scrub that has repaired blocks at one of its sources.
 //   - A [Node] leads one automatic job at a time, and reads for one at a time. A pass waits for no other turn while it
 //     holds one, so nodes cannot block each other.
 //   - A pass holds no lock and no pin between objects, and its errors end only the job.
 //
 // # Files
 //
-//	effects     scrubber.go lead.go pass.go
+//	effects     scrubber.go lead.go pass.go sources.go
 //	parts       record.go pace.go
 //	decisions   history.go report.go
 package scrub

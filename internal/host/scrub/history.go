@@ -24,16 +24,18 @@ const (
 type job struct {
 	Number uint64 `json:"number"`
 	// Round identifies the pass that each copy has to make.
-	Round     events.Instant   `json:"round"`
-	FollowsUp bool             `json:"follows_up,omitempty"` // it completes the round of an earlier job, and leaves the schedule alone
-	Automatic bool             `json:"automatic,omitempty"`
-	Paused    bool             `json:"paused,omitempty"`
-	Bandwidth uint64           `json:"bandwidth,omitempty"`
-	Created   events.Instant   `json:"created"`
-	Ended     events.Instant   `json:"ended,omitzero"`
-	Ending    events.JobEnding `json:"ending,omitempty"`
-	Error     string           `json:"error,omitempty"`
-	Result    *api.ScrubResult `json:"result,omitempty"` // nil unless it has completed or failed
+	Round     events.Instant `json:"round"`
+	FollowsUp bool           `json:"follows_up,omitempty"` // it completes the round of an earlier job, and leaves the schedule alone
+	Automatic bool           `json:"automatic,omitempty"`
+	Paused    bool           `json:"paused,omitempty"`
+	Bandwidth uint64         `json:"bandwidth,omitempty"`
+	// Trust is set only while the job is open, because release 0.3.0 refuses a history that has it.
+	Trust   *api.ScrubTrust  `json:"trust,omitempty"`
+	Created events.Instant   `json:"created"`
+	Ended   events.Instant   `json:"ended,omitzero"`
+	Ending  events.JobEnding `json:"ending,omitempty"`
+	Error   string           `json:"error,omitempty"`
+	Result  *api.ScrubResult `json:"result,omitempty"` // nil unless it has completed or failed
 }
 
 func (j job) id() string { return fmt.Sprintf("%s-%d", events.JobScrub, j.Number) }
@@ -91,7 +93,7 @@ func (h history) begin(j job, now events.Instant) history {
 // end ends the open job.
 func (h history) end(ending events.JobEnding, why string, result *api.ScrubResult, now events.Instant) history {
 	j := h.newest()
-	j.Ending, j.Error, j.Result, j.Ended, j.Paused = ending, why, result, now, false
+	j.Ending, j.Error, j.Result, j.Ended, j.Paused, j.Trust = ending, why, result, now, false, nil
 	if ending == events.JobCompleted {
 		h.Last = result
 	}
@@ -105,11 +107,11 @@ func (h history) end(ending events.JobEnding, why string, result *api.ScrubResul
 
 // request returns the history after an operator has asked for a scrub.
 func (h history) request(r api.ScrubRequest, now events.Instant) history {
-	if j := h.newest(); j.open() && j.Automatic {
+	if j := h.newest(); j.open() && (j.Automatic || r.Trust != nil) {
 		h = h.end(events.JobCancelled, "a requested scrub has replaced it", nil, now)
 	}
 	if !h.newest().open() {
-		h = h.begin(job{}, now)
+		h = h.begin(job{Trust: r.Trust}, now)
 	}
 	j := h.newest()
 	if j.Paused = false; r.Bandwidth != nil {

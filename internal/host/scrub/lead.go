@@ -148,6 +148,9 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 			next = job{Automatic: true}
 		}
 	}
+	if l.outdated() && !h.newest().open() {
+		next = job{Automatic: true}
+	}
 	turn, timer := l.cfg.Node.leading, time.After(sleep)
 	if next.Automatic {
 		timer = nil

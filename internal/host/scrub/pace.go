@@ -21,6 +21,7 @@ const (
 // Node is what the scrubs of all copies at a node share.
 type Node struct {
 	leading, reading turn // of automatic scrubs
+	polling          turn // see [Scrubber.FollowSources]
 	used             atomic.Bool
 
 	mu       sync.Mutex
@@ -28,7 +29,9 @@ type Node struct {
 }
 
 // NewNode returns an idle node.
-func NewNode() *Node { return &Node{leading: make(turn, 1), reading: make(turn, 1)} }
+func NewNode() *Node {
+	return &Node{leading: make(turn, 1), reading: make(turn, 1), polling: make(turn, 1)}
+}
 
 // Use records that a guest has read, or an applier has written, so that scrubs yield. It is cheap enough for every
 // request, and does nothing at a nil node.

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host/compare"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
 
@@ -63,7 +64,7 @@ func (s *Scrubber) work(ctx context.Context, c *Copy) {
 		}
 		s.mu.Unlock()
 		if due {
-			(&worker{Scrubber: s, copy: c, pass: r.Pass}).run(passCtx, j.Automatic)
+			(&worker{Scrubber: s, copy: c, pass: r.Pass, trust: j.Trust}).run(passCtx, j.Automatic)
 		} else {
 			select {
 			case <-changed:
@@ -82,6 +83,7 @@ type worker struct {
 	*Scrubber
 	copy  *Copy
 	pass  pass
+	trust *api.ScrubTrust // of its job
 	pacer *pacer
 
 	began, saved time.Time
@@ -132,7 +134,7 @@ func (w *worker) finish(ctx context.Context) error {
 	if _, err := w.copy.Repairs.Repair(ctx, w.copy.Blocks.Damaged()...); err != nil { // first, so that the repaired blocks are compared
 		return err
 	}
-	compared, err := w.copy.Compare(ctx, compare.Options{From: w.pass.Compared, Progress: w.compared})
+	compared, err := w.copy.Compare(ctx, compare.Options{From: w.pass.Compared, Trust: w.trust, Progress: w.compared})
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,9 @@ const recordName = "scrub"
 type record struct {
 	History history `json:"history"`
 	Pass    pass    `json:"pass,omitzero"`
+	// SourceRepaired is the newest result of [Scrubber.FollowSources]. Outdated is set from then until a job begins.
+	SourceRepaired events.Instant `json:"source_repaired,omitzero"`
+	Outdated       bool           `json:"outdated,omitempty"`
 }
 
 // pass is a copy's progress in one round.

@@ -151,7 +151,7 @@ func (s *Scrubber) adopt(h history) {
 		s.stopPass()
 	}
 	if is.open() && is.Round != s.record.Pass.Round {
-		s.record.Pass = pass{Round: is.Round}
+		s.record.Pass, s.record.Outdated = pass{Round: is.Round}, false
 		if s.open != nil {
 			s.repaired = s.open.Repairs.Total()
 		}

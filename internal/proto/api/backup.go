@@ -79,6 +79,8 @@ type BackupRequest struct {
 	// Label is stored in the backup.
 	Label     string `json:"label,omitempty"`
 	Bandwidth uint64 `json:"bandwidth,omitempty"` // bytes read per second; 0: no limit
+	// Full reads all data, and takes none from the list of an earlier backup. Release 0.3.0 refuses it.
+	Full bool `json:"full,omitempty"`
 }
 
 // BackupRestoreRequest starts to restore a backup into a directory that is primary.

@@ -13,6 +13,22 @@ const ScrubOrder = "verify.scrub" // scrub.Order -> scrub.Report
 type ScrubRequest struct {
 	// Bandwidth is how many bytes each copy may read per second; 0: no limit. Nil leaves a running scrub's as it is.
 	Bandwidth *uint64 `json:"bandwidth,omitempty"`
+	// Trust makes the request begin a new scrub, which settles differences. Release 0.3.0 refuses it.
+	Trust *ScrubTrust `json:"trust,omitempty"`
+}
+
+// ScrubTrust is an operator's choice of the copy that is right where the copies differ without a majority.
+type ScrubTrust struct {
+	Copy string `json:"copy"` // a node of this site, or a peer
+	// Image limits it to the bytes from First to Last of an image or snapshot, as the result of a scrub names them.
+	Image string `json:"image,omitempty"`
+	First uint64 `json:"first,omitempty"`
+	Last  uint64 `json:"last,omitempty"`
+}
+
+// Covers reports whether the choice concerns some of the bytes of a range. t may be nil.
+func (t *ScrubTrust) Covers(image string, offset, length uint64) bool {
+	return t != nil && (t.Image == "" || t.Image == image && offset <= t.Last && t.First < offset+length)
 }
 
 // ScrubCounts are the figures of a scrub.

@@ -150,6 +150,10 @@ const (
 	// VerifyBlocks asks any copy, also a standby, for the states, checksums or data of blocks. Its bodies are in package
 	// repair. Releases up to 0.2.0 do not serve it.
 	VerifyBlocks = "verify.blocks"
+	// VerifyVotes is VerifyBlocks from a scrub that counts a copy and its source once. VerifyFind asks any copy for blocks
+	// by their checksums, on behalf of a clone. Releases up to 0.3.0 serve neither.
+	VerifyVotes = "verify.votes"
+	VerifyFind  = "verify.find"
 )
 
 // VerifyRequest asks a follower to compare its copy with its source.

@@ -54,7 +54,9 @@ func (row Row) scrubWarnings() (found []Warning) {
 			where = append(where, c.Differing...)
 		}
 		slices.Sort(where)
-		found = append(found, row.warning(condition.CopiesDiffer, "check disks and memory; write those ranges again, or remove what shows them; then: "+scrub,
+		advice := "check disks and memory; write those ranges again, or remove what shows them; then: " + scrub +
+			"; or read them over NBD at each copy's node, and add --trust NODE for the one that is right"
+		found = append(found, row.warning(condition.CopiesDiffer, advice,
 			"its copies differ in %d blocks, and no majority tells which is right: %s", last.DifferingBlocks, Some(slices.Compact(where), 1)))
 	}
 	if row.Scrub.Overdue {

@@ -44,6 +44,24 @@ func TestOnlyChangesAreReadAndEqualChunksAreStoredOnce(t *testing.T) {
 	n.removeAll()
 }
 
+func TestRepairedSnapshotIsNoBase(t *testing.T) {
+	n := newNode(t)
+	monday := newSnapshot("a?c")
+	n.backUp(monday)
+	monday.chunks[1] = 'b'
+	tuesday := newSnapshot("abc", monday)
+	n.must(n.differs(n.backUp(tuesday).ID, tuesday))
+	wednesday := newSnapshot("abc", monday, tuesday)
+	if b := n.backUp(wednesday); b.ReadBytes != 0 {
+		t.Errorf("the backup after that has read %d bytes", b.ReadBytes)
+	}
+	head, contents := headFor("vms/db", wednesday)
+	head.Full = true
+	if b, err := n.Create(t.Context(), head, contents, &counter{}); err != nil || b.ReadBytes != 3*testChunk || b.StoredBytes != 0 {
+		t.Errorf("a full backup: %+v, %v", b, err)
+	}
+}
+
 func TestResizeChangesTheLastChunk(t *testing.T) {
 	n := newNode(t)
 	var earlier []*snapshot

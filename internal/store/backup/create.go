@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
-// Content is a snapshot of an image. It never changes. ReadAt is called concurrently.
+// Content is a snapshot of an image. Only a repair changes it. ReadAt is called concurrently.
 type Content interface {
 	// NextData returns an offset, from the given one on, before which all reads as zeroes. At the end it returns the size
 	// or more.
@@ -19,6 +19,9 @@ type Content interface {
 	Knows(snapshot string) bool
 	// Changed reports whether a range may differ from that snapshot. If it cannot tell, it reports true.
 	Changed(snapshot string, offset, length uint64) bool
+	// Checksums returns a text that changes whenever a repair changes what a snapshot reads as: this one, or another that
+	// it knows. It returns "" if it cannot tell.
+	Checksums(ctx context.Context, snapshot string) string
 	// ReadAt fills p.
 	ReadAt(ctx context.Context, p []byte, offset uint64) error
 }
@@ -86,7 +89,11 @@ func (c *creation) storeAll(ctx context.Context) error {
 	}
 	bases := make([]Image, len(c.contents))
 	for i, content := range c.contents {
-		bases[i] = baseOf(content, earlier)
+		// First, so that no repair is missed: one that comes later spoils the base below, or this backup as the next one's.
+		image := &c.head.Images[i]
+		if image.Checksums = content.Checksums(ctx, image.Snapshot); !c.head.Full {
+			bases[i] = baseOf(ctx, content, earlier)
+		}
 		if err := c.expect(i, bases[i]); err != nil {
 			return err
 		}
@@ -99,12 +106,16 @@ func (c *creation) storeAll(ctx context.Context) error {
 	return c.settle(ctx)
 }
 
-// baseOf returns the newest image in a complete backup that was read from a snapshot which content knows, or else an
-// empty one.
-func baseOf(content Content, earlier []Listed) Image {
+// baseOf returns the newest image in a complete backup that was read from a snapshot which content knows. It returns
+// an empty one if there is none, or if that snapshot may have read otherwise then: wrongly, or at a copy that differs.
+func baseOf(ctx context.Context, content Content, earlier []Listed) Image {
 	for _, l := range slices.Backward(earlier) {
 		for _, image := range l.Images {
-			if l.State == Complete && content.Knows(image.Snapshot) {
+			switch {
+			case l.State != Complete || !content.Knows(image.Snapshot):
+			case image.Checksums == "" || image.Checksums != content.Checksums(ctx, image.Snapshot):
+				return Image{}
+			default:
 				return image
 			}
 		}

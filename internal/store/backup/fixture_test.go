@@ -213,6 +213,10 @@ func (s *snapshot) Changed(uuid string, offset, _ uint64) bool {
 	return !s.Knows(uuid) || s.bases[uuid].chunks[offset/testChunk] != s.chunks[offset/testChunk]
 }
 
+func (s *snapshot) Checksums(_ context.Context, uuid string) string {
+	return fmt.Sprint(s.bases[uuid].chunks)
+}
+
 func (s *snapshot) ReadAt(_ context.Context, p []byte, offset uint64) error {
 	s.reads.Add(1)
 	copy(p, bytes.Repeat([]byte{s.chunks[offset/testChunk]}, len(p)))

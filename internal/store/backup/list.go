@@ -30,6 +30,8 @@ type Backup struct {
 	Time     events.Instant  `json:"time"` // of the snapshot
 	Started  events.Instant  `json:"started"`
 	Images   []Image         `json:"images"`
+	// Full is set if it was to read all data, and so has no base.
+	Full bool `json:"full,omitempty"`
 	// Scheduled is zero unless a schedule has made it.
 	Scheduled Scheduled `json:"scheduled,omitzero"`
 	// Omitted names the images of the directory that did not have the snapshot.
@@ -58,6 +60,8 @@ type Image struct {
 	Metadata   map[string]string `json:"metadata,omitempty"`
 	// Snapshot is the UUID of the snapshot that was read.
 	Snapshot string `json:"snapshot"`
+	// Checksums is the result of [Content].Checksums before the snapshot was read. Release 0.3.0 has recorded none.
+	Checksums string `json:"checksums,omitempty"`
 	// Bytes is the sum of its chunks: its size without the chunks that are all zeroes.
 	Bytes uint64 `json:"bytes"`
 	// Lists are the parts of its list of chunks, by offset.

@@ -103,7 +103,9 @@ func newBackupCreate(c *cli) *cobra.Command {
 	cmd := repoCommand(c, &cobra.Command{
 		Use: "create POOL/DIR[@SNAP]", Short: "Back up all images of a directory at one position", Args: takes(1, 1),
 		Long: `Starts a job that backs up a snapshot of the whole directory. It reads only what has
-changed since the snapshot of an earlier backup, if that snapshot still exists.
+changed since the snapshot of an earlier backup, if that snapshot still exists and no
+repair has changed it. With --full it reads all data. Either way it uploads only what
+the repository lacks.
 
 Without @SNAP, a primary takes a snapshot named backup-REPO-ID, and keeps it in place of
 the last one. A replica backs up its newest snapshot of the whole directory.
@@ -120,6 +122,9 @@ With --wait the command prints the backup, and fails if the job does.`,
 		}
 		request.Repo, request.Snapshot = r.name, snapshot
 		job, err := r.runJob(ctx, name, api.BackupCreate, request, wait)
+		if rpc.IsUnknownField(err) {
+			return fault.New(fault.Busy, "directory %s is hosted by a release that cannot make a full backup: upgrade its node", name)
+		}
 		if err != nil {
 			return err
 		}
@@ -132,6 +137,7 @@ With --wait the command prints the backup, and fails if the job does.`,
 		return c.Show(job.Backup, func(t *term.Table) { backupRows(t, false, *job.Backup) })
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the backup is complete")
+	cmd.Flags().BoolVar(&request.Full, "full", false, "read all data, and not only what has changed")
 	cmd.Flags().StringVar(&request.Label, "label", "", "`name` to store in the backup, by which backup list can select it")
 	bandwidthFlag(cmd, &request.Bandwidth)
 	return cmd

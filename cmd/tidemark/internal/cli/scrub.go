@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
@@ -29,6 +31,7 @@ type scrubbed struct {
 func newScrub(c *cli) *cobra.Command {
 	var wait bool
 	var bandwidth uint64
+	var trusted, within string
 	cmd := &cobra.Command{
 		Use: "scrub POOL/DIR", Short: "Check every stored block of a directory, and repair what is bad", Args: takes(1, 1),
 		Long: `Starts a job that reads each stored block of every copy at this site, at a primary
@@ -40,7 +43,11 @@ With --wait the command prints the result, and the exit code is 1 if damage rema
 --timeout limits the time without a progress report, not the total time.
 
 The command joins and resumes a scrub that was requested before, and replaces an
-automatic one. 'pool set --scrub-every' says how often those run.`,
+automatic one. 'pool set --scrub-every' says how often those run.
+
+Where copies differ without a majority of independent ones, a scrub overwrites nothing.
+Read those ranges at each copy. Then name the right copy with --trust: the scrub
+overwrites the others' blocks there, for good.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
 		name, err := admin.ParseDirectory(args[0])
@@ -51,6 +58,9 @@ automatic one. 'pool set --scrub-every' says how often those run.`,
 		if cmd.Flags().Changed("bandwidth") {
 			request.Bandwidth = &bandwidth
 		}
+		if request.Trust, err = parseTrust(trusted, within); err != nil {
+			return err
+		}
 		s := c.client()
 		defer s.Close()
 		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
@@ -60,6 +70,9 @@ automatic one. 'pool set --scrub-every' says how often those run.`,
 			return err
 		}
 		job, err := startHostJob(reqCtx, s, d, api.ScrubStart, request, "scrub")
+		if rpc.IsUnknownField(err) {
+			return fault.New(fault.Busy, "directory %s is hosted by a release that has no --trust: upgrade node %s", d.Name, d.Node)
+		}
 		if err != nil {
 			return err
 		}
@@ -70,7 +83,32 @@ automatic one. 'pool set --scrub-every' says how often those run.`,
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the scrub has ended, and print its result")
 	cmd.Flags().Var((*flagvalue.Rate)(&bandwidth), "bandwidth", "bytes per second that each copy may read, like 10MiB; 0: no bound")
+	cmd.Flags().StringVar(&trusted, "trust", "", "the `node` or peer whose blocks replace the others' where no majority decides")
+	cmd.Flags().StringVar(&within, "range", "", "limit --trust to `IMAGE[@SNAP]:FIRST-LAST`, with the bytes that a scrub has named")
 	return cmd
+}
+
+// parseTrust reads the flags --trust and --range. It returns nil if there are none.
+func parseTrust(trusted, within string) (trust *api.ScrubTrust, _ error) {
+	switch {
+	case trusted == "" && within != "":
+		return nil, fault.New(fault.Usage, "--range needs --trust")
+	case trusted != "":
+		trust = &api.ScrubTrust{Copy: trusted}
+	}
+	if within == "" {
+		return trust, nil
+	}
+	colon := strings.LastIndex(within, ":")
+	first, last, _ := strings.Cut(within[colon+1:], "-")
+	var firstErr, lastErr error
+	trust.First, firstErr = strconv.ParseUint(first, 10, 64)
+	trust.Last, lastErr = strconv.ParseUint(last, 10, 64)
+	if colon < 1 || firstErr != nil || lastErr != nil || trust.First > trust.Last {
+		return nil, fault.New(fault.Usage, "--range %q: write it like disk0:20480-24575", within)
+	}
+	trust.Image = within[:colon]
+	return trust, nil
 }
 
 // awaitScrub waits for a scrub, prints its result, and returns an error unless it has left the copies whole.
@@ -90,8 +128,8 @@ func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 		return fault.New(fault.Corrupt, "directory %s: no good copy is within reach for %d of its blocks; `%s` says what helps",
 			d.Name, result.DamagedBlocks, hints.Command("status"))
 	case result.DifferingBlocks > 0:
-		return fault.New(fault.Corrupt, "directory %s: its copies differ in %d blocks, and no majority tells which is right; nothing was overwritten",
-			d.Name, result.DifferingBlocks)
+		return fault.New(fault.Corrupt, "directory %s: its copies differ in %d blocks, and no majority tells which is right; nothing was overwritten there; `%s` says what helps",
+			d.Name, result.DifferingBlocks, hints.Command("status"))
 	}
 	return nil
 }

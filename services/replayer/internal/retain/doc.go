@@ -23,4 +23,5 @@
 //   - A new vault does not fit: replication continues, and the old vault stays current.
 //   - A vault's store keeps failing: a new one is filled. One that cannot be opened stays until the operator deletes it.
 //   - A vault has bad blocks: a new one is filled once the replica has none.
+//   - A repair replaces bytes that the replica had served: a new vault is filled, and the old one keeps the old bytes.
 package retain

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -12,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -143,13 +145,17 @@ func (f *feeder) follow(ctx context.Context) error {
 		}
 	}
 	for {
-		changed := f.replica.Applier.Changed()
+		changed, repaired := f.replica.Applier.Changed(), f.replica.Repairs.Changed()
+		scrubs, scrubChanged := f.dir.Scrubber().Jobs()
 		bytes, err := f.round(ctx, f.vault)
 		if err != nil {
 			return err
 		}
 		f.failures = 0
 		damage, err := f.damage()
+		if err == nil && !slices.ContainsFunc(scrubs, func(j api.Job) bool { return j.Ending == "" }) { // a scrub may correct more
+			err = f.checkCorrections()
+		}
 		if err != nil {
 			return err
 		}
@@ -169,11 +175,27 @@ func (f *feeder) follow(ctx context.Context) error {
 		}
 		select {
 		case <-changed:
-			f.since = time.Now()
+		case <-repaired:
+		case <-scrubChanged:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+		f.since = time.Now()
 	}
+}
+
+// checkCorrections ends a vault that may have copied wrong bytes, which the replica has replaced since. It does not repair
+// them in place: the primary has a vote on such bytes, and must have no way to change a retained point.
+func (f *feeder) checkCorrections() error {
+	var filled events.Instant
+	err := f.vault.use(func(st *store.Store) error {
+		filled = st.Integrity().Corrected()
+		return nil
+	})
+	if err == nil && f.replica.Store.Integrity().Corrected() > filled {
+		return fmt.Errorf("%w: a repair has replaced bytes of the replica that it may have copied", errEnded)
+	}
+	return err
 }
 
 // damageOf returns what the points of a store would lack.

@@ -1,0 +1,112 @@
+package repair
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+// This file repairs a cloned directory from its parent, the directory that it was cloned from. All copies of a clone
+// descend from the files of one copy of the parent, so a block that was bad there is bad in all of them. The two have
+// neither layers nor versions in common, so they name a block by its checksum.
+
+// findRequest is the body of [api.VerifyFind].
+type findRequest struct {
+	Site   string   `json:"site"` // UUID of the calling site
+	Blocks []sought `json:"blocks"`
+}
+
+// sought names a block by its number in its image, and the checksum that its bytes must fit.
+type sought struct {
+	Number uint64         `json:"number"`
+	Sum    store.Checksum `json:"sum"`
+}
+
+// findReply has the bytes of each block of a [findRequest], or nil.
+type findReply struct {
+	Data [][]byte `json:"data"`
+}
+
+// findHandler returns the handler with which a copy serves the clones of its directory.
+func findHandler(in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
+	return rpc.On(api.HostSubject(others.Directory, api.VerifyFind), func(_ context.Context, r findRequest) (found findReply, _ error) {
+		if err := admit(r.Site); err != nil {
+			return found, err
+		}
+		if len(r.Blocks) > DataBlocksMax {
+			return found, fault.New(fault.Usage, "%d blocks are more than one request may ask for", len(r.Blocks))
+		}
+		for _, b := range r.Blocks {
+			data, err := in.Find(b.Number, b.Sum)
+			if err != nil {
+				return findReply{}, err
+			}
+			found.Data = append(found.Data, data)
+		}
+		return found, nil
+	})
+}
+
+// askParent takes the bytes that match our checksums from the copies of the parent, if there is one.
+func (a *attempt) askParent(ctx context.Context) {
+	if a.Others.Parent == nil {
+		return
+	}
+	for _, sources := range [][]*Source{a.Others.Parent.Site(), a.Others.Parent.Peers()} {
+		if len(sources) == 0 || a.finished() {
+			continue
+		}
+		names, blocks := a.soughtBlocks()
+		for got := range askAll(ctx, sources, func(ctx context.Context, s *Source) answer { return a.find(ctx, s, names, blocks) }) {
+			if a.take(ctx, got, store.Trust{}); a.finished() {
+				break
+			}
+		}
+	}
+}
+
+// soughtBlocks returns our names of the blocks that are left, and the blocks themselves in the same order.
+func (a *attempt) soughtBlocks() (names []store.Showing, blocks []sought) {
+	for _, d := range a.left {
+		names = nameOnce(names, a.in.ShownBy(d))
+	}
+	names = slices.DeleteFunc(names, func(n store.Showing) bool {
+		ours, err := a.in.Offer(n.Layer, n.Index, n.Blocks, store.OfferOptions{})
+		for b := range ours.All() {
+			blocks = append(blocks, sought{n.Index*(n.ObjectSize/store.BlockSize) + b.Block, b.Sum})
+		}
+		return err != nil
+	})
+	return names, blocks
+}
+
+// find requests blocks from a copy of the parent, and returns those that it has as offers under our names. The offers
+// call them unproven, so that the store takes only bytes that match its checksums.
+func (a *attempt) find(ctx context.Context, s *Source, names []store.Showing, blocks []sought) answer {
+	defer s.Close()
+	ctx, cancel := a.bound(ctx, s)
+	defer cancel()
+	got := answer{source: &Source{Name: s.copies.Name.String() + " at " + s.Name}, names: names}
+	found, err := Call[findReply](ctx, s, api.VerifyFind, findRequest{Site: s.copies.Self, Blocks: blocks})
+	if err != nil || len(found.Data) != len(blocks) {
+		return got
+	}
+	for _, n := range names {
+		content := store.ObjectCopy{Version: n.Version}
+		for block := range n.Blocks.All() {
+			if data := found.Data[0]; len(data) == store.BlockSize {
+				(*store.BlockSet)(&content.Blocks).Add(block)
+				content.Data = append(content.Data, data...)
+			}
+			found.Data = found.Data[1:]
+		}
+		if offer, err := store.UnprovenOffer(n, content); err == nil {
+			got.offers = append(got.offers, offer)
+		}
+	}
+	return got
+}

@@ -1,0 +1,98 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+// This file identifies content by its checksums, which are the same in every layer, copy and clone.
+
+// Find returns the bytes of a block that fit a checksum, from any layer, or nil. number counts blocks from the start of
+// their image. It records the damage that it meets.
+func (in *Integrity) Find(number uint64, sum Checksum) ([]byte, error) {
+	var planned []*examination
+	err := in.locked(func() error {
+		for _, l := range in.layers.byID {
+			perObject := l.objectSize / BlockSize
+			at, block := storedObject{l, number / perObject}, number%perObject
+			if at.index < l.objects.count && at.allocated().Has(block) {
+				planned = append(planned, in.plan(storedBlocks{at, BlockRange(block, block+1)}))
+			}
+		}
+		return nil
+	})
+	for _, e := range planned {
+		if e.keepData = true; in.run(e) != nil { // its layer was merged or removed meanwhile
+			continue
+		}
+		switch r := e.results[0]; {
+		case r.data != nil && sum.Fits(r.actual):
+			return r.data, nil
+		case r.state == BlockBad:
+			_, _ = in.Recheck(e.id, e.index, e.blocks) // a read or a scrub finds it again
+		}
+	}
+	return nil, err
+}
+
+// DigestChecksums returns a digest of the checksums of all blocks that a snapshot shows. It reads no data. Two calls, at
+// any copies, return the same digest only if reads get the same bytes, although a repair may change what a snapshot
+// reads as. Nothing identifies the bytes of a block without a checksum. So if there is one, the digest also covers name,
+// which must differ between copies, and the fills and repairs that may have replaced such a block.
+func (r *Reader) DigestChecksums(ctx context.Context, v View, name string) (string, error) {
+	digest, unchecked := xxhash.New(), false
+	var encoded []byte
+	for index := uint64(0); ; index++ {
+		var ok bool
+		var err error
+		if index, ok, err = r.NextObject(v, index); err != nil {
+			return "", err
+		} else if !ok {
+			break
+		}
+		err = r.withView(v, index, func(l *layer) (err error) {
+			var lacks bool
+			encoded, lacks, err = l.appendChecksums(encoded[:0], index)
+			unchecked = unchecked || lacks
+			return err
+		})
+		if err != nil || ctx.Err() != nil {
+			return "", cmp.Or(err, ctx.Err())
+		}
+		_, _ = digest.Write(encoded) // never fails
+	}
+	if unchecked {
+		r.core.applying.Lock()
+		defer r.core.applying.Unlock()
+		_, _ = fmt.Fprint(digest, name, uint64(r.progress.reach), int64(r.progress.provenance.Corrected)) // likewise
+	}
+	return fmt.Sprintf("%016x", digest.Sum64()), nil
+}
+
+// appendChecksums appends an object's index and the checksums of its blocks as the layer shows them, unless all are holes.
+// unchecked is set if some block need not match its checksum. The object is locked.
+func (l *layer) appendChecksums(out []byte, index uint64) (_ []byte, unchecked bool, _ error) {
+	parts := l.locate(index, l.objects.full.words)
+	if len(parts) == 0 {
+		return out, false, nil
+	}
+	shown, stored := make([]Checksum, l.objectSize/BlockSize), make([]Checksum, l.objectSize/BlockSize)
+	for _, part := range parts {
+		if err := part.layer.readChecksums(index, 0, stored); err != nil {
+			return out, false, err
+		}
+		unproven := part.layer.objects.get(index).unproven
+		for block := range part.blocks.All() {
+			shown[block], unchecked = stored[block], unchecked || unproven.has(block)
+		}
+	}
+	out = binary.LittleEndian.AppendUint64(out, index)
+	for _, sum := range shown {
+		out = binary.LittleEndian.AppendUint32(out, uint32(sum))
+	}
+	return out, unchecked, nil
+}
