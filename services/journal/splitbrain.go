@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/lineage"
 	"tidemark/internal/stream/bus"
@@ -74,6 +75,7 @@ func (w *splitBrainWatch) poll(ctx context.Context) {
 		group.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
 			defer cancel()
+			detour.Settle(ctx, conn)
 			if err := w.queryPeer(ctx, conn, s); err != nil {
 				w.deps.Log.Debug("peer not watched", "site", s.peer.Site, "error", err)
 			}
@@ -143,7 +145,7 @@ func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 		log.Debug("peer not watched", "error", err)
 		return nil
 	}
-	options = append(options, peers.Roaming(peer.URL, watchInterval)...)
+	options = slices.Concat(options, peers.Roaming(peer.URL, watchInterval), peers.Detours(peer))
 	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.deps.Node.Site.Name), nats.Timeout(w.deps.Timeouts.PeerRequest),
 		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchInterval), nats.IgnoreAuthErrorAbort(),
 		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {

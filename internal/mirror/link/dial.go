@@ -29,6 +29,7 @@ const (
 // Wire is a connection to another site's NATS that never reconnects.
 type Wire struct {
 	*bus.Bus
+	url     string
 	traffic *traffic
 	// Ended is cancelled when the connection closes, which ends the requests that wait for a reply.
 	Ended context.Context //nolint:containedctx // see above
@@ -159,7 +160,7 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 		}
 		return nil, err
 	}
-	return &Wire{b, d.traffic, ended}, nil
+	return &Wire{b, url, d.traffic, ended}, nil
 }
 
 // dialer makes connections that end with ctx until they are kept.

@@ -7,7 +7,8 @@
 // resends a lost packet at growing intervals, while an attempt that starts after the link is back loses none.
 //
 // A site of several nodes has an address for each. The attempts rotate through them, at once after a refusal, so a dead
-// node costs nothing, and a frozen or partitioned one half a second.
+// node costs nothing, and a frozen or partitioned one half a second. A node that answers may still be cut off from
+// its majority, or from a directory's host. The users of a link therefore have it check its node (nodes.go).
 //
 // A link's round-trip time is probed every second, and continuously under load. The bytes that may be in flight adapt
 // to it ([feed.Window]).

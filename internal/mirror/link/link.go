@@ -28,6 +28,8 @@ type Links struct {
 	ctx     context.Context //nolint:containedctx // of all links
 	cancel  context.CancelFunc
 	running sync.WaitGroup
+	// preferred has, by a peer's list of URLs, the one that its next link tries first.
+	preferred sync.Map
 
 	mu    sync.Mutex
 	links map[peers.Endpoint]*pending // a peer that has moved gets another link
@@ -57,6 +59,7 @@ type Link struct {
 	// Ended ends with the link.
 	Ended context.Context //nolint:containedctx // see above
 
+	nodes     *nodes // nil if the peer has one address
 	end       context.CancelFunc
 	users     int // protected by Links.mu
 	idleTimer *time.Timer
@@ -171,14 +174,20 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	link, urls := Over(nil, nil), peers.Shuffled(url) // one order for both connections, so that they likely reach the same node
+	link, urls := Over(nil, nil), l.preferredFirst(url, peers.Shuffled(url)) // one order, so that both connections likely reach one node
+	to := func(what string) address {
+		return address{l.name + what, urls, peer.Auth, l.log.With("site", peer.Site), options}
+	}
+	if len(urls) > 1 {
+		link.nodes = &nodes{to: to(""), prefer: func(node string) { l.preferred.Store(url, node) }}
+	}
 	if link.Window = feed.NewWindowWithin(l.Budget); peer.SameSite {
 		link.Window = feed.NewWindowUpTo(sameSiteBytes)
 	}
 	var group errgroup.Group
 	for what, wire := range map[string]**Wire{"": &link.Talk, ", data": &link.Bulk} {
 		group.Go(func() (err error) {
-			*wire, err = dial(l.ctx, address{l.name + what, urls, peer.Auth, l.log.With("site", peer.Site), options})
+			*wire, err = dial(l.ctx, to(what))
 			return err
 		})
 	}

@@ -78,6 +78,7 @@ func (s *Session) Supervise(ctx context.Context, work func(context.Context) erro
 		group.Go(func() error { return s.receiveHeadsV010(inner) })
 	}
 	group.Go(func() error { return s.pollAdmission(inner) })
+	group.Go(func() error { return s.Source.watchNode(inner) })
 	group.Go(func() error { return s.Guards.WhileWanted(inner) })
 	group.Go(func() error { return s.Status.Primary.saveHeads(inner) })
 	group.Go(func() error { return work(inner) })

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
@@ -41,6 +42,7 @@ type Source struct {
 	isPrimary          atomic.Bool        // it is the directory's primary
 
 	Link        *link.Link
+	peer        events.PeerAdded
 	Timeouts    *config.Timeouts
 	rate        *RateLimiter    // nil means no limit
 	bytesAtDial uint64          // the link's byte count when it was joined
@@ -63,7 +65,7 @@ func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *R
 	if err != nil {
 		return nil, err
 	}
-	s := &Source{Site: peer.Site, SiteID: peer.Peer, Link: joined, rate: rate, Timeouts: timeouts}
+	s := &Source{Site: peer.Site, SiteID: peer.Peer, Link: joined, peer: peer, rate: rate, Timeouts: timeouts}
 	var end context.CancelFunc
 	s.Ended, end = context.WithCancel(joined.Ended)
 	s.Leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
@@ -73,7 +75,7 @@ func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *R
 
 // OnSameLink returns a source for single requests about a directory over the link of s. It needs no Leave.
 func (s *Source) OnSameLink(directory events.DirectoryID) *Source {
-	return &Source{Link: s.Link, Timeouts: s.Timeouts, Ended: s.Ended, Directory: directory}
+	return &Source{Link: s.Link, peer: s.peer, Timeouts: s.Timeouts, Ended: s.Ended, Directory: directory}
 }
 
 // location identifies a message in a source's journal.
@@ -241,7 +243,23 @@ func Call[Reply any](ctx context.Context, s *Source, kind string, request any) (
 func callReading[Reply any](ctx context.Context, s *Source, reads events.Revision, kind string, request any) (Reply, error) {
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	return rpc.CallAsFollower[Reply](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, kind), reads, request)
+	reply, err := rpc.CallAsFollower[Reply](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, kind), reads, request)
+	if fault.CodeOf(err) == fault.Timeout {
+		s.CheckNode()
+	}
+	return reply, err
+}
+
+// CheckNode moves the link to another node of the source's site, if only that reaches the directory's host.
+func (s *Source) CheckNode() { s.Link.CheckNode(s.peer, s.Directory, link.CheckInterval) }
+
+// watchNode has the link check that its node has a quorum, until ctx ends. A host that is cut off keeps sending heads,
+// and does not know that it was replaced.
+func (s *Source) watchNode(ctx context.Context) error {
+	for s.Link.HasOtherNodes() && wait.Sleep(ctx, wait.UntilTick(AdmissionInterval)) {
+		s.Link.CheckNode(s.peer, "", AdmissionInterval/2)
+	}
+	return nil
 }
 
 // Transferred returns the bytes sent and received over the link since Dial, including those of other directories.

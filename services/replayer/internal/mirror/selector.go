@@ -220,6 +220,7 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 		cancel()
 	}
 	pending.Wait()
+	src.CheckNode()
 	if err == nil && binding.filling {
 		src.history = src.fetchHistoryID(ctx, s.Dir.Log)
 		if binding.excludes(src.history) {
