@@ -46,11 +46,28 @@ func newMachinesWithSpares(t *testing.T, spares int) (*cluster, []*machine) {
 	if os.Geteuid() != 0 || runtime.GOARCH != "amd64" {
 		sitetest.Missing(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
 	}
-	number := freeNetwork(t)
 	secret := filepath.Join(t.TempDir(), "cluster.secret")
 	if err := os.WriteFile(secret, []byte(rand.Text()+rand.Text()), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	c, machines := &cluster{t: t}, newNetwork(t, 3+spares)
+	var routes []string
+	for _, m := range machines {
+		routes = append(routes, m.address+":6222")
+	}
+	for i, m := range machines {
+		// The routes are guarded by the secret. The listener for commands is not.
+		m.site = c.add("east", routes[i], routes[:max(3, i+1)], "--cluster-secret-file", secret, "--insecure")
+		m.nats, m.within = m.address+":4222", m.inside()
+		m.format()
+	}
+	return c, machines
+}
+
+// newNetwork makes machines that have only their networks, on one bridge with this process.
+func newNetwork(t *testing.T, size int) []*machine {
+	t.Helper()
+	number := freeNetwork(t)
 	// The bridge has a namespace too, so that this host's firewall has no say in what passes it.
 	bridge := spaceName(number, 0)
 	addSpace(t, bridge)
@@ -59,21 +76,16 @@ func newMachinesWithSpares(t *testing.T, spares int) (*cluster, []*machine) {
 	runTool(t, "", "ip", "-n", bridge, "link", "set", "tests", "up", "master", "bridge0")
 	runTool(t, "", "ip", "addr", "add", fmt.Sprintf("10.77.%d.254/24", number), "dev", bridge)
 
-	c, machines := &cluster{t: t}, make([]*machine, 3+spares)
-	var routes []string
+	machines := make([]*machine, size)
 	for i := range machines {
-		m := &machine{t: t, space: fmt.Sprint(bridge, i+1), address: fmt.Sprintf("10.77.%d.%d", number, i+1)}
-		machines[i], routes = m, append(routes, m.address+":6222")
+		machines[i] = &machine{t: t, space: fmt.Sprint(bridge, i+1), address: fmt.Sprintf("10.77.%d.%d", number, i+1)}
+		machines[i].connect(bridge)
 	}
-	for i, m := range machines {
-		// The routes are guarded by the secret. The listener for commands is not.
-		m.site = c.add("east", routes[i], routes[:max(3, i+1)], "--cluster-secret-file", secret, "--insecure")
-		m.nats, m.within = m.address+":4222", []string{"ip", "netns", "exec", m.space}
-		m.connect(bridge)
-		m.format()
-	}
-	return c, machines
+	return machines
 }
+
+// inside returns the command that runs a program in the machine's network.
+func (m *machine) inside() []string { return []string{"ip", "netns", "exec", m.space} }
 
 // addSpace makes a network namespace, which takes its devices with it when the test ends.
 func addSpace(t *testing.T, name string) {

@@ -263,6 +263,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a service of a node does not answer"
           description: "Check the host and its log. The node rejoins by itself."
           runbook: docs/MONITORING.md#alerts
+      - alert: LinkBroken
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="link_broken"})
+        for: 1m
+        labels: { severity: critical, condition: link_broken }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: two nodes of a cluster do not reach each other, so one more fault can stop the site"
+          description: "Repair the network between their --cluster-listen addresses. They reconnect by themselves."
+          runbook: docs/MONITORING.md#alerts
       - alert: ServerNotVoting
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_not_voting"})

@@ -17,6 +17,7 @@ const (
 	LimitReached       Name = "limit_reached"
 	CertificateRefused Name = "certificate_refused"
 	NodeSilent         Name = "node_silent"
+	LinkBroken         Name = "link_broken"
 	ServerNotVoting    Name = "server_not_voting"
 	DiskFull           Name = "disk_full"
 	DiskFilling        Name = "disk_filling"
@@ -121,6 +122,10 @@ func siteRows() []Condition {
 		Name: NodeSilent, Rank: Broken, From: Map, Alert: "NodeSilent", For: time.Minute,
 		Summary: "a service of a node does not answer",
 		Do:      "Check the host and its log. The node rejoins by itself.",
+	}, {
+		Name: LinkBroken, Rank: Broken, From: Nodes, Alert: "LinkBroken", For: time.Minute,
+		Summary: "two nodes of a cluster do not reach each other, so one more fault can stop the site",
+		Do:      "Repair the network between their --cluster-listen addresses. They reconnect by themselves.",
 	}, {
 		Name: ServerNotVoting, Rank: Broken, From: Nodes, Alert: "ServerNotVoting", For: time.Minute,
 		Summary: "a node's NATS server does not vote or does not catch up, so one more fault can stop the site",

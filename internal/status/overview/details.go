@@ -70,7 +70,7 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 			return nil // the server is external, and its users may lack the permission for the rest
 		}
 		ask(condition.Nodes, func() (err error) {
-			d.Damaged, err = rpc.CallEach[api.DamagedBlocks](ctx, nc, api.LogDamaged, api.Nothing{})
+			d.Damaged, err = fetchServerReports(ctx, nc)
 			return err
 		})
 		if nc.ConnectedClusterName() != "" {
@@ -88,7 +88,7 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 
 func (d Details) warnings() []Warning {
 	return slices.Concat(certificateWarnings(d.Certificates), restoreWarnings(d.Access), damagedBlockWarnings(d.Damaged),
-		troubleWarnings(d.Troubles), d.serverWarnings())
+		linkWarnings(linksOf(d.Damaged)), troubleWarnings(d.Troubles), d.serverWarnings())
 }
 
 // serverWarnings reports the resources of each embedded NATS server, or of the one that answered for an earlier release.
