@@ -136,10 +136,18 @@ func (s *Source) connect(ctx context.Context) (err error) {
 		s.conn, s.Seat = conn, events.SeatID{Directory: there.ID}
 		return nil
 	}
+	s.checkNode(err)
 	if s.Close(); fault.CodeOf(err) == fault.NotFound {
 		return ErrNoCopy
 	}
 	return noAnswer(err)
+}
+
+// checkNode has the link to a peer look for a better node, if a request got no answer.
+func (s *Source) checkNode(err error) {
+	if code := fault.CodeOf(err); s.link != nil && (code == fault.Timeout || code == fault.NoQuorum) {
+		s.link.CheckNode(*s.Peer, s.Seat.Directory, link.CheckInterval)
+	}
 }
 
 // silenceError matches [ErrNoAnswer], and names its cause in a few words.
@@ -173,6 +181,7 @@ func Call[Reply any](ctx context.Context, s *Source, request string, body any) (
 			return err
 		}
 		reply, err = rpc.Call[Reply](ctx, s.conn, api.SeatSubject(s.Seat, request), body)
+		s.checkNode(err)
 		return noAnswer(err)
 	})
 	return reply, err
