@@ -27,6 +27,8 @@ func (f NodeFault) subject() string {
 	switch {
 	case f.Kind == api.StreamUnsafe:
 		return "stream " + f.Of
+	case f.Kind == api.LinkBroken:
+		return "link " + f.Of
 	case f.Of == "":
 		return "nats cluster"
 	}
@@ -41,6 +43,8 @@ func (f NodeFault) warning() Warning {
 	case api.ServerUnsynced:
 		return Warn(condition.ServerNotSyncing, f.subject(), "it does not sync, so a power cut can lose flushed writes: "+f.Cause,
 			"correct that setting, and restart it; in a cluster, one server at a time")
+	case api.LinkBroken:
+		return Warn(condition.LinkBroken, f.subject(), f.Cause, "check the network and the firewalls between their cluster ports; they reconnect by themselves")
 	case api.StreamUnsafe:
 		return Warn(condition.StreamUnsafe, f.subject(), "it can lose what it has acknowledged: "+f.Cause,
 			"see its settings with `nats stream info "+f.Of+"`, and change them back")

@@ -126,9 +126,9 @@ func checkServerSyncs(all []monitorReply, server string) error {
 	return nil
 }
 
-func queryMonitor(ctx context.Context, monitor string) (varz, error) {
-	var v varz
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(monitor, "/")+"/varz", nil)
+func queryMonitor[Page any](ctx context.Context, monitor, path string) (Page, error) {
+	var v Page
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(monitor, "/")+path, nil)
 	if err != nil {
 		return v, err
 	}
@@ -144,7 +144,8 @@ func queryMonitor(ctx context.Context, monitor string) (varz, error) {
 	if err != nil {
 		return v, err
 	}
-	return v, json.Unmarshal(body, &v)
+	err = json.Unmarshal(body, &v)
+	return v, err
 }
 
 // raiseDurability selects quorum for a site with replicated streams, and rejects relaxed. An acknowledgement of such a
@@ -241,7 +242,7 @@ func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 	for i, url := range urls {
 		queries.Go(func() {
 			m := monitorReply{url: redact.URL(url)}
-			if m.varz, m.err = queryMonitor(ctx, url); m.err != nil {
+			if m.varz, m.err = queryMonitor[varz](ctx, url, "/varz"); m.err != nil {
 				m.err = fault.New(fault.NotReady, "NATS monitoring at %s: %w", m.url, redact.Error(m.err))
 			}
 			all[i] = m

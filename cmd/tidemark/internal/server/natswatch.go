@@ -61,7 +61,7 @@ func (p *process) checkServers(ctx context.Context, names map[string]string) []a
 		names[m.url] = cmp.Or(m.ServerName, names[m.url])
 		all[i].ServerName = names[m.url]
 	}
-	return serverFaults(all, use)
+	return append(serverFaults(all, use), p.cfg.checkLinks(ctx, all, use.cluster)...)
 }
 
 // checkEmbedder returns a fault if another process embeds the server, and has restarted with --durability relaxed.
