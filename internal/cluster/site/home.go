@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -30,19 +31,35 @@ type Home struct {
 	Copies bool `json:"copies"`
 }
 
+// storedHome is the content of homeFile. Earlier releases write no checksum, and ignore it.
+type storedHome struct {
+	Home
+	// Checksum tells a damaged record, which may be removed, from that of another site, which must not be.
+	Checksum uint32 `json:"checksum,omitempty"`
+}
+
+func (h Home) stored() storedHome {
+	return storedHome{h, crc32.ChecksumIEEE(fmt.Appendf(nil, "%q %q %d %t", h.Site, h.Name, h.Number, h.Copies))}
+}
+
 // ReadHome returns a data folder's record of its site. It is zero for a new folder, and for one that only release 0.1.0
 // has used. A damaged record is [fault.Corrupt].
 func ReadHome(dir string) (Home, error) {
+	h, err := readHome(dir)
+	return h.Home, err
+}
+
+func readHome(dir string) (storedHome, error) {
 	text, err := os.ReadFile(filepath.Join(dir, homeFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return Home{}, nil
+		return storedHome{}, nil
 	}
 	if err != nil {
-		return Home{}, fmt.Errorf("read which site the data folder belongs to: %w", err)
+		return storedHome{}, fmt.Errorf("read which site the data folder belongs to: %w", err)
 	}
-	var h Home
-	if err := json.Unmarshal(text, &h); err != nil || h.Site == "" {
-		return Home{}, fault.New(fault.Corrupt, "%s does not say which site the data folder belongs to: remove it, and it is recreated", filepath.Join(dir, homeFile))
+	var h storedHome
+	if err := json.Unmarshal(text, &h); err != nil || h.Site == "" || h.Checksum != 0 && h != h.stored() {
+		return storedHome{}, fault.New(fault.Corrupt, "%s does not say which site the data folder belongs to: remove it, and it is recreated", filepath.Join(dir, homeFile))
 	}
 	return h, nil
 }
@@ -50,11 +67,11 @@ func ReadHome(dir string) (Home, error) {
 // Remember durably records which site a data folder belongs to. If copies is set, it first puts the marker into the
 // folder of the copies. An unchanged record is not rewritten.
 func Remember(dir string, s Site, copies bool) error {
-	known, err := ReadHome(dir)
+	known, err := readHome(dir)
 	if err != nil {
 		return err
 	}
-	h := Home{Site: s.UUID, Name: s.Name, Number: s.Number, Copies: known.Copies || copies}
+	h := Home{Site: s.UUID, Name: s.Name, Number: s.Number, Copies: known.Copies || copies}.stored()
 	if h == known {
 		return nil
 	}
@@ -67,7 +84,7 @@ func Remember(dir string, s Site, copies bool) error {
 	if err != nil {
 		return err
 	}
-	if err := writeWhole(dir, homeFile, append(text, '\n')); err != nil {
+	if err := writeWhole(dir, homeFile, append(text, '\n')); err != nil && h.Home != known.Home { // a full disk may do without the checksum
 		return fmt.Errorf("note which site the data folder belongs to: %w", err)
 	}
 	return nil
