@@ -105,8 +105,8 @@ type credentials struct {
 	httpToken        string
 	dialer           peers.Dialer
 	own              map[string]*keys.Key // the keys of the site's own users at the embedded server, by name
-	// proposed is set while own are only in memory, because the other nodes of the cluster may have such keys already.
-	proposed  bool
+	// proposed names the keys that are only in memory, because the other nodes of the cluster may have them already.
+	proposed  map[string]bool
 	authority *certificate.Authority // nil unless it has signed natsTLS
 }
 
@@ -134,21 +134,24 @@ func openCredentials(cfg *Config) (c credentials, err error) {
 	if c, err = readCredentials(cfg); err != nil {
 		return c, err
 	}
-	if c.dialer.Key, err = openSiteKey(cfg); err != nil {
+	c.proposed = map[string]bool{}
+	if c.dialer.Key, err = c.openSiteKey(cfg); err != nil {
 		return c, err
 	}
 	if cfg.requiresAuth() {
-		c.proposed = cfg.cluster.listen != "" && !hasOwnKeys(cfg.data)
-		if c.own, err = ownKeys(cfg.data, c.proposed); err != nil {
-			return c, err
+		c.own = map[string]*keys.Key{}
+		for _, name := range ownUsers() {
+			if c.own[name], err = c.openKey(cfg, name, cfg.cluster.listen != ""); err != nil {
+				return c, fmt.Errorf("key of %s: %w", name, err)
+			}
 		}
 	}
 	return c, c.deriveAuthority(cfg, "")
 }
 
-func openSiteKey(cfg *Config) (*keys.Key, error) {
+func (c *credentials) openSiteKey(cfg *Config) (*keys.Key, error) {
 	if cfg.auth.siteKey == "" {
-		return keys.LoadOrCreate(filepath.Join(cfg.data, siteKey+keyExtension))
+		return c.openKey(cfg, siteKey, cfg.cluster.listen != "")
 	}
 	key, err := keys.Load(cfg.auth.siteKey)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -160,35 +163,28 @@ func openSiteKey(cfg *Config) (*keys.Key, error) {
 	return key, nil
 }
 
-// ownKeys loads or creates the keys of the site's own users at its embedded server. Their seeds are in the data folder,
-// where operators find them. With inMemory it only generates them.
-func ownKeys(data string, inMemory bool) (map[string]*keys.Key, error) {
-	open := keys.LoadOrCreate
-	if inMemory {
-		open = func(string) (*keys.Key, error) { return keys.New() }
+// openKey loads or creates a key in the data folder, where operators find it. With propose, it only generates a missing
+// one in memory.
+func (c *credentials) openKey(cfg *Config, name string, propose bool) (*keys.Key, error) {
+	file := filepath.Join(cfg.data, name+keyExtension)
+	key, err := keys.Load(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && propose:
+		c.proposed[name] = true
+		return keys.New()
+	case errors.Is(err, fs.ErrNotExist):
+		return keys.LoadOrCreate(file)
+	case err == nil || errors.As(err, new(*fs.PathError)):
+		return key, err
+	case propose:
+		return nil, fmt.Errorf("%w; remove %s, and this node takes the key from the others", err, file)
 	}
-	own := map[string]*keys.Key{}
-	for _, name := range ownUsers() {
-		key, err := open(filepath.Join(data, name+keyExtension))
-		if err != nil {
-			return nil, fmt.Errorf("key of %s: %w", name, err)
-		}
-		own[name] = key
-	}
-	return own, nil
+	return nil, fmt.Errorf("%w; restore it from a backup, or remove it to get a new key, which no peer or client knows", err)
 }
 
 // ownUsers names the site's own users at its embedded server.
 func ownUsers() []string {
 	return append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway)
-}
-
-// hasOwnKeys reports whether a data folder has the key of one of the site's own users.
-func hasOwnKeys(data string) bool {
-	return slices.ContainsFunc(ownUsers(), func(name string) bool {
-		_, err := os.Lstat(filepath.Join(data, name+keyExtension))
-		return !errors.Is(err, fs.ErrNotExist)
-	})
 }
 
 func readHTTPToken(file string) (string, error) {
@@ -276,7 +272,7 @@ func (p *process) offerKeys(inUse bool) error {
 		if err != nil {
 			return fmt.Errorf("key of %s: %w", name, err)
 		}
-		if inUse && p.creds.proposed && name != siteKey {
+		if inUse && p.creds.proposed[name] {
 			ring.Proposed[name] = seed
 		} else {
 			ring.Seeds[name] = seed
@@ -286,8 +282,9 @@ func (p *process) offerKeys(inUse bool) error {
 	return nil
 }
 
-// adoptSiteKeys replaces the generated keys of a node that joins, or requires keys, for the first time with the site's
-// keys. If a differing key is already in use or was given with --site-key, it stays, with a warning.
+// adoptSiteKeys replaces the generated keys of a node that joins or requires keys for the first time, or has lost their
+// files, with the site's keys. If a differing key is already in use or was given with --site-key, it stays, with a
+// warning.
 func (p *process) adoptSiteKeys(ctx context.Context) error {
 	ring, err := p.member().SiteKeyring(ctx)
 	if err != nil {
@@ -302,7 +299,7 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return fmt.Errorf("key of %s at node %s: %w", name, ring.Node, err)
-		case p.creds.proposed && name != siteKey: // it has no file yet
+		case p.creds.proposed[name]: // it has no file yet
 		case key.Public() == own.Public():
 			continue
 		case p.evidence.Founded() || name == siteKey && p.cfg.auth.siteKey != "":
@@ -318,11 +315,27 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 			p.creds.own[name] = key
 		}
 	}
-	p.creds.proposed = false
+	clear(p.creds.proposed)
 	if err := p.creds.deriveAuthority(&p.cfg, ring.Authority); err != nil {
 		return err
 	}
 	return p.offerKeys(true)
+}
+
+// storeProposedKeys stores the generated keys of a node that runs alone although it has the flags of a cluster, as after a
+// rescue.
+func (p *process) storeProposedKeys() error {
+	for name := range p.creds.proposed {
+		seed, err := p.creds.keyring()[name].Seed()
+		if err == nil {
+			err = fileio.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n")
+		}
+		if err != nil {
+			return fmt.Errorf("keep the key of %s: %w", name, err)
+		}
+	}
+	clear(p.creds.proposed)
+	return nil
 }
 
 // checkPermissions rejects credentials that lack the permissions of this process's services. NATS would deny their

@@ -270,7 +270,7 @@ func (cfg *Config) checkFiles() error {
 		}
 	}
 	if cfg.auth.siteKey != "" {
-		if _, err := openSiteKey(cfg); err != nil {
+		if _, err := new(credentials).openSiteKey(cfg); err != nil {
 			return err
 		}
 	}

@@ -93,9 +93,12 @@ func (p *process) joinSite(ctx context.Context) (site.Site, error) {
 		return identity, err
 	}
 	if p.member() != nil {
-		if err := p.adoptSiteKeys(ctx); err != nil {
-			return identity, err
-		}
+		err = p.adoptSiteKeys(ctx)
+	} else {
+		err = p.storeProposedKeys()
+	}
+	if err != nil {
+		return identity, err
 	}
 	return identity, site.Remember(p.cfg.data, identity, p.cfg.serves(serviceJournal) || p.cfg.serves(serviceReplayer))
 }
