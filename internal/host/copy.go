@@ -155,7 +155,11 @@ func (c *Copy) Borrowed() bool { return c.borrowed }
 
 // OpenConflicts opens the copies that resyncs have replaced and preserved.
 func (c *Copy) OpenConflicts() {
-	c.Conflicts = OpenConflicts(c.Dir.Service.FS, c.Dir.Folder(), c.Dir.Log)
+	conflicts := OpenConflicts(c.Dir.Service.FS, c.Dir.Folder(), c.Dir.Log)
+	for _, kept := range conflicts.replaced {
+		c.Dir.Service.WatchFiles(kept.store)
+	}
+	c.Conflicts = conflicts
 	c.Dir.Service.meter.add(c)
 }
 
