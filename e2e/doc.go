@@ -17,6 +17,7 @@
 //	harness_load     writers over several NBD connections, and the verification of the images
 //	harness_exact    the same on no block's boundary, one request at a time
 //	harness_rot      damage to the files of a copy, and clients that check every byte that they read
+//	harness_damage   the kinds of files in a node's folder, and the ways to damage one
 //	harness_history  what several clients did, for the check of linearizability
 //	harness_catalogue, harness_operations   all that a directory holds, and what operations make of it
 //	harness_past     a directory's jobs, their events and its layer files; two copies compared
