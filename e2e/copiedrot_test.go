@@ -187,7 +187,8 @@ func TestRepairReachesAllThatCopiedTheBlock(t *testing.T) {
 		for _, n := range c.nodes {
 			right = right && n.hasRightContent(cloned)
 		}
-		return unless(right, "one of their copies is wrong")
+		job, err := try[api.Job](rotten, "job", "info", clone)
+		return unless(right, "one of their copies is wrong; the clone's %s has found %+v, %v", job.ID, job.Scrub, err)
 	})
 	west.awaitRetained(copiedDirectory, "a new vault", hasVault(2))
 	west.must("clone", copiedDirectory, "--at", exactlyNow(), "vms/past")

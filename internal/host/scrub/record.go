@@ -23,6 +23,7 @@ type record struct {
 	// SourceRepaired is the newest result of [Scrubber.FollowSources]. Outdated is set from then until a job begins.
 	SourceRepaired events.Instant `json:"source_repaired,omitzero"`
 	Outdated       bool           `json:"outdated,omitempty"`
+	Retries        int            `json:"retries,omitempty"` // of that job
 }
 
 // pass is a copy's progress in one round.

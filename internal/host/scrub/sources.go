@@ -2,10 +2,12 @@ package scrub
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
 )
 
 const (
@@ -13,6 +15,10 @@ const (
 	// every sourceGap.
 	sourceInterval = 2 * time.Second
 	sourceGap      = 500 * time.Millisecond
+	// A scrub that follows a source is repeated while a copy could not vote, which may be the one with the repaired block.
+	// The first of sourceRetries waits for sourceRetryDelay, and each further one four times as long.
+	sourceRetries    = 4
+	sourceRetryDelay = 5 * time.Second
 )
 
 // FollowSources makes the leader start a scrub after each one that has repaired blocks at a source, because this site may
@@ -30,8 +36,7 @@ func (s *Scrubber) FollowSources(ctx context.Context, blocks Blocks, repaired fu
 		ended := repaired(ctx)
 		outdated := blocks.Totals().UnprovenBytes > 0
 		s.mu.Lock()
-		if outdated = outdated && s.open != nil && ended > s.record.SourceRepaired; outdated {
-			s.record.SourceRepaired, s.record.Outdated = ended, true
+		if outdated = outdated && s.open != nil && s.record.followSource(ended, now()); outdated {
 			s.changed.Notify()
 		}
 		s.mu.Unlock()
@@ -39,6 +44,25 @@ func (s *Scrubber) FollowSources(ctx context.Context, blocks Blocks, repaired fu
 			s.save()
 		}
 	}
+}
+
+// followSource sets Outdated, and reports true, if a source's repair is new or the scrub after it is to be repeated.
+func (r *record) followSource(repaired, now events.Instant) bool {
+	last := r.History.Last
+	switch {
+	case repaired > r.SourceRepaired:
+		r.SourceRepaired, r.Retries = repaired, 0
+	case r.SourceRepaired == 0 || r.Retries == sourceRetries || r.Outdated || r.History.newest().open() || last == nil,
+		now.Sub(last.Ended) < sourceRetryDelay<<(2*r.Retries):
+		return false
+	case slices.ContainsFunc(last.Copies, func(c api.ScrubbedCopy) bool { return len(c.NotComparedWith) > 0 }):
+		r.Retries++
+	default:
+		r.Retries = sourceRetries
+		return false
+	}
+	r.Outdated = true
+	return true
 }
 
 func (s *Scrubber) outdated() bool {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/host/compare"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -37,6 +38,27 @@ func TestEachRepairAtASourceStartsOneScrub(t *testing.T) {
 		repaired.Store(6)
 		demand(2)
 	})
+}
+
+func TestScrubAfterARepairIsRepeatedIfACopyCouldNotVote(t *testing.T) {
+	for missed, want := range map[uint64]uint64{1: 2, 1000: 1 + sourceRetries} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSeat(t, "n1").lead()
+			scrubber := s.running.Load()
+			scrubber.open.Compare = func(context.Context, compare.Options) (r compare.Result, _ error) {
+				if s.reads.Load() <= missed*objects {
+					r.Missed = []string{"node n2"}
+				}
+				return r, nil
+			}
+			ctx, stop := context.WithTimeout(t.Context(), time.Hour)
+			defer stop()
+			scrubber.FollowSources(ctx, unproven{s.disk}, func(context.Context) events.Instant { return 5 })
+			if got := s.reads.Load(); got != want*objects {
+				t.Errorf("%d reads, want %d passes", got, want)
+			}
+		})
+	}
 }
 
 func TestTrustHoldsForOneWholeJob(t *testing.T) {
