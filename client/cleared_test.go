@@ -3,6 +3,8 @@ package client_test
 import (
 	"bytes"
 	"os"
+	"slices"
+	"strings"
 	"testing"
 
 	"tidemark/events"
@@ -117,6 +119,20 @@ func TestClearedGatewayStillHearsOfARefusal(t *testing.T) {
 	s.want("n.conflict:.x n:a")
 }
 
+// withInterruptedDelivery returns a host that has delivered the refused writes x and y, and whose z is lost on its way.
+func withInterruptedDelivery(t *testing.T) (*site, *host) {
+	t.Helper()
+	s, h, guest := withRefusedWrite(t)
+	for range clienttable.OutcomesMax { // so the last write waits for the first outcomes
+		must(t, <-guest.begin(2, 'y', false))
+	}
+	must(t, <-guest.begin(3, 'z', false))
+	s.back("h")
+	s.users["h"].link.loseFrom(bytes.Repeat([]byte{'z'}, cellBytes/2))
+	s.await("the last write is lost on its way", func() bool { return s.users["h"].link.lostBytes() > 0 })
+	return s, h
+}
+
 func TestInterruptedDeliveryKeepsItsConflictImage(t *testing.T) {
 	t.Parallel()
 	for name, interrupt := range map[string]func(*site){
@@ -125,19 +141,27 @@ func TestInterruptedDeliveryKeepsItsConflictImage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s, h, guest := withRefusedWrite(t)
-			for range clienttable.OutcomesMax { // so the last write waits for the first outcomes
-				must(t, <-guest.begin(2, 'y', false))
-			}
-			must(t, <-guest.begin(3, 'z', false))
-			s.back("h")
-			s.users["h"].link.loseFrom(bytes.Repeat([]byte{'z'}, cellBytes/2))
-			s.await("the last write is lost on its way", func() bool { return s.users["h"].link.lostBytes() > 0 })
+			s, h := withInterruptedDelivery(t)
 			interrupt(s)
 			s.sever("h")
 			s.back("h")
 			h.awaitServed()
 			s.want("n.conflict:.xyz n:a")
 		})
+	}
+}
+
+func TestInterruptedDeliverySparesAnotherImageOfThatName(t *testing.T) {
+	t.Parallel()
+	s, _ := withInterruptedDelivery(t)
+	images := ask[[]api.Image](s, api.ImageList, api.Nothing{})
+	conflict := images[slices.IndexFunc(images, func(i api.Image) bool { return i.Image != "n" })].Image
+	ask[any](s, api.ImageRename, api.ImageNameRequest{Image: conflict, NewName: "kept"})
+	ask[any](s, api.ImageRename, api.ImageNameRequest{Image: "n", NewName: conflict})
+	s.sever("h")
+	s.back("h")
+	s.await("the last write is delivered", func() bool { return strings.Contains(s.state(), "z") })
+	if got := s.content(conflict); got != ":a" {
+		t.Errorf("the image that has taken the name has %q", got)
 	}
 }

@@ -42,8 +42,8 @@ type clientConn struct {
 	endedAt     time.Time
 
 	// The operation lock guards these fields.
-	knownEviction events.Position           // the version of the eviction that the recovery has reported, or zero
-	conflictNames map[events.ImageID]string // of the last conflict image for each image; see [Server.admit]
+	knownEviction events.Position                        // the version of the eviction that the recovery has reported, or zero
+	begun         map[events.ImageID]events.ImageCreated // the last conflict image for each image; see [Server.admit]
 
 	// These fields belong to the reading goroutine. Once that has ended, the operation lock guards hadRequest.
 	last       uint64 // the number of the last request
@@ -74,7 +74,7 @@ func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *c
 	return &clientConn{
 		server: srv, id: c.ID, name: c.Name, incarnation: req.Incarnation, known: req.State.Images, last: c.Last, ended: make(chan struct{}),
 		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
-		conflictNames: map[events.ImageID]string{},
+		begun: map[events.ImageID]events.ImageCreated{},
 	}
 }
 

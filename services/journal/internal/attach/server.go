@@ -251,7 +251,7 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	}
 	cc := newClientConn(srv, req, c)
 	if earlier != nil && earlier.soft == nil { // the rest of its refused writes goes where the first have gone
-		cc.conflictNames = earlier.conflictNames
+		cc.begun = earlier.begun
 	}
 	if reply.Common < req.State.Seen {
 		cc.gap = reply.Common

@@ -358,21 +358,22 @@ func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageI
 		_, err := cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Recovers: true, Intend: intend})
 		return err
 	}
-	var name string
-	if err := cc.server.withLock(ctx, func(context.Context) error { name = cc.conflictNames[id]; return nil }); err != nil {
+	var created events.ImageCreated
+	if err := cc.server.withLock(ctx, func(context.Context) error { created = cc.begun[id]; return nil }); err != nil {
 		return nil, err
 	}
-	if begun, _ := ops.FindImage(cfg.Store, name); !cc.canSaveIn(begun, target.Size) { // an operator may have renamed it
+	// An operator may have renamed it, and given its name to another image.
+	if begun, _ := ops.FindImage(cfg.Store, created.Name); !cc.canSaveIn(begun, target.Size) || begun.ID() != created.Image {
 		if err := run(func() (events.Event, error) {
-			name = host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
-			cc.conflictNames[id] = name
-			created := events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
+			name := host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
+			created = events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
+			cc.begun[id] = created
 			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(cfg.Store))
 		}); err != nil {
 			return nil, err
 		}
 	}
-	conflict, err := ops.FindImage(cfg.Store, name)
+	conflict, err := ops.FindImage(cfg.Store, created.Name)
 	if err != nil {
 		return nil, err
 	}
