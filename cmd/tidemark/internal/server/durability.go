@@ -126,6 +126,29 @@ func checkServerSyncs(all []monitorReply, server string) error {
 	return nil
 }
 
+// jsz is the part of a NATS server's /jsz page that the durability checks use.
+type jsz struct {
+	Disabled bool `json:"disabled"`
+	Config   struct {
+		SyncAlways bool `json:"sync_always"`
+	} `json:"config"`
+}
+
+// queryServer returns a server's settings. A server fills in those of JetStream only at the first request for /varz, so
+// that page lacks them for good if the request came early in its start. /jsz costs more, and always has them.
+func queryServer(ctx context.Context, monitor string) (varz, error) {
+	v, err := queryMonitor[varz](ctx, monitor, "/varz")
+	if err != nil || v.JetStream.Config.SyncAlways {
+		return v, err
+	}
+	now, _ := queryMonitor[jsz](ctx, monitor, "/jsz") // without it, nothing shows that the server syncs
+	if now.Disabled {
+		return v, errors.New("the server does not run JetStream")
+	}
+	v.JetStream.Config = now.Config
+	return v, nil
+}
+
 func queryMonitor[Page any](ctx context.Context, monitor, path string) (Page, error) {
 	var v Page
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(monitor, "/")+path, nil)
@@ -242,7 +265,7 @@ func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 	for i, url := range urls {
 		queries.Go(func() {
 			m := monitorReply{url: redact.URL(url)}
-			if m.varz, m.err = queryMonitor[varz](ctx, url, "/varz"); m.err != nil {
+			if m.varz, m.err = queryServer(ctx, url); m.err != nil {
 				m.err = fault.New(fault.NotReady, "NATS monitoring at %s: %w", m.url, redact.Error(m.err))
 			}
 			all[i] = m

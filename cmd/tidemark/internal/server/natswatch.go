@@ -103,7 +103,9 @@ func serverFaults(all []monitorReply, use serverUse) (found []api.NATSFault) {
 		}
 		if !ours(m) {
 			unknown++
-			add(api.ServerUnchecked, "it belongs to another cluster than --nats-url")
+			if use.syncs {
+				add(api.ServerUnchecked, "it belongs to another cluster than --nats-url")
+			}
 			continue
 		}
 		answered[m.ServerID], size = true, max(size, m.JetStream.Meta.Size)

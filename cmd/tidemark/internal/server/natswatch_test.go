@@ -35,6 +35,7 @@ func TestServerFaults(t *testing.T) {
 		"not syncing":                {[]monitorReply{a, b, lazy}, quorum, "unsynced c"},
 		"not syncing, no connection": {[]monitorReply{a, b, lazy}, serverUse{syncs: true}, "unsynced c"},
 		"relaxed":                    {[]monitorReply{lazy, dead}, serverUse{server: "a", cluster: "c"}, "silent c"},
+		"relaxed, another cluster":   {[]monitorReply{a, foreign}, serverUse{server: "a", cluster: "c"}, ""},
 		"cut off":                    {[]monitorReply{a, b, leaderless}, quorum, "silent c"},
 		"of another cluster":         {[]monitorReply{a, b, foreign}, quorum, "unchecked c"},
 		"a fourth has joined":        {[]monitorReply{a, b, grown}, quorum, "unchecked "},
