@@ -2,6 +2,7 @@ package overview
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -35,7 +36,7 @@ type Map struct {
 	Peers       []PoolPeer
 	Directories []api.Directory
 	Webhooks    []api.Webhook // as the notifier has them; nil if it did not answer
-	// NoNotifier is set if no notifier answered, although this user may ask.
+	// NoNotifier is set if no notifier took the request, although this user may ask. One that is merely slow takes it.
 	NoNotifier bool
 }
 
@@ -55,8 +56,8 @@ func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 		failure <- err
 	}()
 	defer func() {
-		m.NoNotifier = fault.CodeOf(<-failure) == fault.Timeout
-		m.Webhooks = hooks
+		why := <-failure
+		m.Webhooks, m.NoNotifier = hooks, fault.CodeOf(why) == fault.Timeout && !errors.Is(why, rpc.ErrTaken)
 	}()
 	lists := make([][]api.Peer, len(m.Pools))
 	failures := make([]error, len(m.Pools))

@@ -111,7 +111,7 @@ func (m Map) DeadLetters() []Warning {
 func fetchWebhooks(ctx context.Context, nc *nats.Conn) ([]api.Webhook, error) {
 	within, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	hooks, err := rpc.CallParts[[]api.Webhook](within, nc, api.WebhookList, api.Nothing{})
+	hooks, err := rpc.CallTaken[[]api.Webhook](within, nc, api.WebhookList, api.Nothing{})
 	if err != nil {
 		return nil, err
 	}
