@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
 
@@ -199,7 +200,11 @@ func (s siteStatus) directoryRows(t *term.Table) {
 		head = head[:len(head)-1]
 	}
 	t.Row(head...)
+	atRisk := slices.ContainsFunc(s.Attention, func(a overview.Attention) bool { return a.Condition == condition.ServerNotSyncing })
 	for _, d := range shown {
+		if atRisk && d.Durability != "" {
+			d.Durability += " (at risk)"
+		}
 		quorum := d.ShownQuorum()
 		if d.Cluster == nil && slices.Contains(s.SingleMasters, d.Directory) {
 			quorum = "one master" // the durability "quorum" alone would suggest more
