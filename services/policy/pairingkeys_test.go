@@ -27,14 +27,25 @@ func keyedSite(t *testing.T, name string) *peerSite {
 
 func keyedSiteWithoutUsers(t *testing.T, name string) *peerSite {
 	t.Helper()
-	s := &peerSite{world: startWorld(t, name, testLog(t, name), true)}
-	var err error
-	if s.dialer.Key, err = keys.New(); err != nil {
-		t.Fatal(err)
-	}
-	s.start()
+	return siteWithKey(t, name, true)
+}
+
+// siteWithKey starts a site that has a key and the pool vms. auth says whether its NATS requires keys.
+func siteWithKey(t *testing.T, name string, auth bool) *peerSite {
+	t.Helper()
+	s := &peerSite{world: startWorld(t, name, testLog(t, name), auth)}
+	s.startWithNewKey()
 	call[api.Pool](s.world, api.PoolCreate, api.Pool{Pool: "vms"})
 	return s
+}
+
+func (s *peerSite) startWithNewKey() {
+	s.t.Helper()
+	var err error
+	if s.dialer.Key, err = keys.New(); err != nil {
+		s.t.Fatal(err)
+	}
+	s.start()
 }
 
 // syncUsers keeps the users of the site's NATS current, as a gate does.
@@ -93,6 +104,13 @@ func (s *peerSite) awaitLogin(at *peerSite, pairingKey bool) {
 	s.eventually(s.node.Site.Name+" has switched at "+at.node.Site.Name, func() bool {
 		return s.keysOf("vms").DialsWithPairingKey == pairingKey && at.admits(s.keyAt(at)) == pairingKey && at.admits(s.dialer.Key) != pairingKey
 	})
+}
+
+// webToken creates the pool web, and returns a token for it.
+func (s *peerSite) webToken() string {
+	s.t.Helper()
+	call[api.Pool](s.world, api.PoolCreate, api.Pool{Pool: "web"})
+	return call[api.PeerTokenReply](s.world, api.PeerToken, api.PeerTokenRequest{Pool: "web"}).Token
 }
 
 // runNode records that a node has started with this release, or with an earlier one.
@@ -233,8 +251,7 @@ func TestJoinUnderAPeersUUIDNeedsItsSignature(t *testing.T) {
 	t.Parallel()
 	east, west, north := keyedSite(t, "east"), keyedSite(t, "west"), keyedSite(t, "north")
 	east.follows(west.world, events.ReceiveAndSend)
-	call[api.Pool](west.world, api.PoolCreate, api.Pool{Pool: "web"})
-	token := call[api.PeerTokenReply](west.world, api.PeerToken, api.PeerTokenRequest{Pool: "web"}).Token
+	token := west.webToken()
 	id, _ := content(t, token)["token"].(string)
 	secret, _ := content(t, token)["secret"].(string)
 	offer := func(by *peerSite, to string) *api.Signed {
@@ -271,4 +288,77 @@ func TestJoinUnderAPeersUUIDNeedsItsSignature(t *testing.T) {
 	if p := call[api.Peer](east.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: token}); !p.PairingKeys {
 		t.Errorf("the second pool has %+v", p)
 	}
+}
+
+// A follower that has switched by hellos never learns its source's pairing key, but logs in there with its own.
+func TestJoinUnderASourcesUUIDNeedsItsSignature(t *testing.T) {
+	t.Parallel()
+	east, west := keyedSite(t, "east"), keyedSite(t, "west")
+	east.record("vms", west, events.SendOnly, events.PairingKeys{})
+	west.record("vms", east, events.ReceiveOnly, events.PairingKeys{})
+	west.awaitLogin(east, true)
+	door, _ := east.door()
+	token := west.webToken()
+	id, _ := content(t, token)["token"].(string)
+	secret, _ := content(t, token)["secret"].(string)
+	west.refused(fault.Denied, api.PeerJoin, api.JoinRequest{
+		Pool: "web", Token: id, Secret: secret, Site: "east", UUID: east.uuid(), URL: door, Auth: true,
+		Direction: events.ReceiveAndSend, Key: east.dialer.Public(),
+	}, "nothing proves")
+	call[api.Peer](west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()})
+}
+
+// Where NATS requires no keys, each process of a site may have made its own.
+func TestOpenSitesPairAgainUnderAnotherKey(t *testing.T) {
+	t.Parallel()
+	east, west := siteWithKey(t, "east", false), siteWithKey(t, "west", false)
+	west.follows(east.world, events.ReceiveAndSend)
+	for _, s := range []*peerSite{east, west} {
+		s.stop()
+		s.startWithNewKey()
+	}
+	call[api.Pool](west.world, api.PoolCreate, api.Pool{Pool: "web"})
+	call[api.Peer](west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()})
+}
+
+// No login tells a site which key an open peer would admit, so it goes by the replies.
+func TestOpenSitesSwitchByReplies(t *testing.T) {
+	t.Parallel()
+	east, west := siteWithKey(t, "east", false), siteWithKey(t, "west", false)
+	west.follows(east.world, events.ReceiveAndSend)
+	for i, current := range []bool{false, true} {
+		west.runNode(string(rune('1'+i)), current)
+		west.eventually("west has switched", func() bool {
+			return west.keysOf("vms").DialsWithPairingKey == current && east.keysOf("vms").PairingKeyOnly == current
+		})
+	}
+}
+
+// A site's policy service may have gone back to an earlier release, while its gate has not.
+func TestSiteKeepsTheKeyThatWorks(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
+	east, west := keyedSiteWithoutUsers(t, "east"), keyedSite(t, "west")
+	stopGate := east.syncUsers()
+	west.follows(east.world, events.ReceiveOnly)
+	west.awaitLogin(east, true)
+	stopGate()
+	east.runNode("1", false)
+	east.eventually("east has dropped the pairing key", func() bool { return east.keysOf("vms").PairingKey == "" })
+	hellos, err := east.bus.Conn().SubscribeSync(api.SharedHello("vms"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	east.eventually("west has applied a whole reply", func() bool {
+		n, _, _ := hellos.Pending()
+		return n >= 2
+	})
+	for _, fact := range west.facts(events.StreamPools) {
+		if f, ok := fact.(*events.PeerAdded); ok && !f.DialsWithPairingKey {
+			t.Fatal("west has given up the only key that works")
+		}
+	}
+	east.syncUsers()
+	west.awaitLogin(east, false)
 }

@@ -35,8 +35,8 @@ type contact struct {
 	helloDenied, leaveDenied time.Time
 	unanswered               int // consecutive hellos without a responder
 	reverse                  api.ContactState
-	// keyUnused counts the consecutive replies by which the peer admitted a pairing key that the visit had not used.
-	keyUnused int
+	// keyDisputed counts the consecutive replies by which the peer expected another key than the visit's.
+	keyDisputed int
 	// answering is set while this site answers the peer's hello with a hello of its own.
 	answering    bool
 	announced    map[string]api.Address // the address that each node of the peer last announced
@@ -57,8 +57,8 @@ func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) t
 		switch {
 		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
 			return retryDelay(c.unanswered, to.Hello)
-		case c.keyUnused > 0: // its NATS server admits the key a moment later
-			return retryDelay(c.keyUnused, to.Hello)
+		case c.keyDisputed > 0: // its NATS server changes the keys a moment later
+			return retryDelay(c.keyDisputed, to.Hello)
 		case c.reverse == api.ContactUnknown:
 			return reverseCheckDelay
 		}

@@ -59,15 +59,18 @@ func admitting(k events.PairingKeys, key string, used bool) events.PairingKeys {
 }
 
 // applyKeys applies the reply to a hello. A reply is not signed, so it never supplies a key.
+//
+// Only a login shows which key the peer's NATS server admits, because that server may lag, or have a gate of another
+// release. So a reply that contradicts the login only brings the next visit forward.
 func (m *Monitor) applyKeys(ctx context.Context, conn peerConn, reply api.HelloReply) {
 	peer := conn.relation.Peer
 	m.contacts.update(peer, func(c *contact) {
-		if c.keyUnused++; peer.DialsWithPairingKey || !reply.AdmitsPairingKey {
-			c.keyUnused = 0
+		if c.keyDisputed++; !peer.Auth || peer.DialsWithPairingKey == reply.AdmitsPairingKey {
+			c.keyDisputed = 0
 		}
 	})
-	if !reply.AdmitsPairingKey {
-		m.recordLogin(ctx, peer, false)
+	if !peer.Auth { // there is no login
+		m.recordLogin(ctx, peer, reply.AdmitsPairingKey)
 	}
 	if !reply.HasPairingKey { // a release up to 0.3.0 cannot log in here to say so
 		m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys { return admitting(k, "", false) })

@@ -135,7 +135,7 @@ func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) e
 	known := m.contacts.get(r.Peer)
 	sendsHello := time.Since(known.helloDenied) >= helloDeniedBackoff
 	recorded := r.Peer.DialsWithPairingKey
-	r.Peer.DialsWithPairingKey = recorded || known.keyUnused > 0
+	r.Peer.DialsWithPairingKey = recorded || known.keyDisputed > 0
 	for _, pool := range r.Shared {
 		if !sendsHello {
 			break

@@ -24,18 +24,21 @@ func (c *Pairing) offer(to, token string, own api.Endpoint) (*api.Signed, error)
 	return &signed, err
 }
 
-// withOffer returns the record of a new peer of the site self. If the peer has made an offer that this site can take, the
-// pairing uses pairing keys from its start.
-func withOffer(st *state.State, self string, peer events.PeerAdded, signed *api.Signed) (*events.PeerAdded, error) {
+// withOffer returns the record of a new peer. If the peer has made an offer that this site can take, the pairing uses
+// pairing keys from its start.
+func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.Signed) (*events.PeerAdded, error) {
 	var offer api.KeyOffer
+	expected := api.Correspondents{From: peer.Peer, To: c.node.Site.UUID}
 	if signed != nil {
 		valid := peers.Proves(*signed, api.PeerJoin, peer.Key) && json.Unmarshal(signed.Body, &offer) == nil
-		if !valid || offer.Correspondents != (api.Correspondents{From: peer.Peer, To: self}) || offer.Token != peer.Token || !keys.IsPublic(offer.PairingKey) {
+		if !valid || offer.Correspondents != expected || offer.Token != peer.Token || !keys.IsPublic(offer.PairingKey) {
 			return nil, fault.New(fault.Denied, "site %s presents an invalid pairing key", peer.Site)
 		}
 	}
 	for _, known := range st.RecordsOf(peer.Peer) {
-		if known.PairingKey != "" && !isSameSite(known, peer, offer) {
+		// Where neither site requires keys there is no login to protect, and each process may have another site key.
+		guarded := (c.node.Auth || known.Auth) && known.PairingKeys != events.PairingKeys{}
+		if guarded && !isSameSite(known, peer, offer) {
 			return nil, fault.New(fault.Denied,
 				"the pool %q has a peer with the UUID of site %s, and nothing proves that they are the same: "+
 					"if that site has a new key or an earlier version, first remove the peer at both sites", known.Pool, peer.Site)

@@ -158,7 +158,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 			Number: r.Number, Token: r.Token, At: statelog.Now(), Key: r.Key, Auth: r.Auth, RemotePool: remotePoolField(r.RemotePool, r.Pool),
 			Authority: r.Authority,
 		}
-		added, err := withOffer(st, self.UUID, joining, r.Offer)
+		added, err := c.withOffer(st, joining, r.Offer)
 		if err != nil {
 			return nil, err
 		}
@@ -365,7 +365,7 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		if err := c.checkNewPeer(st, r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
-		added, err = withOffer(st, c.node.Site.UUID, events.PeerAdded{
+		added, err = c.withOffer(st, events.PeerAdded{
 			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: statelog.Now(),
 			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: remotePoolField(token.Pool, r.Pool), Authority: token.Authority,
 		}, reply.Offer)
