@@ -22,6 +22,8 @@ const (
 	linkSampleSize    = 48
 	// No round of a sample begins after linkSampleTimeout, so that the sample ends within 10 minutes.
 	linkSampleTimeout = 7 * time.Minute
+	// linkPauseMax is far above an election and a take-over, and below the minute for which a blocked socket can hang.
+	linkPauseMax = 45 * time.Second
 )
 
 // linkCase is a set of cut links among three nodes and g, the host of a gateway. See [partition] for the letters.
@@ -154,6 +156,9 @@ func (n *partition) runRound(number int, all []guestHost, cases []linkCase) {
 	}
 	served := reaching(clusterImage)
 	n.awaitFlushes(served)
+	if time.Since(began) > linkPauseMax {
+		n.t.Errorf("round %d: the guests have paused for more than %v", number, linkPauseMax)
+	}
 	n.t.Logf("round %d: the %d guests that can reach the owner have gone on after %.1fs", number, len(served), time.Since(began).Seconds())
 	for _, h := range served {
 		n.mustFrom(h.machine, "snap", "create", fmt.Sprint(h.guest.load.images[0], "@round", number))

@@ -16,9 +16,11 @@ package detour
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"net"
 	"net/url"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -26,8 +28,13 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// serversMax bounds the addresses that a connection remembers.
-const serversMax = 32
+const (
+	// serversMax bounds the addresses that a connection remembers.
+	serversMax = 32
+	// writeTimeout ends a connection whose link drops all packets while it sends. The client waits a minute by default, and
+	// meanwhile sends no ping and blocks every caller.
+	writeTimeout = 5 * time.Second
+)
 
 // Probe returns nil if the server of a connection belongs to a working majority.
 type Probe func(context.Context, *nats.Conn) error
@@ -40,22 +47,48 @@ type Conn struct {
 
 // Allow is the option with which a connection may take detours: to the servers of its URL, to those in more, and to
 // those that its servers announce. probe is nil if the caller uses only [Others]. The option sets the connection's
-// dialer, and its handlers for being connected, being closed and discovering servers.
+// dialer, its write timeout, and its handlers for being connected, being closed and discovering servers.
 func Allow(probe Probe, more ...string) nats.Option {
 	return func(o *nats.Options) error {
-		c := &cluster{options: o, probe: probe, listed: slices.Concat(o.Servers, more)}
+		c := &cluster{dialer: dialer{o}, probe: probe, listed: slices.Concat(o.Servers, more)}
 		o.CustomDialer, o.ConnectedCB, o.DiscoveredServersCB, o.ClosedCB = c, c.remember, c.remember, c.close
+		o.FlusherTimeout = writeTimeout
 		return nil
 	}
+}
+
+// dialer makes connections that end when a write times out. The client would go on without the data.
+type dialer struct {
+	options *nats.Options // those from which the connection has copied its own; they no longer change
+}
+
+// Dial implements [nats.CustomDialer].
+func (d dialer) Dial(network, address string) (net.Conn, error) {
+	conn, err := (&net.Dialer{Timeout: d.options.Timeout}).DialContext(context.Background(), network, address)
+	if err != nil {
+		return nil, err
+	}
+	return strictConn{conn}, nil
+}
+
+type strictConn struct{ net.Conn }
+
+// Write implements [net.Conn].
+func (c strictConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		_ = c.Close() // the reader notices, and the client reconnects
+	}
+	return n, err
 }
 
 // cluster is what one connection knows of its cluster. It is that connection's dialer, so that any code which has the
 // connection finds it.
 type cluster struct {
-	options *nats.Options // those from which the connection has copied its own; they no longer change
-	probe   Probe
-	listed  []string
-	moving  sync.Mutex // held while the connection is moved
+	dialer
+	probe  Probe
+	listed []string
+	moving sync.Mutex // held while the connection is moved
 
 	mu      sync.Mutex
 	name    string // empty until the connection has reached a server of a cluster
@@ -77,11 +110,6 @@ func clusterOf(nc *nats.Conn) *cluster {
 	}
 	c, _ := nc.Opts.CustomDialer.(*cluster)
 	return c
-}
-
-// Dial implements [nats.CustomDialer].
-func (c *cluster) Dial(network, address string) (net.Conn, error) {
-	return (&net.Dialer{Timeout: c.options.Timeout}).DialContext(context.Background(), network, address)
 }
 
 // remember records the addresses that the connection knows now. A server withdraws those to which it has lost its route,
@@ -200,7 +228,7 @@ func (c *cluster) dial(s *server) (connected bool) {
 		return !ended
 	}
 	closed := make(chan struct{})
-	o.Url, o.Servers, o.CustomDialer = s.url.String(), nil, nil
+	o.Url, o.Servers, o.CustomDialer = s.url.String(), nil, c.dialer
 	o.AllowReconnect, o.RetryOnFailedConnect, o.IgnoreDiscoveredServers = false, false, true
 	o.ConnectedCB, o.DiscoveredServersCB, o.DisconnectedErrCB = nil, nil, nil
 	o.ClosedCB = func(*nats.Conn) { close(closed) }
