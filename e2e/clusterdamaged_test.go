@@ -51,7 +51,9 @@ const raftBlocks = "SYS/_js_/*/msgs/*.blk"
 func flipBitAt(content []byte, at int) []byte { content[at] ^= 1; return content }
 
 // appendTorn leaves the start of a record at the end of a block.
-func appendTorn(content []byte, _ int) []byte { return append(content, "\x00\x10\x00\x00 of a record of 4 KiB"...) }
+func appendTorn(content []byte, _ int) []byte {
+	return append(content, "\x00\x10\x00\x00 of a record of 4 KiB"...)
+}
 
 // awaitAdvice waits until status names a way on.
 func (s *site) awaitAdvice(texts ...string) {
