@@ -141,6 +141,8 @@ func (image) Expect(uint64)                          {}
 func (image) Admit(context.Context, uint64) error    { return nil }
 func (image) Done(uint64)                            {}
 
+func (image) Checksums(context.Context, string) string { return "" }
+
 func (i image) ReadAt(_ context.Context, p []byte, offset uint64) error {
 	copy(p, i[offset:])
 	return nil
