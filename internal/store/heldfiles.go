@@ -158,8 +158,9 @@ func (h *HeldFiles) prepare() error {
 	return errors.Join(h.fs.SyncDir(h.dir), h.fs.SyncDir(filepath.Dir(h.dir)))
 }
 
-// withSharedChecksums puts before some files the checksums of their layers, if another directory shares those. A data
-// file that is written again is no longer shared, and then its checksums must not be either: see layer.shared.
+// withSharedChecksums puts before some files the checksums of their layers, if those are lost too or another directory
+// shares them. A data file that is written again is no longer shared, and then its checksums must not be either: see
+// layer.shared.
 func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) {
 	numbers := map[uint32]bool{}
 	for _, f := range lost {
@@ -168,13 +169,13 @@ func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) 
 		}
 	}
 	for _, f := range h.fs.Files() {
-		if name := filepath.Base(f.Name()); strings.Contains(name, checksumSuffix) && numbers[fileNumber(name)] && !slices.Contains(lost, f) {
-			if linked, _ := h.fs.Linked(f.Name()); linked {
+		if name := filepath.Base(f.Name()); strings.Contains(name, checksumSuffix) && numbers[fileNumber(name)] {
+			if linked, _ := h.fs.Linked(f.Name()); linked || slices.Contains(lost, f) {
 				all = append(all, f)
 			}
 		}
 	}
-	return append(all, lost...)
+	return append(all, slices.DeleteFunc(lost, func(f vfs.Tracked) bool { return slices.Contains(all, f) })...)
 }
 
 // vacate makes a stray of the file that has taken the name of a layer's file or of the metadata, if there is one. It

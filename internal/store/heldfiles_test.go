@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -191,5 +192,53 @@ func TestLostChecksumsAreRememberedUntilReplaced(t *testing.T) {
 		if s.restart(nil); !slices.Equal(before, want) || !slices.Equal(s.r.LostChecksums(), want) {
 			t.Errorf("lost are %q, and after a restart %q, not %q", before, s.r.LostChecksums(), want)
 		}
+	}
+}
+
+// cloneAtNode clones a snapshot into another directory of the same node.
+func (s *specimen) cloneAtNode(id events.SnapshotID) (*Store, error) {
+	dir := filepath.Join(s.t.TempDir(), "r")
+	if err := s.r.CloneSnapshot(s.t.Context(), dir, cloneIdentity(), sourceImage(s.r, id), 1); err != nil {
+		return nil, err
+	}
+	return reopen(s.t, s.r.files.FS, dir), nil
+}
+
+// A clone that merged its layers in such a file would change its source's data, together with their checksums.
+func TestDeletedFileStaysSharedUntilItIsRestored(t *testing.T) {
+	s := newHeldSpecimen(t, 100)
+	want := wholeImage(t, s.image(1))
+	s.write(snapshotOfFirst(1))
+	s.write(fillBlocks(1, 2, 1, 9))
+	s.write(events.SnapshotsCreated{Name: "s2", First: 2, Images: []events.ImageID{1}})
+	clone, err := s.cloneAtNode(2)
+	s.must(err)
+
+	s.must(os.RemoveAll(s.r.dir))
+	compactAll(t, clone)
+	_, err = s.r.HeldFiles().Restore()
+	s.must(err)
+	s.restart(nil)
+	got := make([]byte, len(want))
+	if _, err := s.r.catalogue.snapshots[1].ReadAt(got, 0); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("the source's first snapshot has changed: %v", err)
+	}
+	if compactAll(t, clone); len(clone.Layers()) != 1 {
+		t.Errorf("the clone keeps %d layers, although it shares none any more", len(clone.Layers()))
+	}
+}
+
+func TestCloneTakesNoFileThatHasReplacedItsSources(t *testing.T) {
+	s := newHeldSpecimen(t, 100)
+	s.write(snapshotOfFirst(1))
+	s.exchangeLayers()
+	if _, err := s.cloneAtNode(1); err == nil {
+		t.Fatal("the clone has the files of the other image")
+	}
+	_, err := s.r.HeldFiles().Restore()
+	s.must(err)
+	clone, err := s.cloneAtNode(1)
+	if s.must(err); !bytes.Equal(wholeImage(t, imageNamed(t, clone, "new")), wholeImage(t, s.image(1))) {
+		t.Error("the clone differs from its source")
 	}
 }

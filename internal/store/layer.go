@@ -68,7 +68,7 @@ func checksumPath(dir string, number uint32) string {
 }
 
 // shared reports whether another directory may use the layer's files, which only a repair may then change. It relies on
-// the data file's link count, which unlike a record cannot be out of date.
+// the data file's link count, which unlike a record cannot be out of date. A deleted link counts while it is open.
 func (l *layer) shared() bool {
 	linked, err := l.file.Linked()
 	return linked || err != nil

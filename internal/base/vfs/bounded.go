@@ -22,10 +22,14 @@ type Bounded struct {
 	mu   sync.Mutex     // taken after that of a file
 	open []*boundedFile // that have a handle; guarded by mu
 	hand int            // the clock hand of the search for a file to close; guarded by mu
+
+	holders map[fileID]int // how many of open have each file; guarded by mu
 }
 
 // NewBounded wraps a filesystem; most is how many files stay open.
-func NewBounded(fsys FS, most int) *Bounded { return &Bounded{FS: fsys, openMax: max(1, most)} }
+func NewBounded(fsys FS, most int) *Bounded {
+	return &Bounded{FS: fsys, openMax: max(1, most), holders: map[fileID]int{}}
+}
 
 // OpenFilesMax returns how many files the stores of a process may keep open: a quarter of the process's limit, which
 // the Go runtime has raised as far as it can.
@@ -63,9 +67,10 @@ type boundedFile struct {
 	// mu is held for reading while the handle is used, and for writing while it is opened or
 	// closed.
 	mu     sync.RWMutex
-	handle File // nil: there is no descriptor, and nothing to sync
-	closed bool // by the user
-	index  int  // its index in fs.open
+	handle File   // nil: there is no descriptor, and nothing to sync
+	id     fileID // of the last handle
+	closed bool   // by the user
+	index  int    // its index in fs.open
 
 	// written counts the completed changes. synced is the value that it had when the last successful sync began.
 	written, synced atomic.Uint64
@@ -90,7 +95,8 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 	if err != nil {
 		return err
 	}
-	f.handle = handle
+	f.handle, f.id = handle, idOf(handle)
+	f.fs.countHolder(f.id, 1)
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	f.index = len(f.fs.open)
@@ -171,6 +177,7 @@ func (f *boundedFile) drop() error {
 		return nil
 	}
 	b := f.fs
+	b.countHolder(f.id, -1)
 	b.mu.Lock()
 	last := b.open[len(b.open)-1]
 	b.open[f.index], last.index = last, f.index

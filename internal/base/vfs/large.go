@@ -105,20 +105,28 @@ func (f *Large) Names() []string {
 // Exists reports whether it has a file: it was opened, or has been written to.
 func (f *Large) Exists() bool { return len(f.parts.Load().files) > 0 }
 
-// Link creates hard links to all underlying files. The links form a Large called name.
+// Link creates hard links to all underlying files. The links form a Large called name. It fails if another file has taken
+// the name of one, and leaves the links to the caller.
 func (f *Large) Link(name string) error {
-	for i, from := range f.Names() {
-		if err := f.fs.Link(from, partName(name, i)); err != nil {
+	for i, file := range f.parts.Load().files {
+		from, to := partName(f.name, i), partName(name, i)
+		if err := f.fs.Link(from, to); err != nil {
 			return err
+		}
+		if open, ok := file.(*boundedFile); ok && open.detachedFrom(to) {
+			return fmt.Errorf("%s was replaced while in use: try again when it is restored", from)
 		}
 	}
 	return nil
 }
 
-// Linked reports whether the first file has a further hard link.
+// Linked reports whether the first file has a further hard link, or is still open under one that was deleted.
 func (f *Large) Linked() (bool, error) {
 	if !f.Exists() {
 		return false, nil
+	}
+	if open, ok := f.parts.Load().files[0].(*boundedFile); ok && open.heldElsewhere() {
+		return true, nil
 	}
 	return f.fs.Linked(f.name)
 }

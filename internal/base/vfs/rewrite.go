@@ -113,7 +113,9 @@ func (f *boundedFile) endMirror(m *mirror, err error, commit func() error) error
 	if err := commit(); err != nil {
 		return err
 	}
-	f.handle = m.to
+	f.fs.countHolder(f.id, -1)
+	f.handle, f.id = m.to, idOf(m.to)
+	f.fs.countHolder(f.id, 1)
 	return nil
 }
 

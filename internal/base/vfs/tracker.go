@@ -93,14 +93,50 @@ type Tracked struct{ f *boundedFile }
 func (t Tracked) Name() string { return t.f.name }
 
 // Detached is [Detached] for the file. Of one that has no descriptor at present, it knows only whether the name exists.
-func (t Tracked) Detached() bool {
-	t.f.mu.RLock()
-	defer t.f.mu.RUnlock()
-	if t.f.handle != nil || t.f.closed {
-		return Detached(t.f.name, t.f.descriptor())
+func (t Tracked) Detached() bool { return t.f.detachedFrom(t.f.name) }
+
+func (f *boundedFile) detachedFrom(name string) bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if f.handle != nil || f.closed {
+		return Detached(name, f.descriptor())
 	}
-	_, err := os.Stat(t.f.name)
+	_, err := os.Stat(name)
 	return isAbsent(err)
+}
+
+// fileID identifies a file of the operating system, whatever its names. It is zero for any other.
+type fileID struct{ device, inode uint64 }
+
+func idOf(handle File) fileID {
+	if file, ok := handle.(statter); ok {
+		if info, err := file.Stat(); err == nil {
+			return fileID{statOf(info).Dev, statOf(info).Ino}
+		}
+	}
+	return fileID{}
+}
+
+// countHolder changes the number of handles that a file has.
+func (b *Bounded) countHolder(id fileID, change int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.holders[id] += change; b.holders[id] == 0 {
+		delete(b.holders, id)
+	}
+}
+
+// heldElsewhere reports whether another user of the filesystem has a handle of the same file.
+func (f *boundedFile) heldElsewhere() bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	f.fs.mu.Lock()
+	defer f.fs.mu.Unlock()
+	others := f.fs.holders[f.id]
+	if f.handle != nil {
+		others--
+	}
+	return others > 0 && f.id != fileID{}
 }
 
 // Allocated returns the bytes that the file takes on the disk, or zero if that is not known.
