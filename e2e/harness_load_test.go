@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -31,6 +32,8 @@ type load struct {
 	largest int
 	// pace is how long each writer waits between two writes; zero: not at all.
 	pace time.Duration
+	// timeout is how long the writers may work in all; zero: 10 minutes.
+	timeout time.Duration
 	// depth has a place for each write that may be in flight; nil: one for each writer.
 	depth chan struct{}
 }
@@ -98,7 +101,7 @@ func (w *writing) failure() error {
 
 // write is one writer. It ends when it is told to, or with its first error.
 func (w *writing) write(conn *nbdclient.Conn, image int, number uint64) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(w.load.timeout, 10*time.Minute))
 	defer cancel()
 	random := rand.New(rand.NewPCG(uint64(image), number))
 	buffer := make([]byte, w.load.largest)

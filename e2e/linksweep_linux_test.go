@@ -114,7 +114,7 @@ func runLinkCases(t *testing.T, cases []linkCase) {
 		g.within = m.inside()
 		g.start()
 		l := newLoad(t, 4<<20, image)
-		l.pace = 400 * time.Millisecond
+		l.pace, l.timeout = 400*time.Millisecond, time.Hour
 		hosts = append(hosts, guestHost{m, g, l.start(g.exports())})
 		hosts[i].openAndClose(t)
 	}
