@@ -153,3 +153,32 @@ func TestDamagedSnapshotHealsFromTheOthers(t *testing.T) {
 	n.removeDamagedStores(t)
 	c.demandBlock(c.nodes[0])
 }
+
+// NATS keeps writing to the descriptors of the deleted files.
+func TestStoresDeletedUnderRunningNodesAreCopiedAgain(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	c, _ := threeMasters(t)
+	c.awaitWhole(clusterDirectory)
+	deleted, whole := c.nodes[:2], c.nodes[2]
+	for _, n := range deleted {
+		runTool(t, "", "mv", filepath.Join(n.data(), "nats", "jetstream"), filepath.Join(n.dir, "deleted"))
+		runTool(t, "", "rm", "-r", filepath.Join(n.dir, "deleted"))
+	}
+	c.flushBlock(c.nodes...)
+	for _, n := range deleted {
+		await(t, waitTimeout, "status names the store of "+n.node(), func() error {
+			r := whole.run("status")
+			return unless(contains(r.String(), filepath.Join(n.data(), "nats", "aside", "store-damaged")), "%s", r)
+		})
+	}
+	c.awaitWhole(clusterDirectory)
+	for _, n := range c.nodes {
+		n.kill()
+	}
+	whole.emptyData(t)
+	c.start(c.nodes...)
+	if !c.owner(clusterImage, c.nodes...).hasBlock(clusterImage) {
+		t.Error("the flushed block is lost")
+	}
+}

@@ -172,6 +172,8 @@ type ServerTrouble struct {
 	Withheld string `json:"withheld,omitempty"`
 	// Advice is set if the site waits for that vote. It says what the operator can do, and what that costs.
 	Advice string `json:"advice,omitempty"`
+	// Unsound is why it cannot rely on its store, although it votes.
+	Unsound string `json:"unsound,omitempty"`
 	// Stuck counts the Raft groups in which it lags and makes no progress.
 	Stuck int `json:"stuck,omitempty"`
 	// Older, Diverged and Damaged are the folders of the stores that it has moved away, by reason.

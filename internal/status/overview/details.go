@@ -156,6 +156,9 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 		if t.Withheld != "" {
 			warn(condition.ServerNotVoting, "its NATS server does not vote: "+t.Withheld, cmp.Or(t.Advice, "start the other nodes: it then copies their streams"))
 		}
+		if t.Unsound != "" {
+			warn(condition.StoreDamaged, "its NATS store is not sound: "+t.Unsound, "stop no node, and start those that are away: it then copies the streams from the others")
+		}
 		if t.Stuck > 0 {
 			warn(condition.ServerNotVoting, fmt.Sprintf("its NATS server is lagging and does not catch up (Raft groups: %d), so the loss of another node can stop the site", t.Stuck),
 				"check its disk and its log; if the disk works and all other nodes run, stop it, move nats/jetstream out of its data folder, and start it")

@@ -52,8 +52,8 @@ func inspectLogs(dir string, streams streamSpans) (inspection, error) {
 		return found, err
 	}
 	groups, err := os.ReadDir(raftFolder(dir))
-	if err != nil {
-		return found, ignoreMissing(err)
+	if ignoreMissing(err) != nil {
+		return found, err
 	}
 	for _, group := range groups {
 		name, folder := group.Name(), filepath.Join(raftFolder(dir), group.Name())

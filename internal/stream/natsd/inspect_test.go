@@ -175,3 +175,16 @@ func TestPurgedMessagesAreNoGap(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletedFoldersAreNoticed(t *testing.T) {
+	dir := t.TempDir()
+	for _, group := range []string{"reset", "emptied"} {
+		if err := os.MkdirAll(filepath.Join(raftFolder(dir), group, blocksFolder), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	deleted := deletedFolders(dir, map[string]server.RaftzGroup{"reset": {}, "emptied": {WAL: server.StreamState{Msgs: 1}}, "gone": {}})
+	if slices.Sort(deleted); !slices.Equal(deleted, []string{filepath.Join(raftFolder(dir), "emptied"), filepath.Join(raftFolder(dir), "gone")}) {
+		t.Error(deleted)
+	}
+}

@@ -8,9 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -122,6 +124,39 @@ func (m *Member) recordLogEnds() {
 	v.ends = ends
 	v.mu.Unlock()
 	_ = ends.write(m.cfg.Dir) // a failing disk is reported by the server
+}
+
+// watchFolders notices when the files of a running server are deleted, until ctx ends. The server would go on writing to
+// their descriptors, and acknowledge writes that its next start lacks.
+func (m *Member) watchFolders(ctx context.Context) {
+	var before []string
+	for wait.Sleep(ctx, storeCheckInterval) {
+		deleted := deletedFolders(m.cfg.Dir, m.groups())
+		for _, folder := range deleted {
+			if slices.Contains(before, folder) { // a purge or a deletion takes one away for a moment
+				m.unsound.Store(new("the files in " + folder + " were deleted while NATS used them"))
+			}
+		}
+		before = deleted
+	}
+}
+
+// deletedFolders returns the folders of running groups, and of their streams, that have lost their blocks.
+func deletedFolders(dir string, groups map[string]server.RaftzGroup) (deleted []string) {
+	check := func(folder string, hasMessages bool) { // without messages there may be no block
+		blocks, err := (&blockFiles{dir: filepath.Join(folder, blocksFolder)}).list()
+		if errors.Is(err, fs.ErrNotExist) || err == nil && hasMessages && len(blocks) == 0 {
+			deleted = append(deleted, folder)
+		}
+	}
+	for name, group := range groups {
+		log := filepath.Join(raftFolder(dir), name)
+		check(log, group.WAL.Msgs > 0)
+		if stream, _ := streamOfLog(log); stream.name != "" { // a system error proves no deletion
+			check(filepath.Join(streamsFolder(dir), stream.name), false)
+		}
+	}
+	return deleted
 }
 
 func hasLog(dir, group string) bool {

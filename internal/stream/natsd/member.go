@@ -43,7 +43,8 @@ type Member struct {
 	stop    func()
 	voter   *voter
 	stuck   atomic.Pointer[map[string]int] // see [report].Stuck
-	corrupt atomic.Bool                    // the running server has read an invalid record
+	// unsound is why the running server cannot rely on its store; nil if it can. The server itself would go on.
+	unsound atomic.Pointer[string]
 	// linkWatch has the servers to which this one has had a route.
 	linkWatch linkWatch
 	// lastRemovalStep is when any member last took a step of a removal.
@@ -127,6 +128,7 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	running.Go(func() { m.watchFollowers(background) })
 	running.Go(func() { m.watchLinks(background) })
 	running.Go(func() { m.watchLogEnds(background) })
+	running.Go(func() { m.watchFolders(background) })
 	running.Go(func() {
 		for wait.Sleep(background, spreadInterval) {
 			m.spread(background)

@@ -131,8 +131,8 @@ func (m *Member) storeFault() error {
 	if !m.srv().JetStreamEnabled() {
 		return errors.New("JetStream has shut down, as it does when its disk is full")
 	}
-	if m.corrupt.Load() && m.voter.dispensable() { // until then its vote is worth more than its repair
-		return errors.New("JetStream has read an invalid record")
+	if why := m.unsound.Load(); why != nil && m.voter.dispensable() { // until then its vote is worth more than its repair
+		return errors.New(*why)
 	}
 	for _, e := range m.srv().Healthz(&server.HealthzOptions{Details: true}).Errors {
 		for _, sign := range []string{"write error", "apply error"} {
@@ -179,11 +179,11 @@ func (m *Member) revive(ctx context.Context) error {
 	if err := m.stopJetStream(ctx); err != nil {
 		return err
 	}
-	found, err := inspectStore(m.cfg, m.corrupt.Load())
+	found, err := inspectStore(m.cfg, m.unsound.Load() != nil)
 	if err != nil {
 		return err
 	}
-	m.corrupt.Store(false)
+	m.unsound.Store(nil)
 	if found.Damage == "" { // a torn record is the write that failed, and was not acknowledged
 		return m.reopen(ctx)
 	}

@@ -58,6 +58,8 @@ type report struct {
 	Leaderless int              `json:"leaderless,omitempty"`
 	// Stuck counts, by [peerID], the groups that it leads in which a server does not catch up.
 	Stuck map[string]int `json:"stuck,omitempty"`
+	// Unsound is why it cannot rely on its store, although it votes.
+	Unsound string `json:"unsound,omitempty"`
 	// Logs are the ends of its Raft logs. It is nil unless they were requested, and from releases up to 0.3.0.
 	Logs logEnds `json:"logs,omitzero"`
 	storeStatus
@@ -113,6 +115,9 @@ func (m *Member) answerRoll(request rollCall) report {
 	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed(), storeStatus: m.voter.currentStatus()}
 	if stuck := m.stuck.Load(); stuck != nil {
 		r.Stuck = *stuck
+	}
+	if why := m.unsound.Load(); why != nil {
+		r.Unsound = *why
 	}
 	if request.Stamped {
 		m.voter.reviewSoon()
@@ -324,7 +329,7 @@ func (m *Member) Troubles() []api.ServerTrouble {
 // troubles lists the members that withhold their vote, do not catch up, or have quarantined a store.
 func (all roll) troubles() (found []api.ServerTrouble) {
 	for _, r := range all {
-		t := api.ServerTrouble{Node: r.Node}
+		t := api.ServerTrouble{Node: r.Node, Unsound: r.Unsound}
 		if r.Withheld {
 			_, doubt := all.doubt(r) // releases up to 0.3.0 give no reason
 			t.Withheld, t.Advice = cmp.Or(r.Reason, doubt), r.Advice
@@ -343,7 +348,7 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 				t.Older = append(t.Older, folder)
 			}
 		}
-		if t.Withheld != "" || t.Stuck+len(r.Quarantined) > 0 {
+		if t.Withheld+t.Unsound != "" || t.Stuck+len(r.Quarantined) > 0 {
 			found = append(found, t)
 		}
 	}

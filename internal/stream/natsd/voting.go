@@ -483,13 +483,14 @@ func (v *voter) waiting() (reason string, admitted bool, err error) {
 	return reason, v.admitted && !v.status.Withheld, v.failure
 }
 
-// dispensable reports whether a quorum of other members voted at the last roll call.
+// dispensable reports whether a quorum of other members voted at the last roll call. Of several members whose
+// stores are unsound, only the first by name is, so that they restart one after the other.
 func (v *voter) dispensable() bool {
 	self := v.report()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	c := v.roll.count(self)
-	return c.storing >= c.quorum
+	return c.storing >= c.quorum && !slices.ContainsFunc(v.roll, func(r report) bool { return r.Unsound != "" && r.Node < self.Node })
 }
 
 func (v *voter) wasAdmitted() bool {
