@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -151,14 +152,17 @@ func TestCloneElsewhereFailsCleanly(t *testing.T) {
 	layers := &rotCopy{s, filepath.Join(s.data(), "replicas", string(s.directoryID(templateDirectory)), "layers")}
 	layer := layers.awaitStored(300, filled(1, 4096))[0]
 
-	// A directory that cannot be built is removed again.
-	file := filepath.Join(layers.folder, "1.img")
-	runTool(t, "", "mv", file, file+".away")
+	// A directory that cannot be built is removed again. A file takes the folder's place, or the node would restore that.
+	if err := errors.Join(os.Rename(layers.folder, layers.folder+".away"), os.WriteFile(layers.folder, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
 	if r := s.run("clone", templateSnapshot, "vms/new/disk"); r.code == 0 || !contains(r.stderr, "vms/new cannot be built") {
 		t.Fatal(r)
 	}
 	s.refused(3, "not_found", "dir", "info", "vms/new")
-	runTool(t, "", "mv", file+".away", file)
+	if err := errors.Join(os.Remove(layers.folder), os.Rename(layers.folder+".away", layers.folder)); err != nil {
+		t.Fatal(err)
+	}
 
 	layer.setData(300, filled(7, 4096))
 	s.must("clone", templateSnapshot, "vms/web/disk")
