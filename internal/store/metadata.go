@@ -643,3 +643,11 @@ func (p *pageFile) bucket(number uint64, value []byte) error {
 	}
 	return p.elements(number, inline)
 }
+
+func readJSON(tx *bbolt.Tx, key string, v any) error {
+	d, err := readRecord(tx, bucketMain, key)
+	if err != nil {
+		return err
+	}
+	return d.json(v)
+}

@@ -398,14 +398,6 @@ func (d *decoder) json(v any) error {
 	return nil
 }
 
-func readJSON(tx *bbolt.Tx, key string, v any) error {
-	d, err := readRecord(tx, bucketMain, key)
-	if err != nil {
-		return err
-	}
-	return d.json(v)
-}
-
 // load reads the jobs. The images must be loaded.
 func (js *Jobs) load(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyJobs)) == nil {

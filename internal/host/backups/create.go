@@ -131,7 +131,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 	} else if !ok {
 		return r.noSnapshotError()
 	}
-	contents, err := collect(&head, o.Copy, r.cfg.Writer+"/"+r.cfg.Node, of)
+	contents, err := collect(&head, o.Store, o.Repairs, r.cfg.Writer+"/"+r.cfg.Node, of)
 	if err != nil {
 		return err
 	}

@@ -42,8 +42,7 @@ func groupSnapshots(st *store.Store) iter.Seq[store.SnapshotInfo] {
 
 // collect adds to a head the images that have a snapshot of the whole directory, and returns their contents. A
 // snapshot records no names and no metadata, so those are the current ones. name tells the copy from all others.
-func collect(head *backup.Backup, from Copy, name string, of store.SnapshotInfo) ([]backup.Content, error) {
-	st := from.Store
+func collect(head *backup.Backup, st *store.Store, repairs *repair.Repairer, name string, of store.SnapshotInfo) ([]backup.Content, error) {
 	head.Snapshot, head.Position, head.Time = of.Name, of.Position, of.Created
 	var contents []backup.Content
 	for _, info := range st.Images() {
@@ -51,7 +50,7 @@ func collect(head *backup.Backup, from Copy, name string, of store.SnapshotInfo)
 		if !ok {
 			continue
 		}
-		c := &content{reader: st.Reader(), repairs: from.Repairs, copy: name, objectSize: info.ObjectSize, bases: map[string]*store.Snapshot{}}
+		c := &content{reader: st.Reader(), repairs: repairs, copy: name, objectSize: info.ObjectSize, bases: map[string]*store.Snapshot{}}
 		for _, s := range image.Bases() {
 			c.bases[s.UUID()] = s
 		}

@@ -4,52 +4,13 @@ import (
 	"context"
 	"slices"
 
-	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
 // This file repairs a cloned directory from its parent, the directory that it was cloned from. All copies of a clone
 // descend from the files of one copy of the parent, so a block that was bad there is bad in all of them. The two have
 // neither layers nor versions in common, so they name a block by its checksum.
-
-// findRequest is the body of [api.VerifyFind].
-type findRequest struct {
-	Site   string   `json:"site"` // UUID of the calling site
-	Blocks []sought `json:"blocks"`
-}
-
-// sought names a block by its number in its image, and the checksum that its bytes must fit.
-type sought struct {
-	Number uint64         `json:"number"`
-	Sum    store.Checksum `json:"sum"`
-}
-
-// findReply has the bytes of each block of a [findRequest], or nil.
-type findReply struct {
-	Data [][]byte `json:"data"`
-}
-
-// findHandler returns the handler with which a copy serves the clones of its directory.
-func findHandler(in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
-	return rpc.On(api.HostSubject(others.Directory, api.VerifyFind), func(_ context.Context, r findRequest) (found findReply, _ error) {
-		if err := admit(r.Site); err != nil {
-			return found, err
-		}
-		if len(r.Blocks) > DataBlocksMax {
-			return found, fault.New(fault.Usage, "%d blocks are more than one request may ask for", len(r.Blocks))
-		}
-		for _, b := range r.Blocks {
-			data, err := in.Find(b.Number, b.Sum)
-			if err != nil {
-				return findReply{}, err
-			}
-			found.Data = append(found.Data, data)
-		}
-		return found, nil
-	})
-}
 
 // askParent takes the bytes that match our checksums from the copies of the parent, if there is one.
 func (a *attempt) askParent(ctx context.Context) {

@@ -136,3 +136,40 @@ func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offe
 	}
 	return offers
 }
+
+// findRequest is the body of [api.VerifyFind].
+type findRequest struct {
+	Site   string   `json:"site"` // UUID of the calling site
+	Blocks []sought `json:"blocks"`
+}
+
+// sought names a block by its number in its image, and the checksum that its bytes must fit.
+type sought struct {
+	Number uint64         `json:"number"`
+	Sum    store.Checksum `json:"sum"`
+}
+
+// findReply has the bytes of each block of a [findRequest], or nil.
+type findReply struct {
+	Data [][]byte `json:"data"`
+}
+
+// findHandler returns the handler with which a copy serves the clones of its directory.
+func findHandler(in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
+	return rpc.On(api.HostSubject(others.Directory, api.VerifyFind), func(_ context.Context, r findRequest) (found findReply, _ error) {
+		if err := admit(r.Site); err != nil {
+			return found, err
+		}
+		if len(r.Blocks) > DataBlocksMax {
+			return found, fault.New(fault.Usage, "%d blocks are more than one request may ask for", len(r.Blocks))
+		}
+		for _, b := range r.Blocks {
+			data, err := in.Find(b.Number, b.Sum)
+			if err != nil {
+				return findReply{}, err
+			}
+			found.Data = append(found.Data, data)
+		}
+		return found, nil
+	})
+}
