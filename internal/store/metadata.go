@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/fnv"
@@ -642,6 +643,14 @@ func (p *pageFile) bucket(number uint64, value []byte) error {
 		return corrupt("page %d of the metadata holds half a bucket", number)
 	}
 	return p.elements(number, inline)
+}
+
+// json reads the rest of a record into v.
+func (d *decoder) json(v any) error {
+	if err := json.Unmarshal(d.Rest(), v); err != nil {
+		return corrupt("a record in the metadata: %v", err) // not wrapped: it must not match as a damaged journal
+	}
+	return nil
 }
 
 func readJSON(tx *bbolt.Tx, key string, v any) error {

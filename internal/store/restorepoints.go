@@ -390,14 +390,6 @@ func putJSON(tx *bbolt.Tx, bucket string, key []byte, v any) error {
 	return put(tx, bucket, key, append([]byte{recordVersion}, data...))
 }
 
-// json reads the rest of a record into v.
-func (d *decoder) json(v any) error {
-	if err := json.Unmarshal(d.Rest(), v); err != nil {
-		return corrupt("a record in the metadata: %v", err) // not wrapped: it must not match as a damaged journal
-	}
-	return nil
-}
-
 // load reads the jobs. The images must be loaded.
 func (js *Jobs) load(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyJobs)) == nil {
