@@ -120,7 +120,7 @@ func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.Dire
 	defer cancel()
 	var reply api.AttachReply
 	err := s.callOwner(ctx, nc, name, &id, func(subject string) (err error) {
-		reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, subject, api.AttachRequest{Probe: true})
+		reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, subject, api.AttachRequest{Probe: true, NeedsLease: true})
 		return err
 	})
 	return reply.State.Seen.Tag(), err == nil || fault.CodeOf(err) == fault.Usage // release 0.2.0 rejects probes

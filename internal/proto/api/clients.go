@@ -36,6 +36,8 @@ type AttachRequest struct {
 	// Probe requests only the reply's State, Common and Promotions, and changes nothing. A probe names no client, so
 	// release 0.2.0 rejects it as invalid.
 	Probe bool `json:"probe,omitempty"`
+	// NeedsLease has an owner refuse a probe while its lease has lapsed. Release 0.3.0 ignores it.
+	NeedsLease bool `json:"needs_lease,omitempty"`
 	// Report makes the request only a report, whose other fields and reply are empty. Release 0.2.0 rejects it as invalid.
 	Report *SiteReport `json:"report,omitempty"`
 }

@@ -206,9 +206,20 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 	if req.Report != nil {
 		return api.AttachReply{}, srv.takeReport(*req.Report)
 	}
-	if !srv.cfg.Lease.Good() { // a client that has used the next owner would be told that its history has diverged
+	reply, err := srv.probeOrAdmit(ctx, req)
+	if mayBeReplaced(req, err, srv.cfg.Lease.Good()) {
 		return api.AttachReply{}, fault.New(fault.NoQuorum, "no quorum: another node may own %s by now", srv.cfg.Dir.Name)
 	}
+	return reply, err
+}
+
+// mayBeReplaced reports whether an owner must withhold its answer to a request, which ended with err. Without a lease it
+// cannot tell a diverged history from that of its successor. It still admits other clients, which may read snapshots.
+func mayBeReplaced(req api.AttachRequest, err error, leased bool) bool {
+	return !leased && (req.Probe && req.NeedsLease || fault.CodeOf(err) == fault.SplitBrain)
+}
+
+func (srv *Server) probeOrAdmit(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
 		return srv.history().probe(req.State)
 	}
