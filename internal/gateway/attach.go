@@ -79,6 +79,9 @@ func (l *link) runConn(ctx context.Context) error {
 		return err
 	}
 	l.route.chosen = true
+	attached := &l.paths[l.route.site].attached
+	attached.Store(uint32(reply.State.Seen.Tag()))
+	defer attached.Store(0)
 	go l.keepReporting(ctx, l.route, conn.Done())
 	go l.watchOwner(ctx, l.route, conn.Done())
 	if err = l.receive(conn); errors.Is(err, transport.ErrSilent) {

@@ -35,6 +35,7 @@ type path struct {
 	detour    atomic.Pointer[detour.Conn] // nil: the site's connection
 	switched  wait.Signal                 // notified when detour has changed
 	searching atomic.Bool
+	attached  atomic.Uint32 // the owner's tag when the link attached; zero while the link has no connection to it
 }
 
 // channel is the NATS connection of a path at one time.
@@ -81,10 +82,10 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 	var probing sync.WaitGroup
 	var deciding sync.Mutex
 	try := func(nc *nats.Conn, d *detour.Conn) {
-		tag, found := p.ownerThrough(ctx, nc, name, id)
+		tag, err := p.ownerThrough(ctx, nc, name, id)
 		deciding.Lock()
 		defer deciding.Unlock()
-		if found && !p.reaches(ctx, tag, name, id) && ctx.Err() == nil {
+		if err == nil && p.givesWay(ctx, tag, name, id) && ctx.Err() == nil {
 			p.logger.Info("the directory is reached through another node", "directory", name.String(), "node", nc.ConnectedServerName())
 			p.detour.Store(d)
 			p.switched.Notify()
@@ -103,19 +104,35 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 	probing.Wait()
 }
 
-// reaches reports whether an owner with at least the given tag answers through the present node. A search asks this
-// last, because an owner that has only just opened the directory answers through all nodes.
-func (p *path) reaches(ctx context.Context, least events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
+// givesWay reports whether the present node is worse than one through which an owner with the given tag has answered. A
+// search asks this last, because an owner that has only just opened the directory answers through all nodes.
+func (p *path) givesWay(ctx context.Context, tag events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
 	c, err := p.channel()
 	if err != nil {
-		return false
+		return true
 	}
-	tag, found := p.ownerThrough(ctx, c.nc, name, id)
-	return found && tag >= least
+	own, err := p.ownerThrough(ctx, c.nc, name, id)
+	switch attached := events.Tag(p.attached.Load()); {
+	case attached != 0 && fault.CodeOf(err) == fault.Timeout && !rpc.IsNoResponder(err):
+		// On a slow link the probe queues after the guest's writes. A dead link ends the connection by its heartbeats.
+		return tag > attached
+	case err != nil:
+		return true
+	}
+	return tag > own
+}
+
+// reaches reports whether an owner answers through the present node.
+func (p *path) reaches(ctx context.Context, name events.DirectoryName, id events.DirectoryID) bool {
+	c, err := p.channel()
+	if err == nil {
+		_, err = p.ownerThrough(ctx, c.nc, name, id)
+	}
+	return err == nil
 }
 
 // ownerThrough returns the tag of the owner that answers through a connection.
-func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id events.DirectoryID) (_ events.Tag, found bool) {
+func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id events.DirectoryID) (events.Tag, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var reply api.AttachReply
@@ -123,7 +140,10 @@ func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.Dire
 		reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, subject, api.AttachRequest{Probe: true, NeedsLease: true})
 		return err
 	})
-	return reply.State.Seen.Tag(), err == nil || fault.CodeOf(err) == fault.Usage // release 0.2.0 rejects probes
+	if fault.CodeOf(err) == fault.Usage { // release 0.2.0 rejects probes
+		return 0, nil
+	}
+	return reply.State.Seen.Tag(), err
 }
 
 // watchOwner searches for a better path whenever the link stalls or its owner fails a probe, until the connection to that
@@ -140,7 +160,7 @@ func (l *link) watchOwner(ctx context.Context, at route, ended <-chan struct{}) 
 		l.unlock()
 		doubt := now.request != nil && now.request == before.request || now.call != nil && now.call == before.call
 		if before = now; !doubt && time.Since(probed) >= idleProbeInterval {
-			probed, doubt = time.Now(), !p.reaches(ctx, 0, name, at.id)
+			probed, doubt = time.Now(), !p.reaches(ctx, name, at.id)
 		}
 		if doubt {
 			p.search(ctx, name, at.id)
