@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/stream/bus"
 )
 
@@ -145,7 +146,8 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, PeerUser: to.peerUser,
 		Options: slices.Concat(to.options, []nats.Option{
 			nats.NoReconnect(), nats.Timeout(dialTimeout), d.install,
-			nats.PingInterval(time.Hour), // the link sends its own probes
+			nats.PingInterval(time.Hour),                    // the link sends its own probes
+			nats.FlusherTimeout(nats.DefaultFlusherTimeout), // the options of this site have a short one, and a link may be slow
 			nats.ClosedHandler(func(*nats.Conn) { end() }),
 		}),
 	})
@@ -195,7 +197,7 @@ func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
 	}
 	d.stop = append(d.stop, context.AfterFunc(d.ctx, func() { _ = conn.Close() }))
 	d.traffic.received(0)
-	return countedConn{conn, d.traffic}, nil
+	return countedConn{detour.Strict(conn), d.traffic}, nil
 }
 
 // keep lets the connections outlive ctx. It returns false if ctx has closed them already.

@@ -68,8 +68,11 @@ func (d dialer) Dial(network, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return strictConn{conn}, nil
+	return Strict(conn), nil
 }
+
+// Strict returns a connection that ends when a write to it times out, for a dialer that replaces that of [Allow].
+func Strict(conn net.Conn) net.Conn { return strictConn{conn} }
 
 type strictConn struct{ net.Conn }
 
