@@ -8,19 +8,18 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // This file supports owners of earlier releases.
 
-// doubtSplitBrain returns err, unless that is a split brain which a node without a quorum has reported. An owner of
-// release 0.3.0 or earlier that is cut off takes the history of its successor for a diverged one, and the link would give
-// up its front log.
+// doubtSplitBrain returns err, unless that is a split brain from a node of a cluster that does not prove its quorum. An
+// owner of release 0.3.0 or earlier that is cut off takes the history of its successor for a diverged one, and the link
+// would give up its front log.
 func doubtSplitBrain(ctx context.Context, nc *nats.Conn, err error) error {
-	if fault.CodeOf(err) != fault.SplitBrain || nc.ConnectedClusterName() == "" {
+	if fault.CodeOf(err) != fault.SplitBrain || nc.ConnectedClusterName() == "" && nc.IsConnected() {
 		return err
 	}
-	if why := api.ProbeQuorum(ctx, nc); why != nil && !rpc.IsNoResponder(why) {
+	if why := api.ProbeQuorum(ctx, nc); why != nil {
 		return fault.New(fault.NoQuorum, "the owner at node %s may have been replaced: %s", nc.ConnectedServerName(), why.Error())
 	}
 	return err

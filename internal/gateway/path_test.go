@@ -65,3 +65,26 @@ func TestSlowProbeDoesNotMoveAnAttachedLink(t *testing.T) {
 		cancel()
 	}
 }
+
+// policyWith answers the probes of a quorum.
+func policyWith(quorum bool) rpc.Handler {
+	return rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
+		return api.Directory{NoQuorum: !quorum}, nil
+	})
+}
+
+func TestSplitBrainInAClusterNeedsAQuorum(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	expect := func(where string, nc *nats.Conn, want fault.Code) {
+		t.Helper()
+		if err := doubtSplitBrain(t.Context(), nc, fault.New(fault.SplitBrain, "diverged")); fault.CodeOf(err) != want {
+			t.Errorf("%s: %v, want %s", where, err, want)
+		}
+	}
+	expect("at a single server", sitetest.Start(t, "west").Bus.Conn(), fault.SplitBrain)
+	node := sitetest.StartCluster(t, "east", 3)[0].Bus.Conn()
+	expect("without a policy service", node, fault.NoQuorum)
+	serveAt(t, node, policyWith(true))
+	expect("with a quorum", node, fault.SplitBrain)
+}
