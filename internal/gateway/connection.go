@@ -146,7 +146,8 @@ func (s *site) awaitReconnect(ctx context.Context, nc *nats.Conn) {
 
 func (s *site) connect(name string) (*nats.Conn, error) {
 	options := []nats.Option{
-		detour.Allow(nil),           // each link chooses its own: see [path]
+		detour.Allow(nil), // each link chooses its own: see [path]
+		detour.Inherit(s.conn.Load()),
 		nats.IgnoreAuthErrorAbort(), // a node that is starting may refuse every key for a moment
 		nats.CustomReconnectDelay(func(int) time.Duration { return s.retryDelay(connectDelay + rand.N(connectDelay)) }),
 		nats.DisconnectErrHandler(func(nc *nats.Conn, _ error) {

@@ -57,6 +57,22 @@ func Allow(probe Probe, more ...string) nats.Option {
 	}
 }
 
+// Inherit is the option, after [Allow], with which a connection also knows the servers of the one that it replaces. Its
+// own server may be cut off, and announce no other. old may be nil.
+func Inherit(old *nats.Conn) nats.Option {
+	return func(o *nats.Options) error {
+		from := clusterOf(old)
+		if c, ok := o.CustomDialer.(*cluster); ok && from != nil {
+			from.mu.Lock()
+			defer from.mu.Unlock()
+			for _, s := range from.servers[:min(len(from.servers), serversMax/2)] { // the rest is room for new addresses
+				c.inherited = append(c.inherited, s.url)
+			}
+		}
+		return nil
+	}
+}
+
 // dialer makes connections that end when a write times out. The client would go on without the data.
 type dialer struct {
 	options *nats.Options // those from which the connection has copied its own; they no longer change
@@ -89,9 +105,10 @@ func (c strictConn) Write(p []byte) (int, error) {
 // connection finds it.
 type cluster struct {
 	dialer
-	probe  Probe
-	listed []string
-	moving sync.Mutex // held while the connection is moved
+	probe     Probe
+	listed    []string
+	inherited []*url.URL
+	moving    sync.Mutex // held while the connection is moved
 
 	mu      sync.Mutex
 	name    string // empty until the connection has reached a server of a cluster
@@ -135,7 +152,7 @@ func (c *cluster) remember(nc *nats.Conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.name, c.secure = name, c.secure || noTLS == nil
-	for _, u := range all {
+	for _, u := range append(all, c.inherited...) {
 		if len(c.servers) < serversMax && !slices.ContainsFunc(c.servers, func(s *server) bool { return s.url.Host == u.Host }) {
 			c.servers = append(c.servers, &server{url: u})
 		}

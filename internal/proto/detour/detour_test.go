@@ -50,6 +50,14 @@ func TestDetoursAroundAnIsolatedServer(t *testing.T) {
 
 	routes.Isolate("n1")
 	sitetest.Eventually(t, "the service is out of reach, and no server that fails the probe is used", func() bool { return rpc.IsNoResponder(ask()) })
+	next, err := nats.Connect(sites[0].Server.URL(), nats.IgnoreDiscoveredServers(), detour.Allow(nil), detour.Inherit(nc))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer next.Close()
+	sitetest.Eventually(t, "a connection that replaces the first reaches both other servers", func() bool {
+		return len(slices.Collect(detour.Others(t.Context(), next))) == 2
+	})
 	good.Store("n3")
 	sitetest.Eventually(t, "the request takes a detour", func() bool { return ask() == nil })
 	if at := nc.ConnectedServerName(); at != "n1" {
