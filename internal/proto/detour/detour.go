@@ -186,7 +186,7 @@ func (c *cluster) close(*nats.Conn) {
 func Possible(nc *nats.Conn) bool { return len(clusterOf(nc).others(nc)) > 0 }
 
 // Others yields a detour to each other server, as soon as it is connected. It waits only briefly for a server, and not at
-// all for one that has failed before. The attempt goes on, so a later call may yield more.
+// all for one that was lately silent. The attempt goes on, so a later call may yield more.
 func Others(ctx context.Context, nc *nats.Conn) iter.Seq[*Conn] {
 	return clusterOf(nc).find(ctx, nc, false)
 }

@@ -11,6 +11,8 @@ const (
 	resultTimeout = 500 * time.Millisecond
 	// attemptTimeout is how long after its start callers wait for a dial or a probe.
 	attemptTimeout = time.Second
+	// silenceTimeout is how long callers do not wait again for a server that has let an attempt time out.
+	silenceTimeout = 10 * time.Second
 )
 
 // memo shares the result of a slow attempt among callers, so that a silent server delays only the first of them.
@@ -19,10 +21,11 @@ type memo struct {
 	running      chan struct{} // closed when the attempt has ended; nil if none runs
 	began, ended time.Time
 	failed       bool
+	silent       bool // the last attempt has failed, and took longer than callers wait
 }
 
 // get reports whether the attempt succeeds. It repeats the attempt if the last result is old, and waits for that unless
-// the last attempt has failed.
+// the server has lately been silent.
 func (m *memo) get(ctx context.Context, attempt func() bool) bool {
 	m.mu.Lock()
 	if m.running == nil && time.Since(m.ended) > resultTimeout {
@@ -33,11 +36,13 @@ func (m *memo) get(ctx context.Context, attempt func() bool) bool {
 			defer m.mu.Unlock()
 			close(m.running)
 			m.running, m.ended, m.failed = nil, time.Now(), !ok
+			m.silent = !ok && m.ended.Sub(m.began) > attemptTimeout
 		}()
 	}
 	running, failed, left := m.running, m.failed, attemptTimeout-time.Since(m.began)
+	silent := m.silent && time.Since(m.ended) < silenceTimeout
 	m.mu.Unlock()
-	if running == nil || failed {
+	if running == nil || silent {
 		return !failed
 	}
 	select {

@@ -32,7 +32,7 @@ func Settle(ctx context.Context, nc *nats.Conn) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
-	failed := make(chan struct{})
+	failed, earlier := make(chan struct{}), nc.LastError() // the client keeps an error until the next one
 	go func() {
 		if c.probe(ctx, nc) == nil {
 			cancel()
@@ -48,7 +48,9 @@ func Settle(ctx context.Context, nc *nats.Conn) {
 		case <-ctx.Done():
 			return
 		}
-		if errors.Is(nc.LastError(), nats.ErrPermissionViolation) || c.leave(ctx, nc, headStart) { // a denied probe gets no answer
+		err := nc.LastError()
+		denied := errors.Is(err, nats.ErrPermissionViolation) && !errors.Is(err, earlier) // such a probe gets no answer
+		if denied || c.leave(ctx, nc, headStart) {
 			return
 		}
 	}
