@@ -25,6 +25,14 @@ func doubtSplitBrain(ctx context.Context, nc *nats.Conn, err error) error {
 	return err
 }
 
+// hasQuorum reports whether the node of a connection proves its quorum. That decides between two owners if one is of
+// release 0.2.0, which does not tell its tag.
+func hasQuorum(ctx context.Context, nc *nats.Conn) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	return api.ProbeQuorum(ctx, nc) == nil
+}
+
 // probeByAttach replaces a probe with an attach that is closed at once. Release 0.2.0 rejects probes, and returns its
 // history only to a client that attaches.
 func (l *link) probeByAttach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest, s api.AttachState) (api.AttachReply, error) {

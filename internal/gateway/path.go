@@ -85,7 +85,7 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 		tag, err := p.ownerThrough(ctx, nc, name, id)
 		deciding.Lock()
 		defer deciding.Unlock()
-		if err == nil && p.givesWay(ctx, tag, name, id) && ctx.Err() == nil {
+		if err == nil && p.givesWay(ctx, nc, tag, name, id) && ctx.Err() == nil {
 			p.logger.Info("the directory is reached through another node", "directory", name.String(), "node", nc.ConnectedServerName())
 			p.detour.Store(d)
 			p.switched.Notify()
@@ -104,9 +104,9 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 	probing.Wait()
 }
 
-// givesWay reports whether the present node is worse than one through which an owner with the given tag has answered. A
-// search asks this last, because an owner that has only just opened the directory answers through all nodes.
-func (p *path) givesWay(ctx context.Context, tag events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
+// givesWay reports whether the present node is worse than that of other, where an owner with the given tag has answered.
+// A search asks this last, because an owner that has only just opened the directory answers through all nodes.
+func (p *path) givesWay(ctx context.Context, other *nats.Conn, tag events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
 	c, err := p.channel()
 	if err != nil {
 		return true
@@ -118,6 +118,8 @@ func (p *path) givesWay(ctx context.Context, tag events.Tag, name events.Directo
 		return tag > attached
 	case err != nil:
 		return true
+	case own == 0 || tag == 0:
+		return !hasQuorum(ctx, c.nc) && hasQuorum(ctx, other)
 	}
 	return tag > own
 }
@@ -131,7 +133,7 @@ func (p *path) reaches(ctx context.Context, name events.DirectoryName, id events
 	return err == nil
 }
 
-// ownerThrough returns the tag of the owner that answers through a connection.
+// ownerThrough returns the tag of the owner that answers through a connection, or zero if the owner does not tell it.
 func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id events.DirectoryID) (events.Tag, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

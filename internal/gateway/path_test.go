@@ -59,7 +59,7 @@ func TestSlowProbeDoesNotMoveAnAttachedLink(t *testing.T) {
 			patience = time.Millisecond
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		if moves := p.givesWay(ctx, c.other, events.DirectoryName{}, c.owner); moves != c.moves {
+		if moves := p.givesWay(ctx, nc, c.other, events.DirectoryName{}, c.owner); moves != c.moves {
 			t.Errorf("%+v: the link moves: %v", c, moves)
 		}
 		cancel()
@@ -87,4 +87,25 @@ func TestSplitBrainInAClusterNeedsAQuorum(t *testing.T) {
 	expect("without a policy service", node, fault.NoQuorum)
 	serveAt(t, node, policyWith(true))
 	expect("with a quorum", node, fault.SplitBrain)
+}
+
+func TestQuorumDecidesIfAnOwnerTellsNoTag(t *testing.T) {
+	t.Parallel()
+	node := func(quorum bool) *nats.Conn {
+		nc := sitetest.Start(t, "east").Bus.Conn()
+		serveAt(t, nc, policyWith(quorum), ownerOf("tagged", 10, nil), ownerOf("untagged", 0, fault.New(fault.Usage, "a client has an id")))
+		return nc
+	}
+	isolated, majority := node(false), node(true)
+	for _, c := range []struct {
+		owner events.DirectoryID
+		other events.Tag
+	}{{"tagged", 0}, {"untagged", 0}, {"untagged", 10}} {
+		moves := func(from, to *nats.Conn) bool {
+			return pathThrough(from).givesWay(t.Context(), to, c.other, events.DirectoryName{}, c.owner)
+		}
+		if out, in, within := moves(isolated, majority), moves(majority, isolated), moves(majority, majority); !out || in || within {
+			t.Errorf("%+v: the link moves to the majority: %v, from it: %v, within it: %v", c, out, in, within)
+		}
+	}
 }
