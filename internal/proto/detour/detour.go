@@ -15,7 +15,10 @@
 package detour
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"iter"
 	"net"
@@ -43,6 +46,8 @@ type Probe func(context.Context, *nats.Conn) error
 type Conn struct {
 	*nats.Conn
 	Closed <-chan struct{}
+	// byName is set if the server's certificate lacks its address. The main connection cannot be told to move there.
+	byName bool
 }
 
 // Allow is the option with which a connection may take detours: to the servers of its URL, to those in more, and to
@@ -113,6 +118,7 @@ type cluster struct {
 	mu      sync.Mutex
 	name    string // empty until the connection has reached a server of a cluster
 	secure  bool   // the connection has used TLS
+	tlsName string // the last host name, as opposed to an IP address, at which the connection has reached a server
 	servers []*server
 	closed  bool
 }
@@ -149,8 +155,12 @@ func (c *cluster) remember(nc *nats.Conn) {
 		}
 	}
 	_, noTLS := nc.TLSConnectionState()
+	own, _ := url.Parse(nc.ConnectedUrl()) // the client has parsed it before
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if host := own.Hostname(); host != "" && net.ParseIP(host) == nil {
+		c.tlsName = host
+	}
 	c.name, c.secure = name, c.secure || noTLS == nil
 	for _, u := range append(all, c.inherited...) {
 		if len(c.servers) < serversMax && !slices.ContainsFunc(c.servers, func(s *server) bool { return s.url.Host == u.Host }) {
@@ -241,7 +251,7 @@ func (c *cluster) passes(ctx context.Context, nc *nats.Conn, timeout time.Durati
 // dial connects to a server, unless its detour is open.
 func (c *cluster) dial(s *server) (connected bool) {
 	c.mu.Lock()
-	o, old, ended := *c.options, s.conn, c.closed
+	o, old, ended, tlsName := *c.options, s.conn, c.closed, c.tlsName
 	o.Secure = o.Secure || c.secure // an announced address must not get the key without TLS
 	c.mu.Unlock()
 	if ended || old != nil && !old.IsClosed() {
@@ -253,6 +263,13 @@ func (c *cluster) dial(s *server) (connected bool) {
 	o.ConnectedCB, o.DiscoveredServersCB, o.DisconnectedErrCB = nil, nil, nil
 	o.ClosedCB = func(*nats.Conn) { close(closed) }
 	nc, err := o.Connect()
+	// Servers announce IP addresses. The client verifies those with the name that it was given, and so does a detour.
+	byName := errors.As(err, new(x509.HostnameError)) && tlsName != "" && net.ParseIP(s.url.Hostname()) != nil
+	if byName {
+		o.TLSConfig = cmp.Or(o.TLSConfig.Clone(), &tls.Config{MinVersion: tls.VersionTLS12})
+		o.TLSConfig.ServerName = cmp.Or(o.TLSConfig.ServerName, tlsName)
+		nc, err = o.Connect()
+	}
 	if err != nil {
 		return false
 	}
@@ -262,6 +279,6 @@ func (c *cluster) dial(s *server) (connected bool) {
 		nc.Close()
 		return false
 	}
-	s.conn = &Conn{nc, closed}
+	s.conn = &Conn{nc, closed, byName}
 	return true
 }

@@ -71,6 +71,9 @@ func Keep(ctx context.Context, nc *nats.Conn) {
 // own server one more probe, because an election fails the probes at all servers, and may have ended just now.
 func (c *cluster) leave(ctx context.Context, nc *nats.Conn, lastChance time.Duration) (found bool) {
 	for d := range Usable(ctx, nc) {
+		if d.byName {
+			continue
+		}
 		c.moving.Lock()
 		if !c.passes(ctx, nc, lastChance) && ctx.Err() == nil {
 			c.move(nc, d.ConnectedUrl())
