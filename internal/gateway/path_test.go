@@ -54,11 +54,11 @@ func TestSlowProbeDoesNotMoveAnAttachedLink(t *testing.T) {
 		{"silent", 0, 10, true}, // the heartbeats have ended too
 		{"lapsed", 10, 10, true},
 	} {
-		p, patience := pathThrough(nc), time.Minute
+		p, timeout := pathThrough(nc), time.Minute
 		if p.attached.Store(uint32(c.attached)); c.owner == "silent" {
-			patience = time.Millisecond
+			timeout = time.Millisecond
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		if moves := p.givesWay(ctx, nc, c.other, events.DirectoryName{}, c.owner); moves != c.moves {
 			t.Errorf("%+v: the link moves: %v", c, moves)
 		}
