@@ -124,7 +124,7 @@ func scanRaftLog(folder string) (*raftLog, error) {
 	}
 	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
 	numbers, err := files.list()
-	if err != nil {
+	if ignoreMissing(err) != nil {
 		return nil, err
 	}
 	slices.Sort(numbers)

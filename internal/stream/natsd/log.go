@@ -43,7 +43,7 @@ func (l serverLog) Warnf(format string, v ...any) {
 // noteCorruption tells a member that its server has read an invalid record. The server never repairs that.
 func (l serverLog) noteCorruption(detail string) {
 	if l.member != nil && (strings.Contains(detail, "malformed or corrupt message") || strings.Contains(detail, "indexCacheBuf corrupt")) {
-		l.member.unsound.Store(new("NATS has read an invalid record"))
+		l.member.unsound.CompareAndSwap(nil, &unsoundStore{why: "NATS has read an invalid record"})
 	}
 }
 

@@ -134,7 +134,11 @@ func (m *Member) watchFolders(ctx context.Context) {
 		deleted := deletedFolders(m.cfg.Dir, m.groups())
 		for _, folder := range deleted {
 			if slices.Contains(before, folder) { // a purge or a deletion takes one away for a moment
-				m.unsound.Store(new("the files in " + folder + " were deleted while NATS used them"))
+				isLog := filepath.Dir(folder) == raftFolder(m.cfg.Dir)
+				m.unsound.Store(&unsoundStore{why: "the files in " + folder + " were deleted while NATS used them", urgent: isLog})
+				if isLog {
+					break
+				}
 			}
 		}
 		before = deleted

@@ -176,7 +176,7 @@ const adviseEmptyFolder = "start the nodes that are away. If one is lost for goo
 // covers reports whether trusted members have logs that reach as far as those of a damaged one are known to have.
 func (all roll) covers(r report) bool {
 	for group, had := range r.Logs {
-		if !slices.ContainsFunc(all.holders(r, group), func(end logEnd) bool { return !end.before(had) }) {
+		if had.Index > 0 && !slices.ContainsFunc(all.holders(r, group), func(end logEnd) bool { return !end.before(had) }) {
 			return false
 		}
 	}

@@ -1,6 +1,9 @@
 package natsd
 
 import (
+	"encoding/binary"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -130,5 +133,21 @@ func TestPowerCutAlwaysLeavesASafeMajority(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestRenewedStoreHasATermForEachStream(t *testing.T) {
+	dir := t.TempDir()
+	later := func(r *report) { r.Logs["a"], r.Logs["c"] = logEnd{7, 1}, logEnd{2, 1} }
+	if err := seedTerms(dir, roll{stopped("n1", 5, 5), stopped("n2", 5, 5, later)}); err != nil {
+		t.Fatal(err)
+	}
+	for group, term := range map[string]uint64{"a": 7, "b": 1, "c": 2} {
+		if got := binary.LittleEndian.Uint64(must(os.ReadFile(filepath.Join(raftFolder(dir), group, termFile)))(t)); got != term {
+			t.Errorf("%s: term %d", group, got)
+		}
+	}
+	if found, err := inspectStore(config(dir), false); err != nil || found.any() { // it may be killed before the server runs
+		t.Errorf("%+v, %v", found, err)
 	}
 }

@@ -44,7 +44,7 @@ type Member struct {
 	voter   *voter
 	stuck   atomic.Pointer[map[string]int] // see [report].Stuck
 	// unsound is why the running server cannot rely on its store; nil if it can. The server itself would go on.
-	unsound atomic.Pointer[string]
+	unsound atomic.Pointer[unsoundStore]
 	// linkWatch has the servers to which this one has had a route.
 	linkWatch linkWatch
 	// lastRemovalStep is when any member last took a step of a removal.

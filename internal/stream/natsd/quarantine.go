@@ -40,6 +40,34 @@ func (m *Member) quarantineStore(decision decision) error {
 	return nil
 }
 
+// termFile is in the folder of a Raft group, and begins with the server's term.
+const termFile = "tav.idx"
+
+// seedTerms gives an empty store a term for each stream's group that a member has a log of. In term zero, a server takes
+// a recently created group for a new one. If it was the first leader, it then wins with the vote of any other empty log,
+// and the stream begins again without its messages.
+func seedTerms(dir string, all roll) error {
+	terms := map[string]uint64{}
+	for _, r := range all {
+		for group, end := range r.Logs {
+			terms[group] = max(terms[group], end.Term)
+		}
+	}
+	for group, term := range terms {
+		if group == metaGroup || term == 0 || filepath.Base(group) != group {
+			continue
+		}
+		folder := filepath.Join(raftFolder(dir), group)
+		if err := os.MkdirAll(folder, 0o700); err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(folder, termFile), binary.LittleEndian.AppendUint64(nil, term), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // DivergedStores reads the stores that a member has quarantined because the site continued without some of their
 // messages. Its value is the [Config].Dir of that member.
 type DivergedStores string

@@ -121,6 +121,14 @@ const (
 	reviveDelay = 30 * time.Second
 )
 
+// unsoundStore is a fault of its store with which a server would go on.
+type unsoundStore struct {
+	why string
+	// urgent is set if the server acknowledges writes that it does not keep. Otherwise its vote is worth more than its
+	// repair, until a majority votes without it.
+	urgent bool
+}
+
 // storeFault returns why this server has stopped storing, or nil. When its disk is full it shuts JetStream down; after
 // another failed write the affected group stalls. Neither ends by itself. Having no leader or lagging is no fault,
 // because the other servers resolve that.
@@ -131,8 +139,8 @@ func (m *Member) storeFault() error {
 	if !m.srv().JetStreamEnabled() {
 		return errors.New("JetStream has shut down, as it does when its disk is full")
 	}
-	if why := m.unsound.Load(); why != nil && m.voter.dispensable() { // until then its vote is worth more than its repair
-		return errors.New(*why)
+	if u := m.unsound.Load(); u != nil && (u.urgent || m.voter.dispensable()) {
+		return errors.New(u.why)
 	}
 	for _, e := range m.srv().Healthz(&server.HealthzOptions{Details: true}).Errors {
 		for _, sign := range []string{"write error", "apply error"} {

@@ -116,8 +116,8 @@ func (m *Member) answerRoll(request rollCall) report {
 	if stuck := m.stuck.Load(); stuck != nil {
 		r.Stuck = *stuck
 	}
-	if why := m.unsound.Load(); why != nil {
-		r.Unsound = *why
+	if u := m.unsound.Load(); u != nil {
+		r.Unsound = u.why
 	}
 	if request.Stamped {
 		m.voter.reviewSoon()

@@ -483,14 +483,13 @@ func (v *voter) waiting() (reason string, admitted bool, err error) {
 	return reason, v.admitted && !v.status.Withheld, v.failure
 }
 
-// dispensable reports whether a quorum of other members voted at the last roll call. Of several members whose
-// stores are unsound, only the first by name is, so that they restart one after the other.
+// dispensable reports whether a quorum of other members voted at the last roll call.
 func (v *voter) dispensable() bool {
 	self := v.report()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	c := v.roll.count(self)
-	return c.storing >= c.quorum && !slices.ContainsFunc(v.roll, func(r report) bool { return r.Unsound != "" && r.Node < self.Node })
+	return c.storing >= c.quorum
 }
 
 func (v *voter) wasAdmitted() bool {
@@ -537,7 +536,7 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	rollCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	lost := v.currentStatus().any()
-	reports, _ := m.callRoll(rollCtx, rollCall{Streams: reason != "", Logs: lost}) // the replies that did arrive count
+	reports, _ := m.callRoll(rollCtx, rollCall{Streams: reason != "", Logs: lost || reason != ""}) // the replies that did arrive count
 	self := v.report()
 	all := append(slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node }), self)
 	if ctx.Err() != nil || slices.Contains(m.removed(), self.Node) {
@@ -549,7 +548,7 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	decision, goals := all.decide(self), all.goals(self)
 	var err error
 	if decision.step != vote || self.Withheld {
-		err = m.carryOut(ctx, decision)
+		err = m.carryOut(ctx, decision, all)
 	}
 	quarantined := quarantinedStores(m.cfg.Dir)
 	v.mu.Lock()
@@ -586,7 +585,7 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 }
 
 // carryOut stops or starts JetStream according to a decision.
-func (m *Member) carryOut(ctx context.Context, decision decision) error {
+func (m *Member) carryOut(ctx context.Context, decision decision, all roll) error {
 	v := m.voter
 	v.switching.Lock()
 	defer v.switching.Unlock()
@@ -605,6 +604,9 @@ func (m *Member) carryOut(ctx context.Context, decision decision) error {
 			return fmt.Errorf("quarantine the NATS store: %w", err)
 		}
 		v.beginEmpty()
+		if err := seedTerms(m.cfg.Dir, all); err != nil {
+			return fmt.Errorf("prepare the new NATS store: %w", err)
+		}
 	case restore:
 		m.cfg.Log.Warn("all nodes run, and no majority of them has a current store: they go on from what they have", "reason", decision.reason)
 		v.change(func(s *storeStatus) { s.Restored = decision.doubted })
