@@ -173,6 +173,7 @@ func TestStoresDeletedUnderRunningNodesAreCopiedAgain(t *testing.T) {
 		})
 	}
 	c.awaitWhole(clusterDirectory)
+	c.owner(clusterImage, c.nodes...).put(clusterImage, 0, textBlock(recordText)) // so one of the two has the whole journal
 	for _, n := range c.nodes {
 		n.kill()
 	}
