@@ -57,7 +57,7 @@ func inspectLogs(dir string, streams streamSpans) (inspection, error) {
 	}
 	for _, group := range groups {
 		name, folder := group.Name(), filepath.Join(raftFolder(dir), group.Name())
-		if !group.IsDir() {
+		if !group.IsDir() || inMemory(name) {
 			continue
 		}
 		log, err := scanRaftLog(folder)
@@ -240,8 +240,10 @@ func (l *raftLog) compare(s *streamSpan, folder string) {
 	if s.last < l.snapshotted && (s.invalid || indexedEnd(folder) > s.last) {
 		gaps = append(gaps, gap{s.last + 1, l.snapshotted})
 	}
+	// A journal is only trimmed at its start. If a snapshot lists later messages as deleted, the server has dropped them.
+	journal := events.TakesWrites(filepath.Base(folder))
 	for _, g := range gaps {
-		if from, to := max(g.from, l.first), min(g.to, l.snapshotted); from <= to && l.deletedIn(from, to) <= to-from {
+		if from, to := max(g.from, l.first), min(g.to, l.snapshotted); from <= to && (journal || l.deletedIn(from, to) <= to-from) {
 			l.damaged("%s lacks the messages from %d to %d", folder, from, to)
 		}
 	}

@@ -58,7 +58,7 @@ func usedMember(t *testing.T) (*Member, jetstream.Stream) {
 	return m, stream
 }
 
-// The start of a server that was stopped in order does not read the older blocks of a journal.
+// A restart after a full disk does not read the older blocks of a journal.
 func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
 	t.Parallel()
 	m, stream := usedMember(t)
@@ -86,6 +86,61 @@ func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// NATS opens a journal that was closed in order from its index. If it meets a damaged header later, it takes the block's
+// messages for deleted, and so does each member that catches up with it.
+func TestStartingMemberReadsAllBlocks(t *testing.T) {
+	t.Parallel()
+	m, _ := usedMember(t)
+	m.server.Stop()
+	block := filepath.Join(streamsFolder(m.cfg.Dir), inspectedStream, blocksFolder, "2.blk")
+	content := must(os.ReadFile(block))(t)
+	content[4] ^= 1 // in the sequence
+	if err := os.WriteFile(block, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if status := must(newVoter(m.cfg))(t).currentStatus(); !strings.Contains(status.Damage, "lacks the messages") {
+		t.Errorf("%+v", status)
+	}
+}
+
+func TestMemberWhoseLogIsDeletedWithholdsItsVote(t *testing.T) {
+	t.Parallel()
+	m, _ := usedMember(t)
+	if err := os.RemoveAll(must(raftLogs(m.cfg.Dir))(t)[inspectedStream]); err != nil {
+		t.Fatal(err)
+	}
+	m.unsound.Store(&unsoundStore{why: "deleted", urgent: true})
+	if err := m.revive(t.Context()); err == nil {
+		t.Error("it votes again without a roll call")
+	}
+	until(t, "it votes again, because the others have the log", func(context.Context) error {
+		if streams := m.streams(); len(streams) != 1 || streams[0].State.Msgs != 13 {
+			return fmt.Errorf("%+v", streams)
+		}
+		return nil
+	})
+}
+
+// An operator's `nats consumer add --memory` makes such a group.
+func TestGroupInMemoryHasLostNoFiles(t *testing.T) {
+	t.Parallel()
+	m, stream := usedMember(t)
+	until(t, "n1 runs the consumer's group", func(ctx context.Context) error {
+		_, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: "look", MemoryStorage: true})
+		if groups := (*m.srv().Raftz(&server.RaftzOptions{AccountFilter: account}))[account]; len(groups) != 2 {
+			return fmt.Errorf("%+v: %w", groups, err)
+		}
+		return err
+	})
+	if deleted := deletedFolders(m.cfg.Dir, m.groups()); len(deleted) > 0 {
+		t.Error(deleted)
+	}
+	m.server.Stop()
+	if found := must(inspectStore(m.cfg, true))(t); found.any() || len(found.ends) != 2 {
+		t.Errorf("%+v", found)
+	}
 }
 
 func TestInspectionFindsLostRecords(t *testing.T) {
@@ -174,6 +229,14 @@ func TestPurgedMessagesAreNoGap(t *testing.T) {
 		if log.compare(&streamSpan{last: 9, gaps: []gap{missing}}, t.TempDir()); (log.damage != "") != lost {
 			t.Errorf("%v: %q", missing, log.damage)
 		}
+	}
+}
+
+// A server lists the messages that it has dropped as deleted, in its next snapshot.
+func TestDeletedMessagesOfAJournalAreLost(t *testing.T) {
+	log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: server.DeleteBlocks{&server.DeleteRange{First: 3, Num: 2}}}
+	if log.compare(&streamSpan{last: 9, gaps: []gap{{3, 4}}}, filepath.Join(t.TempDir(), inspectedStream)); log.damage == "" {
+		t.Error("the gap is no damage")
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -75,7 +76,11 @@ func (ends logEnds) write(dir string) error {
 	return errors.Join(err, f.Close())
 }
 
-// groups returns the Raft groups that this server runs.
+// inMemory reports whether a Raft group has no log on disk. A name such as C-R3M-HASH gives the kind, the number of
+// replicas and the storage.
+func inMemory(group string) bool { return strings.Contains(group, "M-") }
+
+// groups returns the Raft groups that this server runs with a log on disk.
 func (m *Member) groups() map[string]server.RaftzGroup {
 	groups := map[string]server.RaftzGroup{}
 	for _, name := range []string{systemAccount, account} {
@@ -83,6 +88,7 @@ func (m *Member) groups() map[string]server.RaftzGroup {
 			maps.Copy(groups, (*found)[name])
 		}
 	}
+	maps.DeleteFunc(groups, func(name string, _ server.RaftzGroup) bool { return inMemory(name) })
 	return groups
 }
 

@@ -187,17 +187,18 @@ func (m *Member) revive(ctx context.Context) error {
 	if err := m.stopJetStream(ctx); err != nil {
 		return err
 	}
-	found, err := inspectStore(m.cfg, m.unsound.Load() != nil)
+	unsound := m.unsound.Load() != nil
+	found, err := inspectStore(m.cfg, unsound)
 	if err != nil {
 		return err
 	}
 	m.unsound.Store(nil)
-	if found.Damage == "" { // a torn record is the write that failed, and was not acknowledged
+	if !unsound && found.Damage == "" || !found.any() { // after a failed write, a torn record is that write, and was not acknowledged
 		return m.reopen(ctx)
 	}
 	m.voter.withhold(found)
 	m.voter.reviewSoon()
-	return errors.New(found.Damage)
+	return errors.New(cmp.Or(found.Damage, "a Raft log is missing or incomplete"))
 }
 
 func (m *Member) stopJetStream(ctx context.Context) error {

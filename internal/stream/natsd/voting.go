@@ -343,7 +343,7 @@ type voter struct {
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
 	v.status = storeStatus{External: readExternalStamp(cfg).Stamp, Unproven: true, Quarantined: quarantinedStores(cfg.Dir)}
-	found, err := inspectStore(cfg, false)
+	found, err := inspectStore(cfg, true)
 	if err != nil {
 		return nil, err
 	}
