@@ -200,8 +200,8 @@ func (h harm) apply(t *testing.T, file, older string, rng *rand.Rand) error {
 	return errors.Join(err, f.Close())
 }
 
-// flipPlace chooses a byte that is in use. Half of the time it is among the last ones, where a log has the writes that
-// another node may lack.
+// flipPlace chooses a byte that is in use. It prefers the last ones, where a log has the writes that another node may
+// lack, and the first ones, because a damaged header has other effects than damaged content.
 func flipPlace(content []byte, rng *rand.Rand) int {
 	var used []int
 	for at, b := range content {
@@ -212,8 +212,11 @@ func flipPlace(content []byte, rng *rand.Rand) int {
 	if len(used) == 0 {
 		return rng.IntN(len(content))
 	}
-	if rng.IntN(2) == 0 {
+	switch rng.IntN(3) {
+	case 0:
 		used = used[max(0, len(used)-2*sweptWriteBytes):]
+	case 1:
+		used = used[:min(len(used), 4)]
 	}
 	return used[rng.IntN(len(used))]
 }
