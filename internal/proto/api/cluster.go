@@ -180,6 +180,8 @@ type ServerTrouble struct {
 	Older    []string `json:"older,omitempty"`
 	Diverged []string `json:"diverged,omitempty"`
 	Damaged  []string `json:"damaged,omitempty"`
+	// Unrepaired is a file that describes damage with which it has gone on, because no other server could replace it.
+	Unrepaired string `json:"unrepaired,omitempty"`
 }
 
 // Server is one NATS server of the site.

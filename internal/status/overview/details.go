@@ -168,8 +168,12 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 				"check the images and settings that changed then, and the conflict images that status lists; then delete that folder")
 		}
 		for _, folder := range t.Damaged {
-			warn(condition.StoreDamaged, "its NATS store was damaged, and has been replaced by a copy of the others; the old one is in "+folder,
+			warn(condition.StoreDamaged, "its NATS store was damaged, and has been repaired from the others; the old files are in "+folder,
 				"check that node's disk, and delete that folder when `tidemark cluster nodes` shows the node current")
+		}
+		if t.Unrepaired != "" {
+			warn(condition.StoreDamaged, "its NATS store was damaged, and so were others, so it went on without the lost records; see "+t.Unrepaired,
+				"check that node's disk, and the newest writes and settings; then delete that file")
 		}
 		for _, folder := range t.Older {
 			warn(condition.OldStore, "it started from an older data folder, and has moved that NATS store to "+folder, "delete that folder when `tidemark cluster nodes` shows the node current")

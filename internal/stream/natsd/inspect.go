@@ -18,11 +18,15 @@ import (
 type lostRecords struct {
 	// Damage describes the first damage that was found, and names its file.
 	Damage string `json:"damage,omitempty"`
+	// DamagedGroups are all groups with damage in their log or their stream.
+	DamagedGroups []string `json:"damaged_groups,omitempty"`
 	// Torn are the groups whose log ends in an incomplete record, or is gone. A crash explains that, and so does damage.
 	Torn []string `json:"torn,omitempty"`
 }
 
 func (l lostRecords) any() bool { return l.Damage != "" || len(l.Torn) > 0 }
+
+func (l lostRecords) damageReason() string { return "its NATS store is damaged: " + l.Damage }
 
 // inspection is the result of [inspectStore].
 type inspection struct {
@@ -80,8 +84,8 @@ func inspectLogs(dir string, streams streamSpans) (inspection, error) {
 		if stream.name != "" {
 			log.compare(cmp.Or(streams[stream.name], &streamSpan{}), filepath.Join(streamsFolder(dir), stream.name))
 		}
-		if found.Damage == "" {
-			found.Damage = log.damage
+		if log.damage != "" {
+			found.Damage, found.DamagedGroups = cmp.Or(found.Damage, log.damage), append(found.DamagedGroups, name)
 		}
 		if log.torn {
 			found.Torn = append(found.Torn, name)
@@ -90,6 +94,7 @@ func inspectLogs(dir string, streams streamSpans) (inspection, error) {
 	for name, end := range recorded {
 		if _, there := found.ends[name]; !there && name == metaGroup {
 			found.Damage, found.ends[name] = filepath.Join(raftFolder(dir), name)+" is missing", end
+			found.DamagedGroups = append(found.DamagedGroups, name)
 		} else if !there { // its stream may have been deleted since the last sample
 			found.Torn = append(found.Torn, name)
 		}

@@ -137,8 +137,8 @@ func (all roll) leads(r report, group string) bool {
 }
 
 // decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
-func (all roll) decideDamaged(self report, reason string) decision {
-	result, census := decision{doubt: damaged, reason: reason, doubted: map[string]stamp{}}, all.count(self)
+func (all roll) decideDamaged(self report) decision {
+	result, census := decision{doubt: damaged, reason: self.damageReason(), doubted: map[string]stamp{}}, all.count(self)
 	replaceable, inDoubt := true, 0
 	for _, r := range all {
 		d, _ := all.doubt(r)
@@ -181,4 +181,18 @@ func (all roll) covers(r report) bool {
 		}
 	}
 	return true
+}
+
+// replaces reports whether a member may give up one damaged group, because whole logs at other members have each
+// committed entry. Those members may be damaged in other groups.
+func (all roll) replaces(self report, group string) bool {
+	whole, covered := 0, false
+	for _, r := range all {
+		d, _ := all.doubt(r)
+		if end := r.Logs[group]; end.Index > 0 && d != older && d != diverged && !slices.Contains(r.DamagedGroups, group) {
+			whole += oneIf(!slices.Contains(r.Torn, group))
+			covered = covered || !end.before(self.Logs[group])
+		}
+	}
+	return covered || whole >= groupQuorum(self, group)
 }

@@ -37,6 +37,7 @@ func TestDecideOnLostRecords(t *testing.T) {
 	electing := func(r *report) { r.Leaderless = 1 }
 	olderFolder := func(r *report) { r.External = 200 }
 	aims := func(index uint64) func(*report) { return func(r *report) { r.goals = logEnds{"a": {1, index}} } }
+	restoring := func(r *report) { r.Restored = map[string]stamp{"n1": 100} }
 	emptyA := func(r *report) { r.Logs["a"] = logEnd{} }
 	lacksA := func(r *report) { delete(r.Logs, "a") }
 	for name, c := range map[string]struct {
@@ -67,6 +68,8 @@ func TestDecideOnLostRecords(t *testing.T) {
 		"two are damaged, and had more":     {roll{stopped("n1", 4, 5, broken), stopped("n2", 6, 5, broken), stopped("n3", 5, 5)}, restore, ""},
 		"damaged, one has yet to get a log": {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, votes, emptyA), stopped("n3", 6, 5, leads)}, renew, ""},
 		"torn, one has yet to get a log":    {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5, votes, emptyA), stopped("n3", 6, 5, leads)}, vote, ""},
+		"restored, all answer":              {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, restoring), stopped("n3", 5, 5)}, vote, ""},
+		"restored, one restarts":            {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, restoring)}, withhold, "start the nodes"},
 		"an earlier release elects":         {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes, electing), stopped("n3", 6, 5, leads)}, withhold, ""},
 		"an earlier release serves":         {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes), stopped("n3", 6, 5, leads)}, renew, ""},
 	} {
@@ -149,5 +152,41 @@ func TestRenewedStoreHasATermForEachStream(t *testing.T) {
 	}
 	if found, err := inspectStore(config(dir), false); err != nil || found.any() { // it may be killed before the server runs
 		t.Errorf("%+v, %v", found, err)
+	}
+}
+
+func damagedIn(groups ...string) func(*report) {
+	return func(r *report) { r.Damage, r.DamagedGroups = "a file", groups }
+}
+
+func TestDamagedGroupIsReplacedOnlyIfOthersHaveIt(t *testing.T) {
+	self := stopped("n1", 6, 5, damagedIn("a"))
+	for name, c := range map[string]struct {
+		n2, n3 report
+		want   bool
+	}{
+		"both others are whole": {stopped("n2", 5, 5, damagedIn("b")), stopped("n3", 4, 5), true},
+		"the whole one has all": {stopped("n2", 6, 5, damagedIn("a")), stopped("n3", 6, 4), true},
+		"the whole one lags":    {stopped("n2", 6, 5, damagedIn("a")), stopped("n3", 5, 5), false},
+		"one is torn":           {stopped("n2", 5, 5, damagedIn("b")), stopped("n3", 5, 5, tornIn("a")), false},
+		"one is older":          {stopped("n2", 5, 5), stopped("n3", 1, 1, func(r *report) { r.External = 200 }), false},
+		"one has given it up":   {stopped("n2", 0, 5), stopped("n3", 5, 5), false},
+	} {
+		if got := (roll{self, c.n2, c.n3}).replaces(self, "a"); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+func TestDamageThatStaysIsReported(t *testing.T) {
+	cfg := config(t.TempDir())
+	self := stopped(cfg.Name, 6, 5, damagedIn("a"))
+	v := &voter{cfg: cfg, status: self.storeStatus, ends: self.Logs}
+	if err := v.quarantineGroups(roll{self, stopped("n2", 6, 5, damagedIn("a")), stopped("n3", 5, 5)}); err != nil {
+		t.Fatal(err)
+	}
+	restarted := report{storeStatus: storeStatus{Quarantined: quarantinedStores(cfg.Dir)}}
+	if found := (roll{restarted}).troubles(); len(found) != 1 || string(must(os.ReadFile(found[0].Unrepaired))(t)) != "a file\n" {
+		t.Errorf("%+v", found)
 	}
 }

@@ -4,11 +4,14 @@ import (
 	"encoding/binary"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
+
+	"tidemark/internal/base/vfs"
 )
 
 // quarantinedStorePrefix begins the name of a whole store in quarantineFolder. The doubt and the time follow.
@@ -28,9 +31,8 @@ func quarantinedStores(dir string) (folders []string) {
 // quarantineStore moves the store into quarantineFolder in one rename: after a crash the store is still in doubt, or
 // the node starts empty.
 func (m *Member) quarantineStore(decision decision) error {
-	name := quarantinedStorePrefix + string(decision.doubt) + time.Now().UTC().Format("-20060102T150405.000Z")
-	kept := filepath.Join(m.cfg.Dir, quarantineFolder, name)
-	if err := errors.Join(os.MkdirAll(kept, 0o700), syncName(m.cfg.fsync(), filepath.Dir(kept)), syncName(m.cfg.fsync(), m.cfg.Dir)); err != nil {
+	kept := quarantinePath(m.cfg.Dir, decision.doubt)
+	if err := makeQuarantine(m.cfg, kept); err != nil {
 		return err
 	}
 	if err := move(m.cfg, storeFolder(m.cfg.Dir), storeFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -38,6 +40,62 @@ func (m *Member) quarantineStore(decision decision) error {
 	}
 	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others", "reason", decision.reason, "kept", kept)
 	return nil
+}
+
+func quarantinePath(dir string, why doubt) string {
+	return filepath.Join(dir, quarantineFolder, quarantinedStorePrefix+string(why)+time.Now().UTC().Format("-20060102T150405.000Z"))
+}
+
+func makeQuarantine(cfg Config, folder string) error {
+	return errors.Join(os.MkdirAll(folder, 0o700), syncName(cfg.fsync(), filepath.Dir(folder)), syncName(cfg.fsync(), cfg.Dir))
+}
+
+// unrepairedFile is in quarantineFolder, and describes damage with which a member has gone on. A later inspection may
+// not find that damage, because the server takes missing messages for deleted.
+const unrepairedFile = quarantinedStorePrefix + "unrepaired"
+
+// quarantineGroups prepares a damaged store that has to vote, because too few others are whole. It quarantines each
+// damaged stream that the others can replace, and leaves unrepairedFile if any damage stays.
+func (v *voter) quarantineGroups(all roll) error {
+	cfg, self, kept := v.cfg, v.report(), quarantinePath(v.cfg.Dir, damaged)
+	for _, group := range self.DamagedGroups {
+		log := filepath.Join(raftFolder(cfg.Dir), group)
+		stream, err := streamOfLog(log)
+		switch {
+		case err != nil:
+		case stream.name != "" && all.replaces(self, group):
+			err = v.quarantineGroup(group, stream.name, kept)
+		default:
+			folder := filepath.Dir(kept)
+			err = errors.Join(makeQuarantine(cfg, folder), vfs.WriteWhole(vfs.OS(), filepath.Join(folder, unrepairedFile), []byte(self.Damage+"\n")))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// quarantineGroup moves a stream and its log into a folder. The stream goes first: after a crash in between, the log
+// still shows what the stream lacks.
+func (v *voter) quarantineGroup(group, stream, kept string) error {
+	cfg, ends := v.cfg, maps.Clone(v.logEnds())
+	if err := makeQuarantine(cfg, kept); err != nil {
+		return err
+	}
+	for _, folder := range []string{filepath.Join(streamsFolder(cfg.Dir), stream), filepath.Join(raftFolder(cfg.Dir), group)} {
+		if err := move(cfg, folder, filepath.Join(kept, filepath.Base(folder))); ignoreMissing(err) != nil {
+			return err
+		}
+	}
+	cfg.Log.Warn("this node has quarantined a damaged stream, and copies it from the others", "stream", stream, "kept", kept)
+	term := max(ends[group].Term, 1)
+	delete(ends, group)
+	v.change(func(s *storeStatus) {
+		s.DamagedGroups = slices.DeleteFunc(slices.Clone(s.DamagedGroups), func(g string) bool { return g == group })
+		v.ends = ends
+	})
+	return errors.Join(seedTerm(cfg.Dir, group, term), ends.write(cfg.Dir))
 }
 
 // termFile is in the folder of a Raft group, and begins with the server's term.
@@ -57,15 +115,19 @@ func seedTerms(dir string, all roll) error {
 		if group == metaGroup || term == 0 || filepath.Base(group) != group {
 			continue
 		}
-		folder := filepath.Join(raftFolder(dir), group)
-		if err := os.MkdirAll(folder, 0o700); err != nil {
-			return err
-		}
-		if err := os.WriteFile(filepath.Join(folder, termFile), binary.LittleEndian.AppendUint64(nil, term), 0o600); err != nil {
+		if err := seedTerm(dir, group, term); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func seedTerm(dir, group string, term uint64) error {
+	folder := filepath.Join(raftFolder(dir), group)
+	if err := os.MkdirAll(folder, 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(folder, termFile), binary.LittleEndian.AppendUint64(nil, term), 0o600)
 }
 
 // DivergedStores reads the stores that a member has quarantined because the site continued without some of their

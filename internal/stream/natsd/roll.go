@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -340,6 +341,8 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 		}
 		for _, folder := range r.Quarantined {
 			switch {
+			case filepath.Base(folder) == unrepairedFile:
+				t.Unrepaired = folder
 			case quarantinedAs(folder, diverged):
 				t.Diverged = append(t.Diverged, folder)
 			case quarantinedAs(folder, damaged):

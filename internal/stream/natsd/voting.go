@@ -169,7 +169,7 @@ func (all roll) doubt(r report) (doubt, string) {
 		}
 	}
 	if r.Damage != "" {
-		return damaged, "its NATS store is damaged: " + r.Damage
+		return damaged, r.damageReason()
 	}
 	return noDoubt, ""
 }
@@ -244,8 +244,8 @@ func (c census) serves() bool { return c.led && c.storing >= c.quorum }
 // decide returns what the member self does with its store. A store without doubt votes.
 func (all roll) decide(self report) decision {
 	switch d, reason := all.doubt(self); {
-	case d == damaged:
-		return all.decideDamaged(self, reason)
+	case d == damaged, d == noDoubt && self.Damage != "" && !all.complete(self): // to be restored, it must know what all others have
+		return all.decideDamaged(self)
 	case d != noDoubt:
 		return all.decideOlder(self, d, reason)
 	case all.restores(self) && (!self.Withheld || len(all) > 1): // it must remember that: its next roll calls may reach no other member
@@ -617,6 +617,9 @@ func (m *Member) carryOut(ctx context.Context, decision decision, all roll) erro
 		v.change(func(s *storeStatus) { s.Restored = restored })
 	}
 	if v.currentStatus().Withheld {
+		if err := v.quarantineGroups(all); err != nil {
+			return fmt.Errorf("quarantine the damaged streams: %w", err)
+		}
 		if err := m.startJetStream(ctx); err != nil {
 			return explainDamage(err, v.currentStatus().Damage, m.cfg.Dir)
 		}
