@@ -242,3 +242,17 @@ func TestCloneTakesNoFileThatHasReplacedItsSources(t *testing.T) {
 		t.Error("the clone differs from its source")
 	}
 }
+
+func TestReplacedFileWithoutADescriptorIsNotOpened(t *testing.T) {
+	s := newHeldSpecimen(t, 100)
+	s.must(s.r.Close())
+	s.r = reopen(t, vfs.NewBounded(vfs.OS(), 1), s.r.dir)
+	s.exchangeLayers()
+	p := make([]byte, BlockSize)
+	if _, err := s.image(1).ReadAt(p, 0); err == nil {
+		t.Errorf("image 1 has the data of image %d", p[0])
+	}
+	if _, err := s.r.HeldFiles().Restore(); !errors.Is(err, vfs.ErrGone) || !s.r.HeldFiles().Failed() {
+		t.Errorf("failed: %v, %v", s.r.HeldFiles().Failed(), err)
+	}
+}

@@ -9,7 +9,8 @@ import (
 )
 
 // Bounded is a filesystem that limits the number of open file descriptors, however many files its callers have open.
-// The other files are reopened by name on use, so they must not be renamed meanwhile.
+// The other files are reopened by name on use, so they must not be renamed meanwhile. If another file has taken the name,
+// the use fails with [ErrGone].
 //
 // A descriptor is closed only while it is not in use, and after all writes through it were synced through it: another
 // descriptor might never see a writeback error. If that sync fails, the file stays open, and its next Sync returns the
@@ -95,7 +96,12 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 	if err != nil {
 		return err
 	}
-	f.handle, f.id = handle, idOf(handle)
+	id := idOf(handle)
+	if f.id.differs(id) {
+		_ = handle.Close() // it was not used
+		return fmt.Errorf("%s: %w", f.name, ErrGone)
+	}
+	f.handle, f.id = handle, id
 	f.fs.countHolder(f.id, 1)
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()

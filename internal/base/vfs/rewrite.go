@@ -19,8 +19,8 @@ const (
 	rewriteChunk = 1 << 20
 )
 
-// ErrGone is returned by [Tracked.Rewrite] for a file that has neither its name nor a descriptor.
-var ErrGone = errors.New("it was deleted while it had no open descriptor")
+// ErrGone is returned for a file that has neither its name nor a descriptor.
+var ErrGone = errors.New("it was deleted or replaced while it had no open descriptor")
 
 // Rewrite durably copies the file from its descriptor to a new file of its name, and continues with that one. Reads and
 // writes go on meanwhile. vacate is called just before the new file takes the name, to save whatever has it. After an
@@ -67,7 +67,7 @@ func (f *boundedFile) beginMirror(m *mirror) error {
 		if m.File != nil {
 			return nil
 		}
-		if err := f.open(f.fs.FS.Open); isAbsent(err) {
+		if err := f.open(f.fs.FS.Open); isAbsent(err) || errors.Is(err, ErrGone) {
 			return ErrGone
 		} else if err != nil {
 			return err

@@ -92,7 +92,7 @@ type Tracked struct{ f *boundedFile }
 // Name returns the name under which the file was opened.
 func (t Tracked) Name() string { return t.f.name }
 
-// Detached is [Detached] for the file. Of one that has no descriptor at present, it knows only whether the name exists.
+// Detached is [Detached] for the file, also if it has no descriptor at present.
 func (t Tracked) Detached() bool { return t.f.detachedFrom(t.f.name) }
 
 func (f *boundedFile) detachedFrom(name string) bool {
@@ -101,12 +101,17 @@ func (f *boundedFile) detachedFrom(name string) bool {
 	if f.handle != nil || f.closed {
 		return Detached(name, f.descriptor())
 	}
-	_, err := os.Stat(name)
-	return isAbsent(err)
+	named, err := os.Stat(name)
+	return isAbsent(err) || err == nil && f.id.differs(fileID{statOf(named).Dev, statOf(named).Ino})
 }
 
 // fileID identifies a file of the operating system, whatever its names. It is zero for any other.
 type fileID struct{ device, inode uint64 }
+
+// differs reports whether the two are known to be different files.
+func (id fileID) differs(other fileID) bool {
+	return id != other && id != fileID{} && other != fileID{}
+}
 
 func idOf(handle File) fileID {
 	if file, ok := handle.(statter); ok {
