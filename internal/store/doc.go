@@ -174,7 +174,7 @@
 // Any other checksum is computed only over bytes that are known to be right. So a partial write, a merge, a pull and a
 // fork keep a block's state, and only a whole overwrite or a repair cures it. A partial write onto a bad block first
 // makes "bad" durable. A merge or a pull waits while a block is unreadable: that may pass. The blocks of an earlier release
-// are unproven, and so are those whose checksum file is missing at [Open].
+// are unproven, and so are those whose checksum file is missing at [Open]. Those that their data file lacks then become bad.
 //
 // Checksums follow the rules of their data: they are synced before the checkpoint that covers them, and those of
 // unallocated blocks mean nothing. That also covers compaction. Until then they may be pending in memory. The cache
@@ -361,7 +361,7 @@
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go schedules.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
-//	                fragments.go checksumcache.go labels.go lostchecksums.go
+//	                fragments.go checksumcache.go labels.go lostchecksums.go shortfiles.go
 //	positions       progress.go markers.go
 //	metadata        metadata.go codec.go records.go metafile.go compat.go
 //	basics          core.go errors.go objects.go radix.go objectcopy.go blockset.go

@@ -142,6 +142,9 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 	if err == nil {
 		err = st.beginRecovery()
 	}
+	if err == nil {
+		err = st.layers.markShortFiles(st.meta)
+	}
 	if err != nil {
 		return nil, errors.Join(err, st.closeFiles())
 	}

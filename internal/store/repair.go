@@ -184,7 +184,7 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 			for _, ours := range e.results {
 				b := theirs[ours.block]
 				c.stored, c.actual, c.since = ours.stored, ours.actual, min(f.since, c.current)
-				c.unproven, c.state, c.sum = e.unproven.Has(ours.block) && ours.stored != badChecksum, b.State, b.Sum
+				c.unproven, c.state, c.sum = e.unproven.Has(ours.block), b.State, b.Sum
 				action := decideRepair(c, t)
 				if action == awaitOurs {
 					early.Add(ours.block)

@@ -131,6 +131,26 @@ func (f *Large) Linked() (bool, error) {
 	return f.fs.Linked(f.name)
 }
 
+// Gap is the bytes [From, To) of a [Large] that lie beyond the end of one of its files.
+type Gap struct{ From, To uint64 }
+
+// Gaps returns the ranges whose reads end with [io.EOF], in order. The last has no end.
+func (f *Large) Gaps() (gaps []Gap, _ error) {
+	p, end := f.parts.Load(), uint64(0)
+	for i, file := range p.files {
+		size, err := file.Size()
+		if err != nil {
+			return nil, err
+		}
+		start := uint64(i) * uint64(p.span)
+		if end < start {
+			gaps = append(gaps, Gap{end, start})
+		}
+		end = start + uint64(size)
+	}
+	return append(gaps, Gap{end, math.MaxUint64}), nil
+}
+
 // piece is the part of a range that is in one file.
 type piece struct {
 	file        File // nil: the file does not exist yet
