@@ -208,3 +208,28 @@ func TestCloneIsRepairedFromTheCopiesOfItsSource(t *testing.T) {
 	demandRightContent(t, "vms/clone/disk", c.nodes...)
 	owner.scrubFinds("vms/clone", 0)
 }
+
+// Such a clone shares the data of its source, but not the checksums.
+func TestCloneOfTheSecondReleaseFollowsARepair(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	const clone, cloned = "vms/clone", "vms/clone/disk"
+	c := newCluster(t, "east")
+	c.startWithContent(secondRelease.program(t), true)
+	rotten := c.owner(copiedImage, c.nodes...)
+	rotten.rotStored()
+	rotten.must("mark", copiedDirectory, "m")
+	rotten.must("clone", copiedDirectory, "--at", "m", clone)
+	c.keepThrice(clone)
+	for _, n := range c.nodes {
+		c.restartWith(tidemark, n)
+		c.awaitWhole(clone)
+	}
+	rotten.scrubFinds(clone, 0)
+	rotten.scrubFinds(copiedDirectory, 1)
+	if r := query[api.ScrubResult](rotten, "scrub", clone, "--wait"); r.UnprovenBlocks != 0 {
+		t.Errorf("%+v", r)
+	}
+	demandRightContent(t, cloned, c.nodes...)
+	demandRightContent(t, copiedImage, c.nodes...)
+}

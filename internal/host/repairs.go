@@ -20,6 +20,9 @@ func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer
 	cfg := repair.Config{Store: st, Tally: &d.repairs, Log: d.Log, Emit: func(string, events.Lifecycle, string, *events.RepairNote) {}}
 	if mirrored {
 		cfg.Others = d.otherCopies()
+		if parent := cfg.Others.Parent; parent != nil {
+			st.Integrity().SetParent(d.Service.Node.ReplicaDir(parent.Directory))
+		}
 		cfg.Emit = func(image string, what events.Lifecycle, detail string, note *events.RepairNote) {
 			event := d.event(image, what, st.Applied(), events.InstantOf(time.Now()), detail)
 			event.Repair = note

@@ -357,7 +357,7 @@
 //	                recovery.go watch.go forkimage.go vault.go heldfiles.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
-//	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go
+//	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go parentproofs.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go schedules.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go

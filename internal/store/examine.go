@@ -202,6 +202,9 @@ func (e *examination) where(match func(examined) bool) (blocks BlockSet) {
 // settle records what an examination has found, and which nothing has changed since. Bad blocks join the known damage.
 // Blocks that the disk has returned sound leave it, and are no longer unproven if they match. applying is held.
 func (in *Integrity) settle(e *examination) error {
+	if err := in.adoptParentProofs(e); err != nil {
+		return err
+	}
 	var sound BlockSet
 	var proven, protected []examined
 	for _, r := range e.results {

@@ -24,6 +24,10 @@ type Integrity struct {
 
 	cached  *holderTree // guarded by core.applying; see tree
 	buffers sync.Pool   // for examinations; pooled so that an idle directory retains none
+
+	// Guarded by core.applying.
+	parent      string            // see SetParent
+	parentFiles map[uint32]uint32 // the results of numberInParent, by the numbers of our files
 }
 
 // tree returns the layer tree. Whatever changes the tree sets metaDirty, so a tree is kept only while that is clear.

@@ -48,6 +48,7 @@ type repairCase struct {
 	stored, actual Checksum        // actual is noChecksum if the bytes are unknown
 	unproven       bool            // it never had a checksum
 	since, current events.Position // it is the same block in all of these versions of its object
+	inherited      bool            // see inheritsOnlyData
 
 	// The offered block.
 	state   BlockState
@@ -71,6 +72,9 @@ const (
 // decideRepair decides what to do with an offered block.
 func decideRepair(c repairCase, t Trust) repairAction {
 	matches, lags := hasData(c.state) && c.stored.Fits(c.sum), c.version < c.since
+	if matches && c.inherited && c.stored != c.sum && c.state != BlockGood {
+		return refuseBlock // only a provisional checksum speaks for these bytes, and they may undo another directory's repair
+	}
 	if matches && (!lags || t.LastResort) {
 		return takeBlock
 	}
@@ -181,6 +185,7 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 			if err != nil {
 				return nil, err
 			}
+			c.inherited = r.in.inheritsOnlyData(e)
 			for _, ours := range e.results {
 				b := theirs[ours.block]
 				c.stored, c.actual, c.since = ours.stored, ours.actual, min(f.since, c.current)

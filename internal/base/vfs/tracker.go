@@ -167,3 +167,12 @@ func (f *boundedFile) descriptor() File {
 func statOf(info fs.FileInfo) *syscall.Stat_t {
 	return info.Sys().(*syscall.Stat_t) //nolint:errcheck // it is one on every system that this package is built for
 }
+
+// LinkCount returns how many names a file of the operating system has, or zero if that is not known.
+func LinkCount(name string) int {
+	info, err := os.Stat(name)
+	if err != nil {
+		return 0
+	}
+	return int(statOf(info).Nlink)
+}

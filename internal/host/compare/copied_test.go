@@ -121,6 +121,62 @@ func TestOverruledCopyRepeatsItsSource(t *testing.T) {
 	}
 }
 
+// cloneSnapshot clones the image's snapshot into another directory.
+func (c *twin) cloneSnapshot() *twin {
+	r, t := c.rig, c.rig.t
+	image, _ := c.Image(1)
+	clone := &twin{rig: r, name: "clone", dir: filepath.Join(t.TempDir(), "clone")}
+	from := events.SourceImage{Name: "disk", ImageUUID: c.Identity().ImageUUID(1), SnapshotUUID: image.Bases()[0].UUID()}
+	r.must(c.CloneSnapshot(t.Context(), clone.dir, store.Identity{Directory: "c", History: "c"}, from, 1))
+	var err error
+	clone.Store, err = store.Open(vfs.OS(), clone.dir)
+	r.must(err)
+	t.Cleanup(func() { _ = clone.Close() })
+	data, _ := events.TagClaimed{Tag: tag + 1, Site: "s", Predecessor: clone.Applied()}.Encode(1)
+	claim, err := events.DecodeJournal(data)
+	r.must(err)
+	r.must(clone.Apply(claim, 1))
+	clone.FinishRecovery()
+	return clone
+}
+
+// Release 0.2.0 has linked only the data of a clone. The folder of its source is unknown if that is its parent's parent.
+func TestCloneWithChecksumsOfItsOwnFollowsItsSource(t *testing.T) {
+	t.Parallel()
+	for _, known := range []bool{true, false} {
+		r := newRig(t, "a", "b", "c")
+		a, b := r.copies[0], r.copies[1]
+		r.log(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}})
+		r.level()
+		clone := a.cloneSnapshot()
+		unprove(r.copies...)
+		if unprove(clone); known {
+			clone.Integrity().SetParent(a.dir)
+		}
+		a.rot(20, 9)
+		a.run(compare.Config{Store: a.Store, Site: []compare.Other{{Copy: &twin{err: context.Canceled}}}}) // provisional checksums are no proof
+		if clone.run(compare.Config{Store: clone.Store}); clone.unproven() != blocks {
+			t.Fatalf("only %d blocks are unproven", clone.unproven())
+		}
+		first, _ := clone.Integrity().Next(store.Cursor{})
+		ofStandby, err := clone.Integrity().Offer(clone.Integrity().Names(first)[0].Layer, 1, nil, store.OfferOptions{Depth: store.ReadData})
+		r.must(err)
+
+		b.compare()
+		a.compare()
+		clone.demandBad(20)
+		_, err = clone.Integrity().Repair(t.Context(), store.Trust{}, ofStandby)
+		r.must(err)
+		if a.demand(20, 1); !known {
+			continue
+		}
+		clone.demand(20, 1)
+		if clone.run(compare.Config{Store: clone.Store}); clone.unproven() != 0 || clone.Integrity().Corrected() == 0 {
+			t.Errorf("%d blocks stay unproven; corrected at %v", clone.unproven(), clone.Integrity().Corrected())
+		}
+	}
+}
+
 // A clone shares the checksums of its source, so its proof would let the wrong block win there.
 func TestCloneProvesNothingInTheFilesOfItsSource(t *testing.T) {
 	r, a, b, _ := three(t)
@@ -128,19 +184,7 @@ func TestCloneProvesNothingInTheFilesOfItsSource(t *testing.T) {
 	r.level()
 	unprove(r.copies...)
 	a.rot(5, 9)
-	image, _ := a.Image(1)
-	clone := &twin{rig: r, name: "clone", dir: filepath.Join(t.TempDir(), "clone")}
-	from := events.SourceImage{Name: "disk", ImageUUID: a.Identity().ImageUUID(1), SnapshotUUID: image.Bases()[0].UUID()}
-	r.must(a.CloneSnapshot(t.Context(), clone.dir, store.Identity{Directory: "c", History: "c"}, from, 1))
-	var err error
-	clone.Store, err = store.Open(vfs.OS(), clone.dir)
-	r.must(err)
-	defer func() { _ = clone.Close() }()
-	data, _ := events.TagClaimed{Tag: tag + 1, Site: "s", Predecessor: clone.Applied()}.Encode(1)
-	claim, err := events.DecodeJournal(data)
-	r.must(err)
-	r.must(clone.Apply(claim, 1))
-	clone.FinishRecovery()
+	clone := a.cloneSnapshot()
 
 	expect(t, clone.run(compare.Config{Store: clone.Store}), compare.Result{Compared: blocks})
 	b.compare()

@@ -1,0 +1,94 @@
+package store
+
+import (
+	"encoding/binary"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"tidemark/internal/base/vfs"
+)
+
+// A clone normally shares both files of a layer with its parent, the directory that it was cloned from, and so sees the
+// parent's proofs and repairs. It shares only the data if release 0.2.0 has made it, or if either has lost its checksums.
+// Such a clone reads the parent's checksums too.
+
+// SetParent tells a cloned directory in which folder this node has the copy of its parent, if it has one.
+func (in *Integrity) SetParent(folder string) {
+	in.core.applying.Lock()
+	defer in.core.applying.Unlock()
+	in.parent, in.parentFiles = folder, map[uint32]uint32{}
+}
+
+// inheritsOnlyData reports whether the examined blocks lie in an inherited file that some store uses with other
+// checksums. applying is held.
+func (in *Integrity) inheritsOnlyData(e *examination) bool {
+	if e.version > in.progress.forkedAt() {
+		return false
+	}
+	dir := in.layers.files.dir
+	return vfs.LinkCount(layerPath(dir, e.layer.number)) > vfs.LinkCount(checksumPath(dir, e.layer.number))
+}
+
+// adoptParentProofs makes the unproven blocks good whose bytes are good in the parent, here and in the results. That
+// overrides a provisional checksum, which the parent's repair may have outdated. applying is held.
+func (in *Integrity) adoptParentProofs(e *examination) error {
+	open := e.notProven().Intersect(e.wanted)
+	if in.parent == "" || e.cached || open == nil || !in.inheritsOnlyData(e) {
+		return nil
+	}
+	theirs, corrected := in.parentChecksums(e.storedObject), false
+	var proven []examined
+	for i := range e.results {
+		r := &e.results[i]
+		if open.Has(r.block) && r.actual.Valid() && r.actual == Checksum(binary.LittleEndian.Uint32(theirs[r.block*checksumSize:])) {
+			corrected = corrected || r.mismatches()
+			r.state, r.stored, r.cause = BlockGood, r.actual, nil
+			proven = append(proven, *r)
+		}
+	}
+	if corrected {
+		in.recordCorrection(false)
+	}
+	return in.prove(e.storedObject, proven)
+}
+
+// parentChecksums returns the encoded checksums that the parent has for an object of a shared file. Those that cannot be
+// read are noChecksum, which proves nothing. It reads the file, because another process may have the parent open, or none.
+func (in *Integrity) parentChecksums(at storedObject) []byte {
+	sums := make([]byte, at.layer.objectSize/BlockSize*checksumSize)
+	if number := in.numberInParent(at.layer); number != 0 {
+		if file, err := os.Open(checksumPath(in.parent, number)); err == nil {
+			_, _ = file.ReadAt(sums, int64(at.index)*int64(len(sums)))
+			_ = file.Close()
+		}
+	}
+	return sums
+}
+
+// numberInParent returns the number that a layer's data file has in the parent, or zero. applying is held.
+func (in *Integrity) numberInParent(l *layer) uint32 {
+	ours, err := os.Stat(layerPath(in.layers.files.dir, l.number))
+	if err != nil {
+		return 0
+	}
+	isOurs := func(number uint32) bool {
+		theirs, err := os.Stat(layerPath(in.parent, number))
+		return err == nil && os.SameFile(ours, theirs)
+	}
+	if number, known := in.parentFiles[l.number]; known && (number == 0 || isOurs(number)) {
+		return number
+	}
+	names, err := in.layers.files.ReadDir(filepath.Join(in.parent, layersFolder))
+	if err != nil {
+		return 0
+	}
+	in.parentFiles[l.number] = 0
+	for _, name := range names {
+		if strings.HasSuffix(name, layerSuffix) && isOurs(fileNumber(name)) {
+			in.parentFiles[l.number] = fileNumber(name)
+			break
+		}
+	}
+	return in.parentFiles[l.number]
+}
