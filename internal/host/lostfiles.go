@@ -32,6 +32,8 @@ const (
 // [store.HeldFiles]. One goroutine checks all stores, so that an idle directory needs no timer. A nil *fileWatch watches
 // nothing.
 type fileWatch struct {
+	turn sync.Mutex // held by the store whose files are being copied
+
 	mu     sync.Mutex
 	stores map[events.DirectoryID][]*watchedStore
 }
@@ -39,6 +41,7 @@ type fileWatch struct {
 // watchedStore is one opening of a store. Only a [Copy] has the two functions.
 type watchedStore struct {
 	store    *store.Store
+	turn     sync.Locker
 	log      *slog.Logger
 	restored func(store.LostFiles)
 	failed   func() // makes the host reopen the store
@@ -75,7 +78,7 @@ func (c *Copy) files() *watchedStore {
 			return s
 		}
 	}
-	return &watchedStore{store: c.Store, log: c.Dir.Log}
+	return &watchedStore{store: c.Store, turn: &sync.Mutex{}, log: c.Dir.Log}
 }
 
 // of returns the stores of a directory, of which some may be closed.
@@ -93,7 +96,7 @@ func (w *fileWatch) add(s *watchedStore) {
 		return
 	}
 	id := s.store.Identity().Directory
-	s.backoff = wait.Backoff{First: filesCheckInterval, Max: restoreIntervalMax}
+	s.turn, s.backoff = &w.turn, wait.Backoff{First: filesCheckInterval, Max: restoreIntervalMax}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.stores[id] = append(slices.DeleteFunc(slices.Clone(w.stores[id]), (*watchedStore).closed), s)
@@ -149,12 +152,12 @@ func (s *watchedStore) check(now time.Time) {
 }
 
 // restore starts an attempt unless one runs, and returns a channel that is closed when it ends. mu is held. Closing the
-// store waits for the attempt.
+// store waits for an attempt that has its turn.
 func (s *watchedStore) restore() <-chan struct{} {
 	if s.restoring == nil {
 		s.restoring = make(chan struct{})
 		go func() {
-			lost, err := s.store.HeldFiles().Restore()
+			lost, err := s.store.HeldFiles().RestoreInTurn(s.turn)
 			s.announce(lost, err)
 			s.mu.Lock()
 			defer s.mu.Unlock()

@@ -91,6 +91,22 @@ func (h *HeldFiles) Restore() (LostFiles, error) {
 	return h.restore(h.compactor.disk)
 }
 
+// RestoreInTurn is Restore for one of several stores on a disk, which would all count on the same free space. It holds
+// turn while it copies data. The folders do not wait for that, because entries and checkpoints need them, and nor does
+// [Store.Close].
+func (h *HeldFiles) RestoreInTurn(turn sync.Locker) (LostFiles, error) {
+	if h.Lost().Vital {
+		h.restoring.Lock()
+		if !h.ended {
+			_ = h.prepare() // Restore tries again, and reports the error
+		}
+		h.restoring.Unlock()
+		turn.Lock()
+		defer turn.Unlock()
+	}
+	return h.Restore()
+}
+
 // restoreLast is Restore for a store that is about to be closed. It may use the disk's reserve, because it is the last
 // chance. The next opening reports the files that are gone.
 func (h *HeldFiles) restoreLast() error {
@@ -115,12 +131,13 @@ func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
 	if err := h.prepare(); err != nil { // first, because entries and checkpoints need the folders too
 		return lost, err
 	}
-	if disk != nil && lost.Vital && lost.Bytes > disk.SpareBackground() {
-		return lost, fault.New(fault.NoSpace, "the disk has no space for another %d MiB", (lost.Bytes+1<<20-1)>>20)
+	wrote := spaceCheck(disk, lost)
+	if err := wrote(0); err != nil {
+		return lost, err
 	}
 	var gone error
 	for _, f := range h.withSharedChecksums(tracked) {
-		switch err := f.Rewrite(func() error { return h.vacate(f.Name()) }); {
+		switch err := f.Rewrite(wrote, func() error { return h.vacate(f.Name()) }); {
 		case errors.Is(err, vfs.ErrGone):
 			gone = corrupt("%s is lost: %w", f.Name(), err)
 		case err != nil:
@@ -136,6 +153,23 @@ func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
 		return lost, h.core.fail(err)
 	}
 	return lost, err
+}
+
+// spaceCheck returns a function that accounts for restored bytes, and fails once the rest no longer fits above the
+// reserve, because guests and other work take space meanwhile. disk may be nil.
+func spaceCheck(disk Disk, lost LostFiles) func(wrote int) error {
+	left := lost.Bytes
+	return func(wrote int) error {
+		if disk == nil || !lost.Vital {
+			return nil
+		}
+		disk.Wrote(wrote)
+		left -= min(left, uint64(wrote))
+		if max(left, uint64(wrote)) > disk.SpareBackground() { // a file that has grown has more pieces than left says
+			return fault.New(fault.NoSpace, "the disk has no space for another %d MiB", (lost.Bytes+1<<20-1)>>20)
+		}
+		return nil
+	}
 }
 
 // prepare restores the folders and the lock.

@@ -256,3 +256,46 @@ func TestReplacedFileWithoutADescriptorIsNotOpened(t *testing.T) {
 		t.Errorf("failed: %v, %v", s.r.HeldFiles().Failed(), err)
 	}
 }
+
+// contendedDisk is filled by someone else as soon as anything is written.
+type contendedDisk struct{ fixedDisk }
+
+func (d *contendedDisk) Wrote(bytes int) {
+	if bytes > 0 {
+		d.spare = 0
+	}
+}
+
+func TestRestoringStopsAtTheReserve(t *testing.T) {
+	s := newHeldSpecimen(t, 100)
+	s.r.Compactor().KeepWithin(&contendedDisk{fixedDisk{spare: 1 << 20}})
+	s.must(os.Remove(s.path("layers/1.img")))
+	_, err := s.r.HeldFiles().Restore()
+	if left, _ := filepath.Glob(s.path("layers/1.img*")); fault.CodeOf(err) != fault.NoSpace || len(left) > 0 {
+		t.Errorf("%q are left: %v", left, err)
+	}
+	s.wantStates(1, "gggggggg-")
+}
+
+// awaitedTurn runs in place of the wait for a turn.
+type awaitedTurn func()
+
+func (f awaitedTurn) Lock() { f() }
+func (awaitedTurn) Unlock() {}
+
+func TestOnlyTheCopyingOfFilesWaitsForItsTurn(t *testing.T) {
+	s, waits := newHeldSpecimen(t, 100), 0
+	s.must(os.RemoveAll(s.r.dir))
+	for range 2 {
+		_, err := s.r.HeldFiles().RestoreInTurn(awaitedTurn(func() {
+			waits++
+			if files, err := os.ReadDir(s.path(layersFolder)); err != nil || len(files) > 0 {
+				t.Errorf("%d files before its turn: %v", len(files), err)
+			}
+		}))
+		s.must(err)
+	}
+	if waits != 1 {
+		t.Errorf("it has waited %d times", waits)
+	}
+}

@@ -25,7 +25,8 @@ var ErrGone = errors.New("it was deleted or replaced while it had no open descri
 // Rewrite durably copies the file from its descriptor to a new file of its name, and continues with that one. Reads and
 // writes go on meanwhile. vacate is called just before the new file takes the name, to save whatever has it. After an
 // error the file is as it was. A file that is closed meanwhile is no error. Calls must not be concurrent.
-func (t Tracked) Rewrite(vacate func() error) (err error) {
+// wrote is called with the size of each piece that was copied, and its error ends the copying.
+func (t Tracked) Rewrite(wrote func(bytes int) error, vacate func() error) (err error) {
 	f, fsys, temporary := t.f, t.f.fs.FS, t.f.name+rewriteSuffix
 	if err := fsys.RemoveAll(temporary); err != nil {
 		return err
@@ -35,7 +36,7 @@ func (t Tracked) Rewrite(vacate func() error) (err error) {
 		return err
 	}
 	if err = f.beginMirror(m); err == nil {
-		err = f.fill(m)
+		err = f.fill(m, wrote)
 		err = f.endMirror(m, err, func() error { return install(fsys, temporary, f.name, vacate) })
 	}
 	if err == nil {
@@ -76,15 +77,18 @@ func (f *boundedFile) beginMirror(m *mirror) error {
 }
 
 // fill copies the content to the mirror's new file.
-func (f *boundedFile) fill(m *mirror) error {
+func (f *boundedFile) fill(m *mirror, wrote func(bytes int) error) error {
 	buffer := make([]byte, rewriteChunk)
-	for off, more := int64(0), true; more; {
+	for off, n := int64(0), 1; n > 0; {
 		err := fs.ErrClosed
 		f.mu.Lock()
 		if !f.closed {
-			off, more, err = copyChunk(m.to, m.File, off, buffer)
+			off, n, err = copyChunk(m.to, m.File, off, buffer)
 		}
 		f.mu.Unlock()
+		if err == nil && n > 0 {
+			err = wrote(n)
+		}
 		if err != nil {
 			return err
 		}
@@ -120,22 +124,22 @@ func (f *boundedFile) endMirror(m *mirror, err error, commit func() error) error
 }
 
 // copyChunk copies the next data at or after off, and returns where to continue. It leaves holes as they are. At the
-// end of the data it gives the new file its size.
-func copyChunk(to, from File, off int64, buffer []byte) (next int64, more bool, err error) {
+// end of the data it copies nothing, and gives the new file its size.
+func copyChunk(to, from File, off int64, buffer []byte) (next int64, copied int, err error) {
 	size, err := from.Size()
 	if err != nil {
-		return 0, false, err
+		return 0, 0, err
 	}
 	off, end := nextData(from, off, size)
 	if off >= size {
-		return 0, false, to.Truncate(size)
+		return 0, 0, to.Truncate(size)
 	}
 	chunk := buffer[:min(end-off, int64(len(buffer)))]
 	if n, err := from.ReadAt(chunk, off); n < len(chunk) {
-		return 0, false, err
+		return 0, 0, err
 	}
 	_, err = to.WriteAt(chunk, off)
-	return off + int64(len(chunk)), true, err
+	return off + int64(len(chunk)), len(chunk), err
 }
 
 // nextData returns the first range at or after off that may have data. It begins at size if there is none.
@@ -211,8 +215,8 @@ func RewriteIdle(fsys FS, name string, from *os.File, vacate func() error) error
 	if err != nil {
 		return err
 	}
-	for off, more := int64(0), true; more && err == nil; {
-		off, more, err = copyChunk(to, osFile{from}, off, buffer)
+	for off, n := int64(0), 1; n > 0 && err == nil; {
+		off, n, err = copyChunk(to, osFile{from}, off, buffer)
 	}
 	if err = errors.Join(err, to.Sync(), to.Close()); err == nil {
 		err = install(fsys, temporary, name, vacate)

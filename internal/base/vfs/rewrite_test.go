@@ -28,6 +28,8 @@ func deletedFile(t *testing.T, fsys *Tracker, content []byte) (File, Tracked) {
 	return f, tracked
 }
 
+func unlimited(int) error { return nil }
+
 func noVacating() error { return nil }
 
 func TestRewriteKeepsConcurrentChangesAndHoles(t *testing.T) {
@@ -60,7 +62,7 @@ func TestRewriteKeepsConcurrentChangesAndHoles(t *testing.T) {
 			}
 		}
 	})
-	err := tracked.Rewrite(noVacating)
+	err := tracked.Rewrite(unlimited, noVacating)
 	close(done)
 	if writer.Wait(); err != nil || tracked.Detached() || tracked.Allocated() > 2*data {
 		t.Fatalf("detached: %v, %d bytes allocated, %v", tracked.Detached(), tracked.Allocated(), err)
@@ -85,10 +87,10 @@ func TestDeletedFileKeepsItsDescriptor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	if err := tracked.Rewrite(func() error { return refused }); !errors.Is(err, refused) {
+	if err := tracked.Rewrite(unlimited, func() error { return refused }); !errors.Is(err, refused) {
 		t.Fatal(err)
 	}
-	err = tracked.Rewrite(noVacating)
+	err = tracked.Rewrite(unlimited, noVacating)
 	if got, _ := os.ReadFile(tracked.Name()); err != nil || string(got) != "only copy" {
 		t.Errorf("%q, %v", got, err)
 	}
