@@ -31,8 +31,9 @@ type HeldFiles struct {
 	restoring sync.Mutex // held while files are restored; taken first
 	ended     bool       // the store is being closed; guarded by restoring
 
-	mu   sync.Mutex // taken last
-	lock io.Closer  // of the store's folder; nil once it is released
+	mu    sync.Mutex // taken last
+	lock  io.Closer  // of the store's folder; nil once it is released
+	marks []func()   // see OnRestore
 }
 
 // LostFiles are files of an open store that were deleted or replaced.
@@ -51,6 +52,24 @@ func (h *HeldFiles) Closed() bool { return errors.Is(h.core.usable(), ErrClosed)
 
 // Failed reports whether the store has failed or is closed.
 func (h *HeldFiles) Failed() bool { return h.core.usable() != nil }
+
+// OnRestore adds a function that writes the caller's own small files in the store's folder again. It is called before
+// lost files are restored, also by [Store.Close], and must not wait for the store.
+func (h *HeldFiles) OnRestore(f func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.marks = append(h.marks, f)
+}
+
+// restoreMarks calls the functions of OnRestore.
+func (h *HeldFiles) restoreMarks() {
+	h.mu.Lock()
+	marks := h.marks
+	h.mu.Unlock()
+	for _, f := range marks {
+		f()
+	}
+}
 
 // Lost returns the files that were deleted or replaced. It costs two system calls for each file, and changes nothing.
 func (h *HeldFiles) Lost() LostFiles {
@@ -131,6 +150,7 @@ func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
 	if err := h.prepare(); err != nil { // first, because entries and checkpoints need the folders too
 		return lost, err
 	}
+	h.restoreMarks()
 	wrote := spaceCheck(disk, lost)
 	if err := wrote(0); err != nil {
 		return lost, err

@@ -3,6 +3,7 @@ package journal
 import (
 	"context"
 	"errors"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"tidemark/internal/host/freezer"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
@@ -232,6 +234,30 @@ func TestMarkOfAnUnclosedImageGoesWithTheImage(t *testing.T) {
 		t.Errorf("the marks are %q, %v", marks, err)
 	}
 	r.refused(fault.Busy, "a writer has not closed vms/prod/b", api.SnapCreate, frozenSnapshot("", "f"))
+}
+
+func TestMarksAreRestoredWithTheFolder(t *testing.T) {
+	r := newFreezeRig(t)
+	wantNil(t, r.guest("a").WriteAt(t.Context(), []byte("vanishes"), 0, true))
+	r.stop()
+	r.open()
+	wantNil(t, r.guest("b").WriteAt(t.Context(), []byte("stays"), 0, true))
+	conn, _, err := attachBare(t, r.at, r.d, 1, clientproto.Protocol)
+	wantNil(t, err)
+	defer conn.Close()
+	folder, moved := r.d.dir.Folder(), r.d.dir.Folder()+"~"
+	wantNil(t, r.d.opened.Applier.Drain(t.Context()))
+	_, err = r.d.opened.Store.Checkpoint(t.Context()) // one of new files would fail without the folder
+	wantNil(t, err, os.Rename(folder, moved))
+	_, err = r.d.opened.Store.HeldFiles().Restore()
+	wantNil(t, err)
+	for _, name := range []string{"answering", "unclosed-1", "unclosed-2"} {
+		want, err := os.ReadFile(filepath.Join(moved, name))
+		wantNil(t, err)
+		if got, err := os.ReadFile(filepath.Join(folder, name)); err != nil || string(got) != string(want) {
+			t.Errorf("%s has %q, not %q: %v", name, got, want, err)
+		}
+	}
 }
 
 // A new schedule takes over the snapshots of its name, so only the reason of the warning changes.

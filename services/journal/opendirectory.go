@@ -116,6 +116,8 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	if err != nil {
 		return nil, err
 	}
+	d.unclosed.Restore()
+	od.Store.HeldFiles().OnRestore(d.unclosed.Restore)
 	od.syncMirror = syncmirror.NewTracker(syncmirror.Config{
 		Copy: od.Copy, Urgency: cfg.Urgency, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
 		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) }, // the first claim creates the writer

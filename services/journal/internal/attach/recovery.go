@@ -58,15 +58,34 @@ func (srv *Server) markBoot() error {
 	case srv.cfg.Durable:
 		return nil
 	}
+	srv.marking.Lock()
+	defer srv.marking.Unlock()
 	err := vfs.WriteWhole(srv.cfg.Dir.Service.FS, srv.BootMarkPath(), []byte(boot))
-	srv.bootMarked = err == nil
+	if srv.bootMarked = err == nil; srv.bootMarked {
+		srv.markedBoot = &boot
+	}
 	return err
+}
+
+// restoreBootMark writes the boot mark again, which may have been deleted with the copy's folder.
+func (srv *Server) restoreBootMark() {
+	srv.marking.Lock()
+	defer srv.marking.Unlock()
+	if srv.markedBoot == nil {
+		return
+	}
+	if err := vfs.WriteWhole(srv.cfg.Dir.Service.FS, srv.BootMarkPath(), []byte(*srv.markedBoot)); err != nil {
+		srv.cfg.Dir.Log.Warn("a restart may not notice a power cut", "error", err)
+	}
 }
 
 // UnmarkBoot removes the boot mark, once all acknowledged writes are safe. A leftover mark only costs an unnecessary
 // recovery window. It does nothing on a nil Server.
 func (srv *Server) UnmarkBoot() {
 	if srv != nil && srv.bootMarked && !srv.recoveryUnlogged {
+		srv.marking.Lock()
+		defer srv.marking.Unlock()
+		srv.markedBoot = nil
 		_ = srv.cfg.Dir.Service.FS.Remove(srv.BootMarkPath())
 	}
 }

@@ -48,6 +48,9 @@ type Server struct {
 	// for the record until the next opening. It is guarded by the operation lock.
 	recoveryUnlogged bool
 
+	marking    sync.Mutex // held while the boot mark is changed; taken last
+	markedBoot *string    // what this opening has written into it, or nil; guarded by marking
+
 	mu      sync.Mutex
 	conns   map[events.ClientID]*clientConn // each client's latest connection, even if it has ended
 	closed  bool
@@ -93,6 +96,7 @@ func NewServer(cfg Config) *Server {
 		direct: map[events.ImageID][]*DirectRight{}, activity: map[events.ImageID]*activity{},
 	}
 	srv.commitOnSharing.Store(srv.table.Policy().CommitOnSharing)
+	cfg.Store.HeldFiles().OnRestore(srv.restoreBootMark)
 	return srv
 }
 

@@ -85,13 +85,38 @@ func (u *Unclosed) Sweep(exists func(events.ImageID) bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	maps.DeleteFunc(u.successor, func(image events.ImageID, _ bool) bool { return !exists(image) })
-	names, _ := u.fs.ReadDir(u.folder) // a later sweep finds what this one misses
-	for _, name := range names {
-		var image events.ImageID
-		if _, err := fmt.Sscanf(name, markFormat, &image); err == nil && !exists(image) {
+	for _, image := range u.marked() {
+		if !exists(image) {
 			u.set(image, 0, false)
 		}
 	}
+}
+
+// Restore writes the marks again that were deleted with the copy's folder. It also remembers those of an earlier process
+// for its next call, so each opening begins with one.
+func (u *Unclosed) Restore() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, image := range u.marked() {
+		if u.writers[image] == 0 {
+			u.vanished[image] = true
+		}
+	}
+	for image, vanished := range u.vanished { // it also has the images with writers
+		u.set(image, 0, vanished)
+	}
+}
+
+// marked returns the images whose marks are in the folder.
+func (u *Unclosed) marked() (images []events.ImageID) {
+	names, _ := u.fs.ReadDir(u.folder) // a later call finds what this one misses
+	for _, name := range names {
+		var image events.ImageID
+		if _, err := fmt.Sscanf(name, markFormat, &image); err == nil {
+			images = append(images, image)
+		}
+	}
+	return images
 }
 
 const markFormat = "unclosed-%d"
