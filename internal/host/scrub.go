@@ -70,8 +70,7 @@ func (c *Copy) LeadScrubs(ctx context.Context, primary bool) {
 	})
 }
 
-// repairedAtSources returns when the last scrub has ended at the peers of a replica, or at the parent of a clone, if that
-// has repaired blocks. Otherwise it returns zero.
+// repairedAtSources returns the latest [api.ScrubStatus.Repaired] of the peers of a replica, and of the parent of a clone.
 func (c *Copy) repairedAtSources(ctx context.Context, primary bool) (ended events.Instant) {
 	var sources []*repair.Source
 	if !primary {
@@ -84,8 +83,8 @@ func (c *Copy) repairedAtSources(ctx context.Context, primary bool) (ended event
 		asking, cancel := context.WithTimeout(ctx, c.Repairs.Timeouts.Peer)
 		status, err := repair.Call[api.Status](asking, source, api.DirectoryStatus, api.Nothing{})
 		cancel()
-		if source.Close(); err == nil && status.Scrub != nil && status.Scrub.Last != nil && status.Scrub.Last.RepairedBlocks > 0 {
-			ended = max(ended, status.Scrub.Last.Ended)
+		if source.Close(); err == nil {
+			ended = max(ended, status.Scrub.Repaired())
 		}
 	}
 	return ended
@@ -182,7 +181,7 @@ func (c *Copy) ScrubHandler(primary bool) rpc.Handler {
 
 // describeScrubs adds how much is proven, the last result and the open job to an owner's status.
 func (c *Copy) describeScrubs(s *api.Status) {
-	s.Scrub = &api.ScrubStatus{}
+	s.Scrub = &api.ScrubStatus{Corrected: c.Store.Integrity().Corrected()}
 	for _, stored := range []*Copy{c, c.Dir.scrubbers.openLocal.Load()} {
 		if stored != nil {
 			t := stored.Store.Integrity().RecentBytes()

@@ -114,11 +114,9 @@ func (in *Integrity) recordCorrection(unproven bool) {
 
 // Corrected returns when a repair has last replaced bytes that this copy had served, or zero. A repair of a block that
 // failed its checksum does not count, because that block was never served. A store that [Store.FillFrom] has filled
-// begins with the time of its source.
+// begins with the time of its source. It never waits.
 func (in *Integrity) Corrected() events.Instant {
-	in.core.applying.Lock()
-	defer in.core.applying.Unlock()
-	return in.progress.provenance.Corrected
+	return events.Instant(in.progress.corrected.Load())
 }
 
 func (in *Integrity) setCorrected(at events.Instant) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"go.etcd.io/bbolt"
 
@@ -37,6 +38,8 @@ type progress struct {
 	applied   events.Mark
 	seq       uint64
 	committed commitPoint
+
+	corrected atomic.Int64 // provenance.Corrected, for a status, which must not wait for a hung disk
 }
 
 // keyProvenance is the record of a store's provenance. It is missing until there is one, and earlier releases ignore it.
@@ -54,6 +57,7 @@ type provenance struct {
 // setProvenance changes the record, which the next checkpoint stores. applying is held.
 func (p *progress) setProvenance(record provenance) {
 	p.provenance, p.provenanceStale, p.core.metaDirty = record, true, true
+	p.corrected.Store(int64(record.Corrected))
 }
 
 // currentIdentity is [Store.Identity].
@@ -311,5 +315,7 @@ func (p *progress) loadProvenance(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyProvenance)) == nil {
 		return nil
 	}
-	return readJSON(tx, keyProvenance, &p.provenance)
+	err := readJSON(tx, keyProvenance, &p.provenance)
+	p.corrected.Store(int64(p.provenance.Corrected))
+	return err
 }

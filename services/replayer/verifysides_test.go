@@ -175,7 +175,11 @@ func TestVerifyOfBlocksThatAreNotBad(t *testing.T) {
 		west.plant(0, "other", c.source)
 		west.plant(0, "west", c.source)
 		north.plant(0, "north", c.local)
+		before := north.status().Scrub.Repaired()
 		north.finds(c.side, c.left == "west")
+		if after := north.status().Scrub.Repaired(); (after > before) != (c.left == "west") {
+			t.Errorf("%+v: those that follow north see a repair at %v, and before at %v", c, after, before)
+		}
 		if !bytes.Equal(north.firstStored(), blockOf(c.left)) || !bytes.Equal(west.firstStored(), blockOf("west")) {
 			t.Errorf("%+v: north has %.5s, and west %.5s", c, north.firstStored(), west.firstStored())
 		}

@@ -255,6 +255,7 @@ func (s *Scrubber) Describe(status *api.Status) {
 		status.Scrub.Next = at + events.Instant(h.dueIn(every, at))
 	}
 	if j := h.newest(); j.open() {
+		status.Scrub.Corrected = 0
 		status.Jobs = append(status.Jobs, describe(s.cfg.Directory, j, s.reports()))
 	}
 }

@@ -21,9 +21,9 @@ const (
 	sourceRetryDelay = 5 * time.Second
 )
 
-// FollowSources makes the leader start a scrub after each one that has repaired blocks at a source, because this site may
+// FollowSources makes the leader start a scrub after each repair of blocks at a source, because this site may
 // have copied those while they were wrong. The scrub finds them, since a good block wins against an unproven one.
-// repaired returns when the last such scrub has ended, or zero. FollowSources returns when ctx ends, or when the open copy
+// repaired returns when the last such repair has ended, or zero. FollowSources returns when ctx ends, or when the open copy
 // has no unproven blocks.
 func (s *Scrubber) FollowSources(ctx context.Context, blocks Blocks, repaired func(context.Context) events.Instant) {
 	for blocks.Totals().UnprovenBytes > 0 && wait.Sleep(ctx, sourceInterval) {

@@ -90,8 +90,22 @@ type ScrubStatus struct {
 	ProvisionalBytes uint64 `json:"provisional_bytes"`
 	// Last is the result of the last completed scrub, or nil.
 	Last *ScrubResult `json:"last"`
+	// Corrected is when a repair has last replaced bytes that the host's copy had served. It is zero during a scrub, whose
+	// repairs may be incomplete, and in release 0.3.0.
+	Corrected events.Instant `json:"corrected,omitzero"`
 	// Next is when the next automatic scrub is due. It is zero if they are off.
 	Next events.Instant `json:"next"`
 	// Overdue is set if no scrub has completed for much longer than the pool's interval.
 	Overdue bool `json:"overdue"`
+}
+
+// Repaired returns the time of the last repair that others may have to follow, or zero. s may be nil.
+func (s *ScrubStatus) Repaired() events.Instant {
+	switch {
+	case s == nil:
+		return 0
+	case s.Last != nil && s.Last.RepairedBlocks > 0:
+		return max(s.Corrected, s.Last.Ended)
+	}
+	return s.Corrected
 }
