@@ -615,7 +615,7 @@ groups:
         labels: { severity: critical, condition: replica_unheard }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a site that holds replicas is silent"
-          description: "Start that site, repair the link, or resume the replica if it is paused."
+          description: "See the status of that site, whose replica may be paused or need a resync. Otherwise start the site, or repair the link."
           runbook: docs/MONITORING.md#alerts
       - alert: ReplicaStalled
         expr: |-

@@ -277,7 +277,7 @@ func mirrorRows() []Condition {
 	}, {
 		Name: ReplicaUnheard, Rank: Broken, From: Hosts, Alert: "ReplicaUnheard", For: time.Minute,
 		Summary: "a site that holds replicas is silent",
-		Do:      "Start that site, repair the link, or resume the replica if it is paused.",
+		Do:      "See the status of that site, whose replica may be paused or need a resync. Otherwise start the site, or repair the link.",
 	}, {
 		Name: ReplicaStalled, Rank: Broken, From: Hosts, Alert: "ReplicaStalled", For: time.Minute,
 		Summary: "a replica here does not follow its primary",

@@ -154,8 +154,8 @@ func silenceWarning(site string, rows []Row, m Map, now time.Time) Warning {
 	if len(unreplicated) > 0 {
 		a.Message += "; its replica does not follow " + directoryNames(unreplicated)
 	}
-	if len(stalled) == 0 {
-		a.Do += Or + "resume the replica there if it is paused"
+	if len(stalled) == 0 { // a replica that is paused or needs a resync is silent too, and only its site can tell
+		a.Do = "see why at that site: " + m.placeOf(site, rows[0].Pool()).Command("status") + Or + a.Do
 		return a
 	}
 	a.Message += "; stalled here: " + directoryNames(stalled)

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
 )
 
 func stalledBy(site, directory string, since time.Time) Row {
@@ -108,5 +109,14 @@ func TestSilentFollowerMayLackItsPairingKey(t *testing.T) {
 		if got := SharedWarnings(rows, Map{}, contacts, time.Now()); len(got) != 1 || strings.Contains(got[0].Do, "import a new token") != want {
 			t.Errorf("%s: %+v", state, got)
 		}
+	}
+}
+
+// A replica that is paused or needs a resync is silent too, and only its own site can tell.
+func TestSilentReplicaIsLookedUpAtItsSite(t *testing.T) {
+	rows := []Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaSilent})}
+	got := SharedWarnings(rows, Map{}, api.Contacts{}, time.Now())
+	if want := "see why at that site: " + (hints.Place{Site: "west"}).Command("status") + Or; len(got) != 1 || !strings.HasPrefix(got[0].Do, want) {
+		t.Errorf("%+v", got)
 	}
 }
