@@ -79,15 +79,15 @@ func (row Row) clusterWarnings() (found []Warning) {
 		case c.Masters == 1:
 			do = "bring node " + c.Owner + " back" + Or + "if it is lost for good, have a slave take its place: " + hints.Command("cluster", "remove", c.Owner)
 		}
-		found = append(found, row.warning(condition.QuorumLost, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
+		found = append(found, row.warning(condition.QuorumLost, row.ifChangeable(do), "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
 	for _, m := range c.Nodes {
 		switch {
 		case m.State == api.MemberGone && m.Removed:
-			found = append(found, row.warning(condition.CopyFaulty, row.fewerCopiesHint(), "node %s was removed from the site, and its copy is not replaced yet", m.Node))
+			found = append(found, row.warning(condition.CopyFaulty, row.ifChangeable(row.fewerCopiesHint()), "node %s was removed from the site, and its copy is not replaced yet", m.Node))
 		case m.State == api.MemberGone:
 			found = append(found, Warn(condition.CopyFaulty,
-				m.Node, "it is gone, and its copies are not updated", "start it"+Or+"if it is lost for good: "+hints.Command("cluster", "remove", m.Node)))
+				m.Node, "it is gone, and its copies are not updated", row.ifChangeable("start it"+Or+"if it is lost for good: "+hints.Command("cluster", "remove", m.Node))))
 		case m.State == api.MemberFaulty:
 			found = append(found, row.warning(condition.CopyFaulty, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
@@ -98,6 +98,17 @@ func (row Row) clusterWarnings() (found []Warning) {
 		found = append(found, row.warning(condition.DirectoryMoving, statusCommand, "%s", c.Pending))
 	}
 	return found
+}
+
+// regainQuorumHint is the remedy for a site whose NATS cluster has no quorum.
+const regainQuorumHint = "start the other nodes" + Or + "repair the network between them"
+
+// ifChangeable returns a hint that changes the site's settings or nodes, unless the site has no quorum to record that.
+func (row Row) ifChangeable(hint string) string {
+	if row.siteLacksQuorum {
+		return regainQuorumHint
+	}
+	return hint
 }
 
 // fewerCopiesHint returns the remedy for copies at nodes that were removed from the site.

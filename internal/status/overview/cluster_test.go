@@ -2,6 +2,7 @@ package overview
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -148,6 +149,24 @@ func TestEvictedClientThatRunsHasItsImagesCleared(t *testing.T) {
 		row.AbsentClients = []api.KnownClient{c}
 		if got := row.clientWarnings(); len(got) != 1 || got[0].Rank != Lagging || got[0].Do != want {
 			t.Errorf("want %q: %+v", want, got)
+		}
+	}
+}
+
+func TestSiteWithoutQuorumIsOfferedNoChange(t *testing.T) {
+	for _, masters := range []int{1, 3} {
+		row := RowOf(api.Directory{Name: "p/a", State: Mapped, Cluster: &api.Cluster{
+			Masters: masters, Owner: "n1", Outcome: events.OutcomeNoQuorum, Reason: "too few",
+			Nodes: []api.Member{{Node: "n1", State: api.MemberGone}, {Node: "n2", State: api.MemberGone, Removed: true}},
+		}}, &api.Status{Role: events.Master})
+		for _, noQuorum := range []bool{true, false} {
+			all := Survey{Map: Map{Site: api.Site{NoQuorum: noQuorum}}, Rows: []Row{row}}.Warnings()
+			offered := slices.ContainsFunc(all, func(w Warning) bool {
+				return strings.Contains(w.Do, "cluster set") || strings.Contains(w.Do, "cluster remove")
+			})
+			if offered == noQuorum {
+				t.Errorf("%d masters, no quorum %t: %+v", masters, noQuorum, all)
+			}
 		}
 	}
 }

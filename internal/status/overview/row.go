@@ -37,6 +37,8 @@ type Row struct {
 	Backups []api.LastBackup `json:"backups,omitempty"`
 	// Standbys are those that have or had damaged blocks, by node.
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
+
+	siteLacksQuorum bool // set by [Survey.Warnings]
 }
 
 // errNoHost is the error of a directory that no report names.

@@ -28,7 +28,7 @@ func (m Map) Warnings(now time.Time) []Warning {
 	if m.Site.NoQuorum {
 		found = append(found, Warn(condition.QuorumLost,
 			"site", "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last",
-			"start the other nodes, or repair the network between them"))
+			regainQuorumHint))
 	}
 	// Only a notifier records that a service has died, so without one the map lists all as alive. Without a quorum a
 	// notifier may run and not answer.
