@@ -9,6 +9,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -70,5 +73,24 @@ func TestIsKept(t *testing.T) {
 		if c.want == fault.NotFound && !strings.Contains(err.Error(), "`tidemark mirror peer import-token vms`") {
 			t.Errorf("%s: what makes it known is not said: %v", c.why, err)
 		}
+	}
+}
+
+func TestWaitingNodeIsReportedThoughAnotherIsDown(t *testing.T) {
+	t.Parallel()
+	waiting, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = waiting.Close() }()
+	go func() {
+		for conn, err := waiting.Accept(); err == nil; conn, err = waiting.Accept() {
+			_ = conn.Close()
+		}
+	}()
+	address := "nats://" + waiting.Addr().String()
+	_, err = New(Config{URL: address + ",nats://127.0.0.1:1", Context: "east", Options: []nats.Option{nats.DontRandomize(), nats.Timeout(time.Hour)}}).Connect()
+	if fault.CodeOf(err) != fault.Timeout || !strings.Contains(err.Error(), address+" ends the connection at once") {
+		t.Error(err)
 	}
 }

@@ -153,6 +153,30 @@ func connectError(address, creds string, err error) error {
 	return fault.New(fault.Timeout, "no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
 }
 
+// diagnose is connectError for a list of URLs. The client library tries them in random order and returns only the last
+// error, so a server that is down can hide one that listens. diagnose then asks each server separately.
+func diagnose(cfg bus.Config, err error) error {
+	general, addresses := connectError(cfg.URL, cfg.Creds, err), strings.Split(cfg.URL, ",")
+	if len(addresses) == 1 || fault.CodeOf(general) != fault.Timeout || rejectionReason(err) != "" {
+		return general
+	}
+	rejections := make([]error, len(addresses))
+	var asking sync.WaitGroup
+	for i, address := range addresses {
+		one := cfg
+		one.URL = strings.TrimSpace(address)
+		asking.Go(func() {
+			if b, err := bus.Connect(one); err == nil {
+				b.Close()
+			} else if rejectionReason(err) != "" {
+				rejections[i] = connectError(one.URL, one.Creds, err)
+			}
+		})
+	}
+	asking.Wait()
+	return cmp.Or(cmp.Or(rejections...), general)
+}
+
 // rejectionReason explains why a listening server rejected a connection. It returns "" if no server listens.
 func rejectionReason(err error) string {
 	var broken *net.OpError

@@ -33,7 +33,7 @@ func (cfg Config) dial() (*bus.Bus, error) {
 		go detour.Keep(context.Background(), b.Conn())
 		return b, nil
 	}
-	err = connectError(cfg.URL, cfg.Creds, err)
+	err = diagnose(to, err)
 	switch {
 	case cfg.Creds != "" || noKey == nil || fault.CodeOf(err) != fault.Denied:
 		return nil, err
