@@ -75,6 +75,7 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 		return err
 	}
 	c, at := s.cluster(r.Node), now()
+	c.incomplete = r.store.Incomplete
 	r.Site, r.LostNodes = c.site.Name, c.lostNodes()
 	if c.retired[r.Node] {
 		r.Warnings = append(r.Warnings, "node "+r.Node+" was being removed from the site, and is given nothing: start it with another --node")

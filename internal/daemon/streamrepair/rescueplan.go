@@ -41,8 +41,10 @@ type RescuedDirectory struct {
 	Time     events.Instant  `json:"time"`
 	// Missing is set if another node or site is known to have had later entries. Entries may be missing even if it is
 	// false.
-	Missing bool     `json:"missing"`
-	Notes   []string `json:"notes"`
+	Missing bool `json:"missing"`
+	// Unreadable is set if the last messages of one of its journals cannot be read. They may hold later entries.
+	Unreadable bool     `json:"unreadable,omitempty"`
+	Notes      []string `json:"notes"`
 
 	above        events.Tag
 	moveCopyAway bool
@@ -83,6 +85,8 @@ type cluster struct {
 	clients  map[events.DirectoryID][]*events.PositionCommitted
 	settings map[events.DirectoryID]*events.ClusterConfigured
 	tags     map[events.DirectoryID]events.Tag // the highest that any fact names
+	// incomplete names the streams whose last messages the survivor cannot read.
+	incomplete []string
 }
 
 func (s *survey) cluster(node string) *cluster {
@@ -152,6 +156,7 @@ func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 // decide returns the outcome for a directory, with notes on what it loses.
 func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDirectory {
 	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: local.source(), Notes: []string{}}
+	r.Unreadable = slices.Contains(c.incomplete, events.JournalStream(d.name, d.id)) || slices.Contains(c.incomplete, events.LocalStream(d.name, d.id))
 	highest := max(c.tags[d.id], local.end.Position.Tag(), local.copy.Safe.Position.Tag())
 	if e.tag != nil {
 		highest = max(highest, e.tag.Tag)

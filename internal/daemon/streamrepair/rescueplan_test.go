@@ -72,3 +72,15 @@ func TestARescueAdvisesNoNumberForADefault(t *testing.T) {
 		}
 	}
 }
+
+func TestARescueMarksUnreadableJournals(t *testing.T) {
+	c, d := clusterOf("n1"), &directory{id: "d", role: events.Master}
+	for stream, want := range map[string]bool{
+		events.JournalStream(d.name, d.id): true, events.LocalStream(d.name, d.id): true, events.JournalStream(d.name, "other"): false,
+	} {
+		c.incomplete = []string{stream}
+		if got := c.decide(d, &evidence{}, localData{}); got.Unreadable != want {
+			t.Errorf("%s: %+v", stream, got)
+		}
+	}
+}

@@ -544,6 +544,8 @@ func rescueRows(t *term.Table, plan *streamrepair.Rescue) {
 		}
 		if d.Missing {
 			later = "MISSING"
+		} else if d.Unreadable {
+			later = "UNREADABLE"
 		}
 		t.Row(d.Name, d.Role, d.Source, position, written, later)
 	}

@@ -254,3 +254,17 @@ func TestRescuePlanWithoutKnownNodes(t *testing.T) {
 		t.Errorf("%v\n%s", err, &out)
 	}
 }
+
+func TestRescuePlanWithAnUnreadableJournal(t *testing.T) {
+	t.Parallel()
+	for want, d := range map[string]streamrepair.RescuedDirectory{
+		"none known": {}, "UNREADABLE": {Unreadable: true}, "MISSING": {Unreadable: true, Missing: true},
+	} {
+		var out strings.Builder
+		rows := term.NewTable(&out, 0)
+		rescueRows(rows, &streamrepair.Rescue{Directories: []streamrepair.RescuedDirectory{d}})
+		if err := rows.Flush(); err != nil || !strings.Contains(out.String(), want) {
+			t.Errorf("want %s: %v\n%s", want, err, &out)
+		}
+	}
+}
