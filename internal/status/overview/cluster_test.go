@@ -95,6 +95,7 @@ func TestAbsentClientWarnsOnlyIfSomethingIsAtStake(t *testing.T) {
 	}{
 		"away":               {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "write"}}}, Noted, "evict"},
 		"away with a lease":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "lease"}}}, Busy, "evict"},
+		"with nothing open":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9}, Noted, "clear"},
 		"missed a recovery":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Gap: &api.Gap{}}, Busy, "evict"},
 		"stale":              {api.KnownClient{State: api.ClientStale, SecondsAway: 9}, Noted, "clear"},
 		"evicted and away":   {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9}, Noted, "clear"},
