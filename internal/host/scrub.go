@@ -110,7 +110,7 @@ func scrubMember(standby *repair.Source) scrub.Member {
 		report, err := repair.Call[scrub.Report](ctx, standby, api.ScrubOrder, o)
 		switch {
 		case rpc.IsNoResponder(err):
-			err = errors.New("its node is down, or runs an earlier release")
+			err = errors.New("its node is down, has no link to the owner's node, or runs an earlier release")
 		case fault.CodeOf(err) == fault.Timeout:
 			err = errors.New("its node does not answer")
 		}

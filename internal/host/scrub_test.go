@@ -1,0 +1,18 @@
+package host
+
+import (
+	"strings"
+	"testing"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/host/scrub"
+)
+
+func TestMissedScrubNamesABrokenLink(t *testing.T) {
+	t.Parallel()
+	copies := repair.Copies{Conn: sitetest.Start(t, "east").Bus.Conn(), Directory: "d", Nodes: func() []string { return []string{"n2"} }}
+	if _, err := scrubMember(copies.Site()[0]).Send(t.Context(), scrub.Order{}); err == nil || !strings.Contains(err.Error(), "no link") {
+		t.Error(err)
+	}
+}
