@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
@@ -55,7 +56,19 @@ type watchedStore struct {
 }
 
 // WatchFiles has the lost files of a store restored and reported, until the store is closed. A [Copy] does that itself.
-func (s Service) WatchFiles(st *store.Store) { s.files.add(&watchedStore{store: st, log: s.Log}) }
+func (s Service) WatchFiles(st *store.Store) { s.watchStore(&watchedStore{store: st, log: s.Log}) }
+
+// watchStore adds a store to the watch. The marker of the folder of the copies is restored with its files. A store
+// restores nothing on another file system than its own, so an empty mount point gets no marker.
+func (s Service) watchStore(w *watchedStore) {
+	data := s.Node.Data
+	w.store.HeldFiles().OnRestore(func() {
+		if err := site.RestoreCopiesMarker(data); err != nil {
+			w.log.Error("the folder of the copies cannot be marked again, so the next start may refuse it", "error", err)
+		}
+	})
+	s.files.add(w)
+}
 
 // watchFiles is [Service.WatchFiles] for the store of a [Copy].
 func (d *Directory) watchFiles(st *store.Store) {
@@ -68,7 +81,7 @@ func (d *Directory) watchFiles(st *store.Store) {
 			open.applier.CheckStore()
 		}
 	}
-	d.Service.files.add(&watchedStore{store: st, log: d.Log, restored: restored, failed: failed})
+	d.Service.watchStore(&watchedStore{store: st, log: d.Log, restored: restored, failed: failed})
 }
 
 // files returns the watch of the copy's store, or one that nothing checks if the service has none.

@@ -2,11 +2,13 @@ package host_test
 
 import (
 	"errors"
+	"os"
 	"slices"
 	"testing"
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
@@ -70,5 +72,28 @@ func TestJournalStatusDuringATrim(t *testing.T) {
 		if want := events.At(events.Tag(0x1001+n*0x10), 0); err != nil || status.Minimum != want {
 			t.Errorf("after %d trims the journal begins at %v, want %v: %v", n, status.Minimum, want, err)
 		}
+	}
+}
+
+func TestNodeStartsAfterTheFolderOfItsCopiesWasRestored(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	if err := site.Remember(at.Node.Data, at.Node.Site, true); err != nil {
+		t.Fatal(err)
+	}
+	st, err := store.Create(vfs.OS(), at.Node.ReplicaDir(id), store.Identity{Directory: id})
+	if err != nil {
+		t.Fatal(err)
+	}
+	host.Service{Node: at.Node, Log: at.Log}.WatchFiles(st)
+	if err := os.RemoveAll(at.Node.ReplicaDir("")); err != nil {
+		t.Fatal(err)
+	}
+	_, err = st.HeldFiles().Restore()
+	if err := errors.Join(err, st.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := site.Examine(at.Node.Data); err != nil {
+		t.Error(err)
 	}
 }

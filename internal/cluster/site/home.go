@@ -90,6 +90,18 @@ func Remember(dir string, s Site, copies bool) error {
 	return nil
 }
 
+// RestoreCopiesMarker writes the marker of the folder of the copies again if it is missing. The caller must know that
+// this folder is on the volume that has the copies.
+func RestoreCopiesMarker(dir string) error {
+	if _, err := os.Lstat(filepath.Join(dir, copiesFolder, copiesMarker)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if home, err := ReadHome(dir); err != nil || !home.Copies {
+		return err
+	}
+	return markCopies(dir)
+}
+
 func markCopies(dir string) error {
 	id, err := DataID(dir)
 	if err != nil {
