@@ -171,6 +171,11 @@ func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.
 
 // removeFiles deletes this node's copy of a directory, and leaves the journal alone.
 func (s Service) removeFiles(id events.DirectoryID, name events.DirectoryName) error {
+	if found, _, err := store.Peek(s.FS, s.Node.ReplicaDir(id)); err == nil { // a damaged copy must be removable
+		if err := found.CheckDirectory(s.Node.ReplicaDir(id), id); err != nil {
+			return fmt.Errorf("remove %s: %w", name, err)
+		}
+	}
 	if err := store.Destroy(s.FS, s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}

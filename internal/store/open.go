@@ -98,6 +98,31 @@ func Open(fsys vfs.FS, dir string) (*Store, error) {
 	return st, nil
 }
 
+// ErrForeign is matched by the error for a store in the folder of another directory, as after two folders were
+// exchanged. It counts as [Unavailable], not as damage: the store may be the only copy of its own directory.
+var ErrForeign = errors.New("a copy of another directory")
+
+// CheckDirectory returns [ErrForeign] unless the store in the folder dir, whose identity is id, is a copy of want.
+func (id Identity) CheckDirectory(dir string, want events.DirectoryID) error {
+	if id.Directory == want {
+		return nil
+	}
+	return fault.New(fault.NotReady, "%s holds %w, %s, and is left as it is: stop the node, and give that folder its name %s back",
+		dir, ErrForeign, id.Name, id.Directory)
+}
+
+// OpenCopy is [Open] for a store that must be a copy of the given directory. It fails with [ErrForeign] for any other.
+func OpenCopy(fsys vfs.FS, dir string, of events.DirectoryID) (*Store, error) {
+	st, err := Open(fsys, dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := st.Identity().CheckDirectory(dir, of); err != nil {
+		return nil, errors.Join(err, st.Close())
+	}
+	return st, nil
+}
+
 func open(fsys vfs.FS, dir string) (*Store, error) {
 	if err := requireStore(fsys, dir); err != nil {
 		return nil, err

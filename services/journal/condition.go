@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
 
@@ -32,7 +33,7 @@ func diagnose(err error) host.Health {
 	switch {
 	case errors.As(err, new(absentError)):
 		return host.Health{Condition: events.CopyAbsent, Cause: err}
-	case applier.IsJournalError(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
+	case applier.IsJournalError(err), fault.CodeOf(err) == fault.Corrupt, errors.Is(err, store.ErrForeign), errors.As(err, &file), errors.As(err, &errno):
 		return host.Faulty(err)
 	}
 	return host.Health{}

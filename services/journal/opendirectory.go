@@ -159,7 +159,7 @@ func (d *dirResources) openLog(ctx context.Context, st *store.Store) (*bus.Log, 
 // The staging copy of a resync is dropped, because the copy that it would replace is becoming the owner's.
 func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (*store.Store, error) {
 	dir, fsys := d.dir.Folder(), d.deps.FS
-	r, err := store.Open(fsys, dir)
+	r, err := store.OpenCopy(fsys, dir, d.dir.ID)
 	promoting := reason == events.TagPromoted || reason == events.TagForced
 	if errors.Is(err, store.ErrNotFound) && !promoting {
 		err = cmp.Or(d.copies.checkEmptyStart(ctx), err)

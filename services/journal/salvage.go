@@ -105,7 +105,7 @@ func (c offlineCopy) dropThrough(ctx context.Context, last uint64) error {
 
 // openOffline opens the store and its journal without replaying or serving. The caller closes the store.
 func (d *dirResources) openOffline(ctx context.Context) (offlineCopy, error) {
-	st, err := store.Open(d.deps.FS, d.dir.Folder())
+	st, err := store.OpenCopy(d.deps.FS, d.dir.Folder(), d.dir.ID)
 	if err != nil {
 		return offlineCopy{}, err
 	}

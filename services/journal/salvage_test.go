@@ -418,3 +418,19 @@ func TestSalvageWithoutTheLog(t *testing.T) {
 	}
 	wantNil(t, c.store.Close())
 }
+
+// The copy counts as faulty, so that another master takes over.
+func TestOwnerRefusesACopyOfAnotherDirectory(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	s, stop := start(t, at)
+	d := acquire(t, s)
+	stop()
+	const other = "fedcba9876543210"
+	wantNil(t, os.Rename(d.dir.Folder(), at.Node.ReplicaDir(other)))
+	s, _ = start(t, at)
+	_, err := s.Acquire(t.Context(), &events.AcquireRequested{Assignment: events.Assignment{Directory: other, Role: events.Master}, Pool: "vms", Path: "/other"})
+	if diagnose(err).Condition != events.CopyFaulty || !strings.Contains(err.Error(), "another directory, vms/prod") || strings.Contains(err.Error(), "`tidemark") {
+		t.Error(err)
+	}
+}

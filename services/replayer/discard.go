@@ -99,7 +99,7 @@ func (s *Service) historyIfDiscardable(id events.DirectoryID) (lineage.History, 
 			return lineage.History{}, err
 		}
 	}
-	r, err := store.Open(s.deps.FS, dir)
+	r, err := store.OpenCopy(s.deps.FS, dir, id)
 	if err != nil {
 		return lineage.History{}, err
 	}

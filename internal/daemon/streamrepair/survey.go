@@ -190,6 +190,9 @@ func (s *survey) scanCopies(data string) error {
 			s.broken = append(s.broken, brokenCopy{id: id, folder: dir, cause: err})
 			continue
 		}
+		if err := identity.CheckDirectory(dir, id); err != nil {
+			return err
+		}
 		e := s.evidenceFor(id)
 		e.name, e.owned, e.copied = identity.Name, identity.History == string(id), true
 		e.history = identity.History

@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/store"
 )
 
 func TestCopyThatCannotBeOpenedIsNotBroken(t *testing.T) {
@@ -45,5 +48,16 @@ func TestSeatsAfterATakeOver(t *testing.T) {
 	}
 	if want := "d n2 5\nd@n1 n1 4\n"; got != want {
 		t.Errorf("the seats are %q, want %q", got, want)
+	}
+}
+
+func TestCopyOfAnotherDirectoryIsNoEvidence(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	if err := must(store.Create(vfs.OS(), site.Node{Data: data}.ReplicaDir("d"), store.Identity{Directory: "e"}))(t).Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := new(survey).scanCopies(data); err == nil || !strings.Contains(err.Error(), "another directory") {
+		t.Error(err)
 	}
 }

@@ -420,7 +420,7 @@ func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 	}
 	f.Status.Primary.Load(ctx) // first, because the hint for a copy that fails to open names the primary
 	fsys, dir := f.Dir.Service.FS, f.Dir.Folder()
-	r, err := store.Open(fsys, dir)
+	r, err := store.OpenCopy(fsys, dir, f.Dir.ID)
 	if errors.Is(err, store.ErrNotFound) {
 		r, err = store.Create(fsys, dir, store.Identity{Directory: f.Dir.ID, Name: f.Dir.Name})
 		if err == nil {

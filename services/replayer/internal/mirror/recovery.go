@@ -74,7 +74,7 @@ func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 	if !follow.IsBroken(cause) && !outdated {
 		return false
 	}
-	old, err := store.Open(f.Dir.Service.FS, f.Dir.Folder())
+	old, err := store.OpenCopy(f.Dir.Service.FS, f.Dir.Folder(), f.Dir.ID)
 	if err != nil {
 		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
 	}

@@ -58,7 +58,7 @@ func (c histories) surplus() surplus {
 
 // openOld opens the files that are to be replaced or deleted. It returns nil if there are none, or they are damaged.
 func openOld(dir *host.Directory) (*store.Store, error) {
-	r, err := store.Open(dir.Service.FS, dir.Folder())
+	r, err := store.OpenCopy(dir.Service.FS, dir.Folder(), dir.ID)
 	if store.Unavailable(err) {
 		return nil, fmt.Errorf("%w; the copy may be intact, so it is not replaced: remove the cause, or move its folder away", err)
 	}

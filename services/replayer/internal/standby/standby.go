@@ -242,7 +242,7 @@ func (sb *Standby) openStore() (*store.Store, error) {
 	if err := sb.Dir.Service.Replace(sb.Dir.ID, sb.Dir.Name); err != nil {
 		return nil, err
 	}
-	r, err := store.Open(sb.Dir.Service.FS, sb.Dir.Folder())
+	r, err := store.OpenCopy(sb.Dir.Service.FS, sb.Dir.Folder(), sb.Dir.ID)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
 		return nil, errAbsent
