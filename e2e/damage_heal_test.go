@@ -28,7 +28,7 @@ type wayOut struct {
 var waysOut = []wayOut{
 	{regexp.MustCompile(`(/\S+) [^:]*: remove it\b`), removeNamed},
 	{regexp.MustCompile(`(?:remove|delete) (/[^\s,;]+)`), removeNamed},
-	{regexp.MustCompile(`(?:copied to|is in) (/[^\s:]+): .*(?:remove the|delete that) folder`), removeNamed},
+	{regexp.MustCompile(`(?:copied to|is in|are in) (/[^\s:]+): .*(?:remove the|delete that) folder`), removeNamed},
 	{regexp.MustCompile(`is the store of node .* or an empty --data`), func(s *sweptSite, n *site, _ []string) { removeAll(s.t, n.data()) }},
 	{regexp.MustCompile(`tidemark .*access compare`), func(s *sweptSite, _ *site, _ []string) { s.nodes[0].run("access", "compare", "--accept") }},
 	{regexp.MustCompile(`tidemark .*scrub `), func(s *sweptSite, _ *site, _ []string) { s.nodes[0].run("scrub", clusterDirectory, "--wait") }},
