@@ -108,6 +108,12 @@ func TestStartingMemberReadsAllBlocks(t *testing.T) {
 func TestMemberWhoseLogIsDeletedWithholdsItsVote(t *testing.T) {
 	t.Parallel()
 	m, _ := usedMember(t)
+	until(t, "it has recorded the log's end", func(context.Context) error {
+		if ends := readLogEnds(m.cfg.Dir); len(ends) != 2 {
+			return fmt.Errorf("%v", ends)
+		}
+		return nil
+	})
 	if err := os.RemoveAll(must(raftLogs(m.cfg.Dir))(t)[inspectedStream]); err != nil {
 		t.Fatal(err)
 	}

@@ -189,7 +189,8 @@ func (all roll) replaces(self report, group string) bool {
 	whole, covered := 0, false
 	for _, r := range all {
 		d, _ := all.doubt(r)
-		if end := r.Logs[group]; end.Index > 0 && d != older && d != diverged && !slices.Contains(r.DamagedGroups, group) {
+		suspect := d == older || d == diverged || slices.Contains(r.DamagedGroups, group) || slices.ContainsFunc(r.Quarantined, isUnrepaired)
+		if end := r.Logs[group]; end.Index > 0 && !suspect {
 			whole += oneIf(!slices.Contains(r.Torn, group))
 			covered = covered || !end.before(self.Logs[group])
 		}

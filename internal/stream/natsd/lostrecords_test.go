@@ -185,6 +185,10 @@ func TestDamageThatStaysIsReported(t *testing.T) {
 	if err := v.quarantineGroups(roll{self, stopped("n2", 6, 5, damagedIn("a")), stopped("n3", 5, 5)}); err != nil {
 		t.Fatal(err)
 	}
+	v.status.lostRecords = lostRecords{} // it votes now
+	if n2 := stopped("n2", 6, 5, damagedIn("a")); (roll{v.report(), n2, stopped("n3", 5, 5)}).replaces(n2, "a") {
+		t.Error("another member takes the damaged stream for whole, and gives up its own")
+	}
 	restarted := report{storeStatus: storeStatus{Quarantined: quarantinedStores(cfg.Dir)}}
 	if found := (roll{restarted}).troubles(); len(found) != 1 || string(must(os.ReadFile(found[0].Unrepaired))(t)) != "a file\n" {
 		t.Errorf("%+v", found)

@@ -51,8 +51,10 @@ func makeQuarantine(cfg Config, folder string) error {
 }
 
 // unrepairedFile is in quarantineFolder, and describes damage with which a member has gone on. A later inspection may
-// not find that damage, because the server takes missing messages for deleted.
+// not find that damage, because the server takes the lost start of a stream for purged.
 const unrepairedFile = quarantinedStorePrefix + "unrepaired"
+
+func isUnrepaired(path string) bool { return filepath.Base(path) == unrepairedFile }
 
 // quarantineGroups prepares a damaged store that has to vote, because too few others are whole. It quarantines each
 // damaged stream that the others can replace, and leaves unrepairedFile if any damage stays.
@@ -73,6 +75,8 @@ func (v *voter) quarantineGroups(all roll) error {
 			return err
 		}
 	}
+	quarantined := quarantinedStores(cfg.Dir) // the others must see unrepairedFile before the member stops reporting its damage
+	v.change(func(s *storeStatus) { s.Quarantined = quarantined })
 	return nil
 }
 

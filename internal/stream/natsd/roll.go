@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -341,7 +340,7 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 		}
 		for _, folder := range r.Quarantined {
 			switch {
-			case filepath.Base(folder) == unrepairedFile:
+			case isUnrepaired(folder):
 				t.Unrepaired = folder
 			case quarantinedAs(folder, diverged):
 				t.Diverged = append(t.Diverged, folder)
