@@ -99,6 +99,16 @@ func TestLostFilesAreRestored(t *testing.T) {
 	}
 }
 
+// The checkpoint comes before the node has noticed the deletion, and has the name of a new file to sync.
+func TestCheckpointOutlastsADeletedFolder(t *testing.T) {
+	s := newHeldSpecimen(t, 100)
+	s.write(events.ImageCreated{Image: 3, Name: "c", Size: 32 * BlockSize, ObjectSize: 16 * BlockSize}, fillBlocks(3, 0, 2, 3))
+	s.must(os.RemoveAll(s.r.dir))
+	mustCheckpoint(t, s.r)
+	s.restart(nil)
+	s.wantStates(3, "gg-")
+}
+
 // fixedDisk has the same spare bytes, whatever is written.
 type fixedDisk struct {
 	smallDisk

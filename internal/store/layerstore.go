@@ -480,12 +480,16 @@ func (f *layerFiles) clearMarkers(fresh []string) error {
 	return f.syncNames(fresh)
 }
 
-// syncNames syncs the layers' folder if any file is new.
+// syncNames syncs the layers' folder if any file is new. A deleted folder has no names to sync, and [HeldFiles] writes
+// them again durably.
 func (f *layerFiles) syncNames(fresh []string) error {
 	if len(fresh) == 0 {
 		return nil
 	}
-	return f.syncFolder()
+	if err := f.syncFolder(); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
 }
 
 func (f *layerFiles) syncFolder() error {
