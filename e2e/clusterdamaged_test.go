@@ -30,19 +30,29 @@ func strandWrite(t *testing.T, flags ...string) (c *cluster, owner, other, away 
 	return c, owner, other, away
 }
 
-// changeNATSFile rewrites the files in a node's NATS store that match a pattern and contain a text.
-func (s *site) changeNATSFile(pattern, text string, change func(content []byte, at int) []byte) {
-	s.t.Helper()
-	files, err := filepath.Glob(filepath.Join(s.data(), "nats", "jetstream", pattern))
-	changed := false
+// natsFilesWith returns the contents of the files in a node's NATS store that match a pattern and contain a text.
+func (s *site) natsFilesWith(pattern, text string) map[string][]byte {
+	found := map[string][]byte{}
+	files, _ := filepath.Glob(filepath.Join(s.data(), "nats", "jetstream", pattern)) // a wrong pattern finds nothing
 	for _, file := range files {
-		content, _ := os.ReadFile(file) // then it does not contain the text
-		if at := bytes.Index(content, []byte(text)); at >= 0 && err == nil {
-			changed, err = true, os.WriteFile(file, change(content, at), 0o600)
+		if content, err := os.ReadFile(file); err == nil && bytes.Contains(content, []byte(text)) {
+			found[file] = content
 		}
 	}
-	if err != nil || !changed {
-		s.t.Fatalf("%s of %s, with %q: %v", pattern, s.node(), text, err)
+	return found
+}
+
+// changeNATSFile rewrites those files.
+func (s *site) changeNATSFile(pattern, text string, change func(content []byte, at int) []byte) {
+	s.t.Helper()
+	files := s.natsFilesWith(pattern, text)
+	if len(files) == 0 {
+		s.t.Fatalf("no %s of %s contains %q", pattern, s.node(), text)
+	}
+	for file, content := range files {
+		if err := os.WriteFile(file, change(content, bytes.Index(content, []byte(text))), 0o600); err != nil {
+			s.t.Fatal(err)
+		}
 	}
 }
 
@@ -182,4 +192,37 @@ func TestStoresDeletedUnderRunningNodesAreCopiedAgain(t *testing.T) {
 	if !c.owner(clusterImage, c.nodes...).hasBlock(clusterImage) {
 		t.Error("the flushed block is lost")
 	}
+}
+
+// Both damaged nodes have to vote, so neither can replace its whole store.
+func TestTwoNodesWithDifferentDamagedJournalsHeal(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	c, _ := threeMasters(t)
+	const second = "vms/web"
+	c.nodes[0].createImage(second+"/disk", "8MiB")
+	c.keepThrice(second)
+	damagedAt := map[string]*site{clusterDirectory: c.nodes[0], second: c.nodes[2]}
+	textOf := func(directory string) string { return "a write to " + directory }
+	for directory := range damagedAt {
+		c.owner(directory+"/disk", c.nodes...).put(directory+"/disk", 0, textBlock(textOf(directory)))
+		c.awaitWhole(directory)
+	}
+	for _, n := range c.nodes {
+		n.terminate()
+	}
+	const journalBlocks = "TIDEMARK/streams/JOURNAL*/msgs/*.blk"
+	for directory, n := range damagedAt {
+		n.changeNATSFile(journalBlocks, textOf(directory), flipBitAt)
+	}
+	c.start(c.nodes...)
+	for directory, n := range damagedAt {
+		c.awaitWhole(directory)
+		n.demandHolds(directory+"/disk", textOf(directory))
+		await(t, waitTimeout, n.node()+" has the record again", func() error {
+			return unless(len(n.natsFilesWith(journalBlocks, textOf(directory))) > 0, "no journal has it")
+		})
+	}
+	c.nodes[1].kill()
+	c.flushBlock(c.but(c.nodes[1])...)
 }
