@@ -244,8 +244,16 @@ func TestDeviceLosesItsOldContent(t *testing.T) {
 	f, err := os.OpenFile(name, os.O_WRONLY, 0)
 	check(t, err)
 	defer f.Close()
-	target := &Target{w: f, file: f, holes: punched, cfg: TargetConfig{Advanced: func(uint64) {}}}
+	target := &Target{w: f, file: f, holes: punched, capacity: 3 << 20, cfg: TargetConfig{Advanced: func(uint64) {}}}
 	check(t, target.Write(t.Context(), disk, 0))
 	check(t, target.Commit(t.Context(), uint64(len(disk))))
 	holds(t, name, append(disk, ones[len(disk):]...))
+}
+
+func TestImageThatOutgrowsItsDeviceIsRefused(t *testing.T) {
+	f, err := os.OpenFile(fileWith(t, sampleDisk()), os.O_WRONLY, 0)
+	check(t, err)
+	target := &Target{w: f, file: f, owned: f, holes: punched, capacity: 3 << 20, cfg: TargetConfig{Advanced: func(uint64) {}}}
+	defer target.Close()
+	refused(t, target.Commit(t.Context(), 4<<20), fault.Usage, "the device has 3145728 bytes")
 }

@@ -4,5 +4,9 @@
 // guest can write any header into a raw disk, and so name a file of the host. qemu-img reads the other formats. It
 // opens some of the files that a header names even to describe the disk, so this package looks for such names first.
 //
+// qemu reads zeroes beyond the end of a file, and `qemu-img check` looks at neither backing files nor flat extents, and
+// passes a file that ends within a table or a cluster. So a [Conversion] follows the tables of every file itself, and
+// refuses one that ends before something that they point to. It warns where nothing records a file's length.
+//
 // A [Target] gets a raw disk. Both leave out zeroes where they can.
 package diskfile

@@ -2,7 +2,6 @@ package diskfile
 
 import (
 	"bytes"
-	"encoding/binary"
 	"regexp"
 	"slices"
 	"strings"
@@ -50,7 +49,7 @@ const (
 	vmdkMagic = "KDMV"
 )
 
-// header is the start of a file.
+// header is the start of a file, or another structure in it.
 type header []byte
 
 // field returns n bytes from an offset. Beyond the end of the file they are zeroes, as they are for qemu.
@@ -73,7 +72,7 @@ func (h header) format() Format {
 	switch {
 	case h.has(0, "QFI\xfb"):
 		return QCOW2
-	case h.has(0, vmdkMagic), h.has(0, "COWD"), vmdkDescriptor.Match(text):
+	case h.has(0, vmdkMagic), h.has(0, vmfsSparseMagic), vmdkDescriptor.Match(text):
 		return VMDK
 	case h.has(0, "vhdxfile"):
 		return VHDX
@@ -119,17 +118,13 @@ func (h header) packing() (packing, bool) {
 // otherFile says what the header of a file in a format names outside that file, or returns "". qemu refuses a vhdx or
 // vdi file that has a parent, and does not open that.
 func (h header) otherFile(f Format) string {
-	const (
-		qcow2DataFile  = 1 << 2 // among the incompatible features, from version 3 on
-		qedBackingFile = 1 << 0 // among the features
-	)
-	big, little := binary.BigEndian, binary.LittleEndian
+	const qedBackingFile = 1 << 0 // among the features
 	switch {
-	case f == QCOW2 && big.Uint64(h.field(8, 8)) != 0, f == QED && little.Uint64(h.field(16, 8))&qedBackingFile != 0:
+	case f == QCOW2 && h.be64(8) != 0, f == QED && h.le64(16)&qedBackingFile != 0:
 		return "a backing file"
-	case f == QCOW2 && big.Uint32(h.field(4, 4)) >= 3 && big.Uint64(h.field(72, 8))&qcow2DataFile != 0:
+	case f == QCOW2 && h.hasQCOW2Feature(qcow2DataFile):
 		return "an external data file"
-	case f == VMDK && (!h.has(0, vmdkMagic) || little.Uint64(h.field(12, 8)) == 0): // without a capacity, its descriptor counts
+	case f == VMDK && (!h.has(0, vmdkMagic) || h.le64(12) == 0): // without a capacity, its descriptor counts
 		return "other files as its extents"
 	case f == VMDK && bytes.Contains(h.field(sectorBytes, 20*sectorBytes), []byte("parentFileNameHint")):
 		return "a parent file"
@@ -137,24 +132,14 @@ func (h header) otherFile(f Format) string {
 	return ""
 }
 
-// lengthMin returns the least length of a whole file, for the format in which qemu-img does not check it.
-func (h header) lengthMin(f Format) uint64 {
-	const dataOffset, blockSize, blocksAllocated = 0x158, 0x178, 0x184
-	if f != VDI {
-		return 0
-	}
-	number := func(offset int) uint64 { return uint64(binary.LittleEndian.Uint32(h.field(offset, 4))) }
-	return number(dataOffset) + number(blocksAllocated)*number(blockSize)
-}
-
 // unreadable says why qemu-img cannot read the disk of a file in a format, or would read it wrongly. It returns "" if
 // the header shows no such cause.
 func (h header) unreadable(f Format) string {
 	const vpcDifferencing = 4
 	switch {
-	case f == QCOW2 && binary.BigEndian.Uint32(h.field(32, 4)) != 0:
+	case f == QCOW2 && h.be32(32) != 0:
 		return "is encrypted: convert it with qemu-img and its secret first"
-	case f == VPC && h.has(0, vpcMagic) && binary.BigEndian.Uint32(h.field(60, 4)) == vpcDifferencing:
+	case f == VPC && h.has(0, vpcMagic) && h.be32(60) == vpcDifferencing:
 		return "holds only the differences to a parent, which qemu-img would take for zeroes: merge the two first"
 	}
 	return ""

@@ -21,10 +21,13 @@ import (
 
 // Conversion reads the disk in a source that is not raw, with qemu-img.
 type Conversion struct {
-	source  *Source
-	format  Format
-	program string
-	size    uint64
+	source      *Source
+	program     string
+	allowOthers bool
+	layers      []layer   // the source, and then its backing files
+	others      []*Source // all backing files, data files and extents
+	size        uint64
+	warnings    []string
 }
 
 // ConversionConfig describes a conversion.
@@ -60,43 +63,68 @@ func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conve
 			return nil, err
 		}
 	}
-	c := &Conversion{source: s, format: cfg.Format, program: program}
-	if err := c.readSize(ctx); err != nil {
+	c := &Conversion{source: s, program: program, allowOthers: cfg.AllowOtherFiles}
+	if err := c.readChain(ctx, layer{s, cfg.Format}); err != nil {
 		return nil, err
 	}
-	return c, c.checkWhole(ctx)
+	for i := range c.layers {
+		if err := c.checkConsistent(ctx, c.layers[i:]); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
 }
 
 func (s *Source) checkHeader(cfg ConversionConfig) error {
-	if shown := s.shownFormat(); shown != cfg.Format {
+	if shown := s.shownFormat(); shown == Raw && cfg.Format == VPC {
+		return fault.New(fault.Usage, "%s is not a vpc file, or has lost its end with the footer; if it is whole, it looks like --format raw", s)
+	} else if shown != cfg.Format {
 		return fault.New(fault.Usage, "%s is not a %s file; it looks like --format %s", s, cfg.Format, shown)
 	}
 	if why := s.head.unreadable(cfg.Format); why != "" {
 		return fault.New(fault.Usage, "%s %s", s, why)
 	}
 	if other := s.head.otherFile(cfg.Format); other != "" && !cfg.AllowOtherFiles {
-		return fault.New(fault.Usage, "%s names %s, and so could copy any file of this host into the image: if you trust it, add --allow-other-files", s, other)
+		return s.otherFileError(other)
 	}
 	return nil
 }
 
-// command returns a command of qemu-img for the source. rest follows the source's name.
+func (s *Source) otherFileError(other string) error {
+	return fault.New(fault.Usage, "%s names %s, and so could copy any file of this host into the image: if you trust it, add --allow-other-files", s, other)
+}
+
+// command returns a command of qemu-img for the first layer of a chain. rest follows that layer's name.
 //
 // qemu-img gets the open file, because its name may lead to one with another header by now. It gets the name only to
 // find the other files that the user has allowed.
-func (c *Conversion) command(ctx context.Context, words string, rest ...string) *exec.Cmd {
-	path := stdinPath
-	if c.source.head.otherFile(c.format) != "" {
-		path = c.source.path
+func (c *Conversion) command(ctx context.Context, chain []layer, words string, rest ...string) *exec.Cmd {
+	top, path := chain[0], stdinPath
+	if top.source != c.source || top.source.head.otherFile(top.format) != "" {
+		path = top.source.path
 	}
-	args := append(strings.Fields(words), "-f", string(c.format), path)
+	args := append(strings.Fields(words), "--image-opts", imageOptions(chain, path))
 	cmd := exec.CommandContext(ctx, c.program, append(args, rest...)...)
-	cmd.Stdin = c.source.file
+	cmd.Stdin = top.source.file
 	return cmd
 }
 
+// imageOptions returns the options with which qemu-img opens a chain whose first layer is at path.
+func imageOptions(chain []layer, path string) string {
+	escape := strings.NewReplacer(",", ",,").Replace
+	options := "file.filename=" + escape(path)
+	if f := chain[0].format; f != "" {
+		options += ",driver=" + escape(string(f))
+	}
+	// Unless it knows the program that has made a vpc file, qemu 7.2 takes the size from the geometry, which is less.
+	if last := len(chain) - 1; chain[last].format == VPC {
+		options += "," + strings.Repeat("backing.", last) + "force_size_calc=current_size"
+	}
+	return options
+}
+
 // explain turns the failure of a command's Output into an error with qemu-img's last message.
-func (c *Conversion) explain(ctx context.Context, code fault.Code, err error) error {
+func (l layer) explain(ctx context.Context, code fault.Code, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -104,42 +132,49 @@ func (c *Conversion) explain(ctx context.Context, code fault.Code, err error) er
 		text := bytes.TrimSpace(exit.Stderr)
 		err = fmt.Errorf("%.500q", text[max(0, bytes.LastIndex(text, []byte("qemu-img: "))):]) // it may quote the file's content
 	}
-	return fault.New(code, "qemu-img cannot read %s as %s: %w", c.source, c.format, err)
+	return fault.New(code, "qemu-img cannot read %s as %s: %w", l.source, l.format, err)
 }
 
-func (c *Conversion) readSize(ctx context.Context) error {
-	out, err := c.command(ctx, "info --output=json").Output()
-	var info struct {
-		Size uint64 `json:"virtual-size"`
-	}
+// description is what qemu-img says about one layer.
+type description struct {
+	Format        Format `json:"format"`
+	Size          uint64 `json:"virtual-size"`
+	Backing       string `json:"backing-filename"`
+	BackingFormat Format `json:"backing-filename-format"`
+	Specific      struct {
+		Data struct {
+			DataFile string `json:"data-file"`
+			Extents  []struct {
+				Size uint64 `json:"virtual-size"`
+			} `json:"extents"`
+		} `json:"data"`
+	} `json:"format-specific"`
+}
+
+func (c *Conversion) describe(ctx context.Context, l layer) (d description, _ error) {
+	out, err := c.command(ctx, []layer{l}, "info --output=json").Output()
 	if err == nil {
-		err = json.Unmarshal(out, &info)
+		err = json.Unmarshal(out, &d)
 	}
-	if err == nil && info.Size == 0 {
+	if err == nil && d.Size == 0 && d.Format != Raw {
 		err = errors.New("its disk is empty")
 	}
-	if err != nil {
-		return c.explain(ctx, fault.Usage, err)
-	}
-	c.size = info.Size
-	return nil
+	return d, err
 }
 
-// checkWhole refuses a damaged file. A conversion would take the missing end of a download for zeroes.
-func (c *Conversion) checkWhole(ctx context.Context) error {
+// checkConsistent refuses the first layer of a chain if qemu-img finds errors in its tables.
+func (c *Conversion) checkConsistent(ctx context.Context, chain []layer) error {
 	const leaks, notSupported = 3, 63 // exit codes
-	if need := c.source.head.lengthMin(c.format); c.source.size < need {
-		return fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes, and its header describes %d", c.source, c.source.size, need)
-	}
-	_, err := c.command(ctx, "check -q").Output()
+	l := chain[0]
+	_, err := c.command(ctx, chain, "check -q").Output()
 	exit, exited := errors.AsType[*exec.ExitError](err)
 	switch {
 	case err == nil, exited && (exit.ExitCode() == leaks || exit.ExitCode() == notSupported):
 		return nil
 	case exited && ctx.Err() == nil && !bytes.Contains(exit.Stderr, []byte("Could not open")):
-		return fault.New(fault.Corrupt, "%s is damaged or incomplete: `qemu-img check -f %s` shows how, and may repair it with -r all", c.source, c.format)
+		return fault.New(fault.Corrupt, "%s is damaged or incomplete: `qemu-img check -f %s` shows how, and may repair it with -r all", l.source, l.format)
 	}
-	return c.explain(ctx, fault.Usage, err)
+	return l.explain(ctx, fault.Usage, err)
 }
 
 // Size returns the size of the disk in bytes.
@@ -161,14 +196,19 @@ func (c *Conversion) Copy(ctx context.Context, to nbd.Device) error {
 		_ = server.Serve(serveCtx, newSoleListener(ours)) // qemu-img reports a session that fails
 		_ = ours.Close()                                  // in case it was never accepted
 	})
-	cmd := c.command(ctx, "convert -n -W --target-is-zero --target-image-opts", "driver=nbd,server.type=fd,server.str=3,export=disk")
+	cmd := c.command(ctx, c.layers, "convert -n -W --target-is-zero --target-image-opts", "driver=nbd,server.type=fd,server.str=3,export=disk")
 	cmd.ExtraFiles = []*os.File{theirs}
 	_, err = cmd.Output()
 	_ = theirs.Close()
 	stop()
 	serving.Wait()
 	if err != nil {
-		return c.explain(ctx, fault.Internal, err)
+		return c.layers[0].explain(ctx, fault.Internal, err)
+	}
+	for _, s := range c.others {
+		if err := s.checkUnchanged(); err != nil {
+			return err
+		}
 	}
 	return c.source.checkUnchanged()
 }

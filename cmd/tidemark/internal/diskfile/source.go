@@ -44,16 +44,21 @@ func Open(ctx context.Context, name string, stdin io.Reader) (*Source, error) {
 		if err != nil {
 			return nil, fault.New(fault.Usage, "%w", err)
 		}
-		s = &Source{name: name, path: name, stream: f, opened: []*os.File{f}}
-		if !filepath.IsAbs(name) { // so that it looks like neither an option nor one of qemu's protocols
-			s.path = "./" + name
-		}
+		s = &Source{name: name, path: plainPath(name), stream: f, opened: []*os.File{f}}
 	}
 	if err := s.readHead(ctx); err != nil {
 		s.Close()
 		return nil, fault.New(fault.Usage, "%s: %w", s.name, fileio.WithoutPath(err))
 	}
 	return s, nil
+}
+
+// plainPath returns a path that looks like neither an option nor one of qemu's protocols.
+func plainPath(name string) string {
+	if filepath.IsAbs(name) || strings.HasPrefix(name, "./") {
+		return name
+	}
+	return "./" + name
 }
 
 func (s *Source) readHead(ctx context.Context) error {
@@ -94,6 +99,10 @@ func (s *Source) useFile(f *os.File) error {
 	size, err := f.Seek(0, io.SeekEnd) // Stat has no size for a device
 	s.stream, s.file, s.size = nil, f, uint64(size)
 	return errors.Join(err, unix.Fstat(int(f.Fd()), &s.stat))
+}
+
+func (s *Source) isSameFile(other *Source) bool {
+	return s.stat.Dev == other.stat.Dev && s.stat.Ino == other.stat.Ino
 }
 
 func isBlockDevice(info fs.FileInfo) bool { return info.Mode().Type() == fs.ModeDevice }

@@ -35,6 +35,8 @@ type Target struct {
 	file  *os.File // nil unless w can be synced
 	holes holeKind
 	owned io.Closer
+	// capacity is the size of a device whose holes are punched.
+	capacity uint64
 	// path is the name that the file gets when it is complete. It is empty unless the file is temporary.
 	path string
 	cfg  TargetConfig
@@ -165,11 +167,19 @@ func (t *Target) use(w io.Writer) error {
 	}
 	t.holes = punched
 	size, err := f.Seek(0, io.SeekEnd)
-	if err == nil && uint64(size) < t.cfg.Size {
-		return fmt.Errorf("the device has %d bytes, and the image %d", size, t.cfg.Size)
+	if err == nil {
+		t.capacity = uint64(size)
+		err = t.checkFits(t.cfg.Size)
 	}
 	_, rewindErr := f.Seek(0, io.SeekStart)
 	return errors.Join(err, rewindErr)
+}
+
+func (t *Target) checkFits(size uint64) error {
+	if t.holes == punched && t.capacity < size {
+		return fmt.Errorf("the device has %d bytes, and the image %d", t.capacity, size)
+	}
+	return nil
 }
 
 // String returns the target's name for messages.
@@ -231,6 +241,10 @@ func (t *Target) zeroUpTo(ctx context.Context, end uint64) error {
 
 // Commit writes the zeroes at the end of a disk of a size, and syncs the target. A file then gets its name.
 func (t *Target) Commit(ctx context.Context, size uint64) error {
+	// The image may have grown before its snapshot was taken, and Linux ends a hole at a device's end without an error.
+	if err := t.checkFits(size); err != nil {
+		return t.explain(fault.Usage, err)
+	}
 	err := t.zeroUpTo(ctx, size)
 	if err == nil && t.file != nil {
 		err = t.file.Sync()

@@ -1,0 +1,142 @@
+package diskfile
+
+import (
+	"bytes"
+	"fmt"
+	"math"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+const (
+	// descriptorBytesMax is as much of a descriptor as qemu reads.
+	descriptorBytesMax = 1 << 20
+	// esxTableEntries is the size of a grain table in vmfsSparse and seSparse files.
+	esxTableEntries = 4096
+
+	vmfsSparseMagic = "COWD"
+	seSparseMagic   = "\xbe\xba\xfe\xca\x00\x00\x00\x00"
+)
+
+var (
+	// extentLine matches each line of a descriptor that stands for a part of the disk.
+	extentLine = regexp.MustCompile(`(?m)^[ \t]*(RW|RDONLY|NOACCESS)\b.*`)
+	// readableExtent matches those that qemu reads. It skips the others, and so moves the rest of the disk forward.
+	readableExtent = regexp.MustCompile(`^\s*RW\s+(\d{1,16})\s+(FLAT|VMFS|SPARSE|VMFSSPARSE|SESPARSE)\s+"([^"]+)"\s*(\d{0,16})`)
+)
+
+// extent is a part of a vmdk disk in a file of its own.
+type extent struct {
+	file         string
+	flat         bool
+	offset, size uint64 // in bytes; only a flat extent has an offset in its file
+}
+
+// parseExtents returns the extents that a descriptor lists.
+func parseExtents(descriptor string) (extents []extent, _ error) {
+	for _, line := range extentLine.FindAllString(descriptor, -1) {
+		m := readableExtent.FindStringSubmatch(line)
+		if m == nil {
+			return nil, fmt.Errorf("qemu-img would leave out the extent %.200q: it reads only complete lines with RW and a file", strings.TrimSpace(line))
+		}
+		sectors, _ := strconv.ParseUint(m[1], 10, 64) // the pattern has checked both
+		offset, _ := strconv.ParseUint("0"+m[4], 10, 64)
+		extents = append(extents, extent{m[3], m[2] == "FLAT" || m[2] == "VMFS", offset * sectorBytes, sectors * sectorBytes})
+	}
+	return extents, nil
+}
+
+// mayLackExtents reports whether the descriptor of a split disk lacks the disk database, which follows the extents. It
+// may be cut between two lines, or written by hand.
+func mayLackExtents(descriptor string) bool {
+	return strings.Contains(descriptor, `"twoGbMaxExtent`) && !strings.Contains(descriptor, "#DDB") && !strings.Contains(descriptor, "\nddb.")
+}
+
+// isOwnExtent reports whether a vmdk file holds its disk itself. Without a capacity, its descriptor counts.
+func (h header) isOwnExtent() bool {
+	return h.has(0, vmfsSparseMagic) || h.has(0, vmdkMagic) && h.le64(12) != 0
+}
+
+// descriptor returns the text of a vmdk file that is not its own extent.
+func (l *lengthCheck) descriptor() string {
+	const descriptorSector = 28
+	at := uint64(0)
+	if h := l.source.head; h.has(0, vmdkMagic) {
+		at = min(h.le64(descriptorSector)*sectorBytes, l.source.size)
+	}
+	text, _, _ := bytes.Cut(l.read("descriptor", at, min(l.source.size-at, descriptorBytesMax)), []byte{0})
+	return string(text)
+}
+
+func (l *lengthCheck) extent(e extent) {
+	if e.flat {
+		l.need("part of the disk", e.offset, e.size)
+		return
+	}
+	switch h := l.read("header", 0, sectorBytes); {
+	case h.has(0, vmdkMagic):
+		l.hostedSparse(h)
+	case h.has(0, vmfsSparseMagic):
+		const capacity, grainSize, directory = 12, 16, 20
+		at, n := l.lastGrain(division{h.le32(capacity) * sectorBytes, h.le32(grainSize) * sectorBytes}, h.le32(directory), esxTableEntries)
+		l.need("data", at, n)
+	case h.has(0, seSparseMagic):
+		l.seSparse(h)
+	}
+}
+
+func (l *lengthCheck) hostedSparse(h header) {
+	const (
+		flags, capacity, grainSize, tableEntries, directory, overhead, compression = 8, 12, 20, 44, 56, 64, 77
+		hasMarkers, markerBytes                                                    = 1 << 17, 12
+	)
+	if h.le64(directory) == math.MaxUint64 { // a stream ends with the real header and an end marker
+		sectors := division{l.source.size, sectorBytes}.pieces()
+		if h = l.read("footer", (max(sectors, 3)-2)*sectorBytes, sectorBytes); !h.has(0, vmdkMagic) {
+			l.need("footer", l.source.size, 1)
+		}
+	}
+	l.need("tables", 0, h.le64(overhead)*sectorBytes)
+	at, n := l.lastGrain(division{h.le64(capacity) * sectorBytes, h.le64(grainSize) * sectorBytes}, h.le64(directory), h.le32(tableEntries))
+	switch {
+	case n == 0, h.has(compression, "\x00"):
+	case h.le32(flags)&hasMarkers != 0:
+		n = markerBytes + l.read("data", at, markerBytes).le32(8)
+	default: // its length is not stored, but qemu verifies its checksum
+		n = 1
+	}
+	l.need("data", at, n)
+}
+
+// lastGrain returns the offset and the uncompressed length of the grain that lies last in the file.
+func (l *lengthCheck) lastGrain(disk division, directorySector, entries uint64) (at, n uint64) {
+	const zeroed = 1 // in place of a sector
+	for i, table := range l.table(directorySector*sectorBytes, disk.tables(entries), 4) {
+		if table.le32(0) <= zeroed {
+			continue
+		}
+		for j, grain := range l.table(table.le32(0)*sectorBytes, min(entries, disk.pieces()-i*entries), 4) {
+			if sector := grain.le32(0); sector > zeroed && sector*sectorBytes > at {
+				at, n = sector*sectorBytes, disk.bytesOf(i*entries+j)
+			}
+		}
+	}
+	return at, n
+}
+
+func (l *lengthCheck) seSparse(h header) {
+	const capacity, grainSize, directory, tables, grains, allocated = 16, 24, 128, 144, 192, 3
+	disk := division{h.le64(capacity) * sectorBytes, h.le64(grainSize) * sectorBytes}
+	for i, table := range l.table(h.le64(directory)*sectorBytes, disk.tables(esxTableEntries), 8) {
+		if table.le64(0) == 0 {
+			continue
+		}
+		for j, grain := range l.table(h.le64(tables)*sectorBytes+table.le32(0)*esxTableEntries*8, esxTableEntries, 8) {
+			if e := grain.le64(0); e>>60 == allocated {
+				number := e&(1<<48-1)<<12 | e>>48&(1<<12-1) // its low 12 bits are stored above the others
+				l.need("data", h.le64(grains)*sectorBytes+number*disk.unit, disk.bytesOf(i*esxTableEntries+j))
+			}
+		}
+	}
+}
