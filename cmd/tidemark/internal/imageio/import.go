@@ -109,6 +109,10 @@ func (i *importer) inspect(ctx context.Context, o ImportOptions) (size uint64, e
 		if err != nil {
 			return 0, err
 		}
+		for _, warning := range i.conversion.Warnings() {
+			i.bar.End()
+			i.Console.Warn(warning)
+		}
 		return i.conversion.Size(), nil
 	}
 	return cmp.Or(i.source.Size(), pipeStartBytes), err
