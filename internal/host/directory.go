@@ -1,7 +1,6 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -374,8 +373,11 @@ const AnotherPrimary = "another site has become primary"
 // Discard is Drop for content that users may miss. It logs and emits an event if there was any.
 func (l Local) Discard(ctx context.Context, why string) error {
 	exists, err := l.Exists()
+	if err != nil {
+		return err
+	}
 	_, stateErr := l.dir.Service.Bus.State(ctx, l.Stream)
-	if err = cmp.Or(err, l.Drop(ctx)); err == nil && (exists || !errors.Is(stateErr, bus.ErrNotFound)) {
+	if err = l.Drop(ctx); err == nil && (exists || !errors.Is(stateErr, bus.ErrNotFound)) {
 		l.dir.Log.Warn("the content of local images was dropped", "reason", why)
 		l.dir.EmitAt("", events.LocalDropped, events.Mark{}, why)
 	}

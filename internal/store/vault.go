@@ -125,7 +125,10 @@ func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes u
 			if object, err = source.reader.CopyObject(l.ID, index, object.Data); errors.Is(err, ErrNotFound) {
 				break
 			}
-			if err = cmp.Or(err, ctx.Err(), admit(bytes)); err == nil {
+			if err = cmp.Or(err, ctx.Err()); err == nil {
+				err = admit(bytes)
+			}
+			if err == nil {
 				err = st.InstallObject(l.ID, index, object)
 			}
 			if unsaved += bytes; err == nil && unsaved >= fillCheckpointBytes {

@@ -202,7 +202,10 @@ func (n *Node) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVolume
 			return err
 		}
 		// A container that has copied the node's mounts keeps the device busy. Removing the folder unmounts such copies.
-		if err := cmp.Or(os.Remove(staging), os.Mkdir(staging, folderMode)); err != nil {
+		if err := os.Remove(staging); err != nil {
+			return err
+		}
+		if err := os.Mkdir(staging, folderMode); err != nil {
 			return err
 		}
 		return n.Host.Detach(ctx, id)

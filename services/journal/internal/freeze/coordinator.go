@@ -67,7 +67,10 @@ func (c *Coordinator) Begin(ctx context.Context, r api.SnapRequest) (_ *Freeze, 
 	if err := cmp.Or(ops.CheckName(r.Snapshot), c.checkRevision()); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(c.cfg.AwaitClients(ctx), c.cfg.Writer.AwaitSpace(ctx, diskspace.Data)); err != nil {
+	if err := c.cfg.AwaitClients(ctx); err != nil {
+		return nil, err
+	}
+	if err := c.cfg.Writer.AwaitSpace(ctx, diskspace.Data); err != nil {
 		return nil, err
 	}
 	f := &Freeze{Coordinator: c, writers: map[events.ImageID]uint64{}}
