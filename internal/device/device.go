@@ -1,6 +1,10 @@
 package device
 
-import "context"
+import (
+	"context"
+
+	"tidemark/internal/proto/deviceproto"
+)
 
 // Mapper maps images to block devices of one host. [Host] does so itself, and [Remote] asks the process that runs
 // [Serve]. Its methods may be called concurrently, also from several processes. Errors carry fault codes.
@@ -23,6 +27,9 @@ type Mapper interface {
 type Request struct {
 	Image    string `json:"image"` // POOL/DIR/IMAGE, or POOL/DIR/IMAGE@SNAPSHOT, which is always read-only
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// Wanted is the image that the name must mean. Map fails with exists if another is mapped under the name, and with
+	// split_brain if the gateway finds another. A `map serve` of release 0.3.0 ignores it, and reports no [Device.UUID].
+	Wanted deviceproto.Wanted `json:"wanted,omitzero"`
 	// Additional asks for a new device even if the image has one. The gateway refuses a second writer, unless the image is
 	// shared.
 	Additional bool `json:"additional,omitempty"`
@@ -34,6 +41,7 @@ type Request struct {
 // Device is a mapped image.
 type Device struct {
 	Image    string `json:"image"`
+	UUID     string `json:"uuid,omitempty"`     // of the image, whatever its name is now
 	Path     string `json:"device"`             // such as /dev/nbd0 or /dev/loop3; empty if a dead device is gone
 	Link     string `json:"link"`               // a symbolic link to Path, which is the same for each map of the image
 	NewName  string `json:"new_name,omitempty"` // set if the image was renamed since it was mapped

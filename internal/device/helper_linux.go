@@ -111,6 +111,10 @@ func (h *helper) start(ctx, wanted context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := r.Wanted.Check(r.Image, reply.Identity); err != nil { // a gateway of release 0.3.0 has not
+		return err
+	}
+	r.UUID = reply.Identity.UUID()
 	r.Size, r.Identity, r.State, r.Reason, r.PID = reply.Size, reply.Identity, Connected, "", os.Getpid()
 	h.record, h.imageSize = *r, r.Size
 	if r.Size == 0 {

@@ -58,7 +58,9 @@ func reusable(all []*record, req Request, gateway string) (*record, error) {
 	switch r := best(filter(all, func(r *record) bool { return r.ReadOnly == req.ReadOnly })); {
 	case r == nil:
 		return nil, fault.New(fault.Exists, "%s is mapped as %s in the other mode: unmap it first", req.Image, all[0].Path)
-	case r.NewName != "":
+	case req.Wanted.UUID != "" && req.Wanted.UUID != r.UUID:
+		return nil, fault.New(fault.Exists, "%s is image %s now, but was image %s when it was mapped as %s: unmap it first", req.Image, req.Wanted.UUID, r.UUID, r.Path)
+	case req.Wanted.UUID == "" && r.NewName != "":
 		return nil, fault.New(fault.Exists, "%s was mapped as %s, and has been renamed to %s since: unmap it first", req.Image, r.Path, r.NewName)
 	default:
 		return r, nil

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -65,7 +66,7 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 	case r != nil:
 		return r.Device, nil
 	}
-	r := &record{ID: rand.Text(), Created: time.Now(), Folder: h.State, Links: h.Links, Unattended: req.Unattended, Device: Device{
+	r := &record{ID: rand.Text(), Created: time.Now(), Folder: h.State, Links: h.Links, Unattended: req.Unattended, Wanted: req.Wanted, Device: Device{
 		Image: req.Image, Link: filepath.Join(h.Links, req.Image), ReadOnly: req.ReadOnly, Driver: h.Driver, Gateway: h.Gateway,
 		State: Waiting, Reason: "it is being mapped",
 	}}
@@ -111,24 +112,42 @@ func (h Host) startHelper(ctx context.Context, r *record, locked *os.File) (resu
 		return result, err
 	}
 	defer log.Close()
-	if err := cmp.Or(unix.Flock(int(log.Fd()), unix.LOCK_EX), r.save()); err != nil {
+	if err := unix.Flock(int(log.Fd()), unix.LOCK_EX); err != nil {
+		return result, err
+	}
+	if err := r.save(); err != nil {
 		return result, err
 	}
 	cmd := exec.Command(h.Helper[0], append(slices.Clone(h.Helper[1:]), r.Image)...) // the name is only for ps
 	cmd.Dir, cmd.Stderr, cmd.ExtraFiles, cmd.SysProcAttr = "/", log, []*os.File{locked}, &syscall.SysProcAttr{Setsid: true}
-	orders, inErr := cmd.StdinPipe()
-	reports, outErr := cmd.StdoutPipe()
-	if err := cmp.Or(inErr, outErr, cmd.Start()); err != nil {
+	orders, reports, err := startWithPipes(cmd)
+	if err != nil {
 		return result, fmt.Errorf("start the device's helper: %w", err)
 	}
 	defer func() { go cmd.Wait() }() //nolint:errcheck // it only collects the process, whenever that ends
 	err = json.NewEncoder(orders).Encode(r)
 	defer context.AfterFunc(ctx, func() { _ = orders.Close() })() // which makes the helper give up
-	if err = cmp.Or(err, json.NewDecoder(reports).Decode(&result)); err != nil {
+	if err == nil {
+		err = json.NewDecoder(reports).Decode(&result)
+	}
+	if err != nil {
 		said, _ := os.ReadFile(r.file(".log")) // it only adds to the message
 		return result, fmt.Errorf("the device's helper has ended (%w): %.500s", err, said)
 	}
 	return result, nil
+}
+
+// startWithPipes starts a command, and returns its standard input and output.
+func startWithPipes(cmd *exec.Cmd) (io.WriteCloser, io.Reader, error) {
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return nil, nil, errors.Join(err, in.Close())
+	}
+	return in, out, cmd.Start()
 }
 
 // undo removes what a failed map, or a device that is gone, has left. It does not wait for a gateway that is away, which
@@ -178,7 +197,7 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	const mayLack = "the device has failed, so the image may lack some of its writes"
 	switch {
 	case r.ReadOnly:
-	case r.State == Failed:
+	case r.State == Failed, r.State == Dead:
 		h.Log.Warn(mayLack, "image", r.Image, "reason", r.Reason)
 	case fault.CodeOf(err) == deviceproto.Ended:
 		h.Log.Warn(mayLack, "image", r.Image, "reason", err)

@@ -20,8 +20,9 @@ type record struct {
 	Folder   string               `json:"folder"` // the state folder
 	Links    string               `json:"links"`  // the folder of links
 	// Told is set once the device has failed, and has answered a request with EIO.
-	Told       bool `json:"told,omitempty"`
-	Unattended bool `json:"unattended,omitempty"` // see [Request]
+	Told       bool               `json:"told,omitempty"`
+	Unattended bool               `json:"unattended,omitempty"` // see [Request]
+	Wanted     deviceproto.Wanted `json:"wanted,omitzero"`      // likewise
 
 	formerPath string // of a dead device that is gone
 }
@@ -39,7 +40,7 @@ func (r *record) save() error {
 
 // request returns the device's message to its gateway.
 func (r *record) request(verb deviceproto.Verb) deviceproto.Request {
-	req := deviceproto.Request{Verb: verb, ID: r.ID, Image: r.Image, ReadOnly: r.ReadOnly}
+	req := deviceproto.Request{Verb: verb, ID: r.ID, Image: r.Image, ReadOnly: r.ReadOnly, Wanted: r.Wanted}
 	if verb == deviceproto.Unmap && r.Told && !r.Unattended && !r.ReadOnly {
 		req.Failed = &r.Identity
 	}

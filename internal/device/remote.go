@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"net"
 	"sync"
 	"time"
@@ -29,14 +30,15 @@ type call struct {
 }
 
 type answer struct {
-	Device  Device   `json:"device,omitzero"`
-	Devices []Device `json:"devices,omitempty"`
-	Error   *failure `json:"error,omitempty"`
+	Device   Device    `json:"device,omitzero"`
+	Devices  []Device  `json:"devices,omitempty"`
+	Error    *failure  `json:"error,omitempty"`
+	Warnings []logLine `json:"warnings,omitempty"`
 }
 
-// Serve answers the requests of [Remote] with m, until ctx ends. It closes l. Any client of l can make devices of all
+// Serve answers the requests of [Remote] with h, until ctx ends. It closes l. Any client of l can make devices of all
 // images, so only root should reach it.
-func Serve(ctx context.Context, l net.Listener, m Mapper) error {
+func Serve(ctx context.Context, l net.Listener, h Host) error {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	defer l.Close()
@@ -45,7 +47,7 @@ func Serve(ctx context.Context, l net.Listener, m Mapper) error {
 		conn, err := l.Accept()
 		switch {
 		case err == nil:
-			calls.Go(func() { serveCall(ctx, conn, m) })
+			calls.Go(func() { serveCall(ctx, conn, h) })
 		case ctx.Err() == nil:
 			return fmt.Errorf("accept requests for devices: %w", err)
 		default:
@@ -55,7 +57,7 @@ func Serve(ctx context.Context, l net.Listener, m Mapper) error {
 }
 
 // serveCall answers one call. It cancels that if the caller hangs up.
-func serveCall(ctx context.Context, conn net.Conn, m Mapper) {
+func serveCall(ctx context.Context, conn net.Conn, h Host) {
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -67,15 +69,16 @@ func serveCall(ctx context.Context, conn net.Conn, m Mapper) {
 		cancel()
 	}()
 	var a answer
+	h.Log = recordWarnings(h.Log, &a.Warnings)
 	switch {
 	case err != nil:
 		err = fault.New(fault.Usage, "read the request: %w", err)
 	case c.Map != nil:
-		a.Device, err = m.Map(ctx, *c.Map)
+		a.Device, err = h.Map(ctx, *c.Map)
 	case c.Unmap != nil:
-		err = m.Unmap(ctx, *c.Unmap)
+		err = h.Unmap(ctx, *c.Unmap)
 	case c.List:
-		a.Devices, err = m.List(ctx)
+		a.Devices, err = h.List(ctx)
 	default:
 		err = fault.New(fault.Usage, "`tidemark map serve` does not know this request: upgrade it")
 	}
@@ -88,7 +91,10 @@ func serveCall(ctx context.Context, conn net.Conn, m Mapper) {
 
 // Remote is the [Mapper] that asks `tidemark map serve`. It connects for each call, and fails with not_ready while
 // nothing listens, or if that process ends during the call.
-type Remote struct{ Socket string }
+type Remote struct {
+	Socket string
+	Log    *slog.Logger // for the warnings of its calls, which that process logs too; nil discards them
+}
 
 // Map implements [Mapper].
 func (r Remote) Map(ctx context.Context, req Request) (Device, error) {
@@ -119,6 +125,7 @@ func (r Remote) call(ctx context.Context, c call) (a answer, err error) {
 	}
 	switch {
 	case err == nil:
+		repeatWarnings(ctx, r.Log, a.Warnings)
 		return a, a.Error.err()
 	case ctx.Err() != nil:
 		return answer{}, fmt.Errorf("wait for `tidemark map serve` at %s: %w", r.Socket, ctx.Err())

@@ -29,6 +29,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/deviceproto"
 	"tidemark/internal/store/loss"
 )
 
@@ -231,6 +232,11 @@ func (c *Client) ID() events.ClientID { return c.hello.Client }
 
 // Directory returns a handle on a directory, which the caller must close. It does not wait for an owner.
 func (c *Client) Directory(ctx context.Context, name events.DirectoryName) (*Directory, error) {
+	return c.directoryWith(ctx, name, deviceproto.Wanted{})
+}
+
+// directoryWith is [Client.Directory]. If it starts a link, that attaches only to the directory of the wanted image.
+func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, wanted deviceproto.Wanted) (*Directory, error) {
 	for {
 		c.mu.Lock()
 		l := c.links[name]
@@ -240,7 +246,9 @@ func (c *Client) Directory(ctx context.Context, name events.DirectoryName) (*Dir
 			return nil, errClosed
 		case l == nil || isClosed(l.ended):
 			unreported := l.unreportedEviction()
-			l = c.startLink(linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}, func(l *link) { l.users, l.eviction = 1, unreported })
+			l = c.startLink(linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}, func(l *link) {
+				l.users, l.eviction, l.wanted = 1, unreported, wanted
+			})
 			c.mu.Unlock()
 			return &Directory{link: l}, nil
 		}

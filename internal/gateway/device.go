@@ -101,12 +101,12 @@ func (c *Client) mapImage(ctx context.Context, name events.ImageName, req device
 	defer cancel()
 	c.beginning.Store(req.ID, &cancel)
 	defer c.beginning.CompareAndDelete(req.ID, &cancel)
-	d, err := c.Directory(ctx, name.DirectoryName)
+	d, err := c.directoryWith(ctx, name.DirectoryName, req.Wanted)
 	if err != nil {
 		return nil, err
 	}
 	defer d.Close()
-	image, err := d.Open(ctx, name.Image, name.Snapshot, req.ReadOnly)
+	image, err := d.openWanted(ctx, name, req)
 	if err != nil {
 		return nil, err
 	}

@@ -35,6 +35,10 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 			reportThawed(l.conn, order.ID, errors.New("it is closing an image"))
 			return nil
 		}
+		if err := l.checkNameIsUnique(h); err != nil {
+			reportThawed(l.conn, order.ID, err)
+			return nil
+		}
 		name, users := l.state.Directory.Join(h.Name), slices.Sorted(maps.Keys(h.guests))
 		if l.mappedWriter(h) != nil {
 			if !h.shared { // only the device can write

@@ -178,6 +178,9 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	l.sessions++
 	i.hold.Size, i.hold.shared, i.cleared = opened.Size, opened.Shared, opened.Cleared
 	name := events.ImageName{DirectoryName: l.state.Directory, Image: image, Snapshot: snapshot}.String()
+	if !slices.Contains(i.hold.openedAs, image) {
+		i.hold.openedAs = append(i.hold.openedAs, image)
+	}
 	if h := i.hold; !readOnly && nbd.User(ctx) != "" {
 		if h.guests == nil {
 			h.guests = map[string]int{}
@@ -495,6 +498,10 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 	defer d.Close()
 	image, err := d.Open(ctx, name.Image, name.Snapshot, false)
 	if err != nil {
+		return nil, err
+	}
+	if err := image.checkNoGuestExpectsAnother(name.Image); err != nil {
+		_ = image.Close(ctx) // it has not written
 		return nil, err
 	}
 	return image.guarded(), nil

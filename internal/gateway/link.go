@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/deviceproto"
 	"tidemark/internal/proto/transport"
 	"tidemark/internal/store/loss"
 )
@@ -60,6 +61,9 @@ type link struct {
 	stop  context.CancelCauseFunc
 	route route  // used only by the goroutine of run
 	paths []path // one for each site; set by run
+	// wanted is the image for which the link was started. It decides between directories of one name.
+	wanted          deviceproto.Wanted
+	namesakesLogged sync.Once
 
 	mu        sync.Mutex
 	callbacks []func() // run by unlock
@@ -240,6 +244,8 @@ type hold struct {
 	mappings  int
 	writers   int // counts the sessions that have requested the right to write
 	shared    bool
+	// openedAs has the names by which sessions have opened it. Like Name, they may be another image's by now.
+	openedAs []string
 	// guests counts the writable sessions of each [nbd.User], and opens all that there have been.
 	guests map[string]int
 	opens  int

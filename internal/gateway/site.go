@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -137,7 +138,12 @@ func elect(all []candidate, name events.DirectoryName) error {
 		return !slices.ContainsFunc(primaries, func(other candidate) bool { return !c.beats(other) })
 	})
 	if i < 0 {
-		return fault.New(fault.SplitBrain, "%s is primary at %d sites, and none was promoted over the others: demote all but one", name, len(primaries))
+		var urls []string
+		for _, c := range primaries {
+			urls = append(urls, c.url)
+		}
+		return fault.New(fault.SplitBrain, "%s is primary at %d sites, and none was promoted over the others: demote all but one of %s",
+			name, len(primaries), strings.Join(urls, " and "))
 	}
 	winner := primaries[i]
 	for i, c := range all {
@@ -157,7 +163,7 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 	}
 	// The owner validates a log's state, unless a power cut has rolled that state back.
 	logIsCurrent := hasLog && served[req.State.History].Promotion <= req.State.Promotion
-	if len(l.sites) == 1 && (logIsCurrent || len(served) == 0) {
+	if len(l.sites) == 1 && (logIsCurrent || len(served) == 0 && l.wanted.UUID == "") {
 		return make([]candidate, 1), nil
 	}
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
@@ -165,8 +171,12 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 		if hasLog {
 			c.served = c.state.History == req.State.History
 		}
+		if c.err == nil && !l.wanted.IsIn(c.state.History) {
+			c.err = fault.New(fault.SplitBrain, "%s at %s is another directory than the one with image %s", name, c.url, l.wanted.UUID)
+		}
 		return c
 	})
+	l.warnOfNamesakes(name, all)
 	return all, elect(all, name)
 }
 

@@ -7,6 +7,9 @@
 package deviceproto
 
 import (
+	"crypto/sha256"
+	"fmt"
+
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 )
@@ -37,6 +40,8 @@ type Request struct {
 	ID       string `json:"id"`    // of the mapping; the helper chooses it at random
 	Image    string `json:"image"` // the name under which it is mapped
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// Wanted is the image that a Map must find. A gateway of release 0.3.0 ignores it.
+	Wanted Wanted `json:"wanted,omitzero"`
 	// Failed is set in the Unmap of a device that has returned errors since its mapping ended. A loss of that image then
 	// counts as reported.
 	Failed *Identity `json:"failed,omitempty"`
@@ -46,6 +51,37 @@ type Request struct {
 type Identity struct {
 	History string         `json:"history"`
 	Image   events.ImageID `json:"image"`
+}
+
+// UUID returns the UUID that sites show for the image, or "" for the zero value. It is derived as in package store, so
+// devices and gateways of every release have one.
+func (i Identity) UUID() string {
+	if i == (Identity{}) {
+		return ""
+	}
+	b := sha256.Sum256(fmt.Appendf(nil, "image %s %d", i.History, uint64(i.Image)))
+	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16])
+}
+
+// Wanted is an image as a site has shown it. Without a UUID it stands for whichever image has the name.
+type Wanted struct {
+	UUID  string         `json:"uuid"`
+	Image events.ImageID `json:"image"`
+}
+
+// IsIn reports whether the image belongs to the directory with a history.
+func (w Wanted) IsIn(history string) bool {
+	return w.UUID == "" || w.UUID == Identity{history, w.Image}.UUID()
+}
+
+// Check refuses another image that a gateway has found under a name.
+func (w Wanted) Check(name string, found Identity) error {
+	if w.UUID == "" || w.UUID == found.UUID() {
+		return nil
+	}
+	return fault.New(fault.SplitBrain, "%s is image %s at the gateway, but image %s is wanted: it was just renamed, or the gateway serves another site's directory of this name",
+		name, found.UUID(), w.UUID)
 }
 
 // Reply is a gateway's answer.

@@ -60,7 +60,7 @@ func (f *deviceFlags) action(c *cli, do func(ctx context.Context, m device.Mappe
 					return fault.New(fault.Usage, "--%s does not go with --socket: give it to `tidemark map serve`", name)
 				}
 			}
-			return do(ctx, device.Remote{Socket: f.socket}, args)
+			return do(ctx, device.Remote{Socket: f.socket, Log: c.Logger(slog.LevelInfo)}, args)
 		})(cmd, args)
 	}
 }

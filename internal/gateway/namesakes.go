@@ -1,0 +1,87 @@
+package gateway
+
+// This file keeps apart directories and images that have the same name, or have had it.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/deviceproto"
+	"tidemark/internal/status/hints"
+)
+
+func (l *link) identityOf(h *hold) deviceproto.Identity {
+	return deviceproto.Identity{History: l.state.History, Image: h.Image}
+}
+
+// isKnownAs reports whether a user of the hold may mean its image by a name.
+func (h *hold) isKnownAs(name string) bool {
+	return h.Snapshot == 0 && (h.Name == name || slices.Contains(h.openedAs, name))
+}
+
+// warnOfNamesakes logs that sites have unrelated directories of a name, because another gateway may choose the other.
+func (l *link) warnOfNamesakes(name events.DirectoryName, all []candidate) {
+	all = slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.state.History == "" })
+	if i := slices.IndexFunc(all, func(c candidate) bool { return c.state.History != all[0].state.History }); i >= 0 {
+		l.namesakesLogged.Do(func() {
+			l.logger.Warn("two sites have unrelated directories of one name", "directory", name.String(), "site", all[0].url, "other_site", all[i].url)
+		})
+	}
+}
+
+// openWanted opens the image of a new mapping, unless its name leads to another than the wanted one.
+func (d *Directory) openWanted(ctx context.Context, name events.ImageName, req deviceproto.Request) (*Image, error) {
+	l := d.link
+	l.mu.Lock()
+	history := l.state.History
+	l.unlock()
+	if history != "" && !req.Wanted.IsIn(history) { // an open would wait for that directory, whose site may be gone
+		return nil, fault.New(fault.SplitBrain, "this gateway still uses another directory %s (history %s) than the one with image %s: "+
+			"end its users on this host, and let the gateway reach its site; if that is gone for good, see `%s`",
+			name.DirectoryName, history, req.Wanted.UUID, hints.Command("help", "gateway", "forget"))
+	}
+	image, err := d.Open(ctx, name.Image, name.Snapshot, req.ReadOnly)
+	if err != nil {
+		return nil, err
+	}
+	l.mu.Lock()
+	found := l.identityOf(image.hold)
+	l.unlock()
+	if err := req.Wanted.Check(req.Image, found); err != nil {
+		_ = image.Close(ctx) // it has not written
+		return nil, err
+	}
+	return image, nil
+}
+
+// checkNoGuestExpectsAnother refuses a session if a guest that may be reconnecting has written to another image under its
+// name. That renews the guest's reservation, so that it cannot get through by trying for long enough.
+func (i *Image) checkNoGuestExpectsAnother(name string) error {
+	l := i.link
+	l.mu.Lock()
+	defer l.unlock()
+	for _, r := range l.reserved {
+		if h := r.hold; i.hold.Snapshot == 0 && h.Image != i.hold.Image && h.err == nil && h.isKnownAs(name) {
+			r.since = time.Now()
+			former := l.identityOf(h).UUID()
+			return fault.New(fault.Busy, "%s is image %s now, but a guest that may be reconnecting knows image %s by this name: rename that back or, if the guest is gone, run `%s`",
+				i.info.Name, l.identityOf(i.hold).UUID(), former, hints.Command("client", "clear", l.state.Directory.Join(former)))
+		}
+	}
+	return nil
+}
+
+// checkNameIsUnique refuses the freeze of an image if hooks, which get only its name, may find the user of another.
+func (l *link) checkNameIsUnique(h *hold) error {
+	for _, other := range l.holds {
+		if other != h && other.isKnownAs(h.Name) {
+			return fmt.Errorf("two images were opened as %s, and a hook cannot tell them apart: %s and %s",
+				l.state.Directory.Join(h.Name), l.identityOf(h).UUID(), l.identityOf(other).UUID())
+		}
+	}
+	return nil
+}
