@@ -24,13 +24,19 @@ func (m *lossyMapper) Map(_ context.Context, req device.Request) (device.Device,
 	return device.Device{Path: "/dev/none", State: device.Failed}, nil
 }
 
+func (m *lossyMapper) List(context.Context) ([]device.Device, error) { return nil, nil }
+
 func (m *lossyMapper) Unmap(context.Context, string) error {
 	m.refuses = m.mapped.Unattended
 	return nil
 }
 
 func TestReplacingADeviceKeepsItsLoss(t *testing.T) {
-	path, err := Host{Devices: &lossyMapper{}}.attach(t.Context(), "docker/volumes/db/disk", false)
+	h, v := Host{Devices: &lossyMapper{}}, found{Volume: Volume{ID: "docker/volumes/db/disk"}}
+	if path, err := h.attach(t.Context(), v, false); err == nil {
+		t.Errorf("it attaches the failed device %q", path)
+	}
+	path, err := h.attach(t.Context(), v, false)
 	if err == nil || !strings.Contains(err.Error(), "client clear docker/volumes/db/disk") {
 		t.Errorf("it attaches %q (%v)", path, err)
 	}

@@ -3,6 +3,7 @@ package volume
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/deviceproto"
 )
 
 // growthSnapshot has a volume as it was before its ext4 was grown unmounted.
@@ -39,41 +41,91 @@ func (h Host) Device(ctx context.Context, id ID) (device.Device, error) {
 	return all[i], nil
 }
 
-// Broken reports whether a device answers every request with an error, until it is detached.
-func Broken(d device.Device) bool { return d.State == device.Failed || d.State == device.Dead }
-
 // Attach maps a volume, and returns the path of its device. It fails with a [*device.HeldError] while another host writes
-// to the volume. It replaces a broken device, unless that is in use. After a loss of writes it fails, until an operator
+// to the volume. It replaces a stale device, unless that is in use. After a loss of writes it fails, until an operator
 // has run `client clear`.
 func (h Host) Attach(ctx context.Context, id ID, readOnly bool) (path string, _ error) {
 	v, err := h.Site.find(ctx, id)
 	if err != nil {
 		return "", err
 	}
-	if path, err = h.attach(ctx, id, readOnly); err != nil || readOnly {
+	if path, err = h.attach(ctx, v, readOnly); err != nil || readOnly {
 		return path, err
 	}
 	return path, v.endFormat(ctx) // what is written from now on is no half of a file system
 }
 
-func (h Host) attach(ctx context.Context, id ID, readOnly bool) (path string, _ error) {
-	request := device.Request{Image: string(id), ReadOnly: readOnly, Unattended: true}
-	d, err := h.Devices.Map(ctx, request)
-	if err != nil || !Broken(d) {
-		return d.Path, err
+// attach returns a working device of the very image that the site has shown.
+func (h Host) attach(ctx context.Context, v found, readOnly bool) (path string, _ error) {
+	if err := h.detachIfStale(ctx, v); err != nil {
+		return "", err
 	}
-	if err := h.Detach(ctx, id); err != nil {
-		return "", fmt.Errorf("the device of volume %s has failed (%s), and cannot be replaced: %w", id, d.Reason, err)
+	wanted := deviceproto.Wanted{UUID: v.image.UUID, Image: v.image.ID}
+	d, err := h.Devices.Map(ctx, device.Request{Image: string(v.ID), Wanted: wanted, ReadOnly: readOnly, Unattended: true})
+	if err != nil {
+		return "", err
 	}
-	d, err = h.Devices.Map(ctx, request)
-	return d.Path, err
+	if err := v.checkDevice(ctx, d); err != nil {
+		h.undoAttach(ctx, v.ID)
+		return "", err
+	}
+	return d.Path, nil
+}
+
+func (h Host) detachIfStale(ctx context.Context, v found) error {
+	d, err := h.Device(ctx, v.ID)
+	if err != nil {
+		return unless(fault.NotFound, err)
+	}
+	why := v.checkDevice(ctx, d)
+	if !errors.Is(why, ErrStale) {
+		return why
+	}
+	if err := h.Detach(ctx, v.ID); err != nil {
+		return fmt.Errorf("%w: %w", why, err)
+	}
+	return nil
+}
+
+func (h Host) undoAttach(ctx context.Context, id ID) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
+	defer cancel()
+	_ = h.Detach(ctx, id) // it is refused if the volume is mounted, here or at another path
+}
+
+// Check returns an error unless an attached volume can be given to one more user. That is [ErrStale] if it must first be
+// unmounted and detached.
+func (h Host) Check(ctx context.Context, id ID) error {
+	d, err := h.Device(ctx, id)
+	if err != nil {
+		return err
+	}
+	v, err := h.Site.find(ctx, id)
+	if err != nil {
+		return err
+	}
+	if err := v.checkDevice(ctx, d); err != nil {
+		return err
+	}
+	return checkFileSystem(id, d.Path)
 }
 
 // Detach removes a volume's device, so that another host can attach it. It fails with busy while the device is in use. A
-// volume that is not attached is no error.
+// volume that is not attached is no error. It thaws a file system that was unmounted while it was frozen.
 func (h Host) Detach(ctx context.Context, id ID) error {
 	if id.Name() == "" { // Unmap would also take the path of a device
 		return nil
+	}
+	refusal := unless(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
+	if fault.CodeOf(refusal) != fault.Busy {
+		return refusal
+	}
+	d, err := h.Device(ctx, id)
+	if err != nil {
+		return unless(fault.NotFound, err)
+	}
+	if thawed, err := thawUnmounted(d.Path); !thawed {
+		return errors.Join(refusal, err)
 	}
 	return unless(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
 }
@@ -110,19 +162,19 @@ func (h Host) Mount(ctx context.Context, id ID, target string, o MountOptions) e
 	} else if mounted {
 		return h.confirm(ctx, id, m, o)
 	}
-	if v, err := h.Site.find(ctx, id); err != nil {
-		return err
-	} else if v.Shared {
-		return fault.New(fault.Usage, "volume %s is shared, so it can be used only as a raw block device", id)
-	}
-	path, err := h.attach(ctx, id, false)
+	v, err := h.Site.find(ctx, id)
 	if err != nil {
 		return err
 	}
-	if err := h.mount(ctx, id, path, target, o); err != nil {
-		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
-		defer cancel()
-		_ = h.Detach(cleanup, id) // it is refused if the volume is mounted, here or at another path
+	if v.Shared {
+		return fault.New(fault.Usage, "volume %s is shared, so it can be used only as a raw block device", id)
+	}
+	path, err := h.attach(ctx, v, false)
+	if err != nil {
+		return err
+	}
+	if err := h.mount(ctx, v, path, target, o); err != nil {
+		h.undoAttach(ctx, id)
 		return fmt.Errorf("volume %s: %w", id, err)
 	}
 	return nil
@@ -136,11 +188,14 @@ func (h Host) confirm(ctx context.Context, id ID, m Mount, o MountOptions) error
 	}
 	switch number, err := DeviceNumber(d.Path); {
 	case Broken(d):
-		return fault.New(fault.Fenced, "the device of volume %s has failed (%s): end all that use it, so that it is unmounted", id, d.Reason)
+		return errBroken(d)
 	case err != nil || number != m.Device:
 		return fault.New(fault.Exists, "another file system than that of volume %.200s is mounted at %s", id, m.Target)
 	case o.FileSystem != "" && o.FileSystem != m.FileSystem, o.ReadOnly && !m.ReadOnly:
 		return fault.New(fault.Exists, "volume %s is mounted at %s in another way", id, m.Target)
+	}
+	if err := h.Check(ctx, id); err != nil {
+		return err
 	}
 	h.tryGrowing(id, m, d.Path)
 	return nil
@@ -163,9 +218,15 @@ func (h Host) warnNotGrown(id ID, err error) {
 }
 
 // mount does the steps of [Host.Mount] that need the right to write.
-func (h Host) mount(ctx context.Context, id ID, path, target string, o MountOptions) error {
-	v, err := h.Site.find(ctx, id) // again: until now another host could change it
+func (h Host) mount(ctx context.Context, attached found, path, target string, o MountOptions) error {
+	v, err := h.Site.find(ctx, attached.ID) // again: until now another host could change it
 	if err != nil {
+		return err
+	}
+	if v.image.UUID != attached.image.UUID {
+		return fault.New(fault.NotReady, "its name has just passed from image %s to image %s: try again", attached.image.UUID, v.image.UUID)
+	}
+	if _, err := thawUnmounted(path); err != nil {
 		return err
 	}
 	wanted := cmp.Or(o.FileSystem, v.FileSystem)
@@ -195,7 +256,10 @@ func (h Host) mount(ctx context.Context, id ID, path, target string, o MountOpti
 	if !mounted {
 		return cmp.Or(err, fmt.Errorf("mount has not mounted it with the options %q", options))
 	}
-	h.tryGrowing(id, m, path)
+	if err := checkFileSystem(v.ID, path); err != nil { // another mount namespace may have kept an aborted one
+		return errors.Join(err, Unmount(target))
+	}
+	h.tryGrowing(v.ID, m, path)
 	return nil
 }
 
@@ -245,7 +309,7 @@ func (v found) recordTime(ctx context.Context, key string) error {
 func (v found) hasNoData(ctx context.Context) (bool, error) {
 	for next := uint64(0); next < v.Size; {
 		rest := api.ByteRange{Offset: next, Length: v.Size - next}
-		m, err := call[api.DataMap](ctx, v.dir, api.ContentMap, api.ContentRequest{ContentName: api.ContentName{Image: v.image.Image}, ByteRange: rest})
+		m, err := call[api.DataMap](ctx, v.dir, api.ContentMap, api.ContentRequest{ContentName: api.ContentName{Image: v.image.UUID}, ByteRange: rest})
 		if err != nil || len(m.Data) > 0 || m.Next <= next {
 			return false, err
 		}
@@ -265,23 +329,13 @@ func (h Host) growUnmounted(ctx context.Context, v found, c content, path string
 		return err
 	}
 	if needed {
-		if err := v.dir.takeSnapshot(ctx, v.image.Image, growthSnapshot); err != nil {
+		if err := v.dir.takeSnapshot(ctx, v.image.UUID, growthSnapshot); err != nil {
 			h.warnNotGrown(v.ID, err)
 		} else if err := growUnmountedExt4(path); err != nil {
 			return fmt.Errorf("%w; the snapshot %s@%s has it as it was before", err, v.ID, growthSnapshot)
 		}
 	}
-	return v.dir.removeSnapshot(ctx, v.image.Image, growthSnapshot)
-}
-
-// mountsOf returns the mounts of the device at a path.
-func mountsOf(path string) ([]Mount, error) {
-	number, err := DeviceNumber(path)
-	if err != nil {
-		return nil, err
-	}
-	all, err := ReadMounts("self")
-	return slices.DeleteFunc(all, func(m Mount) bool { return m.Device != number }), err
+	return v.dir.removeSnapshot(ctx, v.image.UUID, growthSnapshot)
 }
 
 // Grow waits until a volume's device has the size that [Site.Expand] has given it, and grows its file system if that is
@@ -293,6 +347,9 @@ func (h Host) Grow(ctx context.Context, id ID) (size uint64, _ error) {
 	}
 	d, err := repeat(ctx, func() (device.Device, error) {
 		d, err := h.Device(ctx, id)
+		if err == nil {
+			err = v.checkDevice(ctx, d)
+		}
 		if err == nil && d.Size < v.Size {
 			err = fault.New(fault.NotReady, "the device of volume %s has %d of its %d bytes, and is %s", id, d.Size, v.Size, d.State)
 		}

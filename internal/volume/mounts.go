@@ -85,6 +85,16 @@ func MountAt(path string) (_ Mount, ok bool, _ error) {
 	return Mount{}, false, err
 }
 
+// mountsOf returns the mounts of the device at a path.
+func mountsOf(path string) ([]Mount, error) {
+	number, err := DeviceNumber(path)
+	if err != nil {
+		return nil, err
+	}
+	all, err := ReadMounts("self")
+	return slices.DeleteFunc(all, func(m Mount) bool { return m.Device != number }), err
+}
+
 // Unmount unmounts whatever is mounted at a path, and leaves the path. Nothing to unmount is no error.
 func Unmount(target string) error {
 	for {

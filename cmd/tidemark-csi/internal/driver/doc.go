@@ -17,6 +17,9 @@
 // open nor, if it is read-only, prevents writes. So the driver never removes a device that is published, and maps the
 // device itself read-only for a pod that may only read.
 //
+// Each new pod's volume is checked first. A stale one ([volume.ErrStale]) is refused while other pods have it, and is
+// otherwise staged anew.
+//
 // # Files
 //
 //	services    server.go controller.go snapshots.go node.go

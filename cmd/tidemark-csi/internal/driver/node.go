@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"time"
@@ -107,6 +108,9 @@ func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequ
 	}
 	return &csi.NodeStageVolumeResponse{}, n.change(ctx, req.GetVolumeId(), func(ctx context.Context, id volume.ID) error {
 		err := n.stage(ctx, id, a, req.GetStagingTargetPath())
+		if errors.Is(err, volume.ErrStale) {
+			err = n.restage(ctx, id, a, req.GetStagingTargetPath(), err)
+		}
 		if err == nil || fault.CodeOf(err) == fault.Exists {
 			return err
 		}
@@ -137,6 +141,16 @@ func (n *Node) stage(ctx context.Context, id volume.ID, a access, staging string
 	}
 	_, err = n.mapAs(ctx, id, a.readOnly)
 	return err
+}
+
+// restage replaces a stale staging, unless a pod still has it. The kubelet does not unstage a volume while a new pod
+// waits for it.
+func (n *Node) restage(ctx context.Context, id volume.ID, a access, staging string, why error) error {
+	if err := n.unstage(ctx, id, staging); err != nil {
+		return fmt.Errorf("%w: %w", why, err)
+	}
+	n.Host.Log.Warn("a volume is staged anew", "volume", id, "why", why)
+	return n.stage(ctx, id, a, staging)
 }
 
 // fenced calls attach, and again after it has taken the volume from a node that is gone.
@@ -185,31 +199,35 @@ func (n *Node) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVolume
 		return nil, err
 	}
 	return &csi.NodeUnstageVolumeResponse{}, n.change(ctx, req.GetVolumeId(), func(ctx context.Context, id volume.ID) error {
-		d, mounts, err := n.publications(ctx, id)
-		if unlessMissing(err) != nil {
-			return err
-		}
-		if _, others := split(mounts, staging); len(others) > 0 {
-			return fault.New(fault.Busy, "volume %s is still published at %s", id, others[0].Target)
-		}
-		if err := n.Host.EndRequests(ctx, d); err != nil {
-			return err
-		}
-		if err := volume.Unmount(staging); err != nil {
-			return err
-		}
-		if err := n.Host.Detach(ctx, id); fault.CodeOf(err) != fault.Busy {
-			return err
-		}
-		// A container that has copied the node's mounts keeps the device busy. Removing the folder unmounts such copies.
-		if err := os.Remove(staging); err != nil {
-			return err
-		}
-		if err := os.Mkdir(staging, folderMode); err != nil {
-			return err
-		}
-		return n.Host.Detach(ctx, id)
+		return n.unstage(ctx, id, staging)
 	})
+}
+
+func (n *Node) unstage(ctx context.Context, id volume.ID, staging string) error {
+	d, mounts, err := n.publications(ctx, id)
+	if unlessMissing(err) != nil {
+		return err
+	}
+	if _, others := split(mounts, staging); len(others) > 0 {
+		return fault.New(fault.Busy, "volume %s is still published at %s", id, others[0].Target)
+	}
+	if err := n.Host.EndRequests(ctx, d); err != nil {
+		return err
+	}
+	if err := volume.Unmount(staging); err != nil {
+		return err
+	}
+	if err := n.Host.Detach(ctx, id); fault.CodeOf(err) != fault.Busy {
+		return err
+	}
+	// A container that has copied the node's mounts keeps the device busy. Removing the folder unmounts such copies.
+	if err := os.Remove(staging); err != nil {
+		return err
+	}
+	if err := os.Mkdir(staging, folderMode); err != nil {
+		return err
+	}
+	return n.Host.Detach(ctx, id)
 }
 
 // NodePublishVolume binds a staged volume to a pod's path.
@@ -234,7 +252,7 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 	readOnly := a.readOnly || staged != nil && staged.ReadOnly // by a mount option
 	switch {
 	case staging == "" || !a.block && staged == nil: // a bind would give the pod a folder of the node's own disk
-		return status.Errorf(codes.FailedPrecondition, "volume %s is not staged at %q", id, staging)
+		return status.Errorf(codes.FailedPrecondition, "volume %s is not staged at %q: delete its pods at this node, so that the kubelet stages it again", id, staging)
 	case published != nil && published.ReadOnly == readOnly:
 		return nil
 	case published != nil:
@@ -247,8 +265,18 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 			return err
 		}
 		return bind(path, target, readOnly)
-	case volume.Broken(d):
-		return fault.New(fault.Busy, "the device of volume %s has failed (%s): stop all of its pods at this node", id, d.Reason)
+	}
+	err = n.Host.Check(ctx, id)
+	switch {
+	case len(others) > 0:
+	case errors.Is(err, volume.ErrStale):
+		err = n.restage(ctx, id, a, staging, err)
+	case err == nil: // the last pod may have left it frozen
+		err = volume.Thaw(staging)
+	}
+	switch {
+	case err != nil:
+		return err
 	case a.block && d.ReadOnly != readOnly:
 		return fault.New(fault.Busy, "the pods of a node use raw volume %s either all read-only, or all writable", id)
 	case a.block:

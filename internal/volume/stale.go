@@ -1,0 +1,60 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/device"
+)
+
+// ErrStale is the cause of the refusal of a volume whose device or file system on this host has failed, or belongs to
+// another image. Attaching the volume anew cures it.
+var ErrStale = errors.New("stop all that use it on this host, so that it is attached anew")
+
+// Broken reports whether a device answers every request with an error, until it is detached.
+func Broken(d device.Device) bool { return d.State == device.Failed || d.State == device.Dead }
+
+func errBroken(d device.Device) error {
+	return fault.New(fault.Busy, "the device of volume %s has failed (%s): %w", d.Image, d.Reason, ErrStale)
+}
+
+// checkDevice returns [ErrStale] unless a device works, and is that of the volume's image.
+func (v found) checkDevice(ctx context.Context, d device.Device) error {
+	switch {
+	case Broken(d):
+		return errBroken(d)
+	case d.UUID == v.image.UUID:
+		return nil
+	case d.UUID == "":
+		if may, err := v.mayHaveDevice(ctx, d); may || err != nil {
+			return err
+		}
+	}
+	other := cmp.Or(d.UUID, "of the same name")
+	if d.NewName != "" {
+		other += ", since renamed to " + d.NewName
+	}
+	return fault.New(fault.Busy, "volume %s is image %s, but %s has another image (%s): %w", v.ID, v.image.UUID, d.Path, other, ErrStale)
+}
+
+// checkFileSystem returns [ErrStale] if a device's mounted file system has given up after an error, as after an outage
+// that was longer than the gateway's patience. The device itself works again by then.
+func checkFileSystem(id ID, path string) error {
+	mounts, err := mountsOf(path)
+	i := slices.IndexFunc(mounts, func(m Mount) bool { return m.Root == "/" })
+	if i < 0 {
+		return err
+	}
+	switch err := probeFileSystem(mounts[i]); {
+	case errors.Is(err, syscall.EIO), errors.Is(err, syscall.EROFS):
+		return fault.New(fault.Busy, "the file system of volume %s has failed, and takes no more writes (%w): %w", id, err, ErrStale)
+	case err != nil:
+		return fmt.Errorf("check the file system of volume %s: %w", id, err)
+	}
+	return nil
+}
