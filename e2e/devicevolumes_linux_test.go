@@ -24,7 +24,7 @@ func TestNewContainerNeverGetsAStaleVolume(t *testing.T) {
 	_, err := h.Grow(t.Context(), id)
 	v.is(fault.Busy, err)
 	v.writeFile(container, "old")
-	v.is("", volume.Unmount(container))
+	v.is("", errors.Join(volume.Unmount(container), os.Remove(container))) // with its copies in other tests
 
 	container = h.bind(h.must("Mount", "db", "two").Mountpoint)
 	if entries, err := os.ReadDir(container); err != nil || len(entries) > 0 {
@@ -33,7 +33,7 @@ func TestNewContainerNeverGetsAStaleVolume(t *testing.T) {
 	v.writeFile(container, "new")
 	_, _ = tryTool(t, "", "mount", "-o", "remount,abort", h.path("volumes/db/fs")) // some kernels report the abort
 	h.refuses("takes no more writes", "Mount", "db")
-	v.is("", volume.Unmount(container))
+	v.is("", errors.Join(volume.Unmount(container), os.Remove(container))) // with its copies in other tests
 
 	data := h.must("Mount", "db", "three").Mountpoint
 	v.hasFile(data, "new")

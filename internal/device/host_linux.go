@@ -197,7 +197,7 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	const mayLack = "the device has failed, so the image may lack some of its writes"
 	switch {
 	case r.ReadOnly:
-	case r.State == Failed, r.State == Dead:
+	case r.State == Failed:
 		h.Log.Warn(mayLack, "image", r.Image, "reason", r.Reason)
 	case fault.CodeOf(err) == deviceproto.Ended:
 		h.Log.Warn(mayLack, "image", r.Image, "reason", err)

@@ -69,13 +69,15 @@ func serveAt(t *testing.T, socket string, serve func(context.Context, net.Listen
 
 func TestRemoteUnmapWarnsOfLostWrites(t *testing.T) {
 	h, r := deadDevice(t)
-	agree := func(context.Context, []byte) ([]byte, nbd.Device) { return []byte("{}"), nil }
-	serveAt(t, h.Gateway, nbd.New(nbd.Config{Private: agree, Log: slog.New(slog.DiscardHandler)}).Serve)
+	lossy := func(context.Context, []byte) ([]byte, nbd.Device) {
+		return []byte(`{"code": "version_mismatch", "message": "evicted"}`), nil
+	}
+	serveAt(t, h.Gateway, nbd.New(nbd.Config{Private: lossy, Log: slog.New(slog.DiscardHandler)}).Serve)
 	var said strings.Builder
 	remote := Remote{Socket: filepath.Join(h.State, "control"), Log: slog.New(slog.NewTextHandler(&said, nil))}
 	serveAt(t, remote.Socket, func(ctx context.Context, l net.Listener) error { return Serve(ctx, l, h) })
 	err := remote.Unmap(t.Context(), r.Image)
-	if err != nil || !strings.Contains(said.String(), `may lack some of its writes" image=vms/db/disk reason=`) {
+	if err != nil || !strings.Contains(said.String(), `may lack some of its writes" image=vms/db/disk reason=evicted`) {
 		t.Errorf("it says %q (%v)", &said, err)
 	}
 }

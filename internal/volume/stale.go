@@ -13,8 +13,8 @@ import (
 )
 
 // ErrStale is the cause of the refusal of a volume whose device or file system on this host has failed, or belongs to
-// another image. Attaching the volume anew cures it.
-var ErrStale = errors.New("stop all that use it on this host, so that it is attached anew")
+// another image. Attaching the volume again cures it.
+var ErrStale = errors.New("stop all that use it on this host, so that it is attached again")
 
 // Broken reports whether a device answers every request with an error, until it is detached.
 func Broken(d device.Device) bool { return d.State == device.Failed || d.State == device.Dead }
@@ -43,7 +43,7 @@ func (v found) checkDevice(ctx context.Context, d device.Device) error {
 }
 
 // checkFileSystem returns [ErrStale] if a device's mounted file system has given up after an error, as after an outage
-// that was longer than the gateway's patience. The device itself works again by then.
+// that was longer than the gateway's timeout. The device itself works again by then.
 func checkFileSystem(id ID, path string) error {
 	mounts, err := mountsOf(path)
 	i := slices.IndexFunc(mounts, func(m Mount) bool { return m.Root == "/" })

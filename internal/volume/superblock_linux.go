@@ -82,7 +82,7 @@ func thawUnmounted(device string) (thawed bool, _ error) {
 	return false, nil
 }
 
-// mountNowhere returns the descriptor of a mount without a path, which a killed process cannot leave behind.
+// mountNowhere returns the descriptor of a mount without a path, which ends with this process at the latest.
 func mountNowhere(fileSystem, device, mode string) (int, error) {
 	config, err := unix.Fsopen(fileSystem, unix.FSOPEN_CLOEXEC)
 	if err != nil {

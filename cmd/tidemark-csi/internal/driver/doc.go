@@ -18,7 +18,7 @@
 // device itself read-only for a pod that may only read.
 //
 // Each new pod's volume is checked first. A stale one ([volume.ErrStale]) is refused while other pods have it, and is
-// otherwise staged anew.
+// otherwise staged again.
 //
 // # Files
 //

@@ -149,7 +149,7 @@ func (n *Node) restage(ctx context.Context, id volume.ID, a access, staging stri
 	if err := n.unstage(ctx, id, staging); err != nil {
 		return fmt.Errorf("%w: %w", why, err)
 	}
-	n.Host.Log.Warn("a volume is staged anew", "volume", id, "why", why)
+	n.Host.Log.Warn("a volume is staged again", "volume", id, "why", why)
 	return n.stage(ctx, id, a, staging)
 }
 
