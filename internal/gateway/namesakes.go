@@ -68,8 +68,10 @@ func (i *Image) checkNoGuestExpectsAnother(name string) error {
 		if h := r.hold; i.hold.Snapshot == 0 && h.Image != i.hold.Image && h.err == nil && h.isKnownAs(name) {
 			r.since = time.Now()
 			former := l.identityOf(h).UUID()
-			return fault.New(fault.Busy, "%s is image %s now, but a guest that may be reconnecting knows image %s by this name: rename that back or, if the guest is gone, run `%s`",
+			err := fault.New(fault.Busy, "%s is image %s now, but a guest that may be reconnecting knows image %s by this name: rename that back or, if the guest is gone, run `%s`",
 				i.info.Name, l.identityOf(i.hold).UUID(), former, hints.Command("client", "clear", l.state.Directory.Join(former)))
+			l.logger.Warn("a guest is refused", "error", err) // a guest that reconnects shows no error
+			return err
 		}
 	}
 	return nil
