@@ -145,7 +145,7 @@ func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessi
 // openSession registers and opens a session on an image, in whichever journal has its content.
 func (od *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *export.Session, err error) {
 	// First, so that no move or job starts afterwards.
-	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx)})
+	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx), Name: name})
 	switch err = od.jobs.AdmitSession(image.ID(), readOnly); {
 	case err != nil:
 	case od.local.isMoving(image.ID()):

@@ -55,7 +55,8 @@ func (od *openDirectory) freezeHosts(images []events.ImageID) ([]freeze.Host, er
 // vouch for one of the images.
 func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ error) {
 	users, held := map[events.ImageID][]string{}, map[events.ImageID]bool{}
-	for _, key := range od.res.sessions.Keys() {
+	keys := od.res.sessions.Keys()
+	for _, key := range keys {
 		if key.Client != "" && !key.ReadOnly && !slices.Contains(users[key.Image], key.User) {
 			users[key.Image] = append(users[key.Image], key.User)
 		}
@@ -78,6 +79,11 @@ func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ er
 		case !open && freeze.WrittenElsewhere(od.Store.Tags(), image.ContentVersion, image.Snapshots(), od.Store.Clients().Cleared(id)):
 			return nil, fmt.Errorf("%s was last written at another node, and its writer may not have closed it: %s", name, remedy)
 		case len(users[id]) == 1:
+			for _, key := range keys {
+				if uuid := od.Store.Identity().ImageUUID; key.Client != "" && key.Name == name && key.Image != id {
+					return nil, fmt.Errorf("two images are known as %s, and a hook cannot tell them apart: %s and %s", name, uuid(id), uuid(key.Image))
+				}
+			}
 			names = append(names, name)
 		}
 	}

@@ -320,3 +320,12 @@ func TestScheduleThawsBeforeTheStoreHasItsSnapshot(t *testing.T) {
 	name := must[api.ScheduleResult](t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h"}).Snapshot
 	r.lists("a@" + name + "* b@" + name + "*")
 }
+
+func TestNoFreezeOfANameThatMeansTwoImages(t *testing.T) {
+	r := newFreezeRig(t)
+	r.guest("a")
+	r.guest("b")
+	r.do(api.ImageRename, api.ImageNameRequest{Image: "a", NewName: "old"})
+	r.do(api.ImageRename, api.ImageNameRequest{Image: "b", NewName: "a"})
+	r.refused(fault.Busy, "two images", api.SnapCreate, frozenSnapshot("a", "s"))
+}

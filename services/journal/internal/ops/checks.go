@@ -220,6 +220,7 @@ type SessionKey struct {
 	ReadOnly bool
 	Client   string // its address; empty for a command
 	User     string // identifies its program
+	Name     string // by which it was opened; empty for a snapshot
 }
 
 // Writes reports whether the session may write to an image.
