@@ -24,6 +24,7 @@
 // # Files
 //
 //	host       host.go filesystem.go
+//	           stale.go compat.go superblock*.go
 //	           mounts.go
 //	site       create.go delete.go snapshots.go site.go
 //	requests   directory.go

@@ -95,11 +95,13 @@ func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
 	}
 	host := volume.Host{Site: site, Devices: p.cfg.Devices, Log: p.cfg.Log}
 	return reply{Mountpoint: p.dataOf(id)}, p.withUsers(ctx, id, func(u *users) error {
-		if d, err := host.Device(ctx, id); err == nil && volume.Broken(d) {
+		if err := host.Check(ctx, id); errors.Is(err, volume.ErrStale) {
 			clear(u.counts) // none of them can start on it
 			if err := p.releaseIfUnused(ctx, id, u, bindMounts); err != nil {
 				return err
 			}
+		} else if err != nil && fault.CodeOf(err) != fault.NotFound {
+			return err
 		}
 		// After a failure the folder stays for a sweep, because a device may still appear.
 		if err := os.MkdirAll(p.folderOf(id), 0o700); err != nil {
