@@ -21,6 +21,10 @@ const (
 	// ext4SlackBytes is more than a group of blocks needs for its tables. ext4 leaves out a last group that has no space
 	// besides those.
 	ext4SlackBytes = 16 << 20
+	// ext4Features replaces those of the host's mke2fs.conf, which may have some that another host's kernel lacks. Linux 5.8
+	// and e2fsprogs 1.43 know all of these.
+	ext4Features = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file," +
+		"huge_file,dir_nlink,extra_isize,metadata_csum"
 	// messageBytesMax bounds the part of a tool's output that an error quotes.
 	messageBytesMax = 600
 )
@@ -31,6 +35,8 @@ type content struct {
 	zero       bool
 	// undersized is set for an ext4 that could use more of the device.
 	undersized bool
+	// needsJournal is set for an ext4 that has no journal, and has space for one once it fills the device.
+	needsJournal bool
 }
 
 // inspect flushes a device, and reads its beginning.
@@ -55,7 +61,7 @@ func inspect(device string) (content, error) {
 // making was interrupted: mkfs.ext4 writes its superblock last, and mkfs.xfs ends by clearing sb_inprogress.
 func recognise(head []byte, size uint64) content {
 	// The offsets are those of struct ext4_super_block, in Documentation/filesystems/ext4/super.rst of Linux.
-	const magic, incompat64Bit = 0xEF53, 0x80
+	const magic, compatJournal, incompatExtents, incompat64Bit = 0xEF53, 0x4, 0x40, 0x80
 	const xfsInProgress = 126 // in struct xfs_dsb
 	super := head[1024:]
 	field := func(offset int) uint64 { return uint64(binary.LittleEndian.Uint32(super[offset:])) }
@@ -68,14 +74,25 @@ func recognise(head []byte, size uint64) content {
 		return content{zero: len(bytes.Trim(head, "\x00")) == 0}
 	}
 	blocks, first, perGroup, blockSize := field(0x04), field(0x14), field(0x20), uint64(1024)<<field(0x18)
+	free := field(0x0C)
 	if field(0x60)&incompat64Bit != 0 {
+		free |= field(0x158) << 32
 		blocks |= field(0x150) << 32
 	}
 	slack := uint64(blockBytes)
 	if perGroup == 0 || (blocks-first)%perGroup == 0 {
 		slack = ext4SlackBytes
 	}
-	return content{fileSystem: Ext4, undersized: size >= blocks*blockSize+slack}
+	unjournaled := field(0x5C)&compatJournal == 0 && field(0x60)&incompatExtents != 0 // an ext2 stays what it is
+	return content{
+		fileSystem: Ext4, undersized: size >= blocks*blockSize+slack,
+		needsJournal: unjournaled && journalFits(size, (blocks-free)*blockSize),
+	}
+}
+
+// journalFits reports whether an ext4 has space for the journal that tune2fs chooses: 4 MiB, or at most an eighth of it.
+func journalFits(size, used uint64) bool {
+	return size >= journaledBytesMin && used+journaledBytesMin/2+size/8 <= size
 }
 
 // checkFormattable refuses a format that is bound to fail.
@@ -90,11 +107,13 @@ func checkFormattable(fileSystem string, size uint64) error {
 // makeFileSystem formats a device, whatever it contains, and returns when that is durable.
 func makeFileSystem(fileSystem, device string) error {
 	// Discarding would take long on a large device, and free nothing.
-	args := []string{"-q", "-F", "-b", strconv.Itoa(blockBytes), "-m", "0", "-E", "nodiscard", device}
+	args := []string{"-q", "-F", "-b", strconv.Itoa(blockBytes), "-m", "0", "-E", "nodiscard", "-O", ext4Features, device}
 	if fileSystem == XFS {
 		args = []string{"-q", "-f", "-K", device}
-		// Newer versions turn on features that a host with an older kernel cannot mount. Older ones lack the switches.
-		for _, off := range [][]string{{"-i", "nrext64=0"}, {"-n", "parent=0"}, {"-i", "exchange=0"}} {
+		// Newer versions turn on features that Linux 5.8 cannot mount. Older ones lack the switches.
+		for _, off := range [][]string{
+			{"-m", "metadir=0"}, {"-n", "parent=0"}, {"-i", "exchange=0"}, {"-i", "nrext64=0"}, {"-m", "bigtime=0"}, {"-m", "inobtcount=0"},
+		} {
 			if runTool("mkfs.xfs", slices.Concat([]string{"-N"}, off, args)...) == nil { // a dry run
 				args = slices.Concat(off, args)
 			}
@@ -131,14 +150,21 @@ func growMounted(m Mount, device string) error {
 	return runTool("resize2fs", device)
 }
 
-// growUnmountedExt4 makes an ext4 fill its device. An interruption can damage it.
+// growUnmountedExt4 makes an ext4 fill its device, and adds the journal that it was too small for. An interruption can
+// damage it.
 func growUnmountedExt4(device string) error {
 	const corrected = 1
 	var exit *exec.ExitError
 	if err := runTool("e2fsck", "-f", "-p", device); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != corrected) {
 		return err
 	}
-	return runTool("resize2fs", device)
+	if err := runTool("resize2fs", device); err != nil {
+		return err
+	}
+	if c, err := inspect(device); err != nil || !c.needsJournal {
+		return err
+	}
+	return runTool("tune2fs", "-j", device)
 }
 
 var effectiveCapabilities = regexp.MustCompile(`(?m)^CapEff:\s*([0-9a-f]+)$`)

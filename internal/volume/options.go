@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -30,6 +31,9 @@ const (
 	blockBytes  = 4096
 	// xfsBytesMin is the smallest device that mkfs.xfs accepts.
 	xfsBytesMin = 300 << 20
+	// ext4BytesMin is the smallest device that mkfs.ext4 accepts, and journaledBytesMin the smallest that it gives a journal.
+	ext4BytesMin      = 224 << 10
+	journaledBytesMin = 8 << 20
 	// mountOptionsBytesMax leaves space in an image's metadata for the rest of a [record].
 	mountOptionsBytesMax = 512
 	// scheduleName is the name of the schedule that [Options] describe.
@@ -171,12 +175,31 @@ func checkMount(fileSystem string, options []string) error {
 	if all := strings.Join(options, ","); len(all) > mountOptionsBytesMax || strings.ContainsFunc(all, unicode.IsControl) {
 		return fault.New(fault.Usage, "mount options have at most %d bytes, and no control characters", mountOptionsBytesMax)
 	}
+	for _, option := range options {
+		if slices.Contains([]string{"bind", "rbind", "move", "remount"}, option) {
+			return fault.New(fault.Usage, "no device can be mounted with the option %s", option)
+		}
+	}
 	return nil
 }
 
+// CheckMountable refuses options with which a new volume could be used only as a raw block device.
+func (o *Options) CheckMountable() error {
+	size, err := roundSize(cmp.Or(o.Size, SizeDefault))
+	return cmp.Or(err, checkFits(cmp.Or(o.FileSystem, Ext4), size), checkMount(o.FileSystem, o.MountOptions))
+}
+
+// SizeMin returns the least size at which a file system has a journal, and so survives the death of its host.
+func SizeMin(fileSystem string) uint64 {
+	if fileSystem == XFS {
+		return xfsBytesMin
+	}
+	return journaledBytesMin
+}
+
 func checkFits(fileSystem string, size uint64) error {
-	if fileSystem == XFS && size < xfsBytesMin {
-		return fault.New(fault.Usage, "%w: xfs needs at least 300 MiB", ErrSize)
+	if fileSystem == XFS && size < xfsBytesMin || fileSystem == Ext4 && size < ext4BytesMin {
+		return fault.New(fault.Usage, "%w: %s needs at least %d MiB", ErrSize, fileSystem, SizeMin(fileSystem)>>20)
 	}
 	return nil
 }
