@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"os"
@@ -362,7 +363,7 @@ func TestDockerPluginStartsBeforeItsSite(t *testing.T) {
 	s := newSite(t, "east")
 	h := &volumeHost{v: volumes{t: t, site: s, key: invited{commands: &site{}}}, dir: shortDir(t)}
 	h.startPlugin(h.path("plugin.sock"))
-	h.refuses("no NATS server answers", "Get", "db")
+	h.refuses("no NATS server answers", "Create", "db")
 	s.start()
 	h.refuses("pool", "Create", "db")
 	s.ensurePool("v")
@@ -370,8 +371,52 @@ func TestDockerPluginStartsBeforeItsSite(t *testing.T) {
 	s.terminate()
 	s.start()
 	h.must("Get", "db", "")
-	// A removal that was interrupted ends when Docker next asks for the name.
-	s.mustUnless("the directory opens", "image", "rename", "v/volumes/db/disk", "disk~deleted-1")
-	h.refuses("no volume", "Get", "db")
-	h.v.awaitDirectories()
+	h.refuses("no volume", "Get", "other")
+}
+
+func TestASmallExt4GetsItsJournalWhenItGrows(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	need(t, "dumpe2fs")
+	v := startVolumes(t)
+	h := startVolumeHost(v, "a")
+	for _, grown := range []bool{false, true} { // true: it fills its device already
+		id := v.create(fmt.Sprint(grown), "size=4M")
+		target, err := h.mount(id, volume.MountOptions{})
+		v.is("", err)
+		v.writeFile(target, "rows")
+		h.unmount(id, target)
+		_, err = v.Expand(t.Context(), id, 64<<20)
+		v.is("", err)
+		path, err := h.Attach(t.Context(), id, false)
+		v.is("", err)
+		if grown {
+			runTool(t, h.dir, "resize2fs", "-f", path)
+		}
+		_, err = h.mount(id, volume.MountOptions{})
+		v.is("", err)
+		v.hasFile(target, "rows")
+		if out := runTool(t, h.dir, "dumpe2fs", "-h", path); !contains(out, "has_journal") {
+			t.Errorf("%s has no journal", id)
+		}
+	}
+}
+
+func TestOnlyAPrimaryProvesThatAVolumeIsMissing(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := startSite(t, "east"), startSite(t, "west")
+	east.ensurePool("v")
+	west.ensurePool("v")
+	peers(t, "v", east, west)
+	atEast, atWest := volumesAt(t, east), volumesAt(t, west)
+	id := atEast.create("db", "group=shop", "size=1M")
+	west.must("mirror", "add", "v/groups/shop")
+	awaitLevel(t, east, west, "v/groups/shop")
+	for id, code := range map[volume.ID]fault.Code{id: "", id + "2": fault.NotPrimary, "v/volumes/db/disk": fault.NotFound} {
+		_, err := atWest.GetOrProveMissing(t.Context(), id)
+		atWest.is(code, err)
+	}
+	_, err := atEast.GetOrProveMissing(t.Context(), id+"2")
+	atEast.is(fault.NotFound, err)
 }

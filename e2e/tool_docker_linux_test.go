@@ -32,7 +32,17 @@ mount --make-rshared /
 echo ready
 sleep infinity & wait`
 
-func startEngine(v volumes, name string) *engine {
+// remapInit gives the user daemon a range of ids, in an /etc that only the engine sees.
+const remapInit = `mkdir /run/etc
+echo daemon:200000:65536 >/run/etc/subuid
+echo daemon:300000:65536 >/run/etc/subgid
+mount -t overlay -o lowerdir=/run/etc:/etc etc /etc
+chmod o+x "$0"`
+
+func startEngine(v volumes, name string) *engine { return startEngineWith(v, name, "") }
+
+// startEngineWith starts an engine with a value for userns-remap: none, or "daemon".
+func startEngineWith(v volumes, name, remap string) *engine {
 	t := v.t
 	e := &engine{volumeHost: startVolumeHost(v, name), t: t}
 	cgroup := "tidemark-" + filepath.Base(e.dir)
@@ -48,10 +58,13 @@ func startEngine(v volumes, name string) *engine {
 	e.first.awaitReady(t)
 	namespaces := fmt.Sprintf("/proc/%d/ns/", e.first.pid())
 	e.inside = []string{"nsenter", "--mount=" + namespaces + "mnt", "--pid=" + namespaces + "pid_for_children"}
+	if remap != "" {
+		runTool(t, e.dir, e.inside[0], slices.Concat(e.inside[1:], []string{"sh", "-ec", remapInit, e.dir})...)
+	}
 	v.is("", os.WriteFile(e.path("daemon.json"), fmt.Appendf(nil, `{
 		"data-root": %q, "deprecated-key-path": %q, "cgroup-parent": %q, "exec-opts": ["native.cgroupdriver=cgroupfs"], "storage-driver": "vfs",
-		"bridge": "none", "iptables": false, "ip-forward": false, "live-restore": true, "oom-score-adjust": 1
-	}`, e.path("docker"), e.path("key.json"), "/"+cgroup), 0o600))
+		"bridge": "none", "iptables": false, "ip-forward": false, "live-restore": true, "oom-score-adjust": 1, "userns-remap": %q
+	}`, e.path("docker"), e.path("key.json"), "/"+cgroup, remap), 0o600))
 	e.startPlugin()
 	e.startDockerd()
 	// There is no registry, so the image is made of this machine's programs.
@@ -179,4 +192,50 @@ func TestDockerMovesADatabase(t *testing.T) {
 	a.docker("rm", "writer")
 	b.docker("volume", "rm", "db")
 	v.awaitDirectories()
+}
+
+func TestDockerRemembersAVolumeThroughAnOutage(t *testing.T) {
+	sitetest.Long(t)
+	need(t, "docker", "dockerd", "sqlite3", "busybox")
+	v := startVolumes(t)
+	e := startEngine(v, "a")
+	e.docker("volume", "create", "-d", "tidemark", "--label", "team=shop", "-o", "size=32M", "db")
+	e.docker(withDatabase("--name", "stopped", "sqlite", "sh", "-c", ":")...)
+	v.site.terminate()
+	if out, err := e.try("volume", "inspect", "db"); err == nil || !contains(out, "error while checking") {
+		t.Errorf("while the site is away: %v\n%s", err, out)
+	}
+
+	// A plugin that the site refuses closes the connection at once, so Docker repeats the request, without its body.
+	e.kill("plugin", e.plugin)
+	e.v.key.commands = &site{}
+	e.startPlugin()
+	v.site.start()
+	if out, err := e.try("volume", "inspect", "db"); err == nil || !contains(e.plugin.lastWords(), "without its body") {
+		t.Errorf("without a key: %v\n%s", err, out)
+	}
+	e.kill("plugin", e.plugin)
+	e.v = v
+	e.startPlugin()
+
+	if got := e.docker("volume", "inspect", "--format", "{{.Labels}}", "db"); got != "map[team:shop]" {
+		t.Errorf("the labels are %s", got)
+	}
+	if out, err := e.try("volume", "rm", "db"); err == nil || !contains(out, "volume is in use") {
+		t.Errorf("a removal under a stopped container: %v\n%s", err, out)
+	}
+}
+
+func TestDockerWithRemappedUsersWritesToANewVolume(t *testing.T) {
+	sitetest.Long(t)
+	need(t, "docker", "dockerd", "sqlite3", "busybox")
+	e := startEngineWith(startVolumes(t), "a", "daemon")
+	run := func(script string) string { return e.docker(withDatabase("--rm", "sqlite", "sh", "-ec", script)...) }
+	const show = "busybox stat -c '%u:%g %a' /db"
+	if got := run("echo rows >/db/file; " + show + "; busybox rm /db/file; busybox chown 7:8 /db"); got != "0:0 755" {
+		t.Errorf("a new volume is %s", got)
+	}
+	if got := run(show); got != "7:8 755" {
+		t.Errorf("a volume whose owner a container has chosen is %s", got)
+	}
 }

@@ -3,7 +3,6 @@ package dockerplugin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -110,26 +109,12 @@ func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
 		if err := host.Mount(ctx, id, p.targetOf(id), volume.MountOptions{}); err != nil {
 			return err
 		}
-		if err := makeDataFolder(p.dataOf(id)); err != nil {
+		if err := makeDataFolder(p.dataOf(id), r.conn); err != nil {
 			return err
 		}
 		u.add(r.ID, time.Now())
 		return nil
 	})
-}
-
-// makeDataFolder creates the folder with the mode of Docker's own volumes. One that exists keeps its mode and owner.
-func makeDataFolder(path string) error {
-	const mode = 0o755
-	if info, err := os.Lstat(path); err == nil && !info.IsDir() {
-		return fmt.Errorf("%s is not a folder", path)
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := os.Mkdir(path, mode); err != nil {
-		return err
-	}
-	return os.Chmod(path, mode) // whatever the umask
 }
 
 func (p *Plugin) unmount(ctx context.Context, r request) (reply, error) {

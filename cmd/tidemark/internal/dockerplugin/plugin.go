@@ -4,13 +4,22 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/device"
 	"tidemark/internal/volume"
+)
+
+const (
+	// holdTimeout is how long a Get waits for the site. Docker does not repeat a request that has taken so long.
+	holdTimeout  = 30 * time.Second
+	holdInterval = 250 * time.Millisecond
 )
 
 // Config describes a plugin.
@@ -72,6 +81,12 @@ func (p *Plugin) parseOptions(given map[string]string) (volume.Options, error) {
 	case o.Group != "" || o.Shared:
 		return o, fault.New(fault.Usage, "the options group and shared are not for Docker's volumes")
 	}
+	if err := checkMountable(o); err != nil {
+		return o, err
+	}
+	if o.Size != 0 {
+		o.Size = max(o.Size, volume.SizeMin(volume.Ext4))
+	}
 	o.Pool = p.cfg.Pool
 	if o.From == "" || strings.Contains(o.From, "/") {
 		return o, nil
@@ -101,17 +116,34 @@ func (p *Plugin) remove(ctx context.Context, r request) (reply, error) {
 	})
 }
 
-func (p *Plugin) get(ctx context.Context, r request) (reply, error) {
-	site, id, err := p.locate(r.Name)
+// lookUp describes a volume. Its error is [errUnanswered] unless the volume is known not to exist.
+func (p *Plugin) lookUp(ctx context.Context, id volume.ID) (v volume.Volume, _ error) {
+	site, err := p.cfg.Connect()
 	if err != nil {
-		return reply{}, err
+		return v, fmt.Errorf("%w: %w", errUnanswered, err)
 	}
-	v, err := site.Get(ctx, id)
-	// Docker sends no further Remove for a removed volume, even if one was interrupted. A new volume may have its name.
-	if err == nil || fault.CodeOf(err) == fault.NotFound {
-		if err := site.Tidy(ctx, id); err != nil {
-			p.cfg.Log.Warn("a removed volume still takes space", "volume", id, "error", err)
-		}
+	v, err = site.GetOrProveMissing(ctx, id)
+	if err != nil && fault.CodeOf(err) != fault.NotFound {
+		return v, fmt.Errorf("%w: %w", errUnanswered, err)
+	}
+	return v, err
+}
+
+// isOutage reports whether an error may end without an operator.
+func isOutage(err error) bool {
+	return slices.Contains([]fault.Code{fault.Timeout, fault.NotReady, fault.NoQuorum, fault.Fenced}, fault.CodeOf(err))
+}
+
+// get holds the request during an outage, unless the plugin is stopping.
+func (p *Plugin) get(ctx context.Context, r request, stopping <-chan struct{}) (reply, error) {
+	id, err := p.idOf(r.Name)
+	if err != nil {
+		return reply{}, err // no volume can have that name
+	}
+	deadline := time.Now().Add(holdTimeout)
+	v, err := p.lookUp(ctx, id)
+	for isOutage(err) && time.Now().Before(deadline) && !wait.Fired(stopping) && wait.Sleep(ctx, holdInterval) {
+		v, err = p.lookUp(ctx, id)
 	}
 	if err != nil {
 		return reply{}, err

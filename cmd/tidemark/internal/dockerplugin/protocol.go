@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -21,13 +22,20 @@ const (
 	longTimeout   = 110 * time.Second
 	shortTimeout  = 50 * time.Second
 	sweepInterval = 10 * time.Second
+	// firstSweepDelay lets a container start whose Mount the previous plugin has answered just before it exited.
+	firstSweepDelay = 3 * time.Second
 )
+
+// errUnanswered is the cause of an error that Docker must not get as a reply. The plugin closes the connection instead.
+var errUnanswered = errors.New("it gets no reply")
 
 // request is the body of any of Docker's requests.
 type request struct {
 	Name string
 	ID   string // of the user of a mount
 	Opts map[string]string
+
+	conn net.Conn // on which it has arrived
 }
 
 // reply is the body of any reply. Docker takes a non-empty Err for a failure.
@@ -50,18 +58,32 @@ type description struct {
 	Status     map[string]any `json:",omitempty"`
 }
 
-// Serve answers Docker, and releases unused volumes, until ctx ends. It leaves mounted what is mounted.
+// connKey is the key of a request's connection in its context.
+type connKey struct{}
+
+// Serve answers Docker, and releases unused volumes, until ctx ends. Then it finishes the running requests, which Docker
+// cannot repeat. It leaves mounted what is mounted.
 func (p *Plugin) Serve(ctx context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
 	defer background.Wait()
 	defer cancel()
-	server := &http.Server{Handler: p.handler(), ReadHeaderTimeout: shortTimeout, BaseContext: func(net.Listener) context.Context { return ctx }}
+	server := &http.Server{
+		Handler: p.handler(ctx.Done()), ReadHeaderTimeout: shortTimeout,
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
+	}
 	background.Go(func() {
-		for p.sweep(ctx); wait.Sleep(ctx, sweepInterval); {
+		for delay := firstSweepDelay; wait.Sleep(ctx, delay); delay = sweepInterval {
 			p.sweep(ctx)
 		}
-		_ = server.Close()
+	})
+	background.Go(func() {
+		<-ctx.Done()
+		finishing, cancel := context.WithTimeout(context.WithoutCancel(ctx), longTimeout)
+		defer cancel()
+		if server.Shutdown(finishing) != nil {
+			_ = server.Close()
+		}
 	})
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
@@ -69,29 +91,45 @@ func (p *Plugin) Serve(ctx context.Context, l net.Listener) error {
 	return nil
 }
 
-func (p *Plugin) handler() http.Handler {
+// readRequest reads the body of a request, if its method has arguments.
+func readRequest(method string, body io.Reader) (in request, _ error) {
+	if method == "Plugin.Activate" || method == "VolumeDriver.Capabilities" || method == "VolumeDriver.List" {
+		return in, nil
+	}
+	switch err := json.NewDecoder(body).Decode(&in); {
+	case err == nil:
+		return in, nil
+	case errors.Is(err, io.EOF):
+		return in, fmt.Errorf("%w: Docker has repeated it without its body", errUnanswered)
+	case method == "VolumeDriver.Get":
+		return in, fmt.Errorf("%w: it is malformed: %w", errUnanswered, err)
+	default:
+		return in, fault.New(fault.Usage, "the request is malformed: %w", err)
+	}
+}
+
+func (p *Plugin) handler(stopping <-chan struct{}) http.Handler {
 	mux := http.NewServeMux()
 	on := func(method string, timeout time.Duration, f func(context.Context, request) (reply, error)) {
 		mux.HandleFunc("POST /"+method, func(w http.ResponseWriter, r *http.Request) {
 			ctx, cancel := context.WithTimeout(r.Context(), timeout)
 			defer cancel()
-			var in request
 			var out reply
-			err := json.NewDecoder(http.MaxBytesReader(w, r.Body, requestBytesMax)).Decode(&in)
-			if err == nil || errors.Is(err, io.EOF) { // some requests have no body
+			in, err := readRequest(method, http.MaxBytesReader(w, r.Body, requestBytesMax))
+			if err == nil {
+				in.conn, _ = ctx.Value(connKey{}).(net.Conn)
 				out, err = f(ctx, in)
-			} else {
-				err = fault.New(fault.Usage, "the request is malformed: %w", err)
 			}
-			if r.Context().Err() != nil { // the plugin stops: without a reply, Docker sends the request again
+			unanswered := errors.Is(err, errUnanswered)
+			if unanswered || err != nil && fault.CodeOf(err) != fault.NotFound { // Docker asks every plugin about every name
+				p.cfg.Log.Warn("a request has failed", "request", method, "volume", in.Name, "error", err)
+			}
+			if unanswered {
 				panic(http.ErrAbortHandler)
 			}
 			w.Header().Set("Content-Type", "application/vnd.docker.plugins.v1+json")
 			if err != nil {
 				out = reply{Err: strings.ReplaceAll(err.Error(), "\n", "; ")}
-				if fault.CodeOf(err) != fault.NotFound { // Docker asks every plugin about every name
-					p.cfg.Log.Warn("a request has failed", "request", method, "volume", in.Name, "error", err)
-				}
 				w.WriteHeader(http.StatusInternalServerError)
 			}
 			_ = json.NewEncoder(w).Encode(out) // it fails only if Docker has hung up
@@ -104,7 +142,7 @@ func (p *Plugin) handler() http.Handler {
 	on("VolumeDriver.Capabilities", shortTimeout, always(reply{Capabilities: &capabilities{Scope: "global"}}))
 	on("VolumeDriver.Create", longTimeout, p.create)
 	on("VolumeDriver.Remove", shortTimeout, p.remove)
-	on("VolumeDriver.Get", shortTimeout, p.get)
+	on("VolumeDriver.Get", shortTimeout, func(ctx context.Context, r request) (reply, error) { return p.get(ctx, r, stopping) })
 	on("VolumeDriver.List", shortTimeout, p.list)
 	on("VolumeDriver.Path", shortTimeout, p.path)
 	on("VolumeDriver.Mount", longTimeout, p.mount)

@@ -1,0 +1,86 @@
+package dockerplugin
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"syscall"
+)
+
+// owner is a user and a group of the host. The zero value is root.
+type owner struct{ uid, gid int }
+
+func ownerOf(info fs.FileInfo) owner {
+	if s, ok := info.Sys().(*syscall.Stat_t); ok {
+		return owner{int(s.Uid), int(s.Gid)}
+	}
+	return owner{}
+}
+
+// makeDataFolder creates the folder with the mode and owner that the Docker at the other end of a connection gives its
+// own volumes. One that has files, or another owner than root, stays as it is.
+func makeDataFolder(path string, docker net.Conn) error {
+	const mode = 0o755
+	switch info, err := os.Lstat(path); {
+	case errors.Is(err, fs.ErrNotExist):
+		if err := os.Mkdir(path, mode); err != nil {
+			return err
+		}
+		if err := os.Chmod(path, mode); err != nil { // whatever the umask
+			return err
+		}
+	case err != nil:
+		return err
+	case !info.IsDir():
+		return fmt.Errorf("%s is not a folder", path)
+	case ownerOf(info) != owner{} || !isEmpty(path):
+		return nil
+	}
+	root := containersRoot(peerProcess(docker))
+	if root == (owner{}) {
+		return nil
+	}
+	if err := os.Lchown(path, root.uid, root.gid); !errors.Is(err, syscall.EROFS) {
+		return err
+	}
+	return nil
+}
+
+func isEmpty(folder string) bool {
+	f, err := os.Open(folder)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, err = f.Readdirnames(1)
+	return errors.Is(err, io.EOF)
+}
+
+var remappedDatabase = regexp.MustCompile(`^(.*/(\d{1,10})\.(\d{1,10}))/volumes/metadata\.db$`)
+
+// containersRoot returns the ids that root has in the containers of a dockerd. The protocol does not tell them. But with
+// userns-remap, dockerd keeps its data in a folder UID.GID of that group, and always has its database of volumes open.
+func containersRoot(pid int) owner {
+	process := filepath.Join("/proc", strconv.Itoa(pid))
+	files, _ := filepath.Glob(process + "/fd/*") // the pattern is valid
+	for _, file := range files {
+		path, _ := os.Readlink(file) // it fails for a file that was closed meanwhile
+		m := remappedDatabase.FindStringSubmatch(path)
+		if m == nil {
+			continue
+		}
+		uid, _ := strconv.Atoi(m[2]) // the pattern has checked both
+		gid, _ := strconv.Atoi(m[3])
+		// A folder that is named after a version, such as 24.0, is root's.
+		if info, err := os.Stat(filepath.Join(process, "root", m[1])); err == nil && gid != 0 && ownerOf(info).gid == gid {
+			return owner{uid, gid}
+		}
+	}
+	return owner{}
+}
