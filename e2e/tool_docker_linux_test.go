@@ -224,9 +224,25 @@ func TestDockerRemembersAVolumeThroughAnOutage(t *testing.T) {
 	if out, err := e.try("volume", "rm", "db"); err == nil || !contains(out, "volume is in use") {
 		t.Errorf("a removal under a stopped container: %v\n%s", err, out)
 	}
+
+	// Docker forgets the container if it starts while the plugin cannot answer.
+	v.site.terminate()
+	e.kill("dockerd", e.dockerd)
+	e.startDockerd()
+	v.site.start()
+	if out, err := e.try("volume", "rm", "db"); err == nil || !contains(out, "in use by the container") {
+		t.Errorf("a removal under a forgotten container: %v\n%s", err, out)
+	}
+	e.docker("rm", "stopped")
+	e.docker("volume", "rm", "db")
+	// An anonymous volume goes with its container.
+	e.docker("run", "--rm", "--pull", "never", "--network", "none", "--mount", "dst=/db,volume-driver=tidemark,volume-opt=size=8M", "sqlite", "sh", "-c", ":")
+	if left := e.docker("volume", "ls", "--quiet"); left != "" {
+		t.Errorf("%s is left", left)
+	}
 }
 
-func TestDockerWithRemappedUsersWritesToANewVolume(t *testing.T) {
+func TestDockerWithRemappedUsersWritesToAnEmptyVolume(t *testing.T) {
 	sitetest.Long(t)
 	need(t, "docker", "dockerd", "sqlite3", "busybox")
 	e := startEngineWith(startVolumes(t), "a", "daemon")

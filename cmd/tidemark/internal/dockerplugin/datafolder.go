@@ -7,9 +7,6 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"path/filepath"
-	"regexp"
-	"strconv"
 	"syscall"
 )
 
@@ -42,7 +39,7 @@ func makeDataFolder(path string, docker net.Conn) error {
 	case ownerOf(info) != owner{} || !isEmpty(path):
 		return nil
 	}
-	root := containersRoot(peerProcess(docker))
+	root := containersRoot(engineFolder(docker))
 	if root == (owner{}) {
 		return nil
 	}
@@ -60,27 +57,4 @@ func isEmpty(folder string) bool {
 	defer f.Close()
 	_, err = f.Readdirnames(1)
 	return errors.Is(err, io.EOF)
-}
-
-var remappedDatabase = regexp.MustCompile(`^(.*/(\d{1,10})\.(\d{1,10}))/volumes/metadata\.db$`)
-
-// containersRoot returns the ids that root has in the containers of a dockerd. The protocol does not tell them. But with
-// userns-remap, dockerd keeps its data in a folder UID.GID of that group, and always has its database of volumes open.
-func containersRoot(pid int) owner {
-	process := filepath.Join("/proc", strconv.Itoa(pid))
-	files, _ := filepath.Glob(process + "/fd/*") // the pattern is valid
-	for _, file := range files {
-		path, _ := os.Readlink(file) // it fails for a file that was closed meanwhile
-		m := remappedDatabase.FindStringSubmatch(path)
-		if m == nil {
-			continue
-		}
-		uid, _ := strconv.Atoi(m[2]) // the pattern has checked both
-		gid, _ := strconv.Atoi(m[3])
-		// A folder that is named after a version, such as 24.0, is root's.
-		if info, err := os.Stat(filepath.Join(process, "root", m[1])); err == nil && gid != 0 && ownerOf(info).gid == gid {
-			return owner{uid, gid}
-		}
-	}
-	return owner{}
 }

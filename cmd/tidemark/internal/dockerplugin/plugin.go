@@ -107,6 +107,10 @@ func (p *Plugin) remove(ctx context.Context, r request) (reply, error) {
 	if err != nil {
 		return reply{}, err
 	}
+	// Docker checks this too, but not for containers whose volume it could not get when it started.
+	if container := containerWith(engineFolder(r.conn), r.Name); container != "" {
+		return reply{}, fault.New(fault.Busy, "volume %s is in use by the container %.12s", id, container)
+	}
 	return reply{}, p.withUsers(ctx, id, func(u *users) error {
 		clear(u.counts) // Docker removes no volume that one of its containers refers to
 		if err := p.releaseIfUnused(ctx, id, u, bindMounts); err != nil {
