@@ -26,6 +26,7 @@
 //	host       host.go filesystem.go
 //	           stale.go compat.go superblock*.go
 //	           mounts.go
+//	lookup     missing.go
 //	site       create.go delete.go snapshots.go site.go
 //	requests   directory.go
 //	names      names.go options.go

@@ -321,7 +321,7 @@ func (v found) hasNoData(ctx context.Context) (bool, error) {
 // growUnmounted grows an ext4 before it is mounted for writing, if that is the only way. That is not journaled, so a
 // snapshot guards it. The snapshot of an interrupted attempt serves the next, and goes before the volume is written again.
 func (h Host) growUnmounted(ctx context.Context, v found, c content, path string) error {
-	needed := c.undersized && !canGrowMountedExt4()
+	needed := c.needsJournal || c.undersized && !canGrowMountedExt4()
 	if !needed && v.image.Snapshots == 0 {
 		return nil
 	}

@@ -24,5 +24,5 @@
 //
 //	services    server.go controller.go snapshots.go node.go
 //	effects     fence.go locks.go mounts*.go
-//	decisions   requests.go
+//	decisions   requests.go mountable.go
 package driver

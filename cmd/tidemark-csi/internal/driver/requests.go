@@ -177,6 +177,9 @@ func optionsOf(req *csi.CreateVolumeRequest) (volume.Options, error) {
 			return o, err
 		}
 	}
+	if o.Size, err = mountableSize(o, req); err != nil {
+		return o, err
+	}
 	return o, checkOffered(o.Shared, req.GetVolumeCapabilities())
 }
 
