@@ -110,10 +110,8 @@ func makeFileSystem(fileSystem, device string) error {
 	args := []string{"-q", "-F", "-b", strconv.Itoa(blockBytes), "-m", "0", "-E", "nodiscard", "-O", ext4Features, device}
 	if fileSystem == XFS {
 		args = []string{"-q", "-f", "-K", device}
-		// Newer versions turn on features that Linux 5.8 cannot mount. Older ones lack the switches.
-		for _, off := range [][]string{
-			{"-m", "metadir=0"}, {"-n", "parent=0"}, {"-i", "exchange=0"}, {"-i", "nrext64=0"}, {"-m", "bigtime=0"}, {"-m", "inobtcount=0"},
-		} {
+		// Newer versions turn on features that Linux 5.10 cannot mount. Older ones lack the switches.
+		for _, off := range [][]string{{"-m", "metadir=0"}, {"-n", "parent=0"}, {"-i", "exchange=0"}, {"-i", "nrext64=0"}} {
 			if runTool("mkfs.xfs", slices.Concat([]string{"-N"}, off, args)...) == nil { // a dry run
 				args = slices.Concat(off, args)
 			}

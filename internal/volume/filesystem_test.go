@@ -53,8 +53,9 @@ func TestExt4HasTheSameFeaturesAtEveryHost(t *testing.T) {
 }
 
 func TestXFSHasOnlyFeaturesOfTheOldestKernel(t *testing.T) {
-	// Linux 5.8 knows finobt, rmapbt and reflink in the second word, and ftype, sparse inodes and meta_uuid in the third.
-	if got := featuresAt(t, formatted(t, XFS, xfsBytesMin), 208, binary.BigEndian); (got[1]|got[2])&^0b111 != 0 {
+	// Linux 5.10 knows finobt, rmapbt, reflink and inobtcount in the second word, and ftype, sparse inodes, meta_uuid and
+	// bigtime in the third.
+	if got := featuresAt(t, formatted(t, XFS, xfsBytesMin), 208, binary.BigEndian); (got[1]|got[2])&^0b1111 != 0 {
 		t.Errorf("the features are %#x", got)
 	}
 }
