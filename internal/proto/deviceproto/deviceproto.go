@@ -7,11 +7,9 @@
 package deviceproto
 
 import (
-	"crypto/sha256"
-	"fmt"
-
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/stableid"
 )
 
 // Verb is the operation of a [Request].
@@ -53,15 +51,12 @@ type Identity struct {
 	Image   events.ImageID `json:"image"`
 }
 
-// UUID returns the UUID that sites show for the image, or "" for the zero value. It is derived as in package store, so
-// devices and gateways of every release have one.
+// UUID returns the UUID that sites show for the image, or "" for the zero value.
 func (i Identity) UUID() string {
 	if i == (Identity{}) {
 		return ""
 	}
-	b := sha256.Sum256(fmt.Appendf(nil, "image %s %d", i.History, uint64(i.Image)))
-	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16])
+	return stableid.Image(i.History, uint64(i.Image))
 }
 
 // Wanted is an image as a site has shown it. Without a UUID it stands for whichever image has the name.
