@@ -24,14 +24,15 @@ const quietTimeout = 100 * time.Millisecond
 var ErrTaken = errors.New("it was taken up, and may have been carried out all the same")
 
 // Call sends a request and waits for its reply until ctx ends. It returns the service's [*fault.Error], or
-// [fault.Timeout] if there was no reply.
+// [fault.Timeout] if there was no reply. If the answer is larger than a message, the request is sent again for an answer
+// in parts. So a command whose answer may be that large must use [CallTaken].
 func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{})
 }
 
 // CallDirect is [CallTaken] for a query about the connection's own server: it takes no detour.
 func CallDirect[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake}, direct: true})
+	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake, optionParts}, direct: true})
 }
 
 // CallAsFollower is [Call] for a follower. It adds headers with the revision that the follower can read, and with the
@@ -43,10 +44,10 @@ func CallAsFollower[Reply any](ctx context.Context, nc *nats.Conn, subject strin
 // CallTaken is [Call] for a request that several members of a service may serve, of which some may hang. At most one
 // executes it; see "Taking" in the package comment, and [ErrTaken].
 func CallTaken[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake}, command: true})
+	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake, optionParts}, command: true})
 }
 
-// CallParts is [CallTaken] for a query whose answer may be larger than a message.
+// CallParts is [CallTaken] for a query, which changes nothing: its error never wraps [ErrTaken].
 func CallParts[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake, optionParts}})
 }
@@ -65,7 +66,7 @@ func CallLongParts[Reply any](ctx context.Context, nc *nats.Conn, subject string
 // callOptions are the differences between the kinds of call.
 type callOptions struct {
 	options options
-	header  nats.Header // of a plain request
+	header  nats.Header // besides the options
 	command bool        // the request may change something: see [ErrTaken]
 	direct  bool        // it takes no detour
 	// With optionProgress, silence bounds the wait for each frame, and onProgress receives the progress.
@@ -107,9 +108,12 @@ func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, 
 		if err != nil {
 			return nil, err
 		}
-		return msg.Data, nil
+		if !isTooLarge(msg.Data) {
+			return msg.Data, nil
+		}
+		o.options = options{optionParts} // without optionTake, which needs a further permission
 	}
-	x, err := openExchange(nc, subject, body, o.options)
+	x, err := openExchange(nc, subject, body, o)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +161,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	if err != nil {
 		return nil, err
 	}
-	x, err := openExchange(nc, subject, body, nil)
+	x, err := openExchange(nc, subject, body, callOptions{})
 	if err != nil {
 		return nil, err
 	}

@@ -14,12 +14,15 @@
 //	           ◄──      taken             take       [CallTaken], [CallParts]
 //	go         ──►
 //	           ◄──      progress …        progress   [CallLong]
-//	           ◄──      part …            parts      [CallParts]
+//	           ◄──      part …            parts      [CallTaken], [CallParts], [CallLongParts]
 //	next, hold ──►                        paced      [CallSeries]
 //	           ◄──      end
 //
 // The parts and the end together are the answer. The parts of a series have their own format, which marks the last one,
 // so a series has an end frame only if it fails.
+//
+// No caller needs to know that a list is long: [Call] asks again, for parts, when a service says that its answer exceeds
+// a message. Only the answers to [CallEach] and [CallLong] must fit into one.
 //
 // # Taking
 //

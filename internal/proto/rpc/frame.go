@@ -154,6 +154,17 @@ func encodeAnswer(reply any, err error) []byte {
 	return out
 }
 
+// tooLarge returns what a service sends in place of an answer that exceeds a message. Callers know it by its words, which
+// are the same in all releases.
+func tooLarge(subject string) []byte {
+	return encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", subject, nats.ErrMaxPayload))
+}
+
+// isTooLarge recognises the answers of [tooLarge], without decoding any other.
+func isTooLarge(answer []byte) bool {
+	return bytes.HasPrefix(answer, []byte(`{"error":{"code":"internal","message":"the answer to `)) && bytes.Contains(answer, []byte(" is too large: "))
+}
+
 // decodeAnswer returns the reply or the error in an answer. A reply may be large, so it is decoded only once.
 func decodeAnswer[Reply any](subject string, data []byte) (Reply, error) {
 	var none Reply

@@ -113,7 +113,7 @@ func (h Handler) respond(ctx context.Context, r *response) error {
 	}
 	err = r.sendEnd(encodeAnswer(reply, err))
 	if errors.Is(err, nats.ErrMaxPayload) {
-		err = r.sendEnd(encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.Subject, err)))
+		err = r.sendEnd(tooLarge(h.Subject))
 	}
 	return err
 }

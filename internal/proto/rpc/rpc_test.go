@@ -130,7 +130,11 @@ func TestAnswerTooLarge(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
 	serve(t, nc, rpc.On("test.long", func(context.Context, api.Nothing) (string, error) { return strings.Repeat("x", 3<<20), nil }))
-	if _, err := rpc.Call[string](within(t), nc, "test.long", api.Nothing{}); fault.CodeOf(err) != fault.Internal {
+	msg, err := nc.RequestWithContext(within(t), "test.long", []byte("{}")) // a client that knows no parts
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := rpc.AnsweredError(msg.Data); fault.CodeOf(err) != fault.Internal {
 		t.Errorf("got %v", err)
 	}
 }

@@ -126,7 +126,7 @@ func CallLongOnce[Reply any](ctx context.Context, c *Client, d api.Directory, si
 	if err != nil {
 		return none, err
 	}
-	reply, err := rpc.CallLong[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body, silence, onProgress)
+	reply, err := rpc.CallLongParts[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body, silence, onProgress)
 	explainCtx, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
 	defer cancel()
 	return reply, c.hostError(explainCtx, d, request, err)

@@ -1,0 +1,74 @@
+package rpc_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+func TestEveryCallTakesALongList(t *testing.T) {
+	t.Parallel()
+	nc := conn(t)
+	list := slices.Repeat([]string{strings.Repeat("x", 1<<10)}, int(nc.MaxPayload()>>10)+1)
+	var executed, reads atomic.Int64
+	serve(t, nc, rpc.On("test.list", func(ctx context.Context, _ api.Nothing) ([]string, error) {
+		executed.Add(1)
+		reads.Store(int64(rpc.Reads(ctx)))
+		return list, nil
+	}))
+	check := func(name string, got []string, err error) {
+		if err != nil || !slices.Equal(got, list) {
+			t.Errorf("%s: %d of %d elements: %v", name, len(got), len(list), err)
+		}
+	}
+	got, err := rpc.CallTaken[[]string](within(t), nc, "test.list", api.Nothing{})
+	check("taken", got, err)
+	if executed.Load() != 1 {
+		t.Errorf("a command was executed %d times", executed.Load())
+	}
+	got, err = rpc.Call[[]string](within(t), nc, "test.list", api.Nothing{})
+	check("plain", got, err)
+	got, err = rpc.CallDirect[[]string](within(t), nc, "test.list", api.Nothing{})
+	check("direct", got, err)
+	got, err = rpc.CallAsFollower[[]string](within(t), nc, "test.list", events.RevisionNewest, api.Nothing{})
+	check("follower", got, err)
+	if reads.Load() != int64(events.RevisionNewest) {
+		t.Error("the second request lacks the follower's header")
+	}
+}
+
+func TestWireAsksAgainForParts(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		service := play(t, nc, subject)
+		wait := calling(t, func(ctx context.Context) (string, error) { return rpc.Call[string](ctx, nc, subject, api.Nothing{}) })
+		refusal := `{"error":{"code":"internal","message":"the answer to %s is too large: nats: maximum payload exceeded"}}`
+		service.send(service.expect(word("{}")), word(fmt.Sprintf(refusal, subject)))
+		inbox := service.expectRequest("parts")
+		service.send(inbox, f.frame("part", doneAnswer[:5], "m*"))
+		service.send(inbox, f.frame("end", doneAnswer[5:], "e*"))
+		wait()
+	})
+}
+
+func TestOtherFailuresAreNotRepeated(t *testing.T) {
+	t.Parallel()
+	nc := conn(t)
+	var executed atomic.Int64
+	serve(t, nc, rpc.On("test.fail", func(context.Context, api.Nothing) (string, error) {
+		executed.Add(1)
+		return "", fault.New(fault.Internal, "the image is too large: shrink it")
+	}))
+	if _, err := rpc.Call[string](within(t), nc, "test.fail", api.Nothing{}); err == nil || executed.Load() != 1 {
+		t.Errorf("executed %d times: %v", executed.Load(), err)
+	}
+}
