@@ -17,7 +17,7 @@ func (od *openDirectory) backupPrimary() *backups.Primary {
 			if err != nil {
 				return nil, err
 			}
-			session, err := od.openSession(ctx, image, name, false)
+			session, err := od.openToFill(ctx, image, name, false)
 			if err != nil {
 				return nil, err
 			}

@@ -143,9 +143,18 @@ func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessi
 }
 
 // openSession registers and opens a session on an image, in whichever journal has its content.
-func (od *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *export.Session, err error) {
+func (od *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (*export.Session, error) {
+	return od.openSessionWith(ctx, image, name, readOnly, func() {})
+}
+
+// openSessionWith is openSession, and calls onEnd when the session ends or cannot be opened.
+func (od *openDirectory) openSessionWith(ctx context.Context, image *store.Image, name string, readOnly bool, onEnd func()) (s *export.Session, err error) {
 	// First, so that no move or job starts afterwards.
-	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx), Name: name})
+	unregister := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx), Name: name})
+	closed := func() {
+		onEnd()
+		unregister()
+	}
 	switch err = od.jobs.AdmitSession(image.ID(), readOnly); {
 	case err != nil:
 	case od.local.isMoving(image.ID()):
@@ -169,7 +178,11 @@ func (od *openDirectory) mirroredSession(image *store.Image, name string, onRele
 
 // openForClient opens an image for a gateway or a program.
 func (od *openDirectory) openForClient(ctx context.Context, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
-	s, err := od.openSession(ctx, image, name, readOnly)
+	open := od.openSession
+	if isImporting(od.Store, image) {
+		open = od.openToFill
+	}
+	s, err := open(ctx, image, name, readOnly)
 	if err != nil {
 		return nil, nil, err
 	}

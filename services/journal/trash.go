@@ -3,6 +3,7 @@ package journal
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/clones"
 	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/ops"
 )
@@ -70,14 +72,16 @@ type restorer struct {
 	bus          *bus.Bus
 	store        *store.Store
 	images       *ops.Images
+	snapshots    *ops.Snapshots
+	operations   *ops.Runner
 	open         export.OpenFunc
 	checkServing func() error // returns why the directory serves no requests
 }
 
 func newRestorer(od *openDirectory) *restorer {
 	return &restorer{
-		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Store, images: od.images, open: od.openSession, checkServing: od.state.checkServing,
-		timeout: od.timeouts().TrashRead,
+		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Store, images: od.images, open: od.openToFill, checkServing: od.state.checkServing,
+		snapshots: od.snapshots, operations: od.operations, timeout: od.timeouts().TrashRead,
 	}
 }
 
@@ -123,28 +127,49 @@ func (r *restorer) restore(ctx context.Context, from trashedImage, name string, 
 	if err := r.images.Create(ctx, api.ImageCreateRequest{Image: tempName, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
 		return err
 	}
+	image, err := ops.FindImage(r.store, tempName)
+	if err != nil {
+		return err
+	}
+	uuid := r.store.Identity().ImageUUID(image.ID()) // another image may get the temporary name meanwhile
 	for key, value := range info.Metadata {
-		err = errors.Join(err, r.images.SetMetadata(ctx, api.MetadataRequest{Image: tempName, Key: key, Value: value}))
+		err = errors.Join(err, r.images.SetMetadata(ctx, api.MetadataRequest{Image: uuid, Key: key, Value: value}))
 	}
 	if err == nil {
-		err = r.fill(ctx, from, tempName, info, progress)
-	}
-	if err == nil {
-		err = r.images.Rename(ctx, api.ImageNameRequest{Image: tempName, NewName: name})
+		err = r.fill(ctx, from, image, info, progress)
 	}
 	if err != nil {
-		return errors.Join(err, r.images.Remove(context.WithoutCancel(ctx), api.ImageRequest{Image: tempName}))
+		return errors.Join(err, r.remove(context.WithoutCancel(ctx), uuid))
+	}
+	return r.finish(ctx, uuid, tempName, name)
+}
+
+// finish gives a complete image its name. If a snapshot prevents that, the image stays.
+func (r *restorer) finish(ctx context.Context, uuid, tempName, name string) error {
+	if err := clones.RemoveSnapshots(ctx, r.store, r.operations, r.snapshots, uuid); err != nil {
+		return fmt.Errorf("%w; the whole image is in %s, but its snapshots may have only a part: "+
+			"free them with `snap unprotect` and `snap remove`, then use `image rename`", err, tempName)
+	}
+	if err := r.images.Rename(ctx, api.ImageNameRequest{Image: uuid, NewName: name}); err != nil {
+		if ctx.Err() != nil { // the rename may still be logged
+			return err
+		}
+		return errors.Join(err, r.remove(context.WithoutCancel(ctx), uuid))
 	}
 	return nil
 }
 
-// fill writes the content of a trashed image to a new image, as a client would.
-func (r *restorer) fill(ctx context.Context, from trashedImage, name string, info api.RemovedImage, progress func(rpc.Progress)) (err error) {
-	image, err := ops.FindImage(r.store, name)
-	if err != nil {
+// remove removes the image of a restore that has failed.
+func (r *restorer) remove(ctx context.Context, uuid string) error {
+	if err := clones.RemoveSnapshots(ctx, r.store, r.operations, r.snapshots, uuid); err != nil {
 		return err
 	}
-	s, err := r.open(ctx, image, name, false)
+	return r.images.Remove(ctx, api.ImageRequest{Image: uuid})
+}
+
+// fill writes the content of a trashed image to a new image, as a client would.
+func (r *restorer) fill(ctx context.Context, from trashedImage, image *store.Image, info api.RemovedImage, progress func(rpc.Progress)) (err error) {
+	s, err := r.open(ctx, image, image.Name(), false)
 	if err != nil {
 		return err
 	}

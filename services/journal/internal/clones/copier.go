@@ -222,15 +222,22 @@ func (c *Copier) settledImage(ctx context.Context, name string) (*store.Image, e
 	return ops.FindImage(c.cfg.Copy.Store, name)
 }
 
-// removeSnapshots removes the snapshots that a user has taken of an unfinished image. They may have only a part of its
-// content, and would prevent its removal.
 func (c *Copier) removeSnapshots(ctx context.Context, name string) error {
-	image, err := c.settledImage(ctx, name)
+	return RemoveSnapshots(ctx, c.cfg.Copy.Store, c.cfg.Ops, c.cfg.Snapshots, name)
+}
+
+// RemoveSnapshots removes the snapshots that were taken of an image while it was filled. They may have only a part of its
+// content, and would prevent its removal.
+func RemoveSnapshots(ctx context.Context, st *store.Store, runner *ops.Runner, snapshots *ops.Snapshots, name string) error {
+	if err := runner.AwaitSettled(ctx); err != nil {
+		return err
+	}
+	image, err := ops.FindImage(st, name)
 	if err != nil {
 		return err
 	}
 	for _, s := range image.Snapshots() {
-		if err := unlessGone(c.cfg.Snapshots.Remove(ctx, api.SnapRequest{Image: name, Snapshot: s.Name})); err != nil {
+		if err := unlessGone(snapshots.Remove(ctx, api.SnapRequest{Image: name, Snapshot: s.Name})); err != nil {
 			return err
 		}
 	}

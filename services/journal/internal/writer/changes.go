@@ -146,7 +146,7 @@ const fillStepBytes = 16 << 20
 func (w *Writer) CompareAndWrite(ctx context.Context, image *store.Image, offset uint64, want, data []byte, done func(error)) {
 	c := compareChange(image, offset, want, data)
 	size := c.size()
-	if err := w.reserve(ctx, c.spaceClass(), size, 0, w.applier.Reserve); err != nil {
+	if err := w.reserveChange(ctx, &c, size, 0, w.applier.Reserve); err != nil {
 		done(err)
 		return
 	}

@@ -11,6 +11,8 @@
 //	                              wait until the log is synced: SAFE
 //	Writer.Applied   publish.go   the store has the change: forget its versions, recycle the buffer
 //
+// The writes that fill a new image yield to the guests of the node, and need more free space (background.go).
+//
 // In a replicated log, a batch waits briefly for the requests that follow the last answers (gather.go).
 //
 // If the front log can acknowledge a change before the append, and the writer is idle, the submitter publishes the

@@ -1,7 +1,6 @@
 package writer
 
 import (
-	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -107,6 +106,11 @@ func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arriv
 	if waited >= timeout {
 		return fault.New(fault.NoSpace, "there is no room: %w", full)
 	}
+	return w.awaitTrim(ctx)
+}
+
+// awaitTrim requests a trim, and returns when it is worth asking for space again.
+func (w *Writer) awaitTrim(ctx context.Context) error {
 	w.applier.RequestTrim()
 	again := time.NewTimer(FullRetryInterval)
 	defer again.Stop()
@@ -178,8 +182,8 @@ func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes
 		if full == nil {
 			return nil
 		}
-		if w.now().Sub(began) >= time.Duration(w.fullTimeout.Load())/backgroundWaitDivisor {
-			return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
+		if w.now().Sub(began) >= w.backgroundTimeout() {
+			return noRoomToCopy(full)
 		}
 		w.applier.RequestTrim()
 		if !wait.Sleep(ctx, FullRetryInterval) {
@@ -190,7 +194,3 @@ func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes
 		}
 	}
 }
-
-// backgroundWaitDivisor gives the fraction of Timeouts.Full that background work waits for space. That is long enough
-// for journals and histories to be trimmed, and short enough for the work to free its space before writers time out.
-const backgroundWaitDivisor = 3

@@ -16,7 +16,7 @@ import (
 func (w *Writer) Submit(ctx context.Context, c Change, done func(error)) {
 	size := c.size()
 	c.growth = w.growth(&c)
-	if err := w.reserve(ctx, c.spaceClass(), size, c.growth, w.applier.Reserve); err != nil {
+	if err := w.reserveChange(ctx, &c, size, c.growth, w.applier.Reserve); err != nil {
 		done(err)
 		return
 	}
@@ -80,7 +80,7 @@ func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomi
 	if aborted != nil { // the changes that have reserved the memory are waiting for this caller
 		reserveMemory = w.applier.ReserveAhead
 	}
-	if err := w.reserve(ctx, parts[0].spaceClass(), size, growth, reserveMemory); err != nil {
+	if err := w.reserveChange(ctx, &parts[0], size, growth, reserveMemory); err != nil {
 		done(err)
 		return
 	}

@@ -36,6 +36,9 @@ type Writer struct {
 	now          func() time.Time
 	claim        func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
 	spaceGate    spaceGate
+	disks        *bus.Bus
+	load         *Load
+	background   background
 	gate         quorumGate
 	onFull       func(why error)
 	fullTimeout  atomic.Int64 // a time.Duration; see SetFullTimeout
@@ -114,6 +117,9 @@ type Config struct {
 	Settings Settings
 	Timeouts Timeouts
 	Logger   *slog.Logger
+	// Disks and Load are those of the node, for [Writer.BeginBackground].
+	Disks *bus.Bus
+	Load  *Load
 	// Replicated is set if several servers store the log, so that an append needs a quorum.
 	Replicated bool
 	// Front is the front log, or nil. FrontEnabled reports whether it may be used at the moment.
@@ -137,7 +143,7 @@ type Timeouts struct {
 func New(cfg Config, claim events.Mark) *Writer {
 	w := &Writer{
 		store: cfg.Store, log: cfg.Log, applier: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
-		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, onFull: cfg.OnFull,
+		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, onFull: cfg.OnFull, disks: cfg.Disks, load: cfg.Load,
 		tag: claim.Position.Tag(), end: endState{mark: claim}, next: 1,
 		now:       time.Now,
 		spaceGate: spaceGate{blocked: make(chan struct{}, 1)},

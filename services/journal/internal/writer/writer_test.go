@@ -98,6 +98,7 @@ func newRig(t *testing.T) *rig {
 	first, err := claim(ctx, tag, events.TagOpened)
 	check(t, err)
 	r.Writer = New(Config{
+		Load:  &Load{},
 		Store: st, Log: log, Applier: a, Subject: subject, Settings: DefaultSettings(), Logger: at.Log,
 		Timeouts: Timeouts{Full: time.Hour, Append: time.Hour}, Claim: claim, OnFull: func(error) {},
 	}, first)

@@ -1,0 +1,168 @@
+package writer
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// quietDelay is how long after the last change of a guest background work yields.
+	quietDelay = 250 * time.Millisecond
+	// stepBytes is how much the background work of a directory writes between two pauses.
+	stepBytes = 1 << 20
+	// pauseFactor is the ratio of a pause to the time that the step took to reach the disk. pauseMax bounds both.
+	pauseFactor = 4
+	pauseMax    = time.Second
+)
+
+// Load is what the writers of a node share, so that background work yields to the guests of all directories. The zero
+// value is an idle node.
+type Load struct {
+	written atomic.Int64 // when a guest last submitted a change, in Unix nanoseconds
+
+	mu      sync.Mutex
+	resumes time.Time // the end of the last pause
+}
+
+func (l *Load) guestWrote(now time.Time) { l.written.Store(now.UnixNano()) }
+
+// Busy reports whether guests write at a time.
+func (l *Load) Busy(now time.Time) bool {
+	return now.Sub(time.Unix(0, l.written.Load())).Abs() < quietDelay // the clock may have been set back
+}
+
+// pauseAfter returns the pause for a step that has just ended. The pauses of several directories add up, so that many
+// jobs leave guests as much of the disk as one.
+func (l *Load) pauseAfter(step time.Duration, now time.Time) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	pause := min(max(l.resumes.Sub(now), 0)+pauseFactor*step, pauseMax)
+	l.resumes = now.Add(pause)
+	return pause
+}
+
+// background is the state of a writer's background work.
+type background struct {
+	mu     sync.Mutex
+	images []events.ImageID // one element for each call of [Writer.BeginBackground]
+	// firstRefusal and lastRefusal are those of the current shortage of space.
+	firstRefusal, lastRefusal time.Time
+
+	pacing  sync.Mutex // held during a pause, so that concurrent changes wait too
+	stepped int        // the bytes of the current step
+}
+
+// BeginBackground makes the writes to an image background work, until end is called. They yield to guests, and fail
+// with [fault.NoSpace] while guests still have space. The caller must then remove the image.
+func (w *Writer) BeginBackground(image events.ImageID) (end func()) {
+	b := &w.background
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.images = append(b.images, image)
+	return sync.OnceFunc(func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		i := slices.Index(b.images, image)
+		b.images = slices.Delete(b.images, i, i+1)
+	})
+}
+
+func (b *background) has(image events.ImageID) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Contains(b.images, image)
+}
+
+// yield is called before a change of n bytes. If guests write and a step is complete, it waits with drain until that is
+// on the disk, and then pauses. So the pace follows the disk, and no backlog builds up in front of a guest's flush.
+func (b *background) yield(ctx context.Context, load *Load, n int, drain func(context.Context) error) {
+	b.pacing.Lock()
+	defer b.pacing.Unlock()
+	began := time.Now()
+	if !load.Busy(began) {
+		return
+	}
+	if b.stepped >= stepBytes {
+		limited, cancel := context.WithTimeout(ctx, pauseMax)
+		defer cancel()
+		_ = drain(limited) // if the applier has failed, so does the change
+		wait.Sleep(ctx, load.pauseAfter(time.Since(began), time.Now()))
+		b.stepped = 0
+	}
+	b.stepped += n
+}
+
+// refused records that a change has found no space, and returns how long the shortage has lasted. So the changes that
+// are queued after one that fails do not wait as long again. A shortage that no change has met for timeout is over.
+func (b *background) refused(now time.Time, timeout time.Duration) time.Duration {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if now.Sub(b.lastRefusal) > timeout {
+		b.firstRefusal = now
+	}
+	b.lastRefusal = now
+	return now.Sub(b.firstRefusal)
+}
+
+func (b *background) admitted() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.lastRefusal = time.Time{}
+}
+
+// reserveChange is [Writer.reserve] for a change, or for the run that it begins.
+func (w *Writer) reserveChange(ctx context.Context, c *Change, n, growth int, reserveMemory func(context.Context, int) error) error {
+	switch {
+	case !w.background.has(c.Image.ID()):
+		w.load.guestWrote(time.Now())
+	case c.spaceClass() == diskspace.Data:
+		w.background.yield(ctx, w.load, n, w.applier.Drain)
+		return w.reserveBackground(ctx, n, growth, reserveMemory)
+	}
+	return w.reserve(ctx, c.spaceClass(), n, growth, reserveMemory)
+}
+
+// reserveBackground reserves as for a guest, and keeps that only if the disks still admit background work. It asks
+// before too: a reservation that cannot stay would refuse guests meanwhile, and report a shortage that they do not have.
+func (w *Writer) reserveBackground(ctx context.Context, n, growth int, reserveMemory func(context.Context, int) error) error {
+	for arrived := w.now(); ; {
+		full := cmp.Or(w.disks.CheckSpace(diskspace.Background), w.disks.FitsBackground(uint64(n+growth)))
+		if full == nil {
+			if err := w.reserve(ctx, diskspace.Data, n, growth, reserveMemory); err != nil {
+				return err
+			}
+			if full = w.disks.CheckSpace(diskspace.Background); full == nil {
+				w.background.admitted()
+				return nil
+			}
+			w.unreserve(n, growth)
+		}
+		now, timeout := w.now(), w.backgroundTimeout()
+		if max(now.Sub(arrived), w.background.refused(now, timeout)) >= timeout {
+			return noRoomToCopy(full)
+		}
+		if err := w.awaitTrim(ctx); err != nil {
+			return err
+		}
+		if err := w.Err(); err != nil {
+			return err
+		}
+	}
+}
+
+// backgroundTimeout returns how long background work waits for space. That is long enough for journals and histories to
+// be trimmed, and short enough for the work to free its space before writers time out.
+func (w *Writer) backgroundTimeout() time.Duration { return time.Duration(w.fullTimeout.Load()) / 3 }
+
+func noRoomToCopy(full error) error {
+	return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
+}
