@@ -8,7 +8,7 @@
 //	free, less the bytes in flight   lowest class that may still write
 //
 //	3 times the reserve              [History]    retained history; it is trimmed, and no write waits
-//	1.5 times the reserve            [Background] flattens, commits, restores, clones of directories, syncs
+//	1.5 times the reserve            [Background] flattens, commits, restores, clones, imports, syncs, backups
 //	1.125 times the reserve          [DataAfterRefusal] replaces Data once data writes are blocked (hysteresis)
 //	the whole reserve                [Data]       writes, new images, snapshots and clones
 //	half of it                       [Release]    discards, removals, resets, merges that free what they copy

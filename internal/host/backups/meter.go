@@ -18,6 +18,7 @@ const yieldBandwidth = 32 << 20
 type meter struct {
 	busy     func() bool        // reports whether to yield to guests; it may be nil
 	progress func(rpc.Progress) // it may be nil
+	space    *spaceGuard        // it may be nil
 	changed  wait.Signal
 
 	mu          sync.Mutex
@@ -29,7 +30,12 @@ type meter struct {
 
 func (m *meter) Expect(bytes uint64) { m.count(0, bytes) }
 
-func (m *meter) Done(bytes uint64) { m.count(bytes, 0) }
+func (m *meter) Done(bytes uint64) {
+	if m.space != nil {
+		m.space.stored(bytes)
+	}
+	m.count(bytes, 0)
+}
 
 func (m *meter) count(done, total uint64) {
 	m.mu.Lock()
@@ -53,7 +59,10 @@ func (m *meter) Admit(ctx context.Context, bytes uint64) error {
 		case <-ctx.Done():
 		}
 	}
-	return ctx.Err()
+	if m.space == nil || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return m.space.reserve(ctx, bytes)
 }
 
 // tryAdmit admits some bytes and returns zero, or returns when to try again.

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
@@ -47,6 +48,8 @@ type Config struct {
 	Emit               func(with string, what events.Lifecycle, detail string)
 	// Busy reports whether guests use the node.
 	Busy func() bool
+	// Disks are those of the node's images and journals. It may be nil.
+	Disks *diskspace.Disks
 	// Wakeup is notified after the copy has changed, and at other times too.
 	Wakeup *wait.Signal
 }
@@ -295,7 +298,31 @@ func (r *Runner) start(described api.Job, m *meter, do work) (*job, error) {
 		prepared: make(chan struct{}), begun: make(chan struct{}), ended: make(chan struct{}),
 	}
 	j.Name, j.State, j.Created = r.cfg.Directory.String(), events.JobIsRunning, events.InstantOf(time.Now())
+	if j.Type == events.JobBackup {
+		do = r.withinSpace(do)
+	}
 	return j, r.launch(j, do)
+}
+
+// withinSpace gives a backup a [spaceGuard]. If that stops it, its chunks are not kept for the next try.
+func (r *Runner) withinSpace(backUp work) work {
+	return func(ctx context.Context, o *opening, j *job) error {
+		if access, err := j.repository.readAccess(); err == nil { // or else the backup reports it
+			j.meter.space = newSpaceGuard(ctx, r.cfg.Disks, access.Storage)
+		}
+		err := backUp(ctx, o, j)
+		if j.meter.space != nil {
+			j.meter.space.close()
+		}
+		if errors.Is(err, errSharedDisk) {
+			// The backup may have removed itself.
+			_, left := j.repository.Remove(o.ctx, api.BackupRemoveRequest{IDs: []string{j.ID}})
+			if left != nil && fault.CodeOf(left) != fault.NotFound {
+				return fmt.Errorf("%w; the space of the unfinished backup was not freed: %w", err, left)
+			}
+		}
+		return err
+	}
 }
 
 // awaitBegin describes a job when it is prepared, and has opened the repository or taken long to.

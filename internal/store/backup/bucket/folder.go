@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/store/backup"
@@ -95,6 +96,11 @@ func (f *folder) checkPresent(name string) error {
 		return fault.New(fault.NotFound, "the repository in %s is gone: is its volume mounted?", f.root)
 	}
 	return err
+}
+
+// Filesystem tells a node whether the folder takes space from its images or journals.
+func (f *folder) Filesystem(ctx context.Context) (diskspace.Filesystem, error) {
+	return call(ctx, f, func() (diskspace.Filesystem, error) { return diskspace.FilesystemOf(f.root) })
 }
 
 // Prepare implements [backup.Storage].
