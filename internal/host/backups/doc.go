@@ -29,5 +29,5 @@
 //
 //	jobs           runner.go create.go restore.go other.go schedules.go series.go plan.go
 //	repositories   repositories.go
-//	parts          snapshot.go meter.go
+//	parts          snapshot.go meter.go space.go
 package backups
