@@ -135,6 +135,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 	if err != nil {
 		return err
 	}
+	head.Frozen, head.OmittedWhy = of.Frozen, whyOmitted(head.Omitted, o.Store.Images())
 	r.setBackup(j, j.repository.describe(head, backup.Unfinished))
 	close(j.prepared)
 	opened, err := j.repository.open(ctx)
@@ -157,5 +158,26 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 	if err != nil && !errors.Is(err, context.Canceled) {
 		r.cfg.Log.Warn("unfinished backups were not removed", "error", err, "see", hints.Command("backup", "list", "--all", "--repo", j.repository.name))
 	}
+	if err := opened.Reconsider(ctx); err != nil && ctx.Err() == nil {
+		r.cfg.Log.Warn("damaged backups were not checked again", "error", err, "see", hints.Command("backup", "verify", "--repo", j.repository.name))
+	}
 	return nil
+}
+
+// whyOmitted returns the reason for each omitted image of a directory. A local one would be omitted in any state.
+func whyOmitted(omitted []string, images []store.ImageInfo) map[string]string {
+	why := map[string]string{}
+	for _, name := range omitted {
+		why[name] = api.OmittedAbsent
+	}
+	for _, info := range images {
+		switch {
+		case why[info.Name] == "":
+		case info.Local():
+			why[info.Name] = api.OmittedLocal
+		case info.Quarantine != nil:
+			why[info.Name] = api.OmittedQuarantined
+		}
+	}
+	return why
 }

@@ -49,6 +49,9 @@ type Repository struct {
 	readAccess ReadAccess
 	opening    singleflight.Group // because scrypt takes much memory
 
+	ledger      *backup.Ledger
+	remembering sync.Once
+
 	scheduled, listing *semaphore.Weighted // of [scheduledMax]
 	pruning            *semaphore.Weighted // of one; it guards prunedFor
 	// pruneRequests counts the calls of pruneOnce, and prunedFor those that a prune has served.
@@ -83,7 +86,7 @@ func (r *Repository) pinned(id string) bool {
 // NewRepository returns a repository without contacting it.
 func NewRepository(name string, readAccess ReadAccess) *Repository {
 	return &Repository{
-		name: name, readAccess: readAccess,
+		name: name, readAccess: readAccess, ledger: backup.NewLedger(),
 		scheduled: semaphore.NewWeighted(scheduledMax), listing: semaphore.NewWeighted(scheduledMax), pruning: semaphore.NewWeighted(1),
 	}
 }
@@ -123,6 +126,7 @@ func (r *Repository) reopen(ctx context.Context, access *Access) (*backup.Reposi
 		err = fmt.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, hints.Command("backup", "init", "--repo", r.name))
 	}
 	if err == nil {
+		opened.UseLedger(r.ledger)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.access, r.opened = access, opened
@@ -214,6 +218,9 @@ func (r *Repository) listSeries(ctx context.Context, directory, series string, h
 	}
 	defer r.listing.Release(1)
 	all, err := opened.List(ctx, directory)
+	if err == nil {
+		err = opened.ReadFindings(ctx)
+	}
 	return ofSeries(all, series, history), r.explain(err)
 }
 
@@ -252,7 +259,7 @@ func (r *Repository) describe(b backup.Backup, state backup.State) *api.Backup {
 	return &api.Backup{
 		ID: b.ID, Repo: r.name, State: string(state), Directory: b.Directory, Site: b.Site, Label: b.Label, Snapshot: b.Snapshot,
 		Position: b.Position, Time: b.Time, Bytes: b.Bytes(), ReadBytes: b.ReadBytes, StoredBytes: b.StoredBytes, Omitted: b.Omitted,
-		Schedule: b.Scheduled.Name,
+		Schedule: b.Scheduled.Name, OmittedWhy: b.OmittedWhy, Frozen: b.Frozen,
 	}
 }
 
@@ -297,6 +304,10 @@ func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest
 	ids := slices.Compact(slices.Sorted(slices.Values(request.IDs)))
 	v, err := opened.Verify(ctx, ids, &meter{bandwidth: request.Bandwidth, progress: progress})
 	result := api.BackupsVerified{Backups: v.Backups, CheckedBytes: v.CheckedBytes, DamagedChunks: v.LostChunks, Damaged: []api.DamagedBackup{}}
+	result.Archived = v.Archived
+	if v.Unrecorded != nil {
+		result.Unrecorded = v.Unrecorded.Error()
+	}
 	for _, id := range slices.Sorted(maps.Keys(v.Damaged)) {
 		result.Damaged = append(result.Damaged, api.DamagedBackup{ID: id, Cause: v.Damaged[id]})
 	}

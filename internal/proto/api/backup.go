@@ -48,6 +48,32 @@ type Backup struct {
 	// Images is left out in a [Job]. Omitted names the images of the directory that the backup lacks.
 	Images  []BackupImage `json:"images,omitempty"`
 	Omitted []string      `json:"omitted,omitempty"`
+	// OmittedWhy has the reason for each omitted image, such as [OmittedLocal]. Release 0.3.0 has recorded none.
+	OmittedWhy map[string]string `json:"omitted_why,omitempty"`
+	// Frozen is set if its snapshot was taken while the hosts were frozen.
+	Frozen bool `json:"frozen,omitempty"`
+	// Damage says, in a list, why it is known that the backup cannot be restored whole.
+	Damage string `json:"damage,omitempty"`
+	// LostBytes is what the [Job] of a salvage has left as zeroes. Lost has the first [LostRangesMax] ranges of that.
+	LostBytes uint64      `json:"lost_bytes,omitempty"`
+	Lost      []LostRange `json:"lost,omitempty"`
+}
+
+// The reasons for which a backup lacks an image.
+const (
+	OmittedLocal       = "local"
+	OmittedQuarantined = "quarantined"
+	OmittedAbsent      = "not_in_snapshot" // any other, as for an image that is newer than the snapshot
+)
+
+// LostRangesMax bounds [Backup].Lost, so that a list of jobs fits into a message.
+const LostRangesMax = 256
+
+// LostRange is a part of an image that could not be restored, in bytes.
+type LostRange struct {
+	Image  string `json:"image"`
+	Offset uint64 `json:"offset"`
+	Length uint64 `json:"length"`
 }
 
 // LastBackup is the last good backup of a directory in a repository: that of a schedule or, if Schedule is empty, the
@@ -81,6 +107,8 @@ type BackupRequest struct {
 	Bandwidth uint64 `json:"bandwidth,omitempty"` // bytes read per second; 0: no limit
 	// Full reads all data, and takes none from the list of an earlier backup. Release 0.3.0 refuses it.
 	Full bool `json:"full,omitempty"`
+	// Freeze makes the backup fail unless its snapshot is frozen. Release 0.3.0 refuses it.
+	Freeze bool `json:"freeze,omitempty"`
 }
 
 // BackupRestoreRequest starts to restore a backup into a directory that is primary.
@@ -90,6 +118,8 @@ type BackupRestoreRequest struct {
 	// Image selects one image. Without it all are restored, and the directory may have no others.
 	Image     string `json:"image,omitempty"`
 	Bandwidth uint64 `json:"bandwidth,omitempty"`
+	// Salvage leaves zeroes for what is lost. The job then fails, but its images stay. Release 0.3.0 refuses it.
+	Salvage bool `json:"salvage,omitempty"`
 }
 
 // RepoInitRequest creates a repository.
@@ -123,6 +153,10 @@ type BackupsVerified struct {
 	// DamagedChunks are missing or damaged, and have no substitute in the repository.
 	DamagedChunks int             `json:"damaged_chunks"`
 	Damaged       []DamagedBackup `json:"damaged"`
+	// Archived is set if a backup counts as damaged because the bucket has moved an object to an archive.
+	Archived bool `json:"archived,omitempty"`
+	// Unrecorded says why the result could not be stored in the repository, so that only the node knows it.
+	Unrecorded string `json:"unrecorded,omitempty"`
 }
 
 // DamagedBackup is a backup that cannot be restored whole.
@@ -140,4 +174,6 @@ type BackupRemoveRequest struct {
 type BackupsRemoved struct {
 	Removed       []string `json:"removed"`
 	DeletedChunks int      `json:"deleted_chunks"`
+	// Versioned is set if the bucket keeps what is deleted, so that only its lifecycle rule frees space.
+	Versioned bool `json:"versioned,omitempty"`
 }

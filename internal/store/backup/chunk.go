@@ -87,21 +87,25 @@ func (r *Repository) passes(chunks int) []pass {
 // there are.
 func (r *Repository) passesOverAll(ctx context.Context) ([]pass, error) {
 	count := 0
-	err := r.listChunks(ctx, shardPrefix(0), func(chunkName) { count++ })
+	err := r.listChunks(ctx, shardPrefix(0), func(chunkName, bool) { count++ })
 	return r.passes(count * shards), err
 }
 
 // listChunks calls each with the chunks whose names begin with prefix. It skips files of other programs.
-func (r *Repository) listChunks(ctx context.Context, prefix string, each func(chunkName)) error {
-	return r.storage.List(ctx, prefix, func(name string) {
+func (r *Repository) listChunks(ctx context.Context, prefix string, each func(c chunkName, archived bool)) error {
+	ifChunk := func(name string, archived bool) {
 		if chunkPattern.MatchString(name) {
-			each(chunkName(name))
+			each(chunkName(name), archived)
 		}
-	})
+	}
+	if b, ok := r.storage.(Bucket); ok {
+		return b.ListArchived(ctx, prefix, ifChunk)
+	}
+	return r.storage.List(ctx, prefix, func(name string) { ifChunk(name, false) })
 }
 
 // listShards calls each with the chunks of the shards that match, for one at a time.
-func (r *Repository) listShards(ctx context.Context, match func(shard int) bool, each func(chunkName)) error {
+func (r *Repository) listShards(ctx context.Context, match func(shard int) bool, each func(c chunkName, archived bool)) error {
 	var prefixes []string
 	for shard := range shards {
 		if match(shard) {
@@ -110,17 +114,22 @@ func (r *Repository) listShards(ctx context.Context, match func(shard int) bool,
 	}
 	var mu sync.Mutex
 	return inParallel(ctx, prefixes, func(ctx context.Context, _ int, prefix string) error {
-		return r.listChunks(ctx, prefix, func(c chunkName) {
+		return r.listChunks(ctx, prefix, func(c chunkName, archived bool) {
 			mu.Lock()
 			defer mu.Unlock()
-			each(c)
+			each(c, archived)
 		})
 	})
 }
 
-// withHash returns the objects that have the content of a hash.
-func (r *Repository) withHash(ctx context.Context, hash string) (found []chunkName, err error) {
-	err = r.listChunks(ctx, hashPrefix(hash), func(c chunkName) { found = append(found, c) })
+// withHash returns the objects that have the content of a hash. An archived one may be readable for some days, which
+// serves a restore, but not a new backup.
+func (r *Repository) withHash(ctx context.Context, hash string, evenArchived bool) (found []chunkName, err error) {
+	err = r.listChunks(ctx, hashPrefix(hash), func(c chunkName, archived bool) {
+		if evenArchived || !archived {
+			found = append(found, c)
+		}
+	})
 	slices.Sort(found)
 	return found, err
 }
@@ -154,24 +163,25 @@ func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, o
 		if err == nil && r.hash(content) != c.hash() {
 			err = damaged(string(c), "it has the content of another chunk")
 		}
-		if errors.Is(err, errDamaged) {
+		if errors.Is(err, errDamaged) || errors.Is(err, ErrArchived) { // a listing does not show every kind of archive
 			onDamage(c)
 		}
 		return content, err
 	}
 	content, lost := get(c)
-	if !isLost(lost) {
+	if !IsLost(lost) {
 		return content, lost
 	}
-	others, err := r.withHash(ctx, c.hash())
+	others, err := r.withHash(ctx, c.hash(), true)
 	if err != nil {
 		return nil, err
 	}
 	for _, other := range others {
 		if other == c {
+			onDamage(c) // if it is missing, backups would still trust the listing
 			continue
 		}
-		if content, err := get(other); !isLost(err) {
+		if content, err := get(other); !IsLost(err) {
 			return content, err
 		}
 	}
@@ -204,7 +214,7 @@ func (r *Repository) eachRecord(ctx context.Context, folder string, each func(na
 		text, err := r.get(ctx, name, nil)
 		if errors.Is(err, errMissing) {
 			continue
-		} else if err != nil && !isLost(err) {
+		} else if err != nil && !IsLost(err) {
 			return err
 		}
 		var chunks []chunkName

@@ -169,7 +169,7 @@ func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 		e := entry{offset: offset}
 		if !changed {
 			switch e.chunk, err = unchanged.seek(ctx, offset); {
-			case isLost(err): // the base only spares reading
+			case IsLost(err): // the base only spares reading
 				c.meter.Expect(c.chunkLength(image.Size, offset))
 			case err != nil || e.chunk == "":
 				return err
@@ -239,7 +239,7 @@ func (c *creation) storeChunk(ctx context.Context, i int, offset uint64) (name c
 }
 
 func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte) (chunkName, error) {
-	found, err := c.withHash(ctx, hash)
+	found, err := c.withHash(ctx, hash, false)
 	if err != nil {
 		return "", err
 	}

@@ -59,7 +59,8 @@
 //
 // # Files
 //
-//	work      create.go settle.go read.go prune.go
+//	work      create.go settle.go read.go verify.go prune.go
+//	damage    ledger.go
 //	lists     list.go
 //	objects   repository.go key.go chunk.go
 package backup

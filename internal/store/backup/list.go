@@ -36,6 +36,10 @@ type Backup struct {
 	Scheduled Scheduled `json:"scheduled,omitzero"`
 	// Omitted names the images of the directory that did not have the snapshot.
 	Omitted []string `json:"omitted,omitempty"`
+	// OmittedWhy has the reason for each of them. Release 0.3.0 has recorded none.
+	OmittedWhy map[string]string `json:"omitted_why,omitempty"`
+	// Frozen is set if the snapshot was taken while its hosts were frozen.
+	Frozen bool `json:"frozen,omitempty"`
 	// ReadBytes were read from the images, and StoredBytes were added to the repository for chunks.
 	ReadBytes   uint64 `json:"read_bytes"`
 	StoredBytes uint64 `json:"stored_bytes"`
@@ -87,6 +91,9 @@ func directoryTag(directory string) string {
 	return fmt.Sprintf("%x", sum[:2])
 }
 
+// MayBeOf reports whether an ID has the short hash of a directory's name.
+func MayBeOf(id, directory string) bool { return strings.HasPrefix(runOf(id), directoryTag(directory)) }
+
 // State is the state of a backup in a repository.
 type State string
 
@@ -94,7 +101,7 @@ type State string
 const (
 	Complete   State = "complete"
 	Unfinished State = "unfinished" // it is being made, or was interrupted
-	Unreadable State = "unreadable" // its head is damaged, so only its ID is known
+	Unreadable State = "unreadable" // its head is damaged or archived, so only its ID is known
 )
 
 // Listed is a backup with its state.
@@ -186,14 +193,14 @@ func (r *Repository) List(ctx context.Context, directory string) ([]Listed, erro
 		return nil, err
 	}
 	ids := slices.DeleteFunc(h.ids(), func(id string) bool {
-		return directory != "" && !strings.HasPrefix(runOf(id), directoryTag(directory))
+		return directory != "" && !MayBeOf(id, directory)
 	})
 	all := make([]Listed, len(ids))
 	err = inParallel(ctx, ids, func(ctx context.Context, i int, id string) error {
 		b, err := r.getHead(ctx, h.of(id)[0], id)
 		switch {
 		case errors.Is(err, errMissing): // it was removed, or has committed
-		case errors.Is(err, errDamaged):
+		case IsLost(err):
 			began, _ := time.Parse(timeLayout, id[:len(timeLayout)]) // only for the order
 			all[i] = Listed{Backup{ID: id, Time: events.InstantOf(began)}, Unreadable}
 		case err != nil:
@@ -246,7 +253,7 @@ func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
 // unlessRemoved returns err, which was met in reading a backup. If the backup has been removed meanwhile, which explains
 // a missing object, it returns an error that matches errNoBackup instead.
 func (r *Repository) unlessRemoved(ctx context.Context, id string, err error) error {
-	if !isLost(err) {
+	if !IsLost(err) {
 		return err
 	}
 	_, gone := r.headsOf(ctx, id)

@@ -21,7 +21,11 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 			return explainFull(err)
 		}
 	}
-	return r.deleteAll(ctx, h.of(id))
+	if err := r.deleteAll(ctx, h.of(id)); err != nil {
+		return err
+	}
+	r.ledger.forget(id)
+	return nil
 }
 
 // explainFull says what to do about storage that has no room for the small objects which must precede deletes.
@@ -42,7 +46,7 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool
 	for id, pending := range h.pending {
 		earlier, err := r.getHead(ctx, pending[0], id)
 		switch {
-		case isLost(err) || err == nil && (earlier.Writer != b.Writer || earlier.Started > b.Started):
+		case IsLost(err) || err == nil && (earlier.Writer != b.Writer || earlier.Started > b.Started):
 			continue
 		case err != nil:
 		case h.committed[id]:
@@ -103,9 +107,12 @@ func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
 			all = all[:1]
 		}
 		for _, name := range all {
-			if err := r.unlessRemoved(ctx, id, r.readList(ctx, n, name, id)); isLost(err) {
+			switch err := r.unlessRemoved(ctx, id, r.readList(ctx, n, name, id)); {
+			case errors.Is(err, ErrArchived):
+				return fmt.Errorf("nothing more is deleted until the list of backup %s can be read: %w", id, err)
+			case IsLost(err):
 				return fmt.Errorf("nothing more is deleted until backup %s is removed, because its list cannot be read: %w", id, err)
-			} else if err != nil && !errors.Is(err, errNoBackup) {
+			case err != nil && !errors.Is(err, errNoBackup):
 				return err
 			}
 		}
@@ -147,7 +154,7 @@ func (r *Repository) prunePass(ctx context.Context, p pass) (deleted int, err er
 	var unused []chunkName
 	for first := 0; first < shards; first += requestsMax {
 		some := func(shard int) bool { return p.covers(shard) && shard/requestsMax == first/requestsMax }
-		err := r.listShards(ctx, some, func(c chunkName) {
+		err := r.listShards(ctx, some, func(c chunkName, _ bool) {
 			if !n.has(c) {
 				unused = append(unused, c)
 			}
@@ -199,7 +206,7 @@ func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunk
 	return len(unused), r.storage.Delete(ctx, announcement)
 }
 
-// pruneLists deletes the parts and the temporary files of backups that have no head, and discarded heads. A backup
+// pruneLists deletes the parts, findings and temporary files of backups that have no head, and discarded heads. A backup
 // stores a head before anything else, so it lists the heads last.
 func (r *Repository) pruneLists(ctx context.Context) error {
 	parts, err := names(ctx, r.storage, listsFolder)
@@ -207,6 +214,10 @@ func (r *Repository) pruneLists(ctx context.Context) error {
 		return err
 	}
 	temporary, err := names(ctx, r.storage, TempFolder)
+	if err != nil {
+		return err
+	}
+	findings, err := names(ctx, r.storage, findingsFolder)
 	if err != nil {
 		return err
 	}
@@ -219,14 +230,15 @@ func (r *Repository) pruneLists(ctx context.Context) error {
 		spared[runOf(id)] = true
 	}
 	unused := slices.DeleteFunc(append(parts, temporary...), func(name string) bool { return spared[ownerOf(name)] })
-	return r.deleteAll(ctx, append(unused, h.discarded...))
+	findings = slices.DeleteFunc(findings, func(name string) bool { return findingID(name) == "" || h.committed[findingID(name)] })
+	return r.deleteAll(ctx, slices.Concat(unused, findings, h.discarded))
 }
 
 // pruneRecords deletes the announcements and the records of damage whose chunks are all gone.
 func (r *Repository) pruneRecords(ctx context.Context) error {
 	for _, folder := range []string{pruningFolder, damagedFolder} {
 		err := r.eachRecord(ctx, folder, func(name string, chunks []chunkName, damage error) error {
-			if damage != nil && folder == pruningFolder {
+			if damage != nil && folder == pruningFolder || errors.Is(damage, ErrArchived) {
 				return nil
 			}
 			named, left := keys{}, false
@@ -234,7 +246,7 @@ func (r *Repository) pruneRecords(ctx context.Context) error {
 			for _, c := range chunks {
 				named[c.nameKey()], used[c.shard()] = struct{}{}, true
 			}
-			err := r.listShards(ctx, func(shard int) bool { return used[shard] }, func(c chunkName) { left = left || named.has(c.nameKey()) })
+			err := r.listShards(ctx, func(shard int) bool { return used[shard] }, func(c chunkName, _ bool) { left = left || named.has(c.nameKey()) })
 			if err != nil || left {
 				return err
 			}

@@ -37,6 +37,18 @@ type Storage interface {
 	Delete(ctx context.Context, name string) error
 }
 
+// Bucket is [Storage] with the features of S3 that a repository must allow for.
+type Bucket interface {
+	// ListArchived is List, and also tells which objects are in an archive. Get fails for those with [ErrArchived].
+	ListArchived(ctx context.Context, prefix string, each func(name string, archived bool)) error
+	// KeepsVersions reports whether deleted objects are known to stay, as old versions.
+	KeepsVersions(ctx context.Context) bool
+}
+
+// ErrArchived is matched by the error for an object that the storage has, but does not hand out.
+var ErrArchived = errors.New("in an archive storage class, such as GLACIER or DEEP_ARCHIVE: " +
+	"have the S3 service restore the archived objects, and exempt the repository from the bucket's lifecycle rule")
+
 // The folders of a repository.
 const (
 	keysFolder      = "keys/"
@@ -47,6 +59,7 @@ const (
 	discardedFolder = "discarded/"
 	pruningFolder   = "pruning/"
 	damagedFolder   = "damaged/"
+	findingsFolder  = "findings/"
 	// TempFolder is where a [Storage] may keep an object until it is whole, under the last element of its name, a dot and
 	// a number. A prune deletes the chunks and parts that a killed backup has left there.
 	TempFolder = "tmp/"
@@ -74,6 +87,7 @@ type Repository struct {
 	storage Storage
 	key     key
 	limits  limits
+	ledger  *Ledger
 	encoder *zstd.Encoder
 	decoder *zstd.Decoder
 	slots   chan struct{} // one for each chunk in flight
@@ -94,7 +108,7 @@ func newRepository(s Storage, k key) (*Repository, error) {
 		return nil, err
 	}
 	return &Repository{
-		storage: s, key: k, encoder: encoder, decoder: decoder, slots: make(chan struct{}, slots),
+		storage: s, key: k, ledger: NewLedger(), encoder: encoder, decoder: decoder, slots: make(chan struct{}, slots),
 		limits:  limits{partChunks: 8 << 10, passChunks: 1 << 20, recordChunks: 32 << 10},
 		buffers: sync.Pool{New: func() any { return new([]byte) }},
 	}, nil
@@ -128,7 +142,7 @@ func (r *Repository) put(ctx context.Context, name string, content []byte) (int,
 	return len(sealed), r.storage.Put(ctx, name, sealed)
 }
 
-// get appends the content of an object to buffer. [isLost] matches its error if the object is missing or damaged.
+// get appends the content of an object to buffer. [IsLost] matches its error if the object is missing or damaged.
 func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byte, error) {
 	limit := objectBytesMax
 	if strings.HasPrefix(name, chunksFolder) { // or the storage would decide how much memory those in flight take
@@ -138,6 +152,8 @@ func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byt
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return buffer, fault.New(fault.Corrupt, "%s is %w", name, errMissing)
+	case errors.Is(err, ErrArchived):
+		return buffer, fault.New(fault.Corrupt, "%s is %w", name, ErrArchived)
 	case errors.Is(err, syscall.EIO): // file systems with checksums report all damage so
 		return buffer, damaged(name, syscall.EIO.Error())
 	case err != nil:
@@ -164,8 +180,10 @@ func damaged(name, why string) error {
 	return fault.New(fault.Corrupt, "%s is %w: %.120s", name, errDamaged, why)
 }
 
-// isLost reports whether an error means that an object is missing or damaged, rather than out of reach.
-func isLost(err error) bool { return errors.Is(err, errMissing) || errors.Is(err, errDamaged) }
+// IsLost reports whether an error means that an object is missing, damaged or archived, rather than out of reach.
+func IsLost(err error) bool {
+	return errors.Is(err, errMissing) || errors.Is(err, errDamaged) || errors.Is(err, ErrArchived)
+}
 
 func encrypt(content []byte, to age.Recipient) ([]byte, error) {
 	sealed := bytes.NewBuffer(make([]byte, 0, len(content)+len(content)/4096+512)) // age adds a header, and 16 bytes to 64 KiB

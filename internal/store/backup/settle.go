@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,23 +19,19 @@ func (c *creation) storePending(ctx context.Context, round int) error {
 }
 
 // readAvoided reads which chunks are announced or damaged.
-func (c *creation) readAvoided(ctx context.Context) error {
-	c.avoid = keys{}
-	for _, folder := range []string{pruningFolder, damagedFolder} {
-		err := c.eachRecord(ctx, folder, func(_ string, chunks []chunkName, damage error) error {
-			if damage != nil && folder == pruningFolder {
-				return fmt.Errorf("%w; delete that object while no backup is being removed", damage)
-			}
-			for _, chunk := range chunks {
-				c.avoid[chunk.nameKey()] = struct{}{}
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
+func (c *creation) readAvoided(ctx context.Context) (err error) {
+	if c.avoid, err = c.damagedChunks(ctx); err != nil {
+		return err
 	}
-	return nil
+	return c.eachRecord(ctx, pruningFolder, func(_ string, chunks []chunkName, damage error) error {
+		if damage != nil {
+			return fmt.Errorf("%w; delete that object while no backup is being removed", damage)
+		}
+		for _, chunk := range chunks {
+			c.avoid[chunk.nameKey()] = struct{}{}
+		}
+		return nil
+	})
 }
 
 // settle returns when a pending list is stored whose chunks exist, and which no prune will delete. The package comment
@@ -65,7 +62,7 @@ func (c *creation) settle(ctx context.Context) error {
 	return c.unlessDiscarded(ctx, fault.New(fault.Corrupt, "chunks were missing again after %d uploads: does the storage list all that it has stored?", roundsMax))
 }
 
-// lacking returns the chunks of the list, by name, that are missing or to be avoided.
+// lacking returns the chunks of the list, by name, that are missing, archived or to be avoided.
 func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
 	wanted := keys{}
 	var used [shards]bool
@@ -80,11 +77,16 @@ func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wanted, c.listShards(ctx, func(shard int) bool { return used[shard] }, func(chunk chunkName) {
-		if key := chunk.nameKey(); !c.avoid.has(key) {
+	var futile error
+	err = c.listShards(ctx, func(shard int) bool { return used[shard] }, func(chunk chunkName, archived bool) {
+		switch key := chunk.nameKey(); {
+		case archived && ownerOf(string(chunk)) == runOf(c.head.ID): // another upload would go the same way
+			futile = fault.New(fault.Corrupt, "a chunk that this backup has stored is already %w", ErrArchived)
+		case !archived && !c.avoid.has(key):
 			delete(wanted, key)
 		}
 	})
+	return wanted, cmp.Or(err, futile)
 }
 
 // replace reads some chunks again, and replaces the parts that name them.

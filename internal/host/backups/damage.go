@@ -1,0 +1,48 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/store/backup"
+)
+
+// ledgerPrefix and the name of a repository name the file that has its [backup.Ledger]. Only damage creates it.
+const ledgerPrefix = "backup-damage."
+
+// RememberIn keeps the known damage in a folder of the node, so that it outlasts the process even if a repository is
+// read-only or away. Call it before the repositories are used. Only the first call counts.
+func (all Repositories) RememberIn(fsys vfs.FS, folder string, log *slog.Logger) {
+	for name, r := range all {
+		r.remembering.Do(func() {
+			path := filepath.Join(folder, ledgerPrefix+name+".json")
+			saved, err := vfs.ReadWhole(fsys, path)
+			err = errors.Join(err, r.ledger.Persist(saved, func(text []byte) bool {
+				err := vfs.WriteWhole(fsys, path, text)
+				if err != nil {
+					log.Warn("the known damage of a repository cannot be saved at this node", "repo", name, "error", err)
+				}
+				return err == nil
+			}))
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+				log.Warn("the known damage of a repository cannot be read at this node", "repo", name, "error", err)
+			}
+		})
+	}
+}
+
+// Damage returns the backups that this process knows to be unrestorable, by ID. It waits for no storage.
+func (r *Repository) Damage() []backup.Finding { return r.ledger.Findings() }
+
+// RefreshDamage learns what other nodes and sites have found, healed and removed. After an error, what was known stays.
+func (r *Repository) RefreshDamage(ctx context.Context) error {
+	opened, err := r.open(ctx)
+	if err == nil {
+		err = opened.ReadFindings(ctx)
+	}
+	return r.explain(err)
+}
