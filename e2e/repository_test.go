@@ -320,7 +320,7 @@ func TestRestoreWithoutTidemark(t *testing.T) {
 		return regexp.MustCompile("(?s)```sh\n(" + begins + ".*?)```").FindStringSubmatch(string(page))[1]
 	}
 	dir := t.TempDir()
-	for name, text := range map[string]string{"restore.sh": block("# restore.sh"), "key.sh": block("age -d"), "run.sh": block("bash restore.sh")} {
+	for name, text := range map[string]string{"restore.sh": block("# restore.sh"), "key.sh": block("age -d"), "back.sh": block("mkdir -p"), "run.sh": block("bash restore.sh")} {
 		text = strings.NewReplacer("/srv/backups", "'"+v.folder+"'", "20260301T020000Z-6c1f93d2a07be415", b.ID).Replace(text)
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -330,6 +330,20 @@ func TestRestoreWithoutTidemark(t *testing.T) {
 	if got, err := os.ReadFile(filepath.Join(dir, "disk0.raw")); err != nil || !bytes.Equal(got, s.readAll("vms/db/disk0")) {
 		t.Errorf("the file differs from the image: %v", err)
 	}
+
+	t.Run("the saved key brings the repository back", func(t *testing.T) {
+		sitetest.Long(t)
+		if err := os.RemoveAll(filepath.Join(v.folder, "keys")); err != nil {
+			t.Fatal(err)
+		}
+		if r := s.run(inVault("list")...); r.code != 3 || contains(r.stderr, "backup init") {
+			t.Errorf("without the key: %s", r)
+		}
+		runTool(t, dir, "sh", "-c", "printf 'open sesame\\nopen sesame\\n' | script -qec 'sh back.sh' /dev/null")
+		if r := s.run(inVault("verify")...); r.code != 0 {
+			t.Errorf("%s", r)
+		}
+	})
 }
 
 func TestBucketThatHangsDelaysNothing(t *testing.T) {

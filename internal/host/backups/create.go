@@ -3,6 +3,7 @@ package backups
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -23,6 +24,8 @@ const yieldDelay = 500 * time.Millisecond
 type Primary struct {
 	Snapshots Snapshots
 	Images    Images
+	// CreateSnapshot is Snapshots.Create, and can freeze the hosts meanwhile.
+	CreateSnapshot func(context.Context, api.SnapCreateRequest) ([]api.Snapshot, error)
 	// Settled blocks until the store shows every change that was acknowledged before.
 	Settled func(context.Context) error
 	// Released is called when a schedule's backups may need fewer snapshots; see [Runner.Needs].
@@ -63,7 +66,7 @@ func (r *Runner) create(request api.BackupRequest, scheduled backup.Scheduled) (
 	now, directory := time.Now(), r.cfg.Directory.String()
 	head := backup.Backup{
 		ID: backup.NewID(directory, now), Directory: directory, Site: r.cfg.Site, Writer: r.cfg.Writer, Label: request.Label,
-		Started: events.InstantOf(now), Scheduled: scheduled, Full: request.Full,
+		Started: events.InstantOf(now), Scheduled: scheduled, Full: request.Full, Frozen: request.Freeze,
 	}
 	described := api.Job{ID: head.ID, Type: events.JobBackup, Backup: &api.Backup{
 		ID: head.ID, Repo: request.Repo, State: string(backup.Unfinished), Directory: directory, Site: head.Site, Label: head.Label,
@@ -98,7 +101,7 @@ func (r *Runner) noSnapshotError() error {
 func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *job, head backup.Backup) error {
 	prefix := basePrefix + j.repository.name + "-"
 	own := prefix + head.ID
-	if _, err := o.Primary.Snapshots.Create(o.ctx, api.SnapRequest{Snapshot: own}); err != nil {
+	if err := o.Primary.takeSnapshot(o.ctx, own, head.Frozen); err != nil {
 		return err
 	}
 	err := r.backUp(ctx, o, j, head, own)
@@ -119,6 +122,17 @@ func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *job, head
 	return err
 }
 
+func (p *Primary) takeSnapshot(ctx context.Context, name string, freeze bool) (err error) {
+	request := api.SnapRequest{Snapshot: name}
+	if freeze {
+		_, err = p.CreateSnapshot(ctx, api.SnapCreateRequest{SnapRequest: request, Freeze: true})
+	} else {
+		_, err = p.Snapshots.Create(ctx, request)
+	}
+	return err
+}
+
+// backUp backs up a snapshot, which must be frozen if head says so.
 func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Backup, snapshot string) error {
 	if o.Primary != nil {
 		if err := o.Primary.Settled(o.ctx); err != nil {
@@ -130,6 +144,9 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 		return fault.New(fault.NotFound, "there is no snapshot %.300q of the whole directory here", snapshot)
 	} else if !ok {
 		return r.noSnapshotError()
+	}
+	if head.Frozen && !of.Frozen {
+		return fault.New(fault.Usage, "snapshot %s was not frozen, and only a new one at the primary can be: take that with `tidemark snap create %s@NAME --freeze`", of.Name, r.cfg.Directory)
 	}
 	contents, err := collect(&head, o.Store, o.Repairs, r.cfg.Writer+"/"+r.cfg.Node, of)
 	if err != nil {
@@ -143,7 +160,12 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 		return j.repository.explain(err)
 	}
 	close(j.begun)
-	if head, err = opened.Create(ctx, head, contents, j.meter); err != nil {
+	if head, err = opened.Create(ctx, head, contents, j.meter); fault.CodeOf(err) == fault.NoSpace {
+		if kept := j.repository.giveBack(ctx, opened, head); kept != nil {
+			err = fmt.Errorf("%w; what it has stored is not freed yet (%w): see `%s`", err, kept, hints.Command("backup", "prune", "--repo", j.repository.name))
+		}
+	}
+	if err != nil {
 		return j.repository.explain(err)
 	}
 	r.setBackup(j, j.repository.describe(head, backup.Complete))

@@ -11,17 +11,17 @@ import (
 	"tidemark/internal/store/backup"
 )
 
-// ledgerPrefix and the name of a repository name the file that has its [backup.Ledger]. Only damage creates it.
-const ledgerPrefix = "backup-damage."
+// tablePrefix and the name of a repository name the file that has its [backup.DamageTable]. Only damage creates it.
+const tablePrefix = "backup-damage."
 
 // RememberIn keeps the known damage in a folder of the node, so that it outlasts the process even if a repository is
 // read-only or away. Call it before the repositories are used. Only the first call counts.
 func (all Repositories) RememberIn(fsys vfs.FS, folder string, log *slog.Logger) {
 	for name, r := range all {
 		r.remembering.Do(func() {
-			path := filepath.Join(folder, ledgerPrefix+name+".json")
+			path := filepath.Join(folder, tablePrefix+name+".json")
 			saved, err := vfs.ReadWhole(fsys, path)
-			err = errors.Join(err, r.ledger.Persist(saved, func(text []byte) bool {
+			err = errors.Join(err, r.table.Persist(saved, func(text []byte) bool {
 				err := vfs.WriteWhole(fsys, path, text)
 				if err != nil {
 					log.Warn("the known damage of a repository cannot be saved at this node", "repo", name, "error", err)
@@ -35,9 +35,6 @@ func (all Repositories) RememberIn(fsys vfs.FS, folder string, log *slog.Logger)
 	}
 }
 
-// Damage returns the backups that this process knows to be unrestorable, by ID. It waits for no storage.
-func (r *Repository) Damage() []backup.Finding { return r.ledger.Findings() }
-
 // RefreshDamage learns what other nodes and sites have found, healed and removed. After an error, what was known stays.
 func (r *Repository) RefreshDamage(ctx context.Context) error {
 	opened, err := r.open(ctx)
@@ -45,4 +42,16 @@ func (r *Repository) RefreshDamage(ctx context.Context) error {
 		err = opened.ReadFindings(ctx)
 	}
 	return r.explain(err)
+}
+
+// Damage returns the backups that this process knows to be unrestorable, by ID. It waits for no storage.
+func (r *Repository) Damage() []backup.Finding { return r.table.Findings() }
+
+// causes returns the known damage by ID.
+func (r *Repository) causes() map[string]string {
+	all := map[string]string{}
+	for _, f := range r.Damage() {
+		all[f.ID] = f.Cause
+	}
+	return all
 }

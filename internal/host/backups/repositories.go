@@ -49,7 +49,7 @@ type Repository struct {
 	readAccess ReadAccess
 	opening    singleflight.Group // because scrypt takes much memory
 
-	ledger      *backup.Ledger
+	table       *backup.DamageTable
 	remembering sync.Once
 
 	scheduled, listing *semaphore.Weighted // of [scheduledMax]
@@ -86,7 +86,7 @@ func (r *Repository) pinned(id string) bool {
 // NewRepository returns a repository without contacting it.
 func NewRepository(name string, readAccess ReadAccess) *Repository {
 	return &Repository{
-		name: name, readAccess: readAccess, ledger: backup.NewLedger(),
+		name: name, readAccess: readAccess, table: backup.NewDamageTable(),
 		scheduled: semaphore.NewWeighted(scheduledMax), listing: semaphore.NewWeighted(scheduledMax), pruning: semaphore.NewWeighted(1),
 	}
 }
@@ -126,7 +126,7 @@ func (r *Repository) reopen(ctx context.Context, access *Access) (*backup.Reposi
 		err = fmt.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, hints.Command("backup", "init", "--repo", r.name))
 	}
 	if err == nil {
-		opened.UseLedger(r.ledger)
+		opened.UseDamageTable(r.table)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.access, r.opened = access, opened
@@ -173,7 +173,17 @@ func (r *Repository) create(ctx context.Context, request api.RepoInitRequest) (a
 		return api.Repo{}, err
 	}
 	settings, err := backup.Init(ctx, access.Storage, access.Password, backup.Settings{ChunkBytes: int(min(request.ChunkBytes, math.MaxInt32))})
-	return api.Repo{Repo: r.name, ChunkBytes: uint64(settings.ChunkBytes)}, err
+	return api.Repo{Repo: r.name, ChunkBytes: uint64(settings.ChunkBytes), Versioned: err == nil && r.keepsVersions(ctx)}, err
+}
+
+// keepsVersions reports whether deleting is known to free nothing.
+func (r *Repository) keepsVersions(ctx context.Context) bool {
+	access, err := r.readAccess()
+	if err != nil {
+		return false
+	}
+	bucket, ok := access.Storage.(backup.Bucket)
+	return ok && bucket.KeepsVersions(ctx)
 }
 
 func (r *Repository) changePassword(ctx context.Context, _ api.Nothing) (api.Nothing, error) {
@@ -193,15 +203,20 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 	if err != nil {
 		return nil, err
 	}
+	_ = opened.ReadFindings(ctx) // what was known stays, and a restore must not depend on more
+	damage := r.causes()
 	if request.ID != "" {
 		b, err := opened.Get(ctx, request.ID)
-		return []api.Backup{r.describeWithImages(backup.Listed{Backup: b, State: backup.Complete})}, err
+		return []api.Backup{r.describeWithImages(backup.Listed{Backup: b, State: backup.Complete}, damage)}, err
 	}
 	listed, err := opened.List(ctx, request.Directory)
+	if err == nil && request.Measure {
+		err = opened.Measure(ctx, listed)
+	}
 	all := []api.Backup{}
 	for _, l := range listed {
 		if request.Label == "" || l.Label == request.Label {
-			all = append(all, r.describeWithImages(l))
+			all = append(all, r.describeWithImages(l, damage))
 		}
 	}
 	return all, err
@@ -255,6 +270,17 @@ func (r *Repository) pruneOnce(ctx context.Context, opened *backup.Repository) e
 	return err
 }
 
+// giveBack frees the space of a backup that has found the repository full, and of its writer's earlier tries. Discarding
+// those takes a little room, so a prune goes first.
+func (r *Repository) giveBack(ctx context.Context, opened *backup.Repository, failed backup.Backup) error {
+	unpruned := r.pruneOnce(ctx, opened)
+	removed, err := opened.DiscardEarlier(ctx, failed)
+	if removed {
+		unpruned = r.pruneOnce(ctx, opened)
+	}
+	return cmp.Or(err, unpruned)
+}
+
 func (r *Repository) describe(b backup.Backup, state backup.State) *api.Backup {
 	return &api.Backup{
 		ID: b.ID, Repo: r.name, State: string(state), Directory: b.Directory, Site: b.Site, Label: b.Label, Snapshot: b.Snapshot,
@@ -263,8 +289,9 @@ func (r *Repository) describe(b backup.Backup, state backup.State) *api.Backup {
 	}
 }
 
-func (r *Repository) describeWithImages(l backup.Listed) api.Backup {
+func (r *Repository) describeWithImages(l backup.Listed, damage map[string]string) api.Backup {
 	b := r.describe(l.Backup, l.State)
+	b.Damage = damage[l.ID]
 	for _, image := range l.Images {
 		b.Images = append(b.Images, api.BackupImage{Names: image.Names, Size: image.Size, Bytes: image.Bytes})
 	}
@@ -289,6 +316,7 @@ func (r *Repository) Remove(ctx context.Context, request api.BackupRemoveRequest
 	}
 	if err == nil {
 		result.DeletedChunks, err = opened.Prune(ctx)
+		result.Versioned = err == nil && r.keepsVersions(ctx)
 	}
 	if err != nil && len(result.Removed) > 0 {
 		err = fmt.Errorf("%w; removed so far: %.200s; `%s` frees the space", err, strings.Join(result.Removed, ", "), hints.Command("backup", "prune", "--repo", r.name))

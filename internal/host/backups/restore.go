@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -40,17 +41,14 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 		}
 		r.setBackup(j, j.repository.describe(b, backup.Complete))
 		work := restoration{Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.meter}
+		work.salvage, work.lost.log = request.Salvage, r.cfg.Log.With("backup", b.ID)
 		if err := work.plan(ctx, b.Images, request.Image); err != nil {
 			return err
 		}
 		close(j.begun)
-		if err = work.build(ctx); err == nil {
-			return work.nameAll(o.ctx) // a cancel must not leave some of the images
-		}
-		if o.ctx.Err() == nil {
-			if err := work.removeTemporary(o.ctx); err != nil {
-				r.cfg.Log.Warn("the images of a failed restore were not removed", "error", err)
-			}
+		known := j.repository.causes()[b.ID] != ""
+		if err = r.runRestoration(ctx, o, &work); backup.IsLost(err) {
+			return r.reportLoss(ctx, j, &work, known, err)
 		}
 		return err
 	})
@@ -58,6 +56,20 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 		return api.Job{}, err
 	}
 	return r.awaitBegin(ctx, j), nil
+}
+
+// runRestoration builds and names the images, or removes them.
+func (r *Runner) runRestoration(ctx context.Context, o *opening, work *restoration) error {
+	err := work.build(ctx)
+	if err == nil {
+		return cmp.Or(work.nameAll(o.ctx), work.lost.err()) // a cancel must not leave some of the images
+	}
+	if o.ctx.Err() == nil {
+		if err := work.removeTemporary(o.ctx); err != nil {
+			r.cfg.Log.Warn("the images of a failed restore were not removed", "error", err)
+		}
+	}
+	return err
 }
 
 // restoration is the work of a restore.
@@ -68,6 +80,9 @@ type restoration struct {
 	id     string
 	meter  *meter
 	images []backup.Image
+
+	salvage bool
+	lost    losses
 }
 
 // temporaryName returns the name that an image has until all are whole. The end of the backup's ID tells it from any
@@ -194,7 +209,7 @@ func (r *restoration) fill(ctx context.Context, image backup.Image) error {
 	if err != nil {
 		return err
 	}
-	err = r.from.Read(ctx, r.id, image, r.meter, func(ctx context.Context, p []byte, offset uint64) error {
+	err = r.read(ctx, image, func(ctx context.Context, p []byte, offset uint64) error {
 		return WriteSparse(ctx, device, p, offset)
 	})
 	if closeErr := device.Close(ctx); err == nil {

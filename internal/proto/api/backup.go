@@ -131,6 +131,7 @@ type RepoInitRequest struct {
 type Repo struct {
 	Repo       string `json:"repo"`
 	ChunkBytes uint64 `json:"chunk_bytes"`
+	Versioned  bool   `json:"versioned,omitempty"` // see [BackupsRemoved]
 }
 
 // BackupListRequest selects backups. An empty field selects all. With an ID, the backup must be complete.
@@ -138,6 +139,8 @@ type BackupListRequest struct {
 	Directory string `json:"directory,omitempty"`
 	Label     string `json:"label,omitempty"`
 	ID        string `json:"id,omitempty"`
+	// Measure finds StoredBytes of unfinished backups, which takes a listing of all chunks. Release 0.3.0 refuses it.
+	Measure bool `json:"measure,omitempty"`
 }
 
 // BackupVerifyRequest verifies some backups, or else all complete ones.

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sync/singleflight"
+
+	"tidemark/internal/base/fault"
 )
 
 // Content is a snapshot of an image. Only a repair changes it. ReadAt is called concurrently.
@@ -46,14 +48,19 @@ type creation struct {
 func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, meter Meter) (Backup, error) {
 	b.Images = slices.Clone(b.Images)
 	c := &creation{Repository: r, head: b, contents: contents, meter: meter}
-	if err := c.storeAll(ctx); err != nil {
-		// A schedule tries again and again. Only tries that have stored chunks stay, because they keep those from a prune.
-		if b.Scheduled.Name != "" && c.stored.Load() == 0 {
-			_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
+	err := c.storeAll(ctx)
+	if err == nil {
+		if err = c.commit(ctx); fault.CodeOf(err) == fault.NoSpace {
+			_ = c.Remove(ctx, b.ID) // as below
 		}
-		return b, err
+		return c.head, err
 	}
-	return c.head, c.commit(ctx)
+	// A try stays in order to keep its chunks from a prune. Those that have filled the storage must go, or no backup would
+	// succeed again. A schedule tries again and again, so its tries without chunks go too.
+	if fault.CodeOf(err) == fault.NoSpace || b.Scheduled.Name != "" && c.stored.Load() == 0 {
+		_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
+	}
+	return b, err
 }
 
 // withdraw removes a backup that has sent no commit. Unlike [Repository.Remove] it stores nothing, so it works on full

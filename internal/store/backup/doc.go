@@ -10,7 +10,8 @@
 //	backups/ID              the head of a committed backup: its images, and the parts of their lists
 //	discarded/ID            says that the backup's heads no longer count; never deleted
 //	pruning/NAME            an announcement: the chunks that a prune is about to delete
-//	damaged/NAME            the chunks that a verification has found damaged
+//	damaged/NAME            the chunks that a reader has found damaged or archived
+//	findings/ID.NAME        says that the backup cannot be restored whole
 //
 // RUN is the end of the ID of the backup that stored the object, and N counts its objects. So no name is used twice,
 // no object changes, and a request that arrives late, such as a delete, cannot hit a successor.
@@ -41,8 +42,8 @@
 //   - A backup fails or is killed: its pending heads stay, and protect its chunks for the next attempt.
 //     [Repository.Remove] or [Repository.DiscardEarlier] ends that. Neither can know that the backup has stopped, so
 //     they first store discarded/ID, which voids a later commit.
-//   - A schedule's backup fails before it has stored a chunk: it deletes its own heads and parts. It has sent no commit,
-//     so it stores discarded/ID only if a pending list may still arrive.
+//   - A schedule's backup fails before it has stored a chunk, or any backup finds the storage full: it deletes its own
+//     heads and parts. It stores discarded/ID only if a pending list or its commit may still arrive.
 //   - A backup cannot list its heads after its commit: it fails, because it may have been discarded. If it was not, it
 //     is complete all the same.
 //   - A prune fails or is killed: its announcement stays, because a delete may still arrive. Backups avoid those
@@ -50,6 +51,12 @@
 //   - A list cannot be read: prunes stop until that backup is removed. A backup does not use it as its base.
 //   - A chunk is damaged: a read takes another object with the same hash, if there is one. Prunes therefore spare by
 //     hash, not by name.
+//
+// # Damage
+//
+// Every reader records damage in its [DamageTable], and from there in the storage, as soon as that accepts it. Records of
+// chunks make backups store them again. Findings only inform: a survey derives them from the lists, a listing and those
+// records. Work ends only findings that it knew before it read anything, so it cannot undo a newer one.
 //
 // # Memory
 //
@@ -59,8 +66,8 @@
 //
 // # Files
 //
-//	work      create.go settle.go read.go verify.go prune.go
-//	damage    ledger.go
+//	work      create.go settle.go read.go verify.go prune.go measure.go
+//	damage    damage.go
 //	lists     list.go
 //	objects   repository.go key.go chunk.go
 package backup

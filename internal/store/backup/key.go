@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"math/bits"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -159,6 +160,9 @@ func Init(ctx context.Context, s Storage, password string, settings Settings) (S
 	if err := s.Prepare(ctx); err != nil {
 		return k.Settings, err
 	}
+	if err := checkKeyLost(ctx, s, fault.Exists); err != nil {
+		return k.Settings, err
+	}
 	exists := fault.New(fault.Exists, "it exists already")
 	for _, folder := range []string{keysFolder, backupsFolder} {
 		if found, err := names(ctx, s, folder); err != nil || len(found) > 0 {
@@ -184,6 +188,25 @@ func Init(ctx context.Context, s Storage, password string, settings Settings) (S
 // ErrNoRepository is matched by the error for storage in which [Init] has not created a repository.
 var ErrNoRepository = errors.New("there is no repository")
 
+// savedKeyName is a valid name for a key that is put back by hand.
+const savedKeyName = keysFolder + "20000101T000000Z-0000000000000000"
+
+// checkKeyLost fails with a code if the storage has backups, but no key.
+func checkKeyLost(ctx context.Context, s Storage, code fault.Code) error {
+	if found, err := keyNames(ctx, s); err != nil || len(found) > 0 {
+		return err
+	}
+	heads, err := names(ctx, s, backupsFolder)
+	if err != nil && fault.CodeOf(err) != fault.NotFound {
+		return err
+	}
+	if !slices.ContainsFunc(heads, func(name string) bool { return IsID(strings.TrimPrefix(name, backupsFolder)) }) {
+		return nil
+	}
+	return fault.New(code, "it has backups, but its key is missing, and a new one would not read them: put a copy of keys/ back, "+
+		"or encrypt the saved key with the repository's password (`age -p -o key.age key.txt`), and store the result there as %s", savedKeyName)
+}
+
 // Open opens a repository. It takes a good part of a second, so keep the result, and call [Repository.Current] before
 // each use.
 func Open(ctx context.Context, s Storage, password string) (*Repository, error) {
@@ -192,7 +215,7 @@ func Open(ctx context.Context, s Storage, password string) (*Repository, error) 
 		return nil, err
 	}
 	if len(found) == 0 {
-		return nil, fault.New(fault.NotFound, "%w", ErrNoRepository)
+		return nil, cmp.Or(checkKeyLost(ctx, s, fault.NotFound), error(fault.New(fault.NotFound, "%w", ErrNoRepository)))
 	}
 	for _, name := range found {
 		if k, err := readKey(ctx, s, name, password); err == nil {

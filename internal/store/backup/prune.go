@@ -24,7 +24,7 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 	if err := r.deleteAll(ctx, h.of(id)); err != nil {
 		return err
 	}
-	r.ledger.forget(id)
+	r.table.forget(id)
 	return nil
 }
 
@@ -36,7 +36,7 @@ func explainFull(err error) error {
 	return fmt.Errorf("%w; a few KiB must be stored before anything is deleted: raise the quota, or delete some other file", err)
 }
 
-// DiscardEarlier removes the unfinished backups that the writer of a complete backup had begun before it. It reports
+// DiscardEarlier removes the unfinished backups that the writer of an ended backup had begun before it. It reports
 // whether it has removed any, also with an error. Their space is freed by the next [Repository.Prune].
 func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool, err error) {
 	h, err := r.listHeads(ctx, "")

@@ -18,11 +18,8 @@ func (r *Repository) Read(ctx context.Context, id string, image Image, meter Met
 // Salvage is like [Repository.Read], but goes on after a loss, and calls lose with the lost ranges in ascending order.
 // If [IsLost] matches its error, it has written all else.
 func (r *Repository) Salvage(ctx context.Context, id string, image Image, meter Meter, write WriteFunc, lose func(offset, length uint64)) error {
-	in, err := r.inspect(ctx)
-	if err != nil {
-		return err
-	}
-	err = r.unlessRemoved(ctx, id, reading{in, image, meter, write, lose}.run(ctx))
+	in, _ := r.inspect(ctx) // a restore must not depend on the records
+	err := r.unlessRemoved(ctx, id, reading{in, image, meter, write, lose}.run(ctx))
 	if IsLost(err) {
 		b, _ := r.getHead(ctx, backupsFolder+id, id) // a finding needs only the ID
 		b.ID = id

@@ -87,7 +87,7 @@ type Repository struct {
 	storage Storage
 	key     key
 	limits  limits
-	ledger  *Ledger
+	table   *DamageTable
 	encoder *zstd.Encoder
 	decoder *zstd.Decoder
 	slots   chan struct{} // one for each chunk in flight
@@ -108,7 +108,7 @@ func newRepository(s Storage, k key) (*Repository, error) {
 		return nil, err
 	}
 	return &Repository{
-		storage: s, key: k, ledger: NewLedger(), encoder: encoder, decoder: decoder, slots: make(chan struct{}, slots),
+		storage: s, key: k, table: NewDamageTable(), encoder: encoder, decoder: decoder, slots: make(chan struct{}, slots),
 		limits:  limits{partChunks: 8 << 10, passChunks: 1 << 20, recordChunks: 32 << 10},
 		buffers: sync.Pool{New: func() any { return new([]byte) }},
 	}, nil

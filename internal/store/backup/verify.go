@@ -19,7 +19,7 @@ type Verified struct {
 	Damaged map[string]string
 	// Archived is set if one of those causes is an object in an archive.
 	Archived bool
-	// Unrecorded says why only the [Ledger] has the result, and not the repository.
+	// Unrecorded says why only the [DamageTable] has the result, and not the repository.
 	Unrecorded error
 }
 
@@ -63,7 +63,7 @@ func (r *Repository) Reconsider(ctx context.Context) error {
 		return err
 	}
 	var ids []string
-	for _, f := range r.ledger.Findings() {
+	for _, f := range r.table.Findings() {
 		ids = append(ids, f.ID)
 	}
 	if len(ids) == 0 {
@@ -96,7 +96,7 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 	}
 	for _, b := range backups {
 		if suspected[b.ID] && v.result.Damaged[b.ID] == "" {
-			r.ledger.judge(b, nil, v.earlier)
+			r.table.setResult(b, nil, v.earlier)
 		}
 	}
 	v.record(ctx)

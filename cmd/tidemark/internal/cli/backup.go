@@ -1,11 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -73,6 +73,9 @@ does. Keep its password somewhere else too: without it no backup can be read.`,
 		if err != nil {
 			return err
 		}
+		if repo.Versioned {
+			c.Warn(versionedNote)
+		}
 		return c.Show(repo, func(t *term.Table) {
 			t.Line(fmt.Sprintf("created repository %s, with chunks of %s", repo.Repo, overview.Size(repo.ChunkBytes)))
 		})
@@ -110,6 +113,9 @@ the repository lacks.
 Without @SNAP, a primary takes a snapshot named backup-REPO-ID, and keeps it in place of
 the last one. A replica backs up its newest snapshot of the whole directory.
 
+With --freeze the hosts freeze for that snapshot, as for 'snap create --freeze', and the
+backup fails if one cannot. A snapshot that exists already must have been frozen.
+
 With --wait the command prints the backup, and fails if the job does.`,
 	}, func(ctx context.Context, r repoClient, args []string) error {
 		directory, snapshot, named := strings.Cut(args[0], "@")
@@ -121,22 +127,24 @@ With --wait the command prints the backup, and fails if the job does.`,
 			return fault.New(fault.Usage, "snapshot: %w", err)
 		}
 		request.Repo, request.Snapshot = r.name, snapshot
+		if request.Freeze {
+			c.allowFreeze()
+		}
 		job, err := r.runJob(ctx, name, api.BackupCreate, request, wait)
 		if rpc.IsUnknownField(err) {
-			return fault.New(fault.Busy, "directory %s is hosted by a release that cannot make a full backup: upgrade its node", name)
+			return fault.New(fault.Busy, "directory %s is hosted by a release that cannot make a full backup or a frozen one: upgrade its node", name)
 		}
 		if err != nil {
 			return err
 		}
-		if omitted := job.Backup.Omitted; len(omitted) > 0 {
-			c.Warn("the backup lacks the images that are local, quarantined or not in its snapshot: " + strings.Join(omitted, ", "))
-		}
+		warnOfOmitted(c, *job.Backup)
 		if !wait {
 			return showJob(c, job)
 		}
 		return c.Show(job.Backup, func(t *term.Table) { backupRows(t, false, *job.Backup) })
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the backup is complete")
+	cmd.Flags().BoolVar(&request.Freeze, "freeze", false, "run the freeze and thaw hooks of the hosts that have the images open")
 	cmd.Flags().BoolVar(&request.Full, "full", false, "read all data, and not only what has changed")
 	cmd.Flags().StringVar(&request.Label, "label", "", "`name` to store in the backup, by which backup list can select it")
 	bandwidthFlag(cmd, &request.Bandwidth)
@@ -166,38 +174,21 @@ func (r repoClient) runJob(ctx context.Context, name events.DirectoryName, reque
 	return job, err
 }
 
-func backupRows(t *term.Table, states bool, backups ...api.Backup) {
-	header := []any{"ID", "DIRECTORY", "TIME", "POSITION", "DATA", "ADDED", "LABEL"}
-	if states {
-		header = append(header, "STATE")
-	}
-	t.Row(header...)
-	for _, b := range backups {
-		row := []any{b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, overview.Size(b.Bytes), overview.Size(b.StoredBytes), b.Label, b.State}
-		t.Row(row[:len(header)]...)
-	}
-}
-
 func newBackupList(c *cli) *cobra.Command {
 	var request api.BackupListRequest
 	var all bool
 	cmd := repoCommand(c, &cobra.Command{
-		Use: "list [POOL/DIR]", Short: "List the backups in a repository, oldest first", Args: takes(0, 1),
+		Use: "list [POOL|POOL/DIR|POOL/TREE/...]", Short: "List the backups in a repository, oldest first", Args: takes(0, 1),
 		Long: `Lists the complete backups. TIME is that of the snapshot, DATA what a restore reads, and
-ADDED what the backup has added to the repository. -o json also names the images.
+ADDED what the backup has added to the repository. SITE has made it. NOTES says whether
+it is known to be damaged, was frozen, or omits images. -o json also names its images.
 
 A backup is unfinished while it is being made, and after a failure. Its data then stay in
 the repository for the next attempt, which removes it. One whose description is damaged
 is unreadable.`,
 	}, func(ctx context.Context, r repoClient, args []string) error {
-		if len(args) > 0 {
-			name, err := admin.ParseDirectory(args[0])
-			if err != nil {
-				return err
-			}
-			request.Directory = name.String()
-		}
-		backups, err := callRepo[[]api.Backup](ctx, r, api.RepoList, request)
+		request.Measure = all
+		backups, err := admin.ListBackups(ctx, r.Client, c.timeout, r.name, strings.Join(args, ""), request)
 		if err != nil {
 			return err
 		}
@@ -225,7 +216,11 @@ features. It creates the pool and the directory if they are missing. The directo
 have no other images, unless --image selects one whose names are free there.
 
 The images are called NAME.restoring-… until all are whole. After a failure, run the
-command again.`,
+command again.
+
+A restore fails at data that are missing or damaged. With --salvage it leaves zeroes
+there, and keeps the images. The command then waits, lists the lost ranges, and exits
+with 1 if there are any.`,
 	}, func(ctx context.Context, r repoClient, args []string) error {
 		name, err := admin.ParseDirectory(args[1])
 		if err != nil {
@@ -235,13 +230,19 @@ command again.`,
 		if err := r.prepareRestore(ctx, request, name); err != nil {
 			return err
 		}
-		job, err := r.runJob(ctx, name, api.BackupRestore, request, wait)
-		if err != nil {
+		job, err := r.runJob(ctx, name, api.BackupRestore, request, wait || request.Salvage)
+		switch {
+		case rpc.IsUnknownField(err):
+			return fault.New(fault.Busy, "directory %s is hosted by a release without --salvage: upgrade its node", name)
+		case job.Backup != nil && job.Backup.LostBytes > 0:
+			return cmp.Or(c.Show(job, func(t *term.Table) { lostRows(t, *job.Backup) }), err)
+		case err != nil:
 			return err
 		}
 		return showJob(c, job)
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the images are restored")
+	cmd.Flags().BoolVar(&request.Salvage, "salvage", false, "restore what is readable of a damaged backup, and list the rest; implies --wait")
 	cmd.Flags().StringVar(&request.Image, "image", "", "restore only the image with this `name`")
 	bandwidthFlag(cmd, &request.Bandwidth)
 	return cmd
@@ -253,11 +254,19 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 		return fault.New(fault.NotFound, "there is no backup %.60q: `%s` shows the IDs", request.ID, hints.Command("backup", "list", "--repo", r.name))
 	}
 	found, err := callRepo[[]api.Backup](ctx, r, api.RepoList, api.BackupListRequest{ID: request.ID})
+	if fault.CodeOf(err) == fault.Corrupt { // its head is damaged, which a list does not record
+		_, _ = callRepo[api.BackupsVerified](ctx, r, api.RepoVerify, api.BackupVerifyRequest{IDs: []string{request.ID}}) // err says it all
+	}
 	if err != nil {
 		return err
 	}
 	var images []string
 	for _, b := range found {
+		if request.Image == "" {
+			warnOfOmitted(r.cli, b)
+		} else if slices.Contains(b.Omitted, request.Image) {
+			return fault.New(fault.NotFound, "backup %s has no image %q: it omits %.300s", b.ID, request.Image, omittedText(b))
+		}
 		for _, image := range b.Images {
 			images = append(images, image.Names...)
 		}
@@ -305,10 +314,16 @@ The node goes on if this command is interrupted, and reports damage as an event.
 			}
 			t.Line(fmt.Sprintf("backups: %d, damaged: %d, checked: %s", result.Backups, len(result.Damaged), overview.Size(result.CheckedBytes)))
 		})
+		if result.Unrecorded != "" {
+			c.Warn("only the node that has verified knows the result, because it cannot be recorded in the repository: " + result.Unrecorded)
+		}
 		if err != nil || len(result.Damaged) == 0 {
 			return err
 		}
-		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: make a new backup, verify again, and remove those that stay damaged", r.name, result.Damaged[0].ID)
+		if result.Archived {
+			return fault.New(fault.Corrupt, "repository %s has backups whose objects are %w", r.name, backup.ErrArchived)
+		}
+		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: make a new backup, and verify again; `backup restore --salvage` restores what is left of those that stay damaged", r.name, result.Damaged[0].ID)
 	})
 	bandwidthFlag(cmd, &request.Bandwidth)
 	return cmd
@@ -333,6 +348,9 @@ func removeBackups(ctx context.Context, r repoClient, ids []string) error {
 	result, err := callRepo[api.BackupsRemoved](ctx, r, api.RepoRemove, api.BackupRemoveRequest{IDs: ids})
 	if err != nil {
 		return err
+	}
+	if result.Versioned {
+		r.cli.Warn(versionedNote)
 	}
 	return r.cli.Show(result, func(t *term.Table) {
 		for _, id := range result.Removed {

@@ -52,7 +52,7 @@ func (s *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		delete(objects, key)
 		w.WriteHeader(http.StatusNoContent)
 	case key == "":
-		listPage(w, r, slices.Sorted(maps.Keys(objects)))
+		listPage(w, r, objects)
 	case !exists:
 		refuse(w, http.StatusNotFound, "NoSuchKey")
 	default:
@@ -61,15 +61,19 @@ func (s *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func listPage(w io.Writer, r *http.Request, keys []string) {
+func listPage(w io.Writer, r *http.Request, objects map[string][]byte) {
+	type object struct {
+		Key  string
+		Size int
+	}
 	var page struct {
 		XMLName               xml.Name `xml:"ListBucketResult"`
-		Contents              []struct{ Key string }
+		Contents              []object
 		IsTruncated           bool
 		NextContinuationToken string
 	}
 	query := r.URL.Query()
-	for _, key := range keys {
+	for _, key := range slices.Sorted(maps.Keys(objects)) {
 		rest, ok := strings.CutPrefix(key, query.Get("prefix"))
 		if !ok || strings.Contains(rest, "/") || key <= max(query.Get("start-after"), query.Get("continuation-token")) {
 			continue
@@ -77,7 +81,7 @@ func listPage(w io.Writer, r *http.Request, keys []string) {
 		if page.IsTruncated = len(page.Contents) == 1000; page.IsTruncated {
 			break
 		}
-		page.Contents, page.NextContinuationToken = append(page.Contents, struct{ Key string }{key}), key
+		page.Contents, page.NextContinuationToken = append(page.Contents, object{key, len(objects[key])}), key
 	}
 	xml.NewEncoder(w).Encode(page)
 }

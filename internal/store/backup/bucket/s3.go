@@ -20,6 +20,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -29,6 +30,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/store/backup"
 )
 
 // s3 stores objects under a prefix of a bucket.
@@ -40,6 +42,8 @@ type s3 struct {
 	region   string
 	timeouts Timeouts
 	backoff  wait.Backoff // each request copies it
+	// marked says that the last delete has only hidden its object with a delete marker.
+	marked atomic.Bool
 }
 
 // openS3 returns the storage at BUCKET or BUCKET/PREFIX.
@@ -65,10 +69,10 @@ func openS3(c Config, place string) (*s3, error) {
 		return nil, err
 	}
 	// Without a region the library would ask for one.
-	s.endpoint, s.region = endpoint.Host, cmp.Or(strings.TrimSpace(c.Region), s3utils.GetRegionFromURL(*endpoint), "us-east-1")
+	s.endpoint, s.region = endpoint.Host, cmp.Or(strings.TrimSpace(c.Region), regionOf(endpoint))
 	s.client.Client, err = minio.New(endpoint.Host, &minio.Options{
 		Creds: credentials.NewStaticV4(access, secret, ""), Region: s.region, Secure: endpoint.Scheme == "https",
-		Transport: onlyS3{transport}, MaxRetries: 1,
+		Transport: markerWatch{onlyS3{transport}, &s.marked}, MaxRetries: 1,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("endpoint: %w", err)
@@ -150,6 +154,20 @@ func (t onlyS3) RoundTrip(request *http.Request) (*http.Response, error) {
 	return answer, nil
 }
 
+// markerWatch notes whether a delete has left a delete marker, which the library does not tell.
+type markerWatch struct {
+	next   http.RoundTripper
+	marked *atomic.Bool
+}
+
+func (t markerWatch) RoundTrip(request *http.Request) (*http.Response, error) {
+	answer, err := t.next.RoundTrip(request)
+	if err == nil && request.Method == http.MethodDelete && answer.StatusCode == http.StatusNoContent {
+		t.marked.Store(answer.Header.Get("X-Amz-Delete-Marker") == "true")
+	}
+	return answer, err
+}
+
 // stallConn fails when nothing has moved in either direction for a while. A deadline for the whole request would fail
 // on a link that is merely slow.
 type stallConn struct {
@@ -210,9 +228,16 @@ func (s *s3) explain(err error) (passing bool, _ error) {
 	switch status := answer.StatusCode; {
 	case answer.Code == minio.NoSuchKey:
 		return false, fs.ErrNotExist
+	case answer.Code == "InvalidObjectState": // with status 403
+		return false, fault.New(fault.Corrupt, "an object is %w", backup.ErrArchived)
+	case answer.Code == "AuthorizationHeaderMalformed":
+		return false, fault.New(fault.Internal, "%s refuses a request for region %s: set region (%s)", s.endpoint, s.region, said)
 	case answer.Code == minio.NoSuchBucket:
 		return false, fault.New(fault.NotFound, "%s %w %s", s.endpoint, errNoBucket, s.bucket)
 	case status == http.StatusInsufficientStorage, strings.Contains(answer.Code, "Quota"), strings.Contains(answer.Code, "StorageFull"):
+		if s.marked.Load() {
+			said += "; it keeps deleted objects as old versions, which only a lifecycle rule frees"
+		}
 		return false, fault.New(fault.NoSpace, "bucket %s at %s is full (%s)", s.bucket, s.endpoint, said)
 	case status == http.StatusUnauthorized, status == http.StatusForbidden, answer.Code == "XAdminUserNotFound": // versitygw's, with 404
 		return false, fault.New(fault.Denied, "%s denies access to bucket %s: check access_key, secret_key and region (%s)", s.endpoint, s.bucket, said)
@@ -249,9 +274,27 @@ func (s *s3) Put(ctx context.Context, name string, data []byte) error {
 	})
 }
 
+// onObject is [s3.retry] for a request about an object that may be missing. Ceph denies such a request if the keys may
+// list only a prefix. A denial proves nothing, so a listing decides. An object that is listed may have just arrived.
+func (s *s3) onObject(ctx context.Context, name string, request func() error) (err error) {
+	for range 2 {
+		if err = s.retry(ctx, request); fault.CodeOf(err) != fault.Denied {
+			break
+		}
+		listed := false
+		if err := s.List(ctx, name, func(found string) { listed = listed || found == name }); err != nil {
+			return err
+		}
+		if !listed {
+			return fs.ErrNotExist
+		}
+	}
+	return err
+}
+
 // Get implements [backup.Storage].
 func (s *s3) Get(ctx context.Context, name string, limit int) (data []byte, err error) {
-	err = s.retry(ctx, func() error {
+	err = s.onObject(ctx, name, func() error {
 		body, info, _, err := s.client.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{})
 		if err != nil {
 			return err
@@ -265,8 +308,29 @@ func (s *s3) Get(ctx context.Context, name string, limit int) (data []byte, err 
 	return data, err
 }
 
-// List implements [backup.Storage]. After a failure it continues after the last name, which S3 lists in order.
+// List implements [backup.Storage].
 func (s *s3) List(ctx context.Context, prefix string, each func(string)) error {
+	return s.list(ctx, prefix, func(name string, _ minio.ObjectInfo) { each(name) })
+}
+
+// ListArchived implements [backup.Bucket]. The class GLACIER_IR is read like any other.
+func (s *s3) ListArchived(ctx context.Context, prefix string, each func(string, bool)) error {
+	return s.list(ctx, prefix, func(name string, object minio.ObjectInfo) {
+		each(name, object.StorageClass == "GLACIER" || object.StorageClass == "DEEP_ARCHIVE")
+	})
+}
+
+// KeepsVersions implements [backup.Bucket]. Keys for a prefix may not ask for the setting, but they see delete markers.
+func (s *s3) KeepsVersions(ctx context.Context) bool {
+	if s.marked.Load() {
+		return true
+	}
+	versioning, err := s.client.GetBucketVersioning(ctx, s.bucket)
+	return err == nil && versioning.Enabled()
+}
+
+// list continues after a failure with the next name, since S3 lists them in order.
+func (s *s3) list(ctx context.Context, prefix string, each func(string, minio.ObjectInfo)) error {
 	options := minio.ListObjectsOptions{Prefix: s.prefix + prefix, FetchOwner: new(false)}
 	for {
 		ended := false
@@ -288,14 +352,14 @@ func (s *s3) List(ctx context.Context, prefix string, each func(string)) error {
 }
 
 // listOnce advances options.StartAfter with each name.
-func (s *s3) listOnce(ctx context.Context, options *minio.ListObjectsOptions, each func(string)) error {
+func (s *s3) listOnce(ctx context.Context, options *minio.ListObjectsOptions, each func(string, minio.ObjectInfo)) error {
 	for object := range s.client.ListObjectsIter(ctx, s.bucket, *options) {
 		if object.Err != nil {
 			return object.Err
 		}
 		if name, ok := strings.CutPrefix(object.Key, s.prefix); ok && !strings.HasSuffix(name, "/") {
 			options.StartAfter = object.Key
-			each(name)
+			each(name, object)
 		}
 	}
 	return nil
@@ -303,7 +367,7 @@ func (s *s3) listOnce(ctx context.Context, options *minio.ListObjectsOptions, ea
 
 // Delete implements [backup.Storage].
 func (s *s3) Delete(ctx context.Context, name string) error {
-	err := s.retry(ctx, func() error { return s.client.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{}) })
+	err := s.onObject(ctx, name, func() error { return s.client.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{}) })
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

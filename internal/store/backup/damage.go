@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,56 +28,56 @@ func (f Finding) IsOf(directory string) bool {
 	return f.Directory == directory || f.Directory == "" && MayBeOf(f.ID, directory)
 }
 
-// Ledger is what a process knows of the damage in a repository: a copy of the findings that are stored there, and the
+// DamageTable is what a process knows of the damage in a repository: a copy of the findings that are stored there, and the
 // changes that the storage has not accepted yet. Its methods may be called concurrently.
-type Ledger struct {
+type DamageTable struct {
 	syncing *semaphore.Weighted // of one; held over requests, so that a listing misses no finding which counts as stored
 	saving  sync.Mutex          // after syncing, before mu; it guards save and saved
 	save    func([]byte) bool
 	saved   []byte
 
 	mu    sync.Mutex
-	state ledgerState
+	state tableState
 }
 
-type ledgerState struct {
-	Findings map[string]ledgerEntry `json:"findings,omitempty"` // by the name of the object
-	Chunks   []chunkName            `json:"chunks,omitempty"`   // damaged, and in no record
+type tableState struct {
+	Findings map[string]tableEntry `json:"findings,omitempty"` // by the name of the object
+	Chunks   []chunkName           `json:"chunks,omitempty"`   // damaged, and in no record
 }
 
-type ledgerEntry struct {
+type tableEntry struct {
 	Finding
 	Unstored bool `json:"unstored,omitempty"`
 	Obsolete bool `json:"obsolete,omitempty"` // its object is to be deleted
 }
 
-// NewLedger returns a ledger that knows of no damage.
-func NewLedger() *Ledger { return &Ledger{syncing: semaphore.NewWeighted(1)} }
+// NewDamageTable returns a table that knows of no damage.
+func NewDamageTable() *DamageTable { return &DamageTable{syncing: semaphore.NewWeighted(1)} }
 
-// Persist makes an unused ledger continue from what an earlier one has saved, if anything. From then on it calls save
+// Persist makes an unused table continue from what an earlier one has saved, if anything. From then on it calls save
 // after each change, which reports whether it has succeeded.
-func (l *Ledger) Persist(saved []byte, save func([]byte) bool) (err error) {
-	l.change(func(s *ledgerState) {
+func (l *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) {
+	l.change(func(s *tableState) {
 		if len(saved) > 0 {
 			err = json.Unmarshal(saved, s)
 		}
 		s.Chunks = slices.DeleteFunc(s.Chunks, func(c chunkName) bool { return !chunkPattern.MatchString(string(c)) })
-		maps.DeleteFunc(s.Findings, func(name string, e ledgerEntry) bool { return e.ID == "" || findingID(name) != e.ID })
+		maps.DeleteFunc(s.Findings, func(name string, e tableEntry) bool { return e.ID == "" || findingID(name) != e.ID })
 		l.save = save
 		l.saved, _ = json.Marshal(s) // texts always encode
 	})
 	return err
 }
 
-func (l *Ledger) current() ledgerState {
+func (l *DamageTable) current() tableState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := ledgerState{map[string]ledgerEntry{}, slices.Clone(l.state.Chunks)}
+	s := tableState{map[string]tableEntry{}, slices.Clone(l.state.Chunks)}
 	maps.Copy(s.Findings, l.state.Findings)
 	return s
 }
 
-func (l *Ledger) change(f func(*ledgerState)) {
+func (l *DamageTable) change(f func(*tableState)) {
 	l.saving.Lock()
 	defer l.saving.Unlock()
 	s := l.current()
@@ -91,7 +92,7 @@ func (l *Ledger) change(f func(*ledgerState)) {
 }
 
 // Findings returns one finding for each damaged backup, by ID. It waits for no storage.
-func (l *Ledger) Findings() (all []Finding) {
+func (l *DamageTable) Findings() (all []Finding) {
 	entries := l.current().Findings
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		if e := entries[name]; !e.Obsolete {
@@ -101,10 +102,10 @@ func (l *Ledger) Findings() (all []Finding) {
 	return slices.CompactFunc(all, func(a, b Finding) bool { return a.ID == b.ID })
 }
 
-// judge replaces the earlier findings about a backup by one for loss, or by none if that is nil. earlier must be from
+// setResult replaces the earlier findings about a backup by one for loss, or by none if that is nil. earlier must be from
 // before the backup was read: a finding that has come since may be about newer damage.
-func (l *Ledger) judge(b Backup, loss error, earlier ledgerState) {
-	l.change(func(s *ledgerState) {
+func (l *DamageTable) setResult(b Backup, loss error, earlier tableState) {
+	l.change(func(s *tableState) {
 		for name, e := range s.Findings {
 			if earlier.Findings[name].ID == b.ID {
 				e.Obsolete = true
@@ -115,15 +116,15 @@ func (l *Ledger) judge(b Backup, loss error, earlier ledgerState) {
 			}
 		}
 		if loss != nil {
-			s.Findings[findingName(b.ID)] = ledgerEntry{Finding: Finding{b.ID, b.Directory, b.Site, loss.Error()}, Unstored: true}
+			s.Findings[findingName(b.ID)] = tableEntry{Finding: Finding{b.ID, b.Directory, b.Site, loss.Error()}, Unstored: true}
 		}
 	})
 }
 
 // forget drops the findings about a backup that has been removed.
-func (l *Ledger) forget(id string) {
-	l.change(func(s *ledgerState) {
-		maps.DeleteFunc(s.Findings, func(_ string, e ledgerEntry) bool { return e.ID == id })
+func (l *DamageTable) forget(id string) {
+	l.change(func(s *tableState) {
+		maps.DeleteFunc(s.Findings, func(_ string, e tableEntry) bool { return e.ID == id })
 	})
 }
 
@@ -138,17 +139,17 @@ func findingID(name string) string {
 	return ""
 }
 
-// UseLedger replaces the ledger of a repository that has not been used yet, by one that outlasts it.
-func (r *Repository) UseLedger(l *Ledger) { r.ledger = l }
+// UseDamageTable replaces the table of a repository that has not been used yet, by one that outlasts it.
+func (r *Repository) UseDamageTable(l *DamageTable) { r.table = l }
 
-// ReadFindings brings the ledger up to date with what others have found, healed and removed. It changes nothing in the
+// ReadFindings brings the table up to date with what others have found, healed and removed. It changes nothing in the
 // repository, and sends one request if there is no damage.
 func (r *Repository) ReadFindings(ctx context.Context) error {
-	if err := r.ledger.syncing.Acquire(ctx, 1); err != nil {
+	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer r.ledger.syncing.Release(1)
-	before := r.ledger.current().Findings
+	defer r.table.syncing.Release(1)
+	before := r.table.current().Findings
 	stored, err := names(ctx, r.storage, findingsFolder)
 	if err != nil || len(stored)+len(before) == 0 {
 		return err
@@ -157,7 +158,7 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	added := map[string]ledgerEntry{}
+	added := map[string]tableEntry{}
 	for _, name := range stored {
 		id := findingID(name)
 		if before[name].ID != "" || !h.committed[id] {
@@ -173,9 +174,9 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 		case err != nil || json.Unmarshal(text, &f) != nil || f.ID != id:
 			f = Finding{ID: id, Cause: "it was found damaged, and the record of that cannot be read"}
 		}
-		added[name] = ledgerEntry{Finding: f}
+		added[name] = tableEntry{Finding: f}
 	}
-	r.ledger.change(func(s *ledgerState) {
+	r.table.change(func(s *tableState) {
 		maps.Copy(s.Findings, added)
 		for name, e := range before {
 			if _, listed := slices.BinarySearch(stored, name); !h.committed[e.ID] || !listed && !e.Unstored {
@@ -186,19 +187,19 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 	return nil
 }
 
-// storeLedger stores the changes that only the ledger has. The chunks go first, because a survey that lacked them would
+// storeDamageTable stores the changes that only the table has. The chunks go first, because a survey that lacked them would
 // refute the findings. Obsolete findings go last, so that a damaged backup always has one.
-func (r *Repository) storeLedger(ctx context.Context) error {
-	if err := r.ledger.syncing.Acquire(ctx, 1); err != nil {
+func (r *Repository) storeDamageTable(ctx context.Context) error {
+	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer r.ledger.syncing.Release(1)
-	s := r.ledger.current()
+	defer r.table.syncing.Release(1)
+	s := r.table.current()
 	if n := len(s.Chunks); n > 0 {
 		if _, err := r.putRecord(ctx, damagedFolder, s.Chunks); err != nil {
 			return err
 		}
-		r.ledger.change(func(s *ledgerState) { s.Chunks = s.Chunks[n:] })
+		r.table.change(func(s *tableState) { s.Chunks = s.Chunks[n:] })
 	}
 	var obsolete []string
 	for name, e := range s.Findings {
@@ -212,14 +213,14 @@ func (r *Repository) storeLedger(ctx context.Context) error {
 		if _, err := r.put(ctx, name, text); err != nil {
 			return err
 		}
-		r.ledger.change(func(s *ledgerState) {
-			s.Findings[name] = ledgerEntry{Finding: e.Finding, Obsolete: s.Findings[name].ID == ""}
+		r.table.change(func(s *tableState) {
+			s.Findings[name] = tableEntry{Finding: e.Finding, Obsolete: s.Findings[name].ID == ""}
 		})
 	}
 	if err := r.deleteAll(ctx, obsolete); err != nil || len(obsolete) == 0 {
 		return err
 	}
-	r.ledger.change(func(s *ledgerState) {
+	r.table.change(func(s *tableState) {
 		for _, name := range obsolete {
 			delete(s.Findings, name)
 		}
@@ -235,7 +236,7 @@ func (r *Repository) damagedChunks(ctx context.Context) (keys, error) {
 			known[c.nameKey()] = struct{}{}
 		}
 	}
-	add(r.ledger.current().Chunks) // first, because they move from there to a record
+	add(r.table.current().Chunks) // first, because they move from there to a record
 	return known, r.eachRecord(ctx, damagedFolder, func(_ string, chunks []chunkName, _ error) error {
 		add(chunks)
 		return nil
@@ -246,21 +247,20 @@ func (r *Repository) damagedChunks(ctx context.Context) (keys, error) {
 // not stop it.
 type inspection struct {
 	*Repository
-	earlier ledgerState // from before any chunk was read
-	refusal error       // why the storage has not accepted a record
+	earlier tableState // from before any chunk was read
+	refusal error      // why the storage has not accepted a record
 
 	mu    sync.Mutex
 	known keys        // by name: the damaged chunks
-	fresh []chunkName // those that the ledger lacks
+	fresh []chunkName // those that the table lacks
 }
 
+// inspect begins an inspection. After an error that is usable too, but may record again what is known.
 func (r *Repository) inspect(ctx context.Context) (_ *inspection, err error) {
-	if err := r.ReadFindings(ctx); err != nil {
-		return nil, err
-	}
-	in := &inspection{Repository: r, earlier: r.ledger.current()}
+	unread := r.ReadFindings(ctx)
+	in := &inspection{Repository: r, earlier: r.table.current()}
 	in.known, err = r.damagedChunks(ctx)
-	return in, err
+	return in, cmp.Or(unread, err)
 }
 
 // onDamage may be called concurrently. Missing chunks need no record, because each backup looks for those.
@@ -272,10 +272,10 @@ func (in *inspection) onDamage(c chunkName) {
 	}
 }
 
-// record moves the damaged chunks to the ledger, which takes a bounded number, and stores that.
+// record moves the damaged chunks to the table, which takes a bounded number, and stores that.
 func (in *inspection) record(ctx context.Context) {
 	if len(in.fresh) > 0 {
-		in.ledger.change(func(s *ledgerState) {
+		in.table.change(func(s *tableState) {
 			if len(s.Chunks) < in.limits.recordChunks {
 				s.Chunks = append(s.Chunks, in.fresh...)
 			}
@@ -283,13 +283,13 @@ func (in *inspection) record(ctx context.Context) {
 		in.fresh = nil
 	}
 	if in.refusal == nil {
-		in.refusal = in.storeLedger(ctx)
+		in.refusal = in.storeDamageTable(ctx)
 	}
 }
 
 // condemn records that a backup cannot be restored whole.
 func (in *inspection) condemn(ctx context.Context, b Backup, loss error) {
 	in.record(ctx)
-	in.ledger.judge(b, loss, in.earlier)
+	in.table.setResult(b, loss, in.earlier)
 	in.record(ctx)
 }

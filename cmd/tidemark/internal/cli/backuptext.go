@@ -1,0 +1,78 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store/backup"
+)
+
+const versionedNote = "the bucket is versioned, so deleting frees no space: a lifecycle rule must expire its noncurrent versions"
+
+// backupRows has SITE and NOTES last, because scripts count the columns before them.
+func backupRows(t *term.Table, states bool, backups ...api.Backup) {
+	const stateColumn = 7
+	row := func(cells ...any) {
+		if !states {
+			cells = slices.Delete(cells, stateColumn, stateColumn+1)
+		}
+		t.Row(cells...)
+	}
+	row("ID", "DIRECTORY", "TIME", "POSITION", "DATA", "ADDED", "LABEL", "STATE", "SITE", "NOTES")
+	for _, b := range backups {
+		data := overview.Size(b.Bytes)
+		if b.State != string(backup.Complete) && b.Bytes == 0 { // it is not known
+			data = ""
+		}
+		row(b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, data, overview.Size(b.StoredBytes), b.Label, b.State, b.Site, backupNotes(b))
+	}
+}
+
+func backupNotes(b api.Backup) string {
+	var notes []string
+	if b.Damage != "" {
+		notes = append(notes, "damaged")
+	}
+	if b.Frozen {
+		notes = append(notes, "frozen")
+	}
+	if len(b.Omitted) > 0 {
+		notes = append(notes, "omits "+omittedText(b))
+	}
+	return strings.Join(notes, "; ")
+}
+
+// omittedText names the images that a backup lacks, with the reasons that it has recorded.
+func omittedText(b api.Backup) string {
+	names := slices.Clone(b.Omitted)
+	for i, name := range names {
+		if why := b.OmittedWhy[name]; why != "" {
+			names[i] += " (" + strings.ReplaceAll(why, "_", " ") + ")"
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+func warnOfOmitted(c *cli, b api.Backup) {
+	if len(b.Omitted) > 0 {
+		c.Warn("the backup lacks images of its directory: it omits " + omittedText(b))
+	}
+}
+
+// lostRows lists what a salvage has left as zeroes.
+func lostRows(t *term.Table, b api.Backup) {
+	t.Row("IMAGE", "OFFSET", "LOST BYTES")
+	rest := b.LostBytes
+	for _, lost := range b.Lost {
+		t.Row(lost.Image, lost.Offset, lost.Length)
+		rest -= lost.Length
+	}
+	if rest > 0 {
+		t.Line(fmt.Sprintf("and %d more bytes: the log of the directory's node has all ranges", rest))
+	}
+}

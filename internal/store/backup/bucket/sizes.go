@@ -1,0 +1,38 @@
+package bucket
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+
+	"github.com/minio/minio-go/v7"
+)
+
+// ListSizes implements [backup.Sizer].
+func (s *s3) ListSizes(ctx context.Context, prefix string, match func(string) bool, each func(string, uint64)) error {
+	return s.list(ctx, prefix, func(name string, object minio.ObjectInfo) {
+		if match(name) {
+			each(name, uint64(max(object.Size, 0)))
+		}
+	})
+}
+
+// ListSizes implements [backup.Sizer].
+func (f *folder) ListSizes(ctx context.Context, prefix string, match func(string) bool, each func(string, uint64)) error {
+	var names []string
+	err := f.List(ctx, prefix, func(name string) {
+		if match(name) {
+			names = append(names, name)
+		}
+	})
+	for _, name := range names {
+		info, err := call(ctx, f, func() (fs.FileInfo, error) { return os.Stat(f.path(name)) })
+		if err == nil {
+			each(name, uint64(info.Size()))
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return err
+}
