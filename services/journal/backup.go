@@ -12,6 +12,7 @@ import (
 func (od *openDirectory) backupPrimary() *backups.Primary {
 	return &backups.Primary{
 		Snapshots: od.snapshots, Images: od.images, Settled: od.operations.AwaitSettled, Released: od.schedules.Wake,
+		CreateSnapshot: od.createSnapshot,
 		Open: func(ctx context.Context, name string) (nbd.Device, error) {
 			image, err := ops.FindImage(od.Store, name)
 			if err != nil {

@@ -27,7 +27,7 @@
 //
 // # Files
 //
-//	jobs           runner.go create.go restore.go other.go schedules.go series.go plan.go
-//	repositories   repositories.go
+//	jobs           runner.go create.go restore.go salvage.go other.go schedules.go series.go plan.go
+//	repositories   repositories.go damage.go
 //	parts          snapshot.go meter.go space.go
 package backups

@@ -68,6 +68,7 @@ func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
 	store.LimitChecksums(p.cfg.memory.Budget().Checksums)
 	scrubs := scrub.NewNode()
+	p.cfg.backups.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
 	for _, name := range p.cfg.services {
 		var s service
 		log := p.log.With("service", name)
