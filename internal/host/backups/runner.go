@@ -304,24 +304,16 @@ func (r *Runner) start(described api.Job, m *meter, do work) (*job, error) {
 	return j, r.launch(j, do)
 }
 
-// withinSpace gives a backup a [spaceGuard]. If that stops it, its chunks are not kept for the next try.
+// withinSpace gives a backup a [spaceGuard].
 func (r *Runner) withinSpace(backUp work) work {
 	return func(ctx context.Context, o *opening, j *job) error {
 		if access, err := j.repository.readAccess(); err == nil { // or else the backup reports it
 			j.meter.space = newSpaceGuard(ctx, r.cfg.Disks, access.Storage)
 		}
-		err := backUp(ctx, o, j)
 		if j.meter.space != nil {
-			j.meter.space.close()
+			defer j.meter.space.close()
 		}
-		if errors.Is(err, errSharedDisk) {
-			// The backup may have removed itself.
-			_, left := j.repository.Remove(o.ctx, api.BackupRemoveRequest{IDs: []string{j.ID}})
-			if left != nil && fault.CodeOf(left) != fault.NotFound {
-				return fmt.Errorf("%w; the space of the unfinished backup was not freed: %w", err, left)
-			}
-		}
-		return err
+		return backUp(ctx, o, j)
 	}
 }
 

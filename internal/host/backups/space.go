@@ -18,8 +18,6 @@ const (
 	spaceRetryInterval = 100 * time.Millisecond
 )
 
-var errSharedDisk = errors.New("it is on a disk that guests write to, so free space there or move it")
-
 // folderStorage is a [backup.Storage] in a folder of this host.
 type folderStorage interface {
 	Filesystem(context.Context) (diskspace.Filesystem, error)
@@ -61,7 +59,7 @@ func (g *spaceGuard) reserve(ctx context.Context, bytes uint64) error {
 		case !errors.Is(full, diskspace.ErrFull):
 			return full
 		case time.Since(began) >= spaceTimeout:
-			return fault.New(fault.NoSpace, "%w: %w", errSharedDisk, full)
+			return fault.New(fault.NoSpace, "it is on a disk that guests write to, so free space there or move it: %w", full)
 		case !wait.Sleep(ctx, spaceRetryInterval):
 			return ctx.Err()
 		}

@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"path/filepath"
@@ -54,7 +55,10 @@ func TestBackupToADataDiskLeavesGuestsTheirSpace(t *testing.T) {
 				err := r.withinSpace(func(ctx context.Context, _ *opening, j *job) error {
 					opened, err := j.repository.open(ctx)
 					if err == nil {
-						_, err = opened.Create(ctx, head, []backup.Content{noiseContent{}}, j.meter)
+						head, err = opened.Create(ctx, head, []backup.Content{noiseContent{}}, j.meter)
+					}
+					if fault.CodeOf(err) == fault.NoSpace {
+						err = cmp.Or(j.repository.giveBack(ctx, opened, head), err)
 					}
 					return err
 				})(t.Context(), &opening{ctx: t.Context()}, j)
