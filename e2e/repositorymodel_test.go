@@ -2,7 +2,6 @@ package e2e_test
 
 import (
 	"bytes"
-	"fmt"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
@@ -20,6 +19,7 @@ import (
 	"tidemark/internal/harness/sitetest/seeded"
 	"tidemark/internal/harness/versitygw"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // disks are the contents of a directory's images, by name. A content is replaced, never changed.
@@ -33,6 +33,9 @@ type backupModel struct {
 	now              disks
 	backups          map[string]disks // by ID
 	names            int
+	// namesake is a site without peers that has a directory and a schedule of the same names, and uses the same repository.
+	namesake  *site
+	scheduled map[*site]string // the ID of the last backup of its schedule
 }
 
 const modelDir = "vms/db"
@@ -158,9 +161,117 @@ func (m *backupModel) loseThePrimary() {
 }
 
 func (m *backupModel) remove() {
-	id := slices.Sorted(maps.Keys(m.backups))[m.random.IntN(len(m.backups))]
+	// A schedule may replace its last backup at any time, which the model would not know.
+	ids := slices.DeleteFunc(slices.Sorted(maps.Keys(m.backups)), func(id string) bool { return id == m.scheduled[m.primary] || id == m.scheduled[m.namesake] })
+	id := ids[m.random.IntN(len(ids))]
 	m.replica.must(inVault("remove", id)...)
+	for _, s := range []*site{m.primary, m.namesake} { // by themselves they would learn of it in some minutes
+		s.must(inVault("prune")...)
+	}
 	delete(m.backups, id)
+}
+
+// swapNames gives each of two images the other's name.
+func (m *backupModel) swapNames() {
+	names := slices.Sorted(maps.Keys(m.now))
+	a, b := names[0], names[1]
+	for _, step := range [][2]string{{a, "swapping"}, {b, a}, {"swapping", b}} {
+		m.primary.mustUnused("image", "rename", modelDir+"/"+step[0], step[1])
+	}
+	m.now[a], m.now[b] = m.now[b], m.now[a]
+}
+
+// removeWithSnapshots removes an image that has no clones.
+func (s *site) removeWithSnapshots(path string) {
+	for _, one := range query[[]api.Snapshot](s, "snap", "list", path) {
+		if one.Protected {
+			s.must("snap", "unprotect", path+"@"+one.Snapshot)
+		}
+		s.run("snap", "remove", path+"@"+one.Snapshot) // its schedule may have been faster
+	}
+	s.mustUnused("image", "remove", path)
+}
+
+// reuseName replaces an image by an empty one of its name.
+func (m *backupModel) reuseName() {
+	name, path := m.pick()
+	m.primary.removeWithSnapshots(path)
+	m.primary.createImage(path, "1MiB")
+	m.now[name] = make([]byte, 1<<20)
+}
+
+// backUpANamesake makes the newest backup of the directory's name one of another directory, which is new each time.
+func (m *backupModel) backUpANamesake() {
+	name, path := m.pick()
+	if old, _ := try[[]api.Image](m.namesake, "image", "list", modelDir); len(old) > 0 {
+		m.namesake.removeWithSnapshots(modelDir + "/" + old[0].Image)
+		m.namesake.mustUnused("dir", "remove", modelDir)
+	}
+	m.namesake.ensurePool("vms")
+	m.namesake.mustUnless("the old directory goes", "image", "create", path, "--size", "64KiB")
+	m.namesake.must("schedule", "create", modelDir, "s", leapDay, "--backup=vault", "--backup-keep-last=1")
+	m.runSchedule(m.namesake, disks{name: m.namesake.writeNoise(m.random, path, 0, 64<<10)})
+}
+
+// restoreTheSite returns the primary to its archive, after backups of writes that it then has never made.
+func (m *backupModel) restoreTheSite() {
+	m.replica.terminate()
+	m.primary.terminate()
+	restore, then := m.primary.backUp(m.t), maps.Clone(m.now)
+	m.primary.start()
+	for range 10 {
+		m.write()
+	}
+	m.backUp()
+	m.runSchedule(m.primary, m.now)
+	m.primary.terminate()
+	restore()
+	m.now = then
+	m.primary.start()
+	m.replica.start()
+	awaitLevel(m.t, m.primary, m.replica, modelDir)
+}
+
+// runSchedule demands that a site's schedule makes a backup, and that the status names it.
+func (m *backupModel) runSchedule(s *site, content disks) {
+	id := s.runAndAwaitBackup(modelDir).ID
+	m.backups[id], m.scheduled[s] = maps.Clone(content), id
+	if last := m.protecting(s); !slices.Contains(last, id) {
+		m.t.Fatalf("the status of %s names %v, and not %s", s.name, last, id)
+	}
+}
+
+// protecting returns the IDs of the backups that a site's status names as the last good ones.
+func (m *backupModel) protecting(s *site) (ids []string) {
+	for _, d := range query[struct{ Directories []overview.Row }](s, "status", "--all").Directories {
+		for _, b := range d.Backups {
+			if b.ID != "" && !b.Overdue {
+				ids = append(ids, b.ID)
+			}
+		}
+	}
+	return ids
+}
+
+// demandProtection restores each backup that a status names.
+func (m *backupModel) demandProtection() {
+	for _, id := range slices.Concat(m.protecting(m.primary), m.protecting(m.replica), m.protecting(m.namesake)) {
+		m.demandRestore(m.namesake, id)
+	}
+}
+
+// demandRestore restores a backup into a new directory, and compares that with the model.
+func (m *backupModel) demandRestore(at *site, id string) {
+	dir := "restored/" + m.newName()
+	at.must(inVault("restore", id, dir, "--wait")...)
+	if got, want := at.imageNames(dir), slices.Sorted(maps.Keys(m.backups[id])); !slices.Equal(got, want) {
+		m.t.Fatalf("backup %s has %v, want %v", id, got, want)
+	}
+	for name, want := range m.backups[id] {
+		if !bytes.Equal(at.readAll(dir+"/"+name), want) {
+			m.t.Errorf("%s differs in backup %s", name, id)
+		}
+	}
 }
 
 // moveToBucket puts an empty vault into a real S3 server, through a proxy that throttles some requests, loses others, and
@@ -193,8 +304,9 @@ func (v vault) moveToBucket() {
 	}
 }
 
-// TestBackupsEqualTheModel makes a backup after each thing that can happen to a directory, in a random order. At the end
-// an empty site restores all of them. The repository is in versitygw if that is available, and else in a folder.
+// TestBackupsEqualTheModel makes a backup after each thing that can happen to a directory, in a random order. After each,
+// what a status calls the last good backup is restored. At the end an empty site restores all of them.
+// The repository is in versitygw if that is available, and else in a folder.
 func TestBackupsEqualTheModel(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -205,7 +317,7 @@ func TestBackupsEqualTheModel(t *testing.T) {
 	east, west := startSite(t, "east", v.flag()), startSite(t, "west", v.flag())
 	peers(t, "vms", east, west)
 	east.must(inVault("init", "--chunk-size", "32KiB")...)
-	m := &backupModel{t: t, random: seeded.Rand(t), primary: east, replica: west, now: disks{}, backups: map[string]disks{}}
+	m := &backupModel{t: t, random: seeded.Rand(t), primary: east, replica: west, now: disks{}, backups: map[string]disks{}, scheduled: map[*site]string{}}
 	for _, objectSize := range []string{"8KiB", "256KiB"} {
 		name := m.newName()
 		east.createImage(modelDir+"/"+name, "1MiB", "--object-size", objectSize)
@@ -213,14 +325,21 @@ func TestBackupsEqualTheModel(t *testing.T) {
 	}
 	west.must("mirror", "add", modelDir)
 	awaitLevel(t, east, west, modelDir)
+	m.namesake = startSite(t, "south", v.flag())
+	east.must("schedule", "create", modelDir, "s", leapDay, "--keep-last=2", "--backup=vault")
 	m.backUp()
-	steps := []func(){m.backUpAtTheReplica, m.rename, m.resize, m.rollBack, m.commit, m.kill, m.failOver, m.loseThePrimary, m.remove}
+	steps := []func(){
+		m.backUpAtTheReplica, m.rename, m.resize, m.rollBack, m.commit, m.kill, m.failOver, m.loseThePrimary, m.remove,
+		m.swapNames, m.reuseName, m.backUpANamesake, m.restoreTheSite,
+	}
 	for range 2 {
 		for _, i := range m.random.Perm(len(steps)) {
 			t.Log("step", i)
 			steps[i]()
+			m.demandProtection()
 			m.write()
 			m.backUp()
+			m.runSchedule(m.primary, m.now)
 		}
 	}
 	east.kill()
@@ -232,16 +351,7 @@ func TestBackupsEqualTheModel(t *testing.T) {
 	if len(listed) != len(m.backups) {
 		t.Fatalf("%d backups, want %d", len(listed), len(m.backups))
 	}
-	for i, b := range listed {
-		dir := fmt.Sprint("restored/", i)
-		north.must(inVault("restore", b.ID, dir, "--wait")...)
-		if got, want := north.imageNames(dir), slices.Sorted(maps.Keys(m.backups[b.ID])); !slices.Equal(got, want) {
-			t.Fatalf("backup %d has %v, want %v", i, got, want)
-		}
-		for name, want := range m.backups[b.ID] {
-			if !bytes.Equal(north.readAll(dir+"/"+name), want) {
-				t.Errorf("%s differs in backup %d: %+v", name, i, b)
-			}
-		}
+	for _, b := range listed {
+		m.demandRestore(north, b.ID)
 	}
 }

@@ -102,7 +102,7 @@ const (
 // Events about backups. With is the name of the repository.
 const (
 	BackupFailed  Lifecycle = "backup_failed"  // Detail is the error
-	BackupExpired Lifecycle = "backup_expired" // a schedule has removed a backup; Detail names both
+	BackupExpired Lifecycle = "backup_expired" // a schedule has removed a backup; Detail names both, and the images whose last one it was
 	BackupDamaged Lifecycle = "backup_damaged" // a verification has found damage; the event has no directory
 )
 

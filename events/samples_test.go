@@ -190,7 +190,7 @@ func sampleEvents() map[string]Event {
 }
 
 var sampleSchedule = ScheduleSettings{
-	3600, "30 2 * * *", "Europe/Berlin", KeepCounts{1, 24, 7, 4, 300}, true, BackupSettings{"offsite", 10 << 20, KeepCounts{2, 3, 14, 8, 12}},
+	3600, "30 2 * * *", "Europe/Berlin", KeepCounts{1, 24, 7, 4, 300}, true, BackupSettings{Repo: "offsite", Bandwidth: 10 << 20, KeepCounts: KeepCounts{2, 3, 14, 8, 12}},
 }
 
 // firstEvents are those of the first batches that were ever written.

@@ -37,6 +37,8 @@ type BackupSettings struct {
 	Repo      string `json:"repo"`
 	Bandwidth uint64 `json:"bandwidth,omitempty"` // bytes read per second; 0: no limit
 	KeepCounts
+	// VerifySeconds is how often the schedule verifies its backups; 0: never. Release 0.3.0 skips it.
+	VerifySeconds uint32 `json:"verify_every_seconds,omitempty"`
 }
 
 // SameTimes reports whether two schedules are due at the same times.
@@ -91,15 +93,20 @@ func (ScheduleSet) kind() eventKind     { return kindScheduleSet }
 func (ScheduleRemoved) kind() eventKind { return kindScheduleRemoved }
 func (ScheduleRan) kind() eventKind     { return kindScheduleRan }
 
-// scheduleSettingsFields is how many fields of [ScheduleSettings] this release writes and requires.
+// scheduleSettingsFields is how many fields of [ScheduleSettings] every entry has. VerifySeconds follows if it is set.
 const scheduleSettingsFields = 16
 
 func (e ScheduleSet) append(b []byte) []byte {
 	s := e.Settings
-	b = appendArray(appendString(b, e.Name), scheduleSettingsFields)
+	var optional []uint64
+	if s.Backup.VerifySeconds != 0 {
+		optional = append(optional, uint64(s.Backup.VerifySeconds))
+	}
+	b = appendArray(appendString(b, e.Name), scheduleSettingsFields+len(optional))
 	b = appendString(appendString(appendUint(b, uint64(s.EverySeconds)), s.Cron), s.TimeZone)
 	b = appendBool(appendKeepCounts(b, s.KeepCounts), s.Freeze)
 	b = appendKeepCounts(appendUint(appendString(b, s.Backup.Repo), s.Backup.Bandwidth), s.Backup.KeepCounts)
+	b = appendUints(b, optional...)
 	return appendString(appendString(appendUint(b, uint64(e.Since)), e.Tree), e.Site)
 }
 
@@ -133,7 +140,11 @@ func (r *reader) scheduleSettings() ScheduleSettings {
 	if r.err == nil && fields < scheduleSettingsFields {
 		r.fail("a schedule has too few settings")
 	}
-	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), r.keepCounts(), r.bool(), BackupSettings{r.string(), r.uint(), r.keepCounts()}}
+	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), r.keepCounts(), r.bool(), BackupSettings{r.string(), r.uint(), r.keepCounts(), 0}}
+	if fields > scheduleSettingsFields {
+		s.Backup.VerifySeconds = r.uint32("an interval")
+		fields--
+	}
 	for range fields - scheduleSettingsFields {
 		r.skip()
 	}

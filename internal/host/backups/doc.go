@@ -10,7 +10,10 @@
 // Each schedule that makes backups is a [Plan], and has a goroutine with one rule: if there is a newer snapshot than that
 // of its last backup, and a time is due, back that up. It reads its series of backups from the repository before and
 // after, and removes the expired ones. So it remembers nothing that the next owner would need, and the scheduler of
-// snapshots never waits for it.
+// snapshots never waits for it. A second goroutine verifies the series.
+//
+// A status does not trust that rule: it compares the clock with the newest backup that is neither damaged nor gone
+// (assess.go). It reads only memory, which [Repositories.Watch] keeps current.
 //
 // # When a step fails
 //
@@ -27,7 +30,7 @@
 //
 // # Files
 //
-//	jobs           runner.go create.go restore.go salvage.go other.go schedules.go series.go plan.go
-//	repositories   repositories.go damage.go
+//	jobs           runner.go create.go restore.go salvage.go other.go schedules.go series.go plan.go retention.go assess.go verifications.go
+//	repositories   repositories.go watch.go damage.go
 //	parts          snapshot.go meter.go space.go
 package backups

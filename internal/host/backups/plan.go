@@ -88,29 +88,30 @@ func (c Copy) newest(p Plan) (m moment, s store.SnapshotInfo) {
 	return moment{}, s
 }
 
-// expired returns the IDs of the backups of a series that a schedule does not keep. An image that the newest lacks, such as
-// a quarantined one, is counted by itself, and so keeps the backups that it has.
-func expired(series []backup.Backup, s events.ScheduleSettings) (ids []string, err error) {
-	calendar, err := schedule.NewCalendar(s)
-	if err != nil || len(series) == 0 {
-		return nil, err
+// awaitsSnapshot reports whether a plan that only backs up should still wait at its time due: one of the primary's
+// schedules was to take a snapshot by then, which has not arrived. Without the wait, a plan with the same times would
+// always find the snapshot of the period before. The wait ends well before the plan's next time.
+func awaitsSnapshot(primary []store.Schedule, due, next, now time.Time) bool {
+	return now.Sub(due) < min(next.Sub(due)/2, arrivalTimeout) && slices.ContainsFunc(primary, func(s store.Schedule) bool {
+		calendar, err := schedule.NewCalendar(s.Settings)
+		return err == nil && !calendar.Next(s.Done.Time()).After(due)
+	})
+}
+
+// claimOf returns the mark of the claim under which a position was written, or zero if tags lack it.
+func claimOf(tags []events.TagClaimed, at events.Position) events.Mark {
+	if i := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Tag == at.Tag() }); i >= 0 {
+		return tags[i].Mark
 	}
-	due := func(b backup.Backup) time.Time { return b.Scheduled.Due.Time() }
-	expiredOf := func(some []backup.Backup) (ids []string) {
-		for _, b := range schedule.Expired(some, due, s.Backup.KeepCounts, calendar.Zone()) {
-			ids = append(ids, b.ID)
-		}
-		return ids
+	return events.Mark{}
+}
+
+// ofOtherClaim reports whether a backup's position only looks like one of this history. A tag's number is used twice if a
+// site is restored from an archive, or if two sites claim it without contact.
+func ofOtherClaim(b backup.Backup, tags []events.TagClaimed) bool {
+	claim := claimOf(tags, b.Position)
+	if b.Scheduled.Claim == 0 { // of release 0.3.0, so only the clock can tell
+		return b.Time < claim.Time
 	}
-	ids = expiredOf(series)
-	for _, name := range series[len(series)-1].Omitted {
-		with := slices.DeleteFunc(slices.Clone(series), func(b backup.Backup) bool {
-			return !slices.ContainsFunc(b.Images, func(i backup.Image) bool { return slices.Contains(i.Names, name) })
-		})
-		surplus := expiredOf(with)
-		for _, b := range with {
-			ids = slices.DeleteFunc(ids, func(id string) bool { return id == b.ID && !slices.Contains(surplus, id) })
-		}
-	}
-	return ids, nil
+	return claim.Chain != 0 && claim.Chain != b.Scheduled.Claim
 }

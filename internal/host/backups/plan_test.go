@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -40,7 +41,7 @@ func TestRetentionGoesByNumbersAndStaysInItsSeries(t *testing.T) {
 		listed("running", "ours", 4, 2027, backup.Unfinished), listed("future", "ours", 2, 2126, backup.Complete),
 	}
 	for keep, want := range map[events.KeepCounts][]string{{}: nil, {Last: 1}: {"first", "future"}, {Monthly: 2}: {"first"}} {
-		got, err := expired(ofSeries(all, "ours", lineage.History{}), events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: keep}})
+		got, err := expired(ofSeries(all, "ours", lineage.History{}), events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: keep}}, nil, none)
 		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("%+v: %q, %v", keep, got, err)
 		}
@@ -66,7 +67,8 @@ func TestRetentionSparesWhatOnlyOldBackupsHave(t *testing.T) {
 	history := lineage.History{Tags: []events.TagClaimed{
 		{Tag: 3, Predecessor: events.Mark{Position: events.At(2, 9)}}, {Tag: 5, Predecessor: events.Mark{Position: events.At(3, 7)}},
 	}}
-	got, err := expired(ofSeries(all, "s", history), events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: events.KeepCounts{Last: 1}}})
+	got, err := expired(ofSeries(all, "s", history), events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: events.KeepCounts{Last: 1}}},
+		[]backup.Image{{UUID: "1", Names: []string{"a"}}, {UUID: "2", Names: []string{"b"}}}, none)
 	if err != nil || !slices.Equal(got, []string{"of a forgotten tag", "without b"}) {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -77,6 +79,61 @@ func TestIsBase(t *testing.T) {
 	for name, want := range map[string]bool{"backup-off-site-" + id: true, "backup-monday": false, "backup-a-" + id + "-kept": false, "my-" + id: false} {
 		if IsBase(store.SnapshotInfo{Name: name, Group: true}) != want || IsBase(store.SnapshotInfo{Name: name}) {
 			t.Error(name)
+		}
+	}
+}
+
+func none(string) bool { return false }
+
+func TestRetentionFollowsImagesAndNotNames(t *testing.T) {
+	image := func(uuid, name string) []backup.Image { return []backup.Image{{UUID: uuid, Names: []string{name}}} }
+	series := []backup.Backup{{ID: "first", Images: image("1", "a")}, {ID: "second", Images: image("1", "b")}, {ID: "third", Images: image("2", "b")}}
+	keepOne := events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: events.KeepCounts{Last: 1}}}
+	for what, c := range map[string]struct {
+		present                []backup.Image
+		damaged, expired, last string
+	}{
+		"omitted, and renamed":      {image("1", "c"), "", "[first]", "map[]"},
+		"its name is another's":     {image("3", "a"), "", "[first second]", "map[second:[vms/db/b]]"},
+		"the newest one is damaged": {nil, "third", "[first]", "map[]"},
+	} {
+		ids, err := expired(series, keepOne, c.present, func(id string) bool { return id == c.damaged })
+		last := lastBackupOf(events.DirectoryName{Pool: "vms", Path: "/db"}, series, ids)
+		if err != nil || fmt.Sprint(ids) != c.expired || fmt.Sprint(last) != c.last {
+			t.Errorf("%s: %v, %v, %v", what, ids, last, err)
+		}
+	}
+}
+
+func TestATagThatWasClaimedTwice(t *testing.T) {
+	tags := []events.TagClaimed{{Tag: 2, Mark: events.Mark{Chain: 7, Time: 100}}}
+	for _, c := range []struct {
+		tag   events.Tag
+		claim events.Chain
+		time  events.Instant
+		other bool
+	}{{2, 7, 50, false}, {2, 8, 150, true}, {2, 0, 50, true}, {2, 0, 150, false}, {1, 8, 50, false}} {
+		if ofOtherClaim(backup.Backup{Position: events.At(c.tag, 9), Time: c.time, Scheduled: backup.Scheduled{Claim: c.claim}}, tags) != c.other {
+			t.Errorf("%+v", c)
+		}
+	}
+}
+
+func TestReplicaAwaitsTheSnapshotOfItsTime(t *testing.T) {
+	const day = 24 * time.Hour
+	due := time.Unix(0, 0).Add(1000 * day)
+	for what, c := range map[string]struct {
+		period, doneBefore, after time.Duration
+		want                      bool
+	}{
+		"it is on its way":      {day, day, time.Minute, true},
+		"it has arrived":        {day, 0, time.Minute, false},
+		"it does not come":      {day, day, time.Hour, false},
+		"half a period is over": {time.Minute, time.Minute, 30 * time.Second, false},
+	} {
+		primary := store.Schedule{Settings: events.ScheduleSettings{EverySeconds: uint32(c.period.Seconds())}, Done: events.InstantOf(due.Add(-c.doneBefore))}
+		if awaitsSnapshot([]store.Schedule{primary}, due, due.Add(c.period), due.Add(c.after)) != c.want {
+			t.Error(what)
 		}
 	}
 }

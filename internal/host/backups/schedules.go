@@ -3,7 +3,6 @@ package backups
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -31,7 +30,7 @@ func (r *Runner) Describe() (schedules []api.Schedule, last []api.LastBackup) {
 		}
 	}
 	for from, g := range r.last {
-		if from.Schedule == "" && r.cfg.Repositories[g.Repo] != nil {
+		if repository := r.cfg.Repositories[g.Repo]; from.Schedule == "" && repository != nil && !repository.lost()(g.ID) {
 			last = append(last, g.describe())
 		}
 	}
@@ -63,33 +62,18 @@ func (g good) describe() api.LastBackup {
 
 // describePlan needs the runner's lock.
 func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
-	last := r.lastOf(p).describe()
-	last.Repo, last.Schedule = p.repo(), p.Name
 	s := cmp.Or(o.series[p.Name], &series{})
-	last.Overdue, last.Error = s.trouble(time.Now(), p.BackupOnly && len(o.Store.Images()) > 0)
-	if _, missing := r.repository(p.repo()); missing != nil {
+	last := r.lastOf(p).describe()
+	if repository, missing := r.repository(p.repo()); missing != nil {
 		last.Overdue, last.Error = true, missing.Error()
+	} else {
+		last = s.assess(p, r.lastOf(p), repository.lost(), time.Now())
 	}
+	last.Repo, last.Schedule = p.repo(), p.Name
 	return api.Schedule{
 		Name: p.Name, Directory: r.cfg.Directory.String(), Tree: p.Tree, ScheduleSettings: p.Settings, BackupOnly: p.BackupOnly,
 		Next: s.next, LastBackup: &last,
 	}
-}
-
-// trouble says what is wrong with a series, if anything, and whether that makes a backup overdue. awaitsSnapshots is set
-// if its snapshots come from elsewhere. It needs the runner's lock.
-func (s *series) trouble(now time.Time, awaitsSnapshots bool) (overdue bool, why string) {
-	switch {
-	case errors.Is(s.failure, errCancelled):
-		return true, "its job was cancelled"
-	case s.failure != nil:
-		return s.overdue, s.failure.Error()
-	case !s.late.IsZero() && now.After(s.late):
-		return true, "it is paused, is too slow, or waits for other backups: `tidemark job list`"
-	case awaitsSnapshots && s.late.IsZero() && !s.stale.IsZero() && now.After(s.stale):
-		return true, "no newer snapshot of the whole directory has arrived: check the schedules of its primary"
-	}
-	return false, ""
 }
 
 // Needs returns an error with the code [fault.Busy] if a backup is reading the snapshots at a position, or if the next
@@ -131,31 +115,28 @@ func (r *Runner) CheckPlan(settings events.ScheduleSettings) error {
 }
 
 // Preview returns the IDs of the backups that a plan would remove, after a further one for the time next unless that is
-// zero.
-func (r *Runner) Preview(ctx context.Context, p Plan, next events.Instant) ([]string, error) {
+// zero. For lastOf, see [api.ScheduleResult].LastBackupOf.
+func (r *Runner) Preview(ctx context.Context, p Plan, next events.Instant) (ids []string, lastOf map[string][]string, _ error) {
 	if p.repo() == "" {
-		return nil, nil
+		return nil, nil, nil
 	}
 	o, closed := r.current()
 	repository, missing := r.repository(p.repo())
 	if err := cmp.Or(closed, missing); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
 	defer cancel()
 	all, err := r.list(ctx, o, repository, p)
 	if err != nil {
-		return nil, fmt.Errorf("its backups cannot be listed: %w", err)
+		return nil, nil, fmt.Errorf("its backups cannot be listed: %w", err)
 	}
+	images := o.inventory()
 	if next != 0 {
-		var further backup.Backup // it will have the images of the last one
-		if len(all) > 0 {
-			further = all[len(all)-1]
-		}
-		further.ID, further.Scheduled.Due = "", next
-		all = append(all, further)
+		all = append(all, backup.Backup{Images: images.included, Scheduled: backup.Scheduled{Due: next}})
 	}
-	return expired(all, p.Settings)
+	ids, err = expired(all, p.Settings, images.all(), repository.damaged())
+	return ids, lastBackupOf(r.cfg.Directory, all, ids), err
 }
 
 func (r *Runner) current() (*opening, error) {
@@ -176,7 +157,7 @@ func (r *Runner) PreviewBackupOnly(ctx context.Context, request api.ScheduleCrea
 	if err != nil {
 		return out, err
 	}
-	if out.RemovedBackups, err = r.Preview(ctx, Plan{Name: request.Name, Settings: request.Settings, BackupOnly: true}, 0); err != nil {
+	if out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, Plan{Name: request.Name, Settings: request.Settings, BackupOnly: true}, 0); err != nil {
 		out.Error = err.Error()
 	}
 	return out, nil
@@ -217,7 +198,7 @@ func (r *Runner) RunBackupOnly(ctx context.Context, request api.ScheduleRequest)
 	}
 	r.mu.Unlock()
 	if request.DryRun {
-		if out.RemovedBackups, err = r.Preview(ctx, p, now); err != nil {
+		if out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, p, now); err != nil {
 			out.Error = err.Error()
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/events"
@@ -30,23 +31,28 @@ const (
 	lateTimeout = time.Hour
 	// staleTimeout is the same for the wait for a newer snapshot. It allows for a primary that takes one a day.
 	staleTimeout = 26 * time.Hour
+	// arrivalTimeout is the longest wait for a snapshot that the primary was to take, while an earlier one could be backed up.
+	arrivalTimeout = time.Hour
 )
 
 // series makes and removes the backups of one plan, in a goroutine of its own. All that it must remember is in the
 // repository, so another node or site continues it.
 type series struct {
 	*Runner
-	opened *opening
-	name   string
+	opened   *opening
+	name     string
+	relisted wait.Signal
 
 	// Guarded by Runner.mu.
 	unsure    events.Position // any snapshot up to here may be the base, until the repository has been read
-	stale     time.Time       // from then on, a plan that waits for a newer snapshot is overdue
 	requested events.Instant  // the time of a manual run that is not done
 	next      events.Instant  // of a plan that has its own times
 	late      time.Time       // from then on, the attempt that is under way is overdue
 	failure   error
 	overdue   bool // false if only a removal has failed
+	images    inventory
+	listed    listing
+	verified  verification
 
 	// Used only by the goroutine, and by its job while it waits for that.
 	calendar   schedule.Calendar
@@ -75,7 +81,9 @@ func (r *Runner) Wake() {
 			newest, _ := o.newest(p)
 			s := &series{Runner: r, opened: o, name: p.Name, unsure: newest.Position}
 			o.series[p.Name] = s
-			o.running.Go(func() { s.run(o.ctx) })
+			ctx, retire := context.WithCancel(o.ctx)
+			o.running.Go(func() { defer retire(); s.run(ctx) })
+			o.running.Go(func() { s.runVerifications(ctx) })
 		}
 	}
 }
@@ -91,6 +99,7 @@ func (s *series) run(ctx context.Context) {
 		if !ok {
 			return
 		}
+		s.takeInventory()
 		if g := s.goalOf(p); g != tried || again {
 			before, err := tried, error(nil)
 			if tried, err = s.attempt(ctx, p); ctx.Err() != nil {
@@ -161,7 +170,6 @@ func (s *series) upcoming(p Plan) events.Instant {
 	if s.next = s.requested; s.next == 0 && err == nil {
 		done := time.Unix(0, int64(cmp.Or(s.lastOf(p).Due, p.Since)))
 		s.next = events.InstantOf(s.calendar.Upcoming(done, time.Now()))
-		s.stale = s.deadline(done, staleTimeout)
 	}
 	return s.next
 }
@@ -171,13 +179,31 @@ func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	if !p.BackupOnly {
 		return nil, false
 	}
-	if left := time.Until(s.upcoming(p).Time()); left > 0 {
+	next := s.upcoming(p)
+	if left := time.Until(next.Time()); left > 0 {
 		return time.After(min(left, clockInterval)), false
 	}
-	if s.goalOf(p) != tried { // the time has come meanwhile
+	if s.awaits(next) || s.goalOf(p) != tried { // the time may have come meanwhile
 		return time.After(snapshotInterval), true
 	}
 	return time.After(clockInterval), true
+}
+
+// awaits is [awaitsSnapshot] for a time that has come. Neither a manual run nor the repetition of a failed one waits.
+func (s *series) awaits(due events.Instant) bool {
+	s.mu.Lock()
+	urgent := s.requested != 0 || s.overdue
+	s.mu.Unlock()
+	return !urgent && due != 0 && awaitsSnapshot(s.opened.Store.Schedules().Schedules, due.Time(), s.calendar.Next(due.Time()), time.Now())
+}
+
+// takeInventory returns the directory's images, and keeps them for its status.
+func (s *series) takeInventory() inventory {
+	images := s.opened.inventory()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.images = images
+	return images
 }
 
 // goalOf returns what is to be done now. A time stays due until there is a newer snapshot: a second backup of the same
@@ -185,7 +211,7 @@ func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 func (s *series) goalOf(p Plan) goal {
 	var due events.Instant
 	if p.BackupOnly {
-		if due = s.upcoming(p); due.Time().After(time.Now()) {
+		if due = s.upcoming(p); due.Time().After(time.Now()) || s.awaits(due) {
 			return goal{plan: p}
 		}
 	}
@@ -246,12 +272,7 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 func (s *series) setLate() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.late = s.deadline(time.Now(), lateTimeout)
-}
-
-// deadline returns the second of the schedule's times after from, but allows at least so long.
-func (s *series) deadline(from time.Time, least time.Duration) time.Time {
-	return from.Add(max(s.calendar.Next(s.calendar.Next(from)).Sub(from), least))
+	s.late = s.calendar.Deadline(time.Now(), lateTimeout)
 }
 
 // seriesOf identifies the backups of a plan. A directory's history is the same at all sites, and differs from that of
@@ -265,17 +286,23 @@ func (r *Runner) seriesOf(o *opening, p Plan) string {
 }
 
 func (r *Runner) list(ctx context.Context, o *opening, repository *Repository, p Plan) ([]backup.Backup, error) {
-	return repository.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p), lineage.History{Tags: o.Store.Tags()})
+	tags := o.Store.Tags()
+	all, err := repository.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p), lineage.History{Tags: tags})
+	return slices.DeleteFunc(all, func(b backup.Backup) bool { return ofOtherClaim(b, tags) }), err
 }
 
 // read returns the backups of the series, and takes the newest as the last good one.
 func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]backup.Backup, error) {
+	began := time.Now()
 	all, err := s.list(ctx, s.opened, repository, p)
 	if err != nil {
 		return nil, err
 	}
+	repository.present.add(began, all...)
+	defer s.relisted.Notify()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.listed = s.listed.update(p.repo(), s.calendar, all, began)
 	if delete(s.last, origin{Schedule: p.Name}); len(all) > 0 {
 		s.setLast(p.repo(), all[len(all)-1])
 	}
@@ -313,6 +340,7 @@ func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, 
 		return g, s.noSnapshotError()
 	}
 	scheduled := backup.Scheduled{Name: p.Name, Series: s.seriesOf(s.opened, p), Number: 1, Due: g.Due}
+	scheduled.Claim = claimOf(s.opened.Store.Tags(), g.Position).Chain
 	if len(all) > 0 {
 		scheduled.Number += all[len(all)-1].Scheduled.Number
 	}
@@ -332,7 +360,7 @@ type jobError struct{ error }
 func (e jobError) Unwrap() error { return e.error }
 
 func (s *series) removeExpired(ctx context.Context, repository *Repository, p Plan, all []backup.Backup) error {
-	ids, err := expired(all, p.Settings)
+	ids, err := expired(all, p.Settings, s.takeInventory().all(), repository.damaged())
 	ids = slices.DeleteFunc(ids, repository.pinned)
 	if now, _ := s.opened.plan(p.Name); err != nil || now != p || len(ids) == 0 && !s.unpruned {
 		return err
@@ -342,9 +370,14 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 		return err
 	}
 	s.unpruned = true
+	lastOf := lastBackupOf(s.cfg.Directory, all, ids)
 	for _, id := range ids {
 		if err := opened.Remove(ctx, id); err == nil {
-			s.cfg.Emit(p.repo(), events.BackupExpired, fmt.Sprintf("%s of schedule %s", id, p.Name))
+			detail := fmt.Sprintf("%s of schedule %s", id, p.Name)
+			if images := lastOf[id]; len(images) > 0 {
+				detail += fmt.Sprintf(", its last backup of %.1000s", strings.Join(images, ", "))
+			}
+			s.cfg.Emit(p.repo(), events.BackupExpired, detail)
 		} else if fault.CodeOf(err) != fault.NotFound {
 			return err
 		}

@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/store/backup"
 )
 
 func TestWhenABackupIsOverdue(t *testing.T) {
 	const often, weekly, day = 60, 7 * 24 * 3600, 24 * time.Hour
 	start := time.Unix(100*weekly, 0)
-	runs := func(s *series) { s.late = s.deadline(start, lateTimeout) }
-	waits := func(s *series) { s.stale = s.deadline(start, staleTimeout) }
+	runs := func(s *series) { s.late = s.calendar.Deadline(start, lateTimeout) }
+	waits := func(s *series) { s.images.included = []backup.Image{{}} }
 	fails := func(err error, overdue bool) func(*series) {
 		return func(s *series) { s.failure, s.overdue = err, overdue }
 	}
@@ -24,27 +25,41 @@ func TestWhenABackupIsOverdue(t *testing.T) {
 		replica, wanted bool
 		why             string
 	}{
-		"it has failed":                  {often, fails(errors.New("gone"), true), 0, false, true, "gone"},
-		"only a removal has failed":      {often, fails(errRemoval, false), 0, false, false, "remove"},
-		"it was cancelled":               {often, fails(jobError{errCancelled}, true), 0, false, true, "cancelled"},
-		"it runs past two times":         {often, runs, time.Hour, false, false, ""},
-		"and for over an hour":           {often, runs, time.Hour + 1, false, true, "too slow"},
-		"it runs past one time":          {weekly, runs, 7 * day, false, false, ""},
-		"and past the next":              {weekly, runs, 14*day + 1, false, true, "too slow"},
-		"no snapshot for a day":          {often, waits, day, true, false, ""},
-		"nor for 26 hours":               {often, waits, 26*time.Hour + 1, true, true, "no newer snapshot"},
-		"no snapshot for one time":       {weekly, waits, 7 * day, true, false, ""},
-		"nor for the next":               {weekly, waits, 14*day + 1, true, true, "no newer snapshot"},
-		"it takes its own snapshots":     {often, waits, 99 * day, false, false, ""},
-		"the snapshot has come, at last": {often, func(s *series) { waits(s); s.late = start.Add(3 * day) }, 2 * day, true, false, ""},
+		"it has failed":                 {often, fails(errors.New("gone"), true), 0, false, true, "gone"},
+		"only a removal has failed":     {often, fails(errRemoval, false), 0, false, false, "remove"},
+		"it was cancelled":              {often, fails(jobError{errCancelled}, true), 0, false, true, "cancelled"},
+		"it runs past two times":        {often, runs, time.Hour, false, false, ""},
+		"and for over an hour":          {often, runs, time.Hour + 1, false, true, "too slow"},
+		"it runs past one time":         {weekly, runs, 7 * day, false, false, ""},
+		"and past the next":             {weekly, runs, 14*day + 1, false, true, "too slow"},
+		"no snapshot for a day":         {often, waits, day, true, false, ""},
+		"nor for 26 hours":              {often, waits, 26*time.Hour + 1, true, true, "no newer snapshot"},
+		"no snapshot for one time":      {weekly, waits, 7 * day, true, false, ""},
+		"nor for the next":              {weekly, waits, 14*day + 1, true, true, "no newer snapshot"},
+		"nothing seems due for an hour": {often, waits, time.Hour, false, false, ""},
+		"nor afterwards":                {often, waits, time.Hour + 1, false, true, "no recent backup"},
+		"there are no images":           {often, func(*series) {}, 99 * day, false, false, ""},
 	} {
-		s := &series{}
-		if err := s.useCalendar(Plan{Settings: events.ScheduleSettings{EverySeconds: c.every}}); err != nil {
+		s, p := &series{}, Plan{BackupOnly: c.replica, Settings: events.ScheduleSettings{EverySeconds: c.every, Backup: events.BackupSettings{Repo: "r"}}}
+		if err := s.useCalendar(p); err != nil {
 			t.Fatal(err)
 		}
+		made := events.InstantOf(start)
+		s.listed = s.listed.update("r", s.calendar, []backup.Backup{{ID: "b", Time: made, Scheduled: backup.Scheduled{Due: made}}}, start)
 		c.state(s)
-		if overdue, why := s.trouble(start.Add(c.after), c.replica); overdue != c.wanted || !strings.Contains(why, c.why) || (why == "") != (c.why == "") {
-			t.Errorf("%s: overdue: %v, %q", name, overdue, why)
+		if got := s.assess(p, s.listed.backups[0], none, start.Add(c.after)); got.Overdue != c.wanted || !strings.Contains(got.Error, c.why) || (got.Error == "") != (c.why == "") {
+			t.Errorf("%s: %+v", name, got)
 		}
+	}
+}
+
+func TestSlowListingForgetsNoNewerBackup(t *testing.T) {
+	var p presence
+	p.add(time.Unix(1, 0), backup.Backup{ID: "removed"})
+	p.add(time.Unix(4, 0), backup.Backup{ID: "new"})
+	p.replace(time.Unix(3, 0), nil)
+	p.replace(time.Unix(2, 0), []string{"removed"})
+	if p.lacks("new") || !p.lacks("removed") {
+		t.Error(p.seen)
 	}
 }

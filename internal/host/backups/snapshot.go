@@ -69,7 +69,7 @@ func collect(head *backup.Backup, st *store.Store, repairs *repair.Repairer, nam
 		others := slices.DeleteFunc(slices.Clone(info.Names), func(name string) bool { return name == info.Name })
 		head.Images = append(head.Images, backup.Image{
 			Names: append([]string{info.Name}, others...), Size: c.snapshot.Size(), ObjectSize: info.ObjectSize,
-			Features: info.Features, Metadata: image.Metadata(), Snapshot: c.snapshot.UUID(),
+			Features: info.Features, Metadata: image.Metadata(), Snapshot: c.snapshot.UUID(), UUID: st.Identity().ImageUUID(info.ID),
 		})
 		contents = append(contents, c)
 	}

@@ -85,4 +85,16 @@ type ScheduleResult struct {
 	Held    []string `json:"held,omitempty"`
 	// RemovedBackups are the IDs of the backups that expire. Only a dry run has them, because they go in the background.
 	RemovedBackups []string `json:"removed_backups,omitempty"`
+	// LastBackupOf has, for some of RemovedBackups, the images of which the schedule has no backup afterwards, as
+	// POOL/DIR/IMAGE.
+	LastBackupOf map[string][]string `json:"last_backup_of,omitempty"`
+}
+
+// BackupCoverage says what the backups of a schedule lack, and when they were checked.
+type BackupCoverage struct {
+	// OmittedLocal and OmittedQuarantined name the images that they omit.
+	OmittedLocal       []string `json:"omitted_local,omitempty"`
+	OmittedQuarantined []string `json:"omitted_quarantined,omitempty"`
+	// Verified is when the schedule has last ended a verification at this node.
+	Verified events.Instant `json:"verified,omitempty"`
 }

@@ -76,8 +76,18 @@ type Report struct {
 	Disk *Disk `json:"disk,omitempty"`
 	// NATSFaults are those that the host's process has found. Releases up to 0.3.0 check only at their start.
 	NATSFaults []NATSFault `json:"nats_faults,omitempty"`
+	// Repositories are those of the host's process that have damaged backups.
+	Repositories []RepoHealth `json:"repositories,omitempty"`
 	// Usage answers [ReportRequest].Usage.
 	Usage *Usage `json:"usage,omitempty"`
+}
+
+// RepoHealth is what a process knows of the damage in a backup repository.
+type RepoHealth struct {
+	Repo string `json:"repo"`
+	// Damaged counts the backups that cannot be restored whole, and Newest is the ID of the last of them.
+	Damaged int    `json:"damaged"`
+	Newest  string `json:"newest"`
 }
 
 // DivergedCopy is a copy that a repair has replaced. It is preserved for the writes that its directory has lost.

@@ -50,6 +50,9 @@ const (
 	SnapshotOverdue    Name = "snapshot_overdue"
 	SnapshotUnfrozen   Name = "snapshot_unfrozen"
 	BackupOverdue      Name = "backup_overdue"
+	BackupIncomplete   Name = "backup_incomplete"
+	BackupOmitsLocal   Name = "backup_omits_local"
+	BackupDamaged      Name = "backup_damaged"
 )
 
 // The conditions between sites.
@@ -208,8 +211,20 @@ func scheduleRows() []Condition {
 		Do:      "Remove the cause that `tidemark status` names, and try it with `tidemark schedule run`.",
 	}, {
 		Name: BackupOverdue, Rank: Lagging, From: Hosts, Alert: "BackupOverdue", For: 15 * time.Minute,
-		Summary: "a schedule cannot make its backups or remove the expired ones, so the last good one may be older than it should be",
+		Summary: "the newest backup of a schedule that can be restored is too old, or the schedule cannot make, verify or remove its backups",
 		Do:      "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself.",
+	}, {
+		Name: BackupIncomplete, Rank: Lagging, From: Hosts, Alert: "BackupIncomplete", For: 15 * time.Minute,
+		Summary: "the backups of a schedule omit an image because of a quarantine",
+		Do:      "End the quarantine as `tidemark status` says, and make a backup with `tidemark schedule run`.",
+	}, {
+		Name: BackupOmitsLocal, Rank: Noted, From: Hosts, Alert: "BackupOmitsLocal", For: 24 * time.Hour,
+		Summary: "the backups of a schedule omit a local image",
+		Do:      "Nothing, for swap and scratch disks. Otherwise disable the image's feature `local`.",
+	}, {
+		Name: BackupDamaged, Rank: Lagging, From: Hosts, Alert: "BackupDamaged", For: time.Minute,
+		Summary: "a verification or a restore has found backups in a repository that cannot be restored whole",
+		Do:      "Make a new backup, which stores the lost data again if the images still have them. Remove the backups that `tidemark backup verify` still names then.",
 	}}
 }
 

@@ -39,7 +39,7 @@ func (s Survey) Covers(w Warning) bool {
 
 // lacksNode reports whether a node is silent that may be the only one to know of a warning.
 func (s Survey) lacksNode(w Warning) bool {
-	atAnyNode := w.What == natsSubject || w.Condition == condition.WritesStranded
+	atAnyNode := w.What == natsSubject || w.Condition == condition.WritesStranded || w.Condition == condition.BackupDamaged
 	return slices.ContainsFunc(s.Map.Site.Silent, func(i api.Instance) bool {
 		return (atAnyNode || i.Node == w.What) && events.InstantOf(s.At).Sub(i.Since) < SilenceRetention
 	})

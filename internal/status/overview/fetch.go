@@ -117,7 +117,8 @@ type Reports struct {
 	Disks    map[string]api.Disk // by node
 	Standbys map[events.DirectoryID][]api.StandbyBlocks
 
-	NATSFaults []NodeFault
+	NATSFaults   []NodeFault
+	Repositories []api.RepoHealth // once for each host that reports it
 }
 
 // Silence is a host that gave no report, and why.
@@ -147,6 +148,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		}
 		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
 		all.Diverged = append(all.Diverged, r.Diverged...)
+		all.Repositories = append(all.Repositories, r.Repositories...)
 		all.addDisk(r)
 		all.addStandbys(r)
 		all.addNATSFaults(r)
@@ -179,10 +181,10 @@ func (r Reports) Rows(directories []api.Directory) []Row {
 	return rows
 }
 
-// Warnings reports diverged copies, stuck soft masters, disks, faults of NATS, and the hosts that received the request
-// but gave no report.
+// Warnings reports diverged copies, stuck soft masters, disks, faults of NATS, damaged backups, and the hosts that
+// received the request but gave no report.
 func (r Reports) Warnings() []Warning {
-	found := slices.Concat(r.divergedWarnings(), r.softWarnings(), r.diskWarnings(), r.natsWarnings())
+	found := slices.Concat(r.divergedWarnings(), r.softWarnings(), r.diskWarnings(), r.natsWarnings(), r.repositoryWarnings())
 	for _, s := range r.Silent {
 		if !rpc.IsNoResponder(s.Err) {
 			found = append(found, Warn(condition.NodeSilent,

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"tidemark/internal/proto/api"
@@ -48,7 +49,27 @@ func (row Row) backupWarnings() []Warning {
 			failing = append(failing, fmt.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
 		}
 	}
-	return row.warnOfSchedules(condition.BackupOverdue, failing)
+	return append(row.warnOfSchedules(condition.BackupOverdue, failing), row.omissionWarnings()...)
+}
+
+// omittedNamed bounds how many omitted images a warning names.
+const omittedNamed = 5
+
+// omissionWarnings reports the images that scheduled backups omit, with one warning for each cause.
+func (row Row) omissionWarnings() (found []Warning) {
+	var local, quarantined []string
+	for _, b := range row.Backups {
+		local, quarantined = append(local, b.OmittedLocal...), append(quarantined, b.OmittedQuarantined...)
+	}
+	warn := func(c condition.Name, kind string, images []string, do string) {
+		if len(images) > 0 {
+			slices.Sort(images)
+			found = append(found, row.warning(c, do, "its scheduled backups omit %s images: %s", kind, Some(slices.Compact(images), omittedNamed)))
+		}
+	}
+	warn(condition.BackupIncomplete, "quarantined", quarantined, "the first backup after the quarantine has them again")
+	warn(condition.BackupOmitsLocal, "local", local, "if they hold more than swap or scratch data, disable their feature local")
+	return found
 }
 
 func (row Row) warnOfSchedules(c condition.Name, messages []string) []Warning {

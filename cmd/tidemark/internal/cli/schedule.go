@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,7 +69,7 @@ func keepFlags(cmd *cobra.Command, prefix, what string, keep *events.KeepCounts)
 
 func newScheduleCreate(c *cli) *cobra.Command {
 	var r api.ScheduleCreateRequest
-	var every time.Duration
+	var every, verifyEvery time.Duration
 	cmd := &cobra.Command{
 		Use: "create " + scopeUsage + " NAME", Short: "Take snapshots of a directory or a tree by interval or cron line", Args: takes(2, 2),
 		Long: `Takes a snapshot of all images of a directory each time that --every or --cron
@@ -91,47 +92,107 @@ takes no snapshots: it backs up the newest one, and is a setting of that site.`,
 	cmd.Flags().StringVar(&r.Settings.Backup.Repo, "backup", "", "back up to the repository of this `name`, as in serve --backup-repo")
 	keepFlags(cmd, "backup-keep-", "backup", &r.Settings.Backup.KeepCounts)
 	cmd.Flags().Var((*flagvalue.Rate)(&r.Settings.Backup.Bandwidth), "backup-bandwidth", "bytes that the backup of a directory reads per second, like 10MiB; 0: no bound")
+	flagvalue.DurationVar(cmd.Flags(), &verifyEvery, "verify-every", 0, "read the schedule's backups back this often, like 7d, as backup verify does")
 	cmd.Flags().BoolVar(&r.Settings.Freeze, "freeze", false, "run the freeze and thaw hooks around each snapshot; if that fails, take it unfrozen and warn")
 	cmd.Flags().BoolVar(&r.Replace, "replace", false, "replace all settings of the schedule of that name, if there is one")
 	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the next time, and the snapshots and backups that these settings would remove now")
-	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) (err error) {
+	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error {
 		if cmd.Flags().Changed("every") == cmd.Flags().Changed("cron") {
 			return fault.New(fault.Usage, "schedule create needs either --every or --cron")
 		}
 		if err := schedule.CheckInterval(every); err != nil && cmd.Flags().Changed("every") {
 			return fault.New(fault.Usage, "--every: %w", err)
 		}
-		r.Name, r.Settings = name, typedSettings(r.Settings, every)
+		if err := schedule.CheckInterval(verifyEvery); err != nil && cmd.Flags().Changed("verify-every") {
+			return fault.New(fault.Usage, "--verify-every: %w", err)
+		}
+		r.Name, r.Settings = name, typedSettings(r.Settings, every, verifyEvery)
 		if err := schedule.Check(name, r.Settings); err != nil {
 			return err
 		}
 		if cmd.Flags().Changed("backup") && r.Settings.Backup.Repo == "" { // as from a variable that is not set
 			return fault.New(fault.Usage, "--backup: the name of the repository is empty")
 		}
-		if !scope.Tree && r.Settings.Backup.Repo != "" {
-			if d, err := s.Resolve(ctx, scope.DirectoryName); err != nil {
-				return err
-			} else if d.Role != events.Master {
-				return createReplicaSchedule(ctx, c, s, scope, r)
-			}
-		}
-		if scope.Tree {
-			err = createTreeSchedule(ctx, c, s, scope, r)
-		} else {
-			err = callSchedule(ctx, c, s, scope, api.ScheduleCreate, r)
-		}
-		if err == nil && r.Settings.KeepCounts == (events.KeepCounts{}) {
-			c.Infof("without a --keep flag all snapshots stay, and the schedule fails once an image has %d", events.SnapshotsMax)
-		}
-		return err
+		return createSchedule(ctx, c, s, scope, r)
 	})
 	return cmd
 }
 
+// createSchedule creates a schedule of any kind, and warns of the protection that ends with the one that it replaces.
+func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest) error {
+	atReplica := false
+	if !scope.Tree && r.Settings.Backup.Repo != "" {
+		d, err := s.Resolve(ctx, scope.DirectoryName)
+		if err != nil {
+			return err
+		}
+		atReplica = d.Role != events.Master
+	}
+	was, err := replacedSchedule(ctx, s, scope, r, atReplica)
+	switch {
+	case err != nil:
+	case atReplica:
+		err = createReplicaSchedule(ctx, c, s, scope, r)
+	case scope.Tree:
+		err = createTreeSchedule(ctx, c, s, scope, r)
+	default:
+		err = callSchedule(ctx, c, s, scope, api.ScheduleCreate, r)
+	}
+	if err != nil {
+		return err
+	}
+	c.Warn(endedProtection(was, r)...)
+	if !atReplica && r.Settings.KeepCounts == (events.KeepCounts{}) {
+		c.Infof("without a --keep flag all snapshots stay, and the schedule fails once an image has %d", events.SnapshotsMax)
+	}
+	return nil
+}
+
+// replacedSchedule returns the schedule whose place a new one takes, which is zero if there is none. For a tree, that
+// may be the schedule of a tree around it.
+func replacedSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest, atReplica bool) (was api.Schedule, err error) {
+	var all []api.Schedule
+	if scope.Tree {
+		all, err = admin.Call[[]api.Schedule](ctx, s, api.TreeScheduleList, api.Nothing{})
+	} else if r.Replace || r.DryRun || atReplica {
+		var status api.Status
+		status, err = admin.CallByName[api.Status](ctx, s, scope.DirectoryName, api.DirectoryStatus, api.Nothing{})
+		all = status.Schedules
+	}
+	for _, one := range all {
+		applies := !scope.Tree || len(one.Tree) > len(was.Tree) && strings.HasPrefix(scope.String(), strings.TrimSuffix(one.Tree, "..."))
+		if applies && one.Name == r.Name && one.BackupOnly == atReplica {
+			was = one
+		}
+	}
+	return was, err
+}
+
+// endedProtection says what a schedule has done, and no longer does after a request.
+func endedProtection(was api.Schedule, r api.ScheduleCreateRequest) (warnings []string) {
+	verb := "will"
+	if r.DryRun {
+		verb = "would"
+	}
+	ends := func(what, flag string) {
+		warnings = append(warnings, fmt.Sprintf("schedule %s %s no longer %s: to go on with that, give %s again", r.Name, verb, what, flag))
+	}
+	switch before, after := was.Backup, r.Settings.Backup; {
+	case before.Repo != "" && before.Repo != after.Repo:
+		ends("make backups to "+before.Repo+", where the existing ones stay", "--backup "+before.Repo)
+	case before.VerifySeconds != 0 && after.VerifySeconds == 0:
+		ends("verify its backups", "--verify-every")
+	}
+	if was.Freeze && !was.BackupOnly && !r.Settings.Freeze {
+		ends("freeze its snapshots", "--freeze")
+	}
+	return warnings
+}
+
 // typedSettings completes the settings of the flags, and removes what only their typing has added.
-func typedSettings(s events.ScheduleSettings, every time.Duration) events.ScheduleSettings {
+func typedSettings(s events.ScheduleSettings, every, verifyEvery time.Duration) events.ScheduleSettings {
 	s.EverySeconds, s.Cron, s.TimeZone = uint32(every/time.Second), term.OneLine(s.Cron), strings.TrimSpace(s.TimeZone)
-	s.Backup.Repo = strings.TrimSpace(s.Backup.Repo)
+	s.Backup.Repo, s.Backup.VerifySeconds = strings.TrimSpace(s.Backup.Repo), uint32(verifyEvery/time.Second)
 	if strings.EqualFold(s.TimeZone, "UTC") {
 		s.TimeZone = "UTC"
 	}
@@ -174,7 +235,7 @@ func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica
 		return err
 	}
 	if result.Error = preview.Error; r.DryRun {
-		result.RemovedBackups = preview.RemovedBackups
+		result.RemovedBackups, result.LastBackupOf = preview.RemovedBackups, preview.LastBackupOf
 	} else {
 		s.AwaitBackupOnly(ctx, replica.DirectoryName, r.Name, &r.Settings)
 	}
@@ -193,7 +254,9 @@ func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin
 		if err != nil {
 			return err
 		}
+		result.LastBackupOf = map[string][]string{}
 		for _, a := range answers {
+			maps.Copy(result.LastBackupOf, a.Reply.LastBackupOf)
 			result.Removed, result.Held = append(result.Removed, a.Reply.Removed...), append(result.Held, a.Reply.Held...)
 			if result.RemovedBackups = append(result.RemovedBackups, a.Reply.RemovedBackups...); a.Err != nil {
 				c.Warn(a.Err.Error())
@@ -335,6 +398,21 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 		if s.LastBackup != nil && s.LastBackup.Error != "" {
 			t.Message(fmt.Sprintf("the backups of schedule %s of %s fail: %s", s.Name, s.Directory, term.OneLine(s.LastBackup.Error)))
 		}
+		if b := s.LastBackup; b != nil {
+			coverageLines(t, fmt.Sprintf("the backups of schedule %s of %s ", s.Name, s.Directory), b.BackupCoverage)
+		}
+	}
+}
+
+func coverageLines(t *term.Table, subject string, c api.BackupCoverage) {
+	if len(c.OmittedLocal) > 0 {
+		t.Message(subject + "omit local images: " + strings.Join(c.OmittedLocal, ", "))
+	}
+	if len(c.OmittedQuarantined) > 0 {
+		t.Message(subject + "omit quarantined images: " + strings.Join(c.OmittedQuarantined, ", "))
+	}
+	if c.Verified != 0 {
+		t.Message(subject + "were last verified at " + c.Verified.Time().Format(time.RFC3339))
 	}
 }
 
@@ -379,7 +457,11 @@ func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 			t.Line("expired, but protected, in use or the base of a backup: " + name)
 		}
 		for _, id := range r.RemovedBackups {
-			t.Line(removed + "backup " + id)
+			line := removed + "backup " + id
+			if images := r.LastBackupOf[id]; len(images) > 0 {
+				line += ", the schedule's last backup of " + strings.Join(images, ", ")
+			}
+			t.Line(line)
 		}
 		if r.DryRun && len(r.Removed)+len(r.RemovedBackups) == 0 && r.Error == "" {
 			t.Line(removed + "nothing of " + cmp.Or(r.Directory, r.Tree))

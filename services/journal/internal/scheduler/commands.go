@@ -121,17 +121,18 @@ func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool,
 	calendar, err := s.calendar(one.Settings)
 	var p pruning
 	var expiredBackups []string
+	var lastOf map[string][]string
 	switch {
 	case err != nil:
 	case dryRun:
 		p = s.preview(one, calendar.Zone(), ran)
-		expiredBackups, err = s.cfg.Copy.Dir.Backups.Preview(ctx, backups.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
+		expiredBackups, lastOf, err = s.cfg.Copy.Dir.Backups.Preview(ctx, backups.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
 	default:
 		s.cfg.Copy.Dir.Backups.Wake()
 		p, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
 	}
 	out := api.ScheduleResult{Schedule: s.describe(one), DryRun: dryRun, Snapshot: ran.Name, Removed: append([]string{}, p.removed...), Held: p.held}
-	out.RemovedBackups = expiredBackups
+	out.RemovedBackups, out.LastBackupOf = expiredBackups, lastOf
 	if out.Overdue, out.Error = false, ""; err != nil { // of this command, which is done nevertheless, and not of the last round
 		out.Error = err.Error()
 	}

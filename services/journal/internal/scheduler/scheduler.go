@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/freeze"
 	"tidemark/services/journal/internal/ops"
@@ -32,6 +33,8 @@ const (
 	contactInterval = time.Second
 	// stuckTimeout is how long a round may take before the schedules that wait for it count as overdue.
 	stuckTimeout = 2 * time.Minute
+	// lateTimeout is the least age at which a schedule's newest snapshot is too old, although nothing has failed.
+	lateTimeout = time.Hour
 )
 
 // Config is what a [Scheduler] needs from the other parts of its directory.
@@ -268,8 +271,9 @@ func (s *Scheduler) Describe() (all []api.Schedule) {
 func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	out, now := s.cfg.Copy.DescribeSchedule(one), s.cfg.Now()
 	out.Unfrozen = s.whyUnfrozen(one)
+	tooOld := false
 	if calendar, err := s.calendar(one.Settings); err == nil {
-		out.Next = events.InstantOf(upcoming(calendar, one, now))
+		out.Next, tooOld = events.InstantOf(upcoming(calendar, one, now)), newestIsTooOld(s.table(), one.Name, calendar, now)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -279,5 +283,18 @@ func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	if stuck := !s.began.IsZero() && now.Sub(s.began) > stuckTimeout; stuck && !out.Overdue && !out.Next.Time().After(now) {
 		out.Overdue, out.Error = true, "it waits for other operations on the directory"
 	}
+	if tooOld && !out.Overdue {
+		out.Overdue, out.Error = true, "it has no snapshot of its last two times: `"+hints.Command("schedule", "run", out.Directory, one.Name)+"` takes one"
+	}
 	return out
+}
+
+// newestIsTooOld judges a schedule by the snapshots that exist, and not by the time that the rounds take for done.
+func newestIsTooOld(t store.ScheduleTable, name string, c schedule.Calendar, now time.Time) bool {
+	for _, taken := range slices.Backward(t.Snapshots) {
+		if taken.Schedule == name {
+			return now.After(c.Deadline(taken.Due.Time(), lateTimeout))
+		}
+	}
+	return false
 }

@@ -1,0 +1,113 @@
+package e2e_test
+
+import (
+	"bytes"
+	"slices"
+	"testing"
+	"time"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/proto/api"
+)
+
+// runAndAwaitBackup runs the schedule s of a directory, and returns its backup once the job has ended.
+func (s *site) runAndAwaitBackup(dir string) (made api.Backup) {
+	s.t.Helper()
+	began := time.Now()
+	snapshot := query[api.ScheduleResult](s, "schedule", "run", dir, "s").Snapshot
+	await(s.t, waitTimeout, "the schedule backs up "+snapshot, func() error {
+		job, err := try[api.Job](s, "job", "info", dir)
+		if job.Backup != nil {
+			made = *job.Backup
+		}
+		return unless(job.Ending != "" && made.State == "complete" && made.Snapshot == snapshot && made.Time.Time().After(began), "%+v, %v", job, err)
+	})
+	return made
+}
+
+// The restored site uses a tag again, in which the last backup has a higher position than its new snapshots.
+func TestBackupsGoOnAtASiteRestoredFromItsArchive(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	s, random := startSite(t, "east", newVault(t).flag()), seeded.Rand(t)
+	s.must(inVault("init", "--chunk-size=32KiB")...)
+	s.createImage("vms/a/disk", "1MiB")
+	s.writeNoise(random, "vms/a/disk", 0, 1<<20)
+	s.must("schedule", "create", "vms/a", "s", leapDay, "--backup=vault", "--backup-keep-last=2")
+	s.runAndAwaitBackup("vms/a")
+	s.terminate()
+	restore := s.backUp(t)
+	s.start()
+	for i := range 20 {
+		s.writeNoise(random, "vms/a/disk", i<<15, 4096)
+	}
+	abandoned := s.runAndAwaitBackup("vms/a")
+	s.terminate()
+	restore()
+	s.start()
+	s.writeNoise(random, "vms/a/disk", 0, 4096)
+	next := s.runAndAwaitBackup("vms/a")
+	s.must(inVault("restore", next.ID, "vms/b", "--wait")...)
+	if !bytes.Equal(s.readAll("vms/b/disk"), s.readAll("vms/a/disk")) {
+		t.Errorf("the restore of %+v differs", next)
+	}
+	dry := query[api.ScheduleResult](s, "schedule", "create", "vms/a", "s", leapDay, "--backup=vault", "--backup-keep-last=1", "--dry-run")
+	if len(dry.RemovedBackups) != 1 || slices.Contains(dry.RemovedBackups, abandoned.ID) {
+		t.Errorf("%s has the only copy of some writes: %+v", abandoned.ID, dry)
+	}
+}
+
+func TestReplicaWithTheSameTimesBacksUpTheSnapshotOfEach(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := startSite(t, "east"), startSite(t, "west", newVault(t).flag())
+	peers(t, "vms", east, west)
+	west.must(inVault("init")...)
+	east.createImage("vms/a/disk", "1MiB")
+	west.must("mirror", "add", "vms/a")
+	east.must("schedule", "create", "vms/...", "s", "--every=15s")
+	east.must("schedule", "run", "vms/a", "s")
+	awaitLevel(t, east, west, "vms/a")
+	created := time.Now()
+	west.must("schedule", "create", "vms/...", "s", "--every=15s", "--backup=vault")
+	var all []api.Backup
+	await(t, waitTimeout, "west makes a backup", func() error {
+		all = query[[]api.Backup](west, inVault("list")...)
+		return unless(len(all) > 0, "none yet")
+	})
+	if all[0].Time.Time().Before(created) {
+		t.Errorf("it has the snapshot of an earlier time: %+v", all[0])
+	}
+}
+
+func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	s := startSite(t, "east", newVault(t).flag())
+	s.must(inVault("init")...)
+	s.createImage("vms/a/disk", "1MiB")
+	s.createImage("vms/a/old", "1MiB")
+	says := func(want string, args ...string) {
+		t.Helper()
+		if got := s.run(append([]string{"schedule"}, args...)...); !contains(got.String(), want) {
+			t.Errorf("want %q: %v", want, got)
+		}
+	}
+	s.refused(2, "usage", "schedule", "create", "vms/a", "s", leapDay, "--verify-every=7d")
+	s.refused(2, "usage", "schedule", "create", "vms/a", "s", leapDay, "--backup=vault", "--verify-every=1s")
+	says("verified every 7d", "create", "vms/a", "s", leapDay, "--backup=vault", "--backup-keep-last=1", "--verify-every=7d")
+	s.must("snap", "remove", "vms/a/old@"+s.runAndAwaitBackup("vms/a").Snapshot)
+	s.must("image", "remove", "vms/a/old")
+	says("last backup of vms/a/old", "run", "vms/a", "s", "--dry-run")
+	s.runAndAwaitBackup("vms/a")
+	await(t, waitTimeout, "an event names the image", func() error {
+		got := s.lifecycle("backup_expired")
+		return unless(len(got) == 1 && contains(got[0], "last backup of vms/a/old"), "%q", got)
+	})
+	says("would no longer verify", "create", "vms/a", "s", leapDay, "--backup=vault", "--dry-run")
+	says("will no longer make backups to vault", "create", "vms/a", "s", leapDay, "--replace")
+	s.must("schedule", "create", "vms/...", "t", leapDay, "--backup=vault")
+	says("will no longer make backups to vault", "create", "vms/a/...", "t", leapDay)
+	says("will no longer make backups to vault", "create", "vms/...", "t", leapDay, "--replace")
+}

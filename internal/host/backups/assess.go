@@ -1,0 +1,106 @@
+package backups
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/backup"
+)
+
+// listing is what a series has last read from its repository.
+type listing struct {
+	repo     string    // empty until it has read one
+	since    time.Time // when it first read that
+	calendar schedule.Calendar
+	backups  []good // oldest first
+	// quarantined are the images that the newest backup omits for that cause.
+	quarantined []string
+}
+
+func (l listing) update(repo string, calendar schedule.Calendar, all []backup.Backup, now time.Time) listing {
+	next := listing{repo: repo, since: now, calendar: calendar}
+	if l.repo == repo {
+		next.since = l.since
+	}
+	for _, b := range all {
+		next.backups = append(next.backups, good{ID: b.ID, moment: moment{b.Position, b.Time, b.Scheduled.Due}})
+		next.quarantined = slices.DeleteFunc(slices.Clone(b.Omitted), func(name string) bool { return b.OmittedWhy[name] != api.OmittedQuarantined })
+	}
+	return next
+}
+
+// assess describes the protection that a series gives. last is its last backup, and lost reports whether a backup is
+// damaged or gone. It needs the runner's lock.
+func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.Time) api.LastBackup {
+	var listed listing
+	if s.listed.repo == p.repo() {
+		listed = s.listed
+	}
+	newest := last
+	for older := listed.backups; newest.ID != "" && lost(newest.ID); {
+		if newest = (good{}); len(older) > 0 {
+			newest, older = older[len(older)-1], older[:len(older)-1]
+		}
+	}
+	out := newest.describe()
+	out.BackupCoverage = s.images.omitted(listed.quarantined)
+	if p.verifyInterval() > 0 && s.verified.Repo == p.repo() {
+		out.Verified = s.verified.Ended
+	}
+	out.Overdue, out.Error = s.trouble(now)
+	switch {
+	case out.Overdue, listed.repo == "":
+	case newest.ID == "" && last.ID != "":
+		out.Overdue, out.Error = true, "all its backups are damaged or were removed"
+	case len(s.images.included)+len(s.images.quarantined) > 0 && listed.tooOld(p, newest, now):
+		if out.Overdue, out.Error = true, "no recent backup can be restored"; p.BackupOnly {
+			out.Error += "; if no newer snapshot of the whole directory has arrived, check the schedules of its primary"
+		}
+	case out.Error == "":
+		out.Error = s.verified.trouble(p, now)
+	}
+	return out
+}
+
+// tooOld compares the clock with the newest backup that can be restored, which may be zero. It must not ask what is due
+// or has failed: a mistake there would stop the backups, and the warning too.
+func (l listing) tooOld(p Plan, newest good, now time.Time) bool {
+	from, least := newest.Time.Time(), lateTimeout
+	if p.BackupOnly { // the age of its snapshots is up to the primary, and to the replica's delay
+		from, least = newest.Due.Time(), staleTimeout
+	}
+	if newest.ID == "" || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
+		from = l.since
+	}
+	return now.After(l.calendar.Deadline(from, least))
+}
+
+// trouble says what is wrong with the work of a series, if anything, and whether that makes a backup overdue.
+func (s *series) trouble(now time.Time) (overdue bool, why string) {
+	switch {
+	case errors.Is(s.failure, errCancelled):
+		return true, "its job was cancelled"
+	case s.failure != nil:
+		return s.overdue, s.failure.Error()
+	case !s.late.IsZero() && now.After(s.late):
+		return true, "it is paused, is too slow, or waits for other backups: `tidemark job list`"
+	}
+	return false, ""
+}
+
+// omitted names the images that the next backup omits, and those that a quarantine has kept out of the last.
+func (v inventory) omitted(fromLast []string) (c api.BackupCoverage) {
+	for _, image := range v.local {
+		c.OmittedLocal = append(c.OmittedLocal, image.Names[0])
+	}
+	names := slices.Clone(fromLast)
+	for _, image := range v.quarantined {
+		names = append(names, image.Names[0])
+	}
+	slices.Sort(names)
+	c.OmittedQuarantined = slices.Compact(names)
+	return c
+}

@@ -1,0 +1,96 @@
+package backups
+
+import (
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/store/backup"
+)
+
+// inventory is the images of a directory, by what a backup does with them. They have only their UUIDs and names.
+type inventory struct{ included, local, quarantined []backup.Image }
+
+// inventory waits for the applier, so a status must not call it.
+func (c Copy) inventory() (v inventory) {
+	for _, info := range c.Store.Images() {
+		others := slices.DeleteFunc(slices.Clone(info.Names), func(name string) bool { return name == info.Name })
+		image := backup.Image{UUID: c.Store.Identity().ImageUUID(info.ID), Names: append([]string{info.Name}, others...)}
+		switch {
+		case info.Local():
+			v.local = append(v.local, image)
+		case info.Quarantine != nil:
+			v.quarantined = append(v.quarantined, image)
+		default:
+			v.included = append(v.included, image)
+		}
+	}
+	return v
+}
+
+func (v inventory) all() []backup.Image { return slices.Concat(v.included, v.local, v.quarantined) }
+
+// holds reports whether a backup has an image. Names decide only for release 0.3.0, which has recorded no UUIDs.
+func holds(b backup.Backup, image backup.Image) bool {
+	return slices.ContainsFunc(b.Images, func(other backup.Image) bool {
+		if image.UUID != "" && other.UUID != "" {
+			return image.UUID == other.UUID
+		}
+		return slices.ContainsFunc(other.Names, func(name string) bool { return slices.Contains(image.Names, name) })
+	})
+}
+
+// expired returns the IDs of the backups of a series that a schedule does not keep. The counts also apply to the sound
+// backups alone, so that a damaged one displaces none. So they do to the backups of each image that is present, and that
+// the newest backup lacks.
+func expired(series []backup.Backup, s events.ScheduleSettings, present []backup.Image, damaged func(id string) bool) (ids []string, err error) {
+	calendar, err := schedule.NewCalendar(s)
+	if err != nil || len(series) == 0 {
+		return nil, err
+	}
+	without := func(some []backup.Backup, drop func(backup.Backup) bool) []backup.Backup {
+		return slices.DeleteFunc(slices.Clone(some), drop)
+	}
+	groups := [][]backup.Backup{series}
+	for _, image := range present {
+		if !holds(series[len(series)-1], image) {
+			groups = append(groups, without(series, func(b backup.Backup) bool { return !holds(b, image) }))
+		}
+	}
+	keptBy := map[string]int{}
+	count := func(group []backup.Backup) {
+		for _, b := range group {
+			keptBy[b.ID]++
+		}
+		for _, b := range schedule.Expired(group, func(b backup.Backup) time.Time { return b.Scheduled.Due.Time() }, s.Backup.KeepCounts, calendar.Zone()) {
+			keptBy[b.ID]--
+		}
+	}
+	for _, group := range groups {
+		count(group)
+		count(without(group, func(b backup.Backup) bool { return damaged(b.ID) }))
+	}
+	for _, b := range series {
+		if keptBy[b.ID] == 0 {
+			ids = append(ids, b.ID)
+		}
+	}
+	return ids, nil
+}
+
+// lastBackupOf returns, by ID, the images whose last backup in a series goes if those of ids are removed in their order.
+func lastBackupOf(directory events.DirectoryName, series []backup.Backup, ids []string) map[string][]string {
+	images, left := map[string][]string{}, slices.Clone(series)
+	for _, id := range ids {
+		i := slices.IndexFunc(left, func(b backup.Backup) bool { return b.ID == id })
+		removed := left[i]
+		left = slices.Delete(left, i, i+1)
+		for _, image := range removed.Images {
+			if !slices.ContainsFunc(left, func(b backup.Backup) bool { return holds(b, image) }) {
+				images[id] = append(images[id], directory.Join(image.Names[0]))
+			}
+		}
+	}
+	return images
+}

@@ -1,0 +1,23 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// repositoryWarnings reports each repository with damaged backups once, although several hosts know of it.
+func (r Reports) repositoryWarnings() (found []Warning) {
+	for _, h := range r.Repositories {
+		subject := "repository " + h.Repo
+		if slices.ContainsFunc(found, func(w Warning) bool { return w.What == subject }) {
+			continue
+		}
+		found = append(found, Warn(condition.BackupDamaged, subject,
+			fmt.Sprintf("%d of its backups cannot be restored whole; the newest is %s", h.Damaged, h.Newest),
+			"make a new backup, which stores again what the images still have; then see which stay damaged: "+hints.Command("backup", "verify", "--repo", h.Repo)))
+	}
+	return found
+}
