@@ -289,7 +289,7 @@ func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	return out
 }
 
-// newestIsTooOld judges a schedule by the snapshots that exist, and not by the time that the rounds take for done.
+// newestIsTooOld goes by the snapshots that exist, and not by the time that the rounds take for done.
 func newestIsTooOld(t store.ScheduleTable, name string, c schedule.Calendar, now time.Time) bool {
 	for _, taken := range slices.Backward(t.Snapshots) {
 		if taken.Schedule == name {
