@@ -585,8 +585,35 @@ groups:
         for: 15m
         labels: { severity: warning, condition: backup_overdue }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule cannot make its backups or remove the expired ones, so the last good one may be older than it should be"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the newest backup of a schedule that can be restored is too old, or the schedule cannot make, verify or remove its backups"
           description: "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself."
+          runbook: docs/MONITORING.md#alerts
+      - alert: BackupIncomplete
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_incomplete"})
+        for: 15m
+        labels: { severity: warning, condition: backup_incomplete }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the backups of a schedule omit an image because of a quarantine"
+          description: "End the quarantine as `tidemark status` says, and make a backup with `tidemark schedule run`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: BackupOmitsLocal
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_omits_local"})
+        for: 1d
+        labels: { severity: info, condition: backup_omits_local }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the backups of a schedule omit a local image"
+          description: "Nothing, for swap and scratch disks. Otherwise disable the image's feature `local`."
+          runbook: docs/MONITORING.md#alerts
+      - alert: BackupDamaged
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_damaged"})
+        for: 1m
+        labels: { severity: warning, condition: backup_damaged }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a verification or a restore has found backups in a repository that cannot be restored whole"
+          description: "Make a new backup, which stores the lost data again if the images still have them. Remove the backups that `tidemark backup verify` still names then."
           runbook: docs/MONITORING.md#alerts
       - alert: SplitBrain
         expr: |-

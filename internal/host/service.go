@@ -81,13 +81,14 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
 	group.Go(func() error { s.sampleDisks(inner); return nil })
+	group.Go(func() error { s.Repositories.Watch(inner); return nil })
 	go s.files.run(inner)
 	group.Go(func() error {
 		if err := s.Clients.AwaitLoaded(inner); err != nil {
 			return err
 		}
 		more = append(more, s.repositoryHandlers()...)
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, s.reportDisk, s.reportNATS, s.reportDiverged),
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, s.reportDisk, s.reportNATS, s.reportDiverged, s.Repositories.Report),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -21,6 +22,9 @@ func Check(name string, s events.ScheduleSettings) error {
 		if err := events.CheckName(s.Backup.Repo); err != nil {
 			return fault.New(fault.Usage, "the backups need the name of a repository, as --backup REPO: %w", err)
 		}
+	}
+	if err := CheckInterval(time.Duration(s.Backup.VerifySeconds) * time.Second); err != nil && s.Backup.VerifySeconds != 0 {
+		return fault.New(fault.Usage, "--verify-every: %w", err)
 	}
 	// An image needs a place for the next snapshot before the oldest goes.
 	if sum := uint64(s.Last) + uint64(s.Hourly) + uint64(s.Daily) + uint64(s.Weekly) + uint64(s.Monthly); sum >= events.SnapshotsMax {
@@ -81,6 +85,9 @@ func KeepText(k events.KeepCounts) string {
 func BackupText(b events.BackupSettings) string {
 	if b.Repo == "" {
 		return ""
+	}
+	if b.VerifySeconds != 0 {
+		return b.Repo + ": " + KeepText(b.KeepCounts) + ", verified " + timesText(events.ScheduleSettings{EverySeconds: b.VerifySeconds})
 	}
 	return b.Repo + ": " + KeepText(b.KeepCounts)
 }

@@ -169,6 +169,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head backup.Bac
 		return j.repository.explain(err)
 	}
 	r.setBackup(j, j.repository.describe(head, backup.Complete))
+	j.repository.present.add(time.Now(), head)
 	r.mu.Lock()
 	r.setLast(j.repository.name, head)
 	series := o.series[head.Scheduled.Name] // nil for a manual backup

@@ -54,9 +54,11 @@ type Repository struct {
 
 	scheduled, listing *semaphore.Weighted // of [scheduledMax]
 	pruning            *semaphore.Weighted // of one; it guards prunedFor
+	verifying          *semaphore.Weighted // of one, for schedules
 	// pruneRequests counts the calls of pruneOnce, and prunedFor those that a prune has served.
 	pruneRequests atomic.Uint64
 	prunedFor     uint64
+	present       presence
 
 	mu        sync.Mutex
 	access    *Access
@@ -88,6 +90,7 @@ func NewRepository(name string, readAccess ReadAccess) *Repository {
 	return &Repository{
 		name: name, readAccess: readAccess, table: backup.NewDamageTable(),
 		scheduled: semaphore.NewWeighted(scheduledMax), listing: semaphore.NewWeighted(scheduledMax), pruning: semaphore.NewWeighted(1),
+		verifying: semaphore.NewWeighted(1),
 	}
 }
 
@@ -304,6 +307,7 @@ func (r *Repository) Remove(ctx context.Context, request api.BackupRemoveRequest
 	if err != nil {
 		return result, err
 	}
+	defer r.refresh(ctx)
 	result.Removed = []string{}
 	for _, id := range request.IDs {
 		if slices.Contains(result.Removed, id) {

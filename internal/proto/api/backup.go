@@ -85,9 +85,10 @@ type LastBackup struct {
 	ID         string         `json:"id,omitempty"`
 	Time       events.Instant `json:"time,omitempty"`
 	AgeSeconds float64        `json:"age_seconds,omitempty"`
-	// Overdue is set while the schedule cannot make backups. Error says why, or else why expired ones stay.
+	// Overdue is set while the schedule cannot make backups. Error says why, or else what else it cannot do.
 	Overdue bool   `json:"overdue,omitempty"`
 	Error   string `json:"error,omitempty"`
+	BackupCoverage
 }
 
 // BackupImage is an image in a backup.

@@ -53,6 +53,9 @@ type Scheduled struct {
 	// Number orders the series without a clock: it exceeds that of every earlier backup.
 	Number uint64         `json:"number"`
 	Due    events.Instant `json:"due"` // the time that it was made for
+	// Claim is the chain of the claim of its position's tag. It tells apart histories that have used the same tag. Release
+	// 0.3.0 has recorded none.
+	Claim events.Chain `json:"claim,omitempty"`
 }
 
 // Image is an image in a backup.
@@ -62,6 +65,8 @@ type Image struct {
 	ObjectSize uint64            `json:"object_size"`
 	Features   []string          `json:"features,omitempty"`
 	Metadata   map[string]string `json:"metadata,omitempty"`
+	// UUID is that of the image. Release 0.3.0 has recorded none.
+	UUID string `json:"uuid,omitempty"`
 	// Snapshot is the UUID of the snapshot that was read.
 	Snapshot string `json:"snapshot"`
 	// Checksums is the result of [Content].Checksums before the snapshot was read. Release 0.3.0 has recorded none.
@@ -216,6 +221,12 @@ func (r *Repository) List(ctx context.Context, directory string) ([]Listed, erro
 	all = slices.DeleteFunc(all, func(l Listed) bool { return l.State == "" })
 	slices.SortStableFunc(all, func(a, b Listed) int { return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(a.Started, b.Started)) })
 	return all, err
+}
+
+// CommittedIDs returns the IDs of all backups that are not unfinished. It reads no head.
+func (r *Repository) CommittedIDs(ctx context.Context) ([]string, error) {
+	h, err := r.listHeads(ctx, "")
+	return slices.DeleteFunc(h.ids(), func(id string) bool { return !h.committed[id] }), err
 }
 
 // headsOf lists the heads of one backup. It fails with [fault.NotFound] if there is none.
