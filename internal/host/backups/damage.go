@@ -1,7 +1,6 @@
 package backups
 
 import (
-	"context"
 	"errors"
 	"io/fs"
 	"log/slog"
@@ -33,15 +32,6 @@ func (all Repositories) RememberIn(fsys vfs.FS, folder string, log *slog.Logger)
 			}
 		})
 	}
-}
-
-// RefreshDamage learns what other nodes and sites have found, healed and removed. After an error, what was known stays.
-func (r *Repository) RefreshDamage(ctx context.Context) error {
-	opened, err := r.open(ctx)
-	if err == nil {
-		err = opened.ReadFindings(ctx)
-	}
-	return r.explain(err)
 }
 
 // Damage returns the backups that this process knows to be unrestorable, by ID. It waits for no storage.
