@@ -36,5 +36,6 @@
 //     records the error.
 //   - The work or the finish fails, as in a full log: a finish with that error is logged before any later entry, as
 //     soon as there is space.
+//   - The image of a deleted volume cannot be removed after its last snapshot: it stays until a driver removes it.
 //   - The finish cannot be applied: the writer rejects all further changes.
 package ops

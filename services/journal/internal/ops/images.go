@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/proto/volumeimage"
 	"tidemark/internal/store"
 )
 
@@ -194,7 +195,7 @@ func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
 		return err
 	}
 	for _, base := range bases {
-		if _, err := o.runner.Run(ctx, Operation{Isolation: Shared, Frees: true, Intend: func() (events.Event, error) { return base, nil }}); err != nil {
+		if _, err := o.runner.run(ctx, Operation{Isolation: Shared, Frees: true, Intend: func() (events.Event, error) { return base, nil }}); err != nil {
 			return err
 		}
 	}
@@ -222,12 +223,12 @@ func (o *Images) basesInTheWay(image *store.Image) (bases []events.SnapshotRemov
 	return bases, errHasBases
 }
 
-// Rename replaces one name of an image.
+// Rename replaces one name of an image. It may use the space reserve, because a volume's deletion begins with it.
 func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Shared, Frees: true}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}, CheckDistinctName(o.store, r.NewName, image.ID())
 	})
 }
@@ -257,7 +258,8 @@ func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, p
 
 // SetMetadata sets a metadata key of an image.
 func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
-	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+	op := Operation{Isolation: Shared, Frees: r.Key == volumeimage.KeyOwnsDirectory} // a step of a volume's deletion
+	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil
 	})
 }

@@ -120,7 +120,25 @@ func (r *Runner) SetAllow(allow func(intent events.Event) error) { r.hooks.Allow
 
 // Run executes an operation under the lock. It returns when the operation is safe and, unless it is Ordered, applied.
 // If ctx ends first, an operation that has begun continues. An invalid intent gets the error of [store.Store.Check].
+//
+// The image of a deleted volume goes with its last snapshot.
 func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
+	var deleted events.ImageID
+	intend := op.Intend
+	op.Intend = func() (events.Event, error) {
+		intent, err := intend()
+		deleted = deletedVolumeOf(r.copy.Store, intent)
+		return intent, err
+	}
+	out, err := r.run(ctx, op)
+	if err == nil && deleted != 0 && op.Client == nil { // a client's request may be part of a recovery, for which others wait
+		r.freeDeletedVolume(r.ctx, deleted)
+	}
+	return out, err
+}
+
+// run is [Runner.Run] for the operation alone.
+func (r *Runner) run(ctx context.Context, op Operation) (Outcome, error) {
 	use := diskspace.Data
 	if op.Frees {
 		use = diskspace.Release

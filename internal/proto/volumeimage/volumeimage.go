@@ -1,0 +1,49 @@
+// Package volumeimage has what the site must know of the images that volume drivers make. Package volume describes them.
+package volumeimage
+
+import (
+	"regexp"
+	"strings"
+)
+
+// The keys of an image's metadata.
+const (
+	// KeyRecord marks an image as a volume.
+	KeyRecord = "volume"
+	// KeySource is the id of the volume or snapshot from which a volume is cloned.
+	KeySource = "volume.source"
+	// KeyOwnsDirectory is "false" if the directory's history may have a volume that no driver has deleted.
+	KeyOwnsDirectory = "volume.owns-directory"
+)
+
+const (
+	// DeletedInfix and the image's number end the name of a deleted volume's image.
+	DeletedInfix = "~deleted-"
+	// WorkPrefix begins the names of the snapshots that a driver takes for the length of one call.
+	WorkPrefix = "~volume-"
+	// Schedule is the name of the schedule that a driver creates.
+	Schedule = "volume"
+)
+
+var (
+	deletedName   = regexp.MustCompile(`.` + DeletedInfix + `[0-9]+$`)
+	scheduledName = regexp.MustCompile(`^(.+)-[0-9]{8}T[0-9]{6}Z(-[0-9]+)?$`)
+	backupName    = regexp.MustCompile(`^backup-.+-[0-9]{8}T[0-9]{6}Z-[0-9a-f]{16}$`)
+)
+
+// IsDeleted reports whether an image is nothing but a deleted volume. One that has a further name is wanted.
+func IsDeleted(names []string, metadata map[string]string) bool {
+	return len(names) == 1 && deletedName.MatchString(names[0]) && metadata[KeyRecord] != ""
+}
+
+// IsAutomatic reports whether a snapshot goes with its volume, unless it is protected: one of a driver's own, of the
+// volumes' schedule or a tree's, or the base of the next backup. group is set for a snapshot of the whole directory.
+func IsAutomatic(snapshot string, group bool, ofTree func(schedule string) bool) bool {
+	if !group {
+		return strings.HasPrefix(snapshot, WorkPrefix)
+	}
+	if m := scheduledName.FindStringSubmatch(snapshot); m != nil {
+		return m[1] == Schedule || ofTree(m[1])
+	}
+	return backupName.MatchString(snapshot)
+}

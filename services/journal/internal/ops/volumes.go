@@ -1,0 +1,77 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/volumeimage"
+	"tidemark/internal/store"
+)
+
+// errNothingToFree is for an image that is gone, or must stay.
+var errNothingToFree = errors.New("there is nothing to free")
+
+// deletedVolumeOf returns the image of a deleted volume if an intent removes one of its snapshots, and otherwise zero.
+// The snapshot of an export does not count, because reading an image must not remove it.
+func deletedVolumeOf(st *store.Store, intent events.Event) events.ImageID {
+	e, ok := intent.(events.SnapshotRemoved)
+	if !ok {
+		return 0
+	}
+	image, ok := st.Image(e.Image)
+	if !ok || !volumeimage.IsDeleted(image.Names(), image.Metadata()) {
+		return 0
+	}
+	if slices.ContainsFunc(image.Snapshots(), func(s store.SnapshotInfo) bool { return s.ID == e.Snapshot && api.IsExportSnapshot(s.Name) }) {
+		return 0
+	}
+	return e.Image
+}
+
+// freeDeletedVolume removes the image of a deleted volume, unless it has a snapshot to keep. The owner does this because
+// no driver learns that an operator has removed a snapshot. Each step is decided under the lock, so an image that is
+// renamed meanwhile stays.
+func (r *Runner) freeDeletedVolume(ctx context.Context, id events.ImageID) {
+	intend := func() (events.Event, error) { return r.nextRemoval(id) }
+	for {
+		_, err := intend() // first without the lock: an image that stays should pause no writer
+		if err == nil {
+			_, err = r.run(ctx, Operation{Isolation: Exclusive, Destroys: true, Frees: true, Intend: intend})
+		}
+		if err == nil {
+			continue
+		}
+		if !errors.Is(err, errNothingToFree) && ctx.Err() == nil {
+			r.copy.Dir.Log.Warn("the image of a deleted volume cannot be removed yet", "image", imageName(r.copy.Store, id), "error", err)
+		}
+		return
+	}
+}
+
+// nextRemoval returns the next step in freeing a deleted volume: the removal of an automatic snapshot, or of the image.
+func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
+	image, ok := r.copy.Store.Image(id)
+	if !ok || !volumeimage.IsDeleted(image.Names(), image.Metadata()) {
+		return nil, errNothingToFree
+	}
+	schedules := r.copy.Store.Schedules()
+	ofTree := func(name string) bool {
+		one, _ := schedules.Find(name)
+		return one.Tree != ""
+	}
+	var next events.Event = events.ImageRemoved{Image: id}
+	for _, s := range image.Snapshots() {
+		// The snapshot that a backup reads is removed later, which leads here again.
+		if s.Protected || !volumeimage.IsAutomatic(s.Name, s.Group, ofTree) || r.copy.Dir.Backups.Reads(s.Position) != nil {
+			return nil, errNothingToFree
+		}
+		next = events.SnapshotRemoved{Image: id, Snapshot: s.ID}
+	}
+	if r.hooks.Allow == nil {
+		return next, nil
+	}
+	return next, r.hooks.Allow(events.ImageRemoved{Image: id}) // a driver takes back the deletion of a volume that is in use
+}
