@@ -289,7 +289,6 @@ func TestASnapshotMeansTheVolumeOfItsTime(t *testing.T) {
 	v.create("db", "from="+string(monday), "schedule=52w")
 	v.write(id, 0, "friday")
 	friday := volume.SnapshotID(string(id) + "@" + query[api.ScheduleResult](v.site, "schedule", "run", "v/volumes/db", "volume").Snapshot)
-	v.site.must("snap", "create", string(monday))
 	v.has(v.create("new", "from="+string(friday)), 0, "friday")
 	v.has(v.create("old", "from="+string(monday)), 0, "monday")
 	if all, err := v.Snapshots(ctx, id); err != nil || len(all) != 2 {

@@ -22,8 +22,8 @@ const resumeTimeout = time.Hour
 
 // Create creates a volume. If there is one of that name, pool and group, it returns that one as it is.
 //
-// If ctx ends while the site copies a source, the copy goes on, and the next call waits for it. [Site.Delete] removes
-// what an unfinished call has left.
+// The volume appears when it has its masters. If ctx ends while the site fills those or copies a source, that goes on, and
+// the next call waits for it. [Site.Delete] removes what an unfinished call has left.
 func (s *Site) Create(ctx context.Context, name string, o Options) (Volume, error) {
 	c, err := newCreation(s, name, o)
 	if err != nil {
@@ -100,16 +100,32 @@ func (c creation) isDraft(image string) bool { return strings.HasPrefix(image, c
 func (c creation) run(ctx context.Context) error {
 	record := Record{Name: c.name, From: c.From, FileSystem: c.FileSystem, MountOptions: c.MountOptions, Created: time.Now().UTC().Truncate(time.Second)}
 	var d directory
+	var source foundSnapshot
 	var err error
 	if c.From == "" {
 		d, err = c.createEmpty(ctx)
-	} else {
-		d, record.FileSystem, err = c.createClone(ctx)
+	} else if source, err = c.prepareSource(ctx); err == nil {
+		record.FileSystem = cmp.Or(c.FileSystem, source.of.FileSystem)
+		d, err = c.createClone(ctx, source)
 	}
 	if err != nil {
 		return err
 	}
+	if err := d.recordOwnership(ctx, c.draft); err != nil {
+		return err
+	}
 	if err := c.configure(ctx, d); err != nil {
+		return err
+	}
+	if err := c.awaitCopies(ctx, d); err != nil {
+		return err
+	}
+	if source.Name == c.workSnapshot() { // only now: without it, the next attempt would begin again
+		if err := source.of.dir.removeSnapshot(ctx, handle(source.of.image), source.Name); err != nil {
+			return err
+		}
+	}
+	if err := d.setOwnership(ctx, inState(c.target.Image, deleted), false); err != nil {
 		return err
 	}
 	text, err := json.Marshal(record)
@@ -180,48 +196,71 @@ func (s *Site) removeWorkSnapshot(ctx context.Context, source, name string) erro
 	return unless(fault.NotFound, s.inDirectory(ctx, ID(source), func(d directory, image string) error { return d.removeSnapshot(ctx, image, name) }))
 }
 
-// createClone makes the draft from the source, and returns the file system that the volume has.
-func (c creation) createClone(ctx context.Context) (_ directory, fileSystem string, _ error) {
-	source, snapshot, size, err := c.findSource(ctx)
-	if err != nil {
-		return directory{}, "", err
-	}
-	switch {
-	case c.Size != 0 && c.Size < size:
-		return directory{}, "", fault.New(fault.Usage, "%w: %s has %d bytes, which is more than %d", ErrSize, c.From, size, c.Size)
-	case c.FileSystem != "" && source.FileSystem != "" && c.FileSystem != source.FileSystem:
-		return directory{}, "", fault.New(fault.Usage, "%s has %s, not %s", c.From, source.FileSystem, c.FileSystem)
-	}
-	through := snapshot == ""
-	if through {
-		snapshot = c.workSnapshot()
-		if err := c.takeWorkSnapshot(ctx, source); err != nil {
-			return directory{}, "", err
+// createClone makes the draft from a snapshot.
+func (c creation) createClone(ctx context.Context, source foundSnapshot) (directory, error) {
+	d, image, err := c.clone(ctx, source)
+	if fault.CodeOf(err) == fault.Exists { // an earlier attempt has cloned another snapshot of that name
+		if err := unless(fault.NotFound, c.abandon(ctx)); err != nil {
+			return d, err
+		}
+		if source, err = c.prepareSource(ctx); err == nil { // a work snapshot has gone with the draft
+			d, image, err = c.clone(ctx, source)
 		}
 	}
-	d, image, err := c.clone(ctx, events.ImageName{DirectoryName: source.dir.name, Image: source.image.Image, Snapshot: snapshot})
-	if err == nil && through {
-		err = source.dir.removeSnapshot(ctx, source.image.Image, snapshot)
-	}
 	if err == nil && image.Size < c.Size {
-		err = d.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: c.draft, Size: c.Size})
+		err = d.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: handle(image), Size: c.Size})
 	}
-	return d, cmp.Or(c.FileSystem, source.FileSystem), err
+	return d, err
 }
 
-// findSource returns the volume to clone, its snapshot if the source is one, and the size of that.
-func (c creation) findSource(ctx context.Context) (_ found, snapshot string, size uint64, _ error) {
+// prepareSource returns the snapshot to clone, which it takes if the source is a volume. It refuses one that does not fit
+// the options.
+func (c creation) prepareSource(ctx context.Context) (source foundSnapshot, err error) {
 	if strings.Contains(c.From, "@") {
-		s, err := c.site.findSnapshot(ctx, SnapshotID(c.From))
-		return s.of, s.Name, s.Size, err
+		source, err = c.site.findSnapshot(ctx, SnapshotID(c.From))
+	} else {
+		source, err = c.snapshotSource(ctx)
 	}
+	switch {
+	case err != nil:
+		return source, err
+	case c.Size != 0 && c.Size < source.Size:
+		return source, fault.New(fault.Usage, "%w: %s has %d bytes, which is more than %d", ErrSize, c.From, source.Size, c.Size)
+	case c.FileSystem == "":
+		return source, nil
+	}
+	switch has, err := source.fileSystem(ctx); {
+	case err != nil:
+		return source, err
+	case has == "":
+		return source, checkFits(c.FileSystem, max(c.Size, source.Size))
+	case has != c.FileSystem:
+		return source, fault.New(fault.Usage, "%s has %s, not %s", c.From, has, c.FileSystem)
+	}
+	return source, nil
+}
+
+// snapshotSource returns the work snapshot of the volume that is the source.
+func (c creation) snapshotSource(ctx context.Context) (foundSnapshot, error) {
 	v, err := c.site.find(ctx, ID(c.From))
-	return v, "", v.Size, err
+	if err == nil {
+		err = c.takeWorkSnapshot(ctx, v)
+	}
+	if err != nil {
+		return foundSnapshot{}, err
+	}
+	all, err := v.dir.snapshots(ctx, handle(v.image))
+	for _, s := range all {
+		if s.Snapshot == c.workSnapshot() {
+			return v.describeSnapshot(s), nil
+		}
+	}
+	return foundSnapshot{}, cmp.Or(err, errNoSnapshot(SnapshotID(c.From+"@"+c.workSnapshot())))
 }
 
 // takeWorkSnapshot takes the snapshot to clone, unless an earlier attempt has, and is not outdated.
 func (c creation) takeWorkSnapshot(ctx context.Context, source found) error {
-	snapshots, err := source.dir.snapshots(ctx, source.image.Image)
+	snapshots, err := source.dir.snapshots(ctx, handle(source.image))
 	if err != nil {
 		return err
 	}
@@ -239,9 +278,15 @@ func (c creation) takeWorkSnapshot(ctx context.Context, source found) error {
 	return source.takeSnapshot(ctx, c.workSnapshot())
 }
 
-// copyIsCurrent reports whether the draft is being copied, or that has ended only a short while ago.
+// copyIsCurrent reports whether the draft is being copied, or was copied or waited for only a short while ago.
 func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
 	err := c.site.inDirectory(ctx, c.id, func(d directory, _ string) error {
+		metadata, err := d.metadata(ctx, c.draft)
+		awaited, _ := time.Parse(time.RFC3339, metadata[keyAwaited]) // zero if no call has waited
+		current = time.Since(awaited) < resumeTimeout
+		if current || unless(fault.NotFound, err) != nil {
+			return err
+		}
 		job, err := call[api.Job](ctx, d, api.JobInfo, api.JobRequest{Image: c.draft})
 		current = err == nil && (job.Ending == "" || time.Since(job.Ended.Time()) < resumeTimeout)
 		return err
@@ -250,9 +295,11 @@ func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
 }
 
 // clone clones a snapshot into the draft, and waits until that is complete.
-func (c creation) clone(ctx context.Context, from events.ImageName) (directory, api.Image, error) {
+func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, api.Image, error) {
 	request := api.CloneImageRequest{
-		From: from, To: events.ImageName{DirectoryName: c.target.DirectoryName, Image: c.draft}, Metadata: map[string]string{keySource: c.From},
+		From:     events.ImageName{DirectoryName: source.of.dir.name, Image: handle(source.of.image), Snapshot: source.uuid},
+		To:       events.ImageName{DirectoryName: c.target.DirectoryName, Image: c.draft},
+		Metadata: map[string]string{keySource: c.From, keySourceUUID: source.uuid},
 	}
 	for began := time.Now(); ; {
 		reply, err := callPolicy[api.ClonedImage](ctx, c.site.nc, api.CloneImage, request)
@@ -292,5 +339,5 @@ func (c creation) abandon(ctx context.Context) error {
 	if err := c.site.removeWorkSnapshot(ctx, c.From, c.workSnapshot()); err != nil {
 		return err
 	}
-	return c.site.inDirectory(ctx, c.id, func(d directory, _ string) error { return d.tidy(ctx, c.isDraft) })
+	return c.site.inDirectory(ctx, c.id, func(d directory, _ string) error { return d.removeLeftovers(ctx, c.isDraft) })
 }

@@ -3,7 +3,6 @@ package volume
 import (
 	"context"
 	"errors"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/volumeimage"
 )
 
 // Delete deletes a volume, unless it is in use. One that does not exist is no error.
@@ -23,17 +23,23 @@ func (s *Site) Delete(ctx context.Context, id ID) error {
 		if err := d.requirePrimary(); err != nil {
 			return err
 		}
+		c := cleanup{selects: inState(image, creating, deleted)}
 		v, err := d.find(ctx, image)
-		if err == nil {
-			err = v.markDeleted(ctx)
+		switch {
+		case err == nil:
+			c.schedule, c.history = true, ownsDirectory(present, v.metadata)
+			if err = v.markDeleted(ctx); err == nil && c.history {
+				err = d.setOwnership(ctx, inState(image, deleted), true)
+			}
+		case fault.CodeOf(err) == fault.NotFound:
+			if err = d.requireComplete(ctx); err == nil {
+				return d.removeLeftovers(ctx, c.selects)
+			}
 		}
-		if err := unless(fault.NotFound, err); err != nil {
+		if err != nil {
 			return err
 		}
-		return d.tidy(ctx, func(name string) bool {
-			base, state := stateOf(name)
-			return base == image && state != present
-		})
+		return d.tidy(ctx, c)
 	}))
 }
 
@@ -43,8 +49,14 @@ func (v found) markDeleted(ctx context.Context) error {
 		return err
 	}
 	name := v.image.Image + deletedInfix + strconv.Itoa(int(v.image.ID))
-	if err := v.dir.rename(ctx, v.image.Image, name); err != nil {
-		return err
+	from := handle(v.image)
+	if len(v.image.Names) > 1 { // a UUID stands for the oldest name
+		from = v.image.Image
+	}
+	if err := v.dir.rename(ctx, from, name); err != nil {
+		if now, _ := v.dir.find(ctx, name); now.image.ID != v.image.ID { // or else another call has renamed it
+			return err
+		}
 	}
 	// A client may have opened it in between. From now on none finds it.
 	err := v.requireUnused(ctx, name)
@@ -66,7 +78,8 @@ func (v found) requireUnused(ctx context.Context, name string) error {
 }
 
 // DeleteSnapshot deletes a snapshot. One that does not exist is no error. A deleted volume's last snapshot takes the rest
-// of the volume with it.
+// of the volume with it. An id that fits snapshots of two times is refused: the caller may hold it for either, and a
+// repeated call would delete both.
 func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 	volume, name := id.split()
 	return unless(fault.NotFound, s.inDirectory(ctx, volume, func(d directory, image string) error {
@@ -77,42 +90,63 @@ func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 		if err := unless(fault.NotFound, err); err != nil {
 			return err
 		}
+		if i := slices.IndexFunc(all, func(s foundSnapshot) bool { return s.position != all[0].position }); i >= 0 {
+			return fault.New(fault.Busy, "%s and %s have the same id: give the one that is to stay another name, with `tidemark snap rename`",
+				all[0].fullName(), all[i].fullName())
+		}
+		c := cleanup{selects: inState(image, deleted)}
+		if c.history, err = d.ownedBy(ctx, c.selects); err != nil { // first: the site removes an image with its last snapshot
+			return err
+		}
 		for _, snapshot := range slices.Backward(all) { // so that the id never passes to a deleted volume
-			// By the image's UUID, because the volume's deletion may rename it.
-			if err := d.removeSnapshot(ctx, snapshot.of.image.UUID, name); err != nil {
+			if err := d.removeSnapshot(ctx, handle(snapshot.of.image), snapshot.uuid); err != nil {
 				return err
 			}
 		}
-		return d.tidyDeleted(ctx, image)
+		return d.tidy(ctx, c)
 	}))
 }
 
-// Tidy does what is left of earlier deletions of a volume, such as one that was interrupted, or whose snapshots an operator
-// has removed since. It changes no volume that exists or is being created.
-func (s *Site) Tidy(ctx context.Context, id ID) error {
-	return unless(fault.NotFound, s.inDirectory(ctx, id, func(d directory, image string) error {
+// FinishDeletions frees the images that interrupted deletions have left in a pool, for a driver whose caller does not
+// repeat them. It removes no history and no schedule.
+func (s *Site) FinishDeletions(ctx context.Context, pool string) error {
+	_, err := gather(ctx, s.nc, pool, func(d directory) (none []api.Nothing, _ error) {
 		if !d.primary {
-			return nil
+			return none, nil
 		}
-		return d.tidyDeleted(ctx, image)
-	}))
-}
-
-func (d directory) tidyDeleted(ctx context.Context, image string) error {
-	return d.tidy(ctx, func(name string) bool {
-		base, state := stateOf(name)
-		return base == image && state == deleted
+		selects := inState(ownImage, deleted)
+		images, err := d.images(ctx)
+		if !slices.ContainsFunc(images, func(image api.Image) bool { return selects(image.Image) }) {
+			return none, err
+		}
+		return none, d.tidy(ctx, cleanup{selects: selects})
 	})
-}
-
-// tidy removes the selected images unless they have snapshots to keep, and then what the directory no longer needs. It
-// must select only drafts and deleted volumes.
-func (d directory) tidy(ctx context.Context, selects func(image string) bool) error {
-	_, err := repeat(ctx, func() (none api.Nothing, _ error) { return none, d.tryTidy(ctx, selects) })
 	return err
 }
 
-func (d directory) tryTidy(ctx context.Context, selects func(image string) bool) error {
+// cleanup says what [directory.tidy] may remove.
+type cleanup struct {
+	selects  func(image string) bool // only drafts and deleted volumes
+	schedule bool                    // the volumes' schedule, if no volume stays
+	history  bool                    // an empty directory even if it has a history, or a replica with its trash
+}
+
+// removeLeftovers removes drafts or deleted volumes, and the schedule and the history only if one of them owns those.
+func (d directory) removeLeftovers(ctx context.Context, selects func(image string) bool) error {
+	owned, err := d.ownedBy(ctx, selects)
+	if err != nil {
+		return err
+	}
+	return d.tidy(ctx, cleanup{selects: selects, schedule: owned, history: owned})
+}
+
+// tidy removes the selected images unless they have snapshots to keep, and then what the directory no longer needs.
+func (d directory) tidy(ctx context.Context, c cleanup) error {
+	_, err := repeat(ctx, func() (none api.Nothing, _ error) { return none, d.tryTidy(ctx, c) })
+	return err
+}
+
+func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 	images, err := d.images(ctx)
 	if err != nil {
 		return err
@@ -123,19 +157,19 @@ func (d directory) tryTidy(ctx context.Context, selects func(image string) bool)
 	}
 	schedules := status.Schedules
 	var spared []api.Job // a backup of nothing but what goes may fail
-	if slices.ContainsFunc(images, func(image api.Image) bool { return !selects(image.Image) }) {
+	if slices.ContainsFunc(images, func(image api.Image) bool { return !c.selects(image.Image) }) {
 		spared = status.Jobs
 	}
 	// The schedule goes first, or it could take another snapshot.
-	if i := slices.IndexFunc(schedules, isOwnSchedule); i >= 0 {
-		if err := d.removeUnusedSchedule(ctx, schedules[i], selects); err != nil {
+	if i := slices.IndexFunc(schedules, isOwnSchedule); i >= 0 && c.schedule {
+		if err := d.removeUnusedSchedule(ctx, schedules[i], c.selects); err != nil {
 			return err
 		}
 	}
 	kept := len(images)
 	for _, image := range images {
-		if selects(image.Image) {
-			gone, err := d.discard(ctx, image.Image, schedules, spared)
+		if c.selects(image.Image) {
+			gone, err := d.discard(ctx, image, schedules, spared)
 			if gone || fault.CodeOf(err) == fault.NotFound {
 				kept--
 			} else if err != nil {
@@ -143,18 +177,23 @@ func (d directory) tryTidy(ctx context.Context, selects func(image string) bool)
 			}
 		}
 	}
-	if kept > 0 || slices.ContainsFunc(schedules, func(s api.Schedule) bool { return s.Tree == "" && !isOwnSchedule(s) }) {
+	if kept > 0 || slices.ContainsFunc(schedules, func(s api.Schedule) bool { return s.Tree == "" && (!isOwnSchedule(s) || !c.schedule) }) {
 		return nil
 	}
-	return d.removeIfEmpty(ctx)
+	if len(status.Replicas) > 0 && !c.history {
+		return nil
+	}
+	folder, _ := splitPath(d.name.Path)
+	return d.removeIfEmpty(ctx, c.history && folder == ownFolder) // a group's history is that of other volumes too
 }
 
-// hasVolume reports whether the directory has a volume or the draft of one, besides the images that are going.
+// hasVolume reports whether the directory has a volume or the draft of one, besides the images that are going. A
+// volume whose image was renamed counts.
 func (d directory) hasVolume(ctx context.Context, going func(image string) bool) (bool, error) {
 	images, err := d.images(ctx)
 	for _, image := range images {
-		base, state := stateOf(image.Image)
-		if state == deleted || going(image.Image) || nameIn(d.name, base) == "" {
+		_, state := stateOf(image.Image)
+		if state == deleted || going(image.Image) || image.ConflictOf != "" {
 			continue
 		}
 		if state == creating {
@@ -184,11 +223,14 @@ func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, goi
 
 // discard removes the automatic snapshots of an image, and the image if it has no others. It refuses if that would make
 // a backup among the spared jobs fail.
-func (d directory) discard(ctx context.Context, image string, schedules []api.Schedule, spared []api.Job) (gone bool, _ error) {
-	if _, state := stateOf(image); state == creating {
+func (d directory) discard(ctx context.Context, listed api.Image, schedules []api.Schedule, spared []api.Job) (gone bool, _ error) {
+	image := listed.Image // not its UUID: an image that has been renamed since is wanted
+	if isDraftName(image) {
 		if err := d.endCloning(ctx, image); err != nil {
 			return false, err
 		}
+	} else if metadata, err := d.metadata(ctx, image); err != nil || metadata[keyRecord] == "" {
+		return false, err
 	}
 	snapshots, err := d.snapshots(ctx, image)
 	if err != nil {
@@ -196,7 +238,7 @@ func (d directory) discard(ctx context.Context, image string, schedules []api.Sc
 	}
 	gone = true
 	for _, s := range snapshots {
-		if !isAutomatic(s, schedules) {
+		if !isAutomatic(s, schedules) || len(listed.Names) > 1 {
 			gone = false
 			continue
 		}
@@ -237,30 +279,21 @@ func (d directory) endCloning(ctx context.Context, image string) error {
 	return fault.New(fault.NotReady, "the copy into %s has not ended yet", d.name.Join(draft))
 }
 
-var (
-	scheduledName = regexp.MustCompile(`^(.+)-[0-9]{8}T[0-9]{6}Z(-[0-9]+)?$`)
-	backupName    = regexp.MustCompile(`^backup-.+-[0-9]{8}T[0-9]{6}Z-[0-9a-f]{16}$`)
-)
-
-// isAutomatic reports whether a snapshot goes with its volume: one of this package, of the volumes' schedule or a tree's,
-// or the base of the next backup. Protecting a snapshot keeps it.
+// isAutomatic reports whether a snapshot goes with its volume.
 func isAutomatic(s api.Snapshot, schedules []api.Schedule) bool {
-	if s.Protected || !s.Group {
-		return !s.Protected && strings.HasPrefix(s.Snapshot, workPrefix)
-	}
-	if m := scheduledName.FindStringSubmatch(s.Snapshot); m != nil {
-		return m[1] == scheduleName || slices.ContainsFunc(schedules, func(one api.Schedule) bool { return one.Name == m[1] && one.Tree != "" })
-	}
-	return backupName.MatchString(s.Snapshot)
+	return !s.Protected && volumeimage.IsAutomatic(s.Snapshot, s.Group, func(name string) bool {
+		return slices.ContainsFunc(schedules, func(one api.Schedule) bool { return one.Name == name && one.Tree != "" })
+	})
 }
 
-// removeIfEmpty removes the directory, unless it has a mark or a retention. The site itself refuses if it has an image.
-func (d directory) removeIfEmpty(ctx context.Context) error {
+// removeIfEmpty removes the directory, unless it has a mark, a retention, or a history that is to stay. The site itself
+// refuses if it has an image.
+func (d directory) removeIfEmpty(ctx context.Context, withHistory bool) error {
 	if d.retains {
 		return nil
 	}
 	history, err := call[api.RetainedHistory](ctx, d, api.PastInfo, api.Nothing{})
-	if err != nil || len(history.Marks) > 0 {
+	if err != nil || len(history.Marks) > 0 || history.KeepSeconds > 0 && !withHistory {
 		return err
 	}
 	_, err = callPolicy[any](ctx, d.nc, api.DirectoryRemove, api.Removal{DirectoryName: d.name})

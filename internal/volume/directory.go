@@ -18,7 +18,9 @@ import (
 const (
 	// settleTimeout is how long a request is repeated while no service takes it. It outlasts a take-over.
 	settleTimeout = 30 * time.Second
-	pollInterval  = 100 * time.Millisecond
+	// readTimeout bounds a read. A server does not answer one that it denies.
+	readTimeout  = 5 * time.Second
+	pollInterval = 100 * time.Millisecond
 )
 
 // errRemoved is the cause of the not_found of a request whose directory was removed meanwhile.
@@ -39,12 +41,16 @@ func repeat[Reply any](ctx context.Context, request func() (Reply, error)) (Repl
 // leaves a node that has no quorum.
 func callPolicy[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
 	detour.Settle(ctx, nc)
-	return repeat(ctx, func() (Reply, error) {
+	reply, err := repeat(ctx, func() (Reply, error) {
 		if subject == api.DirectoryList {
 			return rpc.CallParts[Reply](ctx, nc, subject, request)
 		}
 		return rpc.CallTaken[Reply](ctx, nc, subject, request)
 	})
+	if api.IsStale(err) { // what this node does not know may exist
+		err = fault.New(fault.NoQuorum, "%w", err)
+	}
+	return reply, err
 }
 
 // directory is a directory to whose host requests are sent.
@@ -54,11 +60,12 @@ type directory struct {
 	name    events.DirectoryName
 	primary bool
 	retains bool // it has a retention, which outlasts a promotion
+	stale   bool // a node without a quorum has described it
 }
 
 func newDirectory(nc *nats.Conn, d api.Directory) directory {
 	name := events.DirectoryName{Pool: d.Pool, Path: d.Path}
-	return directory{nc: nc, id: d.ID, name: name, primary: d.Role == events.Master, retains: d.Retain > 0}
+	return directory{nc: nc, id: d.ID, name: name, primary: d.Role == events.Master, retains: d.Retain > 0, stale: d.NoQuorum}
 }
 
 func resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (directory, error) {
@@ -88,6 +95,7 @@ func call[Reply any](ctx context.Context, d directory, request string, body any)
 func (d directory) whyUnserved(ctx context.Context) error {
 	now, err := rpc.CallTaken[api.Directory](ctx, d.nc, api.DirectoryResolve, d.name)
 	switch {
+	case api.IsStale(err), now.NoQuorum && now.ID != d.id: // that proves no removal
 	case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.id:
 		return fault.New(fault.NotFound, "directory %s %w", d.name, errRemoved)
 	case now.Error != "":
@@ -100,6 +108,14 @@ func (d directory) whyUnserved(ctx context.Context) error {
 func (d directory) do(ctx context.Context, request string, body any) error {
 	_, err := call[any](ctx, d, request, body)
 	return err
+}
+
+// handle returns what names an image in requests, so that they meet no namesake: its UUID, if the site accepts that.
+func handle(image api.Image) string {
+	if image.UUID == "" || image.ConflictOf != "" {
+		return image.Image
+	}
+	return image.UUID
 }
 
 func (d directory) images(ctx context.Context) ([]api.Image, error) {
@@ -129,6 +145,26 @@ func (d directory) setMetadata(ctx context.Context, image, key, value string) er
 
 func (d directory) metadata(ctx context.Context, image string) (map[string]string, error) {
 	return call[map[string]string](ctx, d, api.MetadataList, api.ImageRequest{Image: image})
+}
+
+// read returns the first bytes of an image or a snapshot.
+func (d directory) read(ctx context.Context, name api.ContentName, bytes uint64) ([]byte, error) {
+	return repeat(ctx, func() ([]byte, error) {
+		attempt, cancel := context.WithTimeout(ctx, readTimeout)
+		defer cancel()
+		data, err := api.ReadContent(attempt, d.nc, d.id, api.ContentRequest{ContentName: name, ByteRange: api.ByteRange{Length: bytes}})
+		switch {
+		case err == nil:
+		case rpc.IsNoResponder(err):
+			err = d.whyUnserved(ctx)
+		case attempt.Err() == nil:
+		case errors.Is(d.nc.LastError(), nats.ErrPermissionViolation):
+			err = fault.New(fault.Denied, "%w", d.nc.LastError())
+		default:
+			err = fault.New(fault.NotReady, "the host of %s does not answer: %w", d.name, err)
+		}
+		return data, err
+	})
 }
 
 // requirePrimary refuses a replica. That one may lack a volume which its primary has.

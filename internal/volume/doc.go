@@ -15,6 +15,16 @@
 // The metadata key "volume" marks an image as a volume. Any other image is never changed or removed, and keeps its
 // directory in place.
 //
+// A call finds an image by its name once, and then uses its UUID. Only drafts and deleted volumes are changed by name,
+// because one that has been renamed is in another state. The site removes a deleted volume's image with its last snapshot.
+//
+// # Owning a directory
+//
+// A directory's history may be all that is left of a volume whose image was removed by mistake. So an empty directory
+// proves nothing, and a history goes only in the call that deletes the image which owns the directory. A new volume owns
+// it, unless it finds a history or a schedule there that no image owns. It takes the directory from the deleted volumes of
+// its name, and its deletion gives that back. A call that is killed may thus leave an empty directory with a history.
+//
 // # Formatting
 //
 // A device is formatted if the site proves that its image has no data, or if a format has begun and not ended, and has
@@ -23,11 +33,12 @@
 //
 // # Files
 //
-//	host       host.go filesystem.go
+//	host       host.go
 //	           stale.go compat.go superblock*.go
-//	           mounts.go
 //	lookup     missing.go
-//	site       create.go delete.go snapshots.go site.go
+//	site       create.go copies.go delete.go ownership.go snapshots.go site.go
 //	requests   directory.go
+//	kernel     filesystem.go
+//	           mounts.go
 //	names      names.go options.go
 package volume

@@ -5,16 +5,19 @@ import (
 	"encoding/hex"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/volumeimage"
 )
 
 // ID is the name of a volume's image: POOL/volumes/NAME/disk, or POOL/groups/GROUP/NAME. It is valid at a replica too.
 type ID string
 
-// SnapshotID is the name of a volume's snapshot: ID@NAME. It stays valid when the volume is deleted.
+// SnapshotID is the name of a volume's snapshot: ID@NAME. It stays valid when the volume is deleted, until a new
+// volume of that name has a snapshot of that name.
 type SnapshotID string
 
 const (
@@ -31,7 +34,7 @@ const (
 	ownImage    = "disk"
 
 	newInfix     = "~new-"
-	deletedInfix = "~deleted-"
+	deletedInfix = volumeimage.DeletedInfix
 	copyInfix    = ".cloning-" // the site appends it to a new image's name while it copies the source
 )
 
@@ -164,6 +167,19 @@ func stateOf(image string) (string, state) {
 	default:
 		return base, deleted
 	}
+}
+
+// inState returns a function that selects the images which the volume with an image's name has in some states.
+func inState(image string, states ...state) func(string) bool {
+	return func(name string) bool {
+		base, state := stateOf(name)
+		return base == image && slices.Contains(states, state)
+	}
+}
+
+func isDraftName(image string) bool {
+	_, state := stateOf(image)
+	return state == creating
 }
 
 func errNoVolume(id ID) error { return fault.New(fault.NotFound, "there is no volume %.200q", id) }

@@ -14,13 +14,16 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/volumeimage"
 	"tidemark/internal/status/overview"
 )
 
 // The keys of an image's metadata.
 const (
-	keyRecord      = "volume"
-	keySource      = "volume.source" // by it the site recognises a repeated request for a clone
+	keyRecord      = volumeimage.KeyRecord
+	keySource      = volumeimage.KeySource
+	keySourceUUID  = "volume.source-uuid" // by it and keySource the site recognises a repeated request for a clone
+	keyAwaited     = "volume.awaited"     // when a call last began to wait for a draft's copies
 	keyFormatBegun = "volume.format-begun"
 	keyFormatEnded = "volume.format-ended"
 )
@@ -73,7 +76,7 @@ func (d directory) describe(ctx context.Context, image api.Image) (found, error)
 	v := found{dir: d, image: image}
 	v.ID, v.Size, v.Shared = ID(d.name.Join(base)), image.Size, slices.Contains(image.Features, events.FeatureShared)
 	var err error
-	if v.metadata, err = d.metadata(ctx, image.Image); err != nil {
+	if v.metadata, err = d.metadata(ctx, handle(image)); err != nil {
 		return found{}, err
 	}
 	if json.Unmarshal([]byte(v.metadata[keyRecord]), &v.Record) != nil {
@@ -111,17 +114,38 @@ func (s *Site) inDirectory(ctx context.Context, id ID, f func(d directory, image
 }
 
 func (s *Site) find(ctx context.Context, id ID) (v found, _ error) {
-	err := s.inDirectory(ctx, id, func(d directory, image string) (err error) {
-		v, err = d.find(ctx, image)
+	look := func(d directory, image string) (err error) {
+		if v, err = d.find(ctx, image); fault.CodeOf(err) == fault.NotFound {
+			return cmp.Or(d.requireComplete(ctx), err)
+		}
 		return err
-	})
+	}
+	err := s.inDirectory(ctx, id, look)
+	for errors.Is(err, errRemoved) { // another directory may have the name by now
+		err = s.inDirectory(ctx, id, look)
+	}
 	if fault.CodeOf(err) == fault.NotFound && !errors.Is(err, errForeign) {
 		err = errNoVolume(id)
 	}
 	return v, err
 }
 
-// Get describes a volume.
+// requireComplete refuses a directory that may have images which its host does not show.
+func (d directory) requireComplete(ctx context.Context) error {
+	if d.stale {
+		return fault.New(fault.NoQuorum, "what directory %s has is unknown while the site has no quorum", d.name)
+	}
+	if d.primary {
+		return nil
+	}
+	status, err := d.status(ctx)
+	if err == nil && status.Unpromotable && status.State != overview.Replaying {
+		err = fault.New(fault.NotReady, "the replica of %s is not complete yet: see `tidemark mirror status`", d.name)
+	}
+	return err
+}
+
+// Get describes a volume, and changes nothing. Its error is not_found only if the site knows that there is none.
 func (s *Site) Get(ctx context.Context, id ID) (Volume, error) {
 	v, err := s.find(ctx, id)
 	return v.Volume, err
@@ -180,7 +204,7 @@ func (s *Site) Expand(ctx context.Context, id ID, size uint64) (Volume, error) {
 		return v.Volume, err
 	}
 	v.Size = size
-	return v.Volume, v.dir.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: v.image.Image, Size: size})
+	return v.Volume, v.dir.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: handle(v.image), Size: size})
 }
 
 // Capacity returns how many bytes can still be written on the site's fullest node, since a volume may have a copy on any.
@@ -245,7 +269,7 @@ func (s *Site) HandOver(ctx context.Context, id ID, holder string) error {
 	if !slices.ContainsFunc(holders, func(h Holder) bool { return h.is(holder) && h.Connected && h.Writes }) {
 		return err // attaching evicts a holder that is away
 	}
-	return v.dir.do(ctx, api.ClientHandOver, api.ImageRequest{Image: v.image.Image})
+	return v.dir.do(ctx, api.ClientHandOver, api.ImageRequest{Image: handle(v.image)})
 }
 
 // Evict takes a volume from its holders of a name or an id, whose devices fail from then on. They lose the other volumes

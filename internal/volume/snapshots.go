@@ -11,11 +11,13 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/volumeimage"
 )
 
 // workPrefix begins the names of the snapshots that this package takes for the length of one call. No name from
 // [SnapshotName] begins with it.
-const workPrefix = "~volume-"
+const workPrefix = volumeimage.WorkPrefix
 
 // Snapshot describes a snapshot of a volume.
 type Snapshot struct {
@@ -30,8 +32,29 @@ type Snapshot struct {
 type foundSnapshot struct {
 	Snapshot
 	of       found
+	uuid     string
 	position events.Position
 }
+
+func (v found) describeSnapshot(s api.Snapshot) foundSnapshot {
+	id := SnapshotID(string(v.ID) + "@" + s.Snapshot)
+	return foundSnapshot{Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()}, v, s.UUID, s.Position}
+}
+
+// fileSystem returns the file system that the snapshot's volume was created for, or else the one that it has, or "".
+func (s foundSnapshot) fileSystem(ctx context.Context) (string, error) {
+	if s.of.FileSystem != "" || s.Size < headBytes {
+		return s.of.FileSystem, nil
+	}
+	head, err := s.of.dir.read(ctx, api.ContentName{Image: handle(s.of.image), Snapshot: s.uuid}, headBytes)
+	if err != nil {
+		return "", unless(fault.Denied, err) // release 0.3.0 does not let a driver read: the first mount finds out
+	}
+	return recognise(head, s.Size).fileSystem, nil
+}
+
+// fullName returns the name that commands take for the snapshot.
+func (s foundSnapshot) fullName() string { return s.of.image.Name + "@" + s.Name }
 
 // volumeSnapshots lists the snapshots of the directory's volumes, including the deleted ones. Unless only is empty, it
 // selects the volume with an image of that name.
@@ -65,14 +88,13 @@ func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []f
 		if err != nil {
 			return nil, err
 		}
-		listed, err := d.snapshots(ctx, image.Image)
+		listed, err := d.snapshots(ctx, handle(image))
 		if err != nil {
 			return nil, err
 		}
 		for _, s := range listed {
 			if !strings.HasPrefix(s.Snapshot, workPrefix) {
-				id := SnapshotID(string(v.ID) + "@" + s.Snapshot)
-				all = append(all, foundSnapshot{Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()}, v, s.Position})
+				all = append(all, v.describeSnapshot(s))
 			}
 		}
 	}
@@ -81,13 +103,15 @@ func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []f
 
 // compareSnapshots sorts by id, and among those that share one puts first the snapshot that it means.
 //
-// A volume and deleted ones of its name can have snapshots of one name. The id stays with the earliest. If that is of the
-// whole directory, it means the newest volume: the others were deleted by then.
+// A volume and deleted ones of its name can have snapshots of one name. The id means the volume's, and otherwise the
+// latest. If that is of the whole directory, it means the newest volume: the others were deleted by then.
 func compareSnapshots(a, b foundSnapshot) int {
-	return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.position, b.position), cmp.Compare(b.of.image.ID, a.of.image.ID))
+	_, stateA := stateOf(a.of.image.Image)
+	_, stateB := stateOf(b.of.image.Image)
+	return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(stateA, stateB), cmp.Compare(b.position, a.position), cmp.Compare(b.of.image.ID, a.of.image.ID))
 }
 
-// findSnapshots returns the snapshot that an id means, and then those of deleted volumes that were taken with it.
+// findSnapshots returns the snapshot that an id means, and then its namesakes in deleted volumes.
 func (d directory) findSnapshots(ctx context.Context, image, name string) ([]foundSnapshot, error) {
 	all, err := d.volumeSnapshots(ctx, image)
 	if err != nil {
@@ -98,8 +122,7 @@ func (d directory) findSnapshots(ctx context.Context, image, name string) ([]fou
 		return nil, errNoSnapshot(SnapshotID(d.name.Join(image) + "@" + name))
 	}
 	slices.SortFunc(all, compareSnapshots)
-	earliest := all[0].position
-	return slices.DeleteFunc(all, func(s foundSnapshot) bool { return s.position != earliest }), nil
+	return all, nil
 }
 
 func (d directory) findSnapshot(ctx context.Context, image, name string) (foundSnapshot, error) {
@@ -166,8 +189,8 @@ func (s *Site) CreateSnapshot(ctx context.Context, id ID, name string) (Snapshot
 			snapshot, err = v.dir.findSnapshot(ctx, v.image.Image, name)
 		}
 	}
-	if err == nil && snapshot.of.image.ID != v.image.ID {
-		return Snapshot{}, fault.New(fault.Exists, "a deleted volume of the same name has the snapshot %s", snapshot.ID)
+	if err == nil && snapshot.of.image.ID != v.image.ID { // a caller may hold its id
+		return Snapshot{}, fault.New(fault.Exists, "another volume of the same name has the snapshot %s: choose another name", snapshot.fullName())
 	}
 	return snapshot.Snapshot, err
 }
@@ -177,5 +200,5 @@ func (v found) takeSnapshot(ctx context.Context, name string) error {
 	if v.halfFormatted() {
 		return fault.New(fault.NotReady, "volume %s is being formatted: if that was interrupted, mount it once", v.ID)
 	}
-	return v.dir.takeSnapshot(ctx, v.image.Image, name)
+	return v.dir.takeSnapshot(ctx, handle(v.image), name)
 }

@@ -226,7 +226,7 @@ func Driver(site string) Grant {
 	}}
 	for _, request := range []string{
 		api.DirectoryStatus, api.ImageCreate, api.ImageInfo, api.ImageResize, api.ImageRename, api.ImageFeature, api.ImageRemove,
-		api.MetadataList, api.MetadataSet, api.ContentMap, api.SnapCreate, api.SnapList, api.SnapRemove,
+		api.MetadataList, api.MetadataSet, api.ContentMap, api.ContentRead, api.SnapCreate, api.SnapList, api.SnapRemove,
 		api.PastInfo, api.PastSet, api.ScheduleCreate, api.ScheduleRemove,
 		api.JobInfo, api.JobWait, api.JobControl, // for clones
 		api.SessionList, api.ClientList, api.ClientHandOver, api.ClientEvict,

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/proto/volumeimage"
 	"tidemark/internal/store"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
@@ -96,7 +97,7 @@ func (c *Commands) describeActive(ctx context.Context, name events.DirectoryName
 // createForClone creates the directory of a clone: with the image if it can share the snapshot's files, and otherwise
 // empty. created is false if another request has created the directory meanwhile.
 func (c *Commands) createForClone(ctx context.Context, r api.CloneImageRequest) (d activeDirectory, created bool, err error) {
-	from, err := c.findSnapshot(ctx, r.From)
+	from, err := c.findSnapshot(ctx, r)
 	if err != nil {
 		return d, false, err
 	}
@@ -115,8 +116,9 @@ func (c *Commands) createForClone(ctx context.Context, r api.CloneImageRequest) 
 	return d, d.ID == made.ID, nil
 }
 
-// findSnapshot has the host of a snapshot describe it.
-func (c *Commands) findSnapshot(ctx context.Context, name events.ImageName) (*api.CopySource, error) {
+// findSnapshot has the host of a request's snapshot describe it.
+func (c *Commands) findSnapshot(ctx context.Context, r api.CloneImageRequest) (*api.CopySource, error) {
+	name := r.From
 	d, err := c.describeActive(ctx, name.DirectoryName)
 	if err != nil {
 		return nil, err
@@ -125,7 +127,8 @@ func (c *Commands) findSnapshot(ctx context.Context, name events.ImageName) (*ap
 	if err == nil && content.ObjectSize == 0 {
 		err = fault.New(fault.Usage, "%s is kept by one node only, and cannot be cloned: export it, and import that", name)
 	}
-	return &api.CopySource{Directory: d.ID, Name: name.String(), Content: content}, err
+	shown := cmp.Or(r.Metadata[volumeimage.KeySource], name.String()) // a driver asks by UUIDs
+	return &api.CopySource{Directory: d.ID, Name: shown, Content: content}, err
 }
 
 // checkBuild returns nil if a directory that is not built yet will have the image of a request. If building it has
@@ -161,7 +164,7 @@ func (c *Commands) copyImage(ctx context.Context, r api.CloneImageRequest, d api
 	if err != nil || cloned.Image != nil || cloned.Job != nil {
 		return cloned, err
 	}
-	if request.From, err = c.findSnapshot(ctx, r.From); err != nil {
+	if request.From, err = c.findSnapshot(ctx, r); err != nil {
 		return cloned, err
 	}
 	return callHost[api.ClonedImage](ctx, c, d, api.ImageCopy, request)

@@ -1,0 +1,36 @@
+package e2e_test
+
+import (
+	"os"
+	"testing"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/volume"
+)
+
+// TestAnImageBecomesAVolume follows docs/DOCKER.md.
+func TestAnImageBecomesAVolume(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	const id = "v/volumes/db/disk"
+	v := startVolumes(t)
+	h := startVolumeHost(v, "a")
+	v.is("", os.MkdirAll(h.path("files/data"), 0o755))
+	v.writeFile(h.path("files/data"), "rows")
+	runTool(t, "", "mkfs.ext4", "-q", "-b", "4096", "-d", h.path("files"), h.path("disk.raw"), "16M")
+	v.site.must("image", "import", h.path("disk.raw"), "v/old/disk0")
+
+	v.site.must("snap", "create", "v/old/disk0@move")
+	v.site.must("clone", "v/old/disk0@move", id)
+	v.site.must("image", "meta", "set", id, "volume", "{}")
+
+	if all, err := v.List(t.Context(), "v"); err != nil || len(all) != 1 || all[0].Name != "db" {
+		t.Fatalf("the volumes: %+v, %v", all, err)
+	}
+	target, err := h.mount(id, volume.MountOptions{})
+	v.is("", err)
+	v.hasFile(target+"/data", "rows")
+	h.unmount(id, target)
+	v.delete(id)
+	v.awaitDirectories("v/old")
+}

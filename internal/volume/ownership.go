@@ -1,0 +1,79 @@
+package volume
+
+import (
+	"context"
+	"slices"
+	"strconv"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/volumeimage"
+)
+
+// ownsDirectory reports whether the directory's history and schedule may go with an image; see the package comment. A
+// draft without the key has configured nothing yet. A volume without it is of release 0.3.0, or an operator's.
+func ownsDirectory(s state, metadata map[string]string) bool {
+	if owns, ok := metadata[volumeimage.KeyOwnsDirectory]; ok {
+		return owns == "true"
+	}
+	return s != creating && metadata[keyRecord] != ""
+}
+
+// ownedBy reports whether one of the selected images owns the directory.
+func (d directory) ownedBy(ctx context.Context, selects func(image string) bool) (bool, error) {
+	images, err := d.images(ctx)
+	for _, image := range images {
+		if !selects(image.Image) {
+			continue
+		}
+		metadata, err := d.metadata(ctx, handle(image))
+		if unless(fault.NotFound, err) != nil {
+			return false, err
+		}
+		if _, state := stateOf(image.Image); ownsDirectory(state, metadata) {
+			return true, nil
+		}
+	}
+	return false, err
+}
+
+// recordOwnership records, once, whether a draft owns its directory. It must precede the draft's own settings.
+func (d directory) recordOwnership(ctx context.Context, draft string) error {
+	metadata, err := d.metadata(ctx, draft)
+	if err != nil || metadata[volumeimage.KeyOwnsDirectory] != "" {
+		return err
+	}
+	history, err := call[api.RetainedHistory](ctx, d, api.PastInfo, api.Nothing{})
+	if err != nil {
+		return err
+	}
+	status, err := d.status(ctx)
+	if err != nil {
+		return err
+	}
+	owns := history.KeepSeconds == 0 && !slices.ContainsFunc(status.Schedules, isOwnSchedule)
+	if !owns {
+		if owns, err = d.ownedBy(ctx, func(string) bool { return true }); err != nil {
+			return err
+		}
+	}
+	return d.setMetadata(ctx, draft, volumeimage.KeyOwnsDirectory, strconv.FormatBool(owns))
+}
+
+// setOwnership gives the directory to the selected images of volumes, or takes it from them.
+func (d directory) setOwnership(ctx context.Context, selects func(image string) bool, owns bool) error {
+	images, err := d.images(ctx)
+	for _, image := range images {
+		if !selects(image.Image) {
+			continue
+		}
+		v, err := d.describe(ctx, image)
+		if err == nil && ownsDirectory(deleted, v.metadata) != owns {
+			err = d.setMetadata(ctx, handle(image), volumeimage.KeyOwnsDirectory, strconv.FormatBool(owns))
+		}
+		if unless(fault.NotFound, err) != nil {
+			return err
+		}
+	}
+	return err
+}
