@@ -80,6 +80,15 @@ func TestNoDriverRemovesTheHistoryOfARemovedImage(t *testing.T) {
 	}
 }
 
+func TestAGroupKeepsTheHistoryOfARemovedImage(t *testing.T) {
+	t.Parallel()
+	v := startVolumes(t)
+	data, log := v.create("data", "group=shop", "size=1M", "history=24h"), v.create("log", "group=shop", "size=1M")
+	v.site.must("image", "remove", string(data))
+	v.delete(log)
+	v.hasImages("v/groups/shop", "")
+}
+
 func TestADeletedVolumeGoesWithItsLastSnapshot(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -183,8 +183,7 @@ func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 	if len(status.Replicas) > 0 && !c.history {
 		return nil
 	}
-	folder, _ := splitPath(d.name.Path)
-	return d.removeIfEmpty(ctx, c.history && folder == ownFolder) // a group's history is that of other volumes too
+	return d.removeIfEmpty(ctx, c.history)
 }
 
 // hasVolume reports whether the directory has a volume or the draft of one, besides the images that are going. A

@@ -23,7 +23,8 @@
 // A directory's history may be all that is left of a volume whose image was removed by mistake. So an empty directory
 // proves nothing, and a history goes only in the call that deletes the image which owns the directory. A new volume owns
 // it, unless it finds a history or a schedule there that no image owns. It takes the directory from the deleted volumes of
-// its name, and its deletion gives that back. A call that is killed may thus leave an empty directory with a history.
+// its name, and its deletion gives that back. When an operator removes a volume's image, the site takes the directory from
+// all others. A call that is killed may thus leave an empty directory with a history.
 //
 // # Formatting
 //

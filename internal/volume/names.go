@@ -33,7 +33,7 @@ const (
 	groupFolder = "groups"
 	ownImage    = "disk"
 
-	newInfix     = "~new-"
+	newInfix     = volumeimage.DraftInfix
 	deletedInfix = volumeimage.DeletedInfix
 	copyInfix    = ".cloning-" // the site appends it to a new image's name while it copies the source
 )

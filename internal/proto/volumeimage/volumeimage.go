@@ -17,6 +17,8 @@ const (
 )
 
 const (
+	// DraftInfix is in the name of an image that is becoming a volume.
+	DraftInfix = "~new-"
 	// DeletedInfix and the image's number end the name of a deleted volume's image.
 	DeletedInfix = "~deleted-"
 	// WorkPrefix begins the names of the snapshots that a driver takes for the length of one call.
@@ -34,6 +36,11 @@ var (
 // IsDeleted reports whether an image is nothing but a deleted volume. One that has a further name is wanted.
 func IsDeleted(names []string, metadata map[string]string) bool {
 	return len(names) == 1 && deletedName.MatchString(names[0]) && metadata[KeyRecord] != ""
+}
+
+// IsPresent reports whether an image is a volume that is neither being created nor deleted.
+func IsPresent(name string, metadata map[string]string) bool {
+	return metadata[KeyRecord] != "" && !strings.Contains(name, DraftInfix) && !deletedName.MatchString(name)
 }
 
 // IsAutomatic reports whether a snapshot goes with its volume, unless it is protected: one of a driver's own, of the

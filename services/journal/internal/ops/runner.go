@@ -121,18 +121,23 @@ func (r *Runner) SetAllow(allow func(intent events.Event) error) { r.hooks.Allow
 // Run executes an operation under the lock. It returns when the operation is safe and, unless it is Ordered, applied.
 // If ctx ends first, an operation that has begun continues. An invalid intent gets the error of [store.Store.Check].
 //
-// The image of a deleted volume goes with its last snapshot.
+// The removal of a volume's image or of a deleted volume's snapshot is followed by further operations; see volumes.go.
 func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 	var deleted events.ImageID
+	var lost bool
 	intend := op.Intend
 	op.Intend = func() (events.Event, error) {
 		intent, err := intend()
-		deleted = deletedVolumeOf(r.copy.Store, intent)
+		deleted, lost = deletedVolumeOf(r.copy.Store, intent), removesVolume(r.copy.Store, intent)
 		return intent, err
 	}
 	out, err := r.run(ctx, op)
-	if err == nil && deleted != 0 && op.Client == nil { // a client's request may be part of a recovery, for which others wait
+	switch {
+	case err != nil, op.Client != nil, op.Recovers, op.OfJob: // a further operation could wait for that recovery or job
+	case deleted != 0:
 		r.freeDeletedVolume(r.ctx, deleted)
+	case lost:
+		r.disownVolumes(r.ctx)
 	}
 	return out, err
 }

@@ -75,3 +75,29 @@ func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
 	}
 	return next, r.hooks.Allow(events.ImageRemoved{Image: id}) // a driver takes back the deletion of a volume that is in use
 }
+
+// removesVolume reports whether an intent removes the image of a volume that no driver has deleted.
+func removesVolume(st *store.Store, intent events.Event) bool {
+	e, ok := intent.(events.ImageRemoved)
+	if !ok {
+		return false
+	}
+	image, ok := st.Image(e.Image)
+	return ok && volumeimage.IsPresent(image.Name(), image.Metadata())
+}
+
+// disownVolumes records in the remaining volumes that the directory's history must outlast them.
+func (r *Runner) disownVolumes(ctx context.Context) {
+	for _, info := range r.copy.Store.Images() {
+		image, ok := r.copy.Store.Image(info.ID)
+		if !ok || image.Metadata()[volumeimage.KeyRecord] == "" || image.Metadata()[volumeimage.KeyOwnsDirectory] == "false" {
+			continue
+		}
+		_, err := r.run(ctx, Operation{Isolation: Shared, Frees: true, Intend: func() (events.Event, error) {
+			return events.MetadataSet{Image: info.ID, Key: volumeimage.KeyOwnsDirectory, Value: "false"}, nil
+		}})
+		if err != nil && ctx.Err() == nil {
+			r.copy.Dir.Log.Warn("deleting this volume may remove the history of a removed one", "image", info.Name, "error", err)
+		}
+	}
+}
