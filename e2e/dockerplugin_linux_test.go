@@ -371,6 +371,12 @@ func TestDockerPluginStartsBeforeItsSite(t *testing.T) {
 	s.terminate()
 	s.start()
 	h.must("Get", "db", "")
+	// A removal that was interrupted ends when the plugin next starts.
+	s.mustUnless("the directory opens", "image", "rename", "v/volumes/db/disk", "disk~deleted-1")
+	h.refuses("no volume", "Get", "db")
+	h.plugin.kill()
+	h.startPlugin(h.path("plugin.sock"))
+	h.v.awaitDirectories()
 	h.refuses("no volume", "Get", "other")
 }
 

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/schedule"
+	"tidemark/internal/proto/volumeimage"
 )
 
 // The file systems.
@@ -37,7 +38,7 @@ const (
 	// mountOptionsBytesMax leaves space in an image's metadata for the rest of a [record].
 	mountOptionsBytesMax = 512
 	// scheduleName is the name of the schedule that [Options] describe.
-	scheduleName = "volume"
+	scheduleName = volumeimage.Schedule
 )
 
 // ErrSize is the cause of the usage error for a size that a volume cannot have.

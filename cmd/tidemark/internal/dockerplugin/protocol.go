@@ -85,6 +85,7 @@ func (p *Plugin) Serve(ctx context.Context, l net.Listener) error {
 			_ = server.Close()
 		}
 	})
+	background.Go(func() { p.finishRemovals(ctx) })
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}

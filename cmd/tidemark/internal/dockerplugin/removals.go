@@ -1,0 +1,27 @@
+package dockerplugin
+
+import (
+	"context"
+	"time"
+
+	"tidemark/internal/base/wait"
+)
+
+// finishRemovals frees the volumes whose removal an earlier run has not finished. Docker sends no second Remove for them.
+func (p *Plugin) finishRemovals(ctx context.Context) {
+	for backoff := (wait.Backoff{First: sweepInterval, Max: time.Hour}); ; {
+		site, err := p.cfg.Connect()
+		if err == nil {
+			attempt, cancel := context.WithTimeout(ctx, longTimeout)
+			err = site.FinishDeletions(attempt, p.cfg.Pool)
+			cancel()
+		}
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		p.cfg.Log.Warn("removed volumes may still take space", "error", err)
+		if !wait.Sleep(ctx, backoff.Next()) {
+			return
+		}
+	}
+}
