@@ -243,7 +243,7 @@ func TestOverlayThatIsLargerThanItsBackingFile(t *testing.T) {
 	mbr[450], mbr[454], mbr[459], gpt[450], gpt[545] = 0x83, 1, 4, 0xee, 8
 	copy(mbr[510:], "\x55\xaa")
 	copy(gpt[510:], "\x55\xaaEFI PART")
-	for want, content := range map[string][]byte{"is empty": nil, "within a sector": grown[:5000], "describes 524800": mbr, "describes 1049088": gpt} {
+	for want, content := range map[string][]byte{"describes 524800": mbr, "describes 1049088": gpt} {
 		save(t, "raw", content)
 		topIsRefused(t, QCOW2, fault.Corrupt, want)
 	}
@@ -282,6 +282,8 @@ func TestBackingFileThatChangesOrLoops(t *testing.T) {
 	qemu("create -f qcow2 -b raw -F raw top")
 	c, err := prepare(t, open(t, "top", nil), QCOW2, true)
 	check(t, err)
+	check(t, os.Chmod("raw", 0o640))
+	check(t, c.Copy(t.Context(), memoryDisk{content: make([]byte, c.Size())}))
 	check(t, os.Truncate("raw", 4096))
 	refused(t, c.Copy(t.Context(), memoryDisk{content: make([]byte, c.Size())}), fault.Busy, `"./raw" has changed`)
 	qemu("create -f qcow2 -u -b ./top -F qcow2 top 1M")

@@ -156,13 +156,14 @@ func (c *Conversion) describe(ctx context.Context, l layer) (d description, _ er
 	if err == nil {
 		err = json.Unmarshal(out, &d)
 	}
-	if err == nil && d.Size == 0 && d.Format != Raw {
+	if err == nil && d.Size == 0 && l.source == c.source {
 		err = errors.New("its disk is empty")
 	}
 	return d, err
 }
 
-// checkConsistent refuses the first layer of a chain if qemu-img finds errors in its tables.
+// checkConsistent lets qemu-img check the tables of the first layer of a chain. Errors in a backing file are only a
+// warning: stale reference counts change no data, and a file that other disks share cannot simply be repaired.
 func (c *Conversion) checkConsistent(ctx context.Context, chain []layer) error {
 	const leaks, notSupported = 3, 63 // exit codes
 	l := chain[0]
@@ -172,6 +173,10 @@ func (c *Conversion) checkConsistent(ctx context.Context, chain []layer) error {
 	case err == nil, exited && (exit.ExitCode() == leaks || exit.ExitCode() == notSupported):
 		return nil
 	case exited && ctx.Err() == nil && !bytes.Contains(exit.Stderr, []byte("Could not open")):
+		if l.source != c.source {
+			c.warn("`qemu-img check -f %s` finds errors in %s: unless they are only in reference counts, the image may have wrong data", l.format, l.source)
+			return nil
+		}
 		return fault.New(fault.Corrupt, "%s is damaged or incomplete: `qemu-img check -f %s` shows how, and may repair it with -r all", l.source, l.format)
 	}
 	return l.explain(ctx, fault.Usage, err)
@@ -206,7 +211,7 @@ func (c *Conversion) Copy(ctx context.Context, to nbd.Device) error {
 		return c.layers[0].explain(ctx, fault.Internal, err)
 	}
 	for _, s := range c.others {
-		if err := s.checkUnchanged(); err != nil {
+		if err := s.checkUnwritten(); err != nil {
 			return err
 		}
 	}

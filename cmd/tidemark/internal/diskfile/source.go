@@ -235,6 +235,16 @@ func (s *Source) checkUnchanged() error {
 	return err
 }
 
+// checkUnwritten is [Source.checkUnchanged] for a file that other disks may share. It allows a new owner, label or link,
+// which a backing file gets when libvirt starts another guest.
+func (s *Source) checkUnwritten() error {
+	var now unix.Stat_t
+	if unix.Fstat(int(s.file.Fd()), &now) == nil && now.Size == s.stat.Size && now.Mtim == s.stat.Mtim {
+		return nil
+	}
+	return s.checkUnchanged()
+}
+
 // store copies a stream into a temporary file, which it reads from then on. The file has no name, so it cannot remain.
 func (s *Source) store(ctx context.Context, advanced func(uint64)) error {
 	f, err := os.CreateTemp("", "tidemark-disk-*")
