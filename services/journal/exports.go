@@ -176,10 +176,10 @@ func (od *openDirectory) mirroredSession(image *store.Image, name string, onRele
 	return export.NewSession(export.Config{Name: name, Image: image, Copy: od.Copy, Writer: od.writer, Sync: od.syncMirror, OnRelease: onRelease})
 }
 
-// openForClient opens an image for a gateway or a program.
-func (od *openDirectory) openForClient(ctx context.Context, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
+// openForClient opens an image for the gateway or program with the name client.
+func (od *openDirectory) openForClient(ctx context.Context, client string, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
 	open := od.openSession
-	if isImporting(od.Store, image) {
+	if isImport(client, image.Name()) {
 		open = od.openToFill
 	}
 	s, err := open(ctx, image, name, readOnly)

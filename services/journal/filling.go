@@ -4,16 +4,9 @@ import (
 	"context"
 	"strings"
 
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/export"
-)
-
-// An import is a client like any other. The owner knows it by two names, so also that of an earlier release.
-const (
-	// ImportSuffix ends the name of an image until its import is complete.
-	ImportSuffix = ".importing"
-	// ImportClientPrefix begins the name of the client that imports an image.
-	ImportClientPrefix = "import of "
 )
 
 // openToFill is openSession for a restore, a clone or an import, whose writes are background work.
@@ -21,15 +14,7 @@ func (od *openDirectory) openToFill(ctx context.Context, image *store.Image, nam
 	return od.openSessionWith(ctx, image, name, readOnly, od.writer.BeginBackground(image.ID()))
 }
 
-// isImporting reports whether an import fills an image. The image's name alone may be a user's choice.
-func isImporting(st *store.Store, image *store.Image) bool {
-	if !strings.HasSuffix(image.Name(), ImportSuffix) {
-		return false
-	}
-	for _, c := range st.Clients().All().Clients {
-		if strings.HasPrefix(c.Name, ImportClientPrefix) {
-			return true
-		}
-	}
-	return false
+// isImport reports whether a client opens an image to import it. One of the names alone may be a user's choice.
+func isImport(client, image string) bool {
+	return strings.HasPrefix(client, api.ImportClientPrefix) && strings.HasSuffix(image, api.ImportSuffix)
 }

@@ -72,7 +72,7 @@ func TestTrashRestoreLeavesNoHalfImageInASnapshot(t *testing.T) {
 	}
 }
 
-// writeAsClient writes to an image as a client with a name.
+// writeAsClient writes to an image as a client with a name, which stays attached.
 func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image string) error {
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
 		return api.Directory{ID: d.dir.ID, Role: events.Master}, nil
@@ -81,10 +81,10 @@ func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image st
 	defer stop()
 	client, err := gateway.Open(gateway.Config{Data: t.TempDir(), Name: name, Sites: []gateway.Site{{URL: at.Server.URL()}}, Timeout: sitetest.WaitTimeout, Log: at.Log})
 	wantNil(t, err)
-	defer client.Close(t.Context())
+	t.Cleanup(func() { _ = client.Close(context.WithoutCancel(t.Context())) })
 	link, err := client.Directory(t.Context(), d.dir.Name)
 	wantNil(t, err)
-	defer link.Close()
+	t.Cleanup(link.Close)
 	wantNil(t, link.Operate(t.Context(), events.ImageCreated{Name: image, Size: piece}))
 	dev, err := link.Open(t.Context(), image, "", false)
 	wantNil(t, err)
@@ -130,8 +130,8 @@ func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {
 
 	disk.free.Store(65) // guests need 48, and background work 72
 	space.Freed()
-	wantNil(t, writeAsClient(t, r.at, r.d, "program", "mine.importing"))
 	fillAll(fault.NoSpace, "d")
+	wantNil(t, writeAsClient(t, r.at, r.d, "program", "mine.importing"))
 	wantListed(t, r.at, r.d, "d.importing guest mine.importing guest@s") // the command removes the image of an import
 	if state := r.d.localStatus().State; state != string(Ready) {
 		t.Errorf("the directory is %s", state)

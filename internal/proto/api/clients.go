@@ -9,6 +9,14 @@ import (
 	"tidemark/internal/proto/transport"
 )
 
+// An import is a client like any other. The owner knows it by two names, which are the same in all releases.
+const (
+	// ImportSuffix ends the name of an image until its import is complete.
+	ImportSuffix = ".importing"
+	// ImportClientPrefix begins the name of the client that imports an image.
+	ImportClientPrefix = "import of "
+)
+
 // Requests about the clients of a directory, served by its owner at a primary.
 const (
 	ClientAttach     = "client.attach"     // AttachRequest -> AttachReply

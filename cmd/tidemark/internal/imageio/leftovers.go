@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/transport"
 	"tidemark/internal/status/hints"
-	"tidemark/services/journal"
 )
 
 const (
@@ -30,10 +29,10 @@ const (
 )
 
 // temporaryName returns the name of an image until its import is complete.
-func temporaryName(image string) string { return events.DeriveName(image, journal.ImportSuffix) }
+func temporaryName(image string) string { return events.DeriveName(image, api.ImportSuffix) }
 
 // clientName returns the name that the directory's owner has for the import of an image.
-func clientName(image string) string { return events.DeriveName(journal.ImportClientPrefix+image, "") }
+func clientName(image string) string { return events.DeriveName(api.ImportClientPrefix+image, "") }
 
 // killedImports returns the absent clients that were importing the image. It fails if one is running, and at a replica.
 func (i *importer) killedImports(ctx context.Context) ([]api.KnownClient, error) {

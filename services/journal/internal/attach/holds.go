@@ -63,7 +63,7 @@ func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle,
 	if err := image.CheckContent(); err != nil {
 		return nil, fault.New(fault.Denied, "%w", err)
 	}
-	device, release, err := cfg.OpenImage(ctx, image, name.String(), hold.Mode == events.Reading)
+	device, release, err := cfg.OpenImage(ctx, cc.name, image, name.String(), hold.Mode == events.Reading)
 	if err != nil {
 		return nil, err
 	}

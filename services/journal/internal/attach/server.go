@@ -71,7 +71,7 @@ type Config struct {
 	// BlockedByJob reports whether a job keeps writers from an image.
 	BlockedByJob func(events.ImageID) bool
 	// OpenImage and OpenSnapshot open a device as for an NBD client. release closes the image without a sync.
-	OpenImage    func(ctx context.Context, image *store.Image, name string, readOnly bool) (_ nbd.Device, release func(), _ error)
+	OpenImage    func(ctx context.Context, client string, image *store.Image, name string, readOnly bool) (_ nbd.Device, release func(), _ error)
 	OpenSnapshot func(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error)
 	// AwaitConfirmation returns a non-nil err. Otherwise it waits for another site, if the directory is synchronous.
 	AwaitConfirmation func(ctx context.Context, err error) error
