@@ -177,12 +177,25 @@ func (c *Conversion) checkRawBacking(s *Source, visible uint64) error {
 	if s.size >= visible {
 		return nil
 	}
-	if partitioned := s.head.partitionedBytes(); s.size < partitioned && partitioned <= visible {
-		return fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes, and its partition table describes %d; copy it again, or if it is whole, add the zeroes with `%s`",
-			s, s.size, partitioned, hints.Words("truncate", "-s", fmt.Sprint(">", visible), s.path))
+	if sign := signOfCut(s.size, s.head.partitionedBytes(), visible); sign != "" {
+		return fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes of the disk's %d, and %s; copy it again, or if it is whole, add the zeroes with `%s`",
+			s, s.size, visible, sign, hints.Words("truncate", "-s", fmt.Sprint(">", visible), s.path))
 	}
 	c.warn("%s has %d bytes of the disk's %d, and the rest counts as zeroes: that is right if the disk was enlarged, and wrong if the file was cut short", s, s.size, visible)
 	return nil
+}
+
+// signOfCut says what shows that a raw backing file, which is shorter than its disk, has lost its end, or returns "".
+func signOfCut(length, partitioned, disk uint64) string {
+	switch {
+	case length == 0:
+		return "so is empty"
+	case length < partitioned && partitioned <= disk:
+		return fmt.Sprintf("its partition table describes %d", partitioned)
+	case length%sectorBytes != 0 && disk-length >= sectorBytes: // qemu itself rounds a length up to a sector
+		return "ends within a sector"
+	}
+	return ""
 }
 
 func (c *Conversion) warn(format string, args ...any) {

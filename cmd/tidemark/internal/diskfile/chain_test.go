@@ -243,7 +243,7 @@ func TestOverlayThatIsLargerThanItsBackingFile(t *testing.T) {
 	mbr[450], mbr[454], mbr[459], gpt[450], gpt[545] = 0x83, 1, 4, 0xee, 8
 	copy(mbr[510:], "\x55\xaa")
 	copy(gpt[510:], "\x55\xaaEFI PART")
-	for want, content := range map[string][]byte{"describes 524800": mbr, "describes 1049088": gpt} {
+	for want, content := range map[string][]byte{"is empty": nil, "within a sector": grown[:5000], "describes 524800": mbr, "describes 1049088": gpt} {
 		save(t, "raw", content)
 		topIsRefused(t, QCOW2, fault.Corrupt, want)
 	}

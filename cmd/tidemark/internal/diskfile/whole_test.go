@@ -24,11 +24,6 @@ func TestUnusualBackingFiles(t *testing.T) {
 	topHolds(t, QCOW2, denseDisk(), "")
 	qemu("create -f qcow2 base 0;create -f qcow2 -b base -F qcow2 top 1M")
 	topHolds(t, QCOW2, make([]byte, 1<<20), "")
-	for _, length := range []int{0, 5000} {
-		save(t, "base", denseDisk()[:length])
-		qemu("create -f qcow2 -b base -F raw top 1M")
-		topHolds(t, QCOW2, append(denseDisk()[:length], make([]byte, 1<<20-length)...), "the rest counts as zeroes")
-	}
 }
 
 // Unlike a conversion, a guest writes parts of clusters, in any order.
