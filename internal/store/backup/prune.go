@@ -17,7 +17,11 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 		return err
 	}
 	if len(h.pending[id]) > 0 { // its commit may still arrive, even a second time
-		if _, err := r.put(ctx, discardedFolder+id, nil); err != nil {
+		_, err := r.put(ctx, discardedFolder+id, nil)
+		if fault.CodeOf(err) == fault.NoSpace { // only the name is ever read, and an object without bytes may still fit
+			err = r.storage.Put(ctx, discardedFolder+id, nil)
+		}
+		if err != nil {
 			return explainFull(err)
 		}
 	}
