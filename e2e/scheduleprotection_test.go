@@ -111,3 +111,23 @@ func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
 	says("will no longer make backups to vault", "create", "vms/a/...", "t", leapDay)
 	says("will no longer make backups to vault", "create", "vms/...", "t", leapDay, "--replace")
 }
+
+func TestTreeThatEndsBackupsAfterAFailOverSaysSo(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := startSite(t, "east", newVault(t).flag()), startSite(t, "west")
+	peers(t, "vms", east, west)
+	east.must(inVault("init")...)
+	east.createImage("vms/a/disk", "1MiB")
+	west.must("mirror", "add", "vms/a")
+	east.must("schedule", "create", "vms/...", "s", leapDay, "--backup=vault")
+	west.must("schedule", "create", "vms/...", "s", leapDay)
+	east.runAndAwaitBackup("vms/a")
+	awaitLevel(t, east, west, "vms/a")
+	east.terminate()
+	west.must("mirror", "promote", "vms/a", "--force")
+	await(t, waitTimeout, "an event says that the backups have ended", func() error {
+		got := west.lifecycle("backup_failed")
+		return unless(slices.ContainsFunc(got, func(e string) bool { return contains(e, "makes no more backups") }), "%q", got)
+	})
+}

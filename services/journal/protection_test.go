@@ -1,11 +1,17 @@
 package journal
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
+	"tidemark/events"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/store/backup"
 )
 
 func TestRemovedBackupProtectsNothing(t *testing.T) {
@@ -66,4 +72,28 @@ func TestSnapshotIsOverdueByItsAge(t *testing.T) {
 	r.overdue("")
 	r.do(api.SnapRemove, snapRequest("a", "h-20260501T150000Z"))
 	r.overdue("no snapshot of its last two times")
+}
+
+type versionedStorage struct{ backup.Storage }
+
+func (versionedStorage) KeepsVersions(context.Context) bool { return true }
+
+func (s versionedStorage) ListArchived(ctx context.Context, prefix string, each func(string, bool)) error {
+	return s.List(ctx, prefix, func(name string) { each(name, false) })
+}
+
+func TestExpiryInAVersionedBucketNamesTheLifecycleRule(t *testing.T) {
+	r := newBackupRig(t, 1)
+	r.stop()
+	access := &backups.Access{Storage: versionedStorage{r.storage}, Password: "password"}
+	r.repositories = backups.Repositories{"vault": backups.NewRepository("vault", func() (*backups.Access, error) { return access, nil })}
+	r.open()
+	r.roundsAt("2026-05-01 11:00")
+	r.awaitBackups("h-20260501T110000Z")
+	r.roundsAt("2026-05-01 12:00")
+	sitetest.Eventually(t, "the event names the rule", func() bool {
+		return slices.ContainsFunc(notes(t, r.at), func(n events.LifecycleNoted) bool {
+			return n.What == events.BackupExpired && strings.Contains(n.Detail, "lifecycle rule")
+		})
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/backup"
@@ -15,19 +16,22 @@ type listing struct {
 	repo     string    // empty until it has read one
 	since    time.Time // when it first read that
 	calendar schedule.Calendar
-	backups  []good // oldest first
-	// quarantined are the images that the newest backup omits for that cause.
-	quarantined []string
+	backups  []good            // oldest first
+	omitted  map[string]string // of the newest backup, as in [backup.Backup].OmittedWhy
+	held     map[string]bool   // the UUIDs of the images that any backup has
 }
 
 func (l listing) update(repo string, calendar schedule.Calendar, all []backup.Backup, now time.Time) listing {
-	next := listing{repo: repo, since: now, calendar: calendar}
+	next := listing{repo: repo, since: now, calendar: calendar, held: map[string]bool{}}
 	if l.repo == repo {
 		next.since = l.since
 	}
 	for _, b := range all {
 		next.backups = append(next.backups, good{ID: b.ID, moment: moment{b.Position, b.Time, b.Scheduled.Due}})
-		next.quarantined = slices.DeleteFunc(slices.Clone(b.Omitted), func(name string) bool { return b.OmittedWhy[name] != api.OmittedQuarantined })
+		next.omitted = b.OmittedWhy
+		for _, image := range b.Images {
+			next.held[image.UUID] = true
+		}
 	}
 	return next
 }
@@ -46,7 +50,7 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 		}
 	}
 	out := newest.describe()
-	out.BackupCoverage = s.images.omitted(listed.quarantined)
+	out.BackupCoverage = s.images.omitted(listed)
 	if p.verifyInterval() > 0 && s.verified.Repo == p.repo() {
 		out.Verified = s.verified.Ended
 	}
@@ -55,7 +59,7 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 	case out.Overdue, listed.repo == "":
 	case newest.ID == "" && last.ID != "":
 		out.Overdue, out.Error = true, "all its backups are damaged or were removed"
-	case len(s.images.included)+len(s.images.quarantined) > 0 && listed.tooOld(p, newest, now):
+	case s.images.needsBackup() && listed.tooOld(p, newest, s.unprotected[p.Name], now):
 		if out.Overdue, out.Error = true, "no recent backup can be restored"; p.BackupOnly {
 			out.Error += "; if no newer snapshot of the whole directory has arrived, check the schedules of its primary"
 		}
@@ -65,14 +69,16 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 	return out
 }
 
-// tooOld compares the clock with the newest backup that can be restored, which may be zero. It must not ask what is due
-// or has failed: a mistake there would stop the backups, and the warning too.
-func (l listing) tooOld(p Plan, newest good, now time.Time) bool {
+// tooOld compares the clock with the newest backup that can be restored, or else with the time since which there has been
+// none. It must not ask what is due or has failed: a mistake there would stop the backups, and the warning too.
+func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.Time) bool {
 	from, least := newest.Time.Time(), lateTimeout
 	if p.BackupOnly { // the age of its snapshots is up to the primary, and to the replica's delay
 		from, least = newest.Due.Time(), staleTimeout
 	}
-	if newest.ID == "" || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
+	if newest.ID == "" && noneSince != 0 {
+		from = noneSince.Time()
+	} else if newest.ID == "" || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
 		from = l.since
 	}
 	return now.After(l.calendar.Deadline(from, least))
@@ -91,12 +97,23 @@ func (s *series) trouble(now time.Time) (overdue bool, why string) {
 	return false, ""
 }
 
-// omitted names the images that the next backup omits, and those that a quarantine has kept out of the last.
-func (v inventory) omitted(fromLast []string) (c api.BackupCoverage) {
+// omitted names the images that the next backup omits, and those that the last should have had.
+func (v inventory) omitted(l listing) (c api.BackupCoverage) {
 	for _, image := range v.local {
 		c.OmittedLocal = append(c.OmittedLocal, image.Names[0])
 	}
-	names := slices.Clone(fromLast)
+	// A replica does not know of its primary's quarantines. An earlier backup tells such an image from a new one.
+	for _, image := range v.included {
+		if l.omitted[image.Names[0]] == api.OmittedAbsent && l.held[image.UUID] {
+			c.OmittedAbsent = append(c.OmittedAbsent, image.Names[0])
+		}
+	}
+	var names []string
+	for name, why := range l.omitted {
+		if why == api.OmittedQuarantined {
+			names = append(names, name)
+		}
+	}
 	for _, image := range v.quarantined {
 		names = append(names, image.Names[0])
 	}

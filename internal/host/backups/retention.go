@@ -31,6 +31,8 @@ func (c Copy) inventory() (v inventory) {
 
 func (v inventory) all() []backup.Image { return slices.Concat(v.included, v.local, v.quarantined) }
 
+func (v inventory) needsBackup() bool { return len(v.included)+len(v.quarantined) > 0 }
+
 // holds reports whether a backup has an image. Names decide only for release 0.3.0, which has recorded no UUIDs.
 func holds(b backup.Backup, image backup.Image) bool {
 	return slices.ContainsFunc(b.Images, func(other backup.Image) bool {

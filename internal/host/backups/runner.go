@@ -82,6 +82,8 @@ type Runner struct {
 	opening *opening // nil while no copy is attached
 	jobs    []*job   // oldest first
 	last    map[origin]good
+	// unprotected says, by schedule, since when it has had images but no backup.
+	unprotected map[string]events.Instant
 }
 
 // origin is what makes backups: a schedule, or else the commands for a repository. One field is set.
@@ -112,6 +114,8 @@ func (r *Runner) setLast(repo string, b backup.Backup) {
 type record struct {
 	Jobs []api.Job `json:"jobs"`
 	Last []good    `json:"last"`
+	// Unprotected is stored so that a restart does not put off a warning.
+	Unprotected map[string]events.Instant `json:"unprotected,omitempty"`
 }
 
 // opening is the time for which a copy is attached.
@@ -142,7 +146,9 @@ var (
 )
 
 // NewRunner returns a runner without a copy.
-func NewRunner(cfg Config) *Runner { return &Runner{cfg: cfg, last: map[origin]good{}} }
+func NewRunner(cfg Config) *Runner {
+	return &Runner{cfg: cfg, last: map[origin]good{}, unprotected: map[string]events.Instant{}}
+}
 
 // Attach lets jobs and the backups of schedules run on a copy until ctx ends or detach is called. detach waits for them.
 func (r *Runner) Attach(ctx context.Context, c Copy) (detach func()) {
@@ -184,6 +190,7 @@ func (r *Runner) load() {
 	}
 	r.mu.Lock()
 	r.jobs = slices.Clone(jobs)
+	maps.Copy(r.unprotected, stored.Unprotected)
 	for _, g := range stored.Last {
 		r.last[g.origin()] = g
 	}
@@ -201,9 +208,9 @@ func (r *Runner) save() {
 	defer r.saving.Unlock()
 	jobs, _ := r.Jobs()
 	r.mu.Lock()
-	last := slices.Collect(maps.Values(r.last))
+	last, unprotected := slices.Collect(maps.Values(r.last)), maps.Clone(r.unprotected)
 	r.mu.Unlock()
-	data, err := json.Marshal(record{jobs, last})
+	data, err := json.Marshal(record{jobs, last, unprotected})
 	if err == nil {
 		err = vfs.WriteWhole(r.cfg.FS, filepath.Join(r.cfg.Folder, recordName), data)
 	}

@@ -62,7 +62,7 @@ func (g good) describe() api.LastBackup {
 
 // describePlan needs the runner's lock.
 func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
-	s := cmp.Or(o.series[p.Name], &series{})
+	s := cmp.Or(o.series[p.Name], &series{Runner: r})
 	last := r.lastOf(p).describe()
 	if repository, missing := r.repository(p.repo()); missing != nil {
 		last.Overdue, last.Error = true, missing.Error()

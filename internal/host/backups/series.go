@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"tidemark/events"
@@ -97,9 +98,10 @@ func (s *series) run(ctx context.Context) {
 		replanned, changed := s.replanned.Watch(), s.cfg.Wakeup.Watch()
 		p, ok := s.planOrRetire()
 		if !ok {
+			s.save()
 			return
 		}
-		s.takeInventory()
+		s.takeInventory(p)
 		if g := s.goalOf(p); g != tried || again {
 			before, err := tried, error(nil)
 			if tried, err = s.attempt(ctx, p); ctx.Err() != nil {
@@ -138,6 +140,7 @@ func (s *series) planOrRetire() (Plan, bool) {
 	if !ok {
 		delete(s.opened.series, s.name)
 		delete(s.last, origin{Schedule: s.name})
+		delete(s.unprotected, s.name)
 	}
 	return p, ok
 }
@@ -198,12 +201,27 @@ func (s *series) awaits(due events.Instant) bool {
 }
 
 // takeInventory returns the directory's images, and keeps them for its status.
-func (s *series) takeInventory() inventory {
+func (s *series) takeInventory(p Plan) inventory {
 	images := s.opened.inventory()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.images = images
+	s.setImages(p, images, time.Now())
 	return images
+}
+
+// setImages also records since when the images have had no backup.
+func (s *series) setImages(p Plan, images inventory, now time.Time) {
+	s.mu.Lock()
+	s.images = images
+	before := s.unprotected[p.Name]
+	if s.lastOf(p).ID != "" || !images.needsBackup() {
+		delete(s.unprotected, p.Name)
+	} else if before == 0 || before.Time().After(now) {
+		s.unprotected[p.Name] = events.InstantOf(now)
+	}
+	changed := s.unprotected[p.Name] != before
+	s.mu.Unlock()
+	if changed {
+		s.save()
+	}
 }
 
 // goalOf returns what is to be done now. A time stays due until there is a newer snapshot: a second backup of the same
@@ -360,7 +378,7 @@ type jobError struct{ error }
 func (e jobError) Unwrap() error { return e.error }
 
 func (s *series) removeExpired(ctx context.Context, repository *Repository, p Plan, all []backup.Backup) error {
-	ids, err := expired(all, p.Settings, s.takeInventory().all(), repository.damaged())
+	ids, err := expired(all, p.Settings, s.takeInventory(p).all(), repository.damaged())
 	ids = slices.DeleteFunc(ids, repository.pinned)
 	if now, _ := s.opened.plan(p.Name); err != nil || now != p || len(ids) == 0 && !s.unpruned {
 		return err
@@ -371,11 +389,15 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 	}
 	s.unpruned = true
 	lastOf := lastBackupOf(s.cfg.Directory, all, ids)
+	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) }) // some keys learn that only from a delete
 	for _, id := range ids {
 		if err := opened.Remove(ctx, id); err == nil {
 			detail := fmt.Sprintf("%s of schedule %s", id, p.Name)
 			if images := lastOf[id]; len(images) > 0 {
 				detail += fmt.Sprintf(", its last backup of %.1000s", strings.Join(images, ", "))
+			}
+			if versioned() {
+				detail += "; the bucket is versioned, so only a lifecycle rule frees its space"
 			}
 			s.cfg.Emit(p.repo(), events.BackupExpired, detail)
 		} else if fault.CodeOf(err) != fault.NotFound {

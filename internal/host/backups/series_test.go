@@ -2,11 +2,14 @@ package backups
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store/backup"
 )
 
@@ -14,7 +17,7 @@ func TestWhenABackupIsOverdue(t *testing.T) {
 	const often, weekly, day = 60, 7 * 24 * 3600, 24 * time.Hour
 	start := time.Unix(100*weekly, 0)
 	runs := func(s *series) { s.late = s.calendar.Deadline(start, lateTimeout) }
-	waits := func(s *series) { s.images.included = []backup.Image{{}} }
+	waits := func(s *series) { s.images.included = []backup.Image{{Names: []string{"a"}}} }
 	fails := func(err error, overdue bool) func(*series) {
 		return func(s *series) { s.failure, s.overdue = err, overdue }
 	}
@@ -40,7 +43,7 @@ func TestWhenABackupIsOverdue(t *testing.T) {
 		"nor afterwards":                {often, waits, time.Hour + 1, false, true, "no recent backup"},
 		"there are no images":           {often, func(*series) {}, 99 * day, false, false, ""},
 	} {
-		s, p := &series{}, Plan{BackupOnly: c.replica, Settings: events.ScheduleSettings{EverySeconds: c.every, Backup: events.BackupSettings{Repo: "r"}}}
+		s, p := &series{Runner: NewRunner(Config{})}, Plan{BackupOnly: c.replica, Settings: events.ScheduleSettings{EverySeconds: c.every, Backup: events.BackupSettings{Repo: "r"}}}
 		if err := s.useCalendar(p); err != nil {
 			t.Fatal(err)
 		}
@@ -61,5 +64,43 @@ func TestSlowListingForgetsNoNewerBackup(t *testing.T) {
 	p.replace(time.Unix(2, 0), []string{"removed"})
 	if p.lacks("new") || !p.lacks("removed") {
 		t.Error(p.seen)
+	}
+}
+
+func TestFirstBackupIsDueFromTheFirstImageAcrossRestarts(t *testing.T) {
+	cfg, start := Config{FS: vfs.OS(), Folder: t.TempDir()}, time.Unix(1e9, 0)
+	p := Plan{Name: "s", Settings: events.ScheduleSettings{EverySeconds: 60, Backup: events.BackupSettings{Repo: "r"}}}
+	var s *series
+	for _, step := range []struct {
+		hour, images     int
+		restart, overdue bool
+	}{{0, 0, true, false}, {5, 1, false, false}, {6, 1, true, false}, {7, 1, true, true}} {
+		now := start.Add(time.Duration(step.hour) * time.Hour)
+		if step.restart {
+			s = &series{Runner: NewRunner(cfg)}
+			s.load()
+		}
+		if err := s.useCalendar(p); err != nil {
+			t.Fatal(err)
+		}
+		s.setImages(p, inventory{included: slices.Repeat([]backup.Image{{Names: []string{"a"}}}, step.images)}, now)
+		s.listed = s.listed.update("r", s.calendar, nil, now)
+		if got := s.assess(p, good{}, none, now); got.Overdue != step.overdue {
+			t.Errorf("%+v: %+v", step, got)
+		}
+	}
+}
+
+func TestImageThatDropsOutOfTheSnapshotsIsReported(t *testing.T) {
+	images := []backup.Image{{UUID: "1", Names: []string{"kept"}}, {UUID: "2", Names: []string{"dropped"}}, {UUID: "3", Names: []string{"new"}}}
+	all := []backup.Backup{
+		{Images: images[:2]}, {Images: images[:1], OmittedWhy: map[string]string{"dropped": api.OmittedAbsent, "new": api.OmittedAbsent}}, {Images: images},
+	}
+	var l listing
+	for i, want := range [][]string{nil, {"dropped"}, nil} {
+		l = l.update("r", l.calendar, all[:i+1], time.Time{})
+		if got := (inventory{included: images}).omitted(l); !slices.Equal(got.OmittedAbsent, want) {
+			t.Errorf("after backup %d: %+v", i, got)
+		}
 	}
 }

@@ -95,6 +95,8 @@ type BackupCoverage struct {
 	// OmittedLocal and OmittedQuarantined name the images that they omit.
 	OmittedLocal       []string `json:"omitted_local,omitempty"`
 	OmittedQuarantined []string `json:"omitted_quarantined,omitempty"`
+	// OmittedAbsent names the images that an earlier backup has, and that the snapshot of the last one lacked.
+	OmittedAbsent []string `json:"omitted_not_in_snapshot,omitempty"`
 	// Verified is when the schedule has last ended a verification at this node.
 	Verified events.Instant `json:"verified,omitempty"`
 }

@@ -215,7 +215,7 @@ func scheduleRows() []Condition {
 		Do:      "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself.",
 	}, {
 		Name: BackupIncomplete, Rank: Lagging, From: Hosts, Alert: "BackupIncomplete", For: 15 * time.Minute,
-		Summary: "the backups of a schedule omit an image because of a quarantine",
+		Summary: "the backups of a schedule omit an image because of a quarantine, or because their snapshot lacks it",
 		Do:      "End the quarantine as `tidemark status` says, and make a backup with `tidemark schedule run`.",
 	}, {
 		Name: BackupOmitsLocal, Rank: Noted, From: Hosts, Alert: "BackupOmitsLocal", For: 24 * time.Hour,

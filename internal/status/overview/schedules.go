@@ -57,18 +57,19 @@ const omittedNamed = 5
 
 // omissionWarnings reports the images that scheduled backups omit, with one warning for each cause.
 func (row Row) omissionWarnings() (found []Warning) {
-	var local, quarantined []string
+	var local, lacking []string
 	for _, b := range row.Backups {
-		local, quarantined = append(local, b.OmittedLocal...), append(quarantined, b.OmittedQuarantined...)
+		local, lacking = append(local, b.OmittedLocal...), slices.Concat(lacking, b.OmittedQuarantined, b.OmittedAbsent)
 	}
 	warn := func(c condition.Name, kind string, images []string, do string) {
 		if len(images) > 0 {
 			slices.Sort(images)
-			found = append(found, row.warning(c, do, "its scheduled backups omit %s images: %s", kind, Some(slices.Compact(images), omittedNamed)))
+			found = append(found, row.warning(c, do, "its scheduled backups omit %s: %s", kind, Some(slices.Compact(images), omittedNamed)))
 		}
 	}
-	warn(condition.BackupIncomplete, "quarantined", quarantined, "the first backup after the quarantine has them again")
-	warn(condition.BackupOmitsLocal, "local", local, "if they hold more than swap or scratch data, disable their feature local")
+	warn(condition.BackupIncomplete, "images that are quarantined or not in their snapshot", lacking,
+		"end any quarantine, here or at the primary; the backup of the next snapshot has them again")
+	warn(condition.BackupOmitsLocal, "local images", local, "if they hold more than swap or scratch data, disable their feature local")
 	return found
 }
 

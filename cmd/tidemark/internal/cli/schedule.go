@@ -411,6 +411,9 @@ func coverageLines(t *term.Table, subject string, c api.BackupCoverage) {
 	if len(c.OmittedQuarantined) > 0 {
 		t.Message(subject + "omit quarantined images: " + strings.Join(c.OmittedQuarantined, ", "))
 	}
+	if len(c.OmittedAbsent) > 0 {
+		t.Message(subject + "omit images that are not in their snapshot: " + strings.Join(c.OmittedAbsent, ", "))
+	}
 	if c.Verified != 0 {
 		t.Message(subject + "were last verified at " + c.Verified.Time().Format(time.RFC3339))
 	}

@@ -83,10 +83,24 @@ func (s *Scheduler) followTree(ctx context.Context, name string) error {
 		return nil, errObsolete
 	}
 	_, err := intend()
+	was, _ := s.table().Find(name)
 	if err == nil {
 		err = s.log(ctx, ops.Operation{Frees: true, Intend: intend})
 	}
+	if err == nil {
+		s.reportEndedBackups(was)
+	}
 	return unlessObsolete("follow the schedule of its tree", err)
+}
+
+// reportEndedBackups says so if a tree without backups has replaced another site's schedule that made some. No command
+// has warned of that.
+func (s *Scheduler) reportEndedBackups(was store.Schedule) {
+	now, _ := s.table().Find(was.Name)
+	if repo := was.Settings.Backup.Repo; repo != "" && was.Site != s.site() && now.Settings.Backup.Repo == "" {
+		s.cfg.Copy.Dir.Log.Warn("a schedule makes no more backups, because that of this site's tree has no --backup", "schedule", was.Name, "tree", now.Tree)
+		s.cfg.Copy.Dir.EmitAbout(repo, events.BackupFailed, fmt.Sprintf("schedule %s makes no more backups: that of this site's tree %s has replaced it, and has no --backup", was.Name, now.Tree))
+	}
 }
 
 func unlessObsolete(step string, err error) error {
