@@ -594,7 +594,7 @@ groups:
         for: 15m
         labels: { severity: warning, condition: backup_incomplete }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: the backups of a schedule omit an image because of a quarantine"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the backups of a schedule omit an image because of a quarantine, or because their snapshot lacks it"
           description: "End the quarantine as `tidemark status` says, and make a backup with `tidemark schedule run`."
           runbook: docs/MONITORING.md#alerts
       - alert: BackupOmitsLocal
