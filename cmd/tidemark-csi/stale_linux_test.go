@@ -104,3 +104,21 @@ func TestNewPodNeverGetsAnAbortedFileSystem(t *testing.T) {
 		must(t, write(n.path(v, "pod")+"/file", "more"))
 	}
 }
+
+// The kubelet takes the volume for staged throughout, so it repeats only the publication.
+func TestPodStartsAfterAFailedRestaging(t *testing.T) {
+	c, n := installWithNode(t)
+	v := c.create(claim{name: "files", size: 32 * mib, use: fileSystem("ext4")})
+	must(t, n.stage(v))
+	c.mustOperator("image rename " + v.id + " old")
+	c.create(v)
+	c.mustOperator("image feature enable " + v.id + " shared")
+	for range 2 {
+		requireRefusal(t, n.publish(v, "pod", false), codes.FailedPrecondition, "shared")
+	}
+	c.mustOperator("image feature disable " + v.id + " shared")
+	must(t, n.publish(v, "pod", false))
+	must(t, write(n.path(v, "pod")+"/file", "new"))
+	n.stopPod(v)
+	requireRefusal(t, n.publish(v, "late", false), codes.FailedPrecondition, "not staged")
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -30,6 +31,9 @@ type Node struct {
 	Host  volume.Host
 	Fence Fence
 	locks locks
+	// restaging maps the id of each volume that a publication has begun to stage again to the error that says why. The
+	// kubelet still takes such a volume for staged, so only the next publication can finish that.
+	restaging sync.Map
 }
 
 func (n *Node) register(s grpc.ServiceRegistrar) { csi.RegisterNodeServer(s, n) }
@@ -199,6 +203,7 @@ func (n *Node) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVolume
 		return nil, err
 	}
 	return &csi.NodeUnstageVolumeResponse{}, n.change(ctx, req.GetVolumeId(), func(ctx context.Context, id volume.ID) error {
+		n.restaging.Delete(id)
 		return n.unstage(ctx, id, staging)
 	})
 }
@@ -250,8 +255,9 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 	staged, mounts := split(mounts, staging)
 	published, others := split(mounts, target)
 	readOnly := a.readOnly || staged != nil && staged.ReadOnly // by a mount option
+	_, restaging := n.restaging.Load(id)
 	switch {
-	case staging == "" || !a.block && staged == nil: // a bind would give the pod a folder of the node's own disk
+	case staging == "" || !a.block && staged == nil && (!restaging || len(others) > 0): // a bind would give the pod a folder of the node's own disk
 		return status.Errorf(codes.FailedPrecondition, "volume %s is not staged at %q: delete its pods at this node, so that the kubelet stages it again", id, staging)
 	case published != nil && published.ReadOnly == readOnly:
 		return nil
@@ -266,13 +272,10 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 		}
 		return bind(path, target, readOnly)
 	}
-	err = n.Host.Check(ctx, id)
-	switch {
-	case len(others) > 0:
-	case errors.Is(err, volume.ErrStale):
-		err = n.restage(ctx, id, a, staging, err)
-	case err == nil: // the last pod may have left it frozen
-		err = volume.Thaw(staging)
+	if len(others) > 0 {
+		err = n.Host.Check(ctx, id)
+	} else {
+		err = n.prepareForFirstPod(ctx, id, a, staging)
 	}
 	switch {
 	case err != nil:
@@ -283,6 +286,27 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 		return bind(d.Path, target, readOnly)
 	}
 	return bind(staging, target, a.readOnly)
+}
+
+// prepareForFirstPod makes a staged file system that no pod has fit for use.
+func (n *Node) prepareForFirstPod(ctx context.Context, id volume.ID, a access, staging string) error {
+	stored, _ := n.restaging.Load(id)
+	why, begun := stored.(error)
+	if !begun {
+		why = n.Host.Check(ctx, id)
+	}
+	switch {
+	case why == nil: // the last pod may have left it frozen
+		return volume.Thaw(staging)
+	case !errors.Is(why, volume.ErrStale):
+		return why
+	}
+	if err := n.restage(ctx, id, a, staging, why); err != nil {
+		n.restaging.Store(id, why)
+		return err
+	}
+	n.restaging.Delete(id)
+	return nil
 }
 
 // NodeUnpublishVolume removes a pod's path.
