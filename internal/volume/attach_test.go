@@ -4,6 +4,8 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
@@ -40,4 +42,30 @@ func TestReplacingADeviceKeepsItsLoss(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "client clear docker/volumes/db/disk") {
 		t.Errorf("it attaches %q (%v)", path, err)
 	}
+}
+
+// pausedMapper has a device whose gateway returns at a time.
+type pausedMapper struct {
+	device.Mapper
+	until time.Time
+}
+
+func (m pausedMapper) List(context.Context) ([]device.Device, error) {
+	d := device.Device{Image: "docker/volumes/db/disk", State: device.Connected}
+	if time.Now().Before(m.until) {
+		d.State = device.Waiting
+	}
+	return []device.Device{d}, nil
+}
+
+func TestPausedDeviceIsNotProbed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for pause, want := range map[time.Duration]fault.Code{time.Second: "", time.Hour: fault.NotReady} {
+			h := Host{Devices: pausedMapper{until: time.Now().Add(pause)}}
+			d, err := h.awaitDevice(t.Context(), found{Volume: Volume{ID: "docker/volumes/db/disk"}}, 0)
+			if fault.CodeOf(err) != want || err == nil && d.State != device.Connected {
+				t.Errorf("in a pause of %v it returns a device that is %s (%v)", pause, d.State, err)
+			}
+		}
+	})
 }

@@ -96,18 +96,38 @@ func (h Host) undoAttach(ctx context.Context, id ID) {
 // Check returns an error unless an attached volume can be given to one more user. That is [ErrStale] if it must first be
 // unmounted and detached.
 func (h Host) Check(ctx context.Context, id ID) error {
-	d, err := h.Device(ctx, id)
-	if err != nil {
+	if _, err := h.Device(ctx, id); err != nil {
 		return err
 	}
 	v, err := h.Site.find(ctx, id)
 	if err != nil {
 		return err
 	}
-	if err := v.checkDevice(ctx, d); err != nil {
+	d, err := h.awaitDevice(ctx, v, 0)
+	if err != nil {
 		return err
 	}
 	return checkFileSystem(id, d.Path)
+}
+
+// awaitDevice returns the device of a volume once it has its gateway, and at least a size. A request to a device without a
+// gateway cannot be canceled, and would keep all other calls for the volume waiting.
+func (h Host) awaitDevice(ctx context.Context, v found, size uint64) (device.Device, error) {
+	return repeat(ctx, func() (device.Device, error) {
+		d, err := h.Device(ctx, v.ID)
+		if err != nil {
+			return d, err
+		}
+		switch err := v.checkDevice(ctx, d); {
+		case err != nil:
+			return d, err
+		case d.Size < size:
+			return d, fault.New(fault.NotReady, "the device of volume %s has %d of its %d bytes, and is %s", v.ID, d.Size, size, d.State)
+		case d.State == device.Waiting:
+			return d, fault.New(fault.NotReady, "the device of volume %s waits for its gateway: %s", v.ID, d.Reason)
+		}
+		return d, nil
+	})
 }
 
 // Detach removes a volume's device, so that another host can attach it. It fails with busy while the device is in use. A
@@ -300,16 +320,16 @@ func (v found) endFormat(ctx context.Context) error {
 	return v.recordTime(ctx, keyFormatEnded)
 }
 
-// recordTime sets a key of the metadata. It names the image by its UUID, so that a late request meets no namesake.
+// recordTime sets a key of the metadata to the present time.
 func (v found) recordTime(ctx context.Context, key string) error {
-	return v.dir.setMetadata(ctx, v.image.UUID, key, time.Now().UTC().Format(time.RFC3339))
+	return v.dir.setMetadata(ctx, handle(v.image), key, time.Now().UTC().Format(time.RFC3339))
 }
 
 // hasNoData asks the site whether the whole volume reads as zeroes.
 func (v found) hasNoData(ctx context.Context) (bool, error) {
 	for next := uint64(0); next < v.Size; {
 		rest := api.ByteRange{Offset: next, Length: v.Size - next}
-		m, err := call[api.DataMap](ctx, v.dir, api.ContentMap, api.ContentRequest{ContentName: api.ContentName{Image: v.image.UUID}, ByteRange: rest})
+		m, err := call[api.DataMap](ctx, v.dir, api.ContentMap, api.ContentRequest{ContentName: api.ContentName{Image: handle(v.image)}, ByteRange: rest})
 		if err != nil || len(m.Data) > 0 || m.Next <= next {
 			return false, err
 		}
@@ -329,13 +349,13 @@ func (h Host) growUnmounted(ctx context.Context, v found, c content, path string
 		return err
 	}
 	if needed {
-		if err := v.dir.takeSnapshot(ctx, v.image.UUID, growthSnapshot); err != nil {
+		if err := v.dir.takeSnapshot(ctx, handle(v.image), growthSnapshot); err != nil {
 			h.warnNotGrown(v.ID, err)
 		} else if err := growUnmountedExt4(path); err != nil {
 			return fmt.Errorf("%w; the snapshot %s@%s has it as it was before", err, v.ID, growthSnapshot)
 		}
 	}
-	return v.dir.removeSnapshot(ctx, v.image.UUID, growthSnapshot)
+	return v.dir.removeSnapshot(ctx, handle(v.image), growthSnapshot)
 }
 
 // Grow waits until a volume's device has the size that [Site.Expand] has given it, and grows its file system if that is
@@ -345,16 +365,7 @@ func (h Host) Grow(ctx context.Context, id ID) (size uint64, _ error) {
 	if err != nil {
 		return 0, err
 	}
-	d, err := repeat(ctx, func() (device.Device, error) {
-		d, err := h.Device(ctx, id)
-		if err == nil {
-			err = v.checkDevice(ctx, d)
-		}
-		if err == nil && d.Size < v.Size {
-			err = fault.New(fault.NotReady, "the device of volume %s has %d of its %d bytes, and is %s", id, d.Size, v.Size, d.State)
-		}
-		return d, err
-	})
+	d, err := h.awaitDevice(ctx, v, v.Size)
 	if err != nil {
 		return 0, err
 	}
