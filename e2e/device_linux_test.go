@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 
@@ -40,7 +41,8 @@ func TestShutdownEndsAllDevices(t *testing.T) {
 	// In this process's mount namespace, other tests could copy the mount, and so keep the device in use.
 	const script = `mount "$1" "$2" && printf unsynced >"$2/file" && exec "$3" map shutdown --state "$4" --timeout "$5" 2>&1`
 	out := runTool(t, "", "unshare", "--mount", "sh", "-c", script, "sh", path, t.TempDir(), tidemark, h.state, waitTimeout.String())
-	if left := h.list(); out != "shut down all devices\n" || len(left) > 0 {
+	warning, rest, _ := strings.Cut(out, "\n")
+	if left := h.list(); !contains(warning, "vms/db/dead") || rest != "shut down all devices\n" || len(left) > 0 {
 		t.Fatalf("the shutdown prints %q, and leaves %+v", out, left)
 	}
 	folder := h.mount(h.attach(g, mappedImage), "ext4")

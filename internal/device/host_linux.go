@@ -201,6 +201,8 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 		h.Log.Warn(mayLack, "image", r.Image, "reason", r.Reason)
 	case fault.CodeOf(err) == deviceproto.Ended:
 		h.Log.Warn(mayLack, "image", r.Image, "reason", err)
+	case r.State == Dead: // what the kernel had cached has not reached the gateway
+		h.Log.Warn(mayLack, "image", r.Image, "reason", r.Reason)
 	case err != nil:
 		h.Log.Warn("the gateway has not confirmed the unmap: it delivers the last writes, and gives up the image, when it can", "image", r.Image, "error", err)
 	}

@@ -68,16 +68,19 @@ func serveAt(t *testing.T, socket string, serve func(context.Context, net.Listen
 }
 
 func TestRemoteUnmapWarnsOfLostWrites(t *testing.T) {
-	h, r := deadDevice(t)
-	lossy := func(context.Context, []byte) ([]byte, nbd.Device) {
-		return []byte(`{"code": "version_mismatch", "message": "evicted"}`), nil
-	}
-	serveAt(t, h.Gateway, nbd.New(nbd.Config{Private: lossy, Log: slog.New(slog.DiscardHandler)}).Serve)
-	var said strings.Builder
-	remote := Remote{Socket: filepath.Join(h.State, "control"), Log: slog.New(slog.NewTextHandler(&said, nil))}
-	serveAt(t, remote.Socket, func(ctx context.Context, l net.Listener) error { return Serve(ctx, l, h) })
-	err := remote.Unmap(t.Context(), r.Image)
-	if err != nil || !strings.Contains(said.String(), `may lack some of its writes" image=vms/db/disk reason=evicted`) {
-		t.Errorf("it says %q (%v)", &said, err)
+	for reply, reason := range map[string]string{
+		`{"code": "version_mismatch", "message": "evicted"}`: "evicted",
+		`{}`: `"its helper has ended"`,
+	} {
+		h, r := deadDevice(t)
+		gateway := func(context.Context, []byte) ([]byte, nbd.Device) { return []byte(reply), nil }
+		serveAt(t, h.Gateway, nbd.New(nbd.Config{Private: gateway, Log: slog.New(slog.DiscardHandler)}).Serve)
+		var said strings.Builder
+		remote := Remote{Socket: filepath.Join(h.State, "control"), Log: slog.New(slog.NewTextHandler(&said, nil))}
+		serveAt(t, remote.Socket, func(ctx context.Context, l net.Listener) error { return Serve(ctx, l, h) })
+		err := remote.Unmap(t.Context(), r.Image)
+		if err != nil || !strings.Contains(said.String(), `may lack some of its writes" image=vms/db/disk reason=`+reason) {
+			t.Errorf("after the reply %s it says %q (%v)", reply, &said, err)
+		}
 	}
 }
