@@ -68,28 +68,36 @@ func (p *Plugin) Serve(ctx context.Context, l net.Listener) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 	defer cancel()
+	background.Go(func() { p.keepSweeping(ctx) })
+	background.Go(func() { p.finishRemovals(ctx) })
+	return p.serveRequests(ctx, l)
+}
+
+func (p *Plugin) serveRequests(ctx context.Context, l net.Listener) (err error) {
 	server := &http.Server{
 		Handler: p.handler(ctx.Done()), ReadHeaderTimeout: shortTimeout,
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 	}
-	background.Go(func() {
-		for delay := firstSweepDelay; wait.Sleep(ctx, delay); delay = sweepInterval {
-			p.sweep(ctx)
-		}
-	})
-	background.Go(func() {
-		<-ctx.Done()
-		finishing, cancel := context.WithTimeout(context.WithoutCancel(ctx), longTimeout)
-		defer cancel()
-		if server.Shutdown(finishing) != nil {
-			_ = server.Close()
-		}
-	})
-	background.Go(func() { p.finishRemovals(ctx) })
-	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return err
+	var accepting sync.WaitGroup
+	defer accepting.Wait()
+	failed := make(chan error, 1)
+	accepting.Go(func() { failed <- server.Serve(l) })
+	select {
+	case err = <-failed:
+	case <-ctx.Done():
 	}
-	return nil
+	finishing, cancel := context.WithTimeout(context.WithoutCancel(ctx), longTimeout)
+	defer cancel()
+	if server.Shutdown(finishing) != nil {
+		_ = server.Close()
+	}
+	return err
+}
+
+func (p *Plugin) keepSweeping(ctx context.Context) {
+	for delay := firstSweepDelay; wait.Sleep(ctx, delay); delay = sweepInterval {
+		p.sweep(ctx)
+	}
 }
 
 // readRequest reads the body of a request, if its method has arguments.

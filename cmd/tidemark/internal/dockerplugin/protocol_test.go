@@ -7,10 +7,13 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
@@ -41,7 +44,7 @@ func serve(t *testing.T, connect func() error) served {
 	ctx, stop := context.WithCancel(t.Context())
 	s := served{l, stop, make(chan struct{})}
 	var running sync.WaitGroup
-	running.Go(func() { p.Serve(ctx, s) })
+	running.Go(func() { p.serveRequests(ctx, s) })
 	t.Cleanup(running.Wait)
 	return s
 }
@@ -104,4 +107,27 @@ func TestRunningRequestsFinishBeforeThePluginExits(t *testing.T) {
 	if got := s.ask("Create", `{"Name":"db"}`); !strings.Contains(got, "finished") {
 		t.Errorf("the reply is %q", got)
 	}
+}
+
+// noDevices is a host on which nothing is mapped.
+type noDevices struct{ device.Mapper }
+
+func (noDevices) List(context.Context) ([]device.Device, error) { return nil, nil }
+func (noDevices) Unmap(context.Context, string) error           { return nil }
+
+func TestFirstSweepLetsAContainerStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, err := New(Config{Pool: "v", Folder: t.TempDir(), Devices: noDevices{}, Log: slog.New(slog.DiscardHandler)})
+		folder := p.folderOf("v/volumes/db/disk")
+		if err := errors.Join(err, os.Mkdir(folder, 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		go p.keepSweeping(t.Context())
+		for _, kept := range []bool{true, false} {
+			time.Sleep(2 * time.Second)
+			if _, err := os.Stat(folder); (err == nil) != kept {
+				t.Errorf("the volume is kept: %t, want %t", err == nil, kept)
+			}
+		}
+	})
 }
