@@ -71,10 +71,10 @@ func TestNoDriverRemovesTheHistoryOfARemovedImage(t *testing.T) {
 		v.is("", errors.Join(v.FinishDeletions(ctx, "v"), v.Delete(ctx, id), v.DeleteSnapshot(ctx, earlier), v.Delete(ctx, id)))
 		_, err = v.Create(ctx, "db", v.options(append(options, "masters=5")...))
 		v.is(fault.Usage, err)
+		v.delete(v.create("db", options...)) // as after a container has started on the name
 		if all := v.status(dir).Schedules; len(all) != 1 {
 			t.Errorf("the schedules of %s: %+v", dir, all)
 		}
-		v.delete(v.create("db", options...)) // as after a container has started on the name
 		v.site.must("restore", dir, "--at", before)
 		v.has(id, 0, "rows")
 	}
@@ -87,6 +87,45 @@ func TestAGroupKeepsTheHistoryOfARemovedImage(t *testing.T) {
 	v.site.must("image", "remove", string(data))
 	v.delete(log)
 	v.hasImages("v/groups/shop", "")
+}
+
+func TestAnAbandonedDraftDoesNotOwnTheHistoryOfARemovedImage(t *testing.T) {
+	t.Parallel()
+	const dir = "v/volumes/db"
+	v := startVolumes(t)
+	v.site.createImage(dir+"/disk~new-0", "1M")
+	v.site.must("image", "meta", "set", dir+"/disk~new-0", "volume.owns-directory", "true")
+	id := v.create("db", "size=1M", "history=24h")
+	v.site.must("image", "remove", string(id))
+	v.delete(id)
+	v.hasImages(dir, "")
+}
+
+func TestACreationTakesNoProtectionFromOthers(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	vault := newVault(t)
+	v := startVolumes(t, vault.flag())
+	v.site.must(inVault("init")...)
+	more := []string{"size=1M", "history=24h", "schedule=52w", "keep-last=9", "backup=vault"}
+	less := []string{"size=1M", "history=1h", "schedule=52w", "keep-last=1"}
+	v.create("data", append(more, "group=shop")...)
+	v.create("log", append(less, "group=shop")...)
+	v.site.must("image", "remove", string(v.create("removed", more...)))
+	v.site.must("image", "rename", string(v.create("renamed", more...)), "old")
+	deleted := v.create("deleted", more...)
+	v.snapshot(deleted, "s")
+	v.delete(deleted)
+	for _, name := range []string{"removed", "renamed", "deleted"} {
+		v.create(name, less...)
+	}
+	const kept = "86400 9 vault"
+	for dir, want := range map[string]string{"v/groups/shop": kept, "v/volumes/removed": kept, "v/volumes/renamed": kept, "v/volumes/deleted": "3600 1 "} {
+		s, history := v.status(dir).Schedules[0].ScheduleSettings, query[api.RetainedHistory](v.site, "history", dir)
+		if got := fmt.Sprintf("%.0f %d %s", history.KeepSeconds, s.Last, s.Backup.Repo); got != want {
+			t.Errorf("%s keeps %q, want %q", dir, got, want)
+		}
+	}
 }
 
 func TestADeletedVolumeGoesWithItsLastSnapshot(t *testing.T) {

@@ -152,38 +152,6 @@ func (c creation) createEmpty(ctx context.Context) (directory, error) {
 	return d, unless(fault.Exists, d.do(ctx, api.ImageCreate, api.ImageCreateRequest{Image: c.draft, Size: c.Size}))
 }
 
-// configure applies the settings to the draft and its directory.
-func (c creation) configure(ctx context.Context, d directory) error {
-	if c.Shared {
-		if err := d.do(ctx, api.ImageFeature, api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}); err != nil {
-			return err
-		}
-	}
-	if c.Masters != 0 {
-		if _, err := callPolicy[any](ctx, d.nc, api.ClusterSet, api.ClusterSettings{DirectoryName: d.name, Masters: &c.Masters}); err != nil {
-			return err
-		}
-	}
-	if c.History != 0 {
-		if err := d.do(ctx, api.PastSet, api.PastSetRequest{Keep: &c.History}); err != nil {
-			return err
-		}
-	}
-	if c.Schedule == (events.ScheduleSettings{}) {
-		return nil
-	}
-	return d.setSchedule(ctx, c.Schedule)
-}
-
-// setSchedule gives the directory the volumes' schedule. It leaves an equal one alone, which keeps its next time.
-func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSettings) error {
-	status, err := d.status(ctx)
-	if err != nil || slices.ContainsFunc(status.Schedules, func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }) {
-		return err
-	}
-	return d.do(ctx, api.ScheduleCreate, api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true})
-}
-
 func (c creation) workSnapshot() string { return workSnapshotFor(c.target.DirectoryName, c.draft) }
 
 // workSnapshotFor names the snapshot through which a volume is cloned into a draft.

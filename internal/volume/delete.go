@@ -27,8 +27,9 @@ func (s *Site) Delete(ctx context.Context, id ID) error {
 		v, err := d.find(ctx, image)
 		switch {
 		case err == nil:
-			c.schedule, c.history = true, ownsDirectory(present, v.metadata)
-			if err = v.markDeleted(ctx); err == nil && c.history {
+			owns := ownsDirectory(present, v.metadata)
+			c.schedule, c.history = owns, owns
+			if err = v.markDeleted(ctx); err == nil && owns {
 				err = d.setOwnership(ctx, inState(image, deleted), true)
 			}
 		case fault.CodeOf(err) == fault.NotFound:

@@ -24,7 +24,8 @@
 // proves nothing, and a history goes only in the call that deletes the image which owns the directory. A new volume owns
 // it, unless it finds a history or a schedule there that no image owns. It takes the directory from the deleted volumes of
 // its name, and its deletion gives that back. When an operator removes a volume's image, the site takes the directory from
-// all others. A call that is killed may thus leave an empty directory with a history.
+// all others. A call that is killed may thus leave an empty directory with a history. The volumes' schedule too goes only
+// with an owner, because a restore brings back an image, and no schedule.
 //
 // # Formatting
 //
@@ -37,7 +38,7 @@
 //	host       host.go
 //	           stale.go compat.go superblock*.go
 //	lookup     missing.go
-//	site       create.go copies.go delete.go ownership.go snapshots.go site.go
+//	site       create.go settings.go copies.go delete.go ownership.go snapshots.go site.go
 //	requests   directory.go
 //	kernel     filesystem.go
 //	           mounts.go

@@ -11,12 +11,9 @@ import (
 )
 
 // ownsDirectory reports whether the directory's history and schedule may go with an image; see the package comment. A
-// draft without the key has configured nothing yet. A volume without it is of release 0.3.0, or an operator's.
+// draft without the key has configured nothing yet.
 func ownsDirectory(s state, metadata map[string]string) bool {
-	if owns, ok := metadata[volumeimage.KeyOwnsDirectory]; ok {
-		return owns == "true"
-	}
-	return s != creating && metadata[keyRecord] != ""
+	return volumeimage.OwnsDirectory(metadata) && (s != creating || metadata[volumeimage.KeyOwnsDirectory] != "")
 }
 
 // ownedBy reports whether one of the selected images owns the directory.

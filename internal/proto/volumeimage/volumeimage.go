@@ -43,6 +43,15 @@ func IsPresent(name string, metadata map[string]string) bool {
 	return metadata[KeyRecord] != "" && !strings.Contains(name, DraftInfix) && !deletedName.MatchString(name)
 }
 
+// OwnsDirectory reports whether the directory's history and schedule may go with an image. A volume without the key is of
+// release 0.3.0, or an operator's.
+func OwnsDirectory(metadata map[string]string) bool {
+	if owns, ok := metadata[KeyOwnsDirectory]; ok {
+		return owns == "true"
+	}
+	return metadata[KeyRecord] != ""
+}
+
 // IsAutomatic reports whether a snapshot goes with its volume, unless it is protected: one of a driver's own, of the
 // volumes' schedule or a tree's, or the base of the next backup. group is set for a snapshot of the whole directory.
 func IsAutomatic(snapshot string, group bool, ofTree func(schedule string) bool) bool {

@@ -86,11 +86,11 @@ func removesVolume(st *store.Store, intent events.Event) bool {
 	return ok && volumeimage.IsPresent(image.Name(), image.Metadata())
 }
 
-// disownVolumes records in the remaining volumes that the directory's history must outlast them.
+// disownVolumes records in the remaining volumes and drafts that the directory's history must outlast them.
 func (r *Runner) disownVolumes(ctx context.Context) {
 	for _, info := range r.copy.Store.Images() {
 		image, ok := r.copy.Store.Image(info.ID)
-		if !ok || image.Metadata()[volumeimage.KeyRecord] == "" || image.Metadata()[volumeimage.KeyOwnsDirectory] == "false" {
+		if !ok || !volumeimage.OwnsDirectory(image.Metadata()) {
 			continue
 		}
 		_, err := r.run(ctx, Operation{Isolation: Shared, Frees: true, Intend: func() (events.Event, error) {

@@ -1,0 +1,105 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// configure applies the settings to the draft and its directory.
+func (c creation) configure(ctx context.Context, d directory) error {
+	if c.Shared {
+		if err := d.do(ctx, api.ImageFeature, api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}); err != nil {
+			return err
+		}
+	}
+	o, err := c.settingsFor(ctx, d)
+	if err != nil {
+		return err
+	}
+	if c.Masters != 0 {
+		if _, err := callPolicy[any](ctx, d.nc, api.ClusterSet, api.ClusterSettings{DirectoryName: d.name, Masters: &o.Masters}); err != nil {
+			return err
+		}
+	}
+	if c.History != 0 {
+		if err := d.do(ctx, api.PastSet, api.PastSetRequest{Keep: &o.History}); err != nil {
+			return err
+		}
+	}
+	if c.Schedule == (events.ScheduleSettings{}) {
+		return nil
+	}
+	return d.setSchedule(ctx, o.Schedule)
+}
+
+// setSchedule gives the directory the volumes' schedule. It leaves an equal one alone, which keeps its next time.
+func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSettings) error {
+	status, err := d.status(ctx)
+	if err != nil || slices.ContainsFunc(status.Schedules, func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }) {
+		return err
+	}
+	return d.do(ctx, api.ScheduleCreate, api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true})
+}
+
+// settingsFor returns the options, raised to the directory's settings if those protect another volume, even one that
+// only the history has.
+func (c creation) settingsFor(ctx context.Context, d directory) (Options, error) {
+	o := c.Options
+	if o.Masters == 0 && o.History == 0 && o.Schedule == (events.ScheduleSettings{}) {
+		return o, nil
+	}
+	owned, err := d.ownedBy(ctx, c.isDraft)
+	if err != nil {
+		return o, err
+	}
+	if used, err := d.hasVolume(ctx, inState(c.target.Image, creating)); err != nil || owned && !used {
+		return o, err
+	}
+	masters, err := d.countMasters(ctx)
+	if err != nil {
+		return o, err
+	}
+	history, err := call[api.RetainedHistory](ctx, d, api.PastInfo, api.Nothing{})
+	if err != nil {
+		return o, err
+	}
+	o.Masters, o.History = max(o.Masters, masters.wanted), max(o.History, time.Duration(history.KeepSeconds*float64(time.Second)))
+	status, err := d.status(ctx)
+	if i := slices.IndexFunc(status.Schedules, isOwnSchedule); i >= 0 {
+		o.Schedule = joinSchedules(status.Schedules[i].ScheduleSettings, o.Schedule)
+	}
+	return o, err
+}
+
+// joinSchedules returns a schedule that does what both do. Where they cannot be compared, as with cron lines and
+// repositories, the wanted one decides.
+func joinSchedules(has, wanted events.ScheduleSettings) events.ScheduleSettings {
+	s := wanted
+	if has.EverySeconds != 0 && wanted.EverySeconds != 0 {
+		s.EverySeconds, s.TimeZone = min(has.EverySeconds, wanted.EverySeconds), cmp.Or(wanted.TimeZone, has.TimeZone)
+	}
+	s.KeepCounts, s.Freeze = joinCounts(has.KeepCounts, wanted.KeepCounts), has.Freeze || wanted.Freeze
+	if has.Backup.Repo == "" {
+		return s
+	}
+	s.Backup = has.Backup
+	if wanted.Backup.Repo != "" {
+		s.Backup.Repo, s.Backup.KeepCounts = wanted.Backup.Repo, joinCounts(has.Backup.KeepCounts, wanted.Backup.KeepCounts)
+	}
+	return s
+}
+
+func joinCounts(a, b events.KeepCounts) events.KeepCounts {
+	if all := (events.KeepCounts{}); a == all || b == all {
+		return all
+	}
+	return events.KeepCounts{
+		Last: max(a.Last, b.Last), Hourly: max(a.Hourly, b.Hourly), Daily: max(a.Daily, b.Daily),
+		Weekly: max(a.Weekly, b.Weekly), Monthly: max(a.Monthly, b.Monthly),
+	}
+}
