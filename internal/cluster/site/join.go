@@ -38,7 +38,12 @@ func Examine(dir string) (Evidence, error) {
 		return e, nil
 	}
 	folder := filepath.Join(dir, copiesFolder)
-	_, err = os.Lstat(filepath.Join(folder, copiesMarker))
+	marker := filepath.Join(folder, copiesMarker)
+	_, err = os.Lstat(marker)
+	if errors.Is(err, fs.ErrNotExist) && e.Copies > 0 { // only the operator knows that they are not old ones below a mount point
+		return e, fault.New(fault.NotReady, "%s has copies, but not the marker %s. If only that file was lost, run `%s`. Otherwise mount or restore the copies of %s, or if they are gone for good, remove %s",
+			folder, copiesMarker, hints.Words("touch", marker), e.site(), filepath.Join(dir, homeFile))
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return e, fault.New(fault.NotReady, "%s is not the folder that the copies of %s were in, it has no %s: is a volume not mounted? If the copies are gone for good, remove %s, and they are rebuilt where that is possible",
 			folder, e.site(), copiesMarker, filepath.Join(dir, homeFile))

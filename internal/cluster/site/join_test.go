@@ -1,6 +1,7 @@
 package site_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -127,6 +128,27 @@ func TestNewVolumeForCopies(t *testing.T) {
 		err = e.Demand("nats", func(string) (bool, error) { return false, nil })
 	}
 	if err != nil {
+		t.Error(err)
+	}
+}
+
+func TestCopiesHaveLostOnlyTheirMarker(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	marker := filepath.Join(dir, "replicas", ".node.id")
+	if err := site.Remember(dir, site.Site{UUID: "1", Name: "east"}, true); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(os.Remove(marker), os.Mkdir(filepath.Join(dir, "replicas", "0123456789abcdef"), 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := site.Examine(dir); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "`touch "+marker+"`") {
+		t.Errorf("without the marker: %v", err)
+	}
+	if err := os.WriteFile(marker, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := site.Examine(dir); err != nil {
 		t.Error(err)
 	}
 }

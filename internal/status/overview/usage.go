@@ -190,9 +190,18 @@ func (s usageSum) addCopy(c api.CopyUsage) {
 	if d := s.directories[c.ID]; d != nil {
 		d.Add(c.Space)
 		d.SharedBytes, d.Copies = d.SharedBytes+c.SharedBytes, append(d.Copies, c)
-	} else if c.Kind == api.CopyClosed || c.Kind == api.CopyKept || c.Kind == api.CopyVault || c.Kind == api.CopySoftLog { // an open one is of a new directory
+	} else if isLeftover(c) {
 		s.node(c.Node).addLeftover(c.Folder, c.UsedBytes)
 	}
+}
+
+// isLeftover reports whether the operator may delete a copy whose directory the site does not have. Nodes report all that
+// lies among their copies, also that folder's marker and lost+found. An open copy is of a new directory.
+func isLeftover(c api.CopyUsage) bool {
+	if id := string(c.ID); id == "" || events.Token(id) != id {
+		return false
+	}
+	return c.Kind == api.CopyClosed || c.Kind == api.CopyKept || c.Kind == api.CopyVault || c.Kind == api.CopySoftLog
 }
 
 // explained returns the bytes whose use is known.

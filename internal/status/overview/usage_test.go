@@ -123,3 +123,15 @@ func TestWarningOfADiskThatFills(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyFilesOfDirectoriesAreLeftOver(t *testing.T) {
+	t.Parallel()
+	var copies []api.CopyUsage
+	for folder, id := range map[string]events.DirectoryID{".node.id": "", ".inode-1": "", "lost+found": "lost+found", "3": "3"} {
+		copies = append(copies, api.CopyUsage{ID: id, Kind: api.CopyClosed, Folder: "replicas/" + folder, Space: spaceOf(api.Space{OtherBytes: 1})})
+	}
+	node := sumUsage(Map{}, []usageReply{answered("n1", "journal", api.Usage{Copies: copies})}, "").Nodes[0]
+	if fmt.Sprint(node.Leftovers) != "map[replicas/3:1]" || node.OtherBytes != 4 {
+		t.Errorf("%+v", node)
+	}
+}
