@@ -24,6 +24,7 @@ const layersMax = 1000
 type layer struct {
 	source *Source
 	format Format // empty for a backing file whose format qemu-img has yet to find
+	ids    contentIDs
 }
 
 // protocolName matches a name that qemu takes for an address or for options, such as nbd://host.
@@ -48,6 +49,7 @@ func (c *Conversion) readChain(ctx context.Context, l layer) error {
 		if incomplete != nil {
 			return incomplete
 		}
+		l.ids = d.Specific.Data.contentIDs
 		c.layers, c.size, visible = append(c.layers, l), cmp.Or(c.size, d.Size), min(visible, d.Size)
 		if d.Backing == "" {
 			break
@@ -59,7 +61,7 @@ func (c *Conversion) readChain(ctx context.Context, l layer) error {
 		if err != nil {
 			return err
 		}
-		l = layer{backing, d.BackingFormat}
+		l = layer{source: backing, format: d.BackingFormat}
 		if l.format == "file" || l.format == "host_device" { // qemu's drivers for the bare bytes
 			l.format = Raw
 		}

@@ -306,3 +306,11 @@ func TestEndOfALargeDiskIsChecked(t *testing.T) {
 		}
 	}
 }
+
+func TestVMDKWhoseParentHasChanged(t *testing.T) {
+	qemu := withDenseDisk(t)
+	qemu("convert raw base -O vmdk;create -f vmdk top -b base -F vmdk")
+	topHolds(t, VMDK, denseDisk(), "")
+	qemu("convert raw base -O vmdk")
+	topIsRefused(t, VMDK, fault.Internal, `"./base" was changed or replaced`)
+}

@@ -64,7 +64,7 @@ func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conve
 		}
 	}
 	c := &Conversion{source: s, program: program, allowOthers: cfg.AllowOtherFiles}
-	if err := c.readChain(ctx, layer{s, cfg.Format}); err != nil {
+	if err := c.readChain(ctx, layer{source: s, format: cfg.Format}); err != nil {
 		return nil, err
 	}
 	for i := range c.layers {
@@ -143,6 +143,7 @@ type description struct {
 	BackingFormat Format `json:"backing-filename-format"`
 	Specific      struct {
 		Data struct {
+			contentIDs
 			DataFile string `json:"data-file"`
 			Extents  []struct {
 				Size uint64 `json:"virtual-size"`
@@ -208,7 +209,7 @@ func (c *Conversion) Copy(ctx context.Context, to nbd.Device) error {
 	stop()
 	serving.Wait()
 	if err != nil {
-		return c.layers[0].explain(ctx, fault.Internal, err)
+		return explainChangedParent(c.layers, c.layers[0].explain(ctx, fault.Internal, err))
 	}
 	for _, s := range c.others {
 		if err := s.checkUnwritten(); err != nil {

@@ -53,6 +53,27 @@ func mayLackExtents(descriptor string) bool {
 	return strings.Contains(descriptor, `"twoGbMaxExtent`) && !strings.Contains(descriptor, "#DDB") && !strings.Contains(descriptor, "\nddb.")
 }
 
+// contentIDs ties a vmdk disk to the content that its parent had. A disk gets a new id when it is written.
+type contentIDs struct {
+	Own    uint32 `json:"cid"`
+	Parent uint32 `json:"parent-cid"`
+}
+
+// explainChangedParent adds the cause to a failed conversion's error if a vmdk layer does not match its parent. qemu
+// notices that only when it needs data of the parent, and reports just EINVAL.
+func explainChangedParent(chain []layer, err error) error {
+	if !strings.Contains(err.Error(), "Invalid argument") {
+		return err
+	}
+	for i, parent := range chain[1:] {
+		if child := chain[i]; child.format == VMDK && child.ids.Parent != parent.ids.Own {
+			return fmt.Errorf("%s was changed or replaced after %s was made from it (its CID is %08x, not %08x), so bring back the original: %w",
+				parent.source, child.source, parent.ids.Own, child.ids.Parent, err)
+		}
+	}
+	return err
+}
+
 // isOwnExtent reports whether a vmdk file holds its disk itself. Without a capacity, its descriptor counts.
 func (h header) isOwnExtent() bool {
 	return h.has(0, vmfsSparseMagic) || h.has(0, vmdkMagic) && h.le64(12) != 0
