@@ -70,6 +70,9 @@ any is not followed.`,
 				return c.followTree(ctx, s, request)
 			}
 			d, err := admin.Call[api.Directory](ctx, s, api.MirrorAdd, request)
+			if fault.CodeOf(err) == fault.Exists {
+				return explainNamesake(ctx, s, request, err)
+			}
 			if err != nil {
 				return err
 			}
@@ -79,6 +82,22 @@ any is not followed.`,
 	cmd.Flags().StringVar(&from, "from", "", "the `site` to follow, if several have a directory of this name")
 	cmd.Flags().BoolVar(&all, "all", false, "every directory there and below, also those that are created later")
 	return cmd
+}
+
+// explainNamesake adds a way on to the refusal of a replica whose name an unrelated primary directory has here.
+func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal error) error {
+	if d, err := s.Resolve(ctx, r.DirectoryName); err != nil || d.Role != events.Master {
+		return refusal
+	}
+	copies, _ := admin.Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, r.DirectoryName) // the refusal is true without them
+	for _, peer := range copies {
+		if peer.Other && (r.From == "" || r.From == peer.Site) {
+			return fmt.Errorf("%w, and site %s has an unrelated directory of that name, so neither can follow the other. To keep both, free the name at one site: "+
+				"stop the guests there, clone a new snapshot of each image into another directory, and remove the old images and their directory. Then add the replica there",
+				refusal, peer.Site)
+		}
+	}
+	return refusal
 }
 
 func newMirrorRemove(c *cli) *cobra.Command {

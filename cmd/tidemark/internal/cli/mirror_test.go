@@ -291,3 +291,24 @@ func TestRemovedImageIsRestored(t *testing.T) {
 		t.Error("it is still kept")
 	}
 }
+
+func TestAddExplainsANamesakeThatIsPrimaryHere(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	n := startNamesakes(t)
+	n.must("west", "", "image", "create", "p/x/of-west", "--size", "1MiB")
+	code, _, messages := n.run("west", "", "mirror", "add", "p/x", "--from", "north")
+	if code != 4 || !strings.Contains(messages, "site north has an unrelated directory") {
+		t.Errorf("exit code %d: %s", code, messages)
+	}
+	for _, advised := range []string{
+		"snap create p/x/of-west@s", "clone p/x/of-west@s p/y/of-west", "snap remove p/x/of-west@s", "image remove p/x/of-west",
+		"dir remove p/x", "mirror add p/x --from north", "image info p/y/of-west",
+	} {
+		n.must("west", "", strings.Fields(advised)...)
+	}
+	n.follows("north's directory is followed", "p/x/of-north")
+	if code, _, messages = n.run("west", "", "mirror", "add", "p/x"); code != 4 || strings.Contains(messages, "unrelated") {
+		t.Errorf("at a replica: exit code %d: %s", code, messages)
+	}
+}
