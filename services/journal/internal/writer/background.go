@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/status/hints"
 )
 
 const (
@@ -163,6 +164,8 @@ func (w *Writer) reserveBackground(ctx context.Context, n, growth int, reserveMe
 // be trimmed, and short enough for the work to free its space before writers time out.
 func (w *Writer) backgroundTimeout() time.Duration { return time.Duration(w.fullTimeout.Load()) / 3 }
 
+// noRoomToCopy names the journals because failed work cannot free their end, which recovery from a power failure needs.
 func noRoomToCopy(full error) error {
-	return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
+	return fault.New(fault.NoSpace, "there is no room to copy more: %s; even an empty directory keeps the end of its journal: `%s` shows that space, and `%s` frees it",
+		cmp.Or(diskspace.FullDisk(full), full.Error()), hints.Command("df"), hints.Command("dir", "remove", "POOL/DIR"))
 }
