@@ -157,17 +157,11 @@ func Init(ctx context.Context, s Storage, password string, settings Settings) (S
 	if err := k.check(); err != nil {
 		return k.Settings, err
 	}
+	if err := checkUnused(ctx, s); err != nil { // first, so that a refusal changes nothing
+		return k.Settings, err
+	}
 	if err := s.Prepare(ctx); err != nil {
 		return k.Settings, err
-	}
-	if err := checkKeyLost(ctx, s, fault.Exists); err != nil {
-		return k.Settings, err
-	}
-	exists := fault.New(fault.Exists, "it exists already")
-	for _, folder := range []string{keysFolder, backupsFolder} {
-		if found, err := names(ctx, s, folder); err != nil || len(found) > 0 {
-			return k.Settings, cmp.Or(err, error(exists))
-		}
 	}
 	var err error
 	//nolint:staticcheck // Debian's age reads no other kind. A quantum computer would need the public key, which is secret here.
@@ -180,9 +174,24 @@ func Init(ctx context.Context, s Storage, password string, settings Settings) (S
 	}
 	found, err := keyNames(ctx, s)
 	if err == nil && len(found) > 1 { // another Init was as fast
-		err = cmp.Or(s.Delete(ctx, name), error(exists))
+		err = cmp.Or(s.Delete(ctx, name), errExists())
 	}
 	return k.Settings, err
+}
+
+func errExists() error { return fault.New(fault.Exists, "it exists already") }
+
+// checkUnused fails if the storage has a repository, or the rest of one. Its folder or bucket may be missing.
+func checkUnused(ctx context.Context, s Storage) error {
+	for _, folder := range []string{keysFolder, backupsFolder} {
+		switch found, err := names(ctx, s, folder); {
+		case err != nil && fault.CodeOf(err) != fault.NotFound:
+			return err
+		case len(found) > 0:
+			return cmp.Or(checkKeyLost(ctx, s, fault.Exists), errExists())
+		}
+	}
+	return nil
 }
 
 // ErrNoRepository is matched by the error for storage in which [Init] has not created a repository.
@@ -190,6 +199,10 @@ var ErrNoRepository = errors.New("there is no repository")
 
 // savedKeyName is a valid name for a key that is put back by hand.
 const savedKeyName = keysFolder + "20000101T000000Z-0000000000000000"
+
+// keyRemedy says how to replace a key that is lost or damaged.
+const keyRemedy = "put a copy of keys/ back, or encrypt the saved key with the repository's password " +
+	"(`age -p -o key.age key.txt`), and store the result there as " + savedKeyName
 
 // checkKeyLost fails with a code if the storage has backups, but no key.
 func checkKeyLost(ctx context.Context, s Storage, code fault.Code) error {
@@ -203,8 +216,7 @@ func checkKeyLost(ctx context.Context, s Storage, code fault.Code) error {
 	if !slices.ContainsFunc(heads, func(name string) bool { return IsID(strings.TrimPrefix(name, backupsFolder)) }) {
 		return nil
 	}
-	return fault.New(code, "it has backups, but its key is missing, and a new one would not read them: put a copy of keys/ back, "+
-		"or encrypt the saved key with the repository's password (`age -p -o key.age key.txt`), and store the result there as %s", savedKeyName)
+	return fault.New(code, "it has backups, but its key is missing, and a new one would not read them: %s", keyRemedy)
 }
 
 // Open opens a repository. It takes a good part of a second, so keep the result, and call [Repository.Current] before
@@ -224,7 +236,7 @@ func Open(ctx context.Context, s Storage, password string) (*Repository, error) 
 			return nil, err
 		}
 	}
-	return nil, fault.New(fault.Denied, "%w", errPassword)
+	return nil, fault.New(fault.Denied, "%w; if the password is right, %s", errPassword, keyRemedy)
 }
 
 // Current reports whether the storage still has the key with which the repository was opened. If it has not, the
