@@ -99,7 +99,7 @@ func (r *Repository) listChunks(ctx context.Context, prefix string, each func(c 
 		}
 	}
 	if b, ok := r.storage.(Bucket); ok {
-		return b.ListArchived(ctx, prefix, ifChunk)
+		return b.ListArchived(ctx, prefix, func(name string, _ uint64, archived bool) { ifChunk(name, archived) })
 	}
 	return r.storage.List(ctx, prefix, func(name string) { ifChunk(name, false) })
 }
@@ -122,14 +122,9 @@ func (r *Repository) listShards(ctx context.Context, match func(shard int) bool,
 	})
 }
 
-// withHash returns the objects that have the content of a hash. An archived one may be readable for some days, which
-// serves a restore, but not a new backup.
-func (r *Repository) withHash(ctx context.Context, hash string, evenArchived bool) (found []chunkName, err error) {
-	err = r.listChunks(ctx, hashPrefix(hash), func(c chunkName, archived bool) {
-		if evenArchived || !archived {
-			found = append(found, c)
-		}
-	})
+// withHash returns the objects that have the content of a hash.
+func (r *Repository) withHash(ctx context.Context, hash string) (found []chunkName, err error) {
+	err = r.listChunks(ctx, hashPrefix(hash), func(c chunkName, _ bool) { found = append(found, c) })
 	slices.Sort(found)
 	return found, err
 }
@@ -155,14 +150,20 @@ func (r *Repository) withChunk(ctx context.Context, f func(buffer []byte) error)
 	})
 }
 
+// getChecked reads one object of a chunk, and compares it with its hash.
+func (r *Repository) getChecked(ctx context.Context, c chunkName, buffer []byte) ([]byte, error) {
+	content, err := r.get(ctx, string(c), buffer)
+	if err == nil && r.hash(content) != c.hash() {
+		err = damaged(string(c), "it has the content of another chunk")
+	}
+	return content, err
+}
+
 // getChunk reads and checks a chunk. If its object is lost, it tries the others with that hash. onDamage is called for
 // each that is damaged.
 func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, onDamage func(chunkName)) ([]byte, error) {
 	get := func(c chunkName) ([]byte, error) {
-		content, err := r.get(ctx, string(c), buffer)
-		if err == nil && r.hash(content) != c.hash() {
-			err = damaged(string(c), "it has the content of another chunk")
-		}
+		content, err := r.getChecked(ctx, c, buffer)
 		if errors.Is(err, errDamaged) || errors.Is(err, ErrArchived) { // a listing does not show every kind of archive
 			onDamage(c)
 		}
@@ -172,7 +173,7 @@ func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, o
 	if !IsLost(lost) {
 		return content, lost
 	}
-	others, err := r.withHash(ctx, c.hash(), true)
+	others, err := r.withHash(ctx, c.hash())
 	if err != nil {
 		return nil, err
 	}

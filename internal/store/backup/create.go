@@ -34,7 +34,8 @@ type creation struct {
 	head     Backup
 	contents []Content // by image
 	meter    Meter
-	avoid    keys // by name: the chunks that are announced or damaged
+	avoid    keys        // by name: the chunks that are announced or damaged
+	found    *inspection // takes the damaged chunks that it meets
 	// listInDoubt says that the put of a pending head which names parts has failed, so the head may still arrive.
 	listInDoubt bool
 
@@ -84,6 +85,7 @@ func (c *creation) withdraw(ctx context.Context) error {
 
 // storeAll stores all of the backup but its commit.
 func (c *creation) storeAll(ctx context.Context) error {
+	c.found = &inspection{Repository: c.Repository, known: keys{}}
 	earlier, err := c.List(ctx, c.head.Directory)
 	if err != nil {
 		return err
@@ -206,6 +208,9 @@ func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name 
 		e.chunk, err = c.storeChunk(ctx, i, e.offset)
 		return err
 	})
+	if len(c.found.fresh) > 0 {
+		c.found.record(ctx)
+	}
 	entries = slices.DeleteFunc(entries, func(e entry) bool { return e.chunk == "" })
 	if err != nil || len(entries) == 0 {
 		return "", 0, err
@@ -246,14 +251,8 @@ func (c *creation) storeChunk(ctx context.Context, i int, offset uint64) (name c
 }
 
 func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte) (chunkName, error) {
-	found, err := c.withHash(ctx, hash, false)
-	if err != nil {
-		return "", err
-	}
-	for _, name := range found {
-		if !c.avoid.has(name.nameKey()) {
-			return name, nil
-		}
+	if name, err := c.findReusable(ctx, hash, content); err != nil || name != "" {
+		return name, err
 	}
 	name := hashPrefix(hash) + "-" + c.newSuffix()
 	size, err := c.put(ctx, name, content)

@@ -39,8 +39,8 @@ type Storage interface {
 
 // Bucket is [Storage] with the features of S3 that a repository must allow for.
 type Bucket interface {
-	// ListArchived is List, and also tells which objects are in an archive. Get fails for those with [ErrArchived].
-	ListArchived(ctx context.Context, prefix string, each func(name string, archived bool)) error
+	// ListArchived is List, and also tells sizes, and which objects are in an archive. Get fails for those with [ErrArchived].
+	ListArchived(ctx context.Context, prefix string, each func(name string, bytes uint64, archived bool)) error
 	// KeepsVersions reports whether deleted objects are known to stay, as old versions.
 	KeepsVersions(ctx context.Context) bool
 }
@@ -71,7 +71,7 @@ const (
 	objectOverhead = 1 << 20
 	// requestsMax is how many requests one piece of work sends at a time.
 	requestsMax = 8
-	// inFlightBytes bounds the chunks that all work on a repository holds at a time. Each takes thrice its size.
+	// inFlightBytes bounds the chunks that all work on a repository holds at a time. Each takes 3 or 4 times its size.
 	inFlightBytes = 16 << 20
 )
 

@@ -1,10 +1,10 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 
 	"tidemark/internal/base/fault"
 )
@@ -62,14 +62,16 @@ func (c *creation) settle(ctx context.Context) error {
 	return c.unlessDiscarded(ctx, fault.New(fault.Corrupt, "chunks were missing again after %d uploads: does the storage list all that it has stored?", roundsMax))
 }
 
-// lacking returns the chunks of the list, by name, that are missing, archived or to be avoided.
+// lacking returns the chunks of the list, by name, that are missing, too small, archived or to be avoided.
 func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
-	wanted := keys{}
-	var used [shards]bool
+	wanted := make([]keys, shards)
 	err := c.eachPart(ctx, c.head.Images, func(_ Image, entries []entry) error {
 		for _, e := range entries {
 			if shard := e.chunk.shard(); p.covers(shard) {
-				wanted[e.chunk.nameKey()], used[shard] = struct{}{}, true
+				if wanted[shard] == nil {
+					wanted[shard] = keys{}
+				}
+				wanted[shard][e.chunk.nameKey()] = struct{}{}
 			}
 		}
 		return nil
@@ -77,16 +79,29 @@ func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
 	if err != nil {
 		return nil, err
 	}
-	var futile error
-	err = c.listShards(ctx, func(shard int) bool { return used[shard] }, func(chunk chunkName, archived bool) {
-		switch key := chunk.nameKey(); {
-		case archived && ownerOf(string(chunk)) == runOf(c.head.ID): // another upload would go the same way
-			futile = fault.New(fault.Corrupt, "a chunk that this backup has stored is already %w", ErrArchived)
-		case !archived && !c.avoid.has(key):
+	err = inParallel(ctx, wanted, c.dropPresent)
+	lacking := keys{}
+	for _, left := range wanted {
+		maps.Copy(lacking, left)
+	}
+	return lacking, err
+}
+
+// dropPresent deletes from the wanted chunks of a shard those that the backup may use.
+func (c *creation) dropPresent(ctx context.Context, shard int, wanted keys) error {
+	if len(wanted) == 0 {
+		return nil
+	}
+	found, err := c.listSized(ctx, shardPrefix(shard), func(name chunkName) bool { return wanted.has(name.nameKey()) })
+	for _, l := range found {
+		switch key := l.name.nameKey(); {
+		case l.archived && ownerOf(string(l.name)) == runOf(c.head.ID): // another upload would go the same way
+			return fault.New(fault.Corrupt, "a chunk that this backup has stored is already %w", ErrArchived)
+		case !l.archived && !l.tooSmall() && !c.avoid.has(key):
 			delete(wanted, key)
 		}
-	})
-	return wanted, cmp.Or(err, futile)
+	}
+	return err
 }
 
 // replace reads some chunks again, and replaces the parts that name them.

@@ -107,8 +107,8 @@ func newBackupCreate(c *cli) *cobra.Command {
 		Use: "create POOL/DIR[@SNAP]", Short: "Back up all images of a directory at one position", Args: takes(1, 1),
 		Long: `Starts a job that backs up a snapshot of the whole directory. It reads only what has
 changed since the snapshot of an earlier backup, if that snapshot still exists and no
-repair has changed it. With --full it reads all data. Either way it uploads only what
-the repository lacks.
+repair has changed it. With --full it reads all data, and reads back what it reuses from
+the repository. Either way it uploads only what the repository lacks.
 
 Without @SNAP, a primary takes a snapshot named backup-REPO-ID, and keeps it in place of
 the last one. A replica backs up its newest snapshot of the whole directory.

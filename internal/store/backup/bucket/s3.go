@@ -314,9 +314,9 @@ func (s *s3) List(ctx context.Context, prefix string, each func(string)) error {
 }
 
 // ListArchived implements [backup.Bucket]. The class GLACIER_IR is read like any other.
-func (s *s3) ListArchived(ctx context.Context, prefix string, each func(string, bool)) error {
+func (s *s3) ListArchived(ctx context.Context, prefix string, each func(string, uint64, bool)) error {
 	return s.list(ctx, prefix, func(name string, object minio.ObjectInfo) {
-		each(name, object.StorageClass == "GLACIER" || object.StorageClass == "DEEP_ARCHIVE")
+		each(name, uint64(max(object.Size, 0)), object.StorageClass == "GLACIER" || object.StorageClass == "DEEP_ARCHIVE")
 	})
 }
 

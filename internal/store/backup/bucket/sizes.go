@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"syscall"
 
 	"github.com/minio/minio-go/v7"
 )
@@ -28,9 +29,12 @@ func (f *folder) ListSizes(ctx context.Context, prefix string, match func(string
 	})
 	for _, name := range names {
 		info, err := call(ctx, f, func() (fs.FileInfo, error) { return os.Stat(f.path(name)) })
-		if err == nil {
+		switch {
+		case err == nil:
 			each(name, uint64(info.Size()))
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		case errors.Is(err, syscall.EIO): // one bad inode must not stop all backups
+			each(name, 0)
+		case !errors.Is(err, fs.ErrNotExist):
 			return err
 		}
 	}
