@@ -17,6 +17,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -59,6 +60,8 @@ type Repository struct {
 	pruneRequests atomic.Uint64
 	prunedFor     uint64
 	present       presence
+	// readable is notified when a command has verified backups, as an operator does after a repair.
+	readable wait.Signal
 
 	mu        sync.Mutex
 	access    *Access
@@ -335,6 +338,9 @@ func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest
 	}
 	ids := slices.Compact(slices.Sorted(slices.Values(request.IDs)))
 	v, err := opened.Verify(ctx, ids, &meter{bandwidth: request.Bandwidth, progress: progress})
+	if err == nil {
+		r.readable.Notify()
+	}
 	result := api.BackupsVerified{Backups: v.Backups, CheckedBytes: v.CheckedBytes, DamagedChunks: v.LostChunks, Damaged: []api.DamagedBackup{}}
 	result.Archived = v.Archived
 	if v.Unrecorded != nil {

@@ -93,6 +93,7 @@ func (r *Runner) Wake() {
 func (s *series) run(ctx context.Context) {
 	var tried goal
 	var retry <-chan time.Time
+	var repaired <-chan struct{}
 	backoff, again := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}, false
 	for ctx.Err() == nil {
 		replanned, changed := s.replanned.Watch(), s.cfg.Wakeup.Watch()
@@ -103,17 +104,17 @@ func (s *series) run(ctx context.Context) {
 		}
 		s.takeInventory(p)
 		if g := s.goalOf(p); g != tried || again {
-			before, err := tried, error(nil)
+			before, readable, err := tried, s.watchReadable(p), error(nil)
 			if tried, err = s.attempt(ctx, p); ctx.Err() != nil {
 				return
 			}
 			s.record(tried, err, tried != before)
-			switch retry, again = nil, false; {
+			switch retry, repaired, again = nil, nil, false; {
 			case err == nil:
 				tried = goal{plan: p}
 				backoff.Reset()
 			case !errors.Is(err, errCancelled):
-				retry = time.After(backoff.Next())
+				retry, repaired = time.After(backoff.Next()), readable
 			}
 		}
 		tick, due := s.tick(p, tried)
@@ -123,6 +124,8 @@ func (s *series) run(ctx context.Context) {
 		select {
 		case <-retry:
 			again = true
+		case <-repaired:
+			again = true
 		case <-changed:
 			wait.Sleep(ctx, snapshotInterval)
 		case <-tick:
@@ -130,6 +133,14 @@ func (s *series) run(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
+}
+
+// watchReadable returns a channel that is closed when work that has failed at a plan's repository is worth another try.
+func (s *series) watchReadable(p Plan) <-chan struct{} {
+	if repository := s.cfg.Repositories[p.repo()]; repository != nil {
+		return repository.readable.Watch()
+	}
+	return nil
 }
 
 // planOrRetire returns the plan. If that is gone, the next [Runner.Wake] starts another series for its name.

@@ -69,6 +69,7 @@ func (s *series) runVerifications(ctx context.Context) {
 		s.mu.Lock()
 		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && len(s.listed.backups) > 0
 		s.mu.Unlock()
+		readable := s.watchReadable(p)
 		var tick <-chan time.Time
 		switch left := v.left(p, time.Now()); {
 		case !wanted:
@@ -84,6 +85,7 @@ func (s *series) runVerifications(ctx context.Context) {
 		select {
 		case <-tick:
 		case <-relisted:
+		case <-readable:
 		case <-ctx.Done():
 		}
 	}
