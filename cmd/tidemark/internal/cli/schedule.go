@@ -205,7 +205,11 @@ func callSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Scop
 	if err != nil {
 		return err
 	}
-	return c.Show(result, func(t *term.Table) { scheduleResultRows(t, result) })
+	rows := scheduleResultRows
+	if request == api.ScheduleRun {
+		rows = scheduleRunRows
+	}
+	return c.Show(result, func(t *term.Table) { rows(t, result) })
 }
 
 // createSiteSchedule asks policy to store a schedule of the site.
@@ -337,7 +341,7 @@ func showTreeRun(c *cli, answers []admin.Answer[api.ScheduleResult]) error {
 			failed = append(failed, a.Err)
 		}
 	}
-	err := c.Show(term.List(results), func(t *term.Table) { scheduleResultRows(t, results...) })
+	err := c.Show(term.List(results), func(t *term.Table) { scheduleRunRows(t, results...) })
 	if len(failed) > 0 {
 		return fault.New(fault.CodeOf(failed[0]), "it has failed in %d of %d directories; the first: %s", len(failed), len(answers), failed[0].Error())
 	}
@@ -468,6 +472,16 @@ func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 		}
 		if r.DryRun && len(r.Removed)+len(r.RemovedBackups) == 0 && r.Error == "" {
 			t.Line(removed + "nothing of " + cmp.Or(r.Directory, r.Tree))
+		}
+	}
+}
+
+// scheduleRunRows is [scheduleResultRows] for runs, which may have had nothing to do.
+func scheduleRunRows(t *term.Table, results ...api.ScheduleResult) {
+	scheduleResultRows(t, results...)
+	for _, r := range results {
+		if r.BackupOnly && r.Snapshot == "" {
+			t.Line("nothing to back up: " + r.Directory + " has no snapshot here that is newer than its last backup; take one at the primary")
 		}
 	}
 }
