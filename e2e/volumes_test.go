@@ -35,7 +35,11 @@ type volumes struct {
 
 // startVolumes starts a site that requires keys. Its log shows whether the driver's key lacks a right.
 func startVolumes(t *testing.T, flags ...string) volumes {
-	s := newSite(t, "east", append(flags, "--auth")...)
+	return startVolumesAt(t, newSite(t, "east", append(flags, "--auth")...))
+}
+
+// startVolumesAt starts a site that requires keys.
+func startVolumesAt(t *testing.T, s *site) volumes {
 	s.creds = s.data() + "/operator.nk"
 	s.start()
 	s.ensurePool("v")

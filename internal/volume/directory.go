@@ -26,11 +26,16 @@ const (
 // errRemoved is the cause of the not_found of a request whose directory was removed meanwhile.
 var errRemoved = errors.New("was removed")
 
+var errUnreachable = fault.New(fault.Timeout, "the site cannot be reached: the connection to its NATS servers is down")
+
 // repeat repeats a request while the connection is down, no service takes it, or that is not ready.
 func repeat[Reply any](ctx context.Context, request func() (Reply, error)) (Reply, error) {
 	for deadline := time.Now().Add(settleTimeout); ; {
 		reply, err := request()
-		settling := rpc.IsNoResponder(err) || errors.Is(err, nats.ErrReconnectBufExceeded) || fault.CodeOf(err) == fault.NotReady
+		if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request
+			err = errUnreachable
+		}
+		settling := rpc.IsNoResponder(err) || errors.Is(err, errUnreachable) || fault.CodeOf(err) == fault.NotReady
 		if !settling || time.Now().After(deadline) || !wait.Sleep(ctx, pollInterval) {
 			return reply, err
 		}

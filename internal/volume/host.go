@@ -270,7 +270,7 @@ func (h Host) mount(ctx context.Context, attached found, path, target string, o 
 		return err
 	}
 	if err := mountFileSystem(c.fileSystem, path, target, options); err != nil {
-		return err
+		return v.explainIfFull(ctx, err)
 	}
 	m, mounted, err := MountAt(target)
 	if !mounted {
@@ -281,6 +281,18 @@ func (h Host) mount(ctx context.Context, attached found, path, target string, o 
 	}
 	h.tryGrowing(v.ID, m, path)
 	return nil
+}
+
+// explainIfFull adds to a tool's error that the site has no space, if that is so. Tools report a refused write as damage,
+// such as a superblock that cannot be read.
+func (v found) explainIfFull(ctx context.Context, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readTimeout) // the tool may have used up the time
+	defer cancel()
+	status, _ := v.dir.status(ctx) // without an answer there is nothing to add
+	if status.FullDisk == "" {
+		return err
+	}
+	return fault.New(fault.NoSpace, "the site has no space for writes (%s), so free some and try again: %w", status.FullDisk, err)
 }
 
 // formatIfEmpty formats the volume's device if that can lose nothing, and returns what it contains then.
@@ -307,7 +319,7 @@ func (v found) formatIfEmpty(ctx context.Context, path, fileSystem string) (cont
 		return c, err
 	}
 	if err := makeFileSystem(fileSystem, path); err != nil {
-		return c, err
+		return c, v.explainIfFull(ctx, err)
 	}
 	return content{fileSystem: fileSystem}, v.recordTime(ctx, keyFormatEnded)
 }
@@ -352,7 +364,7 @@ func (h Host) growUnmounted(ctx context.Context, v found, c content, path string
 		if err := v.dir.takeSnapshot(ctx, handle(v.image), growthSnapshot); err != nil {
 			h.warnNotGrown(v.ID, err)
 		} else if err := growUnmountedExt4(path); err != nil {
-			return fmt.Errorf("%w; the snapshot %s@%s has it as it was before", err, v.ID, growthSnapshot)
+			return fmt.Errorf("%w; the snapshot %s@%s has it as it was before", v.explainIfFull(ctx, err), v.ID, growthSnapshot)
 		}
 	}
 	return v.dir.removeSnapshot(ctx, handle(v.image), growthSnapshot)
