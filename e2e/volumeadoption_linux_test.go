@@ -21,7 +21,7 @@ func TestAnImageBecomesAVolume(t *testing.T) {
 	v.site.must("image", "import", h.path("disk.raw"), "v/old/disk0")
 
 	v.site.must("snap", "create", "v/old/disk0@move")
-	v.site.must("clone", "v/old/disk0@move", id)
+	v.site.must("clone", "v/old/disk0@move", id, "--wait")
 	v.site.must("image", "meta", "set", id, "volume", "{}")
 
 	if all, err := v.List(t.Context(), "v"); err != nil || len(all) != 1 || all[0].Name != "db" {

@@ -94,7 +94,8 @@ func TestAnAbandonedDraftDoesNotOwnTheHistoryOfARemovedImage(t *testing.T) {
 	const dir = "v/volumes/db"
 	v := startVolumes(t)
 	v.site.createImage(dir+"/disk~new-0", "1M")
-	v.site.must("image", "meta", "set", dir+"/disk~new-0", "volume.owns-directory", "true")
+	draft := query[api.Image](v.site, "image", "info", dir+"/disk~new-0")
+	v.site.must("image", "meta", "set", draft.Name, "volume.owns-directory", draft.UUID)
 	id := v.create("db", "size=1M", "history=24h")
 	v.site.must("image", "remove", string(id))
 	v.delete(id)

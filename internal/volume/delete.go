@@ -27,7 +27,7 @@ func (s *Site) Delete(ctx context.Context, id ID) error {
 		v, err := d.find(ctx, image)
 		switch {
 		case err == nil:
-			owns := ownsDirectory(present, v.metadata)
+			owns := ownsDirectory(v.image, v.metadata)
 			c.schedule, c.history = owns, owns
 			if err = v.markDeleted(ctx); err == nil && owns {
 				err = d.setOwnership(ctx, inState(image, deleted), true)

@@ -27,6 +27,8 @@
 // all others. A call that is killed may thus leave an empty directory with a history. The volumes' schedule too goes only
 // with an owner, because a restore brings back an image, and no schedule.
 //
+// An owner's metadata have its own UUID, so an image that is adopted, or restored from a backup or the trash, owns nothing.
+//
 // # Formatting
 //
 // A device is formatted if the site proves that its image has no data, or if a format has begun and not ended, and has

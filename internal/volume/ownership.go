@@ -3,7 +3,6 @@ package volume
 import (
 	"context"
 	"slices"
-	"strconv"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
@@ -12,8 +11,9 @@ import (
 
 // ownsDirectory reports whether the directory's history and schedule may go with an image; see the package comment. A
 // draft without the key has configured nothing yet.
-func ownsDirectory(s state, metadata map[string]string) bool {
-	return volumeimage.OwnsDirectory(metadata) && (s != creating || metadata[volumeimage.KeyOwnsDirectory] != "")
+func ownsDirectory(image api.Image, metadata map[string]string) bool {
+	_, s := stateOf(image.Image)
+	return volumeimage.OwnsDirectory(image.UUID, metadata) && (s != creating || metadata[volumeimage.KeyOwnsDirectory] != "")
 }
 
 // ownedBy reports whether one of the selected images owns the directory.
@@ -27,7 +27,7 @@ func (d directory) ownedBy(ctx context.Context, selects func(image string) bool)
 		if unless(fault.NotFound, err) != nil {
 			return false, err
 		}
-		if _, state := stateOf(image.Image); ownsDirectory(state, metadata) {
+		if ownsDirectory(image, metadata) {
 			return true, nil
 		}
 	}
@@ -54,7 +54,18 @@ func (d directory) recordOwnership(ctx context.Context, draft string) error {
 			return err
 		}
 	}
-	return d.setMetadata(ctx, draft, volumeimage.KeyOwnsDirectory, strconv.FormatBool(owns))
+	image, err := call[api.Image](ctx, d, api.ImageInfo, api.ImageRequest{Image: draft})
+	if err != nil {
+		return err
+	}
+	return d.setMetadata(ctx, draft, volumeimage.KeyOwnsDirectory, ownershipValue(image, owns))
+}
+
+func ownershipValue(image api.Image, owns bool) string {
+	if owns {
+		return image.UUID
+	}
+	return volumeimage.Disowned
 }
 
 // setOwnership gives the directory to the selected images of volumes, or takes it from them.
@@ -65,8 +76,8 @@ func (d directory) setOwnership(ctx context.Context, selects func(image string) 
 			continue
 		}
 		v, err := d.describe(ctx, image)
-		if err == nil && ownsDirectory(deleted, v.metadata) != owns {
-			err = d.setMetadata(ctx, handle(image), volumeimage.KeyOwnsDirectory, strconv.FormatBool(owns))
+		if err == nil && ownsDirectory(image, v.metadata) != owns {
+			err = d.setMetadata(ctx, handle(image), volumeimage.KeyOwnsDirectory, ownershipValue(image, owns))
 		}
 		if unless(fault.NotFound, err) != nil {
 			return err

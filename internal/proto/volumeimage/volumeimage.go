@@ -2,6 +2,7 @@
 package volumeimage
 
 import (
+	"encoding/json"
 	"regexp"
 	"strings"
 )
@@ -12,9 +13,12 @@ const (
 	KeyRecord = "volume"
 	// KeySource is the id of the volume or snapshot from which a volume is cloned.
 	KeySource = "volume.source"
-	// KeyOwnsDirectory is "false" if the directory's history may have a volume that no driver has deleted.
+	// KeyOwnsDirectory is the image's own UUID if it owns its directory, so that a copy of the metadata proves nothing.
 	KeyOwnsDirectory = "volume.owns-directory"
 )
+
+// Disowned is the value of [KeyOwnsDirectory] if the directory's history may have a volume that no driver has deleted.
+const Disowned = "false"
 
 const (
 	// DraftInfix is in the name of an image that is becoming a volume.
@@ -43,13 +47,21 @@ func IsPresent(name string, metadata map[string]string) bool {
 	return metadata[KeyRecord] != "" && !strings.Contains(name, DraftInfix) && !deletedName.MatchString(name)
 }
 
-// OwnsDirectory reports whether the directory's history and schedule may go with an image. A volume without the key is of
-// release 0.3.0, or an operator's.
-func OwnsDirectory(metadata map[string]string) bool {
+// OwnsDirectory reports whether the directory's history and schedule may go with an image. Release 0.3.0 has not set the
+// key, so without it any volume that a driver has made is an owner.
+func OwnsDirectory(uuid string, metadata map[string]string) bool {
 	if owns, ok := metadata[KeyOwnsDirectory]; ok {
-		return owns == "true"
+		return owns == uuid
 	}
-	return metadata[KeyRecord] != ""
+	return IsDriversRecord(metadata[KeyRecord])
+}
+
+// IsDriversRecord tells the record that a driver writes from the one with which an operator adopts an image.
+func IsDriversRecord(text string) bool {
+	var record struct {
+		Created string `json:"created"`
+	}
+	return json.Unmarshal([]byte(text), &record) == nil && record.Created != ""
 }
 
 // IsAutomatic reports whether a snapshot goes with its volume, unless it is protected: one of a driver's own, of the

@@ -258,6 +258,12 @@ func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, p
 
 // SetMetadata sets a metadata key of an image.
 func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
+	if copiesVolume(o.store, r) {
+		disown := api.MetadataRequest{Image: r.Image, Key: volumeimage.KeyOwnsDirectory, Value: volumeimage.Disowned}
+		if err := o.SetMetadata(ctx, disown); err != nil {
+			return err
+		}
+	}
 	op := Operation{Isolation: Shared, Frees: r.Key == volumeimage.KeyOwnsDirectory} // a step of a volume's deletion
 	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil

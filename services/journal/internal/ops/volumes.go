@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
@@ -86,15 +87,25 @@ func removesVolume(st *store.Store, intent events.Event) bool {
 	return ok && volumeimage.IsPresent(image.Name(), image.Metadata())
 }
 
+// copiesVolume reports whether a request gives a driver's record to an image that no driver has made, as a restore from a
+// backup or the trash does. That image would pass for a volume of release 0.3.0, and so for the directory's owner.
+func copiesVolume(st *store.Store, r api.MetadataRequest) bool {
+	if r.Key != volumeimage.KeyRecord || !volumeimage.IsDriversRecord(r.Value) {
+		return false
+	}
+	image, ok := st.Lookup(r.Image)
+	return ok && !strings.Contains(image.Name(), volumeimage.DraftInfix) && !volumeimage.IsDriversRecord(image.Metadata()[r.Key])
+}
+
 // disownVolumes records in the remaining volumes and drafts that the directory's history must outlast them.
 func (r *Runner) disownVolumes(ctx context.Context) {
 	for _, info := range r.copy.Store.Images() {
 		image, ok := r.copy.Store.Image(info.ID)
-		if !ok || !volumeimage.OwnsDirectory(image.Metadata()) {
+		if !ok || !volumeimage.OwnsDirectory(r.copy.Store.Identity().ImageUUID(info.ID), image.Metadata()) {
 			continue
 		}
 		_, err := r.run(ctx, Operation{Isolation: Shared, Frees: true, Intend: func() (events.Event, error) {
-			return events.MetadataSet{Image: info.ID, Key: volumeimage.KeyOwnsDirectory, Value: "false"}, nil
+			return events.MetadataSet{Image: info.ID, Key: volumeimage.KeyOwnsDirectory, Value: volumeimage.Disowned}, nil
 		}})
 		if err != nil && ctx.Err() == nil {
 			r.copy.Dir.Log.Warn("deleting this volume may remove the history of a removed one", "image", info.Name, "error", err)

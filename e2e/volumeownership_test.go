@@ -1,0 +1,58 @@
+package e2e_test
+
+import (
+	"testing"
+
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/volumeimage"
+	"tidemark/internal/volume"
+)
+
+// makeOld gives a volume the metadata of release 0.3.0.
+func (v volumes) makeOld(id volume.ID) {
+	v.t.Helper()
+	v.site.must("image", "meta", "remove", string(id), volumeimage.KeyOwnsDirectory)
+}
+
+func TestAReplacementDoesNotOwnTheHistoryOfARemovedImage(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	v := startVolumes(t, newVault(t).flag())
+	v.site.must(inVault("init")...)
+	source := v.snapshot(v.create("source", "size=1M"), "move")
+	for _, name := range []string{"adopted", "restored", "restored-old"} {
+		dir, id := "v/volumes/"+name, v.create(name, "size=1M", "history=1h")
+		if name == "restored-old" {
+			v.makeOld(id)
+		}
+		backup := v.site.backUpToVault(dir)
+		v.write(id, 0, "rows")
+		before := v.status(dir).Position.Position.String()
+		v.awaitClosed(id)
+		v.site.must("image", "remove", string(id))
+		if name == "adopted" {
+			v.site.must("clone", string(source), string(id), "--wait")
+			v.site.must("image", "meta", "set", string(id), "volume", "{}")
+		} else {
+			v.site.must(inVault("restore", backup.ID, dir, "--wait")...)
+		}
+		v.delete(id)
+		if r := v.site.run("restore", dir, "--at", before); r.code != 0 {
+			t.Errorf("the history of %s is lost: %+v", dir, r)
+			continue
+		}
+		v.has(id, 0, "rows")
+	}
+}
+
+func TestOldVolumesTakeTheirHistoryAlong(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	v := startVolumes(t)
+	data, log := v.create("data", "group=shop", "size=1M", "history=1h", "schedule=52w"), v.create("log", "group=shop", "size=1M")
+	v.makeOld(data)
+	v.makeOld(log)
+	v.delete(data)
+	v.delete(log)
+	v.awaitDirectories()
+}
