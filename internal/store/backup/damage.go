@@ -1,146 +1,17 @@
 package backup
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
-
-	"golang.org/x/sync/semaphore"
 )
 
-// Finding says that a backup cannot be restored whole.
-type Finding struct {
-	ID string `json:"id"`
-	// Directory and Site are empty if the backup's head cannot be read.
-	Directory string `json:"directory,omitempty"`
-	Site      string `json:"site,omitempty"`
-	Cause     string `json:"cause"`
-}
-
-// IsOf reports whether the backup is one of a directory. Without a head, the short hash in the ID decides.
-func (f Finding) IsOf(directory string) bool {
-	return f.Directory == directory || f.Directory == "" && MayBeOf(f.ID, directory)
-}
-
-// DamageTable is what a process knows of the damage in a repository: a copy of the findings that are stored there, and the
-// changes that the storage has not accepted yet. Its methods may be called concurrently.
-type DamageTable struct {
-	syncing *semaphore.Weighted // of one; held over requests, so that a listing misses no finding which counts as stored
-	saving  sync.Mutex          // after syncing, before mu; it guards save and saved
-	save    func([]byte) bool
-	saved   []byte
-
-	mu    sync.Mutex
-	state tableState
-}
-
-type tableState struct {
-	Findings map[string]tableEntry `json:"findings,omitempty"` // by the name of the object
-	Chunks   []chunkName           `json:"chunks,omitempty"`   // damaged, and in no record
-}
-
-type tableEntry struct {
-	Finding
-	Unstored bool `json:"unstored,omitempty"`
-	Obsolete bool `json:"obsolete,omitempty"` // its object is to be deleted
-}
-
-// NewDamageTable returns a table that knows of no damage.
-func NewDamageTable() *DamageTable { return &DamageTable{syncing: semaphore.NewWeighted(1)} }
-
-// Persist makes an unused table continue from what an earlier one has saved, if anything. From then on it calls save
-// after each change, which reports whether it has succeeded.
-func (l *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) {
-	l.change(func(s *tableState) {
-		if len(saved) > 0 {
-			err = json.Unmarshal(saved, s)
-		}
-		s.Chunks = slices.DeleteFunc(s.Chunks, func(c chunkName) bool { return !chunkPattern.MatchString(string(c)) })
-		maps.DeleteFunc(s.Findings, func(name string, e tableEntry) bool { return e.ID == "" || findingID(name) != e.ID })
-		l.save = save
-		l.saved, _ = json.Marshal(s) // texts always encode
-	})
-	return err
-}
-
-func (l *DamageTable) current() tableState {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	s := tableState{map[string]tableEntry{}, slices.Clone(l.state.Chunks)}
-	maps.Copy(s.Findings, l.state.Findings)
-	return s
-}
-
-func (l *DamageTable) change(f func(*tableState)) {
-	l.saving.Lock()
-	defer l.saving.Unlock()
-	s := l.current()
-	f(&s)
-	l.mu.Lock()
-	l.state = s
-	l.mu.Unlock()
-	text, _ := json.Marshal(s) // texts always encode
-	if l.save != nil && !bytes.Equal(text, l.saved) && l.save(text) {
-		l.saved = text
-	}
-}
-
-// Findings returns one finding for each damaged backup, by ID. It waits for no storage.
-func (l *DamageTable) Findings() (all []Finding) {
-	entries := l.current().Findings
-	for _, name := range slices.Sorted(maps.Keys(entries)) {
-		if e := entries[name]; !e.Obsolete {
-			all = append(all, e.Finding)
-		}
-	}
-	return slices.CompactFunc(all, func(a, b Finding) bool { return a.ID == b.ID })
-}
-
-// setResult replaces the earlier findings about a backup by one for loss, or by none if that is nil. earlier must be from
-// before the backup was read: a finding that has come since may be about newer damage.
-func (l *DamageTable) setResult(b Backup, loss error, earlier tableState) {
-	l.change(func(s *tableState) {
-		for name, e := range s.Findings {
-			if earlier.Findings[name].ID == b.ID {
-				e.Obsolete = true
-				s.Findings[name] = e
-				if e.Unstored {
-					delete(s.Findings, name)
-				}
-			}
-		}
-		if loss != nil {
-			s.Findings[findingName(b.ID)] = tableEntry{Finding: Finding{b.ID, b.Directory, b.Site, loss.Error()}, Unstored: true}
-		}
-	})
-}
-
-// forget drops the findings about a backup that has been removed.
-func (l *DamageTable) forget(id string) {
-	l.change(func(s *tableState) {
-		maps.DeleteFunc(s.Findings, func(_ string, e tableEntry) bool { return e.ID == id })
-	})
-}
-
-func findingName(id string) string { return findingsFolder + id + "." + randomHex(8) }
-
-// findingID returns the backup that an object is a finding about, or "" if it is none.
-func findingID(name string) string {
-	rest, inFolder := strings.CutPrefix(name, findingsFolder)
-	if id, _, ok := strings.Cut(rest, "."); ok && inFolder && IsID(id) {
-		return id
-	}
-	return ""
-}
-
 // UseDamageTable replaces the table of a repository that has not been used yet, by one that outlasts it.
-func (r *Repository) UseDamageTable(l *DamageTable) { r.table = l }
+func (r *Repository) UseDamageTable(t *DamageTable) { r.table = t }
 
 // ReadFindings brings the table up to date with what others have found, healed and removed. It changes nothing in the
 // repository, and sends one request if there is no damage.
@@ -290,6 +161,6 @@ func (in *inspection) record(ctx context.Context) {
 // condemn records that a backup cannot be restored whole.
 func (in *inspection) condemn(ctx context.Context, b Backup, loss error) {
 	in.record(ctx)
-	in.table.setResult(b, loss, in.earlier)
+	in.table.setResult(b.ID, in.earlier, Finding{b.ID, b.Directory, b.Site, loss.Error()})
 	in.record(ctx)
 }

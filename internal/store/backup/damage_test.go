@@ -21,7 +21,7 @@ func (n node) wantFindings(want ...string) {
 	n.must(n.ReadFindings(n.t.Context()))
 	var got []string
 	for _, f := range n.table.Findings() {
-		if f.IsOf("vms/db") && !f.IsOf("vms/web") {
+		if f.Directory == "vms/db" || f.Directory == "" && MayBeOf(f.ID, "vms/db") {
 			got = append(got, f.ID)
 		}
 	}

@@ -69,5 +69,5 @@
 //	work      create.go reuse.go settle.go read.go verify.go prune.go measure.go
 //	damage    damage.go
 //	lists     list.go
-//	objects   repository.go key.go chunk.go
+//	objects   repository.go key.go chunk.go damagetable.go
 package backup

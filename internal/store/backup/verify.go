@@ -96,7 +96,7 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 	}
 	for _, b := range backups {
 		if suspected[b.ID] && v.result.Damaged[b.ID] == "" {
-			r.table.setResult(b, nil, v.earlier)
+			r.table.setResult(b.ID, v.earlier)
 		}
 	}
 	v.record(ctx)
