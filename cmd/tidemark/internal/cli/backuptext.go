@@ -60,7 +60,7 @@ func omittedText(b api.Backup) string {
 
 func warnOfOmitted(c *cli, b api.Backup) {
 	if len(b.Omitted) > 0 {
-		c.Warn("the backup lacks images of its directory: it omits " + omittedText(b))
+		c.Warn("the backup lacks the images that it had to omit: " + omittedText(b))
 	}
 }
 
