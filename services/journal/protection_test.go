@@ -76,10 +76,13 @@ func TestSnapshotIsOverdueByItsAge(t *testing.T) {
 
 type versionedStorage struct{ backup.Storage }
 
+var _ backup.Bucket = versionedStorage{}
+
 func (versionedStorage) KeepsVersions(context.Context) bool { return true }
 
-func (s versionedStorage) ListArchived(ctx context.Context, prefix string, each func(string, bool)) error {
-	return s.List(ctx, prefix, func(name string) { each(name, false) })
+func (s versionedStorage) ListArchived(ctx context.Context, prefix string, each func(string, uint64, bool)) error {
+	const anySize = 1 << 10 // a wrong size only makes a backup read the object back
+	return s.List(ctx, prefix, func(name string) { each(name, anySize, false) })
 }
 
 func TestExpiryInAVersionedBucketNamesTheLifecycleRule(t *testing.T) {
