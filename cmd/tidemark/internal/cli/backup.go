@@ -178,10 +178,12 @@ func newBackupList(c *cli) *cobra.Command {
 	var request api.BackupListRequest
 	var all bool
 	cmd := repoCommand(c, &cobra.Command{
-		Use: "list [POOL|POOL/DIR|POOL/TREE/...]", Short: "List the backups in a repository, oldest first", Args: takes(0, 1),
+		Use: "list [POOL/DIR]", Short: "List the backups in a repository, oldest first", Args: takes(0, 1),
 		Long: `Lists the complete backups. TIME is that of the snapshot, DATA what a restore reads, and
 ADDED what the backup has added to the repository. SITE has made it. NOTES says whether
 it is known to be damaged, was frozen, or omits images. -o json also names its images.
+
+In place of a directory, give POOL for a whole pool, or POOL/TREE/... for a tree.
 
 A backup is unfinished while it is being made, and after a failure. Its data then stay in
 the repository for the next attempt, which removes it. One whose description is damaged
