@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"tidemark/deploy"
-	"tidemark/internal/host/freezer"
+	"tidemark/internal/freezer"
 )
 
 // TestFreezerUnit: it is where gateways and nodes ask, only they may, and it returns with what it has to thaw.

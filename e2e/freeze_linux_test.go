@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/freezer"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host/freezer"
 	"tidemark/internal/proto/api"
 )
 

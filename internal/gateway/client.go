@@ -25,12 +25,12 @@ import (
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host/freezer"
+	"tidemark/internal/freezer"
+	"tidemark/internal/loss"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/deviceproto"
-	"tidemark/internal/store/loss"
 )
 
 // TimeoutDefault is the default for how long a request waits for an owner.

@@ -10,11 +10,11 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/deviceproto"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/store/loss"
 )
 
 const (

@@ -10,11 +10,11 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/loss"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/store/loss"
 )
 
 const reasonOvertaken = "another writer has changed it after it was handed over"

@@ -11,9 +11,9 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/clientproto"
-	"tidemark/internal/store/loss"
 )
 
 // Directory is a handle on a link. Its methods may be called concurrently.

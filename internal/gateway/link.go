@@ -14,13 +14,13 @@ import (
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host/freezer"
+	"tidemark/internal/freezer"
+	"tidemark/internal/loss"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/deviceproto"
 	"tidemark/internal/proto/transport"
-	"tidemark/internal/store/loss"
 )
 
 // stage is a link's progress on its current connection. See the package comment.

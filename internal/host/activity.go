@@ -12,9 +12,9 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -262,7 +262,7 @@ func (a *activitySummary) describe(intent events.Event, position events.Position
 		a.name(e.Image, e.To)
 		return "image " + e.From + " renamed to " + e.To
 	case events.ImageResized:
-		return "image " + image + " resized to " + overview.Size(e.Size)
+		return "image " + image + " resized to " + quantity.Size(e.Size)
 	case events.ImageRemoved:
 		return "image " + image + " removed"
 	case events.SnapshotsCreated:

@@ -5,14 +5,14 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/host/backups"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
 
-func newBackups(d *Directory) *backups.Runner {
+func newBackups(d *Directory) *backup.Runner {
 	s := d.Service
-	return backups.NewRunner(backups.Config{
+	return backup.NewRunner(backup.Config{
 		Directory: d.Name, Site: s.Node.Site.Name, Node: s.Node.Name, Writer: s.Node.Site.UUID + "/" + string(d.ID),
 		SiteUUID: s.Node.Site.UUID, Wakeup: d.Wakeup, Disks: s.Bus.Disks(),
 		Repositories: s.Repositories, FS: s.FS, Folder: d.Folder(), Log: d.Log, Emit: d.EmitAbout, Busy: s.Scrubs.Busy,
@@ -20,9 +20,9 @@ func newBackups(d *Directory) *backups.Runner {
 }
 
 // AllowBackups lets backups and restores run on the owner's copy, until ctx ends or stop is called. The copy must be
-// complete, and have replayed its journal. primary is nil at a replica. For site, see [backups.Copy].SiteSchedules.
-func (c *Copy) AllowBackups(ctx context.Context, primary *backups.Primary, site func() map[string]events.TreeScheduleSet) (stop func()) {
-	return c.Dir.Backups.Attach(ctx, backups.Copy{Store: c.Store, Repairs: c.Repairs, Primary: primary, SiteSchedules: site})
+// complete, and have replayed its journal. primary is nil at a replica. For site, see [backup.Copy].SiteSchedules.
+func (c *Copy) AllowBackups(ctx context.Context, primary *backup.Primary, site func() map[string]events.TreeScheduleSet) (stop func()) {
+	return c.Dir.Backups.Attach(ctx, backup.Copy{Store: c.Store, Repairs: c.Repairs, Primary: primary, SiteSchedules: site})
 }
 
 // BackupHandlers returns the owner's handlers of [api.BackupCreate] and [api.BackupRestore].

@@ -3,7 +3,7 @@ package host
 import (
 	"context"
 
-	"tidemark/internal/host/compare"
+	"tidemark/internal/feature/scrub/compare"
 )
 
 // Compare compares the copy with the directory's other copies, as a step of a scrub. See [compare.Run].

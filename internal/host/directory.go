@@ -12,7 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/eventlog"
-	"tidemark/internal/host/backups"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -38,7 +38,7 @@ type Directory struct {
 	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
 	Wakeup *wait.Signal
 	// Backups runs the backups and restores, while the node has the owner's seat.
-	Backups *backups.Runner
+	Backups *backup.Runner
 
 	seat       events.SeatID
 	clonedFrom *events.Source

@@ -19,7 +19,7 @@
 //	              Service.WatchFiles           restore and report files that were deleted or replaced while open
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	              Copy.LeadScrubs              read and repair all copies of the site (package scrub)
-//	              Copy.AllowBackups            copy snapshots to a repository, and restore them (package backups)
+//	              Copy.AllowBackups            copy snapshots to a repository, and restore them (package backup)
 //	              Copy.Compare                 let the other copies vote on this one's blocks (package compare)
 //	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs

@@ -8,8 +8,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host/repair"
-	"tidemark/internal/host/scrub"
 	"tidemark/internal/nbd"
 	"tidemark/internal/store"
 )

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 )
 
@@ -243,7 +243,7 @@ func (hm *HistoryManager) Check(ctx context.Context, record Record) error {
 func (hm *HistoryManager) updateAlarm(r retention) {
 	was, d := hm.alarmed, hm.copy.Dir
 	hm.alarmed = r.alarmOn(was)
-	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.capacity()))
+	detail := fmt.Sprintf("the history takes %s of %s", quantity.Size(r.bytes()), quantity.Size(r.capacity()))
 	switch {
 	case hm.alarmed && !was:
 		d.Log.Warn("the oldest part of the history will be dropped for lack of space", "bytes", r.bytes(), "room", r.capacity())

@@ -11,8 +11,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host/backups"
-	"tidemark/internal/host/scrub"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -37,7 +37,7 @@ type Jobs struct {
 	// Scrubs lists and controls the scrubs. It may be nil.
 	Scrubs *scrub.Scrubber
 	// Backups lists and controls the backups, their restores and the clones that copy. It may be nil.
-	Backups *backups.Runner
+	Backups *backup.Runner
 	// Control executes a command on another job (pause, cancel, ...). It is already checked against the job's state.
 	Control func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
 	// Progress returns how many bytes of a job in the journal are done and left. ok is false before its work has begun.

@@ -14,8 +14,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host/repair"
-	"tidemark/internal/host/scrub"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"

@@ -4,9 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/repair"
-	"tidemark/internal/host/scrub"
 )
 
 func TestMissedScrubNamesABrokenLink(t *testing.T) {

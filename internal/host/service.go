@@ -14,9 +14,9 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
-	"tidemark/internal/host/backups"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host/repair"
-	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
@@ -39,7 +39,7 @@ type Service struct {
 	Links   *link.Links // to peers
 	Scrubs  *scrub.Node // shared with the process's other service, if it has one
 	// Repositories are the backup repositories of the process.
-	Repositories backups.Repositories
+	Repositories backup.Repositories
 	// Requests serves the requests about the directories.
 	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".

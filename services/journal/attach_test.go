@@ -25,8 +25,8 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 	"tidemark/internal/store"
-	"tidemark/internal/store/softlog"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/softlog"
 )
 
 // fullOwner has a gateway, and disks that refuse one use on demand.

@@ -8,13 +8,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/feature/backup/repo/bucket"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/store/backup"
-	"tidemark/internal/store/backup/bucket"
 )
 
 // restoreInHalves restores an image of two blocks from a trash, and calls between after the first.
@@ -95,14 +95,14 @@ func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image st
 func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {
 	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
 	wantNil(t, err)
-	_, err = backup.Init(t.Context(), folder, "password", backup.Settings{WorkFactor: 1})
+	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{WorkFactor: 1})
 	wantNil(t, err)
-	disk, access := &disk{}, &backups.Access{Storage: folder, Password: "password"}
+	disk, access := &disk{}, &backup.Access{Storage: folder, Password: "password"}
 	space := disk.space()
 	disk.free.Store(900)
 	r := newScheduleRig(t, func(r *scheduleRig) {
 		withSpace(t, r.at, space, nil)
-		r.repositories = backups.Repositories{"vault": backups.NewRepository("vault", func() (*backups.Access, error) { return access, nil })}
+		r.repositories = backup.Repositories{"vault": backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil })}
 	})
 	r.put("a", 0, 1)
 	r.snap("", "s")

@@ -13,8 +13,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/freezer"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host/freezer"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"

@@ -7,16 +7,16 @@ import (
 	"testing"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/feature/backup/repo/bucket"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/store/backup"
-	"tidemark/internal/store/backup/bucket"
 )
 
 // smallStorage has room for eight objects, however small.
 type smallStorage struct {
-	backup.Storage
+	repo.Storage
 	mu   sync.Mutex
 	held map[string]bool
 }
@@ -41,11 +41,11 @@ func (s *smallStorage) Delete(ctx context.Context, name string) error {
 func TestOversizedBackupGivesItsSpaceBack(t *testing.T) {
 	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
 	wantNil(t, err)
-	_, err = backup.Init(t.Context(), folder, "password", backup.Settings{ChunkBytes: 4096, WorkFactor: 1})
+	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{ChunkBytes: 4096, WorkFactor: 1})
 	wantNil(t, err)
 	small := &smallStorage{Storage: folder, held: map[string]bool{}}
 	r := backupRig{storage: &unsteadyStorage{Storage: small}}
-	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backups.Repositories{"vault": r.repository("vault")} })
+	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backup.Repositories{"vault": r.repository("vault")} })
 	fails := func(want fault.Code) {
 		t.Helper()
 		r.do(api.BackupCreate, api.BackupRequest{Repo: "vault"})

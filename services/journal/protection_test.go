@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/store/backup"
 )
 
 func TestRemovedBackupProtectsNothing(t *testing.T) {
@@ -74,9 +74,9 @@ func TestSnapshotIsOverdueByItsAge(t *testing.T) {
 	r.overdue("no snapshot of its last two times")
 }
 
-type versionedStorage struct{ backup.Storage }
+type versionedStorage struct{ repo.Storage }
 
-var _ backup.Bucket = versionedStorage{}
+var _ repo.Bucket = versionedStorage{}
 
 func (versionedStorage) KeepsVersions(context.Context) bool { return true }
 
@@ -88,8 +88,8 @@ func (s versionedStorage) ListArchived(ctx context.Context, prefix string, each 
 func TestExpiryInAVersionedBucketNamesTheLifecycleRule(t *testing.T) {
 	r := newBackupRig(t, 1)
 	r.stop()
-	access := &backups.Access{Storage: versionedStorage{r.storage}, Password: "password"}
-	r.repositories = backups.Repositories{"vault": backups.NewRepository("vault", func() (*backups.Access, error) { return access, nil })}
+	access := &backup.Access{Storage: versionedStorage{r.storage}, Password: "password"}
+	r.repositories = backup.Repositories{"vault": backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil })}
 	r.open()
 	r.roundsAt("2026-05-01 11:00")
 	r.awaitBackups("h-20260501T110000Z")

@@ -14,16 +14,16 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/feature/backup/repo/bucket"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/store/backup"
-	"tidemark/internal/store/backup/bucket"
 )
 
 // unsteadyStorage is a folder whose reads a test can make fail, and whose writes it can hold up.
 type unsteadyStorage struct {
-	backup.Storage
+	repo.Storage
 	gone, stalled atomic.Bool
 	slow          atomic.Bool  // reads of chunks are held up
 	refused       atomic.Value // the folders in which writes fail, as a []string
@@ -63,26 +63,26 @@ func (s *unsteadyStorage) Put(ctx context.Context, name string, data []byte) err
 type backupRig struct {
 	*scheduleRig
 	storage *unsteadyStorage
-	vault   *backups.Repository
+	vault   *backup.Repository
 }
 
 func newBackupRig(t *testing.T, keepBackups uint32) backupRig {
 	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
 	wantNil(t, err)
-	_, err = backup.Init(t.Context(), folder, "password", backup.Settings{ChunkBytes: 4096, WorkFactor: 1})
+	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{ChunkBytes: 4096, WorkFactor: 1})
 	wantNil(t, err)
 	r := backupRig{storage: &unsteadyStorage{Storage: folder}}
 	r.vault = r.repository("vault")
-	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backups.Repositories{"vault": r.vault} })
+	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backup.Repositories{"vault": r.vault} })
 	r.change(0)
 	r.do(api.ScheduleCreate, backingUp(keepBackups))
 	return r
 }
 
 // repository returns the rig's storage under a name.
-func (r backupRig) repository(name string) *backups.Repository {
-	return backups.NewRepository(name, sync.OnceValues(func() (*backups.Access, error) {
-		return &backups.Access{Storage: r.storage, Password: "password"}, nil
+func (r backupRig) repository(name string) *backup.Repository {
+	return backup.NewRepository(name, sync.OnceValues(func() (*backup.Access, error) {
+		return &backup.Access{Storage: r.storage, Password: "password"}, nil
 	}))
 }
 
@@ -295,7 +295,7 @@ func TestTwoSchedulesOfOneName(t *testing.T) {
 	r.awaitBackups("h-20260501T110000Z")
 	own := &events.TreeScheduleSet{Pool: "vms", Path: "/prod", Name: "h", OfDirectory: true, At: 1, Settings: backingUp(0).Settings}
 	own.Settings.Backup.Repo = "own"
-	backsUpTo := func(want string, repositories backups.Repositories) {
+	backsUpTo := func(want string, repositories backup.Repositories) {
 		t.Helper()
 		r.stop()
 		r.repositories = repositories
@@ -306,8 +306,8 @@ func TestTwoSchedulesOfOneName(t *testing.T) {
 			return len(last) == 1 && last[0].Repo == want && last[0].ID != "" && last[0].Error == ""
 		})
 	}
-	backsUpTo("own", backups.Repositories{"own": r.repository("own")})
-	backsUpTo("vault", backups.Repositories{"own": r.repository("own"), "vault": r.vault})
+	backsUpTo("own", backup.Repositories{"own": r.repository("own")})
+	backsUpTo("vault", backup.Repositories{"own": r.repository("own"), "vault": r.vault})
 }
 
 func TestImageGoesWithTheSnapshotsOfItsBackups(t *testing.T) {

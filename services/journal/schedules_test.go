@@ -9,9 +9,9 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
-	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -22,7 +22,7 @@ import (
 type scheduleRig struct {
 	*jobRig
 	clock        atomic.Int64
-	repositories backups.Repositories
+	repositories backup.Repositories
 }
 
 func newScheduleRig(t *testing.T, prepare ...func(*scheduleRig)) *scheduleRig {

@@ -17,10 +17,10 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/scrub"
+	"tidemark/internal/freezer"
 	"tidemark/internal/host"
-	"tidemark/internal/host/backups"
-	"tidemark/internal/host/freezer"
-	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -53,7 +53,7 @@ type Deps struct {
 	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
 	Scrubs *scrub.Node
 	// Repositories are the backup repositories of the process. It may be nil.
-	Repositories backups.Repositories
+	Repositories backup.Repositories
 	// Freezer freezes the users of images on this host, for the node's own NBD clients. It may be nil.
 	Freezer freezer.Func
 	// Settings configures group commit; the zero value is [DefaultSettings].

@@ -14,9 +14,9 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host"
-	"tidemark/internal/host/backups"
-	"tidemark/internal/host/scrub"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/nbd"
@@ -48,7 +48,7 @@ type Deps struct {
 	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
 	Scrubs *scrub.Node
 	// Repositories are the backup repositories of the process. It may be nil.
-	Repositories backups.Repositories
+	Repositories backup.Repositories
 	// Lost gives access to the node's NATS replicas of journals that have lost messages. It is nil if there are none.
 	Lost LostJournals
 	// Timeouts are the time limits; the zero value means [DefaultTimeouts].

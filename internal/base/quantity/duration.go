@@ -60,3 +60,8 @@ func unitOfTime(name string) (time.Duration, bool) {
 	}
 	return 0, false
 }
+
+// Seconds formats a duration given in seconds.
+func Seconds(s float64) string {
+	return time.Duration(s * float64(time.Second)).Round(100 * time.Millisecond).String()
+}

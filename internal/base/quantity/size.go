@@ -1,4 +1,4 @@
-// Package quantity parses sizes, rates and durations in the forms that users type.
+// Package quantity parses sizes, rates and durations in the forms that users type, and prints them.
 package quantity
 
 import (
@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"strconv"
 	"strings"
 )
 
@@ -109,4 +110,19 @@ func ParseRate(text string) (uint64, error) {
 func IsSizeUnit(word string) bool {
 	_, ok := unitShift(strings.ToUpper(word))
 	return ok && len(word) == len("GiB")
+}
+
+// Size formats a number of bytes. Whole units have no fraction.
+func Size(n uint64) string {
+	shift, unit := 0, "B"
+	for i := range len(SizeUnits) {
+		if n>>(10*(i+1)) == 0 {
+			break
+		}
+		shift, unit = 10*(i+1), SizeUnits[i:i+1]+"iB"
+	}
+	if n%(1<<shift) == 0 {
+		return strconv.FormatUint(n>>shift, 10) + unit
+	}
+	return strconv.FormatFloat(float64(n)/float64(uint64(1)<<shift), 'f', 1, 64) + unit
 }

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 )
 
@@ -63,7 +63,7 @@ func (r Repaired) String() string {
 	if r.Source == "" {
 		return blocks + " of further images repaired"
 	}
-	return fmt.Sprintf("%s of %s repaired from %s, within %s at %d", blocks, cmp.Or(r.Image, "a removed image"), r.Source, overview.Size(r.Length), r.Offset)
+	return fmt.Sprintf("%s of %s repaired from %s, within %s at %d", blocks, cmp.Or(r.Image, "a removed image"), r.Source, quantity.Size(r.Length), r.Offset)
 }
 
 // announcer turns repairs into events, so that a burst takes only a few.
@@ -121,7 +121,7 @@ func (a *announcer) reportUnreadable(before map[string]bool, ranges []api.Unread
 	for _, u := range ranges {
 		if !now[u.Image] && !before[u.Image] {
 			a.log.Error("an image cannot be read", "image", u.Image, "offset", u.Offset, "length", u.Length, "cause", u.Cause)
-			a.emit(u.Image, events.ReadFailed, fmt.Sprintf("%s at %d: %s", overview.Size(u.Length), u.Offset, u.Cause), nil)
+			a.emit(u.Image, events.ReadFailed, fmt.Sprintf("%s at %d: %s", quantity.Size(u.Length), u.Offset, u.Cause), nil)
 		}
 		now[u.Image] = true
 	}

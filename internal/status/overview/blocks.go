@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -100,7 +101,7 @@ func UnreadableText(u api.Unreadable, places int) string {
 	if u.Trash {
 		others = append(others, "the trash")
 	}
-	text := fmt.Sprintf("image %s cannot be read at %d (%s)", cmp.Or(u.Image, "(removed)"), u.Offset, Size(u.Length))
+	text := fmt.Sprintf("image %s cannot be read at %d (%s)", cmp.Or(u.Image, "(removed)"), u.Offset, quantity.Size(u.Length))
 	switch shown := strings.Join(others, " and "); {
 	case shown != "" && u.NotInImage:
 		text += " in " + shown

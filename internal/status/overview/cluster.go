@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -153,7 +154,7 @@ func (row Row) clientWarnings() (found []Warning) {
 	if r := row.Recovery; r != nil {
 		found = append(found, row.warning(condition.ClientAwaited, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", row.Directory),
 			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
-			Seconds(r.SecondsLeft), Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
+			quantity.Seconds(r.SecondsLeft), quantity.Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
 	}
 	var order []absence
 	alike := map[absence][]api.KnownClient{}
@@ -227,7 +228,7 @@ func describeClients(clients []api.KnownClient) string {
 	for i, c := range clients {
 		var facts []string
 		if c.SecondsAway > 0 {
-			facts = append(facts, "away for "+Seconds(math.Ceil(c.SecondsAway)))
+			facts = append(facts, "away for "+quantity.Seconds(math.Ceil(c.SecondsAway)))
 		}
 		if c.Gap != nil {
 			facts = append(facts, "the journal may lack its "+GapText(c.Gap))

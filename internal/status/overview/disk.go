@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -70,7 +71,7 @@ func (r Reports) diskWarnings() (found []Warning) {
 			state = "will be full in " + FullInText(d)
 		}
 		found = append(found, Warn(condition.DiskFilling, node,
-			fmt.Sprintf("its disk %s: %s of %s are free, and writes stop at %s", state, Size(d.FreeBytes), Size(d.TotalBytes), Size(d.ReserveBytes)),
+			fmt.Sprintf("its disk %s: %s of %s are free, and writes stop at %s", state, quantity.Size(d.FreeBytes), quantity.Size(d.TotalBytes), quantity.Size(d.ReserveBytes)),
 			"enlarge it, or see what can be removed: "+hints.Command("df")))
 	}
 	return found
@@ -79,7 +80,7 @@ func (r Reports) diskWarnings() (found []Warning) {
 // FullInText formats when a disk will refuse writes, no more exactly than that is known. It is empty without a forecast.
 func FullInText(d api.Disk) string {
 	const minute, hour, day = 60, 60 * 60, 24 * 60 * 60
-	rate := " at " + Size(uint64(d.Growth)) + "/s"
+	rate := " at " + quantity.Size(uint64(d.Growth)) + "/s"
 	switch {
 	case d.FreeBytes < d.ReserveBytes:
 		return "now"

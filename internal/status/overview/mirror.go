@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -114,7 +115,7 @@ func SettingsText(d api.Directory) string {
 		all = append(all, "resyncs by itself")
 	}
 	if d.Retain > 0 {
-		all = append(all, "retains "+Seconds(d.Retain))
+		all = append(all, "retains "+quantity.Seconds(d.Retain))
 	}
 	if d.WhenAway != "" {
 		all = append(all, synchronySetting(d))

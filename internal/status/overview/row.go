@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -113,11 +114,11 @@ func (row Row) Warnings() []Warning {
 	}
 	if row.Lag.Seconds > row.LagAllowed() && row.Lag.SilentFor == 0 && row.Outage == nil && row.FullDisk == "" && row.Place == 0 && !row.isPaused() {
 		found = append(found, row.warning(condition.ReplicaLagging, hints.Command("mirror", "status", row.Directory),
-			"lagging: %s behind its primary (%s)", Seconds(row.Lag.Seconds), LagText(row.Lag)))
+			"lagging: %s behind its primary (%s)", quantity.Seconds(row.Lag.Seconds), LagText(row.Lag)))
 	}
 	if row.BytesLimit > 0 && row.Bytes > row.BytesLimit/10*9 {
 		found = append(found, row.warning(condition.JournalNearlyFull, "see which client it waits for: "+hints.Command("journal", "status", row.Directory),
-			"its journal is almost full: %s of %s", Size(row.Bytes), Size(row.BytesLimit)))
+			"its journal is almost full: %s of %s", quantity.Size(row.Bytes), quantity.Size(row.BytesLimit)))
 	}
 	if row.HistoryNearlyFull {
 		found = append(found, row.warning(condition.HistoryNearlyFull, "give it more space, or keep less; see what it takes: "+hints.Command("history", row.Directory),

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -17,7 +18,7 @@ func SnapshotAgeText(s api.Schedule) string {
 	if s.Snapshots == 0 {
 		return "none"
 	}
-	return Seconds(math.Round(s.AgeSeconds)) + " ago"
+	return quantity.Seconds(math.Round(s.AgeSeconds)) + " ago"
 }
 
 // scheduleWarnings reports the schedules that cannot take a snapshot, all in one warning.
@@ -36,7 +37,7 @@ func BackupAgeText(b api.LastBackup) string {
 	if b.ID == "" {
 		return "none"
 	}
-	return Seconds(math.Round(b.AgeSeconds)) + " ago"
+	return quantity.Seconds(math.Round(b.AgeSeconds)) + " ago"
 }
 
 // backupWarnings reports the schedules whose backups fail, all in one warning.

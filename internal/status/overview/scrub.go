@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -15,7 +16,7 @@ import (
 
 // ScrubText sums up the result of a scrub.
 func ScrubText(r *api.ScrubResult) string {
-	text := fmt.Sprintf("%s checked, %d blocks repaired, %d damaged", Size(r.CheckedBytes), r.RepairedBlocks, r.DamagedBlocks)
+	text := fmt.Sprintf("%s checked, %d blocks repaired, %d damaged", quantity.Size(r.CheckedBytes), r.RepairedBlocks, r.DamagedBlocks)
 	if r.DifferingBlocks > 0 {
 		text += fmt.Sprintf(", %d differing", r.DifferingBlocks)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -118,7 +119,7 @@ func (c sharedCause) warning(rows []Row, m Map, now time.Time) Warning {
 			"promote it at the site that is to take writes"+Or+"take them here: "+m.commandsAt("", rows, "mirror", "promote"))
 	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
-		return Warn(c.condition(), site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), Seconds(worst.Seconds), LagText(worst)),
+		return Warn(c.condition(), site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), quantity.Seconds(worst.Seconds), LagText(worst)),
 			"check the link to "+site+", and its disk")
 	default:
 		return Warn(c.condition(), "pool "+c.of, "mirrored, but no replica follows "+directoryNames(rows), m.replicaHint(c.of, rows))

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -60,7 +61,7 @@ func fullStream(s api.FullStream) Warning {
 		remedy = "start the notifier service of a node"
 	}
 	return Warn(condition.ControlStreamFull, s.Stream,
-		fmt.Sprintf("the stream holds %s of its %s, and is not compacted: %s", Size(s.Bytes), Size(s.MaxBytes), s.Reason), remedy)
+		fmt.Sprintf("the stream holds %s of its %s, and is not compacted: %s", quantity.Size(s.Bytes), quantity.Size(s.MaxBytes), s.Reason), remedy)
 }
 
 // unequalTimeouts reports nodes that disagree on the failure timeout. Such nodes are not rejected, so that the timeout
@@ -185,7 +186,7 @@ func (r Reports) softWarnings() (found []Warning) {
 				"restore it"+Or+"to give its writes up: "+away).In(l.Name, ""))
 		case l.Writes > 0:
 			found = append(found, Warn(condition.WritesStranded,
-				what, fmt.Sprintf("the soft master at node %s cannot deliver what only it has (%s, writes: %d): %s", l.Node, Size(l.Bytes), l.Writes, l.Error),
+				what, fmt.Sprintf("the soft master at node %s cannot deliver what only it has (%s, writes: %d): %s", l.Node, quantity.Size(l.Bytes), l.Writes, l.Error),
 				"have the directory open as a primary, within that node's reach"+Or+"to give them up: "+away).In(l.Name, ""))
 		}
 	}

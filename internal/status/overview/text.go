@@ -12,29 +12,6 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// SizeUnits are the units of a size above the byte, each 1024 times the one before.
-const SizeUnits = quantity.SizeUnits
-
-// Size formats a number of bytes. Whole units have no fraction.
-func Size(n uint64) string {
-	shift, unit := 0, "B"
-	for i := range len(SizeUnits) {
-		if n>>(10*(i+1)) == 0 {
-			break
-		}
-		shift, unit = 10*(i+1), SizeUnits[i:i+1]+"iB"
-	}
-	if n%(1<<shift) == 0 {
-		return strconv.FormatUint(n>>shift, 10) + unit
-	}
-	return strconv.FormatFloat(float64(n)/float64(uint64(1)<<shift), 'f', 1, 64) + unit
-}
-
-// Seconds formats a duration given in seconds.
-func Seconds(s float64) string {
-	return time.Duration(s * float64(time.Second)).Round(100 * time.Millisecond).String()
-}
-
 // Entries formats a number of entries.
 func Entries(n uint64) string {
 	if n == 1 {
@@ -48,7 +25,7 @@ func LagText(l api.Lag) string {
 	if l.Entries == 0 {
 		return "0"
 	}
-	line := Entries(l.Entries) + ", " + Size(l.Bytes)
+	line := Entries(l.Entries) + ", " + quantity.Size(l.Bytes)
 	if l.Left > 0 {
 		line += pace(l.Rate, l.Left)
 	}
@@ -58,7 +35,7 @@ func LagText(l api.Lag) string {
 // pace formats a rate and the remaining time.
 func pace(rate, left float64) (text string) {
 	if rate >= 1 {
-		text = ", " + Size(uint64(rate)) + "/s"
+		text = ", " + quantity.Size(uint64(rate)) + "/s"
 	}
 	if left > 0 {
 		text += ", " + time.Duration(left*float64(time.Second)).Round(time.Second).String() + " left"
@@ -71,9 +48,9 @@ func ProgressText(p *rpc.Progress) string {
 	if p == nil {
 		return "not begun"
 	}
-	line := fmt.Sprintf("%d of %d objects, %s", p.Objects, p.ObjectsTotal, Size(p.Bytes))
+	line := fmt.Sprintf("%d of %d objects, %s", p.Objects, p.ObjectsTotal, quantity.Size(p.Bytes))
 	if p.BytesTotal > 0 {
-		line += " of " + Size(p.BytesTotal)
+		line += " of " + quantity.Size(p.BytesTotal)
 	}
 	return line + pace(p.Rate, p.SecondsLeft)
 }

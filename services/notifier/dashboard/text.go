@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 
 	"tidemark/events"
-	"tidemark/internal/status/overview"
+	"tidemark/internal/base/quantity"
 )
 
 // Timestamp is a time and its age.
@@ -50,8 +50,8 @@ const none = "–"
 
 // size formats a number of bytes like the commands do, with a space before the unit.
 func size(n uint64) string {
-	text := overview.Size(n)
-	unit := strings.IndexAny(text, overview.SizeUnits+"B")
+	text := quantity.Size(n)
+	unit := strings.IndexAny(text, quantity.SizeUnits+"B")
 	return text[:unit] + " " + text[unit:]
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -78,7 +79,7 @@ func (l Loss) String() string {
 		return "forced: gives up what the other site has logged and this one has not; how much is not known here"
 	}
 	return fmt.Sprintf("forced: gives up %s (%s, %s) that site %s had logged when last heard %s ago",
-		overview.Entries(l.Entries), overview.Size(l.Bytes), overview.Seconds(l.Seconds), l.Site, overview.Seconds(l.Heard))
+		overview.Entries(l.Entries), quantity.Size(l.Bytes), quantity.Seconds(l.Seconds), l.Site, quantity.Seconds(l.Heard))
 }
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is

@@ -14,11 +14,11 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/status/overview"
-	"tidemark/internal/store/backup"
 )
 
 func newBackup(c *cli) *cobra.Command {
@@ -63,7 +63,7 @@ func bandwidthFlag(cmd *cobra.Command, bandwidth *uint64) {
 }
 
 func newBackupInit(c *cli) *cobra.Command {
-	chunk := flagvalue.Size(backup.ChunkBytesDefault)
+	chunk := flagvalue.Size(repo.ChunkBytesDefault)
 	cmd := repoCommand(c, &cobra.Command{
 		Use: "init", Short: "Create a repository", Args: takes(0, 0),
 		Long: `Creates a repository, and its folder or bucket if that is missing. No other command
@@ -77,7 +77,7 @@ does. Keep its password somewhere else too: without it no backup can be read.`,
 			c.Warn(versionedNote)
 		}
 		return c.Show(repo, func(t *term.Table) {
-			t.Line(fmt.Sprintf("created repository %s, with chunks of %s", repo.Repo, overview.Size(repo.ChunkBytes)))
+			t.Line(fmt.Sprintf("created repository %s, with chunks of %s", repo.Repo, quantity.Size(repo.ChunkBytes)))
 		})
 	})
 	cmd.Flags().Var(&chunk, "chunk-size", "size of the pieces in which images are stored: a power of two from 4KiB to 16MiB")
@@ -195,7 +195,7 @@ is unreadable.`,
 			return err
 		}
 		backups = slices.DeleteFunc(backups, func(b api.Backup) bool {
-			hidden := !all && b.State != string(backup.Complete)
+			hidden := !all && b.State != string(repo.Complete)
 			if hidden {
 				c.Warn(fmt.Sprintf("backup %s is %s", b.ID, b.State))
 			}
@@ -252,7 +252,7 @@ with 1 if there are any.`,
 
 // prepareRestore creates the pool and the directory of a restore, once it is certain that there is something to restore.
 func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestoreRequest, name events.DirectoryName) error {
-	if !backup.IsID(request.ID) {
+	if !repo.IsID(request.ID) {
 		return fault.New(fault.NotFound, "there is no backup %.60q: `%s` shows the IDs", request.ID, hints.Command("backup", "list", "--repo", r.name))
 	}
 	found, err := callRepo[[]api.Backup](ctx, r, api.RepoList, api.BackupListRequest{ID: request.ID})
@@ -314,7 +314,7 @@ The node goes on if this command is interrupted, and reports damage as an event.
 			for _, d := range result.Damaged {
 				t.Line(d.ID + " is damaged: " + term.OneLine(d.Cause))
 			}
-			t.Line(fmt.Sprintf("backups: %d, damaged: %d, checked: %s", result.Backups, len(result.Damaged), overview.Size(result.CheckedBytes)))
+			t.Line(fmt.Sprintf("backups: %d, damaged: %d, checked: %s", result.Backups, len(result.Damaged), quantity.Size(result.CheckedBytes)))
 		})
 		if result.Unrecorded != "" {
 			c.Warn("only the node that has verified knows the result, because it cannot be recorded in the repository: " + result.Unrecorded)
@@ -323,7 +323,7 @@ The node goes on if this command is interrupted, and reports damage as an event.
 			return err
 		}
 		if result.Archived {
-			return fault.New(fault.Corrupt, "repository %s has backups whose objects are %w", r.name, backup.ErrArchived)
+			return fault.New(fault.Corrupt, "repository %s has backups whose objects are %w", r.name, repo.ErrArchived)
 		}
 		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: make a new backup, and verify again; `backup restore --salvage` restores what is left of those that stay damaged", r.name, result.Damaged[0].ID)
 	})

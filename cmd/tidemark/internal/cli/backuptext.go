@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/status/overview"
-	"tidemark/internal/store/backup"
 )
 
 const versionedNote = "the bucket is versioned, so deleting frees no space: a lifecycle rule must expire its noncurrent versions"
@@ -25,11 +25,11 @@ func backupRows(t *term.Table, states bool, backups ...api.Backup) {
 	}
 	row("ID", "DIRECTORY", "TIME", "POSITION", "DATA", "ADDED", "LABEL", "STATE", "SITE", "NOTES")
 	for _, b := range backups {
-		data := overview.Size(b.Bytes)
-		if b.State != string(backup.Complete) && b.Bytes == 0 { // it is not known
+		data := quantity.Size(b.Bytes)
+		if b.State != string(repo.Complete) && b.Bytes == 0 { // it is not known
 			data = ""
 		}
-		row(b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, data, overview.Size(b.StoredBytes), b.Label, b.State, b.Site, backupNotes(b))
+		row(b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, data, quantity.Size(b.StoredBytes), b.Label, b.State, b.Site, backupNotes(b))
 	}
 }
 

@@ -85,7 +85,7 @@ func clientRows(t *term.Table, all []api.KnownClient) {
 	for _, k := range all {
 		var away, committed string
 		if k.SecondsAway > 0 {
-			away = overview.Seconds(k.SecondsAway)
+			away = quantity.Seconds(k.SecondsAway)
 		}
 		if k.LastCommitted != 0 {
 			committed = k.LastCommitted.String()

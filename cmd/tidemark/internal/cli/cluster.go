@@ -19,6 +19,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/quorum"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
@@ -148,7 +149,7 @@ func undeliveredText(l api.SoftLog) string {
 	if l.Unknown {
 		text = "not known at " + l.Node
 	} else if l.Writes > 0 {
-		text = fmt.Sprintf("%s at %s, writes: %d", overview.Size(l.Bytes), l.Node, l.Writes)
+		text = fmt.Sprintf("%s at %s, writes: %d", quantity.Size(l.Bytes), l.Node, l.Writes)
 	}
 	if l.Refused > 0 {
 		text += fmt.Sprintf("; refused and kept: %d", l.Refused)
@@ -186,7 +187,7 @@ func clusterRows(t *term.Table, c api.Cluster) {
 			notes = append(notes, "owner")
 		}
 		if m.Age != nil {
-			notes = append(notes, overview.Seconds(*m.Age)+" old")
+			notes = append(notes, quantity.Seconds(*m.Age)+" old")
 		}
 		if m.Leaving {
 			notes = append(notes, "to be replaced")

@@ -13,6 +13,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -121,7 +122,7 @@ func usageRows(t *term.Table, u overview.Usage, detailed bool) {
 			continue
 		}
 		percent := 100 * float64(n.FreeBytes) / float64(n.TotalBytes)
-		t.Row(n.Node, overview.Size(n.TotalBytes), overview.Size(n.FreeBytes), fmt.Sprintf("%.0f%%", percent), overview.FullInText(n.Disk))
+		t.Row(n.Node, quantity.Size(n.TotalBytes), quantity.Size(n.FreeBytes), fmt.Sprintf("%.0f%%", percent), overview.FullInText(n.Disk))
 	}
 	if !slices.ContainsFunc(u.Nodes, func(n overview.NodeUsage) bool { return n.UsedBytes > 0 }) {
 		return // zeroes would say that nothing is stored
@@ -157,7 +158,7 @@ func leftoverRows(t *term.Table, nodes []overview.NodeUsage) {
 	t.Row("NODE", "TOTAL", "LEFT OVER")
 	for _, n := range nodes {
 		for _, path := range slices.Sorted(maps.Keys(n.Leftovers)) {
-			t.Row(n.Node, overview.Size(n.Leftovers[path]), path)
+			t.Row(n.Node, quantity.Size(n.Leftovers[path]), path)
 		}
 	}
 }
@@ -165,7 +166,7 @@ func leftoverRows(t *term.Table, nodes []overview.NodeUsage) {
 func spaceRow(t *term.Table, name string, s api.Space) {
 	cells := []any{name}
 	for _, bytes := range []uint64{s.UsedBytes, s.ImageBytes, s.SnapshotBytes, s.HistoryBytes, s.MarkBytes, s.TrashBytes, s.JournalBytes, s.OtherBytes} {
-		cells = append(cells, overview.Size(bytes))
+		cells = append(cells, quantity.Size(bytes))
 	}
 	t.Row(cells...)
 }
@@ -175,7 +176,7 @@ func directoryUsageRows(t *term.Table, d overview.DirectoryUsage) {
 	t.Gap()
 	t.Row("COPY", "NODE", "TOTAL", "SHARED", "FOLDER")
 	for _, c := range d.Copies {
-		t.Row(c.Kind, c.Node, overview.Size(c.UsedBytes), overview.Size(c.SharedBytes), c.Folder)
+		t.Row(c.Kind, c.Node, quantity.Size(c.UsedBytes), quantity.Size(c.SharedBytes), c.Folder)
 	}
 	if len(d.Items) == 0 {
 		return
@@ -183,7 +184,7 @@ func directoryUsageRows(t *term.Table, d overview.DirectoryUsage) {
 	t.Gap()
 	t.Row("KIND", "NAME", "REMOVING IT FREES")
 	for _, item := range d.Items {
-		frees := overview.Size(item.FreesBytes)
+		frees := quantity.Size(item.FreesBytes)
 		if item.Clones > 0 {
 			frees = fmt.Sprintf("nothing while it has clones (%d)", item.Clones)
 		}

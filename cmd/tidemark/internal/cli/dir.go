@@ -10,6 +10,7 @@ import (
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -189,9 +190,9 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("applied:", status.Applied.Position)
 		t.Row("committed:", status.Committed.Position)
 		t.Row("durability:", status.Durability)
-		t.Row("journal:", status.Stream, overview.Size(status.Bytes)+" of "+overview.Size(status.BytesLimit))
+		t.Row("journal:", status.Stream, quantity.Size(status.Bytes)+" of "+quantity.Size(status.BytesLimit))
 		for _, client := range status.Clients {
-			t.Row("client:", client.ID, overview.ClientStateText(client.State, client.SilentFor), client.Position, overview.Size(client.Bytes)+" behind")
+			t.Row("client:", client.ID, overview.ClientStateText(client.State, client.SilentFor), client.Position, quantity.Size(client.Bytes)+" behind")
 		}
 	})
 }

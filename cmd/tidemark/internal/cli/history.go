@@ -15,10 +15,10 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/status/overview"
 )
 
 func newHistory(c *cli) *cobra.Command {
@@ -130,20 +130,20 @@ func historyRows(t *term.Table, history api.RetainedHistory) {
 	}
 	if history.CapacitySeconds > 0 {
 		const day = 24 * 60 * 60
-		if capacity = overview.Seconds(history.CapacitySeconds); history.CapacitySeconds > 3*day {
+		if capacity = quantity.Seconds(history.CapacitySeconds); history.CapacitySeconds > 3*day {
 			capacity = fmt.Sprintf("%.0f days", history.CapacitySeconds/day)
 		}
-		capacity += " at today's " + overview.Size(uint64(history.Rate)) + "/s"
+		capacity += " at today's " + quantity.Size(uint64(history.Rate)) + "/s"
 	}
-	takes := overview.Size(history.Bytes)
+	takes := quantity.Size(history.Bytes)
 	switch {
 	case history.KeepBytes > 0 && history.MarkBytes > 0: // the limit does not count marks
 		takes += fmt.Sprintf(": %s for marks, and %s of %s",
-			overview.Size(history.MarkBytes), overview.Size(history.Bytes-history.MarkBytes), overview.Size(history.KeepBytes))
+			quantity.Size(history.MarkBytes), quantity.Size(history.Bytes-history.MarkBytes), quantity.Size(history.KeepBytes))
 	case history.KeepBytes > 0:
-		takes += " of " + overview.Size(history.KeepBytes)
+		takes += " of " + quantity.Size(history.KeepBytes)
 	case history.MarkBytes > 0:
-		takes += ", of which marks hold " + overview.Size(history.MarkBytes)
+		takes += ", of which marks hold " + quantity.Size(history.MarkBytes)
 	}
 	t.Row("directory:", history.Name)
 	t.Row("keep:", cmp.Or(settingText(history.KeepSeconds), "off"))
@@ -191,13 +191,13 @@ func aroundRows(t *term.Table, around api.Activity) {
 	case 1:
 		step = "this second"
 	default:
-		step = "these " + overview.Seconds(around.StepSeconds)
+		step = "these " + quantity.Seconds(around.StepSeconds)
 	}
 	var lines []api.Operation
 	for _, m := range around.Minutes {
-		what := fmt.Sprintf("writes in %s: %d, %s", step, m.Writes, overview.Size(m.Bytes))
+		what := fmt.Sprintf("writes in %s: %d, %s", step, m.Writes, quantity.Size(m.Bytes))
 		if m.Discarded > 0 {
-			what += "; " + overview.Size(m.Discarded) + " discarded or zeroed"
+			what += "; " + quantity.Size(m.Discarded) + " discarded or zeroed"
 		}
 		lines = append(lines, api.Operation{ResolvedPoint: api.ResolvedPoint{Time: m.Time}, Before: m.Before, What: what})
 	}

@@ -19,6 +19,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -97,10 +98,10 @@ func newImageInfo(c *cli) *cobra.Command {
 				t.Row("image:", image.Name)
 				t.Row("id:", image.ID)
 				t.Row("uuid:", image.UUID)
-				t.Row("size:", overview.Size(image.Size))
-				t.Row("object size:", overview.Size(image.ObjectSize))
+				t.Row("size:", quantity.Size(image.Size))
+				t.Row("object size:", quantity.Size(image.ObjectSize))
 				t.Row("objects with data:", image.Objects)
-				t.Row("used here:", overview.Size(image.UsedBytes))
+				t.Row("used here:", quantity.Size(image.UsedBytes))
 				t.Row("access:", accessTo(image))
 				t.Row("names:", strings.Join(image.Names, ", "))
 				t.Row("features:", strings.Join(image.Features, ", "))
@@ -167,7 +168,7 @@ has taken for itself go with it.`,
 func imageRows(t *term.Table, images ...api.Image) {
 	t.Row("IMAGE", "SIZE", "OBJECT SIZE", "USED", "ACCESS")
 	for _, i := range images {
-		t.Row(i.Name, overview.Size(i.Size), overview.Size(i.ObjectSize), overview.Size(i.UsedBytes), accessTo(i))
+		t.Row(i.Name, quantity.Size(i.Size), quantity.Size(i.ObjectSize), quantity.Size(i.UsedBytes), accessTo(i))
 	}
 }
 
@@ -454,7 +455,7 @@ func requireFlags(cmd *cobra.Command, flags ...string) error {
 // showRange prints what part of an image was written.
 func (c *cli) showRange(name events.ImageName, at, length uint64) error {
 	result := map[string]any{"image": name.String(), "offset": at, "length": length}
-	return c.Show(result, func(t *term.Table) { t.Row("IMAGE", "OFFSET", "WRITTEN"); t.Row(name, at, overview.Size(length)) })
+	return c.Show(result, func(t *term.Table) { t.Row("IMAGE", "OFFSET", "WRITTEN"); t.Row(name, at, quantity.Size(length)) })
 }
 
 func newImageRepair(c *cli) *cobra.Command {
@@ -495,6 +496,6 @@ func repairedRows(t *term.Table, r api.Repaired) {
 	t.Gap()
 	t.Row("OFFSET", "LENGTH", "CAUSE")
 	for _, left := range r.Left {
-		t.Row(left.Offset, overview.Size(left.Length), left.Cause)
+		t.Row(left.Offset, quantity.Size(left.Length), left.Cause)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/status/overview"
 )
 
@@ -86,7 +87,7 @@ With "-", standard output has the disk and nothing else.
 			}
 			return c.ShowVerbatim(done, func(t *term.Table) {
 				t.Row("IMAGE", "SIZE", "FILE")
-				t.Row(done.Image, overview.Size(done.Size), done.File)
+				t.Row(done.Image, quantity.Size(done.Size), done.File)
 			})
 		}),
 	}

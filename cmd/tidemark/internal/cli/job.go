@@ -17,6 +17,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -306,14 +307,14 @@ func jobProgress(job api.Job) string {
 	if job.End == 1 { // a job that has no data to copy, or whose size is not known yet
 		return percent
 	}
-	return percent + " of " + overview.Size(job.End)
+	return percent + " of " + quantity.Size(job.End)
 }
 
 func jobBandwidth(job api.Job) string {
 	if job.Bandwidth == 0 {
 		return flagvalue.Unlimited
 	}
-	return overview.Size(job.Bandwidth) + "/s"
+	return quantity.Size(job.Bandwidth) + "/s"
 }
 
 // settingPollsMax and settingPollInterval bound the wait for a setting to reach the host. The wait is bounded because

@@ -70,13 +70,13 @@ func (c *cli) journalInfo(ctx context.Context, s *admin.Client, name events.Dire
 		if f := j.FrontLog; f != nil {
 			t.Row("front log:", describeFrontLog(f))
 		}
-		t.Row("limit:", overview.Size(j.BytesLimit))
-		t.Row("flushed at:", overview.Size(j.FlushBytes), "or", limitText(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
+		t.Row("limit:", quantity.Size(j.BytesLimit))
+		t.Row("flushed at:", quantity.Size(j.FlushBytes), "or", limitText(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
 			"or after", time.Duration(j.FlushSeconds*float64(time.Second)))
 		t.Row("at once until a flush:", j.Writethrough)
 		t.Row("appends in flight:", j.InFlight)
-		t.Row("data in one entry:", overview.Size(j.PayloadBytes))
-		t.Row("disconnects at:", limitText(j.LagBytes > 0, overview.Size(j.LagBytes)), "or", limitText(j.LagSeconds > 0, overview.Seconds(j.LagSeconds)))
+		t.Row("data in one entry:", quantity.Size(j.PayloadBytes))
+		t.Row("disconnects at:", limitText(j.LagBytes > 0, quantity.Size(j.LagBytes)), "or", limitText(j.LagSeconds > 0, quantity.Seconds(j.LagSeconds)))
 		describeJournalSettings(t, j)
 	})
 }
@@ -103,12 +103,12 @@ func (c *cli) journalStatus(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("minimum:", j.Minimum)
 		t.Row("last entry:", events.At(j.Tag, j.Entry))
 		t.Row("entries ever:", j.Entries)
-		t.Row("takes:", overview.Size(j.Bytes))
+		t.Row("takes:", quantity.Size(j.Bytes))
 		t.Gap()
 		t.Row("CLIENT", "STATE", "COMMITTED", "ENTRIES BEHIND", "BYTES BEHIND", "SEEN")
 		for _, client := range j.Clients {
 			t.Row(client.ID, clientStateText(client), events.At(client.Commit.Tag, client.Commit.Entry), client.Entries,
-				overview.Size(client.Bytes), client.Seen.Time().Format(time.RFC3339))
+				quantity.Size(client.Bytes), client.Seen.Time().Format(time.RFC3339))
 		}
 	})
 }
@@ -239,7 +239,7 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 			c.Infof("the settings are kept, and not known to be in force yet: %v", err)
 		case j.LimitRefused != "":
 			return fault.New(fault.NoSpace, "the journal of %s keeps its limit of %s, because there is no space for the new one: %s",
-				r.DirectoryName, overview.Size(j.BytesLimit), j.LimitRefused)
+				r.DirectoryName, quantity.Size(j.BytesLimit), j.LimitRefused)
 		}
 	}
 	return c.Show(set, func(t *term.Table) {
@@ -261,9 +261,9 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 // journalSettings formats the settings of one journal as their flags accept them. An unset setting has an empty value.
 func journalSettings(s api.JournalSettings) []struct{ flag, value string } {
 	size := func(v *int64) string {
-		return optionalText(v, "never", func(n int64) string { return overview.Size(uint64(n)) })
+		return optionalText(v, "never", func(n int64) string { return quantity.Size(uint64(n)) })
 	}
-	age := func(v *float64, none string) string { return optionalText(v, none, overview.Seconds) }
+	age := func(v *float64, none string) string { return optionalText(v, none, quantity.Seconds) }
 	return []struct{ flag, value string }{
 		{"limit", size(s.LimitBytes)},
 		{"lag-bytes", size(s.LagBytes)},
@@ -428,7 +428,7 @@ replicas are not affected.`,
 			switch {
 			case reply.Kept != "":
 				c.Infof("%s: the old journal is kept as %s (%s): `%s` deletes it",
-					name, reply.Kept, overview.Size(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
+					name, reply.Kept, quantity.Size(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
 			case reply.NotKept != "":
 				c.Infof("%s: the old journal is not kept: %s", name, reply.NotKept)
 			}
@@ -470,7 +470,7 @@ func resetLossText(l api.JournalLost) string {
 		parts = append(parts, fmt.Sprintf("gives up what was written after %v, up to %v at least: the images continue like disks that lost power there", l.After, l.Until))
 	}
 	if l.Messages > 0 {
-		parts = append(parts, fmt.Sprintf("takes %s of entries, logged since %s, out of the journal", overview.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
+		parts = append(parts, fmt.Sprintf("takes %s of entries, logged since %s, out of the journal", quantity.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
 	}
 	if len(l.Clients) > 0 {
 		parts = append(parts, "needing a resync: "+strings.Join(l.Clients, ", "))
@@ -583,7 +583,7 @@ func newJournalKept(c *cli) *cobra.Command {
 				}
 				if len(all) > 0 {
 					t.Gap()
-					t.Row("together:", overview.Size(bytes))
+					t.Row("together:", quantity.Size(bytes))
 				}
 			})
 		}),

@@ -11,8 +11,8 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/device"
-	"tidemark/internal/status/overview"
 )
 
 // deviceFlags say where and how this host's devices are made.
@@ -140,7 +140,7 @@ is failed or dead returns errors until it is unmapped.`,
 					if d.ReadOnly {
 						mode = "read"
 					}
-					t.Row(image, d.Path, overview.Size(d.Size), mode, d.State, d.Driver, d.PID, d.Reason)
+					t.Row(image, d.Path, quantity.Size(d.Size), mode, d.State, d.Driver, d.PID, d.Reason)
 				}
 			})
 		}),

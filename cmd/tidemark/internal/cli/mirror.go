@@ -15,6 +15,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -258,7 +259,7 @@ and how long the rest takes.`,
 			return c.Show(term.List(states), func(t *term.Table) {
 				t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 				for _, m := range states {
-					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.LagText(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), remark(m))
+					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.LagText(m.Lag), quantity.Seconds(m.Lag.Seconds), len(m.Nodes), remark(m))
 				}
 				for _, m := range states {
 					if m.Progress != nil {
@@ -288,7 +289,7 @@ func splitRows(t *term.Table, directory string, s *api.Split) {
 	t.Row(fmt.Sprintf("%s: split brain with %s, diverged %s", directory, s.Peer, overview.DivergedAt(s)))
 	t.Row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
 	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
-		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, overview.Size(side.Bytes), side.Objects, firstTag(side))
+		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, quantity.Size(side.Bytes), side.Objects, firstTag(side))
 	}
 	t.Row("to resolve it, choose one:")
 	for _, command := range s.Resolve {
@@ -399,7 +400,7 @@ func limitRateText(f api.Following) string {
 	if f.Limit == 0 {
 		return ""
 	}
-	return overview.Size(f.Limit) + "/s"
+	return quantity.Size(f.Limit) + "/s"
 }
 
 // synchronousFlags are the flags of `mirror set` that apply to a primary.
@@ -576,5 +577,5 @@ func verifiedRows(t *term.Table, v api.Verified) {
 		t.Gap()
 	}
 	t.Row(fmt.Sprintf("compared at %v: %d images, %d snapshots, %d objects, %s in %.1fs; %d differed, %d repaired",
-		v.Position, v.Images, v.Snapshots, v.Objects, overview.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
+		v.Position, v.Images, v.Snapshots, v.Objects, quantity.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
 }

@@ -16,6 +16,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -59,7 +60,7 @@ func sizeOfCopy(old api.OldCopy) string {
 	if old.Bytes == 0 {
 		return "of unknown size"
 	}
-	return "about " + overview.Size(old.Bytes)
+	return "about " + quantity.Size(old.Bytes)
 }
 
 // unixTimeText formats a time, and returns "" for zero.
@@ -151,7 +152,7 @@ func distributionRows(t *term.Table, shares []nodeShare) {
 	}
 	row("OLD COPIES", "NODE", "PRIMARIES", "REPLICAS", "STATE")
 	for _, n := range shares {
-		row(fmt.Sprintf("%d, about %s", n.OldCopies, overview.Size(n.OldCopiesSize)), n.Node, n.Primaries, n.Replicas, n.State)
+		row(fmt.Sprintf("%d, about %s", n.OldCopies, quantity.Size(n.OldCopiesSize)), n.Node, n.Primaries, n.Replicas, n.State)
 	}
 }
 

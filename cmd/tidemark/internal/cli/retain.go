@@ -16,10 +16,10 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/status/overview"
 )
 
 // retainHelp is the help of `mirror set`, whose other flags need none.
@@ -70,7 +70,7 @@ func retainedRows(t *term.Table, points []api.RetainedPoint) {
 			when = exactTime(p.Time)
 		}
 		if p.ExpiresIn != nil {
-			expires = overview.Seconds(math.Ceil(*p.ExpiresIn))
+			expires = quantity.Seconds(math.Ceil(*p.ExpiresIn))
 		}
 		gone := strings.Join(p.LastWith[:min(len(p.LastWith), namesShownMax)], ", ")
 		if more := p.LastWithCount - namesShownMax; more > 0 {

@@ -15,6 +15,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -137,7 +138,7 @@ func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 func (r scrubbed) table(t *term.Table) {
 	t.Row("COPY", "CHECKED", "REPAIRED", "DAMAGED", "DIFFERING", "UNPROVEN")
 	for _, c := range r.Copies {
-		t.Row(c.Name(), overview.Size(c.CheckedBytes), c.RepairedBlocks, c.DamagedBlocks, c.DifferingBlocks, c.UnprovenBlocks)
+		t.Row(c.Name(), quantity.Size(c.CheckedBytes), c.RepairedBlocks, c.DamagedBlocks, c.DifferingBlocks, c.UnprovenBlocks)
 	}
 	t.Gap()
 	for _, c := range r.Copies {

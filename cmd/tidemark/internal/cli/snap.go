@@ -15,9 +15,9 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/overview"
 )
 
 // groupHelp explains the two kinds of snapshot names.
@@ -254,6 +254,6 @@ func snapshotRows(t *term.Table, snapshots ...api.Snapshot) {
 	}
 	row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID", "FROZEN")
 	for _, s := range snapshots {
-		row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), yesNo(s.Protected), s.Children, s.UUID, yesNo(s.Frozen))
+		row(s.Name, quantity.Size(s.Size), quantity.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), yesNo(s.Protected), s.Children, s.UUID, yesNo(s.Frozen))
 	}
 }

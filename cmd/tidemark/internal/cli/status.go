@@ -17,6 +17,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
@@ -210,7 +211,7 @@ func (s siteStatus) directoryRows(t *term.Table) {
 			quorum = "one master" // the durability "quorum" alone would suggest more
 		}
 		cells := []any{
-			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, overview.Size(d.Bytes), quorum,
+			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, quantity.Size(d.Bytes), quorum,
 		}
 		t.Row(cells[:len(head)]...)
 	}

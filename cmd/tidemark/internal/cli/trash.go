@@ -12,9 +12,9 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/status/overview"
 )
 
 func newMirrorTrash(c *cli) *cobra.Command {
@@ -46,7 +46,7 @@ gets a new name in the trash, under which you can also read it over NBD.`,
 			if err := c.Show(term.List(images), func(t *term.Table) {
 				t.Row("IMAGE", "KEPT AS", "SIZE", "USED", "REMOVED", "KEPT UNTIL")
 				for _, i := range images {
-					t.Row(i.Name, i.Image, overview.Size(i.Size), overview.Size(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
+					t.Row(i.Name, i.Image, quantity.Size(i.Size), quantity.Size(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
 				}
 			}); err != nil {
 				return err

@@ -16,12 +16,12 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/freeport"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/status/overview"
 )
 
 const (
@@ -282,7 +282,7 @@ func (r clusterResult) failure() error {
 }
 
 func (r clusterResult) table(t *term.Table) {
-	t.Row("written:", fmt.Sprintf("%d writes, %s", r.Writes, overview.Size(uint64(r.Bytes))))
+	t.Row("written:", fmt.Sprintf("%d writes, %s", r.Writes, quantity.Size(uint64(r.Bytes))))
 	for _, node := range r.Nodes {
 		what := "the owner went on"
 		if node.Owner != "" {

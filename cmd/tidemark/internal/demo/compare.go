@@ -12,7 +12,7 @@ import (
 	"tidemark/cmd/tidemark/internal/compare"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
-	"tidemark/internal/status/overview"
+	"tidemark/internal/base/quantity"
 )
 
 // Comparison is the setup and the result of `bench compare`. Its JSON keys are a stable interface.
@@ -114,7 +114,7 @@ func (r Comparison) describe(t *term.Table) {
 		t.Line("A baseline is the same Tidemark as a single node with one flat image.")
 	}
 	t.Line(fmt.Sprintf("Rounds: %d, each run %gs. Images: %s, in %s. Machine: %s, %d CPUs. Driven by %s.",
-		r.Rounds, r.Seconds, overview.Size(r.Size), r.Dir, r.Platform, r.CPUs, r.Fio))
+		r.Rounds, r.Seconds, quantity.Size(r.Size), r.Dir, r.Platform, r.CPUs, r.Fio))
 	for _, s := range r.Servers {
 		if s.Build != "" {
 			s.Version += ", from " + s.Build

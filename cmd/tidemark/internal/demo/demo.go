@@ -15,9 +15,9 @@ import (
 
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/nbd/nbdclient"
-	"tidemark/internal/status/overview"
 )
 
 const (
@@ -44,7 +44,7 @@ type Options struct {
 func Run(ctx context.Context, c *term.Console, o Options) error {
 	switch {
 	case o.Size < sizeMin || o.Size > sizeMax:
-		return fault.New(fault.Usage, "size: at least %s, and at most %s", overview.Size(sizeMin), overview.Size(sizeMax))
+		return fault.New(fault.Usage, "size: at least %s, and at most %s", quantity.Size(sizeMin), quantity.Size(sizeMax))
 	case o.Nodes == 1:
 		return runScenario(ctx, c, o, []string{"east", "west"}, runMirror)
 	case o.Nodes == 3:

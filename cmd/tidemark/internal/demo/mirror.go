@@ -13,6 +13,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/nbd/nbdclient"
@@ -47,7 +48,7 @@ type mirrorResult struct {
 
 // runMirror runs the demo with two sites.
 func runMirror(ctx context.Context, r *runner) (outcome, error) {
-	r.progress.Begin(fmt.Sprintf("mirroring %s between two sites in %s", overview.Size(r.size), r.folder))
+	r.progress.Begin(fmt.Sprintf("mirroring %s between two sites in %s", quantity.Size(r.size), r.folder))
 	load, perImage := r.newLoad(demoImages)
 	d := &mirrorDemo{
 		runner: r, east: r.sites[0], west: r.sites[1], load: load,
@@ -226,11 +227,11 @@ func (r mirrorResult) failure() error {
 }
 
 func (r mirrorResult) table(t *term.Table) {
-	t.Row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)", r.Writes, overview.Size(uint64(r.Bytes)), r.Seconds, overview.Size(uint64(float64(r.Bytes)/max(r.Seconds, 1e-3)))))
+	t.Row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)", r.Writes, quantity.Size(uint64(r.Bytes)), r.Seconds, quantity.Size(uint64(float64(r.Bytes)/max(r.Seconds, 1e-3)))))
 	t.Row("west caught up:", fmt.Sprintf("%.2fs after the first writes", r.CatchUp))
 	t.Row("east killed, west promoted:", fmt.Sprintf("%.2fs until its images could be read, at position %s", r.Promoted, r.Position))
 	t.Row("west holds:", checkText(r.West, "a prefix of what was written, both images at one position"))
-	t.Row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes", r.West.MissingEntries, overview.Size(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
+	t.Row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes", r.West.MissingEntries, quantity.Size(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
 	t.Row("east started again:", fmt.Sprintf("%.2fs until its images could be read", r.Restart))
 	t.Row("east holds:", checkText(r.East, "everything that it had acknowledged"))
 }
@@ -394,7 +395,7 @@ func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan er
 			last, moved = written, time.Now()
 		}
 		if time.Since(moved) > w.demo.timeout {
-			return fault.New(fault.Timeout, "east does not acknowledge writes any more, after %s", overview.Size(uint64(written)))
+			return fault.New(fault.Timeout, "east does not acknowledge writes any more, after %s", quantity.Size(uint64(written)))
 		}
 		select {
 		case err, open := <-failed:

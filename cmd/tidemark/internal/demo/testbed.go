@@ -16,8 +16,8 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/status/overview"
 	"tidemark/internal/store/applier"
 )
 
@@ -88,7 +88,7 @@ func filesOf(state compare.State, products, peers int) (images, journals int) {
 func checkSpace(dir string, usable, size uint64, images, journals int) error {
 	if journalBytes := uint64(journals) * compareJournalBytes; usable < journalBytes || size > (usable-journalBytes)/uint64(images) {
 		return fault.New(fault.NoSpace, "the disk of %s has %s to spare, too little for %d × %s of images and %s of journals: choose a smaller --size, fewer --rows or another --dir",
-			dir, overview.Size(usable), images, overview.Size(size), overview.Size(journalBytes))
+			dir, quantity.Size(usable), images, quantity.Size(size), quantity.Size(journalBytes))
 	}
 	return nil
 }

@@ -10,7 +10,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/quantity"
-	"tidemark/internal/status/overview"
 )
 
 // Never is the value that turns a limit off.
@@ -40,7 +39,7 @@ func (l *LagBytes) String() string {
 	case *l == 0:
 		return ""
 	}
-	return overview.Size(uint64(*l))
+	return quantity.Size(uint64(*l))
 }
 
 // Type implements pflag.Value.

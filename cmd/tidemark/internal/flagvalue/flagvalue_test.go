@@ -7,16 +7,15 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/status/overview"
 )
 
 func TestFormatSizeIsReadBack(t *testing.T) {
 	for n, want := range map[uint64]string{
 		1: "1B", 1023: "1023B", 1024: "1KiB", 1536: "1.5KiB", 64 << 20: "64MiB", 5 << 40: "5TiB", 1 << 60: "1EiB", 0: "0B",
 	} {
-		text := overview.Size(n)
+		text := quantity.Size(n)
 		if text != want {
-			t.Errorf("overview.Size(%d) = %q, want %q", n, text, want)
+			t.Errorf("quantity.Size(%d) = %q, want %q", n, text, want)
 		}
 		if back, err := quantity.ParseSize(text); n != 0 && n != 1536 && (err != nil || back != n) {
 			t.Errorf("%q reads as %d, %v", text, back, err)

@@ -2,7 +2,6 @@ package flagvalue
 
 import (
 	"tidemark/internal/base/quantity"
-	"tidemark/internal/status/overview"
 )
 
 // Size is a flag for a number of bytes in the forms that users type: 512, 64KiB, 1.5 GiB, 10G. All units are powers of
@@ -23,7 +22,7 @@ func (s *Size) String() string {
 	if *s == 0 {
 		return ""
 	}
-	return overview.Size(uint64(*s))
+	return quantity.Size(uint64(*s))
 }
 
 // Type implements pflag.Value.

@@ -14,8 +14,8 @@ import (
 	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/textfile"
-	"tidemark/internal/host/backups"
-	"tidemark/internal/store/backup/bucket"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/backup/repo/bucket"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 // backupFlags are the flags of serve that name backup repositories.
 type backupFlags struct {
 	given        []string
-	repositories backups.Repositories
+	repositories backup.Repositories
 }
 
 func (b *backupFlags) register(f *pflag.FlagSet) {
@@ -35,7 +35,7 @@ func (b *backupFlags) register(f *pflag.FlagSet) {
 
 // check reads the files, and contacts no repository: a site must start while one is away.
 func (b *backupFlags) check() error {
-	b.repositories = backups.Repositories{}
+	b.repositories = backup.Repositories{}
 	for _, given := range b.given {
 		name, path, _ := strings.Cut(given, "=")
 		name, path = strings.TrimSpace(name), strings.TrimSpace(path)
@@ -52,7 +52,7 @@ func (b *backupFlags) check() error {
 		if _, err := file.access(); err != nil {
 			return fmt.Errorf("--backup-repo %s: %w", name, err)
 		}
-		b.repositories[name] = backups.NewRepository(name, file.access)
+		b.repositories[name] = backup.NewRepository(name, file.access)
 	}
 	return nil
 }
@@ -63,7 +63,7 @@ type repoFile struct {
 
 	mu       sync.Mutex
 	settings repoSettings // of current
-	current  *backups.Access
+	current  *backup.Access
 }
 
 type repoSettings struct {
@@ -71,8 +71,8 @@ type repoSettings struct {
 	password, oldPassword string
 }
 
-// access is a [backups.ReadAccess].
-func (f *repoFile) access() (*backups.Access, error) {
+// access is a [backup.ReadAccess].
+func (f *repoFile) access() (*backup.Access, error) {
 	settings, err := readRepoFile(f.path)
 	if err != nil {
 		return nil, fault.New(fault.Usage, "%w", err)
@@ -84,7 +84,7 @@ func (f *repoFile) access() (*backups.Access, error) {
 		if err != nil {
 			return nil, fault.New(fault.Usage, "%s: %w", f.path, err)
 		}
-		f.settings, f.current = settings, &backups.Access{Storage: storage, Password: settings.password, OldPassword: settings.oldPassword}
+		f.settings, f.current = settings, &backup.Access{Storage: storage, Password: settings.password, OldPassword: settings.oldPassword}
 	}
 	return f.current, nil
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/internal/base/fault"
-	"tidemark/internal/host/freezer"
+	"tidemark/internal/freezer"
 )
 
 // freezerSocket is the value of a flag that names the socket of a freezer.

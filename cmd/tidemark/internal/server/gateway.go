@@ -25,8 +25,8 @@ import (
 	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/freezer"
 	"tidemark/internal/gateway"
-	"tidemark/internal/host/freezer"
 	"tidemark/internal/nbd"
 )
 

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mattn/go-runewidth"
+	"tidemark/internal/base/quantity"
 
-	"tidemark/internal/status/overview"
+	"github.com/mattn/go-runewidth"
 )
 
 const (
@@ -33,9 +33,9 @@ type Progress struct {
 // Progress returns a display for the progress of one piece of work.
 func (c *Console) Progress() *Progress {
 	if c.NoProgress {
-		return &Progress{w: io.Discard, unit: overview.Size}
+		return &Progress{w: io.Discard, unit: quantity.Size}
 	}
-	return &Progress{w: c.Messages, unit: overview.Size, bar: onTerminal(c.Messages)}
+	return &Progress{w: c.Messages, unit: quantity.Size, bar: onTerminal(c.Messages)}
 }
 
 // Begin starts a stage of the work.

@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"testing"
 
-	"tidemark/internal/status/overview"
+	"tidemark/internal/base/quantity"
 )
 
 func TestProgressInLines(t *testing.T) {
 	var out bytes.Buffer
-	p := &Progress{w: &out, unit: overview.Size}
+	p := &Progress{w: &out, unit: quantity.Size}
 	p.Begin("copying")
 	for i := range uint64(11) {
 		p.Update(i*10, 100)
@@ -23,7 +23,7 @@ func TestProgressInLines(t *testing.T) {
 
 func TestProgressBar(t *testing.T) {
 	var out bytes.Buffer
-	p := &Progress{w: &out, bar: true, unit: overview.Size}
+	p := &Progress{w: &out, bar: true, unit: quantity.Size}
 	p.Begin("copying")
 	p.Update(100, 100)
 	p.Begin("checking")

@@ -27,10 +27,10 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
-	"tidemark/internal/store/backup"
 	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/ops"
 )
@@ -123,7 +123,7 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 	}
 	dir, one := c.cfg.Copy.Dir, &clone{ImageCopyRequest: r, job: "clone-" + id}
 	described := api.Job{ID: one.job, Name: dir.Name.Join(r.Image), Image: r.Image, Type: events.JobClone, Source: r.From.Name, Bandwidth: r.Bandwidth}
-	job, err := dir.Backups.Start(described, func(ctx, open context.Context, m backup.Meter) error { return c.run(ctx, open, one, m) })
+	job, err := dir.Backups.Start(described, func(ctx, open context.Context, m repo.Meter) error { return c.run(ctx, open, one, m) })
 	if err == nil {
 		c.running[r.Image] = one
 	}
@@ -131,7 +131,7 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 }
 
 // run is the work of a job. A cancel ends ctx, and open lasts as long as the directory is open.
-func (c *Copier) run(ctx, open context.Context, one *clone, m backup.Meter) error {
+func (c *Copier) run(ctx, open context.Context, one *clone, m repo.Meter) error {
 	err := c.build(ctx, open, one, m)
 	c.mu.Lock()
 	delete(c.running, one.Image)
@@ -159,7 +159,7 @@ func (c *Copier) operate(ctx context.Context, f func() error) error {
 
 // build makes the image. It refers to the image by its UUID, which no user can give to another. A cancel does not end
 // the wait for its creation or its rename, which might then be logged after the job has cleaned up.
-func (c *Copier) build(ctx, open context.Context, one *clone, m backup.Meter) error {
+func (c *Copier) build(ctx, open context.Context, one *clone, m repo.Meter) error {
 	from := source{CopySource: *one.From, nc: c.cfg.Copy.Dir.Service.Bus.Conn(), timeout: c.cfg.SourceTimeout}
 	err := from.eachPiece(ctx, func(piece api.ByteRange) error {
 		m.Expect(piece.Length)

@@ -13,11 +13,11 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host/backups"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/store/backup"
 )
 
 const (
@@ -86,7 +86,7 @@ func pieces(data []api.ByteRange) iter.Seq[api.ByteRange] {
 }
 
 // copyTo writes the snapshot's data to an empty device, without its zeroes. Each piece under way takes one of slots.
-func (s source) copyTo(ctx context.Context, device nbd.Device, m backup.Meter, slots chan struct{}) error {
+func (s source) copyTo(ctx context.Context, device nbd.Device, m repo.Meter, slots chan struct{}) error {
 	group, ctx := errgroup.WithContext(ctx)
 	err := s.eachPiece(ctx, func(piece api.ByteRange) error {
 		if err := m.Admit(ctx, piece.Length); err != nil {
@@ -106,7 +106,7 @@ func (s source) copyTo(ctx context.Context, device nbd.Device, m backup.Meter, s
 				return err
 			}
 			defer m.Done(piece.Length)
-			return backups.WriteSparse(ctx, device, data, piece.Offset)
+			return backup.WriteSparse(ctx, device, data, piece.Offset)
 		})
 		return nil
 	})

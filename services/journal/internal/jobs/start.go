@@ -8,10 +8,10 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/ops"
 )
@@ -179,7 +179,7 @@ func (m *Manager) planActiveCommit(job *store.Job, clone *store.Image, r api.Com
 	}
 	if bytes, differs := parent.DivergedFrom(clone); differs && !r.Agreed && !r.Delete {
 		return fault.New(fault.Busy, "the parent %q was changed since its snapshot %q (%s written), and would show the clone instead: say --yes to agree, and what it holds now is kept as a snapshot",
-			parent.Name(), origin, overview.Size(bytes))
+			parent.Name(), origin, quantity.Size(bytes))
 	}
 	return nil
 }

@@ -11,8 +11,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/host"
-	"tidemark/internal/host/backups"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/volumeimage"
@@ -211,7 +211,7 @@ func (o *Images) basesInTheWay(image *store.Image) (bases []events.SnapshotRemov
 		err = allow(events.ImageRemoved{Image: image.ID()})
 	}
 	for _, s := range image.Snapshots() {
-		if !backups.IsBase(s) || s.Protected {
+		if !backup.IsBase(s) || s.Protected {
 			return nil, nil // the store refuses
 		}
 		err = cmp.Or(err, o.runner.copy.Dir.Backups.Reads(s.Position))

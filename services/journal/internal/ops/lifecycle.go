@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
@@ -42,12 +43,12 @@ func announce(what events.Lifecycle, with, format string, args ...any) []announc
 func imageAnnouncements(st *store.Store, intent events.Event) []announcement {
 	switch e := intent.(type) {
 	case events.ImageCreated:
-		return announce(events.ImageWasCreated, e.Name, "%s", overview.Size(e.Size))
+		return announce(events.ImageWasCreated, e.Name, "%s", quantity.Size(e.Size))
 	case events.ImageCloned:
 		return announce(events.ImageWasCreated, e.Name, "a clone of %s", snapshotName(st, e.Parent, e.Snapshot))
 	case events.ImageResized:
 		if image, ok := st.Image(e.Image); ok && image.Size() != e.Size {
-			return announce(events.ImageWasResized, image.Name(), "from %s to %s", overview.Size(image.Size()), overview.Size(e.Size))
+			return announce(events.ImageWasResized, image.Name(), "from %s to %s", quantity.Size(image.Size()), quantity.Size(e.Size))
 		}
 	case events.ImageRenamed:
 		return announce(events.ImageWasRenamed, e.To, "from %s", e.From)
@@ -58,7 +59,7 @@ func imageAnnouncements(st *store.Store, intent events.Event) []announcement {
 	case events.ImageRemoved:
 		return announce(events.ImageWasRemoved, imageName(st, e.Image), "")
 	case events.ImageRestored:
-		return announce(events.ImageWasRestored, e.Names[0], "%s", overview.Size(e.Size))
+		return announce(events.ImageWasRestored, e.Names[0], "%s", quantity.Size(e.Size))
 	}
 	return nil
 }
@@ -127,7 +128,7 @@ func retentionText(h events.HistoryConfigured) string {
 	case h.KeepBytes == 0:
 		return h.Keep.String()
 	}
-	return fmt.Sprintf("%v, up to %s", h.Keep, overview.Size(h.KeepBytes))
+	return fmt.Sprintf("%v, up to %s", h.Keep, quantity.Size(h.KeepBytes))
 }
 
 func imageName(st *store.Store, id events.ImageID) string {

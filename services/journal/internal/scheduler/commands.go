@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/schedule"
-	"tidemark/internal/host/backups"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
@@ -126,7 +126,7 @@ func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool,
 	case err != nil:
 	case dryRun:
 		p = s.preview(one, calendar.Zone(), ran)
-		expiredBackups, lastOf, err = s.cfg.Copy.Dir.Backups.Preview(ctx, backups.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
+		expiredBackups, lastOf, err = s.cfg.Copy.Dir.Backups.Preview(ctx, backup.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
 	default:
 		s.cfg.Copy.Dir.Backups.Wake()
 		p, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left

@@ -13,7 +13,7 @@
 //	take              ScheduleRan: the snapshot, and the record that its time is done
 //	prune             SnapshotRemoved, for each expired snapshot of each image
 //
-// The backups of a schedule are made beside the rounds, by package backups, which each round only wakes.
+// The backups of a schedule are made beside the rounds, by package backup, which each round only wakes.
 //
 // Commands run beside the rounds. So every step checks again, under the operation lock, what it has decided on.
 //

@@ -27,9 +27,9 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
-	"tidemark/internal/store/softlog"
 	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/softlog"
 )
 
 const (

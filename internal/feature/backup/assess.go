@@ -1,0 +1,123 @@
+package backup
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+)
+
+// listing is what a series has last read from its repository.
+type listing struct {
+	repo     string    // empty until it has read one
+	since    time.Time // when it first read that
+	calendar schedule.Calendar
+	backups  []good            // oldest first
+	omitted  map[string]string // of the newest backup, as in [repo.Backup].OmittedWhy
+	held     map[string]bool   // the UUIDs of the images that any backup has
+}
+
+func (l listing) update(repo string, calendar schedule.Calendar, all []repo.Backup, now time.Time) listing {
+	next := listing{repo: repo, since: now, calendar: calendar, held: map[string]bool{}}
+	if l.repo == repo {
+		next.since = l.since
+	}
+	for _, b := range all {
+		next.backups = append(next.backups, good{ID: b.ID, moment: moment{b.Position, b.Time, b.Scheduled.Due}})
+		next.omitted = b.OmittedWhy
+		for _, image := range b.Images {
+			next.held[image.UUID] = true
+		}
+	}
+	return next
+}
+
+// assess describes the protection that a series gives. last is its last backup, and lost reports whether a backup is
+// damaged or gone. It needs the runner's lock.
+func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.Time) api.LastBackup {
+	var listed listing
+	if s.listed.repo == p.repo() {
+		listed = s.listed
+	}
+	newest := last
+	for older := listed.backups; newest.ID != "" && lost(newest.ID); {
+		if newest = (good{}); len(older) > 0 {
+			newest, older = older[len(older)-1], older[:len(older)-1]
+		}
+	}
+	out := newest.describe()
+	out.BackupCoverage = s.images.omitted(listed)
+	if p.verifyInterval() > 0 && s.verified.Repo == p.repo() {
+		out.Verified = s.verified.Ended
+	}
+	out.Overdue, out.Error = s.trouble(now)
+	switch {
+	case out.Overdue, listed.repo == "":
+	case newest.ID == "" && last.ID != "":
+		out.Overdue, out.Error = true, "all its backups are damaged or were removed"
+	case s.images.needsBackup() && listed.tooOld(p, newest, s.unprotected[p.Name], now):
+		if out.Overdue, out.Error = true, "no recent backup can be restored"; p.BackupOnly {
+			out.Error += "; if no newer snapshot of the whole directory has arrived, check the schedules of its primary"
+		}
+	case out.Error == "":
+		out.Error = s.verified.trouble(p, now)
+	}
+	return out
+}
+
+// tooOld compares the clock with the newest backup that can be restored, or else with the time since which there has been
+// none. It must not ask what is due or has failed: a mistake there would stop the backups, and the warning too.
+func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.Time) bool {
+	from, least := newest.Time.Time(), lateTimeout
+	if p.BackupOnly { // the age of its snapshots is up to the primary, and to the replica's delay
+		from, least = newest.Due.Time(), staleTimeout
+	}
+	if newest.ID == "" && noneSince != 0 {
+		from = noneSince.Time()
+	} else if newest.ID == "" || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
+		from = l.since
+	}
+	return now.After(l.calendar.Deadline(from, least))
+}
+
+// trouble says what is wrong with the work of a series, if anything, and whether that makes a backup overdue.
+func (s *series) trouble(now time.Time) (overdue bool, why string) {
+	switch {
+	case errors.Is(s.failure, errCancelled):
+		return true, "its job was cancelled"
+	case s.failure != nil:
+		return s.overdue, s.failure.Error()
+	case !s.late.IsZero() && now.After(s.late):
+		return true, "it is paused, is too slow, or waits for other backups: `tidemark job list`"
+	}
+	return false, ""
+}
+
+// omitted names the images that the next backup omits, and those that the last should have had.
+func (v inventory) omitted(l listing) (c api.BackupCoverage) {
+	for _, image := range v.local {
+		c.OmittedLocal = append(c.OmittedLocal, image.Names[0])
+	}
+	// A replica does not know of its primary's quarantines. An earlier backup tells such an image from a new one.
+	for _, image := range v.included {
+		if l.omitted[image.Names[0]] == api.OmittedAbsent && l.held[image.UUID] {
+			c.OmittedAbsent = append(c.OmittedAbsent, image.Names[0])
+		}
+	}
+	var names []string
+	for name, why := range l.omitted {
+		if why == api.OmittedQuarantined {
+			names = append(names, name)
+		}
+	}
+	for _, image := range v.quarantined {
+		names = append(names, image.Names[0])
+	}
+	slices.Sort(names)
+	c.OmittedQuarantined = slices.Compact(names)
+	return c
+}

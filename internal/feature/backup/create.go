@@ -1,0 +1,206 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
+)
+
+// yieldDelay is how long a backup does not yield to guests: its own snapshot looks like their work.
+const yieldDelay = 500 * time.Millisecond
+
+// Primary is what only the owner of a primary directory can do.
+type Primary struct {
+	Snapshots Snapshots
+	Images    Images
+	// CreateSnapshot is Snapshots.Create, and can freeze the hosts meanwhile.
+	CreateSnapshot func(context.Context, api.SnapCreateRequest) ([]api.Snapshot, error)
+	// Settled blocks until the store shows every change that was acknowledged before.
+	Settled func(context.Context) error
+	// Released is called when a schedule's backups may need fewer snapshots; see [Runner.Needs].
+	Released func()
+	// Open opens an image for writing. Closing it makes the writes safe.
+	Open func(ctx context.Context, image string) (nbd.Device, error)
+}
+
+// Snapshots are the operations on snapshots that a backup or a restore needs.
+type Snapshots interface {
+	Create(context.Context, api.SnapRequest) ([]api.Snapshot, error)
+	Remove(context.Context, api.SnapRequest) error
+}
+
+// Images are the operations on images that a restore needs.
+type Images interface {
+	Create(context.Context, api.ImageCreateRequest) error
+	Remove(context.Context, api.ImageRequest) error
+	Rename(context.Context, api.ImageNameRequest) error
+	Link(context.Context, api.ImageNameRequest) error
+	SetMetadata(context.Context, api.MetadataRequest) error
+	ChangeFeature(context.Context, api.ImageFeatureRequest, func(rpc.Progress)) error
+}
+
+// Create starts a backup, and returns its job, whose ID is the backup's. Only one at a time goes to a repository.
+func (r *Runner) Create(ctx context.Context, request api.BackupRequest) (api.Job, error) {
+	if err := events.CheckName(request.Label); err != nil && request.Label != "" {
+		return api.Job{}, fault.New(fault.Usage, "label: %w", err)
+	}
+	j, err := r.create(request, repo.Scheduled{})
+	if err != nil {
+		return api.Job{}, err
+	}
+	return r.awaitBegin(ctx, j), nil
+}
+
+func (r *Runner) create(request api.BackupRequest, scheduled repo.Scheduled) (*job, error) {
+	now, directory := time.Now(), r.cfg.Directory.String()
+	head := repo.Backup{
+		ID: repo.NewID(directory, now), Directory: directory, Site: r.cfg.Site, Writer: r.cfg.Writer, Label: request.Label,
+		Started: events.InstantOf(now), Scheduled: scheduled, Full: request.Full, Frozen: request.Freeze,
+	}
+	described := api.Job{ID: head.ID, Type: events.JobBackup, Backup: &api.Backup{
+		ID: head.ID, Repo: request.Repo, State: string(repo.Unfinished), Directory: directory, Site: head.Site, Label: head.Label,
+		Schedule: scheduled.Name,
+	}}
+	busy := func() bool { return r.cfg.Busy() && time.Since(now) > yieldDelay }
+	return r.start(described, &meter{bandwidth: request.Bandwidth, busy: busy}, func(ctx context.Context, o *opening, j *job) error {
+		if request.Snapshot != "" || o.Primary == nil {
+			return r.backUp(ctx, o, j, head, request.Snapshot)
+		}
+		return r.snapshotAndBackUp(ctx, o, j, head)
+	})
+}
+
+// basePrefix begins the names of the snapshots that backups take. The repository's name, a dash and the backup's ID follow.
+const basePrefix = "backup-"
+
+// IsBase reports whether a snapshot is one that a backup has taken for itself, and that only spares the next one reading.
+func IsBase(s store.SnapshotInfo) bool {
+	rest, ok := strings.CutPrefix(s.Name, basePrefix)
+	for ok && !repo.IsID(rest) {
+		_, rest, ok = strings.Cut(rest, "-")
+	}
+	return ok && s.Group
+}
+
+func (r *Runner) noSnapshotError() error {
+	return fault.New(fault.NotFound, "there is no snapshot of the whole directory to back up: take one at the primary, with `tidemark snap create %s@NAME`", r.cfg.Directory)
+}
+
+// snapshotAndBackUp takes a snapshot for a backup. That stays as the base of the next backup, in place of earlier ones.
+func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *job, head repo.Backup) error {
+	prefix := basePrefix + j.repository.name + "-"
+	own := prefix + head.ID
+	if err := o.Primary.takeSnapshot(o.ctx, own, head.Frozen); err != nil {
+		return err
+	}
+	err := r.backUp(ctx, o, j, head, own)
+	obsolete := map[string]bool{}
+	for s := range groupSnapshots(o.Store) {
+		if id, ok := strings.CutPrefix(s.Name, prefix); ok && repo.IsID(id) && s.Name != own {
+			obsolete[s.Name] = true
+		}
+	}
+	if err != nil {
+		obsolete = map[string]bool{own: true}
+	}
+	for name := range obsolete {
+		if err := o.Primary.Snapshots.Remove(o.ctx, api.SnapRequest{Snapshot: name}); err != nil && o.ctx.Err() == nil {
+			r.cfg.Log.Warn("the snapshot of a backup was not removed", "snapshot", name, "error", err)
+		}
+	}
+	return err
+}
+
+func (p *Primary) takeSnapshot(ctx context.Context, name string, freeze bool) (err error) {
+	request := api.SnapRequest{Snapshot: name}
+	if freeze {
+		_, err = p.CreateSnapshot(ctx, api.SnapCreateRequest{SnapRequest: request, Freeze: true})
+	} else {
+		_, err = p.Snapshots.Create(ctx, request)
+	}
+	return err
+}
+
+// backUp backs up a snapshot, which must be frozen if head says so.
+func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head repo.Backup, snapshot string) error {
+	if o.Primary != nil {
+		if err := o.Primary.Settled(o.ctx); err != nil {
+			return err
+		}
+	}
+	of, ok := findSnapshot(o.Store, snapshot)
+	if !ok && snapshot != "" {
+		return fault.New(fault.NotFound, "there is no snapshot %.300q of the whole directory here", snapshot)
+	} else if !ok {
+		return r.noSnapshotError()
+	}
+	if head.Frozen && !of.Frozen {
+		return fault.New(fault.Usage, "snapshot %s was not frozen, and only a new one at the primary can be: take that with `tidemark snap create %s@NAME --freeze`", of.Name, r.cfg.Directory)
+	}
+	contents, err := collect(&head, o.Store, o.Repairs, r.cfg.Writer+"/"+r.cfg.Node, of)
+	if err != nil {
+		return err
+	}
+	head.Frozen, head.OmittedWhy = of.Frozen, whyOmitted(head.Omitted, o.Store.Images())
+	r.setBackup(j, j.repository.describe(head, repo.Unfinished))
+	close(j.prepared)
+	opened, err := j.repository.open(ctx)
+	if err != nil {
+		return j.repository.explain(err)
+	}
+	close(j.begun)
+	if head, err = opened.Create(ctx, head, contents, j.meter); fault.CodeOf(err) == fault.NoSpace {
+		if kept := j.repository.giveBack(ctx, opened, head); kept != nil {
+			err = fmt.Errorf("%w; what it has stored is not freed yet (%w): see `%s`", err, kept, hints.Command("backup", "prune", "--repo", j.repository.name))
+		}
+	}
+	if err != nil {
+		return j.repository.explain(err)
+	}
+	r.setBackup(j, j.repository.describe(head, repo.Complete))
+	j.repository.present.add(time.Now(), head)
+	r.mu.Lock()
+	r.setLast(j.repository.name, head)
+	series := o.series[head.Scheduled.Name] // nil for a manual backup
+	r.mu.Unlock()
+	removed, err := opened.DiscardEarlier(ctx, head)
+	if removed && series != nil {
+		series.unpruned = true
+	}
+	if err != nil && !errors.Is(err, context.Canceled) {
+		r.cfg.Log.Warn("unfinished backups were not removed", "error", err, "see", hints.Command("backup", "list", "--all", "--repo", j.repository.name))
+	}
+	if err := opened.Reconsider(ctx); err != nil && ctx.Err() == nil {
+		r.cfg.Log.Warn("damaged backups were not checked again", "error", err, "see", hints.Command("backup", "verify", "--repo", j.repository.name))
+	}
+	return nil
+}
+
+// whyOmitted returns the reason for each omitted image of a directory. A local one would be omitted in any state.
+func whyOmitted(omitted []string, images []store.ImageInfo) map[string]string {
+	why := map[string]string{}
+	for _, name := range omitted {
+		why[name] = api.OmittedAbsent
+	}
+	for _, info := range images {
+		switch {
+		case why[info.Name] == "":
+		case info.Local():
+			why[info.Name] = api.OmittedLocal
+		case info.Quarantine != nil:
+			why[info.Name] = api.OmittedQuarantined
+		}
+	}
+	return why
+}

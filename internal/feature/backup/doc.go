@@ -1,0 +1,36 @@
+// Package backup connects the directories of a node with its backup repositories (package repo). [Repositories]
+// serves the requests about repositories, and a [Runner] runs the backups and restores of one directory as jobs.
+//
+// A backup reads a snapshot of the whole directory from the node's copy. It holds no lock while it waits for a
+// repository, so a slow one delays nothing else. A restore writes as a client would, so it is logged and mirrored.
+// The runner also carries the jobs that copy a snapshot into a clone: see [Runner.Start].
+//
+// # Schedules
+//
+// Each schedule that makes backups is a [Plan], and has a goroutine with one rule: if there is a newer snapshot than that
+// of its last backup, and a time is due, back that up. It reads its series of backups from the repository before and
+// after, and removes the expired ones. So it remembers nothing that the next owner would need, and the scheduler of
+// snapshots never waits for it. A second goroutine verifies the series.
+//
+// A status does not trust that rule: it compares the clock with the newest backup that is neither damaged nor gone
+// (assess.go). It reads only memory, which [Repositories.Watch] keeps current.
+//
+// # When a step fails
+//
+// A job is recorded only in the file "backups" of the copy's folder, and does not outlast the opening of the copy.
+//
+//   - The copy is closed, or the process dies: the job fails. The next backup finds the chunks that were stored.
+//   - A backup fails: it removes the snapshot that it has taken. If it cannot, the next successful one does.
+//   - The backup of a schedule fails, or its repository cannot be read: the schedule is overdue, and tries again.
+//     Its next success removes the failed tries, and prunes.
+//   - The process dies after a schedule has removed a backup: the chunks go with the next prune.
+//   - A restore fails: it removes its images, which have temporary names until all are whole. If it cannot, the next
+//     restore of that backup does.
+//   - A restore fails while it names the images: all of them stay, and at least one has its temporary name.
+//
+// # Files
+//
+//	jobs           runner.go create.go restore.go salvage.go other.go schedules.go series.go plan.go retention.go assess.go verifications.go
+//	repositories   repositories.go watch.go damage.go
+//	parts          snapshot.go meter.go space.go
+package backup

@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+// A Plan is a schedule that makes backups.
+type Plan struct {
+	Name     string
+	Settings events.ScheduleSettings
+	// BackupOnly is set for a schedule of the site that takes no snapshots. At its times it backs up the newest snapshot of
+	// the whole directory. Any other backs up its own newest snapshot, as soon as that exists.
+	BackupOnly bool
+	// Tree and Since are set only with BackupOnly. They are as in [events.ScheduleSet].
+	Tree  string
+	Since events.Instant
+}
+
+func (p Plan) repo() string { return p.Settings.Backup.Repo }
+
+// plans returns the plans of a copy, sorted by name. Of two with one name, that of the journal applies, unless the node
+// lacks its repository, as it may after a promotion.
+func (o *opening) plans() []Plan {
+	byName := map[string]Plan{}
+	for name, s := range o.SiteSchedules() {
+		p := Plan{Name: name, Settings: s.Settings, BackupOnly: true, Since: s.At}
+		if !s.OfDirectory {
+			p.Tree = api.TreeName(events.DirectoryName{Pool: s.Pool, Path: s.Path})
+		}
+		byName[name] = p
+	}
+	for _, s := range o.Store.Schedules().Schedules {
+		_, taken := byName[s.Name]
+		if repo := s.Settings.Backup.Repo; o.Primary != nil && repo != "" && (!taken || o.repositories[repo] != nil) {
+			byName[s.Name] = Plan{Name: s.Name, Settings: s.Settings}
+		}
+	}
+	return slices.SortedFunc(maps.Values(byName), func(a, b Plan) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+func (o *opening) plan(name string) (Plan, bool) {
+	for _, p := range o.plans() {
+		if p.Name == name {
+			return p, true
+		}
+	}
+	return Plan{}, false
+}
+
+// moment is a snapshot of the whole directory, or a backup of one. The zero value is none.
+type moment struct {
+	Position events.Position `json:"position"`
+	Time     events.Instant  `json:"time"` // when the snapshot was taken
+	Due      events.Instant  `json:"due,omitempty"`
+}
+
+// newerThan reports whether a snapshot is newer than that of a backup. A new primary may have a lower tag than one that
+// was lost, and a clock may be wrong, so across tags it is enough if either says so.
+func (m moment) newerThan(old moment) bool {
+	return m.Position > old.Position || m.Position.Tag() != old.Position.Tag() && m.Time > old.Time
+}
+
+// newest returns the newest snapshot that a plan can back up. It is zero if there is none.
+func (c Copy) newest(p Plan) (m moment, s store.SnapshotInfo) {
+	if p.BackupOnly {
+		s, _ = findSnapshot(c.Store, "")
+		return moment{Position: s.Position, Time: s.Created}, s
+	}
+	for _, taken := range slices.Backward(c.Store.Schedules().Snapshots) {
+		if taken.Schedule != p.Name {
+			continue
+		}
+		for s := range groupSnapshots(c.Store) {
+			if slices.Contains(taken.IDs, s.ID) {
+				return moment{s.Position, s.Created, taken.Due}, s
+			}
+		}
+	}
+	return moment{}, s
+}
+
+// awaitsSnapshot reports whether a plan that only backs up should still wait at its time due: one of the primary's
+// schedules was to take a snapshot by then, which has not arrived. Without the wait, a plan with the same times would
+// always find the snapshot of the period before. The wait ends well before the plan's next time.
+func awaitsSnapshot(primary []store.Schedule, due, next, now time.Time) bool {
+	return now.Sub(due) < min(next.Sub(due)/2, arrivalTimeout) && slices.ContainsFunc(primary, func(s store.Schedule) bool {
+		calendar, err := schedule.NewCalendar(s.Settings)
+		return err == nil && !calendar.Next(s.Done.Time()).After(due)
+	})
+}
+
+// claimOf returns the mark of the claim under which a position was written, or zero if tags lack it.
+func claimOf(tags []events.TagClaimed, at events.Position) events.Mark {
+	if i := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Tag == at.Tag() }); i >= 0 {
+		return tags[i].Mark
+	}
+	return events.Mark{}
+}
+
+// ofOtherClaim reports whether a backup's position only looks like one of this history. A tag's number is used twice if a
+// site is restored from an archive, or if two sites claim it without contact.
+func ofOtherClaim(b repo.Backup, tags []events.TagClaimed) bool {
+	claim := claimOf(tags, b.Position)
+	if b.Scheduled.Claim == 0 { // of release 0.3.0, so only the clock can tell
+		return b.Time < claim.Time
+	}
+	return claim.Chain != 0 && claim.Chain != b.Scheduled.Claim
+}

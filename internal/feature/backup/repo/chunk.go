@@ -1,0 +1,234 @@
+package repo
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+const (
+	shards     = 256
+	hashDigits = 2 * sha256.Size
+)
+
+var (
+	chunkPattern = regexp.MustCompile(`^chunks/[0-9a-f]{2}/[0-9a-f]{64}-[0-9a-f]{16}-[0-9]+$`)
+	idPattern    = regexp.MustCompile(`^[0-9]{8}T[0-9]{6}Z-[0-9a-f]{16}$`)
+	ownedPattern = regexp.MustCompile(`^(?:[0-9a-f]{64}-)?([0-9a-f]{16})-[0-9]+(?:\.[0-9]+)?$`)
+)
+
+// IsID reports whether a text has the form of a backup's ID.
+func IsID(text string) bool { return idPattern.MatchString(text) }
+
+// runOf returns the end of an ID, which marks the objects that the backup stores.
+func runOf(id string) string { return id[len(timeLayout)+1:] }
+
+// ownerOf returns the run that has stored a chunk or a part, or its temporary file, and "" for any other object.
+func ownerOf(name string) string {
+	if found := ownedPattern.FindStringSubmatch(path.Base(name)); found != nil {
+		return found[1]
+	}
+	return ""
+}
+
+// chunkName is the name of a chunk's object.
+type chunkName string
+
+func (c chunkName) hash() string { return string(c[len(chunksFolder)+3:][:hashDigits]) }
+
+// hashKey and nameKey stand for a chunk's content and for its object in large sets.
+func (c chunkName) hashKey() uint64 {
+	key, _ := strconv.ParseUint(c.hash()[:16], 16, 64) // hexadecimal digits
+	return key
+}
+
+func (c chunkName) nameKey() uint64 { return xxhash.Sum64String(string(c)) }
+
+func (c chunkName) shard() int { return int(c.hashKey() >> 56) }
+
+func shardPrefix(shard int) string { return fmt.Sprintf("%s%02x/", chunksFolder, shard) }
+
+func hashPrefix(hash string) string { return chunksFolder + hash[:2] + "/" + hash }
+
+// keys is a set of the keys of chunks.
+type keys map[uint64]struct{}
+
+func (k keys) has(key uint64) bool {
+	_, ok := k[key]
+	return ok
+}
+
+// pass is a share of the shards.
+type pass struct{ number, of int }
+
+func (p pass) covers(shard int) bool { return shard%p.of == p.number }
+
+// passes divides the shards so that each pass has a bounded share of some chunks.
+func (r *Repository) passes(chunks int) []pass {
+	all := make([]pass, min(chunks/r.limits.passChunks+1, shards))
+	for i := range all {
+		all[i] = pass{i, len(all)}
+	}
+	return all
+}
+
+// passesOverAll is [Repository.passes] for all chunks of the repository. Hashes are uniform, so one shard tells how many
+// there are.
+func (r *Repository) passesOverAll(ctx context.Context) ([]pass, error) {
+	count := 0
+	err := r.listChunks(ctx, shardPrefix(0), func(chunkName, bool) { count++ })
+	return r.passes(count * shards), err
+}
+
+// listChunks calls each with the chunks whose names begin with prefix. It skips files of other programs.
+func (r *Repository) listChunks(ctx context.Context, prefix string, each func(c chunkName, archived bool)) error {
+	ifChunk := func(name string, archived bool) {
+		if chunkPattern.MatchString(name) {
+			each(chunkName(name), archived)
+		}
+	}
+	if b, ok := r.storage.(Bucket); ok {
+		return b.ListArchived(ctx, prefix, func(name string, _ uint64, archived bool) { ifChunk(name, archived) })
+	}
+	return r.storage.List(ctx, prefix, func(name string) { ifChunk(name, false) })
+}
+
+// listShards calls each with the chunks of the shards that match, for one at a time.
+func (r *Repository) listShards(ctx context.Context, match func(shard int) bool, each func(c chunkName, archived bool)) error {
+	var prefixes []string
+	for shard := range shards {
+		if match(shard) {
+			prefixes = append(prefixes, shardPrefix(shard))
+		}
+	}
+	var mu sync.Mutex
+	return inParallel(ctx, prefixes, func(ctx context.Context, _ int, prefix string) error {
+		return r.listChunks(ctx, prefix, func(c chunkName, archived bool) {
+			mu.Lock()
+			defer mu.Unlock()
+			each(c, archived)
+		})
+	})
+}
+
+// withHash returns the objects that have the content of a hash.
+func (r *Repository) withHash(ctx context.Context, hash string) (found []chunkName, err error) {
+	err = r.listChunks(ctx, hashPrefix(hash), func(c chunkName, _ bool) { found = append(found, c) })
+	slices.Sort(found)
+	return found, err
+}
+
+// hash is keyed, so that the names of objects do not tell whether a repository has some known content.
+func (r *Repository) hash(content []byte) string {
+	mac := hmac.New(sha256.New, r.key.hashing)
+	mac.Write(content)
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+// withChunk is [Repository.withBuffer] for a chunk. It waits until few enough are in flight.
+func (r *Repository) withChunk(ctx context.Context, f func(buffer []byte) error) error {
+	select {
+	case r.slots <- struct{}{}:
+		defer func() { <-r.slots }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return r.withBuffer(func(buffer []byte) ([]byte, error) {
+		buffer = slices.Grow(buffer, r.key.ChunkBytes)
+		return buffer, f(buffer)
+	})
+}
+
+// getChecked reads one object of a chunk, and compares it with its hash.
+func (r *Repository) getChecked(ctx context.Context, c chunkName, buffer []byte) ([]byte, error) {
+	content, err := r.get(ctx, string(c), buffer)
+	if err == nil && r.hash(content) != c.hash() {
+		err = damaged(string(c), "it has the content of another chunk")
+	}
+	return content, err
+}
+
+// getChunk reads and checks a chunk. If its object is lost, it tries the others with that hash. onDamage is called for
+// each that is damaged.
+func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, onDamage func(chunkName)) ([]byte, error) {
+	get := func(c chunkName) ([]byte, error) {
+		content, err := r.getChecked(ctx, c, buffer)
+		if errors.Is(err, errDamaged) || errors.Is(err, ErrArchived) { // a listing does not show every kind of archive
+			onDamage(c)
+		}
+		return content, err
+	}
+	content, lost := get(c)
+	if !IsLost(lost) {
+		return content, lost
+	}
+	others, err := r.withHash(ctx, c.hash())
+	if err != nil {
+		return nil, err
+	}
+	for _, other := range others {
+		if other == c {
+			onDamage(c) // if it is missing, backups would still trust the listing
+			continue
+		}
+		if content, err := get(other); !IsLost(err) {
+			return content, err
+		}
+	}
+	return nil, lost
+}
+
+// A record is an object with one name of a chunk on each line: an announcement, or a record of damage.
+
+func (r *Repository) putRecord(ctx context.Context, folder string, chunks []chunkName) (name string, err error) {
+	var text []byte
+	for _, c := range chunks {
+		text = append(append(text, c...), '\n')
+	}
+	name = folder + randomHex(16)
+	_, err = r.put(ctx, name, text)
+	return name, err
+}
+
+// eachRecord calls each with the records of a folder, or with the error of one that is damaged. It skips those that are
+// deleted meanwhile.
+func (r *Repository) eachRecord(ctx context.Context, folder string, each func(name string, chunks []chunkName, damage error) error) error {
+	all, err := names(ctx, r.storage, folder)
+	if err != nil {
+		return err
+	}
+	for _, name := range all {
+		if random, err := hex.DecodeString(path.Base(name)); err != nil || len(random) != 16 {
+			continue // another program's
+		}
+		text, err := r.get(ctx, name, nil)
+		if errors.Is(err, errMissing) {
+			continue
+		} else if err != nil && !IsLost(err) {
+			return err
+		}
+		var chunks []chunkName
+		for line := range strings.FieldsSeq(string(text)) {
+			if !chunkPattern.MatchString(line) {
+				chunks, err = nil, damaged(name, "it is no list of chunks")
+				break
+			}
+			chunks = append(chunks, chunkName(line))
+		}
+		if err := each(name, chunks, err); err != nil {
+			return err
+		}
+	}
+	return nil
+}

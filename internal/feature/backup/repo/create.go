@@ -1,0 +1,295 @@
+package repo
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sync/singleflight"
+
+	"tidemark/internal/base/fault"
+)
+
+// Content is a snapshot of an image. Only a repair changes it. ReadAt is called concurrently.
+type Content interface {
+	// NextData returns an offset, from the given one on, before which all reads as zeroes. At the end it returns the size
+	// or more.
+	NextData(offset uint64) (uint64, error)
+	// Knows reports whether Changed can compare with the snapshot that has a UUID.
+	Knows(snapshot string) bool
+	// Changed reports whether a range may differ from that snapshot. If it cannot tell, it reports true.
+	Changed(snapshot string, offset, length uint64) bool
+	// Checksums returns a text that changes whenever a repair changes what a snapshot reads as: this one, or another that
+	// it knows. It returns "" if it cannot tell.
+	Checksums(ctx context.Context, snapshot string) string
+	// ReadAt fills p.
+	ReadAt(ctx context.Context, p []byte, offset uint64) error
+}
+
+// creation is a backup that is being made.
+type creation struct {
+	*Repository
+	head     Backup
+	contents []Content // by image
+	meter    Meter
+	avoid    keys        // by name: the chunks that are announced or damaged
+	found    *inspection // takes the damaged chunks that it meets
+	// listInDoubt says that the put of a pending head which names parts has failed, so the head may still arrive.
+	listInDoubt bool
+
+	uploads      singleflight.Group // by hash, so that equal chunks in flight are stored once
+	objects      atomic.Uint64
+	read, stored atomic.Uint64
+}
+
+// Create makes a backup, and returns its head once it is committed. b describes it, with an ID of [NewID] that no
+// other call has had, and contents has the content of each of its images.
+func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, meter Meter) (Backup, error) {
+	b.Images = slices.Clone(b.Images)
+	c := &creation{Repository: r, head: b, contents: contents, meter: meter}
+	err := c.storeAll(ctx)
+	if err == nil {
+		if err = c.commit(ctx); fault.CodeOf(err) == fault.NoSpace {
+			_ = c.Remove(ctx, b.ID) // as below
+		}
+		return c.head, err
+	}
+	// A try stays in order to keep its chunks from a prune. Those that have filled the storage must go, or no backup would
+	// succeed again. A schedule tries again and again, so its tries without chunks go too.
+	if fault.CodeOf(err) == fault.NoSpace || b.Scheduled.Name != "" && c.stored.Load() == 0 {
+		_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
+	}
+	return b, err
+}
+
+// withdraw removes a backup that has sent no commit. Unlike [Repository.Remove] it stores nothing, so it works on full
+// storage, and leaves nothing.
+func (c *creation) withdraw(ctx context.Context) error {
+	if c.listInDoubt { // if that head arrived after its parts have gone, it would stop all prunes
+		return c.Remove(ctx, c.head.ID)
+	}
+	// The heads go first, because a prune accepts a missing part only from a backup that has none.
+	for _, prefix := range []string{pendingFolder + c.head.ID + ".", listsFolder + runOf(c.head.ID) + "-"} {
+		own, err := names(ctx, c.storage, prefix)
+		if err == nil {
+			err = c.deleteAll(ctx, own)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeAll stores all of the backup but its commit.
+func (c *creation) storeAll(ctx context.Context) error {
+	c.found = &inspection{Repository: c.Repository, known: keys{}}
+	earlier, err := c.List(ctx, c.head.Directory)
+	if err != nil {
+		return err
+	}
+	if err := c.storePending(ctx, 0); err != nil {
+		return err
+	}
+	if err := c.readAvoided(ctx); err != nil {
+		return err
+	}
+	bases := make([]Image, len(c.contents))
+	for i, content := range c.contents {
+		// First, so that no repair is missed: one that comes later spoils the base below, or this backup as the next one's.
+		image := &c.head.Images[i]
+		if image.Checksums = content.Checksums(ctx, image.Snapshot); !c.head.Full {
+			bases[i] = baseOf(ctx, content, earlier)
+		}
+		if err := c.expect(i, bases[i]); err != nil {
+			return err
+		}
+	}
+	for i, base := range bases {
+		if err := c.storeImage(ctx, i, base); err != nil {
+			return fmt.Errorf("image %s: %w", c.head.Images[i].Names[0], err)
+		}
+	}
+	return c.settle(ctx)
+}
+
+// baseOf returns the newest image in a complete backup that was read from a snapshot which content knows. It returns
+// an empty one if there is none, or if that snapshot may have read otherwise then: wrongly, or at a copy that differs.
+func baseOf(ctx context.Context, content Content, earlier []Listed) Image {
+	for _, l := range slices.Backward(earlier) {
+		for _, image := range l.Images {
+			switch {
+			case l.State != Complete || !content.Knows(image.Snapshot):
+			case image.Checksums == "" || image.Checksums != content.Checksums(ctx, image.Snapshot):
+				return Image{}
+			default:
+				return image
+			}
+		}
+	}
+	return Image{}
+}
+
+// eachChunk calls each with the chunks of an image that may have data, and whether they may differ from the base's.
+func (c *creation) eachChunk(i int, base Image, each func(offset uint64, changed bool) error) error {
+	content, size := c.contents[i], c.head.Images[i].Size
+	for offset := uint64(0); offset < size; offset += c.ChunkBytes() {
+		next, err := content.NextData(offset)
+		if err != nil || next >= size {
+			return err
+		}
+		offset = next - next%c.ChunkBytes()
+		length := c.chunkLength(size, offset)
+		changed := length != c.chunkLength(base.Size, offset) || content.Changed(base.Snapshot, offset, length)
+		if err := each(offset, changed); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// expect tells the meter how much of an image will be read.
+func (c *creation) expect(i int, base Image) error {
+	return c.eachChunk(i, base, func(offset uint64, changed bool) error {
+		if changed {
+			c.meter.Expect(c.chunkLength(c.head.Images[i].Size, offset))
+		}
+		return nil
+	})
+}
+
+// storeImage stores the changed chunks of an image, and its list.
+func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
+	image := &c.head.Images[i]
+	image.Lists, image.Bytes = []string{}, 0
+	unchanged := cursor{repository: c.Repository, parts: base.Lists}
+	var entries []entry
+	flush := func() error {
+		name, bytes, err := c.storePart(ctx, i, entries)
+		if name != "" {
+			image.Lists, image.Bytes = append(image.Lists, name), image.Bytes+bytes
+		}
+		entries = entries[:0]
+		return err
+	}
+	err := c.eachChunk(i, base, func(offset uint64, changed bool) (err error) {
+		e := entry{offset: offset}
+		if !changed {
+			switch e.chunk, err = unchanged.seek(ctx, offset); {
+			case IsLost(err): // the base only spares reading
+				c.meter.Expect(c.chunkLength(image.Size, offset))
+			case err != nil || e.chunk == "":
+				return err
+			}
+		}
+		if entries = append(entries, e); len(entries) < c.limits.partChunks {
+			return nil
+		}
+		return flush()
+	})
+	if err != nil {
+		return err
+	}
+	return flush()
+}
+
+// storePart reads and stores the chunks of the entries that have none, and then stores the entries as a part. It
+// returns the part's name, which is empty if all are zeroes, and the sum of its chunks.
+func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name string, bytes uint64, err error) {
+	var unread []*entry
+	for j := range entries {
+		if entries[j].chunk == "" {
+			unread = append(unread, &entries[j])
+		}
+	}
+	err = inParallel(ctx, unread, func(ctx context.Context, _ int, e *entry) (err error) {
+		e.chunk, err = c.storeChunk(ctx, i, e.offset)
+		return err
+	})
+	if len(c.found.fresh) > 0 {
+		c.found.record(ctx)
+	}
+	entries = slices.DeleteFunc(entries, func(e entry) bool { return e.chunk == "" })
+	if err != nil || len(entries) == 0 {
+		return "", 0, err
+	}
+	for _, e := range entries {
+		bytes += c.chunkLength(c.head.Images[i].Size, e.offset)
+	}
+	name = listsFolder + c.newSuffix()
+	_, err = c.put(ctx, name, append([]byte(name+"\n"), encodePart(entries)...))
+	return name, bytes, err
+}
+
+func (c *creation) newSuffix() string {
+	return fmt.Sprintf("%s-%d", runOf(c.head.ID), c.objects.Add(1))
+}
+
+// storeChunk reads a chunk, and returns an object that has its content, or "" if it is all zeroes.
+func (c *creation) storeChunk(ctx context.Context, i int, offset uint64) (name chunkName, err error) {
+	length := c.chunkLength(c.head.Images[i].Size, offset)
+	if err := c.meter.Admit(ctx, length); err != nil {
+		return "", err
+	}
+	err = c.withChunk(ctx, func(buffer []byte) error {
+		content := buffer[:length]
+		if err := c.contents[i].ReadAt(ctx, content, offset); err != nil || IsZero(content) {
+			return err
+		}
+		hash := c.hash(content)
+		found, err, _ := c.uploads.Do(hash, func() (any, error) { return c.findOrUpload(ctx, hash, content) })
+		name, _ = found.(chunkName)
+		return err
+	})
+	if err == nil {
+		c.read.Add(length)
+		c.meter.Done(length)
+	}
+	return name, err
+}
+
+func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte) (chunkName, error) {
+	if name, err := c.findReusable(ctx, hash, content); err != nil || name != "" {
+		return name, err
+	}
+	name := hashPrefix(hash) + "-" + c.newSuffix()
+	size, err := c.put(ctx, name, content)
+	if err != nil {
+		return "", err
+	}
+	c.stored.Add(uint64(size))
+	return chunkName(name), nil
+}
+
+// IsZero reports whether all bytes are zero.
+func IsZero(p []byte) bool {
+	return len(p) == 0 || p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1])
+}
+
+// cursor reads a list in the order of its offsets.
+type cursor struct {
+	repository *Repository
+	parts      []string
+	entries    []entry
+	err        error
+}
+
+// seek returns the chunk at an offset, or "" if the list has none. Offsets must ascend. The first error sticks.
+func (c *cursor) seek(ctx context.Context, offset uint64) (chunkName, error) {
+	for c.err == nil {
+		switch {
+		case len(c.entries) == 0 && len(c.parts) > 0:
+			c.entries, c.err = c.repository.getPart(ctx, c.parts[0])
+			c.parts = c.parts[1:]
+		case len(c.entries) == 0 || c.entries[0].offset > offset:
+			return "", nil
+		case c.entries[0].offset == offset:
+			return c.entries[0].chunk, nil
+		default:
+			c.entries = c.entries[1:]
+		}
+	}
+	return "", c.err
+}

@@ -1,0 +1,166 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+)
+
+// UseDamageTable replaces the table of a repository that has not been used yet, by one that outlasts it.
+func (r *Repository) UseDamageTable(t *DamageTable) { r.table = t }
+
+// ReadFindings brings the table up to date with what others have found, healed and removed. It changes nothing in the
+// repository, and sends one request if there is no damage.
+func (r *Repository) ReadFindings(ctx context.Context) error {
+	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.table.syncing.Release(1)
+	before := r.table.current().Findings
+	stored, err := names(ctx, r.storage, findingsFolder)
+	if err != nil || len(stored)+len(before) == 0 {
+		return err
+	}
+	h, err := r.listHeads(ctx, "")
+	if err != nil {
+		return err
+	}
+	added := map[string]tableEntry{}
+	for _, name := range stored {
+		id := findingID(name)
+		if before[name].ID != "" || !h.committed[id] {
+			continue
+		}
+		text, err := r.get(ctx, name, nil)
+		var f Finding
+		switch {
+		case errors.Is(err, errMissing):
+			continue
+		case err != nil && !IsLost(err):
+			return err
+		case err != nil || json.Unmarshal(text, &f) != nil || f.ID != id:
+			f = Finding{ID: id, Cause: "it was found damaged, and the record of that cannot be read"}
+		}
+		added[name] = tableEntry{Finding: f}
+	}
+	r.table.change(func(s *tableState) {
+		maps.Copy(s.Findings, added)
+		for name, e := range before {
+			if _, listed := slices.BinarySearch(stored, name); !h.committed[e.ID] || !listed && !e.Unstored {
+				delete(s.Findings, name)
+			}
+		}
+	})
+	return nil
+}
+
+// storeDamageTable stores the changes that only the table has. The chunks go first, because a survey that lacked them would
+// refute the findings. Obsolete findings go last, so that a damaged backup always has one.
+func (r *Repository) storeDamageTable(ctx context.Context) error {
+	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.table.syncing.Release(1)
+	s := r.table.current()
+	if n := len(s.Chunks); n > 0 {
+		if _, err := r.putRecord(ctx, damagedFolder, s.Chunks); err != nil {
+			return err
+		}
+		r.table.change(func(s *tableState) { s.Chunks = s.Chunks[n:] })
+	}
+	var obsolete []string
+	for name, e := range s.Findings {
+		if e.Obsolete {
+			obsolete = append(obsolete, name)
+		}
+		if !e.Unstored {
+			continue
+		}
+		text, _ := json.Marshal(e.Finding) // texts always encode
+		if _, err := r.put(ctx, name, text); err != nil {
+			return err
+		}
+		r.table.change(func(s *tableState) {
+			s.Findings[name] = tableEntry{Finding: e.Finding, Obsolete: s.Findings[name].ID == ""}
+		})
+	}
+	if err := r.deleteAll(ctx, obsolete); err != nil || len(obsolete) == 0 {
+		return err
+	}
+	r.table.change(func(s *tableState) {
+		for _, name := range obsolete {
+			delete(s.Findings, name)
+		}
+	})
+	return nil
+}
+
+// damagedChunks returns the chunks that are known to be damaged, by name.
+func (r *Repository) damagedChunks(ctx context.Context) (keys, error) {
+	known := keys{}
+	add := func(chunks []chunkName) {
+		for _, c := range chunks {
+			known[c.nameKey()] = struct{}{}
+		}
+	}
+	add(r.table.current().Chunks) // first, because they move from there to a record
+	return known, r.eachRecord(ctx, damagedFolder, func(_ string, chunks []chunkName, _ error) error {
+		add(chunks)
+		return nil
+	})
+}
+
+// inspection is work that reads backups, and records the damage that it meets. Storage that refuses the records does
+// not stop it.
+type inspection struct {
+	*Repository
+	earlier tableState // from before any chunk was read
+	refusal error      // why the storage has not accepted a record
+
+	mu    sync.Mutex
+	known keys        // by name: the damaged chunks
+	fresh []chunkName // those that the table lacks
+}
+
+// inspect begins an inspection. After an error that is usable too, but may record again what is known.
+func (r *Repository) inspect(ctx context.Context) (_ *inspection, err error) {
+	unread := r.ReadFindings(ctx)
+	in := &inspection{Repository: r, earlier: r.table.current()}
+	in.known, err = r.damagedChunks(ctx)
+	return in, cmp.Or(unread, err)
+}
+
+// onDamage may be called concurrently. Missing chunks need no record, because each backup looks for those.
+func (in *inspection) onDamage(c chunkName) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if !in.known.has(c.nameKey()) {
+		in.known[c.nameKey()], in.fresh = struct{}{}, append(in.fresh, c)
+	}
+}
+
+// record moves the damaged chunks to the table, which takes a bounded number, and stores that.
+func (in *inspection) record(ctx context.Context) {
+	if len(in.fresh) > 0 {
+		in.table.change(func(s *tableState) {
+			if len(s.Chunks) < in.limits.recordChunks {
+				s.Chunks = append(s.Chunks, in.fresh...)
+			}
+		})
+		in.fresh = nil
+	}
+	if in.refusal == nil {
+		in.refusal = in.storeDamageTable(ctx)
+	}
+}
+
+// condemn records that a backup cannot be restored whole.
+func (in *inspection) condemn(ctx context.Context, b Backup, loss error) {
+	in.record(ctx)
+	in.table.setResult(b.ID, in.earlier, Finding{b.ID, b.Directory, b.Site, loss.Error()})
+	in.record(ctx)
+}

@@ -1,0 +1,132 @@
+package repo
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/semaphore"
+)
+
+// Finding says that a backup cannot be restored whole.
+type Finding struct {
+	ID string `json:"id"`
+	// Directory and Site are empty if the backup's head cannot be read.
+	Directory string `json:"directory,omitempty"`
+	Site      string `json:"site,omitempty"`
+	Cause     string `json:"cause"`
+}
+
+// DamageTable is what a process knows of the damage in a repository: a copy of the findings that are stored there, and the
+// changes that the storage has not accepted yet. Its methods may be called concurrently.
+type DamageTable struct {
+	syncing *semaphore.Weighted // of one; held over requests, so that a listing misses no finding which counts as stored
+	saving  sync.Mutex          // after syncing, before mu; it guards save and saved
+	save    func([]byte) bool
+	saved   []byte
+
+	mu    sync.Mutex
+	state tableState
+}
+
+type tableState struct {
+	Findings map[string]tableEntry `json:"findings,omitempty"` // by the name of the object
+	Chunks   []chunkName           `json:"chunks,omitempty"`   // damaged, and in no record
+}
+
+type tableEntry struct {
+	Finding
+	Unstored bool `json:"unstored,omitempty"`
+	Obsolete bool `json:"obsolete,omitempty"` // its object is to be deleted
+}
+
+// NewDamageTable returns a table that knows of no damage.
+func NewDamageTable() *DamageTable { return &DamageTable{syncing: semaphore.NewWeighted(1)} }
+
+// Persist makes an unused table continue from what an earlier one has saved, if anything. From then on it calls save
+// after each change, which reports whether it has succeeded.
+func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) {
+	t.change(func(s *tableState) {
+		if len(saved) > 0 {
+			err = json.Unmarshal(saved, s)
+		}
+		s.Chunks = slices.DeleteFunc(s.Chunks, func(c chunkName) bool { return !chunkPattern.MatchString(string(c)) })
+		maps.DeleteFunc(s.Findings, func(name string, e tableEntry) bool { return e.ID == "" || findingID(name) != e.ID })
+		t.save = save
+		t.saved, _ = json.Marshal(s) // texts always encode
+	})
+	return err
+}
+
+func (t *DamageTable) current() tableState {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := tableState{map[string]tableEntry{}, slices.Clone(t.state.Chunks)}
+	maps.Copy(s.Findings, t.state.Findings)
+	return s
+}
+
+func (t *DamageTable) change(f func(*tableState)) {
+	t.saving.Lock()
+	defer t.saving.Unlock()
+	s := t.current()
+	f(&s)
+	t.mu.Lock()
+	t.state = s
+	t.mu.Unlock()
+	text, _ := json.Marshal(s) // texts always encode
+	if t.save != nil && !bytes.Equal(text, t.saved) && t.save(text) {
+		t.saved = text
+	}
+}
+
+// Findings returns one finding for each damaged backup, by ID. It waits for no storage.
+func (t *DamageTable) Findings() (all []Finding) {
+	entries := t.current().Findings
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
+		if e := entries[name]; !e.Obsolete {
+			all = append(all, e.Finding)
+		}
+	}
+	return slices.CompactFunc(all, func(a, b Finding) bool { return a.ID == b.ID })
+}
+
+// setResult replaces the earlier findings about a backup by those of a reading. earlier must be from before that: a
+// finding that has come since may be about newer damage.
+func (t *DamageTable) setResult(id string, earlier tableState, found ...Finding) {
+	t.change(func(s *tableState) {
+		for name, e := range s.Findings {
+			if earlier.Findings[name].ID == id {
+				e.Obsolete = true
+				s.Findings[name] = e
+				if e.Unstored {
+					delete(s.Findings, name)
+				}
+			}
+		}
+		for _, f := range found {
+			s.Findings[findingName(id)] = tableEntry{Finding: f, Unstored: true}
+		}
+	})
+}
+
+// forget drops the findings about a backup that has been removed.
+func (t *DamageTable) forget(id string) {
+	t.change(func(s *tableState) {
+		maps.DeleteFunc(s.Findings, func(_ string, e tableEntry) bool { return e.ID == id })
+	})
+}
+
+func findingName(id string) string { return findingsFolder + id + "." + randomHex(8) }
+
+// findingID returns the backup that an object is a finding about, or "" if it is none.
+func findingID(name string) string {
+	rest, inFolder := strings.CutPrefix(name, findingsFolder)
+	if id, _, ok := strings.Cut(rest, "."); ok && inFolder && IsID(id) {
+		return id
+	}
+	return ""
+}

@@ -1,0 +1,291 @@
+package repo
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/bits"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"filippo.io/age"
+
+	"tidemark/internal/base/fault"
+)
+
+// The sizes of chunks.
+const (
+	ChunkBytesDefault = 2 << 20
+	ChunkBytesMin     = 4 << 10
+	ChunkBytesMax     = 16 << 20
+)
+
+const (
+	format = 1
+	// workFactorDefault makes scrypt take 64 MiB. age's own default, workFactorMax, takes 256 MiB, which is more than a
+	// small server may use.
+	workFactorDefault = 16
+	workFactorMax     = 18
+	keyBytesMax       = 4 << 10
+	timeLayout        = "20060102T150405Z"
+)
+
+// Settings are fixed when a repository is created. Zero values select the defaults.
+type Settings struct {
+	Format     int `json:"format"`
+	ChunkBytes int `json:"chunk_bytes"`
+	// WorkFactor is the binary logarithm of the work with which scrypt turns the password into a key.
+	WorkFactor int `json:"work_factor"`
+}
+
+func (s Settings) check() error {
+	switch {
+	case s.Format != format:
+		return fault.New(fault.VersionMismatch, "it has format %d, and this release reads only format %d", s.Format, format)
+	case s.ChunkBytes < ChunkBytesMin || s.ChunkBytes > ChunkBytesMax || bits.OnesCount(uint(s.ChunkBytes)) != 1:
+		return fault.New(fault.Usage, "a chunk's size is a power of two from 4KiB to 16MiB, not %d bytes", s.ChunkBytes)
+	case s.WorkFactor < 1 || s.WorkFactor > workFactorMax:
+		return fault.New(fault.Usage, "the work factor is from 1 to %d, not %d", workFactorMax, s.WorkFactor)
+	}
+	return nil
+}
+
+// key is the secret of a repository. Its public half is stored nowhere, so only the password lets a writer make an
+// object that a reader accepts.
+type key struct {
+	Settings
+	identity *age.X25519Identity
+	hashing  []byte // the key of the chunks' hashes
+
+	name   string // of its object
+	sealed []byte
+}
+
+// seal returns the object of a key: an identity file of age, with the settings in a comment, under a password.
+func (k key) seal(password string) ([]byte, error) {
+	to, err := age.NewScryptRecipient(password)
+	if err != nil {
+		return nil, fault.New(fault.Usage, "password: %w", err)
+	}
+	to.SetWorkFactor(k.WorkFactor)
+	settings, _ := json.Marshal(k.Settings) // numbers always encode
+	scrypting.Lock()
+	defer k.releaseScrypt()
+	return encrypt(fmt.Appendf(nil, "# %s\n%s\n", settings, k.identity), to)
+}
+
+// scrypting is held from before scrypt runs until its memory is returned. No request is sent meanwhile, so storage that
+// hangs delays no other repository.
+var scrypting sync.Mutex //nolint:gochecknoglobals // it bounds the memory of the process, whatever its repositories
+
+// releaseScrypt returns scrypt's memory, which would otherwise set the heap's next goal, and unlocks scrypting.
+func (k *key) releaseScrypt() {
+	defer scrypting.Unlock()
+	if k.WorkFactor == 0 || k.WorkFactor >= workFactorDefault { // a wrong password leaves it unknown
+		debug.FreeOSMemory()
+	}
+}
+
+var errPassword = errors.New("the password is wrong, or the repository's key is damaged")
+
+// readKey returns the error errPassword for an object that the password does not open.
+func readKey(ctx context.Context, s Storage, name, password string) (k key, err error) {
+	with, err := age.NewScryptIdentity(password)
+	if err != nil {
+		return k, fault.New(fault.Usage, "password: %w", err)
+	}
+	with.SetMaxWorkFactor(workFactorMax)
+	k.name = name
+	if k.sealed, err = s.Get(ctx, name, keyBytesMax); errors.Is(err, fs.ErrNotExist) {
+		return k, errPassword // it has just been changed
+	} else if err != nil {
+		return k, err
+	}
+	scrypting.Lock()
+	defer k.releaseScrypt()
+	text, err := decrypt(k.sealed, with, nil)
+	if err != nil {
+		return k, errPassword
+	}
+	settings, secret, _ := strings.Cut(strings.TrimPrefix(string(text), "# "), "\n")
+	if err := json.Unmarshal([]byte(settings), &k.Settings); err != nil {
+		return k, damaged(name, "it has no settings")
+	}
+	if err := k.check(); err != nil {
+		return k, err
+	}
+	if k.identity, err = age.ParseX25519Identity(strings.TrimSpace(secret)); err != nil {
+		return k, damaged(name, "it has no key")
+	}
+	k.hashing, err = hkdf.Key(sha256.New, []byte(k.identity.String()), nil, "tidemark chunk names", sha256.Size)
+	return k, err
+}
+
+// store stores a key under a password, and returns the name of its object. Older keys sort first.
+func (k key) store(ctx context.Context, s Storage, password string) (string, error) {
+	sealed, err := k.seal(password)
+	if err != nil {
+		return "", err
+	}
+	name := keysFolder + time.Now().UTC().Format(timeLayout) + "-" + randomHex(8)
+	return name, s.Put(ctx, name, sealed)
+}
+
+// keyNames lists the objects of keys. Like IDs, their names have a time and a random part.
+func keyNames(ctx context.Context, s Storage) (found []string, err error) {
+	all, err := names(ctx, s, keysFolder)
+	for _, name := range all {
+		if IsID(strings.TrimPrefix(name, keysFolder)) {
+			found = append(found, name)
+		}
+	}
+	return found, err
+}
+
+// Init creates a repository, and its folder or bucket if that is missing. It fails with [fault.Exists] if there is one.
+func Init(ctx context.Context, s Storage, password string, settings Settings) (Settings, error) {
+	k := key{Settings: Settings{format, cmp.Or(settings.ChunkBytes, ChunkBytesDefault), cmp.Or(settings.WorkFactor, workFactorDefault)}}
+	if err := k.check(); err != nil {
+		return k.Settings, err
+	}
+	if err := checkUnused(ctx, s); err != nil { // first, so that a refusal changes nothing
+		return k.Settings, err
+	}
+	if err := s.Prepare(ctx); err != nil {
+		return k.Settings, err
+	}
+	var err error
+	//nolint:staticcheck // Debian's age reads no other kind. A quantum computer would need the public key, which is secret here.
+	if k.identity, err = age.GenerateX25519Identity(); err != nil {
+		return k.Settings, err
+	}
+	name, err := k.store(ctx, s, password)
+	if err != nil {
+		return k.Settings, err
+	}
+	found, err := keyNames(ctx, s)
+	if err == nil && len(found) > 1 { // another Init was as fast
+		err = cmp.Or(s.Delete(ctx, name), errExists())
+	}
+	return k.Settings, err
+}
+
+func errExists() error { return fault.New(fault.Exists, "it exists already") }
+
+// checkUnused fails if the storage has a repository, or the rest of one. Its folder or bucket may be missing.
+func checkUnused(ctx context.Context, s Storage) error {
+	for _, folder := range []string{keysFolder, backupsFolder} {
+		switch found, err := names(ctx, s, folder); {
+		case err != nil && fault.CodeOf(err) != fault.NotFound:
+			return err
+		case len(found) > 0:
+			return cmp.Or(checkKeyLost(ctx, s, fault.Exists), errExists())
+		}
+	}
+	return nil
+}
+
+// ErrNoRepository is matched by the error for storage in which [Init] has not created a repository.
+var ErrNoRepository = errors.New("there is no repository")
+
+// savedKeyName is a valid name for a key that is put back by hand.
+const savedKeyName = keysFolder + "20000101T000000Z-0000000000000000"
+
+// keyRemedy says how to replace a key that is lost or damaged.
+const keyRemedy = "put a copy of keys/ back, or encrypt the saved key with the repository's password " +
+	"(`age -p -o key.age key.txt`), and store the result there as " + savedKeyName
+
+// checkKeyLost fails with a code if the storage has backups, but no key.
+func checkKeyLost(ctx context.Context, s Storage, code fault.Code) error {
+	if found, err := keyNames(ctx, s); err != nil || len(found) > 0 {
+		return err
+	}
+	heads, err := names(ctx, s, backupsFolder)
+	if err != nil && fault.CodeOf(err) != fault.NotFound {
+		return err
+	}
+	if !slices.ContainsFunc(heads, func(name string) bool { return IsID(strings.TrimPrefix(name, backupsFolder)) }) {
+		return nil
+	}
+	return fault.New(code, "it has backups, but its key is missing, and a new one would not read them: %s", keyRemedy)
+}
+
+// Open opens a repository. It takes a good part of a second, so keep the result, and call [Repository.Current] before
+// each use.
+func Open(ctx context.Context, s Storage, password string) (*Repository, error) {
+	found, err := keyNames(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	if len(found) == 0 {
+		return nil, cmp.Or(checkKeyLost(ctx, s, fault.NotFound), error(fault.New(fault.NotFound, "%w", ErrNoRepository)))
+	}
+	for _, name := range found {
+		if k, err := readKey(ctx, s, name, password); err == nil {
+			return newRepository(s, k)
+		} else if !errors.Is(err, errPassword) {
+			return nil, err
+		}
+	}
+	return nil, fault.New(fault.Denied, "%w; if the password is right, %s", errPassword, keyRemedy)
+}
+
+// Current reports whether the storage still has the key with which the repository was opened. If it has not, the
+// password was changed, the key is damaged, or the repository is gone or another.
+func (r *Repository) Current(ctx context.Context) (bool, error) {
+	sealed, err := r.storage.Get(ctx, r.key.name, keyBytesMax)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil && bytes.Equal(sealed, r.key.sealed), err
+}
+
+// ChangePassword stores the repository's key under a new password, and then deletes it under the old one. It completes
+// a change that was interrupted, and does nothing after one that was not.
+//
+// It deletes only copies of that key which are older than its own. So the newest stays, whatever changes run at once.
+func ChangePassword(ctx context.Context, s Storage, old, password string) error {
+	if old == password {
+		return fault.New(fault.Usage, "the new password is the old one")
+	}
+	earlier, err := keyNames(ctx, s)
+	if err != nil {
+		return err
+	}
+	r, err := Open(ctx, s, old)
+	if errors.Is(err, errPassword) {
+		_, err = Open(ctx, s, password)
+		return err
+	} else if err != nil {
+		return err
+	}
+	stored, err := r.key.store(ctx, s, password)
+	if err != nil {
+		return err
+	}
+	if _, err := readKey(ctx, s, stored, password); err != nil { // all other copies are about to go
+		return fmt.Errorf("read %s back: %w", stored, err)
+	}
+	for _, name := range earlier {
+		k, err := readKey(ctx, s, name, old)
+		if errors.Is(err, errPassword) {
+			k, err = readKey(ctx, s, name, password)
+		}
+		if err == nil && bytes.Equal(k.hashing, r.key.hashing) {
+			err = s.Delete(ctx, name)
+		}
+		if err != nil && !errors.Is(err, errPassword) {
+			return err
+		}
+	}
+	return nil
+}

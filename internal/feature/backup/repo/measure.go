@@ -1,0 +1,37 @@
+package repo
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// Sizer is [Storage] that tells the sizes of objects.
+type Sizer interface {
+	// ListSizes is List for the names that match, with the bytes that each object takes.
+	ListSizes(ctx context.Context, prefix string, match func(name string) bool, each func(name string, bytes uint64)) error
+}
+
+// Measure sets StoredBytes of the backups that are not complete, whose heads are older than their uploads. If there are
+// any, it lists all chunks.
+func (r *Repository) Measure(ctx context.Context, all []Listed) error {
+	sums := map[string]*atomic.Uint64{} // by run
+	for _, l := range all {
+		if l.State != Complete {
+			sums[runOf(l.ID)] = new(atomic.Uint64)
+		}
+	}
+	sizer, ok := r.storage.(Sizer)
+	if !ok || len(sums) == 0 {
+		return nil
+	}
+	err := inParallel(ctx, make([]struct{}, shards), func(ctx context.Context, shard int, _ struct{}) error {
+		return sizer.ListSizes(ctx, shardPrefix(shard), func(name string) bool { return sums[ownerOf(name)] != nil },
+			func(name string, bytes uint64) { sums[ownerOf(name)].Add(bytes) })
+	})
+	for i, l := range all {
+		if l.State != Complete {
+			all[i].StoredBytes = sums[runOf(l.ID)].Load()
+		}
+	}
+	return err
+}

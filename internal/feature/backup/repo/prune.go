@@ -1,0 +1,264 @@
+package repo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/internal/base/fault"
+)
+
+// Remove removes a backup in any state. Its space is freed by the next [Repository.Prune]. A backup that is still being
+// made fails.
+func (r *Repository) Remove(ctx context.Context, id string) error {
+	h, err := r.headsOf(ctx, id)
+	if err != nil {
+		return err
+	}
+	if len(h.pending[id]) > 0 { // its commit may still arrive, even a second time
+		_, err := r.put(ctx, discardedFolder+id, nil)
+		if fault.CodeOf(err) == fault.NoSpace { // only the name is ever read, and an object without bytes may still fit
+			err = r.storage.Put(ctx, discardedFolder+id, nil)
+		}
+		if err != nil {
+			return explainFull(err)
+		}
+	}
+	if err := r.deleteAll(ctx, h.of(id)); err != nil {
+		return err
+	}
+	r.table.forget(id)
+	return nil
+}
+
+// explainFull says what to do about storage that has no room for the small objects which must precede deletes.
+func explainFull(err error) error {
+	if fault.CodeOf(err) != fault.NoSpace {
+		return err
+	}
+	return fmt.Errorf("%w; a few KiB must be stored before anything is deleted: raise the quota, or delete some other file", err)
+}
+
+// DiscardEarlier removes the unfinished backups that the writer of an ended backup had begun before it. It reports
+// whether it has removed any, also with an error. Their space is freed by the next [Repository.Prune].
+func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool, err error) {
+	h, err := r.listHeads(ctx, "")
+	if err != nil {
+		return false, err
+	}
+	for id, pending := range h.pending {
+		earlier, err := r.getHead(ctx, pending[0], id)
+		switch {
+		case IsLost(err) || err == nil && (earlier.Writer != b.Writer || earlier.Started > b.Started):
+			continue
+		case err != nil:
+		case h.committed[id]:
+			err = r.deleteAll(ctx, pending)
+		default:
+			err = r.Remove(ctx, id)
+			removed = removed || err == nil
+		}
+		if err != nil && !errors.Is(err, errNoBackup) {
+			return removed, err
+		}
+	}
+	return removed, nil
+}
+
+// Prune deletes the objects that no backup needs, and returns how many chunks those were.
+func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
+	if err := r.pruneLists(ctx); err != nil { // first, because full storage needs their space for the announcements
+		return 0, err
+	}
+	passes, err := r.passesOverAll(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for _, p := range passes {
+		n, err := r.prunePass(ctx, p)
+		if deleted += n; err != nil {
+			return deleted, err
+		}
+	}
+	return deleted, r.pruneRecords(ctx)
+}
+
+// needed is what the lists name in the shards of one pass. It only grows.
+type needed struct {
+	pass    pass
+	hashes  keys
+	pending map[string]bool // by run
+	read    map[string]bool // heads; they never change
+}
+
+func (n *needed) has(c chunkName) bool {
+	return n.hashes.has(c.hashKey()) || n.pending[ownerOf(string(c))]
+}
+
+// readNeeded adds the lists that are new since its last call.
+func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
+	h, err := r.listHeads(ctx, "")
+	if err != nil {
+		return err
+	}
+	for _, id := range h.ids() {
+		all := h.of(id)
+		if !h.committed[id] {
+			// It may commit, and delete its pending heads, before they are read.
+			n.pending[runOf(id)], all = true, append(all, backupsFolder+id)
+		} else {
+			all = all[:1]
+		}
+		for _, name := range all {
+			switch err := r.unlessRemoved(ctx, id, r.readList(ctx, n, name, id)); {
+			case errors.Is(err, ErrArchived):
+				return fmt.Errorf("nothing more is deleted until the list of backup %s can be read: %w", id, err)
+			case IsLost(err):
+				return fmt.Errorf("nothing more is deleted until backup %s is removed, because its list cannot be read: %w", id, err)
+			case err != nil && !errors.Is(err, errNoBackup):
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// readList adds the list of one head, unless that is gone. A listing must confirm that, because its chunks are at stake.
+func (r *Repository) readList(ctx context.Context, n *needed, name, id string) error {
+	if n.read[name] {
+		return nil
+	}
+	b, err := r.getHead(ctx, name, id)
+	if errors.Is(err, errMissing) {
+		if listed, err := names(ctx, r.storage, name); err != nil || !slices.Contains(listed, name) {
+			return err
+		}
+		b, err = r.getHead(ctx, name, id) // it may have committed just now
+	}
+	if err != nil {
+		return err
+	}
+	n.read[name] = true
+	return r.eachPart(ctx, b.Images, func(_ Image, entries []entry) error {
+		for _, e := range entries {
+			if n.pass.covers(e.chunk.shard()) {
+				n.hashes[e.chunk.hashKey()] = struct{}{}
+			}
+		}
+		return nil
+	})
+}
+
+func (r *Repository) prunePass(ctx context.Context, p pass) (deleted int, err error) {
+	n := &needed{pass: p, hashes: keys{}, pending: map[string]bool{}, read: map[string]bool{}}
+	if err := r.readNeeded(ctx, n); err != nil {
+		return 0, err
+	}
+	var unused []chunkName
+	for first := 0; first < shards; first += requestsMax {
+		some := func(shard int) bool { return p.covers(shard) && shard/requestsMax == first/requestsMax }
+		err := r.listShards(ctx, some, func(c chunkName, _ bool) {
+			if !n.has(c) {
+				unused = append(unused, c)
+			}
+		})
+		if err != nil {
+			return deleted, err
+		}
+		if len(unused) < r.limits.recordChunks && first+requestsMax < shards {
+			continue
+		}
+		for batch := range slices.Chunk(unused, r.limits.recordChunks) {
+			count, err := r.deleteUnused(ctx, n, batch)
+			if err != nil {
+				return deleted, err
+			}
+			deleted += count
+		}
+		unused = nil
+	}
+	return deleted, nil
+}
+
+// deleteUnused deletes the chunks that are still unused once they are announced. The package comment explains the
+// order.
+func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunkName) (int, error) {
+	announcement, err := r.putRecord(ctx, pruningFolder, chunks)
+	if half := len(chunks) / 2; fault.CodeOf(err) == fault.NoSpace && half > 0 { // a shorter one may fit
+		first, err := r.deleteUnused(ctx, n, chunks[:half])
+		if err != nil {
+			return 0, err
+		}
+		second, err := r.deleteUnused(ctx, n, chunks[half:])
+		return first + second, err
+	} else if err != nil {
+		return 0, explainFull(err)
+	}
+	if err := r.readNeeded(ctx, n); err != nil {
+		return 0, errors.Join(err, r.storage.Delete(ctx, announcement)) // no delete was sent
+	}
+	var unused []string
+	for _, c := range chunks {
+		if !n.has(c) {
+			unused = append(unused, string(c))
+		}
+	}
+	if err := r.deleteAll(ctx, unused); err != nil {
+		return 0, err
+	}
+	return len(unused), r.storage.Delete(ctx, announcement)
+}
+
+// pruneLists deletes the parts, findings and temporary files of backups that have no head, and discarded heads. A backup
+// stores a head before anything else, so it lists the heads last.
+func (r *Repository) pruneLists(ctx context.Context) error {
+	parts, err := names(ctx, r.storage, listsFolder)
+	if err != nil {
+		return err
+	}
+	temporary, err := names(ctx, r.storage, TempFolder)
+	if err != nil {
+		return err
+	}
+	findings, err := names(ctx, r.storage, findingsFolder)
+	if err != nil {
+		return err
+	}
+	h, err := r.listHeads(ctx, "")
+	if err != nil {
+		return err
+	}
+	spared := map[string]bool{"": true} // files of other programs have no owner
+	for _, id := range h.ids() {
+		spared[runOf(id)] = true
+	}
+	unused := slices.DeleteFunc(append(parts, temporary...), func(name string) bool { return spared[ownerOf(name)] })
+	findings = slices.DeleteFunc(findings, func(name string) bool { return findingID(name) == "" || h.committed[findingID(name)] })
+	return r.deleteAll(ctx, slices.Concat(unused, findings, h.discarded))
+}
+
+// pruneRecords deletes the announcements and the records of damage whose chunks are all gone.
+func (r *Repository) pruneRecords(ctx context.Context) error {
+	for _, folder := range []string{pruningFolder, damagedFolder} {
+		err := r.eachRecord(ctx, folder, func(name string, chunks []chunkName, damage error) error {
+			if damage != nil && folder == pruningFolder || errors.Is(damage, ErrArchived) {
+				return nil
+			}
+			named, left := keys{}, false
+			var used [shards]bool
+			for _, c := range chunks {
+				named[c.nameKey()], used[c.shard()] = struct{}{}, true
+			}
+			err := r.listShards(ctx, func(shard int) bool { return used[shard] }, func(c chunkName, _ bool) { left = left || named.has(c.nameKey()) })
+			if err != nil || left {
+				return err
+			}
+			return r.storage.Delete(ctx, name)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

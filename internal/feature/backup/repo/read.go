@@ -1,0 +1,108 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+)
+
+// WriteFunc takes the chunks of an image, concurrently and in any order. It must not keep p.
+type WriteFunc func(ctx context.Context, p []byte, offset uint64) error
+
+// Read calls write with the chunks of an image of a backup. All other ranges are zeroes. The caller tells the meter what
+// to expect. Read ends at the first loss, which [IsLost] matches, and records damage as [Repository.Verify] does.
+func (r *Repository) Read(ctx context.Context, id string, image Image, meter Meter, write WriteFunc) error {
+	return r.Salvage(ctx, id, image, meter, write, nil)
+}
+
+// Salvage is like [Repository.Read], but goes on after a loss, and calls lose with the lost ranges in ascending order.
+// If [IsLost] matches its error, it has written all else.
+func (r *Repository) Salvage(ctx context.Context, id string, image Image, meter Meter, write WriteFunc, lose func(offset, length uint64)) error {
+	in, _ := r.inspect(ctx) // a restore must not depend on the records
+	err := r.unlessRemoved(ctx, id, reading{in, image, meter, write, lose}.run(ctx))
+	if IsLost(err) {
+		b, _ := r.getHead(ctx, backupsFolder+id, id) // a finding needs only the ID
+		b.ID = id
+		in.condemn(ctx, b, fmt.Errorf("image %s: %w", image.Names[0], err))
+	}
+	return err
+}
+
+// reading is the reading of an image.
+type reading struct {
+	*inspection
+	image Image
+	meter Meter
+	write WriteFunc
+	lose  func(offset, length uint64) // nil if a loss ends it
+}
+
+func (r reading) endsWith(err error) bool { return err != nil && (r.lose == nil || !IsLost(err)) }
+
+// run returns the error that has ended it, or else the first loss. With a part of the list, all between its neighbours
+// is lost, since nothing else tells where the image had data.
+func (r reading) run(ctx context.Context) (loss error) {
+	end, inGap := uint64(0), false
+	for _, name := range r.image.Lists {
+		entries, err := r.getPart(ctx, name)
+		if len(entries) > 0 {
+			if inGap {
+				r.lose(end, entries[0].offset-end)
+			}
+			last := entries[len(entries)-1].offset
+			end, inGap = last+r.chunkLength(r.image.Size, last), false
+			err = r.readPart(ctx, entries)
+		} else if err != nil {
+			inGap = true
+		}
+		if r.endsWith(err) {
+			return err
+		}
+		loss = cmp.Or(loss, err)
+	}
+	if inGap {
+		r.lose(end, r.image.Size-end)
+	}
+	return loss
+}
+
+func (r reading) readPart(ctx context.Context, entries []entry) error {
+	defer r.record(ctx)
+	losses := make([]error, len(entries))
+	err := inParallel(ctx, entries, func(ctx context.Context, i int, e entry) error {
+		losses[i] = r.readEntry(ctx, r.image, e, r.meter, func(p []byte) error { return r.write(ctx, p, e.offset) })
+		if r.endsWith(losses[i]) {
+			return losses[i]
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for i, e := range entries {
+		if losses[i] != nil {
+			r.lose(e.offset, r.chunkLength(r.image.Size, e.offset))
+		}
+	}
+	return cmp.Or(losses...)
+}
+
+// readEntry is [inspection.useEntry] at the pace of a meter.
+func (in *inspection) readEntry(ctx context.Context, image Image, e entry, meter Meter, use func([]byte) error) error {
+	length := in.chunkLength(image.Size, e.offset)
+	if err := meter.Admit(ctx, length); err != nil {
+		return err
+	}
+	defer meter.Done(length)
+	return in.useEntry(ctx, e, use)
+}
+
+func (in *inspection) useEntry(ctx context.Context, e entry, use func([]byte) error) error {
+	return in.withChunk(ctx, func(buffer []byte) error {
+		content, err := in.getChunk(ctx, e.chunk, buffer, in.onDamage)
+		if err != nil {
+			return fmt.Errorf("at byte %d: %w", e.offset, err)
+		}
+		return use(content)
+	})
+}

@@ -1,0 +1,161 @@
+package repo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+
+	"tidemark/internal/base/fault"
+)
+
+// roundsMax bounds how often a backup replaces chunks. Each round needs another prune that takes its chunks, or storage
+// that loses them.
+const roundsMax = 16
+
+func (c *creation) storePending(ctx context.Context, round int) error {
+	c.head.ReadBytes, c.head.StoredBytes = c.read.Load(), c.stored.Load()
+	return c.putHead(ctx, fmt.Sprintf("%s%s.%d", pendingFolder, c.head.ID, round), c.head)
+}
+
+// readAvoided reads which chunks are announced or damaged.
+func (c *creation) readAvoided(ctx context.Context) (err error) {
+	if c.avoid, err = c.damagedChunks(ctx); err != nil {
+		return err
+	}
+	return c.eachRecord(ctx, pruningFolder, func(_ string, chunks []chunkName, damage error) error {
+		if damage != nil {
+			return fmt.Errorf("%w; delete that object while no backup is being removed", damage)
+		}
+		for _, chunk := range chunks {
+			c.avoid[chunk.nameKey()] = struct{}{}
+		}
+		return nil
+	})
+}
+
+// settle returns when a pending list is stored whose chunks exist, and which no prune will delete. The package comment
+// explains the order.
+func (c *creation) settle(ctx context.Context) error {
+	for round := 1; round <= roundsMax; round++ {
+		if err := c.storePending(ctx, round); err != nil {
+			c.listInDoubt = true
+			return err
+		}
+		if err := c.readAvoided(ctx); err != nil {
+			return err
+		}
+		settled := true
+		for _, p := range c.passes(int(c.head.Bytes() / c.ChunkBytes())) {
+			lacking, err := c.lacking(ctx, p)
+			if err == nil && len(lacking) > 0 {
+				settled, err = false, c.replace(ctx, lacking)
+			}
+			if err != nil {
+				return c.unlessDiscarded(ctx, err)
+			}
+		}
+		if settled {
+			return nil
+		}
+	}
+	return c.unlessDiscarded(ctx, fault.New(fault.Corrupt, "chunks were missing again after %d uploads: does the storage list all that it has stored?", roundsMax))
+}
+
+// lacking returns the chunks of the list, by name, that are missing, too small, archived or to be avoided.
+func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
+	wanted := make([]keys, shards)
+	err := c.eachPart(ctx, c.head.Images, func(_ Image, entries []entry) error {
+		for _, e := range entries {
+			if shard := e.chunk.shard(); p.covers(shard) {
+				if wanted[shard] == nil {
+					wanted[shard] = keys{}
+				}
+				wanted[shard][e.chunk.nameKey()] = struct{}{}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	err = inParallel(ctx, wanted, c.dropPresent)
+	lacking := keys{}
+	for _, left := range wanted {
+		maps.Copy(lacking, left)
+	}
+	return lacking, err
+}
+
+// dropPresent deletes from the wanted chunks of a shard those that the backup may use.
+func (c *creation) dropPresent(ctx context.Context, shard int, wanted keys) error {
+	if len(wanted) == 0 {
+		return nil
+	}
+	found, err := c.listSized(ctx, shardPrefix(shard), func(name chunkName) bool { return wanted.has(name.nameKey()) })
+	for _, l := range found {
+		switch key := l.name.nameKey(); {
+		case l.archived && ownerOf(string(l.name)) == runOf(c.head.ID): // another upload would go the same way
+			return fault.New(fault.Corrupt, "a chunk that this backup has stored is already %w", ErrArchived)
+		case !l.archived && !l.tooSmall() && !c.avoid.has(key):
+			delete(wanted, key)
+		}
+	}
+	return err
+}
+
+// replace reads some chunks again, and replaces the parts that name them.
+func (c *creation) replace(ctx context.Context, lacking keys) error {
+	for i, image := range c.head.Images {
+		for j, name := range image.Lists {
+			entries, err := c.getPart(ctx, name)
+			if err != nil {
+				return err
+			}
+			whole := true
+			for k, e := range entries {
+				if lacking.has(e.chunk.nameKey()) {
+					entries[k].chunk, whole = "", false
+					c.meter.Expect(c.chunkLength(image.Size, e.offset))
+				}
+			}
+			if whole {
+				continue
+			}
+			if image.Lists[j], _, err = c.storePart(ctx, i, entries); err != nil {
+				return fmt.Errorf("image %s: %w", image.Names[0], err)
+			}
+		}
+	}
+	return nil
+}
+
+// commit makes the backup complete. The put of its head is the step that commits.
+func (c *creation) commit(ctx context.Context) error {
+	if err := c.putHead(ctx, backupsFolder+c.head.ID, c.head); err != nil {
+		return err
+	}
+	h, err := c.headsOf(ctx, c.head.ID)
+	if errors.Is(err, errNoBackup) {
+		return errDiscarded()
+	} else if err != nil { // it may have been discarded
+		return fmt.Errorf("backup %s was stored, but could not be confirmed; it counts only if it is listed as complete: %w", c.head.ID, err)
+	}
+	_ = c.deleteAll(ctx, h.pending[c.head.ID]) // those that stay do no harm, and the next backup deletes them
+	if !h.committed[c.head.ID] {
+		return fault.New(fault.Corrupt, "the storage does not list the backup that it has just stored")
+	}
+	return nil
+}
+
+// unlessDiscarded explains the loss of the backup's own objects if it has been discarded.
+func (c *creation) unlessDiscarded(ctx context.Context, err error) error {
+	if _, gone := c.headsOf(ctx, c.head.ID); errors.Is(gone, errNoBackup) {
+		return errDiscarded()
+	}
+	return err
+}
+
+func errDiscarded() error {
+	return fault.New(fault.NotFound, "the backup was removed from the repository while it was being made")
+}

@@ -1,0 +1,244 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Verified is the result of a verification.
+type Verified struct {
+	Backups int
+	// CheckedBytes is the content of the chunks that were read. A chunk counts once.
+	CheckedBytes uint64
+	// LostChunks are missing, damaged or archived, and have no substitute.
+	LostChunks int
+	// Damaged has the first cause for each backup that cannot be restored whole, by ID.
+	Damaged map[string]string
+	// Archived is set if one of those causes is an object in an archive.
+	Archived bool
+	// Unrecorded says why only the [DamageTable] has the result, and not the repository.
+	Unrecorded error
+}
+
+// verification is the state of a verification or a survey.
+type verification struct {
+	*inspection
+	meter   Meter // nil in a survey
+	healing bool  // all its backups have findings already
+	result  Verified
+
+	// For one pass, by name: the chunks that were read, and for the lost ones whether they are archived.
+	seen keys
+	lost map[uint64]bool
+	// For one pass of a survey, by hash: the contents that have an object against which nothing is known.
+	trusted keys
+}
+
+// Verify reads the given backups, or else all complete ones. It records the damaged chunks, so that later backups store
+// them again, and a [Finding] for each damaged backup. Damage is part of the result, and no error.
+func (r *Repository) Verify(ctx context.Context, ids []string, meter Meter) (Verified, error) {
+	for _, id := range ids {
+		if _, err := r.Get(ctx, id); err != nil && !IsLost(err) {
+			return Verified{}, err
+		}
+	}
+	v := &verification{meter: meter}
+	err := v.run(ctx, r, ids)
+	if err == nil && len(ids) > 0 && v.result.LostChunks > 0 {
+		err = r.Survey(ctx)
+	}
+	return v.result, err
+}
+
+// Survey records a [Finding] for every backup that needs a chunk which is missing, archived or known to be damaged. It
+// reads all lists, like a prune, but no chunk that is above suspicion.
+func (r *Repository) Survey(ctx context.Context) error { return new(verification).run(ctx, r, nil) }
+
+// Reconsider surveys the backups that have findings, and ends those which later uploads have healed.
+func (r *Repository) Reconsider(ctx context.Context) error {
+	if err := r.ReadFindings(ctx); err != nil {
+		return err
+	}
+	var ids []string
+	for _, f := range r.table.Findings() {
+		ids = append(ids, f.ID)
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	return (&verification{healing: true}).run(ctx, r, ids)
+}
+
+func (v *verification) run(ctx context.Context, r *Repository, ids []string) (err error) {
+	v.result.Damaged = map[string]string{}
+	if v.inspection, err = r.inspect(ctx); err != nil {
+		return err
+	}
+	backups, err := v.selectBackups(ctx, ids)
+	if err != nil {
+		return err
+	}
+	passes, err := r.passesOverAll(ctx)
+	if err != nil {
+		return err
+	}
+	for _, p := range passes {
+		if err := v.runPass(ctx, backups, p); err != nil {
+			return err
+		}
+	}
+	suspected := map[string]bool{}
+	for _, e := range v.earlier.Findings {
+		suspected[e.ID] = true
+	}
+	for _, b := range backups {
+		if suspected[b.ID] && v.result.Damaged[b.ID] == "" {
+			r.table.setResult(b.ID, v.earlier)
+		}
+	}
+	v.record(ctx)
+	v.result.Unrecorded = v.refusal
+	return nil
+}
+
+func (v *verification) selectBackups(ctx context.Context, ids []string) (backups []Backup, err error) {
+	if len(ids) == 0 {
+		h, err := v.listHeads(ctx, "")
+		if err != nil {
+			return nil, err
+		}
+		ids = slices.DeleteFunc(h.ids(), func(id string) bool { return !h.committed[id] })
+	}
+	for _, id := range ids {
+		b, err := v.getHead(ctx, backupsFolder+id, id)
+		if err == nil {
+			backups = append(backups, b)
+		} else if err = v.classify(ctx, Backup{ID: id}, err); err != nil {
+			return nil, err
+		}
+		if v.meter != nil {
+			v.meter.Expect(b.Bytes())
+		}
+	}
+	v.result.Backups = len(ids)
+	return backups, nil
+}
+
+func (v *verification) runPass(ctx context.Context, backups []Backup, p pass) error {
+	v.seen, v.lost, v.trusted = keys{}, map[uint64]bool{}, keys{}
+	check := v.check
+	if v.meter == nil {
+		check = v.survey
+		err := v.listShards(ctx, p.covers, func(c chunkName, archived bool) {
+			if !archived && !v.known.has(c.nameKey()) {
+				v.trusted[c.hashKey()] = struct{}{}
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, b := range backups {
+		if err := v.classify(ctx, b, check(ctx, b, p)); err != nil {
+			return err
+		}
+	}
+	v.result.LostChunks += len(v.lost)
+	return nil
+}
+
+// classify adds a lost object of a backup to the result, and returns any other error.
+func (v *verification) classify(ctx context.Context, b Backup, err error) error {
+	if !IsLost(err) {
+		return err
+	}
+	switch err = v.unlessRemoved(ctx, b.ID, err); {
+	case errors.Is(err, errNoBackup):
+	case !IsLost(err):
+		return err
+	case v.result.Damaged[b.ID] == "":
+		v.result.Damaged[b.ID] = err.Error()
+		v.result.Archived = v.result.Archived || errors.Is(err, ErrArchived)
+		if !v.healing {
+			v.condemn(ctx, b, err)
+		}
+	}
+	return nil
+}
+
+// survey returns the error of a backup's first lost object in one pass. Only a read proves a loss, because an object
+// may have been put back.
+func (v *verification) survey(ctx context.Context, b Backup, p pass) error {
+	return v.eachPart(ctx, b.Images, func(image Image, entries []entry) error {
+		for _, e := range entries {
+			if !p.covers(e.chunk.shard()) || v.trusted.has(e.chunk.hashKey()) {
+				continue
+			}
+			if err := v.useEntry(ctx, e, func([]byte) error { return nil }); err != nil {
+				return fmt.Errorf("image %s %w", image.Names[0], err)
+			}
+			v.trusted[e.chunk.hashKey()] = struct{}{}
+		}
+		return nil
+	})
+}
+
+// check reads a backup's chunks in one pass, except those that were read for another backup. If objects are lost, it
+// returns the error of the first.
+func (v *verification) check(ctx context.Context, b Backup, p pass) (loss error) {
+	for _, image := range b.Images {
+		for _, name := range image.Lists {
+			err := v.checkPart(ctx, image, name, p)
+			if err != nil && !IsLost(err) {
+				return err
+			}
+			loss = cmp.Or(loss, err)
+		}
+	}
+	return loss
+}
+
+func (v *verification) checkPart(ctx context.Context, image Image, name string, p pass) error {
+	entries, err := v.getPart(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer v.record(ctx)
+	var unread []entry
+	for _, e := range entries {
+		switch key := e.chunk.nameKey(); {
+		case !p.covers(e.chunk.shard()):
+		case v.seen.has(key):
+			v.meter.Done(v.chunkLength(image.Size, e.offset))
+		default:
+			v.seen[key], unread = struct{}{}, append(unread, e)
+		}
+	}
+	if err := inParallel(ctx, unread, func(ctx context.Context, _ int, e entry) error { return v.checkEntry(ctx, image, e) }); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		switch archived, lost := v.lost[e.chunk.nameKey()]; {
+		case archived:
+			return fmt.Errorf("image %s at byte %d: %s is %w", image.Names[0], e.offset, e.chunk, ErrArchived)
+		case lost:
+			return fmt.Errorf("image %s at byte %d: %s is missing or %w", image.Names[0], e.offset, e.chunk, errDamaged)
+		}
+	}
+	return nil
+}
+
+func (v *verification) checkEntry(ctx context.Context, image Image, e entry) error {
+	err := v.readEntry(ctx, image, e, v.meter, func([]byte) error { return nil })
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.result.CheckedBytes += v.chunkLength(image.Size, e.offset)
+	if !IsLost(err) {
+		return err
+	}
+	v.lost[e.chunk.nameKey()] = errors.Is(err, ErrArchived)
+	return nil
+}

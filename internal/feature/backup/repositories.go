@@ -1,0 +1,353 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/semaphore"
+	"golang.org/x/sync/singleflight"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/lineage"
+)
+
+// scheduledMax is how many schedules of a process back up to one repository at a time, and how many others list it. The
+// directories of a tree are all due at once.
+const scheduledMax = 4
+
+// Access is what it takes to open a repository.
+type Access struct {
+	Storage  repo.Storage
+	Password string
+	// OldPassword is set while the password is being changed.
+	OldPassword string
+}
+
+// ReadAccess returns the current access to a repository, and the same pointer for as long as that does not change. It
+// is called before each use, so new secrets need no restart.
+type ReadAccess func() (*Access, error)
+
+// Repositories are those that a process has, by name. A nil value has none.
+type Repositories map[string]*Repository
+
+// Repository is a repository that a process has. It is opened by its first use.
+type Repository struct {
+	name       string
+	readAccess ReadAccess
+	opening    singleflight.Group // because scrypt takes much memory
+
+	table       *repo.DamageTable
+	remembering sync.Once
+
+	scheduled, listing *semaphore.Weighted // of [scheduledMax]
+	pruning            *semaphore.Weighted // of one; it guards prunedFor
+	verifying          *semaphore.Weighted // of one, for schedules
+	// pruneRequests counts the calls of pruneOnce, and prunedFor those that a prune has served.
+	pruneRequests atomic.Uint64
+	prunedFor     uint64
+	present       presence
+	// readable is notified when a command has verified backups, as an operator does after a repair.
+	readable wait.Signal
+
+	mu        sync.Mutex
+	access    *Access
+	opened    *repo.Repository
+	restoring []string // the ID of the backup of each restore that runs
+}
+
+// pin keeps the schedules of this process from removing a backup, until unpin is called.
+func (r *Repository) pin(id string) (unpin func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.restoring = append(r.restoring, id)
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		i := slices.Index(r.restoring, id)
+		r.restoring = slices.Delete(r.restoring, i, i+1)
+	}
+}
+
+func (r *Repository) pinned(id string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Contains(r.restoring, id)
+}
+
+// NewRepository returns a repository without contacting it.
+func NewRepository(name string, readAccess ReadAccess) *Repository {
+	return &Repository{
+		name: name, readAccess: readAccess, table: repo.NewDamageTable(),
+		scheduled: semaphore.NewWeighted(scheduledMax), listing: semaphore.NewWeighted(scheduledMax), pruning: semaphore.NewWeighted(1),
+		verifying: semaphore.NewWeighted(1),
+	}
+}
+
+func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
+	access, err := r.readAccess()
+	if err != nil {
+		return nil, err
+	}
+	r.mu.Lock()
+	opened, same := r.opened, r.access == access
+	r.mu.Unlock()
+	if same {
+		if current, err := opened.Current(ctx); current || err != nil {
+			return opened, err
+		}
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case result := <-r.opening.DoChan(fmt.Sprintf("%p", access), func() (any, error) { return r.reopen(ctx, access) }):
+			if !errors.Is(result.Err, context.Canceled) { // or the caller that was first has left
+				opened, _ = result.Val.(*repo.Repository)
+				return opened, result.Err
+			}
+		}
+	}
+}
+
+func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Repository, error) {
+	opened, err := repo.Open(ctx, access.Storage, access.Password)
+	if fault.CodeOf(err) == fault.Denied && access.OldPassword != "" { // the change is yet to be made
+		opened, err = repo.Open(ctx, access.Storage, access.OldPassword)
+	}
+	if errors.Is(err, repo.ErrNoRepository) {
+		err = fmt.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, hints.Command("backup", "init", "--repo", r.name))
+	}
+	if err == nil {
+		opened.UseDamageTable(r.table)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.access, r.opened = access, opened
+	}
+	return opened, err
+}
+
+// explain adds the repository's name to an error. It returns nil for nil.
+func (r *Repository) explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("repository %s: %w", r.name, err)
+}
+
+// Handlers returns the handlers of the requests about the repositories. emit publishes an event of the site.
+func (all Repositories) Handlers(emit func(with string, what events.Lifecycle, detail string)) (handlers []rpc.Handler) {
+	for name, r := range all {
+		verify := func(ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress)) (api.BackupsVerified, error) {
+			result, err := r.verify(ctx, request, progress)
+			if n := len(result.Damaged); n > 0 {
+				first := result.Damaged[0]
+				emit(name, events.BackupDamaged, fmt.Sprintf("%d of %d backups; %s: %s", n, result.Backups, first.ID, first.Cause))
+			}
+			return result, r.explain(err)
+		}
+		handlers = append(handlers, rpc.OnLong(api.RepoSubject(name, api.RepoVerify), verify),
+			onLong(r, api.RepoInit, r.create), onLong(r, api.RepoPassword, r.changePassword),
+			onLong(r, api.RepoList, r.List), onLong(r, api.RepoRemove, r.Remove))
+	}
+	return handlers
+}
+
+func onLong[Request, Reply any](r *Repository, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
+	return rpc.OnLong(api.RepoSubject(r.name, request), func(ctx context.Context, body Request, _ func(rpc.Progress)) (Reply, error) {
+		reply, err := f(ctx, body)
+		return reply, r.explain(err)
+	})
+}
+
+func (r *Repository) create(ctx context.Context, request api.RepoInitRequest) (api.Repo, error) {
+	access, err := r.readAccess()
+	if err != nil {
+		return api.Repo{}, err
+	}
+	settings, err := repo.Init(ctx, access.Storage, access.Password, repo.Settings{ChunkBytes: int(min(request.ChunkBytes, math.MaxInt32))})
+	return api.Repo{Repo: r.name, ChunkBytes: uint64(settings.ChunkBytes), Versioned: err == nil && r.keepsVersions(ctx)}, err
+}
+
+// keepsVersions reports whether deleting is known to free nothing.
+func (r *Repository) keepsVersions(ctx context.Context) bool {
+	access, err := r.readAccess()
+	if err != nil {
+		return false
+	}
+	bucket, ok := access.Storage.(repo.Bucket)
+	return ok && bucket.KeepsVersions(ctx)
+}
+
+func (r *Repository) changePassword(ctx context.Context, _ api.Nothing) (api.Nothing, error) {
+	access, err := r.readAccess()
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	if access.OldPassword == "" {
+		return api.Nothing{}, fault.New(fault.Usage, "first change its file at every node: the present password goes into old_password, and the new one into password")
+	}
+	return api.Nothing{}, repo.ChangePassword(ctx, access.Storage, access.OldPassword, access.Password)
+}
+
+// List returns backups in any state, oldest first.
+func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([]api.Backup, error) {
+	opened, err := r.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	_ = opened.ReadFindings(ctx) // what was known stays, and a restore must not depend on more
+	damage := r.causes()
+	if request.ID != "" {
+		b, err := opened.Get(ctx, request.ID)
+		return []api.Backup{r.describeWithImages(repo.Listed{Backup: b, State: repo.Complete}, damage)}, err
+	}
+	listed, err := opened.List(ctx, request.Directory)
+	if err == nil && request.Measure {
+		err = opened.Measure(ctx, listed)
+	}
+	all := []api.Backup{}
+	for _, l := range listed {
+		if request.Label == "" || l.Label == request.Label {
+			all = append(all, r.describeWithImages(l, damage))
+		}
+	}
+	return all, err
+}
+
+// listSeries returns the complete backups of a series, in the order of their making.
+func (r *Repository) listSeries(ctx context.Context, directory, series string, history lineage.History) ([]repo.Backup, error) {
+	opened, err := r.open(ctx) // before the turn, so that all learn at once of a repository that is gone
+	if err == nil {
+		err = r.listing.Acquire(ctx, 1)
+	}
+	if err != nil {
+		return nil, r.explain(err)
+	}
+	defer r.listing.Release(1)
+	all, err := opened.List(ctx, directory)
+	if err == nil {
+		err = opened.ReadFindings(ctx)
+	}
+	return ofSeries(all, series, history), r.explain(err)
+}
+
+// ofSeries returns the complete backups of a series, in the order of their making. It leaves out those of a history that
+// has diverged from this one: they are another primary's, or have the only copy of writes that a fail-over has lost.
+func ofSeries(all []repo.Listed, series string, history lineage.History) (found []repo.Backup) {
+	for _, l := range all {
+		if l.State == repo.Complete && l.Scheduled.Series == series && !history.Lacks(l.Position) {
+			found = append(found, l.Backup)
+		}
+	}
+	slices.SortStableFunc(found, func(a, b repo.Backup) int { return cmp.Compare(a.Scheduled.Number, b.Scheduled.Number) })
+	return found
+}
+
+// pruneOnce returns after a prune that has begun after the call. A prune reads the lists of all directories, so the
+// callers that wait together share one.
+func (r *Repository) pruneOnce(ctx context.Context, opened *repo.Repository) error {
+	request := r.pruneRequests.Add(1)
+	if err := r.pruning.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.pruning.Release(1)
+	if r.prunedFor >= request {
+		return nil
+	}
+	requests := r.pruneRequests.Load()
+	_, err := opened.Prune(ctx)
+	if err == nil {
+		r.prunedFor = requests
+	}
+	return err
+}
+
+// giveBack frees the space of a backup that has found the repository full, and of its writer's earlier tries. Discarding
+// those takes a little room, so a prune goes first.
+func (r *Repository) giveBack(ctx context.Context, opened *repo.Repository, failed repo.Backup) error {
+	unpruned := r.pruneOnce(ctx, opened)
+	removed, err := opened.DiscardEarlier(ctx, failed)
+	if removed {
+		unpruned = r.pruneOnce(ctx, opened)
+	}
+	return cmp.Or(err, unpruned)
+}
+
+func (r *Repository) describe(b repo.Backup, state repo.State) *api.Backup {
+	return &api.Backup{
+		ID: b.ID, Repo: r.name, State: string(state), Directory: b.Directory, Site: b.Site, Label: b.Label, Snapshot: b.Snapshot,
+		Position: b.Position, Time: b.Time, Bytes: b.Bytes(), ReadBytes: b.ReadBytes, StoredBytes: b.StoredBytes, Omitted: b.Omitted,
+		Schedule: b.Scheduled.Name, OmittedWhy: b.OmittedWhy, Frozen: b.Frozen,
+	}
+}
+
+func (r *Repository) describeWithImages(l repo.Listed, damage map[string]string) api.Backup {
+	b := r.describe(l.Backup, l.State)
+	b.Damage = damage[l.ID]
+	for _, image := range l.Images {
+		b.Images = append(b.Images, api.BackupImage{Names: image.Names, Size: image.Size, Bytes: image.Bytes})
+	}
+	return *b
+}
+
+// Remove removes backups until one fails, and then deletes what no backup needs.
+func (r *Repository) Remove(ctx context.Context, request api.BackupRemoveRequest) (result api.BackupsRemoved, err error) {
+	opened, err := r.open(ctx)
+	if err != nil {
+		return result, err
+	}
+	defer r.refresh(ctx)
+	result.Removed = []string{}
+	for _, id := range request.IDs {
+		if slices.Contains(result.Removed, id) {
+			continue
+		}
+		if err = opened.Remove(ctx, id); err != nil {
+			break
+		}
+		result.Removed = append(result.Removed, id)
+	}
+	if err == nil {
+		result.DeletedChunks, err = opened.Prune(ctx)
+		result.Versioned = err == nil && r.keepsVersions(ctx)
+	}
+	if err != nil && len(result.Removed) > 0 {
+		err = fmt.Errorf("%w; removed so far: %.200s; `%s` frees the space", err, strings.Join(result.Removed, ", "), hints.Command("backup", "prune", "--repo", r.name))
+	}
+	return result, err
+}
+
+func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress)) (api.BackupsVerified, error) {
+	opened, err := r.open(ctx)
+	if err != nil {
+		return api.BackupsVerified{}, err
+	}
+	ids := slices.Compact(slices.Sorted(slices.Values(request.IDs)))
+	v, err := opened.Verify(ctx, ids, &meter{bandwidth: request.Bandwidth, progress: progress})
+	if err == nil {
+		r.readable.Notify()
+	}
+	result := api.BackupsVerified{Backups: v.Backups, CheckedBytes: v.CheckedBytes, DamagedChunks: v.LostChunks, Damaged: []api.DamagedBackup{}}
+	result.Archived = v.Archived
+	if v.Unrecorded != nil {
+		result.Unrecorded = v.Unrecorded.Error()
+	}
+	for _, id := range slices.Sorted(maps.Keys(v.Damaged)) {
+		result.Damaged = append(result.Damaged, api.DamagedBackup{ID: id, Cause: v.Damaged[id]})
+	}
+	return result, err
+}

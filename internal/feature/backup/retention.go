@@ -1,0 +1,98 @@
+package backup
+
+import (
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/feature/backup/repo"
+)
+
+// inventory is the images of a directory, by what a backup does with them. They have only their UUIDs and names.
+type inventory struct{ included, local, quarantined []repo.Image }
+
+// inventory waits for the applier, so a status must not call it.
+func (c Copy) inventory() (v inventory) {
+	for _, info := range c.Store.Images() {
+		others := slices.DeleteFunc(slices.Clone(info.Names), func(name string) bool { return name == info.Name })
+		image := repo.Image{UUID: c.Store.Identity().ImageUUID(info.ID), Names: append([]string{info.Name}, others...)}
+		switch {
+		case info.Local():
+			v.local = append(v.local, image)
+		case info.Quarantine != nil:
+			v.quarantined = append(v.quarantined, image)
+		default:
+			v.included = append(v.included, image)
+		}
+	}
+	return v
+}
+
+func (v inventory) all() []repo.Image { return slices.Concat(v.included, v.local, v.quarantined) }
+
+func (v inventory) needsBackup() bool { return len(v.included)+len(v.quarantined) > 0 }
+
+// holds reports whether a backup has an image. Names decide only for release 0.3.0, which has recorded no UUIDs.
+func holds(b repo.Backup, image repo.Image) bool {
+	return slices.ContainsFunc(b.Images, func(other repo.Image) bool {
+		if image.UUID != "" && other.UUID != "" {
+			return image.UUID == other.UUID
+		}
+		return slices.ContainsFunc(other.Names, func(name string) bool { return slices.Contains(image.Names, name) })
+	})
+}
+
+// expired returns the IDs of the backups of a series that a schedule does not keep. The counts also apply to the sound
+// backups alone, so that a damaged one displaces none. So they do to the backups of each image that is present, and that
+// the newest backup lacks.
+func expired(series []repo.Backup, s events.ScheduleSettings, present []repo.Image, damaged func(id string) bool) (ids []string, err error) {
+	calendar, err := schedule.NewCalendar(s)
+	if err != nil || len(series) == 0 {
+		return nil, err
+	}
+	without := func(some []repo.Backup, drop func(repo.Backup) bool) []repo.Backup {
+		return slices.DeleteFunc(slices.Clone(some), drop)
+	}
+	groups := [][]repo.Backup{series}
+	for _, image := range present {
+		if !holds(series[len(series)-1], image) {
+			groups = append(groups, without(series, func(b repo.Backup) bool { return !holds(b, image) }))
+		}
+	}
+	keptBy := map[string]int{}
+	count := func(group []repo.Backup) {
+		for _, b := range group {
+			keptBy[b.ID]++
+		}
+		for _, b := range schedule.Expired(group, func(b repo.Backup) time.Time { return b.Scheduled.Due.Time() }, s.Backup.KeepCounts, calendar.Zone()) {
+			keptBy[b.ID]--
+		}
+	}
+	for _, group := range groups {
+		count(group)
+		count(without(group, func(b repo.Backup) bool { return damaged(b.ID) }))
+	}
+	for _, b := range series {
+		if keptBy[b.ID] == 0 {
+			ids = append(ids, b.ID)
+		}
+	}
+	return ids, nil
+}
+
+// lastBackupOf returns, by ID, the images whose last backup in a series goes if those of ids are removed in their order.
+func lastBackupOf(directory events.DirectoryName, series []repo.Backup, ids []string) map[string][]string {
+	images, left := map[string][]string{}, slices.Clone(series)
+	for _, id := range ids {
+		i := slices.IndexFunc(left, func(b repo.Backup) bool { return b.ID == id })
+		removed := left[i]
+		left = slices.Delete(left, i, i+1)
+		for _, image := range removed.Images {
+			if !slices.ContainsFunc(left, func(b repo.Backup) bool { return holds(b, image) }) {
+				images[id] = append(images[id], directory.Join(image.Names[0]))
+			}
+		}
+	}
+	return images
+}

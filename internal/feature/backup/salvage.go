@@ -1,0 +1,91 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// losses are what a salvage could not read. The job has room only for the first ranges, so the log gets all.
+type losses struct {
+	log    *slog.Logger
+	cause  error // of the first
+	bytes  uint64
+	ranges []api.LostRange
+	open   api.LostRange // the last, which may still grow
+}
+
+// add takes the ranges of an image in ascending order, and joins those that touch.
+func (l *losses) add(image string, offset, length uint64) {
+	if l.open.Image != image || l.open.Offset+l.open.Length != offset {
+		l.flush()
+		l.open = api.LostRange{Image: image, Offset: offset}
+	}
+	l.open.Length += length
+	l.bytes += length
+}
+
+func (l *losses) flush() {
+	if l.open.Length == 0 {
+		return
+	}
+	l.log.Warn("a salvage has left a range as zeroes", "image", l.open.Image, "offset", l.open.Offset, "length", l.open.Length)
+	if len(l.ranges) < api.LostRangesMax {
+		l.ranges = append(l.ranges, l.open)
+	}
+	l.open = api.LostRange{}
+}
+
+// err returns the error of a salvage that has come to its end, or nil if nothing was lost.
+func (l *losses) err() error {
+	if l.cause == nil {
+		return nil
+	}
+	return fault.New(fault.Corrupt, "the images are restored, but %d bytes are lost, and read as zeroes; the first cause: %w", l.bytes, l.cause)
+}
+
+// read passes an image to write. A salvage adds what is lost to the losses, and does not fail for it.
+func (r *restoration) read(ctx context.Context, image repo.Image, write repo.WriteFunc) error {
+	if !r.salvage {
+		return r.from.Read(ctx, r.id, image, r.meter, write)
+	}
+	defer r.lost.flush()
+	err := r.from.Salvage(ctx, r.id, image, r.meter, write, func(offset, length uint64) { r.lost.add(image.Names[0], offset, length) })
+	if !repo.IsLost(err) {
+		return err
+	}
+	if r.lost.cause == nil {
+		r.lost.cause = fmt.Errorf("image %s: %w", image.Names[0], err)
+	}
+	return nil
+}
+
+// reportLoss makes known the loss that a restore has met, also for the backups that share it, and returns the job's
+// error. known says that the backup had a finding before, and so has had its event.
+func (r *Runner) reportLoss(ctx context.Context, j *job, work *restoration, known bool, loss error) error {
+	name := j.repository.name
+	verify := hints.Command("backup", "verify", "--repo", name)
+	if !known {
+		r.cfg.Emit(name, events.BackupDamaged, fmt.Sprintf("found by a restore; %s: %v", work.id, loss))
+	}
+	described := *j.Backup
+	described.Lost, described.LostBytes = work.lost.ranges, work.lost.bytes
+	r.setBackup(j, &described)
+	if err := work.from.Survey(ctx); err != nil && ctx.Err() == nil {
+		r.cfg.Log.Warn("other backups were not checked for the damage that a restore has found", "error", err, "see", verify)
+	}
+	switch {
+	case work.salvage:
+		return loss
+	case errors.Is(loss, repo.ErrArchived):
+		return fmt.Errorf("%w; until then, --salvage restores the rest", loss)
+	}
+	return fmt.Errorf("%w; add --salvage to restore all that is readable, or look for a whole backup with `%s`", loss, verify)
+}

@@ -1,0 +1,206 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+)
+
+// previewTimeout is how long a dry run waits for a repository. It leaves the command time to say why it has given up.
+const previewTimeout = 8 * time.Second
+
+// Describe returns the schedules that only make backups, and the last good backup of each schedule and of the commands
+// for each repository.
+func (r *Runner) Describe() (schedules []api.Schedule, last []api.LastBackup) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if o := r.opening; o != nil {
+		for _, p := range o.plans() {
+			one := r.describePlan(o, p)
+			if last = append(last, *one.LastBackup); p.BackupOnly {
+				schedules = append(schedules, one)
+			}
+		}
+	}
+	for from, g := range r.last {
+		if repository := r.cfg.Repositories[g.Repo]; from.Schedule == "" && repository != nil && !repository.lost()(g.ID) {
+			last = append(last, g.describe())
+		}
+	}
+	slices.SortFunc(last, func(a, b api.LastBackup) int {
+		return cmp.Or(cmp.Compare(a.Repo, b.Repo), cmp.Compare(a.Schedule, b.Schedule))
+	})
+	return schedules, last
+}
+
+// LastOf returns the last good backup of a schedule of the journal, or nil if that makes no backups here.
+func (r *Runner) LastOf(schedule string) *api.LastBackup {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if o := r.opening; o != nil {
+		if p, ok := o.plan(schedule); ok && !p.BackupOnly {
+			return r.describePlan(o, p).LastBackup
+		}
+	}
+	return nil
+}
+
+func (g good) describe() api.LastBackup {
+	out := api.LastBackup{Repo: g.Repo, Schedule: g.Schedule, ID: g.ID, Time: g.Time}
+	if g.ID != "" {
+		out.AgeSeconds = max(0, time.Since(g.Time.Time()).Seconds())
+	}
+	return out
+}
+
+// describePlan needs the runner's lock.
+func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
+	s := cmp.Or(o.series[p.Name], &series{Runner: r})
+	last := r.lastOf(p).describe()
+	if repository, missing := r.repository(p.repo()); missing != nil {
+		last.Overdue, last.Error = true, missing.Error()
+	} else {
+		last = s.assess(p, r.lastOf(p), repository.lost(), time.Now())
+	}
+	last.Repo, last.Schedule = p.repo(), p.Name
+	return api.Schedule{
+		Name: p.Name, Directory: r.cfg.Directory.String(), Tree: p.Tree, ScheduleSettings: p.Settings, BackupOnly: p.BackupOnly,
+		Next: s.next, LastBackup: &last,
+	}
+}
+
+// Needs returns an error with the code [fault.Busy] if a backup is reading the snapshots at a position, or if the next
+// backup of a schedule would have to read all data without them.
+func (r *Runner) Needs(position events.Position) error {
+	if err := r.Reads(position); err != nil { // first, because a job records its backup before it ends
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.opening == nil {
+		return nil
+	}
+	for name, s := range r.opening.series {
+		if position <= s.unsure || r.last[origin{Schedule: name}].Position == position {
+			return fault.New(fault.Busy, "it is the base of the next backup of schedule %s", name)
+		}
+	}
+	return nil
+}
+
+// Reads returns an error with the code [fault.Busy] if a backup is reading the snapshots at a position.
+func (r *Runner) Reads(position events.Position) error {
+	for _, j := range r.Open() {
+		if j.Type == events.JobBackup && j.Backup.Position == position {
+			return fault.New(fault.Busy, "backup %s is reading it", j.ID)
+		}
+	}
+	return nil
+}
+
+// CheckPlan returns an error if the node lacks the repository of a schedule. It does not contact that.
+func (r *Runner) CheckPlan(settings events.ScheduleSettings) error {
+	if settings.Backup.Repo == "" {
+		return nil
+	}
+	_, err := r.repository(settings.Backup.Repo)
+	return err
+}
+
+// Preview returns the IDs of the backups that a plan would remove, after a further one for the time next unless that is
+// zero. For lastOf, see [api.ScheduleResult].LastBackupOf.
+func (r *Runner) Preview(ctx context.Context, p Plan, next events.Instant) (ids []string, lastOf map[string][]string, _ error) {
+	if p.repo() == "" {
+		return nil, nil, nil
+	}
+	o, closed := r.current()
+	repository, missing := r.repository(p.repo())
+	if err := cmp.Or(closed, missing); err != nil {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
+	defer cancel()
+	all, err := r.list(ctx, o, repository, p)
+	if err != nil {
+		return nil, nil, fmt.Errorf("its backups cannot be listed: %w", err)
+	}
+	images := o.inventory()
+	if next != 0 {
+		all = append(all, repo.Backup{Images: images.included, Scheduled: repo.Scheduled{Due: next}})
+	}
+	ids, err = expired(all, p.Settings, images.all(), repository.damaged())
+	return ids, lastBackupOf(r.cfg.Directory, all, ids), err
+}
+
+func (r *Runner) current() (*opening, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.opening == nil {
+		return nil, r.closedError()
+	}
+	return r.opening, nil
+}
+
+// PreviewBackupOnly is the dry run of [api.ScheduleCreate] for a schedule that only makes backups.
+func (r *Runner) PreviewBackupOnly(ctx context.Context, request api.ScheduleCreateRequest) (api.ScheduleResult, error) {
+	out := api.ScheduleResult{DryRun: true, Removed: []string{}, Schedule: api.Schedule{
+		Name: request.Name, Directory: r.cfg.Directory.String(), ScheduleSettings: request.Settings, BackupOnly: true,
+	}}
+	err := r.CheckPlan(request.Settings)
+	if err != nil {
+		return out, err
+	}
+	if out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, Plan{Name: request.Name, Settings: request.Settings, BackupOnly: true}, 0); err != nil {
+		out.Error = err.Error()
+	}
+	return out, nil
+}
+
+// HasBackupOnly reports whether a schedule of that name applies here, and only makes backups.
+func (r *Runner) HasBackupOnly(name string) bool {
+	all, _ := r.Describe()
+	return slices.ContainsFunc(all, func(s api.Schedule) bool { return s.Name == name })
+}
+
+// RunBackupOnly serves [api.ScheduleRun] for a schedule that only makes backups. The backup follows the reply.
+func (r *Runner) RunBackupOnly(ctx context.Context, request api.ScheduleRequest) (out api.ScheduleResult, err error) {
+	o, err := r.current()
+	if err != nil {
+		return out, err
+	}
+	p, ok := o.plan(request.Name)
+	if !ok || !p.BackupOnly {
+		return out, fault.New(fault.NotFound, "there is no schedule %.100q", request.Name)
+	}
+	newest, snapshot := o.newest(p)
+	if newest.Position == 0 {
+		return out, r.noSnapshotError()
+	}
+	if err := r.CheckPlan(p.Settings); err != nil {
+		return out, err
+	}
+	r.Wake()
+	defer r.replanned.Notify()
+	var now events.Instant
+	r.mu.Lock()
+	out = api.ScheduleResult{Schedule: r.describePlan(o, p), DryRun: request.DryRun, Removed: []string{}}
+	if s := o.series[p.Name]; s != nil && newest.newerThan(r.lastOf(p).moment) {
+		if out.Snapshot, now = snapshot.Name, events.InstantOf(time.Now()); !request.DryRun {
+			s.requested = now
+		}
+	}
+	r.mu.Unlock()
+	if request.DryRun {
+		if out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, p, now); err != nil {
+			out.Error = err.Error()
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,438 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+)
+
+const (
+	// After a failure, a series tries again after a delay between these, and at once when another backup is due.
+	retryIntervalMin = 10 * time.Second
+	retryIntervalMax = 10 * time.Minute
+	// clockInterval is how often a series reads the clock, because timers do not notice its jumps. snapshotInterval is how
+	// often one that is due looks for a new snapshot, while the copy changes.
+	clockInterval    = time.Minute
+	snapshotInterval = time.Second
+	// lateTimeout is the least time for which a backup may be under way before it counts as overdue.
+	lateTimeout = time.Hour
+	// staleTimeout is the same for the wait for a newer snapshot. It allows for a primary that takes one a day.
+	staleTimeout = 26 * time.Hour
+	// arrivalTimeout is the longest wait for a snapshot that the primary was to take, while an earlier one could be backed up.
+	arrivalTimeout = time.Hour
+)
+
+// series makes and removes the backups of one plan, in a goroutine of its own. All that it must remember is in the
+// repository, so another node or site continues it.
+type series struct {
+	*Runner
+	opened   *opening
+	name     string
+	relisted wait.Signal
+
+	// Guarded by Runner.mu.
+	unsure    events.Position // any snapshot up to here may be the base, until the repository has been read
+	requested events.Instant  // the time of a manual run that is not done
+	next      events.Instant  // of a plan that has its own times
+	late      time.Time       // from then on, the attempt that is under way is overdue
+	failure   error
+	overdue   bool // false if only a removal has failed
+	images    inventory
+	listed    listing
+	verified  verification
+
+	// Used only by the goroutine, and by its job while it waits for that.
+	calendar   schedule.Calendar
+	calendarOf events.ScheduleSettings
+	unpruned   bool // backups or failed tries were removed, but not yet their chunks
+}
+
+// goal is the work that a series has to do. Without a snapshot or a time, it only removes expired backups.
+type goal struct {
+	plan     Plan
+	snapshot string // its UUID
+	moment
+}
+
+// Wake makes the runner look at its schedules. Call it after they have changed, or have taken a snapshot.
+func (r *Runner) Wake() {
+	defer r.replanned.Notify()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	o := r.opening
+	if o == nil {
+		return
+	}
+	for _, p := range o.plans() {
+		if o.series[p.Name] == nil {
+			newest, _ := o.newest(p)
+			s := &series{Runner: r, opened: o, name: p.Name, unsure: newest.Position}
+			o.series[p.Name] = s
+			ctx, retire := context.WithCancel(o.ctx)
+			o.running.Go(func() { defer retire(); s.run(ctx) })
+			o.running.Go(func() { s.runVerifications(ctx) })
+		}
+	}
+}
+
+// run pursues the goals of the series until ctx ends or its plan is gone.
+func (s *series) run(ctx context.Context) {
+	var tried goal
+	var retry <-chan time.Time
+	var repaired <-chan struct{}
+	backoff, again := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}, false
+	for ctx.Err() == nil {
+		replanned, changed := s.replanned.Watch(), s.cfg.Wakeup.Watch()
+		p, ok := s.planOrRetire()
+		if !ok {
+			s.save()
+			return
+		}
+		s.takeInventory(p)
+		if g := s.goalOf(p); g != tried || again {
+			before, readable, err := tried, s.watchReadable(p), error(nil)
+			if tried, err = s.attempt(ctx, p); ctx.Err() != nil {
+				return
+			}
+			s.record(tried, err, tried != before)
+			switch retry, repaired, again = nil, nil, false; {
+			case err == nil:
+				tried = goal{plan: p}
+				backoff.Reset()
+			case !errors.Is(err, errCancelled):
+				retry, repaired = time.After(backoff.Next()), readable
+			}
+		}
+		tick, due := s.tick(p, tried)
+		if !due {
+			changed = nil
+		}
+		select {
+		case <-retry:
+			again = true
+		case <-repaired:
+			again = true
+		case <-changed:
+			wait.Sleep(ctx, snapshotInterval)
+		case <-tick:
+		case <-replanned:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// watchReadable returns a channel that is closed when work that has failed at a plan's repository is worth another try.
+func (s *series) watchReadable(p Plan) <-chan struct{} {
+	if repository := s.cfg.Repositories[p.repo()]; repository != nil {
+		return repository.readable.Watch()
+	}
+	return nil
+}
+
+// planOrRetire returns the plan. If that is gone, the next [Runner.Wake] starts another series for its name.
+func (s *series) planOrRetire() (Plan, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p, ok := s.opened.plan(s.name)
+	if !ok {
+		delete(s.opened.series, s.name)
+		delete(s.last, origin{Schedule: s.name})
+		delete(s.unprotected, s.name)
+	}
+	return p, ok
+}
+
+// lastOf returns the last good backup of a plan, which may be zero. It needs the runner's lock.
+func (r *Runner) lastOf(p Plan) good {
+	if last := r.last[origin{Schedule: p.Name}]; last.Repo == p.repo() {
+		return last
+	}
+	return good{}
+}
+
+// useCalendar loads the calendar of a plan, unless it has it.
+func (s *series) useCalendar(p Plan) error {
+	if s.calendarOf == p.Settings {
+		return nil
+	}
+	calendar, err := schedule.NewCalendar(p.Settings)
+	if err == nil {
+		s.calendar, s.calendarOf = calendar, p.Settings
+	}
+	return err
+}
+
+// upcoming returns the time for which a plan with its own times backs up next.
+func (s *series) upcoming(p Plan) events.Instant {
+	err := s.useCalendar(p)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.next = s.requested; s.next == 0 && err == nil {
+		done := time.Unix(0, int64(cmp.Or(s.lastOf(p).Due, p.Since)))
+		s.next = events.InstantOf(s.calendar.Upcoming(done, time.Now()))
+	}
+	return s.next
+}
+
+// tick returns a channel that fires when time alone may have changed the goal, and whether a time of the plan is due.
+func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
+	if !p.BackupOnly {
+		return nil, false
+	}
+	next := s.upcoming(p)
+	if left := time.Until(next.Time()); left > 0 {
+		return time.After(min(left, clockInterval)), false
+	}
+	if s.awaits(next) || s.goalOf(p) != tried { // the time may have come meanwhile
+		return time.After(snapshotInterval), true
+	}
+	return time.After(clockInterval), true
+}
+
+// awaits is [awaitsSnapshot] for a time that has come. Neither a manual run nor the repetition of a failed one waits.
+func (s *series) awaits(due events.Instant) bool {
+	s.mu.Lock()
+	urgent := s.requested != 0 || s.overdue
+	s.mu.Unlock()
+	return !urgent && due != 0 && awaitsSnapshot(s.opened.Store.Schedules().Schedules, due.Time(), s.calendar.Next(due.Time()), time.Now())
+}
+
+// takeInventory returns the directory's images, and keeps them for its status.
+func (s *series) takeInventory(p Plan) inventory {
+	images := s.opened.inventory()
+	s.setImages(p, images, time.Now())
+	return images
+}
+
+// setImages also records since when the images have had no backup.
+func (s *series) setImages(p Plan, images inventory, now time.Time) {
+	s.mu.Lock()
+	s.images = images
+	before := s.unprotected[p.Name]
+	if s.lastOf(p).ID != "" || !images.needsBackup() {
+		delete(s.unprotected, p.Name)
+	} else if before == 0 || before.Time().After(now) {
+		s.unprotected[p.Name] = events.InstantOf(now)
+	}
+	changed := s.unprotected[p.Name] != before
+	s.mu.Unlock()
+	if changed {
+		s.save()
+	}
+}
+
+// goalOf returns what is to be done now. A time stays due until there is a newer snapshot: a second backup of the same
+// one would displace another from the retention.
+func (s *series) goalOf(p Plan) goal {
+	var due events.Instant
+	if p.BackupOnly {
+		if due = s.upcoming(p); due.Time().After(time.Now()) || s.awaits(due) {
+			return goal{plan: p}
+		}
+	}
+	newest, snapshot := s.opened.newest(p)
+	s.mu.Lock()
+	last := s.lastOf(p)
+	s.mu.Unlock()
+	switch {
+	case newest.Position == 0 && len(s.opened.Store.Images()) > 0:
+		return goal{plan: p, moment: moment{Due: due}}
+	case newest.Position == 0 || !newest.newerThan(last.moment):
+		return goal{plan: p}
+	}
+	newest.Due = cmp.Or(due, newest.Due)
+	return goal{p, store.SnapshotUUID(snapshot.ID, snapshot.Position, snapshot.Created), newest}
+}
+
+// errRemoval is matched by an error that has left the backups as recent as they should be.
+var errRemoval = errors.New("remove expired backups")
+
+// attempt reads the series, makes the backup that is due, and removes the expired ones. It returns the goal that it had.
+func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
+	repository, missing := s.repository(p.repo())
+	var all []repo.Backup
+	err := cmp.Or(missing, s.useCalendar(p))
+	if err == nil {
+		s.setLate()
+		all, err = s.read(ctx, repository, p)
+	}
+	if err == nil || missing != nil {
+		s.mu.Lock()
+		s.unsure = 0
+		s.mu.Unlock()
+		s.opened.released()
+	}
+	g := s.goalOf(p)
+	if err != nil {
+		return g, err
+	}
+	if g.Due != 0 || g.snapshot != "" {
+		if g, err = s.backUpInTurn(ctx, repository, p, all); ctx.Err() != nil {
+			return g, err
+		}
+		s.opened.released()
+		var unread error
+		if all, unread = s.read(ctx, repository, p); unread != nil { // hours may have passed
+			return g, cmp.Or(err, fmt.Errorf("%w: %w", errRemoval, unread))
+		}
+	}
+	// Also after a failure, because a lower retention may be what makes room.
+	if unremoved := s.removeExpired(ctx, repository, p, all); unremoved != nil && err == nil {
+		err = fmt.Errorf("%w: %w", errRemoval, repository.explain(unremoved))
+	}
+	return g, err
+}
+
+// setLate sets the time from which the attempt that begins now is overdue.
+func (s *series) setLate() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.late = s.calendar.Deadline(time.Now(), lateTimeout)
+}
+
+// seriesOf identifies the backups of a plan. A directory's history is the same at all sites, and differs from that of
+// any other directory of its name.
+func (r *Runner) seriesOf(o *opening, p Plan) string {
+	id := o.Store.Identity().History + "/" + p.Name
+	if p.BackupOnly {
+		id += "/" + r.cfg.SiteUUID
+	}
+	return id
+}
+
+func (r *Runner) list(ctx context.Context, o *opening, repository *Repository, p Plan) ([]repo.Backup, error) {
+	tags := o.Store.Tags()
+	all, err := repository.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p), lineage.History{Tags: tags})
+	return slices.DeleteFunc(all, func(b repo.Backup) bool { return ofOtherClaim(b, tags) }), err
+}
+
+// read returns the backups of the series, and takes the newest as the last good one.
+func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]repo.Backup, error) {
+	began := time.Now()
+	all, err := s.list(ctx, s.opened, repository, p)
+	if err != nil {
+		return nil, err
+	}
+	repository.present.add(began, all...)
+	defer s.relisted.Notify()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.listed = s.listed.update(p.repo(), s.calendar, all, began)
+	if delete(s.last, origin{Schedule: p.Name}); len(all) > 0 {
+		s.setLast(p.repo(), all[len(all)-1])
+	}
+	return all, nil
+}
+
+// backUpInTurn waits for a turn at the repository, and makes the backup that is due by then, as the successor of all.
+func (s *series) backUpInTurn(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) (goal, error) {
+	for {
+		running, changed := s.Jobs()
+		if conflicting(running, events.JobBackup, p.repo()) == nil {
+			g, err := s.tryBackUp(ctx, repository, p, all)
+			if !errors.Is(err, errJobRuns) {
+				return g, err
+			}
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return goal{plan: p}, ctx.Err()
+		}
+	}
+}
+
+func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) (goal, error) {
+	if err := repository.scheduled.Acquire(ctx, 1); err != nil {
+		return goal{plan: p}, err
+	}
+	defer repository.scheduled.Release(1)
+	g := s.goalOf(p)
+	if now, _ := s.opened.plan(p.Name); now != p || g == (goal{plan: p}) {
+		return g, nil
+	}
+	if g.snapshot == "" {
+		return g, s.noSnapshotError()
+	}
+	scheduled := repo.Scheduled{Name: p.Name, Series: s.seriesOf(s.opened, p), Number: 1, Due: g.Due}
+	scheduled.Claim = claimOf(s.opened.Store.Tags(), g.Position).Chain
+	if len(all) > 0 {
+		scheduled.Number += all[len(all)-1].Scheduled.Number
+	}
+	j, err := s.create(api.BackupRequest{Repo: p.repo(), Snapshot: g.snapshot, Label: p.Name, Bandwidth: p.Settings.Backup.Bandwidth}, scheduled)
+	if err != nil {
+		return g, err
+	}
+	if <-j.ended; j.err != nil {
+		return g, jobError{j.err}
+	}
+	return g, nil
+}
+
+// jobError is the error of a job, which has had its event.
+type jobError struct{ error }
+
+func (e jobError) Unwrap() error { return e.error }
+
+func (s *series) removeExpired(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) error {
+	ids, err := expired(all, p.Settings, s.takeInventory(p).all(), repository.damaged())
+	ids = slices.DeleteFunc(ids, repository.pinned)
+	if now, _ := s.opened.plan(p.Name); err != nil || now != p || len(ids) == 0 && !s.unpruned {
+		return err
+	}
+	opened, err := repository.open(ctx)
+	if err != nil {
+		return err
+	}
+	s.unpruned = true
+	lastOf := lastBackupOf(s.cfg.Directory, all, ids)
+	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) }) // some keys learn that only from a delete
+	for _, id := range ids {
+		if err := opened.Remove(ctx, id); err == nil {
+			detail := fmt.Sprintf("%s of schedule %s", id, p.Name)
+			if images := lastOf[id]; len(images) > 0 {
+				detail += fmt.Sprintf(", its last backup of %.1000s", strings.Join(images, ", "))
+			}
+			if versioned() {
+				detail += "; the bucket is versioned, so only a lifecycle rule frees its space"
+			}
+			s.cfg.Emit(p.repo(), events.BackupExpired, detail)
+		} else if fault.CodeOf(err) != fault.NotFound {
+			return err
+		}
+	}
+	err = repository.pruneOnce(ctx, opened)
+	s.unpruned = err != nil
+	return err
+}
+
+// record records the outcome of an attempt at a goal. A failure is an event, unless it only repeats one.
+func (s *series) record(g goal, err error, first bool) {
+	s.mu.Lock()
+	first = first || s.failure == nil
+	s.late, s.failure, s.overdue = time.Time{}, err, err != nil && !errors.Is(err, errRemoval)
+	if !s.overdue && s.requested == g.Due || errors.Is(err, errCancelled) {
+		s.requested = 0
+	}
+	s.mu.Unlock()
+	if err == nil {
+		s.save()
+	} else if first && !errors.As(err, new(jobError)) {
+		s.cfg.Log.Warn("the backups of a schedule have failed, and are tried again", "schedule", s.name, "error", err)
+		s.cfg.Emit(g.plan.repo(), events.BackupFailed, fmt.Sprintf("schedule %s: %v", s.name, err))
+	}
+}

@@ -1,0 +1,147 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"slices"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/store"
+)
+
+// findSnapshot returns the newest snapshot of the whole directory that has a name or a UUID, or the newest of all if
+// name is empty.
+func findSnapshot(st *store.Store, name string) (newest store.SnapshotInfo, ok bool) {
+	for s := range groupSnapshots(st) {
+		if (name == "" || name == s.Name || name == store.SnapshotUUID(s.ID, s.Position, s.Created)) && s.Position > newest.Position {
+			newest, ok = s, true
+		}
+	}
+	return newest, ok
+}
+
+// groupSnapshots yields each image's part of the snapshots of the whole directory.
+func groupSnapshots(st *store.Store) iter.Seq[store.SnapshotInfo] {
+	return func(yield func(store.SnapshotInfo) bool) {
+		for _, info := range st.Images() {
+			image, ok := st.Image(info.ID)
+			if !ok {
+				continue
+			}
+			for _, s := range image.Snapshots() {
+				if s.Group && !yield(s) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// collect adds to a head the images that have a snapshot of the whole directory, and returns their contents. A
+// snapshot records no names and no metadata, so those are the current ones. name tells the copy from all others.
+func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name string, of store.SnapshotInfo) ([]repo.Content, error) {
+	head.Snapshot, head.Position, head.Time = of.Name, of.Position, of.Created
+	var contents []repo.Content
+	for _, info := range st.Images() {
+		image, ok := st.Image(info.ID)
+		if !ok {
+			continue
+		}
+		c := &content{reader: st.Reader(), repairs: repairs, copy: name, objectSize: info.ObjectSize, bases: map[string]*store.Snapshot{}}
+		for _, s := range image.Bases() {
+			c.bases[s.UUID()] = s
+		}
+		for _, s := range image.Snapshots() {
+			if s.Position == of.Position {
+				c.snapshot, c.view = c.bases[store.SnapshotUUID(s.ID, s.Position, s.Created)], store.View{Image: info.ID, Snapshot: s.ID}
+			}
+		}
+		if c.snapshot == nil {
+			head.Omitted = append(head.Omitted, info.Name)
+			continue
+		}
+		if err := c.snapshot.CheckContent(); err != nil {
+			return nil, err
+		}
+		others := slices.DeleteFunc(slices.Clone(info.Names), func(name string) bool { return name == info.Name })
+		head.Images = append(head.Images, repo.Image{
+			Names: append([]string{info.Name}, others...), Size: c.snapshot.Size(), ObjectSize: info.ObjectSize,
+			Features: info.Features, Metadata: image.Metadata(), Snapshot: c.snapshot.UUID(), UUID: st.Identity().ImageUUID(info.ID),
+		})
+		contents = append(contents, c)
+	}
+	if len(contents) == 0 {
+		return nil, snapshotRemoved(of.Name)
+	}
+	return contents, nil
+}
+
+func snapshotRemoved(name string) error {
+	return fault.New(fault.NotFound, "snapshot %s was removed before it was read to its end", name)
+}
+
+// content implements [repo.Content].
+type content struct {
+	snapshot   *store.Snapshot
+	view       store.View
+	objectSize uint64
+	bases      map[string]*store.Snapshot // by UUID, which stands for the same content in every copy and history
+	copy       string                     // see [store.Reader.DigestChecksums]
+	reader     *store.Reader
+	repairs    *repair.Repairer
+}
+
+// NextData skips the objects that were never written without looking at them, so a huge, sparse image costs little.
+func (c *content) NextData(offset uint64) (uint64, error) {
+	size := c.snapshot.Size()
+	for offset < size {
+		index, ok, err := c.reader.NextObject(c.view, offset/c.objectSize)
+		if err != nil || !ok {
+			return size, c.explain(err)
+		}
+		offset = max(offset, index*c.objectSize)
+		extents, err := c.snapshot.Extents(offset, min(size, (index+1)*c.objectSize)-offset)
+		if err != nil {
+			return size, c.explain(err)
+		}
+		for _, e := range extents {
+			if !e.Zero {
+				return offset, nil
+			}
+			offset += e.Length
+		}
+	}
+	return size, nil
+}
+
+func (c *content) Knows(snapshot string) bool { return c.bases[snapshot] != nil }
+
+func (c *content) Changed(snapshot string, offset, length uint64) bool {
+	if !c.Knows(snapshot) {
+		return true
+	}
+	runs, err := c.snapshot.Changed(c.bases[snapshot], offset, length, 1)
+	return err != nil || runs[0] != store.ChangeRun{Length: length}
+}
+
+func (c *content) Checksums(ctx context.Context, snapshot string) string {
+	digest, _ := c.reader.DigestChecksums(ctx, store.View{Image: c.view.Image, Snapshot: c.bases[snapshot].ID()}, c.copy) // a read reports the cause
+	return digest
+}
+
+func (c *content) ReadAt(ctx context.Context, p []byte, offset uint64) error {
+	return c.explain(c.repairs.Read(ctx, func() error {
+		_, err := c.snapshot.ReadAt(p, int64(offset))
+		return err
+	}))
+}
+
+func (c *content) explain(err error) error {
+	if errors.Is(err, store.ErrNotFound) {
+		return snapshotRemoved(c.snapshot.Name())
+	}
+	return err
+}

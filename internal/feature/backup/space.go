@@ -1,0 +1,92 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup/repo"
+)
+
+const (
+	// spaceTimeout is how long a backup waits for space on a disk of the node: until journals and histories are trimmed.
+	spaceTimeout       = 10 * time.Second
+	spaceRetryInterval = 100 * time.Millisecond
+)
+
+// folderStorage is a [repo.Storage] in a folder of this host.
+type folderStorage interface {
+	Filesystem(context.Context) (diskspace.Filesystem, error)
+}
+
+// spaceGuard stops a backup where background work stops, if its repository is on a disk with images or journals. It
+// counts only chunks. The other objects are small, and removing a backup must be able to store some.
+type spaceGuard struct {
+	// check returns the check of the disks that the repository is on, or nil.
+	check func() (func(diskspace.Use) error, error)
+
+	mu       sync.Mutex
+	account  *diskspace.Account
+	inFlight int64
+}
+
+// newSpaceGuard returns nil for storage that is no folder. It looks at the folder only for the first chunk, because a
+// mount that hangs must not delay the backup's snapshot.
+func newSpaceGuard(ctx context.Context, disks *diskspace.Disks, storage repo.Storage) *spaceGuard {
+	folder, ok := storage.(folderStorage)
+	if !ok {
+		return nil
+	}
+	return &spaceGuard{account: disks.Account(), check: sync.OnceValues(func() (func(diskspace.Use) error, error) {
+		system, err := folder.Filesystem(ctx)
+		return disks.SharedWith(system), err
+	})}
+}
+
+// reserve waits until a chunk fits, and counts it as in flight until [spaceGuard.stored] or [spaceGuard.close].
+func (g *spaceGuard) reserve(ctx context.Context, bytes uint64) error {
+	check, err := g.check()
+	if err != nil || check == nil {
+		return err
+	}
+	for began := time.Now(); ; {
+		full := g.tryReserve(check, int64(bytes))
+		switch {
+		case !errors.Is(full, diskspace.ErrFull):
+			return full
+		case time.Since(began) >= spaceTimeout:
+			return fault.New(fault.NoSpace, "it is on a disk that guests write to, so free space there or move it: %w", full)
+		case !wait.Sleep(ctx, spaceRetryInterval):
+			return ctx.Err()
+		}
+	}
+}
+
+func (g *spaceGuard) tryReserve(check func(diskspace.Use) error, bytes int64) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.account.Set(g.inFlight + bytes) // before the check, so that concurrent writers see each other
+	err := check(diskspace.Background)
+	if err == nil {
+		g.inFlight += bytes
+	}
+	g.account.Set(g.inFlight)
+	return err
+}
+
+// stored counts a chunk as written, if it was counted as in flight.
+func (g *spaceGuard) stored(bytes uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	counted := min(int64(bytes), g.inFlight)
+	g.inFlight -= counted
+	g.account.Wrote(int(counted))
+	g.account.Set(g.inFlight)
+}
+
+// close releases the chunks that have failed. None may be under way.
+func (g *spaceGuard) close() { g.account.Set(0) }

@@ -1,0 +1,176 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup/repo"
+)
+
+// verifiedName is the file in a copy's folder that says, by schedule, when its last verification has ended, as JSON. A
+// copy without it verifies at once, so a take-over or a lost file never puts a verification off.
+const verifiedName = "backups-verified"
+
+// verification is the state of the verifications of a series.
+type verification struct {
+	Repo  string         `json:"repo"`
+	Ended events.Instant `json:"ended"` // the last that has read everything; zero: none
+	// began is set while one runs or waits for its turn.
+	began   time.Time
+	failure error
+}
+
+func (p Plan) verifyInterval() time.Duration {
+	return time.Duration(p.Settings.Backup.VerifySeconds) * time.Second
+}
+
+// left returns the time until the next verification, which is not positive if that is due.
+func (v verification) left(p Plan, now time.Time) time.Duration {
+	if v.Repo != p.repo() || v.Ended.Time().After(now) {
+		return 0
+	}
+	return v.Ended.Time().Add(p.verifyInterval()).Sub(now)
+}
+
+// trouble says what a schedule cannot do about verifying, or returns "".
+func (v verification) trouble(p Plan, now time.Time) string {
+	from := v.began
+	if v.Ended != 0 {
+		from = v.Ended.Time()
+	}
+	switch {
+	case p.verifyInterval() == 0:
+	case v.failure != nil:
+		return "verify its backups: " + v.failure.Error()
+	case !from.IsZero() && now.Sub(from) > max(2*p.verifyInterval(), lateTimeout):
+		return "verify its backups as often as it should"
+	}
+	return ""
+}
+
+// runVerifications verifies the series whenever that is due, until ctx ends. It runs beside the backups, because it may
+// take longer than their period.
+func (s *series) runVerifications(ctx context.Context) {
+	v := s.readVerified()[s.name]
+	s.setVerified(v)
+	backoff := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}
+	for ctx.Err() == nil {
+		relisted := s.relisted.Watch() // also after each change of the plan
+		p, _ := s.opened.plan(s.name)
+		s.mu.Lock()
+		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && len(s.listed.backups) > 0
+		s.mu.Unlock()
+		readable := s.watchReadable(p)
+		var tick <-chan time.Time
+		switch left := v.left(p, time.Now()); {
+		case !wanted:
+		case left > 0:
+			tick = time.After(min(left, clockInterval))
+		default:
+			if v = s.verifyOnce(ctx, p, v); v.failure == nil {
+				backoff.Reset()
+				continue
+			}
+			tick = time.After(backoff.Next())
+		}
+		select {
+		case <-tick:
+		case <-relisted:
+		case <-readable:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (s *series) setVerified(v verification) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.verified = v
+}
+
+// verifyOnce makes a verification, and returns the state that follows v. Damage is a result, and no failure.
+func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verification {
+	v.began = time.Now()
+	s.setVerified(v)
+	result, err := s.verify(ctx, p)
+	if fault.CodeOf(err) == fault.NotFound { // a backup has expired between its listing and its reading
+		result, err = s.verify(ctx, p)
+	}
+	if ids := slices.Sorted(maps.Keys(result.Damaged)); len(ids) > 0 {
+		s.cfg.Emit(p.repo(), events.BackupDamaged, fmt.Sprintf("%d of %d backups; %s: %s", len(ids), result.Backups, ids[0], result.Damaged[ids[0]]))
+	}
+	if err == nil {
+		v = verification{Repo: p.repo(), Ended: events.InstantOf(time.Now())}
+		s.saveVerified(v)
+	} else if v.failure == nil && ctx.Err() == nil {
+		s.cfg.Emit(p.repo(), events.BackupFailed, fmt.Sprintf("schedule %s: verify its backups: %v", p.Name, err))
+	}
+	v.began, v.failure = time.Time{}, err
+	s.setVerified(v)
+	return v
+}
+
+// verify reads all backups of the series, and those of the directory whose heads no longer tell their series.
+func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ error) {
+	repository, err := s.repository(p.repo())
+	if err != nil {
+		return none, err
+	}
+	if err := repository.verifying.Acquire(ctx, 1); err != nil {
+		return none, err
+	}
+	defer repository.verifying.Release(1)
+	repository.refresh(ctx) // a backup whose head is gone would go unnoticed below
+	opened, err := repository.open(ctx)
+	if err != nil {
+		return none, repository.explain(err)
+	}
+	all, err := opened.List(ctx, s.cfg.Directory.String())
+	var ids []string
+	for _, l := range all {
+		if l.State == repo.Unreadable && !repository.present.lacks(l.ID) || l.State == repo.Complete && l.Scheduled.Series == s.seriesOf(s.opened, p) {
+			ids = append(ids, l.ID)
+		}
+	}
+	if err != nil || len(ids) == 0 {
+		return none, repository.explain(err)
+	}
+	result, err := opened.Verify(ctx, ids, &meter{bandwidth: p.Settings.Backup.Bandwidth, busy: s.cfg.Busy})
+	return result, repository.explain(err)
+}
+
+func (s *series) readVerified() map[string]verification {
+	var all map[string]verification
+	data, err := vfs.ReadWhole(s.cfg.FS, filepath.Join(s.cfg.Folder, verifiedName))
+	if err != nil || json.Unmarshal(data, &all) != nil || all == nil {
+		return map[string]verification{}
+	}
+	return all
+}
+
+func (s *series) saveVerified(v verification) {
+	s.saving.Lock()
+	defer s.saving.Unlock()
+	all := s.readVerified()
+	maps.DeleteFunc(all, func(name string, _ verification) bool {
+		_, planned := s.opened.plan(name)
+		return !planned
+	})
+	all[s.name] = v
+	data, err := json.Marshal(all)
+	if err == nil {
+		err = vfs.WriteWhole(s.cfg.FS, filepath.Join(s.cfg.Folder, verifiedName), data)
+	}
+	if err != nil {
+		s.cfg.Log.Warn("the time of a verification cannot be recorded, so a restart repeats it", "schedule", s.name, "error", err)
+	}
+}

@@ -1,0 +1,129 @@
+package backup
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// watchInterval is how often a process asks a repository what others have removed or found damaged. Buckets charge
+	// for listings. While there is damage it asks each damageInterval, so that the condition ends soon after its cause.
+	watchInterval  = 5 * time.Minute
+	damageInterval = 10 * time.Second
+)
+
+// Watch keeps current what the process knows of its repositories, until ctx ends. Each service of a process calls it.
+func (all Repositories) Watch(ctx context.Context) {
+	var running sync.WaitGroup
+	for _, r := range all {
+		running.Go(func() {
+			for wait.Sleep(ctx, damageInterval) {
+				if r.present.claimRefresh(time.Now()) || len(r.Damage()) > 0 {
+					r.refresh(ctx)
+				}
+			}
+		})
+	}
+	running.Wait()
+}
+
+// Report adds the repositories that have damaged backups to a host's report.
+func (all Repositories) Report(report *api.Report) {
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if found := all[name].Damage(); len(found) > 0 {
+			report.Repositories = append(report.Repositories, api.RepoHealth{Repo: name, Damaged: len(found), Newest: found[len(found)-1].ID})
+		}
+	}
+}
+
+// refresh reads which backups exist, and which are damaged. After an error, what was known stays: the next backup
+// reports a repository that is out of reach.
+func (r *Repository) refresh(ctx context.Context) {
+	began := time.Now()
+	opened, err := r.open(ctx)
+	if err != nil {
+		return
+	}
+	if ids, err := opened.CommittedIDs(ctx); err == nil {
+		r.present.replace(began, ids)
+		_ = opened.ReadFindings(ctx)
+	}
+}
+
+// damaged returns a test for the backups that are known by now to be damaged.
+func (r *Repository) damaged() func(id string) bool {
+	found := r.Damage()
+	return func(id string) bool {
+		return slices.ContainsFunc(found, func(f repo.Finding) bool { return f.ID == id })
+	}
+}
+
+// lost is damaged, and also matches the backups that are gone.
+func (r *Repository) lost() func(id string) bool {
+	damaged := r.damaged()
+	return func(id string) bool { return damaged(id) || r.present.lacks(id) }
+}
+
+// presence is which backups a repository has. Listings overlap, so each counts as of the time at which it began.
+type presence struct {
+	mu     sync.Mutex
+	asked  time.Time            // by [Repositories.Watch]
+	listed time.Time            // of the last listing of all; zero before the first
+	seen   map[string]time.Time // by ID
+}
+
+// claimRefresh reports whether a refresh is due, to one caller only.
+func (p *presence) claimRefresh(now time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	due := now.Sub(p.asked) >= watchInterval
+	if due {
+		p.asked = now
+	}
+	return due
+}
+
+// add records that some backups have existed at a time.
+func (p *presence) add(at time.Time, some ...repo.Backup) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, b := range some {
+		p.see(at, b.ID)
+	}
+}
+
+// replace records that only these backups have existed at a time.
+func (p *presence) replace(at time.Time, ids []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, id := range ids {
+		p.see(at, id)
+	}
+	if at.After(p.listed) {
+		p.listed = at
+		maps.DeleteFunc(p.seen, func(_ string, seen time.Time) bool { return seen.Before(at) })
+	}
+}
+
+func (p *presence) see(at time.Time, id string) {
+	if p.seen == nil {
+		p.seen = map[string]time.Time{}
+	}
+	if !at.Before(p.listed) && at.After(p.seen[id]) {
+		p.seen[id] = at
+	}
+}
+
+// lacks reports whether a backup is known to be gone.
+func (p *presence) lacks(id string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.listed.IsZero() && p.seen[id].IsZero()
+}

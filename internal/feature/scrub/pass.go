@@ -1,0 +1,251 @@
+package scrub
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/scrub/compare"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+const (
+	// A pass is stored after a tenth of the time that it has run, within these bounds.
+	saveDivisor     = 10
+	saveIntervalMin = time.Second
+	saveIntervalMax = time.Minute
+	// passAttempts is how often a pass may fail in a row, passRetryDelay apart, before it fails its job.
+	passAttempts   = 5
+	passRetryDelay = time.Second
+)
+
+// Blocks is the part of [*store.Integrity] that a pass needs.
+type Blocks interface {
+	Next(after store.Cursor) (next store.Cursor, ok bool)
+	Check(at store.Cursor, o store.CheckOptions) (store.Checked, error)
+	Damaged() []store.Damage
+	Totals() store.Totals
+}
+
+// Repairs is the part of [*repair.Repairer] that a pass needs.
+type Repairs interface {
+	Repair(ctx context.Context, damage ...store.Damage) (repair.Result, error)
+	Total() uint64
+}
+
+// Copy is one opening of a copy.
+type Copy struct {
+	Blocks  Blocks
+	Repairs Repairs
+	// Compare compares the copy with the others, and settles its unproven blocks.
+	Compare func(context.Context, compare.Options) (compare.Result, error)
+	// Checkpoint stores the copy's known damage, repairs and proofs.
+	Checkpoint func(context.Context) error
+	// RestoreFiles writes the files again that were deleted or replaced, which reads through their descriptors do not
+	// notice. It returns the blocks of those that stay lost, and a description of them.
+	RestoreFiles func(context.Context) (lost uint64, text string)
+	// Ranges describes the first damaged ranges.
+	Ranges func() []string
+}
+
+// work makes the passes that jobs ask for, until ctx ends.
+func (s *Scrubber) work(ctx context.Context, c *Copy) {
+	for ctx.Err() == nil {
+		changed := s.changed.Watch()
+		passCtx, stop := context.WithCancel(ctx)
+		s.mu.Lock()
+		j, r := s.record.History.newest(), s.record
+		due := j.running() && !r.Pass.Done
+		if due {
+			s.stopPass = stop
+		}
+		s.mu.Unlock()
+		if due {
+			(&worker{Scrubber: s, copy: c, pass: r.Pass, trust: j.Trust}).run(passCtx, j.Automatic)
+		} else {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+		}
+		stop()
+		s.mu.Lock()
+		s.stopPass, s.reading = nil, false
+		s.mu.Unlock()
+	}
+}
+
+// worker continues a pass, until that is done, its job is paused or ended, or the copy closes.
+type worker struct {
+	*Scrubber
+	copy  *Copy
+	pass  pass
+	trust *api.ScrubTrust // of its job
+	pacer *pacer
+
+	began, saved time.Time
+	// unstored is set if the copy has learnt something that only its next checkpoint makes durable.
+	unstored bool
+	failures int // since the last progress
+}
+
+func (w *worker) run(ctx context.Context, automatic bool) {
+	if automatic {
+		select {
+		case w.cfg.Node.reading <- struct{}{}:
+			defer w.cfg.Node.reading.release()
+		case <-ctx.Done():
+			return
+		}
+	}
+	w.mu.Lock()
+	w.reading = true
+	w.mu.Unlock()
+	w.began, w.saved, w.pacer = time.Now(), time.Now(), newPacer(w.cfg.Node, w.bandwidth)
+	defer w.store(ctx)
+	for {
+		err := w.finish(ctx)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		if w.failures++; w.failures >= passAttempts {
+			w.pass.Done, w.pass.Found.NotScrubbed = true, err.Error()
+			w.publish()
+			return
+		}
+		wait.Sleep(ctx, passRetryDelay)
+	}
+}
+
+func (w *worker) bandwidth() (uint64, <-chan struct{}) {
+	changed := w.changed.Watch()
+	return w.history().newest().Bandwidth, changed
+}
+
+// finish does what is left of the pass.
+func (w *worker) finish(ctx context.Context) error {
+	w.copy.RestoreFiles(ctx) // first, so that the new files are read
+	if err := w.checkObjects(ctx); err != nil {
+		return err
+	}
+	if _, err := w.copy.Repairs.Repair(ctx, w.copy.Blocks.Damaged()...); err != nil { // first, so that the repaired blocks are compared
+		return err
+	}
+	compared, err := w.copy.Compare(ctx, compare.Options{From: w.pass.Compared, Trust: w.trust, Progress: w.compared})
+	if err != nil {
+		return err
+	}
+	if _, err := w.copy.Repairs.Repair(ctx, w.copy.Blocks.Damaged()...); err != nil {
+		return err
+	}
+	lost, lostText := w.copy.RestoreFiles(ctx)
+	if err := w.copy.Checkpoint(ctx); err != nil {
+		return err
+	}
+	totals, found := w.copy.Blocks.Totals(), &w.pass.Found
+	found.DamagedBlocks, found.Damaged, found.UnprovenBlocks = totals.DamagedBlocks, w.copy.Ranges(), totals.UnprovenBytes/store.BlockSize
+	found.DifferingBlocks, found.Differing = compared.Disputed, compared.Where
+	found.NotComparedWith = compared.Missed
+	w.publish()
+	// The repairer's total lacks a repair that is just ending, and those before a restart.
+	bad := w.pass.Bad + compared.Outvoted
+	found.RepairedBlocks = max(found.RepairedBlocks, bad-min(bad, found.DamagedBlocks))
+	if lost > 0 {
+		found.DamagedBlocks, found.Damaged = found.DamagedBlocks+lost, append(found.Damaged, lostText)
+	}
+	w.pass.Done, w.pass.Compared, w.unstored = true, compare.Result{}, false
+	w.publish()
+	return nil
+}
+
+// check is the result of checking an object.
+type check struct {
+	at store.Cursor
+	store.Checked
+	err error
+}
+
+// checkObjects checks the objects after the cursor, a few at a time, and moves the cursor in order. The repairer takes up
+// the damage that this records. Unproven blocks are left to the comparison, which has to read them anyway.
+func (w *worker) checkObjects(ctx context.Context) error {
+	var checking sync.WaitGroup
+	defer checking.Wait()
+	var inFlight []chan check
+	for last := w.pass.Checked; !w.pass.Read; {
+		for len(inFlight) < w.pacer.width {
+			at, ok := w.copy.Blocks.Next(last)
+			if !ok {
+				break
+			}
+			result := make(chan check, 1)
+			last, inFlight = at, append(inFlight, result)
+			checking.Go(func() {
+				checked, err := w.copy.Blocks.Check(at, store.CheckOptions{SkipUnproven: true})
+				result <- check{at, checked, err}
+			})
+		}
+		if len(inFlight) == 0 {
+			w.pass.Read = true
+			break
+		}
+		c := <-inFlight[0]
+		if inFlight = inFlight[1:]; c.err != nil {
+			return c.err
+		}
+		if err := ctx.Err(); err != nil { // a paused job shows no more progress
+			return err
+		}
+		w.pass.Checked, w.pass.Bad, w.unstored = c.at, w.pass.Bad+c.Bad, w.unstored || c.Bad > 0
+		if err := w.advance(ctx, c.Bytes); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// compared is the comparison's [compare.Options.Progress].
+func (w *worker) compared(ctx context.Context, sofar compare.Result, bytes uint64) error {
+	w.pass.Compared, w.unstored = sofar, w.unstored || bytes > 0 // it changes only blocks that it has read
+	return w.advance(ctx, bytes)
+}
+
+// advance records a step that has read some bytes, and waits until the next may begin.
+func (w *worker) advance(ctx context.Context, bytes uint64) error {
+	w.pass.Found.CheckedBytes += bytes
+	w.failures = 0
+	w.publish()
+	if time.Since(w.saved) >= min(max(time.Since(w.began)/saveDivisor, saveIntervalMin), saveIntervalMax) {
+		w.store(ctx)
+	}
+	return w.pacer.step(ctx, bytes)
+}
+
+// publish puts the pass into the scrubber's record, unless a new round has begun. Every repair during a pass counts for
+// it, because the repairer works in the background on what the pass finds.
+func (w *worker) publish() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.record.Pass.Round != w.pass.Round {
+		return
+	}
+	if w.pass.Done {
+		w.changed.Notify()
+	} else {
+		total := w.copy.Repairs.Total()
+		w.pass.Found.RepairedBlocks, w.repaired = w.pass.Found.RepairedBlocks+total-w.repaired, total
+	}
+	w.record.Pass = w.pass
+}
+
+// store stores the pass. A checkpoint comes first, or a crash could lose damage that lies before the stored cursor.
+func (w *worker) store(ctx context.Context) {
+	w.saved = time.Now()
+	if w.unstored && w.copy.Checkpoint(context.WithoutCancel(ctx)) != nil {
+		return // the store has failed, and reports that itself
+	}
+	w.unstored = false
+	w.save()
+}

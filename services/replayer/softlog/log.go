@@ -1,0 +1,351 @@
+package softlog
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/loss"
+	"tidemark/internal/store"
+)
+
+const (
+	// WritesMax bounds the writes of a log, and so its memory: each takes about 300 bytes.
+	WritesMax = 1 << 19
+	// segmentBytes is the size at which a new file is started.
+	segmentBytes = 8 << 20
+)
+
+var (
+	// ErrRevoked ends the sessions of a log that no longer accepts writes.
+	ErrRevoked = fault.New(fault.NotReady, "this node is no longer the soft master")
+	// ErrLagging refuses a new session while the overlay still has a refused write, which would vanish during the session.
+	ErrLagging          = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
+	errChangedElsewhere = errors.New("it was changed elsewhere while a session had it open, and is not shared")
+	errOutOfRange       = fault.New(fault.NoSpace, "the range ends beyond the image")
+)
+
+// Base is an image of the node's copy: a [*store.Image].
+type Base interface { //nolint:interfacebloat // it is there so that tests need no store
+	ID() events.ImageID
+	Name() string
+	ReadOnly() bool
+	Shared() bool
+	Version() events.Position
+	Size() uint64
+	ObjectSize() uint64
+	ObjectVersion(index uint64) events.Position
+	ReadAt(p []byte, off int64) (int, error)
+	Extents(offset, length uint64) ([]store.Extent, error)
+}
+
+// Log holds the writes of one directory. Its methods may be called concurrently.
+type Log struct {
+	fs     vfs.FS
+	folder string
+	limit  int64         // bytes
+	epoch  uint64        // of this opening
+	wrote  chan struct{} // signalled by each write
+	losses *loss.Tracker
+
+	mu       sync.RWMutex
+	segments []*segment // oldest first
+	files    uint64     // the number of the newest file
+	// writes are the unretired writes, with consecutive numbers up to last. writes[:settled] have their outcomes.
+	writes      []*write
+	last        uint64
+	settled     int
+	undelivered uint64 // bytes
+	overlay     overlay
+	ownVersions map[objectKey]events.Position // the versions that retired writes have left
+	sessions    *sessions
+	closed      bool
+	buf         []byte
+}
+
+// sessions is the shared state of the sessions that have begun since the last EndSessions.
+type sessions struct {
+	ended chan struct{}
+	err   error
+}
+
+// join returns the shared state for a new session.
+func (l *Log) join(image events.ImageID) (*sessions, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return nil, ErrRevoked
+	}
+	if slices.ContainsFunc(l.writes[:l.settled], func(w *write) bool { return w.Image == image && w.version == never }) {
+		return nil, ErrLagging
+	}
+	if l.sessions == nil {
+		l.sessions = &sessions{ended: make(chan struct{})}
+	}
+	return l.sessions, nil
+}
+
+// EndSessions ends all sessions. They write nothing more once it returns.
+func (l *Log) EndSessions() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.endSessions()
+}
+
+func (l *Log) endSessions() {
+	if s := l.sessions; s != nil {
+		s.err, l.sessions = ErrRevoked, nil
+		close(s.ended)
+	}
+}
+
+// change logs a change of a range, split into writes that each fit one entry.
+func (l *Log) change(by *sessions, since events.Position, base Base, k kind, offset, length uint64, data []byte) error {
+	h := head{Kind: k, Image: base.ID(), ImageVersion: base.Version(), Size: base.Size(), ObjectSize: base.ObjectSize()}
+	step := (events.ObjectsPerEntryMax - 1) * h.ObjectSize
+	if k == written {
+		step = min(step, events.PayloadMax)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case by.err != nil:
+		return by.err
+	case offset+length > h.Size:
+		return errOutOfRange
+	case l.bytes()+int64(len(data)) > l.limit || len(l.writes)+int(length/step) >= WritesMax:
+		return fault.New(fault.NoSpace, "the soft master's log is full, with %d writes in %d bytes: it takes more once the owner has them", len(l.writes), l.bytes())
+	}
+	for end := offset + length; offset < end; offset += h.Length {
+		h.Offset, h.Length = offset, min(end-offset, step)
+		if err := l.add(h, base, since, data[:h.dataBytes()]); errors.Is(err, errChangedElsewhere) {
+			return err
+		} else if err != nil {
+			code := fault.Internal
+			if err = diskspace.WrapFull(err, l.folder); diskspace.FullDisk(err) != "" {
+				code = fault.NoSpace
+			}
+			return fault.New(code, "write to the soft master's log: %w", err)
+		}
+		data = data[h.dataBytes():]
+	}
+	return nil
+}
+
+// add appends one write, with the state of each object that its writer can see. since is the copy's position when the
+// session began. If another client has changed an object since then and the image is not shared, add records a loss and
+// fails. mu is held.
+func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
+	w := &write{head: h, name: base.Name()}
+	w.Number, w.Epoch, w.NameBytes = l.last+1, l.epoch, uint16(len(w.name))
+	first, count := w.objects()
+	w.before = make([]before, count)
+	for i := range w.before {
+		key := objectKey{w.Image, first + uint64(i)}
+		switch o := l.overlay[key]; {
+		case o == nil:
+			version := base.ObjectVersion(key.index)
+			if version > since && version != l.ownVersions[key] && !base.Shared() {
+				return errors.Join(errChangedElsewhere, l.losses.Record(loss.Image{ID: w.Image}, version, errChangedElsewhere.Error()))
+			}
+			w.before[i].Version = version
+		case o.last.version != 0:
+			w.before[i].Version = o.last.version
+		default:
+			w.before[i].Earlier = o.last.Number
+		}
+	}
+	l.buf = append(append(framed(l.buf, &w.head, w.before), w.name...), data...)
+	s, err := l.append(l.buf)
+	if err != nil {
+		return err
+	}
+	l.track(w, s, s.end.Load())
+	select {
+	case l.wrote <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// track adds a write that is in a file to the in-memory state.
+func (l *Log) track(w *write, s *segment, end int64) {
+	w.segment, w.end, s.last = s, end, w.Number
+	for i := range w.before {
+		if earlier := l.findWrite(w.before[i].Earlier); earlier != nil {
+			earlier.waiting = append(earlier.waiting, &w.before[i])
+		}
+	}
+	l.writes, l.last = append(l.writes, w), w.Number
+	l.undelivered += w.dataBytes()
+	l.overlay.add(w)
+}
+
+// findWrite returns the write of a number; nil if it is retired.
+func (l *Log) findWrite(number uint64) *write {
+	if back := l.last - number; number <= l.last && back < uint64(len(l.writes)) {
+		return l.writes[uint64(len(l.writes))-1-back]
+	}
+	return nil
+}
+
+func (l *Log) bytes() (n int64) {
+	for _, s := range l.segments {
+		n += s.end.Load()
+	}
+	return n
+}
+
+// newest returns the file that is appended to; nil if there is none.
+func (l *Log) newest() *segment {
+	if len(l.segments) == 0 {
+		return nil
+	}
+	return l.segments[len(l.segments)-1]
+}
+
+// append writes a record to the newest file, or to a new one if that is full, and returns the file. mu is held.
+func (l *Log) append(record []byte) (*segment, error) {
+	s := l.newest()
+	if s != nil && s.end.Load() < min(segmentBytes, l.limit/4) {
+		return s, s.append(record)
+	}
+	if s != nil {
+		if err := s.seal(); err != nil {
+			return nil, err
+		}
+	}
+	s = &segment{name: filepath.Join(l.folder, fmt.Sprintf("%016x%s", l.files+1, suffix)), last: l.last}
+	var err error
+	if s.file, err = l.fs.Create(s.name); err != nil {
+		return nil, err
+	}
+	if err := l.fs.SyncDir(l.folder); err != nil {
+		return nil, errors.Join(err, s.file.Close())
+	}
+	l.files, l.segments = l.files+1, append(l.segments, s)
+	return s, s.append(record)
+}
+
+// Sync makes all appended records durable.
+func (l *Log) Sync() error {
+	l.mu.RLock()
+	s := l.newest()
+	l.mu.RUnlock()
+	if s == nil {
+		return nil
+	}
+	return s.sync()
+}
+
+// Undelivered returns how many writes have no outcome, and their bytes of data.
+func (l *Log) Undelivered() (writes int, bytes uint64) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return len(l.writes) - l.settled, l.undelivered
+}
+
+// idleBytes is how many bytes of retired writes the last file may hold. Creating a new file for each write would cost
+// two syncs of the folder.
+const idleBytes = 1 << 20
+
+const refusal = "the owner has refused writes to it, and keeps them in a conflict image"
+
+// settle stores the outcome of the oldest undelivered write: its version, or never if it was refused, which is also
+// recorded as a loss. at is the journal's position.
+func (l *Log) settle(number uint64, version, at events.Position) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.settled == len(l.writes) || l.writes[l.settled].Number != number || version == 0 {
+		return fmt.Errorf("the outcome %v of write %d is out of order", version, number)
+	}
+	if version == never {
+		if err := l.losses.Record(loss.Image{ID: l.writes[l.settled].Image}, at, refusal); err != nil {
+			return err
+		}
+	}
+	l.buf = framed(l.buf, &outcome{settled, number, version})
+	if _, err := l.append(l.buf); err != nil {
+		return err
+	}
+	l.settleOldest(version)
+	return nil
+}
+
+// settleOldest sets the version of the oldest undelivered write, also in the later writes that refer to it.
+func (l *Log) settleOldest(version events.Position) {
+	w := l.writes[l.settled]
+	for _, b := range w.waiting {
+		*b = before{Version: version}
+	}
+	w.version, w.waiting = version, nil
+	l.settled++
+	l.undelivered -= w.dataBytes()
+}
+
+// Awaited returns the position that the copy must reach for the oldest write to be retired, which is zero if that write
+// was refused. It returns false if no write is settled.
+func (l *Log) Awaited() (events.Position, bool) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if l.settled == 0 {
+		return 0, false
+	}
+	if version := l.writes[0].version; version != never {
+		return version, true
+	}
+	return 0, true
+}
+
+// Retire removes from the overlay the refused writes, and those that the copy includes at applied.
+func (l *Log) Retire(applied events.Position) {
+	if awaited, waits := l.Awaited(); !waits || awaited > applied {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for l.settled > 0 && (l.writes[0].version == never || l.writes[0].version <= applied) {
+		w := l.writes[0]
+		l.overlay.remove(w)
+		for first, count := w.objects(); count > 0 && w.version != never; count-- {
+			l.ownVersions[objectKey{w.Image, first + count - 1}] = w.version
+		}
+		l.writes[0], l.writes = nil, l.writes[1:]
+		l.settled--
+	}
+}
+
+// Trim deletes the files that hold only retired writes.
+func (l *Log) Trim() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.trim(min(idleBytes, l.limit/4))
+}
+
+// trim is Trim, and keeps the last file while it is smaller than idle.
+func (l *Log) trim(idle int64) error {
+	for len(l.segments) > 0 {
+		s := l.segments[0]
+		if s.last > l.last-uint64(len(l.writes)) || s == l.newest() && s.end.Load() < idle {
+			break
+		}
+		// Later writes need the outcomes of these writes. Also, files must disappear durably oldest first.
+		if err := l.newest().sync(); err != nil {
+			return err
+		}
+		if err := l.fs.Remove(s.name); err != nil {
+			return err
+		}
+		l.segments = slices.Delete(l.segments, 0, 1)
+		if err := errors.Join(s.file.Close(), l.fs.SyncDir(l.folder)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

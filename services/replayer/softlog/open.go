@@ -1,0 +1,146 @@
+package softlog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/loss"
+)
+
+// Open opens or creates the log in a folder, which accepts writes up to limit bytes. A torn end is cut off and saved
+// next to its file. Any other damage is [fault.Corrupt], and changes nothing.
+func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, error) {
+	parent := filepath.Dir(folder)
+	if err := errors.Join(fsys.MkdirAll(folder), fsys.SyncDir(parent), fsys.SyncDir(filepath.Dir(parent))); err != nil {
+		return nil, fmt.Errorf("make the soft master's log: %w", err)
+	}
+	losses, err := loss.Open(fsys, folder, log)
+	if err != nil {
+		return nil, err
+	}
+	l := &Log{
+		fs: fsys, folder: folder, limit: limit, wrote: make(chan struct{}, 1), overlay: overlay{}, ownVersions: map[objectKey]events.Position{},
+		losses: losses, epoch: rand.Uint64() | 1, //nolint:gosec // it only has to be new
+	}
+	if err := l.load(log); err != nil {
+		return nil, errors.Join(fmt.Errorf("open the soft master's log in %s: %w", folder, err), l.closeFiles())
+	}
+	return l, nil
+}
+
+// load replays the log's files in order, resolves references to writes in deleted files, and cuts off a torn end.
+func (l *Log) load(log *slog.Logger) error {
+	names, err := l.fs.ReadDir(l.folder)
+	if err != nil {
+		return err
+	}
+	var torn []byte
+	gone := map[uint64]events.Position{} // the outcomes of writes whose files were deleted
+	for _, name := range names {
+		digits, isSegment := strings.CutSuffix(name, suffix)
+		number, err := strconv.ParseUint(digits, 16, 64)
+		if !isSegment || err != nil {
+			continue
+		}
+		if len(torn) > 0 || l.files != 0 && number != l.files+1 {
+			return fault.New(fault.Corrupt, "what comes before %s is damaged or missing", name)
+		}
+		s := &segment{name: filepath.Join(l.folder, name), last: l.last}
+		if s.file, err = l.fs.Open(s.name); err != nil {
+			return err
+		}
+		l.files, l.segments = number, append(l.segments, s)
+		if torn, err = s.scan(func(record []byte, end int64) error { return l.replay(record, s, end, gone) }); err != nil {
+			return err
+		}
+		s.synced = s.end.Load()
+	}
+	for _, w := range l.writes[l.settled:] {
+		for i, b := range w.before {
+			if version, known := gone[b.Earlier]; known {
+				w.before[i] = before{Version: version}
+			} else if b.Earlier != 0 && l.findWrite(b.Earlier) == nil {
+				return fault.New(fault.Corrupt, "write %d depends on write %d, which is missing", w.Number, b.Earlier)
+			}
+		}
+	}
+	if l.newest() == nil {
+		return nil
+	}
+	return l.cutTornEnd(torn, log)
+}
+
+// replay loads one record.
+func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]events.Position) error {
+	if kind(record[0]) != settled {
+		w, err := decodeWrite(record)
+		if err != nil || w.Number <= l.last || len(l.writes) > 0 && w.Number != l.last+1 {
+			return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
+		}
+		l.track(w, s, end)
+		return nil
+	}
+	var o outcome
+	_, err := binary.Decode(record, binary.LittleEndian, &o)
+	switch w := l.findWrite(o.Number); {
+	case err != nil || o.Version == 0 || w != nil && (l.settled == len(l.writes) || w != l.writes[l.settled]):
+		return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
+	case w == nil && o.Number > l.last && len(l.writes) > 0:
+		return fault.New(fault.Corrupt, "%s settles write %d, which is missing", s.name, o.Number)
+	case w == nil:
+		gone[o.Number], l.last = o.Version, max(l.last, o.Number)
+	default:
+		l.settleOldest(o.Version)
+	}
+	return nil
+}
+
+// cutTornEnd truncates the last file after its records and syncs them, which a killed process may not have done. The
+// torn bytes were never flushed unless the disk has damaged them. In case it has, they are saved in a separate file.
+func (l *Log) cutTornEnd(torn []byte, log *slog.Logger) error {
+	s := l.newest()
+	if len(torn) > 0 {
+		name := fmt.Sprintf("%s.torn-%d", s.name, s.end.Load())
+		kept, err := l.fs.Create(name)
+		if err == nil {
+			_, err = kept.WriteAt(torn, 0)
+			err = errors.Join(err, kept.Sync(), kept.Close())
+		}
+		if err != nil {
+			return err
+		}
+		log.Warn("the soft master's log ends in a torn write; the rest was saved to a separate file", "bytes", len(torn), "file", name)
+	}
+	return s.seal()
+}
+
+// Close ends the sessions, and syncs. A log whose writes are all retired leaves no files.
+func (l *Log) Close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = true
+	l.endSessions()
+	err := l.trim(0)
+	if s := l.newest(); s != nil {
+		err = errors.Join(err, s.sync())
+	} else {
+		_ = l.fs.Remove(l.folder) // fails if it still holds losses or torn ends
+	}
+	return errors.Join(err, l.closeFiles())
+}
+
+func (l *Log) closeFiles() (err error) {
+	for _, s := range l.segments {
+		err = errors.Join(err, s.file.Close())
+	}
+	return err
+}
