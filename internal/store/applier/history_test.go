@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/stream/bus"
-	"tidemark/internal/stream/natsd"
 )
 
 const (
@@ -95,7 +94,7 @@ func (r *historyRig) demand(what string, least, most uint64) {
 	if kept := r.log.Kept(); kept < least<<20 || kept > most<<20 || kept+held != state.Bytes {
 		r.t.Errorf("%s: %d bytes of %d are history, want %d to %d MiB", what, kept, state.Bytes, least, most)
 	}
-	if held < natsd.TrimSlack || held > natsd.TrimSlack+3<<20 || limit != historyLimit {
+	if held < bus.TrimSlack || held > bus.TrimSlack+3<<20 || limit != historyLimit {
 		r.t.Errorf("%s: %d bytes count, of %d", what, held, limit)
 	}
 }
@@ -110,7 +109,7 @@ func TestHistoryHasRoomOfItsOwn(t *testing.T) {
 	r.reopen()
 	r.needed = 0
 	r.trim()
-	if held, limit := r.log.Size(); held > natsd.TrimSlack+1<<20 || limit != historyLimit {
+	if held, limit := r.log.Size(); held > bus.TrimSlack+1<<20 || limit != historyLimit {
 		t.Errorf("before the clients are known %d bytes count, of %d", held, limit)
 	}
 	r.write(2)

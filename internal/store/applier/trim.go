@@ -9,7 +9,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/stream/bus"
-	"tidemark/internal/stream/natsd"
 )
 
 // trimStep is how many bytes of entries must have become superfluous before the log is trimmed again. A purge unlinks
@@ -46,7 +45,7 @@ func (t *trimmer) settled(committed events.Mark) bool {
 	return t.below == nil || t.needed >= committed.Position && t.retention == retention{} && t.log.Kept() == 0
 }
 
-// trim drops the messages that are below every client's commit position, are at least [natsd.TrimSlack] before this
+// trim drops the messages that are below every client's commit position, are at least [bus.TrimSlack] before this
 // store's checkpoint, and are not retained as history. Without history, it trims only if that frees at least step
 // bytes.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
@@ -57,12 +56,12 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	t.needed, t.retention = t.below(), t.wantedRetention()
 	hasHistory := t.retention.from != 0 || t.log.Kept() > 0
 	urgent := hasHistory && (t.retention != before || t.retention.from == 0 || t.log.Crowded() || t.historyEstimated())
-	if !urgent && committed.Bytes < t.bytes+natsd.TrimSlack+step {
+	if !urgent && committed.Bytes < t.bytes+bus.TrimSlack+step {
 		return nil
 	}
 	limit := min(t.needed, committed.Position)
 	unneeded := func(_ uint64, m events.Mark) bool {
-		return m.Position <= limit && m.Bytes+natsd.TrimSlack <= committed.Bytes
+		return m.Position <= limit && m.Bytes+bus.TrimSlack <= committed.Bytes
 	}
 	state, err := t.log.State(ctx)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/stream/natsd"
+	"tidemark/internal/stream/bus"
 )
 
 // The trimmed part only grows, and never past a client or the copy's own checkpoint. A
@@ -53,13 +53,13 @@ func TestTrim(t *testing.T) {
 	if cut := marks[st.First-1]; cut.Position > half.Position {
 		t.Errorf("cut at %v, the client stands at %v", cut.Position, half.Position)
 	}
-	if held := marks[st.First-1]; half.Bytes-held.Bytes > natsd.TrimSlack {
+	if held := marks[st.First-1]; half.Bytes-held.Bytes > bus.TrimSlack {
 		t.Errorf("%d bytes are kept that nobody needs", half.Bytes-held.Bytes)
 	}
 	client(half.Position, events.ClientDisconnected)
 	sitetest.Eventually(t, "trimmed to the checkpoint", func() bool { return r.state().First > st.First })
 	st = r.state()
-	if slack := r.mark.Bytes - marks[st.First-1].Bytes; slack < natsd.TrimSlack || st.Bytes > 2*natsd.TrimSlack {
+	if slack := r.mark.Bytes - marks[st.First-1].Bytes; slack < bus.TrimSlack || st.Bytes > 2*bus.TrimSlack {
 		t.Errorf("cut %d bytes behind the checkpoint; %d bytes are left", slack, st.Bytes)
 	}
 	// What is left is what a replay needs.
@@ -204,7 +204,7 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 	}
 	sitetest.Eventually(t, "trimmed", func() bool {
 		begins, err := r.applier.LogStart(r.ctx())
-		return err == nil && begins > events.At(0x1001, 1) && r.state().Bytes < 4*natsd.TrimSlack
+		return err == nil && begins > events.At(0x1001, 1) && r.state().Bytes < 4*bus.TrimSlack
 	})
 	old := events.Position(1)
 	err := r.applier.BetweenTrims(r.ctx(), func(begins events.Position) error {

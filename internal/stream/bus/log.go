@@ -443,8 +443,12 @@ func (l *Log) ReadTo(ctx context.Context, from, to uint64, f func(Message) error
 // Sync returns when every message acknowledged before the call is safe.
 func (l *Log) Sync(ctx context.Context) error { return l.bus.syncer.Sync(ctx, l.name) }
 
-// Trim drops all messages below a sequence. The caller has checked that no consumer needs them, and that they lie far
-// enough before its own checkpoint.
+// TrimSlack is how many bytes before its checkpoint a caller stops trimming: at least one block file. The server may
+// rewrite the block in which a trim ends without syncing it, so a recovery must need nothing in that block.
+const TrimSlack = 16 << 20
+
+// Trim drops all messages below a sequence. The caller has checked that no consumer needs them, and that they lie
+// [TrimSlack] before its own checkpoint.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
 	held := l.held.Load()
 	if err := l.purge(ctx, below); err != nil {

@@ -35,7 +35,7 @@ func (s *Server) Sync(ctx context.Context, stream string) error {
 }
 
 // Trimmed syncs a stream's oldest block. It must be called after the stream's oldest messages were purged: the server
-// may have rewritten the block that they ended in, without syncing it. Callers purge only messages that lie [TrimSlack]
+// may have rewritten the block that they ended in, without syncing it. Callers purge only messages that lie bus.TrimSlack
 // before their own checkpoint, so that this site's recovery needs nothing in that block if the power fails in between.
 func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
@@ -63,10 +63,6 @@ func retryOnShortage(ctx context.Context, sync func() error) error {
 		}
 	}
 }
-
-// TrimSlack is how many bytes before its checkpoint a caller stops trimming: at least one block file. See
-// [Server.Trimmed].
-const TrimSlack = 16 << 20
 
 // streamFiles finds the block files of each stream.
 type streamFiles struct {

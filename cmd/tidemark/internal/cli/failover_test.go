@@ -21,7 +21,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
-	"tidemark/internal/stream/natsd"
+	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer"
 )
 
@@ -208,7 +208,7 @@ func TestLostPrimaryFollowsWhenItIsBack(t *testing.T) {
 	p.east.stop(t)
 	p.must(p.west, "", "mirror", "promote", "--force", "vms/a")
 	disk := siteUnderTest{p.west}.dial(t, "vms/a/disk")
-	for range 3 * natsd.TrimSlack >> 20 {
+	for range 3 * bus.TrimSlack >> 20 {
 		if err := disk.WriteAt(t.Context(), bytes.Repeat([]byte{0xab}, 1<<20), 0, false); err != nil {
 			t.Fatal(err)
 		}
