@@ -11,7 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
-	"tidemark/internal/nbd"
+	"tidemark/internal/feature/fill"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -210,7 +210,7 @@ func (r *restoration) fill(ctx context.Context, image repo.Image) error {
 		return err
 	}
 	err = r.read(ctx, image, func(ctx context.Context, p []byte, offset uint64) error {
-		return WriteSparse(ctx, device, p, offset)
+		return fill.WriteSparse(ctx, device, p, offset)
 	})
 	if closeErr := device.Close(ctx); err == nil {
 		return closeErr
@@ -239,26 +239,4 @@ func (r *restoration) enableFeatures(ctx context.Context, image repo.Image) erro
 		}
 	}
 	return nil
-}
-
-// WriteSparse writes the blocks of p that are not all zeroes, so that a new image takes no more space than the old one.
-func WriteSparse(ctx context.Context, device nbd.Device, p []byte, offset uint64) (err error) {
-	results, writes := make(chan error, len(p)/store.BlockSize+1), 0
-	isZero := func(at int) bool { return repo.IsZero(p[at:min(at+store.BlockSize, len(p))]) }
-	for from := 0; from < len(p); from += store.BlockSize {
-		to := from
-		for to < len(p) && !isZero(to) {
-			to = min(to+store.BlockSize, len(p))
-		}
-		if to > from {
-			device.Write(ctx, p[from:to], offset+uint64(from), false, func(err error) { results <- err })
-			from, writes = to, writes+1
-		}
-	}
-	for range writes {
-		if failed := <-results; err == nil {
-			err = failed
-		}
-	}
-	return err
 }

@@ -235,7 +235,7 @@ func (c *creation) storeChunk(ctx context.Context, i int, offset uint64) (name c
 	}
 	err = c.withChunk(ctx, func(buffer []byte) error {
 		content := buffer[:length]
-		if err := c.contents[i].ReadAt(ctx, content, offset); err != nil || IsZero(content) {
+		if err := c.contents[i].ReadAt(ctx, content, offset); err != nil || isZero(content) {
 			return err
 		}
 		hash := c.hash(content)
@@ -263,8 +263,8 @@ func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte
 	return chunkName(name), nil
 }
 
-// IsZero reports whether all bytes are zero.
-func IsZero(p []byte) bool {
+// isZero reports whether all bytes are zero.
+func isZero(p []byte) bool {
 	return len(p) == 0 || p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1])
 }
 

@@ -13,8 +13,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/feature/fill"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -106,7 +106,7 @@ func (s source) copyTo(ctx context.Context, device nbd.Device, m repo.Meter, slo
 				return err
 			}
 			defer m.Done(piece.Length)
-			return backup.WriteSparse(ctx, device, data, piece.Offset)
+			return fill.WriteSparse(ctx, device, data, piece.Offset)
 		})
 		return nil
 	})
