@@ -2,12 +2,55 @@ package journal
 
 import (
 	"context"
+	"errors"
 	"strings"
+	"time"
 
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/fill"
+	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/export"
+	"tidemark/services/journal/internal/ops"
 )
+
+// fillOperationsMax bounds the operations of restores and clones in the directory's queue, which must keep room for others.
+const fillOperationsMax = ops.QueueMax / 8
+
+// newFiller connects a filler to the directory's operations, which must exist.
+func (od *openDirectory) newFiller() *fill.Filler {
+	return &fill.Filler{
+		Images: od.images, RemoveSnapshot: od.snapshots.Remove, Operate: make(queueShare, fillOperationsMax).operate,
+		Find: func(ctx context.Context, image string) (*store.Image, error) {
+			if err := od.operations.AwaitSettled(ctx); err != nil {
+				return nil, err
+			}
+			return ops.FindImage(od.Store, image)
+		},
+		Open: func(ctx context.Context, image *store.Image) (nbd.Device, error) {
+			return od.openToFill(ctx, image, image.Name(), false)
+		},
+	}
+}
+
+// queueShare is a part of the queue of operations. It has an element for each operation under way.
+type queueShare chan struct{}
+
+// operate calls f, which runs an operation, when the share has room. It repeats f while the queue is full.
+func (s queueShare) operate(ctx context.Context, f func() error) error {
+	select {
+	case s <- struct{}{}:
+		defer func() { <-s }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	for backoff := (wait.Backoff{First: 10 * time.Millisecond, Max: time.Second}); ; {
+		if err := f(); !errors.Is(err, ops.ErrQueueFull) || !wait.Sleep(ctx, backoff.Next()) {
+			return err
+		}
+	}
+}
 
 // openToFill is openSession for a restore, a clone or an import, whose writes are background work.
 func (od *openDirectory) openToFill(ctx context.Context, image *store.Image, name string, readOnly bool) (*export.Session, error) {

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/fill"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -55,6 +56,7 @@ type openDirectory struct {
 	ranges       *export.RangeWriter
 	jobs         *jobs.Manager
 	history      *historyOperations
+	filler       *fill.Filler
 	clones       *clones.Copier
 	freezes      *freeze.Coordinator
 	schedules    *scheduler.Scheduler
@@ -353,6 +355,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
 	od.ranges = export.NewRangeWriter(od.Store, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
+	od.filler = od.newFiller()
 	od.clones = od.newCopier()
 	od.freezes = od.newFreezes()
 	od.schedules = od.newScheduler()

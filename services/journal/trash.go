@@ -11,13 +11,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/fill"
 	"tidemark/internal/host"
+	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
-	"tidemark/services/journal/internal/clones"
-	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/ops"
 )
 
@@ -71,17 +71,15 @@ type restorer struct {
 	here         events.DirectoryID
 	bus          *bus.Bus
 	store        *store.Store
-	images       *ops.Images
-	snapshots    *ops.Snapshots
-	operations   *ops.Runner
-	open         export.OpenFunc
-	checkServing func() error // returns why the directory serves no requests
+	filler       *fill.Filler
+	opening      context.Context //nolint:containedctx // a cleanup outlasts its request
+	checkServing func() error    // returns why the directory serves no requests
 }
 
 func newRestorer(od *openDirectory) *restorer {
 	return &restorer{
-		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Store, images: od.images, open: od.openToFill, checkServing: od.state.checkServing,
-		snapshots: od.snapshots, operations: od.operations, timeout: od.timeouts().TrashRead,
+		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Store, filler: od.filler, checkServing: od.state.checkServing,
+		opening: od.operations.Context(), timeout: od.timeouts().TrashRead,
 	}
 }
 
@@ -124,56 +122,24 @@ func (r *restorer) restore(ctx context.Context, from trashedImage, name string, 
 	if _, exists := r.store.Lookup(tempName); exists {
 		return fault.New(fault.Exists, "image %q exists: another restore is under way, or was interrupted; in that case, remove that image first", tempName)
 	}
-	if err := r.images.Create(ctx, api.ImageCreateRequest{Image: tempName, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
-		return err
-	}
-	image, err := ops.FindImage(r.store, tempName)
-	if err != nil {
-		return err
-	}
-	uuid := r.store.Identity().ImageUUID(image.ID()) // another image may get the temporary name meanwhile
-	for key, value := range info.Metadata {
-		err = errors.Join(err, r.images.SetMetadata(ctx, api.MetadataRequest{Image: uuid, Key: key, Value: value}))
-	}
-	if err == nil {
-		err = r.fill(ctx, from, image, info, progress)
-	}
-	if err != nil {
-		return errors.Join(err, r.remove(context.WithoutCancel(ctx), uuid))
-	}
-	return r.finish(ctx, uuid, tempName, name)
-}
-
-// finish gives a complete image its name. If a snapshot prevents that, the image stays.
-func (r *restorer) finish(ctx context.Context, uuid, tempName, name string) error {
-	if err := clones.RemoveSnapshots(ctx, r.store, r.operations, r.snapshots, uuid); err != nil {
+	failure, err := r.filler.Run(ctx, r.opening, fill.Image{
+		Names: []string{name}, Size: info.Size, ObjectSize: info.ObjectSize, Metadata: info.Metadata,
+		Temporary: func(string) string { return tempName },
+		Write:     func(ctx context.Context, to nbd.Device) error { return from.copyAll(ctx, to, info, progress) },
+	})
+	switch failure.Stage {
+	case fill.RemovingSnapshots:
 		return fmt.Errorf("%w; the whole image is in %s, but its snapshots may have only a part: "+
 			"free them with `snap unprotect` and `snap remove`, then use `image rename`", err, tempName)
+	case fill.Naming:
+		return errors.Join(err, r.filler.Remove(r.opening, failure.UUID))
+	default:
+		return errors.Join(err, failure.Cleanup)
 	}
-	if err := r.images.Rename(ctx, api.ImageNameRequest{Image: uuid, NewName: name}); err != nil {
-		if ctx.Err() != nil { // the rename may still be logged
-			return err
-		}
-		return errors.Join(err, r.remove(context.WithoutCancel(ctx), uuid))
-	}
-	return nil
 }
 
-// remove removes the image of a restore that has failed.
-func (r *restorer) remove(ctx context.Context, uuid string) error {
-	if err := clones.RemoveSnapshots(ctx, r.store, r.operations, r.snapshots, uuid); err != nil {
-		return err
-	}
-	return r.images.Remove(ctx, api.ImageRequest{Image: uuid})
-}
-
-// fill writes the content of a trashed image to a new image, as a client would.
-func (r *restorer) fill(ctx context.Context, from trashedImage, image *store.Image, info api.RemovedImage, progress func(rpc.Progress)) (err error) {
-	s, err := r.open(ctx, image, image.Name(), false)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, s.Close(ctx)) }() // Close makes the writes safe
+// copyAll writes the image to a device.
+func (from trashedImage) copyAll(ctx context.Context, to nbd.Device, info api.RemovedImage, progress func(rpc.Progress)) error {
 	var next, copied atomic.Uint64
 	group, inner := errgroup.WithContext(ctx)
 	for range restorers {
@@ -183,7 +149,7 @@ func (r *restorer) fill(ctx context.Context, from trashedImage, image *store.Ima
 				if end-restoredRange >= info.Size {
 					return nil
 				}
-				err := from.copyTo(inner, s, end-restoredRange, min(end, info.Size), func(bytes uint64) {
+				err := from.copyTo(inner, to, end-restoredRange, min(end, info.Size), func(bytes uint64) {
 					progress(rpc.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
 				})
 				if err != nil {
@@ -195,8 +161,8 @@ func (r *restorer) fill(ctx context.Context, from trashedImage, image *store.Ima
 	return group.Wait()
 }
 
-// copyTo writes a range of the image to the same range of a session's image, and calls advanced after each piece.
-func (from trashedImage) copyTo(ctx context.Context, s *export.Session, offset, end uint64, advanced func(bytes uint64)) error {
+// copyTo writes a range of the image to the same range of a device, and calls advanced after each piece.
+func (from trashedImage) copyTo(ctx context.Context, to nbd.Device, offset, end uint64, advanced func(bytes uint64)) error {
 	for offset < end {
 		piece, err := from.read(ctx, offset, end)
 		if err != nil {
@@ -206,7 +172,7 @@ func (from trashedImage) copyTo(ctx context.Context, s *export.Session, offset, 
 			return fault.New(fault.Corrupt, "the image in the trash has no data after byte %d", offset)
 		}
 		written := make(chan error, 1)
-		s.Write(ctx, piece.Data, piece.Offset, false, func(err error) { written <- err })
+		to.Write(ctx, piece.Data, piece.Offset, false, func(err error) { written <- err })
 		if err := <-written; err != nil {
 			return err
 		}

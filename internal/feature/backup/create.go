@@ -10,9 +10,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
-	"tidemark/internal/nbd"
+	"tidemark/internal/feature/fill"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 )
@@ -23,31 +22,19 @@ const yieldDelay = 500 * time.Millisecond
 // Primary is what only the owner of a primary directory can do.
 type Primary struct {
 	Snapshots Snapshots
-	Images    Images
+	Filler    *fill.Filler
 	// CreateSnapshot is Snapshots.Create, and can freeze the hosts meanwhile.
 	CreateSnapshot func(context.Context, api.SnapCreateRequest) ([]api.Snapshot, error)
 	// Settled blocks until the store shows every change that was acknowledged before.
 	Settled func(context.Context) error
 	// Released is called when a schedule's backups may need fewer snapshots; see [Runner.Needs].
 	Released func()
-	// Open opens an image for writing. Closing it makes the writes safe.
-	Open func(ctx context.Context, image string) (nbd.Device, error)
 }
 
-// Snapshots are the operations on snapshots that a backup or a restore needs.
+// Snapshots are the operations on snapshots that a backup needs.
 type Snapshots interface {
 	Create(context.Context, api.SnapRequest) ([]api.Snapshot, error)
 	Remove(context.Context, api.SnapRequest) error
-}
-
-// Images are the operations on images that a restore needs.
-type Images interface {
-	Create(context.Context, api.ImageCreateRequest) error
-	Remove(context.Context, api.ImageRequest) error
-	Rename(context.Context, api.ImageNameRequest) error
-	Link(context.Context, api.ImageNameRequest) error
-	SetMetadata(context.Context, api.MetadataRequest) error
-	ChangeFeature(context.Context, api.ImageFeatureRequest, func(rpc.Progress)) error
 }
 
 // Create starts a backup, and returns its job, whose ID is the backup's. Only one at a time goes to a repository.

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -12,8 +11,8 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/fill"
+	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -58,18 +57,25 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 	return r.awaitBegin(ctx, j), nil
 }
 
-// runRestoration builds and names the images, or removes them.
+// runRestoration makes the images, in place of those that an interrupted restore of the backup has left.
 func (r *Runner) runRestoration(ctx context.Context, o *opening, work *restoration) error {
-	err := work.build(ctx)
-	if err == nil {
-		return cmp.Or(work.nameAll(o.ctx), work.lost.err()) // a cancel must not leave some of the images
-	}
-	if o.ctx.Err() == nil {
-		if err := work.removeTemporary(o.ctx); err != nil {
-			r.cfg.Log.Warn("the images of a failed restore were not removed", "error", err)
+	var images []fill.Image
+	for _, image := range work.images {
+		if err := work.Filler.Remove(ctx, work.temporaryName(image)); err != nil {
+			return err
 		}
+		images = append(images, work.describe(image))
 	}
-	return err
+	failure, err := work.Filler.Run(ctx, o.ctx, images...)
+	switch {
+	case err == nil:
+		return work.lost.err()
+	case failure.Stage != fill.Building:
+		err = fmt.Errorf("%w; some images keep their temporary names: restore into a new directory", err)
+	case failure.Cleanup != nil:
+		r.cfg.Log.Warn("the images of a failed restore were not removed", "error", failure.Cleanup)
+	}
+	return fmt.Errorf("image %s: %w", failure.Name, err)
 }
 
 // restoration is the work of a restore.
@@ -121,122 +127,15 @@ func (r *restoration) plan(ctx context.Context, images []repo.Image, only string
 	return nil
 }
 
-func (r *restoration) removeTemporary(ctx context.Context) error {
-	for _, image := range r.images {
-		if err := r.removeSnapshots(ctx, image); err != nil {
-			return err
-		}
-		if err := r.Images.Remove(ctx, api.ImageRequest{Image: r.temporaryName(image)}); err != nil && fault.CodeOf(err) != fault.NotFound {
-			return err
-		}
+// describe returns how to make an image of the backup.
+func (r *restoration) describe(image repo.Image) fill.Image {
+	ofLaterRelease := func(feature string) bool { return !slices.Contains(events.Features(), feature) }
+	return fill.Image{
+		Names: image.Names, Size: image.Size, ObjectSize: image.ObjectSize, Metadata: image.Metadata,
+		Features:  slices.DeleteFunc(slices.Clone(image.Features), ofLaterRelease),
+		Temporary: func(string) string { return r.temporaryName(image) },
+		Write: func(ctx context.Context, to nbd.Device) error {
+			return r.read(ctx, image, func(ctx context.Context, p []byte, offset uint64) error { return fill.WriteSparse(ctx, to, p, offset) })
+		},
 	}
-	return nil
-}
-
-// removeSnapshots removes the snapshots of an image that has its temporary name, such as those of a schedule. They may
-// have only a part of its content, and would prevent its removal.
-func (r *restoration) removeSnapshots(ctx context.Context, image repo.Image) error {
-	if err := r.Settled(ctx); err != nil {
-		return err
-	}
-	name := r.temporaryName(image)
-	present, ok := r.store.Lookup(name)
-	if !ok {
-		return nil
-	}
-	for _, s := range present.Snapshots() {
-		if err := r.Snapshots.Remove(ctx, api.SnapRequest{Image: name, Snapshot: s.Name}); err != nil && fault.CodeOf(err) != fault.NotFound {
-			return err
-		}
-	}
-	return nil
-}
-
-// build makes the images under their temporary names.
-func (r *restoration) build(ctx context.Context) error {
-	if err := r.removeTemporary(ctx); err != nil {
-		return err
-	}
-	if err := r.eachImage(ctx, r.create); err != nil {
-		return err
-	}
-	if err := r.eachImage(ctx, r.fill); err != nil {
-		return err
-	}
-	return r.eachImage(ctx, r.enableFeatures)
-}
-
-// nameAll gives the images their names. Until its last step the directory has an image with a temporary name, and so
-// does not look whole. That is why a failure here must remove nothing.
-func (r *restoration) nameAll(ctx context.Context) error {
-	err := r.eachImage(ctx, r.removeSnapshots)
-	if err == nil {
-		err = r.eachImage(ctx, r.name)
-	}
-	if err != nil {
-		return fmt.Errorf("%w; some images keep their temporary names: restore into a new directory", err)
-	}
-	return nil
-}
-
-func (r *restoration) eachImage(ctx context.Context, step func(context.Context, repo.Image) error) error {
-	for _, image := range r.images {
-		if err := step(ctx, image); err != nil {
-			return fmt.Errorf("image %s: %w", image.Names[0], err)
-		}
-	}
-	return nil
-}
-
-func (r *restoration) create(ctx context.Context, image repo.Image) error {
-	name := r.temporaryName(image)
-	if err := r.Images.Create(ctx, api.ImageCreateRequest{Image: name, Size: image.Size, ObjectSize: image.ObjectSize}); err != nil {
-		return err
-	}
-	for key, value := range image.Metadata {
-		if err := r.Images.SetMetadata(ctx, api.MetadataRequest{Image: name, Key: key, Value: value}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (r *restoration) fill(ctx context.Context, image repo.Image) error {
-	if err := r.Settled(ctx); err != nil {
-		return err
-	}
-	device, err := r.Open(ctx, r.temporaryName(image))
-	if err != nil {
-		return err
-	}
-	err = r.read(ctx, image, func(ctx context.Context, p []byte, offset uint64) error {
-		return fill.WriteSparse(ctx, device, p, offset)
-	})
-	if closeErr := device.Close(ctx); err == nil {
-		return closeErr
-	}
-	return err
-}
-
-func (r *restoration) name(ctx context.Context, image repo.Image) error {
-	name := r.temporaryName(image)
-	for _, other := range image.Names[1:] {
-		if err := r.Images.Link(ctx, api.ImageNameRequest{Image: name, NewName: other}); err != nil {
-			return err
-		}
-	}
-	return r.Images.Rename(ctx, api.ImageNameRequest{Image: name, NewName: image.Names[0]})
-}
-
-func (r *restoration) enableFeatures(ctx context.Context, image repo.Image) error {
-	name := r.temporaryName(image)
-	for _, feature := range image.Features {
-		if !slices.Contains(events.Features(), feature) { // of a later release
-			continue
-		}
-		if err := r.Images.ChangeFeature(ctx, api.ImageFeatureRequest{Image: name, Feature: feature, Enabled: true}, func(rpc.Progress) {}); err != nil {
-			return err
-		}
-	}
-	return nil
 }

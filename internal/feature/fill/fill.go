@@ -1,13 +1,212 @@
-// Package fill makes new images from content that is kept elsewhere.
+// Package fill makes new images from content that is kept elsewhere: in a snapshot, a backup or a trash. It writes as a
+// client would, so the images are logged and mirrored.
+//
+//	create under a temporary name ──► set the metadata ──► write, make safe ──► enable the features ──► name
+//
+// The last rename commits it. A crash before that leaves images with temporary names. Only the caller knows whether
+// such a name proves that an image is a leftover, so it is the caller that removes them.
 package fill
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"slices"
 
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
+
+// Image describes an image to make.
+type Image struct {
+	Names []string // at least one
+	// Temporary returns the name that the image has until all are whole. It is called before the image is logged.
+	Temporary        func(uuid string) string
+	Size, ObjectSize uint64
+	Metadata         map[string]string
+	Features         []string
+	// Write writes the content to the empty image.
+	Write func(ctx context.Context, to nbd.Device) error
+}
+
+// Images are the operations on images that a [Filler] needs.
+type Images interface {
+	CreateAs(ctx context.Context, r api.ImageCreateRequest, name func(uuid string) string) error
+	Remove(context.Context, api.ImageRequest) error
+	Rename(context.Context, api.ImageNameRequest) error
+	Link(context.Context, api.ImageNameRequest) error
+	SetMetadata(context.Context, api.MetadataRequest) error
+	ChangeFeature(context.Context, api.ImageFeatureRequest, func(rpc.Progress)) error
+}
+
+// Filler fills images in one opening of a primary directory.
+type Filler struct {
+	Images         Images
+	RemoveSnapshot func(context.Context, api.SnapRequest) error
+	// Find returns the image with a name or a UUID, once the store shows every acknowledged operation.
+	Find func(ctx context.Context, image string) (*store.Image, error)
+	// Open opens an image for writing. Closing it makes the writes safe.
+	Open func(context.Context, *store.Image) (nbd.Device, error)
+	// Operate calls a function that runs one operation, when the directory has room for it.
+	Operate func(context.Context, func() error) error
+}
+
+// Stage is a part of [Filler.Run]. It decides what a failure leaves.
+type Stage uint8
+
+// The stages, in their order.
+const (
+	Building          Stage = iota // a failure removes the images
+	RemovingSnapshots              // the images are whole, and stay under their temporary names
+	Naming                         // all stay, so that one with a temporary name shows that the set is incomplete
+)
+
+// Failure says where [Filler.Run] has failed.
+type Failure struct {
+	Stage      Stage
+	Name, UUID string // of the image; Name is the first that it was to get
+	Cleanup    error  // why the images were not removed after [Building]
+}
+
+// draft is an image under way. It is addressed by its UUID, because another image may get its temporary name.
+type draft struct {
+	Image
+	uuid, temporary string // empty until it is created
+}
+
+// Run makes the images, and names them only when all are whole. A cancel ends ctx, whereas opening lasts as long as the
+// directory is open. A cancel does not interrupt the naming, which would leave only some of the images.
+func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, error) {
+	drafts := make([]draft, len(images))
+	for i, image := range images {
+		drafts[i].Image = image
+	}
+	for _, step := range []struct {
+		stage Stage
+		do    func(*draft) error
+	}{
+		{Building, func(d *draft) error { return f.create(ctx, opening, d) }},
+		{Building, func(d *draft) error { return f.write(ctx, d) }},
+		{Building, func(d *draft) error { return f.enableFeatures(ctx, d) }},
+		{RemovingSnapshots, func(d *draft) error { return f.removeSnapshots(opening, d.uuid) }},
+		{Naming, func(d *draft) error { return f.name(opening, d) }},
+	} {
+		for i := range drafts {
+			if err := step.do(&drafts[i]); err != nil {
+				failure := Failure{Stage: step.stage, Name: drafts[i].Names[0], UUID: drafts[i].uuid}
+				if step.stage == Building && opening.Err() == nil {
+					failure.Cleanup = f.discard(opening, drafts)
+				}
+				return failure, err
+			}
+		}
+	}
+	return Failure{}, nil
+}
+
+// create creates the image with its metadata. A cancel does not end the wait for the creation, which might then be
+// logged after the cleanup.
+func (f *Filler) create(ctx, opening context.Context, d *draft) error {
+	created := *d // a creation that fails passes its UUID on to the next image
+	err := f.Operate(ctx, func() error {
+		return f.Images.CreateAs(opening, api.ImageCreateRequest{Image: d.Names[0], Size: d.Size, ObjectSize: d.ObjectSize}, func(uuid string) string {
+			created.uuid, created.temporary = uuid, d.Temporary(uuid)
+			return created.temporary
+		})
+	})
+	if err != nil {
+		return err
+	}
+	*d = created
+	for key, value := range d.Metadata {
+		if err := operate(ctx, f, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *Filler) write(ctx context.Context, d *draft) error {
+	image, err := f.Find(ctx, d.uuid)
+	if err != nil {
+		return err
+	}
+	device, err := f.Open(ctx, image)
+	if err != nil {
+		return err
+	}
+	err = d.Write(ctx, device)
+	closeErr := device.Close(ctx)
+	return cmp.Or(err, closeErr, ctx.Err())
+}
+
+func (f *Filler) enableFeatures(ctx context.Context, d *draft) error {
+	for _, feature := range d.Features {
+		request := api.ImageFeatureRequest{Image: d.uuid, Feature: feature, Enabled: true}
+		if err := f.Operate(ctx, func() error { return f.Images.ChangeFeature(ctx, request, func(rpc.Progress) {}) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeSnapshots removes the snapshots that were taken of an image while it was filled, as by a schedule. They may have
+// only a part of its content, and would prevent its removal.
+func (f *Filler) removeSnapshots(ctx context.Context, name string) error {
+	image, err := f.Find(ctx, name)
+	if err != nil {
+		return err
+	}
+	for _, s := range image.Snapshots() {
+		if err := operate(ctx, f, f.RemoveSnapshot, api.SnapRequest{Image: name, Snapshot: s.Name}); unlessGone(err) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *Filler) name(ctx context.Context, d *draft) error {
+	for _, other := range d.Names[1:] {
+		if err := operate(ctx, f, f.Images.Link, api.ImageNameRequest{Image: d.uuid, NewName: other}); err != nil {
+			return err
+		}
+	}
+	return operate(ctx, f, f.Images.Rename, api.ImageNameRequest{Image: d.uuid, NewName: d.Names[0]})
+}
+
+// discard removes the drafts that were created, except those that a user has given a name.
+func (f *Filler) discard(ctx context.Context, drafts []draft) (first error) {
+	for _, d := range drafts {
+		image, err := f.Find(ctx, d.uuid)
+		if err == nil && slices.Equal(image.Names(), []string{d.temporary}) {
+			err = f.Remove(ctx, d.uuid)
+		}
+		first = cmp.Or(first, unlessGone(err))
+	}
+	return first
+}
+
+// Remove removes an unfinished image with its snapshots, unless it is gone. image is its name or its UUID.
+func (f *Filler) Remove(ctx context.Context, image string) error {
+	if err := f.removeSnapshots(ctx, image); err != nil {
+		return unlessGone(err)
+	}
+	return unlessGone(operate(ctx, f, f.Images.Remove, api.ImageRequest{Image: image}))
+}
+
+func operate[Request any](ctx context.Context, f *Filler, operation func(context.Context, Request) error, r Request) error {
+	return f.Operate(ctx, func() error { return operation(ctx, r) })
+}
+
+func unlessGone(err error) error {
+	if fault.CodeOf(err) == fault.NotFound {
+		return nil
+	}
+	return err
+}
 
 // WriteSparse writes the blocks of p that are not all zeroes, so that a new image takes no more space than the old one.
 func WriteSparse(ctx context.Context, device nbd.Device, p []byte, offset uint64) (err error) {

@@ -1,9 +1,7 @@
 // Package clones makes an image by copying a snapshot from any directory of the site. It reads by requests to that
-// directory's host, which checks every block, and writes as a client would, so the image is logged and mirrored.
+// directory's host, which checks every block. Package fill makes the image.
 //
-//	create NAME.cloning-XXXXXXXX ──► set the metadata ──► write, make safe ──► rename to NAME
-//
-// The rename commits it. The ending of the temporary name comes from the image's own UUID. So every copy of the
+// Its temporary name is NAME.cloning-XXXXXXXX, whose ending comes from the image's own UUID. So every copy of the
 // directory can tell an unfinished clone from a user's image, without a record.
 //
 // # When a step fails
@@ -28,28 +26,23 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/feature/fill"
 	"tidemark/internal/host"
+	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
-	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/ops"
 )
 
-const (
-	// runningMax bounds the clones that one directory copies at a time.
-	runningMax = 256
-	// operatingMax bounds those that wait in the directory's queue of operations, which must keep room for others.
-	operatingMax = ops.QueueMax / 8
-)
+// runningMax bounds the clones that one directory copies at a time.
+const runningMax = 256
 
 // Config has the parts of an open directory that a [Copier] uses.
 type Config struct {
-	Copy      *host.Copy
-	Catalog   host.Catalog
-	Ops       *ops.Runner
-	Images    *ops.Images
-	Snapshots *ops.Snapshots
-	Open      export.OpenFunc
+	Copy    *host.Copy
+	Catalog host.Catalog
+	Ops     *ops.Runner
+	Filler  *fill.Filler
 	// Replaced reports whether another site may have been promoted, so that a new entry could cause a split brain.
 	Replaced func() bool
 	// SourceTimeout is how long the host of a source may fail to answer.
@@ -60,7 +53,6 @@ type Config struct {
 type Copier struct {
 	cfg        Config
 	reads      chan struct{} // one element for each piece in memory; see piecesMax
-	operating  chan struct{} // one element for each job in [Copier.operate]
 	removalDue chan struct{} // signaled when a job could not remove its image
 	removing   sync.Mutex    // before mu; jobs that fail together remove each image once
 
@@ -71,16 +63,13 @@ type Copier struct {
 // clone is a running job.
 type clone struct {
 	api.ImageCopyRequest
-	job   string        // its ID
-	image atomic.Uint32 // its [events.ImageID], from before the image is logged
+	job  string                 // its ID
+	uuid atomic.Pointer[string] // of its image, from before that is logged
 }
 
 // New returns a copier. Its jobs run in the directory's runner of backups, which must be attached.
 func New(cfg Config) *Copier {
-	return &Copier{
-		cfg: cfg, reads: make(chan struct{}, piecesMax), operating: make(chan struct{}, operatingMax), removalDue: make(chan struct{}, 1),
-		running: map[string]*clone{},
-	}
+	return &Copier{cfg: cfg, reads: make(chan struct{}, piecesMax), removalDue: make(chan struct{}, 1), running: map[string]*clone{}}
 }
 
 // Copy answers [api.ImageCopy].
@@ -142,23 +131,7 @@ func (c *Copier) run(ctx, open context.Context, one *clone, m repo.Meter) error 
 	return err
 }
 
-// operate calls f, which runs operations, when it is the job's turn. It repeats f while the queue of operations is full.
-func (c *Copier) operate(ctx context.Context, f func() error) error {
-	select {
-	case c.operating <- struct{}{}:
-		defer func() { <-c.operating }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	for backoff := (wait.Backoff{First: 10 * time.Millisecond, Max: time.Second}); ; {
-		if err := f(); !errors.Is(err, ops.ErrQueueFull) || !wait.Sleep(ctx, backoff.Next()) {
-			return err
-		}
-	}
-}
-
-// build makes the image. It refers to the image by its UUID, which no user can give to another. A cancel does not end
-// the wait for its creation or its rename, which might then be logged after the job has cleaned up.
+// build measures the source, and makes the image.
 func (c *Copier) build(ctx, open context.Context, one *clone, m repo.Meter) error {
 	from := source{CopySource: *one.From, nc: c.cfg.Copy.Dir.Service.Bus.Conn(), timeout: c.cfg.SourceTimeout}
 	err := from.eachPiece(ctx, func(piece api.ByteRange) error {
@@ -168,86 +141,14 @@ func (c *Copier) build(ctx, open context.Context, one *clone, m repo.Meter) erro
 	if err != nil {
 		return err
 	}
-	var uuid string
-	err = c.operate(ctx, func() (err error) {
-		uuid, err = c.create(open, one)
-		return err
+	_, err = c.cfg.Filler.Run(ctx, open, fill.Image{
+		Names: []string{one.Image}, Size: from.Content.Size, ObjectSize: from.Content.ObjectSize, Metadata: one.Metadata,
+		Temporary: func(uuid string) string {
+			one.uuid.Store(&uuid)
+			return events.DeriveName(one.Image, ops.CloningSuffix(uuid))
+		},
+		Write: func(ctx context.Context, to nbd.Device) error { return from.copyTo(ctx, to, m, c.reads) },
 	})
-	if err != nil {
-		return err
-	}
-	for key, value := range one.Metadata {
-		request := api.MetadataRequest{Image: uuid, Key: key, Value: value}
-		if err := c.operate(ctx, func() error { return c.cfg.Images.SetMetadata(ctx, request) }); err != nil {
-			return err
-		}
-	}
-	image, err := c.settledImage(ctx, uuid)
-	if err != nil {
-		return err
-	}
-	session, err := c.cfg.Open(ctx, image, image.Name(), false)
-	if err != nil {
-		return err
-	}
-	err = from.copyTo(ctx, session, m, c.reads)
-	if err := cmp.Or(err, session.Close(ctx)); err != nil { // Close makes the writes safe
-		return err
-	}
-	return c.operate(ctx, func() error {
-		if err := c.removeSnapshots(ctx, uuid); err != nil {
-			return err
-		}
-		return c.cfg.Images.Rename(open, api.ImageNameRequest{Image: uuid, NewName: one.Image})
-	})
-}
-
-// create creates the image under its temporary name, and returns its UUID.
-func (c *Copier) create(ctx context.Context, one *clone) (uuid string, err error) {
-	st, content := c.cfg.Copy.Store, one.From.Content
-	_, err = c.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
-		id := st.NextImageID()
-		one.image.Store(uint32(id))
-		uuid = st.Identity().ImageUUID(id)
-		name := events.DeriveName(one.Image, ops.CloningSuffix(uuid))
-		return events.ImageCreated{Image: id, Name: name, Size: content.Size, ObjectSize: content.ObjectSize}, ops.CheckImageLimit(st)
-	}})
-	return uuid, err
-}
-
-func (c *Copier) settledImage(ctx context.Context, name string) (*store.Image, error) {
-	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil {
-		return nil, err
-	}
-	return ops.FindImage(c.cfg.Copy.Store, name)
-}
-
-func (c *Copier) removeSnapshots(ctx context.Context, name string) error {
-	return RemoveSnapshots(ctx, c.cfg.Copy.Store, c.cfg.Ops, c.cfg.Snapshots, name)
-}
-
-// RemoveSnapshots removes the snapshots that were taken of an image while it was filled. They may have only a part of its
-// content, and would prevent its removal.
-func RemoveSnapshots(ctx context.Context, st *store.Store, runner *ops.Runner, snapshots *ops.Snapshots, name string) error {
-	if err := runner.AwaitSettled(ctx); err != nil {
-		return err
-	}
-	image, err := ops.FindImage(st, name)
-	if err != nil {
-		return err
-	}
-	for _, s := range image.Snapshots() {
-		if err := unlessGone(snapshots.Remove(ctx, api.SnapRequest{Image: name, Snapshot: s.Name})); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func unlessGone(err error) error {
-	if fault.CodeOf(err) == fault.NotFound {
-		return nil
-	}
 	return err
 }
 
@@ -288,11 +189,7 @@ func (c *Copier) removeUnfinished(ctx context.Context) error {
 	defer c.removing.Unlock()
 	leftovers, err := c.leftovers(ctx)
 	for _, name := range leftovers {
-		failed := c.removeSnapshots(ctx, name)
-		if failed == nil {
-			failed = c.cfg.Images.Remove(ctx, api.ImageRequest{Image: name})
-		}
-		err = errors.Join(err, unlessGone(failed))
+		err = errors.Join(err, c.cfg.Filler.Remove(ctx, name))
 	}
 	return err
 }
@@ -306,13 +203,15 @@ func (c *Copier) leftovers(ctx context.Context) (names []string, err error) {
 		return nil, err
 	}
 	st := c.cfg.Copy.Store
-	images := st.Images() // first: a job records the number of its image before the image exists
-	filling := make(map[events.ImageID]bool, len(c.running))
+	images := st.Images() // first: a job records the UUID of its image before the image exists
+	filling := make(map[string]bool, len(c.running))
 	for _, one := range c.running {
-		filling[events.ImageID(one.image.Load())] = true
+		if uuid := one.uuid.Load(); uuid != nil {
+			filling[*uuid] = true
+		}
 	}
 	for _, image := range images {
-		if ops.IsUnfinishedClone(st, image) && !filling[image.ID] {
+		if ops.IsUnfinishedClone(st, image) && !filling[st.Identity().ImageUUID(image.ID)] {
 			names = append(names, image.Name)
 		}
 	}

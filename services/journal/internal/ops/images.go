@@ -129,6 +129,11 @@ func NewImages(r *Runner, local LocalImages) *Images {
 
 // Create creates an empty image.
 func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
+	return o.CreateAs(ctx, r, func(string) string { return r.Image })
+}
+
+// CreateAs is [Images.Create] under another name, which may depend on the new image's UUID.
+func (o *Images) CreateAs(ctx context.Context, r api.ImageCreateRequest, nameFor func(uuid string) string) error {
 	if r.ObjectSize == 0 {
 		r.ObjectSize = store.ObjectSizeDefault
 	}
@@ -136,7 +141,9 @@ func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
 		return err
 	}
 	_, err := o.runner.Run(ctx, Operation{Isolation: Shared, Intend: func() (events.Event, error) {
-		return events.ImageCreated{Image: o.store.NextImageID(), Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}, CheckNewName(o.store, r.Image)
+		id := o.store.NextImageID()
+		name := nameFor(o.store.Identity().ImageUUID(id))
+		return events.ImageCreated{Image: id, Name: name, Size: r.Size, ObjectSize: r.ObjectSize}, CheckNewName(o.store, name)
 	}})
 	return err
 }
