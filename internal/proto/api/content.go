@@ -90,3 +90,38 @@ type DataMap struct {
 	Data []ByteRange `json:"data"`
 	Next uint64      `json:"next"` // the next offset to request; the range's end if nothing is left
 }
+
+// EachRead calls read, in ascending order, with ranges that cover the content's data, and each fit a [ContentRead]. They
+// may include holes of up to gapBytesMax. ask sends a [ContentMap], and name is for errors.
+func (c Content) EachRead(name string, gapBytesMax uint64, ask func(ContentRequest) (DataMap, error), read func(ByteRange) error) error {
+	for at := uint64(0); at < c.Size; {
+		m, err := ask(ContentRequest{c.Name, ByteRange{Offset: at, Length: c.Size - at}})
+		if err != nil {
+			return err
+		}
+		if m.Next <= at {
+			return fault.New(fault.Corrupt, "the host's map of %s ends at byte %d", name, at)
+		}
+		for _, r := range planReads(m.Data, gapBytesMax) {
+			if err := read(r); err != nil {
+				return err
+			}
+		}
+		at = m.Next
+	}
+	return nil
+}
+
+// planReads returns the reads that cover ranges of data. It joins those that are close, and splits long ones.
+func planReads(data []ByteRange, gapBytesMax uint64) (reads []ByteRange) {
+	for _, r := range data {
+		if n := len(reads); n > 0 && r.Offset-reads[n-1].End() <= gapBytesMax && r.End()-reads[n-1].Offset <= ContentReadMax {
+			reads[n-1].Length = r.End() - reads[n-1].Offset
+			continue
+		}
+		for at := r.Offset; at < r.End(); at += ContentReadMax {
+			reads = append(reads, ByteRange{Offset: at, Length: min(r.End()-at, ContentReadMax)})
+		}
+	}
+	return reads
+}

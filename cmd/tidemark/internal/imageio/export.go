@@ -194,48 +194,24 @@ func (e *exporter) copy(ctx context.Context, target *diskfile.Target) error {
 
 // eachRead calls read for ranges that cover all data, in ascending order.
 func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error {
-	reads := 0
-	for at := uint64(0); at < e.content.Size; {
-		rest := api.ContentRequest{ContentName: e.content.Name, ByteRange: api.ByteRange{Offset: at, Length: e.content.Size - at}}
-		m, err := callHost[api.DataMap](ctx, e.Session, e.directory, api.ContentMap, rest)
-		if err != nil {
-			return err
-		}
-		if m.Next <= at {
-			return fault.New(fault.Corrupt, "the host's map of %s ends at byte %d", e.name, at)
-		}
-		for _, r := range planReads(m.Data) {
-			if reads++; checkIsDue(reads) {
-				if err := e.checkUnchanged(ctx); err != nil {
-					return err
-				}
-			}
-			if read(r); ctx.Err() != nil {
-				return ctx.Err()
-			}
-		}
-		at = m.Next
+	ask := func(r api.ContentRequest) (api.DataMap, error) {
+		return callHost[api.DataMap](ctx, e.Session, e.directory, api.ContentMap, r)
 	}
-	return nil
+	reads := 0
+	return e.content.EachRead(e.name.String(), gapBytesMax, ask, func(r api.ByteRange) error {
+		if reads++; checkIsDue(reads) {
+			if err := e.checkUnchanged(ctx); err != nil {
+				return err
+			}
+		}
+		read(r)
+		return ctx.Err()
+	})
 }
 
 // checkIsDue reports whether an export checks at this read that its content is unchanged, so that it does not fail only
 // at the end. The intervals double, because a replica stops replaying while it walks the image for a check.
 func checkIsDue(reads int) bool { return reads >= firstCheckReads && reads&(reads-1) == 0 }
-
-// planReads returns the reads that cover ranges of data. It joins those that are close, and splits long ones.
-func planReads(data []api.ByteRange) (reads []api.ByteRange) {
-	for _, r := range data {
-		if n := len(reads); n > 0 && r.Offset-reads[n-1].End() <= gapBytesMax && r.End()-reads[n-1].Offset <= api.ContentReadMax {
-			reads[n-1].Length = r.End() - reads[n-1].Offset
-			continue
-		}
-		for at := r.Offset; at < r.End(); at += api.ContentReadMax {
-			reads = append(reads, api.ByteRange{Offset: at, Length: min(r.End()-at, api.ContentReadMax)})
-		}
-	}
-	return reads
-}
 
 // read fills a piece. After an error the piece is never done.
 func (e *exporter) read(ctx context.Context, r api.ByteRange, p *piece) (err error) {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"iter"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -41,48 +40,14 @@ func (s source) directory() events.DirectoryID {
 	return events.DirectoryID(events.Token(string(s.Directory)))
 }
 
-func (s source) request(r api.ByteRange) api.ContentRequest {
-	return api.ContentRequest{ContentName: s.Content.Name, ByteRange: r}
-}
-
 // eachPiece calls f, in order, with ranges that cover the snapshot's data, and can each be read by one request.
 func (s source) eachPiece(ctx context.Context, f func(api.ByteRange) error) error {
-	for offset := uint64(0); offset < s.Content.Size; {
-		m, err := repeat(ctx, s, func(ctx context.Context) (api.DataMap, error) {
-			rest := api.ByteRange{Offset: offset, Length: s.Content.Size - offset}
-			return rpc.Call[api.DataMap](ctx, s.nc, api.HostSubject(s.directory(), api.ContentMap), s.request(rest))
+	ask := func(r api.ContentRequest) (api.DataMap, error) {
+		return repeat(ctx, s, func(ctx context.Context) (api.DataMap, error) {
+			return rpc.Call[api.DataMap](ctx, s.nc, api.HostSubject(s.directory(), api.ContentMap), r)
 		})
-		if err != nil {
-			return err
-		}
-		if m.Next <= offset {
-			return fault.New(fault.Corrupt, "the map of %s ends at byte %d", s.Name, offset)
-		}
-		for piece := range pieces(m.Data) {
-			if err := f(piece); err != nil {
-				return err
-			}
-		}
-		offset = m.Next
 	}
-	return nil
-}
-
-// pieces joins ascending ranges across small holes, and cuts them at [api.ContentReadMax] bytes.
-func pieces(data []api.ByteRange) iter.Seq[api.ByteRange] {
-	return func(yield func(api.ByteRange) bool) {
-		for i := 0; i < len(data); {
-			from, to := data[i].Offset, data[i].End()
-			for i++; i < len(data) && data[i].Offset-to <= gapBytesMax; i++ {
-				to = data[i].End()
-			}
-			for ; from < to; from += api.ContentReadMax {
-				if !yield(api.ByteRange{Offset: from, Length: min(to-from, api.ContentReadMax)}) {
-					return
-				}
-			}
-		}
-	}
+	return s.Content.EachRead(s.Name, gapBytesMax, ask, f)
 }
 
 // copyTo writes the snapshot's data to an empty device, without its zeroes. Each piece under way takes one of slots.
@@ -100,7 +65,7 @@ func (s source) copyTo(ctx context.Context, device nbd.Device, m repo.Meter, slo
 		group.Go(func() error {
 			defer func() { <-slots }()
 			data, err := repeat(ctx, s, func(ctx context.Context) ([]byte, error) {
-				return api.ReadContent(ctx, s.nc, s.directory(), s.request(piece))
+				return api.ReadContent(ctx, s.nc, s.directory(), api.ContentRequest{ContentName: s.Content.Name, ByteRange: piece})
 			})
 			if err != nil {
 				return err
