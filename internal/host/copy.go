@@ -93,7 +93,7 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	c.History, c.admit = &HistoryManager{copy: c}, o.Admit
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool {
-		return (compactable == nil || compactable()) && s.Bus.CheckSpace(diskspace.Recovery) == nil
+		return (compactable == nil || compactable()) && s.Space.Check(diskspace.Recovery) == nil
 	})
 	c.Compaction.wakeup = d.Wakeup
 	return c, nil
@@ -117,7 +117,7 @@ func newMeteredCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 // journal, but never appends to it or trims it. It replays from there after a crash, so it must be a client of the
 // journal. committed is called after each checkpoint, to report the commit position.
 func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
-	c := assemble(d, st, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed}, false)
+	c := assemble(d, st, journal, applier.Config{Account: d.Service.Space.Account(), OnCommit: committed}, false)
 	c.borrowed, c.staging = true, true
 	return c
 }
@@ -130,7 +130,7 @@ func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 	c := newMeteredCopy(d, st, journal, cfg, true)
 	c.borrowed = true
 	d.Service.meter.add(c)
-	c.Compaction = NewCompaction(st.Compactor(), func() bool { return d.Service.Bus.CheckSpace(diskspace.Recovery) == nil })
+	c.Compaction = NewCompaction(st.Compactor(), func() bool { return d.Service.Space.Check(diskspace.Recovery) == nil })
 	c.Compaction.wakeup = d.Wakeup
 	return c
 }
@@ -146,7 +146,7 @@ func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Confi
 	if lost := st.LostChecksums(); len(lost) > 0 {
 		d.Log.Error("files of checksums are missing; their blocks are unproven until the next scrub", "folder", st.Folder(), "files", lost)
 	}
-	st.Compactor().KeepWithin(d.Service.Bus)
+	st.Compactor().KeepWithin(d.Service.Space)
 	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored), ended: make(chan struct{})}
 }
 
@@ -214,7 +214,7 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 	return SyncSource{
 		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		OnCopied: c.History.followerCopied, Memory: s.Bus.Memory(),
+		OnCopied: c.History.followerCopied, Memory: s.Memory,
 	}
 }
 
@@ -301,7 +301,7 @@ func (c *Copy) CheckStagingSpace() error {
 	if !c.staging {
 		return nil
 	}
-	return c.Dir.Service.Bus.FitsBackground(0)
+	return c.Dir.Service.Space.FitsBackground(0)
 }
 
 // tryAccept is one attempt of Accept.
@@ -311,7 +311,7 @@ func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 	case c.staging && spaceClassOf(m.Decoded) == diskspace.Release:
 		err = c.CheckStagingSpace()
 	case c.borrowed: // the images need space even without an append
-		err = c.Dir.Service.Bus.CheckSpace(spaceClassOf(m.Decoded))
+		err = c.Dir.Service.Space.Check(spaceClassOf(m.Decoded))
 	default:
 		sequence, err = c.append(ctx, m)
 	}

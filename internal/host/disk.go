@@ -26,7 +26,7 @@ func (s Service) sampleDisks(ctx context.Context) {
 			}
 		}
 		before = sizes
-		s.Bus.Gauge().Sample(s.Name, sum)
+		s.Disks.Gauge().Sample(s.Name, sum)
 	}
 }
 
@@ -41,7 +41,7 @@ func journalRoom(bytes, limit uint64) uint64 {
 
 // reportDisk adds the node's disk to a report.
 func (s Service) reportDisk(r *api.Report) {
-	if l, known := s.Bus.Gauge().Level(); known {
+	if l, known := s.Disks.Gauge().Level(); known {
 		r.Disk = &api.Disk{
 			TotalBytes: l.Total, FreeBytes: l.Free, ReserveBytes: l.Reserve, Growth: l.Rate, FullIn: l.FullIn.Seconds(), Observed: l.Observed.Seconds(),
 		}

@@ -87,7 +87,7 @@ func (hm *HistoryManager) retention(ctx context.Context) (r retention, err error
 	keep, points, _ := c.Store.RestorePoints().Points()
 	r = retention{
 		copying: copying, keep: keep, points: unnamed(points), head: c.Applier.Marks().Logged, now: events.InstantOf(time.Now()),
-		layers: c.Store.RestorePoints().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: hm.followerStarts(""),
+		layers: c.Store.RestorePoints().Bytes(), spare: c.Dir.Service.Space.Spare(), followers: hm.followerStarts(""),
 	}
 	r.retainsGarbage = len(r.points) > 0 && c.Store.RestorePoints().RetainsGarbage(r.points[len(r.points)-1])
 	// Query the log only if either end has changed, because there may be thousands of idle logs.

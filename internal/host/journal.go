@@ -144,7 +144,7 @@ func (s Service) ArchiveJournal(ctx context.Context, name events.DirectoryName, 
 	if below := log.KeptBelow(); below > state.First {
 		a.next, state.Bytes = below, state.Bytes-min(state.Bytes, log.Kept())
 	}
-	if err := s.Bus.Fits(state.Bytes); err != nil {
+	if err := s.Space.Fits(state.Bytes); err != nil {
 		a.err = fault.New(fault.NoSpace, "there is no room to keep a journal of %d MiB: %w", state.Bytes>>20, err)
 		return a, nil
 	}

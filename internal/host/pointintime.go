@@ -208,7 +208,7 @@ func (hm *HistoryManager) replay(ctx context.Context, path replayPath, position 
 // admitFork accounts for bytes that the replay of a fork is about to write, and refuses them if they would use the
 // disk's reserve. A fork that is refused is discarded.
 func (hm *HistoryManager) admitFork(bytes uint64) error {
-	disks := hm.copy.Dir.Service.Bus
+	disks := hm.copy.Dir.Service.Space
 	if err := disks.FitsBackground(bytes); err != nil {
 		return fault.New(fault.NoSpace, "there is no room to replay the history of %s: %w", hm.copy.Dir.Name, err)
 	}
@@ -263,7 +263,7 @@ func (s Service) BuildClone(source string, r api.PastCloneRequest, use diskspace
 	if exists, err := s.FS.Exists(folder); exists || err != nil {
 		return err
 	}
-	if err := s.Bus.CheckSpace(use); err != nil { // a clone needs files even if nothing is replayed
+	if err := s.Space.Check(use); err != nil { // a clone needs files even if nothing is replayed
 		return fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", source, err)
 	}
 	return build(folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)})

@@ -28,6 +28,8 @@ import (
 
 // Service is the common part of the services that host directories.
 type Service struct {
+	bus.Resources // the disk space and memory of the process
+
 	Name    string // the service's name in the list of instances
 	Bus     *bus.Bus
 	Node    site.Node
@@ -66,12 +68,12 @@ type Service struct {
 // NewService returns the common part of a service that hosts nothing yet.
 func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
 	s := &Service{
-		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
+		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
 		Requests: rpc.NewMux(b.Conn(), log), Scrubs: scrub.NewNode(), meter: newMeter(node),
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 	}
-	s.Feeds.Admissions, s.Feeds.Memory = &s.Clients.admissions, b.Memory()
+	s.Feeds.Admissions, s.Feeds.Memory = &s.Clients.admissions, s.Memory
 	return s
 }
 

@@ -365,8 +365,8 @@ func (c *Compactor) Idle() bool {
 
 // Disk is the space accounting of the disk that holds a store's files.
 type Disk interface {
-	// CheckSpace returns an error while no more may be written for a use.
-	CheckSpace(u diskspace.Use) error
+	// Check returns an error while no more may be written for a use.
+	Check(u diskspace.Use) error
 	// SpareBackground returns how many bytes background work could still add.
 	SpareBackground() uint64
 	// Wrote accounts for added bytes.
@@ -387,7 +387,7 @@ func (c *Compactor) budget() spaceBudget {
 	if c.disk == nil {
 		return spaceBudget{math.MaxUint64, true}
 	}
-	return spaceBudget{c.disk.SpareBackground(), c.disk.CheckSpace(diskspace.Release) == nil}
+	return spaceBudget{c.disk.SpareBackground(), c.disk.Check(diskspace.Release) == nil}
 }
 
 // grows reports whether the work permanently adds the copied data to the disk. Nothing is freed in a file that is

@@ -562,8 +562,8 @@ type smallDisk struct {
 	blocks int
 }
 
-func (*smallDisk) CheckSpace(diskspace.Use) error { return nil }
-func (*smallDisk) Wrote(int)                      {}
+func (*smallDisk) Check(diskspace.Use) error { return nil }
+func (*smallDisk) Wrote(int)                 {}
 
 func (d *smallDisk) SpareBackground() uint64 {
 	return uint64(max(d.blocks-d.owner.blocksOnDisk(), 0)) * BlockSize

@@ -167,7 +167,7 @@ func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls in
 		use = diskspace.DataAfterRefusal
 	}
 	s := od.SampleDisk(checkpointPolls)
-	cause := cmp.Or(full.check(od.Dir.Service.Bus.CheckSpace(use)), od.Stalled())
+	cause := cmp.Or(full.check(od.Dir.Service.Space.Check(use)), od.Stalled())
 	if cause == nil { // do not touch a store that may hang
 		cause = od.Store.CheckIntact()
 	}

@@ -45,7 +45,7 @@ func (o *historyOperations) record(ctx context.Context, intent events.Event) err
 // recordMaintenance is record for automatic changes. While a new entry could cause a split brain, it drops the intent
 // and returns nil, unless writers need the space.
 func (o *historyOperations) recordMaintenance(ctx context.Context, intent events.Event) error {
-	full := o.dir.Service.Bus.CheckSpace(diskspace.DataAfterRefusal) != nil
+	full := o.dir.Service.Space.Check(diskspace.DataAfterRefusal) != nil
 	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
 		return nil
 	}

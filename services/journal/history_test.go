@@ -172,7 +172,7 @@ func TestHistoryGivesRoomWhileNoReplicaIsHeard(t *testing.T) {
 		return d.opened.Store.RestorePoints().Find(func(p *store.RestorePoint) bool { return p.Name == "probe" }) != nil
 	}
 	disk.free.Store(100)
-	sitetest.Eventually(t, "the disk has nothing to spare for a history", func() bool { return at.Bus.Spare() == 0 })
+	sitetest.Eventually(t, "the disk has nothing to spare for a history", func() bool { return at.Bus.Resources().Space.Spare() == 0 })
 	if logs() {
 		t.Fatal("a restore point was logged though writers have room")
 	}

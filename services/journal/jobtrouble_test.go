@@ -258,7 +258,7 @@ func jobRigOnDisk(t *testing.T) (r *jobRig, crowd func()) {
 	r.d.opened.writer.SetFullTimeout(0)
 	return r, func() {
 		disk.free.Store(68)
-		sitetest.Eventually(t, "it is looked at", func() bool { return r.at.Bus.FitsBackground(0) != nil })
+		sitetest.Eventually(t, "it is looked at", func() bool { return r.at.Bus.Resources().Space.FitsBackground(0) != nil })
 	}
 }
 

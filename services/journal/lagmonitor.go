@@ -261,7 +261,7 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 	d, head, now := c.res, c.Applier.Marks().Logged, c.now()
 	_, bound := c.Journal.Size()
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
-	lag.diskFull = c.lastPosition[f.Client] == f.Mark.Position && d.deps.Bus.CheckSpace(diskspace.Data) != nil
+	lag.diskFull = c.lastPosition[f.Client] == f.Mark.Position && c.Dir.Service.Space.Check(diskspace.Data) != nil
 	c.lastPosition[f.Client] = f.Mark.Position
 	if f.State == events.ClientDisconnected || !lag.blocksWriters() {
 		delete(c.overSince, f.Client)

@@ -502,7 +502,7 @@ func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool
 	}
 	err = s.main.operations.WithoutLock(func(ctx context.Context) error {
 		return to.CopyFrom(ctx, from, func(bytes uint64) error {
-			return s.main.writer.AwaitBackgroundSpace(ctx, s.res.deps.Bus, bytes, context.Context.Err)
+			return s.main.writer.AwaitBackgroundSpace(ctx, s.res.dir.Service.Space, bytes, context.Context.Err)
 		}, progress)
 	})
 	if err != nil {

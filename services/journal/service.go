@@ -125,7 +125,7 @@ func New(deps Deps) *Service {
 	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{
 		deps: deps, shared: shared, clients: shared.Clients, overrides: newOverrides(),
-		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, deps.Bus).Within(deps.Bus.Memory().Budget()),
+		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, shared.Space).Within(shared.Memory.Budget()),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
 	}
 	s.shared.Statuses = s.statuses

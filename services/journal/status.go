@@ -60,7 +60,7 @@ func (d *directory) localStatus() api.Status {
 	s.Split = d.peerCopies.split()
 	od.describe(&s, &d.health)
 	if frozen := od.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
-		full = cmp.Or(frozen, d.deps.Bus.CheckSpace(diskspace.Data)) // no write has run into it yet
+		full = cmp.Or(frozen, d.dir.Service.Space.Check(diskspace.Data)) // no write has run into it yet
 	}
 	if full != nil {
 		s.State, s.Error = "full", explainFull(full, s.Clients)

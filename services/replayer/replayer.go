@@ -101,7 +101,7 @@ func New(deps Deps) *Service {
 		lanes:   standby.NewLanes(),
 		queue:   syncqueue.New(),
 	}
-	s.links.Budget = deps.Bus.Memory().Budget()
+	s.links.Budget = shared.Memory.Budget()
 	s.directories = config.NewDirectories(s.queue.Forget)
 	s.vaults = retain.New(shared, s.directories)
 	s.directories.OnSchedules = func() {

@@ -31,6 +31,7 @@
 package bus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -137,7 +138,7 @@ func Connect(cfg Config) (*Bus, error) {
 		nc.Close()
 		return nil, fmt.Errorf("set up JetStream: %w", err)
 	}
-	b := &Bus{nc: nc, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, peerUser: cfg.PeerUser, cfg: cfg}
+	b := &Bus{nc: nc, syncer: cfg.Syncer, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, peerUser: cfg.PeerUser, cfg: cfg}
 	b.js = retryingJS{js, b}
 	b.clustered() // check now, while the connection is up
 	if b.syncer == nil {
@@ -147,9 +148,7 @@ func Connect(cfg Config) (*Bus, error) {
 		b.pullBytes = cfg.PullBytes
 	}
 	b.pullBytes = memory.Cap(b.pullBytes, cfg.Memory.Budget().ReadAhead)
-	if b.space == nil {
-		b.space = (*diskspace.Disks)(nil)
-	}
+	b.space = errFullSpace{cmp.Or[Space](cfg.Space, (*diskspace.Disks)(nil))}
 	return b, nil
 }
 

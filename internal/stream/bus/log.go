@@ -177,10 +177,13 @@ func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(cont
 // Name returns the stream's name.
 func (l *Log) Name() string { return l.name }
 
+// Held is [Log.Size] with the bytes that are [Log.Kept].
+func (l *Log) Held() uint64 { return l.held.Load() }
+
 // CheckSpace returns [ErrFull] if a disk or the log itself is too full for an append of kind u. inFlight is how many
 // bytes were admitted and are not in the log yet, including this request.
 func (l *Log) CheckSpace(u diskspace.Use, inFlight int) error {
-	if err := l.bus.CheckSpace(u); err != nil {
+	if err := l.bus.space.Check(u); err != nil {
 		return fmt.Errorf("append to %s: %w", l.name, err)
 	}
 	held, limit := l.Size()

@@ -120,7 +120,7 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 		if b.clustered() { // one at a time: an election could drop some from the middle
 			_, err := b.storeReplicated(ctx, to.Name, nil, streamMsg(to.Name, subject, m.Data))
 			if err == nil {
-				b.Wrote(len(m.Data))
+				b.space.Wrote(len(m.Data))
 				next = m.Sequence + 1
 			}
 			return err
@@ -129,7 +129,7 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 		if err != nil {
 			return b.publishError(err)
 		}
-		b.Wrote(len(m.Data))
+		b.space.Wrote(len(m.Data))
 		next, inFlight = m.Sequence+1, append(inFlight, ack)
 		if len(inFlight) > copiesMax {
 			err, inFlight = b.awaitStored(ctx, inFlight[0]), inFlight[1:]

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -42,27 +43,26 @@ type Sparing interface {
 	Freed()
 }
 
-// CheckSpace returns [ErrFull] while any disk that this process watches lacks space for a use.
-func (b *Bus) CheckSpace(u diskspace.Use) error { return asErrFull(b.space.Check(u)) }
+// Resources are the disks and the memory of a process. Its logs and its images draw on the same ones.
+type Resources struct {
+	Space  Space            // its refusals match [ErrFull]
+	Disks  *diskspace.Disks // what Space measures; nil if no disks are watched
+	Memory *memory.Guard    // nil if there is no limit
+}
 
-// Spare returns how many more bytes history may use on the fullest disk; [math.MaxUint64] if that is not known.
-func (b *Bus) Spare() uint64 { return b.space.Spare() }
+// Resources returns what the bus was configured with, for a service that must share it.
+func (b *Bus) Resources() Resources {
+	disks, _ := b.cfg.Space.(*diskspace.Disks)
+	return Resources{Space: b.space, Disks: disks, Memory: b.cfg.Memory}
+}
 
-// SpareBackground returns how many bytes background work could still add to images; [math.MaxUint64] if that is
-// not known.
-func (b *Bus) SpareBackground() uint64 { return b.space.SpareBackground() }
+// errFullSpace makes the refusals of a [Space] match [ErrFull], so that callers treat a full disk like a full log.
+type errFullSpace struct{ Space }
 
-// FitsBackground returns [ErrFull] unless background work may add the given number of bytes to images.
-func (b *Bus) FitsBackground(bytes uint64) error { return asErrFull(b.space.FitsBackground(bytes)) }
-
-// Account returns an account for one directory's bytes in flight to the disks of this process.
-func (b *Bus) Account() *diskspace.Account { return b.space.Account() }
-
-// checkLogSpace is CheckSpace for data that is written only to a log. It keeps a full disk from freezing streams.
-func (b *Bus) checkLogSpace() error { return asErrFull(b.space.CheckLog(diskspace.Recovery)) }
-
-// Fits returns [ErrFull] if adding bytes to a log would leave too little space for data.
-func (b *Bus) Fits(bytes uint64) error { return asErrFull(b.space.Fits(bytes)) }
+func (s errFullSpace) Check(u diskspace.Use) error    { return asErrFull(s.Space.Check(u)) }
+func (s errFullSpace) CheckLog(u diskspace.Use) error { return asErrFull(s.Space.CheckLog(u)) }
+func (s errFullSpace) Fits(bytes uint64) error        { return asErrFull(s.Space.Fits(bytes)) }
+func (s errFullSpace) FitsBackground(n uint64) error  { return asErrFull(s.Space.FitsBackground(n)) }
 
 func asErrFull(err error) error {
 	if err != nil {
@@ -71,8 +71,8 @@ func asErrFull(err error) error {
 	return nil
 }
 
-// Wrote counts written bytes that are in no [Log.Account].
-func (b *Bus) Wrote(bytes int) { b.space.Wrote(bytes) }
+// checkLogSpace returns [ErrFull] while a log's disk has no space at all. It keeps a full disk from freezing streams.
+func (b *Bus) checkLogSpace() error { return b.space.CheckLog(diskspace.Recovery) }
 
 const (
 	// spaceQueryTimeout bounds the request for a server's free space, which blocks the caller.

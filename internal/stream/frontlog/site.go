@@ -34,7 +34,7 @@ func ParseMode(text string) (Mode, error) {
 // ringsMax bounds the rings of a process, and so their use of the disk and of the page cache: 1 GiB.
 const ringsMax = 64
 
-// Disks checks that there is space for a ring, and accounts for it: a [*bus.Bus].
+// Disks checks that there is space for a ring, and accounts for it: a [bus.Space].
 type Disks interface {
 	Fits(bytes uint64) error
 	Wrote(bytes int)

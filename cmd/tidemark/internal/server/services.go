@@ -105,7 +105,7 @@ func (p *process) createServices(context.Context) error {
 		}
 		p.services = append(p.services, namedService{name, s})
 	}
-	p.metrics.MustRegister(host.NewDiskMetrics(p.bus.Gauge()), telemetry.NodeInfo(p.node.Site.Name, p.node.Name))
+	p.metrics.MustRegister(host.NewDiskMetrics(p.bus.Resources().Disks.Gauge()), telemetry.NodeInfo(p.node.Site.Name, p.node.Name))
 	return p.createDashboard()
 }
 

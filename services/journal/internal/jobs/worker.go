@@ -272,8 +272,8 @@ func failureEvent(job store.Job, cause error, failures int) events.Event {
 // freeCopiedData frees the data that a canceled or failed job has copied, so that the space is back when the job ends.
 // Compaction frees the rest later.
 func (w *worker) freeCopiedData(ctx context.Context) error {
-	disks := w.dir.Service.Bus
-	for more := true; more && disks.CheckSpace(diskspace.Recovery) == nil; {
+	disks := w.dir.Service.Space
+	for more := true; more && disks.Check(diskspace.Recovery) == nil; {
 		var err error
 		if more, err = w.store.Compactor().FreeSurplus(ctx); err != nil && ctx.Err() == nil {
 			w.dir.Log.Warn("the data that a job has copied will be freed later", "error", err)
@@ -355,7 +355,7 @@ func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, er
 	}
 	began := time.Now()
 	bytes, err := do()
-	p.copy.Dir.Service.Bus.Wrote(int(bytes))
+	p.copy.Dir.Service.Space.Wrote(int(bytes))
 	p.meter.add(bytes)
 	p.backlog += float64(bytes) - float64(expected)
 	head := p.copy.Applier.Marks().Logged.Position
@@ -371,7 +371,7 @@ func (p *pacer) awaitSpace(ctx context.Context, bytes uint64) error {
 	if bytes == 0 {
 		return nil
 	}
-	return p.writer.AwaitBackgroundSpace(ctx, p.copy.Dir.Service.Bus, bytes, p.await)
+	return p.writer.AwaitBackgroundSpace(ctx, p.copy.Dir.Service.Space, bytes, p.await)
 }
 
 // stepLogged is step for a change that goes through the journal, which accounts for the disk space itself.

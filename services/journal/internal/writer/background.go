@@ -136,12 +136,12 @@ func (w *Writer) reserveChange(ctx context.Context, c *Change, n, growth int, re
 // before too: a reservation that cannot stay would refuse guests meanwhile, and report a shortage that they do not have.
 func (w *Writer) reserveBackground(ctx context.Context, n, growth int, reserveMemory func(context.Context, int) error) error {
 	for arrived := w.now(); ; {
-		full := cmp.Or(w.disks.CheckSpace(diskspace.Background), w.disks.FitsBackground(uint64(n+growth)))
+		full := cmp.Or(w.disks.Check(diskspace.Background), w.disks.FitsBackground(uint64(n+growth)))
 		if full == nil {
 			if err := w.reserve(ctx, diskspace.Data, n, growth, reserveMemory); err != nil {
 				return err
 			}
-			if full = w.disks.CheckSpace(diskspace.Background); full == nil {
+			if full = w.disks.Check(diskspace.Background); full == nil {
 				w.background.admitted()
 				return nil
 			}

@@ -176,7 +176,7 @@ func (w *Writer) WatchSpace(ctx context.Context) error {
 // AwaitBackgroundSpace returns when background work may add the given bytes to images, or with [fault.NoSpace] if that
 // takes too long. It calls check while it waits, and stops at its error. It reports no shortage, because writers still
 // have space.
-func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes uint64, check func(context.Context) error) error {
+func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks bus.Space, bytes uint64, check func(context.Context) error) error {
 	for began := w.now(); ; {
 		full := disks.FitsBackground(bytes)
 		if full == nil {

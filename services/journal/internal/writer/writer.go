@@ -36,7 +36,7 @@ type Writer struct {
 	now          func() time.Time
 	claim        func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
 	spaceGate    spaceGate
-	disks        *bus.Bus
+	disks        bus.Space
 	load         *Load
 	background   background
 	gate         quorumGate
@@ -118,7 +118,7 @@ type Config struct {
 	Timeouts Timeouts
 	Logger   *slog.Logger
 	// Disks and Load are those of the node, for [Writer.BeginBackground].
-	Disks *bus.Bus
+	Disks bus.Space
 	Load  *Load
 	// Replicated is set if several servers store the log, so that an append needs a quorum.
 	Replicated bool

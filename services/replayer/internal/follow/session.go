@@ -229,7 +229,7 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	if err := s.Source.rate.take(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	err = s.Copy.Inbox.put(ctx, host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, s.Dir.Service.Bus.Memory().Budget().Inbox)
+	err = s.Copy.Inbox.put(ctx, host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, s.Dir.Service.Memory.Budget().Inbox)
 	if errors.Is(err, errClaimBlocked) {
 		s.Bookmark.claimMissed.Store(true)
 	}

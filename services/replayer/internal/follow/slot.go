@@ -79,7 +79,7 @@ func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 
 // CheckSpace calls [SpaceGuard.Check] for the copy that is being filled.
 func (s *Slot) CheckSpace(r *store.Store) error {
-	return s.space.Check(s.dir.Service.Bus, r.Compactor().Used, s.dir.Timeouts.Crowded, time.Now())
+	return s.space.Check(s.dir.Service.Space, r.Compactor().Used, s.dir.Timeouts.Crowded, time.Now())
 }
 
 // Release gives up the slot or the place in the queue. It retries in the background for as long as the service runs,
@@ -110,9 +110,9 @@ func (s *Slot) record() events.SyncQueued {
 	return events.SyncQueued{Directory: s.dir.ID, Node: s.dir.Service.Node.Name, Epoch: s.epoch.Load()}
 }
 
-// fillDisk is the disk on which a copy is filled. [*bus.Bus] implements it.
+// fillDisk is the disk on which a copy is filled. [bus.Space] implements it.
 type fillDisk interface {
-	CheckSpace(u diskspace.Use) error
+	Check(u diskspace.Use) error
 	FitsBackground(bytes uint64) error
 }
 
@@ -133,7 +133,7 @@ func (g *SpaceGuard) Check(disk fillDisk, used func() uint64, timeout time.Durat
 		return nil
 	}
 	var full *diskspace.FullError
-	if !errors.As(err, &full) || full.Problem != "" || disk.CheckSpace(diskspace.Data) == nil { // dropping helps only if writers lack free bytes
+	if !errors.As(err, &full) || full.Problem != "" || disk.Check(diskspace.Data) == nil { // dropping helps only if writers lack free bytes
 		g.shortSince = time.Time{}
 		return err
 	}

@@ -61,17 +61,12 @@ func TestFillRoom(t *testing.T) {
 	} {
 		free = step.free
 		disks.Freed()
-		err := room.Check(checked{disks}, func() uint64 { return held }, 10*time.Second, time.Unix(step.second, 0))
+		err := room.Check(disks, func() uint64 { return held }, 10*time.Second, time.Unix(step.second, 0))
 		if !errors.Is(err, step.want) || errors.Is(err, ErrStartOver) != errors.Is(step.want, ErrStartOver) {
 			t.Errorf("second %d: %v, want %v", step.second, err, step.want)
 		}
 	}
 }
-
-// checked makes disks a fillDisk.
-type checked struct{ *diskspace.Disks }
-
-func (c checked) CheckSpace(u diskspace.Use) error { return c.Check(u) }
 
 // A failure counts once, when it lasts, and its end as a recovery; what is waited for is none.
 func TestTally(t *testing.T) {

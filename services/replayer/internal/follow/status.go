@@ -300,7 +300,7 @@ func (st *Status) Shortage() error {
 	if full == nil && own != nil {
 		full = own.Journal.Frozen()
 	}
-	return cmp.Or(full, st.dir.Service.Bus.CheckSpace(diskspace.Release))
+	return cmp.Or(full, st.dir.Service.Space.Check(diskspace.Release))
 }
 
 // FullDisk describes the local disk that has no space for received data. It is empty if there is none.

@@ -66,7 +66,7 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	if old == nil {
 		s.Dir.Emit(events.SyncStarted, "from site "+s.Source.Site)
 	}
-	copier := &objectCopier{store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Bus}
+	copier := &objectCopier{store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Space, budget: s.Dir.Service.Memory.Budget()}
 	if err := copier.run(ctx, start.WithoutEmpty(layers), s.Status.SetProgress); err != nil {
 		return nil, err
 	}
@@ -134,8 +134,9 @@ const (
 type objectCopier struct {
 	store  *store.Store
 	source *Source
-	donor  *Donor   // nil for a first sync
-	disks  *bus.Bus // accounts for this node's free space
+	donor  *Donor    // nil for a first sync
+	disks  bus.Space // accounts for this node's free space
+	budget memory.Budget
 	meter  *Meter
 	serial sync.Mutex // serializes the objects while the rate limit is low
 }
@@ -164,7 +165,7 @@ func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show
 	renewing.Go(func() { c.renewHold(saving, holdRenewInterval) })
 	defer renewing.Wait()
 	group, inner := errgroup.WithContext(ctx)
-	group.SetLimit(memory.Cap(copyConcurrency, c.disks.Memory().Budget().Fetches))
+	group.SetLimit(memory.Cap(copyConcurrency, c.budget.Fetches))
 	for _, id := range missing {
 		if inner.Err() != nil {
 			break

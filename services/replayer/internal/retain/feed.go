@@ -223,7 +223,7 @@ func (f *feeder) damage() (damage, err error) {
 
 // fill makes a new vault, and gives it its first point. It begins only if the whole copy fits.
 func (f *feeder) fill(ctx context.Context) (err error) {
-	if err := f.dir.Service.Bus.FitsBackground(f.replica.Store.Compactor().Used()); err != nil {
+	if err := f.dir.Service.Space.FitsBackground(f.replica.Store.Compactor().Used()); err != nil {
 		return err
 	}
 	v, err := f.create()
@@ -265,7 +265,7 @@ func (f *feeder) create() (*vault, error) {
 		case err != nil:
 			return nil, err
 		default:
-			st.Compactor().KeepWithin(service.Bus)
+			st.Compactor().KeepWithin(service.Space)
 			service.WatchFiles(st)
 			v.store = st
 			return v, nil
@@ -297,23 +297,23 @@ func (f *feeder) repairReplica(ctx context.Context, copied []store.Damage) error
 
 // charge accounts for bytes that a vault is about to write, or returns [bus.ErrFull].
 func (f *feeder) charge(bytes uint64) error {
-	err := f.dir.Service.Bus.FitsBackground(bytes)
+	err := f.dir.Service.Space.FitsBackground(bytes)
 	if err == nil {
-		f.dir.Service.Bus.Wrote(int(bytes))
+		f.dir.Service.Space.Wrote(int(bytes))
 	}
 	return err
 }
 
 // tight reports whether replication stops for lack of space, or is about to.
-func (f *feeder) tight() bool { return f.dir.Service.Bus.FitsBackground(stepBytes) != nil }
+func (f *feeder) tight() bool { return f.dir.Service.Space.FitsBackground(stepBytes) != nil }
 
 // awaitSpace is charge for a vault that has points. That may use more of the disk than replication, because the space that
 // both wait for may be in the journal, which is trimmed only as far as the vault is. Replication waits whenever the vault does.
 func (f *feeder) awaitSpace(ctx context.Context, bytes int) error {
-	for disks := f.dir.Service.Bus; ; {
+	for disks := f.dir.Service.Space; ; {
 		account := disks.Account()
 		account.Set(int64(bytes))
-		full := disks.CheckSpace(diskspace.Data)
+		full := disks.Check(diskspace.Data)
 		account.Set(0)
 		if f.update(func(d *directory) { d.starved = full }); full == nil {
 			disks.Wrote(bytes)

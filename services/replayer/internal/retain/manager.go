@@ -249,7 +249,7 @@ func (m *Manager) Admit(id events.DirectoryID) error {
 	if d.replica == nil || len(d.vaults) == 0 && d.starved == nil {
 		return nil
 	}
-	return cmp.Or(d.starved, m.service.Bus.FitsBackground(0))
+	return cmp.Or(d.starved, m.service.Space.FitsBackground(0))
 }
 
 // Status describes the retention of a replica that this node hosts. It returns nil if there is to be none.

@@ -89,7 +89,7 @@ func (v *vault) open() error {
 	case st.Vault() == nil:
 		return errors.Join(errNoPoints, st.Close())
 	}
-	st.Compactor().KeepWithin(v.service.Bus)
+	st.Compactor().KeepWithin(v.service.Space)
 	v.service.WatchFiles(st)
 	finishRecovery(st)
 	v.store = st

@@ -368,7 +368,7 @@ func (i baseImage) Admits(base softlog.Base) error {
 	if base.ReadOnly() {
 		return fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
 	}
-	if err := i.cfg.Service.Bus.CheckSpace(diskspace.Data); err != nil {
+	if err := i.cfg.Service.Space.Check(diskspace.Data); err != nil {
 		return fault.New(fault.NoSpace, "%w", err)
 	}
 	return nil

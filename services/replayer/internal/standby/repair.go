@@ -285,7 +285,7 @@ func (rp *Repairer) run(ctx context.Context, own *follow.Copy, journalRecreated 
 // checkSpace calls [follow.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.
 func (rp *Repairer) checkSpace() error {
 	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
-	err := rp.space.Check(rp.dir.Service.Bus, func() uint64 {
+	err := rp.space.Check(rp.dir.Service.Space, func() uint64 {
 		staging, err := store.Open(fsys, store.StagingDir(folder))
 		if err != nil {
 			return 0
