@@ -15,7 +15,7 @@ func newBackups(d *Directory) *backup.Runner {
 	return backup.NewRunner(backup.Config{
 		Directory: d.Name, Site: s.Node.Site.Name, Node: s.Node.Name, Writer: s.Node.Site.UUID + "/" + string(d.ID),
 		SiteUUID: s.Node.Site.UUID, Wakeup: d.Wakeup, Disks: s.Disks,
-		Repositories: s.Repositories, FS: s.FS, Folder: d.Folder(), Log: d.Log, Emit: d.EmitAbout, Busy: s.Scrubs.Busy,
+		Repositories: s.Repositories, FS: s.FS, Folder: d.Folder(), Log: d.Log, Emit: d.EmitAbout, Load: s.Load,
 	})
 }
 

@@ -137,9 +137,10 @@ func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 
 func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = st, journal, d.Log, d.Wakeup
-	applied, node := cfg.OnApplied, d.Service.Scrubs
+	applied, load := cfg.OnApplied, d.Service.Load
 	cfg.OnApplied = func(m events.JournalMessage) {
-		if node.Use(); applied != nil {
+		load.Use()
+		if applied != nil {
 			applied(m)
 		}
 	}
@@ -236,7 +237,7 @@ func (c *Copy) Describe(s *api.Status) {
 	AddConflicts(s, c.Conflicts.keptByResync())
 	if !c.borrowed {
 		c.describeScrubs(s)
-		s.Jobs = append(s.Jobs, c.Dir.Backups.Open()...)
+		s.Jobs = append(s.Jobs, c.Dir.Backups.Jobs.Open()...)
 		s.Schedules, s.Backups = c.Dir.Backups.Describe()
 	}
 	for _, schedule := range c.Store.Schedules().Schedules {

@@ -8,8 +8,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/job"
 	"tidemark/internal/nbd"
 	"tidemark/internal/store"
 )
@@ -113,7 +113,7 @@ type View struct {
 	Name     string // of the export
 	Content  Content
 	Repairs  *repair.Repairer // nil if the content is not repaired
-	Scrubs   *scrub.Node      // they yield to its reads; it may be nil
+	Load     *job.Load        // jobs yield to its reads; it may be nil
 	ReadOnly bool
 	Gone     <-chan struct{} // closed when the export ends
 	// Settled blocks until the store has all acknowledged snapshots. It is nil if the store always has them.
@@ -142,7 +142,7 @@ func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	if err := v.awaitRecovered(ctx); err != nil {
 		return err
 	}
-	v.Scrubs.Use()
+	v.Load.Use()
 	return rangeError(v.Repairs.Read(ctx, func() error {
 		_, err := v.Content.ReadAt(p, int64(off))
 		return err
@@ -215,7 +215,7 @@ func (v View) Export(closed func()) ReadOnlyExport {
 // OpenReadOnly is [OpenReadOnly] for the node's copy, whose damage is repaired. The export ends with the copy.
 func (c *Copy) OpenReadOnly(name events.ImageName, closed func()) (ReadOnlyExport, error) {
 	e, err := OpenReadOnly(c.Store, name, c.Ended(), closed)
-	e.Repairs, e.Scrubs = c.Repairs, c.Dir.Service.Scrubs
+	e.Repairs, e.Load = c.Repairs, c.Dir.Service.Load
 	return e, err
 }
 

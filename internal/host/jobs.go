@@ -1,74 +1,31 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/wait"
-	"tidemark/internal/feature/backup"
-	"tidemark/internal/feature/scrub"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
 
-const (
-	// jobPollInterval is how often an awaited job is polled, in addition to when an entry changes it.
-	jobPollInterval = 250 * time.Millisecond
-	// jobProgressInterval is how often its progress is reported.
-	jobProgressInterval = time.Second
-)
-
-// Jobs serves requests about all jobs of a directory: those in its journal, those of this copy, its scrubs and
-// its backups.
+// Jobs is the [tidemark/internal/job.Source] of the jobs in a directory's journal, and of those of this site's copy.
+// [Jobs.Open] and [Jobs.Describe] need only the catalog.
 type Jobs struct {
 	Catalog Catalog // its Store is nil while no copy is open
 	// Current returns the current catalog, for handlers that outlive the copy. It may be nil.
 	Current func() Catalog
-	// Others returns the jobs that are not in the journal. It may be nil.
-	Others func(ctx context.Context) ([]api.Job, error)
-	// Scrubs lists and controls the scrubs. It may be nil.
-	Scrubs *scrub.Scrubber
-	// Backups lists and controls the backups, their restores and the clones that copy. It may be nil.
-	Backups *backup.Runner
-	// Control executes a command on another job (pause, cancel, ...). It is already checked against the job's state.
-	Control func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
+	// OfCopy returns the first syncs, resyncs and verifications.
+	OfCopy func(ctx context.Context) ([]api.Job, error)
+	// Execute executes a verb (pause, cancel, ...), which is already checked against the job's state.
+	Execute func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
 	// Progress returns how many bytes of a job in the journal are done and left. ok is false before its work has begun.
 	// Progress is nil unless this site runs the jobs.
 	Progress func(id events.Position) (done, left uint64, ok bool)
-}
-
-// Handlers returns the handlers of JobList, JobInfo, JobWait and JobControl.
-func (j Jobs) Handlers() []rpc.Handler {
-	id := j.Catalog.ID
-	return []rpc.Handler{
-		rpc.On(api.HostSubject(id, api.JobList), j.list),
-		rpc.On(api.HostSubject(id, api.JobInfo), j.Find),
-		rpc.OnLong(api.HostSubject(id, api.JobWait), j.Wait),
-		rpc.On(api.HostSubject(id, api.JobControl), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
-			if !slices.Contains(events.JobVerbs(), r.Verb) {
-				return api.Job{}, fault.New(fault.Usage, "unknown job verb %.40q", r.Verb)
-			}
-			job, err := j.Find(ctx, r.JobRequest)
-			if err = cmp.Or(err, job.CheckVerb(r.Verb)); err != nil {
-				return api.Job{}, err
-			}
-			if job.Type == events.JobScrub {
-				return j.Scrubs.Control(ctx, job.ID, r)
-			}
-			if job.Backup != nil || job.Type == events.JobClone {
-				return j.Backups.Control(job.ID, r)
-			}
-			return j.Control(ctx, job, r)
-		}),
-	}
 }
 
 // Open describes the jobs of the journal that are not concluded.
@@ -88,123 +45,34 @@ func (j Jobs) journalJobs(match func(store.Job) bool) (described []api.Job) {
 	return described
 }
 
-// scrubs returns the scrubs, and a channel that is closed when one changes.
-func (j Jobs) scrubs() ([]api.Job, <-chan struct{}) {
-	if j.Scrubs == nil {
-		return nil, nil
-	}
-	return j.Scrubs.Jobs()
-}
-
-// backups is [Jobs.scrubs] for backups and their restores.
-func (j Jobs) backups() ([]api.Job, <-chan struct{}) {
-	if j.Backups == nil {
-		return nil, nil
-	}
-	return j.Backups.Jobs()
-}
-
-// list returns the jobs of an image, given by a current or former name, or all jobs.
-func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
+// List returns the jobs of an image, given by a current or former name, or all jobs.
+func (j Jobs) List(ctx context.Context, name string) (_ []api.Job, changed <-chan struct{}, _ error) {
 	if j.Current != nil {
 		j.Catalog = j.Current()
 	}
-	if r.Image == "" {
-		all := append([]api.Job{}, j.journalJobs(func(store.Job) bool { return true })...)
-		if j.Others == nil {
-			return all, nil
-		}
-		others, err := j.Others(ctx)
-		scrubs, _ := j.scrubs()
-		backups, _ := j.backups()
-		all = append(all, slices.Concat(others, scrubs, backups)...)
-		slices.SortStableFunc(all, byCreation)
-		return all, err
+	if j.Catalog.Store != nil {
+		_, changed = j.Catalog.Store.Jobs().All()
+	}
+	if name == "" {
+		all := j.journalJobs(func(store.Job) bool { return true })
+		ofCopy, err := j.OfCopy(ctx)
+		return append(all, ofCopy...), changed, err
 	}
 	if j.Catalog.Store == nil {
-		return nil, fault.New(fault.NotReady, "the copy of %s here is not open", j.Catalog.Name)
+		return nil, nil, fault.New(fault.NotReady, "the copy of %s here is not open", j.Catalog.Name)
 	}
-	image, err := j.Catalog.lookup(r.Image)
-	all := j.journalJobs(func(job store.Job) bool {
+	image, err := j.Catalog.lookup(name)
+	return j.journalJobs(func(job store.Job) bool {
 		if err != nil {
-			return job.Name == r.Image
+			return job.Name == name
 		}
 		return job.Involves(image.ID()) && job.Intent.Type != events.JobRestore
-	})
-	clones, _ := j.backups()
-	clones = slices.DeleteFunc(clones, func(job api.Job) bool { return job.Image != r.Image })
-	if all = append(all, clones...); len(all) > 0 {
-		slices.SortStableFunc(all, byCreation)
-		return all, nil
-	}
-	return []api.Job{}, err
+	}), changed, err
 }
 
-func byCreation(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) }
-
-// Find returns the job that a request refers to. If several match, it prefers the newest that is not concluded.
-func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
-	image := r.Image
-	if r.ID != "" {
-		image = ""
-	}
-	all, err := j.list(ctx, api.ImageRequest{Image: image})
-	if err != nil {
-		return api.Job{}, err
-	}
-	all = slices.DeleteFunc(all, func(job api.Job) bool {
-		return r.ID != "" && job.ID != r.ID || r == api.JobRequest{} && job.Image != ""
-	})
-	if len(all) == 0 {
-		name := j.Catalog.Name.String()
-		if r.Image != "" {
-			name = j.Catalog.Name.Join(r.Image)
-		}
-		return api.Job{}, fault.New(fault.NotFound, "%s has no job", name)
-	}
-	return preferredJob(all), nil
-}
-
-// preferredJob returns the newest job that is not concluded, or else the newest. An automatic scrub never hides a job
-// of another type: a script that asks for the job it has started must get that one, also after it has ended.
-func preferredJob(all []api.Job) api.Job {
-	if slices.ContainsFunc(all, func(job api.Job) bool { return job.Type != events.JobScrub }) {
-		all = slices.DeleteFunc(all, func(job api.Job) bool { return job.Automatic })
-	}
-	for _, job := range slices.Backward(all) {
-		if job.State != events.JobIsConcluded {
-			return job
-		}
-	}
-	return all[len(all)-1]
-}
-
-// Wait blocks until a job is concluded or needs a command to continue.
-func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Progress)) (api.Job, error) {
-	for reported := (time.Time{}); ; {
-		var changed <-chan struct{}
-		if j.Catalog.Store != nil {
-			_, changed = j.Catalog.Store.Jobs().All()
-		}
-		_, scrubChanged := j.scrubs()
-		_, backupChanged := j.backups()
-		job, err := j.Find(ctx, r)
-		if err != nil || job.State == events.JobIsConcluded || job.State.Takes(events.JobPivot) || job.State.Takes(events.JobResume) {
-			return job, err
-		}
-		if r.ID = job.ID; time.Since(reported) >= jobProgressInterval {
-			reported = time.Now()
-			onProgress(rpc.Progress{Bytes: job.Cur, BytesTotal: job.End})
-		}
-		select {
-		case <-changed:
-		case <-scrubChanged:
-		case <-backupChanged:
-		case <-wait.After(jobPollInterval):
-		case <-ctx.Done():
-			return job, fault.New(fault.NotReady, "stopped waiting for the job: %w", ctx.Err())
-		}
-	}
+// Control calls Execute.
+func (j Jobs) Control(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error) {
+	return j.Execute(ctx, job, r)
 }
 
 // Describe describes a job of the journal.

@@ -37,7 +37,7 @@ type scrubbers struct {
 func newScrubbers(d *Directory) *scrubbers {
 	s := d.Service
 	own := scrub.Config{
-		Directory: d.Name.String(), Node: s.Scrubs, NodeName: s.Node.Name, FS: s.FS, Folder: d.Folder(), Log: d.Log,
+		Directory: d.Name.String(), Node: s.Scrubs, Load: s.Load, NodeName: s.Node.Name, FS: s.FS, Folder: d.Folder(), Log: d.Log,
 		Interval: d.ScrubInterval, Emit: d.Emit,
 	}
 	local := own

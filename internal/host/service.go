@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/job"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
@@ -39,6 +40,7 @@ type Service struct {
 	Events  *eventlog.Outbox
 	Feeds   *feed.Server
 	Links   *link.Links // to peers
+	Load    *job.Load   // of the whole process
 	Scrubs  *scrub.Node // shared with the process's other service, if it has one
 	// Repositories are the backup repositories of the process.
 	Repositories backup.Repositories
@@ -70,7 +72,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log), Scrubs: scrub.NewNode(), meter: newMeter(node),
+		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Scrubs: scrub.NewNode(), meter: newMeter(node),
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 	}
 	s.Feeds.Admissions, s.Feeds.Memory = &s.Clients.admissions, s.Memory

@@ -127,7 +127,7 @@ func onChangeWithReply[Request, Reply any](od *openDirectory, request string, f 
 
 func (od *openDirectory) jobHandlers() []rpc.Handler {
 	m := od.jobs
-	return append(m.API().Handlers(), od.ScrubHandler(true),
+	return append(m.Table(od.Dir.Scrubber(), od.Dir.Backups.Jobs).Handlers(), od.ScrubHandler(true),
 		onChangeWithReply(od, api.ImageCommit, m.Commit), onChangeWithReply(od, api.ImagePull, m.Pull), onChangeWithReply(od, api.PastRestore, m.Restore))
 }
 

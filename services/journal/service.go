@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/feature/scrub"
 	"tidemark/internal/freezer"
 	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -50,8 +51,10 @@ type Deps struct {
 	Durability string
 	// FS stores the node's copies; nil is the operating system's.
 	FS vfs.FS
-	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
+	// Scrubs is shared by the services of a process, so that their scrubs take turns. It may be nil.
 	Scrubs *scrub.Node
+	// Load is shared too, so that their jobs yield to all guests. It may be nil.
+	Load *job.Load
 	// Repositories are the backup repositories of the process. It may be nil.
 	Repositories backup.Repositories
 	// Freezer freezes the users of images on this host, for the node's own NBD clients. It may be nil.
@@ -120,6 +123,7 @@ func New(deps Deps) *Service {
 		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared.Load = cmp.Or(deps.Load, shared.Load)
 	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{})}

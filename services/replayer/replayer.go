@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/nbd"
@@ -45,8 +46,10 @@ type Deps struct {
 	Durability string
 	// FS holds the node's copies; nil is the operating system's.
 	FS vfs.FS
-	// Scrubs is shared by the services of a process, so that their scrubs take turns and yield to all guests. It may be nil.
+	// Scrubs is shared by the services of a process, so that their scrubs take turns. It may be nil.
 	Scrubs *scrub.Node
+	// Load is shared too, so that their jobs yield to all guests. It may be nil.
+	Load *job.Load
 	// Repositories are the backup repositories of the process. It may be nil.
 	Repositories backup.Repositories
 	// Lost gives access to the node's NATS replicas of journals that have lost messages. It is nil if there are none.
@@ -91,6 +94,7 @@ func New(deps Deps) *Service {
 		deps.FS = vfs.OS()
 	}
 	shared := host.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared.Load = cmp.Or(deps.Load, shared.Load)
 	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability = deps.Durability
 	s := &Service{

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 )
 
@@ -87,7 +88,7 @@ func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.
 // trouble says what is wrong with the work of a series, if anything, and whether that makes a backup overdue.
 func (s *series) trouble(now time.Time) (overdue bool, why string) {
 	switch {
-	case errors.Is(s.failure, errCancelled):
+	case errors.Is(s.failure, job.ErrCancelled):
 		return true, "its job was cancelled"
 	case s.failure != nil:
 		return s.overdue, s.failure.Error()

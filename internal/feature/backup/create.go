@@ -46,21 +46,21 @@ func (r *Runner) Create(ctx context.Context, request api.BackupRequest) (api.Job
 	if err != nil {
 		return api.Job{}, err
 	}
-	return r.awaitBegin(ctx, j), nil
+	return j.awaitBegin(ctx), nil
 }
 
-func (r *Runner) create(request api.BackupRequest, scheduled repo.Scheduled) (*job, error) {
+func (r *Runner) create(request api.BackupRequest, scheduled repo.Scheduled) (*task, error) {
 	now, directory := time.Now(), r.cfg.Directory.String()
 	head := repo.Backup{
 		ID: repo.NewID(directory, now), Directory: directory, Site: r.cfg.Site, Writer: r.cfg.Writer, Label: request.Label,
 		Started: events.InstantOf(now), Scheduled: scheduled, Full: request.Full, Frozen: request.Freeze,
 	}
-	described := api.Job{ID: head.ID, Type: events.JobBackup, Backup: &api.Backup{
+	described := api.Job{ID: head.ID, Type: events.JobBackup, Bandwidth: request.Bandwidth, Backup: &api.Backup{
 		ID: head.ID, Repo: request.Repo, State: string(repo.Unfinished), Directory: directory, Site: head.Site, Label: head.Label,
 		Schedule: scheduled.Name,
 	}}
-	busy := func() bool { return r.cfg.Busy() && time.Since(now) > yieldDelay }
-	return r.start(described, &meter{bandwidth: request.Bandwidth, busy: busy}, func(ctx context.Context, o *opening, j *job) error {
+	busy := func() bool { return r.cfg.Load.Busy() && time.Since(now) > yieldDelay }
+	return r.start(described, busy, func(ctx context.Context, o *opening, j *task) error {
 		if request.Snapshot != "" || o.Primary == nil {
 			return r.backUp(ctx, o, j, head, request.Snapshot)
 		}
@@ -85,7 +85,7 @@ func (r *Runner) noSnapshotError() error {
 }
 
 // snapshotAndBackUp takes a snapshot for a backup. That stays as the base of the next backup, in place of earlier ones.
-func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *job, head repo.Backup) error {
+func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *task, head repo.Backup) error {
 	prefix := basePrefix + j.repository.name + "-"
 	own := prefix + head.ID
 	if err := o.Primary.takeSnapshot(o.ctx, own, head.Frozen); err != nil {
@@ -120,7 +120,7 @@ func (p *Primary) takeSnapshot(ctx context.Context, name string, freeze bool) (e
 }
 
 // backUp backs up a snapshot, which must be frozen if head says so.
-func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head repo.Backup, snapshot string) error {
+func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Backup, snapshot string) error {
 	if o.Primary != nil {
 		if err := o.Primary.Settled(o.ctx); err != nil {
 			return err
@@ -140,14 +140,17 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head repo.Backu
 		return err
 	}
 	head.Frozen, head.OmittedWhy = of.Frozen, whyOmitted(head.Omitted, o.Store.Images())
-	r.setBackup(j, j.repository.describe(head, repo.Unfinished))
+	j.setBackup(j.repository.describe(head, repo.Unfinished))
 	close(j.prepared)
 	opened, err := j.repository.open(ctx)
 	if err != nil {
 		return j.repository.explain(err)
 	}
 	close(j.begun)
-	if head, err = opened.Create(ctx, head, contents, j.meter); fault.CodeOf(err) == fault.NoSpace {
+	meter, release := j.repository.withinSpace(ctx, r.cfg.Disks, j.Meter)
+	defer release()
+	head, err = opened.Create(ctx, head, contents, meter)
+	if fault.CodeOf(err) == fault.NoSpace {
 		if kept := j.repository.giveBack(ctx, opened, head); kept != nil {
 			err = fmt.Errorf("%w; what it has stored is not freed yet (%w): see `%s`", err, kept, hints.Command("backup", "prune", "--repo", j.repository.name))
 		}
@@ -155,7 +158,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *job, head repo.Backu
 	if err != nil {
 		return j.repository.explain(err)
 	}
-	r.setBackup(j, j.repository.describe(head, repo.Complete))
+	j.setBackup(j.repository.describe(head, repo.Complete))
 	j.repository.present.add(time.Now(), head)
 	r.mu.Lock()
 	r.setLast(j.repository.name, head)

@@ -3,7 +3,7 @@
 //
 // A backup reads a snapshot of the whole directory from the node's copy. It holds no lock while it waits for a
 // repository, so a slow one delays nothing else. A restore writes as a client would, so it is logged and mirrored.
-// The runner also carries the jobs that copy a snapshot into a clone: see [Runner.Start].
+// The record of jobs also has those that copy a snapshot into a clone: see [Runner.Jobs].
 //
 // # Schedules
 //
@@ -30,7 +30,7 @@
 //
 // # Files
 //
-//	jobs           runner.go create.go restore.go salvage.go other.go schedules.go series.go plan.go retention.go assess.go verifications.go
+//	jobs           runner.go create.go restore.go salvage.go schedules.go series.go plan.go retention.go assess.go verifications.go
 //	repositories   repositories.go watch.go damage.go
-//	parts          snapshot.go meter.go space.go
+//	parts          snapshot.go space.go
 package backup

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -337,7 +338,9 @@ func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest
 		return api.BackupsVerified{}, err
 	}
 	ids := slices.Compact(slices.Sorted(slices.Values(request.IDs)))
-	v, err := opened.Verify(ctx, ids, &meter{bandwidth: request.Bandwidth, progress: progress})
+	meter := job.NewMeter(yieldingWhile(nil), job.Fixed(request.Bandwidth))
+	meter.OnProgress = progress
+	v, err := opened.Verify(ctx, ids, meter)
 	if err == nil {
 		r.readable.Notify()
 	}

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/fill"
+	"tidemark/internal/job"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -23,8 +24,9 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 	}
 	described := api.Job{
 		ID: repo.NewID(r.cfg.Directory.String(), time.Now()), Type: events.JobBackupRestore, Backup: &api.Backup{ID: request.ID, Repo: request.Repo},
+		Bandwidth: request.Bandwidth,
 	}
-	j, err := r.start(described, &meter{bandwidth: request.Bandwidth}, func(ctx context.Context, o *opening, j *job) error {
+	j, err := r.start(described, nil, func(ctx context.Context, o *opening, j *task) error {
 		if o.Primary == nil {
 			return fault.New(fault.NotPrimary, "directory %s is not primary at this site: restore into a new directory", r.cfg.Directory)
 		}
@@ -38,8 +40,8 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 		if err != nil {
 			return j.repository.explain(err)
 		}
-		r.setBackup(j, j.repository.describe(b, repo.Complete))
-		work := restoration{Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.meter}
+		j.setBackup(j.repository.describe(b, repo.Complete))
+		work := restoration{Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.Meter}
 		work.salvage, work.lost.log = request.Salvage, r.cfg.Log.With("backup", b.ID)
 		if err := work.plan(ctx, b.Images, request.Image); err != nil {
 			return err
@@ -54,7 +56,7 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 	if err != nil {
 		return api.Job{}, err
 	}
-	return r.awaitBegin(ctx, j), nil
+	return j.awaitBegin(ctx), nil
 }
 
 // runRestoration makes the images, in place of those that an interrupted restore of the backup has left.
@@ -84,7 +86,7 @@ type restoration struct {
 	store  *store.Store
 	from   *repo.Repository
 	id     string
-	meter  *meter
+	meter  *job.Meter
 	images []repo.Image
 
 	salvage bool

@@ -69,15 +69,15 @@ func (r *restoration) read(ctx context.Context, image repo.Image, write repo.Wri
 
 // reportLoss makes known the loss that a restore has met, also for the backups that share it, and returns the job's
 // error. known says that the backup had a finding before, and so has had its event.
-func (r *Runner) reportLoss(ctx context.Context, j *job, work *restoration, known bool, loss error) error {
+func (r *Runner) reportLoss(ctx context.Context, j *task, work *restoration, known bool, loss error) error {
 	name := j.repository.name
 	verify := hints.Command("backup", "verify", "--repo", name)
 	if !known {
 		r.cfg.Emit(name, events.BackupDamaged, fmt.Sprintf("found by a restore; %s: %v", work.id, loss))
 	}
-	described := *j.Backup
+	described := *j.Describe().Backup
 	described.Lost, described.LostBytes = work.lost.ranges, work.lost.bytes
-	r.setBackup(j, &described)
+	j.setBackup(&described)
 	if err := work.from.Survey(ctx); err != nil && ctx.Err() == nil {
 		r.cfg.Log.Warn("other backups were not checked for the damage that a restore has found", "error", err, "see", verify)
 	}

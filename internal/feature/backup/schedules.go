@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 )
 
@@ -97,7 +98,7 @@ func (r *Runner) Needs(position events.Position) error {
 
 // Reads returns an error with the code [fault.Busy] if a backup is reading the snapshots at a position.
 func (r *Runner) Reads(position events.Position) error {
-	for _, j := range r.Open() {
+	for _, j := range r.Jobs.Open() {
 		if j.Type == events.JobBackup && j.Backup.Position == position {
 			return fault.New(fault.Busy, "backup %s is reading it", j.ID)
 		}
@@ -143,7 +144,7 @@ func (r *Runner) current() (*opening, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.opening == nil {
-		return nil, r.closedError()
+		return nil, job.ClosedError(r.cfg.Directory)
 	}
 	return r.opening, nil
 }

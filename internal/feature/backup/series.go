@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
@@ -113,7 +114,7 @@ func (s *series) run(ctx context.Context) {
 			case err == nil:
 				tried = goal{plan: p}
 				backoff.Reset()
-			case !errors.Is(err, errCancelled):
+			case !errors.Is(err, job.ErrCancelled):
 				retry, repaired = time.After(backoff.Next()), readable
 			}
 		}
@@ -341,7 +342,7 @@ func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]re
 // backUpInTurn waits for a turn at the repository, and makes the backup that is due by then, as the successor of all.
 func (s *series) backUpInTurn(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) (goal, error) {
 	for {
-		running, changed := s.Jobs()
+		running, changed := s.Jobs.All()
 		if conflicting(running, events.JobBackup, p.repo()) == nil {
 			g, err := s.tryBackUp(ctx, repository, p, all)
 			if !errors.Is(err, errJobRuns) {
@@ -377,8 +378,8 @@ func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, 
 	if err != nil {
 		return g, err
 	}
-	if <-j.ended; j.err != nil {
-		return g, jobError{j.err}
+	if err := j.Wait(); err != nil {
+		return g, jobError{err}
 	}
 	return g, nil
 }
@@ -425,7 +426,7 @@ func (s *series) record(g goal, err error, first bool) {
 	s.mu.Lock()
 	first = first || s.failure == nil
 	s.late, s.failure, s.overdue = time.Time{}, err, err != nil && !errors.Is(err, errRemoval)
-	if !s.overdue && s.requested == g.Due || errors.Is(err, errCancelled) {
+	if !s.overdue && s.requested == g.Due || errors.Is(err, job.ErrCancelled) {
 		s.requested = 0
 	}
 	s.mu.Unlock()

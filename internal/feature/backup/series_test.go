@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 )
 
@@ -30,7 +31,7 @@ func TestWhenABackupIsOverdue(t *testing.T) {
 	}{
 		"it has failed":                 {often, fails(errors.New("gone"), true), 0, false, true, "gone"},
 		"only a removal has failed":     {often, fails(errRemoval, false), 0, false, false, "remove"},
-		"it was cancelled":              {often, fails(jobError{errCancelled}, true), 0, false, true, "cancelled"},
+		"it was cancelled":              {often, fails(jobError{job.ErrCancelled}, true), 0, false, true, "cancelled"},
 		"it runs past two times":        {often, runs, time.Hour, false, false, ""},
 		"and for over an hour":          {often, runs, time.Hour + 1, false, true, "too slow"},
 		"it runs past one time":         {weekly, runs, 7 * day, false, false, ""},

@@ -26,6 +26,7 @@ type folderStorage interface {
 // spaceGuard stops a backup where background work stops, if its repository is on a disk with images or journals. It
 // counts only chunks. The other objects are small, and removing a backup must be able to store some.
 type spaceGuard struct {
+	repo.Meter
 	// check returns the check of the disks that the repository is on, or nil.
 	check func() (func(diskspace.Use) error, error)
 
@@ -34,21 +35,28 @@ type spaceGuard struct {
 	inFlight int64
 }
 
-// newSpaceGuard returns nil for storage that is no folder. It looks at the folder only for the first chunk, because a
-// mount that hangs must not delay the backup's snapshot.
-func newSpaceGuard(ctx context.Context, disks *diskspace.Disks, storage repo.Storage) *spaceGuard {
-	folder, ok := storage.(folderStorage)
-	if !ok {
-		return nil
+// withinSpace puts a [spaceGuard] around a meter if the repository is a folder. It looks at the folder only for the first
+// chunk. release gives back the space of the chunks that have failed; none may be under way then.
+func (r *Repository) withinSpace(ctx context.Context, disks *diskspace.Disks, m repo.Meter) (_ repo.Meter, release func()) {
+	var folder folderStorage
+	if access, err := r.readAccess(); err == nil {
+		folder, _ = access.Storage.(folderStorage)
 	}
-	return &spaceGuard{account: disks.Account(), check: sync.OnceValues(func() (func(diskspace.Use) error, error) {
+	if folder == nil {
+		return m, func() {}
+	}
+	g := &spaceGuard{Meter: m, account: disks.Account(), check: sync.OnceValues(func() (func(diskspace.Use) error, error) {
 		system, err := folder.Filesystem(ctx)
 		return disks.SharedWith(system), err
 	})}
+	return g, func() { g.account.Set(0) }
 }
 
-// reserve waits until a chunk fits, and counts it as in flight until [spaceGuard.stored] or [spaceGuard.close].
-func (g *spaceGuard) reserve(ctx context.Context, bytes uint64) error {
+// Admit also waits until a chunk fits, and counts it as in flight until [spaceGuard.Done].
+func (g *spaceGuard) Admit(ctx context.Context, bytes uint64) error {
+	if err := g.Meter.Admit(ctx, bytes); err != nil {
+		return err
+	}
 	check, err := g.check()
 	if err != nil || check == nil {
 		return err
@@ -78,8 +86,9 @@ func (g *spaceGuard) tryReserve(check func(diskspace.Use) error, bytes int64) er
 	return err
 }
 
-// stored counts a chunk as written, if it was counted as in flight.
-func (g *spaceGuard) stored(bytes uint64) {
+// Done also counts a chunk as written, if it was counted as in flight.
+func (g *spaceGuard) Done(bytes uint64) {
+	g.Meter.Done(bytes)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	counted := min(int64(bytes), g.inFlight)
@@ -87,6 +96,3 @@ func (g *spaceGuard) stored(bytes uint64) {
 	g.account.Wrote(int(counted))
 	g.account.Set(g.inFlight)
 }
-
-// close releases the chunks that have failed. None may be under way.
-func (g *spaceGuard) close() { g.account.Set(0) }

@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/backup/repo/bucket"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/job"
 )
 
 // noiseContent is an image without holes and without equal chunks.
@@ -50,18 +50,16 @@ func TestBackupToADataDiskLeavesGuestsTheirSpace(t *testing.T) {
 				}
 				access := &Access{Storage: storage, Password: "password"}
 				head := repo.Backup{ID: repo.NewID("vms/db", time.Now()), Directory: "vms/db", Images: []repo.Image{{Names: []string{"a"}, Size: chunks * chunk}}}
-				j := &job{Job: api.Job{ID: head.ID}, meter: &meter{}, repository: NewRepository("vault", func() (*Access, error) { return access, nil })}
-				r := NewRunner(Config{Disks: disks})
-				err := r.withinSpace(func(ctx context.Context, _ *opening, j *job) error {
-					opened, err := j.repository.open(ctx)
-					if err == nil {
-						head, err = opened.Create(ctx, head, []repo.Content{noiseContent{}}, j.meter)
-					}
-					if fault.CodeOf(err) == fault.NoSpace {
-						err = cmp.Or(j.repository.giveBack(ctx, opened, head), err)
-					}
-					return err
-				})(t.Context(), &opening{ctx: t.Context()}, j)
+				ctx, repository := t.Context(), NewRepository("vault", func() (*Access, error) { return access, nil })
+				meter, release := repository.withinSpace(ctx, disks, job.NewMeter(job.Rule{}, job.Fixed(0)))
+				opened, err := repository.open(ctx)
+				if err == nil {
+					head, err = opened.Create(ctx, head, []repo.Content{noiseContent{}}, meter)
+				}
+				if fault.CodeOf(err) == fault.NoSpace {
+					err = cmp.Or(repository.giveBack(ctx, opened, head), err)
+				}
+				release()
 
 				disks.Freed()
 				switch {

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/job"
 )
 
 // verifiedName is the file in a copy's folder that says, by schedule, when its last verification has ended, as JSON. A
@@ -144,7 +145,7 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	if err != nil || len(ids) == 0 {
 		return none, repository.explain(err)
 	}
-	result, err := opened.Verify(ctx, ids, &meter{bandwidth: p.Settings.Backup.Bandwidth, busy: s.cfg.Busy})
+	result, err := opened.Verify(ctx, ids, job.NewMeter(yieldingWhile(s.cfg.Load.Busy), job.Fixed(p.Settings.Backup.Bandwidth)))
 	return result, repository.explain(err)
 }
 

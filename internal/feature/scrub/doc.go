@@ -26,6 +26,6 @@
 // # Files
 //
 //	effects     scrubber.go lead.go pass.go sources.go
-//	parts       record.go pace.go
+//	parts       record.go node.go
 //	decisions   history.go report.go
 package scrub

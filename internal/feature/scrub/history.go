@@ -20,8 +20,8 @@ const (
 	graceMin     = 10 * time.Second
 )
 
-// job is one scrub of a directory's copies.
-type job struct {
+// jobRecord is one scrub of a directory's copies.
+type jobRecord struct {
 	Number uint64 `json:"number"`
 	// Round identifies the pass that each copy has to make.
 	Round     events.Instant `json:"round"`
@@ -38,14 +38,14 @@ type job struct {
 	Result  *api.ScrubResult `json:"result,omitempty"` // nil unless it has completed or failed
 }
 
-func (j job) id() string { return fmt.Sprintf("%s-%d", events.JobScrub, j.Number) }
+func (j jobRecord) id() string { return fmt.Sprintf("%s-%d", events.JobScrub, j.Number) }
 
-func (j job) open() bool { return j.Number > 0 && j.Ending == "" }
+func (j jobRecord) open() bool { return j.Number > 0 && j.Ending == "" }
 
-func (j job) running() bool { return j.open() && !j.Paused }
+func (j jobRecord) running() bool { return j.open() && !j.Paused }
 
 // missed reports whether the job has completed without a copy.
-func (j job) missed(name string) bool {
+func (j jobRecord) missed(name string) bool {
 	return j.Ending == events.JobCompleted && j.Result != nil && slices.Contains(j.Result.NotScrubbed(), name)
 }
 
@@ -58,14 +58,14 @@ type history struct {
 	// that scrubs first had the copy.
 	Scrubbed  events.Instant   `json:"scrubbed"`
 	Attempted events.Instant   `json:"attempted"`
-	Jobs      []job            `json:"jobs,omitempty"` // oldest first; all but the last have ended
+	Jobs      []jobRecord      `json:"jobs,omitempty"` // oldest first; all but the last have ended
 	Last      *api.ScrubResult `json:"last,omitempty"` // of the last completed job
 }
 
 // newest returns the last job, or the zero job.
-func (h history) newest() job {
+func (h history) newest() jobRecord {
 	if len(h.Jobs) == 0 {
-		return job{}
+		return jobRecord{}
 	}
 	return h.Jobs[len(h.Jobs)-1]
 }
@@ -74,7 +74,7 @@ func (h history) newest() job {
 func (h history) nextRevision(now events.Instant) events.Instant { return max(now, h.Revision+1) }
 
 // with adds a job, or replaces the newest if it has that number.
-func (h history) with(j job, now events.Instant) history {
+func (h history) with(j jobRecord, now events.Instant) history {
 	earlier := h.Jobs
 	if h.newest().Number == j.Number {
 		earlier = earlier[:len(earlier)-1]
@@ -85,7 +85,7 @@ func (h history) with(j job, now events.Instant) history {
 }
 
 // begin adds a job, by default of a new round. No job may be open.
-func (h history) begin(j job, now events.Instant) history {
+func (h history) begin(j jobRecord, now events.Instant) history {
 	j.Number, j.Round, j.Created = h.newest().Number+1, cmp.Or(j.Round, h.nextRevision(now)), now
 	return h.with(j, now)
 }
@@ -111,7 +111,7 @@ func (h history) request(r api.ScrubRequest, now events.Instant) history {
 		h = h.end(events.JobCancelled, "a requested scrub has replaced it", nil, now)
 	}
 	if !h.newest().open() {
-		h = h.begin(job{Trust: r.Trust}, now)
+		h = h.begin(jobRecord{Trust: r.Trust}, now)
 	}
 	j := h.newest()
 	if j.Paused = false; r.Bandwidth != nil {
@@ -136,9 +136,9 @@ func (h history) control(r api.JobVerbRequest, now events.Instant) history {
 
 // followUp returns the job for a copy that the newest job has missed. The other copies make a new pass only if that copy
 // may settle something that they have left.
-func (h history) followUp() job {
+func (h history) followUp() jobRecord {
 	last := h.newest()
-	j := job{Automatic: true, Bandwidth: last.Bandwidth}
+	j := jobRecord{Automatic: true, Bandwidth: last.Bandwidth}
 	if r := last.Result; r.DamagedBlocks+r.UnprovenBlocks+r.DifferingBlocks == 0 {
 		j.Round, j.FollowsUp = last.Round, true
 	}

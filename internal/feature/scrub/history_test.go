@@ -16,7 +16,7 @@ func at(d time.Duration) events.Instant {
 
 func TestSchedule(t *testing.T) {
 	fresh := history{Scrubbed: at(0), Attempted: at(0)}
-	ended := func(j job, ending events.JobEnding) history {
+	ended := func(j jobRecord, ending events.JobEnding) history {
 		return fresh.begin(j, at(9*day)).end(ending, "", &api.ScrubResult{}, at(10*day))
 	}
 	for name, c := range map[string]struct {
@@ -28,10 +28,10 @@ func TestSchedule(t *testing.T) {
 		"late, within the grace":  {fresh, 30 * day, 37 * day, -7 * day, false},
 		"late":                    {fresh, 30 * day, 38 * day, -8 * day, true},
 		"seconds have some grace": {fresh, time.Second, 11 * time.Second, -10 * time.Second, false},
-		"completed":               {ended(job{}, events.JobCompleted), 30 * day, 38 * day, 2 * day, false},
-		"cancelled":               {ended(job{}, events.JobCancelled), 30 * day, 38 * day, 2 * day, true},
-		"failed":                  {ended(job{}, events.JobFailed), 30 * day, 10 * day, day, false},
-		"a follow-up":             {ended(job{FollowsUp: true}, events.JobCompleted), 30 * day, 10 * day, 20 * day, false},
+		"completed":               {ended(jobRecord{}, events.JobCompleted), 30 * day, 38 * day, 2 * day, false},
+		"cancelled":               {ended(jobRecord{}, events.JobCancelled), 30 * day, 38 * day, 2 * day, true},
+		"failed":                  {ended(jobRecord{}, events.JobFailed), 30 * day, 10 * day, day, false},
+		"a follow-up":             {ended(jobRecord{FollowsUp: true}, events.JobCompleted), 30 * day, 10 * day, 20 * day, false},
 		"the clock went back":     {fresh, 30 * day, -400 * day, 30 * day, false},
 		"a month after that":      {fresh.notAfter(at(-400 * day)), 30 * day, -370 * day, 0, false},
 	} {
@@ -46,7 +46,7 @@ func TestSchedule(t *testing.T) {
 
 func TestRequestJoinsARequestAndReplacesTheSchedule(t *testing.T) {
 	limit := uint64(5)
-	automatic := history{}.begin(job{Automatic: true}, at(0))
+	automatic := history{}.begin(jobRecord{Automatic: true}, at(0))
 	first := automatic.request(api.ScrubRequest{Bandwidth: &limit}, at(0))
 	if j := first.newest(); first.Jobs[0].Ending != events.JobCancelled || j.Automatic || j.Round == automatic.newest().Round || j.Bandwidth != 5 {
 		t.Errorf("after an automatic scrub: %+v", first.Jobs)
@@ -68,29 +68,9 @@ func TestRequestJoinsARequestAndReplacesTheSchedule(t *testing.T) {
 
 func TestFollowUpRereadsOnlyIfSomethingIsLeft(t *testing.T) {
 	for counts, same := range map[api.ScrubCounts]bool{{RepairedBlocks: 1}: true, {DamagedBlocks: 1}: false, {UnprovenBlocks: 1}: false, {DifferingBlocks: 1}: false} {
-		h := history{}.begin(job{}, at(0)).end(events.JobCompleted, "", &api.ScrubResult{ScrubCounts: counts}, at(day))
+		h := history{}.begin(jobRecord{}, at(0)).end(events.JobCompleted, "", &api.ScrubResult{ScrubCounts: counts}, at(day))
 		if next := h.begin(h.followUp(), at(2*day)); (next.newest().Round == h.newest().Round) != same {
 			t.Errorf("%+v: %+v", counts, next.Jobs)
-		}
-	}
-}
-
-func TestPeriod(t *testing.T) {
-	const ms = time.Millisecond
-	for _, c := range []struct {
-		work      time.Duration
-		bandwidth uint64
-		busy      bool
-		want      time.Duration
-	}{
-		{10 * ms, 0, false, 10 * ms},
-		{10 * ms, 0, true, 50 * ms},
-		{10 * ms, 10 << 20, true, 100 * ms},
-		{10 * ms, 1 << 30, false, 10 * ms},
-		{time.Hour, 0, true, time.Hour + yieldMax},
-	} {
-		if got := period(c.work, 1<<20, c.bandwidth, c.busy); got != c.want {
-			t.Errorf("%+v: %s", c, got)
 		}
 	}
 }

@@ -133,7 +133,7 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 		return
 	}
 	every, reconfigured := l.cfg.Interval()
-	next, sleep, timed := job{}, sleepMax, every > 0 && !h.newest().open()
+	next, sleep, timed := jobRecord{}, sleepMax, every > 0 && !h.newest().open()
 	if h.Revision != 0 {
 		for _, r := range l.tell(ctx, h) { // the copy that was missed may be the leader by now
 			if r.absent() {
@@ -145,11 +145,11 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 	}
 	if timed {
 		if sleep = min(sleep, h.dueIn(every, now())); sleep <= 0 {
-			next = job{Automatic: true}
+			next = jobRecord{Automatic: true}
 		}
 	}
 	if l.outdated() && !h.newest().open() {
-		next = job{Automatic: true}
+		next = jobRecord{Automatic: true}
 	}
 	turn, timer := l.cfg.Node.leading, time.After(sleep)
 	if next.Automatic {
@@ -173,7 +173,7 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 }
 
 // conduct polls the copies while a job runs, and ends the job when none is left to wait for.
-func (l *leader) conduct(ctx context.Context, j job) {
+func (l *leader) conduct(ctx context.Context, j jobRecord) {
 	began, lastPresent := time.Now(), map[string]time.Time{}
 	for ctx.Err() == nil {
 		changed := l.changed.Watch()
@@ -210,7 +210,7 @@ func concluded(h history, reports []Report, now events.Instant) history {
 }
 
 // endingText returns the detail of the event that a job has ended.
-func endingText(j job) string {
+func endingText(j jobRecord) string {
 	detail := j.Error
 	if j.Ending == events.JobCompleted {
 		detail = overview.ScrubText(j.Result)

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/scrub/compare"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -20,6 +21,12 @@ const (
 	// passAttempts is how often a pass may fail in a row, passRetryDelay apart, before it fails its job.
 	passAttempts   = 5
 	passRetryDelay = time.Second
+	// readsInFlight is how many objects a pass checks at a time while nothing restrains it. With one, the disk would idle
+	// while checksums are computed.
+	readsInFlight = 4
+	// yieldFactor and yieldMax are the pauses of a pass at a busy node; see [job.Rule].
+	yieldFactor = 4
+	yieldMax    = 2 * time.Second
 )
 
 // Blocks is the part of [*store.Integrity] that a pass needs.
@@ -84,9 +91,10 @@ type worker struct {
 	copy  *Copy
 	pass  pass
 	trust *api.ScrubTrust // of its job
-	pacer *pacer
+	meter *job.Meter
+	width int // how many reads may be in flight
 
-	began, saved time.Time
+	began, saved, stepBegan time.Time
 	// unstored is set if the copy has learnt something that only its next checkpoint makes durable.
 	unstored bool
 	failures int // since the last progress
@@ -104,7 +112,9 @@ func (w *worker) run(ctx context.Context, automatic bool) {
 	w.mu.Lock()
 	w.reading = true
 	w.mu.Unlock()
-	w.began, w.saved, w.pacer = time.Now(), time.Now(), newPacer(w.cfg.Node, w.bandwidth)
+	w.cfg.Load.Forget()
+	w.meter = job.NewMeter(job.Rule{Busy: w.cfg.Load.Busy, PauseFactor: yieldFactor, PauseMax: yieldMax}, w.limit)
+	w.began, w.saved, w.stepBegan, w.width = time.Now(), time.Now(), time.Now(), 1
 	defer w.store(ctx)
 	for {
 		err := w.finish(ctx)
@@ -120,9 +130,10 @@ func (w *worker) run(ctx context.Context, automatic bool) {
 	}
 }
 
-func (w *worker) bandwidth() (uint64, <-chan struct{}) {
+// limit is never paused, because a pause stops the worker.
+func (w *worker) limit() (job.Limit, <-chan struct{}, error) {
 	changed := w.changed.Watch()
-	return w.history().newest().Bandwidth, changed
+	return job.Limit{Bandwidth: w.history().newest().Bandwidth}, changed, nil
 }
 
 // finish does what is left of the pass.
@@ -175,7 +186,7 @@ func (w *worker) checkObjects(ctx context.Context) error {
 	defer checking.Wait()
 	var inFlight []chan check
 	for last := w.pass.Checked; !w.pass.Read; {
-		for len(inFlight) < w.pacer.width {
+		for len(inFlight) < w.width {
 			at, ok := w.copy.Blocks.Next(last)
 			if !ok {
 				break
@@ -220,7 +231,13 @@ func (w *worker) advance(ctx context.Context, bytes uint64) error {
 	if time.Since(w.saved) >= min(max(time.Since(w.began)/saveDivisor, saveIntervalMin), saveIntervalMax) {
 		w.store(ctx)
 	}
-	return w.pacer.step(ctx, bytes)
+	busy := w.meter.Yield(time.Since(w.stepBegan))
+	err := w.meter.Admit(ctx, bytes)
+	w.stepBegan, w.width = time.Now(), readsInFlight
+	if busy || w.history().newest().Bandwidth > 0 {
+		w.width = 1
+	}
+	return err
 }
 
 // publish puts the pass into the scrubber's record, unless a new round has begun. Every repair during a pass counts for

@@ -48,7 +48,7 @@ func summarize(reports []Report, now events.Instant) (result *api.ScrubResult, f
 }
 
 // describe returns a job as requests show it. reports are the copies' latest, which count only for an open job.
-func describe(name string, j job, reports []Report) api.Job {
+func describe(name string, j jobRecord, reports []Report) api.Job {
 	out := api.Job{
 		ID: j.id(), Name: name, Type: events.JobScrub, State: events.JobIsConcluded, Ending: j.Ending, End: 1, Bandwidth: j.Bandwidth,
 		Error: j.Error, Created: j.Created, Ended: j.Ended, Automatic: j.Automatic, Scrub: j.Result,

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 )
 
@@ -20,6 +21,7 @@ type Config struct {
 	Directory string // POOL/DIR
 	Node      *Node
 	NodeName  string
+	Load      *job.Load
 	FS        vfs.FS
 	Folder    string
 	Log       *slog.Logger
@@ -217,11 +219,19 @@ func (s *Scrubber) Start(ctx context.Context, r api.ScrubRequest) (api.Job, erro
 	})
 }
 
-// Control executes a verb on the job id at the owner.
-func (s *Scrubber) Control(ctx context.Context, id string, r api.JobVerbRequest) (api.Job, error) {
+// List implements [job.Source]. No scrub is the job of an image.
+func (s *Scrubber) List(_ context.Context, image string) (jobs []api.Job, changed <-chan struct{}, _ error) {
+	if image == "" {
+		jobs, changed = s.Jobs()
+	}
+	return jobs, changed, nil
+}
+
+// Control implements [job.Source] at the owner.
+func (s *Scrubber) Control(ctx context.Context, listed api.Job, r api.JobVerbRequest) (api.Job, error) {
 	return s.command(ctx, func(h history) (history, error) {
-		if j := h.newest(); !j.open() || j.id() != id {
-			return h, fault.New(fault.Busy, "job %s of %s has ended", id, s.cfg.Directory)
+		if j := h.newest(); !j.open() || j.id() != listed.ID {
+			return h, fault.New(fault.Busy, "job %s of %s has ended", listed.ID, s.cfg.Directory)
 		}
 		return h.control(r, now()), nil
 	})

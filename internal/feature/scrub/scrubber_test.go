@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/scrub/compare"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -97,7 +98,7 @@ type seat struct {
 func newSeat(t *testing.T, name string) *seat {
 	s := &seat{t: t, disk: &disk{}, stop: func() {}, events: make(chan string, 100)}
 	s.cfg = Config{
-		Directory: "vms/a", Node: NewNode(), NodeName: name, FS: vfs.OS(), Folder: t.TempDir(), Log: slog.New(slog.DiscardHandler),
+		Directory: "vms/a", Node: NewNode(), Load: &job.Load{}, NodeName: name, FS: vfs.OS(), Folder: t.TempDir(), Log: slog.New(slog.DiscardHandler),
 		Interval: func() (time.Duration, <-chan struct{}) {
 			changed := s.reconfigured.Watch()
 			return time.Duration(s.every.Load()), changed
@@ -163,7 +164,7 @@ func (s *seat) scrub(bandwidth uint64) {
 }
 
 func (s *seat) control(verb events.JobVerb, bandwidth uint64) (api.Job, error) {
-	return s.running.Load().Control(s.t.Context(), s.job().ID, api.JobVerbRequest{Verb: verb, Bandwidth: bandwidth})
+	return s.running.Load().Control(s.t.Context(), s.job(), api.JobVerbRequest{Verb: verb, Bandwidth: bandwidth})
 }
 
 func (s *seat) job() api.Job {
@@ -237,11 +238,11 @@ func TestPacing(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newSeat(t, "n1").lead()
-			s.cfg.Node.Use() // long ago
+			s.cfg.Load.Use() // long ago
 			elapse(time.Minute)
 			s.scrub(c.bandwidth)
 			for ; c.busy && s.job().Ending == ""; elapse(time.Millisecond) {
-				s.cfg.Node.Use()
+				s.cfg.Load.Use()
 			}
 			if _, took := s.await(); took < c.want*9/10 || took > c.want*11/10 {
 				t.Errorf("%s: it took %s, want %s", name, took, c.want)

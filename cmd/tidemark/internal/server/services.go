@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/feature/scrub"
 	"tidemark/internal/freezer"
 	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -67,7 +68,7 @@ func (p *process) rings() *ring.Folder {
 func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
 	store.LimitChecksums(p.cfg.memory.Budget().Checksums)
-	scrubs := scrub.NewNode()
+	scrubs, load := scrub.NewNode(), &job.Load{}
 	p.cfg.backups.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
 	for _, name := range p.cfg.services {
 		var s service
@@ -77,7 +78,7 @@ func (p *process) createServices(context.Context) error {
 			owner := journal.New(journal.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
-				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Scrubs: scrubs, Servers: p.servers(),
+				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Scrubs: scrubs, Load: load, Servers: p.servers(),
 				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
 				Repositories: p.cfg.backups.repositories, Freezer: freezer.At(string(p.cfg.freezer), p.cfg.data),
 			})
@@ -86,7 +87,7 @@ func (p *process) createServices(context.Context) error {
 		case serviceReplayer:
 			follower := replayer.New(replayer.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer, Lost: natsd.DivergedStores(p.natsDir()),
-				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Scrubs: scrubs, Timeouts: p.cfg.Timeouts.Replayer,
+				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Scrubs: scrubs, Load: load, Timeouts: p.cfg.Timeouts.Replayer,
 				Repositories: p.cfg.backups.repositories,
 			})
 			p.exports = append(p.exports, follower.Exports())

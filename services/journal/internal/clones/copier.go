@@ -25,9 +25,9 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
-	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/fill"
 	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -41,6 +41,7 @@ const runningMax = 256
 type Config struct {
 	Copy    *host.Copy
 	Catalog host.Catalog
+	Jobs    *job.Runner
 	Ops     *ops.Runner
 	Filler  *fill.Filler
 	// Replaced reports whether another site may have been promoted, so that a new entry could cause a split brain.
@@ -67,7 +68,7 @@ type clone struct {
 	uuid atomic.Pointer[string] // of its image, from before that is logged
 }
 
-// New returns a copier. Its jobs run in the directory's runner of backups, which must be attached.
+// New returns a copier. It starts clones only while [Config.Jobs] is attached.
 func New(cfg Config) *Copier {
 	return &Copier{cfg: cfg, reads: make(chan struct{}, piecesMax), removalDue: make(chan struct{}, 1), running: map[string]*clone{}}
 }
@@ -80,7 +81,7 @@ func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedIm
 		if !api.Repeats(r.Metadata, running.Metadata) {
 			return api.ClonedImage{}, fault.New(fault.Exists, "image %q is being cloned from %s", r.Image, running.From.Name)
 		}
-		jobs := c.cfg.Copy.Dir.Backups.Open() // a job leaves running before it ends
+		jobs := c.cfg.Jobs.Open() // a job leaves running before it ends
 		return api.ClonedImage{Job: &jobs[slices.IndexFunc(jobs, func(j api.Job) bool { return j.ID == running.job })]}, nil
 	}
 	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil { // a job that has just ended has renamed its image
@@ -96,8 +97,8 @@ func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedIm
 	if r.From == nil {
 		return api.ClonedImage{}, nil
 	}
-	job, err := c.start(r)
-	return api.ClonedImage{Job: &job}, err
+	started, err := c.start(r)
+	return api.ClonedImage{Job: &started}, err
 }
 
 // start starts the job of a request. mu is held.
@@ -112,15 +113,17 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 	}
 	dir, one := c.cfg.Copy.Dir, &clone{ImageCopyRequest: r, job: "clone-" + id}
 	described := api.Job{ID: one.job, Name: dir.Name.Join(r.Image), Image: r.Image, Type: events.JobClone, Source: r.From.Name, Bandwidth: r.Bandwidth}
-	job, err := dir.Backups.Start(described, func(ctx, open context.Context, m repo.Meter) error { return c.run(ctx, open, one, m) })
-	if err == nil {
-		c.running[r.Image] = one
+	rule := job.Rule{Credit: job.TimerSlack} // the writer makes it yield
+	run, err := c.cfg.Jobs.Start(described, rule, func(ctx, open context.Context, run *job.Run) error { return c.run(ctx, open, one, run.Meter) })
+	if err != nil {
+		return api.Job{}, err
 	}
-	return job, err
+	c.running[r.Image] = one
+	return run.Describe(), nil
 }
 
 // run is the work of a job. A cancel ends ctx, and open lasts as long as the directory is open.
-func (c *Copier) run(ctx, open context.Context, one *clone, m repo.Meter) error {
+func (c *Copier) run(ctx, open context.Context, one *clone, m *job.Meter) error {
 	err := c.build(ctx, open, one, m)
 	c.mu.Lock()
 	delete(c.running, one.Image)
@@ -132,7 +135,7 @@ func (c *Copier) run(ctx, open context.Context, one *clone, m repo.Meter) error 
 }
 
 // build measures the source, and makes the image.
-func (c *Copier) build(ctx, open context.Context, one *clone, m repo.Meter) error {
+func (c *Copier) build(ctx, open context.Context, one *clone, m *job.Meter) error {
 	from := source{CopySource: *one.From, nc: c.cfg.Copy.Dir.Service.Bus.Conn(), timeout: c.cfg.SourceTimeout}
 	err := from.eachPiece(ctx, func(piece api.ByteRange) error {
 		m.Expect(piece.Length)

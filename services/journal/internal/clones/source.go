@@ -12,8 +12,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/fill"
+	"tidemark/internal/job"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -51,7 +51,7 @@ func (s source) eachPiece(ctx context.Context, f func(api.ByteRange) error) erro
 }
 
 // copyTo writes the snapshot's data to an empty device, without its zeroes. Each piece under way takes one of slots.
-func (s source) copyTo(ctx context.Context, device nbd.Device, m repo.Meter, slots chan struct{}) error {
+func (s source) copyTo(ctx context.Context, device nbd.Device, m *job.Meter, slots chan struct{}) error {
 	group, ctx := errgroup.WithContext(ctx)
 	err := s.eachPiece(ctx, func(piece api.ByteRange) error {
 		if err := m.Admit(ctx, piece.Length); err != nil {

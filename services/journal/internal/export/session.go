@@ -56,7 +56,7 @@ type Config struct {
 // NewSession returns a session that writes without acquiring the right to write, unless [Session.Arbitrate] is called.
 func NewSession(cfg Config) *Session {
 	return &Session{
-		View:  host.View{Name: cfg.Name, Content: cfg.Image, Repairs: cfg.Copy.Repairs, Scrubs: cfg.Copy.Dir.Service.Scrubs, Gone: cfg.Copy.Ended()},
+		View:  host.View{Name: cfg.Name, Content: cfg.Image, Repairs: cfg.Copy.Repairs, Load: cfg.Copy.Dir.Service.Load, Gone: cfg.Copy.Ended()},
 		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, sync: cfg.Sync, onRelease: cfg.OnRelease,
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/ops"
@@ -55,9 +56,14 @@ func NewManager(cfg Config) *Manager {
 	return &Manager{cfg: cfg, store: cfg.Copy.Store, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
 }
 
-// API returns the object that answers requests about the directory's jobs.
+// Table returns the table of the manager's jobs and those of other sources.
+func (m *Manager) Table(others ...job.Source) job.Table {
+	return job.Table{ID: m.dir.ID, Name: m.dir.Name, Sources: append([]job.Source{m.API()}, others...)}
+}
+
+// API describes and controls the manager's jobs.
 func (m *Manager) API() host.Jobs {
-	return host.Jobs{Catalog: m.cfg.Catalog, Others: m.dir.CopyJobs, Scrubs: m.dir.Scrubber(), Backups: m.dir.Backups, Control: m.applyVerb, Progress: m.progress}
+	return host.Jobs{Catalog: m.cfg.Catalog, OfCopy: m.dir.CopyJobs, Execute: m.applyVerb, Progress: m.progress}
 }
 
 // Run starts a worker for each open job, and publishes the jobs' lifecycle events, until ctx ends.

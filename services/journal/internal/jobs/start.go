@@ -75,12 +75,12 @@ func (m *Manager) Flatten(ctx context.Context, r api.ImageRequest, progress func
 	if err != nil {
 		return err
 	}
-	job, err := m.API().Find(ctx, api.JobRequest{Image: r.Image})
+	job, err := m.Table().Find(ctx, api.JobRequest{Image: r.Image})
 	if err != nil || job.Type != events.JobFlatten || job.State == events.JobIsConcluded {
 		job, err = m.Pull(ctx, api.PullRequest{Image: r.Image})
 	}
 	if err == nil {
-		job, err = m.API().Wait(ctx, api.JobRequest{ID: job.ID}, func(p rpc.Progress) {
+		job, err = m.Table().Wait(ctx, api.JobRequest{ID: job.ID}, func(p rpc.Progress) {
 			p.Objects, p.ObjectsTotal = p.Bytes/image.ObjectSize(), p.BytesTotal/image.ObjectSize()
 			progress(p)
 		})

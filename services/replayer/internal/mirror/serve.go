@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -123,12 +124,13 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 // jobHandlers returns the handlers for the directory's jobs, which work whether or not the copy is open.
 func (f *Follower) jobHandlers() []rpc.Handler {
 	closed := host.Catalog{ID: f.Dir.ID, Name: f.Dir.Name}
-	return host.Jobs{Catalog: closed, Others: f.copyJobs, Scrubs: f.Dir.Scrubber(), Backups: f.Dir.Backups, Control: f.controlJob, Current: func() host.Catalog {
+	core := host.Jobs{OfCopy: f.copyJobs, Execute: f.controlJob, Current: func() host.Catalog {
 		if own := f.Status.Copy(); own != nil {
 			return own.Catalog()
 		}
 		return closed
-	}}.Handlers()
+	}}
+	return job.Table{ID: f.Dir.ID, Name: f.Dir.Name, Sources: []job.Source{core, f.Dir.Scrubber(), f.Dir.Backups.Jobs}}.Handlers()
 }
 
 // copyJobs lists the copy's jobs, with the progress of the running one.
