@@ -16,14 +16,14 @@ import (
 
 // hasLegacyFollower reports whether a follower of release 0.1.0, which has no feed, depends on the head subject.
 func (h *Heads) hasLegacyFollower() bool {
-	return slices.ContainsFunc(h.service.Clients.Others(h.id), func(c events.PositionCommitted) bool {
+	return slices.ContainsFunc(h.service.Followers.Others(h.id), func(c events.PositionCommitted) bool {
 		if c.Site == h.service.Node.Site.UUID { // a copy at this site needs only changes
 			return false
 		}
 		if c.Reads > 0 { // a follower that reports its revision uses a feed, and never subscribes to the subject
 			return false
 		}
-		return c.State != events.ClientRemoved && !h.service.Clients.Awaited(c) && !h.journal.Feeds(c.Client)
+		return c.State != events.ClientRemoved && !h.service.Followers.Awaited(c) && !h.journal.Feeds(c.Client)
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
@@ -85,9 +86,9 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 		if primary != nil {
 			except = primary()
 		}
-		return min(needed, s.Clients.Needed(d.ID, d.Name.Pool, except))
+		return min(needed, s.Followers.Needed(d.ID, d.Name.Pool, except))
 	}
-	o.Applier.Mirrored = func() bool { return primary != nil || s.Clients.FollowedElsewhere(d.ID) }
+	o.Applier.Mirrored = func() bool { return primary != nil || s.Followers.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
 	c := newMeteredCopy(d, st, journal, o.Applier, true)
 	c.History, c.admit = &HistoryManager{copy: c}, o.Admit
@@ -194,7 +195,7 @@ func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again
 	again, err := c.Heads.publish(c.Applier.LastSequence(), moved, func() *events.HeadAdvanced {
 		now := time.Now()
 		head := &events.HeadAdvanced{Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now)}
-		head.Reads = c.Dir.Service.Clients.Oldest(c.Dir.ID, "").Reads
+		head.Reads = c.Dir.Service.Followers.Oldest(c.Dir.ID, "").Reads
 		amend(head, now)
 		return head
 	})
@@ -220,9 +221,9 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 }
 
 // Reports returns the receiver of the followers' position reports.
-func (c *Copy) Reports() Reports {
+func (c *Copy) Reports() followers.Reports {
 	s := c.Dir.Service
-	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.History.started.Notify}
+	return followers.Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Followers: s.Followers, Started: c.History.started.Notify}
 }
 
 // Describe fills in the fields of s that concern the copy and its journal. All marks are from the same instant.
@@ -386,7 +387,7 @@ const (
 // followers. publish returns the delay before the next call, or zero to wait for [Directory.Wakeup].
 func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanced) (again time.Duration, err error) {
 	legacy := h.hasLegacyFollower()
-	if !moved && !h.journal.Followed() && len(h.service.Clients.Others(h.id)) == 0 { // otherwise a feed could start with a stale head
+	if !moved && !h.journal.Followed() && len(h.service.Followers.Others(h.id)) == 0 { // otherwise a feed could start with a stale head
 		return 0, nil
 	}
 	head := build()

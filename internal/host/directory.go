@@ -61,7 +61,7 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	d := &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
 		Token: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
-		clonedFrom: r.ClonedFrom, Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Clients.positions.Signal(r.Directory),
+		clonedFrom: r.ClonedFrom, Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Followers.Positions.Signal(r.Directory),
 	}
 	d.scrubbers, d.Backups = newScrubbers(d), newBackups(d)
 	return d
@@ -98,7 +98,7 @@ func (d *Directory) Stream(maxBytes int64) events.Stream {
 // Position returns the record with which this node's copy reports its commit position. It does not publish it.
 func (d *Directory) Position(role events.Role, committed events.Mark) events.PositionCommitted {
 	return events.PositionCommitted{
-		Directory: d.ID, Client: d.Service.Clients.Self(), Site: d.Service.Node.Site.UUID, Role: role,
+		Directory: d.ID, Client: d.Service.Followers.Self(), Site: d.Service.Node.Site.UUID, Role: role,
 		State: events.ClientConnected, Mark: committed, At: events.InstantOf(time.Now()),
 	}
 }
@@ -416,7 +416,7 @@ func (d *Directory) Report(ctx context.Context, h Health) error {
 	}
 	d.reported.condition = ""
 	f := &events.CopyReported{
-		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, Condition: h.Condition, At: events.InstantOf(time.Now()),
+		Directory: d.ID, Client: d.Service.Followers.Self(), Node: d.Service.Node.Name, Condition: h.Condition, At: events.InstantOf(time.Now()),
 		Damaged: h.Damaged,
 	}
 	if h.Failing != nil {

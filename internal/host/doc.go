@@ -37,7 +37,7 @@
 //   - POSITIONS rejects a publish under a [FencingToken] once policy has stored a later fence. The host then stops,
 //     regardless of its local state.
 //   - A client of a journal is registered durably before anything that it needs can be trimmed ([Service.Register],
-//     [Clients.Needed]).
+//     [followers.Tracker.Needed]).
 //   - Layers are not merged while a follower copies them ([Compaction.Pin]).
 //   - Queries about images and snapshots are served from the settled copy, so they see every change that was
 //     acknowledged before.

@@ -179,7 +179,7 @@ func (hm *HistoryManager) StartedOr(other <-chan struct{}) (either <-chan struct
 
 // followerStarts returns the starts of the copy's followers, except those at one site.
 func (hm *HistoryManager) followerStarts(except string) []events.Position {
-	all := hm.copy.Dir.Service.Clients.positions.Starts(hm.copy.Dir.ID, except)
+	all := hm.copy.Dir.Service.Followers.Positions.Starts(hm.copy.Dir.ID, except)
 	if copied := hm.copied.Load(); copied != 0 {
 		all = append(all, events.Position(copied))
 	}

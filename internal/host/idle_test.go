@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/store/applier"
 )
@@ -35,7 +36,7 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		s := &Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Clients: NewClients(at.Node), Feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
+		s := &Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: followers.NewTracker(at.Node), Feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
 		d, trash, n := NewDirectory(s, &events.AcquireRequested{}), trashOf(t, "a"), &looksCounted{}
 		c := NewCopy(d, trash.Catalog.Store, journal, applier.Config{})
 		c.Heads = openHeads(d, journal)
@@ -63,7 +64,7 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 func TestHeadIsRebuiltForFollowerWithoutFeed(t *testing.T) {
 	maintainCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		before := n.made.Load()
-		d.Service.Clients.positions.Record(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
+		d.Service.Followers.Positions.Record(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
 		if n.after(time.Minute); n.made.Load() == before {
 			t.Error("no head was made")
 		}
@@ -82,12 +83,12 @@ func TestIdleCopyIsLeftAlone(t *testing.T) {
 			t.Errorf("in an idle hour: %v looks", poller)
 		}
 		follower := events.PositionCommitted{Client: "west.n", Site: "west", Role: events.Slave, State: events.ClientConnected, Reads: events.RevisionNewest}
-		d.Service.Clients.positions.Record(1, follower)
+		d.Service.Followers.Positions.Record(1, follower)
 		if poller := n.after(time.Hour); poller != [3]int64{2, 1, 1} {
 			t.Errorf("in the hour after a follower has come: %v looks", poller)
 		}
 		follower.Reads = 0
-		d.Service.Clients.positions.Record(2, follower)
+		d.Service.Followers.Positions.Record(2, follower)
 		n.after(time.Minute)
 		if poller := n.after(time.Minute); poller != [3]int64{60, 0, 0} {
 			t.Errorf("in a minute with a follower of the first release: %v looks", poller)

@@ -55,5 +55,5 @@ func (p *poolSettings) scrubInterval(pool string) (every time.Duration, changed 
 // ScrubInterval returns how often the directory's copies are to be scrubbed, where zero means never, and a channel that
 // is closed when that may have changed.
 func (d *Directory) ScrubInterval() (every time.Duration, changed <-chan struct{}) {
-	return d.Service.Clients.pools.scrubInterval(d.Name.Pool)
+	return d.Service.pools.scrubInterval(d.Name.Pool)
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestScrubIntervalFollowsThePool(t *testing.T) {
-	d := &Directory{Service: &Service{Clients: &Clients{}}, Name: events.DirectoryName{Pool: "vms", Path: "/db"}}
+	d := &Directory{Service: &Service{pools: &poolSettings{}}, Name: events.DirectoryName{Pool: "vms", Path: "/db"}}
 	for _, step := range []struct {
 		fact  events.Fact
 		want  time.Duration
@@ -23,7 +23,7 @@ func TestScrubIntervalFollowsThePool(t *testing.T) {
 		{&events.PoolRemoved{Pool: "vms"}, events.ScrubEveryDefault, true},
 	} {
 		_, changed := d.ScrubInterval()
-		d.Service.Clients.pools.evolve(step.fact)
+		d.Service.pools.evolve(step.fact)
 		if got, _ := d.ScrubInterval(); got != step.want || wait.Fired(changed) != step.wakes {
 			t.Errorf("after %+v: every %v and woken %t, want %v and %t", step.fact, got, wait.Fired(changed), step.want, step.wakes)
 		}

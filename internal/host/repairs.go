@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -36,10 +37,10 @@ func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer
 func (s Service) copiesOf(id events.DirectoryID, name events.DirectoryName) repair.Copies {
 	return repair.Copies{
 		Conn: s.Bus.Conn(), Permissions: s.permissions, Links: s.Links, Self: s.Node.Site.UUID, Directory: id, Name: name,
-		Sites: func() []events.PeerAdded { return s.Clients.Peers.Mirroring(name.Pool) },
+		Sites: func() []events.PeerAdded { return s.Followers.Peers.Mirroring(name.Pool) },
 		Nodes: func() (nodes []string) {
-			for _, c := range s.Clients.Copies(id) {
-				nodes = append(nodes, strings.TrimPrefix(c.Client, clientName(s.Node.Site.Name, "")))
+			for _, c := range s.Followers.Copies(id) {
+				nodes = append(nodes, strings.TrimPrefix(c.Client, followers.Name(s.Node.Site.Name, "")))
 			}
 			return nodes
 		},

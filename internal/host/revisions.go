@@ -8,71 +8,12 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
-	"tidemark/internal/store/applier"
 )
-
-// An owner logs an entry only if every copy can read its revision. None of that knowledge waits for a write, and all of
-// it is in POSITIONS:
-//
-//   - A copy at this site publishes its revision whenever its record has another.
-//   - A replica reports the lowest revision of itself and its followers when it connects, and when that changes.
-//   - A source sends the same in its heads, so that a replica that is promoted knows it of its former primary.
-
-// Oldest returns the client of a directory's journal that supports the lowest revision, or a record without a name if
-// all support this program's. It ignores the clients of the site whose UUID is followed.
-func (c *Clients) Oldest(id events.DirectoryID, followed string) events.PositionCommitted {
-	oldest := events.PositionCommitted{Reads: events.RevisionNewest}
-	for _, f := range c.readers(id) {
-		if f.Reads < oldest.Reads && f.Site != followed {
-			oldest = f
-		}
-	}
-	return oldest
-}
-
-// readers returns the records of the other copies that will read a directory's journal. A disconnected client reads
-// nothing until it is admitted again. Another site follows from one node, which reports for all its copies, so the
-// record that a replica has left at its former node says nothing.
-func (c *Clients) readers(id events.DirectoryID) []events.PositionCommitted {
-	all := slices.DeleteFunc(c.Others(id), func(f events.PositionCommitted) bool { return f.State == events.ClientDisconnected })
-	return slices.DeleteFunc(slices.Clone(all), func(f events.PositionCommitted) bool {
-		return f.Site != c.node.Site.UUID && slices.ContainsFunc(all, func(other events.PositionCommitted) bool { return succeeds(other, f) })
-	})
-}
-
-// succeeds reports whether a client follows for its site in place of an earlier one.
-func succeeds(later, earlier events.PositionCommitted) bool {
-	name, _ := applier.OriginalName(later.Client)
-	former, _ := applier.OriginalName(earlier.Client)
-	return later.Site == earlier.Site && name != former && later.At > earlier.At
-}
-
-// registeredRevision returns the revision to record for a client that registers. Its request gives only its own, so a
-// lower one that its site has reported for its followers stays until the next report. A new copy sends none for long.
-func (c *Clients) registeredRevision(f events.PositionCommitted) events.Revision {
-	if f.Site == c.node.Site.UUID || f.Copying {
-		return f.Reads
-	}
-	for _, known := range c.readers(f.Directory) {
-		if known.Site == f.Site {
-			f.Reads = min(f.Reads, known.Reads)
-		}
-	}
-	return f.Reads
-}
-
-// heardRevision returns what the site of that name last said that its copies read, if this site has followed it.
-func (c *Clients) heardRevision(id events.DirectoryID, site string) events.Revision {
-	if heard := c.positions.Heard(id); heard.Source == site {
-		return heard.Reads
-	}
-	return 0
-}
 
 // RequireRevision returns an error if a known copy cannot read the entries of a revision. The error names the copy to
 // update.
 func (d *Directory) RequireRevision(revision events.Revision, what string) error {
-	oldest := d.Service.Clients.Oldest(d.ID, "")
+	oldest := d.Service.Followers.Oldest(d.ID, "")
 	if oldest.Reads >= revision {
 		return nil
 	}

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/scrub"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
 	"tidemark/internal/mirror/feed"
@@ -31,17 +32,17 @@ import (
 type Service struct {
 	bus.Resources // the disk space and memory of the process
 
-	Name    string // the service's name in the list of instances
-	Bus     *bus.Bus
-	Node    site.Node
-	Log     *slog.Logger
-	FS      vfs.FS // contains the node's copies
-	Clients *Clients
-	Events  *eventlog.Outbox
-	Feeds   *feed.Server
-	Links   *link.Links // to peers
-	Load    *job.Load   // of the whole process
-	Scrubs  *scrub.Node // shared with the process's other service, if it has one
+	Name      string // the service's name in the list of instances
+	Bus       *bus.Bus
+	Node      site.Node
+	Log       *slog.Logger
+	FS        vfs.FS // contains the node's copies
+	Followers *followers.Tracker
+	Events    *eventlog.Outbox
+	Feeds     *feed.Server
+	Links     *link.Links // to peers
+	Load      *job.Load   // of the whole process
+	Scrubs    *scrub.Node // shared with the process's other service, if it has one
 	// Repositories are the backup repositories of the process.
 	Repositories backup.Repositories
 	// Requests serves the requests about the directories.
@@ -64,18 +65,20 @@ type Service struct {
 
 	permissions *repair.Permissions
 	meter       *meter
+	pools       *poolSettings
 	files       *fileWatch
 }
 
 // NewService returns the common part of a service that hosts nothing yet.
 func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
 	s := &Service{
-		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
+		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Followers: followers.NewTracker(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Scrubs: scrub.NewNode(), meter: newMeter(node),
+		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Scrubs: scrub.NewNode(), meter: newMeter(node), pools: &poolSettings{},
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 	}
-	s.Feeds.Admissions, s.Feeds.Memory = &s.Clients.admissions, s.Memory
+	s.Feeds.Admissions, s.Feeds.Memory = &s.Followers.Admissions, s.Memory
+	s.Followers.OnPools = s.pools.evolve
 	return s
 }
 
@@ -83,12 +86,12 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 // the followers are loaded, so that nothing that a follower needs can be trimmed.
 func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rpc.Handler) error {
 	group, inner := errgroup.WithContext(ctx)
-	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
+	group.Go(func() error { return s.Followers.Follow(inner, s.Bus) })
 	group.Go(func() error { s.sampleDisks(inner); return nil })
 	group.Go(func() error { s.Repositories.Watch(inner); return nil })
 	go s.files.run(inner)
 	group.Go(func() error {
-		if err := s.Clients.AwaitLoaded(inner); err != nil {
+		if err := s.Followers.AwaitLoaded(inner); err != nil {
 			return err
 		}
 		more = append(more, s.repositoryHandlers()...)
@@ -191,11 +194,11 @@ func (s Service) removeFiles(id events.DirectoryID, name events.DirectoryName) e
 }
 
 // Admit returns an error if a site may not follow the directories of a pool now.
-func (s Service) Admit(pool, site string) error { return s.Clients.Admit(pool, site) }
+func (s Service) Admit(pool, site string) error { return s.Followers.Admit(pool, site) }
 
 // Disconnected reports whether a directory's journal no longer retains entries for a client.
 func (s Service) Disconnected(id events.DirectoryID, client string) bool {
-	for _, f := range s.Clients.Of(id) {
+	for _, f := range s.Followers.Of(id) {
 		if f.Client == client {
 			return f.State == events.ClientDisconnected
 		}
@@ -203,9 +206,9 @@ func (s Service) Disconnected(id events.DirectoryID, client string) bool {
 	return false
 }
 
-// Register calls [Clients.Register] with the service's bus.
+// Register calls [followers.Tracker.Register] with the service's bus.
 func (s Service) Register(ctx context.Context, f events.PositionCommitted) error {
-	return s.Clients.Register(ctx, s.Bus, f)
+	return s.Followers.Register(ctx, s.Bus, f)
 }
 
 // Release only notifies followers that this process no longer hosts a directory, so that they find its new host. It

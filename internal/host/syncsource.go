@@ -426,3 +426,20 @@ func tagsSince(tags []events.TagClaimed, known events.Mark) []events.TagClaimed 
 	}
 	return tags
 }
+
+// Admission registers the followers of one directory, while its applier is not trimming the journal.
+type Admission struct {
+	*Service
+	Applier *applier.Applier
+}
+
+// Register records a follower at f.Mark. No trim can run between the check and the registration. If the journal does
+// not reach back that far, it returns [applier.ErrTrimmed] and retains nothing for the follower.
+func (a Admission) Register(ctx context.Context, f events.PositionCommitted) error {
+	return a.Applier.BetweenTrims(ctx, func(begins events.Position) error {
+		if begins > f.Mark.Position {
+			return fault.New(fault.NotReady, "the journal begins at %v: %w: %v", begins, applier.ErrTrimmed, f.Mark.Position)
+		}
+		return a.Service.Register(ctx, f)
+	})
+}

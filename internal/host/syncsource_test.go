@@ -119,7 +119,7 @@ func TestSyncSource(t *testing.T) {
 	t.Parallel()
 	own, content := filled(t)
 	site := sitetest.Start(t, "east")
-	known := &followers{marks: map[string]events.Mark{}, gone: map[string]bool{}}
+	known := &admitted{marks: map[string]events.Mark{}, gone: map[string]bool{}}
 	serve(t, site, host.SyncSource{
 		Catalog: own, Site: "uuid", Stream: "JOURNAL_x", Complete: func() bool { return true }, Followers: known,
 		Compaction: host.NewCompaction(own.Store.Compactor(), func() bool { return true }),
@@ -161,21 +161,21 @@ func TestSyncSource(t *testing.T) {
 }
 
 // followers is a stub that admits and tracks followers.
-type followers struct {
+type admitted struct {
 	marks map[string]events.Mark
 	gone  map[string]bool
 }
 
-func (*followers) Admit(_, site string) error {
+func (*admitted) Admit(_, site string) error {
 	if site == "stranger" {
 		return fault.New(fault.Denied, "no peer")
 	}
 	return nil
 }
 
-func (f *followers) Disconnected(_ events.DirectoryID, client string) bool { return f.gone[client] }
+func (f *admitted) Disconnected(_ events.DirectoryID, client string) bool { return f.gone[client] }
 
-func (f *followers) Register(_ context.Context, p events.PositionCommitted) error {
+func (f *admitted) Register(_ context.Context, p events.PositionCommitted) error {
 	if p.Client == "evil.n" {
 		return fault.New(fault.Denied, "no")
 	}
@@ -184,7 +184,7 @@ func (f *followers) Register(_ context.Context, p events.PositionCommitted) erro
 }
 
 // checkDisconnected disconnects a client. Its requests report that, and it is not admitted until it is empty.
-func checkDisconnected(t *testing.T, site *sitetest.Site, known *followers) {
+func checkDisconnected(t *testing.T, site *sitetest.Site, known *admitted) {
 	t.Helper()
 	check := api.SyncCheckRequest{Client: "west.n"}
 	if reply, err := ask[api.SyncCheckReply](t, site, api.SyncCheck, check); err != nil || reply.Disconnected {

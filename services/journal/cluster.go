@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/nbd"
 	"tidemark/services/journal/internal/writer"
 )
@@ -66,7 +67,7 @@ func (e *environment) replicated() bool { return e.deps.Bus.Replicas() > 1 }
 // copies answers questions about one directory's copies at the nodes of this site, as far as this node knows them.
 type copies struct {
 	overrides *overrides
-	clients   *host.Clients
+	clients   *followers.Tracker
 	site      string // UUID of this site
 	id        events.DirectoryID
 }

@@ -409,8 +409,8 @@ func (d *dirResources) withRemedies(err error) error {
 // nodeWithCopy returns the node of this site that has the newest copy. It returns "" if there is none, or if this node
 // has ever had a copy itself.
 func nodeWithCopy(dir *host.Directory) string {
-	copies := dir.Service.Clients.Copies(dir.ID)
-	if _, had := dir.Service.Clients.Own(dir.ID); had || len(copies) == 0 {
+	copies := dir.Service.Followers.Copies(dir.ID)
+	if _, had := dir.Service.Followers.Own(dir.ID); had || len(copies) == 0 {
 		return ""
 	}
 	most := slices.MaxFunc(copies, func(a, b events.PositionCommitted) int { return cmp.Compare(a.Mark.Position, b.Mark.Position) })

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/store/applier"
 )
 
@@ -98,7 +99,7 @@ func (c *lagMonitor) settled() bool {
 	head := c.Applier.Marks().Logged.Position
 	held, bound := c.Journal.Size()
 	return (bound == 0 || held <= bound) && c.limit.state.Load().refused == "" && c.Dir.Service.Bus.Conn().IsConnected() &&
-		!slices.ContainsFunc(c.Dir.Service.Clients.Others(c.Dir.ID), func(f events.PositionCommitted) bool {
+		!slices.ContainsFunc(c.Dir.Service.Followers.Others(c.Dir.ID), func(f events.PositionCommitted) bool {
 			_, second := applier.OriginalName(f.Client)
 			return second || f.State != events.ClientDisconnected && f.Mark.Position < head
 		})
@@ -296,7 +297,7 @@ func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommit
 	case d.clients.IsDuplicated(d.dir.ID, first):
 		if !c.duplicated[first] && !d.dir.Ongoing(ctx, first, events.Duplicated) {
 			d.dir.Log.Error("two copies run under one name", "client", first)
-			d.dir.EmitAt(first, events.Duplicated, f.Mark, host.DuplicateError(first).Error())
+			d.dir.EmitAt(first, events.Duplicated, f.Mark, followers.DuplicateError(first).Error())
 		}
 		c.duplicated[first] = true
 		return false
@@ -312,7 +313,7 @@ func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommit
 func duplicateError(clients []events.PositionCommitted) error {
 	for _, f := range clients {
 		if first, second := applier.OriginalName(f.Client); second {
-			return host.DuplicateError(first)
+			return followers.DuplicateError(first)
 		}
 	}
 	return nil

@@ -393,7 +393,7 @@ func (od *openDirectory) journalClients() []events.PositionCommitted {
 
 // amendHead adds to a head the disconnected clients, and whether followers should commit and confirm.
 func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
-	head.Disconnected, head.Pressed = od.Dir.Service.Clients.Disconnected(od.Dir.ID), od.takeCommitRequest(head, now)
+	head.Disconnected, head.Pressed = od.Dir.Service.Followers.Disconnected(od.Dir.ID), od.takeCommitRequest(head, now)
 	head.Confirm = od.syncMirror.Enabled()
 }
 

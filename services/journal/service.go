@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/feature/scrub"
 	"tidemark/internal/freezer"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/job"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
@@ -99,7 +100,7 @@ type Service struct {
 type environment struct {
 	deps       Deps
 	shared     *host.Service
-	clients    *host.Clients
+	clients    *followers.Tracker
 	fronts     *frontlog.Site
 	overrides  *overrides // overrides deps for single directories
 	stranded   stranded
@@ -128,7 +129,7 @@ func New(deps Deps) *Service {
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{
-		deps: deps, shared: shared, clients: shared.Clients, overrides: newOverrides(),
+		deps: deps, shared: shared, clients: shared.Followers, overrides: newOverrides(),
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, shared.Space).Within(shared.Memory.Budget()),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
 	}

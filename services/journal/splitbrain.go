@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/detour"
@@ -34,7 +35,7 @@ const (
 // diverged from theirs. It only reports them. An operator decides which side to keep.
 type splitBrainWatch struct {
 	deps        Deps
-	clients     *host.Clients
+	clients     *followers.Tracker
 	directories func() []*directory
 	conns       map[peers.Endpoint]*nats.Conn
 	// settled has the directories that needed no query, each with a channel that is closed when that may have changed.

@@ -66,7 +66,7 @@ func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, 
 
 // waitsFor returns the position that a follower's journal waits for, of its own followers.
 func (p *party) waitsFor() events.Position {
-	return p.follower.shared.Clients.Needed(p.id, "vms", p.follower.followers.Get(p.id).Status.Primary.SiteID())
+	return p.follower.shared.Followers.Needed(p.id, "vms", p.follower.followers.Get(p.id).Status.Primary.SiteID())
 }
 
 // A follower of a follower goes on following it as long as there is nothing better, over a

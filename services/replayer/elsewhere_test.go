@@ -122,7 +122,7 @@ func keepCopyWhileMoving(t *testing.T, followed bool) {
 	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", t.TempDir(), "inc-2"
 	s2, stop2 := acquired(other, "n2", 2)
 	sitetest.Eventually(t, "the second node tells that its copy is not complete", func() bool {
-		m, err := at.Bus.Last(t.Context(), events.StreamPositions, (&events.DirectoryMeasured{Directory: westID, Client: s2.shared.Clients.Self()}).Subject())
+		m, err := at.Bus.Last(t.Context(), events.StreamPositions, (&events.DirectoryMeasured{Directory: westID, Client: s2.shared.Followers.Self()}).Subject())
 		if err != nil {
 			return false
 		}

@@ -70,7 +70,7 @@ func TestThinningKeepsWhereLaterReplicasBegin(t *testing.T) {
 			must[api.Job](east, api.PastRestore, api.RestoreRequest{At: moments[west]})
 			east.job(events.JobRestore, events.JobIsConcluded)
 			west.stopFollowing() // what the primary was told must outlast that, and its own restart
-			sitetest.Eventually(t, "west has left", func() bool { return len(east.follower.shared.Clients.Others(eastID)) == 0 })
+			sitetest.Eventually(t, "west has left", func() bool { return len(east.follower.shared.Followers.Others(eastID)) == 0 })
 			east.restartOwner()
 			east.own("")
 			east.write("disk0", make([]byte, jobImageSize/2), 0)

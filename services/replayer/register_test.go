@@ -162,7 +162,7 @@ func TestFollowerAwaitsNoFormerPrimary(t *testing.T) {
 	c.west.release()
 	c.west.own(events.TagPromoted)
 	awaited := func() (n int) {
-		for _, f := range c.west.follower.shared.Clients.Others(c.west.id) {
+		for _, f := range c.west.follower.shared.Followers.Others(c.west.id) {
 			if f.Site == c.east.at.Node.Site.UUID {
 				n++
 			}

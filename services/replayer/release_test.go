@@ -102,7 +102,7 @@ func TestFencedFollower(t *testing.T) {
 	if said := o.lastWord(); *said != *there {
 		t.Errorf("a fenced follower told the source %+v", said)
 	}
-	m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(westID, s.shared.Clients.Self()))
+	m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(westID, s.shared.Followers.Self()))
 	if err != nil {
 		t.Fatal(err)
 	}

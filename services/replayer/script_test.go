@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -306,6 +307,6 @@ func (s *script) handlers() []rpc.Handler {
 		at := s.replica.Applied()
 		return api.Status{Position: at, Applied: at}, nil
 	})
-	reports := host.Reports{Bus: s.at.Bus, Site: s.at.Node.Site.UUID, Directory: eastID, Clients: host.NewClients(s.at.Node)}
+	reports := followers.Reports{Bus: s.at.Bus, Site: s.at.Node.Site.UUID, Directory: eastID, Followers: followers.NewTracker(s.at.Node)}
 	return append(append(source().Handlers(), reports.Handlers()...), status)
 }

@@ -73,7 +73,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *follow.Session {
 	})}
 
 	src := fedSourceAt(t, at)
-	src.Client, src.ClientSite = service.Clients.Self(), node.Site.UUID
+	src.Client, src.ClientSite = service.Followers.Self(), node.Site.UUID
 	if err := errors.Join(src.Register(t.Context(), events.Mark{}, true), src.OpenJournal(t.Context())); err != nil {
 		t.Fatal(err)
 	}

@@ -101,7 +101,7 @@ func (s *Service) dismissLoop(ctx context.Context) error {
 // dismissVacated unregisters standbys from their journals once they have had no seat for Timeouts.Vacant.
 func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
 	for _, seat := range s.directories.VacatedBy(now.Add(-s.deps.Timeouts.Vacant)) {
-		if err := s.shared.Clients.Dismiss(ctx, s.deps.Bus, seat.Directory, seat.Node); err != nil {
+		if err := s.shared.Followers.Dismiss(ctx, s.deps.Bus, seat.Directory, seat.Node); err != nil {
 			s.deps.Log.Debug("a journal still waits for a copy without a seat", "error", err)
 			return
 		}

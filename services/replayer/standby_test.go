@@ -113,7 +113,7 @@ func lastOf[F events.Fact](p *party, subject string) (f F, sequence uint64) {
 }
 
 func (p *party) condition() events.CopyReported {
-	if f, _ := lastOf[*events.CopyReported](p, (&events.CopyReported{Directory: p.id, Client: p.follower.shared.Clients.Self()}).Subject()); f != nil {
+	if f, _ := lastOf[*events.CopyReported](p, (&events.CopyReported{Directory: p.id, Client: p.follower.shared.Followers.Self()}).Subject()); f != nil {
 		return *f
 	}
 	return events.CopyReported{}
@@ -128,7 +128,7 @@ func (p *party) awaitCondition(want events.Condition) (f events.CopyReported) {
 func (p *party) awaitClient(want events.ClientState) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, fmt.Sprintf("%s is %s", p.at.Node.Name, want), func() bool {
-		f, _ := lastOf[*events.PositionCommitted](p, events.PositionSubject(p.id, p.follower.shared.Clients.Self()))
+		f, _ := lastOf[*events.PositionCommitted](p, events.PositionSubject(p.id, p.follower.shared.Followers.Self()))
 		return f != nil && f.State == want
 	})
 }

@@ -218,7 +218,7 @@ func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
 	sitetest.Eventually(t, "the copy has it all", func() bool { return n2.seatStatus().Safe.Same(n1.status().Position) })
 	k, shared := n2.follower.standbys.Get(n2.id), n1.follower.shared
 	k.Heads.JournalLimit.Store(1 << 20)
-	if _, err := shared.Clients.Disconnect(t.Context(), shared.Bus, n2.id, "east.n2"); err != nil {
+	if _, err := shared.Followers.Disconnect(t.Context(), shared.Bus, n2.id, "east.n2"); err != nil {
 		t.Fatal(err)
 	}
 	n2.awaitCondition(events.CopyFaulty)
@@ -239,7 +239,7 @@ func TestCopyWithoutASeatIsNoClientAnyMore(t *testing.T) {
 	back.copyOf(n1)
 	gone.unseat(false)
 	s := n1.follower
-	sitetest.Eventually(t, "both are known", func() bool { return len(s.shared.Clients.Copies(n1.id)) == 2 })
+	sitetest.Eventually(t, "both are known", func() bool { return len(s.shared.Followers.Copies(n1.id)) == 2 })
 	s.directories.Apply(&events.CopyUnmapped{Directory: n1.id, Node: "gone"})
 	s.directories.Apply(&events.CopyUnmapped{Directory: n1.id, Node: "back"})
 	s.directories.Apply(&events.CopyMapped{Directory: n1.id, Node: "back"})
@@ -248,14 +248,14 @@ func TestCopyWithoutASeatIsNoClientAnyMore(t *testing.T) {
 		left  int
 	}{{0, 2}, {sitetest.Distant, 1}} {
 		s.dismissVacated(t.Context(), time.Now().Add(step.after))
-		if left := s.shared.Clients.Copies(n1.id); len(left) != step.left || left[0].Client != "east.back" {
+		if left := s.shared.Followers.Copies(n1.id); len(left) != step.left || left[0].Client != "east.back" {
 			t.Fatalf("after %v: %+v", step.after, left)
 		}
 	}
 	gone.awaitClient(events.ClientRemoved)
 
 	// A node may act on old news.
-	if err := s.shared.Clients.Dismiss(t.Context(), s.shared.Bus, n1.id, "back"); err != nil {
+	if err := s.shared.Followers.Dismiss(t.Context(), s.shared.Bus, n1.id, "back"); err != nil {
 		t.Fatal(err)
 	}
 	back.awaitClient(events.ClientConnected)

@@ -200,7 +200,7 @@ func (t *Tracker) Applied(m events.JournalMessage) {
 
 // Confirm handles a follower's report of how far its journal is safe, and completes the flushes that this covers.
 func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing, error) {
-	if err := t.cfg.Dir.Service.Clients.Admit(t.cfg.Dir.Name.Pool, c.Site); err != nil {
+	if err := t.cfg.Dir.Service.Followers.Admit(t.cfg.Dir.Name.Pool, c.Site); err != nil {
 		return api.Nothing{}, err
 	}
 	known := func(f events.PositionCommitted) bool { return f.Client == c.Client && f.Site == c.Site }
@@ -242,7 +242,7 @@ func (t *Tracker) checkMark(ctx context.Context, mark events.Mark) error {
 
 // candidates returns the clients of the journal that would survive the loss of this site.
 func (t *Tracker) candidates() []events.PositionCommitted {
-	dir, clients := t.cfg.Dir, t.cfg.Dir.Service.Clients
+	dir, clients := t.cfg.Dir, t.cfg.Dir.Service.Followers
 	return slices.DeleteFunc(clients.Others(dir.ID), func(f events.PositionCommitted) bool {
 		peer, ok := clients.Peers.Find(dir.Name.Pool, f.Site)
 		return !ok || peer.SameSite || f.Site == dir.Service.Node.Site.UUID || f.State == events.ClientRemoved
@@ -343,7 +343,7 @@ func (t *Tracker) Describe() *api.Synchrony {
 // Explain describes, for each replica at another site, why it does not confirm.
 func (t *Tracker) Explain() string {
 	dir, now := t.cfg.Dir, time.Now()
-	if !dir.Service.Clients.Peers.Enabled(dir.Name.Pool) {
+	if !dir.Service.Followers.Peers.Enabled(dir.Name.Pool) {
 		return "mirroring of the pool is off"
 	}
 	var all []string

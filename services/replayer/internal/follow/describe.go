@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
@@ -24,7 +25,7 @@ func (st *Status) JournalCondition() host.JournalCondition {
 	if own != nil {
 		condition.Head = own.Applier.Marks().Logged
 	}
-	condition.Clients = st.dir.Service.Clients.Of(st.dir.ID)
+	condition.Clients = st.dir.Service.Followers.Of(st.dir.ID)
 	return condition
 }
 
@@ -124,7 +125,7 @@ func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 	switch {
 	case s.Error != "":
 	case st.duplicated.Load():
-		s.Error = host.DuplicateError(st.dir.Service.Clients.Self()).Error()
+		s.Error = followers.DuplicateError(st.dir.Service.Followers.Self()).Error()
 	case s.State == overview.Stalled:
 		s.Error = fmt.Sprintf("it lags by %d entries, and nothing is applied", s.Lag.Entries)
 	}

@@ -109,13 +109,13 @@ func (d *Directory) lagAllowed() time.Duration {
 
 // Peers returns the sites that the directory's pool receives from.
 func (d *Directory) Peers() []events.PeerAdded {
-	return d.Service.Clients.Peers.Receivable(d.Name.Pool)
+	return d.Service.Followers.Peers.Receivable(d.Name.Pool)
 }
 
 // followsOwnSite reports whether the directory mirrors another pool of this site. Claims and relayed heads that carry
 // this site's UUID then do not come from this directory.
 func (d *Directory) followsOwnSite() bool {
-	return d.Service.Clients.Peers.CopyOf(d.Name.Pool) != ""
+	return d.Service.Followers.Peers.CopyOf(d.Name.Pool) != ""
 }
 
 // Here returns this site, for use in hints.

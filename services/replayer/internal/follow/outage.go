@@ -112,7 +112,7 @@ func (st *Status) lastPrimary(h *primaryState, tag *events.TagClaimed) string {
 		return ""
 	}
 	if tag != nil {
-		if peer, ok := st.dir.Service.Clients.Peers.Find(st.dir.Name.Pool, tag.Site); ok {
+		if peer, ok := st.dir.Service.Followers.Peers.Find(st.dir.Name.Pool, tag.Site); ok {
 			return peer.Site
 		}
 	}

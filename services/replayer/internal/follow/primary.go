@@ -164,7 +164,7 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 // headFact returns the record that saves the primary's last head in POSITIONS.
 func (t *PrimaryTracker) headFact() events.HeadHeard {
 	state := t.snapshot()
-	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Clients.Self(), Source: state.headSite, At: events.InstantOf(state.lastSeen())}
+	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Followers.Self(), Source: state.headSite, At: events.InstantOf(state.lastSeen())}
 	if state.head != nil {
 		fact.Head, fact.Reads = state.head.Logged, state.head.Reads
 		if state.head.Origin != nil {
@@ -183,7 +183,7 @@ func (t *PrimaryTracker) publishHead(ctx context.Context, fact events.HeadHeard)
 
 // Load restores the head that an earlier process has saved.
 func (t *PrimaryTracker) Load(ctx context.Context) {
-	subject := events.HeardSubject(t.dir.ID, t.dir.Service.Clients.Self())
+	subject := events.HeardSubject(t.dir.ID, t.dir.Service.Followers.Self())
 	m, err := t.dir.Service.Bus.Last(ctx, events.StreamPositions, subject)
 	if err != nil {
 		if !errors.Is(err, bus.ErrNotFound) {

@@ -65,7 +65,7 @@ func (r *Reporter) Report(ctx context.Context, src *Source, position events.Posi
 
 // readRevision returns the newest revision that this copy and all its followers can read.
 func (r *Reporter) readRevision(src *Source) events.Revision {
-	return r.dir.Service.Clients.Oldest(r.dir.ID, src.SiteID).Reads
+	return r.dir.Service.Followers.Oldest(r.dir.ID, src.SiteID).Reads
 }
 
 // reportChanges reports the commit position to a new source, and again whenever the readable revision, the allowed lag
@@ -101,7 +101,7 @@ func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	if tag := own.Store.Tag(); tag != nil && tag.Site == r.dir.Service.Node.Site.UUID && !r.dir.followsOwnSite() {
 		return false
 	}
-	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Clients.Self())
+	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Followers.Self())
 }
 
 // announceReconnected records at this site that an empty copy was readmitted. It is called before the first sync

@@ -128,7 +128,7 @@ func (st *Status) recordBlockage(state State, err error) (changed bool) {
 // eventSubject returns the client or site that an event about a blockage concerns.
 func (st *Status) eventSubject(event events.Lifecycle) string {
 	if event == events.Disconnected {
-		return st.dir.Service.Clients.Self()
+		return st.dir.Service.Followers.Self()
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -147,7 +147,7 @@ func (st *Status) ClearBlockage(ctx context.Context, site string) {
 	published, from, loaded := st.blockage.published, st.blockage.splitFrom, st.blockage.loaded
 	st.blockage.published, st.blockage.split, st.blockage.loaded = "", nil, true
 	st.mu.Unlock()
-	self := st.dir.Service.Clients.Self()
+	self := st.dir.Service.Followers.Self()
 	if !loaded && published == "" {
 		from = site
 	}

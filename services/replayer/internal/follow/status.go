@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
@@ -240,12 +240,12 @@ func (st *Status) setDuplicated(duplicated bool) {
 	if st.duplicated.Swap(duplicated) == duplicated {
 		return
 	}
-	self := st.dir.Service.Clients.Self()
+	self := st.dir.Service.Followers.Self()
 	if !duplicated {
 		st.dir.EmitAbout(self, events.Unique, "")
 		return
 	}
-	err := host.DuplicateError(self)
+	err := followers.DuplicateError(self)
 	st.dir.Log.Error("another copy follows under the same name as this one", "error", err)
 	st.dir.EmitAbout(self, events.Duplicated, err.Error())
 }

@@ -76,7 +76,7 @@ func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 	written = st.closedMarks.Applied.Bytes
 	st.mu.Unlock()
 	m = &events.DirectoryMeasured{
-		Directory: st.dir.ID, Client: st.dir.Service.Clients.Self(), Node: st.dir.Service.Node.Name, At: events.InstantOf(now),
+		Directory: st.dir.ID, Client: st.dir.Service.Followers.Self(), Node: st.dir.Service.Node.Name, At: events.InstantOf(now),
 		Unheard: silent && known, History: st.dir.Resync.History,
 	}
 	switch {
@@ -100,7 +100,7 @@ func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 // that the report of an earlier copy at this node is not mistaken for this copy's.
 func (d *Directory) ReportIncomplete(ctx context.Context) {
 	d.publishUsage(ctx, &events.DirectoryMeasured{
-		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, At: events.InstantOf(time.Now()),
+		Directory: d.ID, Client: d.Service.Followers.Self(), Node: d.Service.Node.Name, At: events.InstantOf(time.Now()),
 		History: d.Resync.History,
 	})
 }

@@ -415,7 +415,7 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 // It also drops state left from this site's time as primary: the registration of the primary before it, and the store's
 // reference to a front log ring.
 func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
-	if err := f.Dir.Service.Clients.ReleaseFormerPrimary(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
+	if err := f.Dir.Service.Followers.ReleaseFormerPrimary(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
 		return nil, err
 	}
 	f.Status.Primary.Load(ctx) // first, because the hint for a copy that fails to open names the primary

@@ -84,7 +84,7 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 // primary.
 func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
 	primary := s.Status.Primary.Site()
-	clients := s.Dir.Service.Clients.Others(s.Dir.ID)
+	clients := s.Dir.Service.Followers.Others(s.Dir.ID)
 	return slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
 		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
 		return p.Peer == src.SiteID || !follows && p.Site != primary

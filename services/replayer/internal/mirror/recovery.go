@@ -138,7 +138,7 @@ func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, cause error
 	err := fmt.Errorf("%w; `%s` brings it back", cause, hints.Resync(f.Dir.Name, f.Dir.Here(), f.Status.Primary.LastSite()))
 	f.Status.Enter(follow.Disconnected, err)
 	f.Dir.Log.Error("not following any more", "error", err)
-	f.Dir.EmitAbout(f.Dir.Service.Clients.Self(), events.Disconnected, err.Error())
+	f.Dir.EmitAbout(f.Dir.Service.Followers.Self(), events.Disconnected, err.Error())
 	ended := f.autoResync(ctx, own)
 	if errors.Is(ended, follow.ErrIncomplete) {
 		f.stayDisconnected(ctx, err, ended)

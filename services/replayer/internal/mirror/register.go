@@ -156,7 +156,7 @@ func (d *Departures) Len() int {
 // does not wait, because the source may be gone.
 func (s *Selector) Depart(ctx context.Context, wait bool) {
 	last := s.Last()
-	if last == nil || s.Dir.Service.Clients.Peers.HasSuccessor(last.Peer) {
+	if last == nil || s.Dir.Service.Followers.Peers.HasSuccessor(last.Peer) {
 		return
 	}
 	if !wait {
@@ -204,7 +204,7 @@ func (s *Selector) leaveFormer(from *Remote) {
 		// registration may arrive after the first departure, so the loop repeats the departure.
 		_ = s.unregister(ctx, from)
 		wait.Sleep(ctx, s.Dir.Timeouts.OtherPeers)
-		for ctx.Err() == nil && s.Dir.Service.Clients.Peers.Has(s.Dir.Name.Pool, from.SiteID) {
+		for ctx.Err() == nil && s.Dir.Service.Followers.Peers.Has(s.Dir.Name.Pool, from.SiteID) {
 			err := s.unregister(ctx, from)
 			if err == nil || errors.Is(context.Cause(ctx), ErrFollowsAgain) {
 				return

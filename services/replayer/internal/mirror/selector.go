@@ -90,7 +90,7 @@ func (s *Selector) NewSession(own *follow.Copy, src *Remote) *follow.Session {
 // watchPeer ends a session when its source is no longer a peer or mirroring is disabled.
 func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
 	for poller := s.Dir.Wakeup.Poller(); ; {
-		if !s.Dir.Service.Clients.Peers.Has(s.Dir.Name.Pool, src.SiteID) {
+		if !s.Dir.Service.Followers.Peers.Has(s.Dir.Name.Pool, src.SiteID) {
 			return fault.New(fault.NotReady, "site %s is no longer a peer of pool %s", src.Site, s.Dir.Name.Pool)
 		}
 		if err := s.checkMirrored(Binding{}); err != nil {
@@ -119,7 +119,7 @@ func (s *Selector) Connect(ctx context.Context, own *follow.Copy, binding Bindin
 
 // checkMirrored returns an error while mirroring of the pool is disabled at this site.
 func (s *Selector) checkMirrored(binding Binding) error {
-	if s.Dir.Service.Clients.Peers.Enabled(s.Dir.Name.Pool) {
+	if s.Dir.Service.Followers.Peers.Enabled(s.Dir.Name.Pool) {
 		return nil
 	}
 	if len(s.Dir.Peers()) == 0 {
@@ -130,7 +130,7 @@ func (s *Selector) checkMirrored(binding Binding) error {
 
 // noPeerHint returns the hint for a replica without peers: it was demoted, or a rescue left it without a copy.
 func (s *Selector) noPeerHint(b Binding) string {
-	if sourcePool := s.Dir.Service.Clients.Peers.CopyOf(s.Dir.Name.Pool); sourcePool != "" {
+	if sourcePool := s.Dir.Service.Followers.Peers.CopyOf(s.Dir.Name.Pool); sourcePool != "" {
 		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", sourcePool)
 	}
 	if b.empty {
@@ -244,7 +244,7 @@ func (s *Selector) dial(ctx context.Context, peer events.PeerAdded) (*Remote, er
 	if err != nil {
 		return nil, err
 	}
-	src.Client, src.ClientSite = s.Dir.Service.Clients.IdentityAt(peer)
+	src.Client, src.ClientSite = s.Dir.Service.Followers.IdentityAt(peer)
 	return &Remote{Source: src, Peer: peer}, nil
 }
 

@@ -43,7 +43,7 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.JournalState) {
 	return func(j *api.JournalState) {
 		s := f.Dir.Service
-		for _, c := range s.Clients.Others(f.Dir.ID) {
+		for _, c := range s.Followers.Others(f.Dir.ID) {
 			i := slices.IndexFunc(j.Clients, func(listed api.JournalClient) bool { return listed.ID == c.Client })
 			if i < 0 || c.Site == s.Node.Site.UUID || c.Site == f.Status.Primary.SiteID() || c.Reads == 0 {
 				continue
@@ -277,9 +277,9 @@ func (f *Follower) disconnectLaggingStandbys(ctx context.Context) (err error) {
 	}
 	_, limit := own.Journal.Size()
 	committed := own.Applier.Marks().Committed.Bytes // not the head: a delay holds back all copies alike
-	for _, c := range s.Clients.Copies(f.Dir.ID) {
+	for _, c := range s.Followers.Copies(f.Dir.ID) {
 		if c.State == events.ClientConnected && committed > c.Mark.Bytes+cmp.Or(limit, follow.UnlimitedBytes)/2 {
-			_, failed := s.Clients.Disconnect(ctx, s.Bus, f.Dir.ID, c.Client)
+			_, failed := s.Followers.Disconnect(ctx, s.Bus, f.Dir.ID, c.Client)
 			err = errors.Join(err, failed)
 		}
 	}

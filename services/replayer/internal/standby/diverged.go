@@ -141,7 +141,7 @@ func ownerResyncNumber(ctx context.Context, dir *follow.Directory) (uint64, erro
 	defer cancel()
 	s := dir.Service
 	owner, err := rpc.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HostSubject(dir.ID, api.SyncCheck),
-		api.SyncCheckRequest{Client: s.Clients.Self(), Site: s.Node.Site.UUID})
+		api.SyncCheckRequest{Client: s.Followers.Self(), Site: s.Node.Site.UUID})
 	if err != nil {
 		return 0, noOwner(err)
 	}

@@ -107,7 +107,7 @@ func noOwner(cause error) error {
 // logged, this copy's position. So an idle directory causes no requests.
 func (h *OwnerHeads) recoverLostHead(ctx context.Context, logged events.Position) {
 	var newest events.PositionCommitted
-	for _, f := range h.dir.Service.Clients.Copies(h.dir.ID) {
+	for _, f := range h.dir.Service.Followers.Copies(h.dir.ID) {
 		if f.Mark.Position > newest.Mark.Position {
 			newest = f
 		}

@@ -148,7 +148,7 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 	if h.filling.Load() {
 		return nil
 	}
-	record, known := h.dir.Service.Clients.Own(h.dir.ID)
+	record, known := h.dir.Service.Followers.Own(h.dir.ID)
 	own, connected := h.status.Copy(), known && record.State == events.ClientConnected
 	head, _ := h.heads.newest()
 	mark, reached := record.Mark, head.Logged.Bytes
@@ -187,7 +187,7 @@ func journalContinues(ctx context.Context, own *follow.Copy, mark events.Mark, t
 
 // join registers the copy as a client of the journal, or updates its registration.
 func (h *healthReporter) join(ctx context.Context, committed events.Mark) error {
-	record, known := h.dir.Service.Clients.Own(h.dir.ID)
+	record, known := h.dir.Service.Followers.Own(h.dir.ID)
 	if !known {
 		return h.announce(ctx, committed, true, true)
 	}
@@ -199,7 +199,7 @@ func (h *healthReporter) join(ctx context.Context, committed events.Mark) error 
 
 // announceCommitted publishes a commit position, without changing whether the journal waits for the copy.
 func (h *healthReporter) announceCommitted(ctx context.Context, mark events.Mark) error {
-	return h.announce(ctx, mark, !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Clients.Self()), false)
+	return h.announce(ctx, mark, !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Followers.Self()), false)
 }
 
 // announce publishes a position. register readmits a client that the journal had stopped waiting for.

@@ -1,4 +1,6 @@
-package host
+// Package followers records the copies that read this site's journals: standbys here, and replicas at other sites. Stored
+// records, requests and commands call such a copy a client of the journal.
+package followers
 
 import (
 	"cmp"
@@ -21,54 +23,59 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Clients tracks the followers of this site's journals and their positions. It decides which followers are admitted and
+// Tracker tracks the followers of this site's journals and their positions. It decides which followers are admitted and
 // what may be trimmed.
-type Clients struct {
+type Tracker struct {
 	Peers      *peers.Peers
-	positions  *applier.Positions
-	pools      poolSettings
-	node       site.Node
-	poolsRead  chan struct{}
-	admissions wait.Signal // notified when Peers changes
+	Positions  *applier.Positions
+	Admissions wait.Signal // notified when Peers changes
+	// OnPools is called with each fact of POOLS, so that a service reads that stream only once. It may be nil.
+	OnPools func(events.Fact)
+
+	node      site.Node
+	poolsRead chan struct{}
 }
 
-// NewClients returns a Clients that is empty until [Clients.Follow] runs.
-func NewClients(node site.Node) *Clients {
-	return &Clients{Peers: peers.New(), positions: applier.NewPositions(), node: node, poolsRead: make(chan struct{})}
+// NewTracker returns a Tracker that is empty until [Tracker.Follow] runs.
+func NewTracker(node site.Node) *Tracker {
+	return &Tracker{Peers: peers.New(), Positions: applier.NewPositions(), node: node, poolsRead: make(chan struct{})}
 }
 
 // Self returns the client name under which this node's copies publish their commit positions.
-func (c *Clients) Self() string { return clientName(c.node.Site.Name, c.node.Name) }
+func (t *Tracker) Self() string { return Name(t.node.Site.Name, t.node.Name) }
 
 // IdentityAt returns the client name and site UUID that this node uses when it follows peer.
-func (c *Clients) IdentityAt(peer events.PeerAdded) (client, site string) {
-	site, name := c.node.Site.UUID, c.node.Site.Name
+func (t *Tracker) IdentityAt(peer events.PeerAdded) (client, site string) {
+	site, name := t.node.Site.UUID, t.node.Site.Name
 	if peer.SameSite {
 		site, name = events.CopyPeer(site, name, peer.Pool)
 	}
-	return events.DeriveName(clientName(name, c.node.Name), ""), site
+	return events.DeriveName(Name(name, t.node.Name), ""), site
 }
 
-func clientName(site, node string) string { return site + "." + node }
+// Name returns the name under which the copies of a node follow.
+func Name(site, node string) string { return site + "." + node }
 
 // Follow keeps the folds of POOLS and POSITIONS up to date until ctx ends.
-func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
+func (t *Tracker) Follow(ctx context.Context, b *bus.Bus) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		return b.FollowFacts(inner, events.StreamPools, func() { close(c.poolsRead) }, func(seq uint64, f events.Fact) error {
-			defer c.positions.NotifyAll()
-			defer c.admissions.Notify()
-			c.pools.evolve(f)
-			return c.Peers.Evolve(seq, f)
+		return b.FollowFacts(inner, events.StreamPools, func() { close(t.poolsRead) }, func(seq uint64, f events.Fact) error {
+			defer t.Positions.NotifyAll()
+			defer t.Admissions.Notify()
+			if t.OnPools != nil {
+				t.OnPools(f)
+			}
+			return t.Peers.Evolve(seq, f)
 		})
 	})
-	group.Go(func() error { return c.positions.Follow(inner, b) })
+	group.Go(func() error { return t.Positions.Follow(inner, b) })
 	return group.Wait()
 }
 
 // AwaitLoaded blocks until the folds contain all previously published facts.
-func (c *Clients) AwaitLoaded(ctx context.Context) error {
-	for _, read := range []<-chan struct{}{c.poolsRead, c.positions.Known()} {
+func (t *Tracker) AwaitLoaded(ctx context.Context) error {
+	for _, read := range []<-chan struct{}{t.poolsRead, t.Positions.Known()} {
 		select {
 		case <-read:
 		case <-ctx.Done():
@@ -79,88 +86,88 @@ func (c *Clients) AwaitLoaded(ctx context.Context) error {
 }
 
 // Admit returns an error if a site may not follow the directories of a pool now.
-func (c *Clients) Admit(pool, site string) error {
-	if site == c.node.Site.UUID {
+func (t *Tracker) Admit(pool, site string) error {
+	if site == t.node.Site.UUID {
 		return nil
 	}
-	return c.Peers.Check(pool, site)
+	return t.Peers.Check(pool, site)
 }
 
 // Needed returns the position below which no client needs a directory's journal. It ignores sites that are no longer
 // peers of the pool, and the site whose UUID is primary, because its commit positions here predate its promotion.
-func (c *Clients) Needed(id events.DirectoryID, pool, primary string) events.Position {
-	return c.positions.Needed(id, c.Self(), func(f events.PositionCommitted) bool {
-		return f.Site == c.node.Site.UUID || f.Site != primary && c.Peers.Has(pool, f.Site)
+func (t *Tracker) Needed(id events.DirectoryID, pool, primary string) events.Position {
+	return t.Positions.Needed(id, t.Self(), func(f events.PositionCommitted) bool {
+		return f.Site == t.node.Site.UUID || f.Site != primary && t.Peers.Has(pool, f.Site)
 	})
 }
 
 // Of returns the records of a directory's clients, except removed ones, sorted by name.
-func (c *Clients) Of(id events.DirectoryID) []events.PositionCommitted {
-	return c.positions.Clients(id)
+func (t *Tracker) Of(id events.DirectoryID) []events.PositionCommitted {
+	return t.Positions.Clients(id)
 }
 
-// Others is [Clients.Of] without this node's own copy.
-func (c *Clients) Others(id events.DirectoryID) []events.PositionCommitted {
-	return slices.DeleteFunc(c.Of(id), func(f events.PositionCommitted) bool { return f.Client == c.Self() })
+// Others is [Tracker.Of] without this node's own copy.
+func (t *Tracker) Others(id events.DirectoryID) []events.PositionCommitted {
+	return slices.DeleteFunc(t.Of(id), func(f events.PositionCommitted) bool { return f.Client == t.Self() })
 }
 
 // Copies returns the records of a directory's copies at the other nodes of this site, sorted by name.
-func (c *Clients) Copies(id events.DirectoryID) []events.PositionCommitted {
-	return slices.DeleteFunc(c.Others(id), func(f events.PositionCommitted) bool { return f.Site != c.node.Site.UUID })
+func (t *Tracker) Copies(id events.DirectoryID) []events.PositionCommitted {
+	return slices.DeleteFunc(t.Others(id), func(f events.PositionCommitted) bool { return f.Site != t.node.Site.UUID })
 }
 
 // FollowedElsewhere reports whether a directory has a connected client at another site.
-func (c *Clients) FollowedElsewhere(id events.DirectoryID) bool {
-	return slices.ContainsFunc(c.Of(id), func(f events.PositionCommitted) bool {
-		return f.Site != c.node.Site.UUID && f.State == events.ClientConnected
+func (t *Tracker) FollowedElsewhere(id events.DirectoryID) bool {
+	return slices.ContainsFunc(t.Of(id), func(f events.PositionCommitted) bool {
+		return f.Site != t.node.Site.UUID && f.State == events.ClientConnected
 	})
 }
 
 // Own returns the latest record of this node's own copy, and false if that copy is not a client.
-func (c *Clients) Own(id events.DirectoryID) (events.PositionCommitted, bool) {
-	f, sequence := c.positions.Last(id, c.Self())
+func (t *Tracker) Own(id events.DirectoryID) (events.PositionCommitted, bool) {
+	f, sequence := t.Positions.Last(id, t.Self())
 	return f, sequence > 0 && f.State != events.ClientRemoved
 }
 
 // IsFormerPeer reports whether a client belongs to a site that is no longer a peer of the pool.
-func (c *Clients) IsFormerPeer(pool string, f events.PositionCommitted) bool {
-	return f.Site != c.node.Site.UUID && !c.Peers.Has(pool, f.Site)
+func (t *Tracker) IsFormerPeer(pool string, f events.PositionCommitted) bool {
+	return f.Site != t.node.Site.UUID && !t.Peers.Has(pool, f.Site)
 }
 
 // Disconnected returns the clients for which a directory's journal no longer retains entries.
-func (c *Clients) Disconnected(id events.DirectoryID) []string { return c.positions.Disconnected(id) }
+func (t *Tracker) Disconnected(id events.DirectoryID) []string { return t.Positions.Disconnected(id) }
 
 // Register durably records f as a connected client of a directory's journal, which then retains the entries after
 // f.Mark. It returns [fault.Denied] if the client uses the name of this node's own copy.
-func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
-	if f.Client == c.Self() {
+func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
+	if f.Client == t.Self() {
 		return fault.New(fault.Denied, "client %q is this node's own copy", f.Client)
 	}
-	release := c.positions.Pin(f.Directory, f.Client, f.Mark.Position)
+	release := t.Positions.Pin(f.Directory, f.Client, f.Mark.Position)
 	defer release()
-	f.Role, f.Registered, f.Reads = events.Slave, true, c.registeredRevision(f)
-	if known, err := c.find(f.Directory, f.Client); err == nil {
+	f.Role, f.Registered, f.Reads = events.Slave, true, t.registeredRevision(f)
+	if known, err := t.find(f.Directory, f.Client); err == nil {
 		f.LagAllowed = known[0].LagAllowed // until its next report
 	}
-	last, _ := c.positions.Last(f.Directory, f.Client)
+	last, _ := t.Positions.Last(f.Directory, f.Client)
 	f.Starts = last.Starts
-	if f.Site != c.node.Site.UUID { // a copy at this site publishes its own position, and its fencing token rules out duplicates
-		c.positions.RecordReport(f.Directory, f.Client, rpc.Caller(ctx), f.Mark)
+	if f.Site != t.node.Site.UUID { // a copy at this site publishes its own position, and its fencing token rules out duplicates
+		t.Positions.RecordReport(f.Directory, f.Client, rpc.Caller(ctx), f.Mark)
 	}
-	if err := c.publish(ctx, b, f, events.ClientConnected); err != nil {
+	if err := t.publish(ctx, b, f, events.ClientConnected); err != nil {
 		return err
 	}
-	return c.stopAwaitingSite(ctx, b, f)
+	return t.stopAwaitingSite(ctx, b, f)
 }
 
 // Disconnect stops retaining a directory's journal for a client or, if name is empty, for all clients except this
 // node's own copy. It returns the clients that were not already disconnected. The error is [fault.NotFound] for an
 // unknown client, and [fault.Usage] for this node's own copy.
-func (c *Clients) Disconnect(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
-	if name == c.Self() {
+func (t *Tracker) Disconnect(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
+	if name == t.Self() {
 		return nil, fault.New(fault.Usage, "client %q is the primary's own copy: its journal cannot do without it", name)
 	}
-	found, err := c.find(id, name)
+	found, err := t.find(id, name)
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +177,7 @@ func (c *Clients) Disconnect(ctx context.Context, b *bus.Bus, id events.Director
 			continue
 		}
 		f.Registered = false
-		if err := c.publish(ctx, b, f, events.ClientDisconnected); err != nil {
+		if err := t.publish(ctx, b, f, events.ClientDisconnected); err != nil {
 			return done, err
 		}
 		done = append(done, f)
@@ -179,34 +186,34 @@ func (c *Clients) Disconnect(ctx context.Context, b *bus.Bus, id events.Director
 }
 
 // Unregister removes a client until it is admitted again. It returns [fault.NotFound] for an unknown client.
-func (c *Clients) Unregister(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) error {
-	found, err := c.find(id, name)
+func (t *Tracker) Unregister(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) error {
+	found, err := t.find(id, name)
 	if err != nil {
 		return err
 	}
 	for _, f := range found {
 		f.Registered = false
-		if err := c.publish(ctx, b, f, events.ClientRemoved); err != nil {
+		if err := t.publish(ctx, b, f, events.ClientRemoved); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Dismiss is [Clients.Unregister] for the copy at another node of this site. It does nothing if that copy is no client.
-func (c *Clients) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID, node string) error {
-	name := clientName(c.node.Site.Name, node)
-	return c.unregisterAll(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
+// Dismiss is [Tracker.Unregister] for the copy at another node of this site. It does nothing if that copy is no client.
+func (t *Tracker) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID, node string) error {
+	name := Name(t.node.Site.Name, node)
+	return t.unregisterAll(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
 }
 
 // Overrule republishes the state of disconnected clients that have since reported themselves as connected. The stream
 // retains only the latest record of each client, so a new reader would otherwise see their report. A client that was
 // admitted again in the meantime is not affected.
-func (c *Clients) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
-	for _, f := range c.positions.Overruled(id) {
+func (t *Tracker) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
+	for _, f := range t.Positions.Overruled(id) {
 		again := f
 		again.At = events.InstantOf(time.Now())
-		if err := c.replaceRecord(ctx, b, f, again); err != nil {
+		if err := t.replaceRecord(ctx, b, f, again); err != nil {
 			return err
 		}
 	}
@@ -215,15 +222,15 @@ func (c *Clients) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryI
 
 // RecordIdle records how long a client has committed nothing since it reported f, so that the directory's next owner
 // continues the count. A newer report of the client takes precedence.
-func (c *Clients) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionCommitted, idle time.Duration) error {
+func (t *Tracker) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionCommitted, idle time.Duration) error {
 	idled := f
 	idled.Idle = idle
-	return c.replaceRecord(ctx, b, f, idled)
+	return t.replaceRecord(ctx, b, f, idled)
 }
 
 // replaceRecord publishes f as a client's record. It does nothing if the latest record is no longer known.
-func (c *Clients) replaceRecord(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
-	last, seq := c.positions.Last(f.Directory, f.Client)
+func (t *Tracker) replaceRecord(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
+	last, seq := t.Positions.Last(f.Directory, f.Client)
 	if last != known {
 		return nil
 	}
@@ -235,13 +242,13 @@ func (c *Clients) replaceRecord(ctx context.Context, b *bus.Bus, known, f events
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
 	}
-	c.positions.Record(seq, f)
+	t.Positions.Record(seq, f)
 	return nil
 }
 
 // find returns the named client or, if name is empty, all clients except this node's own copy.
-func (c *Clients) find(id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
-	others := c.Others(id)
+func (t *Tracker) find(id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
+	others := t.Others(id)
 	if name == "" {
 		if len(others) == 0 {
 			return nil, fault.New(fault.NotFound, "the journal has no client but the primary's own copy")
@@ -257,49 +264,32 @@ func (c *Clients) find(id events.DirectoryID, name string) ([]events.PositionCom
 }
 
 // publish stores f in POSITIONS with the given state, and adds it to the fold at once.
-func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionCommitted, state events.ClientState) error {
+func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionCommitted, state events.ClientState) error {
 	f.State, f.At = state, events.InstantOf(time.Now())
 	f.Incarnation, f.Epoch = "", 0 // the record does not come from the client itself
 	seq, err := b.Publish(ctx, events.StreamPositions, &f)
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
 	}
-	c.positions.Record(seq, f)
+	t.Positions.Record(seq, f)
 	return nil
-}
-
-// Admission registers the followers of one directory, while its applier is not trimming the journal.
-type Admission struct {
-	*Service
-	Applier *applier.Applier
-}
-
-// Register records a follower at f.Mark. No trim can run between the check and the registration. If the journal does
-// not reach back that far, it returns [applier.ErrTrimmed] and retains nothing for the follower.
-func (a Admission) Register(ctx context.Context, f events.PositionCommitted) error {
-	return a.Applier.BetweenTrims(ctx, func(begins events.Position) error {
-		if begins > f.Mark.Position {
-			return fault.New(fault.NotReady, "the journal begins at %v: %w: %v", begins, applier.ErrTrimmed, f.Mark.Position)
-		}
-		return a.Service.Register(ctx, f)
-	})
 }
 
 // RetainForFormerPrimary is called when a directory is promoted here, and does not block. It registers the former primary, the
 // author of the claim last, as a client at mark, so that it can follow from there when it returns. As for any client,
 // entries are retained only up to the journal's limits. It does nothing unless that site is a peer that may follow.
 // reads is a revision that the history proves it to support.
-func (c *Clients) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
-	if last == nil || last.Site == c.node.Site.UUID {
+func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
+	if last == nil || last.Site == t.node.Site.UUID {
 		return nil
 	}
-	peer, known := c.Peers.Find(pool, last.Site)
+	peer, known := t.Peers.Find(pool, last.Site)
 	if !known || peer.Direction == events.ReceiveOnly {
 		return nil
 	}
-	return c.publish(ctx, b, events.PositionCommitted{
-		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: formerPrimaryRole, Registered: true,
-		Reads: max(reads, c.heardRevision(id, peer.Site)),
+	return t.publish(ctx, b, events.PositionCommitted{
+		Directory: id, Client: Name(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: formerPrimaryRole, Registered: true,
+		Reads: max(reads, t.heardRevision(id, peer.Site)),
 	}, events.ClientConnected)
 }
 
@@ -307,29 +297,29 @@ func (c *Clients) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id eve
 const formerPrimaryRole = events.Master
 
 // Awaited reports whether a client of this site's journal is a former primary that has not returned.
-func (c *Clients) Awaited(f events.PositionCommitted) bool {
-	return f.Role == formerPrimaryRole && f.Site != c.node.Site.UUID
+func (t *Tracker) Awaited(f events.PositionCommitted) bool {
+	return f.Role == formerPrimaryRole && f.Site != t.node.Site.UUID
 }
 
-// ReleaseFormerPrimary undoes [Clients.RetainForFormerPrimary] when this site is no longer primary.
-func (c *Clients) ReleaseFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
-	return c.unregisterAll(ctx, b, id, c.Awaited)
+// ReleaseFormerPrimary undoes [Tracker.RetainForFormerPrimary] when this site is no longer primary.
+func (t *Tracker) ReleaseFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
+	return t.unregisterAll(ctx, b, id, t.Awaited)
 }
 
 // stopAwaitingSite stops awaiting a site's former primary once f, another node of that site, has registered in its
 // place.
-func (c *Clients) stopAwaitingSite(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
-	return c.unregisterAll(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
-		return c.Awaited(other) && other.Site == f.Site && other.Client != f.Client
+func (t *Tracker) stopAwaitingSite(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
+	return t.unregisterAll(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
+		return t.Awaited(other) && other.Site == f.Site && other.Client != f.Client
 	})
 }
 
-func (c *Clients) unregisterAll(ctx context.Context, b *bus.Bus, id events.DirectoryID, which func(events.PositionCommitted) bool) error {
-	for _, f := range c.Others(id) {
+func (t *Tracker) unregisterAll(ctx context.Context, b *bus.Bus, id events.DirectoryID, which func(events.PositionCommitted) bool) error {
+	for _, f := range t.Others(id) {
 		if !which(f) {
 			continue
 		}
-		if err := c.Unregister(ctx, b, id, f.Client); err != nil && fault.CodeOf(err) != fault.NotFound {
+		if err := t.Unregister(ctx, b, id, f.Client); err != nil && fault.CodeOf(err) != fault.NotFound {
 			return err
 		}
 	}
@@ -344,26 +334,26 @@ func (c *Clients) unregisterAll(ctx context.Context, b *bus.Bus, id events.Direc
 // trackDuplicates records a client's report and the connection that it came on. twice is set if another copy reports
 // under the same name. If f is in the connected state, it then publishes the lagging copy's record, and sets f.Mark to
 // the more advanced position.
-func (c *Clients) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
+func (t *Tracker) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
 	connection := rpc.Caller(ctx)
 	if connection == "" {
 		return false, nil
 	}
 	if f.State != events.ClientConnected {
-		return c.positions.Duplicated(f.Directory, f.Client), nil
+		return t.Positions.Duplicated(f.Directory, f.Client), nil
 	}
-	twins := c.positions.RecordReport(f.Directory, f.Client, connection, f.Mark)
+	twins := t.Positions.RecordReport(f.Directory, f.Client, connection, f.Mark)
 	if !twins.Confirmed {
 		return false, nil
 	}
 	f.Mark = twins.Most
-	return true, c.recordDuplicate(ctx, b, *f, twins.Least)
+	return true, t.recordDuplicate(ctx, b, *f, twins.Least)
 }
 
 // recordDuplicate publishes the position of the lagging duplicate. A disconnected one stays disconnected.
-func (c *Clients) recordDuplicate(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
+func (t *Tracker) recordDuplicate(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
 	f.Client, f.Mark, f.Registered = applier.DuplicateName(f.Client), least, true
-	last, seq := c.positions.Last(f.Directory, f.Client)
+	last, seq := t.Positions.Last(f.Directory, f.Client)
 	if last.State == events.ClientDisconnected || last.State == f.State && last.Mark == least {
 		return nil
 	}
@@ -374,7 +364,7 @@ func (c *Clients) recordDuplicate(ctx context.Context, b *bus.Bus, f events.Posi
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
 	}
-	c.positions.Record(seq, f)
+	t.Positions.Record(seq, f)
 	return nil
 }
 
@@ -385,8 +375,8 @@ func DuplicateError(client string) error {
 }
 
 // IsDuplicated reports whether two copies report under a client's name.
-func (c *Clients) IsDuplicated(id events.DirectoryID, client string) bool {
-	return c.positions.Duplicated(id, client)
+func (t *Tracker) IsDuplicated(id events.DirectoryID, client string) bool {
+	return t.Positions.Duplicated(id, client)
 }
 
 // Reports stores the position reports of followers at other sites in POSITIONS. Followers cannot publish there
@@ -396,7 +386,7 @@ type Reports struct {
 	Bus       *bus.Bus
 	Site      string // this site's UUID
 	Directory events.DirectoryID
-	Clients   *Clients // this site's record of its clients
+	Followers *Tracker // this site's record of its clients
 	// Started is called when a follower reports different [events.HistoryStarts]. It may be nil.
 	Started func()
 }
@@ -430,14 +420,14 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
 	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
-	reply.Twice, err = r.Clients.trackDuplicates(ctx, r.Bus, &f)
+	reply.Twice, err = r.Followers.trackDuplicates(ctx, r.Bus, &f)
 	if err != nil || reply.Twice && f.State != events.ClientConnected {
 		return reply, err // one duplicate leaves, but the other still needs the journal
 	}
 	if request.Over == 0 {
 		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
 		if err == nil && f.Starts != known.starts && r.Started != nil {
-			r.Clients.positions.Record(sequence, f) // the fold may not have it yet
+			r.Followers.Positions.Record(sequence, f) // the fold may not have it yet
 			r.Started()
 		}
 		return reply, err

@@ -1,4 +1,4 @@
-package host_test
+package followers_test
 
 import (
 	"regexp"
@@ -52,7 +52,7 @@ func TestRefusalOfARevisionFirstOffersToLook(t *testing.T) {
 		if err := clients.Register(t.Context(), at.Bus, f); err != nil {
 			t.Fatal(err)
 		}
-		d := host.NewDirectory(&host.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Clients: clients},
+		d := host.NewDirectory(&host.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: clients},
 			&events.AcquireRequested{Assignment: events.Assignment{Directory: f.Directory}, Pool: "vms", Path: "/db"})
 		err := d.RequireRevision(events.RevisionSchedules, "schedules")
 		if err == nil {

@@ -1,4 +1,4 @@
-package host_test
+package followers_test
 
 import (
 	"context"
@@ -7,14 +7,14 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 )
 
 // foldClients starts a site with a fold of its clients, and returns what a client reports there.
-func foldClients(t *testing.T) (at *sitetest.Site, clients *host.Clients, report events.PositionCommitted, stopFold func()) {
+func foldClients(t *testing.T) (at *sitetest.Site, clients *followers.Tracker, report events.PositionCommitted, stopFold func()) {
 	t.Helper()
 	at = sitetest.Start(t, "east")
-	clients = host.NewClients(at.Node)
+	clients = followers.NewTracker(at.Node)
 	stopFold = sitetest.Run(t, func(ctx context.Context) error {
 		if err := clients.Follow(ctx, at.Bus); !errors.Is(err, context.Canceled) {
 			return err
