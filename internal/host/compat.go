@@ -1,18 +1,10 @@
 package host
 
 import (
-	"cmp"
-	"context"
 	"slices"
-	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
-	"tidemark/internal/proto/api"
-	"tidemark/internal/store"
 )
-
-// This file supports followers of earlier releases.
 
 // hasLegacyFollower reports whether a follower of release 0.1.0, which has no feed, depends on the head subject.
 func (h *Heads) hasLegacyFollower() bool {
@@ -25,80 +17,4 @@ func (h *Heads) hasLegacyFollower() bool {
 		}
 		return c.State != events.ClientRemoved && !h.service.Followers.Awaited(c) && !h.journal.Feeds(c.Client)
 	})
-}
-
-// errTooOldFor refuses a bad block to a follower up to release 0.2.0, which has no checksums. Such a follower shows the
-// text and tries again. With [fault.NotFound] it would skip the object, and with [fault.Corrupt] drop its copy.
-func (s SyncSource) errTooOldFor(bad store.DamagedRange) error {
-	others := slices.Concat(bad.Snapshots, bad.Clones)
-	if bad.RestorePoints > 0 {
-		others = append(others, "the history")
-	}
-	if bad.Trash {
-		others = append(others, "the trash")
-	}
-	cure := "it is overwritten"
-	if len(others) > 0 {
-		cure += " and no longer in " + strings.Join(others, ", ")
-	}
-	return fault.New(fault.NotReady, "image %s has a bad block at %d at site %s, which this version of Tidemark would take for good: "+
-		"copying goes on once the block is repaired, or %s, or this site is updated", s.Name.Join(cmp.Or(bad.Image, "(removed)")), bad.Offset, s.Site, cure)
-}
-
-// VerifyObjectsReply lists one view's objects in ascending order. Next is the start of the next page, or zero if the
-// list is complete.
-type VerifyObjectsReply struct {
-	Objects []VerifiedObject `json:"objects"`
-	Next    uint64           `json:"next"`
-}
-
-// objects serves [api.VerifyObjects]. Releases up to 0.2.0 name one image in place of a list of views.
-func (v verifier) objects(ctx context.Context, r VerifyDigestsRequest) (any, error) {
-	if r.Image != 0 {
-		return v.objectsV020(ctx, r.VerifyObjectsRequest)
-	}
-	return v.digests(ctx, r)
-}
-
-func (v verifier) objectsV020(ctx context.Context, r api.VerifyObjectsRequest) (VerifyObjectsReply, error) {
-	reply := VerifyObjectsReply{Objects: []VerifiedObject{}}
-	release, err := v.admit(ctx, r.Site)
-	if err != nil {
-		return reply, err
-	}
-	defer release()
-	view := store.View{Image: r.Image, Snapshot: r.Snapshot}
-	if err := v.checkQuarantine(r.Image); err != nil {
-		return reply, err
-	}
-	for from, read := r.From, uint64(0); ; {
-		index, ok, err := v.source.Store.Reader().NextObject(view, from)
-		switch {
-		case err != nil:
-			return reply, codeNotFound(err)
-		case !ok:
-			return reply, nil
-		case len(reply.Objects) == digestedMax || read >= digestedBytesMax || ctx.Err() != nil:
-			reply.Next = index
-			return reply, v.interrupted(ctx)
-		}
-		object, err := v.digestV020(view, index)
-		if err != nil {
-			return reply, err
-		}
-		read += object.Read
-		reply.Objects = append(reply.Objects, VerifiedObject{VerifyCursor{Index: index}, object.Brief()})
-		from = index + 1
-	}
-}
-
-// digestV020 returns the digests of an object, or an error if it has a bad block. The follower would take that for a
-// difference in its own copy.
-func (v verifier) digestV020(view store.View, index uint64) (store.ObjectDigest, error) {
-	object, err := v.source.Store.NewDigester().Digest(view, index)
-	if bad := object.Bad.Count(); bad > 0 {
-		err = fault.New(fault.Internal, "site %s cannot read object %d of %v: %d of its blocks are bad", v.source.Site, index, view, bad)
-	}
-	object.Good, object.Unproven, object.Bad = nil, nil, nil
-	return object, codeNotFound(err)
 }

@@ -210,16 +210,6 @@ func (c *Copy) Catalog() Catalog {
 	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Store: c.Store, Repairs: c.Repairs, Conflicts: c.Conflicts}
 }
 
-// Source returns the [SyncSource] that serves the copy's followers. complete becomes [SyncSource.Complete].
-func (c *Copy) Source(complete func() bool) SyncSource {
-	s := c.Dir.Service
-	return SyncSource{
-		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
-		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		OnCopied: c.History.followerCopied, Memory: s.Memory,
-	}
-}
-
 // Reports returns the receiver of the followers' position reports.
 func (c *Copy) Reports() followers.Reports {
 	s := c.Dir.Service

@@ -165,8 +165,8 @@ func (hm *HistoryManager) Run(ctx context.Context, record Record) error {
 	return nil
 }
 
-// followerCopied records that a follower has finished its first sync.
-func (hm *HistoryManager) followerCopied() {
+// FollowerCopied records that a follower has finished its first sync.
+func (hm *HistoryManager) FollowerCopied() {
 	hm.copied.Store(uint64(hm.copy.Applier.Marks().Logged.Position))
 	hm.started.Notify()
 }

@@ -18,12 +18,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-const (
-	// tagsPerPage bounds the tags of one reply. Each takes less than 1 KiB.
-	tagsPerPage = 256
-	// tagPagesMax bounds how many pages of another site's tags are requested.
-	tagPagesMax = 64
-)
+// tagPagesMax bounds how many pages of another site's tags are requested.
+const tagPagesMax = 64
 
 // HistoryOf returns the history of a store.
 func HistoryOf(st *store.Store) lineage.History {
@@ -38,11 +34,6 @@ func TipOf(st *store.Store) *api.Tip {
 		return nil
 	}
 	return &api.Tip{History: id, Claim: tags[len(tags)-1], End: end}
-}
-
-// containsTip reports whether a history is known to contain the end of another.
-func containsTip(h lineage.History, tip api.Tip) bool {
-	return h.Covers(lineage.History{ID: tip.History, Tags: []events.TagClaimed{tip.Claim}, End: tip.End})
 }
 
 // RemoteCopy is a directory's copy at another site.

@@ -170,7 +170,7 @@ func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, fo
 	if err != nil {
 		return nil, 0, err
 	}
-	if cured, _ := tryRepair(ctx, hm.copy.Catalog(), repairWait, fork.Spoilers()...); cured {
+	if cured, _ := hm.copy.Catalog().TryRepair(ctx, RepairWait, fork.Spoilers()...); cured {
 		if err = fork.Discard(); err == nil {
 			fork, err = hm.replay(ctx, path, position, folder, id, onProgress)
 		}

@@ -6,11 +6,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -51,7 +49,7 @@ func (s Service) copiesOf(id events.DirectoryID, name events.DirectoryName) repa
 func (d *Directory) otherCopies() repair.Copies {
 	s := d.Service
 	others := s.copiesOf(d.ID, d.Name)
-	if d.isStandby() {
+	if d.IsStandby() {
 		others.Owner = func() string { return s.OwnerOf(d.ID) }
 	}
 	if from := d.clonedFrom; from != nil {
@@ -65,27 +63,8 @@ func (d *Directory) otherCopies() repair.Copies {
 	return others
 }
 
-func (d *Directory) isStandby() bool { return d.seat.Node != "" }
-
-// ComparisonHandlers returns the handlers with which every copy, also a standby, serves the repairs and comparisons of
-// the others. complete is as in [SyncSource].
-func (c *Copy) ComparisonHandlers(complete func() bool) []rpc.Handler {
-	d, s := c.Dir, c.Dir.Service
-	handlers := repair.Handlers(c.Store.Integrity(), c.Repairs.Others, func(site string) error {
-		if d.isStandby() && site != s.Node.Site.UUID {
-			return fault.New(fault.Denied, "a standby serves only its own site: ask the host of %s", d.Name)
-		}
-		if err := s.Admit(d.Name.Pool, site); err != nil || complete() {
-			return err
-		}
-		return fault.New(fault.NotReady, "its copy is not complete yet")
-	})
-	if d.isStandby() { // an owner serves this to its followers anyway
-		source := SyncSource{Catalog: c.Catalog(), Followers: Admission{Service: s}}
-		handlers = append(handlers, rpc.On(api.HostSubject(d.ID, api.HistoryRead), source.history))
-	}
-	return handlers
-}
+// IsStandby reports whether the node has a standby's seat.
+func (d *Directory) IsStandby() bool { return d.seat.Node != "" }
 
 // BadBlocks describes the damaged blocks and the repairs of the node's copy. open is nil while no copy is open.
 func (d *Directory) BadBlocks(open *Copy) (b api.BadBlocks) {

@@ -7,13 +7,13 @@ import (
 	"tidemark/internal/store"
 )
 
-// repairWait bounds the wait for a repair by work that can also carry bad blocks along. It is well below the time that
+// RepairWait bounds the wait for a repair by work that can also carry bad blocks along. It is well below the time that
 // a follower waits for an object.
-const repairWait = 5 * time.Second
+const RepairWait = 5 * time.Second
 
-// tryRepair records as damage those suspect blocks that are bad and that something shows, and waits at most limit for
+// TryRepair records as damage those suspect blocks that are bad and that something shows, and waits at most limit for
 // their repair. cured is false if none of them has changed, so that there is no point in reading them again.
-func tryRepair(ctx context.Context, c Catalog, limit time.Duration, suspects ...store.Damage) (cured bool, err error) {
+func (c Catalog) TryRepair(ctx context.Context, limit time.Duration, suspects ...store.Damage) (cured bool, err error) {
 	var damage []store.Damage
 	var suspected, left uint64
 	for _, s := range suspects {

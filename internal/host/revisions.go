@@ -29,9 +29,9 @@ func (d *Directory) RequireRevision(revision events.Revision, what string) error
 		oldest.Client, what, hints.Command("journal", "status", name), giveUp)
 }
 
-// usesJobEntries reports whether the store has an open job, a restore point or a history limit. Entries of
+// UsesJobEntries reports whether the store has an open job, a restore point or a history limit. Entries of
 // [events.RevisionJobs] are then appended to the journal without a further command.
-func usesJobEntries(st *store.Store) bool {
+func UsesJobEntries(st *store.Store) bool {
 	keep, points, _ := st.RestorePoints().Points()
 	_, working := st.Jobs().Find(store.Job.Open)
 	return working || len(points) > 0 || keep.Keep > 0
@@ -45,7 +45,7 @@ func AppliedRevision(st *store.Store) events.Revision {
 	if slices.ContainsFunc(st.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared
 	}
-	if jobs, _ := st.Jobs().All(); len(jobs) > 0 || usesJobEntries(st) {
+	if jobs, _ := st.Jobs().All(); len(jobs) > 0 || UsesJobEntries(st) {
 		return events.RevisionJobs
 	}
 	return 0

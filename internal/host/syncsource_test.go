@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -120,27 +121,27 @@ func TestSyncSource(t *testing.T) {
 	own, content := filled(t)
 	site := sitetest.Start(t, "east")
 	known := &admitted{marks: map[string]events.Mark{}, gone: map[string]bool{}}
-	serve(t, site, host.SyncSource{
+	serve(t, site, source.Server{
 		Catalog: own, Site: "uuid", Stream: "JOURNAL_x", Complete: func() bool { return true }, Followers: known,
 		Compaction: host.NewCompaction(own.Store.Compactor(), func() bool { return true }),
 	}.Handlers())
 
 	mark := events.Mark{Position: events.At(0x1001, 3), Chain: 5}
-	begin, err := ask[host.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "west.n", Mark: mark})
+	begin, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "west.n", Mark: mark})
 	if err != nil || begin.Site != "uuid" || begin.Stream != "JOURNAL_x" || known.marks["west.n"] != mark ||
 		begin.Hold != 0 {
 		t.Errorf("begin: %+v, %v, registered %v", begin, err, known.marks)
 	}
-	if _, err := ask[host.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "evil.n"}); fault.CodeOf(err) != fault.Denied {
+	if _, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "evil.n"}); fault.CodeOf(err) != fault.Denied {
 		t.Errorf("refused client: %v", err)
 	}
 	for _, client := range []string{"", "a/b", "*", ".."} {
-		if _, err := ask[host.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: client}); fault.CodeOf(err) != fault.Usage {
+		if _, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: client}); fault.CodeOf(err) != fault.Usage {
 			t.Errorf("client %q: %v", client, err)
 		}
 	}
 	checkDisconnected(t, site, known)
-	begin, err = ask[host.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "west.n", Copying: true})
+	begin, err = ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "west.n", Copying: true})
 	if err != nil || begin.Hold == 0 {
 		t.Fatalf("begin to copy: %+v, %v", begin, err)
 	}
@@ -196,15 +197,15 @@ func checkDisconnected(t *testing.T, site *sitetest.Site, known *admitted) {
 		t.Errorf("disconnected: %+v, %v", reply, err)
 	}
 	request := api.SyncBeginRequest{Client: "west.n", Mark: events.Mark{Position: events.At(0x1001, 3), Chain: 5}}
-	if begin, err := ask[host.SyncBeginReply](t, site, api.SyncBegin, request); err != nil || !begin.Disconnected || len(known.marks) > 0 {
+	if begin, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, request); err != nil || !begin.Disconnected || len(known.marks) > 0 {
 		t.Errorf("a disconnected client was let in: %+v, %v", begin, err)
 	}
 	request.Mark = events.Mark{}
-	if begin, err := ask[host.SyncBeginReply](t, site, api.SyncBegin, request); err != nil || begin.Disconnected || len(known.marks) != 1 {
+	if begin, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, request); err != nil || begin.Disconnected || len(known.marks) != 1 {
 		t.Errorf("an empty client was not let in: %+v, %v", begin, err)
 	}
 	request.Site, check.Site = "stranger", "stranger"
-	if _, err := ask[host.SyncBeginReply](t, site, api.SyncBegin, request); fault.CodeOf(err) != fault.Denied {
+	if _, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, request); fault.CodeOf(err) != fault.Denied {
 		t.Errorf("a stranger begins: %v", err)
 	}
 	if _, err := ask[api.SyncCheckReply](t, site, api.SyncCheck, check); fault.CodeOf(err) != fault.Denied {

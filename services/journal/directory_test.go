@@ -21,7 +21,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -212,7 +212,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	sitetest.Eventually(t, "a follower is answered", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := rpc.Call[host.SyncBeginReply](ctx, at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin), request)
+		_, err := rpc.Call[source.SyncBeginReply](ctx, at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin), request)
 		return err == nil
 	})
 	sitetest.Eventually(t, "a tag finds no room", func() bool {

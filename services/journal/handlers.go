@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/services/journal/internal/ops"
@@ -36,7 +37,7 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	handlers = append(handlers, od.clientHandlers()...)
 	handlers = append(handlers, od.historyHandlers(c)...)
 	handlers = append(handlers, od.scheduleHandlers()...)
-	handlers = append(handlers, host.RefuseVerify(od.Dir.ID, od.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), od.listSessions))
+	handlers = append(handlers, source.RefuseVerify(od.Dir.ID, od.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), od.listSessions))
 	return append(handlers, od.journalHandlers()...)
 }
 
@@ -154,10 +155,10 @@ func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 
 // sourceHandlers returns the handlers through which followers copy and follow the directory.
 func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
-	source := od.Source(func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
-	source.OnContact = od.roster.recordContact
+	server := source.New(od.Copy, func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
+	server.OnContact, server.OnCopied = od.roster.recordContact, od.History.FollowerCopied
 	confirm := rpc.On(api.HostSubject(od.Dir.ID, api.SyncConfirm), od.syncMirror.Confirm)
-	return slices.Concat(source.Handlers(), od.ComparisonHandlers(source.Complete), od.Reports().Handlers(), []rpc.Handler{confirm})
+	return slices.Concat(server.Handlers(), source.ComparisonHandlers(od.Copy, server.Complete), od.Reports().Handlers(), []rpc.Handler{confirm})
 }
 
 // flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,

@@ -9,7 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -93,16 +93,16 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 }
 
 // anyPeer admits every site.
-type anyPeer struct{ host.Followers }
+type anyPeer struct{ source.Followers }
 
 func (anyPeer) Admit(string, string) error { return nil }
 
 func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 	r := newJobRig(t)
 	r.family()
-	source := r.d.opened.Source(func() bool { return true })
-	source.ID, source.Followers = "ffffffffffffffff", anyPeer{source.Followers}
-	stop, err := r.d.dir.Serve(t.Context(), source.Handlers()...)
+	server := source.New(r.d.opened.Copy, func() bool { return true })
+	server.ID, server.Followers = "ffffffffffffffff", anyPeer{server.Followers}
+	stop, err := r.d.dir.Serve(t.Context(), server.Handlers()...)
 	wantNil(t, err)
 	defer stop()
 	demand := func(when string, reads events.Revision, refused bool) {
@@ -110,7 +110,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 		defer cancel()
 		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
-		_, err := rpc.CallAsFollower[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HostSubject(source.ID, api.SyncBegin), reads, asking)
+		_, err := rpc.CallAsFollower[source.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HostSubject(server.ID, api.SyncBegin), reads, asking)
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
 			t.Errorf("%s, revision %d: %v", when, reads, err)
 		}

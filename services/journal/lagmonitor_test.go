@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -57,7 +57,7 @@ func client(d *directory, name, site string, mark events.Mark) events.PositionCo
 
 func register(t *testing.T, s *Service, d *directory, name string, mark events.Mark) {
 	t.Helper()
-	at := host.Admission{Service: s.shared, Applier: d.opened.Applier}
+	at := source.Admission{Service: s.shared, Applier: d.opened.Applier}
 	if err := at.Register(t.Context(), client(d, name, s.deps.Node.Site.UUID, mark)); err != nil {
 		t.Fatal(err)
 	}
@@ -555,7 +555,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 		}
 	}
 	want("west.n1")
-	gate := host.Admission{Service: s.shared, Applier: d.opened.Applier}
+	gate := source.Admission{Service: s.shared, Applier: d.opened.Applier}
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n2", "west-uuid", mark)))
 	want("west.n2")
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n3", "west-uuid", mark))) // both follow
@@ -578,7 +578,7 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	if left := s.clients.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)
 	}
-	begun, err := rpc.Call[host.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin),
+	begun, err := rpc.Call[source.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin),
 		api.SyncBeginRequest{Client: "west.n1", Site: "west-uuid", Mark: mark})
 	wantNil(t, err)
 	if begun.Disconnected {

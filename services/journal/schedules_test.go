@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -342,13 +343,13 @@ func TestOlderCopyGetsNoEntryOfASchedule(t *testing.T) {
 	})
 	r.overdue("")
 
-	source := r.d.opened.Source(func() bool { return true })
-	source.ID, source.Followers = "ffffffffffffffff", anyPeer{source.Followers}
-	stop, err := r.d.dir.Serve(t.Context(), source.Handlers()...)
+	server := source.New(r.d.opened.Copy, func() bool { return true })
+	server.ID, server.Followers = "ffffffffffffffff", anyPeer{server.Followers}
+	stop, err := r.d.dir.Serve(t.Context(), server.Handlers()...)
 	wantNil(t, err)
 	defer stop()
 	begin := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}}
-	_, err = rpc.CallAsFollower[host.SyncBeginReply](t.Context(), r.at.Bus.Conn(), api.HostSubject(source.ID, api.SyncBegin), events.RevisionShared, begin)
+	_, err = rpc.CallAsFollower[source.SyncBeginReply](t.Context(), r.at.Bus.Conn(), api.HostSubject(server.ID, api.SyncBegin), events.RevisionShared, begin)
 	if err == nil || !strings.Contains(err.Error(), "has a schedule") {
 		t.Errorf("a follower of release 0.2.0: %v", err)
 	}

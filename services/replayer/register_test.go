@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer/internal/mirror"
@@ -34,7 +35,7 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 		"north.same": {right, true}, "north.life": {otherDirectory, false}, "north.tag": {otherTag, false},
 		"north.chain": {otherChain, false}, "north.ahead": {ahead, false},
 	} {
-		reply := must[host.SyncBeginReply](east, api.SyncBegin, api.SyncBeginRequest{
+		reply := must[source.SyncBeginReply](east, api.SyncBegin, api.SyncBeginRequest{
 			Client: client, Site: west.at.Node.Site.UUID, Mark: right.End, Tip: &c.tip,
 		})
 		known := func() bool {

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/host/followers"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -54,7 +55,7 @@ type stored struct {
 // forbid tells followers that they may not follow; nil that they may.
 func (s *script) forbid(err error) { s.admit.Store(&err) }
 
-// Admit implements [host.Followers].
+// Admit implements [source.Followers].
 func (s *script) Admit(string, string) error {
 	s.admitted.Add(1)
 	if once := s.admitOnce.Swap(nil); once != nil {
@@ -63,12 +64,12 @@ func (s *script) Admit(string, string) error {
 	return *s.admit.Load()
 }
 
-// Disconnected implements [host.Followers].
+// Disconnected implements [source.Followers].
 func (s *script) Disconnected(_ events.DirectoryID, client string) bool {
 	return s.disconnected.Load() && client == "west.node"
 }
 
-// Register implements [host.Followers].
+// Register implements [source.Followers].
 func (s *script) Register(ctx context.Context, f events.PositionCommitted) error {
 	s.disconnected.Store(false)
 	f.Role, f.State, f.Registered = events.Slave, events.ClientConnected, true
@@ -296,8 +297,8 @@ func (s *script) want(name string) []byte {
 
 // handlers answer a first sync as an owner does.
 func (s *script) handlers() []rpc.Handler {
-	source := func() host.SyncSource {
-		return host.SyncSource{
+	server := func() source.Server {
+		return source.Server{
 			Catalog: host.Catalog{ID: eastID, Store: s.replica}, Site: "east", Stream: s.stream().Name,
 			Complete: func() bool { return true }, Followers: s,
 			Compaction: s.compaction,
@@ -308,5 +309,5 @@ func (s *script) handlers() []rpc.Handler {
 		return api.Status{Position: at, Applied: at}, nil
 	})
 	reports := followers.Reports{Bus: s.at.Bus, Site: s.at.Node.Site.UUID, Directory: eastID, Followers: followers.NewTracker(s.at.Node)}
-	return append(append(source().Handlers(), reports.Handlers()...), status)
+	return append(append(server().Handlers(), reports.Handlers()...), status)
 }

@@ -11,7 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -227,7 +227,7 @@ func TestVerifyRequestsOfEarlierReleasesMeetABadBlock(t *testing.T) {
 	withTwoBlocks(east, west)
 	object := api.VerifyObjectRequest{Site: west.at.Node.Site.UUID, Image: 1}
 	list := api.VerifyObjectsRequest{Site: object.Site, Image: 1}
-	if page := must[host.VerifyObjectsReply](east, api.VerifyObjects, list); len(page.Objects) != 1 || page.Next != 0 {
+	if page := must[source.VerifyObjectsReply](east, api.VerifyObjects, list); len(page.Objects) != 1 || page.Next != 0 {
 		t.Errorf("%+v", page)
 	}
 	east.flip([]byte("first"))
@@ -251,7 +251,7 @@ func TestSourceTakesNoOtherBytesFromAPeer(t *testing.T) {
 	t.Parallel()
 	east, west := newOneWayPair(t)
 	withTwoBlocks(east, west)
-	request := host.VerifyRepairRequest{Site: west.at.Node.Site.UUID, Offer: west.offerOf(0, blockOf("forged"), store.BlockGood)}
+	request := source.VerifyRepairRequest{Site: west.at.Node.Site.UUID, Offer: west.offerOf(0, blockOf("forged"), store.BlockGood)}
 	for _, prepare := range []func(){func() {}, func() { east.flip([]byte("first")) }} {
 		prepare()
 		before := east.firstStored()
@@ -263,7 +263,7 @@ func TestSourceTakesNoOtherBytesFromAPeer(t *testing.T) {
 	if _, err := ask[api.Nothing](east, api.VerifyRepair, request); err == nil {
 		t.Error("an offer that contradicts itself is accepted")
 	}
-	stranger := host.VerifyRepairRequest{Site: "stranger", Offer: west.offerOf(0, blockOf("first"), store.BlockGood)}
+	stranger := source.VerifyRepairRequest{Site: "stranger", Offer: west.offerOf(0, blockOf("first"), store.BlockGood)}
 	if _, err := ask[api.Nothing](east, api.VerifyRepair, stranger); err == nil || bytes.Equal(east.firstStored(), blockOf("first")) {
 		t.Errorf("from a site that is no peer: %v", err)
 	}

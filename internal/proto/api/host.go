@@ -50,7 +50,7 @@ const (
 
 	DirectoryStatus = "status"       // Nothing -> Status
 	SessionList     = "session.list" // Nothing -> []Session; only a primary answers
-	SyncBegin       = "sync.begin"   // SyncBeginRequest -> host.SyncBeginReply
+	SyncBegin       = "sync.begin"   // SyncBeginRequest -> source.SyncBeginReply
 	SyncCheck       = "sync.check"   // SyncCheckRequest -> SyncCheckReply
 	SyncObjects     = "sync.objects" // SyncObjectsRequest -> SyncObjectsReply
 	// SyncStart and SyncObject are answered in binary, in several messages.

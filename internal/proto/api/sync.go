@@ -141,9 +141,9 @@ const (
 	// primary.
 	MirrorVerify = "mirror.verify" // VerifyRequest -> Verified
 
-	VerifyObjects = "verify.objects" // host.VerifyDigestsRequest -> host.VerifyDigestsReply
+	VerifyObjects = "verify.objects" // source.VerifyDigestsRequest -> source.VerifyDigestsReply
 	VerifyObject  = "verify.object"  // VerifyDigestRequest -> store.ObjectDigest
-	VerifyRepair  = "verify.repair"  // host.VerifyRepairRequest -> Nothing
+	VerifyRepair  = "verify.repair"  // source.VerifyRepairRequest -> Nothing
 	// VerifyOutline and VerifyContent are answered like SyncStart and SyncObject.
 	VerifyOutline = "verify.outline" // VerifyOutlineRequest
 	VerifyContent = "verify.content" // VerifyContentRequest

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -25,7 +26,7 @@ func TestEarlierReleaseVotes(t *testing.T) {
 	unprove(r.copies...)
 	a.rot(5, 9)
 	site := sitetest.Start(t, "east")
-	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, host.SyncSource{
+	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, source.Server{
 		Catalog: host.Catalog{ID: directory, Store: old.Store}, Complete: func() bool { return true }, Followers: allFollowers{},
 	}.Handlers()...)
 	r.must(err)

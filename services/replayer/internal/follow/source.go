@@ -13,7 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
@@ -49,7 +49,7 @@ type Source struct {
 	Ended       context.Context //nolint:containedctx // ends when it is left, or the link ends
 	Leave       func()          // releases the link; idempotent
 
-	Registration   host.SyncBeginReply // its reply to the registration
+	Registration   source.SyncBeginReply // its reply to the registration
 	Journal        *bus.Log
 	resumeAt       location  // where to resume in the previously followed journal; zero if unknown
 	journalCreated time.Time // creation time of the journal that is fed; zero before the first feed
@@ -107,7 +107,7 @@ func (s *Source) SetPrimary() { s.isPrimary.Store(true) }
 func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) error {
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	reply, err := Call[host.SyncBeginReply](ctx, s, api.SyncBegin,
+	reply, err := Call[source.SyncBeginReply](ctx, s, api.SyncBegin,
 		api.SyncBeginRequest{Client: s.Client, Site: s.ClientSite, Mark: committed, Copying: copying})
 	if s.SetRegistration(reply); err != nil {
 		return err
@@ -119,7 +119,7 @@ func (s *Source) Register(ctx context.Context, committed events.Mark, copying bo
 }
 
 // SetRegistration records the source's reply to a registration.
-func (s *Source) SetRegistration(reply host.SyncBeginReply) {
+func (s *Source) SetRegistration(reply source.SyncBeginReply) {
 	s.Registration = reply
 	s.HasChecksums.Store(reply.States)
 }
@@ -301,7 +301,7 @@ func (s *Source) fetchObject(ctx context.Context, id objectID, have store.Object
 		Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes(), States: s.Registration.States,
 	}
 	if len(have.Data) > 0 {
-		request.Have, request.Digests = host.EncodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
+		request.Have, request.Digests = source.EncodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
 	}
 	return s.fetch(ctx, api.SyncObject, request, id, store.ObjectSizeMax, onPart)
 }
@@ -356,7 +356,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 			return object, fault.New(fault.Corrupt, "the source sent part %d of object %d of layer %d instead", part.Part, part.Index, part.Layer)
 		}
 		if next == 0 {
-			object = host.ObjectOf(part)
+			object = source.ObjectOf(part)
 		}
 		object.Data = append(object.Data, part.Data...)
 		if len(object.Data) > bytesMax {

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -47,7 +48,7 @@ func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) erro
 // resumeReply is the reply of a source to a repeated registration.
 type resumeReply struct {
 	directory events.DirectoryID // its ID at the source
-	begin     host.SyncBeginReply
+	begin     source.SyncBeginReply
 }
 
 // resume registers at the previous source on condition that its history includes this copy's end, which the source
@@ -63,7 +64,7 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 		return nil
 	}
 	s.departures.cancel(s.Dir.ID, src.SiteID)
-	begin, err := follow.Call[host.SyncBeginReply](ctx, src.OnSameLink(last.Directory), api.SyncBegin, api.SyncBeginRequest{
+	begin, err := follow.Call[source.SyncBeginReply](ctx, src.OnSameLink(last.Directory), api.SyncBegin, api.SyncBeginRequest{
 		Client: src.Client, Site: src.ClientSite, Mark: own.Applier.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {

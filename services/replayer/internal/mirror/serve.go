@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/job"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
@@ -25,14 +26,14 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	images := own.Catalog()
 	images.ReadOnly = true
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition}
-	source := own.Source(own.Consistent)
-	source.FullDisk = f.Status.FullDisk
+	server := source.New(own.Copy, own.Consistent)
+	server.FullDisk, server.OnCopied = f.Status.FullDisk, own.History.FollowerCopied
 	verifyHandler := rpc.OnLong(api.HostSubject(f.Dir.ID, api.MirrorVerify),
 		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
 			return f.Verifier.Verify(ctx, own, r, progress)
 		})
 	queries := rpc.Amended(images.Handlers(), api.HostSubject(f.Dir.ID, api.JournalStatus), f.addSilence(own, time.Now()))
-	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), source.Handlers(), own.ComparisonHandlers(own.Consistent),
+	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
 		own.Reports().Handlers(), f.Dir.BackupHandlers(), f.Dir.ReplicaScheduleHandlers(), []rpc.Handler{verifyHandler, own.ScrubHandler(false)})
 }

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
@@ -288,7 +289,7 @@ func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Ma
 
 // serve follows the journal, and compacts, repairs and purges the files, until ctx ends or a task fails.
 func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
-	stop, err := sb.Dir.Serve(ctx, own.ComparisonHandlers(own.Consistent)...)
+	stop, err := sb.Dir.Serve(ctx, source.ComparisonHandlers(own.Copy, own.Consistent)...)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUnavailable, err)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -53,9 +53,9 @@ func (v *verification) listImageV020(ctx context.Context, i int, from uint64, in
 			from++
 		}
 	}
-	var page host.VerifyObjectsReply
+	var page source.VerifyObjectsReply
 	_, err = v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-		page, err = callVerify[host.VerifyObjectsReply](ctx, src, api.VerifyObjects, api.VerifyObjectsRequest{Site: v.site(), Image: image.Image, From: from})
+		page, err = callVerify[source.VerifyObjectsReply](ctx, src, api.VerifyObjects, api.VerifyObjectsRequest{Site: v.site(), Image: image.Image, From: from})
 		return 0, err
 	})
 	switch {

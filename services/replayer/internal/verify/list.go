@@ -11,7 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -90,12 +90,12 @@ type listFunc func(ctx context.Context, into rows) (complete uint64, err error)
 
 // list returns the function that lists the source's objects.
 func (v *verification) list() listFunc {
-	request := host.VerifyDigestsRequest{Run: v.name, Views: v.storeViews()}
+	request := source.VerifyDigestsRequest{Run: v.name, Views: v.storeViews()}
 	request.Site = v.site()
 	return func(ctx context.Context, into rows) (uint64, error) {
-		var page host.VerifyDigestsReply
+		var page source.VerifyDigestsReply
 		_, err := v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			page, err = callVerify[host.VerifyDigestsReply](ctx, src, api.VerifyObjects, request)
+			page, err = callVerify[source.VerifyDigestsReply](ctx, src, api.VerifyObjects, request)
 			return 0, err
 		})
 		if err != nil {

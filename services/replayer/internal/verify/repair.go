@@ -8,7 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/host"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -139,7 +139,7 @@ func (c *comparison) write(ctx context.Context, here store.ReferencedLayer, fetc
 		cancel(cmp.Or(err, store.ErrChanged))
 	}()
 	repaired, err := take(ctx)
-	c.own.Repairs.Record(host.RepairedBy(here, fetched, repaired, "site "+c.sourceSite))
+	c.own.Repairs.Record(source.RepairedBy(here, fetched, repaired, "site "+c.sourceSite))
 	if errors.Is(err, context.Canceled) {
 		return context.Cause(ctx)
 	}
@@ -164,7 +164,7 @@ func (c *comparison) recognise(ctx context.Context, here store.ReferencedLayer, 
 	if _, err := integrity.Offer(here.Layer, c.index, blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil { // records the damage
 		return err
 	}
-	trust := store.Trust{Exact: host.AllVersions(c.own.Store), LastResort: true, Unproven: true}
+	trust := store.Trust{Exact: source.AllVersions(c.own.Store), LastResort: true, Unproven: true}
 	return c.write(ctx, here, &fetched, func(ctx context.Context) (store.Repaired, error) { return integrity.Repair(ctx, trust, fetched) })
 }
 
@@ -176,7 +176,7 @@ func (c *comparison) offer(ctx context.Context, here store.ReferencedLayer, bloc
 			return err
 		}
 		_, err = c.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			_, err = callVerify[api.Nothing](ctx, src, api.VerifyRepair, host.VerifyRepairRequest{Site: c.site(), Offer: ours})
+			_, err = callVerify[api.Nothing](ctx, src, api.VerifyRepair, source.VerifyRepairRequest{Site: c.site(), Offer: ours})
 			return 0, err
 		})
 		if err != nil {

@@ -1,4 +1,4 @@
-package host
+package source
 
 import (
 	"context"
@@ -6,13 +6,14 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 )
 
 // A comparison whose source stops gets not_ready, and retries with the copy's next host. One that takes too long gets a
 // timeout.
 func TestAnswerThatIsCutShort(t *testing.T) {
-	v := verifier{source: SyncSource{
-		Catalog:   Catalog{Name: events.DirectoryName{Pool: "vms", Path: "/prod"}},
+	v := verifier{source: Server{
+		Catalog:   host.Catalog{Name: events.DirectoryName{Pool: "vms", Path: "/prod"}},
 		Followers: allowing{}, Complete: func() bool { return true },
 	}} // without a slot, every request waits
 	stopped, stop := context.WithCancel(t.Context())

@@ -1,4 +1,4 @@
-package host
+package source
 
 import (
 	"cmp"
@@ -73,13 +73,13 @@ type VerifyRepairRequest struct {
 
 // verifier serves followers that compare their copies with this one.
 type verifier struct {
-	source SyncSource
+	source Server
 	slots  chan struct{}
 	runs   *verifyRuns
 }
 
 // verifyHandlers returns the handlers of the requests that a follower sends to verify its copy.
-func (s SyncSource) verifyHandlers() []rpc.Handler {
+func (s Server) verifyHandlers() []rpc.Handler {
 	runs := &verifyRuns{store: s.Store, bySite: map[string]verifyRun{}}
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce), runs: runs}
 	return []rpc.Handler{

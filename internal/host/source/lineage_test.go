@@ -1,4 +1,4 @@
-package host
+package source
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -43,7 +44,7 @@ func claims(t *testing.T, r *store.Store, n int, site uint16) lineage.History {
 			t.Fatal(err)
 		}
 	}
-	return HistoryOf(r)
+	return host.HistoryOf(r)
 }
 
 func newCopy(t *testing.T) *store.Store {
@@ -61,8 +62,8 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	theirs := newCopy(t)
-	source := SyncSource{
-		Catalog: Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Store: theirs}, Followers: allowing{"stranger"},
+	source := Server{
+		Catalog: host.Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Store: theirs}, Followers: allowing{"stranger"},
 	}
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.HostSubject(source.ID, api.HistoryRead), source.history))
 	if err != nil {
@@ -77,7 +78,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	h := RemoteCopy{Conn: at.Bus.Conn(), Directory: source.ID, Self: "west"}
+	h := host.RemoteCopy{Conn: at.Bus.Conn(), Directory: source.ID, Self: "west"}
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	for _, c := range []struct {

@@ -1,4 +1,6 @@
-package host
+// Package source serves a copy to the other copies of its directory. Followers register, copy its objects and start
+// their feeds (source.go), and verify their own copies against it (verify.go).
+package source
 
 import (
 	"context"
@@ -13,16 +15,21 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"
+	"tidemark/internal/host"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
 )
 
 const (
 	// tagsSentMax bounds the tags that a follower starts with: enough to compare chains.
 	tagsSentMax = 256
+	// tagsPerPage bounds the tags of one reply. Each takes less than 1 KiB.
+	tagsPerPage = 256
 	// objectsPerPage bounds one page of a list of objects.
 	objectsPerPage = 8192
 	// partBytesMin is the minimum size of an object's parts, except the last. It bounds their number.
@@ -53,11 +60,11 @@ type SyncBeginReply struct {
 	States bool `json:"states,omitempty"`
 }
 
-// SyncSource lets followers copy a directory's objects.
-type SyncSource struct {
+// Server lets followers copy a directory's objects.
+type Server struct {
 	// Memory bounds the objects that all sources of the process send at a time. It may be nil.
 	Memory *memory.Guard
-	Catalog
+	host.Catalog
 	Site     string
 	SiteUUID string // the UUID of Site
 	Stream   string
@@ -65,7 +72,7 @@ type SyncSource struct {
 	// it has replayed what it had applied before.
 	Complete   func() bool
 	Followers  Followers
-	Compaction *Compaction
+	Compaction *host.Compaction
 	// OnContact is called for each client that registers or checks whether it may follow. It may be nil.
 	OnContact func(client string)
 	// OnCopied is called when a follower has copied all layers. It may be nil.
@@ -73,6 +80,16 @@ type SyncSource struct {
 	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
 	FullDisk func() string
 	Feed     *feed.Journal // if nil, followers read the journal directly, as in release 0.1.0
+}
+
+// New returns the server of a copy's followers. complete becomes [Server.Complete].
+func New(c *host.Copy, complete func() bool) Server {
+	s := c.Dir.Service
+	return Server{
+		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
+		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
+		Memory: s.Memory,
+	}
 }
 
 // Followers admits and tracks the followers of a site's directories.
@@ -87,7 +104,7 @@ type Followers interface {
 }
 
 // Handlers returns the handlers of HistoryRead, the sync requests and the verify requests.
-func (s SyncSource) Handlers() []rpc.Handler {
+func (s Server) Handlers() []rpc.Handler {
 	copying := objectSender{source: s, slots: make(chan struct{}, copiesMax)}
 	handlers := []rpc.Handler{
 		rpc.On(api.HostSubject(s.ID, api.SyncBegin), s.begin),
@@ -109,7 +126,7 @@ func (s SyncSource) Handlers() []rpc.Handler {
 	return append(handlers, s.verifyHandlers()...)
 }
 
-func (s SyncSource) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+func (s Server) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 	reply, err := s.Feed.Start(ctx, r, s.Store.Applied())
 	reply.States = true
 	return reply, err
@@ -117,7 +134,7 @@ func (s SyncSource) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply,
 
 // begin serves [api.SyncBegin]: it registers the follower, and pins the layers if the follower will copy them. A
 // foreign tip or a trimmed mark is no error, but is shown in the reply.
-func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {
+func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {
 	if err := events.CheckName(r.Client); err != nil {
 		return SyncBeginReply{}, fault.New(fault.Usage, "client: %w", err)
 	}
@@ -127,7 +144,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if err := s.checkRevision(rpc.Reads(ctx)); err != nil {
 		return SyncBeginReply{}, err
 	}
-	if r.Tip != nil && !containsTip(HistoryOf(s.Store), *r.Tip) {
+	if r.Tip != nil && !containsTip(host.HistoryOf(s.Store), *r.Tip) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream}, nil
 	}
 	if r.Mark != (events.Mark{}) && s.Followers.Disconnected(s.ID, r.Client) {
@@ -162,7 +179,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 
 // start sends the metadata of the source's store. An empty follower then copies the objects of the layers listed there,
 // and replays from the mark given there.
-func (s SyncSource) start(_ context.Context, r api.SyncStartRequest, send func([]byte) error) error {
+func (s Server) start(_ context.Context, r api.SyncStartRequest, send func([]byte) error) error {
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return err
 	}
@@ -178,7 +195,7 @@ func (s SyncSource) start(_ context.Context, r api.SyncStartRequest, send func([
 	return sendParts(api.SyncObjectRequest{PartBytes: r.PartBytes}, store.ObjectCopy{Data: data}, send)
 }
 
-func (s SyncSource) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckReply, error) {
+func (s Server) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckReply, error) {
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.SyncCheckReply{}, err
 	}
@@ -192,7 +209,7 @@ func (s SyncSource) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCh
 	return reply, nil
 }
 
-func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
+func (s Server) objects(_ context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return api.SyncObjectsReply{}, err
 	}
@@ -223,7 +240,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 }
 
 // addFingerprints adds each object's version and bitmap digests to a list of objects.
-func (s SyncSource) addFingerprints(layer store.LayerID, reply *api.SyncObjectsReply) error {
+func (s Server) addFingerprints(layer store.LayerID, reply *api.SyncObjectsReply) error {
 	for _, index := range reply.Objects {
 		o, err := s.Store.Reader().FingerprintObject(layer, index)
 		if err != nil {
@@ -237,7 +254,7 @@ func (s SyncSource) addFingerprints(layer store.LayerID, reply *api.SyncObjectsR
 
 // objectSender sends objects, a bounded number at a time, from reused buffers.
 type objectSender struct {
-	source  SyncSource
+	source  Server
 	slots   chan struct{}
 	buffers sync.Pool
 	// impatientUntil is the time, in Unix nanoseconds, until which bad blocks are sent without waiting for their repair.
@@ -305,13 +322,13 @@ func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []
 	return object, nil
 }
 
-// repair is tryRepair, with no wait while the source is impatient.
+// repair is [host.Catalog.TryRepair], with no wait while the source is impatient.
 func (s *objectSender) repair(ctx context.Context, suspect store.Damage) (cured bool) {
-	limit := repairWait
+	limit := host.RepairWait
 	if time.Now().UnixNano() < s.impatientUntil.Load() {
 		limit = 0
 	}
-	cured, err := tryRepair(ctx, s.source.Catalog, limit, suspect)
+	cured, err := s.source.TryRepair(ctx, limit, suspect)
 	if limit > 0 && errors.Is(err, context.DeadlineExceeded) {
 		s.impatientUntil.Store(time.Now().Add(impatience).UnixNano())
 	}
@@ -374,8 +391,8 @@ func DecodeBitmap(b []byte) []uint64 {
 }
 
 // checkRevision rejects a follower that is too old for the directory's entries, and would treat them as damage.
-func (s SyncSource) checkRevision(reads events.Revision) error {
-	if reads < events.RevisionJobs && usesJobEntries(s.Store) {
+func (s Server) checkRevision(reads events.Revision) error {
+	if reads < events.RevisionJobs && host.UsesJobEntries(s.Store) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
 	}
 	if reads < events.RevisionSchedules && len(s.Store.Schedules().Schedules) > 0 {
@@ -396,7 +413,7 @@ func (s SyncSource) checkRevision(reads events.Revision) error {
 }
 
 // history serves [api.HistoryRead].
-func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.History, error) {
+func (s Server) history(_ context.Context, r api.HistoryRequest) (api.History, error) {
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.History{}, err
 	}
@@ -429,7 +446,7 @@ func tagsSince(tags []events.TagClaimed, known events.Mark) []events.TagClaimed 
 
 // Admission registers the followers of one directory, while its applier is not trimming the journal.
 type Admission struct {
-	*Service
+	*host.Service
 	Applier *applier.Applier
 }
 
@@ -442,4 +459,29 @@ func (a Admission) Register(ctx context.Context, f events.PositionCommitted) err
 		}
 		return a.Service.Register(ctx, f)
 	})
+}
+
+// containsTip reports whether a history is known to contain the end of another.
+func containsTip(h lineage.History, tip api.Tip) bool {
+	return h.Covers(lineage.History{ID: tip.History, Tags: []events.TagClaimed{tip.Claim}, End: tip.End})
+}
+
+// ComparisonHandlers returns the handlers with which every copy, also a standby, serves the repairs and comparisons of
+// the others. complete is as in [Server].
+func ComparisonHandlers(c *host.Copy, complete func() bool) []rpc.Handler {
+	d, s := c.Dir, c.Dir.Service
+	handlers := repair.Handlers(c.Store.Integrity(), c.Repairs.Others, func(site string) error {
+		if d.IsStandby() && site != s.Node.Site.UUID {
+			return fault.New(fault.Denied, "a standby serves only its own site: ask the host of %s", d.Name)
+		}
+		if err := s.Admit(d.Name.Pool, site); err != nil || complete() {
+			return err
+		}
+		return fault.New(fault.NotReady, "its copy is not complete yet")
+	})
+	if d.IsStandby() { // an owner serves this to its followers anyway
+		source := Server{Catalog: c.Catalog(), Followers: Admission{Service: s}}
+		handlers = append(handlers, rpc.On(api.HostSubject(d.ID, api.HistoryRead), source.history))
+	}
+	return handlers
 }
