@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/gateway"
 )
 
@@ -23,8 +24,8 @@ func TestWriteThatTheFrontLogCannotTakeIsAnsweredWhenItIsSafe(t *testing.T) {
 			way := newLink(t, s.address())
 			c, err := gateway.Open(gateway.Config{
 				Data: t.TempDir(), Sites: []gateway.Site{{URL: way.url}}, Writeback: writeback, Log: s.Log,
-				FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-					if full.Load() && op.Kind == vfs.OpWrite {
+				FS: vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+					if full.Load() && op.Kind == vfstest.OpWrite {
 						return syscall.ENOSPC
 					}
 					return nil

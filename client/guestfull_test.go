@@ -7,14 +7,15 @@ import (
 	"testing"
 
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/gateway"
 )
 
 // fillable returns a disk that refuses writes while full is set. Unless it is copy-on-write, the one file that a
 // gateway overwrites in place still takes them.
 func fillable(full *atomic.Bool, copyOnWrite bool) vfs.FS {
-	return vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if full.Load() && op.Kind == vfs.OpWrite && (copyOnWrite || filepath.Base(op.Name) != "spare") {
+	return vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if full.Load() && op.Kind == vfstest.OpWrite && (copyOnWrite || filepath.Base(op.Name) != "spare") {
 			return syscall.ENOSPC
 		}
 		return nil

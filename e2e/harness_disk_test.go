@@ -78,7 +78,7 @@ func (d *logDisk) fsync(name string) error {
 	return err
 }
 
-// gatedFS holds the front logs. They are overwritten in place, so what a cut leaves of them is for a [vfs.Crash] to
+// gatedFS holds the front logs. They are overwritten in place, so what a cut leaves of them is for a [vfstest.Crash] to
 // say, but they too become durable only outside of a cut.
 type gatedFS struct {
 	vfs.FS

@@ -15,6 +15,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	siteid "tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
@@ -34,7 +35,7 @@ type inside struct {
 	log    *os.File
 	nats   *natsd.Server
 	disk   *logDisk
-	crash  *vfs.Crash
+	crash  *vfstest.Crash
 	front  frontlog.Mode
 	folder string // the present data folder
 	stop   func()
@@ -112,7 +113,7 @@ func (in *inside) open(ctx context.Context, log *slog.Logger) siteid.Node {
 	in.must(os.MkdirAll(in.folder, 0o700))
 	store := filepath.Join(in.folder, "nats")
 	in.must(os.MkdirAll(store, 0o700))
-	in.disk, in.crash = newLogDisk(store), vfs.NewCrash(vfs.OS(), nil)
+	in.disk, in.crash = newLogDisk(store), vfstest.NewCrash(vfs.OS(), nil)
 	in.must(in.disk.adopt())
 	var err error
 	in.nats, err = natsd.Start(ctx, natsd.Config{

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 func TestInPieces(t *testing.T) {
@@ -136,7 +137,7 @@ func TestSpreadWriteBack(t *testing.T) {
 // The kernel may report a page that it could not write only once, to the first caller that waits for it.
 func TestAFailedWriteBackIsNotForgotten(t *testing.T) {
 	t.Parallel()
-	r := create1(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWriteback, 2, errInjected)), filepath.Join(memDir(t), "r"))
+	r := create1(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWriteback, 2, errInjected)), filepath.Join(memDir(t), "r"))
 	j := backlog(rand.New(rand.NewPCG(1, 7)), 1)
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // Checksums are stored and compared between copies, so their values must never change.
@@ -88,15 +89,15 @@ func TestChecksumFileMatchesModel(t *testing.T) {
 }
 
 func TestScatteredChecksumsAreWrittenByPage(t *testing.T) {
-	fsys := vfs.NewFaulty(vfs.OS(), func(vfs.Op) error { return nil })
+	fsys := vfstest.NewFaulty(vfs.OS(), func(vfstest.Op) error { return nil })
 	f := openChecksumFile(t, fsys, filepath.Join(memDir(t), "1.sum"))
 	for number := uint64(0); number < 4*checksumsPerPage; number += 3 {
 		if err := f.set(number, []Checksum{1}, writeLater); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := f.sync(); err != nil || fsys.Count(vfs.OpWrite) != 8 { // each page first makes the file grow
-		t.Errorf("4 pages took %d writes: %v", fsys.Count(vfs.OpWrite), err)
+	if err := f.sync(); err != nil || fsys.Count(vfstest.OpWrite) != 8 { // each page first makes the file grow
+		t.Errorf("4 pages took %d writes: %v", fsys.Count(vfstest.OpWrite), err)
 	}
 }
 
@@ -121,8 +122,8 @@ func TestPendingChecksumsAreBounded(t *testing.T) {
 
 func TestUnreadablePageOfChecksums(t *testing.T) {
 	var failReads, failWrites int
-	fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		for kind, left := range map[vfs.OpKind]*int{vfs.OpRead: &failReads, vfs.OpWrite: &failWrites} {
+	fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		for kind, left := range map[vfstest.OpKind]*int{vfstest.OpRead: &failReads, vfstest.OpWrite: &failWrites} {
 			if op.Kind == kind && *left > 0 {
 				*left--
 				return syscall.EIO

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // diskUsed returns how many bytes the layers' data files take on the disk, and how many there are. It demands that no
@@ -288,7 +289,7 @@ func TestCompactionWithoutSpace(t *testing.T) {
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	r = reopen(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWrite, 1, errInjected)), r.dir)
+	r = reopen(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWrite, 1, errInjected)), r.dir)
 	more, err := true, error(nil)
 	for more && err == nil { // the first step has nothing to copy
 		more, err = r.Compactor().Compact(t.Context())
@@ -532,7 +533,7 @@ func TestCancelledCommitGivesBackWhatItLifted(t *testing.T) {
 
 func TestPowerCutAtEveryStepOfAGiveBackLeavesItsCheckpoint(t *testing.T) {
 	c := &crasher{t: t, rng: rand.New(rand.NewPCG(1, 2)), dir: newDir(t), every: 1}
-	c.crash = vfs.NewCrash(vfs.OS(), c.before)
+	c.crash = vfstest.NewCrash(vfs.OS(), c.before)
 	o := largeClone(t, create1(t, c.crash, c.dir))
 	job := o.log(events.JobCreated{Type: events.JobFlatten, Image: 2})
 	o.pull(3)

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // downgrade closes a store after a checkpoint, and leaves it as an earlier release would have, in one of their formats.
@@ -97,7 +98,7 @@ func TestEarlierFormatsOpenWithoutAPassAndAreRefusedByTheirReleases(t *testing.T
 		}
 
 		// The format changes first, so it has changed even if no file can be.
-		readOnly := vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpCreate, 1, errInjected))
+		readOnly := vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpCreate, 1, errInjected))
 		if _, err := Open(readOnly, r.dir); !Unavailable(err) {
 			t.Fatalf("open without a new file: %v", err)
 		}
@@ -105,9 +106,9 @@ func TestEarlierFormatsOpenWithoutAPassAndAreRefusedByTheirReleases(t *testing.T
 			t.Fatalf("format %d has become %d, or other records have changed", format, got)
 		}
 
-		counting := vfs.NewFaulty(vfs.OS(), func(vfs.Op) error { return nil })
+		counting := vfstest.NewFaulty(vfs.OS(), func(vfstest.Op) error { return nil })
 		r = reopen(t, counting, r.dir)
-		if reads := counting.Count(vfs.OpRead); reads > 0 || r.LostChecksums() != nil || r.needsCheckpoint() {
+		if reads := counting.Count(vfstest.OpRead); reads > 0 || r.LostChecksums() != nil || r.needsCheckpoint() {
 			t.Errorf("format %d: opened with %d reads, lost %q, changed %v", format, reads, r.LostChecksums(), r.needsCheckpoint())
 		}
 		r.FinishRecovery()

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 )
 
@@ -23,7 +24,7 @@ type crasher struct {
 	t      *testing.T
 	rng    *rand.Rand
 	dir    string // of the store
-	crash  *vfs.Crash
+	crash  *vfstest.Crash
 	r      *Store
 	images []crashImage
 	every  int
@@ -47,16 +48,16 @@ func inTurn(r *Store) *Store {
 	return r
 }
 
-func (c *crasher) before(op vfs.Op) {
+func (c *crasher) before(op vfstest.Op) {
 	if c.r == nil {
 		return
 	}
-	if nested := c.nested; op.Kind == vfs.OpSync && nested != nil {
+	if nested := c.nested; op.Kind == vfstest.OpSync && nested != nil {
 		c.nested = nil
 		nested()
 	}
 	// A layer in dozens of files is synced as often in each checkpoint: the first one stands for all.
-	synced := op.Kind == vfs.OpSync && filepath.Ext(op.Name) == layerSuffix
+	synced := op.Kind == vfstest.OpSync && filepath.Ext(op.Name) == layerSuffix
 	if c.rng.IntN(c.every) == 0 || synced && c.rng.IntN(4) == 0 {
 		c.take(fmt.Sprintf("%v %d of %s", op.Kind, op.Nth, filepath.Base(op.Name)))
 	}
@@ -230,7 +231,7 @@ func (c *crasher) compact() error {
 
 func TestCrashAnywhere(t *testing.T) {
 	sitetest.Medium(t)
-	crashRounds(t, 30, 3, func(fsys vfs.FS, seed uint64) vfs.FS { return vfs.NewLimited(fsys, largestFile(seed)) })
+	crashRounds(t, 30, 3, func(fsys vfs.FS, seed uint64) vfs.FS { return vfstest.NewLimited(fsys, largestFile(seed)) })
 }
 
 // TestCrashWithFewFiles has hardly any file of a layer open, so that each is synced and closed
@@ -304,7 +305,7 @@ func largestFile(round uint64) int64 {
 func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, from crashImage, on func(vfs.FS) vfs.FS, depth int) (met uint64) {
 	dir := from.dir
 	c := &crasher{t: t, rng: rng, dir: dir, reached: from.reached, decays: from.decays, every: 60 * (4 - depth)}
-	c.crash = vfs.NewCrash(vfs.OS(), c.before)
+	c.crash = vfstest.NewCrash(vfs.OS(), c.before)
 	r, err := Open(on(c.crash), dir)
 	if err != nil {
 		t.Fatal(err)
@@ -410,7 +411,7 @@ var errInjected = errors.New("injected")
 
 // TestFailedIO fails every single operation of a run, one per run.
 func TestFailedIO(t *testing.T) {
-	kinds := []vfs.OpKind{vfs.OpWrite, vfs.OpSync, vfs.OpSyncDir, vfs.OpCreate, vfs.OpPunchHole, vfs.OpZeroRange, vfs.OpWriteback}
+	kinds := []vfstest.OpKind{vfstest.OpWrite, vfstest.OpSync, vfstest.OpSyncDir, vfstest.OpCreate, vfstest.OpPunchHole, vfstest.OpZeroRange, vfstest.OpWriteback}
 	for seed := range sitetest.Rounds(uint64(2)) {
 		for _, kind := range kinds {
 			t.Run(fmt.Sprintf("%s/%d", kind, seed), func(t *testing.T) {
@@ -421,7 +422,7 @@ func TestFailedIO(t *testing.T) {
 	}
 }
 
-func failEach(t *testing.T, kind vfs.OpKind, seed uint64) {
+func failEach(t *testing.T, kind vfstest.OpKind, seed uint64) {
 	for n, step := 1, 1; ; n, step = n+step, step+1 {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		j := newJournal(rng.IntN)
@@ -432,8 +433,8 @@ func failEach(t *testing.T, kind vfs.OpKind, seed uint64) {
 		if err := create1(t, vfs.OS(), dir).Close(); err != nil {
 			t.Fatal(err)
 		}
-		faulty := vfs.NewFaulty(vfs.OS(), vfs.FailNth(kind, n, errInjected))
-		r := reopen(t, vfs.NewLimited(faulty, largestFile(seed)), dir)
+		faulty := vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(kind, n, errInjected))
+		r := reopen(t, vfstest.NewLimited(faulty, largestFile(seed)), dir)
 		c := &crasher{t: t, rng: rng, r: r}
 		err := c.run(j.messages)
 		if err == nil {

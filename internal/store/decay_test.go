@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // decay is some copies that follow an owner while their disks decay. The owner's copy only makes the history and tells
@@ -25,7 +26,7 @@ type decay struct {
 
 type decayingCopy struct {
 	*Store
-	crash *vfs.Crash
+	crash *vfstest.Crash
 	at    int // how many messages it has applied
 
 	cutIn int    // operations until the power is cut; 0: never
@@ -63,7 +64,7 @@ func TestDecayingCopiesRepairEachOther(t *testing.T) {
 
 func (d *decay) newDisk(c *decayingCopy, dir string) vfs.FS {
 	rng := rand.New(rand.NewPCG(d.rng.Uint64(), 0))
-	c.crash = vfs.NewCrash(vfs.OS(), func(vfs.Op) {
+	c.crash = vfstest.NewCrash(vfs.OS(), func(vfstest.Op) {
 		if c.cutIn--; c.cutIn == 0 {
 			c.image = newDir(d.t)
 			if err := c.crash.Image(dir, c.image, rng); err != nil {

@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 func wantFiles(t *testing.T, r *Store, want ...string) {
@@ -39,7 +40,7 @@ func withIdleImages(t *testing.T, images, marks int) *specimen {
 }
 
 // onlyFirstLayer fails every operation on a file of another layer.
-func onlyFirstLayer(op vfs.Op) error {
+func onlyFirstLayer(op vfstest.Op) error {
 	if fileNumber(filepath.Base(op.Name)) > 1 {
 		return fmt.Errorf("%s of %s", op.Kind, op.Name)
 	}
@@ -110,8 +111,8 @@ func TestEmptyMergeWaitsForTheCheckpointOfItsRemoval(t *testing.T) {
 	s := newSpecimen(t)
 	s.write(events.ImageCreated{Image: 2, Name: "b", Size: BlockSize, ObjectSize: BlockSize}, fillBlocks(2, 0, 1, 2))
 	s.write(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1, 2}}, events.SnapshotRemoved{Image: 1, Snapshot: 1})
-	s.fail = func(op vfs.Op) error { // while the compactor takes its checkpoint
-		if op.Kind == vfs.OpSyncDir && len(s.image(2).snapshots) > 0 {
+	s.fail = func(op vfstest.Op) error { // while the compactor takes its checkpoint
+		if op.Kind == vfstest.OpSyncDir && len(s.image(2).snapshots) > 0 {
 			s.r.core.applying.Lock()
 			defer s.r.core.applying.Unlock()
 			s.r.catalogue.removeSnapshot(s.image(2).snapshots[0])
@@ -177,7 +178,7 @@ func TestFirstWriteThatCannotCreateItsFilesIsReplayed(t *testing.T) {
 			s := newSpecimen(t)
 			s.write(snapshotOfFirst(1))
 			mustCheckpoint(t, s.r)
-			s.fail = failing(vfs.OpCreate, name, cause)
+			s.fail = failing(vfstest.OpCreate, name, cause)
 			if err := s.r.Apply(s.j.batch(fillBlocks(1, 0, 2, 2), partOf(3)), 1); !errors.Is(err, cause) {
 				t.Fatalf("%v for %s: %v", cause, name, err)
 			}
@@ -197,16 +198,16 @@ func TestFirstWriteThatCannotCreateItsFilesIsReplayed(t *testing.T) {
 func (s *specimen) cutAtEachStep(work, check func()) {
 	s.must(s.r.Close())
 	c := &crasher{t: s.t, rng: s.rng, dir: s.r.dir}
-	cut := func(op vfs.Op) {
+	cut := func(op vfstest.Op) {
 		for i := 0; c.r != nil && i < 4; i++ {
 			c.take(string(op.Kind))
 		}
 	}
-	c.crash = vfs.NewCrash(vfs.OS(), cut)
+	c.crash = vfstest.NewCrash(vfs.OS(), cut)
 	s.r = inTurn(reopen(s.t, c.crash, c.dir))
 	c.r = s.r
 	work()
-	cut(vfs.Op{})
+	cut(vfstest.Op{})
 	c.r = nil
 	for _, img := range c.images {
 		s.r = reopen(s.t, vfs.OS(), img.dir)
@@ -231,7 +232,7 @@ func TestPowerCutInAFirstWrite(t *testing.T) {
 }
 
 // afterPowerCuts demands the states of the first image's blocks in several copies that a power cut could leave now.
-func (s *specimen) afterPowerCuts(crash *vfs.Crash, states string) {
+func (s *specimen) afterPowerCuts(crash *vfstest.Crash, states string) {
 	s.t.Helper()
 	from := s.r.dir
 	for range 12 {
@@ -250,7 +251,7 @@ func TestInheritedBlockStaysBadThroughAPowerCut(t *testing.T) {
 	mustCheckpoint(t, s.r)
 	s.alter(1, 1)
 	s.must(s.r.Close())
-	crash := vfs.NewCrash(vfs.OS(), nil)
+	crash := vfstest.NewCrash(vfs.OS(), nil)
 	s.r = reopen(t, crash, s.r.dir)
 	s.write(partOf(1))
 	s.afterPowerCuts(crash, "gBgg")
@@ -262,7 +263,7 @@ func TestAdoptedFileSurvivesAPowerCut(t *testing.T) {
 	s.write(snapshotOfFirst(1))
 	mustCheckpoint(t, s.r)
 	s.must(s.r.Close())
-	crash, from := vfs.NewCrash(vfs.OS(), nil), s.r.dir
+	crash, from := vfstest.NewCrash(vfs.OS(), nil), s.r.dir
 	s.r = reopen(t, crash, from)
 	s.write(fillBlocks(1, 0, 2, 2))
 	s.restart(func() {

@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 const testObjectBlocks = 8
@@ -26,12 +27,12 @@ type twins struct {
 	t            *testing.T
 	j            *journal
 	ours, theirs *Store
-	fault        func(vfs.Op) error // of our file system; may be nil
+	fault        func(vfstest.Op) error // of our file system; may be nil
 }
 
 func newTwins(t *testing.T, objects uint64) *twins {
 	w := &twins{t: t, j: newJournal(nil), theirs: create1(t, vfs.OS(), newDir(t))}
-	w.ours = create1(t, vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	w.ours = create1(t, vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 		if w.fault == nil {
 			return nil
 		}
@@ -92,8 +93,8 @@ func flipByte(f *vfs.Large, off uint64) error {
 }
 
 // failData makes one kind of operation fail on our data files.
-func (w *twins) failData(kind vfs.OpKind, err error) {
-	w.fault = func(op vfs.Op) error {
+func (w *twins) failData(kind vfstest.OpKind, err error) {
+	w.fault = func(op vfstest.Op) error {
 		if op.Kind == kind && filepath.Ext(op.Name) == layerSuffix {
 			return err
 		}
@@ -264,12 +265,12 @@ func TestDamageIsDescribedByWhatShowsIt(t *testing.T) {
 func TestOnlyLostDataAreDamage(t *testing.T) {
 	w := newTwins(t, 1)
 	w.log(fillBlocks(1, 0, 2, 1))
-	w.failData(vfs.OpRead, syscall.EMFILE)
+	w.failData(vfstest.OpRead, syscall.EMFILE)
 	if _, err := w.ours.Integrity().Check(Cursor{Layer: 1}, CheckOptions{}); !errors.Is(err, syscall.EMFILE) {
 		t.Errorf("without descriptors: %v", err)
 	}
 	w.wantDamaged("without descriptors")
-	w.failData(vfs.OpRead, syscall.EIO)
+	w.failData(vfstest.OpRead, syscall.EIO)
 	if c := w.scrub(); c.Bad != 2 || !strings.Contains(c.Damage[0].Cause, syscall.EIO.Error()) {
 		t.Errorf("with I/O errors: %+v", c)
 	}

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // ownerOfClone returns the owner of what withSnapshots makes: image 2 ("c") is a clone of a@s2.
@@ -316,7 +317,7 @@ func TestFirstReleaseRefusesMetadataWithAnOpenJobOrAPast(t *testing.T) {
 func TestPowerCutAtEveryStepOfACommitLeavesItsCheckpoint(t *testing.T) {
 	for _, lifts := range []bool{false, true} {
 		c := &crasher{t: t, rng: rand.New(rand.NewPCG(1, 2)), dir: newDir(t), every: 1}
-		c.crash = vfs.NewCrash(vfs.OS(), c.before)
+		c.crash = vfstest.NewCrash(vfs.OS(), c.before)
 		o := newOwner(t, c.rng, create1(t, c.crash, c.dir), newModel())
 		o.write(
 			events.ImageCreated{Image: 1, Name: "a", Size: 16 * BlockSize, ObjectSize: 2 * BlockSize},

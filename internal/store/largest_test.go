@@ -8,10 +8,11 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // sevenBlocks is a filesystem whose files hold no more than that.
-func sevenBlocks() vfs.FS { return vfs.NewLimited(vfs.OS(), 7*BlockSize) }
+func sevenBlocks() vfs.FS { return vfstest.NewLimited(vfs.OS(), 7*BlockSize) }
 
 // TestLargerThanFiles has layers that no file can hold: written to at the end, after a
 // snapshot, in a clone, after a resize, copied by a first sync, merged, and opened again.
@@ -124,7 +125,7 @@ func TestFormerLayer(t *testing.T) {
 // before anything is logged or copied, with the limit named.
 func TestLargerThanAllFiles(t *testing.T) {
 	const tooMany = 4097 * BlockSize
-	fsys := vfs.NewLimited(vfs.OS(), BlockSize)
+	fsys := vfstest.NewLimited(vfs.OS(), BlockSize)
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: tooMany - 1, ObjectSize: BlockSize})
@@ -150,7 +151,7 @@ func TestLargerThanAllFiles(t *testing.T) {
 // quarantined, nothing is copied for it alone, and the others follow.
 func TestFirstSyncOfTooLargeAnImage(t *testing.T) {
 	const tooMany = 4097 * BlockSize
-	fsys := vfs.NewLimited(vfs.OS(), BlockSize)
+	fsys := vfstest.NewLimited(vfs.OS(), BlockSize)
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 8 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 3, 1))

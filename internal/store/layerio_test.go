@@ -16,18 +16,19 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // specimen is a store whose image 1 has 8 blocks of data in one object, followed by holes.
 type specimen struct {
 	*owner
-	fail func(vfs.Op) error // makes operations on files fail; may be nil
+	fail func(vfstest.Op) error // makes operations on files fail; may be nil
 }
 
 func newSpecimen(t *testing.T) *specimen {
 	t.Helper()
 	s := &specimen{}
-	fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 		if s.fail == nil {
 			return nil
 		}
@@ -118,8 +119,8 @@ func partOf(block uint64) events.Event {
 	return events.Written{Image: 1, Offset: block*BlockSize + 512, Data: []byte("part")}
 }
 
-func failing(kind vfs.OpKind, suffix string, err error) func(vfs.Op) error {
-	return func(op vfs.Op) error {
+func failing(kind vfstest.OpKind, suffix string, err error) func(vfstest.Op) error {
+	return func(op vfstest.Op) error {
 		if op.Kind == kind && strings.HasSuffix(op.Name, suffix) {
 			return err
 		}
@@ -195,7 +196,7 @@ func TestOnlyAWholeOverwriteCuresABadBlock(t *testing.T) {
 
 func TestPartialWriteOntoAnUnreadableBlockGoesOn(t *testing.T) {
 	s := newSpecimen(t)
-	s.fail = failing(vfs.OpRead, layerSuffix, syscall.EIO)
+	s.fail = failing(vfstest.OpRead, layerSuffix, syscall.EIO)
 	s.write(partOf(1))
 	s.fail = nil
 	s.wantKnown(1)
@@ -266,7 +267,7 @@ func TestCompactionCarriesStates(t *testing.T) {
 func TestMergeWaitsForAnUnreadableBlock(t *testing.T) {
 	s := newSpecimen(t)
 	s.write(snapshotOfFirst(1), fillBlocks(1, 16, 12, 3), events.SnapshotRemoved{Image: 1, Snapshot: 1})
-	s.fail = failing(vfs.OpRead, "1"+layerSuffix, syscall.EIO)
+	s.fail = failing(vfstest.OpRead, "1"+layerSuffix, syscall.EIO)
 	for range 3 {
 		if compactAll(t, s.r); len(s.r.Layers()) != 2 {
 			t.Fatal("the layers were merged without the unreadable blocks")
@@ -334,7 +335,7 @@ func TestChecksumsTakeLittleSpaceAndGiveItBack(t *testing.T) {
 
 func TestChecksumsLargerThanAFile(t *testing.T) {
 	const far = 2500 // its checksum is in the third page
-	fsys := vfs.NewLimited(vfs.OS(), 2*BlockSize)
+	fsys := vfstest.NewLimited(vfs.OS(), 2*BlockSize)
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: (far + 1) * BlockSize, ObjectSize: 1 << 20}, fillBlocks(1, 0, 1, 1), fillBlocks(1, far, 1, 2))

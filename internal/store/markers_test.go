@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 )
@@ -18,7 +19,7 @@ import (
 // Other versions read the notes, and what a power loss leaves depends on the order of writes and syncs.
 func TestNotesKeepTheirBytesAndSyncs(t *testing.T) {
 	var ops []string
-	fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 		ops = append(ops, fmt.Sprint(op.Kind, " ", filepath.Base(op.Name)))
 		return nil
 	})
@@ -64,7 +65,7 @@ func TestNotesKeepTheirBytesAndSyncs(t *testing.T) {
 func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 	for seed := range seeded.Each(t, sitetest.Rounds(uint64(20))) {
 		rng := rand.New(rand.NewPCG(seed, 21))
-		fsys, dir := vfs.NewCrash(vfs.OS(), nil), filepath.Join(memDir(t), "r")
+		fsys, dir := vfstest.NewCrash(vfs.OS(), nil), filepath.Join(memDir(t), "r")
 		r := create1(t, fsys, dir)
 		cut := func(want uint64, noted bool) {
 			t.Helper()
@@ -144,7 +145,7 @@ func TestSafeNoteDoesNotOutliveItsJournal(t *testing.T) {
 func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(*Store, events.Mark) error) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 5))
-	var fsys *vfs.Crash
+	var fsys *vfstest.Crash
 	dir, armed := filepath.Join(memDir(t), "r"), false
 	cut := func(done bool) {
 		after := filepath.Join(memDir(t), "after")
@@ -161,7 +162,7 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 			t.Fatal(err)
 		}
 	}
-	fsys = vfs.NewCrash(vfs.OS(), func(vfs.Op) {
+	fsys = vfstest.NewCrash(vfs.OS(), func(vfstest.Op) {
 		if armed {
 			cut(false)
 		}

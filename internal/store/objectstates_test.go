@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // syncedBlocks is the size of the image, and of its only object, in the tests of this file.
@@ -235,9 +236,9 @@ func TestFirstSyncRaisesNoAlarmAfterAPowerCut(t *testing.T) {
 // powerCutsOf runs work on a new store, and returns a folder for a power cut before each operation on its files.
 func powerCutsOf(t *testing.T, rng *rand.Rand, work func(*Store) error) (images []string) {
 	t.Helper()
-	var crash *vfs.Crash
+	var crash *vfstest.Crash
 	dir, working := filepath.Join(memDir(t), "follower"), false
-	crash = vfs.NewCrash(vfs.OS(), func(vfs.Op) {
+	crash = vfstest.NewCrash(vfs.OS(), func(vfstest.Op) {
 		if working {
 			images = append(images, filepath.Join(memDir(t), "cut"))
 			if err := crash.Image(dir, images[len(images)-1], rng); err != nil {

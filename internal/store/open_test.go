@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 )
@@ -85,8 +86,8 @@ func TestPowerCutInCreationAndRemoval(t *testing.T) {
 		dir := filepath.Join(root, "replicas", "r")
 		type image struct{ dir, at string }
 		var images []image
-		var crash *vfs.Crash
-		crash = vfs.NewCrash(vfs.OS(), func(op vfs.Op) {
+		var crash *vfstest.Crash
+		crash = vfstest.NewCrash(vfs.OS(), func(op vfstest.Op) {
 			to := memDir(t)
 			if err := crash.Image(root, to, rng); err != nil {
 				t.Fatal(err)
@@ -122,8 +123,8 @@ func TestCopyThatCannotBeOpenedIsNotReplaced(t *testing.T) {
 	for _, errno := range []error{syscall.EACCES, syscall.EIO, syscall.EMFILE, syscall.ENOMEM} {
 		dir, old, fresh := twoCopies(t)
 		takesPlace(t, dir, "")
-		fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-			if op.Kind == vfs.OpReadDir && op.Name == filepath.Join(dir, layersFolder) {
+		fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+			if op.Kind == vfstest.OpReadDir && op.Name == filepath.Join(dir, layersFolder) {
 				return errno
 			}
 			return nil
@@ -171,7 +172,7 @@ func TestStrayThatCannotBeTakenBackIsNotMissing(t *testing.T) {
 	if err := errors.Join(r.Close(), os.Rename(layer, layer+straySuffix)); err != nil {
 		t.Fatal(err)
 	}
-	_, err := Open(vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpRename, 1, syscall.EIO)), r.dir)
+	_, err := Open(vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpRename, 1, syscall.EIO)), r.dir)
 	if !errors.Is(err, syscall.EIO) || strings.Contains(err.Error(), "missing") {
 		t.Errorf("%s: %v", fault.CodeOf(err), err)
 	}

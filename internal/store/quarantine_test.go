@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 )
 
@@ -170,23 +171,23 @@ func checkShown(t *testing.T, what string, from readable, size, want uint64, dat
 // that image is quarantined, and the others continue. A transient error quarantines nothing.
 func TestAFileThatFailsForGood(t *testing.T) {
 	for name, c := range map[string]struct {
-		kinds       []vfs.OpKind
+		kinds       []vfstest.OpKind
 		err         error
 		lasts       int // how many operations fail
 		quarantined bool
 	}{
-		"writes":           {[]vfs.OpKind{vfs.OpWrite}, syscall.EIO, 1 << 30, true},
-		"syncs":            {[]vfs.OpKind{vfs.OpSync}, syscall.EIO, 1 << 30, true},
-		"writeback":        {[]vfs.OpKind{vfs.OpWriteback}, syscall.EIO, 1 << 30, true},
-		"everything":       {[]vfs.OpKind{vfs.OpWrite, vfs.OpSync, vfs.OpWriteback, vfs.OpPunchHole, vfs.OpZeroRange}, syscall.EIO, 1 << 30, true},
-		"one write":        {[]vfs.OpKind{vfs.OpWrite}, syscall.EIO, 1, false},
-		"a disk away":      {[]vfs.OpKind{vfs.OpWrite}, syscall.EIO, 2 * failuresTolerated, false},
-		"one sync":         {[]vfs.OpKind{vfs.OpSync}, syscall.EIO, 1, false},
-		"some syncs":       {[]vfs.OpKind{vfs.OpSync}, syscall.EIO, failuresTolerated, false},
-		"no space a while": {[]vfs.OpKind{vfs.OpWrite, vfs.OpSync}, syscall.ENOSPC, 5, false},
-		"no memory":        {[]vfs.OpKind{vfs.OpWrite}, syscall.ENOMEM, 5, false},
-		"too many files":   {[]vfs.OpKind{vfs.OpWrite}, syscall.EMFILE, 5, false},
-		"interruptions":    {[]vfs.OpKind{vfs.OpSync}, syscall.EINTR, 5, false},
+		"writes":           {[]vfstest.OpKind{vfstest.OpWrite}, syscall.EIO, 1 << 30, true},
+		"syncs":            {[]vfstest.OpKind{vfstest.OpSync}, syscall.EIO, 1 << 30, true},
+		"writeback":        {[]vfstest.OpKind{vfstest.OpWriteback}, syscall.EIO, 1 << 30, true},
+		"everything":       {[]vfstest.OpKind{vfstest.OpWrite, vfstest.OpSync, vfstest.OpWriteback, vfstest.OpPunchHole, vfstest.OpZeroRange}, syscall.EIO, 1 << 30, true},
+		"one write":        {[]vfstest.OpKind{vfstest.OpWrite}, syscall.EIO, 1, false},
+		"a disk away":      {[]vfstest.OpKind{vfstest.OpWrite}, syscall.EIO, 2 * failuresTolerated, false},
+		"one sync":         {[]vfstest.OpKind{vfstest.OpSync}, syscall.EIO, 1, false},
+		"some syncs":       {[]vfstest.OpKind{vfstest.OpSync}, syscall.EIO, failuresTolerated, false},
+		"no space a while": {[]vfstest.OpKind{vfstest.OpWrite, vfstest.OpSync}, syscall.ENOSPC, 5, false},
+		"no memory":        {[]vfstest.OpKind{vfstest.OpWrite}, syscall.ENOMEM, 5, false},
+		"too many files":   {[]vfstest.OpKind{vfstest.OpWrite}, syscall.EMFILE, 5, false},
+		"interruptions":    {[]vfstest.OpKind{vfstest.OpSync}, syscall.EINTR, 5, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -201,7 +202,7 @@ func TestAFileThatFailsForGood(t *testing.T) {
 			}
 			dir := filepath.Join(memDir(t), "r")
 			broken, left := false, c.lasts
-			fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+			fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 				if !broken || left == 0 || op.Name != layerPath(dir, 1) || !slices.Contains(c.kinds, op.Kind) {
 					return nil
 				}

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 func TestOnlyAnUncleanEndNeedsRecovery(t *testing.T) {
@@ -88,8 +89,8 @@ func TestPartialWriteMakesBadDurableFirst(t *testing.T) {
 	s.must(s.r.Close())
 	c := &crasher{t: t, rng: s.rng, dir: s.r.dir}
 	written := false
-	c.crash = vfs.NewCrash(vfs.OS(), func(op vfs.Op) {
-		written = written || op.Kind == vfs.OpWrite && op.Name == layerPath(c.dir, 1)
+	c.crash = vfstest.NewCrash(vfs.OS(), func(op vfstest.Op) {
+		written = written || op.Kind == vfstest.OpWrite && op.Name == layerPath(c.dir, 1)
 		for i := 0; written && i < 8; i++ {
 			c.take(string(op.Kind))
 		}
@@ -229,7 +230,7 @@ func TestCrashUndoesTheMergeOfAnActiveLayer(t *testing.T) {
 
 func TestQuarantinedImageIsReadWithoutAlarm(t *testing.T) {
 	s := newSpecimen(t)
-	s.fail = failing(vfs.OpWrite, layerSuffix, syscall.EFBIG) // each attempt writes half of its data
+	s.fail = failing(vfstest.OpWrite, layerSuffix, syscall.EFBIG) // each attempt writes half of its data
 	s.write(fillBlocks(1, 0, 1, 2))
 	if s.wantStates(1, "uggg"); s.image(1).Quarantine() == nil {
 		t.Error("the image is not quarantined")

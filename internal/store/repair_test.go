@@ -13,7 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 )
 
@@ -144,8 +144,8 @@ func TestRepairWritesOnlyWhatIsWrongAndSyncsDataFirst(t *testing.T) {
 	w := newTwins(t, 1)
 	w.log(fillBlocks(1, 0, 8, 1))
 	var ops []string
-	w.fault = func(op vfs.Op) error {
-		if (op.Kind == vfs.OpWrite || op.Kind == vfs.OpSync) && filepath.Base(filepath.Dir(op.Name)) == layersFolder {
+	w.fault = func(op vfstest.Op) error {
+		if (op.Kind == vfstest.OpWrite || op.Kind == vfstest.OpSync) && filepath.Base(filepath.Dir(op.Name)) == layersFolder {
 			ops = append(ops, string(op.Kind)+" "+filepath.Base(op.Name))
 		}
 		return nil
@@ -254,9 +254,9 @@ func TestRepairOfAFailingDisk(t *testing.T) {
 	w := newTwins(t, 1)
 	w.log(fillBlocks(1, 0, 2, 1))
 	w.distrust(1, 1, 2)
-	w.failData(vfs.OpRead, syscall.EIO)
+	w.failData(vfstest.OpRead, syscall.EIO)
 	w.scrub()
-	w.failData(vfs.OpWrite, syscall.EIO)
+	w.failData(vfstest.OpWrite, syscall.EIO)
 	content, err := w.theirs.Reader().ReadBlocks(View{Image: 1}, 0, BlockRange(0, 2))
 	w.must(err)
 	offer, err := UnprovenOffer(w.ours.Integrity().ShownBy(w.ours.Integrity().Damaged()[0])[0], content)
@@ -338,7 +338,7 @@ func TestProveTakesOnlyTheBytesThatWereOffered(t *testing.T) {
 		t.Errorf("without the unproven blocks: %+v", c)
 	}
 	offer := w.offerOf(w.ours, 1, ReadUnproven)
-	w.failData(vfs.OpRead, syscall.EMFILE)
+	w.failData(vfstest.OpRead, syscall.EMFILE)
 	if n, err := in.Prove(offer.Only(BlockRange(0, 2))); n != 2 || err != nil {
 		t.Fatalf("of an unchanged object: %d, %v", n, err)
 	}

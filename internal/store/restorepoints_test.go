@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 )
 
@@ -164,8 +165,8 @@ func eachSeed(t *testing.T, rounds uint64, test func(t *testing.T, seed uint64, 
 
 // guardingLinks is a filesystem on which a test fails that changes a file with two names.
 func guardingLinks(t *testing.T) vfs.FS {
-	return vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if slices.Contains([]vfs.OpKind{vfs.OpWrite, vfs.OpPunchHole, vfs.OpZeroRange, vfs.OpTruncate}, op.Kind) {
+	return vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if slices.Contains([]vfstest.OpKind{vfstest.OpWrite, vfstest.OpPunchHole, vfstest.OpZeroRange, vfstest.OpTruncate}, op.Kind) {
 			if linked, _ := vfs.OS().Linked(op.Name); linked {
 				t.Errorf("%s of %s, which is shared", op.Kind, op.Name)
 			}
@@ -262,7 +263,7 @@ func (o *owner) checkNothingLeaks() {
 // Directories that are moments of each other go their own ways, with all that can happen to one.
 func TestClonedDirectoriesEqualTheirModels(t *testing.T) {
 	eachSeed(t, 32, func(t *testing.T, seed uint64, rng *rand.Rand) {
-		r := create1(t, vfs.NewLimited(guardingLinks(t), largestFile(seed+1)), newDir(t))
+		r := create1(t, vfstest.NewLimited(guardingLinks(t), largestFile(seed+1)), newDir(t))
 		all := []*owner{newOwner(t, rng, r, newModel())}
 		all[0].must(r.Trash().SetRetention(time.Duration(seed%2) * time.Hour))
 		for range 200 {
@@ -399,9 +400,9 @@ func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 	eachSeed(t, 24, func(t *testing.T, _ uint64, rng *rand.Rand) {
 		root, cut := memDir(t), memDir(t)
 		dir := filepath.Join(root, "clone")
-		var crash *vfs.Crash
-		crash = vfs.NewCrash(vfs.OS(), func(op vfs.Op) {
-			if op.Kind == vfs.OpRename && op.Name == ForkDir(dir) {
+		var crash *vfstest.Crash
+		crash = vfstest.NewCrash(vfs.OS(), func(op vfstest.Op) {
+			if op.Kind == vfstest.OpRename && op.Name == ForkDir(dir) {
 				if err := crash.Image(root, cut, rng); err != nil {
 					t.Error(err)
 				}

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 )
@@ -68,7 +69,7 @@ func TestReplaceIsCutShortAnywhere(t *testing.T) {
 			}
 			takesPlace(t, dir, keep)
 			n := 0
-			fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+			fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 				if n++; n >= step { // and nothing after it either
 					return fmt.Errorf("%s %s: %w", op.Kind, op.Name, broken)
 				}

@@ -17,6 +17,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 )
@@ -324,8 +325,8 @@ func TestOneOfSeveralFilesRefuses(t *testing.T) {
 	t.Parallel()
 	j, dir := backlog(rand.New(rand.NewPCG(1, 4)), 2), filepath.Join(memDir(t), "r")
 	writes := 0
-	r := create1(t, vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpWrite && op.Name == layerPath(dir, 2) {
+	r := create1(t, vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpWrite && op.Name == layerPath(dir, 2) {
 			if writes++; writes > 20 {
 				return syscall.EFBIG
 			}

@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 )
 
@@ -392,7 +393,7 @@ type fuzzySync struct {
 	source   *Store
 	follower *Store
 	dir      string // the follower's
-	fs       *vfs.Crash
+	fs       *vfstest.Crash
 	step     func() // of the source, if it is not the journal's next random message
 	copies   int
 	crashes  int
@@ -482,7 +483,7 @@ func (s *fuzzySync) run() {
 
 // begin makes a new follower that waits for the source's objects.
 func (s *fuzzySync) begin() SyncStart {
-	s.fs, s.dir = vfs.NewCrash(vfs.OS(), nil), filepath.Join(memDir(s.t), "follower")
+	s.fs, s.dir = vfstest.NewCrash(vfs.OS(), nil), filepath.Join(memDir(s.t), "follower")
 	s.follower = create1(s.t, s.fs, s.dir)
 	start := startOf(s.t, s.source)
 	if err := s.follower.BeginSync(start); err != nil {
@@ -502,7 +503,7 @@ func (s *fuzzySync) restart() {
 	if err := s.follower.Close(); err != nil {
 		s.t.Fatal(err)
 	}
-	s.fs, s.dir = vfs.NewCrash(vfs.OS(), nil), dir
+	s.fs, s.dir = vfstest.NewCrash(vfs.OS(), nil), dir
 	s.follower = reopen(s.t, s.fs, dir)
 }
 

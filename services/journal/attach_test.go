@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
@@ -299,8 +300,8 @@ func TestSoftWritesWhoseOutcomesWereLostAreLoggedOnce(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
 	var full atomic.Bool
-	dev, courier, refused := softMasterOf(t, at, d, vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpWrite && full.Load() {
+	dev, courier, refused := softMasterOf(t, at, d, vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpWrite && full.Load() {
 			return syscall.ENOSPC
 		}
 		return nil

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
@@ -47,7 +48,7 @@ func nodeRig(t *testing.T, at *sitetest.Site, node string, timeouts func(*Timeou
 		d.Node.Name, d.Node.Data, d.Settings = node, data, DefaultSettings()
 		timeouts(&d.Timeouts)
 		d.Settings.CheckpointAge = writer.CheckpointIntervalMin
-		d.FS = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error { return (*r.rule.Load())(op) })
+		d.FS = vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error { return (*r.rule.Load())(op) })
 	})
 	return r
 }
@@ -211,14 +212,14 @@ func TestMasterWithoutFilesCreatesNothing(t *testing.T) {
 
 func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 	t.Parallel()
-	for name, trouble := range map[string]func(op vfs.Op, repaired <-chan struct{}) error{
-		"syncs fail": func(op vfs.Op, _ <-chan struct{}) error {
-			if op.Kind == vfs.OpSync {
+	for name, trouble := range map[string]func(op vfstest.Op, repaired <-chan struct{}) error{
+		"syncs fail": func(op vfstest.Op, _ <-chan struct{}) error {
+			if op.Kind == vfstest.OpSync {
 				return syscall.EIO
 			}
 			return nil
 		},
-		"it hangs": func(_ vfs.Op, repaired <-chan struct{}) error {
+		"it hangs": func(_ vfstest.Op, repaired <-chan struct{}) error {
 			<-repaired
 			return nil
 		},
@@ -235,7 +236,7 @@ func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 			dev, data, repaired := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), make(chan struct{})
 			defer close(repaired)
 			wantNil(t, r.d.opened.Applier.Drain(t.Context()), second(r.d.opened.Applier.Commit(t.Context()))) // the disk is at rest
-			r.failBy(func(op vfs.Op) error { return trouble(op, repaired) })
+			r.failBy(func(op vfstest.Op) error { return trouble(op, repaired) })
 			write(t, dev, data, 0, false)
 			r.reported(events.CopyFaulty)
 

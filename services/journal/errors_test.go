@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
@@ -24,20 +25,20 @@ var errBroken = errors.New("broken on purpose")
 
 // breakable is a filesystem that fails the next so many operations of a kind.
 type breakable struct {
-	kind atomic.Value // vfs.OpKind
+	kind atomic.Value // vfstest.OpKind
 	left atomic.Int64
 	hits atomic.Int64
 }
 
-func (b *breakable) rule(op vfs.Op) error {
-	if kind, _ := b.kind.Load().(vfs.OpKind); op.Kind != kind || b.left.Add(-1) < 0 {
+func (b *breakable) rule(op vfstest.Op) error {
+	if kind, _ := b.kind.Load().(vfstest.OpKind); op.Kind != kind || b.left.Add(-1) < 0 {
 		return nil
 	}
 	b.hits.Add(1)
 	return errBroken
 }
 
-func (b *breakable) fail(kind vfs.OpKind, times int64) {
+func (b *breakable) fail(kind vfstest.OpKind, times int64) {
 	b.left.Store(0)
 	b.kind.Store(kind)
 	b.left.Store(times)
@@ -45,7 +46,7 @@ func (b *breakable) fail(kind vfs.OpKind, times int64) {
 
 func startOn(t *testing.T, at *sitetest.Site, b *breakable) (*Service, func()) {
 	t.Helper()
-	return with(t, at, func(d *Deps) { d.FS = vfs.NewFaulty(vfs.OS(), b.rule) })
+	return with(t, at, func(d *Deps) { d.FS = vfstest.NewFaulty(vfs.OS(), b.rule) })
 }
 
 func asMaster() *events.AcquireRequested {
@@ -65,7 +66,7 @@ func TestOpenFails(t *testing.T) {
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
 	release(t, s, d, false)
-	for _, kind := range []vfs.OpKind{vfs.OpLock, vfs.OpOpen} {
+	for _, kind := range []vfstest.OpKind{vfstest.OpLock, vfstest.OpOpen} {
 		b.fail(kind, 1)
 		if _, err := s.Acquire(t.Context(), asMaster()); !errors.Is(err, errBroken) {
 			t.Errorf("%s fails: %v", kind, err)
@@ -96,7 +97,7 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 	first := d.opened
 	wantNil(t, first.Applier.Drain(t.Context())) // else applying this fails, and the next write is not logged
 	marks := first.Applier.Marks()
-	b.fail(vfs.OpWrite, 3) // one in this opening, the others during the replay
+	b.fail(vfstest.OpWrite, 3) // one in this opening, the others during the replay
 	more := pattern(2, 4096)
 	if err := <-later(t, dev, more, 1<<20, false); err != nil {
 		t.Fatalf("a write that was logged: %v", err)
@@ -342,8 +343,8 @@ func TestDiskThatWasAway(t *testing.T) {
 	var away atomic.Bool
 	var failed atomic.Int32
 	s, _ := with(t, at, func(d *Deps) {
-		d.FS = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-			if !away.Load() || op.Kind != vfs.OpWrite || !strings.HasSuffix(op.Name, ".img") {
+		d.FS = vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+			if !away.Load() || op.Kind != vfstest.OpWrite || !strings.HasSuffix(op.Name, ".img") {
 				return nil
 			}
 			failed.Add(1)

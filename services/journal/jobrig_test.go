@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdclient"
@@ -35,7 +36,7 @@ type jobRig struct {
 	d    *directory
 	stop func()
 	cut  breakAt
-	rule atomic.Pointer[func(vfs.Op) error]
+	rule atomic.Pointer[func(vfstest.Op) error]
 }
 
 func newJobRig(t *testing.T) *jobRig {
@@ -56,7 +57,7 @@ func startJobRig(t *testing.T) *jobRig {
 func (r *jobRig) start() {
 	r.t.Helper()
 	r.s, r.stop = with(r.t, r.at, func(d *Deps) {
-		d.FS = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error { return (*r.rule.Load())(op) })
+		d.FS = vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error { return (*r.rule.Load())(op) })
 	})
 	r.d = acquire(r.t, r.s)
 }
@@ -70,13 +71,13 @@ func (r *jobRig) restart() {
 }
 
 // failBy has rule asked about all that is done to files from now on. What was written before is applied first.
-func (r *jobRig) failBy(rule func(vfs.Op) error) {
+func (r *jobRig) failBy(rule func(vfstest.Op) error) {
 	r.t.Helper()
 	wantNil(r.t, r.d.opened.Applier.Drain(r.t.Context()))
 	r.rule.Store(&rule)
 }
 
-func (r *jobRig) repair() { r.rule.Store(ptr(func(vfs.Op) error { return nil })) }
+func (r *jobRig) repair() { r.rule.Store(ptr(func(vfstest.Op) error { return nil })) }
 
 func (r *jobRig) try(request string, body any) error {
 	r.t.Helper()

@@ -27,7 +27,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/proto/api"
 )
 
@@ -253,8 +253,8 @@ func TestEachStateRefusesInOneShape(t *testing.T) {
 	r.ends(r.say(job, events.JobLimit), events.JobPivoted)
 
 	r.do(api.MarkSet, api.MarkRequest{Name: "m"})
-	r.failBy(func(op vfs.Op) error { // neither the restore nor its undoing can begin
-		if op.Kind == vfs.OpMkdir && strings.Contains(op.Name, ".fork") {
+	r.failBy(func(op vfstest.Op) error { // neither the restore nor its undoing can begin
+		if op.Kind == vfstest.OpMkdir && strings.Contains(op.Name, ".fork") {
 			return errBroken
 		}
 		return nil

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -16,7 +17,7 @@ import (
 
 // copies reports whether an operation on a file is one with which a job copies. A restore's own files are those of
 // its fork: what it logs is applied like any write.
-func (p plannedJob) copies(op vfs.Op, kind vfs.OpKind) bool {
+func (p plannedJob) copies(op vfstest.Op, kind vfstest.OpKind) bool {
 	return op.Kind == kind && strings.Contains(op.Name, "/layers/") && (p.request != api.PastRestore || strings.Contains(op.Name, ".fork"))
 }
 
@@ -26,11 +27,11 @@ func TestErrorPolicies(t *testing.T) {
 	t.Parallel()
 	const always = -1
 	for name, c := range map[string]struct {
-		kind vfs.OpKind
+		kind vfstest.OpKind
 		err  error
-	}{"read": {vfs.OpRead, syscall.EIO}, "write": {vfs.OpWrite, syscall.EIO}, "space": {vfs.OpWrite, syscall.ENOSPC}} {
+	}{"read": {vfstest.OpRead, syscall.EIO}, "write": {vfstest.OpWrite, syscall.EIO}, "space": {vfstest.OpWrite, syscall.ENOSPC}} {
 		meet := func(r *jobRig, p plannedJob, policy events.ErrorPolicy, times int) api.Job {
-			r.failBy(func(op vfs.Op) error {
+			r.failBy(func(op vfstest.Op) error {
 				if !p.copies(op, c.kind) || times == 0 {
 					return nil
 				}
@@ -156,8 +157,8 @@ func TestJobGoesOnWhereItsWorkWasInterrupted(t *testing.T) {
 	sitetest.Medium(t)
 	eachCopyingJob(t, 2*store.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
 		dir, openCtx := r.d.dir, r.d.opened.operations.Context()
-		r.failBy(func(op vfs.Op) error {
-			if p.copies(op, vfs.OpRead) {
+		r.failBy(func(op vfstest.Op) error {
+			if p.copies(op, vfstest.OpRead) {
 				dir.Cancel()
 				<-openCtx.Done()
 			}

@@ -18,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -34,8 +35,8 @@ func TestGivingUpOutlastsTheWait(t *testing.T) {
 	const wait = 200 * time.Millisecond
 	var slow atomic.Bool
 	s, _ := with(t, at, func(d *Deps) {
-		d.FS = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-			if op.Kind == vfs.OpLock && slow.Load() {
+		d.FS = vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+			if op.Kind == vfstest.OpLock && slow.Load() {
 				<-time.After(2 * wait)
 			}
 			return nil

@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
@@ -70,7 +71,7 @@ func TestPromotionFails(t *testing.T) {
 	create(t, d, "disk0", 8<<20)
 	release(t, s, d, true)
 
-	b.fail(vfs.OpOpen, 1)
+	b.fail(vfstest.OpOpen, 1)
 	if err := promote(); !errors.Is(err, errBroken) || len(s.directories.All()) != 0 {
 		t.Errorf("the copy cannot be opened: %v, %d held", err, len(s.directories.All()))
 	}

@@ -10,7 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 )
@@ -98,7 +98,7 @@ func TestSynchronousOperationBeforeReadyAgainIsConfirmed(t *testing.T) {
 	sitetest.Eventually(t, "flushes wait", first.syncMirror.Enabled)
 	dev := open(t, s, "vms/prod/disk0")
 	wantNil(t, first.Applier.Drain(t.Context()))
-	disk.fail(vfs.OpWrite, 1)
+	disk.fail(vfstest.OpWrite, 1)
 	later(t, dev, pattern(1, 4096), 0, false) // the opening fails on it
 	od := awaitHeld(t, at, d, first)
 

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
@@ -268,7 +269,7 @@ func TestOldCopyIsDiscardedAcrossKills(t *testing.T) {
 		err := m.discardHeard(func() vfs.FS {
 			done := 0
 			hit = false
-			return vfs.NewFaulty(vfs.OS(), func(vfs.Op) error {
+			return vfstest.NewFaulty(vfs.OS(), func(vfstest.Op) error {
 				if done++; done >= step {
 					hit = true
 					return killed

@@ -15,6 +15,7 @@ import (
 
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
@@ -24,8 +25,8 @@ import (
 type fullDisk struct{ on atomic.Bool }
 
 func (d *fullDisk) fs() vfs.FS {
-	return vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if d.on.Load() && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpCreate || op.Kind == vfs.OpZeroRange) {
+	return vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if d.on.Load() && (op.Kind == vfstest.OpWrite || op.Kind == vfstest.OpCreate || op.Kind == vfstest.OpZeroRange) {
 			return syscall.ENOSPC
 		}
 		return nil

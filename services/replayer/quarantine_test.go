@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
@@ -25,8 +26,8 @@ type badFile struct {
 }
 
 func (s *badFile) fs() vfs.FS {
-	return vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if s.on.Load() && op.Kind == vfs.OpWrite && filepath.Base(op.Name) == s.file {
+	return vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if s.on.Load() && op.Kind == vfstest.OpWrite && filepath.Base(op.Name) == s.file {
 			return syscall.EFBIG
 		}
 		return nil
@@ -232,7 +233,7 @@ func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 func TestSmallFiles(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
-	west.followOn(vfs.NewLimited(vfs.OS(), 64<<10))
+	west.followOn(vfstest.NewLimited(vfs.OS(), 64<<10))
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 2 << 20})
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: 300 << 20})

@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
@@ -344,8 +345,8 @@ func TestDiskThatRefusesRepairsIsFailing(t *testing.T) {
 	n1 := newParty(t, "east", eastID)
 	want := n1.filledOwner()
 	n2 := n1.neighbour("n2")
-	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if refusing.Load() && op.Kind == vfs.OpWrite && filepath.Ext(op.Name) == ".img" {
+	n2.followOn(vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if refusing.Load() && op.Kind == vfstest.OpWrite && filepath.Ext(op.Name) == ".img" {
 			return syscall.EIO
 		}
 		return nil

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
@@ -128,8 +129,8 @@ func TestPromotionCarriesOutWhatWasDecided(t *testing.T) {
 	west.release()
 	west.stop()
 	killed := errors.New("the process is dead")
-	fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpRename && strings.HasSuffix(op.Name, ".resync") {
+	fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpRename && strings.HasSuffix(op.Name, ".resync") {
 			return killed
 		}
 		return nil

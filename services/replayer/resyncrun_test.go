@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -257,7 +258,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 		var mu sync.Mutex
 		var started atomic.Bool // a service that fails at its start is never ready
 		n, dead := 0, make(chan struct{})
-		fsys := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 			if !started.Load() {
 				return nil
 			}
@@ -415,8 +416,8 @@ func TestCopyIsNotClosedInOrder(t *testing.T) {
 	west.follower = New(Deps{
 		Timeouts: sitetest.Timeouts(t, DefaultTimeouts()),
 		Bus:      west.at.Bus, Node: west.at.Node, Log: west.at.Log, JournalBytesMax: 1 << 30,
-		FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-			if broken.Load() && op.Kind == vfs.OpSync {
+		FS: vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+			if broken.Load() && op.Kind == vfstest.OpSync {
 				return dead
 			}
 			return nil

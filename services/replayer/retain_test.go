@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -52,7 +53,7 @@ type retainRig struct {
 	*party
 	east *party
 	disk *narrowDisk
-	rule atomic.Pointer[func(vfs.Op) error] // for the files of the first vault
+	rule atomic.Pointer[func(vfstest.Op) error] // for the files of the first vault
 }
 
 func newRetainRig(t *testing.T) *retainRig {
@@ -62,7 +63,7 @@ func newRetainRig(t *testing.T) *retainRig {
 	r.east, r.party = newPairOn(t, r.disk)
 	r.east.withThreeBlocks()
 	r.publish(&events.DirectoryMapped{Directory: r.id, Pool: "vms", Node: r.at.Node.Name, Role: events.Slave})
-	r.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	r.followOn(vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 		if rule := r.rule.Load(); rule != nil && strings.HasPrefix(op.Name, r.folder(1)) {
 			return (*rule)(op)
 		}
@@ -205,8 +206,8 @@ func TestVaultThatKeepsFailingIsReplaced(t *testing.T) {
 	r := newRetainRig(t)
 	r.retain(time.Hour)
 	r.awaitRetention("it has a vault", healthy)
-	r.rule.Store(new(func(op vfs.Op) error {
-		if op.Kind == vfs.OpWrite {
+	r.rule.Store(new(func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpWrite {
 			return syscall.EACCES
 		}
 		return nil

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 )
@@ -24,8 +25,8 @@ func TestSoftLogsThatCannotBeListedAreUnknownUntilTheyCan(t *testing.T) {
 		t.Fatal(err)
 	}
 	var repaired atomic.Bool
-	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpReadDir && op.Name == at.Node.SoftDir("") && !repaired.Load() {
+	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), FS: vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpReadDir && op.Name == at.Node.SoftDir("") && !repaired.Load() {
 			return syscall.EIO
 		}
 		return nil

@@ -18,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -299,8 +300,8 @@ func TestFaultyCopyIsRepaired(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	var failure atomic.Pointer[syscall.Errno]
-	disk := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if errno := failure.Load(); errno != nil && op.Kind == vfs.OpWrite && filepath.Ext(op.Name) == ".img" {
+	disk := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if errno := failure.Load(); errno != nil && op.Kind == vfstest.OpWrite && filepath.Ext(op.Name) == ".img" {
 			return *errno
 		}
 		return nil
@@ -540,8 +541,8 @@ func TestFaultyCopyLetsTheJournalMoveOn(t *testing.T) {
 	<-n1.owner.Ready()
 	ownerWithImage(t, n1)
 	n2 := n1.neighbour("n2")
-	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if full.Load() && op.Kind == vfs.OpWrite && filepath.Ext(op.Name) == ".img" {
+	n2.followOn(vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if full.Load() && op.Kind == vfstest.OpWrite && filepath.Ext(op.Name) == ".img" {
 			return syscall.ENOSPC
 		}
 		return nil
@@ -572,8 +573,8 @@ func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	n2.copyOf(n1)
 	n2.unseat(false)
 	folder := n2.at.Node.ReplicaDir(n2.id)
-	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpOpen && filepath.Dir(op.Name) == filepath.Join(folder, "layers") {
+	n2.followOn(vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpOpen && filepath.Dir(op.Name) == filepath.Join(folder, "layers") {
 			return syscall.EACCES
 		}
 		return nil

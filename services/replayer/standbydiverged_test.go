@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
@@ -212,8 +213,8 @@ func TestDivergedCopyStaysWithoutRoomForBoth(t *testing.T) {
 	t.Parallel()
 	n1, n2, _ := lostWrite(t, inOrder)
 	var writes atomic.Int32
-	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpWrite && filepath.Ext(op.Name) == ".img" && strings.Contains(op.Name, ".resync") && writes.Add(1) > 12 {
+	n2.followOn(vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpWrite && filepath.Ext(op.Name) == ".img" && strings.Contains(op.Name, ".resync") && writes.Add(1) > 12 {
 			return syscall.ENOSPC
 		}
 		return nil

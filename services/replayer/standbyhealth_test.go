@@ -15,33 +15,34 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/services/replayer/internal/mirror"
 )
 
 // hangingDisk returns a disk at which one kind of operation on images hangs from when hang is called until mend is.
-func hangingDisk(t *testing.T, kind vfs.OpKind) (disk vfs.FS, hang, repair func()) {
+func hangingDisk(t *testing.T, kind vfstest.OpKind) (disk vfs.FS, hang, repair func()) {
 	var hangs atomic.Bool
 	repaired := make(chan struct{})
 	repair = sync.OnceFunc(func() { close(repaired) })
 	context.AfterFunc(t.Context(), repair) // before any cleanup waits for it
-	rule := func(op vfs.Op) error {
+	rule := func(op vfstest.Op) error {
 		if hangs.Load() && op.Kind == kind && filepath.Ext(op.Name) == ".img" {
 			<-repaired
 		}
 		return nil
 	}
-	if disk = vfs.NewFaulty(vfs.OS(), rule); kind == vfs.OpSync {
+	if disk = vfstest.NewFaulty(vfs.OS(), rule); kind == vfstest.OpSync {
 		disk = syncRuled{vfs.OS(), rule}
 	}
 	return disk, func() { hangs.Store(true) }, repair
 }
 
-// syncRuled asks a rule before each sync. In a [vfs.Faulty], one that hangs would hold up all other operations
+// syncRuled asks a rule before each sync. In a [vfstest.Faulty], one that hangs would hold up all other operations
 // from whenever a checkpoint happens to begin.
 type syncRuled struct {
 	vfs.FS
-	rule func(vfs.Op) error
+	rule func(vfstest.Op) error
 }
 
 type syncRuledFile struct {
@@ -59,12 +60,12 @@ func (d syncRuled) ruled(open func(string) (vfs.File, error), name string) (vfs.
 	if err != nil {
 		return nil, err
 	}
-	return syncRuledFile{file, func() error { return d.rule(vfs.Op{Kind: vfs.OpSync, Name: name}) }}, nil
+	return syncRuledFile{file, func() error { return d.rule(vfstest.Op{Kind: vfstest.OpSync, Name: name}) }}, nil
 }
 
 // hangingCopy returns an owner, and a copy that has been level with it, at whose disk one kind of operation on
 // images hangs until mend is called. Something was written since.
-func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, repair func()) {
+func hangingCopy(t *testing.T, kind vfstest.OpKind) (n1, n2 *party, repair func()) {
 	t.Helper()
 	n1, rng := ownerWithImage(t, newParty(t, "east", eastID))
 	n2 = n1.neighbour("n2")
@@ -81,7 +82,7 @@ func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, repair func()) {
 // However little is written.
 func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
 	t.Parallel()
-	n1, n2, repair := hangingCopy(t, vfs.OpWrite)
+	n1, n2, repair := hangingCopy(t, vfstest.OpWrite)
 	k := n2.follower.standbys.Get(n2.id)
 	sitetest.Eventually(t, "the copy is faulty", func() bool {
 		k.ProbeDisk()
@@ -98,7 +99,7 @@ func hangingFollower(t *testing.T) (east, west, w2 *party, repair func()) {
 	east, west = newPair(t)
 	ownerWithImage(t, east)
 	w2 = west.secondMaster()
-	disk, hang, repair := hangingDisk(t, vfs.OpWrite)
+	disk, hang, repair := hangingDisk(t, vfstest.OpWrite)
 	west.followOn(disk)
 	west.follow()
 	w2.seat(events.Master)
@@ -190,8 +191,8 @@ func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
 	var refusals atomic.Int64
 	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
 	n2 := n1.neighbour("n2")
-	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpLock && refusals.Add(-1) >= 0 {
+	n2.followOn(vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpLock && refusals.Add(-1) >= 0 {
 			return vfs.ErrLocked
 		}
 		return nil
@@ -214,7 +215,7 @@ func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
 func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	n1, n2, repair := hangingCopy(t, vfs.OpSync)
+	n1, n2, repair := hangingCopy(t, vfstest.OpSync)
 	sitetest.Eventually(t, "the copy has it all", func() bool { return n2.seatStatus().Safe.Same(n1.status().Position) })
 	k, shared := n2.follower.standbys.Get(n2.id), n1.follower.shared
 	k.Heads.JournalLimit.Store(1 << 20)

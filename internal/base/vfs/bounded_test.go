@@ -1,4 +1,4 @@
-package vfs
+package vfs_test
 
 import (
 	"bytes"
@@ -12,18 +12,21 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 // counting counts the files that are open below it.
 type counting struct {
-	FS
+	vfs.FS
 	open, most atomic.Int64
 }
 
-func (c *counting) Open(name string) (File, error)   { return c.count(c.FS.Open(name)) }
-func (c *counting) Create(name string) (File, error) { return c.count(c.FS.Create(name)) }
+func (c *counting) Open(name string) (vfs.File, error)   { return c.count(c.FS.Open(name)) }
+func (c *counting) Create(name string) (vfs.File, error) { return c.count(c.FS.Create(name)) }
 
-func (c *counting) count(file File, err error) (File, error) {
+func (c *counting) count(file vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -34,7 +37,7 @@ func (c *counting) count(file File, err error) (File, error) {
 }
 
 type countedFile struct {
-	File
+	vfs.File
 	fs *counting
 }
 
@@ -46,14 +49,14 @@ func (f countedFile) Close() error {
 // TestBounded uses many files from many goroutines, each of which finds what it wrote.
 func TestBounded(t *testing.T) {
 	const files, most, users = 40, 5, 4
-	below := &counting{FS: OS()}
-	b := NewBounded(below, most)
+	below := &counting{FS: vfs.OS()}
+	b := vfs.NewBounded(below, most)
 	dir := t.TempDir()
 	var running sync.WaitGroup
 	for user := range users {
 		running.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(user), 1))
-			var all [files]File
+			var all [files]vfs.File
 			var want [files]byte
 			for i := range all {
 				f, err := b.Create(filepath.Join(dir, fmt.Sprintf("%d-%d", user, i)))
@@ -96,15 +99,15 @@ func TestBoundedSyncsBeforeItCloses(t *testing.T) {
 	broken := errors.New("broken disk")
 	dir := t.TempDir()
 	var failing atomic.Bool
-	below := &counting{FS: NewFaulty(OS(), func(op Op) error {
-		if failing.Load() && op.Kind == OpSync && filepath.Base(op.Name) == "0" {
+	below := &counting{FS: vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if failing.Load() && op.Kind == vfstest.OpSync && filepath.Base(op.Name) == "0" {
 			return broken
 		}
 		return nil
 	})}
-	b := NewBounded(below, 2)
+	b := vfs.NewBounded(below, 2)
 	failing.Store(true)
-	var files []File
+	var files []vfs.File
 	for i := range 6 {
 		f, err := b.Create(filepath.Join(dir, fmt.Sprint(i)))
 		if err != nil {
@@ -134,9 +137,9 @@ func TestBoundedSyncsBeforeItCloses(t *testing.T) {
 
 // TestBoundedBelowItsBound opens files when the process may have fewer than was thought.
 func TestBoundedBelowItsBound(t *testing.T) {
-	b := NewBounded(OS(), 1000)
+	b := vfs.NewBounded(vfs.OS(), 1000)
 	dir := t.TempDir()
-	var files []File
+	var files []vfs.File
 	open := func() {
 		t.Helper()
 		f, err := b.Create(filepath.Join(dir, fmt.Sprint(len(files))))

@@ -3,8 +3,6 @@ package vfs
 import (
 	"bytes"
 	"errors"
-	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
@@ -12,32 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 )
-
-func TestDirectReadsEqualCachedOnes(t *testing.T) {
-	for name, fsys := range map[string]FS{"os": OS(), "bounded": NewBounded(OS(), 1), "divided": NewLimited(OS(), 2*pageSize)} {
-		f := NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
-		data := bytes.Repeat([]byte("unsynced"), 5*pageSize/8+3)
-		if _, err := f.WriteAt(data, 0); err != nil {
-			t.Fatal(err)
-		}
-		for _, r := range []struct{ skip, off, length int }{{0, pageSize, 3 * pageSize}, {1, 0, pageSize}, {0, 7, 100}} {
-			p := DirectBuffer(4 * pageSize)[r.skip:][:r.length]
-			if _, err := f.ReadDirect(p, int64(r.off)); err != nil || !bytes.Equal(p, data[r.off:][:r.length]) {
-				t.Errorf("%s: %+v has other bytes, or: %v", name, r, err)
-			}
-		}
-		p := DirectBuffer(2 * pageSize)
-		if n, err := f.ReadDirect(p, 4*pageSize); n != len(data)-4*pageSize || !errors.Is(err, io.EOF) {
-			t.Errorf("%s: over the end: %d bytes, %v", name, n, err)
-		}
-		if err := f.Close(); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := f.ReadDirect(p, 0); !errors.Is(err, fs.ErrClosed) {
-			t.Errorf("%s: closed: %v", name, err)
-		}
-	}
-}
 
 func TestDirectReadsLeaveTheCacheAlone(t *testing.T) {
 	const size = 64 * pageSize

@@ -74,6 +74,14 @@ func TestReadCachedServesWhatItCan(t *testing.T) {
 	}
 }
 
+// wrapping hides the descriptors of the files that it creates.
+type wrapping struct{ FS }
+
+func (w wrapping) Create(name string) (File, error) {
+	f, err := w.FS.Create(name)
+	return struct{ File }{f}, err
+}
+
 func TestReadCachedLeavesTheRest(t *testing.T) {
 	for name, c := range map[string]struct {
 		fsys FS
@@ -83,7 +91,7 @@ func TestReadCachedLeavesTheRest(t *testing.T) {
 		"no queue":       {NewBounded(OS(), 3), &queuePool{}, false},
 		"refused":        {NewBounded(OS(), 3), &queuePool{idle: []*aioQueue{{}}}, false},
 		"few open":       {NewBounded(OS(), 1), &readQueues, false},
-		"another's file": {NewBounded(NewLimited(OS(), 1<<20), 3), &readQueues, false},
+		"another's file": {NewBounded(wrapping{OS()}, 3), &readQueues, false},
 		"on the disk":    {NewBounded(OS(), 3), &readQueues, true},
 	} {
 		reads, want := someReads(t, c.fsys, 20)

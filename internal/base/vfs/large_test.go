@@ -1,98 +1,34 @@
-package vfs
+package vfs_test
 
 import (
 	"bytes"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"syscall"
 	"testing"
 
-	"pgregory.net/rapid"
-
-	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
-// TestLarge compares a file that lies in several with one in memory, over all that is done
-// to it, and opens it again by its layout in between. The size of the largest file is no
-// whole number of pages, nor of writes.
-func TestLarge(t *testing.T) {
-	root := t.TempDir()
-	seeded.Check(t, func(t *rapid.T) {
-		name := filepath.Join(root, "f")
-		for i := range 12 {
-			_ = os.Remove(partName(name, i))
-		}
-		fsys := NewLimited(OS(), 3*pageSize+100)
-		f := NewLarge(fsys, name)
-		defer func() { _ = f.Close() }()
-		want := newContent()
-		for range 20 {
-			off := rapid.Int64Range(0, 20<<10).Draw(t, "off") // often within the first file
-			if rapid.Bool().Draw(t, "far") {
-				off = rapid.Int64Range(0, 90<<10).Draw(t, "far off")
-			}
-			length := rapid.Int64Range(1, 20<<10).Draw(t, "length")
-			g := change{off: off, length: length}
-			var err error
-			switch g.kind = rapid.SampledFrom([]OpKind{OpWrite, OpPunchHole, OpZeroRange, OpOpen}).Draw(t, "kind"); g.kind {
-			case OpWrite:
-				g.data = bytes.Repeat([]byte{byte(1 + off%255)}, int(length))
-				if off%2 == 0 {
-					var n int
-					if n, err = f.WriteAt(g.data, off); n != len(g.data) {
-						t.Fatalf("%d of %d bytes, %v", n, length, err)
-					}
-				} else {
-					err = f.WriteVector(slices.Collect(slices.Chunk(g.data, 1+int(off%977))), off)
-				}
-				f.StartWriteback(off, length)
-				err = errors.Join(err, f.AwaitWriteback(off, length))
-			case OpPunchHole:
-				err = f.PunchHole(off, length)
-			case OpZeroRange:
-				err = f.ZeroRange(off, length)
-			default:
-				layout := f.Layout()
-				if !layout.Valid() {
-					t.Fatalf("%+v", layout)
-				}
-				if err = f.Close(); err == nil && f.Exists() {
-					f, err = OpenLarge(fsys, name, layout)
-				}
-			}
-			if err != nil {
-				t.Fatalf("%s of %d bytes at %d: %v", g.kind, length, off, err)
-			}
-			if g.kind != OpOpen {
-				g.apply(want, always)
-			}
-			for at, page := range want.pages { // what was never written may not be there
-				got := make([]byte, pageSize)
-				n, err := f.ReadAt(got, at*pageSize)
-				if !bytes.Equal(got, page[:]) || n < pageSize && !errors.Is(err, io.EOF) {
-					t.Fatalf("page %d differs after %d bytes, %v", at, n, err)
-				}
-			}
-		}
-	})
-}
-
 func TestLargeHasNoFileUntilItIsWritten(t *testing.T) {
-	fsys := NewFaulty(OS(), func(op Op) error { return fmt.Errorf("%s of %s", op.Kind, op.Name) })
-	f := NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
-	f.StartWriteback(0, pageSize)
+	fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error { return fmt.Errorf("%s of %s", op.Kind, op.Name) })
+	f := vfs.NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
+	f.StartWriteback(0, vfs.PageSize)
 	linked, err := f.Linked()
-	if err := errors.Join(err, f.PunchHole(0, pageSize), f.AwaitWriteback(0, pageSize), f.Sync(), f.Link("g")); err != nil || linked {
+	if err := errors.Join(err, f.PunchHole(0, vfs.PageSize), f.AwaitWriteback(0, vfs.PageSize), f.Sync(), f.Link("g")); err != nil || linked {
 		t.Fatalf("linked %v: %v", linked, err)
 	}
 	if n, err := f.ReadAt(make([]byte, 1), 0); n != 0 || !errors.Is(err, io.EOF) {
 		t.Errorf("read %d bytes: %v", n, err)
 	}
-	if _, err := f.WriteAt([]byte{1}, 0); err == nil || f.Exists() || fsys.Count(OpCreate) != 1 {
+	if _, err := f.WriteAt([]byte{1}, 0); err == nil || f.Exists() || fsys.Count(vfstest.OpCreate) != 1 {
 		t.Errorf("a write whose file cannot be created: %v, with the files %q", err, f.Names())
 	}
 }
@@ -101,28 +37,28 @@ func TestLargeHasNoFileUntilItIsWritten(t *testing.T) {
 // it grows over what there can be, and lies in no other files than its layout says.
 func TestLargeFiles(t *testing.T) {
 	dir := t.TempDir()
-	name, fsys := filepath.Join(dir, "f"), NewLimited(OS(), 4*pageSize)
-	f := NewLarge(fsys, name)
+	name, fsys := filepath.Join(dir, "f"), vfstest.NewLimited(vfs.OS(), 4*vfs.PageSize)
+	f := vfs.NewLarge(fsys, name)
 	write := func(page int64) {
 		t.Helper()
-		if _, err := f.WriteAt(bytes.Repeat([]byte{byte(page)}, pageSize), page*pageSize); err != nil {
+		if _, err := f.WriteAt(bytes.Repeat([]byte{byte(page)}, vfs.PageSize), page*vfs.PageSize); err != nil {
 			t.Fatal(err)
 		}
 	}
 	write(3)
-	if f.Layout() != (Layout{}) {
+	if f.Layout() != (vfs.Layout{}) {
 		t.Fatalf("a file that fits in one has the layout %+v", f.Layout())
 	}
 	write(9)
 	want := []string{"f", "f.1", "f.2"}
 	names, err := fsys.ReadDir(dir)
-	if err != nil || !slices.Equal(names, want) || f.Layout() != (Layout{4 * pageSize, 3}) || len(f.Names()) != 3 {
+	if err != nil || !slices.Equal(names, want) || f.Layout() != (vfs.Layout{4 * vfs.PageSize, 3}) || len(f.Names()) != 3 {
 		t.Fatalf("files %v, layout %+v, %v", names, f.Layout(), err)
 	}
 	if err := errors.Join(f.Close(), fsys.Remove(name+".1")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OpenLarge(fsys, name, Layout{4 * pageSize, 3}); !errors.Is(err, os.ErrNotExist) {
+	if _, err := vfs.OpenLarge(fsys, name, vfs.Layout{4 * vfs.PageSize, 3}); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("opened without one of its files: %v", err)
 	}
 }
@@ -130,15 +66,15 @@ func TestLargeFiles(t *testing.T) {
 // TestLargerThanAll asks for more than the most files hold.
 func TestLargerThanAll(t *testing.T) {
 	dir := t.TempDir()
-	fsys := NewLimited(OS(), pageSize)
-	if err := CheckLarge(fsys, dir, largeFilesMax*pageSize); err != nil {
+	fsys := vfstest.NewLimited(vfs.OS(), vfs.PageSize)
+	if err := vfs.CheckLarge(fsys, dir, vfs.LargeFilesMax*vfs.PageSize); err != nil {
 		t.Error(err)
 	}
-	if err := CheckLarge(fsys, dir, largeFilesMax*pageSize+1); !errors.Is(err, ErrTooLarge) {
+	if err := vfs.CheckLarge(fsys, dir, vfs.LargeFilesMax*vfs.PageSize+1); !errors.Is(err, vfs.ErrTooLarge) {
 		t.Errorf("got %v", err)
 	}
-	f := NewLarge(fsys, filepath.Join(dir, "f"))
-	if _, err := f.WriteAt([]byte("x"), largeFilesMax*pageSize); !errors.Is(err, ErrTooLarge) {
+	f := vfs.NewLarge(fsys, filepath.Join(dir, "f"))
+	if _, err := f.WriteAt([]byte("x"), vfs.LargeFilesMax*vfs.PageSize); !errors.Is(err, vfs.ErrTooLarge) {
 		t.Errorf("got %v", err)
 	}
 	if names, err := fsys.ReadDir(dir); err != nil || len(names) > 2 {
@@ -153,12 +89,13 @@ func TestLargerThanAll(t *testing.T) {
 func TestLoweredFileSizeLimitIsAFullDisk(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ written, limit int64 }{
-		"below the file's size": {3 * spanMin, spanMin},
-		"below a part's size":   {5 * spanMin, spanMin},
-		"below all use":         {0, pageSize},
+		"below the file's size": {3 * vfs.SpanMin, vfs.SpanMin},
+		"below a part's size":   {5 * vfs.SpanMin, vfs.SpanMin},
+		"below all use":         {0, vfs.PageSize},
 	} {
-		fsys := NewLimited(OS(), 4*spanMin)
-		f := NewLarge(fsys, filepath.Join(t.TempDir(), "1.img"))
+		fsys := vfstest.NewLimited(vfs.OS(), 4*vfs.SpanMin)
+		file := filepath.Join(t.TempDir(), "1.img")
+		f := vfs.NewLarge(fsys, file)
 		if _, err := f.WriteAt([]byte{1}, c.written); err != nil {
 			t.Fatal(err)
 		}
@@ -166,16 +103,68 @@ func TestLoweredFileSizeLimitIsAFullDisk(t *testing.T) {
 		if err := f.Close(); err != nil {
 			t.Fatal(err)
 		}
-		f, err := OpenLarge(NewLimited(OS(), c.limit), f.name, layout)
+		f, err := vfs.OpenLarge(vfstest.NewLimited(vfs.OS(), c.limit), file, layout)
 		if err != nil {
 			t.Fatal(err)
 		}
-		f.sizeLimit = func() uint64 { return uint64(c.limit) }
-		if _, err := f.WriteAt([]byte{1}, 2*spanMin); !errors.Is(err, syscall.ENOSPC) || errors.Is(err, ErrTooLarge) || f.Layout() != layout {
+		f.SetSizeLimit(uint64(c.limit))
+		if _, err := f.WriteAt([]byte{1}, 2*vfs.SpanMin); !errors.Is(err, syscall.ENOSPC) || errors.Is(err, vfs.ErrTooLarge) || f.Layout() != layout {
 			t.Errorf("%s: %v, in %+v", name, err, f.Layout())
 		}
 		if err := f.Close(); err != nil {
 			t.Fatal(err)
+		}
+	}
+}
+
+func TestDirectReadsEqualCachedOnes(t *testing.T) {
+	for name, fsys := range map[string]vfs.FS{"os": vfs.OS(), "bounded": vfs.NewBounded(vfs.OS(), 1), "divided": vfstest.NewLimited(vfs.OS(), 2*vfs.PageSize)} {
+		f := vfs.NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
+		data := bytes.Repeat([]byte("unsynced"), 5*vfs.PageSize/8+3)
+		if _, err := f.WriteAt(data, 0); err != nil {
+			t.Fatal(err)
+		}
+		for _, r := range []struct{ skip, off, length int }{{0, vfs.PageSize, 3 * vfs.PageSize}, {1, 0, vfs.PageSize}, {0, 7, 100}} {
+			p := vfs.DirectBuffer(4 * vfs.PageSize)[r.skip:][:r.length]
+			if _, err := f.ReadDirect(p, int64(r.off)); err != nil || !bytes.Equal(p, data[r.off:][:r.length]) {
+				t.Errorf("%s: %+v has other bytes, or: %v", name, r, err)
+			}
+		}
+		p := vfs.DirectBuffer(2 * vfs.PageSize)
+		if n, err := f.ReadDirect(p, 4*vfs.PageSize); n != len(data)-4*vfs.PageSize || !errors.Is(err, io.EOF) {
+			t.Errorf("%s: over the end: %d bytes, %v", name, n, err)
+		}
+		if err := f.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := f.ReadDirect(p, 0); !errors.Is(err, fs.ErrClosed) {
+			t.Errorf("%s: closed: %v", name, err)
+		}
+	}
+}
+
+func TestScatteredWrites(t *testing.T) {
+	for name, fsys := range map[string]vfs.FS{
+		"the system's":      vfs.OS(),
+		"few open":          vfs.NewBounded(vfs.OS(), 1),
+		"divided meanwhile": vfstest.NewLimited(vfs.OS(), 256<<10),
+	} {
+		for _, count := range []int{1, vfs.SubmitMin, vfs.QueueWrites, 3 * vfs.QueueWrites} {
+			f := vfs.NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
+			writes, want := vfs.Scattered(rand.New(rand.NewPCG(uint64(count), 1)), count)
+			if err := f.WriteScattered(writes); err != nil {
+				t.Fatalf("%s, %d writes: %v", name, count, err)
+			}
+			for _, w := range writes {
+				got := bytes.Join(w.Pieces, nil)
+				clear(got)
+				if _, err := f.ReadAt(got, w.Off); err != nil || !bytes.Equal(got, want[w.Off:][:len(got)]) {
+					t.Fatalf("%s, %d writes: %d bytes at %d differ: %v", name, count, len(got), w.Off, err)
+				}
+			}
+			if err := f.Close(); err != nil {
+				t.Fatal(err)
+			}
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 const (
 	dirMode  = 0o750
 	fileMode = 0o640
+	pageSize = 4096
 )
 
 // OS returns the filesystem of the operating system.

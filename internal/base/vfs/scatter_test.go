@@ -26,32 +26,6 @@ func scattered(rng *rand.Rand, count int) (writes []Write, want []byte) {
 	return writes, want
 }
 
-func TestScatteredWrites(t *testing.T) {
-	for name, fsys := range map[string]FS{
-		"the system's":      OS(),
-		"few open":          NewBounded(OS(), 1),
-		"divided meanwhile": NewLimited(OS(), 256<<10),
-	} {
-		for _, count := range []int{1, submitMin, queueWrites, 3 * queueWrites} {
-			f := NewLarge(fsys, filepath.Join(t.TempDir(), "f"))
-			writes, want := scattered(rand.New(rand.NewPCG(uint64(count), 1)), count)
-			if err := f.WriteScattered(writes); err != nil {
-				t.Fatalf("%s, %d writes: %v", name, count, err)
-			}
-			for _, w := range writes {
-				got := bytes.Join(w.Pieces, nil)
-				clear(got)
-				if _, err := f.ReadAt(got, w.Off); err != nil || !bytes.Equal(got, want[w.Off:][:len(got)]) {
-					t.Fatalf("%s, %d writes: %d bytes at %d differ: %v", name, count, len(got), w.Off, err)
-				}
-			}
-			if err := f.Close(); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-}
-
 func openForTest(t *testing.T, flags int) osFile {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(t.TempDir(), "f"), flags|os.O_CREATE, fileMode)

@@ -20,6 +20,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
@@ -292,11 +293,11 @@ func TestADeniedRequestFailsAtOnceAndSaysWhy(t *testing.T) {
 }
 
 // faultyPair is pair, except that one kind of operation on our data files fails with fail's result, once broken is set.
-func faultyPair(t *testing.T, kind vfs.OpKind, fail func() error) (ours, theirs *node, broken *atomic.Bool) {
+func faultyPair(t *testing.T, kind vfstest.OpKind, fail func() error) (ours, theirs *node, broken *atomic.Bool) {
 	t.Helper()
 	t.Parallel()
 	at, broken := sitetest.Start(t, "east"), new(atomic.Bool)
-	return newNode(t, at, vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	return newNode(t, at, vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 		if broken.Load() && op.Kind == kind && filepath.Ext(op.Name) == ".img" {
 			return fail()
 		}
@@ -305,7 +306,7 @@ func faultyPair(t *testing.T, kind vfs.OpKind, fail func() error) (ours, theirs 
 }
 
 func TestARepairThatCannotBeWrittenIsServed(t *testing.T) {
-	ours, theirs, broken := faultyPair(t, vfs.OpWrite, func() error { return syscall.EROFS })
+	ours, theirs, broken := faultyPair(t, vfstest.OpWrite, func() error { return syscall.EROFS })
 	theirs.standBy("a", always)
 	r := ours.repairer(endless(), "a", "dead")
 	ours.rot(0)
@@ -336,7 +337,7 @@ func TestARepairThatCannotBeWrittenIsServed(t *testing.T) {
 }
 
 func TestIOErrorsCountWithoutARepair(t *testing.T) {
-	ours, theirs, broken := faultyPair(t, vfs.OpRead, func() error { return syscall.EIO })
+	ours, theirs, broken := faultyPair(t, vfstest.OpRead, func() error { return syscall.EIO })
 	theirs.standBy("a", func() error { return errors.New("it sends nothing") })
 	r := ours.repairer(endless(), "a")
 	broken.Store(true)
@@ -348,7 +349,7 @@ func TestIOErrorsCountWithoutARepair(t *testing.T) {
 func TestAHungDiskBlocksNoDescription(t *testing.T) {
 	sitetest.Medium(t)
 	hung, resume := make(chan struct{}, 1), make(chan struct{})
-	ours, theirs, broken := faultyPair(t, vfs.OpWrite, func() error { wait.Wake(hung); <-resume; return nil })
+	ours, theirs, broken := faultyPair(t, vfstest.OpWrite, func() error { wait.Wake(hung); <-resume; return nil })
 	theirs.standBy("a", func() error { return errors.New("it sends nothing") })
 	r := ours.repairer(endless(), "a")
 	ours.rot(1)
@@ -366,7 +367,7 @@ func TestAHungDiskBlocksNoDescription(t *testing.T) {
 }
 
 func TestRepairsThatDoNotHoldEndTheRead(t *testing.T) {
-	ours, theirs, broken := faultyPair(t, vfs.OpRead, func() error { return syscall.EIO })
+	ours, theirs, broken := faultyPair(t, vfstest.OpRead, func() error { return syscall.EIO })
 	theirs.standBy("a", always)
 	r := ours.repairer(endless(), "a")
 	broken.Store(true)

@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
-	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 	"tidemark/internal/store"
@@ -145,8 +145,8 @@ func TestFailures(t *testing.T) {
 		hurt func(*rig)
 	}{
 		{"sync", func(*rig) {}, func(r *rig) { r.syncer.fail(broken) }},
-		{"apply", failing(vfs.OpWrite, broken), func(*rig) {}},
-		{"checkpoint", failing(vfs.OpSync, broken), func(*rig) {}},
+		{"apply", failing(vfstest.OpWrite, broken), func(*rig) {}},
+		{"checkpoint", failing(vfstest.OpSync, broken), func(*rig) {}},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -195,9 +195,9 @@ func TestFailures(t *testing.T) {
 }
 
 // failing lets the first operation of a kind on a layer's file fail, and all after it.
-func failing(kind vfs.OpKind, err error) func(*rig) {
+func failing(kind vfstest.OpKind, err error) func(*rig) {
 	return func(r *rig) {
-		r.fs = vfs.NewFaulty(r.fs, func(op vfs.Op) error {
+		r.fs = vfstest.NewFaulty(r.fs, func(op vfstest.Op) error {
 			if op.Kind == kind {
 				return err
 			}

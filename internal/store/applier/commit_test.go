@@ -9,26 +9,27 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 )
 
 // slowDisk lets each operation of one kind on a file wait until it may go on.
 type slowDisk struct {
 	vfs.FS
-	kind    vfs.OpKind
+	kind    vfstest.OpKind
 	ended   <-chan struct{} // of the test: nothing waits any more
 	waiting atomic.Int64    // operations that wait or have waited
 	pass    chan struct{}
 }
 
 // slow puts a slow disk under a rig.
-func slow(r *rig, kind vfs.OpKind) *slowDisk {
+func slow(r *rig, kind vfstest.OpKind) *slowDisk {
 	s := &slowDisk{FS: r.fs, kind: kind, ended: r.t.Context().Done(), pass: make(chan struct{})}
 	r.fs = s
 	return s
 }
 
-func (s *slowDisk) wait(kind vfs.OpKind) {
+func (s *slowDisk) wait(kind vfstest.OpKind) {
 	if kind != s.kind {
 		return
 	}
@@ -56,12 +57,12 @@ type slowFile struct {
 }
 
 func (f *slowFile) WriteAt(p []byte, off int64) (int, error) {
-	f.disk.wait(vfs.OpWrite)
+	f.disk.wait(vfstest.OpWrite)
 	return f.File.WriteAt(p, off)
 }
 
 func (f *slowFile) Sync() error {
-	f.disk.wait(vfs.OpSync)
+	f.disk.wait(vfstest.OpSync)
 	return f.File.Sync()
 }
 
@@ -70,7 +71,7 @@ func (f *slowFile) Sync() error {
 func TestCommit(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	disk := slow(r, vfs.OpSync)
+	disk := slow(r, vfstest.OpSync)
 	var announced atomic.Uint64
 	r.open(func(cfg *Config) {
 		cfg.OnCommit = func(_ context.Context, mark events.Mark) error {
@@ -169,7 +170,7 @@ func TestAwaitApplied(t *testing.T) {
 func TestMemoryIsBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	disk := slow(r, vfs.OpWrite)
+	disk := slow(r, vfstest.OpWrite)
 	r.open(func(cfg *Config) { cfg.Stage = true })
 	r.run()
 	r.begin()

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 )
@@ -251,10 +252,10 @@ func TestOneCheckpointForOneBound(t *testing.T) {
 
 // backlogRig has an applier that takes no checkpoint by age, and 12 messages for it that are not logged yet. They
 // are too few for a checkpoint, half of them enough for a writeback, and the last one less than an idle applier commits.
-func backlogRig(t *testing.T, rule func(vfs.Op) error) (r *rig, disk *vfs.Faulty, messages [][]byte) {
+func backlogRig(t *testing.T, rule func(vfstest.Op) error) (r *rig, disk *vfstest.Faulty, messages [][]byte) {
 	t.Helper()
 	r = newRig(t)
-	disk = vfs.NewFaulty(vfs.OS(), rule)
+	disk = vfstest.NewFaulty(vfs.OS(), rule)
 	r.fs = disk
 	r.open(func(cfg *Config) { cfg.CheckpointInterval, cfg.CheckpointBytes = time.Hour, 1<<20 })
 	messages = [][]byte{r.claim(1), r.batch(0, created())}
@@ -266,14 +267,14 @@ func backlogRig(t *testing.T, rule func(vfs.Op) error) (r *rig, disk *vfs.Faulty
 
 func TestABacklogIsWrittenBackWhileItComes(t *testing.T) {
 	t.Parallel()
-	r, disk, messages := backlogRig(t, func(vfs.Op) error { return nil })
+	r, disk, messages := backlogRig(t, func(vfstest.Op) error { return nil })
 	r.run()
 	r.applier.SetSourceHead(r.mark)
 	last := len(messages) - 1
 	for _, m := range messages[:last] {
 		r.put(m)
 	}
-	sitetest.Eventually(t, "a writeback", func() bool { return disk.Count(vfs.OpWriteback) > 0 })
+	sitetest.Eventually(t, "a writeback", func() bool { return disk.Count(vfstest.OpWriteback) > 0 })
 	if err := r.applier.Drain(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
@@ -288,14 +289,14 @@ func TestABacklogIsWrittenBackWhileItComes(t *testing.T) {
 func TestAReplayIsWrittenBackWhileItGoesOn(t *testing.T) {
 	t.Parallel()
 	errDisk := errors.New("the disk has failed")
-	r, disk, messages := backlogRig(t, vfs.FailNth(vfs.OpWriteback, 1, errDisk))
+	r, disk, messages := backlogRig(t, vfstest.FailNth(vfstest.OpWriteback, 1, errDisk))
 	for i, m := range messages {
 		r.append(m, uint64(i))
 	}
 	stop := r.run()
 	_ = r.applier.Salvage(r.ctx(), func(end events.Position) error { // it fails with the applier, or ends before that
 		if end == r.mark.Position {
-			sitetest.Eventually(t, "a writeback", func() bool { return disk.Count(vfs.OpWriteback) > 0 })
+			sitetest.Eventually(t, "a writeback", func() bool { return disk.Count(vfstest.OpWriteback) > 0 })
 		}
 		return nil
 	})

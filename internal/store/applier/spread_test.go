@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 func TestWhenWritebackIsSpread(t *testing.T) {
@@ -33,7 +34,7 @@ func TestWhenWritebackIsSpread(t *testing.T) {
 func TestOnlyAMirroredCopySpreadsItsWriteback(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	disk, mirrored := vfs.NewFaulty(vfs.OS(), func(vfs.Op) error { return nil }), false
+	disk, mirrored := vfstest.NewFaulty(vfs.OS(), func(vfstest.Op) error { return nil }), false
 	r.fs = disk
 	r.open(func(cfg *Config) { cfg.CheckpointInterval, cfg.Mirrored = time.Hour, func() bool { return mirrored } })
 	r.run()
@@ -42,7 +43,7 @@ func TestOnlyAMirroredCopySpreadsItsWriteback(t *testing.T) {
 	r.level("applied", applied)
 	for _, mirrored = range []bool{false, true} {
 		err := r.applier.spreadWriteBack(r.ctx(), time.Now().Add(-45*time.Minute))
-		if wrote := disk.Count(vfs.OpWriteback) > 0; err != nil || wrote != mirrored {
+		if wrote := disk.Count(vfstest.OpWriteback) > 0; err != nil || wrote != mirrored {
 			t.Errorf("mirrored: %v, written back: %v, %v", mirrored, wrote, err)
 		}
 	}

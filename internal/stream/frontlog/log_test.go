@@ -15,6 +15,7 @@ import (
 
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog/ring"
 )
@@ -28,7 +29,7 @@ type rig struct {
 	t     *testing.T
 	dir   string
 	rings *ring.Folder
-	disk  *vfs.Faulty
+	disk  *vfstest.Faulty
 	next  uint64 // the sequence of the last message that was answered
 
 	named       atomic.Uint64
@@ -38,7 +39,7 @@ type rig struct {
 	mu                       sync.Mutex
 	logged, synced           uint64
 	refuses, noRoom, noSpace error
-	failing                  vfs.OpKind
+	failing                  vfstest.OpKind
 	widened                  int
 	held                     chan struct{} // appends wait until it is closed
 }
@@ -48,7 +49,7 @@ func inRig(t *testing.T, mode Mode, test func(*rig)) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		r, log := &rig{t: t, dir: dir}, slog.New(slog.DiscardHandler)
-		r.disk = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) (err error) {
+		r.disk = vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) (err error) {
 			r.with(func() {
 				if op.Kind == r.failing {
 					err, r.failing = syscall.EIO, ""
@@ -206,9 +207,9 @@ func TestFlushWaitsForWhatWentPast(t *testing.T) {
 	inRig(t, Flushes, func(r *rig) {
 		r.demand(r.warm() && r.named.Load() != 0, "no ring, or it is not named")
 		r.write()
-		syncs := r.disk.Count(vfs.OpSync)
+		syncs := r.disk.Count(vfstest.OpSync)
 		first := r.flushByRing()
-		r.demand(first && r.flushByRing() && r.disk.Count(vfs.OpSync) == syncs+1, "two flushes of one write are not one sync of the ring")
+		r.demand(first && r.flushByRing() && r.disk.Count(vfstest.OpSync) == syncs+1, "two flushes of one write are not one sync of the ring")
 		r.write()
 		r.must(r.try(frameMax + 1))
 		r.write()
@@ -234,7 +235,7 @@ func TestNoRingUnlessItPays(t *testing.T) {
 			r.flushByRing()
 			time.Sleep(time.Hour)
 		}
-		r.demand(r.disk.Count(vfs.OpCreate) == 0, "a ring for one write an hour")
+		r.demand(r.disk.Count(vfstest.OpCreate) == 0, "a ring for one write an hour")
 		r.with(func() { r.noSpace = bus.ErrFull })
 		r.demand(!r.warm(), "a ring on a disk that is nearly full")
 		r.with(func() { r.noSpace = nil })
@@ -246,7 +247,7 @@ func TestNoRingUnlessItPays(t *testing.T) {
 }
 
 func TestJournalServesWhenTheRingFails(t *testing.T) {
-	for _, kind := range []vfs.OpKind{vfs.OpSync, vfs.OpWrite} {
+	for _, kind := range []vfstest.OpKind{vfstest.OpSync, vfstest.OpWrite} {
 		t.Run(string(kind), func(t *testing.T) {
 			inRig(t, Answers, func(r *rig) {
 				r.warm()
@@ -366,7 +367,7 @@ func TestReceiptIsTriedAgain(t *testing.T) {
 	inRig(t, Flushes, func(r *rig) {
 		r.warm()
 		r.copyClosed.Store(true)
-		r.with(func() { r.failing = vfs.OpWrite })
+		r.with(func() { r.failing = vfstest.OpWrite })
 		r.demand(r.Close(r.t.Context()) != nil, "closed without a receipt")
 		time.Sleep(time.Minute)
 		r.must(errors.Join(r.rings.Close(r.t.Context(), stream), r.rings.Settled(stream, r.named.Load())))

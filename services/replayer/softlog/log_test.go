@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest/seeded"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
@@ -274,7 +275,7 @@ func TestARefusedWriteDoesNotVanishUnderALaterSession(t *testing.T) {
 }
 
 func TestThePiecesOfAFailedWriteAreDelivered(t *testing.T) {
-	r := newRig(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWrite, 2, syscall.ENOSPC)), t.TempDir(), 1<<20)
+	r := newRig(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWrite, 2, syscall.ENOSPC)), t.TempDir(), 1<<20)
 	err := r.log.change(&sessions{}, 0, large{&r.copy}, zeroed, 0, large{}.Size(), nil)
 	if writes, _ := r.log.Undelivered(); err == nil || writes != 1 || len(r.log.wrote) == 0 {
 		t.Errorf("%v: %d writes are undelivered, and %d told", err, writes, len(r.log.wrote))
@@ -323,9 +324,9 @@ func TestDamageBeforeTheEndIsRefused(t *testing.T) {
 func TestAPowerCutLeavesAllThatWasFlushed(t *testing.T) {
 	root, rng := t.TempDir(), rand.New(rand.NewPCG(1, 2))
 	var r *rig
-	var crash *vfs.Crash
+	var crash *vfstest.Crash
 	var flushed, begun byte
-	crash = vfs.NewCrash(vfs.OS(), func(vfs.Op) {
+	crash = vfstest.NewCrash(vfs.OS(), func(vfstest.Op) {
 		if r == nil {
 			return
 		}
@@ -363,7 +364,7 @@ func TestAFullLogTakesMoreOnceItIsDelivered(t *testing.T) {
 }
 
 func TestAFailedWriteLeavesNothingAndAFailedSyncIsForGood(t *testing.T) {
-	r := newRig(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWrite, 2, syscall.ENOSPC)), t.TempDir(), 1<<20)
+	r := newRig(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWrite, 2, syscall.ENOSPC)), t.TempDir(), 1<<20)
 	r.must(r.write(0, "first", false))
 	if err := r.write(0, string(make([]byte, 1000)), false); fault.CodeOf(err) != fault.NoSpace {
 		t.Fatalf("at a full disk: %v", err)
@@ -372,7 +373,7 @@ func TestAFailedWriteLeavesNothingAndAFailedSyncIsForGood(t *testing.T) {
 	r.open()
 	r.demand(0, "First")
 
-	r = newRig(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpSync, 1, syscall.EIO)), t.TempDir(), 1<<20)
+	r = newRig(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpSync, 1, syscall.EIO)), t.TempDir(), 1<<20)
 	if r.write(0, "a", true) == nil || r.log.Sync() == nil || r.write(0, "b", false) == nil {
 		t.Error("the log goes on after a failed sync")
 	}

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 )
 
 const stream = "JOURNAL_vms_prod_0011"
@@ -158,7 +159,7 @@ func TestRecovery(t *testing.T) {
 func TestPowerCutOverLaps(t *testing.T) {
 	t.Parallel()
 	random, dir := rand.New(rand.NewPCG(1, 2)), t.TempDir()
-	disk := vfs.NewCrash(vfs.OS(), nil)
+	disk := vfstest.NewCrash(vfs.OS(), nil)
 	r, err := folderIn(disk, dir).Make(stream, created)
 	must(t, err)
 	frames, flushed := history(1, 900, 60<<10), 0
@@ -219,11 +220,11 @@ func TestPowerCutInRecovery(t *testing.T) {
 	t.Parallel()
 	random, dir, frames := rand.New(rand.NewPCG(3, 4)), t.TempDir(), history(1, 3, 100)
 	j := journalOf(nil)
-	var disk *vfs.Crash
+	var disk *vfstest.Crash
 	var r *Ring
 	flushed := false
-	disk = vfs.NewCrash(vfs.OS(), func(op vfs.Op) {
-		if op.Kind == vfs.OpWrite {
+	disk = vfstest.NewCrash(vfs.OS(), func(op vfstest.Op) {
+		if op.Kind == vfstest.OpWrite {
 			return
 		}
 		after, left := t.TempDir(), journalOf(frames[:j.synced])

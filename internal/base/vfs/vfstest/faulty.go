@@ -1,8 +1,12 @@
-package vfs
+// Package vfstest wraps a file system for tests: [NewFaulty] injects errors, [NewLimited] limits the size of files, and
+// [NewCrash] simulates power cuts.
+package vfstest
 
 import (
 	"io"
 	"sync"
+
+	"tidemark/internal/base/vfs"
 )
 
 // OpKind names an operation of a filesystem or file.
@@ -36,7 +40,7 @@ type Op struct {
 
 // Faulty is a filesystem that fails on demand. It is for tests.
 type Faulty struct {
-	FS
+	vfs.FS
 	mu    sync.Mutex
 	rule  func(Op) error // guarded by mu
 	count map[OpKind]int // guarded by mu
@@ -44,7 +48,7 @@ type Faulty struct {
 
 // NewFaulty wraps a filesystem. It calls rule before each operation, serially. If rule returns an error, the operation
 // fails with it. A write that fails has written the first half of its data.
-func NewFaulty(fsys FS, rule func(Op) error) *Faulty {
+func NewFaulty(fsys vfs.FS, rule func(Op) error) *Faulty {
 	return &Faulty{FS: fsys, rule: rule, count: make(map[OpKind]int)}
 }
 
@@ -72,7 +76,7 @@ func (f *Faulty) check(kind OpKind, name string) error {
 	return f.rule(Op{kind, name, f.count[kind]})
 }
 
-// MkdirAll implements [FS].
+// MkdirAll implements [vfs.FS].
 func (f *Faulty) MkdirAll(dir string) error {
 	if err := f.check(OpMkdir, dir); err != nil {
 		return err
@@ -80,24 +84,24 @@ func (f *Faulty) MkdirAll(dir string) error {
 	return f.FS.MkdirAll(dir)
 }
 
-// Open implements [FS].
-func (f *Faulty) Open(name string) (File, error) {
+// Open implements [vfs.FS].
+func (f *Faulty) Open(name string) (vfs.File, error) {
 	if err := f.check(OpOpen, name); err != nil {
 		return nil, err
 	}
 	return f.wrap(name)(f.FS.Open(name))
 }
 
-// Create implements [FS].
-func (f *Faulty) Create(name string) (File, error) {
+// Create implements [vfs.FS].
+func (f *Faulty) Create(name string) (vfs.File, error) {
 	if err := f.check(OpCreate, name); err != nil {
 		return nil, err
 	}
 	return f.wrap(name)(f.FS.Create(name))
 }
 
-func (f *Faulty) wrap(name string) func(File, error) (File, error) {
-	return func(file File, err error) (File, error) {
+func (f *Faulty) wrap(name string) func(vfs.File, error) (vfs.File, error) {
+	return func(file vfs.File, err error) (vfs.File, error) {
 		if err != nil {
 			return nil, err
 		}
@@ -105,7 +109,7 @@ func (f *Faulty) wrap(name string) func(File, error) (File, error) {
 	}
 }
 
-// Remove implements [FS].
+// Remove implements [vfs.FS].
 func (f *Faulty) Remove(name string) error {
 	if err := f.check(OpRemove, name); err != nil {
 		return err
@@ -113,7 +117,7 @@ func (f *Faulty) Remove(name string) error {
 	return f.FS.Remove(name)
 }
 
-// Rename implements [FS].
+// Rename implements [vfs.FS].
 func (f *Faulty) Rename(from, to string) error {
 	if err := f.check(OpRename, from); err != nil {
 		return err
@@ -121,7 +125,7 @@ func (f *Faulty) Rename(from, to string) error {
 	return f.FS.Rename(from, to)
 }
 
-// ReadDir implements [FS].
+// ReadDir implements [vfs.FS].
 func (f *Faulty) ReadDir(dir string) ([]string, error) {
 	if err := f.check(OpReadDir, dir); err != nil {
 		return nil, err
@@ -129,7 +133,7 @@ func (f *Faulty) ReadDir(dir string) ([]string, error) {
 	return f.FS.ReadDir(dir)
 }
 
-// SyncDir implements [FS].
+// SyncDir implements [vfs.FS].
 func (f *Faulty) SyncDir(dir string) error {
 	if err := f.check(OpSyncDir, dir); err != nil {
 		return err
@@ -137,7 +141,7 @@ func (f *Faulty) SyncDir(dir string) error {
 	return f.FS.SyncDir(dir)
 }
 
-// Lock implements [FS].
+// Lock implements [vfs.FS].
 func (f *Faulty) Lock(name string) (io.Closer, error) {
 	if err := f.check(OpLock, name); err != nil {
 		return nil, err
@@ -146,7 +150,7 @@ func (f *Faulty) Lock(name string) (io.Closer, error) {
 }
 
 type faultyFile struct {
-	File
+	vfs.File
 	fs   *Faulty
 	name string
 }
@@ -211,21 +215,21 @@ func (f *faultyFile) Sync() error {
 
 // Limited is a filesystem with a maximum file size. It is for tests.
 type Limited struct {
-	FS
+	vfs.FS
 	sizeMax int64 // bytes
 }
 
 // NewLimited wraps a filesystem so that no file grows beyond most bytes. As on Linux, a write across the limit fails
 // after writing the part before it.
-func NewLimited(fsys FS, most int64) *Limited { return &Limited{fsys, most} }
+func NewLimited(fsys vfs.FS, most int64) *Limited { return &Limited{fsys, most} }
 
-// Open implements [FS].
-func (l *Limited) Open(name string) (File, error) { return l.wrap(l.FS.Open(name)) }
+// Open implements [vfs.FS].
+func (l *Limited) Open(name string) (vfs.File, error) { return l.wrap(l.FS.Open(name)) }
 
-// Create implements [FS].
-func (l *Limited) Create(name string) (File, error) { return l.wrap(l.FS.Create(name)) }
+// Create implements [vfs.FS].
+func (l *Limited) Create(name string) (vfs.File, error) { return l.wrap(l.FS.Create(name)) }
 
-func (l *Limited) wrap(file File, err error) (File, error) {
+func (l *Limited) wrap(file vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -233,7 +237,7 @@ func (l *Limited) wrap(file File, err error) (File, error) {
 }
 
 type limitedFile struct {
-	File
+	vfs.File
 	sizeMax int64
 }
 
@@ -245,7 +249,7 @@ func (f *limitedFile) WriteAt(p []byte, off int64) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	return n, ErrTooLarge
+	return n, vfs.ErrTooLarge
 }
 
 func (f *limitedFile) WriteVector(pieces [][]byte, off int64) error {
@@ -260,14 +264,14 @@ func (f *limitedFile) WriteVector(pieces [][]byte, off int64) error {
 
 func (f *limitedFile) Truncate(size int64) error {
 	if size > f.sizeMax {
-		return ErrTooLarge
+		return vfs.ErrTooLarge
 	}
 	return f.File.Truncate(size)
 }
 
 func (f *limitedFile) ZeroRange(off, length int64) error {
 	if off+length > f.sizeMax {
-		return ErrTooLarge
+		return vfs.ErrTooLarge
 	}
 	return f.File.ZeroRange(off, length)
 }

@@ -1,4 +1,4 @@
-package vfs
+package vfstest
 
 import (
 	"errors"
@@ -11,15 +11,17 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"tidemark/internal/base/vfs"
 )
 
 // Crash is a filesystem that can simulate a power cut. It is for tests with small files.
 //
-// The files really exist, so that code that bypasses [FS] can open them. For files that are opened through Crash, it
+// The files really exist, so that code that bypasses [vfs.FS] can open them. For files that are opened through Crash, it
 // also records the durable state (content up to the last Sync, names up to the last SyncDir) and the changes since.
 // [Crash.Image] writes a folder that a power cut could have left.
 type Crash struct {
-	FS
+	vfs.FS
 	mu      sync.Mutex
 	before  func(Op)            // guarded by mu
 	count   map[OpKind]int      // guarded by mu
@@ -43,7 +45,7 @@ type nameOp struct {
 // NewCrash wraps a filesystem whose names are those of the operating system. Before
 // each write, punch, zeroing, truncation, sync and change of names, before is called
 // if it is not nil; it may call [Crash.Image], and must not touch files otherwise.
-func NewCrash(fsys FS, before func(Op)) *Crash {
+func NewCrash(fsys vfs.FS, before func(Op)) *Crash {
 	return &Crash{
 		FS: fsys, before: before,
 		count:   make(map[OpKind]int),
@@ -64,8 +66,8 @@ func (c *Crash) beforeOp(kind OpKind, name string) {
 	}
 }
 
-// Open implements [FS].
-func (c *Crash) Open(name string) (File, error) {
+// Open implements [vfs.FS].
+func (c *Crash) Open(name string) (vfs.File, error) {
 	f, err := c.FS.Open(name)
 	if err != nil {
 		return nil, err
@@ -82,7 +84,7 @@ func (c *Crash) Open(name string) (File, error) {
 	return &crashFile{f, c, n, name}, nil
 }
 
-func load(f File) (*inode, error) {
+func load(f vfs.File) (*inode, error) {
 	size, err := f.Size()
 	if err != nil {
 		return nil, err
@@ -98,8 +100,8 @@ func load(f File) (*inode, error) {
 
 func always() bool { return true }
 
-// Create implements [FS].
-func (c *Crash) Create(name string) (File, error) {
+// Create implements [vfs.FS].
+func (c *Crash) Create(name string) (vfs.File, error) {
 	c.beforeOp(OpCreate, name)
 	if exists, err := c.Exists(name); err != nil || exists {
 		return c.Open(name)
@@ -132,7 +134,7 @@ func (op nameOp) applyTo(names map[string]*inode) {
 	}
 }
 
-// Remove implements [FS].
+// Remove implements [vfs.FS].
 func (c *Crash) Remove(name string) error {
 	c.beforeOp(OpRemove, name)
 	if err := c.FS.Remove(name); err != nil {
@@ -146,7 +148,7 @@ func (c *Crash) Remove(name string) error {
 	return nil
 }
 
-// RemoveAll implements [FS]. It removes the files one by one. The removals become durable when dir's parent is synced.
+// RemoveAll implements [vfs.FS]. It removes the files one by one. The removals become durable when dir's parent is synced.
 func (c *Crash) RemoveAll(dir string) error {
 	c.mu.Lock()
 	names := sortedKeys(c.live)
@@ -176,7 +178,7 @@ func (c *Crash) RemoveAll(dir string) error {
 
 func isBelow(name, dir string) bool { return strings.HasPrefix(name, dir+string(filepath.Separator)) }
 
-// Rename implements [FS]. Both names must be in one folder.
+// Rename implements [vfs.FS]. Both names must be in one folder.
 func (c *Crash) Rename(from, to string) error {
 	c.beforeOp(OpRename, from)
 	if err := c.FS.Rename(from, to); err != nil {
@@ -190,7 +192,7 @@ func (c *Crash) Rename(from, to string) error {
 	return nil
 }
 
-// Link implements [FS].
+// Link implements [vfs.FS].
 func (c *Crash) Link(from, to string) error {
 	c.beforeOp(OpCreate, to)
 	if err := c.FS.Link(from, to); err != nil {
@@ -204,7 +206,7 @@ func (c *Crash) Link(from, to string) error {
 	return nil
 }
 
-// SyncDir implements [FS].
+// SyncDir implements [vfs.FS].
 func (c *Crash) SyncDir(dir string) error {
 	c.beforeOp(OpSyncDir, dir)
 	if err := c.FS.SyncDir(dir); err != nil {
@@ -245,7 +247,7 @@ func (c *Crash) Image(root, dst string, rng *rand.Rand) error {
 			continue
 		}
 		target := filepath.Join(dst, rel)
-		if err := os.MkdirAll(filepath.Dir(target), dirMode); err != nil { // it was removed, perhaps not durably
+		if err := os.MkdirAll(filepath.Dir(target), 0o750); err != nil { // it was removed, perhaps not durably
 			return err
 		}
 		if err := names[name].afterPowerCut(rng).writeTo(target); err != nil {
@@ -276,7 +278,7 @@ func (c *Crash) copyOthers(root, dst string) error {
 		}
 		target := filepath.Join(dst, rel)
 		if d.IsDir() {
-			return os.MkdirAll(target, dirMode)
+			return os.MkdirAll(target, 0o750)
 		}
 		if c.live[name] != nil || c.durable[name] != nil {
 			return nil
@@ -285,7 +287,7 @@ func (c *Crash) copyOthers(root, dst string) error {
 		if err != nil {
 			return err
 		}
-		return os.WriteFile(target, data, fileMode)
+		return os.WriteFile(target, data, 0o600)
 	})
 }
 
@@ -310,7 +312,7 @@ func (n *inode) afterPowerCut(rng *rand.Rand) *content {
 }
 
 func (c *content) writeTo(name string) error {
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, fileMode)
+	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -324,7 +326,7 @@ func (c *content) writeTo(name string) error {
 }
 
 type crashFile struct {
-	File
+	vfs.File
 	fs   *Crash
 	node *inode
 	name string
@@ -346,7 +348,7 @@ func (f *crashFile) WriteAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// WriteVector implements [File]: each piece reaches the disk by itself, or does not.
+// WriteVector implements [vfs.File]: each piece reaches the disk by itself, or does not.
 func (f *crashFile) WriteVector(pieces [][]byte, off int64) error {
 	for _, p := range pieces {
 		if _, err := f.WriteAt(p, off); err != nil {
@@ -357,10 +359,10 @@ func (f *crashFile) WriteVector(pieces [][]byte, off int64) error {
 	return nil
 }
 
-// StartWriteback implements [File]. It does nothing: unsynced data may reach the disk anyway.
+// StartWriteback implements [vfs.File]. It does nothing: unsynced data may reach the disk anyway.
 func (f *crashFile) StartWriteback(int64, int64) {}
 
-// AwaitWriteback implements [File].
+// AwaitWriteback implements [vfs.File].
 func (f *crashFile) AwaitWriteback(int64, int64) error { return nil }
 
 func (f *crashFile) Truncate(size int64) error {
