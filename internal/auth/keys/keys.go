@@ -11,8 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -20,6 +18,7 @@ import (
 
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/textfile"
 )
 
@@ -102,16 +101,7 @@ func (k *Key) store(file string) error {
 	if err != nil {
 		return err
 	}
-	draft, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+"-*") // mode 0600
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(draft.Name()) }() // the final name is a separate link
-	_, err = draft.WriteString(seed + "\n")
-	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
-		return err
-	}
-	return os.Link(draft.Name(), file)
+	return privatefile.Create(file, seed+"\n")
 }
 
 // Pairing derives from a site's key the key with which that site logs in at the peer with a UUID. All nodes of the site

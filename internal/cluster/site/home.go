@@ -12,6 +12,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
+	"tidemark/internal/base/vfs"
 )
 
 // The markers in a data folder. Each is durable before the data exists whose loss it would reveal.
@@ -84,7 +86,7 @@ func Remember(dir string, s Site, copies bool) error {
 	if err != nil {
 		return err
 	}
-	if err := writeWhole(dir, homeFile, append(text, '\n')); err != nil && h.Home != known.Home { // a full disk may do without the checksum
+	if err := privatefile.ReplaceDurably(filepath.Join(dir, homeFile), string(text)+"\n"); err != nil && h.Home != known.Home { // a full disk may do without the checksum
 		return fmt.Errorf("note which site the data folder belongs to: %w", err)
 	}
 	return nil
@@ -111,24 +113,7 @@ func markCopies(dir string) error {
 	if err := os.MkdirAll(copies, 0o750); err != nil {
 		return err
 	}
-	return writeWhole(copies, copiesMarker, []byte(id+"\n"))
-}
-
-// writeWhole replaces a file atomically and durably.
-func writeWhole(dir, name string, text []byte) (err error) {
-	f, err := os.CreateTemp(dir, name+".*") // 0600
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(f.Name()) }() // fails after the rename
-	_, err = f.Write(text)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), filepath.Join(dir, name)); err != nil {
-		return err
-	}
-	return syncDir(dir)
+	return privatefile.ReplaceDurably(filepath.Join(copies, copiesMarker), id+"\n")
 }
 
 // lostAndFound appears in the folder of the copies if that is a file system of its own.
@@ -182,30 +167,13 @@ func readDataID(name string) (string, error) {
 }
 
 // createDataID creates the file atomically, and keeps one that another process of the node created first.
-func createDataID(dir, name string) (err error) {
+func createDataID(dir, name string) error {
 	id, err := NewID()
 	if err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, dataIDFile+".*") // 0600
-	if err != nil {
+	if err := privatefile.Create(name, id+"\n"); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	defer func() { err = errors.Join(err, os.Remove(f.Name())) }()
-	_, err = f.WriteString(id + "\n")
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Link(f.Name(), name); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return syncDir(dir)
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return vfs.OS().SyncDir(dir)
 }

@@ -23,7 +23,6 @@ import (
 	"log/slog"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"syscall"
@@ -32,7 +31,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -314,19 +313,7 @@ func (b guestbook) store(file string) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+"-*") // mode 0600
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(f.Name()) }() // after the rename there is nothing to remove
-	_, err = f.Write(append(text, '\n'))
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), file); err != nil {
-		return err
-	}
-	return vfs.OS().SyncDir(filepath.Dir(file))
+	return privatefile.ReplaceDurably(file, string(text)+"\n")
 }
 
 // identity returns the fields of a user that stay the same when its key is replaced.

@@ -25,6 +25,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/usersync"
@@ -275,7 +276,7 @@ func (u *usersUpdater) SetUsers(users []grants.User) error {
 		return nil
 	}
 	u.reloaded = false
-	if err := fileio.Replace(u.file, text); err != nil {
+	if err := privatefile.Replace(u.file, text); err != nil {
 		return fmt.Errorf("write the users: %w", err)
 	}
 	if err := u.reload(); err != nil {

@@ -18,6 +18,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 )
@@ -74,11 +75,11 @@ only you can read, and replaces an existing file.`,
 }
 
 // prepareTokenFile prepares the file of --out, so that no token is created if the path is wrong.
-func prepareTokenFile(path string) (*fileio.Private, error) {
+func prepareTokenFile(path string) (*privatefile.Draft, error) {
 	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
 		return nil, fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)
 	}
-	file, err := fileio.NewPrivate(path)
+	file, err := privatefile.NewDraft(path)
 	if err != nil {
 		return nil, fault.New(fault.Usage, "--out %s: %w", path, fileio.WithoutPath(err))
 	}

@@ -18,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -190,7 +191,7 @@ func (c *cli) saveAuthority(authority, path, tokenPath string) error {
 	if authority == "" {
 		return fault.New(fault.Usage, "--ca-out: the site has no authority of its own, so every release can read its tokens: leave the flag out")
 	}
-	err := fileio.Replace(path, authority)
+	err := privatefile.Replace(path, authority)
 	if err == nil {
 		err = os.Chmod(path, 0o644) // it is no secret
 	}

@@ -20,8 +20,8 @@ import (
 	"regexp"
 	"strings"
 
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/textfile"
 )
 
@@ -210,7 +210,7 @@ func (d Draft) write(folder string) error {
 		return err
 	}
 	for name, text := range files {
-		if err := fileio.Replace(filepath.Join(folder, name), strings.TrimSpace(text)+"\n"); err != nil {
+		if err := privatefile.Replace(filepath.Join(folder, name), strings.TrimSpace(text)+"\n"); err != nil {
 			return err
 		}
 	}
@@ -276,7 +276,7 @@ func (s Store) Select(name string) error {
 	if _, err := s.Load(name); err != nil {
 		return err
 	}
-	if err := fileio.Replace(s.selectionFile(), name+"\n"); err != nil {
+	if err := privatefile.Replace(s.selectionFile(), name+"\n"); err != nil {
 		return fmt.Errorf("select context %s: %w", name, err)
 	}
 	return nil

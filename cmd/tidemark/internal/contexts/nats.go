@@ -9,11 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/textfile"
 )
 
@@ -71,11 +71,11 @@ func (s Store) Export(c Draft, replace bool) (string, error) {
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
 	if err == nil && c.Authority != "" {
 		n.CA = strings.TrimSuffix(file, "json") + caFile
-		err = fileio.Replace(n.CA, c.Authority)
+		err = privatefile.Replace(n.CA, c.Authority)
 	}
 	if err == nil {
 		text, _ := json.MarshalIndent(n, "", "  ") // strings always encode
-		err = fileio.Replace(file, string(text)+"\n")
+		err = privatefile.Replace(file, string(text)+"\n")
 	}
 	if err != nil {
 		return "", fmt.Errorf("export context %s: %w", c.Name, err)

@@ -19,12 +19,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/events"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/daemon/usersync"
@@ -306,7 +306,7 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 			p.log.Warn("this node has another key than the others, so servers that know only theirs refuse it: give all the same file", "key", name+keyExtension, "other_node", ring.Node)
 			continue
 		}
-		if err := fileio.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n"); err != nil {
+		if err := privatefile.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n"); err != nil {
 			return fmt.Errorf("keep the site's key of %s: %w", name, err)
 		}
 		if name == siteKey {
@@ -328,7 +328,7 @@ func (p *process) storeProposedKeys() error {
 	for name := range p.creds.proposed {
 		seed, err := p.creds.keyring()[name].Seed()
 		if err == nil {
-			err = fileio.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n")
+			err = privatefile.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n")
 		}
 		if err != nil {
 			return fmt.Errorf("keep the key of %s: %w", name, err)

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/textfile"
 )
 
@@ -80,7 +80,7 @@ func (p *process) storeAuthority() error {
 	if stored, _ := os.ReadFile(file); string(stored) == text { // a full disk must not prevent a restart
 		return nil
 	}
-	err := fileio.Replace(file, text)
+	err := privatefile.Replace(file, text)
 	if err == nil {
 		err = os.Chmod(file, 0o644) // it is no secret
 	}
