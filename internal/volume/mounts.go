@@ -2,15 +2,13 @@ package volume
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"tidemark/internal/base/fault"
@@ -36,31 +34,14 @@ func ReadMounts(process string) ([]Mount, error) {
 
 // parseMounts parses a file mountinfo; see proc_pid_mountinfo(5).
 func parseMounts(text string) (all []Mount, _ error) {
-	for line := range strings.Lines(text) {
-		before, after, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " - ")
-		ofMount, ofFileSystem := strings.Split(before, " "), strings.Split(after, " ")
-		if len(ofMount) < 6 || len(ofFileSystem) < 3 {
-			return nil, fmt.Errorf("the table of mounts has the line %.200q", line)
-		}
-		var major, minor uint32
-		if _, err := fmt.Sscanf(ofMount[2], "%d:%d", &major, &minor); err != nil {
-			return nil, fmt.Errorf("the table of mounts has the device %.20q", ofMount[2])
-		}
+	mounts, err := mountinfo.GetMountsFromReader(strings.NewReader(text), nil)
+	for _, m := range mounts {
 		all = append(all, Mount{
-			Target: unescape(ofMount[4]), Root: unescape(ofMount[3]), FileSystem: ofFileSystem[0], Device: unix.Mkdev(major, minor),
-			ReadOnly: slices.Contains(strings.Split(ofMount[5]+","+ofFileSystem[2], ","), "ro"),
+			Target: m.Mountpoint, Root: m.Root, FileSystem: m.FSType, Device: unix.Mkdev(uint32(m.Major), uint32(m.Minor)),
+			ReadOnly: slices.Contains(strings.Split(m.Options+","+m.VFSOptions, ","), "ro"),
 		})
 	}
-	return all, nil
-}
-
-var octalEscape = regexp.MustCompile(`\\[0-3][0-7]{2}`)
-
-func unescape(path string) string {
-	return octalEscape.ReplaceAllStringFunc(path, func(escape string) string {
-		b, _ := strconv.ParseUint(escape[1:], 8, 8) // the pattern has checked it
-		return string([]byte{byte(b)})
-	})
+	return all, err
 }
 
 // MountAt returns the topmost mount at a path, and whether there is one. It does not touch the mounted file system, which

@@ -1,17 +1,19 @@
 package diskspace
 
 import (
-	"bytes"
 	"errors"
 	"io/fs"
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 	"unsafe"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -124,8 +126,10 @@ func canQueryQuotas() bool {
 	if mode, err := unix.PrctlRetInt(unix.PR_GET_SECCOMP, 0, 0, 0, 0); err != nil || mode == 0 {
 		return true
 	}
-	mounts, _ := os.ReadFile("/proc/self/mountinfo") // unknown counts as none
-	return bytes.Count(mounts, []byte("quota")) > bytes.Count(mounts, []byte("noquota"))
+	mounts, _ := mountinfo.GetMounts(nil) // unknown counts as none
+	return slices.ContainsFunc(mounts, func(m *mountinfo.Info) bool {
+		return strings.Count(m.VFSOptions, "quota") > strings.Count(m.VFSOptions, "noquota")
+	})
 }
 
 // quota is struct if_dqblk of linux/quota.h.

@@ -85,9 +85,7 @@ func (cfg *Freezer) Run(ctx context.Context, log *slog.Logger, out io.Writer) (e
 	if _, err := fmt.Fprintln(out, "ready socket="+quoted(l.Addr().String())); err != nil {
 		return errors.Join(fmt.Errorf("print the ready line: %w", err), l.Close())
 	}
-	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		log.Warn("could not notify the service manager of readiness", "error", err)
-	}
+	notifyReady(log)
 	return server.Serve(ctx, l)
 }
 
@@ -111,5 +109,5 @@ func unitFolders() []string {
 
 // hookEnvironment removes from an environment what the service manager has meant for this process alone.
 func hookEnvironment(env []string) []string {
-	return slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, "LISTEN_") || strings.HasPrefix(v, notifySocket+"=") })
+	return slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, "LISTEN_") || strings.HasPrefix(v, "NOTIFY_SOCKET=") })
 }

@@ -190,9 +190,7 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	if _, err := fmt.Fprintln(out, line); err != nil {
 		return fmt.Errorf("print the ready line: %w", err)
 	}
-	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		log.Warn("could not notify the service manager of readiness", "error", err)
-	}
+	notifyReady(log)
 	return runActors(ctx, log, actors)
 }
 

@@ -401,9 +401,7 @@ func (p *process) announce(ctx context.Context, out io.Writer) error {
 	if _, err := fmt.Fprintln(out, p.readyLine()); err != nil {
 		return fmt.Errorf("print the ready line: %w", err)
 	}
-	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		p.log.Warn("could not notify the service manager of readiness", "error", err)
-	}
+	notifyReady(p.log)
 	<-ctx.Done()
 	return nil
 }

@@ -23,8 +23,6 @@ func ServeSocket(ctx context.Context, socket string, log *slog.Logger, out io.Wr
 	if _, err := fmt.Fprintln(out, "ready socket="+socket); err != nil {
 		return fmt.Errorf("print the ready line: %w", err)
 	}
-	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		log.Warn("could not notify the service manager of readiness", "error", err)
-	}
+	notifyReady(log)
 	return serve(ctx, l)
 }
