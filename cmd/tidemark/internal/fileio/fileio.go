@@ -1,4 +1,4 @@
-// Package fileio reads bounded input and secret files, and writes files that only their owner may read.
+// Package fileio reads bounded input and secret files.
 package fileio
 
 import (
