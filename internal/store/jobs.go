@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // jobsMax is how many jobs are retained. Beyond it, the oldest concluded job is dropped.
@@ -101,7 +102,7 @@ type Jobs struct {
 
 	// Guarded by core.mu; changing them also requires applying. all is replaced, never modified.
 	all     []Job // by number
-	changed chan struct{}
+	changed wait.Signal
 
 	// Guarded by core.applying.
 	surplus []surplus // replaced, never changed
@@ -112,7 +113,7 @@ type Jobs struct {
 func (js *Jobs) All() ([]Job, <-chan struct{}) {
 	js.core.mu.RLock()
 	defer js.core.mu.RUnlock()
-	return js.all, js.changed
+	return js.all, js.changed.Watch()
 }
 
 // Find returns the newest job that matches.
@@ -141,8 +142,8 @@ func (js *Jobs) open() []Job {
 func (js *Jobs) set(all []Job) {
 	js.core.mu.Lock()
 	defer js.core.mu.Unlock()
-	close(js.changed)
-	js.all, js.changed = all, make(chan struct{})
+	js.changed.Notify()
+	js.all = all
 	js.stale, js.core.metaDirty = true, true
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // MarksMax is the most named restore points (marks, to users) that a directory can have. Each costs a layer per image.
@@ -64,7 +65,7 @@ type RestorePoints struct {
 	// Guarded by core.mu; changing them also requires applying. points is replaced, never modified.
 	retention events.HistoryConfigured
 	points    []*RestorePoint // by position
-	changed   chan struct{}
+	changed   wait.Signal
 
 	// Guarded by core.applying.
 	layerRefs map[LayerID]int // how many points reference each layer
@@ -80,7 +81,7 @@ type RestorePoints struct {
 func (p *RestorePoints) Points() (events.HistoryConfigured, []*RestorePoint, <-chan struct{}) {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
-	return p.retention, p.points, p.changed
+	return p.retention, p.points, p.changed.Watch()
 }
 
 // Find returns the newest restore point that matches, nil if there is none.
@@ -117,8 +118,8 @@ func (p *RestorePoints) replace(retention events.HistoryConfigured, points []*Re
 		}
 	}
 	p.core.mu.Lock()
-	close(p.changed)
-	p.retention, p.points, p.changed = retention, points, make(chan struct{})
+	p.changed.Notify()
+	p.retention, p.points = retention, points
 	p.core.mu.Unlock()
 	p.used, p.core.metaDirty = p.used || len(points) > 0 || retention != events.HistoryConfigured{}, true
 

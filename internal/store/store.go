@@ -71,10 +71,10 @@ func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	st.trash = &Trash{core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, checkpoint: st.checkpoint}
 	st.operations = &operations{core: st.core, catalogue: st.catalogue}
 	st.restorePoints = &RestorePoints{
-		core: st.core, layers: st.layers, catalogue: st.catalogue, changed: make(chan struct{}),
+		core: st.core, layers: st.layers, catalogue: st.catalogue,
 		unfinished: func() []Operation { return slices.Clone(st.operations.unfinished) },
 	}
-	st.jobs = &Jobs{core: st.core, catalogue: st.catalogue, restorePoints: st.restorePoints, changed: make(chan struct{})}
+	st.jobs = &Jobs{core: st.core, catalogue: st.catalogue, restorePoints: st.restorePoints}
 	st.clients = &Clients{catalogue: st.catalogue}
 	st.waiters = &Waiters{core: st.core, progress: st.progress, catalogue: st.catalogue, operations: st.operations}
 	st.integrity = &Integrity{

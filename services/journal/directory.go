@@ -50,7 +50,7 @@ type directory struct {
 	err      error          // the latest failure; cleared on becoming ready
 	opened   *openDirectory // the latest opening that became ready
 	openings int            // how many openings have become ready
-	changed  chan struct{}  // closed and replaced when state changes
+	changed  wait.Signal    // fires when state changes
 	full     error          // why there is no space for changes, or nil
 	shortage shortage
 	closing  closingEvent
@@ -78,7 +78,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	}
 	return &directory{
 		dirResources: res, reason: firstReason(r), rescue: rescue{r.Rescued, r.Reset}, health: health{res: res},
-		state: Closed, changed: make(chan struct{}),
+		state: Closed,
 	}
 }
 
@@ -247,8 +247,7 @@ func (d *directory) enterLocked(to State, err error) {
 	if err != nil || to == Ready {
 		d.err = err
 	}
-	close(d.changed)
-	d.changed = make(chan struct{})
+	d.changed.Notify()
 }
 
 // awaitReady waits until the directory serves requests, and returns that opening. In a state for which stopAt returns
@@ -256,7 +255,7 @@ func (d *directory) enterLocked(to State, err error) {
 func (d *directory) awaitReady(ctx context.Context, stopAt func(State) bool) (*openDirectory, error) {
 	for {
 		d.mu.Lock()
-		state, od, err, changed := d.state, d.opened, d.err, d.changed
+		state, od, err, changed := d.state, d.opened, d.err, d.changed.Watch()
 		d.mu.Unlock()
 		switch {
 		case state.serves():

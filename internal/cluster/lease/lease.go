@@ -34,6 +34,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/bus"
 )
 
@@ -48,11 +49,11 @@ type Lease struct {
 
 	mu      sync.Mutex // protects changes of start, and what follows
 	over    bool
-	changed chan struct{} // closed and replaced with each term
+	changed wait.Signal // fires with each term
 }
 
 // New returns a lease that is not good before its first renewal.
-func New() *Lease { return &Lease{ended: make(chan struct{}), changed: make(chan struct{})} }
+func New() *Lease { return &Lease{ended: make(chan struct{})} }
 
 // Good reports whether it is certain that the incarnation's directories were not given to another.
 func (l *Lease) Good() bool { return l == nil || l.GoodAt(time.Now()) }
@@ -73,8 +74,7 @@ func (l *Lease) Renewed(sent time.Time) {
 		return
 	}
 	l.start.Store(&sent)
-	close(l.changed)
-	l.changed = make(chan struct{})
+	l.changed.Notify()
 }
 
 // Alone renews the lease as of from, because every other server was found down at some point between from and to. It
@@ -113,9 +113,7 @@ func (l *Lease) Await(ctx context.Context) error {
 	timeout := time.NewTimer(l.timeout.Scale(lapseTimeout))
 	defer timeout.Stop()
 	for {
-		l.mu.Lock()
-		changed := l.changed
-		l.mu.Unlock()
+		changed := l.changed.Watch()
 		if l.Good() {
 			return nil
 		}

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/schedule"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/bus"
 )
 
@@ -34,7 +35,7 @@ type Directories struct {
 	members map[events.DirectoryID]membership
 	vacated map[events.SeatID]time.Time // when each removal of a standby's seat was received
 	trees   schedule.Trees
-	changed chan struct{} // closed at the next change
+	changed wait.Signal
 }
 
 // membership is the part of a directory's seats that the replayer needs.
@@ -48,7 +49,7 @@ type membership struct {
 // NewDirectories returns an empty table. It calls forgotten for each directory that is removed from the site.
 func NewDirectories(forgotten func(events.DirectoryID)) *Directories {
 	return &Directories{
-		loaded: make(chan struct{}), byID: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
+		loaded: make(chan struct{}), byID: map[events.DirectoryID]Settings{},
 		members: map[events.DirectoryID]membership{}, vacated: map[events.SeatID]time.Time{}, onForgotten: forgotten,
 		OnSchedules: func() {},
 	}
@@ -120,8 +121,7 @@ func (c *Directories) Apply(fact events.Fact) {
 	if settings == (Settings{}) {
 		delete(c.byID, id)
 	}
-	close(c.changed)
-	c.changed = make(chan struct{})
+	c.changed.Notify()
 }
 
 // restore replaces the table by the fold of a snapshot.
@@ -138,12 +138,11 @@ func (c *Directories) restore(snapshot *events.StreamSnapshot) {
 		}
 	}
 	c.byID, c.members, c.vacated, c.trees = restored.byID, restored.members, restored.vacated, restored.trees
-	close(c.changed)
-	c.changed = make(chan struct{})
+	c.changed.Notify()
 }
 
-// updateMembership changes a directory's membership. Closing c.changed wakes the goroutines of every directory, so it
-// is closed only for changes that a follower or standby acts on.
+// updateMembership changes a directory's membership. c.changed wakes the goroutines of every directory, so it
+// fires only for changes that a follower or standby acts on.
 func (c *Directories) updateMembership(id events.DirectoryID, change func(*membership)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,8 +153,7 @@ func (c *Directories) updateMembership(id events.DirectoryID, change func(*membe
 		delete(c.members, id)
 	}
 	if before.owner = after.owner; after != before && (c.byID[id] != (Settings{}) || after.clustered && after.mirrored || before.softMaster != "" || after.softMaster != "") {
-		close(c.changed)
-		c.changed = make(chan struct{})
+		c.changed.Notify()
 	}
 }
 
@@ -230,7 +228,7 @@ func (c *Directories) Schedules(name events.DirectoryName) map[string]events.Tre
 func (c *Directories) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.changed
+	return c.changed.Watch()
 }
 
 // ApplyDelay returns how long a message is held back before it is applied.
