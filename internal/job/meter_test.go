@@ -1,6 +1,9 @@
 package job
 
 import (
+	"context"
+	"errors"
+	"math"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -80,4 +83,94 @@ func TestMeterYieldsAfterAStep(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Scenario 22.
+func TestMeterWaitsForItsBacklog(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	m := NewMeter(Rule{Credit: time.Second}, nil)
+	now := time.Unix(1, 0)
+	for _, c := range []struct {
+		what      string
+		passed    time.Duration
+		bytes     float64
+		bandwidth uint64
+		want      time.Duration
+	}{
+		{"there is no first burst", 0, 512, 1024, 500 * ms},
+		{"time pays", 250 * ms, 0, 1024, 250 * ms},
+		{"a lower limit counts at once", 0, 0, 512, 500 * ms},
+		{"and so does a higher one", 0, 0, 2048, 125 * ms},
+		{"it is paid", 125 * ms, 0, 2048, 0},
+		{"an idle hour saves a second", time.Hour, 0, 1024, 0},
+		{"which is spent", 0, 1024, 1024, 0},
+		{"and no more", 0, 256, 1024, 250 * ms},
+		{"a long wait is taken by the second", 0, 1 << 50, 1, time.Second},
+		{"no limit forgives all", 0, 0, 0, 0},
+		{"and saves nothing", time.Hour, 0, 0, 0},
+		{"for the next one", 0, 512, 1024, 500 * ms},
+		{"the largest limit is none", 0, 1 << 20, math.MaxUint64, 0},
+	} {
+		now, m.backlog = now.Add(c.passed), m.backlog+c.bytes
+		if got := max(m.account(Limit{Bandwidth: c.bandwidth}, now), 0); got != c.want {
+			t.Errorf("%s: it waits %v, want %v", c.what, got, c.want)
+		}
+	}
+}
+
+func TestMeterKeepsToItsBandwidth(t *testing.T) {
+	t.Parallel()
+	const bandwidth, step, steps = 3_000_000, 4 << 20, 1000
+	m := NewMeter(Rule{Credit: time.Second}, nil)
+	began := time.Unix(1, 0)
+	now := began
+	for range steps {
+		m.backlog += step
+		for wait := m.account(Limit{Bandwidth: bandwidth}, now); wait > 0; wait = m.account(Limit{Bandwidth: bandwidth}, now) {
+			now = now.Add(wait + time.Millisecond) // timers are late
+		}
+		now = now.Add(100 * time.Millisecond) // and a step takes time
+	}
+	if rate := step * steps / now.Sub(began).Seconds(); rate > bandwidth || rate < bandwidth*0.999 {
+		t.Errorf("%.0f bytes a second", rate)
+	}
+}
+
+func TestMeterStopsWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		changed, obsolete := make(chan struct{}), errors.New("obsolete")
+		m := NewMeter(Rule{}, func() (Limit, <-chan struct{}, error) {
+			if wait.Fired(changed) {
+				return Limit{}, nil, obsolete
+			}
+			return Limit{Paused: true}, changed, nil
+		})
+		first := make(chan error)
+		go func() { first <- m.Admit(t.Context(), 0) }()
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := m.Admit(ctx, 1); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("behind another caller: %v", err)
+		}
+		close(changed)
+		if err := <-first; !errors.Is(err, obsolete) {
+			t.Errorf("after the limit has failed: %v", err)
+		}
+	})
+}
+
+func TestMeterChargesWhatWasMoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, began := NewMeter(Rule{}, Fixed(1024)), time.Now()
+		m.Expect(1024)
+		m.Admit(t.Context(), 1024)
+		m.Done(4096)
+		m.Correct(1024, 4096)
+		m.Admit(t.Context(), 0)
+		if done, left := m.Progress(); done != 4096 || left != 0 || time.Since(began) != 4*time.Second {
+			t.Errorf("%d done and %d left after %s", done, left, time.Since(began))
+		}
+	})
 }

@@ -84,6 +84,7 @@ func (m *Manager) Run(ctx context.Context) error {
 				delete(m.workers, job.ID())
 			case m.workers[job.ID()] == nil:
 				w := &worker{Manager: m, id: job.ID()}
+				w.meter = w.newMeter()
 				m.workers[job.ID()] = w
 				working.Go(func() { w.run(ctx) })
 			}
@@ -102,8 +103,9 @@ func (m *Manager) Run(ctx context.Context) error {
 func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if w := m.workers[id]; w != nil {
-		return w.meter.read()
+	if w := m.workers[id]; w != nil && w.measured.Load() {
+		done, left = w.meter.Progress()
+		return done, left, true
 	}
 	return 0, 0, false
 }

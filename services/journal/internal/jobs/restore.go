@@ -68,7 +68,7 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 		}
 		left += image.Bytes
 	}
-	w.meter.set(0, left)
+	w.meter.Reset(0, left)
 	suffix := beforeRestoreSuffix
 	if position == w.id { // the names with the other suffix may be taken
 		suffix = ".undone-restore-"
@@ -145,7 +145,7 @@ func planClearing(now []store.ImageInfo, past []store.ForkedImage, excluded map[
 // cancelled.
 func (w *worker) logIntents(ctx context.Context, intents ...events.Event) error {
 	for _, intent := range intents {
-		if err := w.pacer.await(ctx); err != nil {
+		if err := w.meter.Admit(ctx, 0); err != nil {
 			return err
 		}
 		if err := w.logStep(ctx, w.id, ops.Exclusive, func(store.Job) (events.Event, error) { return intent, nil }); err != nil {
@@ -179,7 +179,7 @@ func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, past store.
 		if _, frees := change.(events.Discarded); !frees {
 			_, _, bytes, _ = events.Range(change)
 		}
-		return w.pacer.stepLogged(ctx, bytes, func() { w.cfg.Writer.SubmitRun(ctx, parts, changes.Add()) })
+		return w.stepLogged(ctx, bytes, func() { w.cfg.Writer.SubmitRun(ctx, parts, changes.Add()) })
 	})
 	if err = cmp.Or(err, changes.Wait()); err != nil {
 		return err

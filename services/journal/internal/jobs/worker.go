@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -12,10 +12,9 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/ops"
-	"tidemark/services/journal/internal/writer"
 )
 
 const (
@@ -35,9 +34,12 @@ var errJobChanged = errors.New("the job has changed")
 // worker does the work of one job, starting from whichever state the job is in.
 type worker struct {
 	*Manager
-	id    events.Position
-	meter meter
-	pacer pacer
+	id       events.Position
+	meter    *job.Meter
+	measured atomic.Bool // the meter has the job's progress
+
+	ending   events.JobEnding // of the job when the current work began
+	lastHead events.Position  // the journal's end at the last step
 }
 
 // run works until the job is concluded, or ctx or the writer ends.
@@ -56,9 +58,9 @@ func (w *worker) run(ctx context.Context) {
 			}
 			continue
 		}
-		before, _, _ := w.meter.read()
+		before, _ := w.meter.Progress()
 		err := w.work(ctx, job)
-		if done, _, _ := w.meter.read(); err == nil || done > before {
+		if done, _ := w.meter.Progress(); err == nil || done > before {
 			failures = 0
 		}
 		if fault.CodeOf(err) == fault.NoQuorum { // not the job's fault
@@ -75,7 +77,7 @@ func (w *worker) run(ctx context.Context) {
 // work takes a job from its state to the next one.
 func (w *worker) work(ctx context.Context, job store.Job) error {
 	w.updateProgress(job)
-	w.pacer = pacer{copy: w.cfg.Copy, writer: w.cfg.Writer, id: w.id, ending: job.Ending, meter: &w.meter}
+	w.ending, w.lastHead = job.Ending, 0
 	if job.Ending != "" {
 		return w.finalize(ctx, job)
 	}
@@ -116,13 +118,14 @@ func (w *worker) advance(ctx context.Context, was store.Job, isolation ops.Isola
 	})
 }
 
-// updateProgress recomputes the meter from the layers, because progress is not journaled. The bytes done never
+// updateProgress resets the meter from the layers, because progress is not journaled. The bytes done never
 // decrease. An undecided active commit has no case below, and shows its whole estimate as remaining.
 func (w *worker) updateProgress(job store.Job) {
 	c, left := w.store.Compactor(), job.Intent.Bytes
 	switch {
 	case job.Intent.Type == events.JobRestore, job.Ending == events.JobCancelled, job.Ending == events.JobFailed:
-		if _, _, known := w.meter.read(); known { // the layers do not show the progress of these
+		if w.measured.Load() { // the layers do not show the progress of these
+			w.meter.Reset(w.meter.Progress())
 			return
 		}
 	case job.Ending != "": // decided otherwise: only merging can remain
@@ -134,8 +137,9 @@ func (w *worker) updateProgress(job store.Job) {
 			left = plan.Bytes
 		}
 	}
-	done, _, _ := w.meter.read()
-	w.meter.set(max(done, job.Intent.Bytes-min(left, job.Intent.Bytes)), left)
+	done, _ := w.meter.Progress()
+	w.meter.Reset(max(done, job.Intent.Bytes-min(left, job.Intent.Bytes)), left)
+	w.measured.Store(true)
 }
 
 func (w *worker) plan(job store.Job) (store.Commit, error) {
@@ -171,9 +175,9 @@ func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uint64) (bytes uint64, more bool, err error)) error {
 	for more, saved := true, time.Now(); more; {
 		job, _ := w.store.Jobs().Get(w.id)
-		_, left, _ := w.meter.read()
+		_, left := w.meter.Progress()
 		most := max(stepBytes(job.Intent.Bandwidth), stepMin)
-		err := w.pacer.step(ctx, min(left, most), func() (bytes uint64, err error) {
+		err := w.step(ctx, min(left, most), func() (bytes uint64, err error) {
 			bytes, more, err = step(most)
 			return bytes, err
 		})
@@ -216,7 +220,7 @@ func (w *worker) finalize(ctx context.Context, job store.Job) error {
 		}
 	}
 	return w.advance(ctx, job, ops.Shared, func(store.Job) (events.Event, error) {
-		done, _, _ := w.meter.read()
+		done, _ := w.meter.Progress()
 		return events.JobConcluded{Job: w.id, Bytes: done}, nil
 	})
 }
@@ -280,152 +284,4 @@ func (w *worker) freeCopiedData(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
-}
-
-const (
-	// While clients write, a job pauses after each step for pauseFactor times the step's duration, so that they get the
-	// disk.
-	pauseFactor = 2
-	// pauseMax bounds that pause. A step that seems to have taken hours means that the process was suspended.
-	pauseMax = time.Second
-)
-
-// stepBytes returns how much a job copies at a time: with a bandwidth limit, a quarter of a second's worth.
-func stepBytes(bandwidth uint64) uint64 {
-	if bandwidth == 0 {
-		return store.StepBytes
-	}
-	return min(max(bandwidth/4, store.BlockSize), store.StepBytes)
-}
-
-// meter records the progress of a job, in bytes.
-type meter struct {
-	mu         sync.Mutex
-	done, left uint64
-	known      bool
-}
-
-func (m *meter) set(done, left uint64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.done, m.left, m.known = done, left, true
-}
-
-func (m *meter) add(bytes uint64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.done, m.left = m.done+bytes, m.left-min(bytes, m.left)
-}
-
-func (m *meter) read() (done, left uint64, known bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.done, m.left, m.known
-}
-
-// pacer keeps a job within its current bandwidth limit. It waits before each step, so there is no initial burst.
-type pacer struct {
-	copy   *host.Copy
-	writer *writer.Writer
-	id     events.Position
-	ending events.JobEnding // of the job when its work began
-	meter  *meter
-
-	backlog     float64   // bytes still to wait for; negative for unused credit
-	accountedAt time.Time // up to when elapsed time has been credited
-	pause       time.Duration
-	lastHead    events.Position // the journal's end at the last step
-}
-
-// step waits until the bandwidth allows the expected bytes and the disk has space, and calls do, which returns the
-// bytes that it has copied. It returns [errJobChanged] if the job's outcome has changed since the work began.
-func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, error)) error {
-	p.backlog += float64(expected)
-	if err := p.await(ctx); err != nil {
-		return err
-	}
-	use := diskspace.Data
-	if p.ending != "" { // it only merges, and the compactor keeps that within the free space
-		use = diskspace.Release
-	} else if err := p.awaitSpace(ctx, expected); err != nil {
-		return err
-	}
-	if err := p.writer.AwaitSpace(ctx, use); err != nil {
-		return err
-	}
-	began := time.Now()
-	bytes, err := do()
-	p.copy.Dir.Service.Space.Wrote(int(bytes))
-	p.meter.add(bytes)
-	p.backlog += float64(bytes) - float64(expected)
-	head := p.copy.Applier.Marks().Logged.Position
-	if p.pause = 0; p.lastHead != 0 && p.lastHead != head {
-		p.pause = min(pauseFactor*time.Since(began), pauseMax)
-	}
-	p.lastHead = head
-	return err
-}
-
-// awaitSpace returns when the job may add the given bytes to the disk.
-func (p *pacer) awaitSpace(ctx context.Context, bytes uint64) error {
-	if bytes == 0 {
-		return nil
-	}
-	return p.writer.AwaitBackgroundSpace(ctx, p.copy.Dir.Service.Space, bytes, p.await)
-}
-
-// stepLogged is step for a change that goes through the journal, which accounts for the disk space itself.
-func (p *pacer) stepLogged(ctx context.Context, bytes uint64, submit func()) error {
-	p.backlog += float64(bytes)
-	if err := p.await(ctx); err != nil {
-		return err
-	}
-	if err := p.awaitSpace(ctx, bytes); err != nil {
-		return err
-	}
-	submit()
-	p.meter.add(bytes)
-	return nil
-}
-
-// await returns when the backlog is gone and the job is not paused.
-func (p *pacer) await(ctx context.Context) error {
-	for pauseEnd := time.Now().Add(p.pause); ; {
-		_, changed := p.copy.Store.Jobs().All()
-		job, ok := p.copy.Store.Jobs().Get(p.id)
-		if !ok || job.Ending != p.ending {
-			return errJobChanged
-		}
-		var due <-chan time.Time
-		if job.Ending == events.JobCancelled || job.Ending == events.JobFailed {
-			job.Intent.Bandwidth = 0 // clients wait until the job is undone
-		}
-		if job.Paused {
-			p.accountedAt = time.Time{}
-		} else if delay := max(p.account(job.Intent.Bandwidth, time.Now()), time.Until(pauseEnd)); delay > 0 {
-			due = time.After(delay)
-		} else {
-			return ctx.Err()
-		}
-		select {
-		case <-changed:
-		case <-due:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// account subtracts from the backlog the bytes that bandwidth (0 is unlimited) has allowed since the last call. It
-// returns the remaining wait: at most a second, and negative if there is credit, which is capped at one second's bytes.
-func (p *pacer) account(bandwidth uint64, now time.Time) time.Duration {
-	rate := float64(bandwidth)
-	if !p.accountedAt.IsZero() {
-		p.backlog = max(p.backlog-rate*now.Sub(p.accountedAt).Seconds(), -rate)
-	}
-	if p.accountedAt = now; bandwidth == 0 {
-		p.backlog = 0
-		return 0
-	}
-	return time.Duration(min(p.backlog/rate, time.Second.Seconds()) * float64(time.Second))
 }
