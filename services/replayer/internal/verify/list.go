@@ -188,7 +188,7 @@ func (v *verification) compareRow(ctx context.Context, index uint64, objects row
 		case err != nil:
 			return fmt.Errorf("image %q: %w", c.view.image, err)
 		}
-		if err := v.throttle(ctx, c.read); err != nil {
+		if err := v.pace.Admit(ctx, c.read); err != nil {
 			return err
 		}
 		v.countCompared(c.read)

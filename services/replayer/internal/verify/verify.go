@@ -19,10 +19,10 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
-	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -83,6 +83,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	}()
 	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress}
 	v.name, v.digester = rand.Text(), own.Store.NewDigester()
+	v.pace = job.NewMeter(job.Rule{}, v.limit)
 	v.found.Mismatches = []api.Mismatch{}
 	vr.dir.Emit(events.VerifyStarted, "")
 	started := time.Now()
@@ -118,8 +119,8 @@ type verification struct {
 	name     string // by which the source remembers what it has read for it
 	digester *store.Digester
 	views    []*view
-	meter    *follow.Meter // of the job
-	pacing   sync.Mutex    // held while waiting for the rate limit
+	meter    *follow.Meter // the progress, which the status shows like that of a sync
+	pace     *job.Meter
 
 	sourceSite string
 	sourceV020 bool // its release has no checksums
@@ -263,38 +264,11 @@ func (v *verification) addMismatch(m api.Mismatch) {
 	}
 }
 
-// throttle waits as long as the directory's rate limit requires, which may change meanwhile, and while the directory is
-// paused. Callers wait one after another, because they share the limit.
-func (v *verification) throttle(ctx context.Context, bytes uint64) error {
-	v.pacing.Lock()
-	defer v.pacing.Unlock()
-	for left := float64(bytes); left > 0; {
-		changed := v.dir.Config.Changed()
-		settings := v.dir.Settings()
-		if settings.Paused {
-			if err := async.AwaitClosed(ctx, changed); err != nil {
-				return err
-			}
-			continue
-		}
-		rate := float64(settings.SyncRate)
-		if rate == 0 {
-			return ctx.Err()
-		}
-		started := time.Now()
-		timer := time.NewTimer(time.Duration(left / rate * float64(time.Second)))
-		select {
-		case <-timer.C:
-			return nil
-		case <-changed:
-			timer.Stop()
-			left -= rate * time.Since(started).Seconds()
-		case <-ctx.Done():
-			timer.Stop()
-			return ctx.Err()
-		}
-	}
-	return ctx.Err()
+// limit is a [job.LimitFunc]: a verification keeps to the directory's rate limit, and pauses with it.
+func (v *verification) limit() (job.Limit, <-chan struct{}, error) {
+	changed := v.dir.Config.Changed()
+	settings := v.dir.Settings()
+	return job.Limit{Bandwidth: settings.SyncRate, Paused: settings.Paused}, changed, nil
 }
 
 // countCompared counts an object and the bytes that were read for it, and reports the progress.
