@@ -217,7 +217,7 @@ func (e *environment) writerConfig(c *host.Copy, subject string) writer.Config {
 	return writer.Config{
 		Store: c.Store, Log: c.Journal, Applier: c.Applier, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
 		Timeouts: writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
-		Disks: c.Dir.Service.Space, Load: &e.load,
+		Disks: c.Dir.Service.Space, Load: e.shared.Load,
 	}
 }
 

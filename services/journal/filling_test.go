@@ -152,7 +152,7 @@ func TestOnlyGuestsMakeANodeBusy(t *testing.T) {
 	_, s, d, _ := owning(t, 1<<20)
 	busySince := func(at time.Time) (busy bool) {
 		for ; !busy && at.Before(time.Now()); at = at.Add(100 * time.Millisecond) {
-			busy = s.load.Busy(at)
+			busy = s.shared.Load.GuestsWrite(at)
 		}
 		return busy
 	}

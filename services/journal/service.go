@@ -105,7 +105,6 @@ type environment struct {
 	overrides  *overrides // overrides deps for single directories
 	stranded   stranded
 	resumables resumables
-	load       writer.Load
 }
 
 // New returns a service. It owns no directory until it runs.

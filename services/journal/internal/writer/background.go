@@ -5,51 +5,23 @@ import (
 	"context"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/job"
 	"tidemark/internal/status/hints"
 )
 
 const (
-	// quietDelay is how long after the last change of a guest background work yields.
-	quietDelay = 250 * time.Millisecond
 	// stepBytes is how much the background work of a directory writes between two pauses.
 	stepBytes = 1 << 20
 	// pauseFactor is the ratio of a pause to the time that the step took to reach the disk. pauseMax bounds both.
 	pauseFactor = 4
 	pauseMax    = time.Second
 )
-
-// Load is what the writers of a node share, so that background work yields to the guests of all directories. The zero
-// value is an idle node.
-type Load struct {
-	written atomic.Int64 // when a guest last submitted a change, in Unix nanoseconds
-
-	mu      sync.Mutex
-	resumes time.Time // the end of the last pause
-}
-
-func (l *Load) guestWrote(now time.Time) { l.written.Store(now.UnixNano()) }
-
-// Busy reports whether guests write at a time.
-func (l *Load) Busy(now time.Time) bool {
-	return now.Sub(time.Unix(0, l.written.Load())).Abs() < quietDelay // the clock may have been set back
-}
-
-// pauseAfter returns the pause for a step that has just ended. The pauses of several directories add up, so that many
-// jobs leave guests as much of the disk as one.
-func (l *Load) pauseAfter(step time.Duration, now time.Time) time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	pause := min(max(l.resumes.Sub(now), 0)+pauseFactor*step, pauseMax)
-	l.resumes = now.Add(pause)
-	return pause
-}
 
 // background is the state of a writer's background work.
 type background struct {
@@ -85,18 +57,18 @@ func (b *background) has(image events.ImageID) bool {
 
 // yield is called before a change of n bytes. If guests write and a step is complete, it waits with drain until that is
 // on the disk, and then pauses. So the pace follows the disk, and no backlog builds up in front of a guest's flush.
-func (b *background) yield(ctx context.Context, load *Load, n int, drain func(context.Context) error) {
+func (b *background) yield(ctx context.Context, load *job.Load, n int, drain func(context.Context) error) {
 	b.pacing.Lock()
 	defer b.pacing.Unlock()
 	began := time.Now()
-	if !load.Busy(began) {
+	if !load.GuestsWrite(began) {
 		return
 	}
 	if b.stepped >= stepBytes {
 		limited, cancel := context.WithTimeout(ctx, pauseMax)
 		defer cancel()
 		_ = drain(limited) // if the applier has failed, so does the change
-		wait.Sleep(ctx, load.pauseAfter(time.Since(began), time.Now()))
+		wait.Sleep(ctx, load.SharedPause(job.Rule{PauseFactor: pauseFactor, PauseMax: pauseMax}, time.Since(began), time.Now()))
 		b.stepped = 0
 	}
 	b.stepped += n
@@ -124,7 +96,7 @@ func (b *background) admitted() {
 func (w *Writer) reserveChange(ctx context.Context, c *Change, n, growth int, reserveMemory func(context.Context, int) error) error {
 	switch {
 	case !w.background.has(c.Image.ID()):
-		w.load.guestWrote(time.Now())
+		w.load.GuestWrote(time.Now())
 	case c.spaceClass() == diskspace.Data:
 		w.background.yield(ctx, w.load, n, w.applier.Drain)
 		return w.reserveBackground(ctx, n, growth, reserveMemory)

@@ -5,18 +5,20 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"tidemark/internal/job"
 )
 
 func TestBackgroundWorkYieldsOnlyWhileGuestsWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const step = 10 * time.Millisecond
-		var load Load
+		var load job.Load
 		var b background
 		fill := func(steps int, guests bool) time.Duration {
 			began := time.Now()
 			for range 4 * steps {
 				if guests {
-					load.guestWrote(time.Now())
+					load.GuestWrote(time.Now())
 				}
 				b.yield(t.Context(), &load, stepBytes/4, func(context.Context) error { time.Sleep(step); return nil })
 			}
@@ -28,20 +30,10 @@ func TestBackgroundWorkYieldsOnlyWhileGuestsWrite(t *testing.T) {
 		if took := fill(101, true); took != 100*(1+pauseFactor)*step {
 			t.Errorf("beside guests it waited %s", took)
 		}
-		if took := fill(100, false); took != quietDelay {
+		if took := fill(100, false); took != job.WritingDelay {
 			t.Errorf("after the guests it waited %s", took)
 		}
 	})
-}
-
-func TestPausesOfDirectoriesAddUp(t *testing.T) {
-	var load Load
-	now, step := time.Now(), 100*time.Millisecond
-	for _, want := range []time.Duration{pauseFactor * step, 2 * pauseFactor * step, pauseMax} {
-		if got := load.pauseAfter(step, now); got != want {
-			t.Errorf("a pause of %s, want %s", got, want)
-		}
-	}
 }
 
 func TestBackgroundChangesShareADeadline(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -37,7 +38,7 @@ type Writer struct {
 	claim        func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
 	spaceGate    spaceGate
 	disks        bus.Space
-	load         *Load
+	load         *job.Load
 	background   background
 	gate         quorumGate
 	onFull       func(why error)
@@ -119,7 +120,7 @@ type Config struct {
 	Logger   *slog.Logger
 	// Disks and Load are those of the node, for [Writer.BeginBackground].
 	Disks bus.Space
-	Load  *Load
+	Load  *job.Load
 	// Replicated is set if several servers store the log, so that an append needs a quorum.
 	Replicated bool
 	// Front is the front log, or nil. FrontEnabled reports whether it may be used at the moment.

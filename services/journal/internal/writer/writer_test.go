@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/job"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -98,7 +99,7 @@ func newRig(t *testing.T) *rig {
 	first, err := claim(ctx, tag, events.TagOpened)
 	check(t, err)
 	r.Writer = New(Config{
-		Load:  &Load{},
+		Load:  &job.Load{},
 		Store: st, Log: log, Applier: a, Subject: subject, Settings: DefaultSettings(), Logger: at.Log,
 		Timeouts: Timeouts{Full: time.Hour, Append: time.Hour}, Claim: claim, OnFull: func(error) {},
 	}, first)
