@@ -92,7 +92,13 @@ func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
 	if err != nil {
 		return nil, fmt.Errorf("set up a loop device: %w", err)
 	}
-	return &kernelEnd{path, func(size uint64) error { return cmp.Or(f.grow(size), resizeLoop(path)) }, gone}, nil
+	resize := func(size uint64) error {
+		if err := f.grow(size); err != nil {
+			return err
+		}
+		return resizeLoop(path)
+	}
+	return &kernelEnd{path, resize, gone}, nil
 }
 
 // mountFUSE returns a FUSE connection and the root of its file system. That is attached to no folder: so no mount
@@ -110,7 +116,10 @@ func mountFUSE() (connection, root int, err error) {
 		err = cmp.Or(err, unix.FsconfigSetString(system, key, strconv.Itoa(value)))
 	}
 	// The kernel's own threads, and any user of the device, reach the file through the loop device.
-	err = cmp.Or(err, unix.FsconfigSetFlag(system, "allow_other"), unix.FsconfigSetString(system, "rootmode", "40000"), unix.FsconfigCreate(system))
+	err = cmp.Or(err, unix.FsconfigSetFlag(system, "allow_other"), unix.FsconfigSetString(system, "rootmode", "40000"))
+	if err == nil {
+		err = unix.FsconfigCreate(system)
+	}
 	if err == nil {
 		root, err = unix.Fsmount(system, unix.FSMOUNT_CLOEXEC, 0)
 	}

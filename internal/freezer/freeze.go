@@ -56,7 +56,10 @@ func loadFreeze(cfg *Config, folder string) (*freeze, error) {
 		return f, nil
 	}
 	text, readErr := os.ReadFile(f.path(requestFile))
-	if err := cmp.Or(err, readErr, json.Unmarshal(text, &f.request)); err != nil {
+	if err := cmp.Or(err, readErr); err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(text, &f.request); err != nil {
 		return nil, err
 	}
 	for _, e := range started {

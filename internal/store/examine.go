@@ -222,7 +222,10 @@ func (in *Integrity) settle(e *examination) error {
 		}
 	}
 	in.damage.remove(e.storedObject, sound.Intersect(e.known))
-	return cmp.Or(in.prove(e.storedObject, proven), in.storeActual(e.storedObject, protected, e.layer.protect))
+	if err := in.prove(e.storedObject, proven); err != nil {
+		return err
+	}
+	return in.storeActual(e.storedObject, protected, e.layer.protect)
 }
 
 // mayStore reports whether an unproven block may get the checksum of its bytes. In a shared file, one that they fail is

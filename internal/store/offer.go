@@ -329,7 +329,10 @@ func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
 		changed := h.layer.version(ours.Index) != ours.Version
 		for _, part := range h.layer.locate(ours.Index, blocks) {
 			proven, err := in.provable(part, sums, changed)
-			if err = cmp.Or(err, in.prove(part.storedObject, proven)); err != nil {
+			if err != nil {
+				return err
+			}
+			if err := in.prove(part.storedObject, proven); err != nil {
 				return err
 			}
 			count += uint64(len(proven))

@@ -349,7 +349,10 @@ func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err err
 	}
 	defer func() { err = errors.Join(err, c.store.Close()) }()
 	state, err := c.log.State(ctx)
-	if err = cmp.Or(err, d.dir.Token.Check(ctx)); err != nil {
+	if err != nil {
+		return "", err
+	}
+	if err := d.dir.Token.Check(ctx); err != nil {
 		return "", err
 	}
 	return outcome, c.dropThrough(ctx, state.Last)

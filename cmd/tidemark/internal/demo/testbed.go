@@ -122,7 +122,10 @@ func (b *testbed) socket(process int) string {
 // every peer or with its baseline, and the further products also with the first.
 func (b *testbed) start(ctx context.Context, state compare.State) (servers []compare.Server, err error) {
 	b.kill()
-	if err := cmp.Or(os.RemoveAll(b.data()), os.Mkdir(b.data(), 0o700)); err != nil {
+	if err := os.RemoveAll(b.data()); err != nil {
+		return nil, err
+	}
+	if err := os.Mkdir(b.data(), 0o700); err != nil {
 		return nil, err
 	}
 	var peers []compare.Server
@@ -194,7 +197,10 @@ func (b *testbed) startPeer(ctx context.Context, p compare.Peer, state compare.S
 	s, first := compare.Server{Name: p.Name}, len(b.children)
 	for i := range state.Images() {
 		file := filepath.Join(b.data(), fmt.Sprintf("%s.%d.raw", p.Name, i))
-		if err := cmp.Or(os.WriteFile(file, nil, 0o600), os.Truncate(file, int64(state.ImageBytes(b.size)))); err != nil {
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			return s, err
+		}
+		if err := os.Truncate(file, int64(state.ImageBytes(b.size))); err != nil {
 			return s, err
 		}
 		_, socket, err := b.launch(&s, p.Path, func(socket, _ string) []string { return p.Args(socket, file) })

@@ -65,7 +65,13 @@ func (cfg *Config) checkCluster() error {
 	case strings.Contains(cfg.node, " "):
 		return fault.New(fault.Usage, "--node %q: the name of a node of a cluster has no blanks", cfg.node)
 	}
-	return cmp.Or(c.checkAddresses(), cfg.checkClusterSecret(), cfg.nameClusterSite(), cfg.raiseDurability())
+	if err := cmp.Or(c.checkAddresses(), cfg.checkClusterSecret()); err != nil {
+		return err
+	}
+	if err := cfg.nameClusterSite(); err != nil {
+		return err
+	}
+	return cfg.raiseDurability()
 }
 
 func (c *clusterFlags) checkAddresses() error {

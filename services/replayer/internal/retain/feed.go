@@ -237,7 +237,10 @@ func (f *feeder) fill(ctx context.Context) (err error) {
 		_, err = f.round(ctx, v)
 	}
 	if err == nil {
-		err = cmp.Or(f.repairReplica(ctx, v.store.Integrity().Damaged()), recordReach(v.store, v.store.Applied().Position))
+		err = f.repairReplica(ctx, v.store.Integrity().Damaged())
+	}
+	if err == nil {
+		err = recordReach(v.store, v.store.Applied().Position)
 	}
 	if keep := f.dir.Settings().Retain; err == nil && keep > 0 {
 		if err = v.store.BecomeVault(keep, events.InstantOf(time.Now())); err == nil { // this commits the vault
