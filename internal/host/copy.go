@@ -123,10 +123,10 @@ func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(cont
 	return c
 }
 
-// BorrowAsSeated is [Borrow] for the node's own, permanent copy in a standby's seat. That copy is compacted, and
-// records the safe mark as an owner does, because an owner may open its files next. cfg is completed as described at
-// [NewCopy].
-func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
+// NewStandbyCopy returns a standby's permanent copy. It reads the owner's journal, as described at [Borrow]. It is
+// compacted, and records the safe mark as an owner does, because an owner may open its files next. cfg is completed as
+// described at [NewCopy].
+func NewStandbyCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Batched = true
 	c := newMeteredCopy(d, st, journal, cfg, true)
 	c.borrowed = true

@@ -79,8 +79,8 @@ func (d *Directory) BadBlocks(open *Copy) (b api.BadBlocks) {
 	return b
 }
 
-// Sound returns the health of a copy that works, whatever damage its blocks have. One with lost files counts as
+// Health returns the health of a copy that works, whatever damage its blocks have. One with lost files counts as
 // failing and not as faulty, so that it stays open unless policy has a better one: its descriptors may have the only copy.
-func (c *Copy) Sound() Health {
+func (c *Copy) Health() Health {
 	return Health{Condition: events.CopySound, Damaged: c.Repairs.Damaged(), Failing: cmp.Or(c.files().unsafe(), c.Dir.repairs.Failing(time.Now()))}
 }

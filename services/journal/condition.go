@@ -84,7 +84,7 @@ func (h *health) diagnosis() host.Health {
 		return host.Faulty(h.fault)
 	case h.served:
 		if od := h.open.Load(); od != nil {
-			return od.Sound()
+			return od.Health()
 		}
 		return host.Health{Condition: events.CopySound}
 	}

@@ -136,11 +136,16 @@ func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net
 	}
 }
 
-// dial connects to the socket. It returns nil if that fails, if s is nil, or if the port of server, the address of the
-// client's NATS server, is not in Ports.
-func (s *Socket) dial(ctx context.Context, server string) net.Conn {
+// usableFrom reports whether a client whose NATS server has an address may use the socket, which may be nil. The name
+// must be abstract, so that an offer cannot send the client to a socket in the file system.
+func (s *Socket) usableFrom(server string) bool {
 	_, port, _ := net.SplitHostPort(server)
-	if s == nil || !slices.Contains(s.Ports, port) || !strings.HasPrefix(s.Name, "@") {
+	return s != nil && slices.Contains(s.Ports, port) && strings.HasPrefix(s.Name, "@")
+}
+
+// dial connects to the socket, and exchanges the secrets. It returns nil if the client has to use NATS instead.
+func (s *Socket) dial(ctx context.Context, server string) net.Conn {
+	if !s.usableFrom(server) {
 		return nil
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", s.Name)

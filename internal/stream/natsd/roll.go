@@ -134,7 +134,7 @@ func (m *Member) answerRoll(request rollCall) report {
 		r.Peers[id] = peer.Name
 	}
 	for _, stream := range m.streams() {
-		r.count(stream.Cluster)
+		r.addStream(stream.Cluster)
 	}
 	return r
 }
@@ -149,8 +149,9 @@ func (m *Member) streams() (all []server.StreamDetail) {
 	return all
 }
 
-// count adds a stream that the reporting server keeps.
-func (r *report) count(group *server.ClusterInfo) {
+// addStream counts a stream that the reporting server keeps. Only its leader knows which replicas are current, so only
+// the leader adds it to their tallies.
+func (r *report) addStream(group *server.ClusterInfo) {
 	if group == nil || group.Leader == "" {
 		r.Leaderless++
 		return
@@ -169,7 +170,7 @@ func (r *report) count(group *server.ClusterInfo) {
 	r.Short += short
 	for _, id := range replicas {
 		t := r.Led[id]
-		r.Led[id] = tally{t.Streams + 1, t.Short + short, t.Moving + oneIf(group.Desired != nil)}
+		r.Led[id] = tally{Streams: t.Streams + 1, Short: t.Short + short, Moving: t.Moving + oneIf(group.Desired != nil)}
 	}
 }
 

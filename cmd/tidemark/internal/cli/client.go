@@ -267,8 +267,11 @@ func parseReads(text string) (bool, error) {
 }
 
 func parseBool(text string) (bool, error) {
-	n, err := parseSwitch(text)
-	return n > 0, err
+	on, err := strconv.ParseBool(text)
+	if err != nil {
+		return false, fmt.Errorf("%q: say true or false", text)
+	}
+	return on, nil
 }
 
 func parseClientCount(text string) (uint32, error) {

@@ -352,11 +352,12 @@ func parseEntriesOrNone(text string) (int64, error) {
 	return int64(n), nil
 }
 
+// parseSwitch returns 1 for true and -1 for false, because zero means that a setting has its default.
 func parseSwitch(text string) (int, error) {
-	on, err := strconv.ParseBool(text)
+	on, err := parseBool(text)
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("%q: say true or false", text)
+		return 0, err
 	case on:
 		return 1, nil
 	}

@@ -37,7 +37,7 @@ func HealthOf(own *Copy, shortage error) host.Health {
 	if cause := CheckQuarantine(own.Store); cause != nil {
 		return host.Faulty(cause)
 	}
-	return own.Sound()
+	return own.Health()
 }
 
 // CheckQuarantine returns an error for the first image that is quarantined, or nil.

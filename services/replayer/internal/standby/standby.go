@@ -212,7 +212,7 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 	}
 	safe, _ := safeAfterCheckpoint(r)
 	_, found := r.Committed()
-	own := &follow.Copy{Copy: host.BorrowAsSeated(sb.Dir.Directory, r, journal, applier.Config{
+	own := &follow.Copy{Copy: host.NewStandbyCopy(sb.Dir.Directory, r, journal, applier.Config{
 		Delay: sb.Dir.OwnerDelay, Clock: sb.Heads.primaryTime,
 		OnCommit: func(inner context.Context, mark events.Mark) error {
 			if ctx.Err() != nil { // a take-over may be waiting, and an older position only makes the journal retain more
