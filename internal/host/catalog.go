@@ -58,7 +58,7 @@ func (c Catalog) Handlers() []rpc.Handler {
 // onSettled returns a handler that waits for [Catalog.Settled] and then calls f.
 func onSettled[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
-		if err := c.awaitSettled(ctx); err != nil {
+		if err := c.AwaitSettled(ctx); err != nil {
 			var none Reply
 			return none, err
 		}
@@ -66,7 +66,8 @@ func onSettled[Request, Reply any](c Catalog, request string, f func(Request) (R
 	})
 }
 
-func (c Catalog) awaitSettled(ctx context.Context) error {
+// AwaitSettled calls [Catalog.Settled], if there is one.
+func (c Catalog) AwaitSettled(ctx context.Context) error {
 	if c.Settled == nil {
 		return nil
 	}

@@ -28,11 +28,9 @@ type Copy struct {
 	Journal *bus.Log
 	Applier *applier.Applier
 	Repairs *repair.Repairer
-	// Heads and History are set only by [Open], because other copies have no followers. Compaction is nil for a staging
-	// copy.
+	// Heads is set only by [Open], because other copies have no followers. Compaction is nil for a staging copy.
 	Heads      *Heads
 	Compaction *Compaction
-	History    *HistoryManager
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
 	admit    func() error // see [OpenOptions]; it may be nil
@@ -91,7 +89,7 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	o.Applier.Mirrored = func() bool { return primary != nil || s.Followers.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
 	c := newMeteredCopy(d, st, journal, o.Applier, true)
-	c.History, c.admit = &HistoryManager{copy: c}, o.Admit
+	c.admit = o.Admit
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool {
 		return (compactable == nil || compactable()) && s.Space.Check(diskspace.Recovery) == nil
@@ -210,10 +208,10 @@ func (c *Copy) Catalog() Catalog {
 	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Store: c.Store, Repairs: c.Repairs, Conflicts: c.Conflicts}
 }
 
-// Reports returns the receiver of the followers' position reports.
-func (c *Copy) Reports() followers.Reports {
+// Reports returns the receiver of the followers' position reports. started becomes [followers.Reports.Started].
+func (c *Copy) Reports(started func()) followers.Reports {
 	s := c.Dir.Service
-	return followers.Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Followers: s.Followers, Started: c.History.started.Notify}
+	return followers.Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Followers: s.Followers, Started: started}
 }
 
 // Describe fills in the fields of s that concern the copy and its journal. All marks are from the same instant.
@@ -233,9 +231,6 @@ func (c *Copy) Describe(s *api.Status) {
 	}
 	for _, schedule := range c.Store.Schedules().Schedules {
 		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))
-	}
-	if c.History != nil {
-		s.Retained = c.History.latest.Load()
 	}
 }
 

@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
 	"tidemark/internal/nbd"
@@ -238,29 +238,9 @@ func OpenReadOnly(st *store.Store, name events.ImageName, gone <-chan struct{}, 
 		return ReadOnlyExport{}, err
 	}
 	e.Content = snapshot
-	either, stop := firstClosed(gone, snapshot.Removed())
+	either, stop := wait.Either(gone, snapshot.Removed())
 	e.Gone, e.close = either, func() { stop(); closed() }
 	return e, nil
-}
-
-// firstClosed returns a channel that is closed as soon as a or b is. stop ends the goroutine that watches them, and
-// waits for it.
-func firstClosed(a, b <-chan struct{}) (either <-chan struct{}, stop func()) {
-	closed, stopped := make(chan struct{}), make(chan struct{})
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		select {
-		case <-a:
-			close(closed)
-		case <-b:
-			close(closed)
-		case <-stopped:
-		}
-	})
-	return closed, func() {
-		close(stopped)
-		watching.Wait()
-	}
 }
 
 var errReadOnly = fault.New(fault.ReadOnly, "the export is read-only here")

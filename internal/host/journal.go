@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
 
@@ -222,4 +223,24 @@ func (s Service) removeKept(ctx context.Context, name events.DirectoryName, id e
 		return fmt.Errorf("remove the kept journals of %s: %w", name, err)
 	}
 	return nil
+}
+
+// keptFrom returns from where, and up to how many bytes, a copy's journal must be retained for its history; see
+// [applier.Config]. Everything that a running restore needs is retained, without a limit.
+func keptFrom(st *store.Store) (from events.Position, bytesMax uint64) {
+	keep, points, _ := st.RestorePoints().Points()
+	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
+		from = points[i].Position
+	}
+	if job, ok := st.Jobs().Find(store.Job.Restores); ok {
+		if base := PointBefore(st, job.Intent.Moment); base != nil && base.Position < job.Intent.Moment {
+			return min(from, base.Position), 0
+		}
+	}
+	return from, keep.KeepBytes
+}
+
+// PointBefore returns the restore point from which to replay to a position, or nil if there is none.
+func PointBefore(st *store.Store, position events.Position) *store.RestorePoint {
+	return st.RestorePoints().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
 }

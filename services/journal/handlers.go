@@ -133,7 +133,7 @@ func (od *openDirectory) jobHandlers() []rpc.Handler {
 }
 
 func (od *openDirectory) historyHandlers(c host.Catalog) []rpc.Handler {
-	o := od.history
+	o := od.historyOps
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
@@ -156,9 +156,9 @@ func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 // sourceHandlers returns the handlers through which followers copy and follow the directory.
 func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	server := source.New(od.Copy, func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
-	server.OnContact, server.OnCopied = od.roster.recordContact, od.History.FollowerCopied
+	server.OnContact, server.OnCopied = od.roster.recordContact, od.history.FollowerCopied
 	confirm := rpc.On(api.HostSubject(od.Dir.ID, api.SyncConfirm), od.syncMirror.Confirm)
-	return slices.Concat(server.Handlers(), source.ComparisonHandlers(od.Copy, server.Complete), od.Reports().Handlers(), []rpc.Handler{confirm})
+	return slices.Concat(server.Handlers(), source.ComparisonHandlers(od.Copy, server.Complete), od.Reports(od.history.StartsChanged).Handlers(), []rpc.Handler{confirm})
 }
 
 // flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -29,14 +30,14 @@ const (
 type historyOperations struct {
 	store      *store.Store
 	dir        *host.Directory
-	manager    *host.HistoryManager
+	manager    *history.Manager
 	operations *ops.Runner
 	// replicas returns the journal's end and the status of its replicas.
 	replicas func() (events.Mark, []api.Replica)
 	silence  time.Duration // Timeouts.ReplicaSilence
 }
 
-// record implements [host.Record].
+// record implements [history.Record].
 func (o *historyOperations) record(ctx context.Context, intent events.Event) error {
 	_, err := o.run(ctx, func() (events.Event, error) { return intent, nil })
 	return err

@@ -49,7 +49,7 @@ func TestMarkDoesNotLeadPastARestore(t *testing.T) {
 	r.do(api.MarkSet, api.MarkRequest{Name: "safe"})
 	r.restore(api.PointInTime{Mark: "safe"})
 	wantNil(t, r.d.opened.Applier.Drain(t.Context())) // the job is concluded before the restore point at its end is set
-	wantNil(t, r.d.opened.History.Check(t.Context(), r.d.opened.history.record))
+	wantNil(t, r.d.opened.history.Check(t.Context(), r.d.opened.historyOps.record))
 	r.put("a", 0, 1)
 	r.refused(fault.NotFound, "keeps no history", api.PastFind, r.now())
 }
@@ -61,7 +61,7 @@ func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
 	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(retentionMin)})
 	r.do(api.ImageRemove, api.ImageRequest{Image: "a"})
 	sitetest.Eventually(t, "its layers are gone", func() bool {
-		wantNil(t, r.d.opened.History.Check(t.Context(), r.d.opened.history.record))
+		wantNil(t, r.d.opened.history.Check(t.Context(), r.d.opened.historyOps.record))
 		return len(r.d.opened.Store.Layers()) == 0
 	})
 }
@@ -164,7 +164,7 @@ func TestHistoryGivesRoomWhileNoReplicaIsHeard(t *testing.T) {
 	withSpace(t, at, disk.space(), nil)
 	s, _ := start(t, at)
 	d := acquire(t, s)
-	past := *d.opened.history
+	past := *d.opened.historyOps
 	past.replicas = func() (events.Mark, []api.Replica) { return events.Mark{}, []api.Replica{{State: api.ReplicaSilent}} }
 	logs := func() bool {
 		// With a name, so that it is told from those that the directory sets by itself.

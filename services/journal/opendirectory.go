@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/fill"
+	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -43,6 +44,7 @@ type openDirectory struct {
 	local             *localImages
 	checks            *ops.Checks
 	syncMirror        *syncmirror.Tracker
+	history           *history.Manager
 	roster            roster
 	claim             atomic.Pointer[events.TagClaimed] // this opening's latest claim; nil before the first
 	lastCommitRequest commitRequest                     // see takeCommitRequest
@@ -55,7 +57,7 @@ type openDirectory struct {
 	snapshots    *ops.Snapshots
 	ranges       *export.RangeWriter
 	jobs         *jobs.Manager
-	history      *historyOperations
+	historyOps   *historyOperations
 	filler       *fill.Filler
 	clones       *clones.Copier
 	freezes      *freeze.Coordinator
@@ -125,6 +127,7 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) }, // the first claim creates the writer
 	})
 	od.end, od.front, od.limit = sync.OnceFunc(od.End), newFrontLog(od), newSizeLimit(od.Copy)
+	od.history = history.NewManager(od.Copy)
 	od.local = newLocalImages(od.Copy, od.res)
 	od.checks = ops.NewChecks(od.Copy, od.local, d.sessions)
 	return od, nil
@@ -324,7 +327,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		defer od.schedules.Start(inner)()
 		group.Go(func() error { return od.jobs.Run(inner) })
 		group.Go(func() error { od.clones.RemoveLeftovers(inner); return nil })
-		group.Go(func() error { return od.History.Run(inner, od.history.recordMaintenance) })
+		group.Go(func() error { return od.history.Run(inner, od.historyOps.recordMaintenance) })
 		return od.local.keepOpen(inner)
 	})
 	return group.Wait()
@@ -345,7 +348,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	od.images, od.snapshots = ops.NewImages(od.operations, od.local), ops.NewSnapshots(od.operations, od.catalog(), od.local)
 	od.jobs = jobs.NewManager(jobs.Config{
 		Copy: od.Copy, Catalog: od.catalog(), Writer: od.writer, Ops: od.operations, Checks: od.checks, Sessions: od.res.sessions,
-		Local: od.local, BeforeOperation: before,
+		Local: od.local, History: od.history, BeforeOperation: before,
 	})
 	od.clientServer = attach.NewServer(attach.Config{
 		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Snapshots: od.snapshots, Sessions: od.res.sessions, Unclosed: od.res.unclosed,
@@ -360,8 +363,8 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	od.freezes = od.newFreezes()
 	od.schedules = od.newScheduler()
 	od.exports = &exportSnapshots{store: od.Store, operations: od.operations, timeout: deps.Timeouts.ExportSilence, replaced: od.replaced, heard: map[string]time.Time{}}
-	od.history = &historyOperations{store: od.Store, dir: od.Dir, manager: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
-	od.history.replicas = func() (events.Mark, []api.Replica) {
+	od.historyOps = &historyOperations{store: od.Store, dir: od.Dir, manager: od.history, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
+	od.historyOps.replicas = func() (events.Mark, []api.Replica) {
 		head := od.Applier.Marks().Logged
 		return head, od.replication(od.journalClients(), head).Replicas
 	}

@@ -75,6 +75,7 @@ func (d *directory) localStatus() api.Status {
 // describe adds the fields that are known only while the directory serves requests.
 func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
+	od.history.Describe(s)
 	s.Tag, s.Jobs = od.claim.Load().Tag, append(od.jobs.API().Open(), s.Jobs...)
 	s.Schedules = append(od.schedules.Describe(), slices.DeleteFunc(s.Schedules, func(one api.Schedule) bool { return !one.BackupOnly })...)
 	clients := od.journalClients()

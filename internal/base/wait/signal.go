@@ -2,6 +2,7 @@ package wait
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -90,4 +91,24 @@ func (p *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, soon
 	}
 	p.changed = p.signal.Watch()
 	return ctx.Err() == nil
+}
+
+// Either returns a channel that is closed as soon as a or b is. stop ends the goroutine that watches them, and
+// waits for it.
+func Either(a, b <-chan struct{}) (either <-chan struct{}, stop func()) {
+	closed, stopped := make(chan struct{}), make(chan struct{})
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		select {
+		case <-a:
+			close(closed)
+		case <-b:
+			close(closed)
+		case <-stopped:
+		}
+	})
+	return closed, func() {
+		close(stopped)
+		watching.Wait()
+	}
 }

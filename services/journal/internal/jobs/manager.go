@@ -16,6 +16,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
@@ -42,6 +43,7 @@ type Manager struct {
 type Config struct {
 	Copy     *host.Copy
 	Catalog  host.Catalog
+	History  *history.Manager
 	Writer   *writer.Writer
 	Ops      *ops.Runner
 	Checks   *ops.Checks

@@ -34,7 +34,7 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 		if len(m.store.Unfinished()) > 0 {
 			return job, fault.New(fault.Busy, "another operation on the directory is under way")
 		}
-		moment, err := m.cfg.Copy.History.Find(ctx, m.cfg.Catalog, r.At)
+		moment, err := m.cfg.History.Find(ctx, m.cfg.Catalog, r.At)
 		job.Intent.Moment = moment.Position
 		return job, err
 	}, func() error {
@@ -54,7 +54,7 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 // restore point and the position into a fork, a temporary store. The journal receives only their net effect, which
 // depends on no snapshot, name or ID that may be gone by now.
 func (w *worker) restoreTo(ctx context.Context, position events.Position) (err error) {
-	fork, _, err := w.cfg.Copy.History.Fork(ctx, position, w.dir.Folder(), w.store.Identity(), func(rpc.Progress) {})
+	fork, _, err := w.cfg.History.Fork(ctx, position, w.dir.Folder(), w.store.Identity(), func(rpc.Progress) {})
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -18,7 +19,8 @@ import (
 // Copy is this node's copy while it is open: its store, its journal and the received messages that are not stored yet.
 type Copy struct {
 	*host.Copy
-	Inbox Inbox
+	Inbox   Inbox
+	History *history.Manager // nil for a standby and a staging copy
 	// endUnknown is set while the journal may have messages that the applier has not seen.
 	endUnknown bool
 	// Replayed is set once every message that a crash may have left partly applied has been reapplied.

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/store"
@@ -408,6 +409,7 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 		return nil, err
 	}
 	own.OpenConflicts()
+	own.History = history.NewManager(own.Copy)
 	return own, nil
 }
 

@@ -35,7 +35,7 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	queries := rpc.Amended(images.Handlers(), api.HostSubject(f.Dir.ID, api.JournalStatus), f.addSilence(own, time.Now()))
 	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
-		own.Reports().Handlers(), f.Dir.BackupHandlers(), f.Dir.ReplicaScheduleHandlers(), []rpc.Handler{verifyHandler, own.ScrubHandler(false)})
+		own.Reports(own.History.StartsChanged).Handlers(), f.Dir.BackupHandlers(), f.Dir.ReplicaScheduleHandlers(), []rpc.Handler{verifyHandler, own.ScrubHandler(false)})
 }
 
 // addSilence returns a function that adds for how long the replicas that follow this copy have been silent, at most

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -329,7 +330,7 @@ func (m *Manager) clone(ctx context.Context, r api.VaultCloneRequest, _ func(rpc
 	vaults := m.state(r.Directory).vaults
 	i := slices.IndexFunc(vaults, func(v *vault) bool { return v.number == r.Vault })
 	// It only links files, and is needed most when an attack has filled the disk.
-	return api.Nothing{}, m.service.BuildClone("the retained point", r.PastCloneRequest, diskspace.Admitted, func(folder string, id store.Identity) (failed error) {
+	return api.Nothing{}, history.BuildClone(m.service, "the retained point", r.PastCloneRequest, diskspace.Admitted, func(folder string, id store.Identity) (failed error) {
 		if i < 0 {
 			return fault.New(fault.NotFound, "node %s no longer retains it", m.service.Node.Name)
 		}

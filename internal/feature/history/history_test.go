@@ -1,4 +1,4 @@
-package host
+package history
 
 import (
 	"math"
@@ -145,7 +145,7 @@ func TestMarksAreNotRetentionsToDrop(t *testing.T) {
 	}
 }
 
-// pass lets time go by in which bytes are written, and does what [HistoryManager.Check] does. It returns how many entries that logs.
+// pass lets time go by in which bytes are written, and does what [Manager.Check] does. It returns how many entries that logs.
 func (r *retention) pass(d time.Duration, bytes uint64) (logged int) {
 	r.now += events.Instant(d)
 	r.head.Bytes += bytes

@@ -1,4 +1,4 @@
-package host
+package history
 
 import (
 	"cmp"
@@ -30,7 +30,7 @@ const (
 )
 
 // activity serves [api.PastAround].
-func (hm *HistoryManager) activity(ctx context.Context, r api.ActivityRequest, onProgress func(rpc.Progress)) (api.Activity, error) {
+func (hm *Manager) activity(ctx context.Context, r api.ActivityRequest, onProgress func(rpc.Progress)) (api.Activity, error) {
 	if r.Span <= 0 || r.Span > activitySpanMax {
 		return api.Activity{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
 	}

@@ -1,4 +1,6 @@
-package host
+// Package history lets a copy reach its past. It keeps restore points within age and space limits (history.go), resolves
+// and forks points in time (pointintime.go), and summarizes what happened around a time (activity.go).
+package history
 
 import (
 	"context"
@@ -11,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -26,10 +29,9 @@ const (
 // Record appends an entry about the directory's restore points to the journal, and returns when it is applied.
 type Record func(ctx context.Context, intent events.Event) error
 
-// HistoryManager keeps a copy's history within its age and space limits, and resolves and forks points in time
-// (pointintime.go).
-type HistoryManager struct {
-	copy   *Copy
+// Manager manages the history of one opening of an owner's copy.
+type Manager struct {
+	copy   *host.Copy
 	latest atomic.Pointer[api.RetainedHistory] // as of the last check; nil if no history is retained
 	bounds atomic.Pointer[journalBounds]
 	// copied is the position at which a follower last finished copying the layers. It serves as the start (see
@@ -42,6 +44,12 @@ type HistoryManager struct {
 	alarmLoaded bool // alarmed was loaded from the events emitted before this opening
 }
 
+// NewManager returns the manager of a copy's history.
+func NewManager(c *host.Copy) *Manager { return &Manager{copy: c} }
+
+// Describe adds the history, as of its last check, to a status.
+func (hm *Manager) Describe(s *api.Status) { s.Retained = hm.latest.Load() }
+
 // journalBounds caches where the journal begins. It is valid while head and since, the time of its first message, are
 // unchanged.
 type journalBounds struct {
@@ -50,10 +58,10 @@ type journalBounds struct {
 }
 
 // Handlers returns the handlers of the read-only requests about the history. c describes the same copy.
-func (hm *HistoryManager) Handlers(c Catalog) []rpc.Handler {
+func (hm *Manager) Handlers(c host.Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.RetainedHistory, error) {
-			if err := c.awaitSettled(ctx); err != nil {
+			if err := c.AwaitSettled(ctx); err != nil {
 				return api.RetainedHistory{}, err
 			}
 			return hm.Info(ctx)
@@ -67,7 +75,7 @@ func (hm *HistoryManager) Handlers(c Catalog) []rpc.Handler {
 }
 
 // Info describes the current history, with what its marks hold. The limits of a history do not count that.
-func (hm *HistoryManager) Info(ctx context.Context) (api.RetainedHistory, error) {
+func (hm *Manager) Info(ctx context.Context) (api.RetainedHistory, error) {
 	r, err := hm.retention(ctx)
 	out := hm.describe(r)
 	if err != nil || len(out.Marks) == 0 {
@@ -81,7 +89,7 @@ func (hm *HistoryManager) Info(ctx context.Context) (api.RetainedHistory, error)
 }
 
 // retention gathers the copy's current restore points, limits and journal bounds.
-func (hm *HistoryManager) retention(ctx context.Context) (r retention, err error) {
+func (hm *Manager) retention(ctx context.Context) (r retention, err error) {
 	c := hm.copy
 	copying := !c.Store.Complete() // read first, because a sync may end in the meantime
 	keep, points, _ := c.Store.RestorePoints().Points()
@@ -103,7 +111,7 @@ func (hm *HistoryManager) retention(ctx context.Context) (r retention, err error
 	return r, err
 }
 
-func (hm *HistoryManager) describe(r retention) api.RetainedHistory {
+func (hm *Manager) describe(r retention) api.RetainedHistory {
 	_, points, _ := hm.copy.Store.RestorePoints().Points()
 	out := api.RetainedHistory{
 		Name: hm.copy.Dir.Name.String(), KeepSeconds: r.keep.Keep.Seconds(), KeepBytes: r.keep.KeepBytes,
@@ -136,7 +144,7 @@ func MarkOf(point *store.RestorePoint) api.NamedPoint {
 // Run maintains the history until ctx ends. The owner passes record, which journals the setting and dropping of restore
 // points. Other copies pass nil: they follow the journal, and drop restore points early only when their own disk is
 // full.
-func (hm *HistoryManager) Run(ctx context.Context, record Record) error {
+func (hm *Manager) Run(ctx context.Context, record Record) error {
 	c := hm.copy
 	for ctx.Err() == nil {
 		keep, points, changed := c.Store.RestorePoints().Points()
@@ -166,19 +174,22 @@ func (hm *HistoryManager) Run(ctx context.Context, record Record) error {
 }
 
 // FollowerCopied records that a follower has finished its first sync.
-func (hm *HistoryManager) FollowerCopied() {
+func (hm *Manager) FollowerCopied() {
 	hm.copied.Store(uint64(hm.copy.Applier.Marks().Logged.Position))
 	hm.started.Notify()
 }
 
+// StartsChanged is called when a follower has reported different starts.
+func (hm *Manager) StartsChanged() { hm.started.Notify() }
+
 // StartedOr returns a channel that is closed when the followers' starts change or other is closed, until stop is
 // called.
-func (hm *HistoryManager) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
-	return firstClosed(hm.started.Watch(), other)
+func (hm *Manager) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
+	return wait.Either(hm.started.Watch(), other)
 }
 
 // followerStarts returns the starts of the copy's followers, except those at one site.
-func (hm *HistoryManager) followerStarts(except string) []events.Position {
+func (hm *Manager) followerStarts(except string) []events.Position {
 	all := hm.copy.Dir.Service.Followers.Positions.Starts(hm.copy.Dir.ID, except)
 	if copied := hm.copied.Load(); copied != 0 {
 		all = append(all, events.Position(copied))
@@ -188,7 +199,7 @@ func (hm *HistoryManager) followerStarts(except string) []events.Position {
 
 // Starts returns the starts that a replica reports to its source. The primary sets and retains a restore point for
 // each, so that the replica and its followers have one to begin with. Without a history there are none.
-func (hm *HistoryManager) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
+func (hm *Manager) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
 	if keep, _, _ := hm.copy.Store.RestorePoints().Points(); keep.Keep == 0 {
 		return "", nil
 	}
@@ -199,9 +210,9 @@ func (hm *HistoryManager) Starts(ctx context.Context, followed string) (events.H
 	return events.HistoryStartsOf(append(hm.followerStarts(followed), r.start())), nil
 }
 
-// Check is one round of [HistoryManager.Run]. It updates the history's status, raises or clears the space alarm, and
+// Check is one round of [Manager.Run]. It updates the history's status, raises or clears the space alarm, and
 // sets and drops the restore points that are due.
-func (hm *HistoryManager) Check(ctx context.Context, record Record) error {
+func (hm *Manager) Check(ctx context.Context, record Record) error {
 	hm.checkMu.Lock()
 	defer hm.checkMu.Unlock()
 	c := hm.copy
@@ -240,7 +251,7 @@ func (hm *HistoryManager) Check(ctx context.Context, record Record) error {
 }
 
 // updateAlarm raises or clears the space alarm. The caller holds checkMu.
-func (hm *HistoryManager) updateAlarm(r retention) {
+func (hm *Manager) updateAlarm(r retention) {
 	was, d := hm.alarmed, hm.copy.Dir
 	hm.alarmed = r.alarmOn(was)
 	detail := fmt.Sprintf("the history takes %s of %s", quantity.Size(r.bytes()), quantity.Size(r.capacity()))
@@ -403,24 +414,4 @@ func (r retention) obsolete() (drop []events.Position) {
 		drop = append(drop, r.points[i].Position)
 	}
 	return drop
-}
-
-// keptFrom returns from where, and up to how many bytes, a copy's journal must be retained for its history; see
-// [applier.Config]. Everything that a running restore needs is retained, without a limit.
-func keptFrom(st *store.Store) (from events.Position, bytesMax uint64) {
-	keep, points, _ := st.RestorePoints().Points()
-	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
-		from = points[i].Position
-	}
-	if job, ok := st.Jobs().Find(store.Job.Restores); ok {
-		if base := pointBefore(st, job.Intent.Moment); base != nil && base.Position < job.Intent.Moment {
-			return min(from, base.Position), 0
-		}
-	}
-	return from, keep.KeepBytes
-}
-
-// pointBefore returns the restore point from which to replay to a position, or nil if there is none.
-func pointBefore(st *store.Store, position events.Position) *store.RestorePoint {
-	return st.RestorePoints().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
 }

@@ -1,4 +1,4 @@
-package host
+package history
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
@@ -23,7 +24,7 @@ const clockSkewMax = 5 * time.Second
 
 // Find resolves a point in time to a position, if the copy can reach it. The zero m means the present, for which an
 // owner first recalls its clients' cached writes. c describes the same copy.
-func (hm *HistoryManager) Find(ctx context.Context, c Catalog, m api.PointInTime) (api.ResolvedPoint, error) {
+func (hm *Manager) Find(ctx context.Context, c host.Catalog, m api.PointInTime) (api.ResolvedPoint, error) {
 	if m == (api.PointInTime{}) && c.RecallLeases != nil {
 		release, err := c.RecallLeases(ctx)
 		if err != nil {
@@ -31,7 +32,7 @@ func (hm *HistoryManager) Find(ctx context.Context, c Catalog, m api.PointInTime
 		}
 		defer release()
 	}
-	if err := c.awaitSettled(ctx); err != nil {
+	if err := c.AwaitSettled(ctx); err != nil {
 		return api.ResolvedPoint{}, err
 	}
 	if !c.Store.Complete() {
@@ -46,7 +47,7 @@ func (hm *HistoryManager) Find(ctx context.Context, c Catalog, m api.PointInTime
 }
 
 // positionOf resolves a mark's name, a position, a time or the present. It does not check that the result is reachable.
-func (hm *HistoryManager) positionOf(ctx context.Context, c Catalog, m api.PointInTime) (events.Position, error) {
+func (hm *Manager) positionOf(ctx context.Context, c host.Catalog, m api.PointInTime) (events.Position, error) {
 	switch {
 	case m.Mark != "":
 		if mark := c.Store.RestorePoints().Mark(m.Mark); mark != nil {
@@ -76,7 +77,7 @@ func (hm *HistoryManager) positionOf(ctx context.Context, c Catalog, m api.Point
 	return message.Ends().Position, nil
 }
 
-func (hm *HistoryManager) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
+func (hm *Manager) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
 	m, err := hm.copy.Journal.Get(ctx, sequence)
 	if err != nil {
 		return nil, err
@@ -95,9 +96,9 @@ type replayPath struct {
 }
 
 // pathTo plans the replay to a position, and may sync the journal. It refuses a position in the middle of a restore.
-func (hm *HistoryManager) pathTo(ctx context.Context, position events.Position) (path replayPath, err error) {
+func (hm *Manager) pathTo(ctx context.Context, position events.Position) (path replayPath, err error) {
 	c := hm.copy
-	if path.point = pointBefore(c.Store, position); path.point == nil {
+	if path.point = host.PointBefore(c.Store, position); path.point == nil {
 		return path, hm.explainUnreachable(ctx, applier.ErrTrimmed)
 	}
 	if path.time = path.point.Time; path.point.Position == position {
@@ -135,7 +136,7 @@ func (hm *HistoryManager) pathTo(ctx context.Context, position events.Position) 
 
 // explainUnreachable turns the applier's error about a point in time into one for the user, which states what can be
 // reached instead. Other errors are returned unchanged.
-func (hm *HistoryManager) explainUnreachable(ctx context.Context, why error) error {
+func (hm *Manager) explainUnreachable(ctx context.Context, why error) error {
 	name := hm.copy.Dir.Name
 	switch {
 	case errors.Is(why, applier.ErrAhead):
@@ -161,7 +162,7 @@ func (hm *HistoryManager) explainUnreachable(ctx context.Context, why error) err
 }
 
 // Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
-func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
+func (hm *Manager) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
 	path, err := hm.pathTo(ctx, position)
 	if err != nil {
 		return nil, 0, err
@@ -170,7 +171,7 @@ func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, fo
 	if err != nil {
 		return nil, 0, err
 	}
-	if cured, _ := hm.copy.Catalog().TryRepair(ctx, RepairWait, fork.Spoilers()...); cured {
+	if cured, _ := hm.copy.Catalog().TryRepair(ctx, host.RepairWait, fork.Spoilers()...); cured {
 		if err = fork.Discard(); err == nil {
 			fork, err = hm.replay(ctx, path, position, folder, id, onProgress)
 		}
@@ -179,7 +180,7 @@ func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, fo
 }
 
 // replay makes a fork at the path's restore point, and replays the journal into it up to a position.
-func (hm *HistoryManager) replay(ctx context.Context, path replayPath, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, error) {
+func (hm *Manager) replay(ctx context.Context, path replayPath, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, error) {
 	fork, err := hm.copy.Store.Fork(folder, id, path.point.Position, position)
 	if err != nil {
 		return nil, err
@@ -207,7 +208,7 @@ func (hm *HistoryManager) replay(ctx context.Context, path replayPath, position 
 
 // admitFork accounts for bytes that the replay of a fork is about to write, and refuses them if they would use the
 // disk's reserve. A fork that is refused is discarded.
-func (hm *HistoryManager) admitFork(bytes uint64) error {
+func (hm *Manager) admitFork(bytes uint64) error {
 	disks := hm.copy.Dir.Service.Space
 	if err := disks.FitsBackground(bytes); err != nil {
 		return fault.New(fault.NoSpace, "there is no room to replay the history of %s: %w", hm.copy.Dir.Name, err)
@@ -217,7 +218,7 @@ func (hm *HistoryManager) admitFork(bytes uint64) error {
 }
 
 // read calls each for the journal's messages from first to last, and checks that each continues the previous one.
-func (hm *HistoryManager) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
+func (hm *Manager) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
 	var previous events.Mark
 	next := first
 	return hm.copy.Journal.ReadTo(ctx, first, last, func(stored bus.Message) error {
@@ -236,9 +237,9 @@ func (hm *HistoryManager) read(ctx context.Context, first, last uint64, each fun
 }
 
 // clone serves [api.PastClone].
-func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
+func (hm *Manager) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
 	d := hm.copy.Dir
-	return api.Nothing{}, d.Service.BuildClone(d.Name.String(), r, diskspace.Data, func(folder string, id store.Identity) error {
+	return api.Nothing{}, BuildClone(d.Service, d.Name.String(), r, diskspace.Data, func(folder string, id store.Identity) error {
 		if r.Image != nil {
 			return hm.copy.Store.CloneSnapshot(ctx, folder, id, *r.Image, events.InstantOf(time.Now()))
 		}
@@ -252,7 +253,7 @@ func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onP
 
 // BuildClone checks a request for a clone of the directory called source, and lets build make the clone's store. An
 // existing clone counts as success, because the reply to an earlier request may have been lost.
-func (s Service) BuildClone(source string, r api.PastCloneRequest, use diskspace.Use, build func(folder string, id store.Identity) error) error {
+func BuildClone(s *host.Service, source string, r api.PastCloneRequest, use diskspace.Use, build func(folder string, id store.Identity) error) error {
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
 		return fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
 	}
