@@ -444,3 +444,31 @@ func (d *Directory) RemoveSpare(keep string) error {
 	}
 	return err
 }
+
+// Stores returns the stores of the replaced copies.
+func (c *Conflicts) Stores() (all []*store.Store) {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, k := range c.replaced {
+		all = append(all, k.store)
+	}
+	return all
+}
+
+// NamesIn returns the names of the conflict images in one store.
+func (c *Conflicts) NamesIn(st *store.Store) (names []string) {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, k := range c.all() {
+		if k.copy.store == st {
+			names = append(names, k.name())
+		}
+	}
+	return names
+}

@@ -88,7 +88,7 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	}
 	o.Applier.Mirrored = func() bool { return primary != nil || s.Followers.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
-	c := newMeteredCopy(d, st, journal, o.Applier, true)
+	c := newListedCopy(d, st, journal, o.Applier, true)
 	c.admit = o.Admit
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool {
@@ -101,14 +101,14 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 // NewCopy returns a copy that has its own journal, and that no other copy follows. It fills in the store, journal,
 // logger and wake-up signal of cfg, and whether the safe mark is recorded.
 func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
-	return newMeteredCopy(d, st, journal, cfg, false)
+	return newListedCopy(d, st, journal, cfg, false)
 }
 
-func newMeteredCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
+func newListedCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.Lossy = d.Service.Durability == bus.Relaxed
 	cfg.RecordSafe = !cfg.Lossy
 	c := assemble(d, st, journal, cfg, mirrored)
-	d.Service.meter.add(c)
+	d.Service.open.add(c)
 	return c
 }
 
@@ -126,9 +126,9 @@ func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(cont
 // described at [NewCopy].
 func NewStandbyCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Batched = true
-	c := newMeteredCopy(d, st, journal, cfg, true)
+	c := newListedCopy(d, st, journal, cfg, true)
 	c.borrowed = true
-	d.Service.meter.add(c)
+	d.Service.open.add(c)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool { return d.Service.Space.Check(diskspace.Recovery) == nil })
 	c.Compaction.wakeup = d.Wakeup
 	return c
@@ -160,7 +160,7 @@ func (c *Copy) OpenConflicts() {
 		c.Dir.Service.WatchFiles(kept.store)
 	}
 	c.Conflicts = conflicts
-	c.Dir.Service.meter.add(c)
+	c.Dir.Service.open.add(c)
 }
 
 // CatchUp applies the journal to the store, up to its current end.
@@ -246,7 +246,7 @@ func (c *Copy) Ended() <-chan struct{} { return c.ended }
 // Close closes the store. Followers can read the journal for a little longer.
 func (c *Copy) Close() error {
 	c.Repairs.Close()
-	c.Dir.Service.meter.remove(c)
+	c.Dir.Service.open.remove(c)
 	if c.Heads != nil {
 		c.Heads.Journal().Close()
 	}

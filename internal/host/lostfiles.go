@@ -77,8 +77,8 @@ func (d *Directory) watchFiles(st *store.Store) {
 		d.Emit(events.FilesRestored, overview.Some(lost.Names, lostFilesMax))
 	}
 	failed := func() {
-		if open := d.Service.meter.copies()[st.Folder()]; open.store == st {
-			open.applier.CheckStore()
+		if open := d.Service.OpenCopies()[st.Folder()]; open.Store == st {
+			open.Applier.CheckStore()
 		}
 	}
 	d.Service.watchStore(&watchedStore{store: st, log: d.Log, restored: restored, failed: failed})

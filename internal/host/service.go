@@ -60,11 +60,15 @@ type Service struct {
 	ReportStandbys func(*api.Report)
 	// OwnerOf returns the node that has the owner's seat of a directory. It is nil in a service without standbys.
 	OwnerOf func(events.DirectoryID) string
+	// Measure finds what takes the space in the node's data folder.
+	Measure func(context.Context, api.UsageRequest) (*api.Usage, error)
+	// Features run for as long as the service.
+	Features []ServiceFeature
 	// Ended receives the incarnation whose fencing token was found revoked. It has a buffer of one, and may be nil.
 	Ended chan string
 
 	permissions *repair.Permissions
-	meter       *meter
+	open        *openCopies
 	pools       *poolSettings
 	files       *fileWatch
 }
@@ -74,7 +78,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Followers: followers.NewTracker(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Scrubs: scrub.NewNode(), meter: newMeter(node), pools: &poolSettings{},
+		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Scrubs: scrub.NewNode(), open: &openCopies{byFolder: map[string]CopyInfo{}}, pools: &poolSettings{},
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 	}
 	s.Feeds.Admissions, s.Feeds.Memory = &s.Followers.Admissions, s.Memory
@@ -87,7 +91,14 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rpc.Handler) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Followers.Follow(inner, s.Bus) })
-	group.Go(func() error { s.sampleDisks(inner); return nil })
+	reports := []func(*api.Report){s.reportDisk, s.reportNATS, s.reportDiverged}
+	for _, f := range s.Features {
+		group.Go(func() error { f.Run(inner); return nil })
+		more = append(more, f.Handlers...)
+		if f.Report != nil {
+			reports = append(reports, f.Report)
+		}
+	}
 	group.Go(func() error { s.Repositories.Watch(inner); return nil })
 	go s.files.run(inner)
 	group.Go(func() error {
@@ -95,7 +106,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 			return err
 		}
 		more = append(more, s.repositoryHandlers()...)
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, s.reportDisk, s.reportNATS, s.reportDiverged, s.Repositories.Report),
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, append(reports, s.Repositories.Report)...),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)
@@ -144,7 +155,7 @@ func (s Service) reportNATS(r *api.Report) { r.NATSFaults = s.Bus.Faults() }
 func (s Service) answerQuestion(ctx context.Context, r api.ReportRequest) (out api.Report, err error) {
 	out.Node, out.Service = s.Node.Name, s.Name
 	if r.Usage != nil {
-		out.Usage, err = s.meter.measure(ctx, *r.Usage)
+		out.Usage, err = s.Measure(ctx, *r.Usage)
 		s.reportDisk(&out)
 	} else if s.Needed != nil {
 		if why := s.Needed(ctx, *r.OldCopy); why != nil {
@@ -215,4 +226,13 @@ func (s Service) Register(ctx context.Context, f events.PositionCommitted) error
 // closes nothing else.
 func (s Service) Release(id events.DirectoryID, name events.DirectoryName) {
 	s.Feeds.Release(events.JournalStream(name, id))
+}
+
+// reportDisk adds the node's disk to a report.
+func (s Service) reportDisk(r *api.Report) {
+	if l, known := s.Disks.Gauge().Level(); known {
+		r.Disk = &api.Disk{
+			TotalBytes: l.Total, FreeBytes: l.Free, ReserveBytes: l.Reserve, Growth: l.Rate, FullIn: l.FullIn.Seconds(), Observed: l.Observed.Seconds(),
+		}
+	}
 }

@@ -263,8 +263,11 @@ type trashed struct {
 	repairs *repair.Repairer // nil in a replaced copy
 }
 
-func (t trashed) name() string {
-	return events.DeriveName(t.Image.Name, removedInfix+t.At.String())
+func (t trashed) name() string { return TrashName(t.Image.Name, t.At) }
+
+// TrashName returns the name in the trash of an image that was removed at a position.
+func TrashName(image string, removed events.Position) string {
+	return events.DeriveName(image, removedInfix+removed.String())
 }
 
 // showTrash includes the trash of the node's own copy in lookups.

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/scrub"
+	"tidemark/internal/feature/usage"
 	"tidemark/internal/freezer"
 	"tidemark/internal/host"
 	"tidemark/internal/host/followers"
@@ -123,6 +124,7 @@ func New(deps Deps) *Service {
 		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
+	usage.AddTo(shared)
 	shared.Load = cmp.Or(deps.Load, shared.Load)
 	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)

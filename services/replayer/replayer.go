@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/scrub"
+	"tidemark/internal/feature/usage"
 	"tidemark/internal/host"
 	"tidemark/internal/job"
 	"tidemark/internal/mirror/link"
@@ -94,6 +95,7 @@ func New(deps Deps) *Service {
 		deps.FS = vfs.OS()
 	}
 	shared := host.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
+	usage.AddTo(shared)
 	shared.Load = cmp.Or(deps.Load, shared.Load)
 	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability = deps.Durability

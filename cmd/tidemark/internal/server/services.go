@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/feature/scrub"
+	"tidemark/internal/feature/usage"
 	"tidemark/internal/freezer"
-	"tidemark/internal/host"
 	"tidemark/internal/job"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog"
@@ -106,7 +106,7 @@ func (p *process) createServices(context.Context) error {
 		}
 		p.services = append(p.services, namedService{name, s})
 	}
-	p.metrics.MustRegister(host.NewDiskMetrics(p.bus.Resources().Disks.Gauge()), telemetry.NodeInfo(p.node.Site.Name, p.node.Name))
+	p.metrics.MustRegister(usage.NewDiskMetrics(p.bus.Resources().Disks.Gauge()), telemetry.NodeInfo(p.node.Site.Name, p.node.Name))
 	return p.createDashboard()
 }
 

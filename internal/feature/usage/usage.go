@@ -1,4 +1,6 @@
-package host
+// Package usage finds what takes the space in a node's data folder, and how fast its disk fills. The files say how much,
+// and the copies that the service has open say what for.
+package usage
 
 import (
 	"cmp"
@@ -10,84 +12,34 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
-	"tidemark/internal/store/applier"
-	"tidemark/internal/stream/bus"
 )
 
 // applyTimeout is how long a measurement waits, in all, for acknowledged writes to reach the files of primaries.
 const applyTimeout = time.Second
 
-// meter finds what takes the space in a node's data folder. The files say how much, and the copies that the service has
-// open say what for. A nil *meter ignores copies.
+// AddTo lets a service, which must not run yet, answer an [api.UsageRequest] and forecast when its disk is full.
+func AddTo(s *host.Service) {
+	s.Measure = newMeter(s.Node, s.OpenCopies).measure
+	s.Features = append(s.Features, host.ServiceFeature{Run: func(ctx context.Context) { sampleDisks(ctx, s) }})
+}
+
+// meter measures a data folder.
 type meter struct {
-	node site.Node
-	turn chan struct{} // holds a value during a measurement, so that callers cannot multiply the work
-
-	mu   sync.Mutex
-	open map[string]meteredCopy // by folder
+	node   site.Node
+	copies func() map[string]host.CopyInfo
+	turn   chan struct{} // holds a value during a measurement, so that callers cannot multiply the work
 }
 
-// meteredCopy is what a meter knows of an open [Copy].
-type meteredCopy struct {
-	id        events.DirectoryID
-	name      events.DirectoryName
-	kind      api.CopyKind
-	store     *store.Store
-	applier   *applier.Applier
-	journal   *bus.Log
-	conflicts *Conflicts // may be nil
-}
-
-func newMeter(node site.Node) *meter {
-	return &meter{node: node, turn: make(chan struct{}, 1), open: map[string]meteredCopy{}}
-}
-
-// add records a copy, or what has changed in it.
-func (m *meter) add(c *Copy) {
-	if m == nil {
-		return
-	}
-	kind := api.CopyReplica
-	switch {
-	case c.borrowed:
-		kind = api.CopyStandby
-	case c.Store.Folder() == store.LocalDir(c.Dir.Folder()):
-		kind = api.CopyLocal
-	case c.Dir.Service.Name == events.ServiceJournal:
-		kind = api.CopyPrimary
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.open[c.Store.Folder()] = meteredCopy{c.Dir.ID, c.Dir.Name, kind, c.Store, c.Applier, c.Journal, c.Conflicts}
-}
-
-// remove forgets a copy, unless a later opening has taken its place.
-func (m *meter) remove(c *Copy) {
-	if m == nil {
-		return
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.open[c.Store.Folder()].store == c.Store {
-		delete(m.open, c.Store.Folder())
-	}
-}
-
-func (m *meter) copies() map[string]meteredCopy {
-	if m == nil {
-		return nil
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return maps.Clone(m.open)
+func newMeter(node site.Node, copies func() map[string]host.CopyInfo) *meter {
+	return &meter{node: node, copies: copies, turn: make(chan struct{}, 1)}
 }
 
 // measure serves an [api.UsageRequest]. It returns when ctx ends, also if a disk hangs.
@@ -116,9 +68,9 @@ type measurement struct {
 	api.Usage
 	node  site.Node
 	items string
-	open  map[string]meteredCopy // by folder
-	seen  map[uint64]bool        // inodes with several names, outside of copies
-	logs  map[logKey]uint64      // bytes
+	open  map[string]host.CopyInfo // by folder
+	seen  map[uint64]bool          // inodes with several names, outside of copies
+	logs  map[logKey]uint64        // bytes
 }
 
 type logKey struct {
@@ -166,14 +118,14 @@ func (m *measurement) prepare(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	for _, c := range slices.Collect(maps.Values(m.open)) {
-		if marks := c.applier.Marks(); (c.kind == api.CopyPrimary || c.kind == api.CopyLocal) && marks.Applied.Position < marks.Logged.Position {
-			_ = c.applier.AwaitApplied(ctx, marks.Logged.Position) // otherwise they count only in the journal
+		if marks := c.Applier.Marks(); (c.Kind == api.CopyPrimary || c.Kind == api.CopyLocal) && marks.Applied.Position < marks.Logged.Position {
+			_ = c.Applier.AwaitApplied(ctx, marks.Logged.Position) // otherwise they count only in the journal
 		}
-		if c.kind != api.CopyStandby {
-			m.Streams[c.id] += c.journal.Held()
+		if c.Kind != api.CopyStandby {
+			m.Streams[c.ID] += c.Journal.Held()
 		}
-		for _, st := range c.conflicts.stores() {
-			m.open[st.Folder()] = meteredCopy{id: c.id, name: c.name, kind: api.CopyKept, store: st, conflicts: c.conflicts}
+		for _, st := range c.Conflicts.Stores() {
+			m.open[st.Folder()] = host.CopyInfo{ID: c.ID, Name: c.Name, Kind: api.CopyKept, Store: st, Conflicts: c.Conflicts}
 		}
 	}
 }
@@ -256,13 +208,13 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 	var usage store.Usage
 	if open {
 		var err error
-		if c.name.String() == m.items {
-			usage, err = c.store.UsageAndRemovals(ctx)
+		if c.Name.String() == m.items {
+			usage, err = c.Store.UsageAndRemovals(ctx)
 		} else {
-			usage, err = c.store.Usage(ctx)
+			usage, err = c.Store.Usage(ctx)
 		}
 		if err == nil {
-			out.Kind = c.kind
+			out.Kind = c.Kind
 		} else if !errors.Is(err, store.ErrClosed) {
 			return err
 		}
@@ -288,7 +240,7 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 		own += space.UsedBytes - space.TrashBytes
 	})
 	m.Copies = append(m.Copies, out)
-	if open && c.name.String() == m.items {
+	if open && c.Name.String() == m.items {
 		m.addItems(c, usage.Removals, own)
 	}
 	return err
@@ -312,16 +264,16 @@ func takeUses(allocated uint64, l *store.LayerUsage, kept bool) (space api.Space
 }
 
 // addItems adds the removals of a copy under the names that commands take. own is what the copy takes without its trash.
-func (m *measurement) addItems(c meteredCopy, removals []store.Removal, own uint64) {
+func (m *measurement) addItems(c host.CopyInfo, removals []store.Removal, own uint64) {
 	for _, r := range removals {
 		item := api.Removable{Kind: api.ItemImage, Name: r.Name, FreesBytes: r.Bytes, Clones: r.Clones}
 		switch {
 		case r.Use == store.ForTrash:
-			item.Kind, item.Name = api.ItemTrash, events.DeriveName(r.Name, removedInfix+r.Removed.String())
-		case c.kind == api.CopyKept:
+			item.Kind, item.Name = api.ItemTrash, host.TrashName(r.Name, r.Removed)
+		case c.Kind == api.CopyKept:
 			continue
-		case c.kind == api.CopyLocal:
-			if item.Name = m.localName(c.id, r.Name); item.Name == "" {
+		case c.Kind == api.CopyLocal:
+			if item.Name = m.localName(c.ID, r.Name); item.Name == "" {
 				continue
 			}
 		case r.Use == store.ForSnapshot:
@@ -331,7 +283,7 @@ func (m *measurement) addItems(c meteredCopy, removals []store.Removal, own uint
 		}
 		m.Items = append(m.Items, item)
 	}
-	names := c.conflicts.namesIn(c.store)
+	names := c.Conflicts.NamesIn(c.Store)
 	if len(names) > 1 { // a replaced copy is deleted only with its last image
 		own = 0
 	}
@@ -344,37 +296,9 @@ func (m *measurement) addItems(c meteredCopy, removals []store.Removal, own uint
 func (m *measurement) localName(id events.DirectoryID, content string) string {
 	number, err := strconv.ParseUint(content, 10, 32)
 	if primary, open := m.open[m.node.ReplicaDir(id)]; open && err == nil {
-		if image, ok := primary.store.Image(events.ImageID(number)); ok {
+		if image, ok := primary.Store.Image(events.ImageID(number)); ok {
 			return image.Name()
 		}
 	}
 	return ""
-}
-
-// stores returns the stores of the replaced copies.
-func (c *Conflicts) stores() (all []*store.Store) {
-	if c == nil {
-		return nil
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, k := range c.replaced {
-		all = append(all, k.store)
-	}
-	return all
-}
-
-// namesIn returns the names of the conflict images in one store.
-func (c *Conflicts) namesIn(st *store.Store) (names []string) {
-	if c == nil {
-		return nil
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, k := range c.all() {
-		if k.copy.store == st {
-			names = append(names, k.name())
-		}
-	}
-	return names
 }

@@ -1,4 +1,4 @@
-package host
+package usage
 
 import (
 	"context"
@@ -7,22 +7,23 @@ import (
 
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 )
 
 // sampleDisks samples the node's disks until ctx ends, for the forecast of when they are full.
-func (s Service) sampleDisks(ctx context.Context) {
+func sampleDisks(ctx context.Context, s *host.Service) {
 	var before map[string]uint64 // the size of each journal at the last sample
 	for running := true; running; running = wait.Sleep(ctx, diskspace.SampleInterval) {
 		var sum diskspace.Journals
 		sizes := map[string]uint64{}
-		for folder, c := range s.meter.copies() {
-			if c.kind == api.CopyStandby { // the journal's files are at this node too, but its size is known only at the owner
+		for folder, c := range s.OpenCopies() {
+			if c.Kind == api.CopyStandby { // the journal's files are at this node too, but its size is known only at the owner
 				continue
 			}
-			sizes[folder] = c.journal.Held()
+			sizes[folder] = c.Journal.Held()
 			if sum.Bytes += sizes[folder]; sizes[folder] != before[folder] {
-				sum.Room += journalRoom(c.journal.Size())
+				sum.Room += journalRoom(c.Journal.Size())
 			}
 		}
 		before = sizes
@@ -37,15 +38,6 @@ func journalRoom(bytes, limit uint64) uint64 {
 		return unlimited
 	}
 	return limit - min(bytes, limit)
-}
-
-// reportDisk adds the node's disk to a report.
-func (s Service) reportDisk(r *api.Report) {
-	if l, known := s.Disks.Gauge().Level(); known {
-		r.Disk = &api.Disk{
-			TotalBytes: l.Total, FreeBytes: l.Free, ReserveBytes: l.Reserve, Growth: l.Rate, FullIn: l.FullIn.Seconds(), Observed: l.Observed.Seconds(),
-		}
-	}
 }
 
 // DiskMetrics exports the disk of a process that needs attention first.

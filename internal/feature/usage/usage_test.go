@@ -1,4 +1,4 @@
-package host
+package usage
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 )
 
@@ -36,7 +37,7 @@ func TestFilesThatNoHostHasOpenAreAccountedFor(t *testing.T) {
 	if err := os.Link(filepath.Join(data, "notes.txt"), filepath.Join(data, "twice.txt")); err != nil {
 		t.Fatal(err)
 	}
-	m := newMeter(site.Node{Data: data})
+	m := newMeter(site.Node{Data: data}, func() map[string]host.CopyInfo { return nil })
 	u, err := m.measure(t.Context(), api.UsageRequest{})
 	if err != nil {
 		t.Fatal(err)

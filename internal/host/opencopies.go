@@ -1,0 +1,67 @@
+package host
+
+import (
+	"maps"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// CopyInfo is what others than its host may use of an open [Copy].
+type CopyInfo struct {
+	ID        events.DirectoryID
+	Name      events.DirectoryName
+	Kind      api.CopyKind
+	Store     *store.Store
+	Applier   *applier.Applier
+	Journal   *bus.Log
+	Conflicts *Conflicts // may be nil
+}
+
+// openCopies lists the copies that a service has open, except staging copies. A nil list ignores them.
+type openCopies struct {
+	mu       sync.Mutex
+	byFolder map[string]CopyInfo
+}
+
+// OpenCopies returns the service's open copies, by folder.
+func (s Service) OpenCopies() map[string]CopyInfo {
+	s.open.mu.Lock()
+	defer s.open.mu.Unlock()
+	return maps.Clone(s.open.byFolder)
+}
+
+// add records a copy, or what has changed in it.
+func (o *openCopies) add(c *Copy) {
+	if o == nil {
+		return
+	}
+	kind := api.CopyReplica
+	switch {
+	case c.borrowed:
+		kind = api.CopyStandby
+	case c.Store.Folder() == store.LocalDir(c.Dir.Folder()):
+		kind = api.CopyLocal
+	case c.Dir.Service.Name == events.ServiceJournal:
+		kind = api.CopyPrimary
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.byFolder[c.Store.Folder()] = CopyInfo{c.Dir.ID, c.Dir.Name, kind, c.Store, c.Applier, c.Journal, c.Conflicts}
+}
+
+// remove forgets a copy, unless a later opening has taken its place.
+func (o *openCopies) remove(c *Copy) {
+	if o == nil {
+		return
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.byFolder[c.Store.Folder()].Store == c.Store {
+		delete(o.byFolder, c.Store.Folder())
+	}
+}
