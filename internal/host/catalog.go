@@ -193,14 +193,15 @@ func (c Catalog) DescribeSnapshot(image string, s store.SnapshotInfo) api.Snapsh
 	}
 }
 
-func notPrimaryError(name events.DirectoryName) error {
+// NotPrimaryError refuses a change of a directory that this site only follows.
+func NotPrimaryError(name events.DirectoryName) error {
 	return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", name)
 }
 
 // Refusals returns handlers that reject the requests that only a primary can serve. Conflict images belong to this node
 // alone, so they can still be removed.
 func (c Catalog) Refusals() []rpc.Handler {
-	refuse := func() error { return notPrimaryError(c.Name) }
+	refuse := func() error { return NotPrimaryError(c.Name) }
 	handlers := []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if c.Conflicts.Has(r.Image) {

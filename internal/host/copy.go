@@ -32,6 +32,7 @@ type Copy struct {
 	Heads      *Heads
 	Compaction *Compaction
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
+	Features   Features   // set by the role, before anything describes the copy
 
 	admit    func() error // see [OpenOptions]; it may be nil
 	borrowed bool
@@ -214,7 +215,8 @@ func (c *Copy) Reports(started func()) followers.Reports {
 	return followers.Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Followers: s.Followers, Started: started}
 }
 
-// Describe fills in the fields of s that concern the copy and its journal. All marks are from the same instant.
+// Describe fills in the fields of s that concern the copy, its journal and its features. All marks are from the same
+// instant.
 func (c *Copy) Describe(s *api.Status) {
 	marks := c.Applier.Marks()
 	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
@@ -224,14 +226,29 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Damage, s.Contents = c.Damage(), &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	AddConflicts(s, c.Conflicts.keptByResync())
-	if !c.borrowed {
-		c.describeScrubs(s)
-		s.Jobs = append(s.Jobs, c.Dir.Backups.Jobs.Open()...)
-		s.Schedules, s.Backups = c.Dir.Backups.Describe()
-	}
 	for _, schedule := range c.Store.Schedules().Schedules {
 		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))
 	}
+	for _, f := range c.Features {
+		if f.Describe != nil {
+			f.Describe(s)
+		}
+	}
+}
+
+// DescribeSchedule describes a schedule of the copy as far as every copy knows it.
+func (c *Copy) DescribeSchedule(s store.Schedule) api.Schedule {
+	out := api.Schedule{Name: s.Name, Directory: c.Dir.Name.String(), Tree: s.Tree, ScheduleSettings: s.Settings}
+	for _, taken := range c.Store.Schedules().Snapshots {
+		if taken.Schedule == s.Name {
+			out.Snapshots++
+			out.LastSnapshot, out.LastTaken = taken.Name, taken.Created
+		}
+	}
+	if out.Snapshots > 0 {
+		out.AgeSeconds = max(0, time.Since(out.LastTaken.Time()).Seconds())
+	}
+	return out
 }
 
 // End signals to the copy's clients that it no longer serves them. It is called at most once.

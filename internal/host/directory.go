@@ -12,7 +12,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/eventlog"
-	"tidemark/internal/feature/backup"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -37,8 +36,6 @@ type Directory struct {
 	Drill bool
 	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
 	Wakeup *wait.Signal
-	// Backups runs the backups and restores, while the node has the owner's seat.
-	Backups *backup.Runner
 
 	seat       events.SeatID
 	clonedFrom *events.Source
@@ -48,23 +45,20 @@ type Directory struct {
 	abandoned context.Context //nolint:containedctx // a signal for context.AfterFunc
 	abandon   context.CancelFunc
 
-	copyJobs  sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job
-	reported  reportedCondition
-	repairs   repair.Tally
-	scrubbers *scrubbers
+	copyJobs sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job
+	reported reportedCondition
+	repairs  repair.Tally
 }
 
 // NewDirectory returns the directory for an acquire request.
 func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	abandoned, abandon := context.WithCancel(context.Background())
-	d := &Directory{
+	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
 		Token: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
 		clonedFrom: r.ClonedFrom, Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Followers.Positions.Signal(r.Directory),
 	}
-	d.scrubbers, d.Backups = newScrubbers(d), newBackups(d)
-	return d
 }
 
 // Ended is closed when the directory's [Runner] has returned.

@@ -1,6 +1,6 @@
 // Package host has the code common to the two services that host directories: journal, which owns them, and replayer,
 // which follows them. Start reading at [Service]. A follower is any copy that reads a journal here, a standby or a
-// replica; "client" in this package means a follower, not a gateway.
+// replica.
 //
 //	hosting       Directories, Directory       each runs on its own, and outlives the openings of its copy
 //	              ReopenLoop                   opens the copy again after each failure
@@ -10,20 +10,17 @@
 //	requests      Catalog, Journal, Conflicts  queries about images, snapshots and the journal
 //	              Exports, ReadOnlyExport      images over NBD
 //	              Contents                     images by request, for `image export` and copying clones
-//	              SyncSource                   lets followers register, copy and verify
 //	              Reporting, Metrics           the status of all directories of the service
-//	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head
+//	followers     package followers            their positions, which limit trimming
+//	              package source               lets them register, copy and verify
+//	              Heads                        tells them how far the journal reaches
 //	              Directory.RequireRevision    which kinds of entries all of them can read
 //	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from this one
 //	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines
 //	              Service.WatchFiles           restore and report files that were deleted or replaced while open
 //	jobs          Jobs                         those of the journal and of this copy, as one list
-//	              Copy.LeadScrubs              read and repair all copies of the site (package scrub)
-//	              Copy.AllowBackups            copy snapshots to a repository, and restore them (package backup)
-//	              Copy.Compare                 let the other copies vote on this one's blocks (package compare)
-//	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs
-//	              meter, DiskMetrics           what takes the space of the data folder, and how full its disk is
+//	features      Feature, ServiceFeature      how all else plugs in; this package imports no feature
 //
 // # Idle directories
 //

@@ -200,9 +200,10 @@ func (s *watchedStore) announce(lost store.LostFiles, err error) {
 	}
 }
 
-// restoreNow restores the files that are lost at this moment, for a scrub. It returns the blocks of those that stay
+// RestoreFiles restores the files that are lost at this moment. It returns the blocks of those that stay
 // lost, and a description of them.
-func (s *watchedStore) restoreNow(ctx context.Context) (blocks uint64, text string) {
+func (c *Copy) RestoreFiles(ctx context.Context) (blocks uint64, text string) {
+	s := c.files()
 	s.mu.Lock()
 	done := s.restore()
 	s.mu.Unlock()
@@ -242,7 +243,7 @@ func (s *watchedStore) unsafe() error {
 	return fmt.Errorf("files of it were deleted or replaced while in use, such as %s", filepath.Join(s.store.Folder(), s.lost.Names[0]))
 }
 
-// describe adds to b the lost files of all stores of a directory, and the lost checksums of those that a scrub reads.
+// describe adds to b the lost files of all stores of a directory, and the lost checksums of those of a [Copy].
 func (w *fileWatch) describe(id events.DirectoryID, b *api.BadBlocks) {
 	for _, s := range w.of(id) {
 		if lost := s.describe(); lost != nil {

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"cmp"
 	"iter"
 	"sync"
 	"time"
@@ -15,20 +14,26 @@ import (
 // Metrics exports the metrics of every directory that a service hosts, in any role. They are computed from local state
 // at each scrape, so those of a released directory disappear.
 type Metrics struct {
-	states    []string
-	statuses  func() []api.ReportedStatus
-	now       func() time.Time
-	replicas  replicaMetrics
-	blocks    blockMetrics
-	scrubs    scrubMetrics
-	schedules scheduleMetrics
+	states   []string
+	statuses func() []api.ReportedStatus
+	replicas replicaMetrics
+	blocks   blockMetrics
+	gauges   []Gauges
 
 	state, split, applied, bytes, limit, journalSpan, quarantined, readErrors *prometheus.Desc
-	historyBytes, historyReach, historyCapacity                               *prometheus.Desc
 
 	mu     sync.Mutex
 	failed map[events.DirectoryID]failedReads
 }
+
+// Gauges are metrics that are computed from a directory's status.
+type Gauges struct {
+	Descs   []*prometheus.Desc // from [Desc]
+	Collect func(*api.Status, SetGauge)
+}
+
+// SetGauge exports a value for the directory that is being collected. labels are those beyond the common ones.
+type SetGauge func(d *prometheus.Desc, value float64, labels ...string)
 
 // failedReads counts reads that have failed, over all openings of a copy.
 type failedReads struct{ total, seen uint64 }
@@ -55,38 +60,37 @@ func Labels(name events.DirectoryName, more ...string) []string {
 }
 
 // NewMetrics returns the collector for the directories hosted in one role. states lists their possible states.
-func NewMetrics(role events.Role, states []string, statuses func() []api.ReportedStatus) *Metrics {
+func NewMetrics(role events.Role, states []string, statuses func() []api.ReportedStatus, features ...Gauges) *Metrics {
 	return &Metrics{
-		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), blocks: newBlockMetrics(role),
-		scrubs: newScrubMetrics(role), schedules: newScheduleMetrics(role), failed: map[events.DirectoryID]failedReads{},
+		states: states, statuses: statuses, replicas: newReplicaMetrics(role), blocks: newBlockMetrics(role),
+		gauges: append(features, scheduleGauges(role)), failed: map[events.DirectoryID]failedReads{},
 		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
 		split: Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role),
 		applied: Desc("tidemark_last_applied_timestamp_seconds",
 			"When the newest entry that this copy has applied was written at its primary.", role),
-		bytes:           Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
-		limit:           Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
-		journalSpan:     Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
-		historyBytes:    Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role),
-		historyReach:    Desc("tidemark_history_reach_seconds", "How far back any point in time of the directory can be reached at this node.", role),
-		historyCapacity: Desc("tidemark_history_room_seconds", "How much history fits into its space at the present rate; 0: nothing is written.", role),
-		quarantined:     Desc("tidemark_images_aside", "Images of the directory that are quarantined at this node, because an entry can never be applied to them here.", role),
-		readErrors:      Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
+		bytes:       Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
+		limit:       Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
+		journalSpan: Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
+		quarantined: Desc("tidemark_images_aside", "Images of the directory that are quarantined at this node, because an entry can never be applied to them here.", role),
+		readErrors:  Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
 	}
 }
 
 // Describe implements [prometheus.Collector].
 func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.blocks.Describe(ch)
-	m.scrubs.describe(ch)
-	m.schedules.describe(ch)
-	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.journalSpan, m.quarantined, m.readErrors, m.historyBytes, m.historyReach, m.historyCapacity) {
+	descs := append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.journalSpan, m.quarantined, m.readErrors)
+	for _, g := range m.gauges {
+		descs = append(descs, g.Descs...)
+	}
+	for _, d := range descs {
 		ch <- d
 	}
 }
 
 // Collect implements [prometheus.Collector].
 func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
-	now := events.InstantOf(m.now())
+	now := events.InstantOf(time.Now())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	failed := map[events.DirectoryID]failedReads{}
@@ -120,18 +124,12 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now
 		history = max(0, now.Sub(s.Since).Seconds())
 	}
 	gauge(m.journalSpan, history)
-	past, reach := cmp.Or(s.Retained, &api.RetainedHistory{}), 0.0
-	if past.Reaches != nil {
-		reach = max(0, now.Sub(past.Reaches.Time).Seconds())
-	}
-	gauge(m.historyBytes, float64(past.Bytes))
-	gauge(m.historyReach, reach)
-	gauge(m.historyCapacity, past.CapacitySeconds)
 	gauge(m.quarantined, float64(len(s.Quarantined)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 	m.blocks.collect(ch, name, s.BadBlocks)
-	m.scrubs.collect(s.Scrub, gauge)
-	m.schedules.collect(s.Schedules, s.Backups, gauge)
+	for _, g := range m.gauges {
+		g.Collect(&s.Status, gauge)
+	}
 }
 
 // blockMetrics are the metrics that every copy has, also a standby.
@@ -199,7 +197,7 @@ func (m replicaMetrics) descs() []*prometheus.Desc {
 	return []*prometheus.Desc{m.missing, m.state, m.silent, m.seconds, m.bytes, m.synchronous}
 }
 
-func (m replicaMetrics) collect(of api.Replication, gauge func(*prometheus.Desc, float64, ...string)) {
+func (m replicaMetrics) collect(of api.Replication, gauge SetGauge) {
 	gauge(m.missing, gaugeOf(of.Missing()))
 	if of.Synchronous != nil {
 		for _, state := range api.SynchronyStates() {
@@ -214,4 +212,23 @@ func (m replicaMetrics) collect(of api.Replication, gauge func(*prometheus.Desc,
 		gauge(m.seconds, r.Seconds, r.Site)
 		gauge(m.bytes, float64(r.Bytes), r.Site)
 	}
+}
+
+// scheduleGauges returns the metrics of the schedules in a journal.
+func scheduleGauges(role events.Role) Gauges {
+	taken := Desc("tidemark_schedule_last_snapshot_timestamp_seconds", "When the newest snapshot of a schedule was taken; 0: it has none.", role, "schedule")
+	age := Desc("tidemark_schedule_last_snapshot_age_seconds", "Age of the newest snapshot of a schedule; absent while it has none.", role, "schedule")
+	snapshots := Desc("tidemark_schedule_snapshots", "Snapshots of the directory that a schedule has taken, and that still exist.", role, "schedule")
+	return Gauges{Descs: []*prometheus.Desc{taken, age, snapshots}, Collect: func(s *api.Status, gauge SetGauge) {
+		for _, one := range s.Schedules {
+			if one.BackupOnly { // it takes no snapshots
+				continue
+			}
+			gauge(taken, float64(one.LastTaken)/float64(time.Second), one.Name)
+			gauge(snapshots, float64(one.Snapshots), one.Name)
+			if one.Snapshots > 0 {
+				gauge(age, one.AgeSeconds, one.Name)
+			}
+		}
+	}}
 }

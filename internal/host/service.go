@@ -14,8 +14,6 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
-	"tidemark/internal/feature/backup"
-	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
@@ -42,9 +40,6 @@ type Service struct {
 	Feeds     *feed.Server
 	Links     *link.Links // to peers
 	Load      *job.Load   // of the whole process
-	Scrubs    *scrub.Node // shared with the process's other service, if it has one
-	// Repositories are the backup repositories of the process.
-	Repositories backup.Repositories
 	// Requests serves the requests about the directories.
 	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
@@ -69,7 +64,6 @@ type Service struct {
 
 	permissions *repair.Permissions
 	open        *openCopies
-	pools       *poolSettings
 	files       *fileWatch
 }
 
@@ -78,11 +72,10 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Followers: followers.NewTracker(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Scrubs: scrub.NewNode(), open: &openCopies{byFolder: map[string]CopyInfo{}}, pools: &poolSettings{},
+		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, open: &openCopies{byFolder: map[string]CopyInfo{}},
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 	}
 	s.Feeds.Admissions, s.Feeds.Memory = &s.Followers.Admissions, s.Memory
-	s.Followers.OnPools = s.pools.evolve
 	return s
 }
 
@@ -99,14 +92,12 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 			reports = append(reports, f.Report)
 		}
 	}
-	group.Go(func() error { s.Repositories.Watch(inner); return nil })
 	go s.files.run(inner)
 	group.Go(func() error {
 		if err := s.Followers.AwaitLoaded(inner); err != nil {
 			return err
 		}
-		more = append(more, s.repositoryHandlers()...)
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, append(reports, s.Repositories.Report)...),
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, reports...),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)

@@ -10,7 +10,7 @@ import (
 // newCopier connects a copier of clones to the other parts of the directory, which must exist.
 func (od *openDirectory) newCopier() *clones.Copier {
 	return clones.New(clones.Config{
-		Copy: od.Copy, Catalog: od.catalog(), Jobs: od.Dir.Backups.Jobs, Ops: od.operations, Filler: od.filler, SourceTimeout: od.timeouts().CloneSilence,
+		Copy: od.Copy, Catalog: od.catalog(), Jobs: od.res.backups.Jobs, Ops: od.operations, Filler: od.filler, SourceTimeout: od.timeouts().CloneSilence,
 		Replaced: func() bool {
 			may, is := od.replaced()
 			return may || is

@@ -59,6 +59,7 @@ type directory struct {
 // dirResources is what the successive openings of one directory share. It has none of the directory's state.
 type dirResources struct {
 	*environment
+	featureState
 	dir        *host.Directory
 	above      events.Tag     // see [events.AcquireRequested]
 	source     *events.Source // of a clone
@@ -72,7 +73,7 @@ type dirResources struct {
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := host.NewDirectory(s.shared, r)
 	res := &dirResources{
-		environment: s.environment, dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
+		environment: s.environment, featureState: s.newFeatureState(dir), dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
 		sessions: ops.NewSessions(), unclosed: freeze.NewUnclosed(dir.Service.FS, dir.Folder(), dir.Log), peerCopies: newPeerCopies(dir),
 		copies: copies{overrides: s.overrides, clients: s.clients, site: s.deps.Node.Site.UUID, id: r.Directory},
 	}

@@ -30,7 +30,7 @@ type exportSnapshots struct {
 
 // start looks at the snapshots that an earlier opening has left. Their exports may go on, so they get the whole timeout.
 // stop waits for a sweep that is under way.
-func (e *exportSnapshots) start() (stop func()) {
+func (e *exportSnapshots) start(context.Context) (stop func()) {
 	for _, s := range e.find() {
 		e.hear(s.name)
 	}

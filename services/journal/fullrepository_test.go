@@ -49,8 +49,8 @@ func TestOversizedBackupGivesItsSpaceBack(t *testing.T) {
 	fails := func(want fault.Code) {
 		t.Helper()
 		r.do(api.BackupCreate, api.BackupRequest{Repo: "vault"})
-		sitetest.Eventually(t, "the backup ends", func() bool { return len(r.d.dir.Backups.Jobs.Open()) == 0 })
-		if jobs, _ := r.d.dir.Backups.Jobs.All(); jobs[len(jobs)-1].Code != want {
+		sitetest.Eventually(t, "the backup ends", func() bool { return len(r.d.backups.Jobs.Open()) == 0 })
+		if jobs, _ := r.d.backups.Jobs.All(); jobs[len(jobs)-1].Code != want {
 			t.Fatalf("%+v", jobs)
 		}
 	}

@@ -33,10 +33,8 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	handlers = append(handlers, od.imageHandlers(c)...)
 	handlers = append(handlers, od.snapshotHandlers(c)...)
 	handlers = append(handlers, od.jobHandlers()...)
-	handlers = append(handlers, od.Dir.BackupHandlers()...)
 	handlers = append(handlers, od.clientHandlers()...)
-	handlers = append(handlers, od.historyHandlers(c)...)
-	handlers = append(handlers, od.scheduleHandlers()...)
+	handlers = append(handlers, od.Features.Handlers()...)
 	handlers = append(handlers, source.RefuseVerify(od.Dir.ID, od.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), od.listSessions))
 	return append(handlers, od.journalHandlers()...)
 }
@@ -73,7 +71,6 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.ImageRename, od.images.Rename, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
 		onChange(od, api.ImageLink, od.images.Link, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onChange(od, api.ImageClone, od.images.Clone, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
-		rpc.On(api.HostSubject(od.Dir.ID, api.ImageCopy), od.copyImage),
 		onChange(od, api.ImageFill, od.ranges.Fill, noReply),
 		onChange(od, api.ImageCompare, od.ranges.Compare, noReply),
 		onChange(od, api.MetadataSet, od.images.SetMetadata, noReply),
@@ -101,7 +98,6 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 		onChangeWithReply(od, api.SnapCreate, od.createSnapshot),
 		onChange(od, api.SnapRemove, od.snapshots.Remove, noReply),
 		onChange(od, api.SnapRollback, od.snapshots.Rollback, noReply),
-		rpc.On(api.HostSubject(id, api.SnapKeep), od.exports.keep),
 		onChange(od, api.SnapLimit, od.snapshots.Limit, noReply),
 		rpc.On(api.HostSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, od.snapshots.Protect, r.Snapshot)
@@ -128,16 +124,16 @@ func onChangeWithReply[Request, Reply any](od *openDirectory, request string, f 
 
 func (od *openDirectory) jobHandlers() []rpc.Handler {
 	m := od.jobs
-	return append(m.Table(od.Dir.Scrubber(), od.Dir.Backups.Jobs).Handlers(), od.ScrubHandler(true),
+	return append(m.Table(od.res.featureJobs()...).Handlers(),
 		onChangeWithReply(od, api.ImageCommit, m.Commit), onChangeWithReply(od, api.ImagePull, m.Pull), onChangeWithReply(od, api.PastRestore, m.Restore))
 }
 
-func (od *openDirectory) historyHandlers(c host.Catalog) []rpc.Handler {
+func (od *openDirectory) historyHandlers() []rpc.Handler {
 	o := od.historyOps
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
-	return append(o.manager.Handlers(c), onChangeWithReply(od, api.PastSet, o.set), onChangeWithReply(od, api.MarkSet, o.mark), onChangeWithReply(od, api.MarkRemove, unmark))
+	return []rpc.Handler{onChangeWithReply(od, api.PastSet, o.set), onChangeWithReply(od, api.MarkSet, o.mark), onChangeWithReply(od, api.MarkRemove, unmark)}
 }
 
 func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {

@@ -106,7 +106,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	group.Go(func() error { return j.writer.Run(inner) })
 	group.Go(func() error { return j.writer.WatchSpace(inner) })
 	group.Go(func() error { return j.Repairs.Run(inner) })
-	group.Go(func() error { j.FollowLocalScrubs(inner, j.nameOf); return nil })
+	group.Go(func() error { j.res.scrubs.FollowLocal(inner, j.Copy, j.nameOf); return nil })
 	if err := group.Wait(); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/fill"
 	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
@@ -297,7 +298,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 	group.Go(func() error { return od.writer.Run(inner) })
 	group.Go(func() error { return od.writer.WatchSpace(inner) })
 	group.Go(func() error { return od.operations.RunCheckpoints(inner) })
-	group.Go(func() error { return od.serveTrash(inner) })
+	defer od.Features.Start(inner, group, host.Opened)()
 	group.Go(func() error {
 		if err := od.operations.Recover(inner); err != nil {
 			return err
@@ -314,9 +315,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 			return err
 		}
 		group.Go(receive)
-		group.Go(func() error { od.LeadScrubs(inner, true); return nil })
-		defer od.exports.start()()
-		defer od.AllowBackups(inner, od.backupPrimary(), od.backupOnlySchedules)()
+		defer od.Features.Start(inner, group, host.Recovered)()
 		stop, err := d.dir.Serve(inner, od.withCurrentSettings(od.handlers())...)
 		if err != nil {
 			return err
@@ -324,10 +323,8 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		defer stop()
 		d.health.reportServing(inner, od)
 		d.becameReady(od)
-		defer od.schedules.Start(inner)()
+		defer od.Features.Start(inner, group, host.Ready)()
 		group.Go(func() error { return od.jobs.Run(inner) })
-		group.Go(func() error { od.clones.RemoveLeftovers(inner); return nil })
-		group.Go(func() error { return od.history.Run(inner, od.historyOps.recordMaintenance) })
 		return od.local.keepOpen(inner)
 	})
 	return group.Wait()
@@ -343,7 +340,9 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		od.local.afterOperation(ctx)
 		od.res.unclosed.Sweep(func(id events.ImageID) bool { _, ok := od.Store.Image(id); return ok })
 	}
-	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Before: before, After: after, Announce: true})
+	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{
+		Allow: od.checks.Allow, Before: before, After: after, Announce: true, Disposable: backup.IsBase, InUse: od.res.backups.Reads,
+	})
 	od.local.main = mainJournal{writer: od.writer, operations: od.operations, checks: od.checks, session: od.mirroredSession}
 	od.images, od.snapshots = ops.NewImages(od.operations, od.local), ops.NewSnapshots(od.operations, od.catalog(), od.local)
 	od.jobs = jobs.NewManager(jobs.Config{
@@ -368,6 +367,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		head := od.Applier.Marks().Logged
 		return head, od.replication(od.journalClients(), head).Replicas
 	}
+	od.Features = od.features()
 }
 
 // drainApplier makes all logged entries safe and applied.

@@ -111,7 +111,7 @@ func (r backupRig) awaitBackups(want string) []api.Backup {
 			}
 		}
 		slices.Sort(names)
-		return strings.Join(names, " ") == want && len(r.d.dir.Backups.Jobs.Open()) == 0
+		return strings.Join(names, " ") == want && len(r.d.backups.Jobs.Open()) == 0
 	})
 	// A job discards earlier tries after its commit, so the list above may be older than its end.
 	all, err := r.vault.List(r.t.Context(), api.BackupListRequest{})
@@ -181,7 +181,7 @@ func TestScheduleSparesTheBaseThroughAnOutageAndARestart(t *testing.T) {
 	r.awaitBackups("h-20260501T140000Z")
 	r.awaitSnapshots("h-20260501T140000Z")
 	r.awaitLast("it is good", func(b api.LastBackup) bool { return b.Error == "" && b.ID != first.ID })
-	jobs, _ := r.d.dir.Backups.Jobs.All()
+	jobs, _ := r.d.backups.Jobs.All()
 	var read uint64
 	for _, j := range jobs {
 		read += j.Backup.ReadBytes
@@ -196,7 +196,7 @@ func TestStalledBackupDelaysNoSnapshot(t *testing.T) {
 	r.storage.stalled.Store(true)
 	r.roundsAt("2026-05-01 11:00")
 	sitetest.Eventually(t, "the backup reads its snapshot", func() bool {
-		open := r.d.dir.Backups.Jobs.Open()
+		open := r.d.backups.Jobs.Open()
 		return len(open) == 1 && open[0].Backup.Position != 0
 	})
 	r.roundsAt("2026-05-01 12:00", "2026-05-01 13:00")
@@ -213,8 +213,8 @@ func TestFailingScheduleKeepsOnlyTriesThatStoredChunks(t *testing.T) {
 	for _, hour := range []string{"11", "12", "13"} {
 		r.roundsAt("2026-05-01 " + hour + ":00")
 		sitetest.Eventually(t, "the try of "+hour+":00 has ended", func() bool {
-			jobs, _ := r.d.dir.Backups.Jobs.All()
-			return len(r.d.dir.Backups.Jobs.Open()) == 0 && slices.ContainsFunc(jobs, func(j api.Job) bool {
+			jobs, _ := r.d.backups.Jobs.All()
+			return len(r.d.backups.Jobs.Open()) == 0 && slices.ContainsFunc(jobs, func(j api.Job) bool {
 				return j.Backup != nil && j.Backup.Snapshot == "h-20260501T"+hour+"0000Z"
 			})
 		})
@@ -250,7 +250,7 @@ func TestScheduleFreesTheChunksOfItsFailedTries(t *testing.T) {
 	r.storage.refused.Store([]string{"lists", "chunks"})
 	r.roundsAt("2026-05-01 12:00")
 	sitetest.Eventually(t, "no try reads the first snapshot", func() bool {
-		jobs, _ := r.d.dir.Backups.Jobs.All()
+		jobs, _ := r.d.backups.Jobs.All()
 		return jobs[len(jobs)-1].Backup.Snapshot == "h-20260501T120000Z" && jobs[len(jobs)-1].Ending != ""
 	})
 	r.storage.refused.Store([]string{})
@@ -281,7 +281,7 @@ func TestScheduleSparesABackupDuringItsRestore(t *testing.T) {
 	r.storage.slow.Store(false)
 	r.storage.changed.Notify()
 	r.awaitBackups("h-20260501T110000Z h-20260501T130000Z")
-	if jobs, _ := r.d.dir.Backups.Jobs.All(); jobs[len(jobs)-1].Ending != events.JobCompleted {
+	if jobs, _ := r.d.backups.Jobs.All(); jobs[len(jobs)-1].Ending != events.JobCompleted {
 		t.Errorf("the restore: %+v", jobs[len(jobs)-1])
 	}
 	r.roundsAt("2026-05-01 14:00")
@@ -302,7 +302,7 @@ func TestTwoSchedulesOfOneName(t *testing.T) {
 		r.open()
 		r.publish(own)
 		sitetest.Eventually(t, "it backs up to "+want, func() bool {
-			_, last := r.d.dir.Backups.Describe()
+			_, last := r.d.backups.Describe()
 			return len(last) == 1 && last[0].Repo == want && last[0].ID != "" && last[0].Error == ""
 		})
 	}

@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -13,8 +14,8 @@ import (
 func (od *openDirectory) newScheduler() *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
 		Copy: od.Copy, Ops: od.operations, Checks: od.checks, Snapshots: od.snapshots, Now: od.res.deps.now, Replaced: od.replaced,
-		Freezes: od.freezes,
-		Trees:   func() map[string]events.TreeScheduleSet { return od.res.overrides.treeSchedules(od.Dir.Name) },
+		Freezes: od.freezes, Backups: od.res.backups,
+		Trees: func() map[string]events.TreeScheduleSet { return od.res.overrides.treeSchedules(od.Dir.Name) },
 	})
 }
 
@@ -54,9 +55,14 @@ func (od *openDirectory) backupOnlySchedules() map[string]events.TreeScheduleSet
 // wakeSchedulers makes the directories look at the schedules of their trees. One that is not ready does so when it is.
 func (s *Service) wakeSchedulers() {
 	for _, d := range s.directories.All() {
-		d.dir.Backups.Wake()
+		d.backups.Wake()
 		if od, err := d.current(); err == nil {
 			od.schedules.Wake()
 		}
 	}
+}
+
+// describeSchedules replaces the journal's schedules in a status by the scheduler's fuller account.
+func (od *openDirectory) describeSchedules(s *api.Status) {
+	s.Schedules = append(od.schedules.Describe(), slices.DeleteFunc(s.Schedules, func(one api.Schedule) bool { return !one.BackupOnly })...)
 }

@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/scrub"
-	"tidemark/internal/feature/usage"
 	"tidemark/internal/freezer"
 	"tidemark/internal/host"
 	"tidemark/internal/host/followers"
@@ -99,13 +98,14 @@ type Service struct {
 
 // environment is what all directories of a service share.
 type environment struct {
-	deps       Deps
-	shared     *host.Service
-	clients    *followers.Tracker
-	fronts     *frontlog.Site
-	overrides  *overrides // overrides deps for single directories
-	stranded   stranded
-	resumables resumables
+	deps         Deps
+	shared       *host.Service
+	clients      *followers.Tracker
+	fronts       *frontlog.Site
+	overrides    *overrides // overrides deps for single directories
+	stranded     stranded
+	resumables   resumables
+	scrubService *scrub.Service
 }
 
 // New returns a service. It owns no directory until it runs.
@@ -124,9 +124,7 @@ func New(deps Deps) *Service {
 		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
-	usage.AddTo(shared)
 	shared.Load = cmp.Or(deps.Load, shared.Load)
-	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{
@@ -134,6 +132,7 @@ func New(deps Deps) *Service {
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, shared.Space).Within(shared.Memory.Budget()),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
 	}
+	s.addFeatures()
 	s.shared.Statuses = s.statuses
 	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.statuses)
 	return s

@@ -75,9 +75,7 @@ func (d *directory) localStatus() api.Status {
 // describe adds the fields that are known only while the directory serves requests.
 func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
-	od.history.Describe(s)
 	s.Tag, s.Jobs = od.claim.Load().Tag, append(od.jobs.API().Open(), s.Jobs...)
-	s.Schedules = append(od.schedules.Describe(), slices.DeleteFunc(s.Schedules, func(one api.Schedule) bool { return !one.BackupOnly })...)
 	clients := od.journalClients()
 	s.Clients = od.describeClients(clients, s.Position)
 	host.AddConflicts(s, host.RefusedWrites(od.Store)) // replicas have them too, but cannot remove them
@@ -237,7 +235,7 @@ func newMetrics(reg prometheus.Registerer, directories func() []*directory, stat
 		written:        map[events.DirectoryID]written{},
 	}
 	if reg != nil {
-		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), statuses))
+		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), statuses, featureGauges()...))
 	}
 	return m
 }

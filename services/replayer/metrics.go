@@ -35,7 +35,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		verifiedTime: desc("tidemark_verify_timestamp_seconds", "When this copy was last compared with its source."),
 	}
 	if reg != nil {
-		reg.MustRegister(m, host.NewMetrics(events.Slave, stateLabels(), s.statuses), host.NewStandbyMetrics(s.standbyBlocks))
+		reg.MustRegister(m, host.NewMetrics(events.Slave, stateLabels(), s.statuses, mirror.FeatureGauges()...), host.NewStandbyMetrics(s.standbyBlocks))
 	}
 	return m
 }

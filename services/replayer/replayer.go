@@ -85,6 +85,7 @@ type Service struct {
 	queue       *syncqueue.Queue
 	soft        *softmaster.Manager
 	vaults      *retain.Manager
+	scrubs      *scrub.Service
 }
 
 // New returns a service that follows nothing until it runs.
@@ -95,9 +96,7 @@ func New(deps Deps) *Service {
 		deps.FS = vfs.OS()
 	}
 	shared := host.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
-	usage.AddTo(shared)
 	shared.Load = cmp.Or(deps.Load, shared.Load)
-	shared.Scrubs, shared.Repositories = cmp.Or(deps.Scrubs, shared.Scrubs), deps.Repositories
 	shared.Durability = deps.Durability
 	s := &Service{
 		deps:    deps,
@@ -109,10 +108,13 @@ func New(deps Deps) *Service {
 	}
 	s.links.Budget = shared.Memory.Budget()
 	s.directories = config.NewDirectories(s.queue.Forget)
+	usage.AddTo(shared)
+	deps.Repositories.AddTo(shared)
+	s.scrubs = scrub.AddTo(shared, deps.Scrubs)
 	s.vaults = retain.New(shared, s.directories)
 	s.directories.OnSchedules = func() {
 		for _, f := range s.followers.All() {
-			f.Dir.Backups.Wake()
+			f.Backups.Wake()
 		}
 	}
 	s.soft = softmaster.New(softmaster.Config{
@@ -201,13 +203,14 @@ func (s *Service) newFollower(r *events.AcquireRequested) *mirror.Follower {
 	dir := s.directory(host.NewDirectory(s.shared, r))
 	dir.Resync = follow.ResyncRequest{Number: r.Resync, Keep: r.KeepRefused, HostedElsewhere: r.Elsewhere, History: r.History}
 	return mirror.NewFollower(dir, r.Epoch, mirror.Config{
-		Links: s.links, Queue: s.queue, Departures: &s.departures, Background: &s.followers, Vaults: s.vaults, JournalBytesMax: s.deps.JournalBytesMax,
+		Links: s.links, Queue: s.queue, Departures: &s.departures, Background: &s.followers, Vaults: s.vaults,
+		Repositories: s.deps.Repositories, JournalBytesMax: s.deps.JournalBytesMax,
 	})
 }
 
-// directory adds the service's settings and timeouts to dir.
+// directory adds the service's settings, timeouts and scrubbers to dir.
 func (s *Service) directory(dir *host.Directory) *follow.Directory {
-	return &follow.Directory{Directory: dir, Config: s.directories, Timeouts: &s.deps.Timeouts}
+	return &follow.Directory{Directory: dir, Config: s.directories, Timeouts: &s.deps.Timeouts, Scrubs: s.scrubs.NewDirectory(dir)}
 }
 
 // stopOutdated stops a follower that predates the resync request in r, or that was fenced.

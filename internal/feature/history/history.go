@@ -3,12 +3,15 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
 	"tidemark/internal/base/quantity"
@@ -47,8 +50,32 @@ type Manager struct {
 // NewManager returns the manager of a copy's history.
 func NewManager(c *host.Copy) *Manager { return &Manager{copy: c} }
 
-// Describe adds the history, as of its last check, to a status.
-func (hm *Manager) Describe(s *api.Status) { s.Retained = hm.latest.Load() }
+// Feature returns the history as a feature. c describes the same copy. The primary passes record, which journals the
+// setting and dropping of restore points, and its handlers of changes. A replica passes nil: it follows the journal, and
+// drops restore points early only when its own disk is full.
+func (hm *Manager) Feature(stage host.Stage, c host.Catalog, record Record, changes ...rpc.Handler) host.Feature {
+	return host.Feature{
+		Stage: stage, Run: host.Task(func(ctx context.Context) { hm.run(ctx, record) }),
+		Handlers: append(hm.handlers(c), changes...),
+		Describe: func(s *api.Status) { s.Retained = hm.latest.Load() },
+	}
+}
+
+// Gauges returns the metrics of [api.RetainedHistory].
+func Gauges(role events.Role) host.Gauges {
+	bytes := host.Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role)
+	reach := host.Desc("tidemark_history_reach_seconds", "How far back any point in time of the directory can be reached at this node.", role)
+	capacity := host.Desc("tidemark_history_room_seconds", "How much history fits into its space at the present rate; 0: nothing is written.", role)
+	return host.Gauges{Descs: []*prometheus.Desc{bytes, reach, capacity}, Collect: func(s *api.Status, gauge host.SetGauge) {
+		past, seconds := cmp.Or(s.Retained, &api.RetainedHistory{}), 0.0
+		if past.Reaches != nil {
+			seconds = max(0, time.Since(past.Reaches.Time.Time()).Seconds())
+		}
+		gauge(bytes, float64(past.Bytes))
+		gauge(reach, seconds)
+		gauge(capacity, past.CapacitySeconds)
+	}}
+}
 
 // journalBounds caches where the journal begins. It is valid while head and since, the time of its first message, are
 // unchanged.
@@ -57,8 +84,8 @@ type journalBounds struct {
 	since        events.Instant
 }
 
-// Handlers returns the handlers of the read-only requests about the history. c describes the same copy.
-func (hm *Manager) Handlers(c host.Catalog) []rpc.Handler {
+// handlers returns the handlers of the read-only requests about the history.
+func (hm *Manager) handlers(c host.Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.RetainedHistory, error) {
 			if err := c.AwaitSettled(ctx); err != nil {
@@ -141,10 +168,8 @@ func MarkOf(point *store.RestorePoint) api.NamedPoint {
 	return api.NamedPoint{Name: point.Name, ResolvedPoint: api.ResolvedPoint{Time: point.Time, Position: point.Position}}
 }
 
-// Run maintains the history until ctx ends. The owner passes record, which journals the setting and dropping of restore
-// points. Other copies pass nil: they follow the journal, and drop restore points early only when their own disk is
-// full.
-func (hm *Manager) Run(ctx context.Context, record Record) error {
+// run maintains the history until ctx ends.
+func (hm *Manager) run(ctx context.Context, record Record) {
 	c := hm.copy
 	for ctx.Err() == nil {
 		keep, points, changed := c.Store.RestorePoints().Points()
@@ -170,7 +195,6 @@ func (hm *Manager) Run(ctx context.Context, record Record) error {
 		case <-ctx.Done():
 		}
 	}
-	return nil
 }
 
 // FollowerCopied records that a follower has finished its first sync.
@@ -210,7 +234,7 @@ func (hm *Manager) Starts(ctx context.Context, followed string) (events.HistoryS
 	return events.HistoryStartsOf(append(hm.followerStarts(followed), r.start())), nil
 }
 
-// Check is one round of [Manager.Run]. It updates the history's status, raises or clears the space alarm, and
+// Check is one round of maintenance. It updates the history's status, raises or clears the space alarm, and
 // sets and drops the restore points that are due.
 func (hm *Manager) Check(ctx context.Context, record Record) error {
 	hm.checkMu.Lock()

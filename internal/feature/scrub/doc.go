@@ -25,6 +25,7 @@
 //
 // # Files
 //
+//	hosts       feature.go pools.go
 //	effects     scrubber.go lead.go pass.go sources.go
 //	parts       record.go node.go
 //	decisions   history.go report.go

@@ -11,7 +11,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/feature/backup"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -212,16 +211,16 @@ func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
 var errHasBases = fault.New(fault.Busy, "a backup has taken a snapshot of the image meanwhile")
 
 // basesInTheWay returns errHasBases, and the removals of an image's snapshots, if only those prevent its removal and
-// backups have taken them all for themselves. No user has asked for those, and they are of no use without the image.
+// they are all [Hooks.Disposable]. No user has asked for those, and they are of no use without the image.
 func (o *Images) basesInTheWay(image *store.Image) (bases []events.SnapshotRemoved, err error) {
 	if allow := o.runner.hooks.Allow; allow != nil && image.HasSnapshots() {
 		err = allow(events.ImageRemoved{Image: image.ID()})
 	}
 	for _, s := range image.Snapshots() {
-		if !backup.IsBase(s) || s.Protected {
+		if disposable := o.runner.hooks.Disposable; disposable == nil || !disposable(s) || s.Protected {
 			return nil, nil // the store refuses
 		}
-		err = cmp.Or(err, o.runner.copy.Dir.Backups.Reads(s.Position))
+		err = cmp.Or(err, o.runner.inUse(s.Position))
 		bases = append(bases, events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID})
 	}
 	if err != nil || len(bases) == 0 {

@@ -96,6 +96,10 @@ type Hooks struct {
 	Before func(context.Context, Operation) (after func(), err error)
 	// After is called each time before the lock is released, and so before the caller gets its reply.
 	After func(context.Context)
+	// Disposable reports whether a feature has taken a snapshot for itself, so that it is removed with its image.
+	Disposable func(store.SnapshotInfo) bool
+	// InUse returns an error while a feature reads the snapshot at a position. Only a user's request removes it then.
+	InUse func(events.Position) error
 	// Announce makes operations emit lifecycle events. It is not set for the journal of local images, which only repeats
 	// operations of the directory's journal.
 	Announce bool
@@ -114,6 +118,13 @@ func (r *Runner) Context() context.Context { return r.ctx }
 
 // Queued returns the number of operations that wait for the lock, hold it, or do their own work.
 func (r *Runner) Queued() int { return len(r.queue) }
+
+func (r *Runner) inUse(snapshot events.Position) error {
+	if r.hooks.InUse == nil {
+		return nil
+	}
+	return r.hooks.InUse(snapshot)
+}
 
 // SetAllow replaces Hooks.Allow, which lets tests intercept intents. No operation may be running.
 func (r *Runner) SetAllow(allow func(intent events.Event) error) { r.hooks.Allow = allow }

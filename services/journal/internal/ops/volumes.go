@@ -65,8 +65,8 @@ func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
 	}
 	var next events.Event = events.ImageRemoved{Image: id}
 	for _, s := range image.Snapshots() {
-		// The snapshot that a backup reads is removed later, which leads here again.
-		if s.Protected || !volumeimage.IsAutomatic(s.Name, s.Group, ofTree) || r.copy.Dir.Backups.Reads(s.Position) != nil {
+		// A snapshot that is in use is removed later, which leads here again.
+		if s.Protected || !volumeimage.IsAutomatic(s.Name, s.Group, ofTree) || r.inUse(s.Position) != nil {
 			return nil, errNothingToFree
 		}
 		next = events.SnapshotRemoved{Image: id, Snapshot: s.ID}

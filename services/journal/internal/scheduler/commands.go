@@ -19,7 +19,7 @@ import (
 // Create serves [api.ScheduleCreate]. The schedule takes over the snapshots of earlier ones of its name, and prunes them
 // at once.
 func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
-	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Copy.Dir.Backups.CheckPlan(r.Settings)); err != nil {
+	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Backups.CheckPlan(r.Settings)); err != nil {
 		return api.ScheduleResult{}, err
 	}
 	defer s.Wake()
@@ -42,7 +42,7 @@ func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (ap
 func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.ScheduleResult, error) {
 	one, err := s.find(r.Name) // before any lease is recalled
 	if err != nil {
-		if b := s.cfg.Copy.Dir.Backups; b.HasBackupOnly(r.Name) {
+		if b := s.cfg.Backups; b.HasBackupOnly(r.Name) {
 			return b.RunBackupOnly(ctx, r)
 		}
 		return api.ScheduleResult{}, err
@@ -126,9 +126,9 @@ func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool,
 	case err != nil:
 	case dryRun:
 		p = s.preview(one, calendar.Zone(), ran)
-		expiredBackups, lastOf, err = s.cfg.Copy.Dir.Backups.Preview(ctx, backup.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
+		expiredBackups, lastOf, err = s.cfg.Backups.Preview(ctx, backup.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
 	default:
-		s.cfg.Copy.Dir.Backups.Wake()
+		s.cfg.Backups.Wake()
 		p, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
 	}
 	out := api.ScheduleResult{Schedule: s.describe(one), DryRun: dryRun, Snapshot: ran.Name, Removed: append([]string{}, p.removed...), Held: p.held}

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
@@ -44,6 +45,7 @@ type Config struct {
 	Checks    *ops.Checks
 	Snapshots *ops.Snapshots
 	Freezes   *freeze.Coordinator
+	Backups   *backup.Runner
 	Now       func() time.Time
 	// Trees returns the schedules that the site's trees give the directory, by name.
 	Trees func() map[string]events.TreeScheduleSet
@@ -185,7 +187,7 @@ func (s *Scheduler) Round(ctx context.Context) time.Duration {
 		failures[name] = f
 	}
 	s.endRound(failures)
-	s.cfg.Copy.Dir.Backups.Wake()
+	s.cfg.Backups.Wake()
 	return min(next.Sub(s.cfg.Now()), roundInterval)
 }
 
@@ -270,7 +272,7 @@ func (s *Scheduler) Describe() (all []api.Schedule) {
 
 func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	out, now := s.cfg.Copy.DescribeSchedule(one), s.cfg.Now()
-	out.Unfrozen = s.whyUnfrozen(one)
+	out.LastBackup, out.Unfrozen = s.cfg.Backups.LastOf(one.Name), s.whyUnfrozen(one)
 	tooOld := false
 	if calendar, err := s.calendar(one.Settings); err == nil {
 		out.Next, tooOld = events.InstantOf(upcoming(calendar, one, now)), newestIsTooOld(s.table(), one.Name, calendar, now)

@@ -211,7 +211,7 @@ func (s *Scheduler) check(intent events.Event) error {
 
 // checkRemoval returns why an expired snapshot must stay now, or nil. The store knows nothing of backups.
 func (s *Scheduler) checkRemoval(o ownSnapshot) error {
-	if err := s.cfg.Copy.Dir.Backups.Needs(o.position); err != nil {
+	if err := s.cfg.Backups.Needs(o.position); err != nil {
 		return err
 	}
 	return s.check(o.removal)

@@ -84,9 +84,6 @@ func (st *Status) Describe() api.Status {
 		return s
 	}
 	own.Describe(&s)
-	if own.History != nil {
-		own.History.Describe(&s)
-	}
 	s.Jobs = append(s.Jobs, host.Jobs{Catalog: own.Catalog()}.Open()...)
 	s.Tag = s.Applied.Position.Tag()
 	s.Unpromotable = !own.Store.Complete() || st.dir.followsOwnSite()

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
@@ -25,6 +26,7 @@ type Directory struct {
 	Resync   ResyncRequest // the newest resync request when the directory was acquired
 	Config   *config.Directories
 	Timeouts *config.Timeouts
+	Scrubs   *scrub.Directory
 	// Retention describes what a replica retains of its past. It is nil for a standby.
 	Retention func(events.DirectoryID) *api.Retention
 }

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/link"
@@ -33,6 +34,7 @@ type Follower struct {
 
 	Selector    *Selector
 	Verifier    *verify.Verifier
+	Backups     *backup.Runner
 	RateLimiter *follow.RateLimiter // limits the transfer from sources
 
 	vaults          *retain.Manager
@@ -50,6 +52,7 @@ type Config struct {
 	Departures      *Departures
 	Background      async.Background
 	Vaults          *retain.Manager
+	Repositories    backup.Repositories
 	JournalBytesMax int64 // of each journal at this site; zero means no limit
 }
 
@@ -60,7 +63,7 @@ func NewFollower(dir *follow.Directory, epoch uint64, c Config) *Follower {
 	dir.Retention = c.Vaults.Status
 	parts.Slot.SetEpoch(epoch)
 	return &Follower{
-		Parts: parts, RateLimiter: limiter, Verifier: verify.New(dir, parts.Status),
+		Parts: parts, RateLimiter: limiter, Verifier: verify.New(dir, parts.Status), Backups: c.Repositories.NewRunner(dir.Directory),
 		Selector: &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background},
 		vaults:   c.Vaults, journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
 	}
@@ -217,17 +220,8 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	group, inner := errgroup.WithContext(ctx)
 	own.Maintain(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.Status.Primary.Origin(own, now) })
 	group.Go(func() error { return own.AwaitReplay(inner) })
-	group.Go(func() error { return f.RunTrash(inner, own) })
-	group.Go(func() error { return own.History.Run(inner, nil) })
-	group.Go(func() error { f.vaults.Follow(inner, f.Dir, own); return nil })
-	group.Go(func() error {
-		f.awaitFirstSync(inner, own)
-		if own.AwaitReplay(inner) == nil && inner.Err() == nil {
-			defer own.AllowBackups(inner, nil, func() map[string]events.TreeScheduleSet { return f.Dir.Config.Schedules(f.Dir.Name) })()
-			own.LeadScrubs(inner, false)
-		}
-		return nil
-	})
+	defer own.Features.Start(inner, group, host.Opened)()
+	group.Go(func() error { return f.runRecovered(inner, own) })
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
 		if err == nil {
@@ -241,6 +235,18 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 		ended = errReplaced // reopen the same copy
 	}
 	return errors.Join(ended, group.Wait(), f.makeSafe(context.WithoutCancel(ctx), own))
+}
+
+// runRecovered waits until the copy is complete and replayed, and then runs the features of that stage until ctx ends.
+func (f *Follower) runRecovered(ctx context.Context, own *follow.Copy) error {
+	f.awaitFirstSync(ctx, own)
+	if own.AwaitReplay(ctx) != nil || ctx.Err() != nil {
+		return nil //nolint:nilerr // serve reports a failed replay
+	}
+	group, inner := errgroup.WithContext(ctx)
+	defer own.Features.Start(inner, group, host.Recovered)()
+	<-inner.Done()
+	return group.Wait()
 }
 
 // followAll follows the directory's source, whichever site that is, until ctx ends. It returns an error only if the
@@ -410,6 +416,7 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 	}
 	own.OpenConflicts()
 	own.History = history.NewManager(own.Copy)
+	own.Features = f.features(own)
 	return own, nil
 }
 

@@ -28,14 +28,10 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition}
 	server := source.New(own.Copy, own.Consistent)
 	server.FullDisk, server.OnCopied = f.Status.FullDisk, own.History.FollowerCopied
-	verifyHandler := rpc.OnLong(api.HostSubject(f.Dir.ID, api.MirrorVerify),
-		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
-			return f.Verifier.Verify(ctx, own, r, progress)
-		})
 	queries := rpc.Amended(images.Handlers(), api.HostSubject(f.Dir.ID, api.JournalStatus), f.addSilence(own, time.Now()))
-	return slices.Concat(queries, images.Refusals(), own.History.Handlers(images), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
+	return slices.Concat(queries, images.Refusals(), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
-		own.Reports(own.History.StartsChanged).Handlers(), f.Dir.BackupHandlers(), f.Dir.ReplicaScheduleHandlers(), []rpc.Handler{verifyHandler, own.ScrubHandler(false)})
+		own.Reports(own.History.StartsChanged).Handlers(), own.Features.Handlers())
 }
 
 // addSilence returns a function that adds for how long the replicas that follow this copy have been silent, at most
@@ -131,7 +127,7 @@ func (f *Follower) jobHandlers() []rpc.Handler {
 		}
 		return closed
 	}}
-	return job.Table{ID: f.Dir.ID, Name: f.Dir.Name, Sources: []job.Source{core, f.Dir.Scrubber(), f.Dir.Backups.Jobs}}.Handlers()
+	return job.Table{ID: f.Dir.ID, Name: f.Dir.Name, Sources: append([]job.Source{core}, f.featureJobs()...)}.Handlers()
 }
 
 // copyJobs lists the copy's jobs, with the progress of the running one.

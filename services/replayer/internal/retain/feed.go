@@ -146,7 +146,7 @@ func (f *feeder) follow(ctx context.Context) error {
 	}
 	for {
 		changed, repaired := f.replica.Applier.Changed(), f.replica.Repairs.Changed()
-		scrubs, scrubChanged := f.dir.Scrubber().Jobs()
+		scrubs, scrubChanged := f.dir.Scrubs.Jobs()
 		bytes, err := f.round(ctx, f.vault)
 		if err != nil {
 			return err

@@ -222,6 +222,7 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 		},
 	})}
 	own.OpenConflicts()
+	own.Features = sb.features(own.Copy)
 	defer func() { err = errors.Join(err, own.Close()) }()
 	sb.Status.SetOpened(own)
 	defer sb.Status.SetClosed(false)
@@ -289,7 +290,7 @@ func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Ma
 
 // serve follows the journal, and compacts, repairs and purges the files, until ctx ends or a task fails.
 func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
-	stop, err := sb.Dir.Serve(ctx, source.ComparisonHandlers(own.Copy, own.Consistent)...)
+	stop, err := sb.Dir.Serve(ctx, append(source.ComparisonHandlers(own.Copy, own.Consistent), own.Features.Handlers()...)...)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUnavailable, err)
 	}
@@ -299,18 +300,8 @@ func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated
 	group.Go(func() error { return reader.run(inner) })
 	group.Go(func() error { return own.Compaction.Run(inner) })
 	group.Go(func() error { return own.Repairs.Run(inner) })
-	group.Go(func() error { own.FollowScrubs(inner); return nil })
 	group.Go(func() error { return sb.Repairer.run(inner, own, journalRecreated) })
-	group.Go(func() error {
-		silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup} // the owner publishes these events
-		trash := host.NewTrash(own.Catalog(), sb.Dir.Folder(), silent)
-		trash.Keep = func() (time.Duration, <-chan struct{}) {
-			changed := sb.Dir.Config.Changed()
-			return sb.Dir.Config.OwnerSettings(sb.Dir.ID).KeepRemoved, changed
-		}
-		trash.Run(inner)
-		return nil
-	})
+	defer own.Features.Start(inner, group, host.Recovered)()
 	return group.Wait()
 }
 
@@ -396,7 +387,7 @@ func (sb *Standby) Kept() *host.Conflicts {
 func (sb *Standby) handlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(sb.Dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return sb.describe(ctx) }),
-		rpc.On(api.HostSubject(sb.Dir.ID, api.ScrubOrder), sb.Dir.Scrubber().Answer),
+		rpc.On(api.HostSubject(sb.Dir.ID, api.ScrubOrder), sb.Dir.Scrubs.Answer),
 		rpc.On(api.HostSubject(sb.Dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if kept := sb.Kept(); kept != nil {
 				return api.Nothing{}, kept.Remove(r.Image)

@@ -1,4 +1,4 @@
-package host
+package scrub
 
 import (
 	"testing"
@@ -9,7 +9,7 @@ import (
 )
 
 func TestScrubIntervalFollowsThePool(t *testing.T) {
-	d := &Directory{Service: &Service{pools: &poolSettings{}}, Name: events.DirectoryName{Pool: "vms", Path: "/db"}}
+	var p poolSettings
 	for _, step := range []struct {
 		fact  events.Fact
 		want  time.Duration
@@ -22,9 +22,9 @@ func TestScrubIntervalFollowsThePool(t *testing.T) {
 		{&events.PoolConfigured{Pool: "vms", ScrubEvery: events.ScrubNever}, 0, true},
 		{&events.PoolRemoved{Pool: "vms"}, events.ScrubEveryDefault, true},
 	} {
-		_, changed := d.ScrubInterval()
-		d.Service.pools.evolve(step.fact)
-		if got, _ := d.ScrubInterval(); got != step.want || wait.Fired(changed) != step.wakes {
+		_, changed := p.scrubInterval("vms")
+		p.evolve(step.fact)
+		if got, _ := p.scrubInterval("vms"); got != step.want || wait.Fired(changed) != step.wakes {
 			t.Errorf("after %+v: every %v and woken %t, want %v and %t", step.fact, got, wait.Fired(changed), step.want, step.wakes)
 		}
 	}

@@ -1,4 +1,4 @@
-package host
+package scrub
 
 import (
 	"sync"
@@ -46,14 +46,9 @@ func (p *poolSettings) set(f events.PoolConfigured) {
 	p.byPool[f.Pool] = f
 }
 
+// scrubInterval implements [Config.Interval] for the directories of a pool.
 func (p *poolSettings) scrubInterval(pool string) (every time.Duration, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.byPool[pool].ScrubInterval(), p.scrubChanged.Watch()
-}
-
-// ScrubInterval returns how often the directory's copies are to be scrubbed, where zero means never, and a channel that
-// is closed when that may have changed.
-func (d *Directory) ScrubInterval() (every time.Duration, changed <-chan struct{}) {
-	return d.Service.pools.scrubInterval(d.Name.Pool)
 }

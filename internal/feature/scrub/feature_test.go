@@ -1,10 +1,9 @@
-package host
+package scrub
 
 import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/feature/scrub"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/repair"
 )
@@ -12,7 +11,7 @@ import (
 func TestMissedScrubNamesABrokenLink(t *testing.T) {
 	t.Parallel()
 	copies := repair.Copies{Conn: sitetest.Start(t, "east").Bus.Conn(), Directory: "d", Nodes: func() []string { return []string{"n2"} }}
-	if _, err := scrubMember(copies.Site()[0]).Send(t.Context(), scrub.Order{}); err == nil || !strings.Contains(err.Error(), "no link") {
+	if _, err := memberOf(copies.Site()[0]).Send(t.Context(), Order{}); err == nil || !strings.Contains(err.Error(), "no link") {
 		t.Error(err)
 	}
 }

@@ -1,0 +1,90 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"tidemark/events"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// AddTo lets a service, which must not run yet, watch the repositories and serve the requests about them.
+func (all Repositories) AddTo(s *host.Service) {
+	emit := func(with string, what events.Lifecycle, detail string) {
+		s.Events.Emit(events.LifecycleNoted{What: what, With: with, Detail: detail, Node: s.Node.Name, At: events.InstantOf(time.Now())})
+	}
+	s.Features = append(s.Features, host.ServiceFeature{Run: all.Watch, Handlers: all.Handlers(emit), Report: all.Report})
+}
+
+// NewRunner returns the runner of a directory in which the node has the owner's seat.
+func (all Repositories) NewRunner(d *host.Directory) *Runner {
+	s := d.Service
+	return NewRunner(Config{
+		Directory: d.Name, Site: s.Node.Site.Name, Node: s.Node.Name, Writer: s.Node.Site.UUID + "/" + string(d.ID),
+		SiteUUID: s.Node.Site.UUID, Wakeup: d.Wakeup, Disks: s.Disks,
+		Repositories: all, FS: s.FS, Folder: d.Folder(), Log: d.Log, Emit: d.EmitAbout, Load: s.Load,
+	})
+}
+
+// Feature lets backups and restores run on the owner's copy. primary is nil at a replica. For site, see
+// [Copy.SiteSchedules].
+func (r *Runner) Feature(c *host.Copy, primary *Primary, site func() map[string]events.TreeScheduleSet) host.Feature {
+	handlers := []rpc.Handler{
+		rpc.On(api.HostSubject(c.Dir.ID, api.BackupCreate), r.Create),
+		rpc.On(api.HostSubject(c.Dir.ID, api.BackupRestore), r.Restore),
+	}
+	if primary == nil {
+		handlers = append(handlers, r.replicaHandlers(c.Dir)...)
+	}
+	return host.Feature{Stage: host.Recovered, Handlers: handlers, Describe: r.addStatus, Start: func(ctx context.Context) func() {
+		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Primary: primary, SiteSchedules: site})
+	}}
+}
+
+// addStatus adds the open jobs, the last backups, and the schedules that only back up.
+func (r *Runner) addStatus(s *api.Status) {
+	s.Jobs = append(s.Jobs, r.Jobs.Open()...)
+	for i, one := range s.Schedules {
+		s.Schedules[i].LastBackup = r.LastOf(one.Name)
+	}
+	backupOnly, last := r.Describe()
+	s.Schedules, s.Backups = append(backupOnly, s.Schedules...), last
+}
+
+// replicaHandlers returns a replica's handlers of [api.ScheduleCreate] and [api.ScheduleRun]. They serve only the
+// schedules that take no snapshots, and which policy stores.
+func (r *Runner) replicaHandlers(d *host.Directory) []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.HostSubject(d.ID, api.ScheduleCreate), func(ctx context.Context, request api.ScheduleCreateRequest) (api.ScheduleResult, error) {
+			if !request.DryRun || request.Settings.Backup.Repo == "" {
+				return api.ScheduleResult{}, fmt.Errorf("%w (a schedule here can only make backups, with --backup)", host.NotPrimaryError(d.Name))
+			}
+			return r.PreviewBackupOnly(ctx, request)
+		}),
+		rpc.On(api.HostSubject(d.ID, api.ScheduleRun), func(ctx context.Context, request api.ScheduleRequest) (api.ScheduleResult, error) {
+			if !r.HasBackupOnly(request.Name) {
+				return api.ScheduleResult{}, host.NotPrimaryError(d.Name)
+			}
+			return r.RunBackupOnly(ctx, request)
+		}),
+	}
+}
+
+// Gauges returns the metrics of [api.LastBackup].
+func Gauges(role events.Role) host.Gauges {
+	taken := host.Desc("tidemark_last_backup_timestamp_seconds", "When the snapshot of the last good backup was taken; 0: none is known.", role, "repo", "schedule")
+	age := host.Desc("tidemark_last_backup_age_seconds", "Age of the snapshot of the last good backup; absent while none is known.", role, "repo", "schedule")
+	return host.Gauges{Descs: []*prometheus.Desc{taken, age}, Collect: func(s *api.Status, gauge host.SetGauge) {
+		for _, b := range s.Backups {
+			gauge(taken, float64(b.Time)/float64(time.Second), b.Repo, b.Schedule)
+			if b.ID != "" {
+				gauge(age, b.AgeSeconds, b.Repo, b.Schedule)
+			}
+		}
+	}}
+}

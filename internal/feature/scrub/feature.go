@@ -1,0 +1,263 @@
+package scrub
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/scrub/compare"
+	"tidemark/internal/host"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// rangesMax is how many damaged ranges of a copy the result of a scrub names.
+	rangesMax = 8
+	// drainTimeout is how long a requested scrub waits until the acknowledged writes are stored.
+	drainTimeout = time.Second
+)
+
+// Service is what the scrubbers of one service share.
+type Service struct {
+	node  *Node
+	pools poolSettings
+}
+
+// AddTo prepares a service, which must not run yet, for scrubs. node is nil if no other service shares one.
+func AddTo(s *host.Service, node *Node) *Service {
+	sv := &Service{node: cmp.Or(node, NewNode())}
+	s.Followers.OnPools = sv.pools.evolve
+	return sv
+}
+
+// Directory has the scrubbers of a directory's copy, and of the store of its local images.
+type Directory struct {
+	*Scrubber
+	local     *Scrubber
+	openLocal atomic.Pointer[host.Copy]
+}
+
+// NewDirectory returns the scrubbers of a directory.
+func (sv *Service) NewDirectory(d *host.Directory) *Directory {
+	s := d.Service
+	own := Config{
+		Directory: d.Name.String(), Node: sv.node, Load: s.Load, NodeName: s.Node.Name, FS: s.FS, Folder: d.Folder(), Log: d.Log,
+		Interval: func() (time.Duration, <-chan struct{}) { return sv.pools.scrubInterval(d.Name.Pool) }, Emit: d.Emit,
+	}
+	local := own
+	local.Folder = d.Local().Folder
+	return &Directory{Scrubber: New(own), local: New(local)}
+}
+
+// Lead returns the feature of the owner's copy, which runs the scrubs of all copies at this site. Only a primary has the
+// content of local images.
+func (d *Directory) Lead(own *host.Copy, primary bool) host.Feature {
+	c := hosted{own, d}
+	return host.Feature{
+		Stage: host.Recovered, Run: host.Task(func(ctx context.Context) { c.lead(ctx, primary) }),
+		Handlers: []rpc.Handler{c.startHandler(primary)}, Describe: c.describe,
+	}
+}
+
+// Follow returns the feature of a standby's copy, which is scrubbed as the owner orders.
+func (d *Directory) Follow(own *host.Copy) host.Feature {
+	return host.Feature{Stage: host.Recovered, Run: host.Task(func(ctx context.Context) { d.Run(ctx, hosted{own, d}.scrubbed(), nil) })}
+}
+
+// FollowLocal scrubs the store of local images as the owner orders, until ctx ends. nameOf returns the name that users
+// know for one of its images.
+func (d *Directory) FollowLocal(ctx context.Context, own *host.Copy, nameOf func(string) string) {
+	c := hosted{own, d}
+	d.openLocal.Store(own)
+	defer d.openLocal.Store(nil)
+	local := c.scrubbed()
+	local.Repairs, local.Ranges = uncounted{c.Repairs}, func() []string { return c.damagedRanges(nameOf) }
+	d.local.Run(ctx, local, nil)
+}
+
+// hosted is an open copy with the scrubbers of its directory.
+type hosted struct {
+	*host.Copy
+	scrubs *Directory
+}
+
+func (c hosted) lead(ctx context.Context, primary bool) {
+	var following sync.WaitGroup
+	defer following.Wait()
+	if !primary || c.Repairs.Others.Parent != nil {
+		following.Go(func() {
+			c.scrubs.FollowSources(ctx, c.Store.Integrity(), func(ctx context.Context) events.Instant { return c.repairedAtSources(ctx, primary) })
+		})
+	}
+	c.scrubs.Run(ctx, c.scrubbed(), func() (members []Member) {
+		if primary && c.Store.HasLocal() {
+			members = append(members, Member{Node: c.Dir.Service.Node.Name, Local: true, Send: c.scrubs.local.Answer})
+		}
+		for _, standby := range c.Repairs.Others.Site() {
+			members = append(members, memberOf(standby))
+		}
+		return members
+	})
+}
+
+// repairedAtSources returns the latest [api.ScrubStatus.Repaired] of the peers of a replica, and of the parent of a clone.
+func (c hosted) repairedAtSources(ctx context.Context, primary bool) (ended events.Instant) {
+	var sources []*repair.Source
+	if !primary {
+		sources = c.Repairs.Others.Peers()
+	}
+	if parent := c.Repairs.Others.Parent; parent != nil {
+		sources = append(sources, parent.Site()[0])
+	}
+	for _, source := range sources {
+		asking, cancel := context.WithTimeout(ctx, c.Repairs.Timeouts.Peer)
+		status, err := repair.Call[api.Status](asking, source, api.DirectoryStatus, api.Nothing{})
+		cancel()
+		if source.Close(); err == nil {
+			ended = max(ended, status.Scrub.Repaired())
+		}
+	}
+	return ended
+}
+
+// checkTrusted returns an error unless exactly one copy of the directory has a name.
+func (c hosted) checkTrusted(name string) error {
+	names := []string{c.Dir.Service.Node.Name}
+	for _, other := range slices.Concat(c.Repairs.Others.Site(), c.Repairs.Others.Peers()) {
+		names = append(names, other.Short())
+	}
+	switch i := slices.Index(names, name); {
+	case i < 0:
+		return fault.New(fault.NotFound, "%s has no copy at %.100q: trust one of %s", c.Dir.Name, name, strings.Join(names, ", "))
+	case slices.Contains(names[i+1:], name):
+		return fault.New(fault.Usage, "%q is both a node and a peer: write the ranges again instead", name)
+	}
+	return nil
+}
+
+func memberOf(standby *repair.Source) Member {
+	return Member{Node: standby.Node, Send: func(ctx context.Context, o Order) (Report, error) {
+		report, err := repair.Call[Report](ctx, standby, api.ScrubOrder, o)
+		switch {
+		case rpc.IsNoResponder(err):
+			err = errors.New("its node is down, has no link to the owner's node, or runs an earlier release")
+		case fault.CodeOf(err) == fault.Timeout:
+			err = errors.New("its node does not answer")
+		}
+		return report, err
+	}}
+}
+
+// uncounted hides the repairs of the mirrored store from that of the local images, with which it shares one total.
+type uncounted struct{ Repairs }
+
+// Total returns zero, because local images have no other copy.
+func (uncounted) Total() uint64 { return 0 }
+
+// damagedRanges describes the first damaged ranges, under the names that nameOf gives their images.
+func (c hosted) damagedRanges(nameOf func(string) string) (texts []string) {
+	ranges := c.Repairs.Describe().Unreadable
+	for _, u := range ranges[:min(len(ranges), rangesMax)] {
+		u.Image = nameOf(u.Image)
+		texts = append(texts, overview.UnreadableText(u, 1))
+	}
+	return texts
+}
+
+func (c hosted) scrubbed() *Copy {
+	return &Copy{
+		Blocks: c.Store.Integrity(), Repairs: c.Repairs, Compare: c.compare, RestoreFiles: c.RestoreFiles,
+		Checkpoint: func(ctx context.Context) error {
+			_, err := c.Store.Checkpoint(ctx)
+			return err
+		},
+		Ranges: func() []string { return c.damagedRanges(func(image string) string { return image }) },
+	}
+}
+
+// compare compares the copy with the directory's other copies, as a step of a scrub. See [compare.Run].
+func (c hosted) compare(ctx context.Context, o compare.Options) (compare.Result, error) {
+	others := c.Repairs.Others
+	peers := others.Peers()
+	defer func() {
+		for _, peer := range peers {
+			peer.Close()
+		}
+	}()
+	return compare.Run(ctx, compare.Config{
+		Store: c.Store, Node: c.Dir.Service.Node.Name, Timeouts: compare.DefaultTimeouts(),
+		Site: compare.Others(others.Site(), c.Store, others.Self), Peers: compare.Others(peers, c.Store, others.Self),
+		Repair: func(ctx context.Context) error {
+			_, err := c.Repairs.Repair(ctx, c.Store.Integrity().Damaged()...)
+			return err
+		},
+	}, o)
+}
+
+// startHandler returns the owner's handler of [api.ScrubStart].
+func (c hosted) startHandler(primary bool) rpc.Handler {
+	return rpc.On(api.HostSubject(c.Dir.ID, api.ScrubStart), func(ctx context.Context, r api.ScrubRequest) (api.Job, error) {
+		if !c.Store.Complete() {
+			return api.Job{}, fault.New(fault.Busy, "the copy of %s here is not complete yet: scrub it when its first sync has ended", c.Dir.Name)
+		}
+		if r.Trust != nil {
+			if err := c.checkTrusted(r.Trust.Copy); err != nil {
+				return api.Job{}, err
+			}
+		}
+		if primary { // a replica may apply with a delay
+			draining, cancel := context.WithTimeout(ctx, drainTimeout)
+			defer cancel()
+			_ = c.Applier.Drain(draining) // the rest is left to the next scrub
+		}
+		return c.scrubs.Start(ctx, r)
+	})
+}
+
+// describe adds how much is proven, the last result and the open job to an owner's status.
+func (c hosted) describe(s *api.Status) {
+	s.Scrub = &api.ScrubStatus{Corrected: c.Store.Integrity().Corrected()}
+	for _, stored := range []*host.Copy{c.Copy, c.scrubs.openLocal.Load()} {
+		if stored != nil {
+			t := stored.Store.Integrity().RecentBytes()
+			s.Scrub.ProvenBytes += t.StoredBytes - min(t.UnprovenBytes, t.StoredBytes)
+			s.Scrub.UnprovenBytes += t.UnprovenBytes
+			s.Scrub.ProvisionalBytes += min(t.ProvisionalBytes, t.UnprovenBytes)
+		}
+	}
+	c.scrubs.Describe(s)
+}
+
+// Gauges returns the metrics of [api.ScrubStatus].
+func Gauges(role events.Role) host.Gauges {
+	proven := host.Desc("tidemark_proven_bytes", "Stored bytes of this node's copy that are proven.", role)
+	unproven := host.Desc("tidemark_unproven_bytes", "Stored bytes of this node's copy that have no checksum, or only a provisional one.", role)
+	ended := host.Desc("tidemark_last_scrub_timestamp_seconds", "When the last completed scrub at this site ended; 0: there was none.", role)
+	checked := host.Desc("tidemark_last_scrub_checked_bytes", "Bytes that the last completed scrub has read, in all copies at this site.", role)
+	blocks := host.Desc("tidemark_last_scrub_blocks", "Blocks that the last completed scrub has repaired, or left damaged or differing.", role, "outcome")
+	return host.Gauges{Descs: []*prometheus.Desc{proven, unproven, ended, checked, blocks}, Collect: func(s *api.Status, gauge host.SetGauge) {
+		if s.Scrub == nil {
+			return
+		}
+		last := cmp.Or(s.Scrub.Last, &api.ScrubResult{})
+		gauge(proven, float64(s.Scrub.ProvenBytes))
+		gauge(unproven, float64(s.Scrub.UnprovenBytes))
+		gauge(ended, float64(last.Ended)/float64(time.Second))
+		gauge(checked, float64(last.CheckedBytes))
+		gauge(blocks, float64(last.RepairedBlocks), "repaired")
+		gauge(blocks, float64(last.DamagedBlocks), "damaged")
+		gauge(blocks, float64(last.DifferingBlocks), "differing")
+	}}
+}

@@ -1,0 +1,51 @@
+package journal
+
+import (
+	"tidemark/events"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/history"
+	"tidemark/internal/feature/scrub"
+	"tidemark/internal/feature/usage"
+	"tidemark/internal/host"
+	"tidemark/internal/job"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// addFeatures adds the features that concern the whole node.
+func (e *environment) addFeatures() {
+	usage.AddTo(e.shared)
+	e.deps.Repositories.AddTo(e.shared)
+	e.scrubService = scrub.AddTo(e.shared, e.deps.Scrubs)
+}
+
+// featureState is the state of a directory's features that outlasts its openings.
+type featureState struct {
+	scrubs  *scrub.Directory
+	backups *backup.Runner
+}
+
+func (e *environment) newFeatureState(dir *host.Directory) featureState {
+	return featureState{scrubs: e.scrubService.NewDirectory(dir), backups: e.deps.Repositories.NewRunner(dir)}
+}
+
+// features lists the features of a primary. [directory.serveRequests] starts them, stage by stage.
+func (od *openDirectory) features() host.Features {
+	return host.Features{
+		{Stage: host.Opened, Run: od.serveTrash},
+		od.res.scrubs.Lead(od.Copy, true),
+		{Stage: host.Recovered, Start: od.exports.start, Handlers: []rpc.Handler{rpc.On(api.HostSubject(od.Dir.ID, api.SnapKeep), od.exports.keep)}},
+		od.res.backups.Feature(od.Copy, od.backupPrimary(), od.backupOnlySchedules),
+		{Stage: host.Ready, Start: od.schedules.Start, Handlers: od.scheduleHandlers(), Describe: od.describeSchedules},
+		{Stage: host.Ready, Run: host.Task(od.clones.RemoveLeftovers), Handlers: []rpc.Handler{rpc.On(api.HostSubject(od.Dir.ID, api.ImageCopy), od.copyImage)}},
+		od.history.Feature(host.Ready, od.catalog(), od.historyOps.recordMaintenance, od.historyHandlers()...),
+	}
+}
+
+// featureJobs returns the sources of the features' jobs.
+func (f featureState) featureJobs() []job.Source { return []job.Source{f.scrubs, f.backups.Jobs} }
+
+// featureGauges returns the features' metrics.
+func featureGauges() []host.Gauges {
+	return []host.Gauges{history.Gauges(events.Master), scrub.Gauges(events.Master), backup.Gauges(events.Master)}
+}

@@ -1,0 +1,41 @@
+package mirror
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/feature/history"
+	"tidemark/internal/feature/scrub"
+	"tidemark/internal/host"
+	"tidemark/internal/job"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// features lists the features of a replica. [Follower.serve] starts them, stage by stage.
+func (f *Follower) features(own *follow.Copy) host.Features {
+	images := own.Catalog()
+	images.ReadOnly = true
+	verify := rpc.OnLong(api.HostSubject(f.Dir.ID, api.MirrorVerify),
+		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
+			return f.Verifier.Verify(ctx, own, r, progress)
+		})
+	return host.Features{
+		{Handlers: []rpc.Handler{verify}},
+		{Stage: host.Opened, Run: func(ctx context.Context) error { return f.RunTrash(ctx, own) }},
+		own.History.Feature(host.Opened, images, nil),
+		{Stage: host.Opened, Run: host.Task(func(ctx context.Context) { f.vaults.Follow(ctx, f.Dir, own) })},
+		f.Dir.Scrubs.Lead(own.Copy, false),
+		f.Backups.Feature(own.Copy, nil, func() map[string]events.TreeScheduleSet { return f.Dir.Config.Schedules(f.Dir.Name) }),
+	}
+}
+
+// featureJobs returns the sources of the features' jobs.
+func (f *Follower) featureJobs() []job.Source { return []job.Source{f.Dir.Scrubs, f.Backups.Jobs} }
+
+// FeatureGauges returns the features' metrics.
+func FeatureGauges() []host.Gauges {
+	return []host.Gauges{history.Gauges(events.Slave), scrub.Gauges(events.Slave), backup.Gauges(events.Slave)}
+}
