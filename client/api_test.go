@@ -108,7 +108,7 @@ func TestErrorsMatchTheirSentinelsOnly(t *testing.T) {
 	want("a second creation", a.dir.Create(s.ctx, "n", 512), fs.ErrExist)
 	want("a folder in use", folderErr, client.ErrBusy)
 	want("a write to a view", a.images["m"].Write(s.ctx, []byte("a"), 0), client.ErrReadOnly, fs.ErrPermission)
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: a.ID()})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: a.ID()})
 	want("an eviction", a.images["n"].Flush(s.ctx), client.ErrEvicted)
 	_ = a.images["n"].Close(s.ctx)
 	want("a closed image", a.images["n"].Flush(s.ctx), fs.ErrClosed)
@@ -167,7 +167,7 @@ func TestTokenHasAllThatASiteAsksFor(t *testing.T) {
 	policy, err := bus.Connect(bus.Config{Name: "policy", Log: log, Options: []nats.Option{server.InProcess()}})
 	must(t, err)
 	defer policy.Close()
-	stop, err := rpc.Serve(t.Context(), policy.Conn(), log, rpc.On(api.DirectoryResolve, resolve))
+	stop, err := rpc.Serve(t.Context(), policy.Conn(), log, api.DirectoryResolve.Handle(resolve))
 	must(t, err)
 	defer stop()
 

@@ -192,7 +192,7 @@ func TestClientWhoseLogDoesNotReachBackIsEvicted(t *testing.T) {
 			s := newSite(t, endless)
 			s.play("a create n; a write n 0 a; a close n")
 			if evicted {
-				ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+				ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 				s.wantRecovered("a!")
 			}
 			point := s.point()

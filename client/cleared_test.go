@@ -14,7 +14,9 @@ import (
 )
 
 // dismiss evicts or clears the host h.
-func (s *site) dismiss(request string) { ask[any](s, request, api.ClientRequest{Client: "h"}) }
+func (s *site) dismiss(request api.Declaration) {
+	ask(s, api.Retyped[any, any](request), api.ClientRequest{Client: "h"})
+}
 
 // awaitServed returns when the host's recovery has ended.
 func (h *host) awaitServed() {
@@ -154,10 +156,10 @@ func TestInterruptedDeliveryKeepsItsConflictImage(t *testing.T) {
 func TestInterruptedDeliverySparesAnotherImageOfThatName(t *testing.T) {
 	t.Parallel()
 	s, _ := withInterruptedDelivery(t)
-	images := ask[[]api.Image](s, api.ImageList, api.Nothing{})
+	images := ask(s, api.ImageList, api.Nothing{})
 	conflict := images[slices.IndexFunc(images, func(i api.Image) bool { return i.Image != "n" })].Image
-	ask[any](s, api.ImageRename, api.ImageNameRequest{Image: conflict, NewName: "kept"})
-	ask[any](s, api.ImageRename, api.ImageNameRequest{Image: "n", NewName: conflict})
+	ask(s, api.ImageRename, api.ImageNameRequest{Image: conflict, NewName: "kept"})
+	ask(s, api.ImageRename, api.ImageNameRequest{Image: "n", NewName: conflict})
 	s.sever("h")
 	s.back("h")
 	s.await("the last write is delivered", func() bool { return strings.Contains(s.state(), "z") })

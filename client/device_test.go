@@ -264,7 +264,7 @@ func TestEvictedMappingLeavesTheNextGuestAlone(t *testing.T) {
 	h := s.host("h", gateway.Config{})
 	p := h.helper("p", false)
 	device := p.must(deviceproto.Map).put(0, 'a')
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "h"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "h"})
 	device.wantEIO()
 	h.connect().put(1, 'b')
 	h.restart()

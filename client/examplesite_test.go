@@ -28,5 +28,5 @@ func (t *noTest) TempDir() string {
 func exampleSite() (url, folder string, evict func(id string), stop func()) {
 	t := new(noTest)
 	s := newSite(t, endless)
-	return s.Server.URL(), t.TempDir(), func(id string) { ask[any](s, api.ClientEvict, api.ClientRequest{Client: id}) }, t.end
+	return s.Server.URL(), t.TempDir(), func(id string) { ask(s, api.ClientEvict, api.ClientRequest{Client: id}) }, t.end
 }

@@ -39,7 +39,7 @@ func TestReplayFromMissedOpeningsDoesNotUndoAnEviction(t *testing.T) {
 	s := newSite(t, endless)
 	s.play("a create n; b join")
 	s.missOpenings(1000, "a write n 0 a")
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 	s.back("a")
 	s.awaitWaitingFor("a", "b")
 	s.wantRecovered("b a!")

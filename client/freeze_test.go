@@ -45,7 +45,7 @@ func (s *site) freezingHost(name string, writeback bool) (*host, <-chan freezing
 func (s *site) snapFrozen(name string) <-chan error {
 	done := make(chan error, 1)
 	go func() {
-		_, err := try[[]api.Snapshot](s, api.SnapCreate, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Snapshot: name}, Freeze: true})
+		_, err := try(s, api.SnapCreate, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Snapshot: name}, Freeze: true})
 		done <- err
 	}()
 	return done
@@ -54,7 +54,7 @@ func (s *site) snapFrozen(name string) <-chan error {
 func (s *site) wantFreezeFailed(done <-chan error, texts ...string) {
 	s.t.Helper()
 	s.wantError("the snapshot", <-done, "busy", texts...)
-	if left := ask[[]api.Snapshot](s, api.SnapList, api.ImageRequest{}); len(left) > 0 {
+	if left := ask(s, api.SnapList, api.ImageRequest{}); len(left) > 0 {
 		s.t.Fatalf("snapshots are left: %+v", left)
 	}
 }
@@ -83,7 +83,7 @@ func TestEveryGatewayFreezes(t *testing.T) {
 	}
 	s.wantFreezeFailed(round(errors.New("thawed\nearly"), 'x'), "gateway b: thawed?early")
 	must(t, <-round(nil, 'y'))
-	if all := ask[[]api.Snapshot](s, api.SnapList, api.ImageRequest{}); len(all) != 1 || !all[0].Frozen {
+	if all := ask(s, api.SnapList, api.ImageRequest{}); len(all) != 1 || !all[0].Frozen {
 		t.Errorf("the snapshots are %+v", all)
 	}
 	if cells, err := s.connect(s.owner.Exports(), "n@s").read(); err != nil || cells[0] != 'y' {
@@ -121,11 +121,11 @@ func TestNoFreezeAfterAGuestHasVanished(t *testing.T) {
 	a.connect().put(0, 'x')
 	s.sever("a")
 	s.await("a is away", func() bool { return s.known("a").State != api.ClientConnected })
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 	s.wantFreezeFailed(s.snapFrozen("s"), "a writer has not closed")
 
 	b, _ := s.freezingHost("b", false)
-	ask[any](s, api.ImageFeature, api.ImageFeatureRequest{Image: "n", Feature: events.FeatureShared, Enabled: true}) // it gets no reservation
+	ask(s, api.ImageFeature, api.ImageFeatureRequest{Image: "n", Feature: events.FeatureShared, Enabled: true}) // it gets no reservation
 	b.connect().put(0, 'y').drop()
 	s.wantFreezeFailed(s.snapFrozen("s"), "a writer has not closed")
 	b.connect().put(0, 'z').disconnect()
@@ -149,7 +149,7 @@ func TestGuestThatVanishesWithoutASuccessorCounts(t *testing.T) {
 	a, _ := s.freezingHost("a", false)
 	a.connect().put(0, 'x')
 	s.handOver()
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 	s.wantFreezeFailed(s.snapFrozen("s"), "a writer has not closed")
 }
 

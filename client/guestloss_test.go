@@ -110,7 +110,7 @@ func TestClearDoesNotCoverALaterLoss(t *testing.T) {
 	guest := h.connect().put(0, 'a')
 	s.clearImage()
 	guest.want("a")
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "h"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "h"})
 	guest.wantEIO().drop()
 	h.connect().wantEIO()
 }
@@ -134,7 +134,7 @@ func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
 				must(t, <-guest.begin(0, 'x', false))
 			}
 			h.kill()
-			ask[any](s, api.ClientEvict, api.ClientRequest{Client: "h"})
+			ask(s, api.ClientEvict, api.ClientRequest{Client: "h"})
 			s.play("b write n 1 b; b close n")
 			if c.late {
 				h.config.Timeout = brief

@@ -147,14 +147,14 @@ func withImage(t *testing.T) *site {
 }
 
 func (s *site) addImage() *site {
-	ask[any](s, api.ImageCreate, api.ImageCreateRequest{Image: "n", Size: objects * objectBytes})
+	ask(s, api.ImageCreate, api.ImageCreateRequest{Image: "n", Size: objects * objectBytes})
 	return s
 }
 
-func (s *site) clearImage() { ask[any](s, api.ClientClearImage, api.ImageRequest{Image: "n"}) }
+func (s *site) clearImage() { ask(s, api.ClientClearImage, api.ImageRequest{Image: "n"}) }
 
 func (s *site) handOver() string {
-	return ask[api.HandOver](s, api.ClientHandOver, api.ImageRequest{Image: "n"}).From
+	return ask(s, api.ClientHandOver, api.ImageRequest{Image: "n"}).From
 }
 
 // mode returns how a client holds its one image.

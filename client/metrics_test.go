@@ -79,7 +79,7 @@ func TestGatewayMetricsShowWhatWaitsAndWhatIsLost(t *testing.T) {
 	device = open()
 	must(t, write(device))
 	await("losses", 0)
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: g.ID().String()})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: g.ID().String()})
 	await("losses", 1)
 	_ = device.Close(s.ctx)
 	await("sessions", -1) // the gateway has left the directory

@@ -11,14 +11,14 @@ import (
 
 // wanted identifies the image that has the name n.
 func (s *site) wanted() deviceproto.Wanted {
-	image := ask[api.Image](s, api.ImageInfo, api.ImageRequest{Image: "n"})
+	image := ask(s, api.ImageInfo, api.ImageRequest{Image: "n"})
 	return deviceproto.Wanted{UUID: image.UUID, Image: image.ID}
 }
 
 // replaceImage gives the name n to a new image, and returns the former one.
 func (s *site) replaceImage() deviceproto.Wanted {
 	former := s.wanted()
-	ask[any](s, api.ImageRename, api.ImageNameRequest{Image: "n", NewName: "old"})
+	ask(s, api.ImageRename, api.ImageNameRequest{Image: "n", NewName: "old"})
 	s.addImage()
 	return former
 }
@@ -70,7 +70,7 @@ func TestGuestDoesNotReconnectToANamesake(t *testing.T) {
 	h.restart()
 	_, err := h.client.Exports().Open(s.ctx, directory+"/n")
 	s.wantError("the guest's return", err, "busy", s.wanted().UUID, "client clear "+directory+"/"+former.UUID)
-	ask[any](s, api.ClientClearImage, api.ImageRequest{Image: former.UUID})
+	ask(s, api.ClientClearImage, api.ImageRequest{Image: former.UUID})
 	h.awaitLeft()
 	h.connect().want("")
 }

@@ -353,7 +353,7 @@ func TestClientThatWasClearedHasItsWritesKept(t *testing.T) {
 	s.play("a write n 1 b")
 	s.losePower(point)
 	s.awaitWindowsEnd()
-	if cleared := ask[[]api.KnownClient](s, api.ClientClear, api.ClientRequest{Client: "a"}); len(cleared) != 1 || s.known("a").ID != 0 {
+	if cleared := ask(s, api.ClientClear, api.ClientRequest{Client: "a"}); len(cleared) != 1 || s.known("a").ID != 0 {
 		t.Fatalf("cleared are %+v", cleared)
 	}
 	s.wantRecovered("a!")

@@ -20,7 +20,7 @@ func TestImageThatAnAbsentClientHasOpenIsSparedUntilItIsEvicted(t *testing.T) {
 		func() error { return s.step("b remove m") },
 		func() error { return s.step("b resize n 1") },
 		func() error {
-			_, err := try[any](s, api.SnapRollback, api.SnapRequest{Image: "n", Snapshot: "s"})
+			_, err := try(s, api.SnapRollback, api.SnapRequest{Image: "n", Snapshot: "s"})
 			return err
 		},
 	}
@@ -32,7 +32,7 @@ func TestImageThatAnAbsentClientHasOpenIsSparedUntilItIsEvicted(t *testing.T) {
 		}
 	}
 	s.want("m n:a n@s")
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: s.user("a").ID()})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: s.user("a").ID()})
 	for _, destroy := range destructions {
 		must(t, destroy())
 	}
@@ -49,7 +49,7 @@ func TestEvictedClientHasWhatItSendsKept(t *testing.T) {
 	written := s.begin("a write n 0 x")
 	s.await("the write is lost", func() bool { return link.lostBytes() > cellBytes })
 	s.sever("a")
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 	s.play("b write n 0 b")
 	s.back("a")
 	s.wantError("the write", <-written, "version_mismatch")
@@ -60,14 +60,14 @@ func TestConnectedClientIsNotCleared(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a open n")
-	_, err := try[any](s, api.ClientClear, api.ClientRequest{Client: "a"})
+	_, err := try(s, api.ClientClear, api.ClientRequest{Client: "a"})
 	s.wantError("clear", err, "busy", "evict")
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 	s.wantRecovered("a!")
 	s.wantRefused("a write n 0 a", "version_mismatch", "operator")
 	s.wantRecovered("a") // it is told once
 	s.play("a create m")
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 	s.wantRecovered("a!") // and of the next, which has the same reason
 }
 
@@ -77,7 +77,7 @@ func TestEvictionIsToldThoughTheLineHasLeftMeanwhile(t *testing.T) {
 	s.play("a create n; a write n 0 a")
 	a := s.user("a")
 	a.kill()
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 	s.back("a")
 	var err error
 	a.Client, err = client.Open(a.config)
@@ -101,7 +101,7 @@ func TestEvictionHoldsAgainstAReconnection(t *testing.T) {
 		s.play("a write n 0 a; a flush n")
 		s.sever("a")
 		s.back("a")
-		ask[any](s, api.ClientEvict, api.ClientRequest{Client: "a"})
+		ask(s, api.ClientEvict, api.ClientRequest{Client: "a"})
 		s.wantRecovered("a!")
 		s.wantRefused("a close n", "version_mismatch")
 	}
@@ -114,12 +114,12 @@ func TestImportDoesNotWriteBesideAClient(t *testing.T) {
 	s.play("a create n; a write n 0 a")
 	write := events.AppendEntry(nil, events.Entry{Event: events.Written{Image: 1, Data: []byte("x")}})
 	request := api.JournalImportRequest{Entries: []api.ImportEntry{{Image: "n", Entry: write}}}
-	if reply := ask[api.JournalImportReply](s, api.JournalImport, request); reply.Refused == nil {
+	if reply := ask(s, api.JournalImport, request); reply.Refused == nil {
 		t.Errorf("an import beside a writer: %+v", reply)
 	}
 	s.want("n:a")
 	s.play("a close n")
-	ask[any](s, api.JournalImport, request)
+	ask(s, api.JournalImport, request)
 	s.want("n:x")
 }
 
@@ -152,10 +152,10 @@ func TestLeaseIsCalledIn(t *testing.T) {
 		event  func(*site)
 		want   string
 	}{
-		"snapshot":            {"a create n", func(s *site) { ask[any](s, api.SnapCreate, api.SnapRequest{Image: "n", Snapshot: "s"}) }, "n:abc n@s:abc"},
+		"snapshot":            {"a create n", func(s *site) { ask(s, api.SnapCreate, api.SnapRequest{Image: "n", Snapshot: "s"}) }, "n:abc n@s:abc"},
 		"another's snapshot":  {"b create n", func(s *site) { must(s.t, s.user("b").dir.SnapshotAll(s.ctx, "s")) }, "n:abc n@s:abc"},
-		"mark":                {"a create n", func(s *site) { ask[any](s, api.MarkSet, api.MarkRequest{Name: "m"}) }, "n:abc"},
-		"clone of the moment": {"a create n", func(s *site) { ask[any](s, api.PastFind, api.PointInTime{}) }, "n:abc"},
+		"mark":                {"a create n", func(s *site) { ask(s, api.MarkSet, api.MarkRequest{Name: "m"}) }, "n:abc"},
+		"clone of the moment": {"a create n", func(s *site) { ask(s, api.PastFind, api.PointInTime{}) }, "n:abc"},
 		"reader":              {"b create n", func(s *site) { s.play("b read n 2 c") }, "n:abc"},
 		"second writer":       {"b share n", func(s *site) { s.play("b write n 0 x; a read n 0 x; a write n 1 y; b read n 1 y") }, "n:xyc"},
 		"demotion": {"a create n", func(s *site) {
@@ -164,17 +164,17 @@ func TestLeaseIsCalledIn(t *testing.T) {
 			s.acquire(events.TagPromoted)
 		}, "n:abc"},
 		"ready": {clone, func(s *site) {
-			job := ask[api.Job](s, api.ImageCommit, api.CommitRequest{Image: "n", Active: true})
-			s.await("the job is ready", func() bool { return ask[api.Job](s, api.JobInfo, api.JobRequest{ID: job.ID}).Ready })
+			job := ask(s, api.ImageCommit, api.CommitRequest{Image: "n", Active: true})
+			s.await("the job is ready", func() bool { return ask(s, api.JobInfo, api.JobRequest{ID: job.ID}).Ready })
 		}, "base:abc base@s n:abc"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := withLease(t, c.script)
-			ask[any](s, api.PastSet, api.PastSetRequest{Keep: new(endless)})
+			ask(s, api.PastSet, api.PastSetRequest{Keep: new(endless)})
 			if c.script == clone {
-				ask[any](s, api.SnapProtect, api.SnapRequest{Image: "base", Snapshot: "s"})
-				ask[any](s, api.ImageClone, api.ImageCloneRequest{Image: "base", Snapshot: "s", NewName: "n"})
+				ask(s, api.SnapProtect, api.SnapRequest{Image: "base", Snapshot: "s"})
+				ask(s, api.ImageClone, api.ImageCloneRequest{Image: "base", Snapshot: "s", NewName: "n"})
 			}
 			delivered := s.cache()
 			if c.event(s); !delivered() {
@@ -188,7 +188,7 @@ func TestLeaseIsCalledIn(t *testing.T) {
 func TestImageThatBecomesReadOnlyIsNotCached(t *testing.T) {
 	t.Parallel()
 	s := withLease(t, "a create n; a write n 0 a")
-	ask[any](s, api.ImageFeature, api.ImageFeatureRequest{Image: "n", Feature: events.FeatureReadOnly, Enabled: true})
+	ask(s, api.ImageFeature, api.ImageFeatureRequest{Image: "n", Feature: events.FeatureReadOnly, Enabled: true})
 	s.play("a read n 0 a") // its reply comes after the messages about its leases
 	s.wantRefused("a write n 0 x", "read_only")
 	s.want("n:a")

@@ -121,8 +121,8 @@ func (s *site) step(step string) (err error) {
 	case "create":
 		return u.dir.Create(s.ctx, image, number*objectBytes)
 	case "share":
-		ask[any](s, api.ImageCreate, api.ImageCreateRequest{Image: image, Size: objects * objectBytes})
-		_, err := try[any](s, api.ImageFeature, api.ImageFeatureRequest{Image: image, Feature: events.FeatureShared, Enabled: true})
+		ask(s, api.ImageCreate, api.ImageCreateRequest{Image: image, Size: objects * objectBytes})
+		_, err := try(s, api.ImageFeature, api.ImageFeatureRequest{Image: image, Feature: events.FeatureShared, Enabled: true})
 		return err
 	case "resize":
 		return u.dir.Resize(s.ctx, image, number*objectBytes, true)
@@ -221,10 +221,10 @@ func (s *site) want(want string) {
 func (s *site) state() string {
 	s.t.Helper()
 	var all []string
-	for _, image := range ask[[]api.Image](s, api.ImageList, api.Nothing{}) {
+	for _, image := range ask(s, api.ImageList, api.Nothing{}) {
 		all = append(all, derivedName.ReplaceAllString(strings.Join(image.Names, "+"), "$1")+s.content(image.Image))
 	}
-	for _, snapshot := range ask[[]api.Snapshot](s, api.SnapList, api.ImageRequest{}) {
+	for _, snapshot := range ask(s, api.SnapList, api.ImageRequest{}) {
 		name := snapshot.Image + "@" + snapshot.Snapshot
 		all = append(all, name+s.content(name))
 	}

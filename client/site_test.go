@@ -106,7 +106,7 @@ func (s *site) start(folder string, promote events.TagReason) {
 	b, err := bus.Connect(bus.Config{Name: "owner", Syncer: s, Log: s.Log, Dial: s.Server.Dial, Options: []nats.Option{s.Server.InProcess()}})
 	must(s.t, err)
 	s.running.Cleanup(b.Close)
-	stop, err := rpc.Serve(s.ctx, b.Conn(), s.Log, rpc.On(api.DirectoryResolve, resolve))
+	stop, err := rpc.Serve(s.ctx, b.Conn(), s.Log, api.DirectoryResolve.Handle(resolve))
 	must(s.t, err)
 	s.running.Cleanup(stop)
 	s.owner = journal.New(journal.Deps{Bus: b, Node: s.Node, Log: s.Log, Timeouts: sitetest.Timeouts(s.t, journal.DefaultTimeouts()), NATS: s.Server.URL(), Boot: s.boot})
@@ -231,32 +231,32 @@ func (s *site) startFrom(d disk, promote events.TagReason) {
 }
 
 // try asks the owner as the command line does.
-func try[Reply any](s *site, request string, body any) (Reply, error) {
-	return rpc.Call[Reply](s.ctx, s.Bus.Conn(), api.HostSubject(directoryID, request), body)
+func try[Body, Reply any](s *site, request api.HostRequest[Body, Reply], body any) (Reply, error) {
+	return api.Retyped[any, Reply](request).Call(s.ctx, api.ToHost(s.Bus.Conn(), directoryID), body)
 }
 
 // ask is try for a request that is not refused.
-func ask[Reply any](s *site, request string, body any) Reply {
+func ask[Body, Reply any](s *site, request api.HostRequest[Body, Reply], body any) Reply {
 	s.t.Helper()
-	reply, err := try[Reply](s, request, body)
+	reply, err := try(s, request, body)
 	must(s.t, err)
 	return reply
 }
 
 func (s *site) configure(r api.ClientSetRequest) {
 	s.t.Helper()
-	ask[any](s, api.ClientSet, r)
+	ask(s, api.ClientSet, r)
 }
 
 func (s *site) status() api.Status {
 	s.t.Helper()
-	return ask[api.Status](s, api.DirectoryStatus, api.Nothing{})
+	return ask(s, api.DirectoryStatus, api.Nothing{})
 }
 
 // known returns what the directory knows of a user; zero if nothing.
 func (s *site) known(name string) api.KnownClient {
 	s.t.Helper()
-	for _, c := range ask[[]api.KnownClient](s, api.ClientList, api.Nothing{}) {
+	for _, c := range ask(s, api.ClientList, api.Nothing{}) {
 		if c.Name == name {
 			return c
 		}

@@ -195,7 +195,7 @@ func TestEvictionEndsAReplayThatWaitsForItsTurn(t *testing.T) {
 	s.losePower(point)
 	s.back("b")
 	s.await("it has sent its replay", func() bool { return s.user("b").link.hasPassed(bytes.Repeat([]byte("b"), cellBytes)) })
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "b"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "b"})
 	s.wantRecovered("a b!")
 	s.want("m.conflict:.b m:x n:a")
 }
@@ -224,7 +224,7 @@ func TestOperatorEndsTheWaitByEvicting(t *testing.T) {
 	s.play("b write m 1 b; b create k; a write n 0 c")
 	s.losePower(point)
 	s.back("a")
-	ask[any](s, api.ClientEvict, api.ClientRequest{Client: "b"})
+	ask(s, api.ClientEvict, api.ClientRequest{Client: "b"})
 	s.wantRecovered("a")
 	s.want("m:a n:c")
 	s.wantRecovered("b!")
@@ -272,8 +272,8 @@ func TestRefusalNamesObjectVersionsAndWhereWritesAreKept(t *testing.T) {
 	if a := s.known("a"); a.State != api.ClientEvicted || a.Refused != 1 {
 		t.Errorf("a is %+v", a)
 	}
-	kept := ask[[]api.Image](s, api.ImageList, api.Nothing{})[1]
-	metadata := ask[map[string]string](s, api.MetadataList, api.ImageRequest{Image: kept.Image})
+	kept := ask(s, api.ImageList, api.Nothing{})[1]
+	metadata := ask(s, api.MetadataList, api.ImageRequest{Image: kept.Image})
 	if kept.ConflictOf != "n" || metadata["conflict-client"] != s.user("a").ID() {
 		t.Errorf("the write is kept in %+v with %v", kept, metadata)
 	}

@@ -25,7 +25,6 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // guardedSite is a site that admits only known users, over TLS.
@@ -205,7 +204,7 @@ func bearerMayOnlyJoin(t *testing.T, s *site, cert string, key *keys.Key) {
 	t.Helper()
 	nc := awaitGuest(t, s, cert, key)
 	defer nc.Close()
-	refusedAll(t, nc, api.PoolList, api.SiteInfo, api.SharedList("vms"), api.PoolCreate, "$JS.API.INFO", "$JS.API.STREAM.NAMES")
+	refusedAll(t, nc, api.PoolList.Subject(), api.SiteInfo.Subject(), api.SharedList.At("vms").Subject(), api.PoolCreate.Subject(), "$JS.API.INFO", "$JS.API.STREAM.NAMES")
 }
 
 // peerMayOnlyFollow tries with the key of a site what is not a peer's.
@@ -221,12 +220,12 @@ func peerMayOnlyFollow(t *testing.T, at, of *site, cert string) {
 		"$JS.API.STREAM.INFO."+stream, "$JS.API.STREAM.MSG.GET."+stream, "$JS.API.CONSUMER.CREATE."+stream+".c", "$JS.API.CONSUMER.CREATE.POOLS.c",
 		"$JS.API.STREAM.DELETE."+events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, shared),
 		api.HostSubject(private, api.DirectoryStatus), api.HostSubject(shared, api.ImageRemove), api.HostSubject(shared, api.JournalReset),
-		api.SharedList("private"), api.DirectoryList, api.PoolRemove, api.PeerToken, api.PeerRemove, api.MirrorPromote, api.LogSync,
+		api.SharedList.At("private").Subject(), api.DirectoryList.Subject(), api.PoolRemove.Subject(), api.PeerToken.Subject(), api.PeerRemove.Subject(), api.MirrorPromote.Subject(), api.LogSync.Subject(),
 	)
-	if _, err := rpc.Call[[]api.Directory](t.Context(), nc, api.SharedList("vms"), api.PoolFilter{Pool: "private"}); err == nil {
+	if err := api.SharedList.At("vms").Do(t.Context(), api.ToSite(nc), api.SharedFilter{Pool: "private"}); err == nil {
 		t.Error("a peer lists the directories of a pool that is not shared")
 	}
-	if list, err := rpc.Call[[]api.Directory](t.Context(), nc, api.SharedList("vms"), api.PoolFilter{Pool: "vms"}); err != nil || len(list) != 1 {
+	if list, err := api.SharedList.At("vms").Call(t.Context(), api.ToSite(nc), api.SharedFilter{Pool: "vms"}); err != nil || len(list) != 1 {
 		t.Errorf("a peer asks for what is shared: %+v, %v", list, err)
 	}
 }

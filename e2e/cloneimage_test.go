@@ -18,7 +18,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -190,7 +189,7 @@ func TestCloneRequestCanBeRepeated(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
 		to, _ := events.ParseImage(image)
-		return rpc.CallTaken[api.ClonedImage](ctx, nc, api.CloneImage, api.CloneImageRequest{From: from, To: to, Metadata: metadata})
+		return api.CloneImage.Call(ctx, api.ToSite(nc), api.CloneImageRequest{From: from, To: to, Metadata: metadata})
 	}
 	mine, images := map[string]string{"volume": "1"}, []string{"vms/group/a", "vms/group/b", templateDirectory + "/c"}
 	await(t, waitTimeout, "the clones are ready", func() (pending error) {
@@ -257,8 +256,7 @@ func TestManyClonesIntoOneDirectory(t *testing.T) {
 		to, _ := events.ParseImage(fmt.Sprintf("vms/group/disk%03d", i))
 		want = append(want, to.Image)
 		requests.Go(func() error {
-			_, err := rpc.CallTaken[api.ClonedImage](ctx, nc, api.CloneImage, api.CloneImageRequest{From: from, To: to, Metadata: metadata})
-			return err
+			return api.CloneImage.Do(ctx, api.ToSite(nc), api.CloneImageRequest{From: from, To: to, Metadata: metadata})
 		})
 	}
 	if err := requests.Wait(); err != nil {
@@ -273,7 +271,7 @@ func TestCloneElsewhereKilledAtEachStep(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "east")
 	want := s.makeTemplate()
-	for _, at := range append(stepsOf("journal", "directory_created"), step{"built", "tidemark.api.holder.*." + api.PastClone}) {
+	for _, at := range append(stepsOf("journal", "directory_created"), step{"built", api.PastClone.Subject()}) {
 		image := "vms/" + at.name + "/disk"
 		s.killWhen(at.subject, func(*nats.Msg) bool { return true }, "clone", templateSnapshot, image)
 		s.jobs(templateDirectory) // the source is open again

@@ -12,7 +12,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // The tests of this file measure, and run only when TIDEMARK_NUMBERS is set.
@@ -78,16 +77,15 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 	}
 	began := time.Now()
 	atAll(t, asked, directories, func(nc *nats.Conn, i int) error {
-		if _, err := rpc.Call[api.Directory](t.Context(), nc, api.DirectoryCreate, name(i)); err != nil {
+		if err := api.DirectoryCreate.Do(t.Context(), api.ToSite(nc), name(i)); err != nil {
 			return err
 		}
-		_, err := rpc.Call[api.ClusterSetReply](t.Context(), nc, api.ClusterSet, api.ClusterSettings{DirectoryName: name(i), Masters: new(3)})
-		return err
+		return api.ClusterSet.Do(t.Context(), api.ToSite(nc), api.ClusterSettings{DirectoryName: name(i), Masters: new(3)})
 	})
 	nc := asked.jetStream().Conn()
 	ready := func(nodes ...*site) (n int) {
 		for _, node := range nodes {
-			report, _ := rpc.Call[api.Report](t.Context(), nc, api.ReportSubject(node.node(), events.ServiceJournal), api.ReportRequest{Unusual: true})
+			report, _ := api.HostReport.At(node.node(), events.ServiceJournal).Call(t.Context(), api.ToSite(nc), api.ReportRequest{Unusual: true})
 			n += report.Held - len(report.Directories)
 		}
 		return n
@@ -95,7 +93,7 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 	for _, victim := range c.but(asked) {
 		for i := range directories {
 			await(t, 20*time.Minute, "three masters", func() error {
-				status, err := rpc.Call[api.Cluster](t.Context(), nc, api.ClusterStatus, name(i))
+				status, err := api.ClusterStatus.Call(t.Context(), api.ToSite(nc), name(i))
 				return unless(err == nil && status.Healthy(), "%+v, %v", status, err)
 			})
 		}

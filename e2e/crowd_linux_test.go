@@ -14,7 +14,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // TestCrowdNumbers measures what so many directories cost of which none is written: the part of a processor at a
@@ -31,8 +30,7 @@ func TestCrowdNumbers(t *testing.T) {
 		return events.DirectoryName{Pool: "vms", Path: fmt.Sprintf("/d%05d", i)}
 	}
 	create := func(nc *nats.Conn, i int) error {
-		_, err := rpc.Call[api.Directory](t.Context(), nc, api.DirectoryCreate, name(i))
-		return err
+		return api.DirectoryCreate.Do(t.Context(), api.ToSite(nc), name(i))
 	}
 	sites[2].must("pool", "create", "vms")
 	atAll(t, sites[2].site, directories, create)
@@ -42,8 +40,7 @@ func TestCrowdNumbers(t *testing.T) {
 	t.Logf("%d directories were made in %s", directories, seconds(began))
 	began = time.Now()
 	atAll(t, west, directories, func(nc *nats.Conn, i int) error {
-		_, err := rpc.Call[api.Directory](t.Context(), nc, api.MirrorAdd, name(i))
-		return err
+		return api.MirrorAdd.Do(t.Context(), api.ToSite(nc), api.Track{DirectoryName: name(i)})
 	})
 	awaitAllLevel(t, west)
 	t.Logf("they were followed in %s", seconds(began))

@@ -14,7 +14,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // in returns the site as it runs now, for a subtest to fail by.
@@ -31,7 +30,7 @@ func (s *site) begin(args ...string) *process {
 }
 
 // inquire asks a site over NATS, which is far cheaper than a command, until it answers.
-func inquire[T any](s *site, subject string, body any) (reply T) {
+func inquire[Body, T any](s *site, id events.DirectoryID, request api.Request[Body, T], body Body) (reply T) {
 	s.t.Helper()
 	options := []nats.Option{nats.Timeout(waitTimeout)}
 	if s.ca != "" { // it requires keys too
@@ -41,7 +40,7 @@ func inquire[T any](s *site, subject string, body any) (reply T) {
 		}
 		options = append(append(options, key.Options()...), nats.RootCAs(s.ca))
 	}
-	await(s.t, waitTimeout, subject+" at "+s.name, func() error {
+	await(s.t, waitTimeout, request.Name+" at "+s.name, func() error {
 		nc, err := nats.Connect(s.url(), options...)
 		if err != nil {
 			return err
@@ -49,7 +48,7 @@ func inquire[T any](s *site, subject string, body any) (reply T) {
 		defer nc.Close()
 		ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 		defer cancel()
-		reply, err = rpc.Call[T](ctx, nc, subject, body)
+		reply, err = request.Call(ctx, api.ToHost(nc, id), body)
 		return err
 	})
 	return reply
@@ -58,20 +57,20 @@ func inquire[T any](s *site, subject string, body any) (reply T) {
 func (s *site) directoryID(dir string) events.DirectoryID {
 	s.t.Helper()
 	pool, path, _ := strings.Cut(dir, "/")
-	return inquire[api.Directory](s, api.DirectoryResolve, events.DirectoryName{Pool: pool, Path: "/" + path}).ID
+	return inquire(s, "", api.DirectoryResolve, events.DirectoryName{Pool: pool, Path: "/" + path}).ID
 }
 
 // catalogue is catalogueOf without a process for each question, for images that have one name.
 func (s *site) catalogue(dir string) catalogue {
 	s.t.Helper()
 	id, out := s.directoryID(dir), catalogue{}
-	for _, image := range inquire[[]api.Image](s, api.HostSubject(id, api.ImageList), api.Nothing{}) {
+	for _, image := range inquire(s, id, api.ImageList.Request, api.Nothing{}) {
 		out[image.Image] = imageState{
 			Names: image.Names, Parent: image.Parent, Content: contentOf(s, image.Name), Snaps: map[string]snapState{},
-			Metadata: inquire[map[string]string](s, api.HostSubject(id, api.MetadataList), api.ImageRequest{Image: image.Image}),
+			Metadata: inquire(s, id, api.MetadataList.Request, api.ImageRequest{Image: image.Image}),
 		}
 	}
-	for _, snap := range inquire[[]api.Snapshot](s, api.HostSubject(id, api.SnapList), api.ImageRequest{}) {
+	for _, snap := range inquire(s, id, api.SnapList.Request, api.ImageRequest{}) {
 		out[snap.Image].Snaps[snap.Snapshot] = snapState{contentOf(s, snap.Name), snap.Protected}
 	}
 	return out
@@ -80,7 +79,7 @@ func (s *site) catalogue(dir string) catalogue {
 // jobs lists the jobs of a directory's journal.
 func (s *site) jobs(dir string) []api.Job {
 	s.t.Helper()
-	all := inquire[[]api.Job](s, api.HostSubject(s.directoryID(dir), api.JobList), api.ImageRequest{})
+	all := inquire(s, s.directoryID(dir), api.JobList.Request, api.ImageRequest{})
 	return slices.DeleteFunc(all, func(job api.Job) bool { return ofACopy(string(job.Type)) })
 }
 

@@ -248,7 +248,7 @@ func refusedByNATS(log string) (lines []string) {
 		first := func(request string) bool { return strings.Contains(line, "."+request+`\"`) }
 		switch {
 		case !strings.Contains(strings.ToLower(line), "permissions violation"):
-		case strings.Contains(line, "tidemark.api.holder.") && slices.ContainsFunc([]string{api.HistoryRead, api.SyncBegin, api.DirectoryStatus}, first):
+		case strings.Contains(line, "tidemark.api.holder.") && slices.ContainsFunc([]string{api.HistoryRead.Name, api.SyncBeginName.String(), api.DirectoryStatus.Name}, first):
 		default:
 			lines = append(lines, line)
 		}

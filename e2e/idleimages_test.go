@@ -15,9 +15,9 @@ func (s *site) idleImages(count int) (images []string) {
 	s.t.Helper()
 	s.ensurePool("vms")
 	s.must("dir", "create", numbersDir)
-	create := api.HostSubject(s.directoryID(numbersDir), api.ImageCreate)
+	id := s.directoryID(numbersDir)
 	for i := range count {
-		image := numbersDir + "/" + inquire[api.Image](s, create, api.ImageCreateRequest{Image: fmt.Sprint("i", i), Size: 1 << 30}).Image
+		image := numbersDir + "/" + inquire(s, id, api.ImageCreate.Request, api.ImageCreateRequest{Image: fmt.Sprint("i", i), Size: 1 << 30}).Image
 		s.put(image, 0, incompressible(numbersBlock))
 		images = append(images, image)
 	}

@@ -100,7 +100,7 @@ func TestKilledAtEachStepOfAClone(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "east")
 	g := pastScene().stage(s, "vms/prod", smallScene)
-	steps := append(stepsOf("journal", "directory_created"), step{"built", "tidemark.api.holder.*." + api.PastClone})
+	steps := append(stepsOf("journal", "directory_created"), step{"built", api.PastClone.Subject()})
 	for _, at := range steps {
 		dir := "vms/" + at.name
 		command := append(slices.Clone(g.command), dir)

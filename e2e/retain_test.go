@@ -13,7 +13,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -131,12 +130,12 @@ func demandPeerIsRefused(t *testing.T, east, west *site, dir string, p api.Retai
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	name, _ := events.ParseDirectory(dir)
-	d, err := rpc.Call[api.Directory](ctx, nc, api.SharedResolve(name.Pool), name)
+	d, err := api.SharedResolve.At(name.Pool).Call(ctx, api.ToSite(nc), name)
 	if err != nil {
 		t.Fatalf("east's key is not that of a peer: %v", err)
 	}
 	for _, subject := range []string{
-		api.MirrorSet, api.MirrorRemove, api.MirrorResync, api.MirrorPromote, api.DirectoryClone, api.VaultSubject(p.Node, api.PastClone),
+		api.MirrorSet.Subject(), api.MirrorRemove.Subject(), api.MirrorResync.Subject(), api.MirrorPromote.Subject(), api.DirectoryClone.Subject(), api.VaultClone.At(p.Node).Subject(),
 		(&events.DirectoryConfigured{Pool: name.Pool, Directory: d.ID}).Subject(),
 	} {
 		if err := nc.Publish(subject, nil); err != nil {

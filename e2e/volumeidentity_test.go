@@ -17,7 +17,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/volume"
 	"tidemark/services/journal"
 )
@@ -241,7 +240,7 @@ func TestAClonedVolumeSurvivesItsNodeFromTheFirstWrite(t *testing.T) {
 	v.is("", waiting.Unsubscribe())
 	first := v.site.directoryID("v/volumes/clone")
 	v.create("clone", "from="+string(source))
-	d := inquire[api.Directory](v.site, api.DirectoryResolve, events.DirectoryName{Pool: "v", Path: "/volumes/clone"})
+	d := inquire(v.site, "", api.DirectoryResolve, events.DirectoryName{Pool: "v", Path: "/volumes/clone"})
 	if d.ID != first || !d.Cluster.Healthy() {
 		t.Fatalf("the volume was begun in %s, and is handed out in %s with %+v", first, d.ID, d.Cluster)
 	}
@@ -271,9 +270,9 @@ func (v volumes) status(dir string) api.Status {
 	v.t.Helper()
 	name, err := events.ParseImage(dir + "/any")
 	v.is("", err)
-	d, err := rpc.Call[api.Directory](v.t.Context(), v.nc, api.DirectoryResolve, name.DirectoryName)
+	d, err := api.DirectoryResolve.Call(v.t.Context(), api.ToSite(v.nc), name.DirectoryName)
 	v.is("", err)
-	status, err := rpc.Call[api.Status](v.t.Context(), v.nc, api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+	status, err := api.DirectoryStatus.Call(v.t.Context(), api.ToHost(v.nc, d.ID), api.Nothing{})
 	v.is("", err)
 	return status
 }

@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/volume"
 )
@@ -126,10 +125,10 @@ func (v volumes) awaitClosed(id volume.ID) {
 	v.t.Helper()
 	name, err := events.ParseImage(string(id))
 	v.is("", err)
-	d, err := rpc.Call[api.Directory](v.t.Context(), v.nc, api.DirectoryResolve, name.DirectoryName)
+	d, err := api.DirectoryResolve.Call(v.t.Context(), api.ToSite(v.nc), name.DirectoryName)
 	v.is("", err)
 	awaitEvery(v.t, fastPoll, waitTimeout, "the sessions of "+string(id), func() error {
-		open, err := rpc.Call[[]api.Session](v.t.Context(), v.nc, api.HostSubject(d.ID, api.SessionList), api.Nothing{})
+		open, err := api.SessionList.Call(v.t.Context(), api.ToHost(v.nc, d.ID), api.Nothing{})
 		return errors.Join(err, unless(len(open) == 0, "%v", open))
 	})
 }
@@ -336,7 +335,7 @@ func TestDeletingAVolumeEndsItsCopy(t *testing.T) {
 	v.is("", err)
 	// This is a creation whose caller has given up, but slow enough to be met.
 	to := events.ImageName{DirectoryName: from.DirectoryName, Image: "slow~new-00"}
-	_, err = rpc.CallTaken[api.ClonedImage](t.Context(), v.nc, api.CloneImage, api.CloneImageRequest{From: from, To: to, Bandwidth: 4096})
+	err = api.CloneImage.Do(t.Context(), api.ToSite(v.nc), api.CloneImageRequest{From: from, To: to, Bandwidth: 4096})
 	v.is("", err)
 	images := func() int { return len(query[[]api.Image](v.site, "image", "list", "v/groups/shop")) }
 	await(t, waitTimeout, "the copy begins", func() error { return unless(images() == 2, "it has no image") })

@@ -15,7 +15,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 )
 
@@ -180,14 +179,14 @@ func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName,
 			search()
 		}
 	}()
-	err = p.callOwner(answered, c.nc, name, &at.id, func(subject string) (err error) {
+	err = p.callOwner(answered, c.nc, name, &at.id, func(owner api.Target) (err error) {
 		if req.Probe {
-			reply, err = rpc.CallTaken[api.AttachReply](answered, c.nc, subject, req)
+			reply, err = api.ClientAttach.Call(answered, owner, req)
 			return err
 		}
 		conn, err = transport.Dial(answered, c.nc, func(inbox string) (_ transport.Offer, err error) {
 			req.Inbox = inbox
-			reply, err = rpc.CallTaken[api.AttachReply](answered, c.nc, subject, req)
+			reply, err = api.ClientAttach.Call(answered, owner, req)
 			return reply.Offer, err
 		})
 		return err

@@ -138,8 +138,8 @@ func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.Dire
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var reply api.AttachReply
-	err := s.callOwner(ctx, nc, name, &id, func(subject string) (err error) {
-		reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, subject, api.AttachRequest{Probe: true, NeedsLease: true})
+	err := s.callOwner(ctx, nc, name, &id, func(owner api.Target) (err error) {
+		reply, err = api.ClientAttach.Call(ctx, owner, api.AttachRequest{Probe: true, NeedsLease: true})
 		return err
 	})
 	if fault.CodeOf(err) == fault.Usage { // release 0.2.0 rejects probes

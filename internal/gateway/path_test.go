@@ -26,7 +26,7 @@ func serveAt(t *testing.T, nc *nats.Conn, handlers ...rpc.Handler) {
 
 // ownerOf answers the probes of a directory with a tag, or with err.
 func ownerOf(id events.DirectoryID, tag events.Tag, err error) rpc.Handler {
-	return rpc.On(api.HostSubject(id, api.ClientAttach), func(context.Context, api.AttachRequest) (api.AttachReply, error) {
+	return api.ClientAttach.Handle(id, func(context.Context, api.AttachRequest) (api.AttachReply, error) {
 		return api.AttachReply{State: api.AttachState{Seen: events.At(tag, 1)}}, err
 	})
 }
@@ -68,7 +68,7 @@ func TestSlowProbeDoesNotMoveAnAttachedLink(t *testing.T) {
 
 // policyWith answers the probes of a quorum.
 func policyWith(quorum bool) rpc.Handler {
-	return rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
+	return api.DirectoryResolve.Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
 		return api.Directory{NoQuorum: !quorum}, nil
 	})
 }

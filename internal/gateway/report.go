@@ -9,7 +9,6 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // keepReporting keeps an owner informed of the other sites that the client cannot use, and of its losses, until the
@@ -70,6 +69,5 @@ func (l *link) report(ctx context.Context, at route, r api.SiteReport) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	_, err = rpc.CallTaken[api.AttachReply](ctx, c.nc, api.HostSubject(at.id, api.ClientAttach), api.AttachRequest{Report: &r})
-	return err
+	return api.ClientAttach.Do(ctx, api.ToHost(c.nc, at.id), api.AttachRequest{Report: &r})
 }

@@ -33,7 +33,7 @@ func (s *site) reconnectIfSilent() {
 func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (events.DirectoryID, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	d, err := rpc.Call[api.Directory](ctx, nc, api.DirectoryResolve, name)
+	d, err := api.DirectoryResolve.Call(ctx, api.ToSite(nc), name)
 	switch {
 	case api.IsStale(err): // the majority may have created the directory meanwhile
 		return "", fault.New(fault.NoQuorum, "%s", err.Error())
@@ -43,18 +43,18 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 	return d.ID, err
 }
 
-// callOwner runs call with the subject at which a directory's owner admits clients, and updates id. It queries policy,
+// callOwner runs call with the route to a directory's owner, and updates id. It queries policy,
 // which may itself be down, only if the directory is not at that id.
-func (s *site) callOwner(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id *events.DirectoryID, call func(subject string) error) (err error) {
+func (s *site) callOwner(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id *events.DirectoryID, call func(owner api.Target) error) (err error) {
 	if *id != "" {
-		if err := call(api.HostSubject(*id, api.ClientAttach)); !rpc.IsNoResponder(err) {
+		if err := call(api.ToHost(nc, *id)); !rpc.IsNoResponder(err) {
 			return err
 		}
 	}
 	if *id, err = s.resolve(ctx, nc, name); err != nil {
 		return err
 	}
-	if err = call(api.HostSubject(*id, api.ClientAttach)); rpc.IsNoResponder(err) {
+	if err = call(api.ToHost(nc, *id)); rpc.IsNoResponder(err) {
 		return fault.New(fault.NotReady, "no node has %s open, or its version serves no gateways", name)
 	}
 	return err
@@ -66,7 +66,7 @@ func (s *site) images(ctx context.Context) (names []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := rpc.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
+	all, err := api.DirectoryList.Call(ctx, api.ToSite(nc), api.PoolFilter{})
 	for _, d := range all {
 		if d.Role != events.Master {
 			continue
@@ -82,13 +82,12 @@ func (s *site) images(ctx context.Context) (names []string, err error) {
 
 // imagesOf lists the images of a directory, through another node if the connection's does not reach its owner.
 func imagesOf(ctx context.Context, nc *nats.Conn, id events.DirectoryID) []api.Image {
-	subject := api.HostSubject(id, api.ImageList)
-	images, err := rpc.Call[[]api.Image](ctx, nc, subject, api.Nothing{})
+	images, err := api.ImageList.Call(ctx, api.ToHost(nc, id), api.Nothing{})
 	if !rpc.IsNoResponder(err) {
 		return images
 	}
 	for other := range detour.Others(ctx, nc) {
-		if images, err = rpc.Call[[]api.Image](ctx, other.Conn, subject, api.Nothing{}); err == nil {
+		if images, err = api.ImageList.Call(ctx, api.ToHost(other.Conn, id), api.Nothing{}); err == nil {
 			break
 		}
 	}

@@ -56,8 +56,8 @@ func (c Catalog) Handlers() []rpc.Handler {
 }
 
 // onSettled returns a handler that waits for [Catalog.Settled] and then calls f.
-func onSettled[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) rpc.Handler {
-	return rpc.On(api.HostSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+func onSettled[Request, Reply any](c Catalog, request api.HostRequest[Request, Reply], f func(Request) (Reply, error)) rpc.Handler {
+	return request.Handle(c.ID, func(ctx context.Context, r Request) (Reply, error) {
 		if err := c.AwaitSettled(ctx); err != nil {
 			var none Reply
 			return none, err
@@ -203,7 +203,7 @@ func NotPrimaryError(name events.DirectoryName) error {
 func (c Catalog) Refusals() []rpc.Handler {
 	refuse := func() error { return NotPrimaryError(c.Name) }
 	handlers := []rpc.Handler{
-		rpc.On(api.HostSubject(c.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+		api.ImageRemove.Handle(c.ID, func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if c.Conflicts.Has(r.Image) {
 				return api.Nothing{}, c.Conflicts.Remove(r.Image)
 			}
@@ -212,21 +212,14 @@ func (c Catalog) Refusals() []rpc.Handler {
 			}
 			return api.Nothing{}, refuse()
 		}),
-		rpc.On(api.HostSubject(c.ID, api.ImageRepair), func(context.Context, api.ImageRequest) (api.Repaired, error) {
+		api.ImageRepair.Handle(c.ID, func(context.Context, api.ImageRequest) (api.Repaired, error) {
 			return api.Repaired{}, fault.New(fault.NotPrimary, "directory %s follows another site here: `%s` repairs this copy", c.Name, hints.Command("mirror", "verify", "--repair", c.Name.String()))
 		}),
 	}
-	for _, request := range []string{
-		api.ImageCreate, api.ImageResize, api.ImageRename, api.ImageLink, api.ImageClone, api.ImageCopy,
-		api.ImageFlatten, api.ImageFeature, api.ImageFill, api.ImageCompare, api.MetadataSet, api.MetadataUnset,
-		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
-		api.SnapLimit, api.SnapKeep, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
-		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
-		api.ScheduleRemove,
-		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ClientHandOver, api.ClientClearImage,
-	} {
-		handlers = append(handlers, rpc.On(api.HostSubject(c.ID, request),
-			func(context.Context, any) (api.Nothing, error) { return api.Nothing{}, refuse() }))
+	for _, request := range api.All() {
+		if request.Has(api.PrimaryOnly) && request != api.ImageRemove.Spec && request != api.ImageRepair.Spec {
+			handlers = append(handlers, api.Retyped[any, any](request).Handle(c.ID, func(context.Context, any) (any, error) { return nil, refuse() }))
+		}
 	}
 	return handlers
 }

@@ -29,8 +29,8 @@ func (c Contents) Handlers() []rpc.Handler {
 	id := c.Catalog.ID
 	return []rpc.Handler{
 		onSettled(c.Catalog, api.ContentInfo, c.describe),
-		rpc.On(api.HostSubject(id, api.ContentMap), c.mapData),
-		rpc.OnSeries(api.HostSubject(id, api.ContentRead), c.read),
+		api.ContentMap.Handle(id, c.mapData),
+		api.ContentRead.Handle(id, c.read),
 	}
 }
 

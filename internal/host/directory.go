@@ -117,7 +117,7 @@ func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop fu
 
 // ServeStatus serves the directory's status, in any state, until stop is called.
 func (d *Directory) ServeStatus(ctx context.Context, status func(context.Context) (api.Status, error)) (stop func(), err error) {
-	return d.Serve(ctx, rpc.On(api.HostSubject(d.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) {
+	return d.Serve(ctx, api.DirectoryStatus.Handle(d.ID, func(ctx context.Context, _ api.Nothing) (api.Status, error) {
 		return status(ctx)
 	}))
 }

@@ -42,20 +42,20 @@ func TestSnapshotsOfACopy(t *testing.T) {
 		events.MetadataSet{Image: 1, Key: "k", Value: "v"},
 		events.SnapshotsCreated{Name: "s2", First: 2, Images: []events.ImageID{1}},
 	)
-	all, err := ask[[]api.Snapshot](t, site, api.SnapList, api.ImageRequest{Image: "also"})
+	all, err := ask(t, site, api.SnapList, api.ImageRequest{Image: "also"})
 	if err != nil || len(all) != 2 || all[0].Name != "vms/prod/also@s1" || !all[0].Protected || all[0].Children != 1 || all[1].Snapshot != "s2" {
 		t.Errorf("%+v, %v", all, err)
 	}
-	if all, err := ask[[]api.Snapshot](t, site, api.SnapList, api.ImageRequest{}); err != nil || len(all) != 2 {
+	if all, err := ask(t, site, api.SnapList, api.ImageRequest{}); err != nil || len(all) != 2 {
 		t.Errorf("of all images: %+v, %v", all, err)
 	}
-	if _, err := ask[[]api.Snapshot](t, site, api.SnapList, api.ImageRequest{Image: "none"}); fault.CodeOf(err) != fault.NotFound {
+	if _, err := ask(t, site, api.SnapList, api.ImageRequest{Image: "none"}); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("of no image: %v", err)
 	}
-	if image, err := ask[api.Image](t, site, api.ImageInfo, api.ImageRequest{Image: "clone"}); err != nil || image.Parent != "disk@s1" || image.SnapshotLimit != 0 {
+	if image, err := ask(t, site, api.ImageInfo, api.ImageRequest{Image: "clone"}); err != nil || image.Parent != "disk@s1" || image.SnapshotLimit != 0 {
 		t.Errorf("%+v, %v", image, err)
 	}
-	if keys, err := ask[map[string]string](t, site, api.MetadataList, api.ImageRequest{Image: "disk"}); err != nil || keys["k"] != "v" {
+	if keys, err := ask(t, site, api.MetadataList, api.ImageRequest{Image: "disk"}); err != nil || keys["k"] != "v" {
 		t.Errorf("%v, %v", keys, err)
 	}
 	gone := make(chan struct{})
@@ -96,12 +96,12 @@ func TestRefusals(t *testing.T) {
 	own, _ := filled(t)
 	site := sitetest.Start(t, "west")
 	serve(t, site, own.Refusals())
-	for _, request := range []string{
+	for _, request := range []api.Declaration{
 		api.ImageClone, api.ImageFlatten, api.ImageFill, api.ImageCompare, api.MetadataSet, api.MetadataUnset, api.SnapCreate,
 		api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback, api.SnapLimit, api.ImageFeature,
 		api.ImageRename, api.ImageLink, api.JournalReset, api.JournalDisconnect, api.JournalImport,
 	} {
-		if _, err := ask[api.Nothing](t, site, request, api.Nothing{}); fault.CodeOf(err) != fault.NotPrimary {
+		if _, err := ask(t, site, api.Retyped[any, api.Nothing](request), api.Nothing{}); fault.CodeOf(err) != fault.NotPrimary {
 			t.Errorf("%s: %v", request, err)
 		}
 	}

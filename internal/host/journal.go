@@ -39,13 +39,13 @@ type JournalCondition struct {
 // handlers returns the handlers of JournalInfo, JournalStatus and JournalTags.
 func (j *Journal) handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(c.ID, api.JournalInfo), func(context.Context, api.Nothing) (api.Journal, error) {
+		api.JournalInfo.Handle(c.ID, func(context.Context, api.Nothing) (api.Journal, error) {
 			info := j.Info
 			info.Directory, info.Name, info.History = c.ID, c.Name.String(), c.Store.Identity().History
 			info.Stream = j.Log.Name()
 			return info, nil
 		}),
-		rpc.On(api.HostSubject(c.ID, api.JournalStatus), func(ctx context.Context, _ api.Nothing) (api.JournalState, error) {
+		api.JournalStatus.Handle(c.ID, func(ctx context.Context, _ api.Nothing) (api.JournalState, error) {
 			return j.status(ctx)
 		}),
 		onSettled(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return describeTags(c.Store.Tags()), nil }),

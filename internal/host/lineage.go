@@ -10,7 +10,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -94,7 +93,7 @@ func (rc RemoteCopy) countChanged(ctx context.Context, position events.Position)
 }
 
 func (rc RemoteCopy) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
-	return rpc.Call[api.History](ctx, rc.Conn, api.HostSubject(rc.Directory, api.HistoryRead), r)
+	return api.HistoryRead.Call(ctx, api.ToHost(rc.Conn, rc.Directory), r)
 }
 
 // splitTagsMax bounds the tags that a description of a split brain names for each side.

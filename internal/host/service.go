@@ -98,7 +98,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 			return err
 		}
 		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, reports...),
-			rpc.On(api.JournalDiscard, s.discardJournal))...)
+			api.JournalDiscard.Handle(s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)
 		}
@@ -117,7 +117,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 func Reporting(node, service string, statuses func() []api.ReportedStatus, answer func(context.Context, api.ReportRequest) (api.Report, error),
 	softLogs func() []api.SoftLog, more ...func(*api.Report),
 ) rpc.Handler {
-	return rpc.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
+	return api.HostReport.At(node, service).Handle(func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
 		if answer != nil && (r.OldCopy != nil || r.Usage != nil) {
 			return answer(ctx, r)
 		}

@@ -68,7 +68,7 @@ func TestJournalStatusDuringATrim(t *testing.T) {
 	}}
 	serve(t, site, slices.Concat(own.Handlers(), own.Refusals()))
 	for n := uint64(1); n < 3; n++ {
-		status, err := ask[api.JournalState](t, site, api.JournalStatus, api.Nothing{})
+		status, err := ask(t, site, api.JournalStatus, api.Nothing{})
 		if want := events.At(events.Tag(0x1001+n*0x10), 0); err != nil || status.Minimum != want {
 			t.Errorf("after %d trims the journal begins at %v, want %v: %v", n, status.Minimum, want, err)
 		}

@@ -73,11 +73,11 @@ func apply(t *testing.T, r *store.Store, msg []byte) {
 	}
 }
 
-func ask[Reply any](t *testing.T, site *sitetest.Site, request string, body any) (Reply, error) {
+func ask[Body, Reply any](t *testing.T, site *sitetest.Site, request api.HostRequest[Body, Reply], body any) (Reply, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
-	return rpc.Call[Reply](ctx, site.Bus.Conn(), api.HostSubject(id, request), body)
+	return api.Retyped[any, Reply](request).Call(ctx, api.ToHost(site.Bus.Conn(), id), body)
 }
 
 func serve(t *testing.T, site *sitetest.Site, handlers []rpc.Handler) {
@@ -94,7 +94,7 @@ func TestImages(t *testing.T) {
 	own, _ := filled(t)
 	site := sitetest.Start(t, "east")
 	serve(t, site, slices.Concat(own.Handlers(), own.Refusals()))
-	images, err := ask[[]api.Image](t, site, api.ImageList, api.Nothing{})
+	images, err := ask(t, site, api.ImageList, api.Nothing{})
 	if err != nil || len(images) != 1 {
 		t.Fatalf("%+v, %v", images, err)
 	}
@@ -103,14 +103,14 @@ func TestImages(t *testing.T) {
 		got.Objects != objects/2 || !got.ReadOnly || got.Directory != id || got.UsedBytes < objectSize {
 		t.Errorf("%+v", got)
 	}
-	if one, err := ask[api.Image](t, site, api.ImageInfo, api.ImageRequest{Image: "disk"}); err != nil || !cmp.Equal(one, got) {
+	if one, err := ask(t, site, api.ImageInfo, api.ImageRequest{Image: "disk"}); err != nil || !cmp.Equal(one, got) {
 		t.Errorf("%+v, %v", one, err)
 	}
-	if _, err := ask[api.Image](t, site, api.ImageInfo, api.ImageRequest{Image: "../disk"}); fault.CodeOf(err) != fault.NotFound {
+	if _, err := ask(t, site, api.ImageInfo, api.ImageRequest{Image: "../disk"}); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("no such image: %v", err)
 	}
-	for _, request := range []string{api.ImageCreate, api.ImageResize, api.ImageRemove} {
-		if _, err := ask[api.Nothing](t, site, request, api.ImageRequest{Image: "x"}); fault.CodeOf(err) != fault.NotPrimary {
+	for _, request := range []api.Declaration{api.ImageCreate, api.ImageResize, api.ImageRemove} {
+		if _, err := ask(t, site, api.Retyped[any, api.Nothing](request), api.ImageRequest{Image: "x"}); fault.CodeOf(err) != fault.NotPrimary {
 			t.Errorf("%s: %v", request, err)
 		}
 	}
@@ -127,21 +127,21 @@ func TestSyncSource(t *testing.T) {
 	}.Handlers())
 
 	mark := events.Mark{Position: events.At(0x1001, 3), Chain: 5}
-	begin, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "west.n", Mark: mark})
+	begin, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: "west.n", Mark: mark})
 	if err != nil || begin.Site != "uuid" || begin.Stream != "JOURNAL_x" || known.marks["west.n"] != mark ||
 		begin.Hold != 0 {
 		t.Errorf("begin: %+v, %v, registered %v", begin, err, known.marks)
 	}
-	if _, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "evil.n"}); fault.CodeOf(err) != fault.Denied {
+	if _, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: "evil.n"}); fault.CodeOf(err) != fault.Denied {
 		t.Errorf("refused client: %v", err)
 	}
 	for _, client := range []string{"", "a/b", "*", ".."} {
-		if _, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: client}); fault.CodeOf(err) != fault.Usage {
+		if _, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: client}); fault.CodeOf(err) != fault.Usage {
 			t.Errorf("client %q: %v", client, err)
 		}
 	}
 	checkDisconnected(t, site, known)
-	begin, err = ask[source.SyncBeginReply](t, site, api.SyncBegin, api.SyncBeginRequest{Client: "west.n", Copying: true})
+	begin, err = ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: "west.n", Copying: true})
 	if err != nil || begin.Hold == 0 {
 		t.Fatalf("begin to copy: %+v, %v", begin, err)
 	}
@@ -188,27 +188,27 @@ func (f *admitted) Register(_ context.Context, p events.PositionCommitted) error
 func checkDisconnected(t *testing.T, site *sitetest.Site, known *admitted) {
 	t.Helper()
 	check := api.SyncCheckRequest{Client: "west.n"}
-	if reply, err := ask[api.SyncCheckReply](t, site, api.SyncCheck, check); err != nil || reply.Disconnected {
+	if reply, err := ask(t, site, api.SyncCheck, check); err != nil || reply.Disconnected {
 		t.Errorf("connected: %+v, %v", reply, err)
 	}
 	known.gone["west.n"] = true
 	delete(known.marks, "west.n")
-	if reply, err := ask[api.SyncCheckReply](t, site, api.SyncCheck, check); err != nil || !reply.Disconnected {
+	if reply, err := ask(t, site, api.SyncCheck, check); err != nil || !reply.Disconnected {
 		t.Errorf("disconnected: %+v, %v", reply, err)
 	}
 	request := api.SyncBeginRequest{Client: "west.n", Mark: events.Mark{Position: events.At(0x1001, 3), Chain: 5}}
-	if begin, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, request); err != nil || !begin.Disconnected || len(known.marks) > 0 {
+	if begin, err := ask(t, site, source.SyncBegin, request); err != nil || !begin.Disconnected || len(known.marks) > 0 {
 		t.Errorf("a disconnected client was let in: %+v, %v", begin, err)
 	}
 	request.Mark = events.Mark{}
-	if begin, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, request); err != nil || begin.Disconnected || len(known.marks) != 1 {
+	if begin, err := ask(t, site, source.SyncBegin, request); err != nil || begin.Disconnected || len(known.marks) != 1 {
 		t.Errorf("an empty client was not let in: %+v, %v", begin, err)
 	}
 	request.Site, check.Site = "stranger", "stranger"
-	if _, err := ask[source.SyncBeginReply](t, site, api.SyncBegin, request); fault.CodeOf(err) != fault.Denied {
+	if _, err := ask(t, site, source.SyncBegin, request); fault.CodeOf(err) != fault.Denied {
 		t.Errorf("a stranger begins: %v", err)
 	}
-	if _, err := ask[api.SyncCheckReply](t, site, api.SyncCheck, check); fault.CodeOf(err) != fault.Denied {
+	if _, err := ask(t, site, api.SyncCheck, check); fault.CodeOf(err) != fault.Denied {
 		t.Errorf("a stranger checks: %v", err)
 	}
 }
@@ -218,7 +218,7 @@ func checkPages(t *testing.T, site *sitetest.Site, hold uint64, layer uint32) {
 	t.Helper()
 	var all []uint64
 	for from, pages := uint64(0), 0; ; pages++ {
-		page, err := ask[api.SyncObjectsReply](t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: hold, Layer: layer, From: from})
+		page, err := ask(t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: hold, Layer: layer, From: from})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -233,17 +233,17 @@ func checkPages(t *testing.T, site *sitetest.Site, hold uint64, layer uint32) {
 	if len(all) != objects/2 || !slices.IsSorted(all) || all[0] != 0 || all[len(all)-1] != objects-2 {
 		t.Errorf("%d objects", len(all))
 	}
-	if page, err := ask[api.SyncObjectsReply](t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: hold, Layer: layer, From: 1 << 60}); err != nil || len(page.Objects) != 0 || page.Next != 0 {
+	if page, err := ask(t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: hold, Layer: layer, From: 1 << 60}); err != nil || len(page.Objects) != 0 || page.Next != 0 {
 		t.Errorf("behind the end: %+v, %v", page, err)
 	}
-	if _, err := ask[api.SyncObjectsReply](t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: hold, Layer: 9}); fault.CodeOf(err) != fault.NotFound {
+	if _, err := ask(t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: hold, Layer: 9}); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("no layer: %v", err)
 	}
 	for _, other := range []uint64{0, hold + 2} {
-		if _, err := ask[api.SyncObjectsReply](t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: other, Layer: layer}); fault.CodeOf(err) != fault.NotReady {
+		if _, err := ask(t, site, api.SyncObjects, api.SyncObjectsRequest{Hold: other, Layer: layer}); fault.CodeOf(err) != fault.NotReady {
 			t.Errorf("a hold that has ended: %v", err)
 		}
-		for kind, request := range map[string]any{api.SyncStart: api.SyncStartRequest{Hold: other}, api.SyncObject: api.SyncObjectRequest{Hold: other, Layer: layer}} {
+		for kind, request := range map[api.Declaration]any{api.SyncStart: api.SyncStartRequest{Hold: other}, api.SyncObject: api.SyncObjectRequest{Hold: other, Layer: layer}} {
 			if _, err := series(t, site, kind, request); fault.CodeOf(err) != fault.NotReady {
 				t.Errorf("%s of a hold that has ended: %v", kind, err)
 			}
@@ -292,7 +292,7 @@ func object(t *testing.T, site *sitetest.Site, r api.SyncObjectRequest) []byte {
 }
 
 // series asks for something that comes in parts.
-func series(t *testing.T, site *sitetest.Site, kind string, request any) ([]*events.ObjectPart, error) {
+func series(t *testing.T, site *sitetest.Site, kind api.Declaration, request any) ([]*events.ObjectPart, error) {
 	t.Helper()
 	body, err := json.Marshal(request)
 	if err != nil {

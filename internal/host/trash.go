@@ -60,7 +60,7 @@ func (t *Trash) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		onSettled(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
 		onSettled(t.Catalog, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
-		rpc.On(api.HostSubject(t.Catalog.ID, api.TrashRead), t.Read), // a restore has asked for the image's description first
+		api.TrashRead.Handle(t.Catalog.ID, t.Read), // a restore has asked for the image's description first
 		onSettled(t.Catalog, api.TrashRemove, func(r api.ImageRequest) (api.Nothing, error) {
 			t.Catalog.Conflicts.mu.Lock()
 			defer t.Catalog.Conflicts.mu.Unlock()

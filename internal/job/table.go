@@ -39,10 +39,10 @@ type Table struct {
 // Handlers returns the handlers of JobList, JobInfo, JobWait and JobControl.
 func (t Table) Handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(t.ID, api.JobList), t.list),
-		rpc.On(api.HostSubject(t.ID, api.JobInfo), t.Find),
-		rpc.OnLong(api.HostSubject(t.ID, api.JobWait), t.Wait),
-		rpc.On(api.HostSubject(t.ID, api.JobControl), t.control),
+		api.JobList.Handle(t.ID, t.list),
+		api.JobInfo.Handle(t.ID, t.Find),
+		api.JobWait.HandleLong(t.ID, t.Wait),
+		api.JobControl.Handle(t.ID, t.control),
 	}
 }
 

@@ -71,7 +71,7 @@ func (c creation) awaitCopies(ctx context.Context, d directory) error {
 }
 
 func (d directory) countMasters(ctx context.Context) (masterCount, error) {
-	now, err := callPolicy[api.Directory](ctx, d.nc, api.DirectoryResolve, d.name)
+	now, err := api.DirectoryResolve.Call(ctx, policy(d.nc), d.name)
 	if fault.CodeOf(err) == fault.NotFound || err == nil && now.ID != d.id {
 		err = fault.New(fault.NotFound, "directory %s %w", d.name, errRemoved)
 	}
@@ -80,7 +80,7 @@ func (d directory) countMasters(ctx context.Context) (masterCount, error) {
 
 // countNodes counts the nodes that run the service which hosts standbys.
 func (s *Site) countNodes(ctx context.Context) (nodes int, _ error) {
-	site, err := callPolicy[api.Site](ctx, s.nc, api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, policy(s.nc), api.Nothing{})
 	for _, i := range site.Instances {
 		if i.Service == events.ServiceReplayer {
 			nodes++

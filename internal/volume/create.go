@@ -139,7 +139,7 @@ func (c creation) run(ctx context.Context) error {
 }
 
 func (c creation) createEmpty(ctx context.Context) (directory, error) {
-	made, err := callPolicy[api.Directory](ctx, c.site.nc, api.DirectoryCreate, c.target.DirectoryName)
+	made, err := api.DirectoryCreate.Call(ctx, policy(c.site.nc), c.target.DirectoryName)
 	d := newDirectory(c.site.nc, made)
 	if fault.CodeOf(err) == fault.Exists {
 		if d, err = resolve(ctx, c.site.nc, c.target.DirectoryName); fault.CodeOf(err) == fault.NotFound {
@@ -149,7 +149,7 @@ func (c creation) createEmpty(ctx context.Context) (directory, error) {
 	if err != nil {
 		return d, err
 	}
-	return d, unless(fault.Exists, d.do(ctx, api.ImageCreate, api.ImageCreateRequest{Image: c.draft, Size: c.Size}))
+	return d, unless(fault.Exists, api.ImageCreate.Do(ctx, d, api.ImageCreateRequest{Image: c.draft, Size: c.Size}))
 }
 
 func (c creation) workSnapshot() string { return workSnapshotFor(c.target.DirectoryName, c.draft) }
@@ -176,7 +176,7 @@ func (c creation) createClone(ctx context.Context, source foundSnapshot) (direct
 		}
 	}
 	if err == nil && image.Size < c.Size {
-		err = d.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: handle(image), Size: c.Size})
+		err = api.ImageResize.Do(ctx, d, api.ImageResizeRequest{Image: handle(image), Size: c.Size})
 	}
 	return d, err
 }
@@ -255,7 +255,7 @@ func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
 		if current || unless(fault.NotFound, err) != nil {
 			return err
 		}
-		job, err := call[api.Job](ctx, d, api.JobInfo, api.JobRequest{Image: c.draft})
+		job, err := api.JobInfo.Call(ctx, d, api.JobRequest{Image: c.draft})
 		current = err == nil && (job.Ending == "" || time.Since(job.Ended.Time()) < resumeTimeout)
 		return err
 	})
@@ -270,7 +270,7 @@ func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, a
 		Metadata: map[string]string{keySource: c.From, keySourceUUID: source.uuid},
 	}
 	for began := time.Now(); ; {
-		reply, err := callPolicy[api.ClonedImage](ctx, c.site.nc, api.CloneImage, request)
+		reply, err := api.CloneImage.Call(ctx, policy(c.site.nc), request)
 		if fault.CodeOf(err) == fault.Busy && time.Since(began) < settleTimeout { // a directory of that name is being removed
 			err = nil
 		}
@@ -295,7 +295,7 @@ func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, a
 // awaitJob waits for a while, and returns the error of a job that has failed. A job does not outlast a take-over.
 func (d directory) awaitJob(ctx context.Context, job api.Job) error {
 	// Without an answer, the next request for the clone finds out what has become of it.
-	job, _ = call[api.Job](ctx, d, api.JobWait, api.JobRequest{Image: job.Image, ID: job.ID})
+	job, _ = api.JobWait.Call(ctx, d, api.JobRequest{Image: job.Image, ID: job.ID})
 	if job.Error != "" || job.Ending == events.JobCancelled {
 		return fault.New(cmp.Or(job.Code, fault.Internal), "the copy into %s has stopped: %s", d.name, cmp.Or(job.Error, "it was cancelled"))
 	}

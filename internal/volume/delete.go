@@ -69,7 +69,7 @@ func (v found) markDeleted(ctx context.Context) error {
 
 // requireUnused refuses a volume that a client has open, even one that is away. name is its image's current name.
 func (v found) requireUnused(ctx context.Context, name string) error {
-	sessions, err := call[[]api.Session](ctx, v.dir, api.SessionList, api.Nothing{})
+	sessions, err := api.SessionList.Call(ctx, v.dir, api.Nothing{})
 	for _, s := range sessions {
 		if s.Image == name || slices.Contains(v.image.Names, s.Image) {
 			return fault.New(fault.Busy, "volume %s is in use by %s: see `tidemark client list %s`", v.ID, s.Client, v.dir.name)
@@ -212,7 +212,7 @@ func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, goi
 	if used, err := d.hasVolume(ctx, going); err != nil || used {
 		return err
 	}
-	if err := unless(fault.NotFound, d.do(ctx, api.ScheduleRemove, api.ScheduleRequest{Name: s.Name})); err != nil {
+	if err := unless(fault.NotFound, api.ScheduleRemove.Do(ctx, d, api.ScheduleRequest{Name: s.Name})); err != nil {
 		return err
 	}
 	if used, err := d.hasVolume(ctx, going); err != nil || !used {
@@ -254,7 +254,7 @@ func (d directory) discard(ctx context.Context, listed api.Image, schedules []ap
 	if !gone {
 		return false, nil
 	}
-	err = d.do(ctx, api.ImageRemove, api.ImageRequest{Image: image})
+	err = api.ImageRemove.Do(ctx, d, api.ImageRequest{Image: image})
 	return err == nil, err
 }
 
@@ -272,7 +272,7 @@ func (d directory) endCloning(ctx context.Context, image string) error {
 	if err := NewSite(d.nc).removeWorkSnapshot(ctx, metadata[keySource], workSnapshotFor(d.name, draft)); err != nil || draft == image {
 		return err
 	}
-	err = d.do(ctx, api.JobControl, api.JobVerbRequest{JobRequest: api.JobRequest{Image: draft}, Verb: events.JobCancel})
+	err = api.JobControl.Do(ctx, d, api.JobVerbRequest{JobRequest: api.JobRequest{Image: draft}, Verb: events.JobCancel})
 	if err := unless(fault.NotFound, unless(fault.Busy, err)); err != nil { // those say that the job has ended
 		return err
 	}
@@ -292,11 +292,11 @@ func (d directory) removeIfEmpty(ctx context.Context, withHistory bool) error {
 	if d.retains {
 		return nil
 	}
-	history, err := call[api.RetainedHistory](ctx, d, api.PastInfo, api.Nothing{})
+	history, err := api.PastInfo.Call(ctx, d, api.Nothing{})
 	if err != nil || len(history.Marks) > 0 || history.KeepSeconds > 0 && !withHistory {
 		return err
 	}
-	_, err = callPolicy[any](ctx, d.nc, api.DirectoryRemove, api.Removal{DirectoryName: d.name})
+	err = api.DirectoryRemove.Do(ctx, policy(d.nc), api.Removal{DirectoryName: d.name})
 	if fault.CodeOf(err) == fault.Busy {
 		if images, listErr := d.images(ctx); listErr != nil || len(images) > 0 { // another call has made a volume, or removed it all
 			return listErr

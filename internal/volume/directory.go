@@ -26,36 +26,32 @@ const (
 // errRemoved is the cause of the not_found of a request whose directory was removed meanwhile.
 var errRemoved = errors.New("was removed")
 
-var errUnreachable = fault.New(fault.Timeout, "the site cannot be reached: the connection to its NATS servers is down")
+var errUnreachable = rpc.NoResponder(fault.New(fault.Timeout, "the site cannot be reached: the connection to its NATS servers is down"))
 
-// repeat repeats a request while the connection is down, no service takes it, or that is not ready.
-func repeat[Reply any](ctx context.Context, request func() (Reply, error)) (Reply, error) {
-	for deadline := time.Now().Add(settleTimeout); ; {
-		reply, err := request()
+// repeat repeats a step while the connection is down, no service takes its request, or that is not ready.
+func repeat[T any](ctx context.Context, step func() (T, error)) (result T, err error) {
+	retry := api.Retry{For: settleTimeout, Pause: wait.Backoff{First: pollInterval, Max: pollInterval}}
+	err = retry.Do(ctx, func(context.Context) (err error) {
+		result, err = step()
 		if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request
-			err = errUnreachable
+			return errUnreachable
 		}
-		settling := rpc.IsNoResponder(err) || errors.Is(err, errUnreachable) || fault.CodeOf(err) == fault.NotReady
-		if !settling || time.Now().After(deadline) || !wait.Sleep(ctx, pollInterval) {
-			return reply, err
-		}
-	}
+		return err
+	})
+	return result, err
 }
 
-// callPolicy sends a request to the policy service. Each operation begins with one, so this is where the connection
-// leaves a node that has no quorum.
-func callPolicy[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	detour.Settle(ctx, nc)
-	reply, err := repeat(ctx, func() (Reply, error) {
-		if subject == api.DirectoryList {
-			return rpc.CallParts[Reply](ctx, nc, subject, request)
+// policy returns the target for the policy service. Each operation begins with a request to it, so this is where the
+// connection leaves a node that has no quorum.
+func policy(nc *nats.Conn) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		detour.Settle(ctx, nc)
+		_, err := repeat(ctx, func() (none api.Nothing, _ error) { return none, api.ToSite(nc).AtLeast(rpc.Taken).Send(ctx, call) })
+		if api.IsStale(err) { // what this node does not know may exist
+			return fault.New(fault.NoQuorum, "%w", err)
 		}
-		return rpc.CallTaken[Reply](ctx, nc, subject, request)
+		return err
 	})
-	if api.IsStale(err) { // what this node does not know may exist
-		err = fault.New(fault.NoQuorum, "%w", err)
-	}
-	return reply, err
 }
 
 // directory is a directory to whose host requests are sent.
@@ -74,31 +70,25 @@ func newDirectory(nc *nats.Conn, d api.Directory) directory {
 }
 
 func resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (directory, error) {
-	d, err := callPolicy[api.Directory](ctx, nc, api.DirectoryResolve, name)
+	d, err := api.DirectoryResolve.Call(ctx, policy(nc), name)
 	return newDirectory(nc, d), err
 }
 
-// call sends a request to the host of a directory.
-func call[Reply any](ctx context.Context, d directory, request string, body any) (Reply, error) {
-	return repeat(ctx, func() (reply Reply, err error) {
-		switch subject := api.HostSubject(d.id, request); request {
-		case api.ImageFeature, api.JobWait:
-			reply, err = rpc.CallLong[Reply](ctx, d.nc, subject, body, settleTimeout, func(rpc.Progress) {})
-		case api.ImageList, api.SnapList:
-			reply, err = rpc.CallParts[Reply](ctx, d.nc, subject, body)
-		default:
-			reply, err = rpc.CallTaken[Reply](ctx, d.nc, subject, body)
+// Send sends a request to the directory's host.
+func (d directory) Send(ctx context.Context, call api.Call) error {
+	call.Silence = settleTimeout
+	_, err := repeat(ctx, func() (none api.Nothing, _ error) {
+		if err := api.ToHost(d.nc, d.id).AtLeast(rpc.Taken).Send(ctx, call); !rpc.IsNoResponder(err) {
+			return none, err
 		}
-		if rpc.IsNoResponder(err) {
-			err = d.whyUnserved(ctx)
-		}
-		return reply, err
+		return none, d.whyUnserved(ctx)
 	})
+	return err
 }
 
 // whyUnserved returns the error for a request that no host has taken.
 func (d directory) whyUnserved(ctx context.Context) error {
-	now, err := rpc.CallTaken[api.Directory](ctx, d.nc, api.DirectoryResolve, d.name)
+	now, err := api.DirectoryResolve.Call(ctx, api.ToSite(d.nc).AtLeast(rpc.Taken), d.name)
 	switch {
 	case api.IsStale(err), now.NoQuorum && now.ID != d.id: // that proves no removal
 	case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.id:
@@ -107,12 +97,6 @@ func (d directory) whyUnserved(ctx context.Context) error {
 		return fault.New(fault.NotReady, "no node serves directory %s: %s", d.name, now.Error)
 	}
 	return fault.New(fault.NotReady, "no node serves directory %s now: see `tidemark status`", d.name)
-}
-
-// do is [call] for a request whose reply is of no interest.
-func (d directory) do(ctx context.Context, request string, body any) error {
-	_, err := call[any](ctx, d, request, body)
-	return err
 }
 
 // handle returns what names an image in requests, so that they meet no namesake: its UUID, if the site accepts that.
@@ -124,32 +108,32 @@ func handle(image api.Image) string {
 }
 
 func (d directory) images(ctx context.Context) ([]api.Image, error) {
-	return call[[]api.Image](ctx, d, api.ImageList, api.Nothing{})
+	return api.ImageList.Call(ctx, d, api.Nothing{})
 }
 
 // snapshots lists the snapshots of an image, or of all if image is empty.
 func (d directory) snapshots(ctx context.Context, image string) ([]api.Snapshot, error) {
-	return call[[]api.Snapshot](ctx, d, api.SnapList, api.ImageRequest{Image: image})
+	return api.SnapList.Call(ctx, d, api.ImageRequest{Image: image})
 }
 
 func (d directory) takeSnapshot(ctx context.Context, image, name string) error {
-	return unless(fault.Exists, d.do(ctx, api.SnapCreate, api.SnapRequest{Image: image, Snapshot: name}))
+	return unless(fault.Exists, api.SnapCreate.Do(ctx, d, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}}))
 }
 
 func (d directory) removeSnapshot(ctx context.Context, image, name string) error {
-	return unless(fault.NotFound, d.do(ctx, api.SnapRemove, api.SnapRequest{Image: image, Snapshot: name}))
+	return unless(fault.NotFound, api.SnapRemove.Do(ctx, d, api.SnapRequest{Image: image, Snapshot: name}))
 }
 
 func (d directory) rename(ctx context.Context, image, to string) error {
-	return d.do(ctx, api.ImageRename, api.ImageNameRequest{Image: image, NewName: to})
+	return api.ImageRename.Do(ctx, d, api.ImageNameRequest{Image: image, NewName: to})
 }
 
 func (d directory) setMetadata(ctx context.Context, image, key, value string) error {
-	return d.do(ctx, api.MetadataSet, api.MetadataRequest{Image: image, Key: key, Value: value})
+	return api.MetadataSet.Do(ctx, d, api.MetadataRequest{Image: image, Key: key, Value: value})
 }
 
 func (d directory) metadata(ctx context.Context, image string) (map[string]string, error) {
-	return call[map[string]string](ctx, d, api.MetadataList, api.ImageRequest{Image: image})
+	return api.MetadataList.Call(ctx, d, api.ImageRequest{Image: image})
 }
 
 // read returns the first bytes of an image or a snapshot.
@@ -191,7 +175,7 @@ func unless(code fault.Code, err error) error {
 // status returns the status of the directory, once that is open.
 func (d directory) status(ctx context.Context) (api.Status, error) {
 	return repeat(ctx, func() (api.Status, error) {
-		status, err := call[api.Status](ctx, d, api.DirectoryStatus, api.Nothing{})
+		status, err := api.DirectoryStatus.Call(ctx, d, api.Nothing{})
 		if err == nil && status.Contents == nil { // its silence about schedules proves nothing
 			err = fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without volumes; its state is %s", d.name, status.State)
 		}

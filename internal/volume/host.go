@@ -341,7 +341,7 @@ func (v found) recordTime(ctx context.Context, key string) error {
 func (v found) hasNoData(ctx context.Context) (bool, error) {
 	for next := uint64(0); next < v.Size; {
 		rest := api.ByteRange{Offset: next, Length: v.Size - next}
-		m, err := call[api.DataMap](ctx, v.dir, api.ContentMap, api.ContentRequest{ContentName: api.ContentName{Image: handle(v.image)}, ByteRange: rest})
+		m, err := api.ContentMap.Call(ctx, v.dir, api.ContentRequest{ContentName: api.ContentName{Image: handle(v.image)}, ByteRange: rest})
 		if err != nil || len(m.Data) > 0 || m.Next <= next {
 			return false, err
 		}

@@ -40,7 +40,7 @@ func (d directory) recordOwnership(ctx context.Context, draft string) error {
 	if err != nil || metadata[volumeimage.KeyOwnsDirectory] != "" {
 		return err
 	}
-	history, err := call[api.RetainedHistory](ctx, d, api.PastInfo, api.Nothing{})
+	history, err := api.PastInfo.Call(ctx, d, api.Nothing{})
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (d directory) recordOwnership(ctx context.Context, draft string) error {
 			return err
 		}
 	}
-	image, err := call[api.Image](ctx, d, api.ImageInfo, api.ImageRequest{Image: draft})
+	image, err := api.ImageInfo.Call(ctx, d, api.ImageRequest{Image: draft})
 	if err != nil {
 		return err
 	}

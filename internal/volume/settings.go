@@ -13,7 +13,7 @@ import (
 // configure applies the settings to the draft and its directory.
 func (c creation) configure(ctx context.Context, d directory) error {
 	if c.Shared {
-		if err := d.do(ctx, api.ImageFeature, api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}); err != nil {
+		if err := api.ImageFeature.Do(ctx, d, api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}); err != nil {
 			return err
 		}
 	}
@@ -22,12 +22,12 @@ func (c creation) configure(ctx context.Context, d directory) error {
 		return err
 	}
 	if c.Masters != 0 {
-		if _, err := callPolicy[any](ctx, d.nc, api.ClusterSet, api.ClusterSettings{DirectoryName: d.name, Masters: &o.Masters}); err != nil {
+		if err := api.ClusterSet.Do(ctx, policy(d.nc), api.ClusterSettings{DirectoryName: d.name, Masters: &o.Masters}); err != nil {
 			return err
 		}
 	}
 	if c.History != 0 {
-		if err := d.do(ctx, api.PastSet, api.PastSetRequest{Keep: &o.History}); err != nil {
+		if err := api.PastSet.Do(ctx, d, api.PastSetRequest{Keep: &o.History}); err != nil {
 			return err
 		}
 	}
@@ -43,7 +43,7 @@ func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSett
 	if err != nil || slices.ContainsFunc(status.Schedules, func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }) {
 		return err
 	}
-	return d.do(ctx, api.ScheduleCreate, api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true})
+	return api.ScheduleCreate.Do(ctx, d, api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true})
 }
 
 // settingsFor returns the options, raised to the directory's settings if those protect another volume, even one that
@@ -64,7 +64,7 @@ func (c creation) settingsFor(ctx context.Context, d directory) (Options, error)
 	if err != nil {
 		return o, err
 	}
-	history, err := call[api.RetainedHistory](ctx, d, api.PastInfo, api.Nothing{})
+	history, err := api.PastInfo.Call(ctx, d, api.Nothing{})
 	if err != nil {
 		return o, err
 	}

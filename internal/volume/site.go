@@ -90,7 +90,7 @@ func (d directory) describe(ctx context.Context, image api.Image) (found, error)
 }
 
 func (d directory) find(ctx context.Context, name string) (found, error) {
-	image, err := call[api.Image](ctx, d, api.ImageInfo, api.ImageRequest{Image: name})
+	image, err := api.ImageInfo.Call(ctx, d, api.ImageRequest{Image: name})
 	if err == nil && image.Image != name { // it was taken for a UUID
 		err = errNoVolume(ID(d.name.Join(name)))
 	}
@@ -174,7 +174,7 @@ func (s *Site) List(ctx context.Context, pool string) ([]Volume, error) {
 
 // gather joins what list returns for each directory of a pool that may have volumes, and returns the first error.
 func gather[T any](ctx context.Context, nc *nats.Conn, pool string, list func(directory) ([]T, error)) ([]T, error) {
-	dirs, err := callPolicy[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{Pool: pool})
+	dirs, err := api.DirectoryList.Call(ctx, policy(nc), api.PoolFilter{Pool: pool})
 	if err != nil {
 		return nil, unless(fault.NotFound, err)
 	}
@@ -204,13 +204,13 @@ func (s *Site) Expand(ctx context.Context, id ID, size uint64) (Volume, error) {
 		return v.Volume, err
 	}
 	v.Size = size
-	return v.Volume, v.dir.do(ctx, api.ImageResize, api.ImageResizeRequest{Image: handle(v.image), Size: size})
+	return v.Volume, api.ImageResize.Do(ctx, v.dir, api.ImageResizeRequest{Image: handle(v.image), Size: size})
 }
 
 // Capacity returns how many bytes can still be written on the site's fullest node, since a volume may have a copy on any.
 // Volumes take space only as they are written, so their sizes may add up to more.
 func (s *Site) Capacity(ctx context.Context) (uint64, error) {
-	site, err := callPolicy[api.Site](ctx, s.nc, api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, policy(s.nc), api.Nothing{})
 	if err != nil {
 		return 0, err
 	}
@@ -246,7 +246,7 @@ func (s *Site) Holders(ctx context.Context, id ID) ([]Holder, error) {
 }
 
 func (v found) holders(ctx context.Context) (all []Holder, _ error) {
-	clients, err := call[[]api.KnownClient](ctx, v.dir, api.ClientList, api.Nothing{})
+	clients, err := api.ClientList.Call(ctx, v.dir, api.Nothing{})
 	for _, c := range clients {
 		for _, open := range c.Open {
 			if slices.Contains(v.image.Names, open.Image) {
@@ -269,7 +269,7 @@ func (s *Site) HandOver(ctx context.Context, id ID, holder string) error {
 	if !slices.ContainsFunc(holders, func(h Holder) bool { return h.is(holder) && h.Connected && h.Writes }) {
 		return err // attaching evicts a holder that is away
 	}
-	return v.dir.do(ctx, api.ClientHandOver, api.ImageRequest{Image: handle(v.image)})
+	return api.ClientHandOver.Do(ctx, v.dir, api.ImageRequest{Image: handle(v.image)})
 }
 
 // Evict takes a volume from its holders of a name or an id, whose devices fail from then on. They lose the other volumes
@@ -282,7 +282,7 @@ func (s *Site) Evict(ctx context.Context, id ID, holder string) error {
 	holders, err := v.holders(ctx)
 	for _, h := range holders {
 		if h.is(holder) {
-			err = errors.Join(err, unless(fault.NotFound, v.dir.do(ctx, api.ClientEvict, api.ClientRequest{Client: h.Client})))
+			err = errors.Join(err, unless(fault.NotFound, api.ClientEvict.Do(ctx, v.dir, api.ClientRequest{Client: h.Client})))
 		}
 	}
 	return err

@@ -63,7 +63,7 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 	create(t, d, "disk0", 8<<20)
 	create(t, d, "disk1", 8<<20)
 	d.opened.writer.SetFullTimeout(0)
-	o.clients = func() []api.KnownClient { return must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{}) }
+	o.clients = func() []api.KnownClient { return must(t, at, d, api.ClientList, api.Nothing{}) }
 	o.mark = d.opened.clientServer.BootMarkPath()
 	o.reopen = func(powerLost bool) bool {
 		release(t, s, d, false)
@@ -75,7 +75,7 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 		return d.opened.clientServer.HasRecovery()
 	}
 	id := d.dir.ID
-	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.DirectoryResolve.Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
 		return api.Directory{ID: id, Role: events.Master}, nil
 	}))
 	wantNil(t, err)
@@ -230,7 +230,7 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 	s, _ := start(t, at)
 	release(t, s, acquire(t, s), false)
 	d := acquire(t, s)
-	must[api.ClientSettings](t, at, d, api.ClientSet, api.ClientSetRequest{Window: new(sitetest.WaitTimeout)})
+	must(t, at, d, api.ClientSet, api.ClientSetRequest{Window: new(sitetest.WaitTimeout)})
 	conn, first, err := attachBare(t, at, d, 1, clientproto.Protocol)
 	wantNil(t, err)
 	conn.Close()
@@ -324,7 +324,7 @@ func TestSoftWritesWhoseOutcomesWereLostAreLoggedOnce(t *testing.T) {
 	if !slices.Equal(read(t, owners, 0, 512), pattern(writes-1, 512)) {
 		t.Error("the last write is not on top")
 	}
-	if wantNil(t, owners.Close(t.Context())); len(must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{})) > 0 {
+	if wantNil(t, owners.Close(t.Context())); len(must(t, at, d, api.ClientList, api.Nothing{})) > 0 {
 		t.Error("an idle soft master stays a client")
 	}
 }
@@ -354,12 +354,12 @@ func TestSoftWritesAreCheckedAgainstVersionsAndOtherWriters(t *testing.T) {
 				wantNil(t, other.Close(t.Context()))
 			}
 			if c.feature != "" {
-				must[api.Image](t, at, d, api.ImageFeature, api.ImageFeatureRequest{Image: "disk0", Feature: c.feature, Enabled: true})
+				must(t, at, d, api.ImageFeature, api.ImageFeatureRequest{Image: "disk0", Feature: c.feature, Enabled: true})
 			}
 			if wantNil(t, courier.Deliver(t.Context())); !slices.Equal(*refused, c.want) {
 				t.Errorf("refused: %v", *refused)
 			}
-			images := must[[]api.Image](t, at, d, api.ImageList, api.Nothing{})
+			images := must(t, at, d, api.ImageList, api.Nothing{})
 			if len(images) != 2 || string(read(t, open(t, s, images[0].Name), 0, 4))+string(read(t, open(t, s, images[1].Name), 0, 4)) != "hersMine" {
 				t.Errorf("the images are %+v", images)
 			}
@@ -378,7 +378,7 @@ func attachWith(t testing.TB, at *sitetest.Site, d *directory, req api.AttachReq
 	var reply api.AttachReply
 	conn, err := transport.Dial(t.Context(), at.Bus.Conn(), func(inbox string) (_ transport.Offer, err error) {
 		req.Inbox = inbox
-		reply, err = rpc.Call[api.AttachReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.ClientAttach), req)
+		reply, err = api.ClientAttach.Call(t.Context(), api.ToHost(at.Bus.Conn(), d.dir.ID), req)
 		return reply.Offer, err
 	})
 	return conn, reply, err

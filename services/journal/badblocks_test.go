@@ -37,7 +37,7 @@ func TestOwnerWithABadBlockStaysHealthy(t *testing.T) {
 	if got := r.report(r.d.dir.ID); got.Condition != events.CopySound || got.Failing != "" {
 		t.Errorf("%+v", got)
 	}
-	if got := must[api.Repaired](t, r.at, r.d, api.ImageRepair, api.ImageRequest{Image: "disk0"}); got.Damaged != 1 || got.Repaired != 0 || len(got.Left) != 1 {
+	if got := must(t, r.at, r.d, api.ImageRepair, api.ImageRequest{Image: "disk0"}); got.Damaged != 1 || got.Repaired != 0 || len(got.Left) != 1 {
 		t.Errorf("%+v", got)
 	}
 	write(t, dev, data[:4096], 0, false)

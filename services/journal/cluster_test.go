@@ -250,7 +250,7 @@ func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 				t.Error("the next owner lacks what was acknowledged")
 			}
 			for range 10 { // either of two subscribers may answer
-				if s := must[api.Status](t, at, r.d, api.DirectoryStatus, api.Nothing{}); s.Node != "n2" {
+				if s := must(t, at, r.d, api.DirectoryStatus, api.Nothing{}); s.Node != "n2" {
 					t.Fatalf("%s answers for the directory", s.Node)
 				}
 			}

@@ -23,7 +23,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -212,7 +211,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	sitetest.Eventually(t, "a follower is answered", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := rpc.Call[source.SyncBeginReply](ctx, at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin), request)
+		err := source.SyncBegin.Do(ctx, api.ToHost(at.Bus.Conn(), d.dir.ID), request)
 		return err == nil
 	})
 	sitetest.Eventually(t, "a tag finds no room", func() bool {
@@ -296,7 +295,7 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 		t.Fatalf("a directory with an image in its log is removed: %v", err)
 	}
 	d = acquire(t, s)
-	if _, err := call[any](t, at, d, "image.remove", map[string]string{"image": "disk0"}); err != nil {
+	if _, err := call(t, at, d, api.ImageRemove, map[string]string{"image": "disk0"}); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 { // the second time the answer was lost

@@ -21,10 +21,10 @@ func TestExports(t *testing.T) {
 	dev := open(t, s, "vms/prod/disk0")
 	was, now := pattern(1, 10_000), pattern(2, 10_000)
 	write(t, dev, was, 100, false)
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "s1"))
+	must(t, at, d, api.SnapCreate, snapRequest("disk0", "s1"))
 	snap := open(t, s, "vms/prod/disk0@s1") // though it may not be applied yet
 	write(t, dev, now, 100, false)
-	must[api.Image](t, at, d, api.ImageLink, api.ImageNameRequest{Image: "disk0", NewName: "also"})
+	must(t, at, d, api.ImageLink, api.ImageNameRequest{Image: "disk0", NewName: "also"})
 	names, err := s.Exports().List(t.Context())
 	if want := []string{"vms/prod/also", "vms/prod/disk0", "vms/prod/disk0@s1"}; err != nil || !slices.Equal(names, want) {
 		t.Errorf("%v, %v", names, err)
@@ -50,7 +50,7 @@ func TestExports(t *testing.T) {
 		}
 	}
 	// Removing one of two names does not affect the clients that have the image open.
-	must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk0"})
+	must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk0"})
 	write(t, dev, was, 100, true)
 	if !bytes.Equal(read(t, open(t, s, "vms/prod/also"), 100, len(was)), was) {
 		t.Error("the image under its other name holds something else")
@@ -65,7 +65,7 @@ func TestReadOnlyFeature(t *testing.T) {
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 4096), 0, false)
 	set := func(on bool) {
-		must[api.Image](t, at, d, api.ImageFeature, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureReadOnly, Enabled: on})
+		must(t, at, d, api.ImageFeature, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureReadOnly, Enabled: on})
 	}
 	set(true)
 	if err := <-later(t, dev, pattern(2, 4096), 0, false); fault.CodeOf(err) != fault.ReadOnly {
@@ -74,7 +74,7 @@ func TestReadOnlyFeature(t *testing.T) {
 	if err := <-later(t, dev, pattern(2, 1<<20), 0, false); fault.CodeOf(err) != fault.ReadOnly {
 		t.Errorf("a write of several entries: %v", err)
 	}
-	if _, err := call[any](t, at, d, api.ImageFill, api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}); fault.CodeOf(err) != fault.ReadOnly {
+	if _, err := call(t, at, d, api.ImageFill, api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}); fault.CodeOf(err) != fault.ReadOnly {
 		t.Errorf("a fill: %v", err)
 	}
 	if info := open(t, s, "vms/prod/disk0").Info(); !info.ReadOnly {
@@ -101,7 +101,7 @@ func TestFullLogInTheMiddleOfAnOperation(t *testing.T) {
 	for _, n := range []int64{1, 2} { // its start, its finish
 		before := len(journalOf(t, at, d))
 		cut.arm(n)
-		_, err := call[any](t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 9 << 20})
+		_, err := call(t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 9 << 20})
 		if fault.CodeOf(err) != fault.NoSpace {
 			t.Errorf("message %d is refused: %v", n, err)
 		}
@@ -117,7 +117,7 @@ func TestFullLogInTheMiddleOfAnOperation(t *testing.T) {
 	if f, _ := ended.Event.(events.OperationFinished); f.Failure != string(fault.NoSpace) {
 		t.Errorf("%+v", ended)
 	}
-	must[api.Image](t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 9 << 20})
+	must(t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 9 << 20})
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 8<<20, true)
 }
 
@@ -170,7 +170,7 @@ func TestFill(t *testing.T) {
 	at, s, d, stop := owning(t, 64<<20)
 	unit := pattern(4, 4099)
 	n := 40 << 20 / len(unit)
-	must[api.Nothing](t, at, d, api.ImageFill, api.ImageFillRequest{Image: "disk0", Offset: 777, Length: uint64(n * len(unit)), Pattern: unit})
+	must(t, at, d, api.ImageFill, api.ImageFillRequest{Image: "disk0", Offset: 777, Length: uint64(n * len(unit)), Pattern: unit})
 	want := bytes.Repeat(unit, n)
 	if got := read(t, open(t, s, "vms/prod/disk0"), 777, len(want)); !bytes.Equal(got, want) {
 		t.Errorf("%d bytes differ", differing(got, want))

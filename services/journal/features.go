@@ -34,10 +34,10 @@ func (od *openDirectory) features() host.Features {
 	return host.Features{
 		{Stage: host.Opened, Run: od.serveTrash},
 		od.res.scrubs.Lead(od.Copy, true),
-		{Stage: host.Recovered, Start: od.exports.start, Handlers: []rpc.Handler{rpc.On(api.HostSubject(od.Dir.ID, api.SnapKeep), od.exports.keep)}},
+		{Stage: host.Recovered, Start: od.exports.start, Handlers: []rpc.Handler{api.SnapKeep.Handle(od.Dir.ID, od.exports.keep)}},
 		od.res.backups.Feature(od.Copy, od.backupPrimary(), od.backupOnlySchedules),
 		{Stage: host.Ready, Start: od.schedules.Start, Handlers: od.scheduleHandlers(), Describe: od.describeSchedules},
-		{Stage: host.Ready, Run: host.Task(od.clones.RemoveLeftovers), Handlers: []rpc.Handler{rpc.On(api.HostSubject(od.Dir.ID, api.ImageCopy), od.copyImage)}},
+		{Stage: host.Ready, Run: host.Task(od.clones.RemoveLeftovers), Handlers: []rpc.Handler{api.ImageCopy.Handle(od.Dir.ID, od.copyImage)}},
 		od.history.Feature(host.Ready, od.catalog(), od.historyOps.recordMaintenance, od.historyHandlers()...),
 	}
 }

@@ -36,10 +36,10 @@ func restoreInHalves(ctx context.Context, d *directory, name string, between fun
 func wantListed(t *testing.T, at *sitetest.Site, d *directory, want string) {
 	t.Helper()
 	var names []string
-	for _, image := range must[[]api.Image](t, at, d, api.ImageList, api.Nothing{}) {
+	for _, image := range must(t, at, d, api.ImageList, api.Nothing{}) {
 		names = append(names, image.Image)
 	}
-	for _, s := range must[[]api.Snapshot](t, at, d, api.SnapList, api.ImageRequest{}) {
+	for _, s := range must(t, at, d, api.SnapList, api.ImageRequest{}) {
 		names = append(names, s.Image+"@"+s.Snapshot)
 	}
 	if got := strings.Join(names, " "); got != want {
@@ -74,7 +74,7 @@ func TestTrashRestoreLeavesNoHalfImageInASnapshot(t *testing.T) {
 
 // writeAsClient writes to an image as a client with a name, which stays attached.
 func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image string) error {
-	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.DirectoryResolve.Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
 		return api.Directory{ID: d.dir.ID, Role: events.Master}, nil
 	}))
 	wantNil(t, err)
@@ -108,7 +108,7 @@ func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {
 	r.snap("", "s")
 	saved := r.ends(r.begin(api.BackupCreate, api.BackupRequest{Repo: "vault", Snapshot: "s"}), events.JobCompleted)
 	r.do(api.ImageRename, api.ImageNameRequest{Image: "a", NewName: "guest"})
-	source := api.CopySource{Directory: r.d.dir.ID, Content: must[api.Content](t, r.at, r.d, api.ContentInfo, api.ContentName{Image: "guest", Snapshot: "s"})}
+	source := api.CopySource{Directory: r.d.dir.ID, Content: must(t, r.at, r.d, api.ContentInfo, api.ContentName{Image: "guest", Snapshot: "s"})}
 	outcome := func(job api.Job) fault.Code {
 		ended, err := r.wait(job)
 		wantNil(t, err)
@@ -118,7 +118,7 @@ func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {
 		t.Helper()
 		for way, got := range map[string]fault.Code{
 			"backup restore": outcome(r.begin(api.BackupRestore, api.BackupRestoreRequest{Repo: "vault", ID: saved.ID, Image: "a"})),
-			"clone":          outcome(*must[api.ClonedImage](t, r.at, r.d, api.ImageCopy, api.ImageCopyRequest{Image: "b", From: &source}).Job),
+			"clone":          outcome(*must(t, r.at, r.d, api.ImageCopy, api.ImageCopyRequest{Image: "b", From: &source}).Job),
 			"trash restore":  fault.CodeOf(restoreInHalves(t.Context(), r.d, "c", func() error { return nil })),
 			"import":         fault.CodeOf(writeAsClient(t, r.at, r.d, "import of "+imported, imported+".importing")),
 		} {

@@ -31,9 +31,9 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 		write(t, dev, content[off:off+1<<20], uint64(off), false)
 	}
 	wantNil(t, dev.Close(t.Context()))
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "safe"))
-	must[api.Snapshot](t, at, d, api.SnapProtect, snapRequest("disk0", "safe"))
-	must[api.Image](t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "safe", NewName: "clone"})
+	must(t, at, d, api.SnapCreate, snapRequest("disk0", "safe"))
+	must(t, at, d, api.SnapProtect, snapRequest("disk0", "safe"))
+	must(t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "safe", NewName: "clone"})
 	register(t, s, d, "west.old", d.opened.Applier.Marks().Logged)
 	copies, held, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	h := pausedFlatten{sync.OnceFunc(func() { close(held) }), ended}
@@ -66,9 +66,9 @@ func TestOperationsGoOnWhileAFlattenCopies(t *testing.T) {
 	d := acquire(t, s)
 	content := pattern(3, 12<<20)
 	held := pauseFlatten(t, s, at, d, content)
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("clone", "during"))
-	must[api.Image](t, at, d, api.ImageRename, api.ImageNameRequest{Image: "clone", NewName: "own"})
-	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
+	must(t, at, d, api.SnapCreate, snapRequest("clone", "during"))
+	must(t, at, d, api.ImageRename, api.ImageNameRequest{Image: "clone", NewName: "own"})
+	reply := must(t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
 		importOf(api.ImportEntry{Image: "disk0"}, events.Written{Image: 1, Data: []byte("abc")}),
 	}})
 	if reply.Refused != nil || reply.Executed != 1 {
@@ -108,7 +108,7 @@ func TestFlattenOfAnImageThatIsRemovedMeanwhile(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	held := pauseFlatten(t, s, at, d, pattern(3, 12<<20))
-	must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "clone"})
+	must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "clone"})
 	held.resume()
 	if err := <-held.ended; fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("the flatten of what was removed: %v", err)
@@ -124,7 +124,7 @@ func TestFlattenOfAnImageThatIsRemovedMeanwhile(t *testing.T) {
 	stop()
 	s, _ = start(t, at)
 	d = acquire(t, s)
-	must[api.Nothing](t, at, d, api.SnapUnprotect, snapRequest("disk0", "safe"))
+	must(t, at, d, api.SnapUnprotect, snapRequest("disk0", "safe"))
 }
 
 // The finish of an operation is checked against what came between, also when that was
@@ -149,7 +149,7 @@ func TestFinishSeesWhatCameBetween(t *testing.T) {
 	if d.opened != od || od.ended() {
 		t.Error("the directory has failed meanwhile")
 	}
-	if got := must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"}); got["k"] != "19" {
+	if got := must(t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"}); got["k"] != "19" {
 		t.Errorf("%v", got)
 	}
 }

@@ -79,7 +79,7 @@ func frozenSnapshot(image, name string) api.SnapCreateRequest {
 func (r *freezeRig) lists(want string) {
 	r.t.Helper()
 	var got []string
-	for _, s := range must[[]api.Snapshot](r.t, r.at, r.d, api.SnapList, api.ImageRequest{}) {
+	for _, s := range must(r.t, r.at, r.d, api.SnapList, api.ImageRequest{}) {
 		got = append(got, s.Image+"@"+s.Snapshot+map[bool]string{true: "*"}[s.Frozen])
 	}
 	if strings.Join(got, " ") != want {
@@ -99,7 +99,7 @@ func TestFrozenSnapshotIsRecorded(t *testing.T) {
 			t.Errorf("%q are frozen", images)
 		}
 	}, nil))
-	if made := must[[]api.Snapshot](t, r.at, r.d, api.SnapCreate, frozenSnapshot("", "all")); len(made) != 2 || !made[0].Frozen || !made[1].Frozen {
+	if made := must(t, r.at, r.d, api.SnapCreate, frozenSnapshot("", "all")); len(made) != 2 || !made[0].Frozen || !made[1].Frozen {
 		t.Errorf("the reply is %+v", made)
 	}
 	r.do(api.SnapRename, api.SnapRenameRequest{Image: "a", Snapshot: "all", NewName: "kept"})
@@ -162,7 +162,7 @@ func TestScheduleTakesItsSnapshotUnfrozenAndWarns(t *testing.T) {
 		why     string
 	}{{refusing, "no agent"}, {holding(nil, errors.New("rebooted")), "rebooted"}, {holding(nil, nil), ""}} {
 		r.freezeBy(c.freezer)
-		result := must[api.ScheduleResult](t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h"})
+		result := must(t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h"})
 		name := result.Snapshot + map[bool]string{true: "*"}[c.why == ""]
 		r.lists("a@" + name + " b@" + name)
 		warns := slices.ContainsFunc(overview.RowOfStatus(api.ReportedStatus{Status: r.d.localStatus()}).Warnings(),
@@ -317,7 +317,7 @@ func TestScheduleThawsBeforeTheStoreHasItsSnapshot(t *testing.T) {
 			return ctx.Err()
 		}
 	})
-	name := must[api.ScheduleResult](t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h"}).Snapshot
+	name := must(t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h"}).Snapshot
 	r.lists("a@" + name + "* b@" + name + "*")
 }
 

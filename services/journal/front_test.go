@@ -57,7 +57,7 @@ func answerEarly(t *testing.T) answering {
 	a.dev = open(t, s, "vms/prod/disk0")
 	sitetest.Eventually(t, "writes are answered early", func() bool {
 		write(t, a.dev, pattern(1, 4096), 0, false)
-		return must[api.Journal](t, at, a.d, api.JournalInfo, api.Nothing{}).FrontLog.Early > 0
+		return must(t, at, a.d, api.JournalInfo, api.Nothing{}).FrontLog.Early > 0
 	})
 	wantNil(t, a.d.opened.Applier.Drain(t.Context()))
 	a.shut.Store(true)
@@ -123,7 +123,7 @@ func TestOperationFollowsAnsweredWrites(t *testing.T) {
 	a := answerEarly(t)
 	made := make(chan error, 1)
 	go func() {
-		_, err := call[any](t, a.at, a.d, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
+		_, err := call(t, a.at, a.d, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
 		made <- err
 	}()
 	sitetest.Eventually(t, "the snapshot waits for room", func() bool {

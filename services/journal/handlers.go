@@ -35,14 +35,14 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	handlers = append(handlers, od.jobHandlers()...)
 	handlers = append(handlers, od.clientHandlers()...)
 	handlers = append(handlers, od.Features.Handlers()...)
-	handlers = append(handlers, source.RefuseVerify(od.Dir.ID, od.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), od.listSessions))
+	handlers = append(handlers, source.RefuseVerify(od.Dir.ID, od.Dir.Name), api.SessionList.Handle(c.ID, od.listSessions))
 	return append(handlers, od.journalHandlers()...)
 }
 
 // onChange returns a handler for a function that changes the directory. Under synchronous mirroring, the handler waits
 // for another site to confirm the change. Then show builds the reply.
-func onChange[Request, Reply any](od *openDirectory, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
-	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+func onChange[Request, Reply any](od *openDirectory, request api.HostRequest[Request, Reply], change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
+	return request.Handle(od.Dir.ID, func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
 		if err := od.awaitConfirmation(ctx, change(ctx, r)); err != nil {
 			return none, od.res.wrapWithDirectory(err)
@@ -52,8 +52,8 @@ func onChange[Request, Reply any](od *openDirectory, request string, change func
 }
 
 // onLong is [onChange] for a long-running change of an image.
-func onLong[Request any](od *openDirectory, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
-	return rpc.OnLong(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request, progress func(rpc.Progress)) (api.Image, error) {
+func onLong[Request any](od *openDirectory, request api.HostRequest[Request, api.Image], change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
+	return request.HandleLong(od.Dir.ID, func(ctx context.Context, r Request, progress func(rpc.Progress)) (api.Image, error) {
 		if err := od.awaitConfirmation(ctx, change(ctx, r, progress)); err != nil {
 			return api.Image{}, od.res.wrapWithDirectory(err)
 		}
@@ -75,7 +75,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.ImageCompare, od.ranges.Compare, noReply),
 		onChange(od, api.MetadataSet, od.images.SetMetadata, noReply),
 		onChange(od, api.MetadataUnset, od.images.UnsetMetadata, noReply),
-		rpc.OnLong(api.HostSubject(od.Dir.ID, api.ImageRepair),
+		api.ImageRepair.HandleLong(od.Dir.ID,
 			func(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
 				repaired, err := od.repairImage(ctx, r, progress)
 				return repaired, od.res.wrapWithDirectory(err)
@@ -99,13 +99,13 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.SnapRemove, od.snapshots.Remove, noReply),
 		onChange(od, api.SnapRollback, od.snapshots.Rollback, noReply),
 		onChange(od, api.SnapLimit, od.snapshots.Limit, noReply),
-		rpc.On(api.HostSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
+		api.SnapProtect.Handle(id, func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, od.snapshots.Protect, r.Snapshot)
 		}),
-		rpc.On(api.HostSubject(id, api.SnapUnprotect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
+		api.SnapUnprotect.Handle(id, func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, od.snapshots.Unprotect, r.Snapshot)
 		}),
-		rpc.On(api.HostSubject(id, api.SnapRename), func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
+		api.SnapRename.Handle(id, func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
 			rename := func(ctx context.Context, from api.SnapRequest) ([]string, error) {
 				return od.snapshots.Rename(ctx, from, r.NewName)
 			}
@@ -115,8 +115,8 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 }
 
 // onChangeWithReply is [onChange] for a function that builds its own reply.
-func onChangeWithReply[Request, Reply any](od *openDirectory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
-	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+func onChangeWithReply[Request, Reply any](od *openDirectory, request api.HostRequest[Request, Reply], f func(context.Context, Request) (Reply, error)) rpc.Handler {
+	return request.Handle(od.Dir.ID, func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
 		return reply, od.res.wrapWithDirectory(od.awaitConfirmation(ctx, err))
 	})
@@ -153,7 +153,7 @@ func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	server := source.New(od.Copy, func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
 	server.OnContact, server.OnCopied = od.roster.recordContact, od.history.FollowerCopied
-	confirm := rpc.On(api.HostSubject(od.Dir.ID, api.SyncConfirm), od.syncMirror.Confirm)
+	confirm := api.SyncConfirm.Handle(od.Dir.ID, od.syncMirror.Confirm)
 	return slices.Concat(server.Handlers(), source.ComparisonHandlers(od.Copy, server.Complete), od.Reports(od.history.StartsChanged).Handlers(), []rpc.Handler{confirm})
 }
 
@@ -186,7 +186,7 @@ func (od *openDirectory) clientHandlers() []rpc.Handler {
 	r := od.clientServer
 	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.List(), nil }
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(od.Dir.ID, api.ClientList), list),
+		api.ClientList.Handle(od.Dir.ID, list),
 		onChangeWithReply(od, api.ClientEvict, r.Evict), onChangeWithReply(od, api.ClientClear, r.Clear), onChangeWithReply(od, api.ClientSet, r.Configure),
 		onChangeWithReply(od, api.ClientHandOver, r.HandOver), onChangeWithReply(od, api.ClientClearImage, r.ClearImage),
 	}
@@ -209,17 +209,17 @@ func (od *openDirectory) awaitConfirmation(ctx context.Context, err error) error
 
 func (od *openDirectory) journalHandlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (api.JournalLost, error) {
+		api.JournalLoss.Handle(od.Dir.ID, func(ctx context.Context, _ api.Nothing) (api.JournalLost, error) {
 			state, err := od.Journal.State(ctx)
 			return od.res.describeContents(state), od.res.wrapWithDirectory(err)
 		}),
-		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (api.JournalResetReply, error) {
+		api.JournalReset.Handle(od.Dir.ID, func(ctx context.Context, r api.JournalResetRequest) (api.JournalResetReply, error) {
 			reply, err := od.resetJournal(ctx, r)
 			return reply, od.res.wrapWithDirectory(err)
 		}),
-		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalResetLocal), od.local.reset),
+		api.JournalResetLocal.HandleLong(od.Dir.ID, od.local.reset),
 		onChange(od, api.JournalDisconnect, od.disconnectClient, noReply),
-		rpc.On(api.HostSubject(od.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
+		api.JournalImport.Handle(od.Dir.ID, func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := od.importEvents(ctx, r)
 			return reply, od.res.wrapWithDirectory(od.awaitConfirmation(ctx, err))
 		}),

@@ -181,13 +181,15 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 	case from.Position == 0:
 		return fault.New(fault.Busy, "a policy service or a notifier of an earlier release has left out which snapshot of %s is to be cloned: upgrade every node", from.Name)
 	}
-	subject := api.HostSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
+	to := api.Watch(api.ToHost(d.deps.Bus.Conn(), events.DirectoryID(events.Token(string(from.Directory)))), d.deps.Timeouts.CloneSilence, nil)
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name, Image: from.Image}
-	var body any = request
-	if from.Vault != 0 {
-		subject, body = api.VaultSubject(from.Node, api.PastClone), api.VaultCloneRequest{PastCloneRequest: request, Directory: from.Directory, Vault: from.Vault}
+	var err error
+	if from.Vault == 0 {
+		err = api.PastClone.Do(ctx, to, request)
+	} else {
+		err = api.VaultClone.At(from.Node).Do(ctx, to, api.VaultCloneRequest{PastCloneRequest: request, Directory: from.Directory, Vault: from.Vault})
 	}
-	if _, err := rpc.CallLong[api.Nothing](ctx, d.deps.Bus.Conn(), subject, body, d.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
+	if err != nil {
 		code := fault.CodeOf(err)
 		if code == fault.Corrupt || rpc.IsNoResponder(err) { // the problem is not in this directory
 			code = fault.NotReady

@@ -18,7 +18,7 @@ import (
 func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
 	r := newJobRig(t)
 	r.chain()
-	mark, then := must[api.NamedPoint](t, r.at, r.d, api.MarkSet, api.MarkRequest{Name: "safe"}), r.all()
+	mark, then := must(t, r.at, r.d, api.MarkSet, api.MarkRequest{Name: "safe"}), r.all()
 	r.refused(fault.Exists, "safe", api.MarkSet, api.MarkRequest{Name: "safe"})
 	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{Name: "a/b"})
 	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{})
@@ -26,7 +26,7 @@ func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
 	unnamed := r.now()
 	r.put("disk0", 1, 8)
 	r.restart()
-	if past := must[api.RetainedHistory](t, r.at, r.d, api.PastInfo, api.Nothing{}); len(past.Marks) != 1 || past.Marks[0] != mark || past.Reaches != nil {
+	if past := must(t, r.at, r.d, api.PastInfo, api.Nothing{}); len(past.Marks) != 1 || past.Marks[0] != mark || past.Reaches != nil {
 		t.Errorf("%+v, want %+v", past, mark)
 	}
 	r.refused(fault.NotFound, "has not come so far", api.PastRestore, api.RestoreRequest{At: api.PointInTime{Position: r.now().Position + 1000}})
@@ -72,7 +72,7 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 	r.clone("parent", "origin", "other")
 	want := r.all()
 	register(t, r.s, r.d, "west.old", r.d.opened.Applier.Marks().Logged)
-	for request, body := range map[string]any{
+	for request, body := range map[api.Declaration]any{
 		api.ImageCommit: api.CommitRequest{Image: "clone", Active: true},
 		api.ImagePull:   api.PullRequest{Image: "clone"},
 		api.PastRestore: api.RestoreRequest{},
@@ -110,7 +110,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 		defer cancel()
 		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
-		_, err := rpc.CallAsFollower[source.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HostSubject(server.ID, api.SyncBegin), reads, asking)
+		err := source.SyncBegin.Do(ctx, api.AsFollower(api.ToHost(r.at.Bus.Conn(), server.ID), reads), asking)
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
 			t.Errorf("%s, revision %d: %v", when, reads, err)
 		}

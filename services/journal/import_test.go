@@ -67,18 +67,18 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 	create(t, d, "disk0", 8<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 100_000), 0, false)
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "start"))
+	must(t, at, d, api.SnapCreate, snapRequest("disk0", "start"))
 	since := len(journalOf(t, at, d))
 
 	write(t, dev, pattern(2, 700_000), 50_000, false)
-	must[api.Nothing](t, at, d, api.ImageFill, api.ImageFillRequest{Image: "disk0", Offset: 5000, Length: 3000, Pattern: []byte("abc")})
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("", "middle"))
-	must[api.Snapshot](t, at, d, api.SnapProtect, snapRequest("disk0", "middle"))
-	must[api.Image](t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "middle", NewName: "clone"})
+	must(t, at, d, api.ImageFill, api.ImageFillRequest{Image: "disk0", Offset: 5000, Length: 3000, Pattern: []byte("abc")})
+	must(t, at, d, api.SnapCreate, snapRequest("", "middle"))
+	must(t, at, d, api.SnapProtect, snapRequest("disk0", "middle"))
+	must(t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "middle", NewName: "clone"})
 	was := read(t, dev, 300_000, 3)
-	must[api.Nothing](t, at, d, api.ImageCompare, api.ImageCompareRequest{Image: "disk0", Offset: 300_000, Compare: was, Data: []byte("new")})
-	must[api.Image](t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 10 << 20})
-	must[api.Nothing](t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk0", Key: "k", Value: "v"})
+	must(t, at, d, api.ImageCompare, api.ImageCompareRequest{Image: "disk0", Offset: 300_000, Compare: was, Data: []byte("new")})
+	must(t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 10 << 20})
+	must(t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk0", Key: "k", Value: "v"})
 	wantNil(t, dev.Close(t.Context()))
 	dev = open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(3, 9000), 9<<20, false)
@@ -87,16 +87,16 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 	names := map[events.ImageID]string{1: "other", 2: "disk0"}
 	entries := exported(journalOf(t, at, d)[since:], names, map[events.SnapshotID]string{})
 
-	must[api.Image](t, at, d, api.ImageRemove, api.ImageRequest{Image: "clone"})
-	must[api.Snapshot](t, at, d, api.SnapUnprotect, snapRequest("disk0", "middle"))
-	must[api.Nothing](t, at, d, api.SnapRemove, snapRequest("", "middle"))
-	must[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "start"))
+	must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "clone"})
+	must(t, at, d, api.SnapUnprotect, snapRequest("disk0", "middle"))
+	must(t, at, d, api.SnapRemove, snapRequest("", "middle"))
+	must(t, at, d, api.SnapRollback, snapRequest("disk0", "start"))
 	var during State
 	d.opened.operations.SetAllow(func(events.Event) error {
 		during, _ = d.stateAndError()
 		return nil
 	})
-	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
+	reply := must(t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
 	if during != Importing {
 		t.Errorf("during the import the directory is %s", during)
 	}
@@ -127,7 +127,7 @@ func TestImportGoesAheadOfWaitingWriters(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
 	wantNil(t, d.opened.Applier.Reserve(t.Context(), applier.UnappliedBytesMax))
-	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
+	reply := must(t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
 		importOf(api.ImportEntry{Image: "disk0"}, events.Written{Image: 1, Data: []byte("abc")}),
 	}})
 	if reply.Refused != nil || reply.Executed != 1 {
@@ -188,7 +188,7 @@ func TestImportIgnores(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			before := len(journalOf(t, at, d))
-			reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{c.entry}})
+			reply := must(t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{c.entry}})
 			code := fault.Code("")
 			if reply.Refused != nil {
 				code = reply.Refused.Code
@@ -215,7 +215,7 @@ func TestImportEndsAtARefusal(t *testing.T) {
 		importOf(on, events.ImageResized{Size: 1}),
 		importOf(on, events.Written{Data: []byte("never")}),
 	}
-	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
+	reply := must(t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
 	if reply.Refused == nil || reply.Executed != 2 || reply.Ignored != 1 {
 		t.Errorf("%+v, %+v", reply, reply.Refused)
 	}
@@ -248,7 +248,7 @@ func TestImportIntoAFullLog(t *testing.T) {
 		}
 	}
 	cut.arm(4)
-	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
+	reply := must(t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
 	if reply.Refused == nil || reply.Refused.Code != fault.NoSpace {
 		t.Fatalf("%+v", reply)
 	}
@@ -275,19 +275,19 @@ func TestReset(t *testing.T) {
 	prepare(t, s, at, d, pattern(1, 100_000))
 	follower := events.PositionCommitted{Directory: d.dir.ID, Client: "east.other", Site: at.Node.Site.UUID, Mark: d.opened.claim.Load().Mark}
 	wantNil(t, s.clients.Register(t.Context(), at.Bus, follower))
-	must[api.Nothing](t, at, d, api.JournalReset, api.Nothing{})
+	must(t, at, d, api.JournalReset, api.Nothing{})
 	if left := journalOf(t, at, d); len(left) != 0 {
 		t.Errorf("%d entries are left", len(left))
 	}
-	state := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{})
-	tags := must[[]api.Tag](t, at, d, api.JournalTags, api.Nothing{})
+	state := must(t, at, d, api.JournalStatus, api.Nothing{})
+	tags := must(t, at, d, api.JournalTags, api.Nothing{})
 	last := tags[len(tags)-1]
 	i := slices.IndexFunc(state.Clients, func(c api.JournalClient) bool { return c.ID == "east.other" })
 	if state.Minimum != events.At(last.Tag, 0) || last.Reason != events.TagReset || i < 0 || state.Clients[i].State != events.ClientDisconnected {
 		t.Errorf("%+v, %+v", state, last)
 	}
-	must[api.Nothing](t, at, d, api.JournalReset, api.Nothing{})
-	if again := must[[]api.Tag](t, at, d, api.JournalTags, api.Nothing{}); len(again) != len(tags) {
+	must(t, at, d, api.JournalReset, api.Nothing{})
+	if again := must(t, at, d, api.JournalTags, api.Nothing{}); len(again) != len(tags) {
 		t.Errorf("a reset of a reset journal claimed a tag")
 	}
 	dev := open(t, s, "vms/prod/disk0")
@@ -310,11 +310,11 @@ func TestJournalStatus(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
 	dev := open(t, s, "vms/prod/disk0")
-	before := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{})
+	before := must(t, at, d, api.JournalStatus, api.Nothing{})
 	for i := range 10 {
 		write(t, dev, pattern(1, 4096), uint64(i)*4096, true)
 	}
-	after := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{})
+	after := must(t, at, d, api.JournalStatus, api.Nothing{})
 	if after.Entry != before.Entry+10 || after.Entries != before.Entries+10 || after.Tag != before.Tag || after.State != string(Ready) {
 		t.Errorf("%+v after %+v", after, before)
 	}
@@ -322,14 +322,14 @@ func TestJournalStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the own copy stands at the last write", func() bool {
-		for _, c := range must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{}).Clients {
+		for _, c := range must(t, at, d, api.JournalStatus, api.Nothing{}).Clients {
 			if c.ID == s.clients.Self() {
 				return c.Commit == api.TagEntry{Tag: after.Tag, Entry: after.Entry} && c.Entries == 0
 			}
 		}
 		return false
 	})
-	info := must[api.Journal](t, at, d, api.JournalInfo, api.Nothing{})
+	info := must(t, at, d, api.JournalInfo, api.Nothing{})
 	if info.Directory != d.dir.ID || info.FlushBytes != events.BatchBytesMax || info.InFlight != 1 || info.PayloadBytes != events.PayloadMax ||
 		info.BytesLimit != 1<<30 || info.Stream == "" || info.Subject == "" {
 		t.Errorf("%+v", info)

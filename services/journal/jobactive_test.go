@@ -28,7 +28,7 @@ func TestActiveCommitIsReadyAndPivots(t *testing.T) {
 	r.put("clone", 3, 12)
 	r.restart()
 	now := r.content("clone")
-	if again := must[api.Job](t, r.at, r.d, api.JobInfo, api.JobRequest{Image: "parent"}); !again.Ready || *again.ReadyAt != *job.ReadyAt {
+	if again := must(t, r.at, r.d, api.JobInfo, api.JobRequest{Image: "parent"}); !again.Ready || *again.ReadyAt != *job.ReadyAt {
 		t.Errorf("after a write and a restart: %+v", again)
 	}
 	if !bytes.Equal(r.content("parent"), now) {
@@ -145,7 +145,7 @@ func TestParentHasNoWriterBesideItsJob(t *testing.T) {
 // refusesImport demands that an import writes nothing to an image.
 func (r *jobRig) refusesImport(image string) {
 	r.t.Helper()
-	reply, err := call[api.JournalImportReply](r.t, r.at, r.d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
+	reply, err := call(r.t, r.at, r.d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
 		importOf(api.ImportEntry{Image: image}, events.Written{Image: 1, Data: []byte("abc")}),
 	}})
 	if reply.Executed != 0 || err == nil && reply.Refused == nil {

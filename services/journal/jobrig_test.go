@@ -18,7 +18,6 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -79,18 +78,18 @@ func (r *jobRig) failBy(rule func(vfstest.Op) error) {
 
 func (r *jobRig) repair() { r.rule.Store(ptr(func(vfstest.Op) error { return nil })) }
 
-func (r *jobRig) try(request string, body any) error {
+func (r *jobRig) try(request api.Declaration, body any) error {
 	r.t.Helper()
-	return second(call[any](r.t, r.at, r.d, request, body))
+	return second(call(r.t, r.at, r.d, api.Retyped[any, any](request), body))
 }
 
-func (r *jobRig) do(request string, body any) {
+func (r *jobRig) do(request api.Declaration, body any) {
 	r.t.Helper()
-	must[any](r.t, r.at, r.d, request, body)
+	must(r.t, r.at, r.d, api.Retyped[any, any](request), body)
 }
 
 // refused demands that a request is refused with a code, and in words that hold some text.
-func (r *jobRig) refused(code fault.Code, text, request string, body any) {
+func (r *jobRig) refused(code fault.Code, text string, request api.Declaration, body any) {
 	r.t.Helper()
 	if err := r.try(request, body); err == nil || fault.CodeOf(err) != code || !strings.Contains(err.Error(), text) {
 		r.t.Errorf("%s %+v: %v; want %s: %s", request, body, err, code, text)
@@ -196,9 +195,9 @@ func (r *jobRig) shows(want contents) {
 	}
 }
 
-func (r *jobRig) begin(request string, body any) api.Job {
+func (r *jobRig) begin(request api.Declaration, body any) api.Job {
 	r.t.Helper()
-	return must[api.Job](r.t, r.at, r.d, request, body)
+	return must(r.t, r.at, r.d, api.Retyped[any, api.Job](request), body)
 }
 
 // ready starts an active commit of clone, and returns it when it is ready.
@@ -210,12 +209,12 @@ func (r *jobRig) ready(request api.CommitRequest) api.Job {
 
 func (r *jobRig) jobs() []api.Job {
 	r.t.Helper()
-	return must[[]api.Job](r.t, r.at, r.d, api.JobList, api.ImageRequest{})
+	return must(r.t, r.at, r.d, api.JobList, api.ImageRequest{})
 }
 
 func (r *jobRig) info(job api.Job) api.Job {
 	r.t.Helper()
-	return must[api.Job](r.t, r.at, r.d, api.JobInfo, api.JobRequest{ID: job.ID})
+	return must(r.t, r.at, r.d, api.JobInfo, api.JobRequest{ID: job.ID})
 }
 
 func verb(job api.Job, v events.JobVerb) api.JobVerbRequest {
@@ -225,14 +224,13 @@ func verb(job api.Job, v events.JobVerb) api.JobVerbRequest {
 // say says a verb to a job; limit lifts its limit.
 func (r *jobRig) say(job api.Job, v events.JobVerb) api.Job {
 	r.t.Helper()
-	return must[api.Job](r.t, r.at, r.d, api.JobControl, verb(job, v))
+	return must(r.t, r.at, r.d, api.JobControl, verb(job, v))
 }
 
 func (r *jobRig) wait(job api.Job) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), sitetest.WaitTimeout)
 	defer cancel()
-	subject := api.HostSubject(r.d.dir.ID, api.JobWait)
-	return rpc.CallLong[api.Job](ctx, r.at.Bus.Conn(), subject, api.JobRequest{ID: job.ID}, sitetest.WaitTimeout, func(rpc.Progress) {})
+	return api.JobWait.Call(ctx, api.Watch(api.ToHost(r.at.Bus.Conn(), r.d.dir.ID), sitetest.WaitTimeout, nil), api.JobRequest{ID: job.ID})
 }
 
 // reaches demands the state in which a job stops going on by itself.
@@ -315,7 +313,7 @@ func (r *jobRig) restore(at api.PointInTime) api.Job {
 
 // plannedJob is a job that can be started, and what the directory shows when it has come to its end.
 type plannedJob struct {
-	request string
+	request api.Declaration
 	body    func(api.Pacing) any
 	after   contents
 }

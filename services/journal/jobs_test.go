@@ -158,7 +158,7 @@ func TestJobRefusesWhatWouldChangeItsPlan(t *testing.T) {
 	r.refused(fault.Busy, refusal+"snapshot", api.SnapCreate, snapRequest("disk0", "s"))
 	r.refused(fault.Busy, refusal+"snapshot", api.SnapCreate, snapRequest("", "s"))
 	r.refused(fault.Busy, refusal+"remove", api.ImageRemove, api.ImageRequest{Image: "disk0"})
-	for _, request := range []string{api.SnapRemove, api.SnapProtect, api.SnapRollback} {
+	for _, request := range []api.Declaration{api.SnapRemove, api.SnapProtect, api.SnapRollback} {
 		r.refused(fault.Busy, refusal, request, snapRequest("disk0", "mid"))
 	}
 	r.snap("other", "s")

@@ -100,15 +100,15 @@ func TestJobEndsOnAFullDisk(t *testing.T) {
 
 // drive takes the only job of a directory from where it stands to its end, and starts it if there is none.
 func (r *jobRig) drive(p plannedJob) (job api.Job, err error) {
-	jobs, err := call[[]api.Job](r.t, r.at, r.d, api.JobList, api.ImageRequest{})
+	jobs, err := call(r.t, r.at, r.d, api.JobList, api.ImageRequest{})
 	if len(jobs) > 0 {
 		job = jobs[0]
 	} else if err == nil {
-		job, err = call[api.Job](r.t, r.at, r.d, p.request, p.body(api.Pacing{}))
+		job, err = call(r.t, r.at, r.d, api.Retyped[any, api.Job](p.request), p.body(api.Pacing{}))
 	}
 	for err == nil && job.State != events.JobIsConcluded {
 		if job, err = r.wait(job); err == nil && job.Ready {
-			job, err = call[api.Job](r.t, r.at, r.d, api.JobControl, verb(job, events.JobPivot))
+			job, err = call(r.t, r.at, r.d, api.JobControl, verb(job, events.JobPivot))
 		}
 	}
 	return job, err

@@ -17,7 +17,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -319,7 +318,7 @@ func TestLostTailIsGivenUp(t *testing.T) {
 			if state, _ := d.stateAndError(); state == Ready {
 				return true
 			}
-			_, err := call[api.Nothing](t, at, d, api.JournalReset, api.Nothing{})
+			_, err := call(t, at, d, api.JournalReset, api.Nothing{})
 			return err == nil
 		})
 		sitetest.Eventually(t, "open again", func() bool { state, _ := d.stateAndError(); return state == Ready })
@@ -578,7 +577,7 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	if left := s.clients.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)
 	}
-	begun, err := rpc.Call[source.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin),
+	begun, err := source.SyncBegin.Call(t.Context(), api.ToHost(at.Bus.Conn(), d.dir.ID),
 		api.SyncBeginRequest{Client: "west.n1", Site: "west-uuid", Mark: mark})
 	wantNil(t, err)
 	if begun.Disconnected {

@@ -36,7 +36,10 @@ func wantAnnounced(t *testing.T, at *sitetest.Site, want ...string) {
 func TestOperationsAreAnnouncedOnce(t *testing.T) {
 	t.Parallel()
 	at, _, d, stop := owning(t, 1<<20)
-	do := func(request string, body any) { t.Helper(); must[any](t, at, d, request, body) }
+	do := func(request api.Declaration, body any) {
+		t.Helper()
+		must(t, at, d, api.Retyped[any, any](request), body)
+	}
 	hour := time.Hour
 	do(api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 2 << 20})
 	do(api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 2 << 20})
@@ -56,7 +59,7 @@ func TestOperationsAreAnnouncedOnce(t *testing.T) {
 	do(api.MarkSet, api.MarkRequest{Name: "m"})
 	mark := d.opened.Store.RestorePoints().Mark("m").Position
 	do(api.MarkRemove, api.MarkRequest{Name: "m"})
-	if _, err := call[any](t, at, d, api.ImageRemove, api.ImageRequest{Image: "a"}); err == nil {
+	if _, err := call(t, at, d, api.ImageRemove, api.ImageRequest{Image: "a"}); err == nil {
 		t.Error("an image with snapshots was removed")
 	}
 	// The next opening finishes this one.
@@ -80,9 +83,9 @@ func TestOperationsAreAnnouncedOnce(t *testing.T) {
 func TestOperationsOnALocalImageAreAnnouncedOnce(t *testing.T) {
 	t.Parallel()
 	at, _, d, stop := owning(t, 1<<20)
-	must[any](t, at, d, api.ImageFeature, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true})
-	must[any](t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 2 << 20})
-	must[any](t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk0"})
+	must(t, at, d, api.ImageFeature, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true})
+	must(t, at, d, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 2 << 20})
+	must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk0"})
 	stop()
 	wantAnnounced(t, at, "image_created disk0 1MiB", "image_resized disk0 from 1MiB to 2MiB", "image_removed disk0")
 }

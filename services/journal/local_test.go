@@ -63,7 +63,7 @@ func TestLocalImageFollowsOperations(t *testing.T) {
 	at, s, d, _ := owning(t, 8<<20)
 	od, ctx := d.opened, t.Context()
 	demand := fillDisk(t, s)
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
+	must(t, at, d, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
 	_, err := od.snapshots.Create(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
 	demandCode(t, fault.Busy, err, od.snapshots.Rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
@@ -144,7 +144,7 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	create(t, d, "other", 1<<20)
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
 	demand := fillDisk(t, s)
-	_, err := call[string](t, at, d, api.JournalResetLocal, api.Nothing{})
+	_, err := call(t, at, d, api.JournalResetLocal, api.Nothing{})
 	demandCode(t, fault.Busy, err)
 	stop()
 	wantNil(t, at.Bus.RemoveLog(t.Context(), d.dir.Local().Stream))
@@ -157,7 +157,7 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	if said := d.localStatus().Error; !strings.Contains(said, "journal reset --local vms/prod") {
 		t.Errorf("the status says %q", said)
 	}
-	must[string](t, at, d, api.JournalResetLocal, api.Nothing{})
+	must(t, at, d, api.JournalResetLocal, api.Nothing{})
 	demand(s)
 }
 
@@ -170,7 +170,7 @@ func TestDamagedLocalStoreIsMovedAway(t *testing.T) {
 	wantNil(t, os.Remove(filepath.Join(folder, "meta.db")))
 
 	s, _ = start(t, at)
-	must[string](t, at, acquire(t, s), api.JournalResetLocal, api.Nothing{})
+	must(t, at, acquire(t, s), api.JournalResetLocal, api.Nothing{})
 	demand(s) // the journal was whole
 	if kept, _ := filepath.Glob(folder + ".aside-*/layers/*.img"); len(kept) != 1 {
 		t.Errorf("kept: %v", kept)

@@ -41,13 +41,13 @@ func prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []by
 	create(t, d, "disk0", 8<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, was, 0, false)
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "s1"))
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "safe"))
-	must[api.Snapshot](t, at, d, api.SnapProtect, snapRequest("disk0", "safe"))
-	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "loose"))
-	must[api.Snapshot](t, at, d, api.SnapProtect, snapRequest("disk0", "loose"))
-	must[api.Image](t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "safe", NewName: "clone"})
-	must[api.Nothing](t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk0", Key: "old", Value: "v"})
+	must(t, at, d, api.SnapCreate, snapRequest("disk0", "s1"))
+	must(t, at, d, api.SnapCreate, snapRequest("disk0", "safe"))
+	must(t, at, d, api.SnapProtect, snapRequest("disk0", "safe"))
+	must(t, at, d, api.SnapCreate, snapRequest("disk0", "loose"))
+	must(t, at, d, api.SnapProtect, snapRequest("disk0", "loose"))
+	must(t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "safe", NewName: "clone"})
+	must(t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk0", Key: "old", Value: "v"})
 	write(t, dev, pattern(77, len(was)), 0, false)
 	wantNil(t, dev.Close(t.Context()))
 }
@@ -73,7 +73,7 @@ func TestOperations(t *testing.T) {
 			d := acquire(t, s)
 			c.prepare(t, s, at, d, was)
 			before := len(journalOf(t, at, d))
-			must[any](t, at, d, c.request, c.body)
+			must(t, at, d, api.Retyped[any, any](c.request), c.body)
 			all := journalOf(t, at, d)
 			begun, ended := lastOf(t, all)
 			finish, ok := ended.Event.(events.OperationFinished)
@@ -85,7 +85,7 @@ func TestOperations(t *testing.T) {
 			s, stop = start(t, at)
 			d = acquire(t, s)
 			c.check(t, s, at, d)
-			must[any](t, at, d, c.live, c.again)
+			must(t, at, d, api.Retyped[any, any](c.live), c.again)
 			stop()
 		})
 		t.Run("unfinished "+c.name, func(t *testing.T) { unfinished(t, c, was, false) })
@@ -105,7 +105,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 		intent = e
 		return fault.New(fault.Internal, "caught")
 	})
-	if _, err := call[any](t, at, d, c.request, c.body); err == nil || intent == nil {
+	if _, err := call(t, at, d, api.Retyped[any, any](c.request), c.body); err == nil || intent == nil {
 		t.Fatalf("not caught: %v, %v", intent, err)
 	}
 	if _, err := od.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: intent}}); err != nil {
@@ -126,7 +126,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 		t.Errorf("unfinished: %+v", left)
 	}
 	c.check(t, s, at, d)
-	must[any](t, at, d, c.live, c.again)
+	must(t, at, d, api.Retyped[any, any](c.live), c.again)
 }
 
 // An operation that cannot be any more when its owner is back is finished with the error, and
@@ -173,7 +173,7 @@ func TestRefusedOperations(t *testing.T) {
 	snap := open(t, s, "vms/prod/disk0@s1")
 	before := len(journalOf(t, at, d))
 	for _, c := range []struct {
-		request string
+		request api.Declaration
 		body    any
 		code    fault.Code
 	}{
@@ -206,7 +206,7 @@ func TestRefusedOperations(t *testing.T) {
 		{api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"}, fault.NotFound},
 		{api.JournalDisconnect, api.JournalClientRequest{}, fault.Usage},
 	} {
-		if _, err := call[any](t, at, d, c.request, c.body); fault.CodeOf(err) != c.code {
+		if _, err := call(t, at, d, api.Retyped[any, any](c.request), c.body); fault.CodeOf(err) != c.code {
 			t.Errorf("%s %+v: %v, not %s", c.request, c.body, err, c.code)
 		}
 	}
@@ -214,8 +214,8 @@ func TestRefusedOperations(t *testing.T) {
 		t.Errorf("refused operations left %d entries", n)
 	}
 	wantNil(t, dev.Close(t.Context()), snap.Close(t.Context()))
-	must[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "s1"))
-	must[api.Nothing](t, at, d, api.SnapRemove, snapRequest("disk0", "s1"))
+	must(t, at, d, api.SnapRollback, snapRequest("disk0", "s1"))
+	must(t, at, d, api.SnapRemove, snapRequest("disk0", "s1"))
 }
 
 // One operation at a time: those that wait beyond a bound are refused, not queued.
@@ -248,7 +248,7 @@ func TestOperationsWaitInABoundedQueue(t *testing.T) {
 	}
 	close(release)
 	running.Wait()
-	if n := len(must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"})); n != ops.QueueMax {
+	if n := len(must(t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"})); n != ops.QueueMax {
 		t.Errorf("%d keys", n)
 	}
 }
@@ -265,7 +265,7 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	prepare(t, s, at, d, pattern(1, 4096))
 	d.opened.writer.SetFullTimeout(0)
 	cut.arm(2)
-	_, err := call[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "s1"))
+	_, err := call(t, at, d, api.SnapRollback, snapRequest("disk0", "s1"))
 	if fault.CodeOf(err) != fault.NoSpace {
 		t.Fatalf("rollback with a full log: %v", err)
 	}
@@ -325,22 +325,22 @@ func TestInterruptedOperationIsLeftToTheNextOpening(t *testing.T) {
 // operationCase is one kind of operation.
 type operationCase struct {
 	name    string
-	request string
+	request api.Declaration
 	body    any
 	check   func(t *testing.T, s *Service, at *sitetest.Site, d *directory)
-	live    string // the request that undoes or repeats it after a restart
+	live    api.Declaration // the request that undoes or repeats it after a restart
 	again   any
 }
 
 func infoOf(t *testing.T, at *sitetest.Site, d *directory, image string) api.Image {
 	t.Helper()
-	return must[api.Image](t, at, d, api.ImageInfo, api.ImageRequest{Image: image})
+	return must(t, at, d, api.ImageInfo, api.ImageRequest{Image: image})
 }
 
 func snapshotsOf(t *testing.T, at *sitetest.Site, d *directory, image string) map[string]api.Snapshot {
 	t.Helper()
 	all := map[string]api.Snapshot{}
-	for _, s := range must[[]api.Snapshot](t, at, d, api.SnapList, api.ImageRequest{Image: image}) {
+	for _, s := range must(t, at, d, api.SnapList, api.ImageRequest{Image: image}) {
 		all[s.Snapshot] = s
 	}
 	return all
@@ -419,7 +419,7 @@ func operationCases(was []byte) []operationCase {
 			"metadata set", api.MetadataSet,
 			api.MetadataRequest{Image: "disk0", Key: "k", Value: "v"},
 			check("k is v", func(e env) bool {
-				return must[map[string]string](e.t, e.at, e.d, api.MetadataList, api.ImageRequest{Image: "disk0"})["k"] == "v"
+				return must(e.t, e.at, e.d, api.MetadataList, api.ImageRequest{Image: "disk0"})["k"] == "v"
 			}),
 			api.MetadataSet,
 			api.MetadataRequest{Image: "disk0", Key: "k", Value: "w"},
@@ -427,7 +427,7 @@ func operationCases(was []byte) []operationCase {
 			"metadata remove", api.MetadataUnset,
 			api.MetadataRequest{Image: "disk0", Key: "old"},
 			check("old is gone", func(e env) bool {
-				return len(must[map[string]string](e.t, e.at, e.d, api.MetadataList, api.ImageRequest{Image: "disk0"})) == 0
+				return len(must(e.t, e.at, e.d, api.MetadataList, api.ImageRequest{Image: "disk0"})) == 0
 			}),
 			api.MetadataSet,
 			api.MetadataRequest{Image: "disk0", Key: "old", Value: "w"},
@@ -435,7 +435,7 @@ func operationCases(was []byte) []operationCase {
 			"snapshot limit", api.SnapLimit,
 			api.SnapLimitRequest{Image: "disk0", Limit: 3},
 			check("the limit is 3", func(e env) bool {
-				_, err := call[[]api.Snapshot](e.t, e.at, e.d, api.SnapCreate, snapRequest("disk0", "s9"))
+				_, err := call(e.t, e.at, e.d, api.SnapCreate, snapRequest("disk0", "s9"))
 				return infoOf(e.t, e.at, e.d, "disk0").SnapshotLimit == 3 && err != nil
 			}),
 			api.SnapLimit,

@@ -70,7 +70,7 @@ func configure(t *testing.T, at *sitetest.Site, d *directory, s events.JournalSe
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "it is in force", func() bool {
-		j := must[api.Journal](t, at, d, api.JournalInfo, api.Nothing{})
+		j := must(t, at, d, api.JournalInfo, api.Nothing{})
 		return j.Set != nil && j.Set.At == f.At && !j.Settling
 	})
 }
@@ -199,7 +199,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 		wantNil(t, s.clients.Register(t.Context(), at.Bus, client(d, site+".n", site+"-uuid", begin)))
 	}
 	configure(t, at, d, events.JournalSettings{NeverDisconnect: map[string]string{"west-uuid": "west", "gone-uuid": "gone"}})
-	if j := must[api.Journal](t, at, d, api.JournalInfo, api.Nothing{}); len(j.Set.NeverDisconnect) != 1 || j.Set.NeverDisconnect[0] != "west" {
+	if j := must(t, at, d, api.JournalInfo, api.Nothing{}); len(j.Set.NeverDisconnect) != 1 || j.Set.NeverDisconnect[0] != "west" {
 		t.Errorf("never disconnected: %v", j.Set.NeverDisconnect)
 	}
 	waits := fillJournal(t, s, d)
@@ -212,7 +212,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 		}
 		return false
 	})
-	for _, c := range must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{}).Clients {
+	for _, c := range must(t, at, d, api.JournalStatus, api.Nothing{}).Clients {
 		if c.NeverDisconnect != (c.ID == "west.n") {
 			t.Errorf("%s is never disconnected: %v", c.ID, c.NeverDisconnect)
 		}

@@ -59,7 +59,7 @@ func TestDryRunNamesTheLastBackupOfARemovedImage(t *testing.T) {
 	r.do(api.SnapRemove, snapRequest("b", only.Snapshot))
 	r.do(api.ImageRemove, api.ImageRequest{Image: "b"})
 	r.do(api.ImageRename, api.ImageNameRequest{Image: "a", NewName: "b"})
-	got := must[api.ScheduleResult](t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h", DryRun: true})
+	got := must(t, r.at, r.d, api.ScheduleRun, api.ScheduleRequest{Name: "h", DryRun: true})
 	if !slices.Equal(got.LastBackupOf[only.ID], []string{"vms/prod/b"}) {
 		t.Errorf("%+v", got)
 	}

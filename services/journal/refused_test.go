@@ -18,7 +18,7 @@ import (
 // guestsOf opens images through one gateway, and writes to each.
 func guestsOf(t *testing.T, at *sitetest.Site, d *directory, writeback bool, images ...string) (guests []nbd.Device, exports nbd.Exports) {
 	t.Helper()
-	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.DirectoryResolve.Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
 		return api.Directory{ID: d.dir.ID, Role: events.Master}, nil
 	}))
 	wantNil(t, err)
@@ -42,7 +42,7 @@ func TestEvictionFromOneImageIsInTheStatus(t *testing.T) {
 	at, s, d, _ := owning(t, 1<<20)
 	create(t, d, "disk1", 1<<20)
 	guests, exports := guestsOf(t, at, d, false, "disk0", "disk1")
-	must[any](t, at, d, api.ClientEvict, api.ClientRequest{Client: d.opened.clientServer.List()[0].ID.String()})
+	must(t, at, d, api.ClientEvict, api.ClientRequest{Client: d.opened.clientServer.List()[0].ID.String()})
 	if <-later(t, guests[0], pattern(2, 4096), 0, true) == nil {
 		t.Fatal("an evicted guest has written")
 	}
@@ -57,7 +57,7 @@ func TestEvictionFromOneImageIsInTheStatus(t *testing.T) {
 		release(t, s, d, false)
 		d = acquire(t, s)
 	}
-	must[any](t, at, d, api.ClientClearImage, api.ImageRequest{Image: "disk1"})
+	must(t, at, d, api.ClientClearImage, api.ImageRequest{Image: "disk1"})
 	if e := d.localStatus().Evictions; len(e) > 0 {
 		t.Errorf("after the image was cleared: %+v", e)
 	}
@@ -78,11 +78,11 @@ func TestRefusedWritesAreInTheStatusUntilTheirImageIsRenamed(t *testing.T) {
 	if len(c) != 1 || c[0].Of != "disk0" || c[0].Client != "soft" {
 		t.Fatalf("%+v", c)
 	}
-	must[any](t, at, d, api.SnapCreate, snapRequest("", "all"))
+	must(t, at, d, api.SnapCreate, snapRequest("", "all"))
 	if wantNil(t, d.opened.operations.AwaitSettled(t.Context())); c[0].HasSnapshots || !d.localStatus().Conflicts[0].HasSnapshots {
 		t.Error("the status does not show whether the image can be removed")
 	}
-	must[any](t, at, d, api.ImageRename, api.ImageNameRequest{Image: c[0].Image, NewName: "disk0.conflict-seen"})
+	must(t, at, d, api.ImageRename, api.ImageNameRequest{Image: c[0].Image, NewName: "disk0.conflict-seen"})
 	if c := d.localStatus().Conflicts; len(c) > 0 {
 		t.Errorf("after it was renamed: %+v", c)
 	}
@@ -122,7 +122,7 @@ func TestSilentReplicaIsUnheardAndStaysConnected(t *testing.T) {
 	sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
 	wantNil(t, s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.opened.Applier.Marks().Logged)))
 	sitetest.Eventually(t, "the replica is silent, and the owner's copy is not", func() bool {
-		j, status := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{}).Clients, d.localStatus().Clients
+		j, status := must(t, at, d, api.JournalStatus, api.Nothing{}).Clients, d.localStatus().Clients
 		silent := []bool{j[0].SilentFor > 0, j[1].SilentFor > 0, status[0].SilentFor > 0, status[1].SilentFor > 0}
 		return slices.Equal(silent, []bool{false, true, false, true}) && j[1].State == events.ClientConnected
 	})

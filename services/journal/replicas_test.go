@@ -113,14 +113,14 @@ func TestConfirmationsAreChecked(t *testing.T) {
 		{api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: end, Unfit: api.UnfitRelaxed}, true},
 		{api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: before}, true},
 	} {
-		if _, err := call[api.Nothing](t, at, d, api.SyncConfirm, c.word); (err == nil) != c.taken || len(flushed) > 0 {
+		if _, err := call(t, at, d, api.SyncConfirm, c.word); (err == nil) != c.taken || len(flushed) > 0 {
 			t.Fatalf("%+v: %v, and %d flushes answered", c.word, err, len(flushed))
 		}
 	}
 	if needs := d.opened.syncMirror.Needs; !needs(client(d, "west.n", "west-uuid", before)) || needs(client(d, "pool.n", "pool-uuid", before)) {
 		t.Error("the journal must wait for the replica at west, and for no other")
 	}
-	must[api.Nothing](t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: d.opened.Applier.Marks().Logged})
+	must(t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: d.opened.Applier.Marks().Logged})
 	wantNil(t, <-flushed)
 	configure(t, at, d, events.JournalSettings{}) // the session ends without a replica
 }

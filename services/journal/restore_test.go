@@ -203,7 +203,7 @@ func TestRestoreBringsSettingsBack(t *testing.T) {
 	r.put("a", 1, 7)
 	r.restore(moment)
 	r.shows(then)
-	metadata := must[map[string]string](t, r.at, r.d, api.MetadataList, api.ImageRequest{Image: "a"})
+	metadata := must(t, r.at, r.d, api.MetadataList, api.ImageRequest{Image: "a"})
 	a, b := infoOf(t, r.at, r.d, "a"), infoOf(t, r.at, r.d, "b")
 	if !a.ReadOnly || a.SnapshotLimit != 5 || b.SnapshotLimit != 0 || !maps.Equal(metadata, map[string]string{"kept": "then"}) {
 		t.Errorf("%+v with %v, and %+v", a, metadata, b)

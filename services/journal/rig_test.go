@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -151,17 +150,17 @@ func wantNil(t testing.TB, errs ...error) {
 }
 
 // call sends a request to the directory as the command line does.
-func call[Reply any](t testing.TB, at *sitetest.Site, d *directory, request string, body any) (Reply, error) {
+func call[Body, Reply any](t testing.TB, at *sitetest.Site, d *directory, request api.HostRequest[Body, Reply], body any) (Reply, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
-	return rpc.Call[Reply](ctx, at.Bus.Conn(), api.HostSubject(d.dir.ID, request), body)
+	return api.Retyped[any, Reply](request).Call(ctx, api.ToHost(at.Bus.Conn(), d.dir.ID), body)
 }
 
 // must is call for a request that is not refused.
-func must[Reply any](t testing.TB, at *sitetest.Site, d *directory, request string, body any) Reply {
+func must[Body, Reply any](t testing.TB, at *sitetest.Site, d *directory, request api.HostRequest[Body, Reply], body any) Reply {
 	t.Helper()
-	reply, err := call[Reply](t, at, d, request, body)
+	reply, err := call(t, at, d, request, body)
 	if err != nil {
 		t.Fatalf("%s %+v: %v", request, body, err)
 	}

@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -31,14 +30,14 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 	}
 	lock, givenUp := newRecoveryLock(), make(chan struct{})
 	stop, err := d.dir.Serve(ctx,
-		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (lost api.JournalLost, err error) {
+		api.JournalLoss.Handle(d.dir.ID, func(ctx context.Context, _ api.Nothing) (lost api.JournalLost, err error) {
 			err = lock.do(ctx, func() (bool, error) {
 				lost, err = d.salvage(ctx, d.openOffline)
 				return false, d.wrapWithDirectory(err)
 			})
 			return lost, err
 		}),
-		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (reply api.JournalResetReply, err error) {
+		api.JournalReset.Handle(d.dir.ID, func(ctx context.Context, r api.JournalResetRequest) (reply api.JournalResetReply, err error) {
 			err = lock.do(ctx, func() (bool, error) {
 				if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
 					return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)

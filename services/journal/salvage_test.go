@@ -21,7 +21,6 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -58,7 +57,7 @@ func TestGivingUpOutlastsTheWait(t *testing.T) {
 		givenUp <- reset
 	}()
 	sitetest.Eventually(t, "the reset is taken", func() bool {
-		_, err := call[api.Nothing](t, at, closed, api.JournalReset, api.Nothing{})
+		_, err := call(t, at, closed, api.JournalReset, api.Nothing{})
 		if err != nil && len(givenUp) == 1 {
 			t.Fatal(err)
 		}
@@ -94,7 +93,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	var lost api.JournalLost
 	sitetest.Eventually(t, "it says what is given up", func() (ok bool) {
 		var err error
-		lost, err = call[api.JournalLost](t, at, d, api.JournalLoss, api.Nothing{})
+		lost, err = call(t, at, d, api.JournalLoss, api.Nothing{})
 		return err == nil
 	})
 	if end := d.closedAt(t); !lost.Lost || lost.After != end || lost.Until <= end || lost.Messages != uint64(len(held)) {
@@ -103,7 +102,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	var reply api.JournalResetReply
 	sitetest.Eventually(t, "reset", func() (ok bool) {
 		var err error
-		reply, err = call[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
+		reply, err = call(t, at, d, api.JournalReset, api.JournalResetRequest{})
 		return err == nil
 	})
 	sitetest.Eventually(t, "open again", func() bool { state, _ := d.stateAndError(); return state == Ready })
@@ -117,7 +116,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	}
 	discard := api.JournalDiscardRequest{DirectoryName: d.dir.Name, Directory: d.dir.ID, Kept: reply.Kept}
 	for _, want := range []fault.Code{"", fault.NotFound} {
-		_, err := rpc.Call[api.Nothing](t.Context(), at.Bus.Conn(), api.JournalDiscard, discard)
+		err := api.JournalDiscard.Do(t.Context(), api.ToSite(at.Bus.Conn()), discard)
 		if (err == nil) != (want == "") || err != nil && fault.CodeOf(err) != want {
 			t.Errorf("discard: %v, want %q", err, want)
 		}
@@ -177,7 +176,7 @@ func TestCloneIsBuiltOnce(t *testing.T) {
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, old, 0, true)
 	wantNil(t, dev.Close(t.Context()))
-	mark := must[api.NamedPoint](t, at, source, api.MarkSet, api.MarkRequest{Name: "then"})
+	mark := must(t, at, source, api.MarkSet, api.MarkRequest{Name: "then"})
 	clone := &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "2", Directory: "ffeeddccbbaa0011", Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/clone",
 		ClonedFrom: &events.Source{Directory: source.dir.ID, Name: "vms/prod", Position: mark.Position, Node: at.Node.Name},
@@ -297,10 +296,10 @@ func TestResetKeepsWhatFits(t *testing.T) {
 	d = s.start(asMaster())
 	var lost api.JournalLost
 	sitetest.Eventually(t, "reset", func() bool {
-		od, err := call[api.JournalLost](t, at, d, api.JournalLoss, api.Nothing{})
+		od, err := call(t, at, d, api.JournalLoss, api.Nothing{})
 		if err == nil {
 			lost = od
-			_, err = call[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
+			_, err = call(t, at, d, api.JournalReset, api.JournalResetRequest{})
 		}
 		return err == nil
 	})
@@ -324,7 +323,7 @@ func TestHistoryIsNoPartOfTheJournal(t *testing.T) {
 	write(t, dev, pattern(2, 4096), 0, true)
 	err = d.opened.Applier.BetweenTrims(t.Context(), func(events.Position) error {
 		wantNil(t, log.Keep(t.Context(), history.Last+1, history.Bytes))
-		if state := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{}); state.Bytes >= 64<<10 {
+		if state := must(t, at, d, api.JournalStatus, api.Nothing{}); state.Bytes >= 64<<10 {
 			t.Errorf("the journal holds %d bytes", state.Bytes)
 		}
 		keeping, err := s.shared.ArchiveJournal(t.Context(), d.dir.Name, d.dir.ID, log, false)
@@ -349,7 +348,7 @@ func TestResetsAtOnce(t *testing.T) {
 	var asking sync.WaitGroup
 	for range 4 {
 		asking.Go(func() {
-			_, err := rpc.Call[api.JournalResetReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.JournalReset), api.JournalResetRequest{})
+			err := api.JournalReset.Do(t.Context(), api.ToHost(at.Bus.Conn(), d.dir.ID), api.JournalResetRequest{})
 			if err != nil && fault.CodeOf(err) != fault.Busy {
 				t.Error(err)
 			}
@@ -378,13 +377,13 @@ func TestResetThatCannotKeep(t *testing.T) {
 	_, err = m.CreateStream(t.Context(), jetstream.StreamConfig{Name: "inTheWay", Subjects: []string{events.KeptSubject(at.Node.Site.Name, d.dir.ID, "*")}})
 	wantNil(t, err)
 	held := len(messagesIn(t, at, d.opened.Journal.Name()))
-	if _, err := call[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{}); err == nil || !strings.Contains(err.Error(), "--discard") {
+	if _, err := call(t, at, d, api.JournalReset, api.JournalResetRequest{}); err == nil || !strings.Contains(err.Error(), "--discard") {
 		t.Errorf("a reset that keeps nothing: %v", err)
 	}
 	if got := len(messagesIn(t, at, d.opened.Journal.Name())); got < held {
 		t.Errorf("%d of %d messages are left", got, held)
 	}
-	must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{Discard: true})
+	must(t, at, d, api.JournalReset, api.JournalResetRequest{Discard: true})
 }
 
 // A full journal can be reset while writers wait.
@@ -398,7 +397,7 @@ func TestResetOfAFullJournal(t *testing.T) {
 	d.opened.writer.SetFullTimeout(time.Hour)
 	register(t, s, d, "east.away", d.opened.Applier.Marks().Logged)
 	waits := fillJournal(t, s, d)
-	reply := must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
+	reply := must(t, at, d, api.JournalReset, api.JournalResetRequest{})
 	if reply.Kept == "" {
 		t.Errorf("%+v", reply)
 	}

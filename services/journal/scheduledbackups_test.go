@@ -145,8 +145,8 @@ func TestScheduleRemovesOnlyItsOwnBackupsWhateverTheClock(t *testing.T) {
 
 	lower := backingUp(1)
 	lower.DryRun = true
-	for request, body := range map[string]any{api.ScheduleCreate: lower, api.ScheduleRun: lower.ScheduleRequest} {
-		if got := must[api.ScheduleResult](t, r.at, r.d, request, body); !slices.Equal(got.RemovedBackups, []string{first.ID}) {
+	for request, body := range map[api.Declaration]any{api.ScheduleCreate: lower, api.ScheduleRun: lower.ScheduleRequest} {
+		if got := must(t, r.at, r.d, api.Retyped[any, api.ScheduleResult](request), body); !slices.Equal(got.RemovedBackups, []string{first.ID}) {
 			t.Errorf("the dry run of %s: %+v", request, got)
 		}
 	}
@@ -313,7 +313,7 @@ func TestTwoSchedulesOfOneName(t *testing.T) {
 func TestImageGoesWithTheSnapshotsOfItsBackups(t *testing.T) {
 	r := newBackupRig(t, 0)
 	r.storage.stalled.Store(true)
-	base := must[api.Job](t, r.at, r.d, api.BackupCreate, api.BackupRequest{Repo: "vault"}).Backup.Snapshot
+	base := must(t, r.at, r.d, api.BackupCreate, api.BackupRequest{Repo: "vault"}).Backup.Snapshot
 	r.refused(fault.Busy, "is reading it", api.ImageRemove, api.ImageRequest{Image: "a"})
 	r.storage.stalled.Store(false)
 	r.storage.changed.Notify()

@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
@@ -74,7 +73,7 @@ func hourly(keepLast uint32) api.ScheduleCreateRequest {
 func (r *scheduleRig) snapshots(image string) string {
 	r.t.Helper()
 	var names []string
-	for _, s := range must[[]api.Snapshot](r.t, r.at, r.d, api.SnapList, api.ImageRequest{Image: image}) {
+	for _, s := range must(r.t, r.at, r.d, api.SnapList, api.ImageRequest{Image: image}) {
 		names = append(names, s.Snapshot)
 	}
 	return strings.Join(names, " ")
@@ -176,10 +175,10 @@ func TestDryRunShowsWhatGoes(t *testing.T) {
 	r := newScheduleRig(t)
 	r.do(api.ScheduleCreate, hourly(3))
 	r.roundsAt("2026-05-01 11:00", "2026-05-01 12:00", "2026-05-01 13:00")
-	twice := func(request string, dry, wet any, want string) {
+	twice := func(request api.Declaration, dry, wet any, want string) {
 		t.Helper()
 		head := r.d.opened.Applier.Marks().Logged
-		planned := must[api.ScheduleResult](t, r.at, r.d, request, dry)
+		planned := must(t, r.at, r.d, api.Retyped[any, api.ScheduleResult](request), dry)
 		if r.d.opened.Applier.Marks().Logged != head || !slices.Equal(planned.Removed, []string{"vms/prod/a@" + want}) {
 			t.Errorf("a dry %s: %+v", request, planned)
 		}
@@ -349,7 +348,7 @@ func TestOlderCopyGetsNoEntryOfASchedule(t *testing.T) {
 	wantNil(t, err)
 	defer stop()
 	begin := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}}
-	_, err = rpc.CallAsFollower[source.SyncBeginReply](t.Context(), r.at.Bus.Conn(), api.HostSubject(server.ID, api.SyncBegin), events.RevisionShared, begin)
+	err = source.SyncBegin.Do(t.Context(), api.AsFollower(api.ToHost(r.at.Bus.Conn(), server.ID), events.RevisionShared), begin)
 	if err == nil || !strings.Contains(err.Error(), "has a schedule") {
 		t.Errorf("a follower of release 0.2.0: %v", err)
 	}

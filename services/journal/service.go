@@ -26,7 +26,6 @@ import (
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
@@ -164,7 +163,7 @@ func (s *Service) Run(ctx context.Context) error {
 	group, inner := errgroup.WithContext(ctx)
 	defer s.directories.Begin(inner)()
 	group.Go(func() error {
-		return s.shared.Run(inner, s, func() { close(s.started) }, rpc.OnEach(api.LocalAbandon, s.stranded.abandon))
+		return s.shared.Run(inner, s, func() { close(s.started) }, api.LocalAbandon.Handle(s.stranded.abandon))
 	})
 	group.Go(func() error { return s.followSettings(inner) })
 	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}

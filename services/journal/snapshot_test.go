@@ -52,7 +52,7 @@ func TestSnapshotUnderLoad(t *testing.T) {
 		for config := range images {
 			b.least[config] = acknowledged[config].Load()
 		}
-		made := must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("", name))
+		made := must(t, at, d, api.SnapCreate, snapRequest("", name))
 		for config := range images {
 			b.most[config] = sent[config].Load()
 		}
@@ -88,11 +88,11 @@ func TestSnapshotUnderLoad(t *testing.T) {
 	s, _ = start(t, at)
 	d = acquire(t, s)
 	check()
-	if all := must[[]api.Snapshot](t, at, d, api.SnapList, api.ImageRequest{}); len(all) != 10*images {
+	if all := must(t, at, d, api.SnapList, api.ImageRequest{}); len(all) != 10*images {
 		t.Errorf("%d snapshots", len(all))
 	}
-	must[api.Nothing](t, at, d, api.SnapRemove, snapRequest("", "s3"))
-	if all := must[[]api.Snapshot](t, at, d, api.SnapList, api.ImageRequest{}); len(all) != 9*images {
+	must(t, at, d, api.SnapRemove, snapRequest("", "s3"))
+	if all := must(t, at, d, api.SnapList, api.ImageRequest{}); len(all) != 9*images {
 		t.Errorf("%d snapshots after one was removed of all", len(all))
 	}
 }
@@ -140,10 +140,10 @@ func BenchmarkSnapshotUnderLoad(b *testing.B) {
 			for b.Loop() {
 				name := fmt.Sprint("s", len(times)%200)
 				if len(times) >= 200 {
-					must[api.Nothing](b, at, d, api.SnapRemove, snapRequest("disk0", name))
+					must(b, at, d, api.SnapRemove, snapRequest("disk0", name))
 				}
 				begun := time.Now()
-				must[[]api.Snapshot](b, at, d, api.SnapCreate, snapRequest("disk0", name))
+				must(b, at, d, api.SnapCreate, snapRequest("disk0", name))
 				times = append(times, time.Since(begun))
 				wantNil(b, d.opened.operations.AwaitSettled(ctx)) // real clients pause between snapshots
 			}

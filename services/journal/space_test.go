@@ -58,9 +58,9 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 			t.Fatalf("discard %d: %v", i, err)
 		}
 	}
-	must[api.Nothing](t, at, d, api.SnapRemove, snapRequest("disk0", "s1"))
-	must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "unused"})
-	must[api.Nothing](t, at, d, api.JournalReset, api.Nothing{})
+	must(t, at, d, api.SnapRemove, snapRequest("disk0", "s1"))
+	must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "unused"})
+	must(t, at, d, api.JournalReset, api.Nothing{})
 	select {
 	case err := <-waiting:
 		t.Fatalf("the write did not wait: %v", err)

@@ -175,14 +175,14 @@ func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 // queryPeer checks a peer's copies of the survey's directories.
 func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
 	pool := s.peer.PoolThere()
-	list, err := rpc.CallParts[[]api.Directory](ctx, conn, api.SharedList(pool), api.PoolFilter{Pool: pool})
+	list, err := api.SharedList.At(pool).Call(ctx, api.ToSite(conn).AtLeast(rpc.Query), api.SharedFilter{Pool: pool})
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}
 	var group errgroup.Group
 	group.SetLimit(watchConcurrency)
 	for _, d := range s.directories {
-		i := slices.IndexFunc(list, func(there api.Directory) bool { return there.Path == d.dir.Name.Path })
+		i := slices.IndexFunc(list, func(there api.SharedDirectory) bool { return there.Path == d.dir.Name.Path })
 		if i < 0 {
 			d.peerCopies.setHasCopy(s.peer, false)
 			d.peerCopies.setSplit(ctx, s.peer, nil)
@@ -208,7 +208,7 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(od.Store))
 	if err != nil { // a failed copy reports only its status
-		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HostSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
+		status, failed := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{})
 		if failed == nil {
 			d.peerCopies.setFullDisk(at.Peer.Peer, status.FullDisk)
 		}

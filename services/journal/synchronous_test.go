@@ -30,7 +30,7 @@ func awaitHeld(t *testing.T, at *sitetest.Site, d *directory, earlier *openDirec
 		if od = d.health.open.Load(); od == nil || od == earlier {
 			return false
 		}
-		_, err := call[api.Journal](t, at, d, api.JournalInfo, api.Nothing{})
+		_, err := call(t, at, d, api.JournalInfo, api.Nothing{})
 		return err == nil
 	})
 	if state, _ := d.stateAndError(); state != Flushing {
@@ -73,7 +73,7 @@ func TestSynchronousOperationBeforeReadyNeedsConfirmation(t *testing.T) {
 	})
 	awaitHeld(t, at, d, nil)
 
-	_, err := call[api.Image](t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
+	_, err := call(t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	if fault.CodeOf(err) != fault.Timeout || !strings.Contains(err.Error(), "no other site has confirmed it") {
 		t.Errorf("an operation that no other site has confirmed is answered with %v", err)
 	}
@@ -104,14 +104,14 @@ func TestSynchronousOperationBeforeReadyAgainIsConfirmed(t *testing.T) {
 
 	answered := make(chan error, 1)
 	go func() {
-		answered <- second(call[api.Image](t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "disk1", Size: 1 << 20}))
+		answered <- second(call(t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "disk1", Size: 1 << 20}))
 	}()
 	sitetest.Eventually(t, "the image exists", func() bool {
 		_, ok := od.Store.Lookup("disk1")
 		return ok
 	})
 	wantNil(t, od.operations.WithLock(t.Context(), func(context.Context) error { return nil })) // all its entries are logged
-	must[api.Nothing](t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: od.Applier.Marks().Logged})
+	must(t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: od.Applier.Marks().Logged})
 	if err := <-answered; err != nil {
 		t.Errorf("an operation that another site has confirmed is answered with %v", err)
 	}

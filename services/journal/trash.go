@@ -35,7 +35,7 @@ func (od *openDirectory) serveTrash(ctx context.Context) error {
 	d := od.res
 	trash := host.NewTrash(od.catalog(), d.dir.Folder(), d.dir.Damage())
 	restorer := newRestorer(od)
-	restore := rpc.OnLong(api.HostSubject(d.dir.ID, api.TrashRestore),
+	restore := api.TrashRestore.HandleLong(d.dir.ID,
 		func(ctx context.Context, r api.TrashRestoreRequest, progress func(rpc.Progress)) (api.Image, error) {
 			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, progress); err != nil {
 				return api.Image{}, d.wrapWithDirectory(err)
@@ -57,12 +57,13 @@ type trashedImage struct {
 	read func(ctx context.Context, offset, end uint64) (api.TrashPiece, error)
 }
 
-// callHost sends a request to the host of another directory of the site.
-func callHost[Reply any](ctx context.Context, r *restorer, id events.DirectoryID, request string, body any) (Reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
-	defer cancel()
-	subject := api.HostSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would reach every directory
-	return rpc.Call[Reply](ctx, r.bus.Conn(), subject, body)
+// host returns the target for the host of another directory of the site.
+func (r *restorer) host(id events.DirectoryID) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		ctx, cancel := context.WithTimeout(ctx, r.timeout)
+		defer cancel()
+		return api.ToHost(r.bus.Conn(), events.DirectoryID(events.Token(string(id)))).Send(ctx, call) // a wildcard would reach every directory
+	})
 }
 
 // restorer restores images from the trash.
@@ -95,10 +96,10 @@ func (r *restorer) find(trash *host.Trash, req api.TrashRestoreRequest) trashedI
 	}
 	return trashedImage{
 		func(ctx context.Context) (api.RemovedImage, error) {
-			return callHost[api.RemovedImage](ctx, r, req.From, api.TrashInfo, api.ImageRequest{Image: req.Image})
+			return api.TrashInfo.Call(ctx, r.host(req.From), api.ImageRequest{Image: req.Image})
 		},
 		func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
-			return callHost[api.TrashPiece](ctx, r, req.From, api.TrashRead, api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
+			return api.TrashRead.Call(ctx, r.host(req.From), api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
 		},
 	}
 }

@@ -21,45 +21,45 @@ func TestRestoreRemovedImage(t *testing.T) {
 	defer sitetest.Run(t, d.opened.serveTrash)()
 	var kept []api.RemovedImage
 	sitetest.Eventually(t, "an image is kept", func() bool {
-		image := must[api.Image](t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "disk1", Size: 8 << 20})
+		image := must(t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "disk1", Size: 8 << 20})
 		dev := open(t, s, image.Name)
 		write(t, dev, data, 3<<20, true)
 		wantNil(t, dev.Close(t.Context()))
-		must[api.Nothing](t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk1", Key: "os", Value: "plan9"})
+		must(t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk1", Key: "os", Value: "plan9"})
 		wantNil(t, d.opened.Store.Trash().SetRetention(time.Hour)) // as a follower does, until an owner looks after it
-		must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk1"})
-		kept = must[api.Trash](t, at, d, api.TrashList, api.Nothing{}).Images
+		must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk1"})
+		kept = must(t, at, d, api.TrashList, api.Nothing{}).Images
 		return len(kept) > 0
 	})
 
 	request := api.TrashRestoreRequest{From: d.dir.ID, Image: kept[0].Image, NewName: "back"}
-	must[api.Image](t, at, d, api.TrashRestore, request)
+	must(t, at, d, api.TrashRestore, request)
 	dev := open(t, s, "vms/prod/back")
 	if !bytes.Equal(read(t, dev, 3<<20, len(data)), data) || dev.Info().Size != 8<<20 {
 		t.Error("it has other content")
 	}
 	wantNil(t, dev.Close(t.Context()))
-	if metadata := must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "back"}); metadata["os"] != "plan9" {
+	if metadata := must(t, at, d, api.MetadataList, api.ImageRequest{Image: "back"}); metadata["os"] != "plan9" {
 		t.Errorf("its metadata are %v", metadata)
 	}
-	if _, err := call[api.Image](t, at, d, api.TrashRestore, request); fault.CodeOf(err) != fault.Exists {
+	if _, err := call(t, at, d, api.TrashRestore, request); fault.CodeOf(err) != fault.Exists {
 		t.Errorf("restored twice: %v", err)
 	}
 	request.Image, request.NewName = "disk0.removed-1.1", "other"
-	if _, err := call[api.Image](t, at, d, api.TrashRestore, request); fault.CodeOf(err) != fault.NotFound {
+	if _, err := call(t, at, d, api.TrashRestore, request); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("restored from nothing: %v", err)
 	}
-	if images := must[[]api.Image](t, at, d, api.ImageList, api.Nothing{}); len(images) != 2 {
+	if images := must(t, at, d, api.ImageList, api.Nothing{}); len(images) != 2 {
 		t.Errorf("there are %d images", len(images))
 	}
 
 	sitetest.Eventually(t, "the owner keeps nothing more", func() bool {
-		must[api.Image](t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "short", Size: 1 << 20})
-		must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "short"})
-		before := len(must[api.Trash](t, at, d, api.TrashList, api.Nothing{}).Images)
-		must[api.Image](t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "short", Size: 1 << 20})
-		must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "short"})
-		return len(must[api.Trash](t, at, d, api.TrashList, api.Nothing{}).Images) == before
+		must(t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "short", Size: 1 << 20})
+		must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "short"})
+		before := len(must(t, at, d, api.TrashList, api.Nothing{}).Images)
+		must(t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "short", Size: 1 << 20})
+		must(t, at, d, api.ImageRemove, api.ImageRequest{Image: "short"})
+		return len(must(t, at, d, api.TrashList, api.Nothing{}).Images) == before
 	})
 }
 
@@ -81,7 +81,7 @@ func TestRestoreBrokenOff(t *testing.T) {
 	if err := newRestorer(d.opened).restore(t.Context(), from, "back", func(rpc.Progress) {}); fault.CodeOf(err) != fault.Timeout {
 		t.Errorf("it returned %v", err)
 	}
-	if images := must[[]api.Image](t, at, d, api.ImageList, api.Nothing{}); len(images) != 1 {
+	if images := must(t, at, d, api.ImageList, api.Nothing{}); len(images) != 1 {
 		t.Errorf("%d images are there", len(images))
 	}
 }

@@ -19,10 +19,10 @@ func cloneOf(source api.Directory, path string) api.Clone {
 func (w *world) withImage(d api.Directory, open *atomic.Bool) {
 	w.t.Helper()
 	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
-		rpc.On(api.HostSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
+		api.ImageList.Handle(d.ID, func(context.Context, api.Nothing) ([]api.Image, error) {
 			return []api.Image{{Image: "disk"}}, nil
 		}),
-		rpc.On(api.HostSubject(d.ID, api.SessionList), func(context.Context, api.Nothing) (all []api.Session, _ error) {
+		api.SessionList.Handle(d.ID, func(context.Context, api.Nothing) (all []api.Session, _ error) {
 			if open.Load() {
 				all = append(all, api.Session{Image: "disk", Client: "guest"})
 			}
@@ -38,16 +38,16 @@ func TestDrillsAreHiddenFromPeersAndThrownAway(t *testing.T) {
 	t.Parallel()
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")
-	call[api.Directory](w, api.MirrorAdd, dir("vms", "/replica"))
-	call[api.Directory](w, api.DirectoryCreate, dir("vms", "/own"))
+	call(w, api.MirrorAdd, dir("vms", "/replica"))
+	call(w, api.DirectoryCreate, dir("vms", "/own"))
 	replica, own := w.awaitState(dir("vms", "/replica"), "mapped", events.Slave), w.awaitState(dir("vms", "/own"), "mapped", events.Master)
-	call[api.Directory](w, api.DirectoryClone, cloneOf(replica, "/drill"))
-	call[api.Directory](w, api.DirectoryClone, cloneOf(own, "/clone"))
+	call(w, api.DirectoryClone, cloneOf(replica, "/drill"))
+	call(w, api.DirectoryClone, cloneOf(own, "/clone"))
 	drill, clone := w.awaitState(dir("vms", "/drill"), "mapped", events.Master), w.awaitState(dir("vms", "/clone"), "mapped", events.Master)
 	if drill.DrillSince == 0 || drill.ClonedFrom.Name != replica.Name || clone.DrillSince != 0 || clone.ClonedFrom.Name != own.Name {
 		t.Errorf("the drill is %+v, the clone %+v", drill, clone)
 	}
-	told := call[[]api.SharedDirectory](w, api.SharedList("vms"), api.PoolFilter{Pool: "vms"})
+	told := call(w, api.SharedList.At("vms"), api.PoolFilter{Pool: "vms"})
 	if len(told) != 3 || told[0].ID != clone.ID || told[0].ClonedFrom != nil || told[1].ID != own.ID {
 		t.Errorf("peers are told %+v", told)
 	}
@@ -65,8 +65,8 @@ func TestDrillsAreHiddenFromPeersAndThrownAway(t *testing.T) {
 	open.Store(false)
 	w.refused(fault.Busy, api.DirectoryRemove, dir("vms", "/clone"), "dir remove vms/clone --force")
 	w.refused(fault.Busy, api.DirectoryRemove, forced("/own"), "for clones")
-	call[api.Nothing](w, api.DirectoryRemove, dir("vms", "/drill"))
-	call[api.Nothing](w, api.DirectoryRemove, forced("/clone"))
+	call(w, api.DirectoryRemove, dir("vms", "/drill"))
+	call(w, api.DirectoryRemove, forced("/clone"))
 	for _, f := range w.facts(events.StreamDirectories) {
 		if r, ok := f.(*events.DirectoryRemoved); ok && r.IfEmpty {
 			t.Errorf("%+v", r)
@@ -78,13 +78,13 @@ func TestASourceStaysUntilItsCloneIsBuiltOrGivenUp(t *testing.T) {
 	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
-	call[api.Directory](w, api.MirrorAdd, dir("vms", "/db"))
+	call(w, api.MirrorAdd, dir("vms", "/db"))
 	source := w.awaitState(dir("vms", "/db"), "mapped", events.Slave)
 	h.set(func(*events.AcquireRequested) error { return fault.New(fault.NoSpace, "no room") }, nil)
-	call[api.Directory](w, api.DirectoryClone, cloneOf(source, "/then"))
+	call(w, api.DirectoryClone, cloneOf(source, "/then"))
 	w.eventually("it fails", func() bool { return w.state(dir("vms", "/then")).Error == "no room" })
 	w.refused(fault.Busy, api.MirrorRemove, dir("vms", "/db"), "being cloned to vms/then")
 	w.refused(fault.NotReady, api.MirrorDemote, dir("vms", "/then"), "not built")
-	call[api.Nothing](w, api.DirectoryRemove, dir("vms", "/then"))
-	call[api.Nothing](w, api.MirrorRemove, dir("vms", "/db"))
+	call(w, api.DirectoryRemove, dir("vms", "/then"))
+	call(w, api.MirrorRemove, dir("vms", "/db"))
 }

@@ -48,8 +48,8 @@ func clusters(t *testing.T, directories int) (*world, map[string]func()) {
 	for _, node := range []string{"n1", "n2", "n3"} {
 		stops[node] = w.startNode(node)
 	}
-	w.eventually("all are known", func() bool { return len(call[api.Site](w, api.SiteInfo, api.Nothing{}).Instances) == 6 })
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	w.eventually("all are known", func() bool { return len(call(w, api.SiteInfo, api.Nothing{}).Instances) == 6 })
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	for i := range directories {
 		id := events.DirectoryID(fmt.Sprint("d", i))
 		w.publish(events.StreamDirectories, &events.DirectoryCreated{Directory: id, Pool: "vms", Path: "/" + string(id)})
@@ -62,7 +62,7 @@ func clusters(t *testing.T, directories int) (*world, map[string]func()) {
 func (w *world) awaitAll(what string, holds func(api.Directory) bool) {
 	w.t.Helper()
 	w.eventually(what, func() bool {
-		all, err := rpc.CallParts[[]api.Directory](w.t.Context(), w.bus.Conn(), api.DirectoryList, api.PoolFilter{})
+		all, err := api.DirectoryList.Call(w.t.Context(), api.ToSite(w.bus.Conn()), api.PoolFilter{})
 		return err == nil && !slices.ContainsFunc(all, func(d api.Directory) bool { return !holds(d) })
 	})
 }
@@ -88,7 +88,7 @@ func TestCopyLifecycle(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stop()
-	if c := call[api.Cluster](w, api.ClusterStatus, name); c.Outcome != events.OutcomeWait || c.Nodes[2].Position != events.At(1, 9) {
+	if c := call(w, api.ClusterStatus, name); c.Outcome != events.OutcomeWait || c.Nodes[2].Position != events.At(1, 9) {
 		t.Errorf("where only one answers: %+v", c)
 	}
 
@@ -107,10 +107,10 @@ func TestCopyLifecycle(t *testing.T) {
 	w.awaitTurn(events.CopyMended)
 	w.awaitTurn(events.QuorumRestored)
 
-	if reply := call[api.ClusterSetReply](w, api.ClusterSet, api.ClusterSettings{DirectoryName: name, Masters: &two}); len(reply.Warnings) != 2 {
+	if reply := call(w, api.ClusterSet, api.ClusterSettings{DirectoryName: name, Masters: &two}); len(reply.Warnings) != 2 {
 		t.Errorf("two masters, one server: %q", reply.Warnings)
 	}
-	w.eventually("n1 has nothing left", func() bool { return call[api.Retiring](w, api.NodeRetire, api.Retirement{Node: "n1"}).Directories == 0 })
+	w.eventually("n1 has nothing left", func() bool { return call(w, api.NodeRetire, api.Retirement{Node: "n1"}).Directories == 0 })
 }
 
 // Three policies store each step of a take-over once.
@@ -132,7 +132,7 @@ func TestManyAreTakenOver(t *testing.T) {
 func TestARemovalDoesNotStrandSoftWrites(t *testing.T) {
 	t.Parallel()
 	w, _ := startAll(t, "east")
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	add := func(id events.DirectoryID, fact events.Fact, softMaster string) api.Removal {
 		w.publish(events.StreamDirectories, fact)
 		w.publish(events.StreamDirectories, &events.ClusterConfigured{Directory: id, Pool: "vms", Masters: 1, SoftMaster: softMaster})
@@ -148,8 +148,8 @@ func TestARemovalDoesNotStrandSoftWrites(t *testing.T) {
 
 	var delivered, unlisted atomic.Bool
 	stop, err := rpc.Serve(t.Context(), w.bus.Conn(), w.log,
-		rpc.On(api.HostSubject("*", api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil }),
-		rpc.On(api.ReportSubject("node-1", events.ServiceReplayer), func(context.Context, api.ReportRequest) (api.Report, error) {
+		api.ImageList.Handle("*", func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil }),
+		api.HostReport.At("node-1", events.ServiceReplayer).Handle(func(context.Context, api.ReportRequest) (api.Report, error) {
 			logs := []api.SoftLog{{Directory: "r", Node: "node-1", Unknown: true}, {Directory: "p", Node: "node-1", Writes: 1}}
 			if delivered.Load() {
 				logs = logs[:1]
@@ -172,9 +172,9 @@ func TestARemovalDoesNotStrandSoftWrites(t *testing.T) {
 	w.refused(fault.Busy, api.DirectoryRemove, primary, "--abandon-undelivered")
 	unlisted.Store(false)
 	away.AbandonUndelivered, replica.AbandonUndelivered = true, true
-	call[api.Nothing](w, api.DirectoryRemove, primary)
-	call[api.Nothing](w, api.DirectoryRemove, away)
-	call[api.Nothing](w, api.MirrorRemove, replica)
+	call(w, api.DirectoryRemove, primary)
+	call(w, api.DirectoryRemove, away)
+	call(w, api.MirrorRemove, replica)
 }
 
 // With the real streams, notifier and agents: a copy that hangs delays neither another copy nor the
@@ -184,7 +184,7 @@ func TestSeatsGoTheirOwnWays(t *testing.T) {
 	w, owner := startAll(t, "east")
 	name := dir("vms", "/db")
 	w.mirroredPool(name.Pool)
-	call[api.Directory](w, api.DirectoryCreate, name)
+	call(w, api.DirectoryCreate, name)
 	d := w.awaitState(name, "mapped", events.Master)
 
 	hanging, sound, goOn := newFakeHolder(), newFakeHolder(), make(chan struct{})

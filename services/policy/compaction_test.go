@@ -370,10 +370,10 @@ type aging struct {
 
 func newAging(t *testing.T, after uint64) *aging {
 	a := &aging{world: newUncheckedWorld(t, "east", testLog(t, "east")), after: after, stop: func() {}}
-	noImages := rpc.On(api.HostSubject("*", api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil })
+	noImages := api.ImageList.Handle("*", func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil })
 	t.Cleanup(ok(rpc.Serve(t.Context(), a.bus.Conn(), a.log, noImages))(t))
 	a.restart()
-	call[api.Pool](a.world, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(a.world, api.PoolCreate, api.Pool{Pool: "vms"})
 	return a
 }
 
@@ -401,7 +401,7 @@ func (a *aging) restart() time.Duration {
 		go func() { stopNotifier(); b.Close() }() // it waits a second for an event in flight; the test's cleanup waits for it
 	}
 	a.eventually("the node has joined", func() bool {
-		return slices.ContainsFunc(call[api.Site](a.world, api.SiteInfo, api.Nothing{}).Instances, func(i api.Instance) bool { return i.Incarnation == node.Incarnation })
+		return slices.ContainsFunc(call(a.world, api.SiteInfo, api.Nothing{}).Instances, func(i api.Instance) bool { return i.Incarnation == node.Incarnation })
 	})
 	a.awaitServed()
 	took := time.Since(began)
@@ -416,11 +416,11 @@ func (a *aging) restart() time.Duration {
 }
 
 func (a *aging) awaitServed() {
-	a.eventually("all directories are served", func() bool { return len(call[api.Summary](a.world, api.DirectorySummary, api.Nothing{}).Unusual) == 0 })
+	a.eventually("all directories are served", func() bool { return len(call(a.world, api.DirectorySummary, api.Nothing{}).Unusual) == 0 })
 }
 
 // each sends the requests for the directories with n numbers, several at a time.
-func (a *aging) each(from, n int, subjects ...string) {
+func (a *aging) each(from, n int, subjects ...api.Declaration) {
 	var senders sync.WaitGroup
 	var next atomic.Int64
 	for range 32 {
@@ -428,7 +428,7 @@ func (a *aging) each(from, n int, subjects ...string) {
 			for i := next.Add(1); i <= int64(n) && !a.t.Failed(); i = next.Add(1) {
 				for _, subject := range subjects {
 					ctx, cancel := context.WithTimeout(a.t.Context(), waitTimeout)
-					if _, err := rpc.Call[any](ctx, a.bus.Conn(), subject, dir("vms", fmt.Sprint("/d", int64(from)+i))); err != nil {
+					if _, err := api.Retyped[any, any](subject).Call(ctx, api.ToSite(a.bus.Conn()), dir("vms", fmt.Sprint("/d", int64(from)+i))); err != nil {
 						a.t.Errorf("%s: %v", subject, err)
 					}
 					cancel()

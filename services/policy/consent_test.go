@@ -50,7 +50,7 @@ func (e *elsewhere) set(change func(*api.Directory, *api.Status)) {
 func (w *world) stands(id events.DirectoryID, status func() api.Status) {
 	w.t.Helper()
 	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
-		rpc.On(api.HostSubject(id, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) { return status(), nil }))
+		api.DirectoryStatus.Handle(id, func(context.Context, api.Nothing) (api.Status, error) { return status(), nil }))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -70,7 +70,7 @@ func TestPromotionNeedsConsent(t *testing.T) {
 	other := newElsewhere(t)
 	w.peer("vms", other.world)
 	name := dir("vms", "/db")
-	d := call[api.Directory](w, api.MirrorAdd, name)
+	d := call(w, api.MirrorAdd, name)
 	here := markAt(5, 7, 1)
 	w.stands(d.ID, func() api.Status { return api.Status{Stream: "open", Position: here} })
 	refused := func(code fault.Code, words ...string) {
@@ -92,14 +92,14 @@ func TestPromotionNeedsConsent(t *testing.T) {
 	other.set(func(_ *api.Directory, s *api.Status) { *s = api.Status{State: "error", Error: "no disk"} })
 	refused(fault.Busy, "cannot be asked", "no disk")
 	other.set(func(_ *api.Directory, s *api.Status) { *s = api.Status{Stream: "open", Position: markAt(5, 6, 3)} }) // lagging
-	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name}); d.Role != events.Master {
+	if d := call(w, api.MirrorPromote, api.Promote{DirectoryName: name}); d.Role != events.Master {
 		t.Errorf("promoted: %+v", d)
 	}
 	w.refused(fault.Busy, api.MirrorPromote, api.Promote{DirectoryName: name}, "already primary")
-	call[api.Directory](w, api.MirrorDemote, name)
+	call(w, api.MirrorDemote, name)
 	other.server.Stop()
 	refused(fault.Busy, "cannot be asked", "--force")
-	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true}); d.Role != events.Master {
+	if d := call(w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true}); d.Role != events.Master {
 		t.Errorf("promoted by force: %+v", d)
 	}
 }
@@ -111,7 +111,7 @@ func TestPromotionWaitsForTheDemotion(t *testing.T) {
 	other := newElsewhere(t)
 	w.peer("vms", other.world)
 	other.set(func(_ *api.Directory, s *api.Status) { s.Position = markAt(6, 1, 2) })
-	d := call[api.Directory](w, api.MirrorAdd, dir("vms", "/db"))
+	d := call(w, api.MirrorAdd, dir("vms", "/db"))
 	var asked int
 	var mu sync.Mutex
 	w.stands(d.ID, func() api.Status {
@@ -122,7 +122,7 @@ func TestPromotionWaitsForTheDemotion(t *testing.T) {
 		}
 		return api.Status{Stream: "open", Position: markAt(6, 1, 2)}
 	})
-	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: dir("vms", "/db")}); d.Role != events.Master {
+	if d := call(w, api.MirrorPromote, api.Promote{DirectoryName: dir("vms", "/db")}); d.Role != events.Master {
 		t.Errorf("promoted: %+v", d)
 	}
 }
@@ -137,7 +137,7 @@ func TestPromotionQueriesTheNextHost(t *testing.T) {
 	other.set(func(d *api.Directory, _ *api.Status) { d.ID = "handed-over" })
 	var asked atomic.Int64
 	stop, err := rpc.Serve(context.Background(), other.bus.Conn(), other.log,
-		rpc.On(api.HostSubject("handed-over", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+		api.DirectoryStatus.Handle("handed-over", func(context.Context, api.Nothing) (api.Status, error) {
 			if asked.Add(1) == 1 {
 				return api.Status{}, fault.New(fault.NotReady, "stopping")
 			}
@@ -147,8 +147,8 @@ func TestPromotionQueriesTheNextHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(stop)
-	call[api.Directory](w, api.MirrorAdd, dir("vms", "/db"))
-	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: dir("vms", "/db")}); d.Role != events.Master || asked.Load() != 2 {
+	call(w, api.MirrorAdd, dir("vms", "/db"))
+	if d := call(w, api.MirrorPromote, api.Promote{DirectoryName: dir("vms", "/db")}); d.Role != events.Master || asked.Load() != 2 {
 		t.Errorf("promoted: %+v, asked %d times", d, asked.Load())
 	}
 }
@@ -165,18 +165,18 @@ func TestPromotionWithABlackHole(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = hole.Close() })
 	w, _ := startAll(t, "west")
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
-	call[api.Pool](w, api.MirrorEnable, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.MirrorEnable, api.Pool{Pool: "vms"})
 	for _, peer := range []string{"beef", "cafe"} {
 		w.publish(events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: peer, Site: peer, URL: "nats://" + hole.Addr().String()})
 	}
 	name := dir("vms", "/db")
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	start := time.Now()
 	w.refused(fault.Busy, api.MirrorPromote, api.Promote{DirectoryName: name}, "cannot be asked")
 	sitetest.Prompt(t, "a refusal", start, 4*time.Second)
 	start = time.Now()
-	call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true})
+	call(w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true})
 	sitetest.Prompt(t, "a promotion by force", start, time.Second)
 }
 
@@ -192,7 +192,7 @@ func TestSimultaneousPromotions(t *testing.T) {
 		w.startNotifier()
 		w.both("node-1", "inc-1", newFakeHolder())
 		w.peer("vms", sites[1-i])
-		d := call[api.Directory](w, api.MirrorAdd, name)
+		d := call(w, api.MirrorAdd, name)
 		w.awaitState(name, "mapped", events.Slave)
 		w.stands(d.ID, func() api.Status { return api.Status{Stream: "open", Position: markAt(5, 7, 1)} })
 	}
@@ -205,7 +205,7 @@ func TestSimultaneousPromotions(t *testing.T) {
 		for i, w := range sites {
 			both.Go(func() {
 				<-time.After(time.Duration(i*round) * time.Millisecond)
-				_, errs[i] = try[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name})
+				_, errs[i] = try(w, api.MirrorPromote, api.Promote{DirectoryName: name})
 			})
 		}
 		both.Wait()
@@ -216,7 +216,7 @@ func TestSimultaneousPromotions(t *testing.T) {
 			switch {
 			case err == nil:
 				successes++
-				call[api.Directory](sites[i], api.MirrorDemote, name)
+				call(sites[i], api.MirrorDemote, name)
 			case fault.CodeOf(err) != fault.Busy || !slices.ContainsFunc(reasons, func(r string) bool { return strings.Contains(err.Error(), r) }):
 				t.Errorf("round %d: %v", round, err)
 			}
@@ -224,7 +224,7 @@ func TestSimultaneousPromotions(t *testing.T) {
 	}
 	// A proposal that was refused does not stand in the way of the next one.
 	sites[1].eventually("promoted", func() bool {
-		_, err := try[api.Directory](sites[1], api.MirrorPromote, api.Promote{DirectoryName: name})
+		_, err := try(sites[1], api.MirrorPromote, api.Promote{DirectoryName: name})
 		if err != nil && !strings.Contains(err.Error(), reasons[2]) {
 			t.Fatal(err)
 		}

@@ -14,9 +14,9 @@ import (
 // attempt is a command about a directory.
 type attempt func(w *world, name events.DirectoryName) error
 
-func attempting[R any](subject string, request func(events.DirectoryName) any) attempt {
+func attempting[Body, R any](subject api.Request[Body, R], request func(events.DirectoryName) any) attempt {
 	return func(w *world, name events.DirectoryName) error {
-		_, err := try[R](w, subject, request(name))
+		_, err := try(w, subject, request(name))
 		return err
 	}
 }
@@ -27,9 +27,9 @@ func named(name events.DirectoryName) any { return name }
 func attempts() map[string]attempt {
 	promote := func(name events.DirectoryName) any { return api.Promote{DirectoryName: name} }
 	return map[string]attempt{
-		"add": attempting[api.Directory](api.MirrorAdd, named), "create": attempting[api.Directory](api.DirectoryCreate, named),
-		"remove": attempting[api.Nothing](api.MirrorRemove, named), "give up": attempting[api.Nothing](api.DirectoryRemove, named),
-		"promote": attempting[api.Directory](api.MirrorPromote, promote), "demote": attempting[api.Directory](api.MirrorDemote, named),
+		"add": attempting(api.MirrorAdd, named), "create": attempting(api.DirectoryCreate, named),
+		"remove": attempting(api.MirrorRemove, named), "give up": attempting(api.DirectoryRemove, named),
+		"promote": attempting(api.MirrorPromote, promote), "demote": attempting(api.MirrorDemote, named),
 	}
 }
 
@@ -102,7 +102,7 @@ func TestEpochOutlivesRemoval(t *testing.T) {
 	name := dir("vms", "/db")
 	var epoch uint64
 	for range 3 {
-		d := call[api.Directory](w, api.MirrorAdd, name)
+		d := call(w, api.MirrorAdd, name)
 		d = w.awaitState(name, "mapped", d.Role)
 		if d.Epoch <= epoch {
 			t.Errorf("the epoch is %d, was %d", d.Epoch, epoch)
@@ -119,10 +119,10 @@ func TestEpochOutlivesRemoval(t *testing.T) {
 		}
 	}
 	// So it does over a restart of policy, and over the pool itself.
-	call[api.Nothing](w, api.PoolRemove, api.Pool{Pool: "vms"})
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolRemove, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	w.startPolicy()
-	if d := call[api.Directory](w, api.DirectoryCreate, name); d.Epoch <= epoch {
+	if d := call(w, api.DirectoryCreate, name); d.Epoch <= epoch {
 		t.Errorf("the epoch is %d, was %d", d.Epoch, epoch)
 	}
 }

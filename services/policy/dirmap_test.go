@@ -39,7 +39,7 @@ func TestEveryStateOfTheMap(t *testing.T) {
 	w.startNotifier()
 	w.mirroredPool("vms")
 	name := dir("vms", "/db")
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	if d := w.shows(name, "stalled", ""); d.Reason != "no node runs the replayer service" || d.MappedTo != "" {
 		t.Errorf("stalled: %+v", d)
 	}
@@ -73,7 +73,7 @@ func TestEveryStateOfTheMap(t *testing.T) {
 	h.set(nil, release.release)
 	promoted := make(chan error, 1)
 	go func() {
-		_, err := try[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name})
+		_, err := try(w, api.MirrorPromote, api.Promote{DirectoryName: name})
 		promoted <- err
 	}()
 	w.shows(name, "shuffling", "inc-2")
@@ -84,12 +84,12 @@ func TestEveryStateOfTheMap(t *testing.T) {
 	if d := w.shows(name, "mapped", "inc-2"); d.LastShuffled <= mapped.LastShuffled || d.Epoch != mapped.Epoch+1 {
 		t.Errorf("promoted: %+v, was %+v", d, mapped)
 	}
-	call[api.Directory](w, api.MirrorDemote, name)
+	call(w, api.MirrorDemote, name)
 
 	removing, removed := make(gate), make(chan error, 1)
 	h.set(nil, removing.release)
 	go func() {
-		_, err := try[api.Nothing](w, api.MirrorRemove, name)
+		_, err := try(w, api.MirrorRemove, name)
 		removed <- err
 	}()
 	w.shows(name, "unmapping", "inc-2")

@@ -57,7 +57,7 @@ func TestHeldBackAcquire(t *testing.T) {
 	w.both("node-1", "inc-1", h)
 	w.mirroredPool("vms")
 	name := dir("vms", "/db")
-	added := call[api.Directory](w, api.MirrorAdd, name)
+	added := call(w, api.MirrorAdd, name)
 	for range 2 {
 		w.eventually("it is asked", func() bool { return len(h.log()) == 1 })
 		if d := w.state(name); d.State != "mapping" || d.MappedTo != "node-1" || d.Epoch != 1 || d.Node != "" {
@@ -80,7 +80,7 @@ func TestTwoAreAdded(t *testing.T) {
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
 	for i, path := range []string{"/a", "/b"} {
-		d := call[api.Directory](w, api.MirrorAdd, dir("vms", path))
+		d := call(w, api.MirrorAdd, dir("vms", path))
 		w.awaitState(dir("vms", path), "mapped", events.Slave)
 		w.demandMessages(d.ID, "mapped 1", "acquire 1", "acquired 1")
 		if n := len(h.log()); n != i+1 {
@@ -94,18 +94,18 @@ func TestTwoAreAdded(t *testing.T) {
 func TestAnotherPeer(t *testing.T) {
 	t.Parallel()
 	w, _ := startAll(t, "west")
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	var before uint64
 	for _, site := range []string{"east", "north"} {
 		w.follows(policySite(t, site), events.ReceiveOnly)
-		call[api.Directory](w, api.MirrorAdd, dir("vms", "/db"))
+		call(w, api.MirrorAdd, dir("vms", "/db"))
 		d := w.awaitState(dir("vms", "/db"), "mapped", events.Slave)
 		if d.Epoch <= before {
 			t.Errorf("of %s its epoch is %d, was %d", site, d.Epoch, before)
 		}
 		before = d.Epoch
-		call[api.Nothing](w, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: site})
-		call[api.Nothing](w, api.MirrorRemove, dir("vms", "/db"))
+		call(w, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: site})
+		call(w, api.MirrorRemove, dir("vms", "/db"))
 		w.demandMessages(d.ID, fmt.Sprintf("mapped %d", d.Epoch), "forgotten",
 			fmt.Sprintf("acquire %d", d.Epoch), fmt.Sprintf("acquired %d", d.Epoch), fmt.Sprintf("release %d", d.Epoch))
 	}

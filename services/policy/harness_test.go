@@ -171,7 +171,7 @@ func startAll(t *testing.T, name string) (*world, *fakeHolder) {
 	w.startNotifier()
 	h := newFakeHolder()
 	w.both("node-1", "inc-1", h)
-	w.eventually("both services are known", func() bool { return len(call[api.Site](w, api.SiteInfo, api.Nothing{}).Instances) == 2 })
+	w.eventually("both services are known", func() bool { return len(call(w, api.SiteInfo, api.Nothing{}).Instances) == 2 })
 	return w, h
 }
 
@@ -188,15 +188,15 @@ func (w *world) eventually(what string, f func() bool) {
 	}
 }
 
-func try[R any](w *world, subject string, request any) (R, error) {
+func try[Body, R any](w *world, subject api.Request[Body, R], request any) (R, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
-	return rpc.Call[R](ctx, w.bus.Conn(), subject, request)
+	return api.Retyped[any, R](subject).Call(ctx, api.ToSite(w.bus.Conn()), request)
 }
 
-func call[R any](w *world, subject string, request any) R {
+func call[Body, R any](w *world, subject api.Request[Body, R], request any) R {
 	w.t.Helper()
-	r, err := try[R](w, subject, request)
+	r, err := try(w, subject, request)
 	if err != nil {
 		w.t.Fatalf("%s: %v", subject, err)
 	}
@@ -204,9 +204,9 @@ func call[R any](w *world, subject string, request any) R {
 }
 
 // refused asserts that a request fails with a code and a message that holds all words.
-func (w *world) refused(code fault.Code, subject string, request any, words ...string) {
+func (w *world) refused(code fault.Code, subject api.Declaration, request any, words ...string) {
 	w.t.Helper()
-	_, err := try[any](w, subject, request)
+	_, err := try(w, api.Retyped[any, any](subject).Request, request)
 	if fault.CodeOf(err) != code {
 		w.t.Errorf("%s %+v: got %q (%v), want %q", subject, request, fault.CodeOf(err), err, code)
 		return
@@ -264,7 +264,7 @@ func (w *world) publish(stream string, f events.Fact) {
 
 func (w *world) state(name events.DirectoryName) api.Directory {
 	w.t.Helper()
-	return call[api.Directory](w, api.DirectoryResolve, name)
+	return call(w, api.DirectoryResolve, name)
 }
 
 func (w *world) awaitState(name events.DirectoryName, state string, role events.Role) api.Directory {
@@ -290,7 +290,7 @@ func (w *world) mirroredPool(pool string) {
 // answer lets the site say what it is for a directory.
 func (w *world) answer(resolve func(context.Context, events.DirectoryName) (api.Directory, error)) {
 	w.t.Helper()
-	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log, rpc.On(api.SharedResolve("vms"), resolve))
+	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log, api.SharedResolve.At("vms").Handle(resolve))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -300,8 +300,8 @@ func (w *world) answer(resolve func(context.Context, events.DirectoryName) (api.
 // peer creates a pool that mirrors, with another site as its peer.
 func (w *world) peer(pool string, other *world) {
 	w.t.Helper()
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: pool})
-	call[api.Pool](w, api.MirrorEnable, api.Pool{Pool: pool})
+	call(w, api.PoolCreate, api.Pool{Pool: pool})
+	call(w, api.MirrorEnable, api.Pool{Pool: pool})
 	w.publish(events.StreamPools, &events.PeerAdded{
 		Pool: pool, Peer: "beef", Site: "elsewhere", URL: other.server.URL(), Direction: events.ReceiveAndSend,
 	})

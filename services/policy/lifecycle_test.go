@@ -35,7 +35,7 @@ func TestStalledIsTold(t *testing.T) {
 			return slices.Equal(w.told("/db", events.Unassigned, events.Assigned), want)
 		})
 	}
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	awaits(events.Unassigned)
 	stop()
 	w.startPolicy()

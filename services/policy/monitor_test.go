@@ -48,7 +48,7 @@ func stand(t *testing.T, name string) *peerSite {
 	t.Helper()
 	w := &peerSite{world: newWorld(t, name)}
 	w.start()
-	call[api.Pool](w.world, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w.world, api.PoolCreate, api.Pool{Pool: "vms"})
 	return w
 }
 
@@ -64,7 +64,7 @@ func (s *peerSite) restart(url string) {
 // contact returns what a site says of its only peer; nothing if it has none.
 func (w *world) contact() (c api.Contact) {
 	w.t.Helper()
-	if all := call[api.Contacts](w, api.PeerContacts, api.Nothing{}).Peers; len(all) == 1 {
+	if all := call(w, api.PeerContacts, api.Nothing{}).Peers; len(all) == 1 {
 		c = all[0]
 	}
 	return c
@@ -114,14 +114,14 @@ func TestLateHelloDropsNoNode(t *testing.T) {
 	east.restart(both)
 	west.follows(east.world, events.ReceiveAndSend)
 	west.awaitContact("east is reached", reached)
-	hello, err := peers.Dialer{}.Sign(api.SharedHello("vms"), "vms", api.Hello{
+	hello, err := peers.Dialer{}.Sign(api.SharedHello.At("vms").Subject(), "vms", api.Hello{
 		Correspondents: api.Correspondents{From: east.node.Site.UUID, To: west.node.Site.UUID},
 		Address:        api.Address{Node: "late", URL: first},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if reply := call[api.HelloReply](west.world, api.SharedHello("vms"), hello); reply.BackURL != both {
+	if reply := call(west.world, api.SharedHello.At("vms"), hello); reply.BackURL != both {
 		t.Errorf("west reaches east at %s", reply.BackURL)
 	}
 
@@ -151,7 +151,7 @@ func TestPeerThatStartsDoesNotMove(t *testing.T) {
 		_, _ = io.Copy(c, to)
 	})
 	for _, w := range []*world{east, west} {
-		call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+		call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	}
 	east.publish(events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: west.node.Site.UUID, Site: "west", Direction: events.SendOnly, At: 1})
 	west.publish(events.StreamPools, &events.PeerAdded{
@@ -229,7 +229,7 @@ func TestPeerThatOnlyReceives(t *testing.T) {
 // ended returns the peers that have ended their peering with the site.
 func (w *world) ended() []api.EndedPeer {
 	w.t.Helper()
-	return call[api.Contacts](w, api.PeerContacts, api.Nothing{}).Ended
+	return call(w, api.PeerContacts, api.Nothing{}).Ended
 }
 
 // A removed peer is notified, whichever site removes the other, and whichever is down meanwhile.
@@ -246,7 +246,7 @@ func TestRemovalIsTold(t *testing.T) {
 					here, there = west, east
 				}
 				there.stop()
-				call[api.Nothing](here.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: there.node.Site.Name})
+				call(here.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: there.node.Site.Name})
 				here.stop()
 				there.start()
 				here.start()
@@ -256,7 +256,7 @@ func TestRemovalIsTold(t *testing.T) {
 				}
 				here.eventually("it knows that this is known", func() bool { return here.count(events.StreamPools, "peer_removal_told") == 1 })
 				// Removing the peer at both sites gives no error.
-				call[api.Nothing](there.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: from})
+				call(there.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: from})
 				there.refused(fault.NotFound, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: from}, from)
 				if e := append(there.ended(), here.ended()...); len(e) != 0 {
 					t.Errorf("still told: %+v", e)
@@ -275,10 +275,10 @@ func TestMutualRemoval(t *testing.T) {
 			east, west := stand(t, "east"), stand(t, "west")
 			west.follows(east.world, way)
 			west.stop()
-			call[api.Nothing](east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "west"})
+			call(east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "west"})
 			east.stop()
 			west.start()
-			call[api.Nothing](west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+			call(west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 			east.start()
 			for _, s := range []*peerSite{east, west} {
 				s.eventually("it knows that this is known", func() bool { return s.count(events.StreamPools, "peer_removal_told") == 1 })
@@ -305,9 +305,9 @@ func TestRemovalOfAPoolIsTold(t *testing.T) {
 				east, west := stand(t, "east"), stand(t, "west")
 				west.follows(east.world, way)
 				west.stop()
-				call[api.Nothing](east.world, api.PoolRemove, api.Pool{Pool: "vms"})
+				call(east.world, api.PoolRemove, api.Pool{Pool: "vms"})
 				if again {
-					call[api.Pool](east.world, api.PoolCreate, api.Pool{Pool: "vms"})
+					call(east.world, api.PoolCreate, api.Pool{Pool: "vms"})
 				}
 				east.stop()
 				west.start()
@@ -336,15 +336,15 @@ func TestOldLeaveRequest(t *testing.T) {
 	leave := func() {
 		t.Helper()
 		body := `{"from":"` + east.node.Site.UUID + `","to":"` + west.node.Site.UUID + `","pool":"vms","token":"` + token + `","later":1}`
-		call[api.Nothing](west.world, api.SharedLeave("vms"), api.Signed{Pool: "vms", Body: []byte(body)})
+		call(west.world, api.SharedLeave.At("vms"), api.Signed{Pool: "vms", Body: []byte(body)})
 	}
-	call[api.Nothing](west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	call(west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 	west.follows(east.world, events.ReceiveAndSend)
 	leave()
 	if len(west.peers()) != 1 || token == "" {
 		t.Fatalf("the farewell for token %q has ended it", token)
 	}
-	call[api.Nothing](east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "west"})
+	call(east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "west"})
 	west.eventually("a new one does", func() bool { return len(west.peers()) == 0 })
 }
 
@@ -354,7 +354,7 @@ func TestLeaveRequestWithoutAToken(t *testing.T) {
 	t.Parallel()
 	east := newWorld(t, "east")
 	p, _ := east.startPolicy()
-	call[api.Pool](east, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(east, api.PoolCreate, api.Pool{Pool: "vms"})
 	east.publish(events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: "w", Site: "west", Token: "new", Direction: events.SendOnly, At: 2})
 	for i, ends := range []bool{false, true} {
 		since := events.Instant(i + 1)
@@ -376,7 +376,7 @@ func TestPeerOfTheFirstRelease(t *testing.T) {
 		Pool: "vms", Peer: old.node.Site.UUID, Site: "old", URL: old.server.URL(), Direction: events.ReceiveAndSend, At: 1,
 	})
 	east.awaitContact("it is reached", reached)
-	call[api.Nothing](east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "old"})
+	call(east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "old"})
 	if len(east.peers()) != 0 {
 		t.Error("it cannot be removed")
 	}
@@ -410,7 +410,7 @@ func TestCopyOfAPeer(t *testing.T) {
 		Correspondents: api.Correspondents{From: west.node.Site.UUID, To: east.node.Site.UUID},
 		Ending:         api.Ending{Pool: "vms"},
 	}
-	east.refused(fault.Denied, api.SharedLeave("vms"), unsigned(t, leave), "copy")
+	east.refused(fault.Denied, api.SharedLeave.At("vms"), unsigned(t, leave), "copy")
 	if len(east.peers()) != 1 {
 		t.Error("the copy has ended the mirroring")
 	}
@@ -418,7 +418,7 @@ func TestCopyOfAPeer(t *testing.T) {
 	copied.stop()
 	copied.start()
 	east.eventually("the copy is reached", func() bool { return east.peers()[0].URL == copied.server.URL() })
-	call[api.Nothing](copied.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	call(copied.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 	east.eventually("it has ended the mirroring", func() bool { return len(east.peers()) == 0 })
 }
 

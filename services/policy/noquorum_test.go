@@ -21,8 +21,8 @@ func TestRequestsWhileTheLogHasNoQuorum(t *testing.T) {
 	p := policy.New(policy.Deps{Bus: w.bus, Node: sites[0].Node, Log: sites[0].Log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts())})
 	w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
-	if d := call[api.Directory](w, api.DirectoryCreate, db); d.NoQuorum || call[api.Site](w, api.SiteInfo, api.Nothing{}).NoQuorum {
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
+	if d := call(w, api.DirectoryCreate, db); d.NoQuorum || call(w, api.SiteInfo, api.Nothing{}).NoQuorum {
 		t.Error("a site of which all servers run has no quorum")
 	}
 
@@ -31,14 +31,14 @@ func TestRequestsWhileTheLogHasNoQuorum(t *testing.T) {
 	var refusals sync.WaitGroup
 	defer refusals.Wait()
 	refusals.Go(func() { w.refused(fault.NoQuorum, api.PoolCreate, api.Pool{Pool: "more"}, "a majority") })
-	w.eventually("the site says that it has no quorum", func() bool { return call[api.Site](w, api.SiteInfo, api.Nothing{}).NoQuorum })
+	w.eventually("the site says that it has no quorum", func() bool { return call(w, api.SiteInfo, api.Nothing{}).NoQuorum })
 	refusals.Go(func() { w.refused(fault.NoQuorum, api.DirectoryRemove, api.Removal{DirectoryName: db}, "a majority") })
-	refusals.Go(func() { w.refused(fault.NoQuorum, api.SharedResolve("vms"), db) })
+	refusals.Go(func() { w.refused(fault.NoQuorum, api.SharedResolve.At("vms"), db) })
 
-	if all := call[[]api.Directory](w, api.DirectoryList, api.PoolFilter{}); len(all) != 1 || !all[0].NoQuorum || !w.state(db).NoQuorum {
+	if all := call(w, api.DirectoryList, api.PoolFilter{}); len(all) != 1 || !all[0].NoQuorum || !w.state(db).NoQuorum {
 		t.Errorf("the directories are %+v", all)
 	}
-	if c := call[api.Cluster](w, api.ClusterStatus, db); c.Outcome != events.OutcomeNoQuorum {
+	if c := call(w, api.ClusterStatus, db); c.Outcome != events.OutcomeNoQuorum {
 		t.Errorf("the cluster is %+v", c)
 	}
 	w.refused(fault.NotFound, api.DirectoryResolve, dir("vms", "/other"), "as far as this node knows")

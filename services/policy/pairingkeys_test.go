@@ -35,7 +35,7 @@ func siteWithKey(t *testing.T, name string, auth bool) *peerSite {
 	t.Helper()
 	s := &peerSite{world: startWorld(t, name, testLog(t, name), auth)}
 	s.startWithNewKey()
-	call[api.Pool](s.world, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(s.world, api.PoolCreate, api.Pool{Pool: "vms"})
 	return s
 }
 
@@ -109,8 +109,8 @@ func (s *peerSite) awaitLogin(at *peerSite, pairingKey bool) {
 // webToken creates the pool web, and returns a token for it.
 func (s *peerSite) webToken() string {
 	s.t.Helper()
-	call[api.Pool](s.world, api.PoolCreate, api.Pool{Pool: "web"})
-	return call[api.PeerTokenReply](s.world, api.PeerToken, api.PeerTokenRequest{Pool: "web"}).Token
+	call(s.world, api.PoolCreate, api.Pool{Pool: "web"})
+	return call(s.world, api.PeerToken, api.PeerTokenRequest{Pool: "web"}).Token
 }
 
 // runNode records that a node has started with this release, or with an earlier one.
@@ -140,7 +140,7 @@ func TestNewPairingNeverAdmitsTheSiteKey(t *testing.T) {
 		t.Error("a login at one peer is valid at another")
 	}
 
-	call[api.Nothing](west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	call(west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 	east.eventually("east has heard of the removal", func() bool { return len(east.peers()) == 0 })
 	east.follows(west.world, events.ReceiveAndSend)
 	west.awaitLogin(east, true)
@@ -162,7 +162,7 @@ func TestSwitchContinuesFromEveryStep(t *testing.T) {
 			t.Parallel()
 			east, west := keyedSite(t, "east"), keyedSite(t, "west")
 			for _, s := range []*peerSite{east, west} {
-				call[api.Pool](s.world, api.PoolCreate, api.Pool{Pool: "web"})
+				call(s.world, api.PoolCreate, api.Pool{Pool: "web"})
 			}
 			west.stop()
 			atEast := events.PairingKeys{PairingKeyOnly: c.only}
@@ -212,7 +212,7 @@ func TestEarlierNodeKeepsTheSiteKeys(t *testing.T) {
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
 	east, west := keyedSite(t, "east"), keyedSite(t, "west")
 	west.runNode("1", false)
-	west.eventually("west knows its node", func() bool { return len(call[api.Site](west.world, api.SiteInfo, api.Nothing{}).Instances) == 1 })
+	west.eventually("west knows its node", func() bool { return len(call(west.world, api.SiteInfo, api.Nothing{}).Instances) == 1 })
 	west.follows(east.world, events.ReceiveAndSend)
 	for i, current := range []bool{false, true, false, true} {
 		west.runNode(string(rune('2'+i)), current)
@@ -229,13 +229,13 @@ func TestOnlyThePeerChangesItsKeys(t *testing.T) {
 		east.record("vms", west, events.SendOnly, before)
 		for _, key := range []string{"", west.keyAt(north).Public()} {
 			for signer, to := range map[*peerSite]*peerSite{north: east, west: north} {
-				signed, err := signer.dialer.Sign(api.SharedHello("vms"), "vms", api.Hello{
+				signed, err := signer.dialer.Sign(api.SharedHello.At("vms").Subject(), "vms", api.Hello{
 					Correspondents: api.Correspondents{From: west.uuid(), To: to.uuid()}, PairingKey: key, DialsWithPairingKey: true,
 				})
 				if err != nil {
 					t.Fatal(err)
 				}
-				if _, err := try[api.HelloReply](east.world, api.SharedHello("vms"), signed); err != nil && fault.CodeOf(err) != fault.Denied {
+				if _, err := try(east.world, api.SharedHello.At("vms"), signed); err != nil && fault.CodeOf(err) != fault.Denied {
 					t.Fatal(err)
 				}
 				if got := east.keysOf("vms"); got != before {
@@ -255,7 +255,7 @@ func TestJoinUnderAPeersUUIDNeedsItsSignature(t *testing.T) {
 	id, _ := content(t, token)["token"].(string)
 	secret, _ := content(t, token)["secret"].(string)
 	offer := func(by *peerSite, to string) *api.Signed {
-		signed, err := by.dialer.Sign(api.PeerJoin, "", api.KeyOffer{
+		signed, err := by.dialer.Sign(api.PeerJoin.Subject(), "", api.KeyOffer{
 			Correspondents: api.Correspondents{From: east.uuid(), To: to}, Endpoint: api.Endpoint{URL: by.server.URL()},
 			Token: id, PairingKey: by.keyAt(west).Public(),
 		})
@@ -282,10 +282,10 @@ func TestJoinUnderAPeersUUIDNeedsItsSignature(t *testing.T) {
 		}, c.why)
 	}
 
-	call[api.Pool](east.world, api.PoolCreate, api.Pool{Pool: "web"})
+	call(east.world, api.PoolCreate, api.Pool{Pool: "web"})
 	door, _ := west.door()
 	east.refused(fault.Denied, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: forge(t, token, map[string]any{"url": door})}, "nothing proves")
-	if p := call[api.Peer](east.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: token}); !p.PairingKeys {
+	if p := call(east.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: token}); !p.PairingKeys {
 		t.Errorf("the second pool has %+v", p)
 	}
 }
@@ -305,7 +305,7 @@ func TestJoinUnderASourcesUUIDNeedsItsSignature(t *testing.T) {
 		Pool: "web", Token: id, Secret: secret, Site: "east", UUID: east.uuid(), URL: door, Auth: true,
 		Direction: events.ReceiveAndSend, Key: east.dialer.Public(),
 	}, "nothing proves")
-	call[api.Peer](west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()})
+	call(west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()})
 }
 
 // Where NATS requires no keys, each process of a site may have made its own.
@@ -317,8 +317,8 @@ func TestOpenSitesPairAgainUnderAnotherKey(t *testing.T) {
 		s.stop()
 		s.startWithNewKey()
 	}
-	call[api.Pool](west.world, api.PoolCreate, api.Pool{Pool: "web"})
-	call[api.Peer](west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()})
+	call(west.world, api.PoolCreate, api.Pool{Pool: "web"})
+	call(west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()})
 }
 
 // No login tells a site which key an open peer would admit, so it goes by the replies.
@@ -346,7 +346,7 @@ func TestSiteKeepsTheKeyThatWorks(t *testing.T) {
 	stopGate()
 	east.runNode("1", false)
 	east.eventually("east has dropped the pairing key", func() bool { return east.keysOf("vms").PairingKey == "" })
-	hellos, err := east.bus.Conn().SubscribeSync(api.SharedHello("vms"))
+	hellos, err := east.bus.Conn().SubscribeSync(api.SharedHello.At("vms").Subject())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,8 +15,8 @@ import (
 func TestDirectoryIsAcquired(t *testing.T) {
 	t.Parallel()
 	w, h := startAll(t, "east")
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
-	d := call[api.Directory](w, api.DirectoryCreate, dir("vms", "/prod//db/"))
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
+	d := call(w, api.DirectoryCreate, dir("vms", "/prod//db/"))
 	if d.State != "mapped" || d.Role != events.Master || d.Node != "node-1" || d.Epoch != 1 || d.Name != "vms/prod/db" {
 		t.Errorf("created: %+v", d)
 	}
@@ -29,19 +29,19 @@ func TestDirectoryIsAcquired(t *testing.T) {
 func TestRoles(t *testing.T) {
 	t.Parallel()
 	w, h := startAll(t, "east")
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")
-	call[api.Directory](w, api.DirectoryCreate, name)
+	call(w, api.DirectoryCreate, name)
 	w.refused(fault.Busy, api.MirrorPromote, api.Promote{DirectoryName: name}, "already primary")
-	if d := call[api.Directory](w, api.MirrorDemote, name); d.Role != events.Slave || d.State != "mapped" || d.Epoch != 2 {
+	if d := call(w, api.MirrorDemote, name); d.Role != events.Slave || d.State != "mapped" || d.Epoch != 2 {
 		t.Errorf("demoted: %+v", d)
 	}
 	w.refused(fault.NotPrimary, api.MirrorDemote, name)
-	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name}); d.Role != events.Master || d.Epoch != 3 {
+	if d := call(w, api.MirrorPromote, api.Promote{DirectoryName: name}); d.Role != events.Master || d.Epoch != 3 {
 		t.Errorf("promoted: %+v", d)
 	}
-	call[api.Directory](w, api.MirrorDemote, name)
-	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true}); d.Role != events.Master || d.Epoch != 5 {
+	call(w, api.MirrorDemote, name)
+	if d := call(w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true}); d.Role != events.Master || d.Epoch != 5 {
 		t.Errorf("promoted by force: %+v", d)
 	}
 	want := []string{
@@ -61,7 +61,7 @@ func TestRefusedPromotion(t *testing.T) {
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
 	name := dir("vms", "/db")
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	w.awaitState(name, "mapped", events.Slave)
 	h.set(func(r *events.AcquireRequested) error {
 		if r.Role == events.Master {
@@ -75,7 +75,7 @@ func TestRefusedPromotion(t *testing.T) {
 		t.Errorf("after the refusal: %+v", d)
 	}
 	h.set(nil, nil)
-	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true}); d.Role != events.Master {
+	if d := call(w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true}); d.Role != events.Master {
 		t.Errorf("promoted after all: %+v", d)
 	}
 }
@@ -83,16 +83,16 @@ func TestRefusedPromotion(t *testing.T) {
 func TestRefusedDemotion(t *testing.T) {
 	t.Parallel()
 	w, h := startAll(t, "east")
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")
-	call[api.Directory](w, api.DirectoryCreate, name)
+	call(w, api.DirectoryCreate, name)
 	h.set(nil, func(*events.ReleaseRequested) (bool, error) { return false, fault.New(fault.Busy, "two clients write") })
 	w.refused(fault.Busy, api.MirrorDemote, name, "two clients write")
 	w.awaitState(name, "mapped", events.Master)
 	w.refused(fault.Busy, api.MirrorDemote, name, "two clients write")
 	w.awaitState(name, "mapped", events.Master)
 	h.set(nil, nil)
-	if d := call[api.Directory](w, api.MirrorDemote, name); d.Role != events.Slave {
+	if d := call(w, api.MirrorDemote, name); d.Role != events.Slave {
 		t.Errorf("demoted after all: %+v", d)
 	}
 }
@@ -109,9 +109,9 @@ func TestFailingAcquire(t *testing.T) {
 		}
 		return nil
 	}, nil)
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/")
-	d := call[api.Directory](w, api.DirectoryCreate, name)
+	d := call(w, api.DirectoryCreate, name)
 	if d.State != "mapping" || d.Error != "the disk is slow today" || d.Node != "" {
 		t.Errorf("while it fails: %+v", d)
 	}

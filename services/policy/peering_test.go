@@ -13,14 +13,14 @@ func policySite(t *testing.T, name string) *world {
 	t.Helper()
 	w := newWorld(t, name)
 	w.startPolicy()
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	return w
 }
 
 // follows makes a site a peer of another one, whose token it imports.
 func (w *world) follows(source *world, way events.Direction) {
 	w.t.Helper()
-	call[api.Peer](w, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: source.token(0).Token, Direction: way})
+	call(w, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: source.token(0).Token, Direction: way})
 }
 
 // peering returns the directions of a site's peers, by their sites.
@@ -87,7 +87,7 @@ func TestSamePeerTwice(t *testing.T) {
 			t.Errorf("peer %+v was %+v", p, before[i])
 		}
 	}
-	call[api.Nothing](west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	call(west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 	west.follows(east, events.ReceiveOnly) // east still knows it, otherwise
 	west.demandPeering(map[string]events.Direction{"east": events.ReceiveOnly})
 	east.demandPeering(map[string]events.Direction{"west": events.SendOnly})
@@ -128,7 +128,7 @@ func TestRingsOfPeers(t *testing.T) {
 func TestImportGoesOn(t *testing.T) {
 	join := func(east, west *world, token string) {
 		in := content(east.t, token)
-		call[api.JoinReply](east, api.PeerJoin, api.JoinRequest{
+		call(east, api.PeerJoin, api.JoinRequest{
 			Pool: "vms", Token: in["token"].(string), Secret: in["secret"].(string), Site: "west", UUID: west.node.Site.UUID,
 			URL: west.node.URL, Direction: events.ReceiveAndSend, Number: west.node.Site.Number,
 		})
@@ -137,14 +137,14 @@ func TestImportGoesOn(t *testing.T) {
 		"the other site knows": join,
 		"mirroring is on": func(east, west *world, token string) {
 			join(east, west, token)
-			call[api.Pool](west, api.MirrorEnable, api.Pool{Pool: "vms"})
+			call(west, api.MirrorEnable, api.Pool{Pool: "vms"})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			east, west := policySite(t, "east"), policySite(t, "west")
 			token := east.token(0).Token
 			cut(east, west, token)
-			call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token})
+			call(west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token})
 			if n := east.count(events.StreamPools, "peer_added"); n != 1 {
 				t.Errorf("east added %d peers", n)
 			}
@@ -159,7 +159,7 @@ func TestImportGoesOn(t *testing.T) {
 // describe returns a pool.
 func (w *world) describe(pool string) api.Pool {
 	w.t.Helper()
-	for _, p := range call[[]api.Pool](w, api.PoolList, api.Nothing{}) {
+	for _, p := range call(w, api.PoolList, api.Nothing{}) {
 		if p.Pool == pool {
 			return p
 		}
@@ -188,9 +188,9 @@ func TestPeersSwitchMirroringOn(t *testing.T) {
 func TestUnreachablePeerIsRemoved(t *testing.T) {
 	east, west := policySite(t, "east"), policySite(t, "west")
 	west.follows(east, events.ReceiveAndSend)
-	call[api.Directory](west, api.MirrorAdd, dir("vms", "/db"))
+	call(west, api.MirrorAdd, dir("vms", "/db"))
 	east.server.Stop()
-	call[api.Nothing](west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	call(west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 	west.demandPeering(nil)
 	west.refused(fault.NotFound, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 	west.refused(fault.NotReady, api.MirrorAdd, dir("vms", "/other"), "import-token vms")
@@ -204,14 +204,14 @@ func TestOwnerIsNamed(t *testing.T) {
 	t.Parallel()
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")
-	for _, subject := range []string{api.MirrorAdd, api.DirectoryCreate} {
-		name := dir("vms", "/of"+subject)
-		d := call[api.Directory](w, api.MirrorAdd, name)
+	for _, subject := range []api.Declaration{api.MirrorAdd, api.DirectoryCreate} {
+		name := dir("vms", "/of"+subject.String())
+		d := call(w, api.MirrorAdd, name)
 		w.refused(fault.Exists, subject, name, "it follows a peer")
 		w.stands(d.ID, func() api.Status { return api.Status{Stream: "open", Primary: "east"} })
 		w.refused(fault.Exists, subject, name, "it follows site east, its primary")
 	}
 	own := dir("vms", "/own")
-	call[api.Directory](w, api.DirectoryCreate, own)
+	call(w, api.DirectoryCreate, own)
 	w.refused(fault.Exists, api.MirrorAdd, own, "it is primary here")
 }

@@ -32,26 +32,26 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 	}
 	sites["nobody"] = peers.Dialer{}
 	correspondents := api.Correspondents{From: "west", To: east.node.Site.UUID}
-	send := func(as, subject string, body any) error {
+	send := func(as string, subject api.Declaration, body any) error {
 		t.Helper()
-		signed, err := sites[as].Sign(subject, "vms", body)
+		signed, err := sites[as].Sign(subject.String(), "vms", body)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = try[any](east.world, subject, signed)
+		_, err = try(east.world, api.Retyped[any, any](subject).Request, signed)
 		return err
 	}
 	hello := api.Hello{Correspondents: correspondents, Address: api.Address{Node: "n", URL: moved.server.URL()}}
 	leave := api.Leave{Correspondents: correspondents, Ending: api.Ending{Pool: "vms", Token: "t"}}
 	for _, as := range []string{"north", "nobody"} {
-		if err := send(as, api.SharedHello("vms"), hello); fault.CodeOf(err) != fault.Denied {
+		if err := send(as, api.SharedHello.At("vms"), hello); fault.CodeOf(err) != fault.Denied {
 			t.Errorf("%s greets as west: %v", as, err)
 		}
-		if err := send(as, api.SharedLeave("vms"), leave); fault.CodeOf(err) != fault.Denied {
+		if err := send(as, api.SharedLeave.At("vms"), leave); fault.CodeOf(err) != fault.Denied {
 			t.Errorf("%s leaves as west: %v", as, err)
 		}
 	}
-	if err := send("west", api.SharedHello("vms"), hello); err != nil { // another site answers there
+	if err := send("west", api.SharedHello.At("vms"), hello); err != nil { // another site answers there
 		t.Error(err)
 	}
 	for _, p := range east.peers() {
@@ -59,7 +59,7 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 			t.Errorf("a peer was moved: %+v", p)
 		}
 	}
-	if err := send("west", api.SharedLeave("vms"), leave); err != nil {
+	if err := send("west", api.SharedLeave.At("vms"), leave); err != nil {
 		t.Error(err)
 	}
 	if p := east.peers(); len(p) != 1 || p[0].Site != "north" {
@@ -84,12 +84,12 @@ func TestBadHellos(t *testing.T) {
 		{"vms", `{"from":"` + peer + `","to":"` + self + `","node":"x","url":"http://127.0.0.1:1/"}`, ""},
 		{"vms", `{"from":"` + peer + `","to":"` + self + `","node":"x","url":"nats://a:b@127.0.0.1:1"}`, ""},
 	} {
-		if _, err := try[any](east.world, api.SharedHello(c.pool), api.Signed{Pool: c.pool, Body: []byte(c.body)}); fault.CodeOf(err) != c.code && (err != nil || c.code != "") {
+		if _, err := try(east.world, api.SharedHello.At(c.pool), api.Signed{Pool: c.pool, Body: []byte(c.body)}); fault.CodeOf(err) != c.code && (err != nil || c.code != "") {
 			t.Errorf("%s: %v", c.body, err)
 		}
 	}
-	east.refused(fault.Denied, api.SharedHello("vms"), api.Signed{Pool: "db", Body: []byte(`{}`)}, "another pool")
-	east.refused(fault.Usage, api.SharedLeave("vms"), api.Signed{Pool: "vms", Body: []byte(`{"pool":"db","to":"` + self + `"}`)})
+	east.refused(fault.Denied, api.SharedHello.At("vms"), api.Signed{Pool: "db", Body: []byte(`{}`)}, "another pool")
+	east.refused(fault.Usage, api.SharedLeave.At("vms"), api.Signed{Pool: "vms", Body: []byte(`{"pool":"db","to":"` + self + `"}`)})
 	if p := east.peers(); len(p) != 1 || p[0].URL != west.node.URL {
 		t.Errorf("peers of east: %+v", p)
 	}

@@ -46,19 +46,19 @@ func twoSites(t *testing.T) (east, west *world, logs *lockedBuffer) {
 	east, west = newLoggedWorld(t, "east", log), newLoggedWorld(t, "west", log)
 	for _, w := range []*world{east, west} {
 		w.startPolicy()
-		call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+		call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	}
 	return east, west, logs
 }
 
 func (w *world) token(expires time.Duration) api.PeerTokenReply {
 	w.t.Helper()
-	return call[api.PeerTokenReply](w, api.PeerToken, api.PeerTokenRequest{Pool: "vms", Expires: expires})
+	return call(w, api.PeerToken, api.PeerTokenRequest{Pool: "vms", Expires: expires})
 }
 
 func (w *world) peers() []api.Peer {
 	w.t.Helper()
-	return call[[]api.Peer](w, api.PeerList, api.Pool{Pool: "vms"})
+	return call(w, api.PeerList, api.Pool{Pool: "vms"})
 }
 
 // content decodes a token, to change it.
@@ -102,7 +102,7 @@ func TestTokenImport(t *testing.T) {
 	if again := east.token(time.Hour); again.Enabled {
 		t.Error("mirroring was on already")
 	}
-	peer := call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token.Token + "\n"})
+	peer := call(west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token.Token + "\n"})
 	if peer.Site != "east" || peer.Peer != east.node.Site.UUID || peer.URL != east.node.URL || peer.Direction != events.ReceiveAndSend {
 		t.Errorf("imported: %+v", peer)
 	}
@@ -112,7 +112,7 @@ func TestTokenImport(t *testing.T) {
 	if p := east.peers(); len(p) != 1 || p[0].Site != "west" || p[0].URL != west.node.URL || p[0].Direction != events.ReceiveAndSend {
 		t.Errorf("peers of east: %+v", p)
 	}
-	if p := call[[]api.Pool](west, api.PoolList, api.Nothing{}); !p[0].Mirroring || p[0].Peers != 1 {
+	if p := call(west, api.PoolList, api.Nothing{}); !p[0].Mirroring || p[0].Peers != 1 {
 		t.Errorf("pools of west: %+v", p)
 	}
 	west.refused(fault.Exists, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token.Token}, "east")
@@ -120,8 +120,8 @@ func TestTokenImport(t *testing.T) {
 	east.refused(fault.Exists, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: west.token(0).Token}, "west")
 
 	west.refused(fault.NotFound, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "north"}, "north")
-	call[api.Nothing](west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
-	call[api.Nothing](east, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: west.node.Site.UUID})
+	call(west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	call(east, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: west.node.Site.UUID})
 	if len(west.peers())+len(east.peers()) != 0 {
 		t.Errorf("peers are left: %+v %+v", west.peers(), east.peers())
 	}
@@ -179,7 +179,7 @@ func TestTokenErrors(t *testing.T) {
 		west.refused(fault.Usage, api.PeerImport, importing(garbage), "not a bootstrap token")
 	}
 	west.refused(fault.NotFound, api.PeerImport, api.PeerImportRequest{Pool: "nowhere", Token: token}, "pool create nowhere")
-	call[api.Pool](west, api.PoolCreate, api.Pool{Pool: "other"})
+	call(west, api.PoolCreate, api.Pool{Pool: "other"})
 	west.refused(fault.Usage, api.PeerImport, api.PeerImportRequest{Pool: "other", Token: token}, `"vms"`, `"other"`)
 	west.refused(fault.Usage, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token, Direction: "tx-only"}, "rx-tx")
 	east.refused(fault.Busy, api.PeerImport, importing(token), "own peer")
@@ -220,10 +220,10 @@ func TestSilentAddress(t *testing.T) {
 	token := forge(t, east.token(0).Token, map[string]any{"url": fmt.Sprintf("nats://%s", listener.Addr())})
 	done := make(chan error, 1)
 	go func() {
-		_, err := try[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token})
+		_, err := try(west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token})
 		done <- err
 	}()
-	call[api.Pool](west, api.PoolCreate, api.Pool{Pool: "meanwhile"}) // nothing is locked
+	call(west, api.PoolCreate, api.Pool{Pool: "meanwhile"}) // nothing is locked
 	if err := <-done; fault.CodeOf(err) != fault.Timeout || !strings.Contains(err.Error(), listener.Addr().String()) {
 		t.Errorf("got %v", err)
 	}
@@ -232,11 +232,11 @@ func TestSilentAddress(t *testing.T) {
 func TestReceiveOnly(t *testing.T) {
 	t.Parallel()
 	east, west, _ := twoSites(t)
-	call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token, Direction: events.ReceiveOnly})
+	call(west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token, Direction: events.ReceiveOnly})
 	if p := east.peers(); len(p) != 1 || p[0].Direction != events.SendOnly || p[0].URL != "" {
 		t.Errorf("peers of east: %+v", p)
 	}
-	call[api.Directory](west, api.MirrorAdd, dir("vms", "/db"))
+	call(west, api.MirrorAdd, dir("vms", "/db"))
 	east.refused(fault.NotReady, api.MirrorAdd, dir("vms", "/db"))
 }
 
@@ -247,8 +247,8 @@ func TestSameNumber(t *testing.T) {
 	number := east.node.Site.Number
 	same := west.node.Site
 	west.publish(events.StreamPools, &events.SiteNumbered{Site: same.UUID, Name: same.Name, Number: number, Compacted: true})
-	call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token})
-	info := call[api.Site](west, api.SiteInfo, api.Nothing{})
+	call(west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token})
+	info := call(west, api.SiteInfo, api.Nothing{})
 	if info.Number == number || info.Number == 0 {
 		t.Errorf("west has number %d, east %d", info.Number, number)
 	}
@@ -279,16 +279,16 @@ func TestUsedToken(t *testing.T) {
 			URL: "nats://127.0.0.1:1", Direction: events.ReceiveAndSend,
 		}
 	}
-	call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token})
+	call(west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token})
 	east.refused(fault.Denied, api.PeerJoin, join("feed"), "used by another site")
 	// The answer may have been lost: it asks again.
-	call[api.JoinReply](east, api.PeerJoin, join(west.node.Site.UUID))
+	call(east, api.PeerJoin, join(west.node.Site.UUID))
 	if p := east.peers(); len(p) != 1 || p[0].Peer != west.node.Site.UUID {
 		t.Errorf("peers of east: %+v", p)
 	}
 	// By name: west may hear of the first removal at once, and then lists no peer.
-	call[api.Nothing](east, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "west"})
-	call[api.Nothing](west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
+	call(east, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "west"})
+	call(west, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 	const why = "the token was used up: its peer was removed"
 	west.refused(fault.Denied, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token}, why)
 	east.refused(fault.Denied, api.PeerJoin, join(west.node.Site.UUID), why)
@@ -296,7 +296,7 @@ func TestUsedToken(t *testing.T) {
 	if p := append(east.peers(), west.peers()...); len(p) != 0 {
 		t.Errorf("peers are left: %+v", p)
 	}
-	call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token})
+	call(west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token})
 }
 
 // What comes in at the joining subject without a token.

@@ -16,16 +16,16 @@ func TestMirrorPlacement(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "west")
 	_, stop := w.startPolicy()
-	if p := call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{}); p != (api.Placement{Throttle: 300, By: events.BalanceCount, FirstSyncs: 5}) {
+	if p := call(w, api.MirrorPlacement, api.PlacementSettings{}); p != (api.Placement{Throttle: 300, By: events.BalanceCount, FirstSyncs: 5}) {
 		t.Errorf("at first: %+v", p)
 	}
 	throttle, by := 90*time.Second, events.BalanceSize
-	call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{Throttle: &throttle})
-	call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{By: &by})
-	call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{By: &by}) // as it is
+	call(w, api.MirrorPlacement, api.PlacementSettings{Throttle: &throttle})
+	call(w, api.MirrorPlacement, api.PlacementSettings{By: &by})
+	call(w, api.MirrorPlacement, api.PlacementSettings{By: &by}) // as it is
 	syncs, none := 7, 0
 	for range 2 {
-		if p := call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{FirstSyncs: &syncs}); p.FirstSyncs != syncs {
+		if p := call(w, api.MirrorPlacement, api.PlacementSettings{FirstSyncs: &syncs}); p.FirstSyncs != syncs {
 			t.Errorf("%d first syncs at a time", p.FirstSyncs)
 		}
 	}
@@ -38,7 +38,7 @@ func TestMirrorPlacement(t *testing.T) {
 	}
 	stop()
 	w.startPolicy()
-	if p := call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{}); p != (api.Placement{Throttle: 90, By: events.BalanceSize, FirstSyncs: 7}) {
+	if p := call(w, api.MirrorPlacement, api.PlacementSettings{}); p != (api.Placement{Throttle: 90, By: events.BalanceSize, FirstSyncs: 7}) {
 		t.Errorf("after a restart: %+v", p)
 	}
 	long, what := 400*24*time.Hour, events.Balance("luck")
@@ -54,12 +54,12 @@ func TestRebalance(t *testing.T) {
 	w.startNotifier()
 	w.mirroredPool("vms")
 	throttle := 2 * time.Second
-	call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{Throttle: &throttle})
+	call(w, api.MirrorPlacement, api.PlacementSettings{Throttle: &throttle})
 	a, b := newFakeHolder(), newFakeHolder()
 	w.both("a", "1", a)
 	paths := []string{"/0", "/1", "/2", "/3", "/4"}
 	for _, path := range paths {
-		call[api.Directory](w, api.MirrorAdd, dir("vms", path))
+		call(w, api.MirrorAdd, dir("vms", path))
 	}
 	for _, path := range paths {
 		w.awaitState(dir("vms", path), "mapped", events.Slave)
@@ -118,7 +118,7 @@ func TestDiscardGoesToTheNode(t *testing.T) {
 	name := dir("vms", "/db")
 	first, second := newFakeHolder(), newFakeHolder()
 	stop := w.both("n1", "inc-1", first)
-	id := call[api.Directory](w, api.MirrorAdd, name).ID
+	id := call(w, api.MirrorAdd, name).ID
 	w.shows(name, "mapped", "inc-1")
 	w.both("n2", "inc-2", second)
 	stop()
@@ -148,7 +148,7 @@ func TestDiscardGoesToTheNode(t *testing.T) {
 	if d := w.shows(name, "mapped", "inc-2"); d.Error != "" || len(d.OldCopies) != 1 {
 		t.Errorf("after a refusal: %+v", d)
 	}
-	if d := call[api.Directory](w, api.MirrorDiscard, request); len(d.OldCopies) != 0 || d.State != "mapped" || d.Node != "n2" || asked != 2 {
+	if d := call(w, api.MirrorDiscard, request); len(d.OldCopies) != 0 || d.State != "mapped" || d.Node != "n2" || asked != 2 {
 		t.Errorf("after %d requests: %+v", asked, d)
 	}
 	w.refused(fault.NotFound, api.MirrorDiscard, request, "no copy")

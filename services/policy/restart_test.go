@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy"
 )
@@ -27,13 +26,13 @@ func TestRestartSendsNothingAgain(t *testing.T) {
 	_, stopNotifier := w.startNotifier()
 	h := newFakeHolder()
 	w.both("node-1", "inc-1", h)
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	for i := range 5 {
 		name := dir("vms", fmt.Sprintf("/d%d", i))
-		call[api.Directory](w, api.DirectoryCreate, name)
+		call(w, api.DirectoryCreate, name)
 		w.awaitState(name, "mapped", events.Master)
 	}
-	before := call[[]api.Directory](w, api.DirectoryList, api.PoolFilter{})
+	before := call(w, api.DirectoryList, api.PoolFilter{})
 	asked := h.log()
 	lengths := w.lengths()
 
@@ -41,12 +40,12 @@ func TestRestartSendsNothingAgain(t *testing.T) {
 	stopNotifier()
 	w.startPolicy()
 	w.startNotifier()
-	after := call[[]api.Directory](w, api.DirectoryList, api.PoolFilter{})
+	after := call(w, api.DirectoryList, api.PoolFilter{})
 	if !reflect.DeepEqual(before, after) {
 		t.Errorf("before %+v\nafter  %+v", before, after)
 	}
 	// One more directory proves that both are at work again.
-	call[api.Directory](w, api.DirectoryCreate, dir("vms", "/after"))
+	call(w, api.DirectoryCreate, dir("vms", "/after"))
 	w.awaitState(dir("vms", "/after"), "mapped", events.Master)
 	if got := h.log(); len(got) != len(asked)+1 {
 		t.Errorf("asked again: %q", got[len(asked):])
@@ -74,9 +73,9 @@ func TestNodeStartsAgain(t *testing.T) {
 	w.startNotifier()
 	h := newFakeHolder()
 	stop := w.both("node-1", "inc-1", h)
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")
-	call[api.Directory](w, api.DirectoryCreate, name)
+	call(w, api.DirectoryCreate, name)
 	w.awaitState(name, "mapped", events.Master)
 	stop()
 	w.awaitState(name, "stalled", events.Master)
@@ -97,9 +96,9 @@ func TestSilentNode(t *testing.T) {
 	a, b := newFakeHolder(), newFakeHolder()
 	w.both("a", "inc-a", a)
 	w.eventually("a is known", func() bool { return w.count(events.StreamInstances, "instance_added") == 2 })
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")
-	d := call[api.Directory](w, api.DirectoryCreate, name)
+	d := call(w, api.DirectoryCreate, name)
 	if d.Node != "a" {
 		t.Fatalf("created: %+v", d)
 	}
@@ -142,9 +141,9 @@ func TestDeadIncarnation(t *testing.T) {
 	hang := make(chan struct{})
 	h.set(func(*events.AcquireRequested) error { <-hang; return nil }, nil)
 	journal := w.startAgent("node-1", "inc-1", events.ServiceJournal, h)
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")
-	go func() { _, _ = try[api.Directory](w, api.DirectoryCreate, name) }()
+	go func() { _, _ = try(w, api.DirectoryCreate, name) }()
 	w.eventually("the acquire hangs", func() bool { return len(h.log()) == 1 })
 	w.publish(events.StreamInstances, &events.InstanceRemoved{Node: "node-1", Service: events.ServiceJournal, Incarnation: "inc-1", Reason: "silent"})
 	w.eventually("the notifier answers", func() bool {
@@ -166,13 +165,13 @@ func TestTwoPolicies(t *testing.T) {
 	t.Parallel()
 	w, h := startAll(t, "east")
 	w.startPolicy()
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	const directories, writers = 10, 4
 	results := make(chan error, directories*writers)
 	for i := range directories {
 		for range writers {
 			go func() {
-				_, err := try[api.Directory](w, api.DirectoryCreate, dir("vms", fmt.Sprintf("/d%d", i)))
+				_, err := try(w, api.DirectoryCreate, dir("vms", fmt.Sprintf("/d%d", i)))
 				results <- err
 			}()
 		}
@@ -210,9 +209,9 @@ func TestTwoPolicies(t *testing.T) {
 	// Reads at either are as new as the last answer of the other.
 	for i := range 20 {
 		pool := fmt.Sprintf("pool-%d", i)
-		call[api.Pool](w, api.PoolCreate, api.Pool{Pool: pool})
+		call(w, api.PoolCreate, api.Pool{Pool: pool})
 		w.refused(fault.Exists, api.PoolCreate, api.Pool{Pool: pool})
-		call[[]api.Directory](w, api.DirectoryList, api.PoolFilter{Pool: pool})
+		call(w, api.DirectoryList, api.PoolFilter{Pool: pool})
 	}
 }
 
@@ -224,13 +223,13 @@ func TestStalled(t *testing.T) {
 	w.startNotifier()
 	w.mirroredPool("vms")
 	name := dir("vms", "/db")
-	if d := call[api.Directory](w, api.MirrorAdd, name); d.State != "stalled" {
+	if d := call(w, api.MirrorAdd, name); d.State != "stalled" {
 		t.Errorf("added: %+v", d)
 	}
 	w.refused(fault.NotReady, api.MirrorPromote, api.Promote{DirectoryName: name}, "journal")
-	call[api.Nothing](w, api.MirrorRemove, name)
+	call(w, api.MirrorRemove, name)
 	w.refused(fault.NotFound, api.DirectoryResolve, name)
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	w.both("node-1", "inc-1", newFakeHolder())
 	w.awaitState(name, "mapped", events.Slave)
 }
@@ -250,8 +249,8 @@ func TestGarbageInStreams(t *testing.T) {
 	w.publish(events.StreamDirectories, &events.DirectoryMapped{Directory: "unknown", Pool: "vms", Epoch: 7})
 	w.publish(events.StreamNotifications, &events.AcquireRequested{Assignment: events.Assignment{Operation: "x", Directory: "unknown", Node: "nobody"}})
 	w.publish(events.StreamPools, &events.PeerAdded{Pool: "nowhere"})
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
-	call[api.Directory](w, api.DirectoryCreate, dir("vms", "/db"))
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.DirectoryCreate, dir("vms", "/db"))
 	w.awaitState(dir("vms", "/db"), "mapped", events.Master)
 	// Everything reads the same garbage again after a restart.
 	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts())})
@@ -266,7 +265,7 @@ func TestCancelledRequest(t *testing.T) {
 	w, _ := startAll(t, "east")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Nanosecond)
 	defer cancel()
-	_, err := rpc.Call[api.Pool](ctx, w.bus.Conn(), api.PoolCreate, api.Pool{Pool: "vms"})
+	err := api.PoolCreate.Do(ctx, api.ToSite(w.bus.Conn()), api.Pool{Pool: "vms"})
 	if fault.CodeOf(err) != fault.Timeout {
 		t.Errorf("got %v", err)
 	}
@@ -318,9 +317,9 @@ func TestRestartAddsNothingToTheLog(t *testing.T) {
 	_, stopNotifier := w.startNotifier()
 	h := newFakeHolder()
 	w.both("node-1", "inc-1", h)
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	for i := range 5 {
-		call[api.Directory](w, api.DirectoryCreate, dir("vms", fmt.Sprintf("/d%d", i)))
+		call(w, api.DirectoryCreate, dir("vms", fmt.Sprintf("/d%d", i)))
 		w.awaitState(dir("vms", fmt.Sprintf("/d%d", i)), "mapped", events.Master)
 	}
 	hang := make(chan struct{})
@@ -329,8 +328,8 @@ func TestRestartAddsNothingToTheLog(t *testing.T) {
 		func(*events.ReleaseRequested) (bool, error) { <-hang; return true, nil },
 	)
 	asked := len(h.log())
-	go func() { _, _ = try[api.Directory](w, api.DirectoryCreate, dir("vms", "/slow")) }()
-	go func() { _, _ = try[api.Directory](w, api.MirrorDemote, dir("vms", "/d0")) }()
+	go func() { _, _ = try(w, api.DirectoryCreate, dir("vms", "/slow")) }()
+	go func() { _, _ = try(w, api.MirrorDemote, dir("vms", "/d0")) }()
 	w.eventually("an acquire and a release hang", func() bool { return len(h.log()) == asked+2 })
 	stopPolicy()
 	stopNotifier()
@@ -340,7 +339,7 @@ func TestRestartAddsNothingToTheLog(t *testing.T) {
 	w.startNotifier()
 	// A request from outside is answered by policy, and a new node is heard by the notifier:
 	// both have folded everything, and been at work since.
-	call[[]api.Directory](w, api.DirectoryList, api.PoolFilter{})
+	call(w, api.DirectoryList, api.PoolFilter{})
 	w.both("node-2", "inc-2", newFakeHolder())
 	w.eventually("the new node is in the log", func() bool { return w.grown(before)[events.StreamInstances] == 2 })
 	if got := w.grown(before); len(got) != 1 {

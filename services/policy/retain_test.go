@@ -27,7 +27,7 @@ func TestRetentionNeedsCurrentNodesAndEndsOnlyOnRequest(t *testing.T) {
 	w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 	w.mirroredPool("vms")
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	retain := func(d time.Duration) api.MirrorSettings { return api.MirrorSettings{DirectoryName: name, Retain: &d} }
 	recorded := func() (last time.Duration) {
 		for _, fact := range w.facts(events.StreamDirectories) {
@@ -41,17 +41,17 @@ func TestRetentionNeedsCurrentNodesAndEndsOnlyOnRequest(t *testing.T) {
 	w.refused(fault.VersionMismatch, api.MirrorSet, retain(time.Hour), "node old")
 	upgraded.Store(true)
 	w.refused(fault.Usage, api.MirrorSet, retain(-time.Hour), "retain")
-	call[api.Directory](w, api.MirrorSet, retain(time.Hour))
+	call(w, api.MirrorSet, retain(time.Hour))
 	limit := uint64(1)
-	if d := call[api.Directory](w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Limit: &limit}); d.Retain != 3600 || recorded() != time.Hour {
+	if d := call(w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Limit: &limit}); d.Retain != 3600 || recorded() != time.Hour {
 		t.Errorf("another setting has changed it to %v: %+v", recorded(), d.Following)
 	}
 	w.refused(fault.Busy, api.MirrorRemove, name, "--retain off")
 
 	upgraded.Store(false) // space must be freed even then
 	w.refused(fault.VersionMismatch, api.MirrorSet, retain(2*time.Hour), "node old")
-	call[api.Directory](w, api.MirrorSet, retain(time.Minute))
-	if d := call[api.Directory](w, api.MirrorSet, retain(0)); d.Retain != 0 || recorded() >= 0 {
+	call(w, api.MirrorSet, retain(time.Minute))
+	if d := call(w, api.MirrorSet, retain(0)); d.Retain != 0 || recorded() >= 0 {
 		t.Errorf("off is recorded as %v: %+v", recorded(), d.Following)
 	}
 }

@@ -32,7 +32,7 @@ func TestManyDirectories(t *testing.T) {
 	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts()), Metrics: metrics})
 	w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	const directories = 300
 	for i := range directories {
 		w.publish(events.StreamDirectories, &events.DirectoryCreated{
@@ -215,7 +215,7 @@ func (s *scaled) heldAt(i int) []events.DirectoryID {
 }
 
 // commandTimes returns the median time of a command while nodes come and go.
-func (s *scaled) commandTimes(subject string, during func()) time.Duration {
+func (s *scaled) commandTimes(subject api.Declaration, during func()) time.Duration {
 	s.t.Helper()
 	var load sync.WaitGroup
 	load.Go(during)
@@ -223,7 +223,7 @@ func (s *scaled) commandTimes(subject string, during func()) time.Duration {
 	var took []time.Duration
 	for i := range s.size.commands {
 		start := time.Now()
-		if _, err := try[any](s.world, subject, dir("vms", fmt.Sprintf("/new%d", i))); err != nil {
+		if _, err := try(s.world, api.Retyped[any, any](subject).Request, dir("vms", fmt.Sprintf("/new%d", i))); err != nil {
 			s.t.Fatal(err)
 		}
 		took = append(took, time.Since(start))

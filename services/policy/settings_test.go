@@ -14,15 +14,15 @@ func TestMirrorSet(t *testing.T) {
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")
 	name := dir("vms", "/a")
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	delay, target, limit, no := 90*time.Second, time.Minute, uint64(1<<20), -time.Second
-	call[api.Directory](w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Delay: &delay})
-	d := call[api.Directory](w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, TargetRPO: &target, Limit: &limit})
+	call(w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Delay: &delay})
+	d := call(w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, TargetRPO: &target, Limit: &limit})
 	want := api.Following{Delay: 90, TargetRPO: 60, Limit: 1 << 20}
 	if d.Following != want {
 		t.Errorf("it follows with %+v, want %+v", d.Following, want)
 	}
-	call[api.Directory](w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Limit: &limit}) // as it is
+	call(w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Limit: &limit}) // as it is
 	if n := w.count(events.StreamDirectories, "directory_configured"); n != 2 {
 		t.Errorf("%d facts, want 2", n)
 	}
@@ -40,9 +40,9 @@ func TestMirrorResync(t *testing.T) {
 	w.mirroredPool("vms")
 	name := dir("vms", "/a")
 	w.refused(fault.NotFound, api.MirrorResync, api.Resync{DirectoryName: name})
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	w.awaitState(name, "mapped", events.Slave)
-	if d := call[api.Directory](w, api.MirrorResync, api.Resync{DirectoryName: name}); d.State != "mapped" {
+	if d := call(w, api.MirrorResync, api.Resync{DirectoryName: name}); d.State != "mapped" {
 		t.Errorf("it was answered as %+v", d)
 	}
 	want := []string{"acquire /a slave -", "release /a slave", "acquire /a slave -"}
@@ -50,14 +50,14 @@ func TestMirrorResync(t *testing.T) {
 		t.Errorf("the holder was asked %q, want %q", got, want)
 	}
 
-	call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name})
+	call(w, api.MirrorPromote, api.Promote{DirectoryName: name})
 	w.refused(fault.Busy, api.MirrorResync, api.Resync{DirectoryName: name}, "tidemark mirror resync --keep SITE --keep-refused vms/a")
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "local"})
-	call[api.Directory](w, api.DirectoryCreate, dir("local", "/a"))
+	call(w, api.PoolCreate, api.Pool{Pool: "local"})
+	call(w, api.DirectoryCreate, dir("local", "/a"))
 	w.refused(fault.NotReady, api.MirrorResync, api.Resync{DirectoryName: dir("local", "/a")}, "not mirrored")
 
-	call[api.Directory](w, api.MirrorDemote, name)
-	call[api.Nothing](w, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "beef"})
+	call(w, api.MirrorDemote, name)
+	call(w, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "beef"})
 	w.refused(fault.NotReady, api.MirrorResync, api.Resync{DirectoryName: name}, "no peer")
 }
 
@@ -69,8 +69,8 @@ func TestMirrorResyncIsAskedForAhead(t *testing.T) {
 	w.startNotifier()
 	w.mirroredPool("vms")
 	name := dir("vms", "/a")
-	call[api.Directory](w, api.MirrorAdd, name)
-	if d := call[api.Directory](w, api.MirrorResync, api.Resync{DirectoryName: name, KeepRefused: true}); d.State != "stalled" {
+	call(w, api.MirrorAdd, name)
+	if d := call(w, api.MirrorResync, api.Resync{DirectoryName: name, KeepRefused: true}); d.State != "stalled" {
 		t.Errorf("it was answered as %+v", d)
 	}
 	w.both("node-1", "inc-1", newFakeHolder())
@@ -89,14 +89,14 @@ func TestMirrorPause(t *testing.T) {
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")
 	name, yes, no := dir("vms", "/a"), true, false
-	call[api.Directory](w, api.MirrorAdd, name)
+	call(w, api.MirrorAdd, name)
 	w.awaitState(name, "mapped", events.Slave)
-	if d := call[api.Directory](w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &yes}); !d.Paused {
+	if d := call(w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &yes}); !d.Paused {
 		t.Errorf("it follows with %+v", d.Following)
 	}
-	call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true})
+	call(w, api.MirrorPromote, api.Promote{DirectoryName: name, Force: true})
 	w.refused(fault.Busy, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &yes}, "is primary here")
-	if d := call[api.Directory](w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &no}); d.Paused {
+	if d := call(w, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &no}); d.Paused {
 		t.Errorf("it follows with %+v", d.Following)
 	}
 }
@@ -109,11 +109,11 @@ func TestJournalSet(t *testing.T) {
 	w.startNotifier()
 	w.mirroredPool("vms")
 	name := dir("vms", "/a")
-	call[api.Directory](w, api.DirectoryCreate, name)
+	call(w, api.DirectoryCreate, name)
 	set := func(r api.JournalSetRequest) api.JournalSettings {
 		t.Helper()
 		r.DirectoryName = name
-		return call[api.JournalSettings](w, api.JournalSet, r)
+		return call(w, api.JournalSet, r)
 	}
 	if s := set(api.JournalSetRequest{}); s.At != 0 || s.Role != events.Master || s.LimitBytes != nil {
 		t.Errorf("before anything was set: %+v", s)

@@ -52,7 +52,7 @@ func (w *world) bound(name string, bytes int64) {
 func (w *world) shown() map[string]int {
 	w.t.Helper()
 	n := map[string]int{}
-	for _, d := range call[[]api.Directory](w, api.DirectoryList, api.PoolFilter{}) {
+	for _, d := range call(w, api.DirectoryList, api.PoolFilter{}) {
 		n[d.State+" "+d.Node]++
 	}
 	return n
@@ -76,7 +76,7 @@ func TestNodeIsCutOff(t *testing.T) {
 		w.both(node, "inc-"+node, newFakeHolder())
 	}
 	w.eventually("all are known", func() bool { return w.count(events.StreamInstances, "instance_added") == 2*nodes })
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	for i := range each * nodes {
 		id := events.DirectoryID(fmt.Sprintf("%016x", i))
 		w.publish(events.StreamDirectories, &events.DirectoryTracked{Directory: id, Pool: "vms", Path: fmt.Sprintf("/%d", i)})
@@ -107,7 +107,7 @@ func TestNodeIsCutOff(t *testing.T) {
 		got := w.shown()
 		return got["mapped a"]+got["mapped b"]+got["mapped c"] == each*nodes
 	})
-	for _, d := range call[[]api.Directory](w, api.DirectoryList, api.PoolFilter{}) {
+	for _, d := range call(w, api.DirectoryList, api.PoolFilter{}) {
 		if d.Epoch > 2 {
 			t.Errorf("mapped more than once: %+v", d)
 		}
@@ -139,7 +139,7 @@ func TestHungNodeDelaysNoOther(t *testing.T) {
 	hung.set(func(*events.AcquireRequested) error { <-hang; return nil }, nil)
 	w.both("a", "inc-a", hung)
 	w.eventually("a is known", func() bool { return w.count(events.StreamInstances, "instance_added") == 2 })
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	track := func(i int) {
 		w.publish(events.StreamDirectories, &events.DirectoryTracked{
 			Directory: events.DirectoryID(fmt.Sprintf("%016x", i)), Pool: "vms", Path: fmt.Sprintf("/%d", i),
@@ -166,7 +166,7 @@ func TestFenceIsFound(t *testing.T) {
 	w.startNotifier()
 	end := w.startAgent("a", "inc-a", events.ServiceReplayer, newFakeHolder())
 	w.eventually("a is known", func() bool { return w.count(events.StreamInstances, "instance_added") == 1 })
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	const id events.DirectoryID = "0123456789abcdef"
 	w.publish(events.StreamDirectories, &events.DirectoryTracked{Directory: id, Pool: "vms", Path: "/d"})
 	w.eventually("a has it", func() bool { return w.shown()["mapped a"] == 1 })

@@ -245,9 +245,9 @@ func trackingFacts(st *state.State, offers []state.Offer) (facts []events.Fact, 
 
 func (t *treeFollower) handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.MirrorFollow, t.mirrorFollow),
-		rpc.On(api.MirrorUnfollow, t.mirrorUnfollow),
-		rpc.On(api.MirrorAvailable, t.mirrorAvailable),
+		api.MirrorFollow.Handle(t.mirrorFollow),
+		api.MirrorUnfollow.Handle(t.mirrorUnfollow),
+		api.MirrorAvailable.Handle(t.mirrorAvailable),
 	}
 }
 

@@ -57,7 +57,7 @@ func shelved(t *testing.T) (*world, *shelf, *lockedBuffer) {
 	w := newLoggedWorld(t, "west", slog.New(slog.NewTextHandler(logs, nil)))
 	w.startPolicy()
 	elsewhere, s := newWorld(t, "elsewhere"), &shelf{}
-	stop, err := rpc.Serve(context.Background(), elsewhere.bus.Conn(), elsewhere.log, rpc.On(api.SharedList("vms"), s.list))
+	stop, err := rpc.Serve(context.Background(), elsewhere.bus.Conn(), elsewhere.log, rpc.On(api.SharedList.At("vms").Subject(), s.list))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +70,7 @@ func shelved(t *testing.T) (*world, *shelf, *lockedBuffer) {
 func (w *world) awaitReplica(path string) {
 	w.t.Helper()
 	w.eventually(path+" is followed", func() bool {
-		d, err := try[api.Directory](w, api.DirectoryResolve, dir("vms", path))
+		d, err := try(w, api.DirectoryResolve, dir("vms", path))
 		return err == nil && d.Role == events.Slave
 	})
 }
@@ -86,24 +86,24 @@ func TestTreeIsFollowed(t *testing.T) {
 		peer.put(events.Master, fmt.Sprintf("/prod/d%d", i))
 	}
 	peer.put(events.Master, "/other")
-	tree := call[api.Tree](w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/prod"), From: "elsewhere"})
+	tree := call(w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/prod"), From: "elsewhere"})
 	if want := (api.Tree{Tree: "vms/prod/...", Followed: true, From: "elsewhere", Copies: directories}); fmt.Sprint(tree) != fmt.Sprint(want) {
 		t.Errorf("followed: %+v", tree)
 	}
 	peer.put(events.Master, "/prod/later")
 	w.awaitReplica("/prod/later")
 
-	call[api.Nothing](w, api.MirrorRemove, dir("vms", "/prod/later"))
+	call(w, api.MirrorRemove, dir("vms", "/prod/later"))
 	peer.put(events.Master, "/prod/last")
 	w.awaitReplica("/prod/last")
 	w.refused(fault.NotFound, api.DirectoryResolve, dir("vms", "/prod/later"))
 	w.refused(fault.NotFound, api.DirectoryResolve, dir("vms", "/other"))
 
-	if tree := call[api.Tree](w, api.MirrorUnfollow, dir("vms", "/")); tree.Followed || tree.Copies != directories+1 {
+	if tree := call(w, api.MirrorUnfollow, dir("vms", "/")); tree.Followed || tree.Copies != directories+1 {
 		t.Errorf("no longer followed: %+v", tree)
 	}
 	peer.put(events.Master, "/prod/never", "/once")
-	call[api.Tree](w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/once")})
+	call(w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/once")})
 	w.awaitReplica("/once")
 	w.refused(fault.NotFound, api.DirectoryResolve, dir("vms", "/prod/never"))
 	if n := w.count(events.StreamDirectories, "directory_tracked"); n != directories+3 {
@@ -116,9 +116,9 @@ func TestWhatATreeCannotFollowIsSaid(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	w, peer, logs := shelved(t)
-	call[api.Directory](w, api.DirectoryCreate, dir("vms", "/ours"))
+	call(w, api.DirectoryCreate, dir("vms", "/ours"))
 	peer.put(events.Master, "/ours")
-	tree := call[api.Tree](w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")})
+	tree := call(w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")})
 	if tree.Troubled != 1 || tree.Copies != 0 {
 		t.Errorf("followed: %+v", tree)
 	}
@@ -131,16 +131,16 @@ func TestWhatATreeCannotFollowIsSaid(t *testing.T) {
 	if n := strings.Count(logs.String(), why); n != 1 {
 		t.Errorf("it was logged %d times", n)
 	}
-	found := call[api.Available](w, api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
+	found := call(w, api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
 	if last := found.Directories[len(found.Directories)-1]; len(found.Directories) != 4 || last.Directory != "vms/ours" || last.Reason != why || last.Site != "elsewhere" {
 		t.Errorf("available: %+v", found)
 	}
 	peer.fail(fault.New(fault.NotFound, "there is no pool %q", "vms"))
-	found = call[api.Available](w, api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
+	found = call(w, api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
 	if len(found.Directories) != 1 || found.Directories[0].Site != "elsewhere" || !strings.Contains(found.Directories[0].Error, "no pool") {
 		t.Errorf("available of a peer that does not say: %+v", found)
 	}
-	if tree := call[api.Tree](w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")}); len(tree.Silent) != 1 || tree.Copies != 3 {
+	if tree := call(w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")}); len(tree.Silent) != 1 || tree.Copies != 3 {
 		t.Errorf("followed while the peer does not say what it has: %+v", tree)
 	}
 }
@@ -150,7 +150,7 @@ func TestTreeWaitsForRoom(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	w, peer, logs := shelved(t)
-	call[api.Tree](w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")})
+	call(w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")})
 	w.bound(events.StreamDirectories, 1)
 	peer.put(events.Master, "/a")
 	const said = "not followed yet"
@@ -175,7 +175,7 @@ func TestLongListOfAPeer(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	found, err := rpc.CallParts[api.Available](ctx, w.bus.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
+	found, err := api.MirrorAvailable.Call(ctx, api.ToSite(w.bus.Conn()), api.PoolFilter{Pool: "vms"})
 	if err != nil || len(found.Directories) != directories {
 		t.Errorf("%d directories, %v", len(found.Directories), err)
 	}
@@ -185,15 +185,15 @@ func TestTreeCommandsAreChecked(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "west")
 	w.startPolicy()
-	for _, subject := range []string{api.MirrorFollow, api.MirrorUnfollow} {
+	for _, subject := range []api.Declaration{api.MirrorFollow, api.MirrorUnfollow} {
 		w.refused(fault.NotFound, subject, dir("vms", "/a"), "vms")
 		w.refused(fault.Usage, subject, dir("vms", "/../a"))
 	}
 	w.refused(fault.NotFound, api.MirrorAvailable, api.PoolFilter{Pool: "vms"}, "vms")
 	w.refused(fault.Usage, api.MirrorAvailable, api.PoolFilter{})
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	w.refused(fault.NotReady, api.MirrorFollow, dir("vms", "/"), "mirror enable")
-	call[api.Pool](w, api.MirrorEnable, api.Pool{Pool: "vms"})
+	call(w, api.MirrorEnable, api.Pool{Pool: "vms"})
 	w.refused(fault.NotReady, api.MirrorFollow, dir("vms", "/"), "import-token")
 	w.publish(events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: "beef", Site: "elsewhere", URL: newWorld(t, "elsewhere").server.URL()})
 	w.refused(fault.NotFound, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/"), From: "nowhere"}, "nowhere")
@@ -205,7 +205,7 @@ func TestSharedListHasHistoriesAndFollowers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "east")
 	p, _ := w.startPolicy()
-	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
+	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	w.publish(events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: "00ff", Site: "west", Direction: events.SendOnly})
 	for id, path := range map[events.DirectoryID]string{"1": "/a", "2": "/b"} {
 		w.publish(events.StreamDirectories, &events.DirectoryCreated{Directory: id, Pool: "vms", Path: path})

@@ -25,7 +25,7 @@ const steadyRate = 4000
 func BenchmarkSteadyLag(b *testing.B) {
 	east, west := newPair(b)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 30})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 30})
 	west.follow()
 	west.sameAs(east)
 	for b.Loop() {
@@ -69,7 +69,7 @@ func steadyLag(b *testing.B, east, west *party, during time.Duration) []time.Dur
 				})
 			}
 			if n%10 == 0 {
-				status, err := ask[api.Status](east, api.DirectoryStatus, api.Nothing{})
+				status, err := ask(east, api.DirectoryStatus, api.Nothing{})
 				if err == nil {
 					samples <- sample{time.Now(), status.Position.Position}
 				}
@@ -102,7 +102,7 @@ func BenchmarkResync(b *testing.B) {
 		rng := rand.New(rand.NewPCG(1, 2))
 		east, west := newPair(b)
 		east.own("")
-		must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
+		must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
 		data := make([]byte, events.PayloadMax)
 		for off := uint64(0); off < size; off += events.PayloadMax {
 			for i := 0; i < len(data); i += 512 {

@@ -51,7 +51,7 @@ func newChain(t *testing.T) *chain {
 	befriend(t, c.east, c.west, c.toEast.URL, c.west.at.Server.URL())
 	befriend(t, c.west, c.north, c.west.at.Server.URL(), c.north.at.Server.URL())
 	c.east.own("")
-	must[api.Image](c.east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(c.east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
 	c.east.write("disk0", []byte("before"), 5<<20)
 	c.west.follow()
 	c.west.sameAs(c.east)
@@ -62,7 +62,7 @@ func newChain(t *testing.T) *chain {
 
 func (p *party) lastSource() *mirror.Remote { return p.follower.followers.Get(p.id).Selector.Last() }
 
-func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Lag }
+func (p *party) lag() api.Lag { return must(p, api.DirectoryStatus, api.Nothing{}).Lag }
 
 // waitsFor returns the position that a follower's journal waits for, of its own followers.
 func (p *party) waitsFor() events.Position {
@@ -77,7 +77,7 @@ func TestChainOfSites(t *testing.T) {
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.SourceSearch = searchInterval })
 	c := newChain(t)
 	source := c.north.lastSource()
-	primary := func() string { return must[api.Status](c.north, api.DirectoryStatus, api.Nothing{}).Primary }
+	primary := func() string { return must(c.north, api.DirectoryStatus, api.Nothing{}).Primary }
 	sitetest.Eventually(t, "north knows a primary that it does not follow", func() bool { return primary() == "east" })
 	until := time.Now().Add(searchInterval + 2*time.Second) // it has looked for a better one by then
 	for time.Now().Before(until) {
@@ -123,7 +123,7 @@ func TestResyncAlongAChain(t *testing.T) {
 	c := newChain(t)
 	sitetest.Eventually(t, "west is disconnected", func() bool {
 		// On a busy machine west may follow north for a moment, and is then no client of east's.
-		_, err := ask[api.Nothing](c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+		_, err := ask(c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 		if err != nil && fault.CodeOf(err) != fault.NotFound {
 			t.Fatal(err)
 		}
@@ -164,7 +164,7 @@ func TestPeersComeAndGo(t *testing.T) {
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
 	sitetest.Eventually(t, "east does not wait for west any more", func() bool {
-		clients := must[api.Status](c.east, api.DirectoryStatus, api.Nothing{}).Clients
+		clients := must(c.east, api.DirectoryStatus, api.Nothing{}).Clients
 		for _, client := range clients {
 			if client.ID == "west.node" && client.Position <= lagging {
 				return false

@@ -48,7 +48,7 @@ func (c *chaos) name(of string, n int) string { return fmt.Sprint(of, c.rand.Int
 
 // image is one that is there, mostly.
 func (c *chaos) image() string {
-	all := must[[]api.Image](c.party, api.ImageList, api.Nothing{})
+	all := must(c.party, api.ImageList, api.Nothing{})
 	if len(all) == 0 || c.rand.IntN(8) == 0 {
 		return c.name("disk", 2*chaosImages)
 	}
@@ -59,12 +59,12 @@ func (c *chaos) operate() {
 	image, other, snapshot := c.image(), c.name("disk", 2*chaosImages), c.name("snap", chaosSnapshots)
 	snap := api.SnapRequest{Image: image, Snapshot: snapshot}
 	had := snap // mostly one that is there
-	if all := must[[]api.Snapshot](c.party, api.SnapList, api.ImageRequest{}); len(all) > 0 && c.rand.IntN(8) > 0 {
+	if all := must(c.party, api.SnapList, api.ImageRequest{}); len(all) > 0 && c.rand.IntN(8) > 0 {
 		one := all[c.rand.IntN(len(all))]
 		had = api.SnapRequest{Image: one.Image, Snapshot: one.Snapshot}
 	}
 	requests := []struct {
-		kind    string
+		kind    api.Declaration
 		request any
 	}{
 		{api.ImageCreate, api.ImageCreateRequest{Image: image, Size: c.size(), ObjectSize: 1 << 20}},
@@ -92,10 +92,10 @@ func (c *chaos) operate() {
 		{api.SnapLimit, api.SnapLimitRequest{Image: image, Limit: uint32(c.rand.IntN(4))}},
 	}
 	r := requests[c.rand.IntN(len(requests))]
-	_, err := ask[any](c.party, r.kind, r.request)
+	_, err := ask(c.party, api.Retyped[any, any](r.kind), r.request)
 	switch code := fault.CodeOf(err); code {
 	case "":
-		c.done[r.kind]++
+		c.done[r.kind.String()]++
 	case fault.NotFound, fault.Exists, fault.Busy, fault.ReadOnly, fault.NoSpace, fault.Usage:
 	default:
 		c.t.Errorf("%s %+v: %v", r.kind, r.request, err)
@@ -147,7 +147,7 @@ func (c *chaos) change() {
 func (c *chaos) begin() {
 	c.t.Helper()
 	for i := range chaosImages / 2 {
-		must[api.Image](c.party, api.ImageCreate, api.ImageCreateRequest{Image: fmt.Sprint("disk", i), Size: c.size()})
+		must(c.party, api.ImageCreate, api.ImageCreateRequest{Image: fmt.Sprint("disk", i), Size: c.size()})
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 // conflicts returns the conflict images that a site lists, by name.
 func (p *party) conflicts() (names []string) {
 	p.t.Helper()
-	for _, image := range must[[]api.Image](p, api.ImageList, api.Nothing{}) {
+	for _, image := range must(p, api.ImageList, api.Nothing{}) {
 		if image.ConflictOf != "" {
 			names = append(names, image.Image)
 		}
@@ -35,7 +35,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	east.scribble(rng, "disk0", 1<<20, 10)
 	west.scribble(rng, "disk0", 1<<20, 10)
 	west.write("disk1", []byte("only at west"), 4000)
-	must[[]api.Snapshot](west, api.SnapCreate, api.SnapRequest{Image: "disk1", Snapshot: "noon"})
+	must(west, api.SnapCreate, api.SnapRequest{Image: "disk1", Snapshot: "noon"})
 	west.write("disk1", []byte("later"), 4000)
 	disks := map[string][]byte{"disk0": west.read("vms/prod/disk0"), "disk1": west.read("vms/prod/disk1")}
 	snapshot := west.read("vms/prod/disk1@noon")
@@ -65,7 +65,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		for name, data := range kept {
-			info := must[api.Image](west, api.ImageInfo, api.ImageRequest{Image: name})
+			info := must(west, api.ImageInfo, api.ImageRequest{Image: name})
 			if !info.ReadOnly || info.ConflictOf != name[:5] || info.Size != 1<<20 || info.Name != "vms/prod/"+name {
 				t.Errorf("%s: %+v", when, info)
 			}
@@ -105,15 +105,15 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	if err := <-refused; fault.CodeOf(err) != fault.ReadOnly {
 		t.Errorf("a write: %v", err)
 	}
-	must[api.Nothing](west, api.ImageRemove, api.ImageRequest{Image: disk1})
+	must(west, api.ImageRemove, api.ImageRequest{Image: disk1})
 	<-dev.Ended()
 	delete(kept, disk1)
 	check("after one was removed")
 	west.release()
 	west.acquire(1, true)
 	check("at a replica again")
-	must[api.Nothing](west, api.ImageRemove, api.ImageRequest{Image: "disk0.conflict-" + ended})
-	if _, err := ask[api.Nothing](west, api.ImageRemove, api.ImageRequest{Image: "disk0"}); fault.CodeOf(err) != fault.NotPrimary {
+	must(west, api.ImageRemove, api.ImageRequest{Image: "disk0.conflict-" + ended})
+	if _, err := ask(west, api.ImageRemove, api.ImageRequest{Image: "disk0"}); fault.CodeOf(err) != fault.NotPrimary {
 		t.Errorf("an image of the directory at a replica: %v", err)
 	}
 	clear(kept)
@@ -127,11 +127,11 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 func (p *party) sameImages(owner *party) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" is level", func() bool {
-		at := must[api.Status](owner, api.DirectoryStatus, api.Nothing{})
-		here, err := ask[api.Status](p, api.DirectoryStatus, api.Nothing{})
+		at := must(owner, api.DirectoryStatus, api.Nothing{})
+		here, err := ask(p, api.DirectoryStatus, api.Nothing{})
 		return err == nil && here.Applied.Same(at.Position) && here.State == string(follow.Replaying)
 	})
-	for _, image := range must[[]api.Image](owner, api.ImageList, api.Nothing{}) {
+	for _, image := range must(owner, api.ImageList, api.Nothing{}) {
 		if !bytes.Equal(owner.read(image.Name), p.read(image.Name)) {
 			p.t.Errorf("%s differs", image.Name)
 		}

@@ -23,7 +23,7 @@ func TestDemotedDuringFirstSync(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
 	for off := range uint64(16) {
 		east.write("disk0", make([]byte, 1<<20), off*4<<20)
 	}
@@ -198,7 +198,7 @@ func TestResetIsNoSplitBrain(t *testing.T) {
 	east, west := levelPair(t)
 	west.release()
 	east.write("disk0", []byte("lost to the journal"), 1<<20)
-	must[api.Nothing](east, api.JournalReset, api.Nothing{})
+	must(east, api.JournalReset, api.Nothing{})
 	east.write("disk0", []byte("after"), 2<<20)
 	west.follow()
 	sitetest.Eventually(t, "west is disconnected", func() bool { return west.status().State == string(follow.Disconnected) })

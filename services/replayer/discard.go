@@ -10,7 +10,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
@@ -111,7 +110,7 @@ func (s *Service) historyIfDiscardable(id events.DirectoryID) (lineage.History, 
 // undamaged copy, and is in contact with its primary.
 func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, localHistory lineage.History) error {
 	conn := s.deps.Bus.Conn()
-	status, err := rpc.Call[api.Status](ctx, conn, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, api.ToHost(conn, id), api.Nothing{})
 	if err != nil {
 		return fault.New(fault.NotReady, "the directory's current host does not answer: %w", err)
 	}

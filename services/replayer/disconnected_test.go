@@ -88,12 +88,12 @@ func disconnectedWest(t *testing.T) (east, west *party) {
 	const size = 4 << 20
 	east, west = newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
 	rng := rand.New(rand.NewPCG(3, 4))
 	east.scribble(rng, "disk0", size, 500)
 	west.follow()
 	west.sameAs(east)
-	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
 	east.scribble(rng, "disk0", size, 20)
 	return east, west
@@ -117,7 +117,7 @@ func TestDisconnectedCopyResyncsByItself(t *testing.T) {
 	}
 	west.set(events.DirectoryConfigured{AutoResync: true})
 	west.sameAs(east)
-	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 	sitetest.Eventually(t, "the second one has ended", func() bool { return len(west.notes(events.ResyncEnded)) == 2 })
 	west.sameAs(east)
 	if notes := west.notes(events.ResyncStarted); len(notes) != 2 || notes[0] != "by itself" {
@@ -153,7 +153,7 @@ func TestCopyWithMoreThanItsPrimaryIsNotResyncedByItself(t *testing.T) {
 	sitetest.Eventually(t, "north is paused", c.north.standsStill)
 	c.east.write("disk0", []byte("not at north"), 0)
 	c.west.sameAs(c.east)
-	must[api.Nothing](c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 	sitetest.Eventually(t, "west is disconnected", c.west.shows(follow.Disconnected, ""))
 	c.toEast.Cut()
 	c.north.release()

@@ -16,7 +16,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
 	west.follow()
 	west.sameAs(east)
 	west.stop()
@@ -40,7 +40,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 		return own.Applier.Marks().Committed.Position
 	}
 	told := func(p *party) bool {
-		return strings.Contains(must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Error, "two running copies call themselves west.node")
+		return strings.Contains(must(p, api.DirectoryStatus, api.Nothing{}).Error, "two running copies call themselves west.node")
 	}
 	sitetest.Eventually(t, "each of them says so", func() bool {
 		east.write("disk0", []byte("more"), 0)
@@ -54,7 +54,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 		ahead := commit(west)
 		clients := map[string]events.Position{}
 		sitetest.Eventually(t, "the primary knows how far west is", func() bool {
-			for _, c := range must[api.Status](east, api.DirectoryStatus, api.Nothing{}).Clients {
+			for _, c := range must(east, api.DirectoryStatus, api.Nothing{}).Clients {
 				clients[c.ID] = c.Position
 			}
 			return clients["west.node"] >= ahead

@@ -33,7 +33,7 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	east.write("disk0", []byte("east"), 0)
 	other := func(epoch uint64, state events.SyncStanding) {
 		t.Helper()

@@ -42,7 +42,7 @@ func TestReplicaOnAFullDisk(t *testing.T) {
 	var disk fullDisk
 	west.followOn(disk.fs())
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
 	east.write("disk0", []byte("before"), 0)
 	west.follow()
 	west.sameAs(east)
@@ -51,11 +51,11 @@ func TestReplicaOnAFullDisk(t *testing.T) {
 	east.write("disk0", []byte("after"), 4<<20)
 	named := func(full string) bool { return strings.Contains(full, "the disk of "+west.at.Node.ReplicaDir(west.id)) }
 	sitetest.Eventually(t, "the replica names its disk", func() bool {
-		s, err := ask[api.Status](west, api.DirectoryStatus, api.Nothing{})
+		s, err := ask(west, api.DirectoryStatus, api.Nothing{})
 		return err == nil && named(s.FullDisk)
 	})
 	sitetest.Eventually(t, "the primary names it", func() bool {
-		for _, c := range must[api.Status](east, api.DirectoryStatus, api.Nothing{}).Clients {
+		for _, c := range must(east, api.DirectoryStatus, api.Nothing{}).Clients {
 			if named(c.FullDisk) {
 				return true
 			}
@@ -65,11 +65,11 @@ func TestReplicaOnAFullDisk(t *testing.T) {
 	disk.on.Store(false)
 	west.sameAs(east)
 	sitetest.Eventually(t, "nobody names it any more", func() bool {
-		s := must[api.Status](east, api.DirectoryStatus, api.Nothing{})
+		s := must(east, api.DirectoryStatus, api.Nothing{})
 		for _, c := range s.Clients {
 			s.FullDisk += c.FullDisk
 		}
-		return s.FullDisk+must[api.Status](west, api.DirectoryStatus, api.Nothing{}).FullDisk == ""
+		return s.FullDisk+must(west, api.DirectoryStatus, api.Nothing{}).FullDisk == ""
 	})
 }
 
@@ -121,7 +121,7 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 	disk := &noneToFollow{none: diskspace.Data}
 	east, west := newPairOn(t, disk)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
 	content := make([]byte, 16<<20)
 	_, _ = rand.Read(content) // it never fails
 	east.write("disk0", content, 0)
@@ -146,7 +146,7 @@ func TestResyncOnAFullDisk(t *testing.T) {
 	disk := &noneToFollow{none: diskspace.Background}
 	east, west := newPairOn(t, disk)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
 	content := make([]byte, 16<<20)
 	_, _ = rand.Read(content) // it never fails
 	east.write("disk0", content, 0)
@@ -182,7 +182,7 @@ func TestFirstSyncWaitsWhenLessThanAnObjectFits(t *testing.T) {
 	disk := &noneToFollow{none: diskspace.Background}
 	east, west := newPairOn(t, disk)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
 	content := make([]byte, 16<<20)
 	_, _ = rand.Read(content) // it never fails
 	east.write("disk0", content, 0)
@@ -206,7 +206,7 @@ func TestFirstSyncGivesWayToWriters(t *testing.T) {
 	disk := &noneToFollow{none: diskspace.Data}
 	east, west := newPairOn(t, disk)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
 	content := make([]byte, 32<<20)
 	_, _ = rand.Read(content) // it never fails
 	east.write("disk0", content, 0)
@@ -223,7 +223,7 @@ func TestFirstSyncGivesWayToWriters(t *testing.T) {
 	disk.on.Store(true)
 	west.limit(0)
 	sitetest.Eventually(t, "it is dropped, and the disk is named", func() bool {
-		s, err := ask[api.Status](west, api.DirectoryStatus, api.Nothing{})
+		s, err := ask(west, api.DirectoryStatus, api.Nothing{})
 		return err == nil && s.FullDisk != "" && !hasData()
 	})
 	disk.on.Store(false)

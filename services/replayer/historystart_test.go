@@ -12,7 +12,7 @@ import (
 // keepHistory also has the primary thin out its restore points before it returns.
 func (p *party) keepHistory() {
 	keep := 48 * time.Hour
-	must[api.RetainedHistory](p, api.PastSet, api.PastSetRequest{Keep: &keep})
+	must(p, api.PastSet, api.PastSetRequest{Keep: &keep})
 }
 
 // awaitPresent returns the present moment, as soon as it can be cloned.
@@ -20,7 +20,7 @@ func (p *party) awaitPresent() (now api.ResolvedPoint) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the present can be cloned", func() bool {
 		var err error
-		now, err = ask[api.ResolvedPoint](p, api.PastFind, api.PointInTime{})
+		now, err = ask(p, api.PastFind, api.PointInTime{})
 		return err == nil
 	})
 	return now
@@ -67,7 +67,7 @@ func TestThinningKeepsWhereLaterReplicasBegin(t *testing.T) {
 				p.sameAs(east)
 				moments[p] = api.PointInTime{Position: p.awaitPresent().Position}
 			}
-			must[api.Job](east, api.PastRestore, api.RestoreRequest{At: moments[west]})
+			must(east, api.PastRestore, api.RestoreRequest{At: moments[west]})
 			east.job(events.JobRestore, events.JobIsConcluded)
 			west.stopFollowing() // what the primary was told must outlast that, and its own restart
 			sitetest.Eventually(t, "west has left", func() bool { return len(east.follower.shared.Followers.Others(eastID)) == 0 })
@@ -79,7 +79,7 @@ func TestThinningKeepsWhereLaterReplicasBegin(t *testing.T) {
 			west.follow()
 			for p, moment := range moments {
 				p.sameAs(east)
-				if _, err := ask[api.ResolvedPoint](p, api.PastFind, moment); err != nil {
+				if _, err := ask(p, api.PastFind, moment); err != nil {
 					t.Errorf("%s: %v", p.at.Node.Site.Name, err)
 				}
 			}

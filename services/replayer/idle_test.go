@@ -8,7 +8,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // A site may have ten thousand directories, so what each takes while it is idle must not grow unnoticed. The figures
@@ -36,7 +35,7 @@ func TestIdleDirectoriesAreCheap(t *testing.T) {
 				t.Fatal(err)
 			}
 			sitetest.Eventually(t, path+" is open", func() bool {
-				s, err := rpc.Call[api.Status](t.Context(), side.at.at.Bus.Conn(), api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
+				s, err := api.DirectoryStatus.Call(t.Context(), api.ToHost(side.at.at.Bus.Conn(), id), api.Nothing{})
 				return err == nil && (s.State == "ready" || s.State == "replaying" && side.role == events.Slave && s.Applied.Position != 0)
 			})
 		}

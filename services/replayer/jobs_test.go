@@ -23,7 +23,7 @@ func (p *party) job(t events.JobType, state events.JobState) (job api.Job) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, string(t)+" is "+string(state), func() bool {
 		var err error
-		job, err = ask[api.Job](p, api.JobInfo, api.JobRequest{})
+		job, err = ask(p, api.JobInfo, api.JobRequest{})
 		return err == nil && job.Type == t && job.State == state
 	})
 	if (job.Cur == job.End) != (job.Ending == events.JobCompleted) || job.Cur > job.End {
@@ -43,7 +43,7 @@ func (p *party) ends(job api.Job, ending events.JobEnding) api.Job {
 }
 
 func (p *party) say(verb events.JobVerb) error {
-	_, err := ask[api.Job](p, api.JobControl, api.JobVerbRequest{Verb: verb})
+	_, err := ask(p, api.JobControl, api.JobVerbRequest{Verb: verb})
 	return err
 }
 
@@ -51,7 +51,7 @@ func (p *party) say(verb events.JobVerb) error {
 func (p *party) toldOnce(types ...events.JobType) {
 	p.t.Helper()
 	var listed []events.JobType
-	for _, job := range must[[]api.Job](p, api.JobList, api.ImageRequest{}) {
+	for _, job := range must(p, api.JobList, api.ImageRequest{}) {
 		if job.Type.OfCopy() {
 			listed = append(listed, job.Type)
 		}
@@ -76,7 +76,7 @@ func written(t *testing.T) (east, west *party) {
 	t.Helper()
 	east, west = newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: jobImageSize})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: jobImageSize})
 	east.overwrite(1)
 	return east, west
 }
@@ -199,7 +199,7 @@ func TestCancelledResyncDoesNotComeBackByItself(t *testing.T) {
 	if err := west.say(events.JobCancel); err != nil {
 		t.Fatal(err)
 	}
-	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 	west.set(events.DirectoryConfigured{AutoResync: true, SyncRate: crawl})
 	sitetest.Eventually(t, "west stays disconnected", west.shows(follow.Disconnected, "its resync was cancelled"))
 	west.ends(job, events.JobCancelled)

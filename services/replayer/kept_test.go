@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
 )
 
@@ -39,8 +38,8 @@ func TestStandbyReportsWhatAResyncHasKept(t *testing.T) {
 	if len(warnings) != 1 || warnings[0].Condition != condition.ConflictImage || !strings.HasSuffix(warnings[0].Do, "image remove "+export) {
 		t.Fatalf("%+v", warnings)
 	}
-	seat := api.SeatSubject(events.SeatID{Directory: n2.id, Node: reports.Diverged[0].Node}, api.ImageRemove)
-	if _, err := rpc.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: filepath.Base(export)}); err != nil {
+	seat := api.ToSeat(n2.at.Bus.Conn(), events.SeatID{Directory: n2.id, Node: reports.Diverged[0].Node})
+	if err := api.ImageRemove.Do(n2.patiently(), seat, api.ImageRequest{Image: filepath.Base(export)}); err != nil {
 		t.Fatal(err)
 	}
 	if _, warnings := n2.alarms(); len(warnings) > 0 {
@@ -55,7 +54,7 @@ func TestReplicaShowsItsSilentFollower(t *testing.T) {
 	c := newChain(t)
 	c.north.stop()
 	sitetest.Eventually(t, "only north is silent", func() bool {
-		clients := must[api.JournalState](c.west, api.JournalStatus, api.Nothing{}).Clients
+		clients := must(c.west, api.JournalStatus, api.Nothing{}).Clients
 		silent := slices.DeleteFunc(clients, func(c api.JournalClient) bool { return c.SilentFor == 0 })
 		return len(silent) == 1 && silent[0].ID == "north.node"
 	})

@@ -30,7 +30,7 @@ func newLinked(t *testing.T) *linked {
 	l := &linked{east, west, sitetest.NewLink(t, east.at.Server.URL()), nil}
 	addPeer(t, west.at, east.at.Node.Site, l.link.URL)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 16 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 16 << 20})
 	east.write("disk0", []byte("before"), 5<<20)
 	return l
 }
@@ -217,7 +217,7 @@ func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
 	first := f.Selector.Last()
 	l.keepWriting(t)
 	l.east.write("disk0", noise(6<<20), 0) // the backlog of a few seconds
-	want := must[api.Status](l.east, api.DirectoryStatus, api.Nothing{}).Position.Position
+	want := must(l.east, api.DirectoryStatus, api.Nothing{}).Position.Position
 	sitetest.Eventually(t, "west has caught up", func() bool { return f.Status.Marks().Applied.Position >= want })
 	if got := f.Selector.Last(); got != first {
 		t.Error("the source was dialled anew")
@@ -272,7 +272,7 @@ func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 	}
 	l.west.follow()
 	l.west.sameAs(l.east)
-	lag := func() api.Lag { return must[api.Status](l.west, api.DirectoryStatus, api.Nothing{}).Lag }
+	lag := func() api.Lag { return must(l.west, api.DirectoryStatus, api.Nothing{}).Lag }
 	idle := time.Now()
 	for time.Since(idle) < 5*time.Second { // an idle image never lags
 		if got := lag(); got.SilentFor == 0 && got != (api.Lag{}) { // a busy machine may hear nothing for a while
@@ -315,7 +315,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	t.Cleanup(line.Close)
 	addPeer(t, west.at, east.at.Node.Site, line.URL())
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 16 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 16 << 20})
 	west.follow()
 	west.sameAs(east)
 	const rate = 400 * faultlink.Kbit
@@ -325,7 +325,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	}
 	// The rate is that of the last seconds, in which a busy machine may have held up the link.
 	for began, right := time.Now(), 0; ; <-time.After(time.Second) {
-		status := must[api.Status](west, api.DirectoryStatus, api.Nothing{})
+		status := must(west, api.DirectoryStatus, api.Nothing{})
 		lag, after := status.Lag, time.Since(began)
 		if status.State != string(follow.Replaying) {
 			t.Fatalf("after %s it is %s: %s", after, status.State, status.Error)

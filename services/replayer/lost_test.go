@@ -42,11 +42,11 @@ func (p *party) loseTail() {
 		p.t.Fatal("a journal that has lost its tail is opened")
 	}
 	sitetest.Eventually(p.t, "the lost part is given up", func() bool {
-		_, err := ask[api.Nothing](p, api.JournalReset, api.Nothing{})
+		_, err := ask(p, api.JournalReset, api.Nothing{})
 		return err == nil
 	})
 	sitetest.Eventually(p.t, "open again", func() bool {
-		_, err := ask[[]api.Image](p, api.ImageList, api.Nothing{})
+		_, err := ask(p, api.ImageList, api.Nothing{})
 		return err == nil
 	})
 }

@@ -52,14 +52,14 @@ func newPartyAt(t testing.TB, at *sitetest.Site, id events.DirectoryID) *party {
 	t.Helper()
 	p := &party{t: t, at: at, id: id}
 	stop, err := rpc.Serve(context.Background(), p.at.Bus.Conn(), p.at.Log,
-		rpc.On(api.SharedResolve("vms"), func(_ context.Context, name events.DirectoryName) (api.Directory, error) {
+		api.SharedResolve.At("vms").Handle(func(_ context.Context, name events.DirectoryName) (api.Directory, error) {
 			d := p.directory()
 			if id, ok := p.others.Load(name.Path); ok {
 				d.ID, d.Path = id.(events.DirectoryID), name.Path
 			}
 			return d, nil
 		}),
-		rpc.On(api.SharedList("vms"), func(context.Context, api.PoolFilter) ([]api.Directory, error) {
+		rpc.On(api.SharedList.At("vms").Subject(), func(context.Context, api.PoolFilter) ([]api.Directory, error) {
 			return []api.Directory{p.directory()}, nil
 		}))
 	if err != nil {
@@ -151,16 +151,16 @@ func (p *party) release() {
 }
 
 // ask sends a request about the directory.
-func ask[Reply any](p *party, kind string, request any) (Reply, error) {
+func ask[Body, Reply any](p *party, kind api.HostRequest[Body, Reply], request any) (Reply, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
-	return rpc.Call[Reply](ctx, p.at.Bus.Conn(), api.HostSubject(p.id, kind), request)
+	return api.Retyped[any, Reply](kind).Call(ctx, api.ToHost(p.at.Bus.Conn(), p.id), request)
 }
 
 // must sends a request that is not refused.
-func must[Reply any](p *party, kind string, request any) Reply {
+func must[Body, Reply any](p *party, kind api.HostRequest[Body, Reply], request any) Reply {
 	p.t.Helper()
-	reply, err := ask[Reply](p, kind, request)
+	reply, err := ask(p, kind, request)
 	if err != nil {
 		p.t.Fatalf("%s: %s: %v", p.at.Node.Site.Name, kind, err)
 	}
@@ -242,11 +242,11 @@ func (p *party) inventory() inventory {
 	for _, name := range names {
 		h.Contents[name] = p.digest(name)
 	}
-	h.Images = must[[]api.Image](p, api.ImageList, api.Nothing{})
-	h.Snapshots = must[[]api.Snapshot](p, api.SnapList, api.ImageRequest{})
+	h.Images = must(p, api.ImageList, api.Nothing{})
+	h.Snapshots = must(p, api.SnapList, api.ImageRequest{})
 	for i := range h.Images { // what is each copy's own
 		image := &h.Images[i]
-		h.Metadata[image.Image] = must[map[string]string](p, api.MetadataList, api.ImageRequest{Image: image.Image})
+		h.Metadata[image.Image] = must(p, api.MetadataList, api.ImageRequest{Image: image.Image})
 		image.Directory, image.ReadOnly, image.Objects, image.UsedBytes = "", false, 0, 0
 	}
 	for i := range h.Snapshots {
@@ -261,8 +261,8 @@ func (p *party) sameAs(owner *party) inventory {
 	p.t.Helper()
 	var at, here api.Status
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" is level with "+owner.at.Node.Site.Name, func() bool {
-		at = must[api.Status](owner, api.DirectoryStatus, api.Nothing{})
-		here = must[api.Status](p, api.DirectoryStatus, api.Nothing{})
+		at = must(owner, api.DirectoryStatus, api.Nothing{})
+		here = must(p, api.DirectoryStatus, api.Nothing{})
 		return at.Applied.Same(at.Position) && here.Applied.Same(at.Position) && here.State == string(follow.Replaying)
 	})
 	for _, f := range p.follower.followers.All() {
@@ -279,7 +279,7 @@ func TestPairFollowsWrites(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
 	east.write("disk0", []byte("before"), 5<<20)
 	west.follow()
 	east.write("disk0", make([]byte, 3<<20), 1)

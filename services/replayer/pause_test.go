@@ -32,7 +32,7 @@ func TestPausedCopyStandsStill(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
 	east.write("disk0", []byte("before"), 0)
 	west.follow()
 	west.sameAs(east)
@@ -61,7 +61,7 @@ func TestPausedCopyIsPromoted(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	west.follow()
 	west.sameAs(east)
 	west.set(events.DirectoryConfigured{Paused: true})
@@ -81,7 +81,7 @@ func TestPausedCopyAppliesNothingThatBecomesDue(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	west.follow()
 	west.sameAs(east)
 	west.set(events.DirectoryConfigured{Delay: time.Hour})
@@ -112,7 +112,7 @@ func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
 	const size = 32 << 20
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
 	for off := uint64(0); off < size; off += 1 << 20 {
 		east.write("disk0", bytes.Repeat([]byte{byte(off>>20 + 1)}, 1<<20), off)
 	}

@@ -54,7 +54,7 @@ func (p *party) awaitDemotion() {
 
 func (p *party) quarantined() []string {
 	var names []string
-	for _, a := range must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Quarantined {
+	for _, a := range must(p, api.DirectoryStatus, api.Nothing{}).Quarantined {
 		names = append(names, a.Image)
 	}
 	return names
@@ -70,7 +70,7 @@ func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 	west.followOn(bad.fs())
 	east.own("")
 	for _, name := range []string{"disk0", "disk1"} {
-		must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: 8 << 20})
+		must(east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: 8 << 20})
 		east.write(name, []byte("before"), 0)
 	}
 	west.follow()
@@ -90,7 +90,7 @@ func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 	if !bytes.Equal(west.read("vms/prod/disk0"), good) {
 		t.Error("the image does not show its last good position")
 	}
-	if info := must[api.Image](west, api.ImageInfo, api.ImageRequest{Image: "disk0"}); info.Quarantine == nil || !info.ReadOnly {
+	if info := must(west, api.ImageInfo, api.ImageRequest{Image: "disk0"}); info.Quarantine == nil || !info.ReadOnly {
 		t.Errorf("%+v", info)
 	}
 	sitetest.Eventually(t, "listeners are told", func() bool { return len(west.notes(events.ImageAside)) == 1 })
@@ -98,7 +98,7 @@ func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 		t.Errorf("it is a source of a first sync: %v", err)
 	}
 
-	if v := must[api.Verified](west, api.MirrorVerify, api.VerifyRequest{Repair: true}); v.MismatchesTotal != 1 || v.Repaired != 0 || v.Mismatches[0].Image != "disk0" {
+	if v := must(west, api.MirrorVerify, api.VerifyRequest{Repair: true}); v.MismatchesTotal != 1 || v.Repaired != 0 || v.Mismatches[0].Image != "disk0" {
 		t.Errorf("a comparison finds %+v", v.Mismatches)
 	}
 
@@ -130,7 +130,7 @@ func TestPromotionWithoutAQuarantinedImage(t *testing.T) {
 	west.followOn(bad.fs())
 	east.own("")
 	for _, name := range []string{"disk0", "disk1"} {
-		must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: 8 << 20})
+		must(east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: 8 << 20})
 	}
 	west.follow()
 	west.sameAs(east)
@@ -176,7 +176,7 @@ func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 	<-east.owner.Ready()
 	east.own("")
 	for _, name := range []string{"disk0", "disk1"} {
-		must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: 8 << 20})
+		must(east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: 8 << 20})
 		east.write(name, []byte("before"), 0)
 	}
 	west.follow()
@@ -198,18 +198,18 @@ func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 		t.Errorf("a new session reads %q", got[:8])
 	}
 	east.write("disk1", []byte("goes on"), 0)
-	created := must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
+	created := must(east, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
 	if len(created) != 1 || created[0].Image != "disk1" {
 		t.Errorf("snapshots %+v", created)
 	}
-	if _, err := ask[api.Image](east, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); fault.CodeOf(err) != fault.ReadOnly {
+	if _, err := ask(east, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); fault.CodeOf(err) != fault.ReadOnly {
 		t.Errorf("a resize of it: %v", err)
 	}
 	sitetest.Eventually(t, "west has everything", func() bool {
 		return bytes.HasPrefix(west.read("vms/prod/disk0")[4<<20:], []byte("acknowledged")) && bytes.HasPrefix(west.read("vms/prod/disk1"), []byte("goes on"))
 	})
 
-	if v := must[api.Verified](west, api.MirrorVerify, api.VerifyRequest{Repair: true}); v.MismatchesTotal != 1 || v.Mismatches[0].Image != "disk0" {
+	if v := must(west, api.MirrorVerify, api.VerifyRequest{Repair: true}); v.MismatchesTotal != 1 || v.Mismatches[0].Image != "disk0" {
 		t.Errorf("a comparison with what was quarantined finds %+v", v.Mismatches)
 	}
 
@@ -235,8 +235,8 @@ func TestSmallFiles(t *testing.T) {
 	east, west := newPair(t)
 	west.followOn(vfstest.NewLimited(vfs.OS(), 64<<10))
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 2 << 20})
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: 300 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 2 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: 300 << 20})
 	east.write("disk0", bytes.Repeat([]byte("a"), 300<<10), 1<<20)
 	east.write("large", []byte("far"), 299<<20)
 	west.follow()

@@ -64,11 +64,11 @@ func TestRateFollowsItsSetting(t *testing.T) {
 	t.Parallel()
 	const size = 48 << 20
 	l := newLinked(t)
-	must[api.Image](l.east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: size})
+	must(l.east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: size})
 	for off := range uint64(12) {
 		l.east.write("large", noise(4<<20), off<<22)
 	}
-	progress := func() *rpc.Progress { return must[api.Status](l.west, api.DirectoryStatus, api.Nothing{}).Progress }
+	progress := func() *rpc.Progress { return must(l.west, api.DirectoryStatus, api.Nothing{}).Progress }
 	const slowly = 256 << 10 // takes minutes: a busy machine has the time for all of this
 	l.limit(t, slowly)
 	l.west.follow()
@@ -128,7 +128,7 @@ func TestVerificationKeepsToItsLimit(t *testing.T) {
 	const size = verify.Concurrency * objectSize
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})
 	east.write("disk0", bytes.Repeat([]byte{1}, size), 0)
 	west.follow()
 	west.sameAs(east)

@@ -35,7 +35,7 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 		"north.same": {right, true}, "north.life": {otherDirectory, false}, "north.tag": {otherTag, false},
 		"north.chain": {otherChain, false}, "north.ahead": {ahead, false},
 	} {
-		reply := must[source.SyncBeginReply](east, api.SyncBegin, api.SyncBeginRequest{
+		reply := must(east, source.SyncBegin, api.SyncBeginRequest{
 			Client: client, Site: west.at.Node.Site.UUID, Mark: right.End, Tip: &c.tip,
 		})
 		known := func() bool {

@@ -23,13 +23,13 @@ func TestFirstSyncIsReleasedAtOnce(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	l := newLinked(t)
-	must[api.Image](l.east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: 16 << 20, ObjectSize: 1 << 20})
+	must(l.east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: 16 << 20, ObjectSize: 1 << 20})
 	for off := range uint64(4) {
 		l.east.write("large", noise(4<<20), off<<22)
 	}
 	l.limit(t, 4<<20)
 	copied := func() uint64 {
-		p := must[api.Status](l.west, api.DirectoryStatus, api.Nothing{}).Progress
+		p := must(l.west, api.DirectoryStatus, api.Nothing{}).Progress
 		if p == nil {
 			return 0
 		}
@@ -63,8 +63,8 @@ func TestManyTagsAreFollowed(t *testing.T) {
 		l.east.write("disk0", noise(4096), i<<12)
 	}
 	l.west.sameAs(l.east)
-	at := must[api.Status](l.west, api.DirectoryStatus, api.Nothing{})
-	if owner := must[api.Status](l.east, api.DirectoryStatus, api.Nothing{}); at.Tag != owner.Tag {
+	at := must(l.west, api.DirectoryStatus, api.Nothing{})
+	if owner := must(l.east, api.DirectoryStatus, api.Nothing{}); at.Tag != owner.Tag {
 		t.Errorf("west has tag %d, east %d", at.Tag, owner.Tag)
 	}
 }

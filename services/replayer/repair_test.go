@@ -23,7 +23,6 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -38,7 +37,7 @@ const (
 func (p *party) filledOwner() []byte {
 	p.t.Helper()
 	p.own("")
-	must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: repairedSize})
+	must(p, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: repairedSize})
 	data := noise(repairedSize)
 	p.write("disk0", data, 0)
 	sitetest.Eventually(p.t, "it is applied", func() bool { s := p.status(); return s.Applied.Same(s.Position) })
@@ -166,9 +165,9 @@ func TestEveryKindOfReadIsRepaired(t *testing.T) {
 	t.Parallel()
 	n1 := newParty(t, "east", eastID)
 	want := n1.filledOwner()
-	must[[]api.Snapshot](n1, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
-	must[api.Snapshot](n1, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "s"})
-	must[api.Image](n1, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "s", NewName: "clone"})
+	must(n1, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
+	must(n1, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "s"})
+	must(n1, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "s", NewName: "clone"})
 	n2 := n1.standbyOf("n2")
 	for i, p := range []*party{n1, n2} {
 		for j, export := range []string{repairedDisk, repairedDisk + "@s", "vms/prod/clone"} {
@@ -185,7 +184,7 @@ func TestEveryKindOfReadIsRepaired(t *testing.T) {
 
 	n1.rot(30, 31)
 	at := uint64(30*store.BlockSize + 100)
-	must[api.Nothing](n1, api.ImageCompare, api.ImageCompareRequest{Image: "disk0", Offset: at, Compare: want[at:][:3], Data: []byte("new")})
+	must(n1, api.ImageCompare, api.ImageCompareRequest{Image: "disk0", Offset: at, Compare: want[at:][:3], Data: []byte("new")})
 	copy(want[at:], "new")
 	n1.write("disk0", []byte("part"), 31*store.BlockSize) // onto a bad block, which the applier does not wait for
 	copy(want[31*store.BlockSize:], "part")
@@ -223,7 +222,7 @@ func TestImageRepairRestoresCutFiles(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	want := east.filledOwner()
-	must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
+	must(east, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
 	west.follow()
 	west.sameAs(east)
 	if err := os.Truncate(east.firstLayer(".img"), repairedSize/4); err != nil {
@@ -231,7 +230,7 @@ func TestImageRepairRestoresCutFiles(t *testing.T) {
 	}
 	east.rot(3)
 	const blocks = repairedSize/4*3/store.BlockSize + 1
-	if r := must[api.Repaired](east, api.ImageRepair, api.ImageRequest{Image: "disk0"}); r.Damaged != blocks || r.Repaired != blocks || len(r.Left) > 0 {
+	if r := must(east, api.ImageRepair, api.ImageRequest{Image: "disk0"}); r.Damaged != blocks || r.Repaired != blocks || len(r.Left) > 0 {
 		t.Errorf("%+v", r)
 	}
 	if got, err := os.ReadFile(east.firstLayer(".img")); err != nil || !bytes.Equal(got, want) {
@@ -240,7 +239,7 @@ func TestImageRepairRestoresCutFiles(t *testing.T) {
 	if s := east.status(); s.NeedAttention() || len(east.awaitRepairEvents(blocks)) > 3 {
 		t.Errorf("the burst took many events, or the status is %+v", s.Damage)
 	}
-	if _, err := ask[api.Repaired](west, api.ImageRepair, api.ImageRequest{Image: "disk0"}); fault.CodeOf(err) != fault.NotPrimary {
+	if _, err := ask(west, api.ImageRepair, api.ImageRequest{Image: "disk0"}); fault.CodeOf(err) != fault.NotPrimary {
 		t.Errorf("at a replica: %v", err)
 	}
 }
@@ -273,7 +272,7 @@ func TestBlockWithoutAGoodCopy(t *testing.T) {
 	t.Parallel()
 	n1 := newParty(t, "east", eastID)
 	want := n1.filledOwner()
-	must[[]api.Snapshot](n1, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
+	must(n1, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
 	n2 := n1.standbyOf("n2")
 	rebuilt := n2.follower.standbys.Get(n2.id).Repairer.RebuiltAt
 	n1.rot(7)
@@ -304,7 +303,7 @@ func TestBlockWithoutAGoodCopy(t *testing.T) {
 	if u := n1.status().Unreadable; len(u) != 1 || !u[0].NotInImage {
 		t.Errorf("only the snapshot is damaged, but the status has %+v", u)
 	}
-	must[api.Nothing](n1, api.SnapRemove, api.SnapRequest{Image: "disk0", Snapshot: "s"})
+	must(n1, api.SnapRemove, api.SnapRequest{Image: "disk0", Snapshot: "s"})
 	sitetest.Eventually(t, "no damage is left", func() bool { return !n1.status().NeedAttention() && !n2.seatStatus().NeedAttention() })
 	if !n2.follower.standbys.Get(n2.id).Repairer.RebuiltAt.Equal(rebuilt) {
 		t.Error("the standby was rebuilt")
@@ -383,7 +382,7 @@ func TestCopiesRefuseStrangersAndLargeRequests(t *testing.T) {
 		{"", peer, object(0), fault.Usage},
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		_, err := rpc.Call[map[string]any](ctx, e2.at.Bus.Conn(), api.SeatSubject(events.SeatID{Directory: east.id, Node: c.node}, api.VerifyBlocks),
+		err := api.Retyped[any, any](repair.VerifyBlocks).Do(ctx, api.ToSeat(e2.at.Bus.Conn(), events.SeatID{Directory: east.id, Node: c.node}),
 			map[string]any{"site": c.site, "objects": c.objects, "depth": store.ReadData})
 		if cancel(); (err == nil) != (c.want == "") || err != nil && fault.CodeOf(err) != c.want {
 			t.Errorf("%+v: %v", c, err)

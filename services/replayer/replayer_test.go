@@ -59,7 +59,7 @@ func (o *origin) serve() {
 		o.stopServing()
 	}
 	stop, err := rpc.Serve(context.Background(), o.site.Bus.Conn(), o.site.Log, append(o.handlers(),
-		rpc.On(api.SharedResolve("vms"), func(context.Context, events.DirectoryName) (api.Directory, error) {
+		api.SharedResolve.At("vms").Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
 			return api.Directory{ID: eastID, Pool: "vms", Path: "/prod", Role: events.Master}, nil
 		}))...)
 	if err != nil {

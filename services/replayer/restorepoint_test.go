@@ -24,7 +24,7 @@ func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) 
 	west.follow()
 	west.sameAs(east)
 	before = east.read("vms/prod/disk0")
-	must[api.NamedPoint](east, api.MarkSet, api.MarkRequest{Name: "before"})
+	must(east, api.MarkSet, api.MarkRequest{Name: "before"})
 	mistake := make([]byte, jobImageSize/2)
 	_, _ = rand.NewChaCha8([32]byte{9}).Read(mistake)
 	east.write("disk0", mistake, 0)
@@ -42,7 +42,7 @@ func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) 
 	west.set(settings)
 	west.restart(0)
 
-	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
+	must(east, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
 	east.job(events.JobRestore, events.JobIsConcluded)
 	if settings.Delay == 0 {
 		west.job(events.JobResync, events.JobIsRunning)
@@ -69,7 +69,7 @@ func TestCopyWithoutTheRestorePointIsPromotedByForce(t *testing.T) {
 			}
 			west.own(events.TagForced)
 			sitetest.Eventually(t, "the restore has failed", func() bool {
-				return slices.ContainsFunc(must[[]api.Job](west, api.JobList, api.ImageRequest{}), func(j api.Job) bool {
+				return slices.ContainsFunc(must(west, api.JobList, api.ImageRequest{}), func(j api.Job) bool {
 					return j.Type == events.JobRestore && j.State == events.JobIsConcluded && j.Ending == events.JobFailed
 				})
 			})
@@ -96,7 +96,7 @@ func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
 	t.Parallel()
 	const differs = jobImageSize / 2
 	east, west, want, _ := restoredWithoutThePoint(t, events.DirectoryConfigured{Delay: time.Hour})
-	if job := must[api.Job](west, api.JobInfo, api.JobRequest{}); job.Type != events.JobFirstSync {
+	if job := must(west, api.JobInfo, api.JobRequest{}); job.Type != events.JobFirstSync {
 		t.Fatalf("before the restore is due: %+v", job)
 	}
 
@@ -112,7 +112,7 @@ func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
 	if !bytes.Equal(west.read("vms/prod/disk0"), want) {
 		t.Error("the copy is not restored")
 	}
-	if job = must[api.Job](west, api.JobInfo, api.JobRequest{ID: job.ID}); job.Ending != events.JobCompleted {
+	if job = must(west, api.JobInfo, api.JobRequest{ID: job.ID}); job.Ending != events.JobCompleted {
 		t.Errorf("%+v", job)
 	}
 	west.toldOnce(events.JobFirstSync, events.JobResync)
@@ -131,25 +131,25 @@ func TestHistoryOfNewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
 	t.Parallel()
 	east, west := written(t)
 	keep := 48 * time.Hour
-	must[api.RetainedHistory](east, api.PastSet, api.PastSetRequest{Keep: &keep})
+	must(east, api.PastSet, api.PastSetRequest{Keep: &keep})
 	east.overwrite(2)
 	west.configure(time.Hour)
 	stop := meanwhile(t, func(int) {
-		if past, err := ask[api.RetainedHistory](west, api.PastInfo, api.Nothing{}); err == nil && past.Reaches != nil {
+		if past, err := ask(west, api.PastInfo, api.Nothing{}); err == nil && past.Reaches != nil {
 			t.Errorf("the history is said to reach back to %v", past.Reaches.Position)
 		}
 	})
 	west.follow()
 	west.replaying()
 	stop()
-	_, err := ask[api.ResolvedPoint](west, api.PastFind, api.PointInTime{})
+	_, err := ask(west, api.PastFind, api.PointInTime{})
 	if fault.CodeOf(err) != fault.NotFound || !strings.Contains(err.Error(), "begins with the next restore point here") {
 		t.Errorf("the present, before that point: %v", err)
 	}
 
 	west.configure(0)
 	sitetest.Eventually(t, "the present can be reached", func() bool {
-		_, err := ask[api.ResolvedPoint](west, api.PastFind, api.PointInTime{})
+		_, err := ask(west, api.PastFind, api.PointInTime{})
 		return err == nil
 	})
 }
@@ -171,8 +171,8 @@ func TestCopyConfirmsAgainAfterARestoreThatItHasApplied(t *testing.T) {
 	east, west := written(t)
 	west.follow()
 	west.sameAs(east)
-	must[api.NamedPoint](east, api.MarkSet, api.MarkRequest{Name: "before"})
-	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
+	must(east, api.MarkSet, api.MarkRequest{Name: "before"})
+	must(east, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
 	east.job(events.JobRestore, events.JobIsConcluded)
 	sitetest.Eventually(t, "all is confirmed", func() bool { return west.confirmation().Safe.Same(east.status().Position) })
 }

@@ -57,7 +57,7 @@ func (p *party) acquire(number uint64, keep bool) {
 
 func (p *party) shows(state follow.State, why string) func() bool {
 	return func() bool {
-		status, err := ask[api.Status](p, api.DirectoryStatus, api.Nothing{})
+		status, err := ask(p, api.DirectoryStatus, api.Nothing{})
 		return err == nil && status.State == string(state) && strings.Contains(status.Error, why)
 	}
 }
@@ -140,7 +140,7 @@ func splitBrain(t testing.TB, images int, size uint64) (east, west *party, rng *
 	east.own("")
 	for i := range images {
 		name := fmt.Sprint("disk", i)
-		must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: size})
+		must(east, api.ImageCreate, api.ImageCreateRequest{Image: name, Size: size})
 		for off := uint64(0); off < size; off += 256 << 10 {
 			data := make([]byte, 256<<10)
 			for j := range data {
@@ -165,8 +165,8 @@ func TestResyncAfterSplitBrain(t *testing.T) {
 	east, west, rng := splitBrain(t, 1, size)
 	east.scribble(rng, "disk0", size, size/4096/100)
 	west.scribble(rng, "disk0", size, size/4096/100)
-	must[api.Image](west, api.ImageCreate, api.ImageCreateRequest{Image: "onlyhere", Size: 1 << 20})
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "onlythere", Size: 1 << 20})
+	must(west, api.ImageCreate, api.ImageCreateRequest{Image: "onlyhere", Size: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "onlythere", Size: 1 << 20})
 	west.release()
 	west.follow()
 	sitetest.Eventually(t, "the split brain is seen", west.shows(follow.SplitBrain, ""))

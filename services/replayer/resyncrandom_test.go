@@ -19,10 +19,10 @@ import (
 // step does something random to a directory through its owner; what is refused is left out.
 func (p *party) step(rng *rand.Rand) {
 	p.t.Helper()
-	images := must[[]api.Image](p, api.ImageList, api.Nothing{})
+	images := must(p, api.ImageList, api.Nothing{})
 	staging := fmt.Sprint("i", rng.IntN(12))
 	if len(images) == 0 {
-		must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: staging, Size: 1 << 20, ObjectSize: 64 << 10})
+		must(p, api.ImageCreate, api.ImageCreateRequest{Image: staging, Size: 1 << 20, ObjectSize: 64 << 10})
 		return
 	}
 	image := images[rng.IntN(len(images))].Image
@@ -31,20 +31,20 @@ func (p *party) step(rng *rand.Rand) {
 	var err error
 	switch rng.IntN(12) {
 	case 0:
-		_, err = ask[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: staging, Size: size, ObjectSize: 32 << 10 << rng.IntN(2)})
+		_, err = ask(p, api.ImageCreate, api.ImageCreateRequest{Image: staging, Size: size, ObjectSize: 32 << 10 << rng.IntN(2)})
 	case 1:
-		_, err = ask[api.Image](p, api.ImageResize, api.ImageResizeRequest{Image: image, Size: size, AllowShrink: true})
+		_, err = ask(p, api.ImageResize, api.ImageResizeRequest{Image: image, Size: size, AllowShrink: true})
 	case 2:
-		_, err = ask[api.Nothing](p, api.ImageRemove, api.ImageRequest{Image: image})
+		_, err = ask(p, api.ImageRemove, api.ImageRequest{Image: image})
 	case 3, 4:
-		_, err = ask[[]api.Snapshot](p, api.SnapCreate, snap)
+		_, err = ask(p, api.SnapCreate, snap)
 	case 5, 6:
-		_, err = ask[api.Nothing](p, api.SnapRemove, snap)
+		_, err = ask(p, api.SnapRemove, snap)
 	case 7:
-		_, err = ask[api.Nothing](p, api.SnapRollback, snap)
+		_, err = ask(p, api.SnapRollback, snap)
 	case 8:
-		if _, err = ask[api.Snapshot](p, api.SnapProtect, snap); err == nil {
-			_, err = ask[api.Image](p, api.ImageClone, api.ImageCloneRequest{Image: image, Snapshot: snap.Snapshot, NewName: staging})
+		if _, err = ask(p, api.SnapProtect, snap); err == nil {
+			_, err = ask(p, api.ImageClone, api.ImageCloneRequest{Image: image, Snapshot: snap.Snapshot, NewName: staging})
 		}
 	default:
 		p.random(rng, image)
@@ -57,7 +57,7 @@ func (p *party) step(rng *rand.Rand) {
 // random writes and discards ranges of an image.
 func (p *party) random(rng *rand.Rand, image string) {
 	p.t.Helper()
-	info := must[api.Image](p, api.ImageInfo, api.ImageRequest{Image: image})
+	info := must(p, api.ImageInfo, api.ImageRequest{Image: image})
 	for range 1 + rng.IntN(6) {
 		length := 1 + rng.Uint64N(min(info.Size, 40<<10))
 		off := rng.Uint64N(info.Size - length + 1)
@@ -140,7 +140,7 @@ func TestPromotionCarriesOutWhatWasDecided(t *testing.T) {
 	<-west.follower.Ready()
 	west.acquire(1, true)
 	sitetest.Eventually(t, "it is decided, and not carried out", func() bool {
-		status, err := ask[api.Status](west, api.DirectoryStatus, api.Nothing{})
+		status, err := ask(west, api.DirectoryStatus, api.Nothing{})
 		return err == nil && strings.Contains(status.Error, killed.Error())
 	})
 	west.stop()

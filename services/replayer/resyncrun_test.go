@@ -34,7 +34,7 @@ func (p *party) limit(rate uint64) {
 func (p *party) copying() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "a resync copies", func() bool {
-		status, err := ask[api.Status](p, api.DirectoryStatus, api.Nothing{})
+		status, err := ask(p, api.DirectoryStatus, api.Nothing{})
 		return err == nil && status.State == string(follow.Resyncing) && status.Progress != nil && status.Progress.Objects > 0
 	})
 }
@@ -85,7 +85,7 @@ func TestResyncOfNothing(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
 	east.write("disk0", bytes.Repeat([]byte{7}, 8<<20), 0)
 	west.limit(1 << 20)
 	west.acquire(1, false)
@@ -114,7 +114,7 @@ func TestResyncWhileWritesGoOn(t *testing.T) {
 			east.scribble(rng, "disk0", size, 20)
 			if i%10 == 5 {
 				name := fmt.Sprint("at", i)
-				must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Image: "disk1", Snapshot: name})
+				must(east, api.SnapCreate, api.SnapRequest{Image: "disk1", Snapshot: name})
 			}
 		}
 	})
@@ -141,23 +141,23 @@ func TestResyncAfterBothSidesChangedEverything(t *testing.T) {
 	east, west, rng := splitBrain(t, 5, size)
 	for i, p := range []*party{east, west} {
 		p.scribble(rng, "disk0", size, 30)
-		must[[]api.Snapshot](p, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
+		must(p, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
 		p.scribble(rng, "disk0", size, 30)
-		must[[]api.Snapshot](p, api.SnapCreate, api.SnapRequest{Image: "disk1", Snapshot: fmt.Sprint("own", i)})
-		must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: "new", Size: uint64(2+i) << 20, ObjectSize: 1 << 20 << i})
+		must(p, api.SnapCreate, api.SnapRequest{Image: "disk1", Snapshot: fmt.Sprint("own", i)})
+		must(p, api.ImageCreate, api.ImageCreateRequest{Image: "new", Size: uint64(2+i) << 20, ObjectSize: 1 << 20 << i})
 		p.scribble(rng, "new", 2<<20, 40)
-		must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: fmt.Sprint("another", i), Size: 4 << 20})
+		must(p, api.ImageCreate, api.ImageCreateRequest{Image: fmt.Sprint("another", i), Size: 4 << 20})
 		p.scribble(rng, fmt.Sprint("another", i), 4<<20, 10)
-		must[api.Image](p, api.ImageResize, api.ImageResizeRequest{Image: "disk2", Size: uint64(3+2*i) << 20, AllowShrink: true})
-		must[api.Image](p, api.ImageResize, api.ImageResizeRequest{Image: "disk2", Size: 9 << 20})
+		must(p, api.ImageResize, api.ImageResizeRequest{Image: "disk2", Size: uint64(3+2*i) << 20, AllowShrink: true})
+		must(p, api.ImageResize, api.ImageResizeRequest{Image: "disk2", Size: 9 << 20})
 		p.scribble(rng, "disk2", 9<<20, 20)
-		must[api.Nothing](p, api.ImageRemove, api.ImageRequest{Image: fmt.Sprint("disk", 3+i)})
+		must(p, api.ImageRemove, api.ImageRequest{Image: fmt.Sprint("disk", 3+i)})
 	}
-	must[api.Snapshot](east, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
-	must[api.Image](east, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "noon", NewName: "clone"})
+	must(east, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
+	must(east, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "noon", NewName: "clone"})
 	east.scribble(rng, "clone", size, 10)
-	must[api.Nothing](west, api.SnapRollback, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
-	must[api.Nothing](west, api.SnapRemove, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
+	must(west, api.SnapRollback, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
+	must(west, api.SnapRemove, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
 	west.release()
 	west.acquire(1, false)
 	west.sameAs(east)
@@ -165,7 +165,7 @@ func TestResyncAfterBothSidesChangedEverything(t *testing.T) {
 		t.Errorf("%d bytes travelled for images of %d", got, 5*size)
 	}
 	east.scribble(rng, "clone", size, 10)
-	must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Image: "clone", Snapshot: "later"})
+	must(east, api.SnapCreate, api.SnapRequest{Image: "clone", Snapshot: "later"})
 	west.sameAs(east)
 }
 
@@ -320,11 +320,11 @@ func TestResyncOfADisconnectedReplica(t *testing.T) {
 	east, west := newPair(t)
 	east.own("")
 	rng := rand.New(rand.NewPCG(3, 4))
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
 	east.scribble(rng, "disk0", size, 3000)
 	west.follow()
 	west.sameAs(east)
-	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
 	east.scribble(rng, "disk0", size, 20)
 	west.stopFollowing()
@@ -355,7 +355,7 @@ func TestResyncOfACopyThatFailed(t *testing.T) {
 	east, west := newPair(t)
 	east.own("")
 	rng := rand.New(rand.NewPCG(3, 4))
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
 	east.scribble(rng, "disk0", size, 2000)
 	west.follow()
 	west.sameAs(east)
@@ -409,7 +409,7 @@ func TestCopyIsNotClosedInOrder(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
 	var broken atomic.Bool
 	dead := errors.New("the disk is dead")
 	west.stop()

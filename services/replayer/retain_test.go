@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -117,7 +116,7 @@ func (r *retainRig) awaitPoint(vault uint32, at events.Position) {
 	r.t.Helper()
 	sitetest.Eventually(r.t, "there is a point", func() bool {
 		request := api.VaultRequest{Directory: r.id, Vault: vault}
-		got, _ := rpc.Call[api.Vaults](r.t.Context(), r.at.Bus.Conn(), api.VaultSubject(r.at.Node.Name, api.PastInfo), request)
+		got, _ := api.VaultList.At(r.at.Node.Name).Call(r.t.Context(), api.ToSite(r.at.Bus.Conn()), request)
 		return slices.ContainsFunc(got.Points, func(p api.RetainedPoint) bool { return p.Number == vault && p.Position >= at })
 	})
 }
@@ -128,7 +127,7 @@ func (r *retainRig) clone(vault uint32, at events.Position) *store.Store {
 	request := api.VaultCloneRequest{Directory: r.id, Vault: vault, PastCloneRequest: api.PastCloneRequest{
 		Position: at, Into: "00000000000000aa", Node: r.at.Node.Name, Name: events.DirectoryName{Pool: "vms", Path: "/past"},
 	}}
-	_, err := rpc.CallLong[api.Nothing](r.t.Context(), r.at.Bus.Conn(), api.VaultSubject(r.at.Node.Name, api.PastClone), request, sitetest.WaitTimeout, func(rpc.Progress) {})
+	err := api.VaultClone.At(r.at.Node.Name).Do(r.t.Context(), api.Watch(api.ToSite(r.at.Bus.Conn()), sitetest.WaitTimeout, nil), request)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -304,7 +304,7 @@ func (s *script) handlers() []rpc.Handler {
 			Compaction: s.compaction,
 		}
 	}
-	status := rpc.On(api.HostSubject(eastID, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+	status := api.DirectoryStatus.Handle(eastID, func(context.Context, api.Nothing) (api.Status, error) {
 		at := s.replica.Applied()
 		return api.Status{Position: at, Applied: at}, nil
 	})

@@ -25,7 +25,7 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 	t.Parallel()
 	east := newParty(t, "east", eastID)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	east.write("disk0", []byte("copied, "), 0)
 
 	f := secondCopy(t, east.at)

@@ -19,7 +19,7 @@ import (
 
 func (p *party) status() api.Status {
 	p.t.Helper()
-	return must[api.Status](p, api.DirectoryStatus, api.Nothing{})
+	return must(p, api.DirectoryStatus, api.Nothing{})
 }
 
 // told counts the turns of one kind that listeners at a site were told of.
@@ -33,7 +33,7 @@ func levelPair(t *testing.T) (east, west *party) {
 	t.Helper()
 	east, west = newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 16 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 16 << 20})
 	east.write("disk0", []byte("common"), 0)
 	west.follow()
 	west.sameAs(east)
@@ -163,7 +163,7 @@ func TestPromotedOverWithoutLoss(t *testing.T) {
 func TestFailOverIsTakenBack(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
-	must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
+	must(east, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
 	was := east.digest("vms/prod/disk0")
 	move := func(from, to *party) {
 		t.Helper()
@@ -179,7 +179,7 @@ func TestFailOverIsTakenBack(t *testing.T) {
 	if east.digest("vms/prod/disk0") == was {
 		t.Fatal("what is to be taken back never came to east")
 	}
-	must[api.Nothing](west, api.SnapRollback, api.SnapRequest{Image: "disk0", Snapshot: "before"})
+	must(west, api.SnapRollback, api.SnapRequest{Image: "disk0", Snapshot: "before"})
 	move(west, east)
 	if east.digest("vms/prod/disk0") != was {
 		t.Error("east does not hold what it held before the fail-over")

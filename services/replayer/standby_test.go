@@ -21,7 +21,6 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/services/journal"
@@ -136,7 +135,7 @@ func (p *party) awaitClient(want events.ClientState) {
 
 func (p *party) seatStatus() api.Status {
 	p.t.Helper()
-	s, err := rpc.Call[api.Status](p.patiently(), p.at.Bus.Conn(), api.SeatSubject(events.SeatID{Directory: p.id, Node: p.at.Node.Name}, api.DirectoryStatus), api.Nothing{})
+	s, err := api.DirectoryStatus.Call(p.patiently(), api.ToSeat(p.at.Bus.Conn(), events.SeatID{Directory: p.id, Node: p.at.Node.Name}), api.Nothing{})
 	if err != nil {
 		p.t.Fatalf("%s: status: %v", p.at.Node.Name, err)
 	}
@@ -175,7 +174,7 @@ func ownerWithImage(t *testing.T, n1 *party) (*party, *rand.Rand) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(1, 2))
 	n1.own("")
-	must[api.Image](n1, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: seatedImageSize})
+	must(n1, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: seatedImageSize})
 	n1.scribble(rng, "disk0", seatedImageSize, 20)
 	return n1, rng
 }
@@ -188,9 +187,9 @@ func takeTurns(t *testing.T, n1, n2, n3 *party) {
 		t.Fatalf("without an owner a new copy is %s", c)
 	}
 	_, rng := ownerWithImage(t, n1)
-	must[[]api.Snapshot](n1, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
+	must(n1, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
 	n1.scribble(rng, "disk0", seatedImageSize, 10)
-	must[api.NamedPoint](n1, api.MarkSet, api.MarkRequest{Name: "before"})
+	must(n1, api.MarkSet, api.MarkRequest{Name: "before"})
 	before := n1.read("vms/prod/disk0")
 	n3.seat(events.Master)
 	n1.scribble(rng, "disk0", seatedImageSize, 40)
@@ -238,7 +237,7 @@ func takeTurns(t *testing.T, n1, n2, n3 *party) {
 	if diff := cmp.Diff(want, n3.contents()); diff != "" {
 		t.Fatalf("after a take-over by a killed copy (-want +got):\n%s", diff)
 	}
-	must[api.Job](n3, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
+	must(n3, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
 	n3.job(events.JobRestore, events.JobIsConcluded)
 	if !bytes.Equal(n3.read("vms/prod/disk0"), before) {
 		t.Error("a moment from before the copy's first sync is not restored")
@@ -269,7 +268,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 	away.unseat(false)
 	n1.scribble(rng, "disk0", seatedImageSize, 3)
 	level.copyOf(n1)
-	must[api.JournalResetReply](n1, api.JournalReset, api.JournalResetRequest{})
+	must(n1, api.JournalReset, api.JournalResetRequest{})
 	n1.scribble(rng, "disk0", seatedImageSize, 3)
 	level.copyOf(n1)
 	level.awaitClient(events.ClientConnected)
@@ -281,7 +280,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 	defer probe.Leave()
 	away.seat(events.Master)
 	away.copyOf(n1)
-	if used := must[[]api.Image](n1, api.ImageList, api.Nothing{})[0].UsedBytes; probe.Transferred() == 0 || probe.Transferred() > used/2 {
+	if used := must(n1, api.ImageList, api.Nothing{})[0].UsedBytes; probe.Transferred() == 0 || probe.Transferred() > used/2 {
 		t.Errorf("%d bytes travelled to mend a copy of %d", probe.Transferred(), used)
 	}
 	want := n1.contents()
@@ -331,18 +330,18 @@ func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {
 	n2 := n1.neighbour("n2")
 	n2.seat(events.SoftSlave)
 	n2.copyOf(n1)
-	must[[]api.Snapshot](n1, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
+	must(n1, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
 	n1.scribble(rng, "disk0", seatedImageSize, 3)
 	n2.copyOf(n1)
-	must[api.Nothing](n1, api.SnapRemove, api.SnapRequest{Snapshot: "s"})
+	must(n1, api.SnapRemove, api.SnapRequest{Snapshot: "s"})
 	files, err := n2.follower.standbys.Get(n2.id).Served()
 	if err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the copy's layers are merged", func() bool { return len(files.Layers()) == 1 })
 
-	must[api.Image](n1, api.ImageCreate, api.ImageCreateRequest{Image: "swap", Size: 1 << 20})
-	must[api.Image](n1, api.ImageFeature, api.ImageFeatureRequest{Image: "swap", Feature: events.FeatureLocal, Enabled: true})
+	must(n1, api.ImageCreate, api.ImageCreateRequest{Image: "swap", Size: 1 << 20})
+	must(n1, api.ImageFeature, api.ImageFeatureRequest{Image: "swap", Feature: events.FeatureLocal, Enabled: true})
 	sitetest.Eventually(t, "a local image is refused", func() bool {
 		_, err := n2.exports().Open(t.Context(), "vms/prod/swap")
 		return fault.CodeOf(err) == fault.NotPrimary
@@ -479,14 +478,14 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 	early, late := n1.neighbour("early"), n1.neighbour("late")
 	early.seat(events.Master)
 	early.copyOf(n1)
-	moment, then := must[api.NamedPoint](n1, api.MarkSet, api.MarkRequest{Name: "then"}), n1.read("vms/prod/disk0")
+	moment, then := must(n1, api.MarkSet, api.MarkRequest{Name: "then"}), n1.read("vms/prod/disk0")
 	n1.scribble(rng, "disk0", seatedImageSize, 5)
-	must[[]api.Snapshot](n1, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "origin"})
-	must[api.Snapshot](n1, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "origin"})
-	must[api.Image](n1, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "origin", NewName: "clone"})
+	must(n1, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "origin"})
+	must(n1, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "origin"})
+	must(n1, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "origin", NewName: "clone"})
 	n1.scribble(rng, "clone", seatedImageSize, 10)
-	job := must[api.Job](n1, api.ImageCommit, api.CommitRequest{Image: "clone", Active: true})
-	sitetest.Eventually(t, "the job is ready", func() bool { return must[api.Job](n1, api.JobInfo, api.JobRequest{ID: job.ID}).Ready })
+	job := must(n1, api.ImageCommit, api.CommitRequest{Image: "clone", Active: true})
+	sitetest.Eventually(t, "the job is ready", func() bool { return must(n1, api.JobInfo, api.JobRequest{ID: job.ID}).Ready })
 	late.seat(events.Master)
 	n1.scribble(rng, "clone", seatedImageSize, 5)
 	early.copyOf(n1)
@@ -499,11 +498,11 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 	if diff := cmp.Diff(want, late.contents()); diff != "" {
 		t.Fatalf("after a take-over (-want +got):\n%s", diff)
 	}
-	if _, err := ask[api.Job](late, api.JobControl, api.JobVerbRequest{JobRequest: api.JobRequest{ID: job.ID}, Verb: events.JobPivot}); err != nil {
+	if _, err := ask(late, api.JobControl, api.JobVerbRequest{JobRequest: api.JobRequest{ID: job.ID}, Verb: events.JobPivot}); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the job has pivoted", func() bool {
-		return must[api.Job](late, api.JobInfo, api.JobRequest{ID: job.ID}).Ending == events.JobPivoted
+		return must(late, api.JobInfo, api.JobRequest{ID: job.ID}).Ending == events.JobPivoted
 	})
 	if !bytes.Equal(late.read("vms/prod/disk0"), merged) {
 		t.Error("the parent is not what its clone was")

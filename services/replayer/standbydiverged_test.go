@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer/internal/follow"
@@ -60,7 +59,7 @@ func (p *party) journalNow() (putBack func()) {
 func lostWrite(t *testing.T, leave func(n2 *party, write func())) (n1, n2 *party, lost []byte) {
 	t.Helper()
 	n1, _ = ownerWithImage(t, newParty(t, "east", eastID))
-	must[api.Image](n1, api.ImageCreate, api.ImageCreateRequest{Image: "idle", Size: 1 << 20})
+	must(n1, api.ImageCreate, api.ImageCreateRequest{Image: "idle", Size: 1 << 20})
 	n2 = n1.neighbour("n2")
 	n2.seat(events.Master)
 	n2.copyOf(n1)
@@ -133,11 +132,11 @@ func TestDivergedCopyIsKept(t *testing.T) {
 		t.Error("it went with the node's seat")
 	}
 
-	seat := api.SeatSubject(events.SeatID{Directory: n2.id, Node: "n2"}, api.ImageRemove)
-	if _, err := rpc.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: "disk0"}); err == nil {
+	seat := api.ToSeat(n2.at.Bus.Conn(), events.SeatID{Directory: n2.id, Node: "n2"})
+	if err := api.ImageRemove.Do(n2.patiently(), seat, api.ImageRequest{Image: "disk0"}); err == nil {
 		t.Error("a copy removes an image of the directory")
 	}
-	if _, err := rpc.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: filepath.Base(export)}); err != nil {
+	if err := api.ImageRemove.Do(n2.patiently(), seat, api.ImageRequest{Image: filepath.Base(export)}); err != nil {
 		t.Fatal(err)
 	}
 	n2.copyOf(n1)

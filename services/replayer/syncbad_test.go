@@ -21,7 +21,7 @@ func (p *party) withThreeBlocks() []byte {
 	p.t.Helper()
 	content := bytes.Repeat([]byte("a block"), store.BlockSize)[:3*store.BlockSize]
 	p.own("")
-	must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20, ObjectSize: 64 << 10})
+	must(p, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20, ObjectSize: 64 << 10})
 	p.write("disk0", content, 0)
 	sitetest.Eventually(p.t, "the blocks are in the files", func() bool { s := p.status(); return s.Applied.Same(s.Position) })
 	return content
@@ -123,7 +123,7 @@ func TestRebuildKeepsTheOnlyGoodBlock(t *testing.T) {
 			n2.unseat(false)
 			n1.write("disk0", content[:store.BlockSize], c.written)
 			want := n1.read("vms/prod/disk0")
-			must[api.JournalResetReply](n1, api.JournalReset, api.JournalResetRequest{})
+			must(n1, api.JournalReset, api.JournalResetRequest{})
 			n1.handOver()
 			n1.spoilSecondBlock(c.spoiled)
 			n1.own("")
@@ -151,13 +151,13 @@ func TestRestoreRepairsWhatItWritesOver(t *testing.T) {
 	n2.seat(events.Master)
 	n2.copyOf(n1)
 	keep := time.Hour
-	must[any](n1, api.PastSet, api.PastSetRequest{Keep: &keep})
+	must(n1, api.PastSet, api.PastSetRequest{Keep: &keep})
 	n1.write("disk0", []byte("a part"), store.BlockSize+100)
 	moment, want := api.PointInTime{Position: n1.status().Position.Position}, n1.read("vms/prod/disk0")
 	n1.write("disk0", make([]byte, 2*store.BlockSize), 0)
 	n2.copyOf(n1)
 	n1.spoilSecondBlock(".img")
-	must[api.Job](n1, api.PastRestore, api.RestoreRequest{At: moment})
+	must(n1, api.PastRestore, api.RestoreRequest{At: moment})
 	if job := n1.job(events.JobRestore, events.JobIsConcluded); job.Ending != events.JobCompleted || !bytes.Equal(n1.read("vms/prod/disk0"), want) {
 		t.Errorf("the restore has not brought the content back: %+v", job)
 	}
@@ -169,7 +169,7 @@ func TestScrubStartsAfterAFirstSyncWithNothingToReplay(t *testing.T) {
 	east.withThreeBlocks()
 	west.follow()
 	sitetest.Eventually(t, "the replica accepts a scrub", func() bool {
-		_, err := ask[api.Job](west, api.ScrubStart, api.ScrubRequest{})
+		_, err := ask(west, api.ScrubStart, api.ScrubRequest{})
 		return err == nil
 	})
 }

@@ -20,7 +20,7 @@ func (p *party) runTrash() (stop func()) {
 	sitetest.Eventually(p.t, "the copy is open", func() bool { own = f.Status.Copy(); return own != nil })
 	stop = sitetest.Run(p.t, func(ctx context.Context) error { return f.RunTrash(ctx, own) })
 	sitetest.Eventually(p.t, "somebody answers for the trash", func() bool {
-		_, err := ask[api.Trash](p, api.TrashList, api.Nothing{})
+		_, err := ask(p, api.TrashList, api.Nothing{})
 		return err == nil
 	})
 	return stop
@@ -28,7 +28,7 @@ func (p *party) runTrash() (stop func()) {
 
 func (p *party) trash() api.Trash {
 	p.t.Helper()
-	return must[api.Trash](p, api.TrashList, api.Nothing{})
+	return must(p, api.TrashList, api.Nothing{})
 }
 
 // keeps has images kept that are removed.
@@ -46,15 +46,15 @@ func TestRemovedImageIsKept(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk1", Size: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk1", Size: 1 << 20})
 	data := bytes.Repeat([]byte("content "), 1<<17)
 	east.write("disk0", data, 3<<20)
 	west.follow()
 	west.sameAs(east) // what a first sync has not brought is not kept
 	stop := west.runTrash()
 	west.keeps(time.Hour)
-	must[api.Nothing](east, api.ImageRemove, api.ImageRequest{Image: "disk0"})
+	must(east, api.ImageRemove, api.ImageRequest{Image: "disk0"})
 	sitetest.Eventually(t, "the image is kept", func() bool { return len(west.trash().Images) == 1 })
 	west.sameAs(east) // nothing else shows it
 

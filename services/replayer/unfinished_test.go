@@ -87,10 +87,10 @@ func TestPromotedCopyFinishesOperations(t *testing.T) {
 			t.Errorf("operation %v ended with %q, want %q", started, got, want)
 		}
 	}
-	if image := must[api.Image](west, api.ImageInfo, api.ImageRequest{Image: "other"}); image.ID != 1 || image.Snapshots != 1 {
+	if image := must(west, api.ImageInfo, api.ImageRequest{Image: "other"}); image.ID != 1 || image.Snapshots != 1 {
 		t.Errorf("%+v", image)
 	}
-	if image := must[api.Image](west, api.ImageInfo, api.ImageRequest{Image: "disk1"}); image.Size != 8<<20 {
+	if image := must(west, api.ImageInfo, api.ImageRequest{Image: "disk1"}); image.Size != 8<<20 {
 		t.Errorf("%+v", image)
 	}
 	west.write("other", []byte("after"), 0)

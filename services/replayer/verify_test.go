@@ -24,8 +24,8 @@ func (p *party) verify(repair bool, progress func(rpc.Progress)) (api.Verified, 
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	if progress == nil {
-		return rpc.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HostSubject(p.id, api.MirrorVerify),
-			api.VerifyRequest{Repair: repair}, time.Minute, func(rpc.Progress) {})
+		return api.MirrorVerify.Call(ctx, api.Watch(api.ToHost(p.at.Bus.Conn(), p.id), time.Minute, nil),
+			api.VerifyRequest{Repair: repair})
 	}
 	f := p.follower.followers.Get(p.id)
 	return f.Verifier.Verify(ctx, f.Status.Copy(), api.VerifyRequest{Repair: repair}, progress)
@@ -110,7 +110,7 @@ func TestVerifyOfObjectsThatAlwaysChange(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 4 << 20, ObjectSize: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 4 << 20, ObjectSize: 1 << 20})
 	west.follow()
 	west.replaying()
 	stop := meanwhile(t, func(i int) {
@@ -169,12 +169,12 @@ func damaged(t *testing.T) (east, west *party) {
 	t.Helper()
 	east, west = newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20, ObjectSize: 1 << 20})
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "busy", Size: 8 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 8 << 20, ObjectSize: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "busy", Size: 8 << 20})
 	east.write("disk0", []byte("below the snapshot"), 3<<20+5000)
-	must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
-	must[api.Snapshot](east, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
-	must[api.Image](east, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "noon", NewName: "copy"})
+	must(east, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
+	must(east, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "noon"})
+	must(east, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "noon", NewName: "copy"})
 	east.write("disk0", []byte("in the active layer"), 3<<20+9000)
 	east.write("copy", []byte("in the clone"), 6<<20)
 	west.follow()
@@ -232,7 +232,7 @@ func TestVerifyOfWhatCannotBeRead(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 4 << 20, ObjectSize: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 4 << 20, ObjectSize: 1 << 20})
 	east.write("disk0", bytes.Repeat([]byte{7}, 64<<10), 0)
 	west.follow()
 	west.sameAs(east)
@@ -293,7 +293,7 @@ func TestRepairOfAnObjectThatAlwaysChanges(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20, ObjectSize: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20, ObjectSize: 1 << 20})
 	east.write("disk0", []byte("what is damaged"), 8192)
 	west.follow()
 	west.sameAs(east)
@@ -320,7 +320,7 @@ func TestVerifyAcrossInterruptions(t *testing.T) {
 	east, west := damaged(t)
 	stop := meanwhile(t, func(i int) {
 		if east.owns.Load() && i%8 == 0 {
-			_, _ = ask[api.Nothing](east, api.MetadataSet, api.MetadataRequest{Image: "busy", Key: "k", Value: fmt.Sprint(i)})
+			_, _ = ask(east, api.MetadataSet, api.MetadataRequest{Image: "busy", Key: "k", Value: fmt.Sprint(i)})
 		}
 	})
 	t.Run("the connection to the source breaks", func(*testing.T) {
@@ -338,17 +338,17 @@ func TestVerifyAcrossInterruptions(t *testing.T) {
 		}))
 	})
 	t.Run("a snapshot comes, another goes", func(*testing.T) {
-		must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Image: "busy", Snapshot: "gone"})
+		must(east, api.SnapCreate, api.SnapRequest{Image: "busy", Snapshot: "gone"})
 		west.sameAs(east)
 		west.sound(once(func() {
-			must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Image: "busy", Snapshot: "new"})
-			must[api.Nothing](east, api.SnapRemove, api.SnapRequest{Image: "busy", Snapshot: "gone"})
+			must(east, api.SnapCreate, api.SnapRequest{Image: "busy", Snapshot: "new"})
+			must(east, api.SnapRemove, api.SnapRequest{Image: "busy", Snapshot: "gone"})
 		}))
 	})
 	t.Run("the image goes", func(*testing.T) {
-		must[api.Nothing](east, api.SnapRemove, api.SnapRequest{Image: "busy", Snapshot: "new"})
+		must(east, api.SnapRemove, api.SnapRequest{Image: "busy", Snapshot: "new"})
 		west.sameAs(east)
-		west.sound(once(func() { must[api.Nothing](east, api.ImageRemove, api.ImageRequest{Image: "busy"}) }))
+		west.sound(once(func() { must(east, api.ImageRemove, api.ImageRequest{Image: "busy"}) }))
 	})
 	t.Run("the follower is let go", func(t *testing.T) {
 		_, err := west.verify(false, once(func() { west.release() }))
@@ -373,7 +373,7 @@ func TestVerifyRefused(t *testing.T) {
 		t.Errorf("of a copy that is not complete: %v", err)
 	}
 	f.Status.Copy().Replayed.Store(true)
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	east.write("disk0", []byte("x"), 0)
 	west.sameAs(east)
 	west.sound(once(func() {

@@ -77,7 +77,7 @@ func newMetered(t *testing.T, size, objectSize uint64) *metered {
 	m.east.restartOwner()
 	m.west.restartFollower()
 	m.east.own("")
-	must[api.Image](m.east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})
+	must(m.east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})
 	for off := uint64(0); off < size; off += 1 << 20 {
 		m.write("disk0", 1<<20, off)
 	}
@@ -101,16 +101,16 @@ func (m *metered) touch(image string, block int) uint64 {
 }
 
 func (m *metered) snapshot(n int) {
-	must[[]api.Snapshot](m.east, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: fmt.Sprint("s", n)})
+	must(m.east, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: fmt.Sprint("s", n)})
 }
 
 // clones makes clones of a new snapshot, and returns their names.
 func (m *metered) clones(count int) (names []string) {
 	m.snapshot(0)
-	must[api.Snapshot](m.east, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "s0"})
+	must(m.east, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "s0"})
 	for i := range count {
 		names = append(names, fmt.Sprint("clone", i))
-		must[api.Image](m.east, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "s0", NewName: names[i]})
+		must(m.east, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "s0", NewName: names[i]})
 	}
 	return names
 }
@@ -135,8 +135,8 @@ func (m *metered) costs(atEast, atWest uint64) api.Verified {
 func (p *party) levelWith(owner *party) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the follower is level", func() bool {
-		at := must[api.Status](owner, api.DirectoryStatus, api.Nothing{})
-		return at.Applied.Same(at.Position) && must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Applied.Same(at.Position)
+		at := must(owner, api.DirectoryStatus, api.Nothing{})
+		return at.Applied.Same(at.Position) && must(p, api.DirectoryStatus, api.Nothing{}).Applied.Same(at.Position)
 	})
 }
 
@@ -208,11 +208,11 @@ func TestVerifyOfLayersThatAreMergedDifferently(t *testing.T) {
 		m.snapshot(i)
 	}
 	for i := 1; i <= 3; i++ {
-		must[api.Nothing](m.east, api.SnapRemove, api.SnapRequest{Image: "disk0", Snapshot: fmt.Sprint("s", i)})
+		must(m.east, api.SnapRemove, api.SnapRequest{Image: "disk0", Snapshot: fmt.Sprint("s", i)})
 	}
-	must[any](m.east, api.ImageFlatten, api.ImageRequest{Image: clone})
+	must(m.east, api.ImageFlatten, api.ImageRequest{Image: clone})
 	sitetest.Eventually(t, "east has merged and copied", func() bool {
-		return m.east.layerFiles() == 3 && must[api.Image](m.east, api.ImageInfo, api.ImageRequest{Image: clone}).UsedBytes == m.size
+		return m.east.layerFiles() == 3 && must(m.east, api.ImageInfo, api.ImageRequest{Image: clone}).UsedBytes == m.size
 	})
 	m.costs(stored+m.size, stored)
 	if files := m.west.layerFiles(); files != 5 {

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -41,7 +42,7 @@ func newOneWayPair(t testing.TB) (east, west *party) {
 // withTwoBlocks gives a pair an image of one layer, whose blocks begin with "first" and "second".
 func withTwoBlocks(east, west *party) {
 	east.own("")
-	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20, ObjectSize: 1 << 20})
+	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20, ObjectSize: 1 << 20})
 	east.write("disk0", append(blockOf("first"), blockOf("second")...), 0)
 	west.follow()
 	west.sameAs(east)
@@ -227,12 +228,12 @@ func TestVerifyRequestsOfEarlierReleasesMeetABadBlock(t *testing.T) {
 	withTwoBlocks(east, west)
 	object := api.VerifyObjectRequest{Site: west.at.Node.Site.UUID, Image: 1}
 	list := api.VerifyObjectsRequest{Site: object.Site, Image: 1}
-	if page := must[source.VerifyObjectsReply](east, api.VerifyObjects, list); len(page.Objects) != 1 || page.Next != 0 {
+	if page := must(east, source.VerifyObjectsV020, list); len(page.Objects) != 1 || page.Next != 0 {
 		t.Errorf("%+v", page)
 	}
 	east.flip([]byte("first"))
-	for kind, request := range map[string]any{api.VerifyObjects: list, api.VerifyObject: object} {
-		if _, err := ask[any](east, kind, request); fault.CodeOf(err) != fault.Internal {
+	for kind, request := range map[api.Declaration]any{source.VerifyObjects: list, repair.VerifyObject: object} {
+		if _, err := ask(east, api.Retyped[any, any](kind), request); fault.CodeOf(err) != fault.Internal {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}
@@ -255,16 +256,16 @@ func TestSourceTakesNoOtherBytesFromAPeer(t *testing.T) {
 	for _, prepare := range []func(){func() {}, func() { east.flip([]byte("first")) }} {
 		prepare()
 		before := east.firstStored()
-		if must[api.Nothing](east, api.VerifyRepair, request); !bytes.Equal(east.firstStored(), before) {
+		if must(east, source.VerifyRepair, request); !bytes.Equal(east.firstStored(), before) {
 			t.Fatalf("east has %.6s", east.firstStored())
 		}
 	}
 	request.Offer.Data = request.Offer.Data[:7]
-	if _, err := ask[api.Nothing](east, api.VerifyRepair, request); err == nil {
+	if _, err := ask(east, source.VerifyRepair, request); err == nil {
 		t.Error("an offer that contradicts itself is accepted")
 	}
 	stranger := source.VerifyRepairRequest{Site: "stranger", Offer: west.offerOf(0, blockOf("first"), store.BlockGood)}
-	if _, err := ask[api.Nothing](east, api.VerifyRepair, stranger); err == nil || bytes.Equal(east.firstStored(), blockOf("first")) {
+	if _, err := ask(east, source.VerifyRepair, stranger); err == nil || bytes.Equal(east.firstStored(), blockOf("first")) {
 		t.Errorf("from a site that is no peer: %v", err)
 	}
 }

@@ -13,7 +13,9 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/natsd"
 )
@@ -28,11 +30,11 @@ func directory(id events.DirectoryID, path string) grants.Directory {
 }
 
 // ofHolder returns the subjects of requests about a directory.
-func ofHolder(requests ...string) []string {
-	for i, request := range requests {
-		requests[i] = api.HostSubject(mine, request)
+func ofHolder(requests ...api.Declaration) (subjects []string) {
+	for _, request := range requests {
+		subjects = append(subjects, api.HostSubject(mine, request))
 	}
-	return requests
+	return subjects
 }
 
 // attempts are subjects that a grant lets its user publish to, and that it does not.
@@ -114,30 +116,30 @@ var attempts = []struct {
 	{
 		grants.Monitor("east"),
 		ofHolder(api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround),
-		append(ofHolder(api.JobControl, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove, api.ScrubStart, api.ScrubOrder),
-			api.DirectoryClone, api.DirectoryRemove),
+		append(ofHolder(api.JobControl, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove, api.ScrubStart, scrub.SendOrder),
+			api.DirectoryClone.Subject(), api.DirectoryRemove.Subject()),
 	},
 	{
 		grants.Monitor("east"),
-		[]string{api.RepoSubject("r", api.RepoList)},
+		[]string{api.RepoList.At("r").Subject()},
 		append(ofHolder(api.BackupCreate, api.BackupRestore),
-			api.RepoSubject("r", api.RepoInit), api.RepoSubject("r", api.RepoPassword), api.RepoSubject("r", api.RepoVerify), api.RepoSubject("r", api.RepoRemove)),
+			api.RepoInit.At("r").Subject(), api.RepoPassword.At("r").Subject(), api.RepoVerify.At("r").Subject(), api.RepoRemove.At("r").Subject()),
 	},
 	{grants.Monitor("east"), ofHolder(api.ClientList), ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ClientClear, api.ClientSet)},
 	{
 		grants.Gateway("east"),
-		append(ofHolder(api.ImageList, api.ClientAttach, api.ClientConn+"x"), api.DirectoryResolve, api.DirectoryList),
+		append(ofHolder(api.ImageList, api.ClientAttach, api.ClientConn+"x"), api.DirectoryResolve.Subject(), api.DirectoryList.Subject()),
 		append(ofHolder(api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ImageRemove, api.DirectoryStatus),
-			api.SiteInfo, api.DirectoryCreate, "$JS.API.STREAM.NAMES", "tidemark.journal.east."+mine+".entries", "_INBOX.x.y"),
+			api.SiteInfo.Subject(), api.DirectoryCreate.Subject(), "$JS.API.STREAM.NAMES", "tidemark.journal.east."+mine+".entries", "_INBOX.x.y"),
 	},
 	{
 		grants.Driver("east"),
-		append(ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ImageCreate, api.ImageRemove), api.DirectoryCreate, api.CloneImage),
-		append(ofHolder(api.JournalReset, api.SyncBegin, api.PastRestore, api.ClientSet, api.SnapRollback, api.SnapUnprotect),
-			api.PeerToken, api.MirrorPromote, api.MirrorDemote, api.PoolRemove, api.AccessInvite, api.AccessList, api.AccessRevoke, api.AccessAdmitted,
+		append(ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ImageCreate, api.ImageRemove), api.DirectoryCreate.Subject(), api.CloneImage.Subject()),
+		append(ofHolder(api.JournalReset, source.SyncBegin, api.PastRestore, api.ClientSet, api.SnapRollback, api.SnapUnprotect),
+			api.PeerToken.Subject(), api.MirrorPromote.Subject(), api.MirrorDemote.Subject(), api.PoolRemove.Subject(), api.AccessInvite.Subject(), api.AccessList.Subject(), api.AccessRevoke.Subject(), api.AccessAdmitted.Subject(),
 			"$JS.API.STREAM.INFO.POOLS", "$JS.API.CONSUMER.CREATE.JOURNAL_a.c", "tidemark.pool.key_invited", "_INBOX.x.y"),
 	},
-	{grants.Monitor("east"), nil, []string{api.AccessInvite, api.AccessList, api.AccessRevoke, api.AccessAdmitted}},
+	{grants.Monitor("east"), nil, []string{api.AccessInvite.Subject(), api.AccessList.Subject(), api.AccessRevoke.Subject(), api.AccessAdmitted.Subject()}},
 	{
 		grants.Operator("east"),
 		[]string{ // what the stock nats command requests to list, describe and view streams

@@ -51,12 +51,12 @@ func process() Grant {
 			readSubjects(events.StreamPools),
 			[]string{
 				(&events.SiteNumbered{}).Subject(),
-				api.LogSync, api.LogInfo, api.Dashboard,
+				api.LogSync.Subject(), api.LogInfo.Subject(), api.Dashboard.Subject(),
 				jsAPI + "INFO", // the account's storage limits
 				inboxes + ".>",
 			},
 		),
-		Subscribe: append(elections(), api.Certificates),
+		Subscribe: append(elections(), api.Certificates.Subject()),
 	}
 }
 
@@ -73,10 +73,10 @@ func hosting(site, service string) Grant {
 				events.LifecyclesSubject,
 				events.HeartbeatSubjects(service),
 				events.RollCallSubject,
-				api.DirectoryList, rpc.PaceSubjects,
-				api.HostSubject("*", api.DirectoryStatus), api.HostSubject("*", api.HistoryRead),
-				api.HostSubject("*", api.TrashInfo), api.HostSubject("*", api.TrashRead),
-				api.HostSubject("*", api.VerifyRequests), api.SharedResolves, // to repair a copy from the site's others
+				api.DirectoryList.Subject(), rpc.PaceSubjects,
+				api.DirectoryStatus.Subject(), api.HistoryRead.Subject(),
+				api.TrashInfo.Subject(), api.TrashRead.Subject(),
+				api.HostSubject("*", api.VerifyRequests), api.SharedResolve.Subject(), // to repair a copy from the site's others
 			},
 		),
 		// A host never publishes a fence.
@@ -97,13 +97,13 @@ func hosting(site, service string) Grant {
 // cloning returns the grant that the journal service needs to open a clone for the first time, and to copy a snapshot
 // of another directory.
 func cloning() Grant {
-	return Grant{Publish: []string{api.HostSubject("*", api.PastClone), api.HostSubject("*", api.ContentMap), api.HostSubject("*", api.ContentRead)}}
+	return Grant{Publish: []string{api.PastClone.Subject(), api.ContentMap.Subject(), api.ContentRead.Subject()}}
 }
 
 // copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
 func copying() Grant {
 	g := Grant{Subscribe: []string{events.HeadsSubject}}
-	g.Publish = append(g.Publish, api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientConn+"*")) // a soft master
+	g.Publish = append(g.Publish, api.ClientAttach.Subject(), api.HostSubject("*", api.ClientConn+"*")) // a soft master
 	for _, request := range copyRequests() {
 		g.Publish = append(g.Publish, api.HostSubject("*", request))
 	}
@@ -124,11 +124,11 @@ func policy() Grant {
 				events.SnapshotSubject(events.StreamInstances, "*"), events.GapSubject(events.StreamInstances),
 				(&events.BarrierRaised{Stream: events.StreamInstances}).Subject(),
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
-				api.HostSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
-				api.HostSubject("*", api.ImageList), api.HostSubject("*", api.SessionList),
-				api.HostSubject("*", api.ContentInfo), api.HostSubject("*", api.ImageInfo), api.HostSubject("*", api.ImageCopy), // to clone an image
+				api.DirectoryStatus.Subject(), api.ReportSubjects(events.ServiceReplayer),
+				api.ImageList.Subject(), api.SessionList.Subject(),
+				api.ContentInfo.Subject(), api.ImageInfo.Subject(), api.ImageCopy.Subject(), // to clone an image
 				// A pool that follows another of the site asks here what it would ask a peer.
-				api.SharedResolves, api.SharedLists, api.HostSubject("*", api.HistoryRead), rpc.PaceSubjects,
+				api.SharedResolve.Subject(), api.SharedList.Subject(), api.HistoryRead.Subject(), rpc.PaceSubjects,
 				events.FenceSubject("*"),
 				jsAPI + "STREAM.PURGE." + events.StreamPositions, (&events.PositionsSwept{}).Subject(),
 				api.Connections, // to find the processes of earlier releases
@@ -142,7 +142,7 @@ func notifier() Grant {
 	return Grant{
 		Publish: slices.Concat(
 			each(readSubjects, siteStreams()...),
-			readOnlyRequests(),
+			slices.DeleteFunc(requestsOf(api.Monitor), func(s string) bool { return s == api.RepoList.Subject() }), // it opens no repository
 			[]string{
 				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
 				events.ControlSubjects("*"), events.LeasesSubject,
@@ -150,25 +150,18 @@ func notifier() Grant {
 				rpc.PaceSubjects,
 			},
 		),
-		Subscribe: append(api.NotifierSubjects(), events.HeartbeatSubjects("*"), api.Dashboard, rpc.PaceSubjects),
+		Subscribe: append(api.NotifierSubjects(), events.HeartbeatSubjects("*"), api.Dashboard.Subject(), rpc.PaceSubjects),
 	}
 }
 
-// readOnlyRequests returns the requests that change nothing.
-func readOnlyRequests() []string {
-	all := []string{
-		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
-		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.AccessCompare, api.WebhookList, api.WebhookDead,
-		api.ClusterStatus, api.LogDamaged, api.TreeScheduleList,
+// requestsOf returns the subjects of the requests that are declared for a role.
+func requestsOf(role api.Trait) (subjects []string) {
+	for _, request := range api.All() {
+		if request.Has(role) {
+			subjects = append(subjects, request.Subject())
+		}
 	}
-	for _, request := range []string{
-		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList, api.ClientList,
-		api.JournalInfo, api.JournalStatus, api.JournalTags,
-		api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround,
-	} {
-		all = append(all, api.HostSubject("*", request))
-	}
-	return all
+	return sortedSet(subjects)
 }
 
 // Operator returns the grant for all commands: every request, and reading every stream. Only the services record
@@ -181,7 +174,7 @@ func Operator(string) Grant {
 			jsAPI + "CONSUMER.NAMES.*", jsAPI + "CONSUMER.LIST.*", jsAPI + "DIRECT.GET.>", // for the stock nats command
 			api.Requests, rpc.PaceSubjects,
 		}),
-		DenyPublish: []string{api.LogSync, api.PeerJoin},
+		DenyPublish: []string{api.LogSync.Subject(), api.PeerJoin.Subject()},
 		Subscribe:   append(elections(), events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject),
 	}
 }
@@ -191,7 +184,7 @@ func Operator(string) Grant {
 func Monitor(string) Grant {
 	return Grant{
 		Name:      "monitor",
-		Publish:   append(readOnlyRequests(), api.RepoLists, rpc.PaceSubjects),
+		Publish:   append(requestsOf(api.Monitor), rpc.PaceSubjects),
 		Subscribe: []string{events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject},
 	}
 }
@@ -209,30 +202,15 @@ func UserSync(string) Grant {
 // and connect to it. The owner's end of a connection is a subject that only this client receives.
 func Gateway(string) Grant {
 	return Grant{
-		Name: "gateway",
-		Publish: []string{
-			api.DirectoryResolve, api.DirectoryList, api.HostSubject("*", api.ImageList), rpc.PaceSubjects,
-			api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientConn+"*"),
-		},
+		Name:    "gateway",
+		Publish: append(requestsOf(api.Gateway), rpc.PaceSubjects, api.HostSubject("*", api.ClientConn+"*")),
 	}
 }
 
 // Driver returns the grant of a volume driver: that of a gateway, and the requests that package volume sends. It reads no
 // stream, and changes no pool, peer, key or role.
 func Driver(site string) Grant {
-	volumes := Grant{Publish: []string{
-		api.DirectoryCreate, api.DirectoryRemove, api.CloneImage, api.ClusterSet,
-		api.SiteInfo, api.ReportSubjects(events.ServiceJournal), // for the free space
-	}}
-	for _, request := range []string{
-		api.DirectoryStatus, api.ImageCreate, api.ImageInfo, api.ImageResize, api.ImageRename, api.ImageFeature, api.ImageRemove,
-		api.MetadataList, api.MetadataSet, api.ContentMap, api.ContentRead, api.SnapCreate, api.SnapList, api.SnapRemove,
-		api.PastInfo, api.PastSet, api.ScheduleCreate, api.ScheduleRemove,
-		api.JobInfo, api.JobWait, api.JobControl, // for clones
-		api.SessionList, api.ClientList, api.ClientHandOver, api.ClientEvict,
-	} {
-		volumes.Publish = append(volumes.Publish, api.HostSubject("*", request))
-	}
+	volumes := Grant{Publish: append(requestsOf(api.Driver), api.ReportSubjects(events.ServiceJournal))} // reports tell the free space
 	return Join(RoleDriver, Gateway(site), volumes)
 }
 
@@ -263,9 +241,9 @@ func Peer(_, pool string, directories ...Directory) Grant {
 // peerQueries returns the grant for the queries that a peer sends before it copies anything. Their replies explain a
 // refusal.
 func peerQueries(pool string, directories []Directory) Grant {
-	g := Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedResolve(pool), api.SharedList(pool)}}
+	g := Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedResolve.At(pool).Subject(), api.SharedList.At(pool).Subject()}}
 	for _, d := range directories {
-		for _, request := range []string{api.DirectoryStatus, api.HistoryRead, api.SyncBegin, api.SyncCheck} {
+		for _, request := range []api.Declaration{api.DirectoryStatus, api.HistoryRead, api.SyncBeginName, api.SyncCheck} {
 			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
 		}
 	}
@@ -276,17 +254,17 @@ func peerQueries(pool string, directories []Directory) Grant {
 // hello returns the grant for the messages between sites that share a pool, or once did. Each request proves its
 // sender; see package peers.
 func hello(pool string) Grant {
-	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedHello(pool), api.SharedLeave(pool)}}
+	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedHello.At(pool).Subject(), api.SharedLeave.At(pool).Subject()}}
 }
 
 // copyRequests returns the requests about a directory that its followers send, besides the queries. The list is
 // minimal, because each connection of a peer carries its whole grant.
-func copyRequests() []string {
-	return []string{api.PositionReport, api.PositionLast, api.SyncRequests, api.VerifyRequests}
+func copyRequests() []api.Declaration {
+	return []api.Declaration{api.PositionReport, api.PositionLast, api.SyncRequests, api.VerifyRequests}
 }
 
 // Joining returns the grant of a token's bearer, which may only request to join. The token's secret determines the
 // pool.
 func Joining(_, pool string) Grant {
-	return Grant{Name: "token of pool " + pool, Publish: []string{api.PeerJoin}}
+	return Grant{Name: "token of pool " + pool, Publish: []string{api.PeerJoin.Subject()}}
 }

@@ -47,8 +47,8 @@ func TestOnlyServicesOfEarlierReleasesAreFound(t *testing.T) {
 	expect([]string{"a", "b"}, "perhaps node b (not connected)")
 
 	connect(t, s, "tidemark b", api.HostSubjects)
-	connect(t, s, "tidemark b", api.WebhookList)
-	connect(t, s, "tidemark a", api.SiteInfo) // a policy service beside the upgraded hosts
+	connect(t, s, "tidemark b", api.WebhookList.Subject())
+	connect(t, s, "tidemark a", api.SiteInfo.Subject()) // a policy service beside the upgraded hosts
 	expect([]string{"a", "b"}, "node a", "node b")
 }
 
@@ -68,8 +68,8 @@ func TestTheGateOfAnEarlierReleaseIsFound(t *testing.T) {
 func TestAllServersOfAClusterAreAsked(t *testing.T) {
 	sitetest.Medium(t)
 	nodes := sitetest.StartCluster(t, "east", 3)
-	connect(t, nodes[1], "tidemark b", api.SiteInfo)
-	connect(t, nodes[2], "tidemark c", api.WebhookList)
+	connect(t, nodes[1], "tidemark b", api.SiteInfo.Subject())
+	connect(t, nodes[2], "tidemark c", api.WebhookList.Subject())
 	sitetest.Eventually(t, "both nodes are found", func() bool {
 		got, _ := earlier.Processes(t.Context(), nodes[0].Bus.Conn(), nil)
 		return slices.Equal(got, []string{"node b", "node c"})

@@ -243,11 +243,11 @@ func (g *Guard) Handlers() []rpc.Handler {
 	return []rpc.Handler{g.handler(api.AccessCompare), g.handler(api.AccessAccept)}
 }
 
-func (g *Guard) handler(subject string) rpc.Handler {
-	return rpc.OnEach(subject, func(context.Context, api.Nothing) (api.AccessReport, error) {
+func (g *Guard) handler(request api.EachRequest[api.Nothing, api.AccessReport]) rpc.Handler {
+	return request.Handle(func(context.Context, api.Nothing) (api.AccessReport, error) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if subject == api.AccessAccept && g.caughtUp {
+		if request == api.AccessAccept && g.caughtUp {
 			g.write()
 		}
 		reply := api.AccessReport{Node: g.cfg.Node, Restored: g.restored, Changes: []api.AccessChange{}}

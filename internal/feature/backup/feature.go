@@ -35,8 +35,8 @@ func (all Repositories) NewRunner(d *host.Directory) *Runner {
 // [Copy.SiteSchedules].
 func (r *Runner) Feature(c *host.Copy, primary *Primary, site func() map[string]events.TreeScheduleSet) host.Feature {
 	handlers := []rpc.Handler{
-		rpc.On(api.HostSubject(c.Dir.ID, api.BackupCreate), r.Create),
-		rpc.On(api.HostSubject(c.Dir.ID, api.BackupRestore), r.Restore),
+		api.BackupCreate.Handle(c.Dir.ID, r.Create),
+		api.BackupRestore.Handle(c.Dir.ID, r.Restore),
 	}
 	if primary == nil {
 		handlers = append(handlers, r.replicaHandlers(c.Dir)...)
@@ -60,13 +60,13 @@ func (r *Runner) addStatus(s *api.Status) {
 // schedules that take no snapshots, and which policy stores.
 func (r *Runner) replicaHandlers(d *host.Directory) []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(d.ID, api.ScheduleCreate), func(ctx context.Context, request api.ScheduleCreateRequest) (api.ScheduleResult, error) {
+		api.ScheduleCreate.Handle(d.ID, func(ctx context.Context, request api.ScheduleCreateRequest) (api.ScheduleResult, error) {
 			if !request.DryRun || request.Settings.Backup.Repo == "" {
 				return api.ScheduleResult{}, fmt.Errorf("%w (a schedule here can only make backups, with --backup)", host.NotPrimaryError(d.Name))
 			}
 			return r.PreviewBackupOnly(ctx, request)
 		}),
-		rpc.On(api.HostSubject(d.ID, api.ScheduleRun), func(ctx context.Context, request api.ScheduleRequest) (api.ScheduleResult, error) {
+		api.ScheduleRun.Handle(d.ID, func(ctx context.Context, request api.ScheduleRequest) (api.ScheduleResult, error) {
 			if !r.HasBackupOnly(request.Name) {
 				return api.ScheduleResult{}, host.NotPrimaryError(d.Name)
 			}

@@ -160,15 +160,15 @@ func (all Repositories) Handlers(emit func(with string, what events.Lifecycle, d
 			}
 			return result, r.explain(err)
 		}
-		handlers = append(handlers, rpc.OnLong(api.RepoSubject(name, api.RepoVerify), verify),
+		handlers = append(handlers, api.RepoVerify.At(name).HandleLong(verify),
 			onLong(r, api.RepoInit, r.create), onLong(r, api.RepoPassword, r.changePassword),
 			onLong(r, api.RepoList, r.List), onLong(r, api.RepoRemove, r.Remove))
 	}
 	return handlers
 }
 
-func onLong[Request, Reply any](r *Repository, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
-	return rpc.OnLong(api.RepoSubject(r.name, request), func(ctx context.Context, body Request, _ func(rpc.Progress)) (Reply, error) {
+func onLong[Request, Reply any](r *Repository, request api.Request[Request, Reply], f func(context.Context, Request) (Reply, error)) rpc.Handler {
+	return request.At(r.name).Handle(func(ctx context.Context, body Request) (Reply, error) {
 		reply, err := f(ctx, body)
 		return reply, r.explain(err)
 	})

@@ -87,17 +87,17 @@ type journalBounds struct {
 // handlers returns the handlers of the read-only requests about the history.
 func (hm *Manager) handlers(c host.Catalog) []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.RetainedHistory, error) {
+		api.PastInfo.Handle(c.ID, func(ctx context.Context, _ api.Nothing) (api.RetainedHistory, error) {
 			if err := c.AwaitSettled(ctx); err != nil {
 				return api.RetainedHistory{}, err
 			}
 			return hm.Info(ctx)
 		}),
-		rpc.On(api.HostSubject(c.ID, api.PastFind), func(ctx context.Context, m api.PointInTime) (api.ResolvedPoint, error) {
+		api.PastFind.Handle(c.ID, func(ctx context.Context, m api.PointInTime) (api.ResolvedPoint, error) {
 			return hm.Find(ctx, c, m)
 		}),
-		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), hm.activity),
-		rpc.OnLong(api.HostSubject(c.ID, api.PastClone), hm.clone),
+		api.PastAround.HandleLong(c.ID, hm.activity),
+		api.PastClone.HandleLong(c.ID, hm.clone),
 	}
 }
 

@@ -123,7 +123,7 @@ func (c hosted) repairedAtSources(ctx context.Context, primary bool) (ended even
 	}
 	for _, source := range sources {
 		asking, cancel := context.WithTimeout(ctx, c.Repairs.Timeouts.Peer)
-		status, err := repair.Call[api.Status](asking, source, api.DirectoryStatus, api.Nothing{})
+		status, err := api.DirectoryStatus.Call(asking, source, api.Nothing{})
 		cancel()
 		if source.Close(); err == nil {
 			ended = max(ended, status.Scrub.Repaired())
@@ -149,7 +149,7 @@ func (c hosted) checkTrusted(name string) error {
 
 func memberOf(standby *repair.Source) Member {
 	return Member{Node: standby.Node, Send: func(ctx context.Context, o Order) (Report, error) {
-		report, err := repair.Call[Report](ctx, standby, api.ScrubOrder, o)
+		report, err := SendOrder.Call(ctx, standby, o)
 		switch {
 		case rpc.IsNoResponder(err):
 			err = errors.New("its node is down, has no link to the owner's node, or runs an earlier release")
@@ -208,7 +208,7 @@ func (c hosted) compare(ctx context.Context, o compare.Options) (compare.Result,
 
 // startHandler returns the owner's handler of [api.ScrubStart].
 func (c hosted) startHandler(primary bool) rpc.Handler {
-	return rpc.On(api.HostSubject(c.Dir.ID, api.ScrubStart), func(ctx context.Context, r api.ScrubRequest) (api.Job, error) {
+	return api.ScrubStart.Handle(c.Dir.ID, func(ctx context.Context, r api.ScrubRequest) (api.Job, error) {
 		if !c.Store.Complete() {
 			return api.Job{}, fault.New(fault.Busy, "the copy of %s here is not complete yet: scrub it when its first sync has ended", c.Dir.Name)
 		}

@@ -5,7 +5,11 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
+
+// SendOrder goes from the owner to a standby's seat. It tells the standby of the scrubs, and asks for its progress.
+var SendOrder = api.OfHost[Order, Report]("verify.scrub", rpc.Plain, api.V03)
 
 // Order is the leader's request to another copy.
 type Order struct {

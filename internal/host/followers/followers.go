@@ -394,8 +394,8 @@ type Reports struct {
 // Handlers returns the handlers of PositionReport and PositionLast.
 func (r Reports) Handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(r.Directory, api.PositionReport), r.report),
-		rpc.On(api.HostSubject(r.Directory, api.PositionLast), r.last),
+		api.PositionReport.Handle(r.Directory, r.report),
+		api.PositionLast.Handle(r.Directory, r.last),
 	}
 }
 

@@ -49,7 +49,7 @@ func (s *Source) legacyOffers(ctx context.Context, wanted []store.Showing) (offe
 func (s *Source) legacyContent(ctx context.Context, w store.Showing) (store.ObjectCopy, error) {
 	object := store.ObjectCopy{Blocks: make([]uint64, (w.ObjectSize/store.BlockSize+63)/64)} // it insists on this length
 	copy(object.Blocks, w.Blocks)
-	parts, err := rpc.CallSeries(s.conn, api.SeatSubject(s.Seat, api.VerifyContent), api.VerifyContentRequest{
+	parts, err := api.VerifyContent.Open(api.ToSeat(s.conn, s.Seat), api.VerifyContentRequest{
 		VerifyObjectRequest: api.VerifyObjectRequest{Site: s.copies.Self, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index},
 		Blocks:              object.Blocks,
 	})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
 
@@ -52,7 +51,7 @@ func (a *attempt) find(ctx context.Context, s *Source, names []store.Showing, bl
 	ctx, cancel := a.bound(ctx, s)
 	defer cancel()
 	got := answer{source: &Source{Name: s.copies.Name.String() + " at " + s.Name}, names: names}
-	found, err := Call[findReply](ctx, s, api.VerifyFind, findRequest{Site: s.copies.Self, Blocks: blocks})
+	found, err := VerifyFind.Call(ctx, s, findRequest{Site: s.copies.Self, Blocks: blocks})
 	if err != nil || len(found.Data) != len(blocks) {
 		return got
 	}

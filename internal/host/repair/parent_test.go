@@ -59,8 +59,8 @@ func TestEarlierScrubGetsNoVoteThatCouldOverruleAThirdCopy(t *testing.T) {
 	copies := repair.Copies{Conn: at.Bus.Conn(), Directory: directory, Nodes: func() []string { return []string{"n1", "n2"} }}
 	n.serve("n1", repair.Handlers(n.st.Integrity(), copies, func(string) error { return nil })...)
 	request := map[string]any{"objects": []any{map[string]int{"layer": 1}}, "depth": store.ReadAll}
-	for name, want := range map[string]int{api.VerifyBlocks: 0, api.VerifyVotes: 3} {
-		got, err := repair.Call[struct{ Offers []store.Offer }](t.Context(), copies.Site()[0], name, request)
+	for name, want := range map[api.Declaration]int{repair.VerifyBlocks: 0, repair.VerifyVotes: 3} {
+		got, err := api.Retyped[any, struct{ Offers []store.Offer }](name).Call(t.Context(), copies.Site()[0], request)
 		if err != nil || len(got.Offers) != 1 || got.Offers[0].Blocks.Count() != want {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}

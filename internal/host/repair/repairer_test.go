@@ -156,7 +156,7 @@ func endless() repair.Timeouts {
 
 // hanging never answers.
 func hanging() rpc.Handler {
-	return rpc.On(api.HostSubject(directory, api.VerifyBlocks), func(ctx context.Context, _ map[string]any) (api.Nothing, error) {
+	return api.Retyped[map[string]any, api.Nothing](repair.VerifyBlocks).Handle(directory, func(ctx context.Context, _ map[string]any) (api.Nothing, error) {
 		<-ctx.Done()
 		return api.Nothing{}, ctx.Err()
 	})

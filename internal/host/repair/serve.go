@@ -22,7 +22,19 @@ const (
 	standbysTimeout = 2 * time.Second
 )
 
-// request is the body of [api.VerifyBlocks] and [api.VerifyVotes].
+// Requests from one copy to another. Any copy, also a standby, serves the first three.
+var (
+	// VerifyBlocks asks for the states, checksums or data of blocks.
+	VerifyBlocks = api.OfHost[request, reply]("verify.blocks", rpc.Plain, api.V03)
+	// VerifyVotes is VerifyBlocks from a scrub that counts a copy and its source once.
+	VerifyVotes = api.OfHost[request, reply]("verify.votes", rpc.Plain, api.V04)
+	// VerifyFind asks for blocks by their checksums, on behalf of a clone.
+	VerifyFind = api.OfHost[findRequest, findReply]("verify.find", rpc.Plain, api.V04)
+	// VerifyObject asks for the digests of an object's blocks.
+	VerifyObject = api.OfHost[api.VerifyDigestRequest, store.ObjectDigest]("verify.object", rpc.Plain, api.V01)
+)
+
+// request is the body of [VerifyBlocks] and [VerifyVotes].
 type request struct {
 	Site    string      `json:"site"` // UUID of the calling site
 	Objects []object    `json:"objects"`
@@ -60,12 +72,12 @@ func (r request) validate() error {
 // Handlers returns the handlers with which a copy serves the others. admit returns an error if a site may not ask now.
 func Handlers(in *store.Integrity, others Copies, admit func(site string) error) []rpc.Handler {
 	return []rpc.Handler{
-		offersHandler(api.VerifyBlocks, in, others, admit), offersHandler(api.VerifyVotes, in, others, admit), findHandler(in, others, admit),
+		offersHandler(VerifyBlocks, in, others, admit), offersHandler(VerifyVotes, in, others, admit), findHandler(in, others, admit),
 	}
 }
 
-func offersHandler(name string, in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
-	return rpc.On(api.HostSubject(others.Directory, name), func(ctx context.Context, r request) (reply, error) {
+func offersHandler(kind api.HostRequest[request, reply], in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
+	return kind.Handle(others.Directory, func(ctx context.Context, r request) (reply, error) {
 		if err := admit(r.Site); err != nil {
 			return reply{}, err
 		}
@@ -80,7 +92,7 @@ func offersHandler(name string, in *store.Integrity, others Copies, admit func(s
 			if o.Origin == nil {
 				continue
 			}
-			if o.Origin.Further = len(others.Site())+len(others.Peers()) > 1; name == api.VerifyBlocks {
+			if o.Origin.Further = len(others.Site())+len(others.Peers()) > 1; kind == VerifyBlocks {
 				offers[i] = votesForV030(o)
 			}
 		}
@@ -120,7 +132,7 @@ func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offe
 	defer cancel()
 	missing := slices.Clone(r.Objects)
 	for theirs := range askAll(ctx, others.Site(), func(ctx context.Context, s *Source) []store.Offer {
-		theirs, _ := s.send(ctx, api.VerifyBlocks, r) // the caller asks again later
+		theirs, _ := s.send(ctx, VerifyBlocks, r) // the caller asks again later
 		return theirs
 	}) {
 		for _, o := range theirs {
@@ -137,7 +149,7 @@ func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offe
 	return offers
 }
 
-// findRequest is the body of [api.VerifyFind].
+// findRequest is the body of [VerifyFind].
 type findRequest struct {
 	Site   string   `json:"site"` // UUID of the calling site
 	Blocks []sought `json:"blocks"`
@@ -156,7 +168,7 @@ type findReply struct {
 
 // findHandler returns the handler with which a copy serves the clones of its directory.
 func findHandler(in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
-	return rpc.On(api.HostSubject(others.Directory, api.VerifyFind), func(_ context.Context, r findRequest) (found findReply, _ error) {
+	return VerifyFind.Handle(others.Directory, func(_ context.Context, r findRequest) (found findReply, _ error) {
 		if err := admit(r.Site); err != nil {
 			return found, err
 		}

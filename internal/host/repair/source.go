@@ -170,21 +170,20 @@ func noAnswer(err error) error {
 	return err
 }
 
-// Call sends a request to the host of another copy.
-func Call[Reply any](ctx context.Context, s *Source, request string, body any) (reply Reply, err error) {
+// Send sends a request to the host of another copy.
+func (s *Source) Send(ctx context.Context, call api.Call) error {
 	permissions := s.copies.Permissions
 	if s.Peer != nil && !s.Peer.SameSite {
 		permissions = nil
 	}
-	err = permissions.guard(ctx, func(ctx context.Context) (err error) {
+	return permissions.guard(ctx, func(ctx context.Context) error {
 		if err := s.connect(ctx); err != nil {
 			return err
 		}
-		reply, err = rpc.Call[Reply](ctx, s.conn, api.SeatSubject(s.Seat, request), body)
+		err := api.ToSeat(s.conn, s.Seat).Send(ctx, call)
 		s.checkNode(err)
 		return noAnswer(err)
 	})
-	return reply, err
 }
 
 // Offers fetches the other copy's account of some blocks: at most [ObjectsMax] objects, and [DataBlocksMax] blocks with
@@ -196,11 +195,11 @@ func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.
 		r.Objects = append(r.Objects, object{w.Layer, w.Index, w.Blocks})
 	}
 	if depth == store.ReadAll {
-		if offers, err := s.send(ctx, api.VerifyVotes, r); !rpc.IsNoResponder(err) {
+		if offers, err := s.send(ctx, VerifyVotes, r); !rpc.IsNoResponder(err) {
 			return offers, err
 		}
 	}
-	offers, err := s.send(ctx, api.VerifyBlocks, r)
+	offers, err := s.send(ctx, VerifyBlocks, r)
 	if rpc.IsNoResponder(err) && depth == store.ReadData && s.conn != nil && s.Seat.Node == "" {
 		return s.legacyOffers(ctx, wanted)
 	}
@@ -208,8 +207,8 @@ func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.
 }
 
 // send sends a request, and validates the offers in the reply.
-func (s *Source) send(ctx context.Context, name string, r request) ([]store.Offer, error) {
-	answer, err := Call[reply](ctx, s, name, r)
+func (s *Source) send(ctx context.Context, kind api.HostRequest[request, reply], r request) ([]store.Offer, error) {
+	answer, err := kind.Call(ctx, s, r)
 	if err != nil {
 		return nil, err
 	}
@@ -227,7 +226,7 @@ func (s *Source) History(ctx context.Context, ours lineage.History) (lineage.His
 	if n := len(ours.Tags); n > 0 {
 		r.Known = ours.Tags[n-1].Mark
 	}
-	theirs, err := Call[api.History](ctx, s, api.HistoryRead, r)
+	theirs, err := api.HistoryRead.Call(ctx, s, r)
 	if err != nil {
 		return lineage.History{}, err
 	}

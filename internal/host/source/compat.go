@@ -31,6 +31,9 @@ func (s Server) errTooOldFor(bad store.DamagedRange) error {
 		"copying goes on once the block is repaired, or %s, or this site is updated", s.Name.Join(cmp.Or(bad.Image, "(removed)")), bad.Offset, s.Site, cure)
 }
 
+// VerifyObjectsV020 is [VerifyObjects] as releases up to 0.2.0 send and answer it.
+var VerifyObjectsV020 = api.Retyped[api.VerifyObjectsRequest, VerifyObjectsReply](VerifyObjects)
+
 // VerifyObjectsReply lists one view's objects in ascending order. Next is the start of the next page, or zero if the
 // list is complete.
 type VerifyObjectsReply struct {
@@ -38,7 +41,7 @@ type VerifyObjectsReply struct {
 	Next    uint64           `json:"next"`
 }
 
-// objects serves [api.VerifyObjects]. Releases up to 0.2.0 name one image in place of a list of views.
+// objects serves [VerifyObjects]. Releases up to 0.2.0 name one image in place of a list of views.
 func (v verifier) objects(ctx context.Context, r VerifyDigestsRequest) (any, error) {
 	if r.Image != 0 {
 		return v.objectsV020(ctx, r.VerifyObjectsRequest)

@@ -65,7 +65,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	source := Server{
 		Catalog: host.Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Store: theirs}, Followers: allowing{"stranger"},
 	}
-	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.HostSubject(source.ID, api.HistoryRead), source.history))
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.HistoryRead.Handle(source.ID, source.history))
 	if err != nil {
 		t.Fatal(err)
 	}

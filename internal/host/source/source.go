@@ -41,6 +41,9 @@ const (
 	impatience = time.Minute
 )
 
+// SyncBegin registers a follower at its source.
+var SyncBegin = api.OfHost[api.SyncBeginRequest, SyncBeginReply](string(api.SyncBeginName), rpc.Plain, api.V01)
+
 // SyncBeginReply gives a follower its starting point. From then on nothing that it needs is trimmed.
 type SyncBeginReply struct {
 	Site   string `json:"site"`
@@ -107,21 +110,21 @@ type Followers interface {
 func (s Server) Handlers() []rpc.Handler {
 	copying := objectSender{source: s, slots: make(chan struct{}, copiesMax)}
 	handlers := []rpc.Handler{
-		rpc.On(api.HostSubject(s.ID, api.SyncBegin), s.begin),
-		rpc.On(api.HostSubject(s.ID, api.SyncCheck), s.check),
-		rpc.On(api.HostSubject(s.ID, api.HistoryRead), s.history),
-		rpc.On(api.HostSubject(s.ID, api.SyncEnd), func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
+		SyncBegin.Handle(s.ID, s.begin),
+		api.SyncCheck.Handle(s.ID, s.check),
+		api.HistoryRead.Handle(s.ID, s.history),
+		api.SyncEnd.Handle(s.ID, func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
 			if s.Compaction.Unpin(r.Hold); s.OnCopied != nil {
 				s.OnCopied()
 			}
 			return api.Nothing{}, nil
 		}),
-		rpc.On(api.HostSubject(s.ID, api.SyncObjects), s.objects),
-		rpc.OnSeries(api.HostSubject(s.ID, api.SyncStart), s.start),
-		rpc.OnSeries(api.HostSubject(s.ID, api.SyncObject), copying.send),
+		api.SyncObjects.Handle(s.ID, s.objects),
+		api.SyncStart.Handle(s.ID, s.start),
+		api.SyncObject.Handle(s.ID, copying.send),
 	}
 	if s.Feed != nil {
-		handlers = append(handlers, rpc.On(api.HostSubject(s.ID, api.SyncFeed), s.feed))
+		handlers = append(handlers, api.SyncFeed.Handle(s.ID, s.feed))
 	}
 	return append(handlers, s.verifyHandlers()...)
 }
@@ -132,7 +135,7 @@ func (s Server) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, err
 	return reply, err
 }
 
-// begin serves [api.SyncBegin]: it registers the follower, and pins the layers if the follower will copy them. A
+// begin serves [SyncBegin]: it registers the follower, and pins the layers if the follower will copy them. A
 // foreign tip or a trimmed mark is no error, but is shown in the reply.
 func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {
 	if err := events.CheckName(r.Client); err != nil {
@@ -481,7 +484,7 @@ func ComparisonHandlers(c *host.Copy, complete func() bool) []rpc.Handler {
 	})
 	if d.IsStandby() { // an owner serves this to its followers anyway
 		source := Server{Catalog: c.Catalog(), Followers: Admission{Service: s}}
-		handlers = append(handlers, rpc.On(api.HostSubject(d.ID, api.HistoryRead), source.history))
+		handlers = append(handlers, api.HistoryRead.Handle(d.ID, source.history))
 	}
 	return handlers
 }

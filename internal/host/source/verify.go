@@ -29,6 +29,12 @@ const (
 	ownRepairTimeout = 5 * time.Second
 )
 
+// Requests with which a follower compares its copy with its source's, and repairs the source.
+var (
+	VerifyObjects = api.OfHost[VerifyDigestsRequest, VerifyDigestsReply]("verify.objects", rpc.Plain, api.V01)
+	VerifyRepair  = api.OfHost[VerifyRepairRequest, api.Nothing]("verify.repair", rpc.Plain, api.V03)
+)
+
 // VerifyDigestsRequest asks for the digests of the objects of several views: by index, and for each index in the order
 // of Views. Objects without a version are skipped.
 type VerifyDigestsRequest struct {
@@ -83,11 +89,11 @@ func (s Server) verifyHandlers() []rpc.Handler {
 	runs := &verifyRuns{store: s.Store, bySite: map[string]verifyRun{}}
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce), runs: runs}
 	return []rpc.Handler{
-		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyOutline), v.outline),
-		rpc.On(api.HostSubject(s.ID, api.VerifyObjects), v.objects),
-		rpc.On(api.HostSubject(s.ID, api.VerifyObject), v.object),
-		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyContent), v.content),
-		rpc.On(api.HostSubject(s.ID, api.VerifyRepair), v.takeOffer),
+		api.VerifyOutline.Handle(s.ID, v.outline),
+		api.Retyped[VerifyDigestsRequest, any](VerifyObjects).Handle(s.ID, v.objects), // also serves VerifyObjectsV020
+		repair.VerifyObject.Handle(s.ID, v.object),
+		api.VerifyContent.Handle(s.ID, v.content),
+		VerifyRepair.Handle(s.ID, v.takeOffer),
 	}
 }
 
@@ -231,7 +237,7 @@ func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.
 	return object, codeNotFound(err)
 }
 
-// takeOffer serves [api.VerifyRepair]. A peer must not be able to change a block that can be read, so the request is
+// takeOffer serves [VerifyRepair]. A peer must not be able to change a block that can be read, so the request is
 // only a hint. The blocks are checked here, and only bad ones are repaired: first like any damage, from the copies that
 // this site can reach. It cannot reach a peer that only receives, so the offer serves for the rest, but only with bytes
 // that this copy can recognise: see [store.Trust]. That stops accidents. It does not stop a hostile peer from choosing
@@ -314,7 +320,7 @@ func codeNotFound(err error) error {
 
 // RefuseVerify returns a handler that rejects the verification of a directory that is primary here.
 func RefuseVerify(id events.DirectoryID, name events.DirectoryName) rpc.Handler {
-	return rpc.On(api.HostSubject(id, api.MirrorVerify), func(context.Context, api.VerifyRequest) (api.Verified, error) {
+	return api.MirrorVerify.Handle(id, func(context.Context, api.VerifyRequest) (api.Verified, error) {
 		return api.Verified{}, fault.New(fault.Busy,
 			"directory %s is primary at this site, and is what others are compared with; verify it at a site that follows it", name)
 	})

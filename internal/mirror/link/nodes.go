@@ -9,7 +9,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -107,6 +106,6 @@ func serves(ctx context.Context, w *Wire, peer events.PeerAdded, id events.Direc
 	if err != nil || id == "" {
 		return err == nil
 	}
-	_, err = rpc.Call[api.Status](ctx, w.Conn(), api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
+	err = api.DirectoryStatus.Do(ctx, api.ToHost(w.Conn(), id), api.Nothing{})
 	return fault.CodeOf(err) != fault.Timeout
 }

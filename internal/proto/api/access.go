@@ -1,17 +1,19 @@
 package api
 
-import "tidemark/events"
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
 
-// Requests about invited keys, served by the policy service. Releases 0.1.0 and 0.2.0 answer none of them.
-const (
-	AccessInvite = "tidemark.api.site.invite" // InviteRequest -> InviteReply
-	AccessList   = "tidemark.api.site.keys"   // Nothing -> []AccessKey
-	AccessRevoke = "tidemark.api.site.revoke" // RevokeRequest -> AccessKey
+// Requests about invited keys, served by the policy service.
+var (
+	AccessInvite = ofSite[InviteRequest, InviteReply]("site.invite", rpc.Taken, V03)
+	AccessList   = ofSite[Nothing, []AccessKey]("site.keys", rpc.Query, V03, Repeatable)
+	AccessRevoke = ofSite[RevokeRequest, AccessKey]("site.revoke", rpc.Taken, V03)
 )
 
 // AccessAdmitted asks each process that embeds a NATS server and requires keys which keys it admits.
-// AdmittedRequest -> Admitted
-const AccessAdmitted = "tidemark.api.site.admitted"
+var AccessAdmitted = ofEach[AdmittedRequest, Admitted]("site.admitted", V03, Repeatable)
 
 // KindInvited is the kind of a [Principal] that was invited.
 const KindInvited = "invited"

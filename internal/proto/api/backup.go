@@ -1,32 +1,27 @@
 package api
 
-import "tidemark/events"
-
-// Requests that start a job at the host of a directory. The job may have failed by the time of the reply.
-const (
-	BackupCreate  = "backup.create"  // BackupRequest -> Job
-	BackupRestore = "backup.restore" // BackupRestoreRequest -> Job
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
 )
 
-// Requests about a backup repository, served by any node that has it; see [RepoSubject] and [rpc.OnLong].
-const (
-	RepoInit     = "init"     // RepoInitRequest -> Repo
-	RepoPassword = "password" // Nothing -> Nothing
-	RepoList     = "list"     // BackupListRequest -> []Backup, oldest first
-	RepoVerify   = "verify"   // BackupVerifyRequest -> BackupsVerified
-	RepoRemove   = "remove"   // BackupRemoveRequest -> BackupsRemoved
+// Requests that start a job at the host of a directory. The job may have failed by the time of the reply.
+var (
+	BackupCreate  = OfHost[BackupRequest, Job]("backup.create", rpc.Plain, V03)
+	BackupRestore = OfHost[BackupRestoreRequest, Job]("backup.restore", rpc.Plain, V03)
+)
+
+// Requests about a backup repository, served by any node that has it. [Request.At] takes its name.
+var (
+	RepoInit     = ofSite[RepoInitRequest, Repo]("backup.*.init", rpc.Long, V03)
+	RepoPassword = ofSite[Nothing, Nothing]("backup.*.password", rpc.Long, V03)
+	RepoList     = ofSite[BackupListRequest, []Backup]("backup.*.list", rpc.Long, V03, Repeatable|Monitor) // oldest first
+	RepoVerify   = ofSite[BackupVerifyRequest, BackupsVerified]("backup.*.verify", rpc.Long, V03)
+	RepoRemove   = ofSite[BackupRemoveRequest, BackupsRemoved]("backup.*.remove", rpc.Long, V03)
 )
 
 // RepoSubjects matches every request about a repository.
-const RepoSubjects = repoPrefix + ">"
-
-const repoPrefix = "tidemark.api.backup."
-
-// RepoLists matches [RepoList] for every repository.
-const RepoLists = repoPrefix + "*." + RepoList
-
-// RepoSubject returns the subject of a request about a repository.
-func RepoSubject(repo, request string) string { return repoPrefix + events.Token(repo) + "." + request }
+const RepoSubjects = prefix + "backup.>"
 
 // Backup describes a backup.
 type Backup struct {

@@ -6,6 +6,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 )
 
@@ -18,17 +19,18 @@ const (
 )
 
 // Requests about the clients of a directory, served by its owner at a primary.
-const (
-	ClientAttach     = "client.attach"     // AttachRequest -> AttachReply
-	ClientList       = "client.list"       // Nothing -> []KnownClient
-	ClientEvict      = "client.evict"      // ClientRequest -> []KnownClient: the affected clients
-	ClientClear      = "client.clear"      // the same
-	ClientSet        = "client.set"        // ClientSetRequest -> ClientSettings
-	ClientHandOver   = "client.handover"   // ImageRequest -> HandOver
-	ClientClearImage = "client.clearimage" // ImageRequest -> Nothing
-	// ClientConn and one more token form the subject of the owner's end of a connection.
-	ClientConn = "client.pipe."
+var (
+	ClientAttach     = OfHost[AttachRequest, AttachReply]("client.attach", rpc.Taken, V02, Repeatable|Gateway)
+	ClientList       = OfHost[Nothing, []KnownClient]("client.list", rpc.Plain, V02, Repeatable|PrimaryOnly|Monitor|Driver)
+	ClientEvict      = OfHost[ClientRequest, []KnownClient]("client.evict", rpc.Plain, V02, Repeatable|PrimaryOnly|Driver) // the affected clients
+	ClientClear      = OfHost[ClientRequest, []KnownClient]("client.clear", rpc.Plain, V02, Repeatable|PrimaryOnly)        // the same
+	ClientSet        = OfHost[ClientSetRequest, ClientSettings]("client.set", rpc.Plain, V02, PrimaryOnly)
+	ClientHandOver   = OfHost[ImageRequest, HandOver]("client.handover", rpc.Plain, V03, PrimaryOnly|Driver)
+	ClientClearImage = OfHost[ImageRequest, Nothing]("client.clearimage", rpc.Plain, V03, PrimaryOnly)
 )
+
+// ClientConn and one more token form the subject of the owner's end of a connection.
+const ClientConn Pattern = "client.pipe."
 
 // AttachRequest requests a connection to the owner. It ends the client's previous connection.
 type AttachRequest struct {

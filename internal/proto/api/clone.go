@@ -1,10 +1,13 @@
 package api
 
-import "tidemark/events"
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
 
-// CloneImage makes an independent image from a snapshot, in any directory of the site. The policy service serves it;
-// releases up to 0.2.0 do not. The reply does not wait for a copy: see [ClonedImage].
-const CloneImage = "tidemark.api.directory.clone-image" // CloneImageRequest -> ClonedImage
+// CloneImage makes an independent image from a snapshot, in any directory of the site. The policy service serves it.
+// The reply does not wait for a copy: see [ClonedImage].
+var CloneImage = ofSite[CloneImageRequest, ClonedImage]("directory.clone-image", rpc.Taken, V03, Driver)
 
 // CloneMetadataBytesMax bounds the keys and values of [CloneImageRequest].Metadata together. They are stored in a fact.
 const CloneMetadataBytesMax = 4 << 10
@@ -41,7 +44,7 @@ type ClonedImage struct {
 }
 
 // ImageCopy is the part of [CloneImage] that the host of an existing directory serves. Policy sends it.
-const ImageCopy = "image.copy" // ImageCopyRequest -> ClonedImage, without the directory
+var ImageCopy = OfHost[ImageCopyRequest, ClonedImage]("image.copy", rpc.Plain, V03, PrimaryOnly) // without the directory
 
 // ImageCopyRequest asks for the result of an earlier request with these metadata. If there is none and From is set, it
 // starts a job that copies.

@@ -5,13 +5,14 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/quorum"
+	"tidemark/internal/proto/rpc"
 )
 
 // Requests about the copies of a directory at the site's nodes, served by the policy service.
-const (
-	ClusterSet = "tidemark.api.directory.cluster-set" // ClusterSettings -> ClusterSetReply
+var (
+	ClusterSet = ofSite[ClusterSettings, ClusterSetReply]("directory.cluster-set", rpc.Taken, V02, Driver)
 	// ClusterStatus queries every host for its position. It is served even while the site's streams have no quorum.
-	ClusterStatus = "tidemark.api.directory.cluster-status" // DirectoryName -> Cluster
+	ClusterStatus = ofSite[events.DirectoryName, Cluster]("directory.cluster-status", rpc.Query, V02, Repeatable|Monitor)
 )
 
 // SafeMasters is the least number of masters that survives the loss of a node, and the default in a cluster.
@@ -121,7 +122,7 @@ const (
 
 // NodeRetire makes policy move everything off a node that leaves the site permanently. It is answered at once, and the
 // caller repeats it until nothing is left.
-const NodeRetire = "tidemark.api.site.retire" // Retirement -> Retiring
+var NodeRetire = ofSite[Retirement, Retiring]("site.retire", rpc.Taken, V02)
 
 // Retirement names a node that leaves.
 type Retirement struct {
@@ -141,10 +142,10 @@ type Retiring struct {
 }
 
 // Requests served by each process that embeds a server of the site's cluster.
-const (
-	ServerList = "tidemark.api.server.list" // ServerListRequest -> Servers
+var (
+	ServerList = ofSite[ServerListRequest, Servers]("server.list", rpc.Plain, V02, Repeatable|Monitor)
 	// ServerRemove takes one step. The caller repeats it until the removal is done.
-	ServerRemove = "tidemark.api.server.remove" // ServerRemoval -> Removing
+	ServerRemove = ofSite[ServerRemoval, Removing]("server.remove", rpc.Taken, V02)
 )
 
 // Servers describes the NATS servers of a site's nodes.

@@ -13,17 +13,17 @@ import (
 )
 
 // Requests that read an image or a snapshot, served by the host of its directory. The host keeps no state for them, so
-// a caller may repeat each one at the next host, and leaves nothing if it dies. Releases up to 0.2.0 do not serve them.
-const (
-	ContentInfo = "content.info" // ContentName -> Content
-	ContentMap  = "content.map"  // ContentRequest -> DataMap
-	// ContentRead is answered with a series of one message, the data; see [rpc.OnSeries].
-	ContentRead = "content.read" // ContentRequest
+// a caller may repeat each one at the next host, and leaves nothing if it dies.
+var (
+	ContentInfo = OfHost[ContentName, Content]("content.info", rpc.Plain, V03, Repeatable)
+	ContentMap  = OfHost[ContentRequest, DataMap]("content.map", rpc.Plain, V03, Repeatable|Driver)
+	// ContentRead is answered with a series of one message, the data.
+	ContentRead = series[ContentRequest]("content.read", V03, Repeatable|Driver)
 )
 
 // SnapKeep tells a primary that the export which takes a snapshot still runs. The export sends it first, and then each
-// [SnapKeepInterval]. The primary removes the snapshot of an export that falls silent. SnapRequest -> Nothing
-const SnapKeep = "snap.keep"
+// [SnapKeepInterval]. The primary removes the snapshot of an export that falls silent.
+var SnapKeep = OfHost[SnapRequest, Nothing]("snap.keep", rpc.Plain, V03, PrimaryOnly)
 
 // SnapKeepInterval is the time between the requests [SnapKeep] of an export.
 const SnapKeepInterval = 5 * time.Second
@@ -73,7 +73,7 @@ type ContentRequest struct {
 
 // ReadContent sends a [ContentRead] to the host of a directory.
 func ReadContent(ctx context.Context, nc *nats.Conn, directory events.DirectoryID, r ContentRequest) ([]byte, error) {
-	series, err := rpc.CallSeries(nc, HostSubject(directory, ContentRead), r)
+	series, err := ContentRead.Open(ToHost(nc, directory), r)
 	if err != nil {
 		return nil, err
 	}

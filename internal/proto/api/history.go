@@ -4,21 +4,22 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/proto/rpc"
 )
 
 // Requests about the retained history of a directory, served by its host. Those that change something need the primary.
-const (
-	PastInfo = "past.info" // Nothing -> RetainedHistory
-	PastSet  = "past.set"  // PastSetRequest -> RetainedHistory
+var (
+	PastInfo = OfHost[Nothing, RetainedHistory]("past.info", rpc.Plain, V02, Repeatable|Monitor|Driver)
+	PastSet  = OfHost[PastSetRequest, RetainedHistory]("past.set", rpc.Plain, V02, PrimaryOnly|Driver)
 	// PastFind resolves a point in time to a position, if this copy can reach it.
-	PastFind = "past.find" // PointInTime -> ResolvedPoint
-	// PastAround and PastClone read the journal; see [rpc.OnLong].
-	PastAround = "past.around" // ActivityRequest -> Activity
+	PastFind = OfHost[PointInTime, ResolvedPoint]("past.find", rpc.Plain, V02, Repeatable|Monitor)
+	// PastAround and PastClone read the journal.
+	PastAround = OfHost[ActivityRequest, Activity]("past.around", rpc.Long, V02, Repeatable|Monitor)
 	// PastClone is sent by the journal service that opens a clone for the first time.
-	PastClone   = "past.clone"   // PastCloneRequest -> Nothing
-	PastRestore = "past.restore" // RestoreRequest -> Job
-	MarkSet     = "mark.set"     // MarkRequest -> NamedPoint
-	MarkRemove  = "mark.remove"  // MarkRequest -> Nothing
+	PastClone   = OfHost[PastCloneRequest, Nothing]("past.clone", rpc.Long, V02)
+	PastRestore = OfHost[RestoreRequest, Job]("past.restore", rpc.Plain, V02, PrimaryOnly)
+	MarkSet     = OfHost[MarkRequest, NamedPoint]("mark.set", rpc.Plain, V02, PrimaryOnly)
+	MarkRemove  = OfHost[MarkRequest, Nothing]("mark.remove", rpc.Plain, V02, PrimaryOnly)
 )
 
 // PointInTime names a point in a directory's history by one of its fields. The zero value is the present.

@@ -10,63 +10,71 @@ import (
 
 // Requests about one directory, served by its host: the journal service where the site is primary, and the replayer
 // where it follows. A replica rejects a request that needs a primary with not_primary.
-const (
-	ImageCreate = "image.create" // ImageCreateRequest -> Image
-	ImageList   = "image.list"   // Nothing -> []Image
-	ImageInfo   = "image.info"   // ImageRequest -> Image
-	ImageResize = "image.resize" // ImageResizeRequest -> Image
-	ImageRemove = "image.remove" // ImageRequest -> Nothing
-	ImageRename = "image.rename" // ImageNameRequest -> Image
-	ImageLink   = "image.link"   // ImageNameRequest -> Image
-	ImageClone  = "image.clone"  // ImageCloneRequest -> Image
-	// ImageFlatten and ImageFeature may have to copy the image; see [rpc.OnLong].
-	ImageFlatten  = "image.flatten"  // ImageRequest -> Image
-	ImageFeature  = "image.feature"  // ImageFeatureRequest -> Image
-	ImageFill     = "image.fill"     // ImageFillRequest -> Nothing
-	ImageCompare  = "image.compare"  // ImageCompareRequest -> Nothing
-	MetadataSet   = "meta.set"       // MetadataRequest -> Nothing
-	MetadataList  = "meta.list"      // ImageRequest -> map[string]string
-	MetadataUnset = "meta.remove"    // MetadataRequest -> Nothing
-	SnapCreate    = "snap.create"    // SnapRequest -> []Snapshot
-	SnapList      = "snap.list"      // ImageRequest -> []Snapshot; an empty name means all images
-	SnapRemove    = "snap.remove"    // SnapRequest -> Nothing
-	SnapRename    = "snap.rename"    // SnapRenameRequest -> Snapshot
-	SnapProtect   = "snap.protect"   // SnapRequest -> Snapshot
-	SnapUnprotect = "snap.unprotect" // SnapRequest -> Snapshot
-	SnapRollback  = "snap.rollback"  // SnapRequest -> Nothing
-	SnapLimit     = "snap.limit"     // SnapLimitRequest -> Nothing
+var (
+	ImageCreate = OfHost[ImageCreateRequest, Image]("image.create", rpc.Plain, V01, PrimaryOnly|Driver)
+	ImageList   = OfHost[Nothing, []Image]("image.list", rpc.Plain, V01, Repeatable|Monitor|Gateway)
+	ImageInfo   = OfHost[ImageRequest, Image]("image.info", rpc.Plain, V01, Repeatable|Monitor|Driver)
+	ImageResize = OfHost[ImageResizeRequest, Image]("image.resize", rpc.Plain, V01, PrimaryOnly|Driver)
+	ImageRemove = OfHost[ImageRequest, Nothing]("image.remove", rpc.Plain, V01, Repeatable|PrimaryOnly|Driver)
+	ImageRename = OfHost[ImageNameRequest, Image]("image.rename", rpc.Plain, V01, PrimaryOnly|Driver)
+	ImageLink   = OfHost[ImageNameRequest, Image]("image.link", rpc.Plain, V01, PrimaryOnly)
+	ImageClone  = OfHost[ImageCloneRequest, Image]("image.clone", rpc.Plain, V01, PrimaryOnly)
+	// ImageFlatten and ImageFeature may have to copy the image.
+	ImageFlatten  = OfHost[ImageRequest, Image]("image.flatten", rpc.Long, V01, PrimaryOnly)
+	ImageFeature  = OfHost[ImageFeatureRequest, Image]("image.feature", rpc.Long, V01, PrimaryOnly|Driver)
+	ImageFill     = OfHost[ImageFillRequest, Nothing]("image.fill", rpc.Plain, V01, PrimaryOnly)
+	ImageCompare  = OfHost[ImageCompareRequest, Nothing]("image.compare", rpc.Plain, V01, PrimaryOnly)
+	MetadataSet   = OfHost[MetadataRequest, Nothing]("meta.set", rpc.Plain, V01, PrimaryOnly|Driver)
+	MetadataList  = OfHost[ImageRequest, map[string]string]("meta.list", rpc.Plain, V01, Repeatable|Monitor|Driver)
+	MetadataUnset = OfHost[MetadataRequest, Nothing]("meta.remove", rpc.Plain, V01, PrimaryOnly)
+	SnapCreate    = OfHost[SnapCreateRequest, []Snapshot]("snap.create", rpc.Plain, V01, PrimaryOnly|Driver)
+	SnapList      = OfHost[ImageRequest, []Snapshot]("snap.list", rpc.Plain, V01, Repeatable|Monitor|Driver) // an empty name means all images
+	SnapRemove    = OfHost[SnapRequest, Nothing]("snap.remove", rpc.Plain, V01, Repeatable|PrimaryOnly|Driver)
+	SnapRename    = OfHost[SnapRenameRequest, Snapshot]("snap.rename", rpc.Plain, V01, PrimaryOnly)
+	SnapProtect   = OfHost[SnapRequest, Snapshot]("snap.protect", rpc.Plain, V01, PrimaryOnly)
+	SnapUnprotect = OfHost[SnapRequest, Snapshot]("snap.unprotect", rpc.Plain, V01, PrimaryOnly)
+	SnapRollback  = OfHost[SnapRequest, Nothing]("snap.rollback", rpc.Plain, V01, PrimaryOnly)
+	SnapLimit     = OfHost[SnapLimitRequest, Nothing]("snap.limit", rpc.Plain, V01, PrimaryOnly)
 
-	JournalInfo   = "journal.info"   // Nothing -> Journal
-	JournalStatus = "journal.status" // Nothing -> JournalState
-	JournalTags   = "journal.tags"   // Nothing -> []Tag
-	// JournalLoss reports what a reset would lose. Both may take long; see [rpc.OnLong].
-	JournalLoss       = "journal.loss"       // Nothing -> JournalLost
-	JournalReset      = "journal.reset"      // JournalResetRequest -> JournalResetReply
-	JournalDisconnect = "journal.disconnect" // JournalClientRequest -> Nothing
+	JournalInfo   = OfHost[Nothing, Journal]("journal.info", rpc.Plain, V01, Repeatable|Monitor)
+	JournalStatus = OfHost[Nothing, JournalState]("journal.status", rpc.Plain, V01, Repeatable|Monitor)
+	JournalTags   = OfHost[Nothing, []Tag]("journal.tags", rpc.Plain, V01, Repeatable|Monitor)
+	// JournalLoss reports what a reset would lose. Both may take long.
+	JournalLoss       = OfHost[Nothing, JournalLost]("journal.loss", rpc.Long, V02, PrimaryOnly)
+	JournalReset      = OfHost[JournalResetRequest, JournalResetReply]("journal.reset", rpc.Long, V01, PrimaryOnly)
+	JournalDisconnect = OfHost[JournalClientRequest, Nothing]("journal.disconnect", rpc.Plain, V01, PrimaryOnly)
 	// JournalResetLocal discards a local journal that cannot be opened, and reports the effect on its images.
-	JournalResetLocal = "journal.reset-local" // Nothing -> string
+	JournalResetLocal = OfHost[Nothing, string]("journal.reset-local", rpc.Long, V02, PrimaryOnly)
 	// JournalImport executes again the events of an exported journal, which may be another directory's.
-	JournalImport = "journal.import" // JournalImportRequest -> JournalImportReply
+	JournalImport = OfHost[JournalImportRequest, JournalImportReply]("journal.import", rpc.Plain, V01, PrimaryOnly)
 
-	DirectoryStatus = "status"       // Nothing -> Status
-	SessionList     = "session.list" // Nothing -> []Session; only a primary answers
-	SyncBegin       = "sync.begin"   // SyncBeginRequest -> source.SyncBeginReply
-	SyncCheck       = "sync.check"   // SyncCheckRequest -> SyncCheckReply
-	SyncObjects     = "sync.objects" // SyncObjectsRequest -> SyncObjectsReply
+	DirectoryStatus = OfHost[Nothing, Status]("status", rpc.Plain, V01, Repeatable|Monitor|Driver)
+	SessionList     = OfHost[Nothing, []Session]("session.list", rpc.Plain, V02, Repeatable|Driver) // only a primary answers
+	SyncCheck       = OfHost[SyncCheckRequest, SyncCheckReply]("sync.check", rpc.Plain, V01, Repeatable)
+	SyncObjects     = OfHost[SyncObjectsRequest, SyncObjectsReply]("sync.objects", rpc.Plain, V01)
 	// SyncStart and SyncObject are answered in binary, in several messages.
-	SyncStart  = "sync.start"  // SyncStartRequest
-	SyncObject = "sync.object" // SyncObjectRequest
-	SyncEnd    = "sync.end"    // SyncEndRequest -> Nothing
-	SyncFeed   = "sync.feed"   // FeedRequest -> FeedReply
+	SyncStart  = series[SyncStartRequest]("sync.start", V01)
+	SyncObject = series[SyncObjectRequest]("sync.object", V01)
+	SyncEnd    = OfHost[SyncEndRequest, Nothing]("sync.end", rpc.Plain, V01)
+	SyncFeed   = OfHost[FeedRequest, FeedReply]("sync.feed", rpc.Plain, V02)
 	// PositionReport reports a follower's position, which the host stores in POSITIONS.
-	PositionReport = "position"      // PositionReportRequest -> PositionReportReply
-	PositionLast   = "position.last" // PositionLastRequest -> PositionLastReply
+	PositionReport = OfHost[PositionReportRequest, PositionReportReply]("position", rpc.Plain, V01)
+	PositionLast   = OfHost[PositionLastRequest, PositionLastReply]("position.last", rpc.Plain, V01, Repeatable)
 )
 
-// Wildcards for the requests that only followers send.
+// A Pattern names requests to a host in a grant, where no declaration does.
+type Pattern string
+
+// String returns the pattern.
+func (p Pattern) String() string { return string(p) }
+
+func (p Pattern) spec() Spec { return Spec{Name: string(p)} }
+
+// The requests that only followers send. Some are declared beside their types, which belong to the store.
 const (
-	SyncRequests   = "sync.*"
-	VerifyRequests = "verify.*"
+	SyncRequests   Pattern = "sync.*"
+	VerifyRequests Pattern = "verify.*"
+	SyncBeginName  Pattern = "sync.begin"
 )
 
 // HostSubjects matches every request about a directory.
@@ -74,22 +82,22 @@ const HostSubjects = "tidemark.api.holder.>"
 
 // SeatSubject returns the subject of a request to the host of one seat. Hosts that shared a subject would get each
 // other's requests.
-func SeatSubject(seat events.SeatID, request string) string {
-	return "tidemark.api.holder." + seat.Token() + "." + request
+func SeatSubject(seat events.SeatID, request Declaration) string {
+	return "tidemark.api.holder." + seat.Token() + "." + request.spec().Name
 }
 
 // AtSeat returns a directory's handlers, moved from the owner's subjects to those of a seat.
 func AtSeat(seat events.SeatID, handlers []rpc.Handler) []rpc.Handler {
-	owners, moved := HostSubject(seat.Directory, ""), slices.Clone(handlers)
+	owners, moved := HostSubject(seat.Directory, Pattern("")), slices.Clone(handlers)
 	for i, h := range handlers {
 		if request, ok := strings.CutPrefix(h.Subject, owners); ok && seat.Node != "" {
-			moved[i].Subject = SeatSubject(seat, request)
+			moved[i].Subject = SeatSubject(seat, Pattern(request))
 		}
 	}
 	return moved
 }
 
 // HostSubject returns the subject of a request about a directory, which its owner serves.
-func HostSubject(id events.DirectoryID, request string) string {
+func HostSubject(id events.DirectoryID, request Declaration) string {
 	return SeatSubject(events.SeatID{Directory: id}, request)
 }

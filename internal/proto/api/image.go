@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/rpc"
 )
 
 // ImageNameRequest asks for another, or a further, name of an image.
@@ -171,8 +172,8 @@ type Damage struct {
 	Mismatches uint64 `json:"verify_mismatches,omitempty"`
 }
 
-// ImageRepair is answered after the whole image was read; see [rpc.OnLong].
-const ImageRepair = "image.repair" // ImageRequest -> Repaired
+// ImageRepair is answered after the whole image was read.
+var ImageRepair = OfHost[ImageRequest, Repaired]("image.repair", rpc.Long, V02, PrimaryOnly)
 
 // Repaired is the result of repairing an image and its snapshots. Blocks have 4 KiB.
 type Repaired struct {
@@ -184,13 +185,13 @@ type Repaired struct {
 
 // Requests about images that were removed at a directory's primary and are retained here, served by the directory's
 // host.
-const (
-	TrashList   = "trash.list"   // Nothing -> Trash
-	TrashInfo   = "trash.info"   // ImageRequest -> RemovedImage, with its metadata
-	TrashRead   = "trash.read"   // TrashReadRequest -> TrashPiece
-	TrashRemove = "trash.remove" // ImageRequest -> Nothing
-	// TrashRestore is served where the site is primary, and answered when the image is complete; see [rpc.OnLong].
-	TrashRestore = "trash.restore" // TrashRestoreRequest -> Image
+var (
+	TrashList   = OfHost[Nothing, Trash]("trash.list", rpc.Plain, V02, Repeatable|Monitor)
+	TrashInfo   = OfHost[ImageRequest, RemovedImage]("trash.info", rpc.Plain, V02, Repeatable) // with its metadata
+	TrashRead   = OfHost[TrashReadRequest, TrashPiece]("trash.read", rpc.Plain, V02, Repeatable)
+	TrashRemove = OfHost[ImageRequest, Nothing]("trash.remove", rpc.Plain, V02)
+	// TrashRestore is served where the site is primary, and answered when the image is complete.
+	TrashRestore = OfHost[TrashRestoreRequest, Image]("trash.restore", rpc.Long, V02)
 )
 
 // Trash lists the removed images of a directory that a node retains.

@@ -3,19 +3,20 @@ package api
 import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/rpc"
 )
 
 // Requests about jobs, served by the host of their directory. A request without an image refers to the job of the
 // directory itself: a restore, a first sync, a resync, a verification or a scrub.
-const (
-	JobList = "job.list" // ImageRequest -> []Job, oldest first; an empty name means all jobs
-	JobInfo = "job.info" // JobRequest -> Job
-	// JobWait is answered when a job is ready, paused or concluded, and reports progress until then; see [rpc.OnLong].
-	JobWait     = "job.wait"     // JobRequest -> Job
-	JobControl  = "job.say"      // JobVerbRequest -> Job
-	ImageCommit = "image.commit" // CommitRequest -> Job
+var (
+	JobList = OfHost[ImageRequest, []Job]("job.list", rpc.Plain, V02, Repeatable|Monitor) // oldest first; an empty name means all jobs
+	JobInfo = OfHost[JobRequest, Job]("job.info", rpc.Plain, V02, Repeatable|Monitor|Driver)
+	// JobWait is answered when a job is ready, paused or concluded, and reports progress until then.
+	JobWait     = OfHost[JobRequest, Job]("job.wait", rpc.Long, V02, Repeatable|Monitor|Driver)
+	JobControl  = OfHost[JobVerbRequest, Job]("job.say", rpc.Plain, V02, Driver)
+	ImageCommit = OfHost[CommitRequest, Job]("image.commit", rpc.Plain, V02, PrimaryOnly)
 	// ImagePull is [ImageFlatten] that does not wait.
-	ImagePull = "image.pull" // PullRequest -> Job
+	ImagePull = OfHost[PullRequest, Job]("image.pull", rpc.Plain, V02, PrimaryOnly)
 )
 
 // Job describes a job of any type.

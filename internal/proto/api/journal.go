@@ -150,7 +150,7 @@ type FrontLog struct {
 }
 
 // JournalSet changes the settings of a directory's journal. The policy service serves it.
-const JournalSet = "tidemark.api.directory.journal" // JournalSetRequest -> JournalSettings
+var JournalSet = ofSite[JournalSetRequest, JournalSettings]("directory.journal", rpc.Taken, V02)
 
 // Bounds of the settings.
 const (
@@ -258,11 +258,11 @@ func seconds(d time.Duration) *float64 {
 }
 
 // JournalDiscard deletes a journal that was kept at a reset. Any service that hosts directories serves it.
-const JournalDiscard = "tidemark.api.holder.any.journal.discard" // JournalDiscardRequest -> Nothing
+var JournalDiscard = ofSite[JournalDiscardRequest, Nothing]("holder.any.journal.discard", rpc.Taken, V02)
 
 // LocalAbandon allows a directory to be opened without the content of its local images, which is at a node that is
 // gone. Each journal service replies whether it had failed for that reason.
-const LocalAbandon = "tidemark.api.holder.any.local.abandon" // DirectoryID -> bool
+var LocalAbandon = ofEach[events.DirectoryID, bool]("holder.any.local.abandon", V02)
 
 // JournalLost describes what a reset of a journal loses.
 type JournalLost struct {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/proto/rpc"
 )
 
 // PeerTokenRequest asks for a bootstrap token.
@@ -104,8 +105,8 @@ type PeerRemoveRequest struct {
 	Peer string `json:"peer"`
 }
 
-// PeerContacts asks how this site and its peers reach each other: Nothing -> Contacts.
-const PeerContacts = "tidemark.api.peer.contacts"
+// PeerContacts asks how this site and its peers reach each other.
+var PeerContacts = ofSite[Nothing, Contacts]("peer.contacts", rpc.Plain, V02, Repeatable|Monitor)
 
 // ContactState is whether a site is reachable.
 type ContactState string

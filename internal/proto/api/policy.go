@@ -14,80 +14,60 @@ import (
 )
 
 // Requests that the policy service serves.
-const (
-	SiteInfo         = "tidemark.api.site.info"         // Nothing -> Site
-	PoolCreate       = "tidemark.api.pool.create"       // Pool -> Pool
-	PoolSet          = "tidemark.api.pool.set"          // PoolSettings -> PoolSetReply
-	PoolList         = "tidemark.api.pool.list"         // Nothing -> []Pool
-	PoolRemove       = "tidemark.api.pool.remove"       // Pool -> Nothing
-	DirectoryCreate  = "tidemark.api.directory.create"  // DirectoryName -> Directory
-	DirectoryClone   = "tidemark.api.directory.clone"   // Clone -> Directory
-	DirectoryResolve = "tidemark.api.directory.resolve" // DirectoryName -> Directory
-	DirectoryList    = "tidemark.api.directory.list"    // PoolFilter -> []Directory
-	DirectoryRemove  = "tidemark.api.directory.remove"  // Removal -> Nothing
-	MirrorEnable     = "tidemark.api.mirror.enable"     // Pool -> Pool
-	MirrorDisable    = "tidemark.api.mirror.disable"    // Pool -> Pool
-	MirrorAdd        = "tidemark.api.mirror.add"        // Track -> Directory
-	MirrorRemove     = "tidemark.api.mirror.remove"     // Removal -> Nothing
-	MirrorPromote    = "tidemark.api.mirror.promote"    // Promote -> Directory
-	MirrorDemote     = "tidemark.api.mirror.demote"     // DirectoryName -> Directory
-	MirrorResync     = "tidemark.api.mirror.resync"     // Resync -> Directory
-	MirrorPeers      = "tidemark.api.mirror.peers"      // DirectoryName -> []PeerCopy
-	MirrorSet        = "tidemark.api.mirror.set"        // MirrorSettings -> Directory
-	MirrorDiscard    = "tidemark.api.mirror.discard"    // Discard -> Directory
-	MirrorPlacement  = "tidemark.api.mirror.placement"  // PlacementSettings -> Placement
-	PeerToken        = "tidemark.api.peer.token"        // PeerTokenRequest -> PeerTokenReply
-	PeerImport       = "tidemark.api.peer.import"       // PeerImportRequest -> Peer
-	PeerJoin         = "tidemark.api.peer.join"         // JoinRequest -> JoinReply; sent by the other site
-	PeerList         = "tidemark.api.peer.list"         // Pool -> []Peer
-	PeerRemove       = "tidemark.api.peer.remove"       // PeerRemoveRequest -> Nothing
+var (
+	SiteInfo         = ofSite[Nothing, Site]("site.info", rpc.Query, V01, Repeatable|Monitor|Driver)
+	PoolCreate       = ofSite[Pool, Pool]("pool.create", rpc.Taken, V01)
+	PoolSet          = ofSite[PoolSettings, PoolSetReply]("pool.set", rpc.Taken, V03)
+	PoolList         = ofSite[Nothing, []Pool]("pool.list", rpc.Query, V01, Repeatable|Monitor)
+	PoolRemove       = ofSite[Pool, Nothing]("pool.remove", rpc.Taken, V01)
+	DirectoryCreate  = ofSite[events.DirectoryName, Directory]("directory.create", rpc.Taken, V01, Driver)
+	DirectoryClone   = ofSite[Clone, Directory]("directory.clone", rpc.Taken, V02)
+	DirectoryResolve = ofSite[events.DirectoryName, Directory]("directory.resolve", rpc.Plain, V01, Repeatable|Monitor|Gateway)
+	DirectoryList    = ofSite[PoolFilter, []Directory]("directory.list", rpc.Query, V01, Repeatable|Monitor|Gateway)
+	DirectoryRemove  = ofSite[Removal, Nothing]("directory.remove", rpc.Taken, V01, Driver)
+	MirrorEnable     = ofSite[Pool, Pool]("mirror.enable", rpc.Taken, V01)
+	MirrorDisable    = ofSite[Pool, Pool]("mirror.disable", rpc.Taken, V01)
+	MirrorAdd        = ofSite[Track, Directory]("mirror.add", rpc.Taken, V01)
+	MirrorRemove     = ofSite[Removal, Nothing]("mirror.remove", rpc.Taken, V01)
+	MirrorPromote    = ofSite[Promote, Directory]("mirror.promote", rpc.Taken, V01)
+	MirrorDemote     = ofSite[events.DirectoryName, Directory]("mirror.demote", rpc.Taken, V01)
+	MirrorResync     = ofSite[Resync, Directory]("mirror.resync", rpc.Taken, V01)
+	MirrorPeers      = ofSite[events.DirectoryName, []PeerCopy]("mirror.peers", rpc.Query, V01, Repeatable|Monitor)
+	MirrorSet        = ofSite[MirrorSettings, Directory]("mirror.set", rpc.Taken, V01)
+	MirrorDiscard    = ofSite[Discard, Directory]("mirror.discard", rpc.Taken, V01)
+	MirrorPlacement  = ofSite[PlacementSettings, Placement]("mirror.placement", rpc.Taken, V01)
+	PeerToken        = ofSite[PeerTokenRequest, PeerTokenReply]("peer.token", rpc.Taken, V01)
+	PeerImport       = ofSite[PeerImportRequest, Peer]("peer.import", rpc.Taken, V01)
+	PeerJoin         = ofSite[JoinRequest, JoinReply]("peer.join", rpc.Plain, V01) // sent by the other site
+	PeerList         = ofSite[Pool, []Peer]("peer.list", rpc.Query, V01, Repeatable|Monitor)
+	PeerRemove       = ofSite[PeerRemoveRequest, Nothing]("peer.remove", rpc.Taken, V01)
 )
 
 // Requests of a pool's peers to the policy service. The pool is also part of the subject, so that a peer's permissions
 // can be limited to the pools that it shares.
-const (
-	sharedResolve = "resolve" // DirectoryName -> Directory
-	sharedList    = "list"    // PoolFilter -> []Directory
-	sharedHello   = "greet"   // Hello -> HelloReply
-	sharedLeave   = "leave"   // Leave -> Nothing
+var (
+	SharedResolve = ofSite[events.DirectoryName, Directory]("shared.*.resolve", rpc.Plain, V01, Repeatable)
+	SharedList    = ofSite[SharedFilter, []SharedDirectory]("shared.*.list", rpc.Plain, V01, Repeatable)
+	SharedHello   = ofSite[Signed, HelloReply]("shared.*.greet", rpc.Plain, V02) // a [Hello]: the peer's current address
+	SharedLeave   = ofSite[Signed, Nothing]("shared.*.leave", rpc.Plain, V02)    // a [Leave]: the site is no longer a peer
 )
-
-func shared(pool, request string) string { return "tidemark.api.shared." + pool + "." + request }
-
-// SharedResolve returns the subject of a peer's [DirectoryResolve] for a pool.
-func SharedResolve(pool string) string { return shared(events.Token(pool), sharedResolve) }
 
 // ResolveAt asks a peer for its copy of a directory. name is the directory's name at this site.
 func ResolveAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, name events.DirectoryName) (Directory, error) {
 	there := peer.There(name)
-	return rpc.Call[Directory](ctx, nc, SharedResolve(there.Pool), there)
+	return SharedResolve.At(there.Pool).Call(ctx, ToSite(nc), there)
 }
 
-// SharedList returns the subject of a peer's [DirectoryList] for a pool.
-func SharedList(pool string) string { return shared(events.Token(pool), sharedList) }
-
-// SharedHello returns the subject at which a peer announces its current address.
-func SharedHello(pool string) string { return shared(events.Token(pool), sharedHello) }
-
-// SharedLeave returns the subject at which a site announces that it is no longer a peer of a pool.
-func SharedLeave(pool string) string { return shared(events.Token(pool), sharedLeave) }
-
-// Wildcards at which the policy service listens for the requests of peers of all pools.
-const (
-	SharedResolves = "tidemark.api.shared.*." + sharedResolve
-	SharedLists    = "tidemark.api.shared.*." + sharedList
-	SharedHellos   = "tidemark.api.shared.*." + sharedHello
-	SharedLeaves   = "tidemark.api.shared.*." + sharedLeave
-)
-
 // Requests matches every request.
-const Requests = "tidemark.api.>"
+const Requests = prefix + ">"
+
+const prefix = "tidemark.api."
 
 // PolicySubjects returns the wildcards of all requests that the policy service serves.
 func PolicySubjects() []string {
 	return []string{
 		"tidemark.api.site.*", "tidemark.api.pool.*", "tidemark.api.directory.*",
-		"tidemark.api.mirror.*", "tidemark.api.peer.*", SharedResolves, SharedLists, SharedHellos, SharedLeaves,
+		"tidemark.api.mirror.*", "tidemark.api.peer.*", SharedResolve.Name, SharedList.Name, SharedHello.Name, SharedLeave.Name,
 	}
 }
 
@@ -363,10 +343,10 @@ func QueuedText(place int) string {
 }
 
 // Requests about followed trees and about the directories of other sites, served by the policy service.
-const (
-	MirrorFollow    = "tidemark.api.mirror.follow"    // Track -> Tree; the path, and what lies below it
-	MirrorUnfollow  = "tidemark.api.mirror.unfollow"  // DirectoryName -> Tree
-	MirrorAvailable = "tidemark.api.mirror.available" // PoolFilter -> Available
+var (
+	MirrorFollow    = ofSite[Track, Tree]("mirror.follow", rpc.Taken, V02) // the path, and what lies below it
+	MirrorUnfollow  = ofSite[events.DirectoryName, Tree]("mirror.unfollow", rpc.Taken, V02)
+	MirrorAvailable = ofSite[PoolFilter, Available]("mirror.available", rpc.Query, V02, Repeatable|Monitor)
 )
 
 // treeSuffix follows a directory's name to denote it and everything below it.

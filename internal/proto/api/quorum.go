@@ -26,11 +26,15 @@ func ProbeQuorum(ctx context.Context, nc *nats.Conn) error {
 
 // ProbePeerQuorum is [ProbeQuorum] for a connection to a peer. pool is the pool's name there.
 func ProbePeerQuorum(ctx context.Context, nc *nats.Conn, pool string) error {
-	return probeByResolve(ctx, nc, SharedResolve(pool), pool)
+	return probeByResolve(ctx, nc, SharedResolve.At(pool), pool)
 }
 
-func probeByResolve(ctx context.Context, nc *nats.Conn, subject, pool string) error {
-	d, err := rpc.CallDirect[Directory](ctx, nc, subject, events.DirectoryName{Pool: pool, Path: "/"})
+func probeByResolve(ctx context.Context, nc *nats.Conn, resolve Request[events.DirectoryName, Directory], pool string) error {
+	direct := TargetFunc(func(ctx context.Context, call Call) error {
+		call.Exchange, call.Direct = rpc.Query, true
+		return ToSite(nc).Send(ctx, call)
+	})
+	d, err := resolve.Call(ctx, direct, events.DirectoryName{Pool: pool, Path: "/"})
 	switch {
 	case d.NoQuorum || IsStale(err):
 		return fault.New(fault.NoQuorum, "the node has no quorum")

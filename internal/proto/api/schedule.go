@@ -1,20 +1,23 @@
 package api
 
-import "tidemark/events"
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
 
 // Requests about a directory's schedules, served by its primary. [Status] lists them at every site. For a schedule that
 // only makes backups, a replica serves the run, and the dry run of the creation.
-const (
-	ScheduleCreate = "schedule.create" // ScheduleCreateRequest -> ScheduleResult
-	ScheduleRun    = "schedule.run"    // ScheduleRequest -> ScheduleResult
-	ScheduleRemove = "schedule.remove" // ScheduleRequest -> Nothing
+var (
+	ScheduleCreate = OfHost[ScheduleCreateRequest, ScheduleResult]("schedule.create", rpc.Plain, V03, Driver)
+	ScheduleRun    = OfHost[ScheduleRequest, ScheduleResult]("schedule.run", rpc.Plain, V03)
+	ScheduleRemove = OfHost[ScheduleRequest, Nothing]("schedule.remove", rpc.Plain, V03, PrimaryOnly|Driver)
 )
 
 // Requests about the schedules of trees, served by the policy service.
-const (
-	TreeScheduleCreate = "tidemark.api.directory.schedule-create" // TreeScheduleCreateRequest -> Schedule
-	TreeScheduleList   = "tidemark.api.directory.schedule-list"   // Nothing -> []Schedule
-	TreeScheduleRemove = "tidemark.api.directory.schedule-remove" // TreeScheduleRequest -> Nothing
+var (
+	TreeScheduleCreate = ofSite[TreeScheduleCreateRequest, Schedule]("directory.schedule-create", rpc.Taken, V03)
+	TreeScheduleList   = ofSite[Nothing, []Schedule]("directory.schedule-list", rpc.Query, V03, Repeatable|Monitor)
+	TreeScheduleRemove = ofSite[TreeScheduleRequest, Nothing]("directory.schedule-remove", rpc.Taken, V03)
 )
 
 // ScheduleRequest names a schedule.

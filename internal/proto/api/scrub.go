@@ -1,13 +1,13 @@
 package api
 
-import "tidemark/events"
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
 
 // ScrubStart makes a directory's host scrub all copies at its site, or joins the scrub that an earlier request has
 // started. The concluded job has the result.
-const ScrubStart = "scrub.start" // ScrubRequest -> Job
-
-// ScrubOrder is sent by the owner to a standby's seat. It tells the standby of the scrubs, and asks for its progress.
-const ScrubOrder = "verify.scrub" // scrub.Order -> scrub.Report
+var ScrubStart = OfHost[ScrubRequest, Job]("scrub.start", rpc.Plain, V03)
 
 // ScrubRequest starts a scrub.
 type ScrubRequest struct {

@@ -3,14 +3,15 @@ package api
 import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/proto/rpc"
 )
 
 // Requests served by the process that embeds the site's NATS server.
-const (
-	LogSync = "tidemark.api.log.sync" // LogSyncRequest -> Nothing
-	LogInfo = "tidemark.api.log.info" // Nothing -> LogInfoReply
+var (
+	LogSync = ofSite[LogSyncRequest, Nothing]("log.sync", rpc.Plain, V01)
+	LogInfo = ofSite[Nothing, LogInfoReply]("log.info", rpc.Plain, V01, Repeatable)
 	// LogDamaged is answered by each such process.
-	LogDamaged = "tidemark.api.log.damaged" // Nothing -> DamagedBlocks
+	LogDamaged = ofEach[Nothing, DamagedBlocks]("log.damaged", V03, Repeatable|Monitor)
 )
 
 // DamagedBlocks names the folders in which a node keeps copies of damaged blocks of its NATS store.
@@ -60,8 +61,8 @@ type LogInfoReply struct {
 	Endpoint Endpoint `json:"endpoint,omitzero"`
 }
 
-// Certificates asks each process for the certificates that it presents. Nothing -> []Certificate
-const Certificates = "tidemark.api.certificates"
+// Certificates asks each process for the certificates that it presents.
+var Certificates = ofEach[Nothing, []Certificate]("certificates", V02, Repeatable|Monitor)
 
 // Certificate is the TLS certificate of a listener.
 type Certificate struct {
@@ -74,8 +75,8 @@ type Certificate struct {
 	Refused bool `json:"refused,omitempty"`
 }
 
-// Dashboard asks which node serves the dashboard. Nothing -> DashboardAddress
-const Dashboard = "tidemark.api.dashboard"
+// Dashboard asks which node serves the dashboard.
+var Dashboard = ofSite[Nothing, DashboardAddress]("dashboard", rpc.Plain, V01, Repeatable)
 
 // DashboardAddress is where the dashboard is served.
 type DashboardAddress struct {
@@ -84,12 +85,12 @@ type DashboardAddress struct {
 }
 
 // AccessCompare asks each process that runs the policy service to compare the users that the site admits with those
-// that it admitted before. Nothing -> AccessReport
-const AccessCompare = "tidemark.api.site.guests"
+// that it admitted before.
+var AccessCompare = ofEach[Nothing, AccessReport]("site.guests", V02, Repeatable|Monitor)
 
 // AccessAccept confirms the users that the site admits now, which ends the warning. It has its own subject, so that a
-// read-only key cannot send it. Nothing -> AccessReport
-const AccessAccept = "tidemark.api.site.accept-guests"
+// read-only key cannot send it.
+var AccessAccept = ofEach[Nothing, AccessReport]("site.accept-guests", V02)
 
 // AccessReport reports whether a site's state has gone back in time, as after a restore from backup, and how that
 // changes the users that it admits.
@@ -126,17 +127,16 @@ type AccessChange struct {
 }
 
 // Requests that the notifier service serves.
-const (
-	WebhookList  = "tidemark.api.webhook.list"  // Nothing -> []Webhook
-	WebhookDead  = "tidemark.api.webhook.dead"  // Nothing -> []DeadLetter
-	WebhookRetry = "tidemark.api.webhook.retry" // Letters -> []DeadLetter, those sent again
-	// WebhookDiscard is Letters -> []DeadLetter, those that are dropped.
-	WebhookDiscard = "tidemark.api.webhook.discard"
+var (
+	WebhookList    = ofSite[Nothing, []Webhook]("webhook.list", rpc.Taken, V01, Repeatable|Monitor)
+	WebhookDead    = ofSite[Nothing, []DeadLetter]("webhook.dead", rpc.Query, V01, Repeatable|Monitor)
+	WebhookRetry   = ofSite[Letters, []DeadLetter]("webhook.retry", rpc.Taken, V01)   // those sent again
+	WebhookDiscard = ofSite[Letters, []DeadLetter]("webhook.discard", rpc.Taken, V01) // those that are dropped
 )
 
 // NotifierSubjects returns the subjects of all requests that the notifier service serves.
 func NotifierSubjects() []string {
-	return []string{WebhookList, WebhookDead, WebhookRetry, WebhookDiscard}
+	return []string{WebhookList.Name, WebhookDead.Name, WebhookRetry.Name, WebhookDiscard.Name}
 }
 
 // Webhook is a URL to which the site delivers lifecycle events.

@@ -5,8 +5,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// DirectorySummary asks policy for the directories that are not properly mapped. Nothing -> Summary
-const DirectorySummary = "tidemark.api.directory.summary"
+// DirectorySummary asks policy for the directories that are not properly mapped.
+var DirectorySummary = ofSite[Nothing, Summary]("directory.summary", rpc.Query, V01, Repeatable|Monitor)
 
 // Summary lists the directories that are not properly mapped, and only counts the others.
 type Summary struct {
@@ -26,19 +26,11 @@ type Held struct {
 	Directories int    `json:"directories"`
 }
 
-// ReportSubjectsAll matches all reports.
-const ReportSubjectsAll = reportPrefix + "*.*"
-
 // ReportSubjects matches the reports of a service of any node.
-func ReportSubjects(service string) string { return reportPrefix + "*." + events.Token(service) }
+func ReportSubjects(service string) string { return prefix + "report.*." + events.Token(service) }
 
-const reportPrefix = "tidemark.api.report."
-
-// ReportSubject returns the subject at which a service reports on all directories that it hosts. ReportRequest ->
-// Report
-func ReportSubject(node, service string) string {
-	return reportPrefix + events.Token(node) + "." + events.Token(service)
-}
+// HostReport asks a service about all directories that it hosts. [Request.At] takes the node and the service.
+var HostReport = ofSite[ReportRequest, Report]("report.*.*", rpc.Query, V01, Repeatable|Monitor)
 
 // ReportRequest asks a host about its directories.
 type ReportRequest struct {

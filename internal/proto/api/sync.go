@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/proto/rpc"
 )
 
 // FeedRequest asks a directory's host to start a feed for a follower. The frames ([events.FeedFrame]) of all feeds with
@@ -64,7 +65,7 @@ type FeedPace struct {
 }
 
 // HistoryRead asks a host for the tags and the end of its history.
-const HistoryRead = "history" // HistoryRequest -> History
+var HistoryRead = OfHost[HistoryRequest, History]("history", rpc.Plain, V01, Repeatable)
 
 // HistoryRequest is sent by another site.
 type HistoryRequest struct {
@@ -136,24 +137,14 @@ type SplitTag struct {
 
 // Requests that compare a follower's copy with its source. The command line sends the first. A follower sends the
 // others to its source, which replies with its own content.
-const (
-	// MirrorVerify is answered when everything was compared; see [rpc.OnLong]. It is rejected where the directory is
+var (
+	// MirrorVerify is answered when everything was compared. It is rejected where the directory is
 	// primary.
-	MirrorVerify = "mirror.verify" // VerifyRequest -> Verified
+	MirrorVerify = OfHost[VerifyRequest, Verified]("mirror.verify", rpc.Long, V01)
 
-	VerifyObjects = "verify.objects" // source.VerifyDigestsRequest -> source.VerifyDigestsReply
-	VerifyObject  = "verify.object"  // VerifyDigestRequest -> store.ObjectDigest
-	VerifyRepair  = "verify.repair"  // source.VerifyRepairRequest -> Nothing
 	// VerifyOutline and VerifyContent are answered like SyncStart and SyncObject.
-	VerifyOutline = "verify.outline" // VerifyOutlineRequest
-	VerifyContent = "verify.content" // VerifyContentRequest
-	// VerifyBlocks asks any copy, also a standby, for the states, checksums or data of blocks. Its bodies are in package
-	// repair. Releases up to 0.2.0 do not serve it.
-	VerifyBlocks = "verify.blocks"
-	// VerifyVotes is VerifyBlocks from a scrub that counts a copy and its source once. VerifyFind asks any copy for blocks
-	// by their checksums, on behalf of a clone. Releases up to 0.3.0 serve neither.
-	VerifyVotes = "verify.votes"
-	VerifyFind  = "verify.find"
+	VerifyOutline = series[VerifyOutlineRequest]("verify.outline", V01)
+	VerifyContent = series[VerifyContentRequest]("verify.content", V01)
 )
 
 // VerifyRequest asks a follower to compare its copy with its source.
@@ -248,7 +239,7 @@ type VerifyContentRequest struct {
 
 // SyncConfirm reports to a primary how far a follower's own journal is safe. It is sent only while
 // [events.HeadAdvanced.Confirm] requests it, so never to a release that lacks it.
-const SyncConfirm = "sync.confirm" // Confirmation -> Nothing
+var SyncConfirm = OfHost[Confirmation, Nothing]("sync.confirm", rpc.Plain, V02)
 
 // Confirmation is a follower's promise that a forced promotion at its site would preserve everything up to a mark, even
 // after a power cut there.

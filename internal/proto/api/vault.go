@@ -1,15 +1,17 @@
 package api
 
-import "tidemark/events"
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
 
-// VaultSubject returns the subject of a request about the points that a node retains. Its replayer answers, whether or
-// not it hosts the directory. A key may send these requests if it may send them to every directory, which no peer's may:
-//
-//	PastInfo    VaultRequest -> Vaults
-//	PastClone   VaultCloneRequest -> Nothing
-func VaultSubject(node, request string) string {
-	return SeatSubject(events.SeatID{Directory: "vaults", Node: node}, request)
-}
+// Requests about the points that a node retains; [Request.At] takes its name. Its replayer answers, whether or not it
+// hosts the directory. The subjects are those of a seat, so a key may send them if it may send [PastInfo] and
+// [PastClone] to every directory, which no peer's may.
+var (
+	VaultList  = ofSite[VaultRequest, Vaults]("holder.vaults@*.past.info", rpc.Plain, V03, Repeatable)
+	VaultClone = ofSite[VaultCloneRequest, Nothing]("holder.vaults@*.past.clone", rpc.Long, V03)
+)
 
 // VaultID names one of the stores in which a site retains the past of a directory.
 type VaultID struct {

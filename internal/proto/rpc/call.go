@@ -10,7 +10,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/detour"
@@ -19,62 +18,51 @@ import (
 // quietTimeout is how long [CallEach] waits for a further reply.
 const quietTimeout = 100 * time.Millisecond
 
-// ErrTaken is wrapped in the error of [CallTaken] if a member got the go-ahead but did not reply in time. It may still
-// have executed the request. Without ErrTaken nothing was executed.
+// ErrTaken is wrapped in the error of a [Taken] request if a member got the go-ahead but did not reply in time. It may
+// still have executed the request. Without ErrTaken nothing was executed.
 var ErrTaken = errors.New("it was taken up, and may have been carried out all the same")
 
-// Call sends a request and waits for its reply until ctx ends. It returns the service's [*fault.Error], or
-// [fault.Timeout] if there was no reply. If the answer is larger than a message, the request is sent again for an answer
-// in parts. So a command whose answer may be that large must use [CallTaken].
-func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{})
+// Exchange is the way in which a request is answered; see the package comment.
+type Exchange int
+
+// Each of the first three exchanges adds to the one before it.
+const (
+	// Plain needs no further permission, and only it tells the service the [Caller]. If the answer exceeds a message, the
+	// request is sent again for an answer in parts. So a command whose answer may be that large must be taken.
+	Plain Exchange = iota
+	// Query is executed by at most one of the members of a service, of which some may hang.
+	Query
+	// Taken is Query for a request that may change something; see [ErrTaken].
+	Taken
+	// Long lasts as long as the service sends progress; see [OnLong].
+	Long
+	// Each and Paced are the exchanges of [CallEach] and [CallSeries].
+	Each
+	Paced
+)
+
+func (e Exchange) options() options {
+	return [...]options{
+		Query: {optionTake, optionParts},
+		Taken: {optionTake, optionParts},
+		Long:  {optionProgress, optionParts},
+		Paced: {optionPaced},
+	}[e]
 }
 
-// CallDirect is [CallTaken] for a query about the connection's own server: it takes no detour.
-func CallDirect[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake, optionParts}, direct: true})
+// Options say how a request is sent.
+type Options struct {
+	Exchange Exchange
+	Header   nats.Header // see [FollowerHeader]
+	Direct   bool        // the request is about the connection's own server, so it takes no detour
+	// In a [Long] exchange, Silence bounds the wait for each frame, and OnProgress receives the progress. Both are optional.
+	Silence    time.Duration
+	OnProgress func(Progress)
 }
 
-// CallAsFollower is [Call] for a follower. It adds headers with the revision that the follower can read, and with the
-// values of [WithLagAllowed] and [WithHistoryStarts] in ctx.
-func CallAsFollower[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{header: followerHeader(ctx, reads)})
-}
-
-// CallTaken is [Call] for a request that several members of a service may serve, of which some may hang. At most one
-// executes it; see "Taking" in the package comment, and [ErrTaken].
-func CallTaken[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake, optionParts}, command: true})
-}
-
-// CallParts is [CallTaken] for a query, which changes nothing: its error never wraps [ErrTaken].
-func CallParts[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake, optionParts}})
-}
-
-// CallLong is [Call] for a request of [OnLong]. It waits as long as the service sends progress, which it passes to
-// onProgress. It returns [fault.Timeout] if no frame arrives within silence.
-func CallLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, onProgress func(Progress)) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionProgress}, silence: silence, onProgress: onProgress})
-}
-
-// CallLongParts is [CallLong] for a request whose answer may be larger than a message.
-func CallLongParts[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, onProgress func(Progress)) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionProgress, optionParts}, silence: silence, onProgress: onProgress})
-}
-
-// callOptions are the differences between the kinds of call.
-type callOptions struct {
-	options options
-	header  nats.Header // besides the options
-	command bool        // the request may change something: see [ErrTaken]
-	direct  bool        // it takes no detour
-	// With optionProgress, silence bounds the wait for each frame, and onProgress receives the progress.
-	silence    time.Duration
-	onProgress func(Progress)
-}
-
-func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o callOptions) (Reply, error) {
+// Call sends a request and waits for its reply, of any size, until ctx ends. It returns the service's [*fault.Error], or
+// [fault.Timeout] if there was no reply.
+func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o Options) (Reply, error) {
 	var none Reply
 	ctx, release := untilDenied(ctx, subject)
 	defer release()
@@ -83,7 +71,7 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 		return none, err
 	}
 	answer, err := roundTrip(ctx, nc, subject, body, o)
-	if undelivered(err) && !o.direct {
+	if undelivered(err) && !o.Direct {
 		for other := range detour.Usable(ctx, nc) {
 			if answer, err = roundTrip(ctx, other.Conn, subject, body, o); !undelivered(err) {
 				break
@@ -100,50 +88,50 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 func undelivered(err error) bool { return IsNoResponder(err) && !errors.Is(err, ErrTaken) }
 
 // roundTrip sends a request and returns the whole answer.
-func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {
-	if len(o.options) == 0 {
+func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o Options) ([]byte, error) {
+	opts := o.Exchange.options()
+	if len(opts) == 0 {
 		// The answer is one message, so the connection's shared inbox suffices. That saves a subscription, and [Caller]
 		// depends on it.
-		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.header, Data: body})
+		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.Header, Data: body})
 		if err != nil {
 			return nil, err
 		}
 		if !isTooLarge(msg.Data) {
 			return msg.Data, nil
 		}
-		o.options = options{optionParts} // without optionTake, which needs a further permission
+		opts = options{optionParts} // without optionTake, which needs a further permission
 	}
-	x, err := openExchange(nc, subject, body, o)
+	x, err := openExchange(nc, subject, body, opts, o.Header)
 	if err != nil {
 		return nil, err
 	}
 	defer x.close()
 	answer, err := collect(ctx, x, o)
-	if err != nil && o.command && x.begun {
+	if err != nil && o.Exchange == Taken && x.begun {
 		err = fmt.Errorf("%w: %w", ErrTaken, err)
 	}
 	return answer, err
 }
 
 // collect reads an exchange to its end and joins the pieces of the answer.
-func collect(ctx context.Context, x *exchange, o callOptions) (answer []byte, err error) {
-	long := o.options.has(optionProgress)
+func collect(ctx context.Context, x *exchange, o Options) (answer []byte, err error) {
 	for {
 		var f frame
-		if long {
-			f, err = x.nextWithin(ctx, o.silence)
+		if o.Exchange == Long && o.Silence > 0 {
+			f, err = x.nextWithin(ctx, o.Silence)
 		} else {
 			f, err = x.next(ctx)
 		}
 		switch {
 		case err != nil:
 			return nil, err
-		case f.kind == frameProgress && long:
+		case f.kind == frameProgress && o.OnProgress != nil:
 			var p Progress
 			if err := json.Unmarshal(f.data, &p); err != nil {
 				return nil, malformed(x.request.Subject, err)
 			}
-			o.onProgress(p)
+			o.OnProgress(p)
 		case f.kind == framePart:
 			answer = append(answer, f.data...)
 		case f.kind == frameEnd:
@@ -161,7 +149,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	if err != nil {
 		return nil, err
 	}
-	x, err := openExchange(nc, subject, body, callOptions{})
+	x, err := openExchange(nc, subject, body, nil, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -199,6 +187,14 @@ func noAnswerError(ctx context.Context, nc *nats.Conn, subject string, body []by
 // IsNoResponder reports whether an error of [Call] means that no service listens for the request. The request was then
 // not delivered, and may be sent again.
 func IsNoResponder(err error) bool { return errors.Is(err, nats.ErrNoResponders) }
+
+// NoResponder returns err, an explanation of why no service has got a request, such that [IsNoResponder] holds for it.
+func NoResponder(err error) error { return noResponderError{err} }
+
+type noResponderError struct{ error }
+
+// Unwrap returns the explanation, which has the code, and the cause.
+func (e noResponderError) Unwrap() []error { return []error{e.error, nats.ErrNoResponders} }
 
 // Denials ends calls whose subject the NATS user may not publish to. The server reports that to the
 // connection and sends no reply, so the call would otherwise wait for its deadline.

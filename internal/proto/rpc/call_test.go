@@ -29,13 +29,13 @@ func TestCallerDistinguishesConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(nc.Close)
-		first, err := rpc.Call[string](within(t), nc, "test.who", api.Nothing{})
+		first, err := callPlain[string](within(t), nc, "test.who", api.Nothing{})
 		if err != nil || known[first] {
 			t.Fatalf("%v: asker %q, and there were %v", err, first, known)
 		}
 		known[first] = true
 		for range 3 {
-			if again, err := rpc.Call[string](within(t), nc, "test.who", api.Nothing{}); err != nil || again != first {
+			if again, err := callPlain[string](within(t), nc, "test.who", api.Nothing{}); err != nil || again != first {
 				t.Errorf("%v: asker %q, and %q before", err, again, first)
 			}
 		}
@@ -63,11 +63,11 @@ func TestLong(t *testing.T) {
 		return answer{"copied " + q.Name}, nil
 	}))
 	onProgress := func(rpc.Progress) { t.Error("progress of what failed at once") }
-	if _, err := rpc.CallLong[answer](within(t), nc, "test.copy", question{}, time.Minute, onProgress); fault.CodeOf(err) != fault.Busy {
+	if _, err := callLong[answer](within(t), nc, "test.copy", question{}, time.Minute, onProgress); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("a refusal: %v", err)
 	}
 	news := 0
-	got, err := rpc.CallLong[answer](within(t), nc, "test.copy", question{"disk", 1}, 4*time.Second, func(p rpc.Progress) {
+	got, err := callLong[answer](within(t), nc, "test.copy", question{"disk", 1}, 4*time.Second, func(p rpc.Progress) {
 		if p.Objects != 3 || p.ObjectsTotal != 5 {
 			t.Errorf("progress %+v", p)
 		}
@@ -78,7 +78,7 @@ func TestLong(t *testing.T) {
 	if err != nil || got.Text != "copied disk" || news < 5 {
 		t.Errorf("answered %+v, %v, after %d messages", got, err, news)
 	}
-	if got, err := rpc.Call[answer](within(t), nc, "test.copy", question{"x", 1}); err != nil || got.Text != "copied x" {
+	if got, err := callPlain[answer](within(t), nc, "test.copy", question{"x", 1}); err != nil || got.Text != "copied x" {
 		t.Errorf("asked without progress: %+v, %v", got, err)
 	}
 }
@@ -87,20 +87,20 @@ func TestLongUnanswered(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
 	onProgress := func(rpc.Progress) {}
-	_, err := rpc.CallLong[answer](within(t), nc, "test.none", question{}, time.Minute, onProgress)
+	_, err := callLong[answer](within(t), nc, "test.none", question{}, time.Minute, onProgress)
 	if fault.CodeOf(err) != fault.Timeout || !rpc.IsNoResponder(err) {
 		t.Errorf("no responder: %v", err)
 	}
 	if _, err := nc.SubscribeSync("test.silent"); err != nil {
 		t.Fatal(err)
 	}
-	_, err = rpc.CallLong[answer](within(t), nc, "test.silent", question{}, 20*time.Millisecond, onProgress)
+	_, err = callLong[answer](within(t), nc, "test.silent", question{}, 20*time.Millisecond, onProgress)
 	if fault.CodeOf(err) != fault.Timeout || rpc.IsNoResponder(err) {
 		t.Errorf("silence: %v", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err = rpc.CallLong[answer](ctx, nc, "test.silent", question{}, time.Minute, onProgress); err == nil {
+	if _, err = callLong[answer](ctx, nc, "test.silent", question{}, time.Minute, onProgress); err == nil {
 		t.Error("a call that was given up has an answer")
 	}
 }
@@ -120,15 +120,15 @@ func TestAnswersInParts(t *testing.T) {
 		return list, nil
 	}))
 	for _, n := range []int{0, 1, 525, 10_000} {
-		list, err := rpc.CallParts[[]string](within(t), nc, "test.list", n)
+		list, err := callQuery[[]string](within(t), nc, "test.list", n)
 		if err != nil || len(list) != n {
 			t.Errorf("a list of %d: %d, %v", n, len(list), err)
 		}
 	}
-	if _, err := rpc.CallParts[[]string](within(t), nc, "test.list", -1); fault.CodeOf(err) != fault.NotFound {
+	if _, err := callQuery[[]string](within(t), nc, "test.list", -1); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("a refusal: %v", err)
 	}
-	if _, err := rpc.CallParts[[]string](within(t), nc, "test.nobody", 1); !rpc.IsNoResponder(err) {
+	if _, err := callQuery[[]string](within(t), nc, "test.nobody", 1); !rpc.IsNoResponder(err) {
 		t.Errorf("nobody: %v", err)
 	}
 }
@@ -155,8 +155,8 @@ func TestHungMember(t *testing.T) {
 		}))
 	}
 	ask := map[string]func() (answer, error){
-		"taken": func() (answer, error) { return rpc.CallTaken[answer](within(t), nc, "test.work", question{}) },
-		"parts": func() (answer, error) { return rpc.CallParts[answer](within(t), nc, "test.work", question{}) },
+		"taken": func() (answer, error) { return callTaken[answer](within(t), nc, "test.work", question{}) },
+		"parts": func() (answer, error) { return callQuery[answer](within(t), nc, "test.work", question{}) },
 	}
 	all := func(n int) {
 		t.Helper()
@@ -213,10 +213,26 @@ func TestTaken(t *testing.T) {
 			ctx, cancel = context.WithCancel(within(t))
 			go func() { <-begun; cancel() }()
 		}
-		_, err := rpc.CallTaken[answer](ctx, nc, subject, question{})
+		_, err := callTaken[answer](ctx, nc, subject, question{})
 		cancel()
 		if fault.CodeOf(err) != fault.Timeout || errors.Is(err, rpc.ErrTaken) != taken || rpc.IsNoResponder(err) != (subject == "test.nobody") {
 			t.Errorf("%s: %v", subject, err)
 		}
 	}
+}
+
+func callPlain[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Plain})
+}
+
+func callQuery[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Query})
+}
+
+func callTaken[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Taken})
+}
+
+func callLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, onProgress func(rpc.Progress)) (Reply, error) {
+	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Long, Silence: silence, OnProgress: onProgress})
 }

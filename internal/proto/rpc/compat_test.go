@@ -15,10 +15,10 @@ func TestResetIsRefusedWhereNothingIsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := rpc.DecodeRequest[api.Nothing](api.JournalReset, asked); fault.CodeOf(err) != fault.Usage {
+	if _, err := rpc.DecodeRequest[api.Nothing](api.JournalReset.Name, asked); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("the first release takes %s: %v", asked, err)
 	}
-	if _, err := rpc.DecodeRequest[api.JournalResetRequest](api.JournalReset, []byte("{}")); err != nil {
+	if _, err := rpc.DecodeRequest[api.JournalResetRequest](api.JournalReset.Name, []byte("{}")); err != nil {
 		t.Errorf("what the first release asks: %v", err)
 	}
 }

@@ -33,8 +33,9 @@ const readsHeader = "Tidemark-Reads"
 // readsKey is the context key of [Reads].
 type readsKey struct{}
 
-// followerHeader returns the header of a request of [CallAsFollower].
-func followerHeader(ctx context.Context, reads events.Revision) nats.Header {
+// FollowerHeader returns the header of a follower's request: the revision that it can read, and the values of
+// [WithLagAllowed] and [WithHistoryStarts] in ctx.
+func FollowerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	header := nats.Header{readsHeader: {strconv.Itoa(int(reads))}}
 	if lag := LagAllowed(ctx); lag > 0 {
 		header.Set(lagAllowedHeader, lag.String())
@@ -70,7 +71,7 @@ const lagAllowedHeader = "Tidemark-Lag-Allowed"
 
 type lagAllowedKey struct{}
 
-// WithLagAllowed makes [CallAsFollower] send how far the sender may lag.
+// WithLagAllowed makes [FollowerHeader] say how far the sender may lag.
 func WithLagAllowed(ctx context.Context, lag time.Duration) context.Context {
 	return context.WithValue(ctx, lagAllowedKey{}, lag)
 }
@@ -86,7 +87,7 @@ const historyStartsHeader = "Tidemark-History-Starts"
 
 type historyStartsKey struct{}
 
-// WithHistoryStarts makes [CallAsFollower] send where the histories of the sender and its followers start.
+// WithHistoryStarts makes [FollowerHeader] say where the histories of the sender and its followers start.
 func WithHistoryStarts(ctx context.Context, starts events.HistoryStarts) context.Context {
 	return context.WithValue(ctx, historyStartsKey{}, starts)
 }

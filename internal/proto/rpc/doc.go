@@ -1,28 +1,28 @@
 // Package rpc carries JSON requests and replies over NATS, so that they can be tried with the stock nats command.
-// Package api has their subjects and bodies.
+// Package api declares them, and all other packages send and serve them through its declarations.
 //
 // A failed request is answered with {"error":{"code":…,"message":…}} (codes: package fault). Every request is bounded
 // by the server's largest message, decoded strictly (unknown fields are rejected) and answered once.
 //
 // # The exchange
 //
-// A plain request ([Call], [CallEach], any NATS client) gets the bare answer. A caller that needs more lists options,
+// A plain request ([Plain], [Each], any NATS client) gets the bare answer. A caller that needs more lists options,
 // and gets frames:
 //
 //	caller              service           option
 //	request    ──►
-//	           ◄──      taken             take       [CallTaken], [CallParts]
+//	           ◄──      taken             take       [Query], [Taken]
 //	go         ──►
-//	           ◄──      progress …        progress   [CallLong]
-//	           ◄──      part …            parts      [CallTaken], [CallParts], [CallLongParts]
-//	next, hold ──►                        paced      [CallSeries]
+//	           ◄──      progress …        progress   [Long]
+//	           ◄──      part …            parts      [Query], [Taken], [Long]
+//	next, hold ──►                        paced      [Paced]
 //	           ◄──      end
 //
 // The parts and the end together are the answer. The parts of a series have their own format, which marks the last one,
 // so a series has an end frame only if it fails.
 //
 // No caller needs to know that a list is long: [Call] asks again, for parts, when a service says that its answer exceeds
-// a message. Only the answers to [CallEach] and [CallLong] must fit into one.
+// a message. Only the answers to [CallEach] must fit into one.
 //
 // # Taking
 //

@@ -25,16 +25,16 @@ type exchange struct {
 }
 
 // openExchange sends a request. It states the options in both formats, since a member of any release may get it.
-func openExchange(nc *nats.Conn, subject string, body []byte, o callOptions) (*exchange, error) {
+func openExchange(nc *nats.Conn, subject string, body []byte, opts options, header nats.Header) (*exchange, error) {
 	inbox, err := nc.SubscribeSync(nc.NewInbox())
 	if err != nil {
 		return nil, err
 	}
 	request := &nats.Msg{Subject: subject, Reply: inbox.Subject, Header: nats.Header{}, Data: body}
-	maps.Copy(request.Header, o.header)
-	o.options.announce(request.Header)
-	setLegacyOptions(request.Header, o.options)
-	x := &exchange{nc: nc, request: request, options: o.options, inbox: inbox}
+	maps.Copy(request.Header, header)
+	opts.announce(request.Header)
+	setLegacyOptions(request.Header, opts)
+	x := &exchange{nc: nc, request: request, options: opts, inbox: inbox}
 	if err := nc.PublishMsg(request); err != nil {
 		x.close()
 		return nil, err
@@ -135,7 +135,7 @@ func CallSeries(nc *nats.Conn, subject string, request any) (*Series, error) {
 	if err != nil {
 		return nil, err
 	}
-	x, err := openExchange(nc, subject, body, callOptions{options: options{optionPaced}})
+	x, err := openExchange(nc, subject, body, Paced.options(), nil)
 	if err != nil {
 		return nil, fmt.Errorf("ask for %s: %w", subject, err)
 	}

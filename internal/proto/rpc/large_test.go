@@ -31,16 +31,16 @@ func TestEveryCallTakesALongList(t *testing.T) {
 			t.Errorf("%s: %d of %d elements: %v", name, len(got), len(list), err)
 		}
 	}
-	got, err := rpc.CallTaken[[]string](within(t), nc, "test.list", api.Nothing{})
+	got, err := callTaken[[]string](within(t), nc, "test.list", api.Nothing{})
 	check("taken", got, err)
 	if executed.Load() != 1 {
 		t.Errorf("a command was executed %d times", executed.Load())
 	}
-	got, err = rpc.Call[[]string](within(t), nc, "test.list", api.Nothing{})
+	got, err = callPlain[[]string](within(t), nc, "test.list", api.Nothing{})
 	check("plain", got, err)
-	got, err = rpc.CallDirect[[]string](within(t), nc, "test.list", api.Nothing{})
+	got, err = rpc.Call[[]string](within(t), nc, "test.list", api.Nothing{}, rpc.Options{Exchange: rpc.Query, Direct: true})
 	check("direct", got, err)
-	got, err = rpc.CallAsFollower[[]string](within(t), nc, "test.list", events.RevisionNewest, api.Nothing{})
+	got, err = rpc.Call[[]string](within(t), nc, "test.list", api.Nothing{}, rpc.Options{Header: rpc.FollowerHeader(t.Context(), events.RevisionNewest)})
 	check("follower", got, err)
 	if reads.Load() != int64(events.RevisionNewest) {
 		t.Error("the second request lacks the follower's header")
@@ -50,7 +50,7 @@ func TestEveryCallTakesALongList(t *testing.T) {
 func TestWireAsksAgainForParts(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
 		service := play(t, nc, subject)
-		wait := calling(t, func(ctx context.Context) (string, error) { return rpc.Call[string](ctx, nc, subject, api.Nothing{}) })
+		wait := calling(t, func(ctx context.Context) (string, error) { return callPlain[string](ctx, nc, subject, api.Nothing{}) })
 		refusal := `{"error":{"code":"internal","message":"the answer to %s is too large: nats: maximum payload exceeded"}}`
 		service.send(service.expect(word("{}")), word(fmt.Sprintf(refusal, subject)))
 		inbox := service.expectRequest("parts")
@@ -68,7 +68,7 @@ func TestOtherFailuresAreNotRepeated(t *testing.T) {
 		executed.Add(1)
 		return "", fault.New(fault.Internal, "the image is too large: shrink it")
 	}))
-	if _, err := rpc.Call[string](within(t), nc, "test.fail", api.Nothing{}); err == nil || executed.Load() != 1 {
+	if _, err := callPlain[string](within(t), nc, "test.fail", api.Nothing{}); err == nil || executed.Load() != 1 {
 		t.Errorf("executed %d times: %v", executed.Load(), err)
 	}
 }

@@ -32,7 +32,7 @@ func TestMuxBlocksNoOtherSubject(t *testing.T) {
 		defer stop()
 	}
 	ask := func(subject string) {
-		if _, err := rpc.Call[answer](within(t), nc, subject, question{}); err != nil {
+		if _, err := callPlain[answer](within(t), nc, subject, question{}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -50,7 +50,7 @@ func TestMuxBlocksNoOtherSubject(t *testing.T) {
 // TestMuxRestarts is TestServingRestarts.
 func TestMuxRestarts(t *testing.T) {
 	var board *rpc.Mux
-	restart(t, rpc.Call[answer], func(t testing.TB, nc *nats.Conn, handlers ...rpc.Handler) func() {
+	restart(t, callPlain[answer], func(t testing.TB, nc *nats.Conn, handlers ...rpc.Handler) func() {
 		log := slog.New(slog.DiscardHandler)
 		if board == nil {
 			board = rpc.NewMux(nc, log)
@@ -87,7 +87,7 @@ func TestMuxSharesASubscription(t *testing.T) {
 	answered := int64(0)
 	want := func(subject, text string) {
 		t.Helper()
-		for _, call := range []func(context.Context, *nats.Conn, string, any) (answer, error){rpc.Call[answer], rpc.CallTaken[answer]} {
+		for _, call := range []func(context.Context, *nats.Conn, string, any) (answer, error){callPlain[answer], callTaken[answer]} {
 			got, err := call(within(t), nc, subject, question{})
 			if got != (answer{text}) || (text == "") != rpc.IsNoResponder(err) {
 				t.Errorf("%s: %v, %v", subject, got, err)

@@ -55,21 +55,21 @@ func TestCall(t *testing.T) {
 	serve(t, nc, rpc.On("test.greet", func(_ context.Context, q question) (answer, error) {
 		return answer{fmt.Sprint(q.Name, " ", q.Count)}, nil
 	}), rpc.On("test.list", func(context.Context, api.Nothing) ([]answer, error) { return nil, nil }))
-	got, err := rpc.Call[answer](within(t), nc, "test.greet", question{"hello", 3})
+	got, err := callPlain[answer](within(t), nc, "test.greet", question{"hello", 3})
 	if err != nil || got.Text != "hello 3" {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	if list, err := rpc.Call[[]answer](within(t), nc, "test.list", api.Nothing{}); err != nil || len(list) != 0 {
+	if list, err := callPlain[[]answer](within(t), nc, "test.list", api.Nothing{}); err != nil || len(list) != 0 {
 		t.Errorf("an empty list: %v, %v", list, err)
 	}
-	if _, err := rpc.Call[[]answer](within(t), nc, "test.greet", question{}); fault.CodeOf(err) != fault.Corrupt {
+	if _, err := callPlain[[]answer](within(t), nc, "test.greet", question{}); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("an answer of another form: %v", err)
 	}
-	if _, err := rpc.Call[answer](within(t), nc, "test.greet", func() {}); fault.CodeOf(err) != fault.Internal {
+	if _, err := callPlain[answer](within(t), nc, "test.greet", func() {}); fault.CodeOf(err) != fault.Internal {
 		t.Errorf("a request that cannot be encoded: %v", err)
 	}
 	big := question{Name: strings.Repeat("x", 3<<20)}
-	if _, err := rpc.Call[answer](within(t), nc, "test.greet", big); fault.CodeOf(err) != fault.Usage {
+	if _, err := callPlain[answer](within(t), nc, "test.greet", big); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("a request that is too large: %v", err)
 	}
 }
@@ -118,7 +118,7 @@ func TestErrorsTravel(t *testing.T) {
 	}
 	serve(t, nc, rpc.On("test.fail", func(_ context.Context, q question) (answer, error) { return answer{"x"}, cases[q.Name] }))
 	for code, want := range cases {
-		got, err := rpc.Call[answer](within(t), nc, "test.fail", question{Name: code})
+		got, err := callPlain[answer](within(t), nc, "test.fail", question{Name: code})
 		var e *fault.Error
 		if !errors.As(err, &e) || string(e.Code) != code || e.Message != want.Error() || got.Text != "" {
 			t.Errorf("%s: %+v, %v", code, got, err)
@@ -142,7 +142,7 @@ func TestAnswerTooLarge(t *testing.T) {
 func TestNoResponder(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	_, err := rpc.Call[answer](within(t), nc, "test.none", question{})
+	_, err := callPlain[answer](within(t), nc, "test.none", question{})
 	if fault.CodeOf(err) != fault.Timeout || !rpc.IsNoResponder(err) || fault.ExitCode(err) != 6 {
 		t.Errorf("no responder: %v", err)
 	}
@@ -153,14 +153,14 @@ func TestNoResponder(t *testing.T) {
 	defer func() { _ = sub.Unsubscribe() }()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	_, err = rpc.Call[answer](ctx, nc, "test.silent", question{})
+	_, err = callPlain[answer](ctx, nc, "test.silent", question{})
 	if fault.CodeOf(err) != fault.Timeout || rpc.IsNoResponder(err) {
 		t.Errorf("silence: %v", err)
 	}
 	if _, err := nc.Subscribe("test.babble", func(m *nats.Msg) { _ = m.Respond([]byte("not JSON")) }); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := rpc.Call[answer](within(t), nc, "test.babble", question{}); fault.CodeOf(err) != fault.Corrupt {
+	if _, err := callPlain[answer](within(t), nc, "test.babble", question{}); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("babble: %v", err)
 	}
 }
@@ -229,7 +229,7 @@ func TestBounded(t *testing.T) {
 	var callers sync.WaitGroup
 	for range all {
 		callers.Go(func() {
-			if _, err := rpc.Call[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
+			if _, err := callPlain[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
 				t.Error(err)
 			}
 		})
@@ -259,7 +259,7 @@ func TestStopWaits(t *testing.T) {
 		var callers sync.WaitGroup
 		ctx, cancel := context.WithCancel(t.Context())
 		for range 100 {
-			callers.Go(func() { _, _ = rpc.Call[answer](ctx, nc, "test.work", api.Nothing{}) })
+			callers.Go(func() { _, _ = callPlain[answer](ctx, nc, "test.work", api.Nothing{}) })
 		}
 		<-began
 		stop()
@@ -285,7 +285,7 @@ func TestShared(t *testing.T) {
 	}
 	const all = 200
 	for range all {
-		if _, err := rpc.Call[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
+		if _, err := callPlain[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -300,7 +300,7 @@ func TestServingRestarts(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
-		"asked": rpc.Call[answer], "taken": rpc.CallTaken[answer],
+		"asked": callPlain[answer], "taken": callTaken[answer],
 	} {
 		t.Run(name, func(t *testing.T) { restart(t, call, serve) })
 	}
@@ -368,12 +368,12 @@ func TestServingEndsWithoutALink(t *testing.T) {
 	if err := far.FlushTimeout(sitetest.WaitTimeout); err != nil { // the server has all that was subscribed to
 		t.Fatal(err)
 	}
-	if _, err := rpc.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); !rpc.IsNoResponder(err) {
+	if _, err := callPlain[answer](within(t), site.Bus.Conn(), "test.work", question{}); !rpc.IsNoResponder(err) {
 		t.Errorf("somebody listens still: %v", err)
 	}
 	serve(t, far, work)
 	for range 50 {
-		if got, err := rpc.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); err != nil || got.Text != "done" {
+		if got, err := callPlain[answer](within(t), site.Bus.Conn(), "test.work", question{}); err != nil || got.Text != "done" {
 			t.Fatalf("%+v, %v", got, err)
 		}
 	}

@@ -166,14 +166,14 @@ func TestWireOfPlainRequests(t *testing.T) {
 
 	service := play(t, nc, "test.played")
 	wait := calling(t, func(ctx context.Context) (string, error) {
-		return rpc.Call[string](ctx, nc, "test.played", api.Nothing{})
+		return callPlain[string](ctx, nc, "test.played", api.Nothing{})
 	})
 	service.send(service.expectRequest(), word(doneAnswer))
 	wait()
 
 	// A service may ignore all terms.
 	wait = calling(t, func(ctx context.Context) (string, error) {
-		return rpc.CallParts[string](ctx, nc, "test.played", api.Nothing{})
+		return callQuery[string](ctx, nc, "test.played", api.Nothing{})
 	})
 	service.send(service.expectRequest("take", "parts"), word(doneAnswer))
 	wait()
@@ -263,7 +263,7 @@ func TestWireAsksOneMember(t *testing.T) {
 		group := play(t, nc, subject)
 		first, late, last := play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject())
 		wait := calling(t, func(ctx context.Context) (string, error) {
-			return rpc.CallParts[string](ctx, nc, subject, api.Nothing{})
+			return callQuery[string](ctx, nc, subject, api.Nothing{})
 		})
 		inbox := group.expectRequest("take", "parts")
 		first.request(inbox, f.frame("taken", "", ""))
@@ -287,7 +287,7 @@ func TestWireAsksForProgress(t *testing.T) {
 		service := play(t, nc, subject)
 		var told []rpc.Progress
 		wait := calling(t, func(ctx context.Context) (string, error) {
-			return rpc.CallLong[string](ctx, nc, subject, api.Nothing{}, sitetest.WaitTimeout, func(p rpc.Progress) { told = append(told, p) })
+			return callLong[string](ctx, nc, subject, api.Nothing{}, sitetest.WaitTimeout, func(p rpc.Progress) { told = append(told, p) })
 		})
 		inbox := service.expectRequest("progress")
 		service.send(inbox, f.frame("progress", twoOfFive, `{"progress":*}`))
@@ -326,7 +326,7 @@ func BenchmarkCall(b *testing.B) {
 	nc := conn(b)
 	serve(b, nc, rpc.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil }))
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
-		"plain": rpc.Call[answer], "taken": rpc.CallTaken[answer],
+		"plain": callPlain[answer], "taken": callTaken[answer],
 	} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()

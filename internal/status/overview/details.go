@@ -53,20 +53,20 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 		})
 	}
 	ask(condition.Peers, func() (err error) {
-		d.Contacts, err = rpc.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{})
+		d.Contacts, err = api.PeerContacts.Call(ctx, api.ToSite(nc), api.Nothing{})
 		return err
 	})
 	ask(condition.Nodes, func() error {
-		all, err := rpc.CallEach[[]api.Certificate](ctx, nc, api.Certificates, api.Nothing{})
+		all, err := api.Certificates.Call(ctx, nc, api.Nothing{})
 		d.Certificates = slices.Concat(all...)
 		return err
 	})
 	ask(condition.Nodes, func() (err error) {
-		d.Access, err = rpc.CallEach[api.AccessReport](ctx, nc, api.AccessCompare, api.Nothing{})
+		d.Access, err = api.AccessCompare.Call(ctx, nc, api.Nothing{})
 		return err
 	})
 	ask(condition.Nodes, func() (err error) {
-		if d.Log, err = rpc.Call[api.LogInfoReply](ctx, nc, api.LogInfo, api.Nothing{}); rpc.IsNoResponder(err) {
+		if d.Log, err = api.LogInfo.Call(ctx, api.ToSite(nc), api.Nothing{}); rpc.IsNoResponder(err) {
 			return nil // the server is external, and its users may lack the permission for the rest
 		}
 		ask(condition.Nodes, func() (err error) {
@@ -75,7 +75,7 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 		})
 		if nc.ConnectedClusterName() != "" {
 			ask(condition.Nodes, func() error {
-				servers, err := rpc.Call[api.Servers](ctx, nc, api.ServerList, api.ServerListRequest{Troubles: true})
+				servers, err := api.ServerList.Call(ctx, api.ToSite(nc), api.ServerListRequest{Troubles: true})
 				d.Troubles = servers.Troubles
 				return err
 			})

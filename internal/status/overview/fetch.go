@@ -42,10 +42,10 @@ type Map struct {
 
 // FetchOutline fetches the map without its directories.
 func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
-	if m.Site, err = rpc.CallParts[api.Site](ctx, nc, api.SiteInfo, api.Nothing{}); err != nil {
+	if m.Site, err = api.SiteInfo.Call(ctx, api.ToSite(nc), api.Nothing{}); err != nil {
 		return m, err
 	}
-	if m.Pools, err = rpc.CallParts[[]api.Pool](ctx, nc, api.PoolList, api.Nothing{}); err != nil {
+	if m.Pools, err = api.PoolList.Call(ctx, api.ToSite(nc), api.Nothing{}); err != nil {
 		return m, err
 	}
 	var hooks []api.Webhook
@@ -63,7 +63,7 @@ func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	failures := make([]error, len(m.Pools))
 	inParallel(len(m.Pools), func(i int) {
 		if m.Pools[i].Peers > 0 {
-			lists[i], failures[i] = rpc.CallParts[[]api.Peer](ctx, nc, api.PeerList, api.Pool{Pool: m.Pools[i].Pool})
+			lists[i], failures[i] = api.PeerList.Call(ctx, api.ToSite(nc), api.Pool{Pool: m.Pools[i].Pool})
 		}
 	})
 	for i, p := range m.Pools {
@@ -86,7 +86,7 @@ func FetchMap(ctx context.Context, nc *nats.Conn) (Map, error) {
 
 // FetchDirectories fetches the directories, which [FetchOutline] omits.
 func FetchDirectories(ctx context.Context, nc *nats.Conn) ([]api.Directory, error) {
-	return rpc.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
+	return api.DirectoryList.Call(ctx, api.ToSite(nc), api.PoolFilter{})
 }
 
 // DirectoryCount returns how many directories the site has. It also works on an outline.
@@ -137,8 +137,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 	inParallel(len(hosts), func(i int) {
 		within, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
-		subject := api.ReportSubject(hosts[i].Node, hosts[i].Service)
-		reports[i], failures[i] = rpc.CallParts[api.Report](within, nc, subject, api.ReportRequest{Unusual: unusual})
+		reports[i], failures[i] = api.HostReport.At(hosts[i].Node, hosts[i].Service).Call(within, api.ToSite(nc), api.ReportRequest{Unusual: unusual})
 	})
 	all := Reports{Statuses: map[events.DirectoryID]api.ReportedStatus{}, Held: map[[2]string]int{}}
 	for i, r := range reports {
@@ -207,7 +206,7 @@ type Brief struct {
 func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {
 	reported := make(chan Reports, 1)
 	go func() { reported <- FetchReports(ctx, nc, instances, true) }()
-	summary, err := rpc.CallParts[api.Summary](ctx, nc, api.DirectorySummary, api.Nothing{})
+	summary, err := api.DirectorySummary.Call(ctx, api.ToSite(nc), api.Nothing{})
 	b.Reports = <-reported
 	if err != nil {
 		return b, false, fmt.Errorf("ask for what is unusual: %w", err)

@@ -11,14 +11,13 @@ import (
 
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/detour"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
 )
 
 // fetchServerReports returns the report of each embedded NATS server. It also asks through the other servers that the
 // connection knows, unless the reports show a whole cluster: a server that is cut off is heard only directly.
 func fetchServerReports(ctx context.Context, nc *nats.Conn) ([]api.DamagedBlocks, error) {
-	all, err := rpc.CallEach[api.DamagedBlocks](ctx, nc, api.LogDamaged, api.Nothing{})
+	all, err := api.LogDamaged.Call(ctx, nc, api.Nothing{})
 	if links := linksOf(all); err != nil || len(links) == 0 || isWhole(links) {
 		return all, err
 	}
@@ -26,7 +25,7 @@ func fetchServerReports(ctx context.Context, nc *nats.Conn) ([]api.DamagedBlocks
 	var mu sync.Mutex
 	for other := range detour.Others(ctx, nc) {
 		asking.Go(func() {
-			more, _ := rpc.CallEach[api.DamagedBlocks](ctx, other.Conn, api.LogDamaged, api.Nothing{}) // the others report its absence
+			more, _ := api.LogDamaged.Call(ctx, other.Conn, api.Nothing{}) // the others report its absence
 			mu.Lock()
 			defer mu.Unlock()
 			for _, report := range more {

@@ -21,14 +21,14 @@ func TestSlowNotifierIsNotMissing(t *testing.T) {
 		}
 		t.Cleanup(stop)
 	}
-	serve(rpc.On(api.SiteInfo, func(context.Context, api.Nothing) (api.Site, error) { return api.Site{}, nil }),
-		rpc.On(api.PoolList, func(context.Context, api.Nothing) ([]api.Pool, error) { return nil, nil }))
+	serve(api.SiteInfo.Handle(func(context.Context, api.Nothing) (api.Site, error) { return api.Site{}, nil }),
+		api.PoolList.Handle(func(context.Context, api.Nothing) ([]api.Pool, error) { return nil, nil }))
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
 	if m, err := overview.FetchOutline(ctx, at.Bus.Conn()); err != nil || !m.NoNotifier {
 		t.Errorf("without a notifier: %+v, %v", m, err)
 	}
-	serve(rpc.On(api.WebhookList, func(context.Context, api.Nothing) ([]api.Webhook, error) {
+	serve(api.WebhookList.Handle(func(context.Context, api.Nothing) ([]api.Webhook, error) {
 		giveUp()
 		<-t.Context().Done()
 		return nil, nil

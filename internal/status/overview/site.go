@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
@@ -112,7 +111,7 @@ func (m Map) DeadLetters() []Warning {
 func fetchWebhooks(ctx context.Context, nc *nats.Conn) ([]api.Webhook, error) {
 	within, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	hooks, err := rpc.CallTaken[[]api.Webhook](within, nc, api.WebhookList, api.Nothing{})
+	hooks, err := api.WebhookList.Call(within, api.ToSite(nc), api.Nothing{})
 	if err != nil {
 		return nil, err
 	}

@@ -71,7 +71,7 @@ func FetchUsage(ctx context.Context, nc *nats.Conn, m Map, items string) Usage {
 		request := &api.UsageRequest{Items: items, OpenOnly: slices.ContainsFunc(hosts[:i], func(other api.Instance) bool {
 			return other.Node == r.Node && other.Incarnation == r.Incarnation
 		})}
-		r.report, r.err = rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(r.Node, r.Service), api.ReportRequest{Usage: request})
+		r.report, r.err = api.HostReport.At(r.Node, r.Service).Call(ctx, api.ToSite(nc), api.ReportRequest{Usage: request})
 	})
 	m.Site.Silent = slices.DeleteFunc(slices.Clone(m.Site.Silent), func(i api.Instance) bool { return time.Since(i.Since.Time()) >= SilenceRetention })
 	return sumUsage(m, replies, items)

@@ -126,7 +126,7 @@ func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 
 // query requests the limits from the Tidemark process that embeds the server, or else those of the JetStream account.
 func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
-	info, err := rpc.Call[api.LogInfoReply](ctx, s.bus.nc, api.LogInfo, api.Nothing{})
+	info, err := api.LogInfo.Call(ctx, api.ToSite(s.bus.nc), api.Nothing{})
 	switch {
 	case err == nil && len(info.Limits) > 0:
 		return info.Limits, nil

@@ -120,8 +120,7 @@ func (r *RemoteSyncer) request(ctx context.Context, request api.LogSyncRequest) 
 func (r *RemoteSyncer) requestOnce(ctx context.Context, request api.LogSyncRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, remoteReplyTimeout)
 	defer cancel()
-	_, err := rpc.Call[api.Nothing](ctx, r.nc, api.LogSync, request)
-	return err
+	return api.LogSync.Do(ctx, api.ToSite(r.nc), request)
 }
 
 // SetSyncer replaces the connection's syncer. It is called once, before the bus is used.
@@ -162,7 +161,7 @@ type RelaxedSyncer struct {
 
 // CloseFront implements [Fronted].
 func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
-	_, err := rpc.Call[api.Nothing](ctx, c.Conn, api.LogSync, api.LogSyncRequest{Stream: stream, CloseFront: true})
+	err := api.LogSync.Do(ctx, api.ToSite(c.Conn), api.LogSyncRequest{Stream: stream, CloseFront: true})
 	if rpc.IsNoResponder(err) {
 		return nil
 	}

@@ -226,7 +226,7 @@ func TestFailedSync(t *testing.T) {
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	var asked atomic.Int64
-	stop, err := rpc.Serve(t.Context(), b.Conn(), quiet(), rpc.On(api.LogSync,
+	stop, err := rpc.Serve(t.Context(), b.Conn(), quiet(), api.LogSync.Handle(
 		func(context.Context, api.LogSyncRequest) (api.Nothing, error) {
 			asked.Add(1)
 			return api.Nothing{}, errors.New("broken disk")
@@ -250,7 +250,7 @@ func TestSyncMeetsTheEndOfItsServer(t *testing.T) {
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	var asked atomic.Int64
-	stop, err := rpc.Serve(t.Context(), b.Conn(), quiet(), rpc.On(api.LogSync,
+	stop, err := rpc.Serve(t.Context(), b.Conn(), quiet(), api.LogSync.Handle(
 		func(context.Context, api.LogSyncRequest) (api.Nothing, error) {
 			if asked.Add(1) == 1 {
 				return api.Nothing{}, fault.New(fault.NotReady, "stopping")

@@ -414,7 +414,7 @@ func (s *Server) SetEndpoint(e api.Endpoint) { s.endpoint = e }
 // the site's key, which those processes must have.
 func (s *Server) Handlers(siteKey string) []rpc.Handler {
 	handlers := []rpc.Handler{
-		rpc.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
+		api.LogSync.Handle(func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
 			if err := events.CheckName(r.Stream); err != nil {
 				return api.Nothing{}, fault.New(fault.Usage, "stream: %w", err)
 			}
@@ -426,15 +426,15 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			}
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
-		rpc.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
+		api.LogDamaged.Handle(func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
 			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir), Log: new(s.info("")), Links: s.Member().links()}, nil
 		}),
-		rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
+		api.LogInfo.Handle(func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			return s.info(siteKey), nil
 		}),
 	}
 	if m := s.Member(); m != nil {
-		handlers = append(handlers, rpc.On(api.ServerRemove, m.Remove), m.listHandler())
+		handlers = append(handlers, api.ServerRemove.Handle(m.Remove), m.listHandler())
 	}
 	return handlers
 }

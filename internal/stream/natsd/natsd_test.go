@@ -230,8 +230,7 @@ func TestHandlers(t *testing.T) {
 	t.Cleanup(stop)
 	d := watch(t, s)
 	call := func(r api.LogSyncRequest) error {
-		_, err := rpc.Call[api.Nothing](t.Context(), c.nc, api.LogSync, r)
-		return err
+		return api.LogSync.Do(t.Context(), api.ToSite(c.nc), r)
 	}
 	for _, trimmed := range []bool{false, true} {
 		if err := call(api.LogSyncRequest{Stream: testStream, Trimmed: trimmed}); err != nil || len(d.taken()) == 0 {
@@ -246,7 +245,7 @@ func TestHandlers(t *testing.T) {
 	if err := call(api.LogSyncRequest{Stream: "NONE"}); err == nil || len(d.taken()) != 0 {
 		t.Errorf("a stream that is not there: %v", err)
 	}
-	info, err := rpc.Call[api.LogInfoReply](t.Context(), c.nc, api.LogInfo, api.Nothing{})
+	info, err := api.LogInfo.Call(t.Context(), api.ToSite(c.nc), api.Nothing{})
 	if err != nil || info.Sync != "files" {
 		t.Errorf("info: %+v, %v", info, err)
 	}

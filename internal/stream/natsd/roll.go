@@ -183,7 +183,7 @@ func oneIf(counts bool) int {
 
 // listHandler answers [api.ServerList]. It needs no quorum.
 func (m *Member) listHandler() rpc.Handler {
-	return rpc.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
+	return api.ServerList.Handle(func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
 		if r.Troubles {
 			return api.Servers{Troubles: m.Troubles()}, nil
 		}

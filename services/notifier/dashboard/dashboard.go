@@ -104,7 +104,7 @@ func New(d Deps) (*Service, error) {
 //	LIFECYCLE ─► follow ─────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	defer close(s.ended)
-	where := rpc.On(api.Dashboard, func(context.Context, api.Nothing) (api.DashboardAddress, error) {
+	where := api.Dashboard.Handle(func(context.Context, api.Nothing) (api.DashboardAddress, error) {
 		return api.DashboardAddress{Node: s.deps.Node.Name, URL: s.deps.URL}, nil
 	})
 	stop, err := rpc.Serve(ctx, s.deps.Bus.Conn(), s.deps.Log, where)

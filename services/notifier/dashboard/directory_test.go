@@ -128,7 +128,7 @@ func TestDetailsOfALargeDirectory(t *testing.T) {
 	var mu sync.Mutex
 	asked, failure := 0, error(nil)
 	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log,
-		rpc.On(api.HostSubject(id, api.ImageList), func(context.Context, api.Nothing) (all []api.Image, _ error) {
+		api.ImageList.Handle(id, func(context.Context, api.Nothing) (all []api.Image, _ error) {
 			mu.Lock()
 			defer mu.Unlock()
 			asked++
@@ -137,14 +137,14 @@ func TestDetailsOfALargeDirectory(t *testing.T) {
 			}
 			return append(all, api.Image{Image: "x.conflict-1", ConflictOf: "x"}), failure
 		}),
-		rpc.On(api.HostSubject(id, api.SnapList), func(context.Context, api.ImageRequest) ([]api.Snapshot, error) {
+		api.SnapList.Handle(id, func(context.Context, api.ImageRequest) ([]api.Snapshot, error) {
 			return []api.Snapshot{
 				{Image: "disk0000", Snapshot: "base", Position: 1<<32 | 3, Protected: true, Children: 1},
 				{Image: "disk0000", Snapshot: "nightly", Position: 1<<32 | 5, UsedBytes: 1024},
 				{Image: "disk0001", Snapshot: "nightly", Position: 1<<32 | 5, UsedBytes: 1024},
 			}, nil
 		}),
-		rpc.On(api.HostSubject(id, api.ClientList), func(context.Context, api.Nothing) ([]api.KnownClient, error) {
+		api.ClientList.Handle(id, func(context.Context, api.Nothing) ([]api.KnownClient, error) {
 			return []api.KnownClient{{Name: "kvm1", State: api.ClientConnected, Open: []api.OpenImage{{Image: "disk0000"}}}}, nil
 		})) // like an earlier release, it serves neither jobs nor history
 	if err != nil {

@@ -78,8 +78,8 @@ func (s *Service) addEndpoint(e Endpoint, client *http.Client, secrets []Secret)
 // Run delivers, and answers requests, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
 	stop, err := rpc.Serve(ctx, s.bus.Conn(), s.log,
-		rpc.On(api.WebhookList, s.list), rpc.On(api.WebhookDead, s.listDead), rpc.On(api.WebhookRetry, s.retry),
-		rpc.On(api.WebhookDiscard, s.discard))
+		api.WebhookList.Handle(s.list), api.WebhookDead.Handle(s.listDead), api.WebhookRetry.Handle(s.retry),
+		api.WebhookDiscard.Handle(s.discard))
 	if err != nil {
 		return fmt.Errorf("webhooks: answer requests: %w", err)
 	}

@@ -85,7 +85,7 @@ func (d *Deliverer) dial(ctx context.Context, req api.AttachRequest) (conn *tran
 	defer cancel()
 	conn, err = transport.Dial(ctx, d.Conn, func(inbox string) (_ transport.Offer, err error) {
 		req.Inbox = inbox
-		reply, err = rpc.CallTaken[api.AttachReply](ctx, d.Conn, api.HostSubject(d.Directory, api.ClientAttach), req)
+		reply, err = api.ClientAttach.Call(ctx, api.ToHost(d.Conn, d.Directory), req)
 		return reply.Offer, err
 	})
 	if rpc.IsNoResponder(err) {

@@ -22,7 +22,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -101,7 +100,7 @@ func (cfg Config) createPool(ctx context.Context) (*bus.Bus, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if _, err := rpc.CallTaken[api.Pool](ctx, site.Conn(), api.PoolCreate, api.Pool{Pool: cfg.Pool}); err != nil && fault.CodeOf(err) != fault.Exists {
+	if err := api.PoolCreate.Do(ctx, api.ToSite(site.Conn()), api.Pool{Pool: cfg.Pool}); err != nil && fault.CodeOf(err) != fault.Exists {
 		site.Close()
 		return nil, fmt.Errorf("create pool %s: %w", cfg.Pool, err)
 	}
@@ -120,7 +119,7 @@ func (cfg Config) invite(ctx context.Context, site *bus.Bus, role string) (map[s
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if _, err := rpc.CallTaken[api.InviteReply](ctx, site.Conn(), api.AccessInvite, api.InviteRequest{Role: role, Key: key.Public()}); err != nil {
+	if err := api.AccessInvite.Do(ctx, api.ToSite(site.Conn()), api.InviteRequest{Role: role, Key: key.Public()}); err != nil {
 		return nil, fmt.Errorf("invite a %s: %w", role, err)
 	}
 	seed, err := key.Seed()

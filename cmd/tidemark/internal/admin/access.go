@@ -24,7 +24,6 @@ import (
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -47,7 +46,7 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 	if err != nil {
 		return err
 	}
-	reply, err := callAccess[api.InviteReply](ctx, c, api.AccessInvite, api.InviteRequest{Role: role, Name: name, Key: key.Public()})
+	reply, err := api.AccessInvite.Call(ctx, c.invitedKeys(ctx), api.InviteRequest{Role: role, Name: name, Key: key.Public()})
 	if err != nil {
 		return err
 	}
@@ -63,26 +62,21 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.Timeouts.Settle)
 	defer cancel()
-	if _, otherErr := Call[api.AccessKey](ctx, c, api.AccessRevoke, api.RevokeRequest{Name: reply.Name}); otherErr != nil {
+	if otherErr := api.AccessRevoke.Do(ctx, c, api.RevokeRequest{Name: reply.Name}); otherErr != nil {
 		return fmt.Errorf("%w; remove the unused key with `tidemark access revoke %s`", err, reply.Name)
 	}
 	return fmt.Errorf("%w; the key %s was revoked", err, reply.Name)
 }
 
-// callAccess is [Call] for a request that releases up to 0.2.0 do not answer.
-func callAccess[Reply any](ctx context.Context, c *Client, subject string, request any) (Reply, error) {
-	reply, err := Call[Reply](ctx, c, subject, request)
-	if !IsNoResponder(err) {
-		return reply, err
-	}
-	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
-	if err != nil {
-		return reply, err
-	}
-	if reply, err = Call[Reply](ctx, c, subject, request); IsNoResponder(err) { // asked again, because policy may have just started
-		return reply, fault.New(fault.VersionMismatch, "site %s runs a version that has no invited keys: upgrade all its nodes first", site.Name)
-	}
-	return reply, err
+// invitedKeys returns the target for the requests about invited keys.
+func (c *Client) invitedKeys(ctx context.Context) api.Target {
+	return api.Probe(c, func() error {
+		site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
+		if err != nil {
+			return err
+		}
+		return fault.New(fault.VersionMismatch, "site %s runs a version that has no invited keys: upgrade all its nodes first", site.Name)
+	})
 }
 
 // invitation builds the token. For a site that requires no keys it has no seed, because NATS refuses a key that it does
@@ -228,7 +222,7 @@ func awaitAdmission(ctx context.Context, address string, options []nats.Option) 
 func (c *Client) awaitServers(ctx context.Context, key string, admitted bool) error {
 	var lagging error
 	for {
-		all, err := rpc.CallEach[api.Admitted](ctx, c.bus.Conn(), api.AccessAdmitted, api.AdmittedRequest{Key: key})
+		all, err := api.AccessAdmitted.Call(ctx, c.bus.Conn(), api.AdmittedRequest{Key: key})
 		if err != nil {
 			return cmp.Or(lagging, err)
 		}
@@ -252,7 +246,7 @@ func (c *Client) Revoke(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	was, err := callAccess[api.AccessKey](ctx, c, api.AccessRevoke, api.RevokeRequest{Name: name, Sender: b.Conn().Opts.Nkey})
+	was, err := api.AccessRevoke.Call(ctx, c.invitedKeys(ctx), api.RevokeRequest{Name: name, Sender: b.Conn().Opts.Nkey})
 	if err != nil {
 		return err
 	}
@@ -264,11 +258,11 @@ func (c *Client) Revoke(ctx context.Context, name string) error {
 
 // AccessKeys returns the invited keys, and then the built-in keys of the embedded NATS servers, each sorted by name.
 func (c *Client) AccessKeys(ctx context.Context) ([]api.AccessKey, error) {
-	invited, err := callAccess[[]api.AccessKey](ctx, c, api.AccessList, api.Nothing{})
+	invited, err := api.AccessList.Call(ctx, c.invitedKeys(ctx), api.Nothing{})
 	if err != nil {
 		return nil, err
 	}
-	servers, err := rpc.CallEach[api.Admitted](ctx, c.bus.Conn(), api.AccessAdmitted, api.AdmittedRequest{})
+	servers, err := api.AccessAdmitted.Call(ctx, c.bus.Conn(), api.AdmittedRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -282,6 +276,6 @@ func (c *Client) AccessKeys(ctx context.Context) ([]api.AccessKey, error) {
 
 // RequiresNoKeys reports whether the site is known to admit clients without a key.
 func (c *Client) RequiresNoKeys(ctx context.Context) bool {
-	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	return err == nil && site.Endpoint.URL != "" && !site.Endpoint.Auth
 }

@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -38,7 +39,7 @@ func TestUnhostedState(t *testing.T) {
 		t.Errorf("a host that fails is shown as %+v", s)
 	}
 	d := api.Directory{Name: "vms/c", State: overview.Stalled, Role: events.Master}
-	if s := unhostedState(d, noResponderError{fault.New(fault.Timeout, "no host")}); s.State != overview.Stalled {
+	if s := unhostedState(d, rpc.NoResponder(fault.New(fault.Timeout, "no host"))); s.State != overview.Stalled {
 		t.Errorf("a directory without a host is shown as %+v", s)
 	}
 }

@@ -6,24 +6,20 @@ import (
 	"strings"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
 
-// CallRepo sends a request about a backup repository to a node that has it. silence bounds the time between two
-// progress reports, so ctx needs no deadline.
-func CallRepo[Reply any](ctx context.Context, c *Client, silence time.Duration, repo, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
-	var none Reply
-	b, err := c.Connect()
-	if err != nil {
-		return none, err
-	}
-	reply, err := rpc.CallLongParts[Reply](ctx, b.Conn(), api.RepoSubject(repo, request), body, silence, onProgress)
-	if rpc.IsNoResponder(err) {
-		return none, fault.New(fault.NotFound, "no running node has a repository %.80q: name it with `serve --backup-repo NAME=FILE`", repo)
-	}
-	return reply, err
+// Repo returns the target for the nodes that have a backup repository. Its requests are long; see [api.Watch].
+func (c *Client) Repo(name string) api.Target {
+	return c.seat(events.SeatID{}, func(_ context.Context, _ api.Call, err error) error {
+		if rpc.IsNoResponder(err) {
+			return fault.New(fault.NotFound, "no running node has a repository %.80q: name it with `serve --backup-repo NAME=FILE`", name)
+		}
+		return err
+	})
 }
 
 // ListBackups returns the backups in a scope, or all if that is empty. A pool stands for all its directories.
@@ -36,10 +32,10 @@ func ListBackups(ctx context.Context, c *Client, silence time.Duration, repo, sc
 	if scope != "" && !in.Tree {
 		request.Directory = in.String()
 	}
-	all, err := CallRepo[[]api.Backup](ctx, c, silence, repo, api.RepoList, request, func(rpc.Progress) {})
+	all, err := api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
 	if rpc.IsUnknownField(err) {
 		request.Measure = false
-		all, err = CallRepo[[]api.Backup](ctx, c, silence, repo, api.RepoList, request, func(rpc.Progress) {})
+		all, err = api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
 	}
 	return slices.DeleteFunc(all, func(b api.Backup) bool {
 		name, unknown := ParseDirectory(b.Directory) // an unreadable backup may be of any

@@ -19,117 +19,74 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// noResponderError means that no service accepted a request, so it is safe to send it again.
-type noResponderError struct{ error }
-
-// Unwrap returns the error with its code.
-func (e noResponderError) Unwrap() error { return e.error }
-
-// IsNoResponder reports whether no service accepted the request that failed with err.
-func IsNoResponder(err error) bool { return errors.As(err, new(noResponderError)) }
-
-// Call sends a request to the policy service.
-func Call[Reply any](ctx context.Context, c *Client, subject string, request any) (Reply, error) {
-	var none Reply
-	b, err := c.Connect()
-	if err != nil {
-		return none, err
+// Send makes the client the target for requests to the policy service.
+func (c *Client) Send(ctx context.Context, call api.Call) error {
+	if call.Request.OfHost {
+		return fault.New(fault.Internal, "%s is a request to a host, but its target names no directory", call.Request)
 	}
-	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), subject, request)
-	if err != nil {
-		return none, c.policyError(ctx, subject, err)
-	}
-	return reply, nil
+	return c.seat(events.SeatID{}, c.serviceError).Send(ctx, call)
+}
+
+// seat returns a target that connects, has a request taken, and passes its error through explain. The seat is zero for
+// the site's services.
+func (c *Client) seat(seat events.SeatID, explain func(context.Context, api.Call, error) error) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		b, err := c.Connect()
+		if err != nil {
+			return err
+		}
+		if err := api.ToSeat(b.Conn(), seat).AtLeast(rpc.Taken).Send(ctx, call); err != nil {
+			return explain(ctx, call, err)
+		}
+		return nil
+	})
 }
 
 // Resolve returns policy's record of a directory.
 func (c *Client) Resolve(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
-	return Call[api.Directory](ctx, c, api.DirectoryResolve, name)
+	return api.DirectoryResolve.Call(ctx, c, name)
 }
 
-// CallHost sends a request to the host of a directory. It resends the request if the host exits before accepting it.
-func CallHost[Reply any](ctx context.Context, c *Client, d api.Directory, request string, body any) (Reply, error) {
-	var none Reply
-	b, err := c.Connect()
-	if err != nil {
-		return none, err
-	}
-	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body)
-	return reply, c.hostError(ctx, d, request, err)
+// Retry returns the rule by which a command waits for a directory that has no host or is not ready.
+func (c *Client) Retry() api.Retry { return retryFor(c.cfg.Timeouts.Settle) }
+
+func retryFor(timeout time.Duration) api.Retry {
+	return api.Retry{For: timeout, Pause: wait.Backoff{First: RetryDelay, Max: RetryDelay}}
 }
 
-// Retry repeats call, a request to a directory, while the directory has no host or is not ready. It gives up after
-// Timeouts.Settle.
-func Retry[Reply any](ctx context.Context, c *Client, call func() (Reply, error)) (Reply, error) {
-	return retry(ctx, c.cfg.Timeouts.Settle, call)
+// Host returns the target for the host of a directory, which may be moving to a node; see [Client.Retry].
+func (c *Client) Host(d api.Directory) api.Target { return c.Retry().To(c.HostOnce(d)) }
+
+// HostOf is [Client.Host] for a directory's name, which it resolves for each request.
+func (c *Client) HostOf(name events.DirectoryName) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		d, err := c.Resolve(ctx, name)
+		if err != nil {
+			return err
+		}
+		return c.Host(d).Send(ctx, call)
+	})
 }
 
-// CallHostRetry is [CallHost], but retries as [Retry] does.
-func CallHostRetry[Reply any](ctx context.Context, c *Client, d api.Directory, request string, body any) (Reply, error) {
-	return callHostFor[Reply](ctx, c, d, c.cfg.Timeouts.Settle, request, body)
-}
-
-// CallHostUnlessStalled is [CallHostRetry], but does not retry for a stalled directory: no node can host it, and that
-// does not change quickly.
-func CallHostUnlessStalled[Reply any](ctx context.Context, c *Client, d api.Directory, request string, body any) (Reply, error) {
+// HostUnlessStalled is [Client.Host], but does not wait for a stalled directory: no node can host it, and that does not
+// change quickly.
+func (c *Client) HostUnlessStalled(d api.Directory) api.Target {
 	if d.State == overview.Stalled {
-		return callHostFor[Reply](ctx, c, d, 0, request, body)
+		return c.HostOnce(d)
 	}
-	return CallHostRetry[Reply](ctx, c, d, request, body)
+	return c.Host(d)
 }
 
-// callHostFor is [CallHost] for a directory that may be moving to a node. It retries for at most timeout while there is
-// no host or the host is not ready.
-func callHostFor[Reply any](ctx context.Context, c *Client, d api.Directory, timeout time.Duration, request string, body any) (Reply, error) {
-	return retry(ctx, timeout, func() (Reply, error) { return CallHost[Reply](ctx, c, d, request, body) })
-}
-
-// retry repeats call for at most timeout, while it fails with no responder or with [fault.NotReady].
-func retry[Reply any](ctx context.Context, timeout time.Duration, call func() (Reply, error)) (Reply, error) {
-	deadline := time.Now().Add(timeout)
-	var previous error
-	for {
-		reply, err := call()
-		if ctx.Err() != nil && previous != nil && err != nil {
-			return reply, previous // ctx ended during this attempt; the previous error is more informative
+// HostOnce is [Client.Host] without waiting for a host.
+func (c *Client) HostOnce(d api.Directory) api.Target {
+	return c.seat(events.SeatID{Directory: d.ID}, func(ctx context.Context, call api.Call, err error) error {
+		if call.Silence > 0 { // then ctx has no deadline
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, call.Silence)
+			defer cancel()
 		}
-		settling := IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady
-		if !settling || time.Now().After(deadline) {
-			return reply, err
-		}
-		if !wait.Sleep(ctx, RetryDelay) {
-			return reply, err
-		}
-		previous = err
-	}
-}
-
-// CallByName resolves a directory's name and sends a request to its host.
-func CallByName[Reply any](ctx context.Context, c *Client, name events.DirectoryName, request string, body any) (Reply, error) {
-	d, err := c.Resolve(ctx, name)
-	if err != nil {
-		var none Reply
-		return none, err
-	}
-	return CallHostRetry[Reply](ctx, c, d, request, body)
-}
-
-// CallLong is [CallHostRetry] for a request that may take hours. silence bounds the time between two progress reports.
-func CallLong[Reply any](ctx context.Context, c *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
-	return retry(ctx, c.cfg.Timeouts.Settle, func() (Reply, error) { return CallLongOnce[Reply](ctx, c, d, silence, request, body, onProgress) })
-}
-
-// CallLongOnce is [CallLong] without waiting for a host.
-func CallLongOnce[Reply any](ctx context.Context, c *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
-	var none Reply
-	b, err := c.Connect()
-	if err != nil {
-		return none, err
-	}
-	reply, err := rpc.CallLongParts[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body, silence, onProgress)
-	explainCtx, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
-	defer cancel()
-	return reply, c.hostError(explainCtx, d, request, err)
+		return c.hostError(ctx, d, call.Request, err)
+	})
 }
 
 // Answer is the reply of one directory's host.
@@ -139,9 +96,9 @@ type Answer[Reply any] struct {
 	Err       error
 }
 
-// CallHosts sends a request without a body to the hosts of several directories concurrently. The answers are in the
+// CallHosts sends a request with an empty body to the hosts of several directories concurrently. The answers are in the
 // order of the directories. If the client cannot connect, each has that error.
-func CallHosts[Reply any](ctx context.Context, c *Client, dirs []api.Directory, request string) []Answer[Reply] {
+func CallHosts[Body, Reply any](ctx context.Context, c *Client, dirs []api.Directory, request api.HostRequest[Body, Reply]) []Answer[Reply] {
 	answers := make([]Answer[Reply], len(dirs))
 	b, err := c.Connect()
 	if err != nil {
@@ -151,12 +108,13 @@ func CallHosts[Reply any](ctx context.Context, c *Client, dirs []api.Directory, 
 		return answers
 	}
 	slots := make(chan struct{}, ConcurrentCallsMax)
+	var empty Body
 	var calls sync.WaitGroup
 	for i, d := range dirs {
 		slots <- struct{}{}
 		calls.Go(func() {
 			defer func() { <-slots }()
-			reply, err := rpc.Call[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), api.Nothing{})
+			reply, err := request.Call(ctx, api.ToHost(b.Conn(), d.ID), empty)
 			answers[i] = Answer[Reply]{d, reply, c.hostError(ctx, d, request, err)}
 		})
 	}
@@ -164,11 +122,15 @@ func CallHosts[Reply any](ctx context.Context, c *Client, dirs []api.Directory, 
 	return answers
 }
 
+func (c *Client) serviceError(ctx context.Context, call api.Call, err error) error {
+	return c.policyError(ctx, call.Request, err)
+}
+
 // policyError explains why a request to the policy service got no answer. It returns other errors unchanged.
-func (c *Client) policyError(ctx context.Context, request string, err error) error {
+func (c *Client) policyError(ctx context.Context, request api.Declaration, err error) error {
 	switch {
 	case rpc.IsNoResponder(err):
-		return noResponderError{fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(c.URL()))}
+		return rpc.NoResponder(fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(c.URL())))
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
 	}
@@ -176,7 +138,7 @@ func (c *Client) policyError(ctx context.Context, request string, err error) err
 }
 
 // unansweredError reports a timeout, and whether the request may have been executed.
-func unansweredError(request string, err error) error {
+func unansweredError(request api.Declaration, err error) error {
 	if errors.Is(err, rpc.ErrTaken) {
 		return fault.New(fault.Timeout, "no answer to %s in time: %w", request, rpc.ErrTaken)
 	}
@@ -185,35 +147,35 @@ func unansweredError(request string, err error) error {
 
 // hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
 // only status requests, so hostError fetches its state, which is more useful than "no responder".
-func (c *Client) hostError(ctx context.Context, d api.Directory, request string, err error) error {
+func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Declaration, err error) error {
 	b, otherErr := c.Connect()
 	if !rpc.IsNoResponder(err) || otherErr != nil {
 		return unhostedError(ctx, d, request, err)
 	}
-	if request != api.DirectoryStatus {
-		status, otherErr := rpc.Call[api.Status](ctx, b.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+	if request.String() != api.DirectoryStatus.Name {
+		status, otherErr := api.DirectoryStatus.Call(ctx, api.ToHost(b.Conn(), d.ID), api.Nothing{})
 		if otherErr == nil {
-			return noResponderError{fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
-				d.Name, status.State, cmp.Or(status.Error, "try again in a moment"))}
+			return rpc.NoResponder(fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
+				d.Name, status.State, cmp.Or(status.Error, "try again in a moment")))
 		}
 	}
 	if full := c.logInfo(ctx).FullDisk; full != "" && d.Error == "" {
-		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, full)}
+		return rpc.NoResponder(fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, full))
 	}
 	return unhostedError(ctx, d, request, err)
 }
 
 // unhostedError uses policy's record of a directory to explain why a request got no answer.
-func unhostedError(ctx context.Context, d api.Directory, request string, err error) error {
+func unhostedError(ctx context.Context, d api.Directory, request api.Declaration, err error) error {
 	switch {
 	case rpc.IsNoResponder(err) && d.NoQuorum:
-		return noResponderError{fault.New(fault.NoQuorum, "no node hosts directory %s, and none can take it over: %w", d.Name, bus.ErrNoQuorum)}
+		return rpc.NoResponder(fault.New(fault.NoQuorum, "no node hosts directory %s, and none can take it over: %w", d.Name, bus.ErrNoQuorum))
 	case rpc.IsNoResponder(err) && d.Error != "" && d.State != overview.Stalled:
-		return noResponderError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
+		return rpc.NoResponder(fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": ")))
 	case rpc.IsNoResponder(err) && d.Error != "":
-		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, d.Error)}
+		return rpc.NoResponder(fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, d.Error))
 	case rpc.IsNoResponder(err):
-		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: is the journal or replayer service of a node running?", d.Name)}
+		return rpc.NoResponder(fault.New(fault.Timeout, "no node hosts directory %s: is the journal or replayer service of a node running?", d.Name))
 	case err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
 		return fmt.Errorf("directory %s: %w", d.Name, unansweredError(request, err))
 	}

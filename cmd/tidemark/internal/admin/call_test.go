@@ -10,7 +10,7 @@ import (
 // A caller that got no answers would report that the directories have no images and no jobs.
 func TestCallHostsReportsAConnectionError(t *testing.T) {
 	dirs := []api.Directory{{Name: "vms/a"}, {Name: "vms/b"}}
-	answers := CallHosts[[]api.Image](t.Context(), New(Config{URL: "no URL"}), dirs, api.ImageList)
+	answers := CallHosts(t.Context(), New(Config{URL: "no URL"}), dirs, api.ImageList)
 	if len(answers) != len(dirs) {
 		t.Fatalf("%d answers for %d directories", len(answers), len(dirs))
 	}

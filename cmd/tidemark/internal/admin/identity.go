@@ -6,7 +6,6 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
@@ -18,7 +17,7 @@ func (c *Client) checkSite(b *bus.Bus) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.cfg.Timeouts.Settle)
 	defer cancel()
-	site, err := rpc.CallParts[api.Site](ctx, b.Conn(), api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, api.ToSite(b.Conn()), api.Nothing{})
 	if err != nil {
 		return fmt.Errorf("whether this is site %.100s is not known: %w", c.cfg.OnlyAt, c.policyError(ctx, api.SiteInfo, err))
 	}
@@ -47,5 +46,5 @@ func (c *Client) Outline(ctx context.Context) (overview.Map, error) {
 func (c *Client) Identity(ctx context.Context) (api.Site, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
-	return Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	return api.SiteInfo.Call(ctx, c, api.Nothing{})
 }

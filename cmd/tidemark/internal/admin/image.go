@@ -35,7 +35,7 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
 		timeout = untilDeadline
 	}
-	image, err := callHostFor[api.Image](ctx, c, d, timeout, api.ImageCreate, request)
+	image, err := api.ImageCreate.Call(ctx, retryFor(timeout).To(c.HostOnce(d)), request)
 	return CreatedImage{image, d.SingleMaster}, err
 }
 
@@ -43,7 +43,7 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
 	d, err := c.Resolve(ctx, name)
 	if fault.CodeOf(err) == fault.NotFound {
-		d, err = Call[api.Directory](ctx, c, api.DirectoryCreate, name)
+		d, err = api.DirectoryCreate.Call(ctx, c, name)
 		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a directory has a name that is too similar
 			existing, resolveErr := c.Resolve(ctx, name)
 			if fault.CodeOf(resolveErr) != fault.NotFound {
@@ -68,7 +68,7 @@ func (c *Client) ReadContent(ctx context.Context, d api.Directory, r api.Content
 // that name, if a node keeps one next to its copy.
 func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	request := api.ImageRequest{Image: name.Image}
-	_, ownerErr := CallByName[api.Nothing](ctx, c, name.DirectoryName, api.ImageRemove, request)
+	ownerErr := api.ImageRemove.Do(ctx, c.HostOf(name.DirectoryName), request)
 	if fault.CodeOf(ownerErr) != fault.NotFound {
 		return ownerErr
 	}
@@ -76,7 +76,7 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	if err != nil || d.Cluster == nil {
 		return ownerErr
 	}
-	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
 		return err
 	}
@@ -84,8 +84,9 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 		if diverged.Name != name.DirectoryName.String() || !slices.Contains(diverged.Images, name.Image) {
 			continue
 		}
-		_, err := Call[api.Nothing](ctx, c, api.SeatSubject(events.SeatID{Directory: d.ID, Node: diverged.Node}, api.ImageRemove), request)
-		if IsNoResponder(err) {
+		seat := events.SeatID{Directory: d.ID, Node: diverged.Node}
+		err := api.ImageRemove.Do(ctx, c.seat(seat, c.serviceError), request)
+		if rpc.IsNoResponder(err) {
 			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there", diverged.Node, name, diverged.Folder)
 		}
 		return err
@@ -95,7 +96,7 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 
 // Metadata returns the metadata of an image.
 func (c *Client) Metadata(ctx context.Context, name events.ImageName) (map[string]string, error) {
-	return CallByName[map[string]string](ctx, c, name.DirectoryName, api.MetadataList, api.ImageRequest{Image: name.Image})
+	return api.MetadataList.Call(ctx, c.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 }
 
 // IsLocal reports whether an image has the feature local.
@@ -106,7 +107,7 @@ func IsLocal(i api.Image) bool { return slices.Contains(i.Features, events.Featu
 func (c *Client) LocalImages(ctx context.Context, d api.Directory) string {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
-	images, _ := CallHost[[]api.Image](ctx, c, d, api.ImageList, api.Nothing{})
+	images, _ := api.ImageList.Call(ctx, c.HostOnce(d), api.Nothing{})
 	var names []string
 	for _, image := range images {
 		if IsLocal(image) {
@@ -123,7 +124,7 @@ func (c *Client) AbandonLocal(ctx context.Context, id events.DirectoryID) bool {
 	if err != nil {
 		return false // the next request reports the error
 	}
-	waited, _ := rpc.CallEach[bool](ctx, b.Conn(), api.LocalAbandon, id)
+	waited, _ := api.LocalAbandon.Call(ctx, b.Conn(), id)
 	return slices.Contains(waited, true)
 }
 
@@ -133,7 +134,7 @@ func (c *Client) RemovedImage(ctx context.Context, name events.ImageName) (api.D
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}
-	trash, err := CallHostUnlessStalled[api.Trash](ctx, c, d, api.TrashList, api.Nothing{})
+	trash, err := api.TrashList.Call(ctx, c.HostUnlessStalled(d), api.Nothing{})
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}

@@ -138,7 +138,7 @@ func (c *Client) findImage(ctx context.Context, text string) (Target, error) {
 	if err != nil {
 		return Target{}, err
 	}
-	_, err = CallHostRetry[api.Image](ctx, c, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	err = api.ImageInfo.Do(ctx, c.Host(d), api.ImageRequest{Image: name.Image})
 	return Target{Directory: d, Image: name.Image}, err
 }
 

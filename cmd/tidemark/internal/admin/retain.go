@@ -11,13 +11,12 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // RetainedPoints returns the points of a directory that the site's running nodes retain, by time. With an error it still
 // returns those that it has found. A node that hangs uses up only half of the caller's time.
 func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.RetainedPoint, error) {
-	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +49,7 @@ func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.Ret
 // retainedAt is [Client.RetainedPoints] for one node.
 func (c *Client) retainedAt(ctx context.Context, node string, id events.DirectoryID) (points []api.RetainedPoint, _ error) {
 	for request := (api.VaultRequest{Directory: id}); ; {
-		reply, err := rpc.Call[api.Vaults](ctx, c.bus.Conn(), api.VaultSubject(node, api.PastInfo), request)
+		reply, err := api.VaultList.At(node).Call(ctx, api.ToSite(c.bus.Conn()), request)
 		points = append(points, reply.Points...)
 		switch {
 		case err != nil:

@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
@@ -28,7 +27,7 @@ const (
 
 // Promote requests a promotion and waits until the directory accepts writes here.
 func (c *Client) Promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
-	d, err := Call[api.Directory](ctx, c, api.MirrorPromote, api.Promote{DirectoryName: name, Force: force})
+	d, err := api.MirrorPromote.Call(ctx, c, api.Promote{DirectoryName: name, Force: force})
 	if err != nil {
 		return d, err
 	}
@@ -40,7 +39,7 @@ func (c *Client) Promote(ctx context.Context, name events.DirectoryName, force b
 func (c *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initial api.Directory, role events.Role) (api.Directory, error) {
 	for d := initial; ; {
 		if d.Role == role && d.State == overview.Mapped {
-			status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
+			status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 			if err == nil && status.Role == role {
 				return d, nil
 			}
@@ -103,7 +102,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if d.Role != events.Slave {
 		return nil
 	}
-	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 	if err != nil || status.Ahead == nil || status.Unpromotable {
 		return &Loss{Doubtful: true}
 	}
@@ -122,8 +121,8 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
-	sessions, _ := CallHost[[]api.Session](ctx, c, d, api.SessionList, api.Nothing{}) // notes are best effort
-	clients, _ := CallHost[[]api.KnownClient](ctx, c, d, api.ClientList, api.Nothing{})
+	sessions, _ := api.SessionList.Call(ctx, c.HostOnce(d), api.Nothing{}) // notes are best effort
+	clients, _ := api.ClientList.Call(ctx, c.HostOnce(d), api.Nothing{})
 	names := map[bool][]string{}
 	for _, one := range withoutAbsent(sessions, clients) {
 		names[one.Gateway] = append(names[one.Gateway], one.Client+" on "+one.Image)
@@ -134,7 +133,7 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 	if gateways := names[true]; len(gateways) > 0 {
 		notes = append(notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
 	}
-	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
 		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+back+"` takes it back (with --force while a peer cannot be reached)")
@@ -166,12 +165,12 @@ func hasRemoteReplica(s api.Status) bool {
 func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
 	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
-	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 	if err != nil {
 		return nil
 	}
 	for deadline := time.Now().Add(demotionGrace); ; {
-		copies, err := Call[[]api.PeerCopy](ctx, c, api.MirrorPeers, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+		copies, err := api.MirrorPeers.Call(ctx, c, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 		if err != nil {
 			return nil
 		}
@@ -200,7 +199,7 @@ func laggingNotes(copies []api.PeerCopy, end events.Mark) []string {
 
 // ResolveAtSite resolves a directory, and fails unless the client's site is keep, the site whose content is to be kept.
 func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, keep string) (api.Directory, error) {
-	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -213,7 +212,7 @@ func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, k
 // YieldTo checks that the site keep is another site and is primary of a directory. If the directory is primary here
 // too, it demotes it.
 func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string) error {
-	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
+	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
 		return err
 	}
@@ -224,13 +223,13 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 	if err != nil {
 		return err
 	}
-	copies, err := Call[[]api.PeerCopy](ctx, c, api.MirrorPeers, name)
+	copies, err := api.MirrorPeers.Call(ctx, c, name)
 	if err != nil {
 		return err
 	}
 	following, open := "", true
 	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
-		status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
+		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 		following, open = status.Primary, err == nil && status.Stream != ""
 	}
 	if err := checkKeptIsPrimary(name, d.Role, keep, following, open, copies); err != nil || d.Role == events.Slave {
@@ -246,7 +245,7 @@ func (c *Client) endOwnership(ctx context.Context, name events.DirectoryName) er
 	defer cancel()
 	answer := make(chan error, 1)
 	go func() {
-		_, err := Call[api.Directory](ctx, c, api.MirrorDemote, name)
+		err := api.MirrorDemote.Do(ctx, c, name)
 		answer <- err
 	}()
 	for {
@@ -301,7 +300,7 @@ func (c *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
 		if old.Needed != "" {
 			continue
 		}
-		r, err := rpc.Call[api.Report](ctx, b.Conn(), api.ReportSubject(old.Node, events.ServiceReplayer),
+		r, err := api.HostReport.At(old.Node, events.ServiceReplayer).Call(ctx, api.ToSite(b.Conn()),
 			api.ReportRequest{OldCopy: &api.OldCopyRequest{ID: d.ID, DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}})
 		if err != nil {
 			r.Needed = "whether it is needed is not known: " + err.Error()

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Scope is what a schedule applies to: a directory, or the tree at its path.
@@ -60,7 +61,7 @@ func (c *Client) primariesIn(ctx context.Context, s Scope) ([]api.Directory, err
 
 // ExplainNoSchedules adds to the error of a request about schedules that an earlier release does not answer those.
 func ExplainNoSchedules(err error) error {
-	if IsNoResponder(err) {
+	if rpc.IsNoResponder(err) {
 		return fault.New(fault.CodeOf(err), "%w (releases up to 0.2.0 have no schedules)", err)
 	}
 	return err
@@ -73,19 +74,20 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 		return nil, nil, err
 	}
 	if s != (Scope{}) && !s.Tree {
-		all, err = Retry(ctx, c, func() ([]api.Schedule, error) {
-			return schedulesOf(CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus)[0])
+		err = c.Retry().Do(ctx, func(ctx context.Context) (err error) {
+			all, err = schedulesOf(CallHosts(ctx, c, dirs, api.DirectoryStatus)[0])
+			return err
 		})
 		return all, nil, err
 	}
-	if all, err = Call[[]api.Schedule](ctx, c, api.TreeScheduleList, api.Nothing{}); err != nil {
+	if all, err = api.TreeScheduleList.Call(ctx, c, api.Nothing{}); err != nil {
 		unknown = append(unknown, "the schedules of trees are not listed: "+ExplainNoSchedules(err).Error())
 	}
 	all = slices.DeleteFunc(all, func(one api.Schedule) bool {
 		tree, _ := ParseScope(cmp.Or(one.Tree, one.Directory)) // policy has checked it
 		return !s.has(tree.DirectoryName)
 	})
-	for _, a := range CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus) {
+	for _, a := range CallHosts(ctx, c, dirs, api.DirectoryStatus) {
 		more, err := schedulesOf(a)
 		// Policy lists a replica's own schedules too, so those of a replica that is gone or closed can still be found.
 		all = slices.DeleteFunc(all, func(one api.Schedule) bool {
@@ -116,11 +118,11 @@ func findSchedule(all []api.Schedule, name string, backupOnly bool) api.Schedule
 
 // RemoveSchedule removes a schedule of a directory's journal, or else one of this site that only backs it up.
 func (c *Client) RemoveSchedule(ctx context.Context, directory events.DirectoryName, name string) error {
-	_, err := CallByName[api.Nothing](ctx, c, directory, api.ScheduleRemove, api.ScheduleRequest{Name: name})
+	err := api.ScheduleRemove.Do(ctx, c.HostOf(directory), api.ScheduleRequest{Name: name})
 	if code := fault.CodeOf(err); code != fault.NotFound && code != fault.NotPrimary {
 		return err
 	}
-	_, siteErr := Call[api.Nothing](ctx, c, api.TreeScheduleRemove, api.TreeScheduleRequest{DirectoryName: directory, Name: name, OfDirectory: true})
+	siteErr := api.TreeScheduleRemove.Do(ctx, c, api.TreeScheduleRequest{DirectoryName: directory, Name: name, OfDirectory: true})
 	if fault.CodeOf(siteErr) == fault.NotFound {
 		return err
 	} else if siteErr == nil {
@@ -155,7 +157,7 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 	defer cancel()
 	why := map[events.DirectoryID]string{}
 	for {
-		answers := CallHosts[api.Status](ctx, c, pending, api.DirectoryStatus)
+		answers := CallHosts(ctx, c, pending, api.DirectoryStatus)
 		pending = nil
 		for _, a := range answers {
 			all, err := schedulesOf(a)
@@ -199,13 +201,15 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 // CallTree sends a request about a schedule to the directories of a tree that selects accepts, given their role and their
 // schedule of that name, which is zero if they have none. A replica's is one that only makes backups. The answers are in
 // the order of the directories.
-func (c *Client) CallTree(ctx context.Context, tree Scope, name string, selects func(api.Schedule, events.Role) bool, request string, body any) ([]Answer[api.ScheduleResult], error) {
+func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string, selects func(api.Schedule, events.Role) bool,
+	request api.HostRequest[Body, api.ScheduleResult], body Body,
+) ([]Answer[api.ScheduleResult], error) {
 	dirs, err := c.directoriesIn(ctx, tree)
 	if err != nil {
 		return nil, err
 	}
 	var answers []Answer[api.ScheduleResult]
-	for _, a := range CallHosts[api.Status](ctx, c, dirs, api.DirectoryStatus) {
+	for _, a := range CallHosts(ctx, c, dirs, api.DirectoryStatus) {
 		all, err := schedulesOf(a)
 		primary := a.Directory.Role == events.Master
 		if err != nil && primary || selects(findSchedule(all, name, !primary), a.Directory.Role) {
@@ -217,7 +221,7 @@ func (c *Client) CallTree(ctx context.Context, tree Scope, name string, selects 
 	for i := range answers {
 		if a := &answers[i]; a.Err == nil {
 			calls.Go(func() error {
-				a.Reply, a.Err = CallHost[api.ScheduleResult](ctx, c, a.Directory, request, body)
+				a.Reply, a.Err = request.Call(ctx, c.HostOnce(a.Directory), body)
 				return nil
 			})
 		}

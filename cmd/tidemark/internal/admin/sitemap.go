@@ -31,7 +31,7 @@ func (c *Client) SiteMap(ctx context.Context) (overview.Map, error) {
 
 // mapWithoutPolicy calls readMap if err means that no policy service runs. Otherwise it returns err, explained.
 func (c *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
-	if err = c.policyError(ctx, api.SiteInfo, err); !IsNoResponder(err) {
+	if err = c.policyError(ctx, api.SiteInfo, err); !rpc.IsNoResponder(err) {
 		return overview.Map{}, err
 	}
 	return c.readMap(ctx, err)
@@ -79,7 +79,7 @@ func (c *Client) withheldVote(ctx context.Context, nc *nats.Conn) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
-	servers, _ := rpc.Call[api.Servers](ctx, nc, api.ServerList, api.ServerListRequest{Troubles: true}) // without it the caller has a vaguer error
+	servers, _ := api.ServerList.Call(ctx, api.ToSite(nc), api.ServerListRequest{Troubles: true}) // without it the caller has a vaguer error
 	for _, t := range servers.Troubles {
 		if t.Advice != "" {
 			return fmt.Errorf("node %s does not vote: %s. To go on, %s", t.Node, t.Withheld, t.Advice)
@@ -90,8 +90,8 @@ func (c *Client) withheldVote(ctx context.Context, nc *nats.Conn) error {
 
 // Instances lists the running services. If no policy service runs, it reads the control streams instead.
 func (c *Client) Instances(ctx context.Context) ([]api.Instance, error) {
-	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
-	if !IsNoResponder(err) {
+	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
+	if !rpc.IsNoResponder(err) {
 		return site.Instances, err
 	}
 	state, err := c.readState(ctx, err)
@@ -107,7 +107,7 @@ func (c *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]
 	if err != nil {
 		return nil, err
 	}
-	all, err := rpc.CallParts[[]api.Directory](ctx, b.Conn(), api.DirectoryList, filter)
+	all, err := api.DirectoryList.Call(ctx, api.ToSite(b.Conn()), filter)
 	switch {
 	case err == nil:
 		return all, nil
@@ -127,7 +127,7 @@ func (c *Client) Available(ctx context.Context, pool string) (api.Available, err
 	if err != nil {
 		return api.Available{}, err
 	}
-	found, err := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool})
+	found, err := api.MirrorAvailable.Call(ctx, api.ToSite(b.Conn()), api.PoolFilter{Pool: pool})
 	if err != nil {
 		err = c.policyError(ctx, api.MirrorAvailable, err)
 	}
@@ -161,7 +161,7 @@ func (c *Client) Directories(ctx context.Context, args []string) ([]api.Director
 func (c *Client) Contacts(ctx context.Context) api.Contacts {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
-	known, _ := Call[api.Contacts](ctx, c, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
+	known, _ := api.PeerContacts.Call(ctx, c, api.Nothing{}) // best effort: the rest of the output must not wait for it
 	return known
 }
 
@@ -169,7 +169,7 @@ func (c *Client) Contacts(ctx context.Context) api.Contacts {
 func (c *Client) EnsureDirectory(ctx context.Context, name events.DirectoryName) error {
 	_, err := c.Resolve(ctx, name)
 	if fault.CodeOf(err) == fault.NotFound {
-		_, err = Call[api.Directory](ctx, c, api.DirectoryCreate, name)
+		err = api.DirectoryCreate.Do(ctx, c, name)
 	}
 	return err
 }
@@ -179,11 +179,11 @@ func (c *Client) SiteNames(ctx context.Context, pool string) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
 	names := map[string]string{}
-	peers, _ := Call[[]api.Peer](ctx, c, api.PeerList, api.Pool{Pool: pool}) // the caller shows UUIDs instead
+	peers, _ := api.PeerList.Call(ctx, c, api.Pool{Pool: pool}) // the caller shows UUIDs instead
 	for _, p := range peers {
 		names[p.Peer] = PeerName(p, peers)
 	}
-	if site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{}); err == nil {
+	if site, err := api.SiteInfo.Call(ctx, c, api.Nothing{}); err == nil {
 		names[site.UUID] = site.Name
 	}
 	return names

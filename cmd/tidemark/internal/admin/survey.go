@@ -62,7 +62,7 @@ func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mi
 	}
 	var instances []api.Instance
 	if len(dirs) > 1 {
-		if site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{}); err == nil {
+		if site, err := api.SiteInfo.Call(ctx, c, api.Nothing{}); err == nil {
 			instances = site.Instances
 		}
 	}
@@ -96,7 +96,7 @@ func (c *Client) directoryRows(ctx context.Context, directories []api.Directory,
 			missing, at = append(missing, d), append(at, i)
 		}
 	}
-	for i, a := range CallHosts[api.Status](ctx, c, missing, api.DirectoryStatus) {
+	for i, a := range CallHosts(ctx, c, missing, api.DirectoryStatus) {
 		if a.Err != nil {
 			rows[at[i]].Mirror = unhostedState(a.Directory, a.Err)
 			continue
@@ -108,7 +108,7 @@ func (c *Client) directoryRows(ctx context.Context, directories []api.Directory,
 
 // unhostedState returns the state of a directory whose host does not answer.
 func unhostedState(d api.Directory, err error) overview.Mirror {
-	return overview.Unreported(d, err, IsNoResponder(err))
+	return overview.Unreported(d, err, rpc.IsNoResponder(err))
 }
 
 // logInfoTimeout bounds the request of logInfo.
@@ -124,7 +124,7 @@ func (c *Client) logInfo(ctx context.Context) api.LogInfoReply {
 		}
 		ctx, cancel := context.WithTimeout(ctx, logInfoTimeout)
 		defer cancel()
-		c.logInfoReply, _ = rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
+		c.logInfoReply, _ = api.LogInfo.Call(ctx, api.ToSite(b.Conn()), api.Nothing{})
 	})
 	return c.logInfoReply
 }

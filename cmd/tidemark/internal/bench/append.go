@@ -11,7 +11,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
@@ -148,7 +147,7 @@ func submit(ctx context.Context, o Options, dev nbd.Device, safe bool) (float64,
 }
 
 func createImage(ctx context.Context, b *bus.Bus, size uint64) error {
-	_, err := rpc.Call[api.Image](ctx, b.Conn(), api.HostSubject(benchDirectory, api.ImageCreate),
+	err := api.ImageCreate.Do(ctx, api.ToHost(b.Conn(), benchDirectory),
 		api.ImageCreateRequest{Image: "disk0", Size: size})
 	return err
 }

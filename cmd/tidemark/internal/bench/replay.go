@@ -36,7 +36,7 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 	}
 	defer east.stop()
 	stop, err := rpc.Serve(ctx, east.bus.Conn(), o.Log,
-		rpc.On(api.SharedResolve("bench"), func(context.Context, events.DirectoryName) (api.Directory, error) {
+		api.SharedResolve.At("bench").Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
 			return api.Directory{ID: benchDirectory, Pool: "bench", Path: "/", Role: events.Master}, nil
 		}))
 	if err != nil {
@@ -216,7 +216,7 @@ func awaitCommit(ctx context.Context, b *bus.Bus, head events.Mark) error {
 var errCommitted = errors.New("level")
 
 func (s *localSite) status(ctx context.Context) (api.Status, error) {
-	return rpc.Call[api.Status](ctx, s.bus.Conn(), api.HostSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
+	return api.DirectoryStatus.Call(ctx, api.ToHost(s.bus.Conn(), benchDirectory), api.Nothing{})
 }
 
 // readRound writes a backlog, and then measures reading it.

@@ -30,7 +30,6 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -185,11 +184,11 @@ current state.`,
 			if err != nil {
 				return err
 			}
-			subject := api.AccessCompare
+			request := api.AccessCompare
 			if accept {
-				subject = api.AccessAccept
+				request = api.AccessAccept
 			}
-			all, err := rpc.CallEach[api.AccessReport](ctx, b.Conn(), subject, api.Nothing{})
+			all, err := request.Call(ctx, b.Conn(), api.Nothing{})
 			if err != nil {
 				return err
 			}

@@ -54,9 +54,7 @@ func repoCommand(c *cli, cmd *cobra.Command, run func(ctx context.Context, r rep
 	return cmd
 }
 
-func callRepo[Reply any](ctx context.Context, r repoClient, request string, body any) (Reply, error) {
-	return admin.CallRepo[Reply](ctx, r.Client, r.cli.timeout, r.name, request, body, func(rpc.Progress) {})
-}
+func (r repoClient) repo() api.Target { return api.Watch(r.Repo(r.name), r.cli.timeout, nil) }
 
 func bandwidthFlag(cmd *cobra.Command, bandwidth *uint64) {
 	cmd.Flags().Var((*flagvalue.Rate)(bandwidth), "bandwidth", "bytes of images to handle per second, like 10MiB; 0: no bound")
@@ -69,7 +67,7 @@ func newBackupInit(c *cli) *cobra.Command {
 		Long: `Creates a repository, and its folder or bucket if that is missing. No other command
 does. Keep its password somewhere else too: without it no backup can be read.`,
 	}, func(ctx context.Context, r repoClient, _ []string) error {
-		repo, err := callRepo[api.Repo](ctx, r, api.RepoInit, api.RepoInitRequest{ChunkBytes: uint64(chunk)})
+		repo, err := api.RepoInit.At(r.name).Call(ctx, r.repo(), api.RepoInitRequest{ChunkBytes: uint64(chunk)})
 		if err != nil {
 			return err
 		}
@@ -93,7 +91,7 @@ password. Afterwards delete old_password. No node needs a restart.
 
 The key that encrypts the backups stays the same.`,
 	}, func(ctx context.Context, r repoClient, _ []string) error {
-		if _, err := callRepo[api.Nothing](ctx, r, api.RepoPassword, api.Nothing{}); err != nil {
+		if err := api.RepoPassword.At(r.name).Do(ctx, r.repo(), api.Nothing{}); err != nil {
 			return err
 		}
 		return c.ShowDone("changed_password_of", r.name)
@@ -130,7 +128,7 @@ With --wait the command prints the backup, and fails if the job does.`,
 		if request.Freeze {
 			c.allowFreeze()
 		}
-		job, err := r.runJob(ctx, name, api.BackupCreate, request, wait)
+		job, err := runRepoJob(ctx, r, name, api.BackupCreate, request, wait)
 		if rpc.IsUnknownField(err) {
 			return fault.New(fault.Busy, "directory %s is hosted by a release that cannot make a full backup or a frozen one: upgrade its node", name)
 		}
@@ -151,15 +149,15 @@ With --wait the command prints the backup, and fails if the job does.`,
 	return cmd
 }
 
-// runJob starts a backup or a restore at the host of a directory, and perhaps waits for its end.
-func (r repoClient) runJob(ctx context.Context, name events.DirectoryName, request string, body any, wait bool) (api.Job, error) {
+// runRepoJob starts a backup or a restore at the host of a directory, and perhaps waits for its end.
+func runRepoJob[Body any](ctx context.Context, r repoClient, name events.DirectoryName, request api.HostRequest[Body, api.Job], body Body, wait bool) (api.Job, error) {
 	reqCtx, cancel := context.WithTimeout(ctx, r.cli.timeout)
 	defer cancel()
 	d, err := r.Resolve(reqCtx, name)
 	if err != nil {
 		return api.Job{}, err
 	}
-	job, err := startHostJob(reqCtx, r.Client, d, request, body, "make or restore backups")
+	job, err := request.Call(reqCtx, hostThatCan(r.Client, d, "make or restore backups"), body)
 	if err != nil {
 		return job, err
 	}
@@ -232,7 +230,7 @@ with 1 if there are any.`,
 		if err := r.prepareRestore(ctx, request, name); err != nil {
 			return err
 		}
-		job, err := r.runJob(ctx, name, api.BackupRestore, request, wait || request.Salvage)
+		job, err := runRepoJob(ctx, r, name, api.BackupRestore, request, wait || request.Salvage)
 		switch {
 		case rpc.IsUnknownField(err):
 			return fault.New(fault.Busy, "directory %s is hosted by a release without --salvage: upgrade its node", name)
@@ -255,9 +253,9 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 	if !repo.IsID(request.ID) {
 		return fault.New(fault.NotFound, "there is no backup %.60q: `%s` shows the IDs", request.ID, hints.Command("backup", "list", "--repo", r.name))
 	}
-	found, err := callRepo[[]api.Backup](ctx, r, api.RepoList, api.BackupListRequest{ID: request.ID})
+	found, err := api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID})
 	if fault.CodeOf(err) == fault.Corrupt { // its head is damaged, which a list does not record
-		_, _ = callRepo[api.BackupsVerified](ctx, r, api.RepoVerify, api.BackupVerifyRequest{IDs: []string{request.ID}}) // err says it all
+		_ = api.RepoVerify.At(r.name).Do(ctx, r.repo(), api.BackupVerifyRequest{IDs: []string{request.ID}}) // err says it all
 	}
 	if err != nil {
 		return err
@@ -281,7 +279,7 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 	if err := r.EnsureDirectory(ctx, name); fault.CodeOf(err) != fault.NotFound {
 		return err
 	}
-	if _, err := admin.Call[api.Pool](ctx, r.Client, api.PoolCreate, api.Pool{Pool: name.Pool}); err != nil {
+	if err := api.PoolCreate.Do(ctx, r.Client, api.Pool{Pool: name.Pool}); err != nil {
 		return err
 	}
 	r.cli.Infof("created pool %s", name.Pool)
@@ -301,11 +299,11 @@ The node goes on if this command is interrupted, and reports damage as an event.
 		request.IDs = args
 		bar := c.Progress()
 		bar.Begin("verifying repository " + r.name)
-		result, err := admin.CallRepo[api.BackupsVerified](ctx, r.Client, c.timeout, r.name, api.RepoVerify, request, func(p rpc.Progress) {
+		result, err := api.RepoVerify.At(r.name).Call(ctx, api.Watch(r.Client.Repo(r.name), c.timeout, func(p rpc.Progress) {
 			if p.BytesTotal > 0 {
 				bar.Update(p.Bytes, p.BytesTotal)
 			}
-		})
+		}), request)
 		bar.End()
 		if err != nil {
 			return err
@@ -347,7 +345,7 @@ func newBackupPrune(c *cli) *cobra.Command {
 }
 
 func removeBackups(ctx context.Context, r repoClient, ids []string) error {
-	result, err := callRepo[api.BackupsRemoved](ctx, r, api.RepoRemove, api.BackupRemoveRequest{IDs: ids})
+	result, err := api.RepoRemove.At(r.name).Call(ctx, r.repo(), api.BackupRemoveRequest{IDs: ids})
 	if err != nil {
 		return err
 	}

@@ -65,7 +65,7 @@ may have answered requests that the journal lacks, and shows the number of the f
 OPEN shows IMAGE:evicted if the client was evicted from that image and has not opened
 it since.`,
 		RunE: requestClients(c, func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
-			all, err := admin.CallByName[[]api.KnownClient](ctx, s, name, api.ClientList, api.Nothing{})
+			all, err := api.ClientList.Call(ctx, s.HostOf(name), api.Nothing{})
 			if err != nil {
 				return err
 			}
@@ -137,7 +137,7 @@ connects again, nothing tells it of the loss.`,
 			if fault.CodeOf(err) != fault.NotFound || which != "" || parseErr != nil {
 				return err
 			}
-			switch _, imageErr := admin.CallByName[api.Nothing](ctx, s, image.DirectoryName, api.ClientClearImage, api.ImageRequest{Image: image.Image}); {
+			switch imageErr := api.ClientClearImage.Do(ctx, s.HostOf(image.DirectoryName), api.ImageRequest{Image: image.Image}); {
 			case fault.CodeOf(imageErr) == fault.NotFound:
 				return fault.New(fault.NotFound, "%w; nor is there such an image", err)
 			case imageErr != nil:
@@ -162,7 +162,7 @@ writer gets errors for its writes, and for reads of data that has changed.`,
 			if err != nil {
 				return err
 			}
-			done, err := admin.CallByName[api.HandOver](ctx, s, name.DirectoryName, api.ClientHandOver, api.ImageRequest{Image: name.Image})
+			done, err := api.ClientHandOver.Call(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}
@@ -179,9 +179,9 @@ writer gets errors for its writes, and for reads of data that has changed.`,
 
 // dismissClients implements evict and clear. It prints the verb done for each affected client, and then
 // consequenceText, or noneText if no client was affected.
-func dismissClients(c *cli, request, done, noneText, consequenceText string) clientsFunc {
+func dismissClients(c *cli, request api.HostRequest[api.ClientRequest, []api.KnownClient], done, noneText, consequenceText string) clientsFunc {
 	return func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
-		all, err := admin.CallByName[[]api.KnownClient](ctx, s, name, request, api.ClientRequest{Client: which})
+		all, err := request.Call(ctx, s.HostOf(name), api.ClientRequest{Client: which})
 		if err != nil {
 			return err
 		}
@@ -211,7 +211,7 @@ answered. The directory then starts with a recovery: other requests wait while t
 clients send those writes again. A client may have read data that stays lost. With
 --reads strict it then gets errors; with lenient it goes on.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-			set, err := admin.CallByName[api.ClientSettings](ctx, s, name, api.ClientSet, r)
+			set, err := api.ClientSet.Call(ctx, s.HostOf(name), r)
 			if err != nil {
 				return err
 			}

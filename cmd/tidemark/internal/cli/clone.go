@@ -80,7 +80,7 @@ func cloneImage(ctx context.Context, c *cli, s *admin.Client, snapshot, newName 
 	if err != nil {
 		return err
 	}
-	image, err := admin.CallByName[api.Image](ctx, s, name.DirectoryName, api.ImageClone,
+	image, err := api.ImageClone.Call(ctx, s.HostOf(name.DirectoryName),
 		api.ImageCloneRequest{Image: name.Image, Snapshot: name.Snapshot, NewName: clone})
 	if err != nil {
 		return s.ExplainDirectorySnapshot(ctx, name, err)
@@ -139,7 +139,7 @@ func createClone(ctx context.Context, c *cli, s *admin.Client, source, name even
 	}
 	for { // retry while the files of an earlier clone of that name are being deleted
 		_, resolveErr := s.Resolve(ctx, name)
-		clone, err := admin.Call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found, Vault: vault})
+		clone, err := api.DirectoryClone.Call(ctx, s, api.Clone{DirectoryName: name, Source: d.ID, At: found, Vault: vault})
 		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(resolveErr) == fault.NotFound || !wait.Sleep(ctx, admin.RetryDelay) {
 			return clone, err
 		}
@@ -186,7 +186,7 @@ func abandonClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory)
 	defer cancel()
 	why := fmt.Errorf("%s cannot be built: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))
 	removal := api.Removal{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}, Force: true}
-	if _, err := admin.Call[api.Nothing](ctx, s, api.DirectoryRemove, removal); err != nil {
+	if err := api.DirectoryRemove.Do(ctx, s, removal); err != nil {
 		return fmt.Errorf("%w; nor is it removed again: %w", why, err)
 	}
 	return why
@@ -209,7 +209,7 @@ It is a job: see 'tidemark job'.
 				return runFlattenJob(ctx, c, name, pacing, async)
 			}
 			// Unlike the request for a job, this one is accepted by hosts of every release.
-			image, err := callWithProgress[api.Image](ctx, c, name.DirectoryName, "flattening "+name.String(), api.ImageFlatten, api.ImageRequest{Image: name.Image})
+			image, err := api.ImageFlatten.Call(ctx, c.withProgress(name.DirectoryName, "flattening "+name.String()), api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}
@@ -237,7 +237,7 @@ func runFlattenJob(ctx context.Context, c *cli, name events.ImageName, pacing ap
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	image, err := admin.CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	image, err := api.ImageInfo.Call(ctx, s.Host(d), api.ImageRequest{Image: name.Image})
 	if err != nil {
 		return err
 	}
@@ -327,14 +327,14 @@ func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 }
 
 // startJob sends the request that starts a job to the host of a directory.
-func startJob(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request string, body any) (api.Directory, api.Job, error) {
+func startJob[Body any](ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request api.HostRequest[Body, api.Job], body Body) (api.Directory, api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(ctx, name)
 	if err != nil {
 		return d, api.Job{}, err
 	}
-	job, err := admin.CallHostRetry[api.Job](ctx, s, d, request, body)
+	job, err := request.Call(ctx, s.Host(d), body)
 	return d, job, err
 }
 

@@ -60,16 +60,15 @@ func (o *cloneElsewhere) run(ctx context.Context, c *cli, from, to events.ImageN
 func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImageRequest) (api.ClonedImage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	cloned, err := admin.Retry(ctx, s, func() (api.ClonedImage, error) {
-		if _, err := s.Resolve(ctx, r.From.DirectoryName); err != nil {
-			return api.ClonedImage{}, err
-		}
-		cloned, err := admin.Call[api.ClonedImage](ctx, s, api.CloneImage, r)
-		if admin.IsNoResponder(err) { // although policy has just answered
-			err = fault.New(fault.Busy, "the site runs a release that cannot clone between directories: upgrade its nodes")
-		}
-		return cloned, err
+	policy := api.Probe(s, func() error {
+		return fault.New(fault.Busy, "the site runs a release that cannot clone between directories: upgrade its nodes")
 	})
+	cloned, err := api.CloneImage.Call(ctx, s.Retry().To(api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		if _, err := s.Resolve(ctx, r.From.DirectoryName); err != nil {
+			return err
+		}
+		return policy.Send(ctx, call)
+	})), r)
 	if err != nil {
 		return cloned, s.ExplainDirectorySnapshot(ctx, r.From, err)
 	}
@@ -93,7 +92,7 @@ func awaitClonedImage(ctx context.Context, c *cli, s *admin.Client, cloned api.C
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	image, err = admin.CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	image, err = api.ImageInfo.Call(ctx, s.Host(d), api.ImageRequest{Image: name.Image})
 	if fault.CodeOf(err) == fault.NotFound && cloned.Job != nil {
 		err = fmt.Errorf("%s has made no image, and is no longer listed, as after a take-over of %s; start it again", jobTitle(*cloned.Job), d.Name)
 	}
@@ -104,6 +103,6 @@ func awaitClonedImage(ctx context.Context, c *cli, s *admin.Client, cloned api.C
 func isForgotten(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	_, err := admin.CallHostRetry[api.Job](ctx, s, d, api.JobInfo, api.JobRequest{ID: job.ID})
+	err := api.JobInfo.Do(ctx, s.Host(d), api.JobRequest{ID: job.ID})
 	return fault.CodeOf(err) == fault.NotFound
 }

@@ -26,6 +26,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/streamrepair"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/natsd"
@@ -89,7 +90,7 @@ copies are then made in the background, and a new master votes once its copy is 
 		if request == (api.ClusterSettings{DirectoryName: name}) && !wait {
 			return fault.New(fault.Usage, "nothing to set: give --masters, --slaves, --soft-slave or --soft-master")
 		}
-		reply, err := admin.Call[api.ClusterSetReply](ctx, s, api.ClusterSet, request)
+		reply, err := api.ClusterSet.Call(ctx, s, request)
 		if err != nil {
 			return err
 		}
@@ -110,7 +111,7 @@ copies are then made in the background, and a new master votes once its copy is 
 // awaitCopies polls until all copies of a directory are healthy, and returns the last status that it received.
 func awaitCopies(ctx context.Context, s *admin.Client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
 	for !last.Healthy() && wait.Sleep(ctx, copiesPollInterval) {
-		now, err := admin.Call[api.Cluster](ctx, s, api.ClusterStatus, name)
+		now, err := api.ClusterStatus.Call(ctx, s, name)
 		if err == nil {
 			last = now
 		} else if ctx.Err() == nil {
@@ -135,7 +136,7 @@ focus is the first master that is exactly at that position. A copy is sound, abs
 node does not run; its last commit position is shown). For a soft master that answers,
 the command also shows the writes that it has not yet delivered to the owner.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-			status, err := admin.Call[api.Cluster](ctx, s, api.ClusterStatus, name)
+			status, err := api.ClusterStatus.Call(ctx, s, name)
 			if err != nil {
 				return err
 			}
@@ -306,8 +307,8 @@ decides where streams are kept. UNDER-REPLICATED counts those of a node's stream
 have fewer than three up-to-date copies in NATS. Stop another node only while that
 count is 0 and all nodes are CURRENT.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-			all, err := admin.Call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
-			if admin.IsNoResponder(err) && !s.InEmbeddedCluster() {
+			all, err := api.ServerList.Call(ctx, s, api.ServerListRequest{})
+			if rpc.IsNoResponder(err) && !s.InEmbeddedCluster() {
 				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `tidemark status` shows the site", redact.URL(s.URL()))
 			} else if err != nil {
 				return err
@@ -430,11 +431,11 @@ func (r *nodeRemoval) removeServer(ctx context.Context) error {
 
 // pollRemoval repeats a request until describeRemaining returns "" for the reply, and prints each new description. It
 // tolerates errors from elections and from the departing server for up to --timeout, and also the codes in tolerated.
-func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, describeRemaining func(Reply) string, tolerated ...fault.Code) error {
+func pollRemoval[Body, Reply any](ctx context.Context, r *nodeRemoval, request api.Request[Body, Reply], body Body, describeRemaining func(Reply) string, tolerated ...fault.Code) error {
 	tolerated = append(tolerated, fault.Timeout, fault.NoQuorum, fault.NotReady)
 	for answered := time.Now(); ; {
 		reqCtx, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalCallTimeout))
-		reply, err := admin.Call[Reply](reqCtx, r.site, subject, request)
+		reply, err := request.Call(reqCtx, r.site, body)
 		cancel()
 		if err != nil && (!slices.Contains(tolerated, fault.CodeOf(err)) || time.Since(answered) > r.cli.timeout) {
 			return err

@@ -154,7 +154,7 @@ func answerRetire(t *testing.T, url string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(b.Close)
-	stop, err := rpc.Serve(t.Context(), b.Conn(), log, rpc.On(api.NodeRetire, func(_ context.Context, r api.Retirement) (api.Retiring, error) {
+	stop, err := rpc.Serve(t.Context(), b.Conn(), log, api.NodeRetire.Handle(func(_ context.Context, r api.Retirement) (api.Retiring, error) {
 		return api.Retiring{Node: r.Node, Warning: "few are left"}, nil
 	}))
 	if err != nil {
@@ -224,7 +224,7 @@ func TestRemovalOutlastsAMissedRollCall(t *testing.T) {
 	t.Parallel()
 	site := sitetest.Start(t, "east")
 	var steps atomic.Int32
-	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler), rpc.On(api.ServerRemove, func(context.Context, api.ServerRemoval) (api.Removing, error) {
+	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler), api.ServerRemove.Handle(func(context.Context, api.ServerRemoval) (api.Removing, error) {
 		if steps.Add(1)%2 == 1 {
 			return api.Removing{}, fault.New(fault.Busy, "too few nodes run")
 		}

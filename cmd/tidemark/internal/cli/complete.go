@@ -150,7 +150,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	case "PEER", "site,…":
 		return n.peers(ctx)
 	case "site":
-		if site, err := admin.Call[api.Site](ctx, n.site, api.SiteInfo, api.Nothing{}); err == nil {
+		if site, err := api.SiteInfo.Call(ctx, n.site, api.Nothing{}); err == nil {
 			return append(n.peers(ctx), site.Name)
 		}
 	case "node":
@@ -161,7 +161,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
 		return n.journalClients(ctx)
 	case kind == "NAME" && n.command == "access revoke":
-		invited, _ := admin.Call[[]api.AccessKey](ctx, n.site, api.AccessList, api.Nothing{})
+		invited, _ := api.AccessList.Call(ctx, n.site, api.Nothing{})
 		return namesOf(invited, func(k api.AccessKey) string { return k.Name })
 	case kind == "[CLIENT]":
 		return n.knownClients(ctx)
@@ -180,7 +180,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 }
 
 func (n nameSearch) pools(ctx context.Context, suffix string) []string {
-	pools, _ := admin.Call[[]api.Pool](ctx, n.site, api.PoolList, api.Nothing{})
+	pools, _ := api.PoolList.Call(ctx, n.site, api.Nothing{})
 	return namesOf(pools, func(p api.Pool) string { return p.Pool + suffix })
 }
 
@@ -189,7 +189,7 @@ func (n nameSearch) peers(ctx context.Context) []string {
 	var names []string
 	for _, pool := range n.pools(ctx, "") {
 		if len(n.args) == 0 || strings.HasPrefix(n.args[0]+"/", pool+"/") {
-			peers, _ := admin.Call[[]api.Peer](ctx, n.site, api.PeerList, api.Pool{Pool: pool})
+			peers, _ := api.PeerList.Call(ctx, n.site, api.Pool{Pool: pool})
 			names = append(names, namesOf(peers, func(p api.Peer) string { return p.Site })...)
 		}
 	}
@@ -202,7 +202,7 @@ func (n nameSearch) journalClients(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	j, _ := admin.CallByName[api.JournalState](ctx, n.site, name, api.JournalStatus, api.Nothing{})
+	j, _ := api.JournalStatus.Call(ctx, n.site.HostOf(name), api.Nothing{})
 	return namesOf(j.Clients, func(c api.JournalClient) string { return c.ID })
 }
 
@@ -212,7 +212,7 @@ func (n nameSearch) knownClients(ctx context.Context) (names []string) {
 	if err != nil {
 		return nil
 	}
-	all, _ := admin.CallByName[[]api.KnownClient](ctx, n.site, name, api.ClientList, api.Nothing{})
+	all, _ := api.ClientList.Call(ctx, n.site.HostOf(name), api.Nothing{})
 	for _, c := range all {
 		names = append(names, c.ID.String(), c.Name)
 	}
@@ -225,7 +225,7 @@ func (n nameSearch) layers(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	snapshots, _ := admin.CallByName[[]api.Snapshot](ctx, n.site, name.DirectoryName, api.SnapList, api.ImageRequest{Image: name.Image})
+	snapshots, _ := api.SnapList.Call(ctx, n.site.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 	return namesOf(snapshots, func(s api.Snapshot) string { return s.Snapshot })
 }
 
@@ -272,14 +272,14 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 	suffix := ""
 	switch {
 	case strings.HasPrefix(n.command, "mirror trash"):
-		for _, a := range admin.CallHosts[api.Trash](ctx, n.site, dirs, api.TrashList) {
+		for _, a := range admin.CallHosts(ctx, n.site, dirs, api.TrashList) {
 			names = append(names, namesOf(a.Reply.Images, func(i api.RemovedImage) string { return i.Name })...)
 		}
 		return names
 	case n.command == "snap create":
 		suffix = "@"
 	case strings.Contains(kind, "@"):
-		for _, a := range admin.CallHosts[[]api.Snapshot](ctx, n.site, dirs, api.SnapList) {
+		for _, a := range admin.CallHosts(ctx, n.site, dirs, api.SnapList) {
 			for _, s := range a.Reply {
 				if names = append(names, s.Name); s.Group && wholeDirectory {
 					names = append(names, a.Directory.Name+"@"+s.Snapshot)
@@ -290,7 +290,7 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 			return names
 		}
 	}
-	for _, a := range admin.CallHosts[[]api.Image](ctx, n.site, dirs, api.ImageList) {
+	for _, a := range admin.CallHosts(ctx, n.site, dirs, api.ImageList) {
 		names = append(names, namesOf(a.Reply, func(i api.Image) string { return i.Name + suffix })...)
 		if wholeDirectory {
 			names = append(names, a.Directory.Name+suffix)
@@ -313,6 +313,6 @@ func (n nameSearch) marks(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	history, _ := admin.CallByName[api.RetainedHistory](ctx, n.site, name, api.PastInfo, api.Nothing{})
+	history, _ := api.PastInfo.Call(ctx, n.site.HostOf(name), api.Nothing{})
 	return namesOf(history.Marks, func(m api.NamedPoint) string { return m.Name })
 }

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -52,7 +53,7 @@ those images open. It deletes the directory's marks and history too, and lists t
 deleted marks.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			marks := c.markNames(ctx, s, name)
-			if _, err := admin.Call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
+			if err := api.DirectoryRemove.Do(ctx, s, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
 				return err
 			}
 			return c.Show(removedDirectory{name.String(), marks}, func(t *term.Table) {
@@ -83,7 +84,7 @@ func (c *cli) markNames(ctx context.Context, s *admin.Client, name events.Direct
 	if err != nil || d.Role != events.Master {
 		return nil
 	}
-	history, _ := admin.CallHost[api.RetainedHistory](ctx, s, d, api.PastInfo, api.Nothing{})
+	history, _ := api.PastInfo.Call(ctx, s.HostOnce(d), api.Nothing{})
 	for _, mark := range history.Marks {
 		names = append(names, mark.Name)
 	}
@@ -106,8 +107,8 @@ func (c *cli) requestDirectory(f func(context.Context, *admin.Client, events.Dir
 }
 
 // changeDirectory sends a request with a directory's name, and prints the directory in the reply.
-func (c *cli) changeDirectory(ctx context.Context, s *admin.Client, subject string, name events.DirectoryName) error {
-	d, err := admin.Call[api.Directory](ctx, s, subject, name)
+func (c *cli) changeDirectory(ctx context.Context, s *admin.Client, request api.Request[events.DirectoryName, api.Directory], name events.DirectoryName) error {
+	d, err := request.Call(ctx, s, name)
 	if err != nil {
 		return err
 	}
@@ -150,14 +151,14 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		return err
 	}
 	info := directoryInfo{Directory: d}
-	status, err := admin.CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, s.HostOnce(d), api.Nothing{})
 	switch {
 	case err == nil:
 		info.Host = &status
 		for i, client := range status.Clients {
 			status.Clients[i].State = api.ShownState(client.State, client.SilentFor)
 		}
-	case !admin.IsNoResponder(err):
+	case !rpc.IsNoResponder(err):
 		return err
 	}
 	return c.Show(info, func(t *term.Table) {

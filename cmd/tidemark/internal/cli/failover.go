@@ -98,7 +98,7 @@ func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
 // changePoolRoles changes all directories of a pool that lack the new role, several at a time. It continues after a
 // failure, and returns an error that counts the failures and wraps the first.
 func (c *cli) changePoolRoles(ctx context.Context, s *admin.Client, v *roleCommand, pool string) error {
-	all, err := admin.Call[[]api.Directory](ctx, s, api.DirectoryList, api.PoolFilter{Pool: pool})
+	all, err := api.DirectoryList.Call(ctx, s, api.PoolFilter{Pool: pool})
 	if err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ the pool's root directory, which holds the images named POOL/IMAGE.`,
 			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master {
 				notes = append(s.DemotionImpact(ctx, d), localImageNotes(ctx, s, d)...) // query first: the demotion closes the copy briefly
 			}
-			d, err := admin.Call[api.Directory](ctx, s, api.MirrorDemote, name)
+			d, err := api.MirrorDemote.Call(ctx, s, name)
 			if err != nil {
 				return roleChange{}, err
 			}
@@ -228,7 +228,7 @@ it to SITE's directory of this name, even an unrelated one, and implies
 					return err
 				}
 			}
-			d, err := admin.Call[api.Directory](ctx, s, api.MirrorResync, api.Resync{
+			d, err := api.MirrorResync.Call(ctx, s, api.Resync{
 				DirectoryName: name, KeepRefused: keepRefused || from != "" && !cmd.Flags().Changed("keep-refused"), From: from,
 			})
 			if err != nil {

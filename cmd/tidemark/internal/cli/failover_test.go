@@ -239,14 +239,14 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 			}
 			site := sitetest.Start(t, "west")
 			stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler),
-				rpc.On(api.DirectoryResolve, func(ctx context.Context, _ events.DirectoryName) (api.Directory, error) {
+				api.DirectoryResolve.Handle(func(ctx context.Context, _ events.DirectoryName) (api.Directory, error) {
 					wait.Sleep(ctx, c.delay)
 					return api.Directory{ID: "d", Role: events.Slave, State: overview.Mapped}, c.err
 				}),
-				rpc.On(api.MirrorPromote, func(context.Context, api.Promote) (api.Directory, error) {
+				api.MirrorPromote.Handle(func(context.Context, api.Promote) (api.Directory, error) {
 					return api.Directory{ID: "d", Role: events.Master, State: overview.Mapped}, nil
 				}),
-				rpc.On(api.HostSubject("d", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+				api.DirectoryStatus.Handle("d", func(context.Context, api.Nothing) (api.Status, error) {
 					return api.Status{Role: events.Master, Ahead: &api.Ahead{Known: true, Entries: 3}}, nil
 				}))
 			if err != nil {

@@ -111,12 +111,12 @@ snapshots to make room. Settings that are not given stay unchanged.`,
 }
 
 // showHistory sends a request whose reply describes a directory's retained history, and prints that.
-func showHistory(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request string, body any) error {
-	history, err := admin.CallByName[api.RetainedHistory](ctx, s, name, request, body)
+func showHistory[Body any](ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request api.HostRequest[Body, api.RetainedHistory], body Body) error {
+	history, err := request.Call(ctx, s.HostOf(name), body)
 	if err != nil {
 		return err
 	}
-	if history.KeepSeconds == 0 && request == api.PastInfo {
+	if history.KeepSeconds == 0 && request.Spec == api.PastInfo.Spec {
 		c.Infof("no history is kept: `%s` begins one", hints.Command("history", "set", name.String(), "--keep", "48h"))
 	}
 	history.Marks = term.List(history.Marks)
@@ -166,14 +166,14 @@ func showAround(ctx context.Context, c *cli, s *admin.Client, name events.Direct
 		return err
 	}
 	if at.Mark != "" || at.Position != 0 {
-		found, err := admin.CallHostRetry[api.ResolvedPoint](reqCtx, s, d, api.PastFind, at)
+		found, err := api.PastFind.Call(reqCtx, s.Host(d), at)
 		if err != nil {
 			return err
 		}
 		at.Time = found.Time
 	}
 	request.Time = cmp.Or(at.Time, events.InstantOf(time.Now()))
-	around, err := admin.CallLong[api.Activity](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
+	around, err := api.PastAround.Call(ctx, api.Watch(s.Host(d), c.timeout, nil), request)
 	if rpc.IsUnknownField(err) {
 		return fault.New(fault.VersionMismatch, "node %s runs release 0.2.0, which knows neither --step nor --image", d.Node)
 	} else if err != nil {
@@ -258,12 +258,12 @@ do the blocks that only it holds. 'tidemark history' lists the marks.`,
 				return err
 			}
 			if remove {
-				if _, err := admin.CallByName[api.Nothing](ctx, s, name, api.MarkRemove, request); err != nil {
+				if err := api.MarkRemove.Do(ctx, s.HostOf(name), request); err != nil {
 					return err
 				}
 				return c.ShowRemoved(request.Name)
 			}
-			mark, err := admin.CallByName[api.NamedPoint](ctx, s, name, api.MarkSet, request)
+			mark, err := api.MarkSet.Call(ctx, s.HostOf(name), request)
 			if err != nil {
 				return err
 			}
@@ -334,6 +334,6 @@ without a progress report, not the total time.
 func restoreTarget(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) api.ResolvedPoint {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	found, _ := admin.CallHostRetry[api.ResolvedPoint](ctx, s, d, api.PastFind, api.PointInTime{Position: job.Moment})
+	found, _ := api.PastFind.Call(ctx, s.Host(d), api.PointInTime{Position: job.Moment})
 	return api.ResolvedPoint{Time: found.Time, Position: job.Moment}
 }

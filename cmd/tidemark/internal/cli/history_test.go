@@ -7,7 +7,6 @@ import (
 	"time"
 	_ "time/tzdata"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/proto/api"
@@ -44,17 +43,17 @@ func TestACloneThatCannotBeBuiltIsRemovedAgain(t *testing.T) {
 	c := &cli{natsURL: url, timeout: testTimeout, timeouts: testTimeouts(t), Console: term.Console{Messages: io.Discard}}
 	s := c.client()
 	defer s.Close()
-	if _, err := admin.Call[api.Pool](t.Context(), s, api.PoolCreate, api.Pool{Pool: "vms"}); err != nil {
+	if err := api.PoolCreate.Do(t.Context(), s, api.Pool{Pool: "vms"}); err != nil {
 		t.Fatal(err)
 	}
-	source, err := admin.Call[api.Directory](t.Context(), s, api.DirectoryCreate, events.DirectoryName{Pool: "vms", Path: "/db"})
+	source, err := api.DirectoryCreate.Call(t.Context(), s, events.DirectoryName{Pool: "vms", Path: "/db"})
 	if err == nil {
 		source, err = awaitClone(t.Context(), c, s, source)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := admin.Call[api.Directory](t.Context(), s, api.DirectoryClone, api.Clone{
+	d, err := api.DirectoryClone.Call(t.Context(), s, api.Clone{
 		DirectoryName: events.DirectoryName{Pool: "vms", Path: "/then"}, Source: source.ID, At: api.ResolvedPoint{Position: events.At(1<<20, 1)},
 	})
 	if err == nil {
@@ -66,7 +65,7 @@ func TestACloneThatCannotBeBuiltIsRemovedAgain(t *testing.T) {
 	if err := abandonClone(t.Context(), c, s, d); !strings.Contains(err.Error(), "vms/then cannot be built: ") || strings.Contains(err.Error(), "nor is it") {
 		t.Error(err)
 	}
-	left, err := admin.Call[api.Directory](t.Context(), s, api.DirectoryResolve, events.DirectoryName{Pool: "vms", Path: "/then"})
+	left, err := api.DirectoryResolve.Call(t.Context(), s, events.DirectoryName{Pool: "vms", Path: "/then"})
 	if err == nil && left.State != "unmapping" {
 		t.Errorf("it is left: %+v", left)
 	}

@@ -66,7 +66,7 @@ func newImageList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			answers := admin.CallHosts[[]api.Image](ctx, s, dirs, api.ImageList)
+			answers := admin.CallHosts(ctx, s, dirs, api.ImageList)
 			var images []api.Image
 			var unanswered error
 			for _, a := range answers {
@@ -90,7 +90,7 @@ func newImageInfo(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			image, err := admin.CallByName[api.Image](ctx, s, name.DirectoryName, api.ImageInfo, api.ImageRequest{Image: name.Image})
+			image, err := api.ImageInfo.Call(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}
@@ -133,7 +133,7 @@ func newImageResize(c *cli) *cobra.Command {
 			if bytes == 0 {
 				return fault.New(fault.Usage, "say how large the image is to be: --size SIZE")
 			}
-			image, err := admin.CallByName[api.Image](ctx, s, name.DirectoryName, api.ImageResize,
+			image, err := api.ImageResize.Call(ctx, s.HostOf(name.DirectoryName),
 				api.ImageResizeRequest{Image: name.Image, Size: uint64(bytes), AllowShrink: shrink})
 			if err != nil {
 				return err
@@ -195,7 +195,7 @@ func newImageLink(c *cli) *cobra.Command {
 }
 
 // newImageNaming returns a command that takes an image and a new name in its directory.
-func newImageNaming(c *cli, verb, short, request string) *cobra.Command {
+func newImageNaming(c *cli, verb, short string, request api.HostRequest[api.ImageNameRequest, api.Image]) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " POOL/DIR/IMAGE NEWNAME", Short: short, Args: takes(2, 2),
 		Long: short + `. NEWNAME is a name alone, or POOL/DIR/NEWNAME. An image
@@ -209,7 +209,7 @@ stays in its directory, because its data is in the directory's journal.`,
 			if err != nil {
 				return err
 			}
-			image, err := admin.CallByName[api.Image](ctx, s, name.DirectoryName, request, api.ImageNameRequest{Image: name.Image, NewName: renamed})
+			image, err := request.Call(ctx, s.HostOf(name.DirectoryName), api.ImageNameRequest{Image: name.Image, NewName: renamed})
 			if err != nil {
 				return err
 			}
@@ -232,7 +232,7 @@ func newImageMeta(c *cli) *cobra.Command {
 				if len(args[1]) > events.MetadataValueMax || !utf8.ValidString(args[1]) {
 					return fault.New(fault.Usage, "value of %q: it has at most %d bytes of UTF-8", args[0], events.MetadataValueMax)
 				}
-				_, err := admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.MetadataSet, api.MetadataRequest{Image: name.Image, Key: args[0], Value: args[1]})
+				err := api.MetadataSet.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0], Value: args[1]})
 				if err != nil {
 					return err
 				}
@@ -276,7 +276,7 @@ func newImageMeta(c *cli) *cobra.Command {
 		&cobra.Command{
 			Use: "remove POOL/DIR/IMAGE KEY", Short: "Remove a key", Args: takes(2, 2),
 			RunE: c.requestKey(func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) error {
-				_, err := admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.MetadataUnset, api.MetadataRequest{Image: name.Image, Key: args[0]})
+				err := api.MetadataUnset.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0]})
 				if err != nil {
 					return err
 				}
@@ -344,7 +344,7 @@ func newImageFeature(c *cli) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				image, err := callWithProgress[api.Image](ctx, c, name.DirectoryName, "changing "+name.String(), api.ImageFeature,
+				image, err := api.ImageFeature.Call(ctx, c.withProgress(name.DirectoryName, "changing "+name.String()),
 					api.ImageFeatureRequest{Image: name.Image, Feature: args[1], Enabled: enabled})
 				if err != nil {
 					return err
@@ -389,7 +389,7 @@ the replicas are given the pattern, not its copies.`,
 		case uint64(length)%uint64(len(bytes)) != 0:
 			return fault.New(fault.Usage, "length %d is no multiple of the pattern's %d bytes", uint64(length), len(bytes))
 		}
-		_, err = admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageFill,
+		err = api.ImageFill.Do(ctx, s.HostOf(name.DirectoryName),
 			api.ImageFillRequest{Image: name.Image, Offset: uint64(at), Length: uint64(length), Pattern: bytes})
 		if err != nil {
 			return err
@@ -431,7 +431,7 @@ may be "-" for standard input.`,
 			return fault.New(fault.Usage, "--compare has %d bytes and --data has %d: give as many of both, from 1 to %d",
 				len(request.Compare), len(request.Data), events.ComparedMax)
 		}
-		if _, err = admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageCompare, request); err != nil {
+		if err = api.ImageCompare.Do(ctx, s.HostOf(name.DirectoryName), request); err != nil {
 			return err
 		}
 		return c.showRange(name, uint64(at), uint64(len(request.Data)))
@@ -474,7 +474,7 @@ To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 			if err != nil {
 				return err
 			}
-			r, err := callWithProgress[api.Repaired](ctx, c, name.DirectoryName, "reading "+name.String(), api.ImageRepair, api.ImageRequest{Image: name.Image})
+			r, err := api.ImageRepair.Call(ctx, c.withProgress(name.DirectoryName, "reading "+name.String()), api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}

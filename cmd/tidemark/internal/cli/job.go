@@ -49,7 +49,7 @@ func newJobList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			jobs, err := admin.CallHostRetry[[]api.Job](ctx, s, t.Directory, api.JobList, api.ImageRequest{Image: t.Image})
+			jobs, err := api.JobList.Call(ctx, s.Host(t.Directory), api.ImageRequest{Image: t.Image})
 			if err != nil {
 				return err
 			}
@@ -66,7 +66,7 @@ func listAllJobs(ctx context.Context, c *cli, s *admin.Client, pool []string) er
 	}
 	var jobs []api.Job
 	var unanswered error
-	for _, a := range admin.CallHosts[[]api.Job](ctx, s, dirs, api.JobList) {
+	for _, a := range admin.CallHosts(ctx, s, dirs, api.JobList) {
 		jobs, unanswered = append(jobs, a.Reply...), cmp.Or(unanswered, a.Err)
 	}
 	slices.SortStableFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
@@ -92,7 +92,7 @@ func findJobTarget(ctx context.Context, s *admin.Client, text string) (admin.Tar
 	if err != nil {
 		return t, findErr
 	}
-	jobs, err := admin.CallHostRetry[[]api.Job](ctx, s, d, api.JobList, api.ImageRequest{Image: name.Image})
+	jobs, err := api.JobList.Call(ctx, s.Host(d), api.ImageRequest{Image: name.Image})
 	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
 		return t, findErr
 	}
@@ -111,7 +111,7 @@ func jobAction(c *cli, f func(context.Context, *admin.Client, api.Directory, api
 		if err != nil {
 			return err
 		}
-		job, err := admin.CallHostRetry[api.Job](reqCtx, s, t.Directory, api.JobInfo, api.JobRequest{Image: t.Image})
+		job, err := api.JobInfo.Call(reqCtx, s.Host(t.Directory), api.JobRequest{Image: t.Image})
 		if err != nil {
 			return err
 		}
@@ -208,22 +208,12 @@ func newJobLimit(c *cli) *cobra.Command {
 	return cmd
 }
 
-// startHostJob sends the request that starts a job. It does not wait for a host of an earlier release, which never
-// answers, and so cannot do what.
-func startHostJob(ctx context.Context, s *admin.Client, d api.Directory, request string, body any, what string) (api.Job, error) {
-	return admin.Retry(ctx, s, func() (api.Job, error) {
-		job, err := admin.CallHost[api.Job](ctx, s, d, request, body)
-		if !admin.IsNoResponder(err) {
-			return job, err
-		}
-		if _, old := admin.CallHost[api.Journal](ctx, s, d, api.JournalInfo, api.Nothing{}); old != nil {
-			return job, err
-		}
-		if job, err = admin.CallHost[api.Job](ctx, s, d, request, body); admin.IsNoResponder(err) { // it may have just opened
-			err = fault.New(fault.Busy, "directory %s is hosted by a release that cannot %s: upgrade node %s", d.Name, what, d.Node)
-		}
-		return job, err
-	})
+// hostThatCan returns the target for the host of a directory. It does not wait for a host of an earlier release, which
+// never answers, and so cannot do what.
+func hostThatCan(s *admin.Client, d api.Directory, what string) api.Target {
+	return s.Retry().To(api.Probe(s.HostOnce(d), func() error {
+		return fault.New(fault.Busy, "directory %s is hosted by a release that cannot %s: upgrade node %s", d.Name, what, d.Node)
+	}))
 }
 
 // controlJob sends a verb to a job, and returns the job's state once the verb is recorded.
@@ -234,7 +224,7 @@ func controlJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 		return controlCopyJob(ctx, s, d, job, request)
 	}
 	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
-	return admin.CallHostRetry[api.Job](ctx, s, d, api.JobControl, request)
+	return api.JobControl.Call(ctx, s.Host(d), request)
 }
 
 // endJob pivots or cancels a job, and waits until it is concluded.
@@ -341,14 +331,14 @@ func controlCopyJob(ctx context.Context, s *admin.Client, d api.Directory, job a
 		settings.Limit = &r.Bandwidth
 		arrived = func() bool { return job.Bandwidth == r.Bandwidth }
 	default:
-		return admin.CallHostRetry[api.Job](ctx, s, d, api.JobControl, r)
+		return api.JobControl.Call(ctx, s.Host(d), r)
 	}
-	if _, err := admin.Call[api.Directory](ctx, s, api.MirrorSet, settings); err != nil {
+	if err := api.MirrorSet.Do(ctx, s, settings); err != nil {
 		return api.Job{}, err
 	}
 	for range settingPollsMax {
 		var err error
-		job, err = admin.CallHostRetry[api.Job](ctx, s, d, api.JobInfo, r.JobRequest)
+		job, err = api.JobInfo.Call(ctx, s.Host(d), r.JobRequest)
 		if err != nil || job.Ending != "" || arrived() {
 			return job, err
 		}
@@ -392,7 +382,7 @@ func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, jo
 		} else {
 			wait.Sleep(ctx, jobPollInterval)
 		}
-		now, err := admin.CallLongOnce[api.Job](ctx, s, d, min(c.timeout, jobSilenceTimeout), api.JobWait, api.JobRequest{Image: job.Image, ID: job.ID}, onProgress)
+		now, err := api.JobWait.Call(ctx, api.Watch(s.HostOnce(d), min(c.timeout, jobSilenceTimeout), onProgress), api.JobRequest{Image: job.Image, ID: job.ID})
 		switch {
 		case err == nil:
 			job, lastReport = now, time.Now()
@@ -401,7 +391,7 @@ func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, jo
 		case !isTransient(err):
 			return job, err
 		case time.Since(lastReport) >= c.timeout:
-			if fault.CodeOf(err) == fault.Timeout && !admin.IsNoResponder(err) { // the original error is about subjects and buffers
+			if fault.CodeOf(err) == fault.Timeout && !rpc.IsNoResponder(err) { // the original error is about subjects and buffers
 				err = fault.New(fault.Timeout, "the host of directory %s has reported no progress for %s", d.Name, c.timeout)
 			}
 			return job, stillRunningError(job, err)
@@ -448,29 +438,30 @@ func awaitSuccess(ctx context.Context, c *cli, s *admin.Client, d api.Directory,
 
 func jobTitle(job api.Job) string { return fmt.Sprintf("job %s of %s", job.Type, job.Name) }
 
-// callWithProgress sends a request that may take hours to the host of a directory, and shows how many objects are done,
-// under the title stage. --timeout bounds the time between progress reports.
-func callWithProgress[Reply any](ctx context.Context, c *cli, name events.DirectoryName, stage, request string, body any) (Reply, error) {
-	s := c.client()
-	defer s.Close()
-	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
-	defer cancel()
-	d, err := s.Resolve(reqCtx, name)
-	if err != nil {
-		var none Reply
-		return none, err
-	}
-	bar := c.Progress()
-	bar.SetUnit(func(n uint64) string { return fmt.Sprintf("%d objects", n) })
-	begin := sync.OnceFunc(func() { bar.Begin(stage) })
-	if request != api.ImageFeature { // a feature change is immediate, unless content moves
-		begin()
-	}
-	defer bar.End()
-	return admin.CallLong[Reply](ctx, s, d, c.timeout, request, body, func(p rpc.Progress) {
-		begin()
-		if p.ObjectsTotal > 0 { // otherwise the total is not known yet
-			bar.Update(p.Objects, p.ObjectsTotal)
+// withProgress returns the target for a request that may take hours to the host of a directory. It shows how many objects
+// are done, under the title stage. --timeout bounds the time between progress reports.
+func (c *cli) withProgress(name events.DirectoryName, stage string) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		s := c.client()
+		defer s.Close()
+		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		d, err := s.Resolve(reqCtx, name)
+		if err != nil {
+			return err
 		}
+		bar := c.Progress()
+		bar.SetUnit(func(n uint64) string { return fmt.Sprintf("%d objects", n) })
+		begin := sync.OnceFunc(func() { bar.Begin(stage) })
+		if call.Request != api.ImageFeature.Spec { // a feature change is immediate, unless content moves
+			begin()
+		}
+		defer bar.End()
+		return api.Watch(s.Host(d), c.timeout, func(p rpc.Progress) {
+			begin()
+			if p.ObjectsTotal > 0 { // otherwise the total is not known yet
+				bar.Update(p.Objects, p.ObjectsTotal)
+			}
+		}).Send(ctx, call)
 	})
 }

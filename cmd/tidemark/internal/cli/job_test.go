@@ -54,8 +54,8 @@ func TestWaitingForAJob(t *testing.T) {
 			defer interrupt()
 			d := api.Directory{ID: events.DirectoryID(name), Name: "vms/a"}
 			var asked atomic.Int32
-			stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, rpc.OnLong(api.HostSubject(d.ID, api.JobWait),
-				func(serving context.Context, _ api.JobRequest, _ func(rpc.Progress)) (api.Job, error) {
+			stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, api.JobWait.Handle(d.ID,
+				func(serving context.Context, _ api.JobRequest) (api.Job, error) {
 					if n := int(asked.Add(1)); n <= len(c.answers) {
 						return c.answers[n-1].job, c.answers[n-1].err
 					}

@@ -53,7 +53,7 @@ SEEN is when the client last reported its position.`,
 }
 
 func (c *cli) journalInfo(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-	j, err := admin.CallByName[api.Journal](ctx, s, name, api.JournalInfo, api.Nothing{})
+	j, err := api.JournalInfo.Call(ctx, s.HostOf(name), api.Nothing{})
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ that the journal can be trimmed. The client needs a resync when it returns.
 			if id == "" {
 				return fault.New(fault.Usage, "say which client: --client ID, as `tidemark journal status` shows it")
 			}
-			if _, err := admin.CallByName[api.Nothing](ctx, s, name, api.JournalDisconnect, api.JournalClientRequest{Client: id}); err != nil {
+			if err := api.JournalDisconnect.Do(ctx, s.HostOf(name), api.JournalClientRequest{Client: id}); err != nil {
 				return err
 			}
 			return c.ShowDone("disconnected", id)
@@ -222,17 +222,18 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 	if err := r.Check(); err != nil {
 		return err
 	}
-	set, err := admin.Call[api.JournalSettings](ctx, s, api.JournalSet, r)
+	set, err := api.JournalSet.Call(ctx, s, r)
 	if err != nil {
 		return err
 	}
 	if set.Role == events.Master && set.At != 0 {
-		j, err := admin.Retry(ctx, s, func() (api.Journal, error) {
-			j, err := admin.CallHost[api.Journal](ctx, s, api.Directory{ID: set.Directory, Name: r.String()}, api.JournalInfo, api.Nothing{})
+		var j api.Journal
+		err := s.Retry().Do(ctx, func(ctx context.Context) (err error) {
+			j, err = api.JournalInfo.Call(ctx, s.HostOnce(api.Directory{ID: set.Directory, Name: r.String()}), api.Nothing{})
 			if err == nil && (j.Set == nil || j.Set.At < set.At || j.Settling) {
 				err = fault.New(fault.NotReady, "its primary has not applied it yet")
 			}
-			return j, err
+			return err
 		})
 		switch {
 		case err != nil:
@@ -414,13 +415,13 @@ replicas are not affected.`,
 			if local {
 				return c.resetLocal(ctx, name)
 			}
-			lost, err := callWithProgress[api.JournalLost](ctx, c, name, "reading the journal of "+name.String(), api.JournalLoss, api.Nothing{})
+			lost, err := api.JournalLoss.Call(ctx, c.withProgress(name, "reading the journal of "+name.String()), api.Nothing{})
 			if err == nil {
 				c.Infof("%s: %s", name, resetLossText(lost))
-			} else if !admin.IsNoResponder(err) { // release 0.1.0 does not serve this request
+			} else if !rpc.IsNoResponder(err) { // release 0.1.0 does not serve this request
 				return err
 			}
-			reply, err := callWithProgress[api.JournalResetReply](ctx, c, name, "keeping the journal of "+name.String(), api.JournalReset, api.JournalResetRequest{Discard: discard})
+			reply, err := api.JournalReset.Call(ctx, c.withProgress(name, "keeping the journal of "+name.String()), api.JournalResetRequest{Discard: discard})
 			if fault.CodeOf(err) == fault.Usage {
 				return fault.New(fault.NotReady, "the journal of %s is left as it is: its node runs an earlier version, which does not keep old journals; update that first", name)
 			} else if err != nil {
@@ -455,7 +456,7 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	}
 	outcome := "a node that lacks the content of the local images opens it without, at the next try"
 	if hosted := d.Role == events.Master && d.State == overview.Mapped; hosted || !s.AbandonLocal(reqCtx, d.ID) {
-		outcome, err = admin.CallLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(rpc.Progress) {})
+		outcome, err = api.JournalResetLocal.Call(ctx, api.Watch(s.Host(d), c.timeout, nil), api.Nothing{})
 	}
 	if err != nil {
 		return err
@@ -603,7 +604,7 @@ func newJournalDiscard(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if _, err := admin.Call[api.Nothing](ctx, s, api.JournalDiscard, api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID, Kept: args[1]}); err != nil {
+			if err := api.JournalDiscard.Do(ctx, s, api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID, Kept: args[1]}); err != nil {
 				return err
 			}
 			return c.ShowDone("discarded", args[1])

@@ -146,11 +146,11 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 // Status sends no request twice, and lists the directories only of a site that is small enough to show them.
 func TestStatusAsksOnce(t *testing.T) {
 	t.Parallel()
-	for directories, unasked := range map[int]string{directoriesShown: api.DirectorySummary, directoriesShown + 1: api.DirectoryList} {
+	for directories, unasked := range map[int]string{directoriesShown: api.DirectorySummary.Subject(), directoriesShown + 1: api.DirectoryList.Subject()} {
 		t.Run(strconv.Itoa(directories), func(t *testing.T) {
 			_, at, _ := largeSite(t, directories, 1)
 			asked := statusRequests(t, at)
-			if asked[api.SiteInfo] == 0 || asked[unasked] > 0 {
+			if asked[api.SiteInfo.Subject()] == 0 || asked[unasked] > 0 {
 				t.Errorf("asked %v, want %s and not %s", asked, api.SiteInfo, unasked)
 			}
 			for subject, n := range asked {
@@ -175,7 +175,7 @@ func statusRequests(t *testing.T, at string) map[string]int {
 	// Only subjects that a service serves: a subscriber on any other would make status wait for an answer.
 	sent := make(chan *nats.Msg, 1000)
 	for _, subject := range []string{
-		api.SiteInfo, api.PoolList, api.PeerContacts, api.DirectoryList, api.DirectorySummary, api.ReportSubjects(events.ServiceReplayer),
+		api.SiteInfo.Subject(), api.PoolList.Subject(), api.PeerContacts.Subject(), api.DirectoryList.Subject(), api.DirectorySummary.Subject(), api.ReportSubjects(events.ServiceReplayer),
 	} {
 		if _, err := b.Conn().ChanSubscribe(subject, sent); err != nil {
 			t.Fatal(err)

@@ -70,7 +70,7 @@ any is not followed.`,
 			if tree {
 				return c.followTree(ctx, s, request)
 			}
-			d, err := admin.Call[api.Directory](ctx, s, api.MirrorAdd, request)
+			d, err := api.MirrorAdd.Call(ctx, s, request)
 			if fault.CodeOf(err) == fault.Exists {
 				return explainNamesake(ctx, s, request, err)
 			}
@@ -90,7 +90,7 @@ func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal 
 	if d, err := s.Resolve(ctx, r.DirectoryName); err != nil || d.Role != events.Master {
 		return refusal
 	}
-	copies, _ := admin.Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, r.DirectoryName) // the refusal is true without them
+	copies, _ := api.MirrorPeers.Call(ctx, s, r.DirectoryName) // the refusal is true without them
 	for _, peer := range copies {
 		if peer.Other && (r.From == "" || r.From == peer.Site) {
 			return fmt.Errorf("%w, and site %s has an unrelated directory of that name, so neither can follow the other. To keep both, free the name at one site: "+
@@ -118,7 +118,7 @@ replicas. Existing replicas continue until you remove each of them.`,
 			if tree {
 				return c.unfollowTree(ctx, s, name)
 			}
-			if _, err := admin.Call[api.Nothing](ctx, s, api.MirrorRemove, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
+			if err := api.MirrorRemove.Do(ctx, s, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
 				return err
 			}
 			return c.ShowRemoved(name.String())
@@ -137,7 +137,7 @@ func parseTree(text string, all bool) (name events.DirectoryName, tree bool, err
 }
 
 func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track) error {
-	tree, err := admin.Call[api.Tree](ctx, s, api.MirrorFollow, request)
+	tree, err := api.MirrorFollow.Call(ctx, s, request)
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track
 }
 
 func (c *cli) unfollowTree(ctx context.Context, s *admin.Client, at events.DirectoryName) error {
-	tree, err := admin.Call[api.Tree](ctx, s, api.MirrorUnfollow, at)
+	tree, err := api.MirrorUnfollow.Call(ctx, s, at)
 	if err != nil {
 		return err
 	}
@@ -373,7 +373,7 @@ func (c *cli) mirrorSet(ctx context.Context, s *admin.Client, r api.MirrorSettin
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return admin.Call[api.Directory](ctx, s, api.MirrorSet, r)
+	return api.MirrorSet.Call(ctx, s, r)
 }
 
 func checkSettings(r api.MirrorSettings) error {
@@ -433,7 +433,7 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *admin.Client, nam
 	if err := r.Check(); err != nil {
 		return api.Directory{}, err
 	}
-	if _, err := admin.Call[api.JournalSettings](ctx, s, api.JournalSet, r); err != nil {
+	if err := api.JournalSet.Do(ctx, s, r); err != nil {
 		return api.Directory{}, err
 	}
 	d, err := s.Resolve(ctx, name)
@@ -450,8 +450,8 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *admin.Client, nam
 // awaitSynchrony waits until a primary applies the setting, and warns if it is not synchronous then.
 func (c *cli) awaitSynchrony(ctx context.Context, s *admin.Client, d api.Directory) {
 	var m overview.Mirror
-	_, err := admin.Retry(ctx, s, func() (api.Status, error) {
-		status, err := admin.CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	err := s.Retry().Do(ctx, func(ctx context.Context) error {
+		status, err := api.DirectoryStatus.Call(ctx, s.HostOnce(d), api.Nothing{})
 		m = overview.MirrorOf(d, status)
 		var now api.Synchrony
 		if status.Synchronous != nil {
@@ -460,7 +460,7 @@ func (c *cli) awaitSynchrony(ctx context.Context, s *admin.Client, d api.Directo
 		if err == nil && (now.WhenAway != d.WhenAway || now.Starting) {
 			err = fault.New(fault.NotReady, "its primary has not applied it yet")
 		}
-		return status, err
+		return err
 	})
 	if remark := m.SynchronyRemark(); remark != "" {
 		c.Infof("%s is not synchronous yet: %s", d.Name, remark)
@@ -486,7 +486,7 @@ func newMirrorResume(c *cli) *cobra.Command {
 // setPaused returns a command function that pauses or resumes a replica.
 func (c *cli) setPaused(paused bool) func(context.Context, *admin.Client, events.DirectoryName) error {
 	return func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-		d, err := admin.Call[api.Directory](ctx, s, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &paused})
+		d, err := api.MirrorSet.Call(ctx, s, api.MirrorSettings{DirectoryName: name, Paused: &paused})
 		if err != nil {
 			return err
 		}
@@ -516,7 +516,7 @@ replica with 'mirror set --delay' takes at least that delay. 'mirror set
 			if err != nil {
 				return err
 			}
-			v, err := callWithProgress[api.Verified](ctx, c, name, "verifying "+name.String(), api.MirrorVerify, api.VerifyRequest{Repair: repair})
+			v, err := api.MirrorVerify.Call(ctx, c.withProgress(name, "verifying "+name.String()), api.VerifyRequest{Repair: repair})
 			if err != nil {
 				return err
 			}

@@ -21,7 +21,6 @@ import (
 	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -40,7 +39,7 @@ func newPeer(c *cli) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				peers, err := admin.Call[[]api.Peer](ctx, s, api.PeerList, pool)
+				peers, err := api.PeerList.Call(ctx, s, pool)
 				if err != nil {
 					return err
 				}
@@ -63,7 +62,7 @@ func newPeer(c *cli) *cobra.Command {
 					return fault.New(fault.Usage, "peer: %w", err)
 				}
 				request := api.PeerRemoveRequest{Pool: pool.Pool, Peer: args[1]}
-				if _, err := admin.Call[api.Nothing](ctx, s, api.PeerRemove, request); err != nil {
+				if err := api.PeerRemove.Do(ctx, s, request); err != nil {
 					return err
 				}
 				return c.ShowRemoved(args[1])
@@ -174,7 +173,7 @@ func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	nodes, _ := rpc.CallEach[api.DamagedBlocks](ctx, b.Conn(), api.LogDamaged, api.Nothing{}) // the request for the token reports a failure
+	nodes, _ := api.LogDamaged.Call(ctx, b.Conn(), api.Nothing{}) // the request for the token reports a failure
 	for _, node := range nodes {
 		if node.Log != nil && node.Log.Endpoint.Authority != "" {
 			return node.Log.Endpoint.Authority, nil
@@ -209,7 +208,7 @@ const tokenAttempts = 200
 // nodes require. It rejects OmitAuthority, and the request is then repeated until another node gets it.
 func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
 	for range tokenAttempts {
-		reply, err := admin.Call[api.PeerTokenReply](ctx, s, api.PeerToken, request)
+		reply, err := api.PeerToken.Call(ctx, s, request)
 		if fault.CodeOf(err) == fault.Usage && strings.Contains(err.Error(), `unknown field "omit_authority"`) {
 			continue
 		}
@@ -263,7 +262,7 @@ its replicas cannot be promoted.`,
 			if err != nil {
 				return err
 			}
-			peer, err := admin.Call[api.Peer](ctx, s, api.PeerImport, api.PeerImportRequest{
+			peer, err := api.PeerImport.Call(ctx, s, api.PeerImportRequest{
 				Pool: pool.Pool, Token: token, Direction: way, RemotePool: remotePool,
 			})
 			if fault.CodeOf(err) == fault.Usage && strings.HasSuffix(err.Error(), "its content cannot be read") {

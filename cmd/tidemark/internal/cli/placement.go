@@ -87,7 +87,7 @@ primary site are never deleted.`,
 			if node == "" {
 				return fault.New(fault.Usage, "say whose copy: --node NODE")
 			}
-			d, err := admin.Call[api.Directory](ctx, s, api.MirrorDiscard, api.Discard{DirectoryName: name, Node: node})
+			d, err := api.MirrorDiscard.Call(ctx, s, api.Discard{DirectoryName: name, Node: node})
 			if err != nil {
 				return err
 			}
@@ -229,7 +229,7 @@ Primary directories never move while their node is alive.
 		if cmd.Flags().Changed("first-syncs") {
 			request.FirstSyncs = &syncs
 		}
-		p, err := admin.Call[api.Placement](ctx, s, api.MirrorPlacement, request)
+		p, err := api.MirrorPlacement.Call(ctx, s, request)
 		if err != nil {
 			return err
 		}

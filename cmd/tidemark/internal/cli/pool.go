@@ -13,6 +13,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 func newPool(c *cli) *cobra.Command {
@@ -28,7 +29,7 @@ loss of a node; 'tidemark pool set' changes that.`,
 		&cobra.Command{
 			Use: "list", Short: "List the pools", Args: takes(0, 0),
 			RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-				pools, err := admin.Call[[]api.Pool](ctx, s, api.PoolList, api.Nothing{})
+				pools, err := api.PoolList.Call(ctx, s, api.Nothing{})
 				if err != nil {
 					return err
 				}
@@ -43,7 +44,7 @@ loss of a node; 'tidemark pool set' changes that.`,
 				if err != nil {
 					return err
 				}
-				if _, err := admin.Call[api.Nothing](ctx, s, api.PoolRemove, pool); err != nil {
+				if err := api.PoolRemove.Do(ctx, s, pool); err != nil {
 					return err
 				}
 				return c.ShowRemoved(pool.Pool)
@@ -84,9 +85,9 @@ days unless you set it.`,
 		if request == (api.PoolSettings{Pool: pool.Pool}) {
 			return fault.New(fault.Usage, "nothing to set: give --masters or --scrub-every")
 		}
-		reply, err := admin.Call[api.PoolSetReply](ctx, s, api.PoolSet, request)
-		if admin.IsNoResponder(err) {
-			if _, listErr := admin.Call[[]api.Pool](ctx, s, api.PoolList, api.Nothing{}); listErr == nil {
+		reply, err := api.PoolSet.Call(ctx, s, request)
+		if rpc.IsNoResponder(err) {
+			if listErr := api.PoolList.Do(ctx, s, api.Nothing{}); listErr == nil {
 				return fault.New(fault.NotReady, "the site runs a version whose pools have no settings: upgrade it first")
 			}
 		}
@@ -100,12 +101,12 @@ days unless you set it.`,
 }
 
 // changePool sends a request with a pool's name, and prints the pool in the reply.
-func (c *cli) changePool(ctx context.Context, s *admin.Client, subject, name string) error {
+func (c *cli) changePool(ctx context.Context, s *admin.Client, request api.Request[api.Pool, api.Pool], name string) error {
 	pool, err := admin.ParsePool(name)
 	if err != nil {
 		return err
 	}
-	if pool, err = admin.Call[api.Pool](ctx, s, subject, pool); err != nil {
+	if pool, err = request.Call(ctx, s, pool); err != nil {
 		return err
 	}
 	return c.Show(pool, func(t *term.Table) { poolRows(t, pool) })

@@ -93,7 +93,7 @@ func (c *cli) awaitRetention(ctx context.Context, s *admin.Client, d api.Directo
 	ctx, cancel := context.WithTimeout(ctx, c.timeout/2)
 	defer cancel()
 	for more := true; more; more = wait.Sleep(ctx, admin.RetryDelay) {
-		status, err := admin.CallHostUnlessStalled[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+		status, err := api.DirectoryStatus.Call(ctx, s.HostUnlessStalled(d), api.Nothing{})
 		if err != nil {
 			break
 		}
@@ -112,7 +112,7 @@ func (c *cli) awaitRetention(ctx context.Context, s *admin.Client, d api.Directo
 // zero for the latter.
 func findMoment(ctx context.Context, c *cli, s *admin.Client, d api.Directory, at api.PointInTime) (api.ResolvedPoint, api.VaultID, error) {
 	inHistory := func() (api.ResolvedPoint, api.VaultID, error) {
-		found, err := admin.CallHostUnlessStalled[api.ResolvedPoint](ctx, s, d, api.PastFind, at)
+		found, err := api.PastFind.Call(ctx, s.HostUnlessStalled(d), at)
 		return found, api.VaultID{}, err
 	}
 	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute {
@@ -132,7 +132,7 @@ func findMoment(ctx context.Context, c *cli, s *admin.Client, d api.Directory, a
 	}
 	brief, cancel := context.WithTimeout(ctx, c.timeout/4) // the copy may be beyond repair
 	defer cancel()
-	mirrored, _ := admin.CallHost[api.ResolvedPoint](brief, s, d, api.PastFind, at)
+	mirrored, _ := api.PastFind.Call(brief, s.HostOnce(d), at)
 	p, err := choosePoint(points, at, mirrored.Position, d.Role)
 	list := hints.Command("mirror", "retained", d.Name)
 	switch {

@@ -153,10 +153,10 @@ func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Sc
 func replacedSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest, atReplica bool) (was api.Schedule, err error) {
 	var all []api.Schedule
 	if scope.Tree {
-		all, err = admin.Call[[]api.Schedule](ctx, s, api.TreeScheduleList, api.Nothing{})
+		all, err = api.TreeScheduleList.Call(ctx, s, api.Nothing{})
 	} else if r.Replace || r.DryRun || atReplica {
 		var status api.Status
-		status, err = admin.CallByName[api.Status](ctx, s, scope.DirectoryName, api.DirectoryStatus, api.Nothing{})
+		status, err = api.DirectoryStatus.Call(ctx, s.HostOf(scope.DirectoryName), api.Nothing{})
 		all = status.Schedules
 	}
 	for _, one := range all {
@@ -200,13 +200,13 @@ func typedSettings(s events.ScheduleSettings, every, verifyEvery time.Duration) 
 }
 
 // callSchedule sends a request about a schedule to a directory, and prints the result.
-func callSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Scope, request string, body any) error {
-	result, err := admin.CallByName[api.ScheduleResult](ctx, s, scope.DirectoryName, request, body)
+func callSchedule[Body any](ctx context.Context, c *cli, s *admin.Client, scope admin.Scope, request api.HostRequest[Body, api.ScheduleResult], body Body) error {
+	result, err := request.Call(ctx, s.HostOf(scope.DirectoryName), body)
 	if err != nil {
 		return err
 	}
 	rows := scheduleResultRows
-	if request == api.ScheduleRun {
+	if request.Spec == api.ScheduleRun.Spec {
 		rows = scheduleRunRows
 	}
 	return c.Show(result, func(t *term.Table) { rows(t, result) })
@@ -215,7 +215,7 @@ func callSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Scop
 // createSiteSchedule asks policy to store a schedule of the site.
 func createSiteSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
 	request := api.TreeScheduleCreateRequest{DirectoryName: scope.DirectoryName, ScheduleCreateRequest: r, OfDirectory: !scope.Tree}
-	made, err := admin.Call[api.Schedule](ctx, s, api.TreeScheduleCreate, request)
+	made, err := api.TreeScheduleCreate.Call(ctx, s, request)
 	if calendar, err := schedule.NewCalendar(r.Settings); err == nil {
 		made.Next = events.InstantOf(calendar.Next(time.Now()))
 	}
@@ -230,7 +230,7 @@ func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica
 	}
 	trial := r
 	trial.DryRun = true
-	preview, err := admin.CallByName[api.ScheduleResult](ctx, s, replica.DirectoryName, api.ScheduleCreate, trial)
+	preview, err := api.ScheduleCreate.Call(ctx, s.HostOf(replica.DirectoryName), trial)
 	if err != nil {
 		return err
 	}
@@ -252,7 +252,7 @@ func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin
 		return err
 	}
 	if r.DryRun {
-		answers, err := s.CallTree(ctx, tree, r.Name, func(has api.Schedule, role events.Role) bool {
+		answers, err := admin.CallTree(ctx, s, tree, r.Name, func(has api.Schedule, role events.Role) bool {
 			return tree.Yields(has) && (role == events.Master || r.Settings.Backup.Repo != "")
 		}, api.ScheduleCreate, r)
 		if err != nil {
@@ -315,7 +315,7 @@ replica backs up the newest snapshot, unless it has done so already.`,
 		if r.Name = name; !scope.Tree {
 			return callSchedule(ctx, c, s, scope, api.ScheduleRun, r)
 		}
-		answers, err := s.CallTree(ctx, scope, name, func(has api.Schedule, _ events.Role) bool { return has.Name != "" }, api.ScheduleRun, r)
+		answers, err := admin.CallTree(ctx, s, scope, name, func(has api.Schedule, _ events.Role) bool { return has.Name != "" }, api.ScheduleRun, r)
 		if err != nil {
 			return err
 		}
@@ -356,7 +356,7 @@ later schedule of the same name takes them over.`,
 		RunE: c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) (err error) {
 			if !scope.Tree {
 				err = s.RemoveSchedule(ctx, scope.DirectoryName, name)
-			} else if _, err = admin.Call[api.Nothing](ctx, s, api.TreeScheduleRemove, api.TreeScheduleRequest{DirectoryName: scope.DirectoryName, Name: name}); err == nil {
+			} else if err = api.TreeScheduleRemove.Do(ctx, s, api.TreeScheduleRequest{DirectoryName: scope.DirectoryName, Name: name}); err == nil {
 				c.Warn(s.AwaitTreeSchedule(ctx, scope, name, nil)...)
 			}
 			if err != nil {

@@ -70,7 +70,7 @@ overwrites the others' blocks there, for good.`,
 		if err != nil {
 			return err
 		}
-		job, err := startHostJob(reqCtx, s, d, api.ScrubStart, request, "scrub")
+		job, err := api.ScrubStart.Call(reqCtx, hostThatCan(s, d, "scrub"), request)
 		if rpc.IsUnknownField(err) {
 			return fault.New(fault.Busy, "directory %s is hosted by a release that has no --trust: upgrade node %s", d.Name, d.Node)
 		}

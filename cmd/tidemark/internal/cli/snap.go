@@ -57,7 +57,7 @@ unless --timeout is given.` + groupHelp,
 		},
 		RunE: c.requestTarget(func(ctx context.Context, s *admin.Client, t admin.Target) error {
 			r.SnapRequest = api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot}
-			made, err := admin.CallHostRetry[[]api.Snapshot](ctx, s, t.Directory, api.SnapCreate, r)
+			made, err := api.SnapCreate.Call(ctx, s.Host(t.Directory), r)
 			if rpc.IsUnknownField(err) {
 				return fault.New(fault.Busy, "the node that serves %s runs a version without --freeze: update it", t.Directory.Name)
 			} else if err != nil {
@@ -88,7 +88,7 @@ func newSnapRemove(c *cli) *cobra.Command {
 		Long: "Removes a snapshot, unless it is protected." + groupHelp,
 		Args: takes(1, 1),
 		RunE: c.requestTarget(func(ctx context.Context, s *admin.Client, t admin.Target) error {
-			_, err := admin.CallHostRetry[api.Nothing](ctx, s, t.Directory, api.SnapRemove, api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot})
+			err := api.SnapRemove.Do(ctx, s.Host(t.Directory), api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot})
 			if err != nil {
 				return err
 			}
@@ -122,7 +122,7 @@ func newSnapList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all, err := admin.CallHostRetry[[]api.Snapshot](ctx, s, t.Directory, api.SnapList, api.ImageRequest{Image: t.Image})
+			all, err := api.SnapList.Call(ctx, s.Host(t.Directory), api.ImageRequest{Image: t.Image})
 			if err != nil {
 				return err
 			}
@@ -157,7 +157,7 @@ for the same image.`,
 			} else if err := events.CheckName(renamed); err != nil {
 				return fault.New(fault.Usage, "new name: %w", err)
 			}
-			return c.changeSnapshot(ctx, s, name, api.SnapRename,
+			return changeSnapshot(ctx, c, s, name, api.SnapRename,
 				api.SnapRenameRequest{Image: name.Image, Snapshot: name.Snapshot, NewName: renamed})
 		}),
 	}
@@ -174,7 +174,7 @@ mounted file system does not notice the rollback.`,
 			if err != nil {
 				return err
 			}
-			_, err = admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.SnapRollback, api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
+			err = api.SnapRollback.Do(ctx, s.HostOf(name.DirectoryName), api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
 			if err != nil {
 				return s.ExplainDirectorySnapshot(ctx, name, err)
 			}
@@ -183,7 +183,7 @@ mounted file system does not notice the rollback.`,
 	}
 }
 
-func newSnapProtection(c *cli, verb, short, request string) *cobra.Command {
+func newSnapProtection(c *cli, verb, short string, request api.HostRequest[api.SnapRequest, api.Snapshot]) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " POOL/DIR/IMAGE@SNAPSHOT", Short: short, Args: takes(1, 1),
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
@@ -191,14 +191,14 @@ func newSnapProtection(c *cli, verb, short, request string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.changeSnapshot(ctx, s, name, request, api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
+			return changeSnapshot(ctx, c, s, name, request, api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
 		}),
 	}
 }
 
 // changeSnapshot sends a request and prints the snapshot in the reply.
-func (c *cli) changeSnapshot(ctx context.Context, s *admin.Client, name events.ImageName, request string, body any) error {
-	snapshot, err := admin.CallByName[api.Snapshot](ctx, s, name.DirectoryName, request, body)
+func changeSnapshot[Body any](ctx context.Context, c *cli, s *admin.Client, name events.ImageName, request api.HostRequest[Body, api.Snapshot], body Body) error {
+	snapshot, err := request.Call(ctx, s.HostOf(name.DirectoryName), body)
 	if err != nil {
 		return s.ExplainDirectorySnapshot(ctx, name, err)
 	}
@@ -211,7 +211,7 @@ func newSnapLimit(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		_, err = admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.SnapLimit, api.SnapLimitRequest{Image: name.Image, Limit: limit})
+		err = api.SnapLimit.Do(ctx, s.HostOf(name.DirectoryName), api.SnapLimitRequest{Image: name.Image, Limit: limit})
 		if err != nil {
 			return err
 		}

@@ -35,7 +35,7 @@ gets a new name in the trash, under which you can also read it over NBD.`,
 			}
 			var images []api.RemovedImage
 			var unanswered error
-			for _, a := range admin.CallHosts[api.Trash](ctx, s, dirs, api.TrashList) {
+			for _, a := range admin.CallHosts(ctx, s, dirs, api.TrashList) {
 				images = append(images, a.Reply.Images...)
 				unanswered = errors.Join(unanswered, a.Err)
 				if a.Err == nil && a.Reply.Keep == 0 && a.Directory.Role == events.Slave && len(dirs) == 1 {
@@ -89,7 +89,7 @@ complete. The restore continues if this command is interrupted.`,
 			if err != nil {
 				return err
 			}
-			image, err := callWithProgress[api.Image](ctx, c, into.DirectoryName, "restoring "+into.String(), api.TrashRestore,
+			image, err := api.TrashRestore.Call(ctx, c.withProgress(into.DirectoryName, "restoring "+into.String()),
 				api.TrashRestoreRequest{From: from.ID, Image: removed.Image, NewName: into.Image})
 			if err != nil {
 				return err
@@ -111,7 +111,7 @@ func newTrashRemove(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			_, err = admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.TrashRemove, api.ImageRequest{Image: removed.Image})
+			err = api.TrashRemove.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: removed.Image})
 			if err != nil {
 				return err
 			}

@@ -133,18 +133,18 @@ func (g *guarded) serve(name, founder string) {
 }
 
 // ask sends a request as a user; one that waiting helps is sent again.
-func ask[Reply any](t *testing.T, b *bus.Bus, subject string, request any) Reply {
+func ask[Body, Reply any](t *testing.T, to api.Target, request api.Request[Body, Reply], body Body) Reply {
 	t.Helper()
 	var reply Reply
 	var err error
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	sitetest.Eventually(t, fmt.Sprintf("%s is answered", subject), func() bool {
-		reply, err = rpc.Call[Reply](ctx, b.Conn(), subject, request)
+	sitetest.Eventually(t, fmt.Sprintf("%s is answered", request), func() bool {
+		reply, err = request.Call(ctx, to, body)
 		return err == nil || !rpc.IsNoResponder(err) && fault.CodeOf(err) != fault.NotReady && fault.CodeOf(err) != fault.Busy
 	})
 	if err != nil {
-		t.Fatalf("%s: %v", subject, err)
+		t.Fatalf("%s: %v", request, err)
 	}
 	return reply
 }
@@ -166,18 +166,17 @@ func TestServicesAsUsers(t *testing.T) {
 func operate(t *testing.T, g *guarded) {
 	op, looks := g.connect("operator"), g.connect("monitor")
 	name := events.DirectoryName{Pool: "vms", Path: "/prod"}
-	ask[api.Pool](t, op, api.PoolCreate, api.Pool{Pool: "vms"})
-	d := ask[api.Directory](t, op, api.DirectoryCreate, name)
-	holder := func(request string) string { return api.HostSubject(d.ID, request) }
-	ask[api.Image](t, op, holder(api.ImageCreate), api.ImageCreateRequest{Image: "a", Size: 1 << 20})
-	ask[[]api.Snapshot](t, op, holder(api.SnapCreate), api.SnapRequest{Image: "a", Snapshot: "s"})
-	ask[api.Directory](t, op, api.MirrorDemote, name)
-	ask[api.Directory](t, op, api.MirrorPromote, api.Promote{DirectoryName: name})
-	images := ask[[]api.Image](t, looks, holder(api.ImageList), api.Nothing{})
+	ask(t, api.ToSite(op.Conn()), api.PoolCreate, api.Pool{Pool: "vms"})
+	d := ask(t, api.ToSite(op.Conn()), api.DirectoryCreate, name)
+	ask(t, api.ToHost(op.Conn(), d.ID), api.ImageCreate.Request, api.ImageCreateRequest{Image: "a", Size: 1 << 20})
+	ask(t, api.ToHost(op.Conn(), d.ID), api.SnapCreate.Request, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: "a", Snapshot: "s"}})
+	ask(t, api.ToSite(op.Conn()), api.MirrorDemote, name)
+	ask(t, api.ToSite(op.Conn()), api.MirrorPromote, api.Promote{DirectoryName: name})
+	images := ask(t, api.ToHost(looks.Conn(), d.ID), api.ImageList.Request, api.Nothing{})
 	if len(images) != 1 {
 		t.Errorf("images %+v", images)
 	}
-	status := ask[api.Status](t, looks, holder(api.DirectoryStatus), api.Nothing{})
+	status := ask(t, api.ToHost(looks.Conn(), d.ID), api.DirectoryStatus.Request, api.Nothing{})
 	end, err := op.State(t.Context(), status.Stream)
 	if err != nil {
 		t.Fatal(err)
@@ -186,10 +185,10 @@ func operate(t *testing.T, g *guarded) {
 	if err := op.ReadTo(t.Context(), status.Stream, end.First, end.Last, func(bus.Message) error { read++; return nil }); err != nil || read == 0 {
 		t.Errorf("%d messages of the journal, %v", read, err)
 	}
-	if known := ask[[]api.Pool](t, looks, api.PoolList, api.Nothing{}); len(known) != 1 {
+	if known := ask(t, api.ToSite(looks.Conn()), api.PoolList, api.Nothing{}); len(known) != 1 {
 		t.Errorf("pools %+v", known)
 	}
-	ask[api.Nothing](t, op, holder(api.SnapRemove), api.SnapRequest{Image: "a", Snapshot: "s"})
-	ask[api.Nothing](t, op, holder(api.ImageRemove), api.ImageRequest{Image: "a"})
-	ask[api.Nothing](t, op, api.DirectoryRemove, name)
+	ask(t, api.ToHost(op.Conn(), d.ID), api.SnapRemove.Request, api.SnapRequest{Image: "a", Snapshot: "s"})
+	ask(t, api.ToHost(op.Conn(), d.ID), api.ImageRemove.Request, api.ImageRequest{Image: "a"})
+	ask(t, api.ToSite(op.Conn()), api.DirectoryRemove, api.Removal{DirectoryName: name})
 }

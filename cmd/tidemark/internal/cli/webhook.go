@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 func newWebhook(c *cli) *cobra.Command {
@@ -20,7 +21,7 @@ func newWebhook(c *cli) *cobra.Command {
 		&cobra.Command{
 			Use: "list", Short: "List webhooks and their backlogs", Args: takes(0, 0),
 			RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-				hooks, err := callNotifier[[]api.Webhook](ctx, s, api.WebhookList, api.Nothing{})
+				hooks, err := api.WebhookList.Call(ctx, notifierOf(s), api.Nothing{})
 				if err != nil {
 					return err
 				}
@@ -31,7 +32,7 @@ func newWebhook(c *cli) *cobra.Command {
 			&cobra.Command{
 				Use: "list", Short: "List dead letters", Args: takes(0, 0),
 				RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-					dead, err := callNotifier[[]api.DeadLetter](ctx, s, api.WebhookDead, api.Nothing{})
+					dead, err := api.WebhookDead.Call(ctx, notifierOf(s), api.Nothing{})
 					if err != nil {
 						return err
 					}
@@ -48,7 +49,7 @@ func newWebhook(c *cli) *cobra.Command {
 const lettersMax = 1000
 
 // newLettersCommand returns a command that acts on the named dead letters, or on all.
-func newLettersCommand(c *cli, use, short, subject string) *cobra.Command {
+func newLettersCommand(c *cli, use, short string, request api.Request[api.Letters, []api.DeadLetter]) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use: use, Short: short, Args: takes(0, lettersMax),
@@ -62,7 +63,7 @@ func newLettersCommand(c *cli, use, short, subject string) *cobra.Command {
 			}
 			var done []api.DeadLetter
 			for _, r := range requests {
-				some, err := callNotifier[[]api.DeadLetter](ctx, s, subject, r)
+				some, err := request.Call(ctx, notifierOf(s), r)
 				if err != nil {
 					return err
 				}
@@ -92,13 +93,14 @@ func parseLetters(args []string) ([]api.Letters, error) {
 	return all, nil
 }
 
-// callNotifier sends a request to the notifier service.
-func callNotifier[Reply any](ctx context.Context, s *admin.Client, subject string, request any) (Reply, error) {
-	reply, err := admin.Call[Reply](ctx, s, subject, request)
-	if admin.IsNoResponder(err) {
-		return reply, fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the notifier service running there?", subject, redact.URL(s.URL()))
-	}
-	return reply, err
+// notifierOf returns the target for a site's notifier service.
+func notifierOf(s *admin.Client) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		if err := s.Send(ctx, call); !rpc.IsNoResponder(err) {
+			return err
+		}
+		return fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the notifier service running there?", call.Request, redact.URL(s.URL()))
+	})
 }
 
 func webhookRows(t *term.Table, hooks []api.Webhook) {

@@ -115,7 +115,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 	}
 	d.progress.Begin("creating an image with three masters")
 	site := d.sites[0].client
-	if _, err := admin.Call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
+	if err := api.PoolCreate.Do(ctx, site, api.Pool{Pool: demoPool}); err != nil {
 		return fmt.Errorf("create the pool: %w", err)
 	}
 	if _, err := site.CreateImage(ctx, d.image, size, 0); err != nil {
@@ -144,7 +144,7 @@ func clusterFlags(ctx context.Context, nodes int) (flags [][]string, err error) 
 // nodes register.
 func awaitMasters(ctx context.Context, site *admin.Client, directory events.DirectoryName, masters int) (api.Cluster, error) {
 	for {
-		status, err := admin.Call[api.Cluster](ctx, site, api.ClusterStatus, directory)
+		status, err := api.ClusterStatus.Call(ctx, site, directory)
 		if err == nil && status.Healthy() && status.Masters == masters {
 			return status, nil
 		}

@@ -102,7 +102,7 @@ func (d *mirrorDemo) setUp(ctx context.Context, perImage uint64) error {
 		if err := s.start(ctx); err != nil {
 			return err
 		}
-		if _, err := admin.Call[api.Pool](ctx, s.client, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
+		if err := api.PoolCreate.Do(ctx, s.client, api.Pool{Pool: demoPool}); err != nil {
 			return fmt.Errorf("%s: create the pool: %w", s.name, err)
 		}
 	}
@@ -119,19 +119,19 @@ func (d *mirrorDemo) setUp(ctx context.Context, perImage uint64) error {
 // follow makes two sites peers for a directory's pool, which both have, and makes the replica follow that directory.
 func follow(ctx context.Context, primary, replica *admin.Client, directory events.DirectoryName) error {
 	for _, site := range []*admin.Client{primary, replica} {
-		if _, err := admin.Call[api.Pool](ctx, site, api.MirrorEnable, api.Pool{Pool: directory.Pool}); err != nil {
+		if err := api.MirrorEnable.Do(ctx, site, api.Pool{Pool: directory.Pool}); err != nil {
 			return fmt.Errorf("enable mirroring: %w", err)
 		}
 	}
-	token, err := admin.Call[api.PeerTokenReply](ctx, primary, api.PeerToken, api.PeerTokenRequest{Pool: directory.Pool, Expires: time.Hour})
+	token, err := api.PeerToken.Call(ctx, primary, api.PeerTokenRequest{Pool: directory.Pool, Expires: time.Hour})
 	if err != nil {
 		return fmt.Errorf("create a token: %w", err)
 	}
 	request := api.PeerImportRequest{Pool: directory.Pool, Token: token.Token, Direction: events.ReceiveAndSend}
-	if _, err := admin.Call[api.Peer](ctx, replica, api.PeerImport, request); err != nil {
+	if err := api.PeerImport.Do(ctx, replica, request); err != nil {
 		return fmt.Errorf("import the token: %w", err)
 	}
-	if _, err := admin.Call[api.Directory](ctx, replica, api.MirrorAdd, directory); err != nil {
+	if err := api.MirrorAdd.Do(ctx, replica, api.Track{DirectoryName: directory}); err != nil {
 		return fmt.Errorf("follow %s: %w", directory, err)
 	}
 	return nil

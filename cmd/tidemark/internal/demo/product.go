@@ -124,7 +124,7 @@ func (p *product) startSite(ctx context.Context, name string, size int) ([]node,
 	}
 	site := admin.New(admin.Config{URL: nodes[0].nats, Timeouts: program.DefaultTimeouts()})
 	p.bed.clients = append(p.bed.clients, site)
-	if _, err := admin.Call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: comparePool}); err != nil {
+	if err := api.PoolCreate.Do(ctx, site, api.Pool{Pool: comparePool}); err != nil {
 		return nil, nil, fmt.Errorf("create the pool: %w", err)
 	}
 	return nodes, site, nil
@@ -152,7 +152,7 @@ func (p *product) addMasters(ctx context.Context) (string, error) {
 	directory := p.images[0].DirectoryName
 	settings := api.ClusterSettings{DirectoryName: directory, Masters: &p.state.Masters}
 	for { // the request is refused until all nodes have registered
-		_, err := admin.Call[api.ClusterSetReply](ctx, p.site, api.ClusterSet, settings)
+		err := api.ClusterSet.Do(ctx, p.site, settings)
 		if err == nil {
 			break
 		}
@@ -238,7 +238,7 @@ func (p *product) takeSnapshots(ctx context.Context) error {
 		if err := writes.Wait(); err != nil {
 			return err
 		}
-		if _, err := admin.CallByName[[]api.Snapshot](ctx, p.site, p.images[0].DirectoryName, api.SnapCreate, p.snapshot(n+1)); err != nil {
+		if err := api.SnapCreate.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), api.SnapCreateRequest{SnapRequest: p.snapshot(n + 1)}); err != nil {
 			return fmt.Errorf("take a snapshot: %w", err)
 		}
 	}
@@ -247,7 +247,7 @@ func (p *product) takeSnapshots(ctx context.Context) error {
 
 // rollBack returns to the newest snapshot. Otherwise the layer above it would fill up, and hide the others.
 func (p *product) rollBack(ctx context.Context) error {
-	if _, err := admin.CallByName[api.Nothing](ctx, p.site, p.images[0].DirectoryName, api.SnapRollback, p.snapshot(p.state.Snapshots)); err != nil {
+	if err := api.SnapRollback.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), p.snapshot(p.state.Snapshots)); err != nil {
 		return fmt.Errorf("roll back: %w", err)
 	}
 	return nil
@@ -273,13 +273,13 @@ func (p *product) settle(ctx context.Context) error {
 // a metadata key, because every operation triggers a checkpoint at the owner, regardless of the site's limits.
 func awaitCheckpoint(ctx context.Context, s *admin.Client, image events.ImageName) error {
 	for asked := false; ; asked = true {
-		journal, err := admin.CallByName[api.JournalState](ctx, s, image.DirectoryName, api.JournalStatus, api.Nothing{})
+		journal, err := api.JournalStatus.Call(ctx, s.HostOf(image.DirectoryName), api.Nothing{})
 		if err == nil && !slices.ContainsFunc(journal.Clients, func(c api.JournalClient) bool { return c.Entries > 0 }) {
 			return nil
 		}
 		if err == nil && !asked {
 			request := api.MetadataRequest{Image: image.Image, Key: "settled", Value: strconv.FormatUint(journal.Entries, 10)}
-			_, err = admin.CallByName[api.Nothing](ctx, s, image.DirectoryName, api.MetadataSet, request)
+			err = api.MetadataSet.Do(ctx, s.HostOf(image.DirectoryName), request)
 		}
 		if err != nil || !wait.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("wait for the checkpoint: %w", cmp.Or(err, ctx.Err()))

@@ -10,12 +10,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/diskfile"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -89,12 +89,12 @@ func (e *exporter) find(ctx context.Context) (err error) {
 		return e.Site.ExplainDirectorySnapshot(limited, e.name, err)
 	}
 	// Every release serves this. If its host then does not answer the next request, that host is too old.
-	if _, err := callHost[[]api.Image](ctx, e.Session, e.directory, api.ImageList, api.Nothing{}); err != nil {
+	if err := api.ImageList.Do(ctx, e.host(e.directory), api.Nothing{}); err != nil {
 		return err
 	}
 	name := api.ContentName{Image: e.name.Image, Snapshot: e.name.Snapshot}
-	e.content, err = admin.CallHostRetry[api.Content](limited, e.Site, e.directory, api.ContentInfo, name)
-	if admin.IsNoResponder(err) {
+	e.content, err = api.ContentInfo.Call(limited, e.Site.Host(e.directory), name)
+	if rpc.IsNoResponder(err) {
 		return fmt.Errorf("%w; a node of release 0.2.0 or earlier serves images only over NBD", err)
 	}
 	return e.Site.ExplainDirectorySnapshot(limited, e.name, err)
@@ -111,7 +111,7 @@ func (e *exporter) keepSnapshot(ctx context.Context, r api.SnapRequest) (stop fu
 	keep := func() {
 		ctx, cancel := context.WithTimeout(ctx, api.SnapKeepInterval)
 		defer cancel()
-		_, _ = admin.CallHost[api.Nothing](ctx, e.Site, e.directory, api.SnapKeep, r) // the next one makes up for it
+		_ = api.SnapKeep.Do(ctx, e.Site.HostOnce(e.directory), r) // the next one makes up for it
 	}
 	keep()
 	var keeping sync.WaitGroup
@@ -131,11 +131,11 @@ func (e *exporter) takeSnapshot(ctx context.Context, r api.SnapRequest) error {
 	// An interrupt waits for the answer. Otherwise the snapshot could appear after its removal.
 	limited, cancel := e.cleanupContext(ctx, nil)
 	defer cancel()
-	_, err := admin.CallHostRetry[[]api.Snapshot](limited, e.Site, e.directory, api.SnapCreate, r)
+	err := api.SnapCreate.Do(limited, e.Site.Host(e.directory), api.SnapCreateRequest{SnapRequest: r})
 	if err != nil {
 		return fmt.Errorf("%s can be exported only from a snapshot, and none can be taken (name an existing one as IMAGE@SNAPSHOT): %w", e.name, err)
 	}
-	e.content, err = callHost[api.Content](ctx, e.Session, e.directory, api.ContentInfo, api.ContentName(r))
+	e.content, err = api.ContentInfo.Call(ctx, e.host(e.directory), api.ContentName(r))
 	return err
 }
 
@@ -143,7 +143,7 @@ func (e *exporter) takeSnapshot(ctx context.Context, r api.SnapRequest) error {
 func (e *exporter) removeSnapshot(ctx context.Context, r api.SnapRequest, cause error) {
 	ctx, cancel := e.cleanupContext(ctx, cause)
 	defer cancel()
-	if _, err := callHost[api.Nothing](ctx, e.Session, e.directory, api.SnapRemove, r); unlessGone(err) != nil {
+	if err := api.SnapRemove.Do(ctx, e.host(e.directory), r); unlessGone(err) != nil {
 		e.Console.Warn(fmt.Sprintf("the export's snapshot may remain (%v): run `%s`", err, e.snapshotCommand("remove", r.Snapshot)))
 	}
 }
@@ -195,7 +195,7 @@ func (e *exporter) copy(ctx context.Context, target *diskfile.Target) error {
 // eachRead calls read for ranges that cover all data, in ascending order.
 func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error {
 	ask := func(r api.ContentRequest) (api.DataMap, error) {
-		return callHost[api.DataMap](ctx, e.Session, e.directory, api.ContentMap, r)
+		return api.ContentMap.Call(ctx, e.host(e.directory), r)
 	}
 	reads := 0
 	return e.content.EachRead(e.name.String(), gapBytesMax, ask, func(r api.ByteRange) error {
@@ -215,8 +215,9 @@ func checkIsDue(reads int) bool { return reads >= firstCheckReads && reads&(read
 
 // read fills a piece. After an error the piece is never done.
 func (e *exporter) read(ctx context.Context, r api.ByteRange, p *piece) (err error) {
-	p.data, err = repeat(ctx, e.Session, func(ctx context.Context) ([]byte, error) {
-		return e.Site.ReadContent(ctx, e.directory, api.ContentRequest{ContentName: e.content.Name, ByteRange: r})
+	err = e.repeat(ctx, api.ContentRead, func(ctx context.Context) (err error) {
+		p.data, err = e.Site.ReadContent(ctx, e.directory, api.ContentRequest{ContentName: e.content.Name, ByteRange: r})
+		return err
 	})
 	if err != nil {
 		return fmt.Errorf("read %s at byte %d: %w", e.name, r.Offset, err)
@@ -227,7 +228,7 @@ func (e *exporter) read(ctx context.Context, r api.ByteRange, p *piece) (err err
 
 // checkUnchanged fails unless all reads so far have seen the state that the export began with.
 func (e *exporter) checkUnchanged(ctx context.Context) error {
-	now, err := callHost[api.Content](ctx, e.Session, e.directory, api.ContentInfo, e.content.Name)
+	now, err := api.ContentInfo.Call(ctx, e.host(e.directory), e.content.Name)
 	switch {
 	case fault.CodeOf(err) == fault.NotFound:
 		return fault.New(fault.NotFound, "the image or snapshot was removed during the export of %s", e.name)

@@ -83,7 +83,7 @@ func (s Session) Import(ctx context.Context, file string, name events.ImageName,
 	if err := i.runAsClient(ctx, request); err != nil {
 		return admin.CreatedImage{}, err
 	}
-	image, err := callHost[api.Image](context.WithoutCancel(ctx), s, i.directory, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	image, err := api.ImageInfo.Call(context.WithoutCancel(ctx), s.host(i.directory), api.ImageRequest{Image: name.Image})
 	if err != nil {
 		err = fmt.Errorf("%s is imported, but cannot be shown: %w", name, err)
 	}
@@ -121,7 +121,7 @@ func (i *importer) inspect(ctx context.Context, o ImportOptions) (size uint64, e
 func (i *importer) checkNameIsFree(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, i.Timeout)
 	defer cancel()
-	_, err := admin.CallByName[api.Image](ctx, i.Site, i.name.DirectoryName, api.ImageInfo, api.ImageRequest{Image: i.name.Image})
+	err := api.ImageInfo.Do(ctx, i.Site.HostOf(i.name.DirectoryName), api.ImageRequest{Image: i.name.Image})
 	if err == nil {
 		return fault.New(fault.Exists, "image %s exists: an import creates a new one, so remove it or choose another name", i.name)
 	}
@@ -140,7 +140,7 @@ func (i *importer) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	// A client waits in vain if its key may not attach, whereas a command learns that at once.
-	if _, err := callHost[api.AttachReply](ctx, i.Session, i.directory, api.ClientAttach, api.AttachRequest{Probe: true}); fault.CodeOf(err) == fault.Denied {
+	if err := api.ClientAttach.Do(ctx, i.host(i.directory), api.AttachRequest{Probe: true}); fault.CodeOf(err) == fault.Denied {
 		return err
 	}
 	if err := i.removeLeftovers(ctx, killed); err != nil { // also if the name is taken: a kill may follow the rename
@@ -193,7 +193,7 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	if err := i.link.Operate(steady, events.ImageCreated{Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}); err != nil {
 		return err
 	}
-	if i.image, err = callHost[api.Image](steady, i.Session, i.directory, api.ImageInfo, api.ImageRequest{Image: r.Image}); err != nil {
+	if i.image, err = api.ImageInfo.Call(steady, i.host(i.directory), api.ImageRequest{Image: r.Image}); err != nil {
 		return err
 	}
 	i.stage = created

@@ -38,7 +38,7 @@ func clientName(image string) string { return events.DeriveName(api.ImportClient
 func (i *importer) killedImports(ctx context.Context) ([]api.KnownClient, error) {
 	running := func(c api.KnownClient) bool { return c.State == api.ClientConnected || c.State == api.ClientRecovering }
 	for deadline := time.Now().Add(deathTimeout); ; {
-		clients, err := callHost[[]api.KnownClient](ctx, i.Session, i.directory, api.ClientList, api.Nothing{})
+		clients, err := api.ClientList.Call(ctx, i.host(i.directory), api.Nothing{})
 		clients = slices.DeleteFunc(clients, func(c api.KnownClient) bool { return c.Name != clientName(i.name.Image) })
 		switch {
 		case !slices.ContainsFunc(clients, running):
@@ -72,7 +72,7 @@ func (i *importer) removeLeftovers(ctx context.Context, killed []api.KnownClient
 
 // freeTemporaryName removes the image with the temporary name if it is a leftover, and fails if there is another.
 func (i *importer) freeTemporaryName(ctx context.Context, leftover bool) error {
-	image, err := callHost[api.Image](ctx, i.Session, i.directory, api.ImageInfo, api.ImageRequest{Image: temporaryName(i.name.Image)})
+	image, err := api.ImageInfo.Call(ctx, i.host(i.directory), api.ImageRequest{Image: temporaryName(i.name.Image)})
 	switch {
 	case err != nil:
 		return unlessGone(err)
@@ -85,8 +85,8 @@ func (i *importer) freeTemporaryName(ctx context.Context, leftover bool) error {
 }
 
 // dismissClient evicts or clears a client, unless it has left.
-func (i *importer) dismissClient(ctx context.Context, request string, id events.ClientID) error {
-	_, err := callHost[[]api.KnownClient](ctx, i.Session, i.directory, request, api.ClientRequest{Client: id.String()})
+func (i *importer) dismissClient(ctx context.Context, request api.HostRequest[api.ClientRequest, []api.KnownClient], id events.ClientID) error {
+	_, err := request.Call(ctx, i.host(i.directory), api.ClientRequest{Client: id.String()})
 	return unlessGone(err)
 }
 
@@ -105,7 +105,7 @@ func (i *importer) undo(ctx context.Context, cause error) error {
 // its answer was lost. It also removes the conflict images with the writes that were refused after an eviction.
 func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 	temporary := temporaryName(i.name.Image)
-	all, err := callHost[[]api.Image](ctx, i.Session, i.directory, api.ImageList, api.Nothing{})
+	all, err := api.ImageList.Call(ctx, i.host(i.directory), api.Nothing{})
 	for _, image := range all {
 		refused := image.ConflictOf == temporary && !image.ReadOnly // those of a resync are read-only
 		if !refused && (image.ID != id || image.Image != temporary) {
@@ -113,7 +113,7 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 		}
 		err := i.removeSnapshots(ctx, image)
 		if err == nil {
-			_, err = callHost[api.Nothing](ctx, i.Session, i.directory, api.ImageRemove, api.ImageRequest{Image: reference(image)})
+			err = api.ImageRemove.Do(ctx, i.host(i.directory), api.ImageRequest{Image: reference(image)})
 		}
 		if unlessGone(err) != nil {
 			return err
@@ -126,9 +126,9 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 func reference(image api.Image) string { return cmp.Or(image.UUID, image.Image) }
 
 func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
-	all, err := callHost[[]api.Snapshot](ctx, i.Session, i.directory, api.SnapList, api.ImageRequest{Image: reference(image)})
+	all, err := api.SnapList.Call(ctx, i.host(i.directory), api.ImageRequest{Image: reference(image)})
 	for _, s := range all {
-		_, err := callHost[api.Nothing](ctx, i.Session, i.directory, api.SnapRemove, api.SnapRequest{Image: reference(image), Snapshot: s.Snapshot})
+		err := api.SnapRemove.Do(ctx, i.host(i.directory), api.SnapRequest{Image: reference(image), Snapshot: s.Snapshot})
 		if unlessGone(err) != nil {
 			return fmt.Errorf("remove %s, which was taken during an import: %w", s.Name, err)
 		}

@@ -49,37 +49,26 @@ type Session struct {
 	Timeout time.Duration
 }
 
-// repeat sends a request that may be executed twice, until it is answered or the session's timeout has passed.
-func repeat[Reply any](ctx context.Context, s Session, call func(context.Context) (Reply, error)) (reply Reply, err error) {
+// repeat sends a request with send, until it is answered or the session's timeout has passed.
+func (s Session) repeat(ctx context.Context, request api.Declaration, send func(context.Context) error) error {
 	if _, err := s.Site.Connect(); err != nil {
-		return reply, err
+		return err
 	}
 	limited, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
-	var cause error
-	for timeout := firstAttemptTimeout; ; {
-		attempt, cancel := context.WithTimeout(limited, timeout)
-		reply, err = call(attempt)
-		if attempt.Err() != nil {
-			timeout *= 2
-		}
-		cancel()
+	retry := s.Site.Retry()
+	retry.For, retry.Attempt, retry.Also = s.Timeout, wait.Backoff{First: firstAttemptTimeout, Max: s.Timeout}, mayPass
+	err := retry.Send(limited, request, func(ctx context.Context) error {
+		err := send(ctx)
 		if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request
-			err = fault.New(fault.Timeout, "the connection to NATS at %s is lost", redact.URL(s.Site.URL()))
+			return fault.New(fault.Timeout, "the connection to NATS at %s is lost", redact.URL(s.Site.URL()))
 		}
-		switch {
-		case !mayPass(err):
-			return reply, err
-		case cause == nil || limited.Err() == nil: // the attempt that the deadline cuts short explains nothing
-			cause = err
-		}
-		if !wait.Sleep(limited, admin.RetryDelay) {
-			if errors.Is(ctx.Err(), context.Canceled) {
-				return reply, ctx.Err()
-			}
-			return reply, cause
-		}
+		return err
+	})
+	if mayPass(err) && errors.Is(ctx.Err(), context.Canceled) {
+		return ctx.Err()
 	}
+	return err
 }
 
 // mayPass reports whether a restart or a take-over can cause an error. Those of a closing store have no code.
@@ -92,9 +81,11 @@ func mayPass(err error) bool {
 	}
 }
 
-// callHost sends a request to the host of a directory; see [repeat].
-func callHost[Reply any](ctx context.Context, s Session, d api.Directory, request string, body any) (Reply, error) {
-	return repeat(ctx, s, func(ctx context.Context) (Reply, error) { return admin.CallHost[Reply](ctx, s.Site, d, request, body) })
+// host returns the target for the host of a directory; see [Session.repeat].
+func (s Session) host(d api.Directory) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		return s.repeat(ctx, call.Request, func(ctx context.Context) error { return s.Site.HostOnce(d).Send(ctx, call) })
+	})
 }
 
 // cleanupContext returns a context for undoing work that has ended with err, also after an interrupt.

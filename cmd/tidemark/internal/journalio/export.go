@@ -12,7 +12,6 @@ import (
 	"slices"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/journaltext"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
@@ -70,15 +69,15 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	if err != nil {
 		return err
 	}
-	images, err := admin.CallHostUnlessStalled[[]api.Image](reqCtx, e.client, d, api.ImageList, api.Nothing{})
+	images, err := api.ImageList.Call(reqCtx, e.client.HostUnlessStalled(d), api.Nothing{})
 	var snapshots []api.Snapshot
 	if err == nil {
-		snapshots, err = admin.CallHostUnlessStalled[[]api.Snapshot](reqCtx, e.client, d, api.SnapList, api.ImageRequest{})
+		snapshots, err = api.SnapList.Call(reqCtx, e.client.HostUnlessStalled(d), api.ImageRequest{})
 	}
 	var jobs []api.Job
 	if err == nil {
 		// A host of release 0.1.0 has no jobs. Without them fewer entries get names, but none gets a wrong one.
-		jobs, _ = admin.CallHost[[]api.Job](reqCtx, e.client, d, api.JobList, api.ImageRequest{})
+		jobs, _ = api.JobList.Call(reqCtx, e.client.HostOnce(d), api.ImageRequest{})
 	}
 	if isUnopened(err) {
 		e.console.Infof("the names of images can only be taken from the journal: %v", err)

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"slices"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/journaltext"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
@@ -36,7 +35,7 @@ func (s *Session) Import(ctx context.Context, name events.DirectoryName, in io.R
 	send := func(ctx context.Context, entries []api.ImportEntry) (api.JournalImportReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
 		defer cancel()
-		return admin.CallByName[api.JournalImportReply](ctx, s.client, name, api.JournalImport, api.JournalImportRequest{Entries: entries})
+		return api.JournalImport.Call(ctx, s.client.HostOf(name), api.JournalImportRequest{Entries: entries})
 	}
 	i := &importer{send: send, skipBad: o.SkipBad, verbose: o.Verbose, infof: s.console.Infof, started: map[events.Position]startedLine{}}
 	err := i.importAll(ctx, in)

@@ -153,7 +153,7 @@ func (s *Session) resolve(ctx context.Context, name events.DirectoryName) (strea
 // then.
 func isUnopened(err error) bool {
 	code := fault.CodeOf(err)
-	return admin.IsNoResponder(err) || code == fault.NotReady || code == fault.Corrupt
+	return rpc.IsNoResponder(err) || code == fault.NotReady || code == fault.Corrupt
 }
 
 // Status returns the positions of a journal and its clients, also if the directory has no host.
@@ -167,14 +167,14 @@ func (s *Session) Tags(ctx context.Context, name events.DirectoryName) ([]api.Ta
 }
 
 // queryOrRead requests information about a journal from its host. If no host can answer, it reads the stream instead.
-func queryOrRead[Reply any](ctx context.Context, s *Session, name events.DirectoryName, request string,
+func queryOrRead[Reply any](ctx context.Context, s *Session, name events.DirectoryName, request api.HostRequest[api.Nothing, Reply],
 	read func(stream, context.Context, error) (Reply, error),
 ) (reply Reply, err error) {
 	d, err := s.client.Resolve(ctx, name)
 	if err != nil {
 		return reply, err
 	}
-	reply, err = admin.CallHostUnlessStalled[Reply](ctx, s.client, d, request, api.Nothing{})
+	reply, err = request.Call(ctx, s.client.HostUnlessStalled(d), api.Nothing{})
 	if !isUnopened(err) {
 		return reply, err
 	}
@@ -190,7 +190,7 @@ func queryOrRead[Reply any](ctx context.Context, s *Session, name events.Directo
 // host.
 func (j stream) status(ctx context.Context, why error) (s api.JournalState, err error) {
 	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
-	if d, err := rpc.Call[api.Status](ctx, j.bus.Conn(), api.HostSubject(j.directory.ID, api.DirectoryStatus), api.Nothing{}); err == nil {
+	if d, err := api.DirectoryStatus.Call(ctx, api.ToHost(j.bus.Conn(), j.directory.ID), api.Nothing{}); err == nil {
 		s.State = d.State // it has failed
 	}
 	var end events.Mark

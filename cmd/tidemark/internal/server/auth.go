@@ -373,9 +373,9 @@ func (p *process) checkPermissions(ctx context.Context, cfg bus.Config) error {
 func (p *process) exclusiveSubject(service string) string {
 	switch service {
 	case servicePolicy:
-		return api.SiteInfo
+		return api.SiteInfo.Subject()
 	case serviceNotifier:
-		return api.WebhookDead
+		return api.WebhookDead.Subject()
 	}
 	return events.ControlSubject(p.cfg.node, service)
 }
@@ -402,7 +402,7 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 	if p.nats != nil || !p.cfg.serves(serviceReplayer) && !p.cfg.serves(serviceJournal) && !p.cfg.serves(servicePolicy) {
 		return nil
 	}
-	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
+	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
 	if err != nil || info.SiteKey == "" || info.SiteKey == p.creds.dialer.Public() {
 		return nil //nolint:nilerr // an outside server, or release 0.1.0
 	}
@@ -539,7 +539,7 @@ func (p *process) certificates() []*certificate.Certificate {
 // watchCertificates reloads the certificates when their files change, and answers requests about them, until ctx ends.
 func (p *process) watchCertificates(ctx context.Context) error {
 	log := p.log.With("part", "certificates")
-	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, rpc.OnEach(api.Certificates, func(context.Context, api.Nothing) ([]api.Certificate, error) {
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, api.Certificates.Handle(func(context.Context, api.Nothing) ([]api.Certificate, error) {
 		var all []api.Certificate
 		for _, c := range p.certificates() {
 			reason, refused := c.Validity().Problem(time.Now())

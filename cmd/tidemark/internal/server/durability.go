@@ -79,7 +79,7 @@ func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.
 	defer cancel()
 	var previous error
 	for {
-		info, err := rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
+		info, err := api.LogInfo.Call(ctx, api.ToSite(b.Conn()), api.Nothing{})
 		if ctx.Err() != nil && previous != nil {
 			return info, previous // ctx ended during this attempt; the previous error is more informative
 		}

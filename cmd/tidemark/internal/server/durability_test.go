@@ -45,7 +45,7 @@ func TestEachOutsideServerMustSync(t *testing.T) {
 func TestEmbedderIsAskedAgain(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	var asked atomic.Int64
-	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.LogInfo.Handle(func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 		if asked.Add(1) == 1 {
 			return api.LogInfoReply{}, fault.New(fault.NotReady, "stopping")
 		}

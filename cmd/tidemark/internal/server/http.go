@@ -9,7 +9,6 @@ import (
 
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/services/notifier/dashboard"
 )
 
@@ -105,7 +104,7 @@ func (p *process) createDashboard() error {
 func (p *process) dashboardLocation(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.DashboardLookup)
 	defer cancel()
-	place, err := rpc.Call[api.DashboardAddress](ctx, p.bus.Conn(), api.Dashboard, api.Nothing{})
+	place, err := api.Dashboard.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
 	if err != nil {
 		return "The dashboard is served by the process that runs the notifier. None answers now."
 	}

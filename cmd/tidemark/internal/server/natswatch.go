@@ -10,7 +10,6 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/natsd"
 )
 
@@ -71,7 +70,7 @@ func (p *process) checkEmbedder(ctx context.Context) []api.NATSFault {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.Embedder)
 	defer cancel()
-	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
+	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
 	if err != nil || info.Sync != string(natsd.SyncNever) { // without an answer, no sync is answered either
 		return nil
 	}

@@ -20,7 +20,7 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 		t.Run(string(role), func(t *testing.T) {
 			at := sitetest.Start(t, "east")
 			asked := make(chan struct{}, 100)
-			stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryList, func(context.Context, api.PoolFilter) ([]api.Directory, error) {
+			stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.DirectoryList.Handle(func(context.Context, api.PoolFilter) ([]api.Directory, error) {
 				asked <- struct{}{}
 				return []api.Directory{{Name: "vms/prod", Role: role, State: "acquiring"}}, nil
 			}))

@@ -20,7 +20,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // publicFlags are the value of --listen, and its parts once it is checked.
@@ -263,7 +262,7 @@ func (p *process) endpoint(ctx context.Context) api.Endpoint {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.ConnectTimeout)
 	defer cancel()
-	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
+	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
 	if err != nil || info.Endpoint.URL == "" { // an outside server does not answer
 		return api.Endpoint{URL: p.cfg.advertised(p.cfg.NATSURL), Auth: p.cfg.Creds != ""}
 	}

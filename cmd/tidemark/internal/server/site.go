@@ -20,7 +20,6 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/streamrepair"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
@@ -229,7 +228,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.Directories)
 	defer cancel()
 	for {
-		list, err := rpc.CallParts[[]api.Directory](ctx, p.bus.Conn(), api.DirectoryList, api.PoolFilter{})
+		list, err := api.DirectoryList.Call(ctx, api.ToSite(p.bus.Conn()), api.PoolFilter{})
 		if err != nil {
 			return
 		}
@@ -258,7 +257,7 @@ func (p *process) isSettled(ctx context.Context, d api.Directory) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, directoryStatusTimeout)
 	defer cancel()
-	status, err := rpc.Call[api.Status](ctx, p.bus.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, api.ToHost(p.bus.Conn(), d.ID), api.Nothing{})
 	if err != nil {
 		return false
 	}

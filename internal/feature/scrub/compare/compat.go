@@ -54,8 +54,8 @@ func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...sto
 // legacyOffer makes an offer of the other copy's digests. A block with the digest of ours has the checksum of ours, and
 // only the others are fetched. ok is false if they change there meanwhile.
 func (s anyRelease) legacyOffer(ctx context.Context, w store.Showing) (offer store.Offer, ok bool, err error) {
-	theirs, err := repair.Call[store.ObjectDigest](ctx, s.Source, api.VerifyObject,
-		api.VerifyObjectRequest{Site: s.site, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index})
+	theirs, err := repair.VerifyObject.Call(ctx, s.Source,
+		api.VerifyDigestRequest{VerifyObjectRequest: api.VerifyObjectRequest{Site: s.site, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index}})
 	if err != nil || uint64(len(theirs.Blocks)) != w.ObjectSize/store.BlockSize {
 		return offer, false, err
 	}

@@ -17,7 +17,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/freeze"
@@ -103,7 +102,7 @@ func NewServer(cfg Config) *Server {
 // Listen starts to accept clients, after [Server.BeginRecovery]. The returned function serves them until ctx ends.
 func (srv *Server) Listen(ctx context.Context) (run func() error, err error) {
 	// Served separately, so that clients that wait for the operation lock do not delay other requests.
-	stop, err := srv.cfg.Dir.Serve(ctx, rpc.On(api.HostSubject(srv.cfg.Dir.ID, api.ClientAttach), srv.attach))
+	stop, err := srv.cfg.Dir.Serve(ctx, api.ClientAttach.Handle(srv.cfg.Dir.ID, srv.attach))
 	if err != nil {
 		return nil, err
 	}

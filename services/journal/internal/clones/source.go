@@ -16,7 +16,6 @@ import (
 	"tidemark/internal/job"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -44,7 +43,7 @@ func (s source) directory() events.DirectoryID {
 func (s source) eachPiece(ctx context.Context, f func(api.ByteRange) error) error {
 	ask := func(r api.ContentRequest) (api.DataMap, error) {
 		return repeat(ctx, s, func(ctx context.Context) (api.DataMap, error) {
-			return rpc.Call[api.DataMap](ctx, s.nc, api.HostSubject(s.directory(), api.ContentMap), r)
+			return api.ContentMap.Call(ctx, api.ToHost(s.nc, s.directory()), r)
 		})
 	}
 	return s.Content.EachRead(s.Name, gapBytesMax, ask, f)

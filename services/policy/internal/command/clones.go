@@ -37,7 +37,7 @@ func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api
 		err = c.checkBuild(ctx, r, target, created)
 	case created && target.ClonedFrom != nil:
 		// Without an answer the caller asks again, as if the directory were still being built.
-		if image, err := callHost[api.Image](ctx, c, target.Directory, api.ImageInfo, api.ImageRequest{Image: r.To.Image}); err == nil {
+		if image, err := api.ImageInfo.Call(ctx, c.host(target.Directory), api.ImageRequest{Image: r.To.Image}); err == nil {
 			cloned.Image = &image
 		}
 	default:
@@ -123,7 +123,7 @@ func (c *Commands) findSnapshot(ctx context.Context, r api.CloneImageRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	content, err := callHost[api.Content](ctx, c, d.Directory, api.ContentInfo, api.ContentName{Image: name.Image, Snapshot: name.Snapshot})
+	content, err := api.ContentInfo.Call(ctx, c.host(d.Directory), api.ContentName{Image: name.Image, Snapshot: name.Snapshot})
 	if err == nil && content.ObjectSize == 0 {
 		err = fault.New(fault.Usage, "%s is kept by one node only, and cannot be cloned: export it, and import that", name)
 	}
@@ -160,31 +160,27 @@ func (c *Commands) checkBuild(ctx context.Context, r api.CloneImageRequest, d ac
 // which needs no snapshot.
 func (c *Commands) copyImage(ctx context.Context, r api.CloneImageRequest, d api.Directory) (api.ClonedImage, error) {
 	request := api.ImageCopyRequest{Image: r.To.Image, Metadata: r.Metadata, Bandwidth: r.Bandwidth}
-	cloned, err := callHost[api.ClonedImage](ctx, c, d, api.ImageCopy, request)
+	cloned, err := api.ImageCopy.Call(ctx, c.host(d), request)
 	if err != nil || cloned.Image != nil || cloned.Job != nil {
 		return cloned, err
 	}
 	if request.From, err = c.findSnapshot(ctx, r); err != nil {
 		return cloned, err
 	}
-	return callHost[api.ClonedImage](ctx, c, d, api.ImageCopy, request)
+	return api.ImageCopy.Call(ctx, c.host(d), request)
 }
 
-// callHost sends a request about a clone to the host of a directory. A host that lists its images, but does not answer
-// the request, is of an earlier release.
-func callHost[Reply any](ctx context.Context, c *Commands, d api.Directory, request string, body any) (Reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
-	defer cancel()
-	nc, subject := c.bus.Conn(), api.HostSubject(d.ID, request)
-	reply, err := rpc.Call[Reply](ctx, nc, subject, body)
-	if !rpc.IsNoResponder(err) {
-		return reply, err
-	}
-	if _, err := rpc.Call[[]api.Image](ctx, nc, api.HostSubject(d.ID, api.ImageList), api.Nothing{}); err != nil {
-		return reply, fault.New(fault.NotReady, "no node serves the directory %s now: %s", d.Name, cmp.Or(d.Error, d.Reason, "try again in a moment"))
-	}
-	if reply, err = rpc.Call[Reply](ctx, nc, subject, body); rpc.IsNoResponder(err) { // it may have just opened
-		err = fault.New(fault.Busy, "directory %s is hosted by a release that cannot clone between directories: upgrade node %s", d.Name, d.Node)
-	}
-	return reply, err
+// host returns the target for the requests about a clone to the host of a directory.
+func (c *Commands) host(d api.Directory) api.Target {
+	to := api.Probe(api.ToHost(c.bus.Conn(), d.ID), func() error {
+		return fault.New(fault.Busy, "directory %s is hosted by a release that cannot clone between directories: upgrade node %s", d.Name, d.Node)
+	})
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
+		defer cancel()
+		if err := to.Send(ctx, call); !rpc.IsNoResponder(err) {
+			return err
+		}
+		return fault.New(fault.NotReady, "no node serves the directory %s now: %s", d.Name, cmp.Or(d.Error, d.Reason, "try again in a moment"))
+	})
 }

@@ -13,7 +13,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
@@ -95,7 +94,7 @@ func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (a
 		}
 		if m.State != api.MemberGone {
 			wg.Go(func() {
-				status, err := rpc.Call[api.Status](requestCtx, c.bus.Conn(), api.SeatSubject(seat, api.DirectoryStatus), api.Nothing{})
+				status, err := api.DirectoryStatus.Call(requestCtx, api.ToSeat(c.bus.Conn(), seat), api.Nothing{})
 				out.Nodes[i] = withHostStatus(m, seat.Node == "", status, err, logSilent)
 			})
 		}
@@ -194,7 +193,7 @@ func querySoftLogs(ctx context.Context, nc *nats.Conn, logs []state.SoftLog, tim
 	var wg sync.WaitGroup
 	for node, nodeLogs := range byNode {
 		wg.Go(func() {
-			report, err := rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(node, events.ServiceReplayer), api.ReportRequest{Unusual: true})
+			report, err := api.HostReport.At(node, events.ServiceReplayer).Call(ctx, api.ToSite(nc), api.ReportRequest{Unusual: true})
 			for _, l := range nodeLogs {
 				l.Replied = err == nil
 				if i := slices.IndexFunc(report.SoftLogs, func(s api.SoftLog) bool { return s.Directory == l.Directory || s.Directory == "" }); i >= 0 {

@@ -8,7 +8,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
@@ -201,7 +200,7 @@ func (c *Commands) checkEmpty(ctx context.Context, d state.Directory) error {
 	id, name := d.ID, d.Name
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
 	defer cancel()
-	images, err := rpc.Call[[]api.Image](ctx, c.bus.Conn(), api.HostSubject(id, api.ImageList), api.Nothing{})
+	images, err := api.ImageList.Call(ctx, api.ToHost(c.bus.Conn(), id), api.Nothing{})
 	switch {
 	case fault.CodeOf(err) == fault.Timeout:
 		return fault.New(fault.NotReady, "whether the directory %s holds images is unknown: its host does not answer", name)
@@ -315,7 +314,7 @@ func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, eve
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
 	defer cancel()
-	sessions, err := rpc.Call[[]api.Session](ctx, c.bus.Conn(), api.HostSubject(d.ID, api.SessionList), api.Nothing{})
+	sessions, err := api.SessionList.Call(ctx, api.ToHost(c.bus.Conn(), d.ID), api.Nothing{})
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return false, fault.New(fault.NotReady, "whether the directory %s is in use is unknown: its host does not answer", d.Name)

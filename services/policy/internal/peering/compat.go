@@ -20,7 +20,7 @@ import (
 // 0.2.0, which may answer while a cluster is upgraded, rejects the authority; hellos bring that later. All
 // of them reject the offer of a pairing key.
 func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
-	reply, err := rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+	reply, err := api.PeerJoin.Call(ctx, api.ToSite(nc), r)
 	switch {
 	case r.Offer != nil && rpc.IsUnknownField(err):
 		r.Offer = nil
@@ -35,7 +35,7 @@ func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.Joi
 			"its version of Tidemark cannot follow a pool of another name: update it, or only follow it (--direction %s)", events.ReceiveOnly)
 	}
 	r.RemotePool = ""
-	return rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+	return api.PeerJoin.Call(ctx, api.ToSite(nc), r)
 }
 
 // helloDeniedBackoff is how long no hello goes to a site that denies hellos, as release 0.1.0 does. Its NATS server

@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
 )
@@ -40,11 +39,11 @@ func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) 
 	}
 	m.describeKeys(&hello, conn)
 	pool := conn.relation.RemoteNames[conn.relation.HelloPool]
-	request, err := m.dialer.Sign(api.SharedHello(pool), pool, hello)
+	request, err := m.dialer.Sign(api.SharedHello.At(pool).Subject(), pool, hello)
 	if err != nil {
 		return reply, err
 	}
-	reply, err = rpc.Call[api.HelloReply](ctx, conn.nc, api.SharedHello(pool), request)
+	reply, err = api.SharedHello.At(pool).Call(ctx, api.ToSite(conn.nc), request)
 	switch {
 	case fault.CodeOf(err) == fault.Denied:
 		return reply, notPeerError{err}
@@ -85,7 +84,7 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	if hello.To != reply.Site {
 		return reply, nil // the sender reached the wrong site, which the reply shows
 	}
-	known, err := m.authenticate(ctx, signed, api.SharedHello(signed.Pool), hello.From)
+	known, err := m.authenticate(ctx, signed, api.SharedHello.At(signed.Pool).Subject(), hello.From)
 	if err == nil && known.Peer == "" {
 		err = fault.New(fault.Denied, "this site is no peer of pool %.64q there", signed.Pool)
 	}
@@ -94,7 +93,7 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	}
 	m.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // the sender supports hellos
 	reply.Address = m.ownAddress()
-	if peers.Proves(signed, api.SharedHello(signed.Pool), known.Key) { // also where NATS requires no keys yet
+	if peers.Proves(signed, api.SharedHello.At(signed.Pool).Subject(), known.Key) { // also where NATS requires no keys yet
 		m.admitOffered(ctx, known, hello)
 	}
 	r := m.relationTo(hello.From)

@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
 )
@@ -37,13 +36,13 @@ func (m *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
 
 func (m *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
 	pool := f.PoolThere()
-	request, err := m.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
+	request, err := m.dialer.Sign(api.SharedLeave.At(pool).Subject(), pool, api.Leave{
 		Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Ending: api.Ending{Pool: pool, Token: f.Token},
 	})
 	if err != nil {
 		return err
 	}
-	_, err = rpc.Call[api.Nothing](ctx, conn.nc, api.SharedLeave(pool), request)
+	err = api.SharedLeave.At(pool).Do(ctx, api.ToSite(conn.nc), request)
 	return err
 }
 
@@ -104,7 +103,7 @@ func (m *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 	if l.To != m.node.Site.UUID || l.Pool != signed.Pool {
 		return api.Nothing{}, fault.New(fault.Usage, "this leave request is for another site or pool")
 	}
-	known, err := m.authenticate(ctx, signed, api.SharedLeave(signed.Pool), l.From)
+	known, err := m.authenticate(ctx, signed, api.SharedLeave.At(signed.Pool).Subject(), l.From)
 	if err != nil || known.Peer == "" { // already not a peer
 		return api.Nothing{}, err
 	}

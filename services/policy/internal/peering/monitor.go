@@ -51,9 +51,9 @@ func (m *Monitor) Collector() prometheus.Collector { return m.contacts }
 func (m *Monitor) Handlers() []rpc.Handler {
 	pool := func(r api.Signed) string { return r.Pool }
 	return []rpc.Handler{
-		rpc.On(api.PeerContacts, m.peerContacts),
-		rpc.OnShared(api.SharedHellos, pool, m.handleHello),
-		rpc.OnShared(api.SharedLeaves, pool, m.handleLeave),
+		api.PeerContacts.Handle(m.peerContacts),
+		api.SharedHello.HandleShared(pool, m.handleHello),
+		api.SharedLeave.HandleShared(pool, m.handleLeave),
 	}
 }
 

@@ -18,7 +18,7 @@ func (c *Pairing) offer(to, token string, own api.Endpoint) (*api.Signed, error)
 	if key == "" {
 		return nil, nil //nolint:nilnil // a join needs no offer
 	}
-	signed, err := c.dialer.Sign(api.PeerJoin, "", api.KeyOffer{
+	signed, err := c.dialer.Sign(api.PeerJoin.Subject(), "", api.KeyOffer{
 		Correspondents: api.Correspondents{From: c.node.Site.UUID, To: to}, Endpoint: own, Token: token, PairingKey: key,
 	})
 	return &signed, err
@@ -30,7 +30,7 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 	var offer api.KeyOffer
 	expected := api.Correspondents{From: peer.Peer, To: c.node.Site.UUID}
 	if signed != nil {
-		valid := peers.Proves(*signed, api.PeerJoin, peer.Key) && json.Unmarshal(signed.Body, &offer) == nil
+		valid := peers.Proves(*signed, api.PeerJoin.Subject(), peer.Key) && json.Unmarshal(signed.Body, &offer) == nil
 		if !valid || offer.Correspondents != expected || offer.Token != peer.Token || !keys.IsPublic(offer.PairingKey) {
 			return nil, fault.New(fault.Denied, "site %s presents an invalid pairing key", peer.Site)
 		}

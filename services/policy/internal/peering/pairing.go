@@ -73,10 +73,10 @@ func NewPairing(c Config, pools Pools, refused prometheus.Counter) *Pairing {
 // Handlers returns the handlers for tokens, joins and removals.
 func (c *Pairing) Handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.PeerToken, c.peerToken),
-		rpc.On(api.PeerImport, c.peerImport),
-		rpc.On(api.PeerJoin, c.peerJoin),
-		rpc.On(api.PeerRemove, c.peerRemove),
+		api.PeerToken.Handle(c.peerToken),
+		api.PeerImport.Handle(c.peerImport),
+		api.PeerJoin.Handle(c.peerJoin),
+		api.PeerRemove.Handle(c.peerRemove),
 	}
 }
 

@@ -134,7 +134,7 @@ func (c *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 	deadline := time.Now().Add(openTimeout)
 	var lastErr error
 	for {
-		status, err := rpc.Call[api.Status](ctx, nc, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
+		status, err := api.DirectoryStatus.Call(ctx, api.ToHost(nc, id), api.Nothing{})
 		switch {
 		case err == nil && status.Stream != "":
 			return status, nil
@@ -244,14 +244,14 @@ func (c *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, fol
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
-	directories, err := rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+	directories, err := api.SharedList.At(pool).Call(ctx, api.ToSite(nc), filter)
 	if followers && fault.CodeOf(err) == fault.Usage {
 		filter.Followers = false
-		directories, err = rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+		directories, err = api.SharedList.At(pool).Call(ctx, api.ToSite(nc), filter)
 	}
 	// A reply in parts requires permission to follow a directory there, so it is only the fallback.
 	if fault.CodeOf(err) == fault.Internal {
-		return rpc.CallParts[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+		return api.SharedList.At(pool).Call(ctx, api.ToSite(nc).AtLeast(rpc.Query), filter)
 	}
 	return directories, err
 }

@@ -10,7 +10,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -108,6 +107,5 @@ func (s *Session) Confirmation(complete bool) api.Confirmation {
 func (s *Source) confirm(ctx context.Context, confirmation api.Confirmation) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout(s.Timeouts.Confirm))
 	defer cancel()
-	_, err := rpc.CallAsFollower[api.Nothing](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, api.SyncConfirm), events.RevisionNewest, confirmation)
-	return err
+	return api.SyncConfirm.Do(ctx, api.AsFollower(api.ToHost(s.Link.Talk.Conn(), s.Directory), events.RevisionNewest), confirmation)
 }

@@ -189,7 +189,7 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
-		check, err := Call[api.SyncCheckReply](ctx, s.Source, api.SyncCheck,
+		check, err := api.SyncCheck.Call(ctx, s.Source,
 			api.SyncCheckRequest{Client: s.Source.Client, Site: s.Source.ClientSite})
 		if check.Disconnected && s.Source.Registration.Feeds {
 			return ErrReconnect // as for a head that lists this copy as disconnected

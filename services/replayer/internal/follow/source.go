@@ -107,7 +107,7 @@ func (s *Source) SetPrimary() { s.isPrimary.Store(true) }
 func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) error {
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	reply, err := Call[source.SyncBeginReply](ctx, s, api.SyncBegin,
+	reply, err := source.SyncBegin.Call(ctx, s,
 		api.SyncBeginRequest{Client: s.Client, Site: s.ClientSite, Mark: committed, Copying: copying})
 	if s.SetRegistration(reply); err != nil {
 		return err
@@ -143,7 +143,7 @@ func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, erro
 func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, partial feed.Part) (*feed.Feed, api.FeedReply, error) {
 	r.Client, r.Site = s.Client, s.ClientSite
 	return s.Link.Feeds.Open(ctx, r, partial, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-		reply, err := Call[api.FeedReply](ctx, s, api.SyncFeed, r)
+		reply, err := api.SyncFeed.Call(ctx, s, r)
 		if err == nil {
 			s.HasChecksums.Store(reply.States)
 		}
@@ -157,13 +157,13 @@ func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
 	if hold == 0 {
 		return false
 	}
-	_, err := Call[api.SyncObjectsReply](ctx, s, api.SyncObjects, api.SyncObjectsRequest{Hold: hold})
+	err := api.SyncObjects.Do(ctx, s, api.SyncObjectsRequest{Hold: hold})
 	return fault.CodeOf(err) == fault.NotFound // a valid hold gives NotFound, because layer zero does not exist
 }
 
 // report sends this client's position to the source. duplicated means that another copy reports under the same name.
 func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (duplicated bool, err error) {
-	reply, err := callReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
+	reply, err := api.PositionReport.Call(ctx, s.reading(reads), api.PositionReportRequest{Position: position})
 	return reply.Twice, err
 }
 
@@ -189,14 +189,14 @@ func (s *Source) Unregister(ctx context.Context) error {
 
 // LastRecord returns the sequence of the source's last record of this client.
 func (s *Source) LastRecord(ctx context.Context) (uint64, error) {
-	reply, err := Call[api.PositionLastReply](ctx, s, api.PositionLast, api.PositionLastRequest{Client: s.Client})
+	reply, err := api.PositionLast.Call(ctx, s, api.PositionLastRequest{Client: s.Client})
 	return reply.Sequence, err
 }
 
 // UnregisterAt marks this client as removed if lastSequence is the sequence of its last record, and otherwise returns
 // [bus.ErrOvertaken].
 func (s *Source) UnregisterAt(ctx context.Context, lastSequence uint64) error {
-	reply, err := Call[api.PositionReportReply](ctx, s, api.PositionReport, api.PositionReportRequest{
+	reply, err := api.PositionReport.Call(ctx, s, api.PositionReportRequest{
 		Position: events.PositionCommitted{
 			Client: s.Client, Site: s.ClientSite, Role: events.Slave,
 			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
@@ -233,21 +233,23 @@ func (s *Source) bind(ctx context.Context) (context.Context, context.CancelFunc)
 	return ctx, func() { stop(); cancel() }
 }
 
-// Call sends a request to the directory's host at the source. It always has a timeout, because a source that restarts
+// Send sends a request to the directory's host at the source. It always has a timeout, because a source that restarts
 // before it replies never replies.
-func Call[Reply any](ctx context.Context, s *Source, kind string, request any) (Reply, error) {
-	return callReading[Reply](ctx, s, events.RevisionNewest, kind, request)
+func (s *Source) Send(ctx context.Context, call api.Call) error {
+	return s.reading(events.RevisionNewest).Send(ctx, call)
 }
 
-// callReading is Call with the revision that this copy and its followers can read.
-func callReading[Reply any](ctx context.Context, s *Source, reads events.Revision, kind string, request any) (Reply, error) {
-	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
-	defer cancel()
-	reply, err := rpc.CallAsFollower[Reply](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, kind), reads, request)
-	if fault.CodeOf(err) == fault.Timeout {
-		s.CheckNode()
-	}
-	return reply, err
+// reading returns the source as a target that is told the revision which this copy and its followers can read.
+func (s *Source) reading(reads events.Revision) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+		defer cancel()
+		err := api.AsFollower(api.ToHost(s.Link.Talk.Conn(), s.Directory), reads).Send(ctx, call)
+		if fault.CodeOf(err) == fault.Timeout {
+			s.CheckNode()
+		}
+		return err
+	})
 }
 
 // CheckNode moves the link to another node of the source's site, if only that reaches the directory's host.
@@ -284,7 +286,7 @@ type objectID struct {
 // fetchStart requests the source's position and metadata, from which a first sync starts.
 func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 	var start store.SyncStart
-	copied, err := s.fetch(ctx, api.SyncStart, api.SyncStartRequest{Hold: s.Registration.Hold, PartBytes: s.partBytes()}, objectID{}, metadataBytesMax, func(int) {})
+	copied, err := fetch(ctx, s, api.SyncStart, api.SyncStartRequest{Hold: s.Registration.Hold, PartBytes: s.partBytes()}, objectID{}, metadataBytesMax, func(int) {})
 	if err == nil {
 		start, err = store.DecodeSyncStart(copied.Data)
 	}
@@ -303,7 +305,7 @@ func (s *Source) fetchObject(ctx context.Context, id objectID, have store.Object
 	if len(have.Data) > 0 {
 		request.Have, request.Digests = source.EncodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
 	}
-	return s.fetch(ctx, api.SyncObject, request, id, store.ObjectSizeMax, onPart)
+	return fetch(ctx, s, api.SyncObject, request, id, store.ObjectSizeMax, onPart)
 }
 
 // partBytes returns the size of object parts to request, an eighth of the link's window. It returns zero for a source
@@ -332,7 +334,7 @@ const partsInFlightMax = 16
 
 // fetch requests one object of at most bytesMax bytes and assembles its parts. It requests them as fast as the rate
 // limit and the link's window allow.
-func (s *Source) fetch(ctx context.Context, kind string, request any, id objectID, bytesMax int, onPart func(bytes int)) (store.ObjectCopy, error) {
+func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body], request Body, id objectID, bytesMax int, onPart func(bytes int)) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
@@ -340,7 +342,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 	if err := window.Take(ctx, size); err != nil {
 		return object, err
 	}
-	parts, err := rpc.CallSeries(s.Link.Bulk.Conn(), api.HostSubject(s.Directory, kind), request)
+	parts, err := kind.Open(api.ToHost(s.Link.Bulk.Conn(), s.Directory), request)
 	if err != nil {
 		window.Give(size)
 		return object, err
@@ -399,7 +401,7 @@ func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, remaining 
 
 // FetchBlocks requests blocks of an object, for a repair.
 func (s *Source) FetchBlocks(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
-	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
+	content, err := fetch(ctx, s, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
 	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
 		err = fault.New(fault.Corrupt, "site %s did not send the requested blocks of object %d", s.Site, r.Index)
 	}
@@ -409,7 +411,7 @@ func (s *Source) FetchBlocks(ctx context.Context, r api.VerifyContentRequest) (s
 // FetchOutline requests the source's metadata, for a verification.
 func (s *Source) FetchOutline(ctx context.Context, site string) (store.Outline, error) {
 	var outline store.Outline
-	copied, err := s.fetch(ctx, api.VerifyOutline, api.VerifyOutlineRequest{Site: site}, objectID{}, metadataBytesMax, func(int) {})
+	copied, err := fetch(ctx, s, api.VerifyOutline, api.VerifyOutlineRequest{Site: site}, objectID{}, metadataBytesMax, func(int) {})
 	if err == nil {
 		outline, err = store.DecodeOutline(copied.Data)
 	}

@@ -94,7 +94,7 @@ func TestHoldIsRenewedWhileNothingIsAskedFor(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	asked := make(chan uint64)
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log,
-		rpc.On(api.HostSubject(eastID, api.SyncObjects), func(ctx context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
+		api.SyncObjects.Handle(eastID, func(ctx context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
 			select {
 			case asked <- r.Hold:
 			case <-ctx.Done():

@@ -72,7 +72,7 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	}
 	s.Slot.Release()
 	// Any layer that the source dropped during the copy was dropped at or before this position.
-	status, err := Call[api.Status](ctx, s.Source, api.DirectoryStatus, api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, s.Source, api.Nothing{})
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 		return nil, err
 	}
 	// If this request is lost, the hold expires by itself.
-	_, _ = Call[api.Nothing](ctx, s.Source, api.SyncEnd, api.SyncEndRequest{Hold: s.Source.Registration.Hold})
+	_ = api.SyncEnd.Do(ctx, s.Source, api.SyncEndRequest{Hold: s.Source.Registration.Hold})
 	return copier.meter, nil
 }
 
@@ -237,7 +237,7 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 // forEachPage calls take with each page of the source's list of the layer's objects.
 func (c *objectCopier) forEachPage(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
 	for from := uint64(0); ; {
-		page, err := Call[api.SyncObjectsReply](ctx, c.source, api.SyncObjects, api.SyncObjectsRequest{
+		page, err := api.SyncObjects.Call(ctx, c.source, api.SyncObjectsRequest{
 			Hold: c.source.Registration.Hold, Layer: uint32(layer), From: from, Imprints: c.donor.VersionsReliable(), Most: c.source.objectsPerPage(),
 		})
 		if err != nil {

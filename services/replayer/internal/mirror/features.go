@@ -18,7 +18,7 @@ import (
 func (f *Follower) features(own *follow.Copy) host.Features {
 	images := own.Catalog()
 	images.ReadOnly = true
-	verify := rpc.OnLong(api.HostSubject(f.Dir.ID, api.MirrorVerify),
+	verify := api.MirrorVerify.HandleLong(f.Dir.ID,
 		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
 			return f.Verifier.Verify(ctx, own, r, progress)
 		})

@@ -64,7 +64,7 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 		return nil
 	}
 	s.departures.cancel(s.Dir.ID, src.SiteID)
-	begin, err := follow.Call[source.SyncBeginReply](ctx, src.OnSameLink(last.Directory), api.SyncBegin, api.SyncBeginRequest{
+	begin, err := source.SyncBegin.Call(ctx, src.OnSameLink(last.Directory), api.SyncBeginRequest{
 		Client: src.Client, Site: src.ClientSite, Mark: own.Applier.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {

@@ -67,7 +67,7 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 		return nil
 	}
 	// A site that does not reply counts as having no contact with a primary.
-	status, err := follow.Call[api.Status](ctx, r.Source, api.DirectoryStatus, api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, r.Source, api.Nothing{})
 	if err == nil {
 		r.candidate.applied = status.Applied
 		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.SilentFor == 0, status.Primary

@@ -28,7 +28,7 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition}
 	server := source.New(own.Copy, own.Consistent)
 	server.FullDisk, server.OnCopied = f.Status.FullDisk, own.History.FollowerCopied
-	queries := rpc.Amended(images.Handlers(), api.HostSubject(f.Dir.ID, api.JournalStatus), f.addSilence(own, time.Now()))
+	queries := api.JournalStatus.Amend(f.Dir.ID, images.Handlers(), f.addSilence(own, time.Now()))
 	return slices.Concat(queries, images.Refusals(), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
 		own.Reports(own.History.StartsChanged).Handlers(), own.Features.Handlers())
@@ -102,7 +102,7 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 		changed := f.Dir.Config.Changed()
 		return f.Dir.Settings().KeepRemoved, changed
 	}
-	restore := rpc.On(api.HostSubject(f.Dir.ID, api.TrashRestore), func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
+	restore := api.TrashRestore.Handle(f.Dir.ID, func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
 		return api.Image{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.Dir.Name)
 	})
 	stop, err := f.Dir.Serve(ctx, append(trash.Handlers(), restore)...)

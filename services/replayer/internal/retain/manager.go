@@ -269,11 +269,11 @@ func (m *Manager) Status(id events.DirectoryID) *api.Retention {
 	return status
 }
 
-// Handlers returns the handlers of the requests at [api.VaultSubject]. None of them changes a vault.
+// Handlers returns the handlers of the requests about vaults. None of them changes a vault.
 func (m *Manager) Handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.VaultSubject(m.service.Node.Name, api.PastInfo), m.list),
-		rpc.OnLong(api.VaultSubject(m.service.Node.Name, api.PastClone), m.clone),
+		api.VaultList.At(m.service.Node.Name).Handle(m.list),
+		api.VaultClone.At(m.service.Node.Name).HandleLong(m.clone),
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 	"tidemark/services/replayer/internal/follow"
@@ -140,7 +139,7 @@ func ownerResyncNumber(ctx context.Context, dir *follow.Directory) (uint64, erro
 	ctx, cancel := context.WithTimeout(ctx, dir.Timeouts.OwnerRequest)
 	defer cancel()
 	s := dir.Service
-	owner, err := rpc.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HostSubject(dir.ID, api.SyncCheck),
+	owner, err := api.SyncCheck.Call(ctx, api.ToHost(s.Bus.Conn(), dir.ID),
 		api.SyncCheckRequest{Client: s.Followers.Self(), Site: s.Node.Site.UUID})
 	if err != nil {
 		return 0, noOwner(err)

@@ -13,7 +13,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -86,7 +85,7 @@ func (h *OwnerHeads) primaryTime() time.Time {
 func (h *OwnerHeads) queryOwner(ctx context.Context) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.OwnerRequest)
 	defer cancel()
-	status, err := rpc.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HostSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
+	status, err := api.DirectoryStatus.Call(ctx, api.ToHost(h.dir.Service.Bus.Conn(), h.dir.ID), api.Nothing{})
 	if err == nil && status.Position == (events.Mark{}) {
 		err = errors.New("it has no open copy")
 	}

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host"
 	"tidemark/internal/host/source"
 	"tidemark/internal/mirror/link"
@@ -386,9 +387,9 @@ func (sb *Standby) Kept() *host.Conflicts {
 // handlers returns the request handlers of the seat.
 func (sb *Standby) handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(sb.Dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return sb.describe(ctx) }),
-		rpc.On(api.HostSubject(sb.Dir.ID, api.ScrubOrder), sb.Dir.Scrubs.Answer),
-		rpc.On(api.HostSubject(sb.Dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+		api.DirectoryStatus.Handle(sb.Dir.ID, func(ctx context.Context, _ api.Nothing) (api.Status, error) { return sb.describe(ctx) }),
+		scrub.SendOrder.Handle(sb.Dir.ID, sb.Dir.Scrubs.Answer),
+		api.ImageRemove.Handle(sb.Dir.ID, func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if kept := sb.Kept(); kept != nil {
 				return api.Nothing{}, kept.Remove(r.Image)
 			}

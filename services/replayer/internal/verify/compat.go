@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -55,7 +56,7 @@ func (v *verification) listImageV020(ctx context.Context, i int, from uint64, in
 	}
 	var page source.VerifyObjectsReply
 	_, err = v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-		page, err = callVerify[source.VerifyObjectsReply](ctx, src, api.VerifyObjects, api.VerifyObjectsRequest{Site: v.site(), Image: image.Image, From: from})
+		page, err = source.VerifyObjectsV020.Call(ctx, overBulk(src), api.VerifyObjectsRequest{Site: v.site(), Image: image.Image, From: from})
 		return 0, err
 	})
 	switch {
@@ -86,7 +87,7 @@ func isUnreadableV020(err error) bool {
 }
 
 func (c *comparison) sourceDigestV020(ctx context.Context, src *follow.Source) (store.ObjectDigest, error) {
-	d, err := callVerify[store.ObjectDigest](ctx, src, api.VerifyObject, c.request())
+	d, err := repair.VerifyObject.Call(ctx, overBulk(src), api.VerifyDigestRequest{VerifyObjectRequest: c.request()})
 	d.Unproven = store.BlockRange(0, uint64(len(d.Blocks)))
 	return d, err
 }

@@ -95,7 +95,7 @@ func (v *verification) list() listFunc {
 	return func(ctx context.Context, into rows) (uint64, error) {
 		var page source.VerifyDigestsReply
 		_, err := v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			page, err = callVerify[source.VerifyDigestsReply](ctx, src, api.VerifyObjects, request)
+			page, err = source.VerifyObjects.Call(ctx, overBulk(src), request)
 			return 0, err
 		})
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -68,7 +69,7 @@ func (c *comparison) sourceDigest(ctx context.Context, src *follow.Source, rerea
 	if c.sourceV020 {
 		d, err = c.sourceDigestV020(ctx, src)
 	} else {
-		d, err = callVerify[store.ObjectDigest](ctx, src, api.VerifyObject, api.VerifyDigestRequest{VerifyObjectRequest: c.request(), Run: c.name, Reread: reread})
+		d, err = repair.VerifyObject.Call(ctx, overBulk(src), api.VerifyDigestRequest{VerifyObjectRequest: c.request(), Run: c.name, Reread: reread})
 	}
 	if err == nil {
 		err = c.checkBlocks(&d)

@@ -9,7 +9,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -136,9 +135,11 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 	}
 }
 
-// callVerify requests digests, over the link's bulk connection.
-func callVerify[Reply any](ctx context.Context, s *follow.Source, kind string, request any) (Reply, error) {
-	ctx, cancel := s.RequestContext(ctx, s.Timeouts.VerifyRequest)
-	defer cancel()
-	return rpc.Call[Reply](ctx, s.Link.Bulk.Conn(), api.HostSubject(s.Directory, kind), request)
+// overBulk returns the target for requests for digests, which use the link's bulk connection.
+func overBulk(s *follow.Source) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		ctx, cancel := s.RequestContext(ctx, s.Timeouts.VerifyRequest)
+		defer cancel()
+		return api.ToHost(s.Link.Bulk.Conn(), s.Directory).Send(ctx, call)
+	})
 }

@@ -176,7 +176,7 @@ func (c *comparison) offer(ctx context.Context, here store.ReferencedLayer, bloc
 			return err
 		}
 		_, err = c.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			_, err = callVerify[api.Nothing](ctx, src, api.VerifyRepair, source.VerifyRepairRequest{Site: c.site(), Offer: ours})
+			err = source.VerifyRepair.Do(ctx, overBulk(src), source.VerifyRepairRequest{Site: c.site(), Offer: ours})
 			return 0, err
 		})
 		if err != nil {

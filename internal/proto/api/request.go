@@ -1,0 +1,198 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
+
+// Spec is what a declaration says about a request, besides its types.
+type Spec struct {
+	// Name is the subject, or for a request to a host its end. A "*" stands for a name; see [Request.At].
+	Name     string
+	OfHost   bool // the host of a directory serves it
+	Exchange rpc.Exchange
+	Since    Release // the first that serves it
+	traits   Trait
+}
+
+// Release is a release of Tidemark.
+type Release int
+
+// The releases 0.1.0 to 0.3.0, and the one after them.
+const (
+	V01 Release = iota + 1
+	V02
+	V03
+	V04
+)
+
+// A Trait is a property of a request.
+type Trait uint8
+
+const (
+	// Repeatable means that a second execution does no harm, so that [Retry] may send it again after a timeout.
+	Repeatable Trait = 1 << iota
+	// PrimaryOnly means that a replica refuses it with not_primary.
+	PrimaryOnly
+	// Monitor, Gateway and Driver are the roles whose keys may send it, besides the operator's. A driver is also a gateway.
+	// That a request changes nothing is not enough for a monitor, which must not see the content of images.
+	Monitor
+	Gateway
+	Driver
+)
+
+// Has reports whether the request has a trait.
+func (s Spec) Has(t Trait) bool { return s.traits&t != 0 }
+
+// String returns the name.
+func (s Spec) String() string { return s.Name }
+
+// Subject returns the request's subject, with a wildcard for each directory or name that is left open.
+func (s Spec) Subject() string {
+	if s.OfHost {
+		return HostSubject("*", s)
+	}
+	return s.Name
+}
+
+// Declaration is a request of any type.
+type Declaration interface {
+	fmt.Stringer
+	spec() Spec
+}
+
+func (s Spec) spec() Spec { return s }
+
+// declared grows only while packages are initialised.
+var declared []Spec
+
+// All returns the requests that the program's packages declare.
+func All() []Spec { return slices.Clone(declared) }
+
+func declare(s Spec, traits []Trait) Spec {
+	for _, t := range traits {
+		s.traits |= t
+	}
+	declared = append(declared, s)
+	return s
+}
+
+// Request is a request with a Body that one service answers with a Reply.
+type Request[Body, Reply any] struct{ Spec }
+
+func ofSite[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) Request[Body, Reply] {
+	return Request[Body, Reply]{declare(Spec{Name: prefix + name, Exchange: exchange, Since: since}, traits)}
+}
+
+// At returns the request for one pool, repository or node: names replace the wildcards of its subject, in order.
+func (r Request[Body, Reply]) At(names ...string) Request[Body, Reply] {
+	for _, name := range names {
+		r.Name = strings.Replace(r.Name, "*", events.Token(name), 1)
+	}
+	return r
+}
+
+// Call sends the request and returns its reply. The errors are those of [rpc.Call], as the target explains them.
+func (r Request[Body, Reply]) Call(ctx context.Context, to Target, body Body) (reply Reply, err error) {
+	send := func(ctx context.Context, nc *nats.Conn, subject string, o rpc.Options) (err error) {
+		reply, err = rpc.Call[Reply](ctx, nc, subject, body, o)
+		return err
+	}
+	err = to.Send(ctx, Call{Request: r.Spec, Options: rpc.Options{Exchange: r.Exchange}, send: send})
+	return reply, err
+}
+
+// Do is [Request.Call] for a caller that does not need the reply.
+func (r Request[Body, Reply]) Do(ctx context.Context, to Target, body Body) error {
+	_, err := r.Call(ctx, to, body)
+	return err
+}
+
+// Handle returns a handler that answers the request with f.
+func (r Request[Body, Reply]) Handle(f func(context.Context, Body) (Reply, error)) rpc.Handler {
+	if r.Exchange == rpc.Long {
+		return r.HandleLong(func(ctx context.Context, body Body, _ func(rpc.Progress)) (Reply, error) { return f(ctx, body) })
+	}
+	return rpc.On(r.Name, f)
+}
+
+// HandleLong is [Request.Handle] for a function that reports its progress.
+func (r Request[Body, Reply]) HandleLong(f func(context.Context, Body, func(rpc.Progress)) (Reply, error)) rpc.Handler {
+	return rpc.OnLong(r.Name, f)
+}
+
+// HandleShared is [Request.Handle] for a peer's request about any pool; see [rpc.OnShared].
+func (r Request[Body, Reply]) HandleShared(pool func(Body) string, f func(context.Context, Body) (Reply, error)) rpc.Handler {
+	return rpc.OnShared(r.Name, pool, f)
+}
+
+// HostRequest is a request to the host of a directory. Its [Target] names the directory.
+type HostRequest[Body, Reply any] struct{ Request[Body, Reply] }
+
+// OfHost declares a request to a host, as the value of a package's variable. One whose types this package cannot import
+// is declared beside them, and can have no role.
+func OfHost[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) HostRequest[Body, Reply] {
+	return Retyped[Body, Reply](declare(Spec{Name: name, OfHost: true, Exchange: exchange, Since: since}, traits))
+}
+
+// Retyped returns a request with other types, such as those of an earlier release.
+func Retyped[Body, Reply any](d Declaration) HostRequest[Body, Reply] {
+	return HostRequest[Body, Reply]{Request[Body, Reply]{d.spec()}}
+}
+
+// Handle is [Request.Handle] for one directory.
+func (r HostRequest[Body, Reply]) Handle(id events.DirectoryID, f func(context.Context, Body) (Reply, error)) rpc.Handler {
+	r.Name = HostSubject(id, r)
+	return r.Request.Handle(f)
+}
+
+// HandleLong is [Request.HandleLong] for one directory.
+func (r HostRequest[Body, Reply]) HandleLong(id events.DirectoryID, f func(context.Context, Body, func(rpc.Progress)) (Reply, error)) rpc.Handler {
+	return rpc.OnLong(HostSubject(id, r), f)
+}
+
+// Amend makes the request's handler among handlers edit its reply; see [rpc.Amended].
+func (r HostRequest[Body, Reply]) Amend(id events.DirectoryID, handlers []rpc.Handler, amend func(*Reply)) []rpc.Handler {
+	return rpc.Amended(handlers, HostSubject(id, r), amend)
+}
+
+// SeriesRequest is a request that a host answers in binary, with an [rpc.Series].
+type SeriesRequest[Body any] struct{ Spec }
+
+func series[Body any](name string, since Release, traits ...Trait) SeriesRequest[Body] {
+	return SeriesRequest[Body]{declare(Spec{Name: name, OfHost: true, Exchange: rpc.Paced, Since: since}, traits)}
+}
+
+// Open sends the request.
+func (r SeriesRequest[Body]) Open(to Route, body Body) (*rpc.Series, error) {
+	return rpc.CallSeries(to.Conn, SeatSubject(to.Seat, r), body)
+}
+
+// Handle returns a handler that answers the request about a directory with the messages that f sends.
+func (r SeriesRequest[Body]) Handle(id events.DirectoryID, f func(ctx context.Context, body Body, send func([]byte) error) error) rpc.Handler {
+	return rpc.OnSeries(HostSubject(id, r), f)
+}
+
+// EachRequest is a request that each process which serves it answers.
+type EachRequest[Body, Reply any] struct{ Spec }
+
+func ofEach[Body, Reply any](name string, since Release, traits ...Trait) EachRequest[Body, Reply] {
+	return EachRequest[Body, Reply](ofSite[Body, Reply](name, rpc.Each, since, traits...))
+}
+
+// Call sends the request and returns the replies; see [rpc.CallEach].
+func (r EachRequest[Body, Reply]) Call(ctx context.Context, nc *nats.Conn, body Body) ([]Reply, error) {
+	return rpc.CallEach[Reply](ctx, nc, r.Name, body)
+}
+
+// Handle returns a handler that gives this process's answer with f.
+func (r EachRequest[Body, Reply]) Handle(f func(context.Context, Body) (Reply, error)) rpc.Handler {
+	return rpc.OnEach(r.Name, f)
+}

@@ -1,0 +1,160 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/rpc"
+)
+
+// A Target is where a caller sends its requests. [Route] is the simplest. Others add a timeout, repeat a call or explain
+// silence, and then pass the call on.
+type Target interface {
+	Send(context.Context, Call) error
+}
+
+// TargetFunc is a function that is a [Target].
+type TargetFunc func(context.Context, Call) error
+
+// Send calls f.
+func (f TargetFunc) Send(ctx context.Context, call Call) error { return f(ctx, call) }
+
+// Call is a request with its body, on its way to a [Route]. A target may change the options.
+type Call struct {
+	Request Spec
+	rpc.Options
+	send func(ctx context.Context, nc *nats.Conn, subject string, o rpc.Options) error
+}
+
+// Route is the target that sends a request once, through a connection.
+type Route struct {
+	Conn    *nats.Conn
+	Seat    events.SeatID // for a request to a host
+	atLeast rpc.Exchange
+}
+
+// ToSite returns the route to the services of a site.
+func ToSite(nc *nats.Conn) Route { return Route{Conn: nc} }
+
+// ToHost returns the route to the owner of a directory.
+func ToHost(nc *nats.Conn, id events.DirectoryID) Route {
+	return ToSeat(nc, events.SeatID{Directory: id})
+}
+
+// ToSeat returns the route to the host of one seat.
+func ToSeat(nc *nats.Conn, seat events.SeatID) Route { return Route{Conn: nc, Seat: seat} }
+
+// AtLeast returns a route on which plain requests are taken too. A declaration names the exchange that all senders of
+// the request can use, and taking needs a permission that a peer's key may lack.
+func (r Route) AtLeast(exchange rpc.Exchange) Route {
+	r.atLeast = exchange
+	return r
+}
+
+// Send implements [Target].
+func (r Route) Send(ctx context.Context, call Call) error {
+	subject := call.Request.Name
+	if call.Request.OfHost {
+		subject = SeatSubject(r.Seat, call.Request)
+	}
+	call.Exchange = max(call.Exchange, r.atLeast)
+	return call.send(ctx, r.Conn, subject, call.Options)
+}
+
+// Watch returns a target for long requests; see [rpc.Options].
+func Watch(to Target, silence time.Duration, onProgress func(rpc.Progress)) Target {
+	return TargetFunc(func(ctx context.Context, call Call) error {
+		call.Silence, call.OnProgress = silence, onProgress
+		return to.Send(ctx, call)
+	})
+}
+
+// AsFollower returns a target for a follower's requests; see [rpc.FollowerHeader].
+func AsFollower(to Target, reads events.Revision) Target {
+	return TargetFunc(func(ctx context.Context, call Call) error {
+		call.Header = rpc.FollowerHeader(ctx, reads)
+		return to.Send(ctx, call)
+	})
+}
+
+// Retry repeats a request that no service has taken, or whose directory was not ready.
+type Retry struct {
+	For   time.Duration // a failure after this time is final
+	Pause wait.Backoff
+	// Attempt bounds each attempt, and grows with each that it ends. Also selects further errors after which the request
+	// is sent again. Both are optional, and apply only to a [Repeatable] request.
+	Attempt wait.Backoff
+	Also    func(error) bool
+}
+
+// To returns a target that repeats the calls to another.
+func (r Retry) To(to Target) Target {
+	return TargetFunc(func(ctx context.Context, call Call) error {
+		return r.Send(ctx, call.Request, func(ctx context.Context) error { return to.Send(ctx, call) })
+	})
+}
+
+// Do repeats a step that may send any requests, so it ignores Attempt and Also.
+func (r Retry) Do(ctx context.Context, step func(context.Context) error) error {
+	return r.Send(ctx, Spec{}, step)
+}
+
+// Send repeats send, a function that sends the request.
+func (r Retry) Send(ctx context.Context, request Declaration, send func(context.Context) error) error {
+	if !request.spec().Has(Repeatable) {
+		r.Attempt, r.Also = wait.Backoff{}, nil
+	}
+	deadline, timeout := time.Now().Add(r.For), r.Attempt.Next()
+	var previous error
+	for {
+		attempt, cancel := ctx, func() {}
+		if timeout > 0 {
+			attempt, cancel = context.WithTimeout(ctx, timeout)
+		}
+		err := send(attempt)
+		if attempt.Err() != nil {
+			timeout = r.Attempt.Next()
+		}
+		cancel()
+		switch {
+		case err == nil:
+			return nil
+		case ctx.Err() != nil && previous != nil: // an attempt that was cut short explains nothing
+			return previous
+		case !r.mayPass(err), time.Now().After(deadline), !wait.Sleep(ctx, r.Pause.Next()):
+			return err
+		}
+		previous = err
+	}
+}
+
+func (r Retry) mayPass(err error) bool {
+	return rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady || r.Also != nil && r.Also(err)
+}
+
+// Probe returns a target that tells a service of an earlier release from one that is not running. If no service takes a
+// request, but one answers a request that all releases serve, the error is that of tooOld.
+func Probe(to Target, tooOld func() error) Target {
+	return TargetFunc(func(ctx context.Context, call Call) error {
+		err := to.Send(ctx, call)
+		if !rpc.IsNoResponder(err) || call.Request.Since == V01 {
+			return err
+		}
+		if call.Request.OfHost {
+			if ImageList.Do(ctx, to, Nothing{}) != nil {
+				return err
+			}
+		} else if err := SiteInfo.Do(ctx, to, Nothing{}); err != nil {
+			return err
+		}
+		if err := to.Send(ctx, call); !rpc.IsNoResponder(err) { // the service may have just started
+			return err
+		}
+		return tooOld()
+	})
+}
