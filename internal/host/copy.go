@@ -114,7 +114,7 @@ func newListedCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.
 }
 
 // Borrow returns a staging copy that has no journal of its own. It borrows another copy's, at any site: it reads that
-// journal, but never appends to it or trims it. It replays from there after a crash, so it must be a client of the
+// journal, but never appends to it or trims it. It replays from there after a crash, so it must be a follower of the
 // journal. committed is called after each checkpoint, to report the commit position.
 func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
 	c := assemble(d, st, journal, applier.Config{Account: d.Service.Space.Account(), OnCommit: committed}, false)

@@ -100,7 +100,7 @@ func (d *Directory) Position(role events.Role, committed events.Mark) events.Pos
 // Status returns the part of the directory's status that needs no open copy. See [Copy.Describe].
 func (d *Directory) Status(role events.Role) api.Status {
 	return api.Status{
-		ID: d.ID, Name: d.Name.String(), Node: d.Service.Node.Name, Role: role, Durability: d.Service.Durability, Clients: []api.Client{},
+		ID: d.ID, Name: d.Name.String(), Node: d.Service.Node.Name, Role: role, Durability: d.Service.Durability, Followers: []api.Follower{},
 		Damage: api.Damage{BadBlocks: d.BadBlocks(nil)},
 	}
 }
@@ -125,7 +125,7 @@ func (d *Directory) ServeStatus(ctx context.Context, status func(context.Context
 // Emit emits a lifecycle event of the directory; see [eventlog.Outbox]. Nothing depends on its delivery.
 func (d *Directory) Emit(what events.Lifecycle, detail string) { d.EmitAbout("", what, detail) }
 
-// EmitAbout is Emit for an event about an image, a client of the journal, or another site.
+// EmitAbout is Emit for an event about an image, a follower of the journal, or another site.
 func (d *Directory) EmitAbout(with string, what events.Lifecycle, detail string) {
 	var mark events.Mark
 	if d.Mark != nil {

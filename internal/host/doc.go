@@ -24,16 +24,16 @@
 //
 // # Idle directories
 //
-// A directory's background tasks poll every few seconds only while time alone can change the result: a client lags, an
-// image or a restore point is retained, a block is damaged. Otherwise they wait for [Directory.Wakeup]. Everything
-// else that affects them must therefore notify it: a new mark of the applier, a fact about a client or a peer, any
+// A directory's background tasks poll every few seconds only while time alone can change the result: a follower lags,
+// an image or a restore point is retained, a block is damaged. Otherwise they wait for [Directory.Wakeup]. Everything
+// else that affects them must therefore notify it: a new mark of the applier, a fact about a follower or a peer, any
 // request, a feed that ends or times out, a received head, a full journal, a new limit.
 //
 // # Invariants
 //
 //   - POSITIONS rejects a publish under a [FencingToken] once policy has stored a later fence. The host then stops,
 //     regardless of its local state.
-//   - A client of a journal is registered durably before anything that it needs can be trimmed ([Service.Register],
+//   - A follower of a journal is registered durably before anything that it needs can be trimmed ([Service.Register],
 //     [followers.Tracker.Needed]).
 //   - Layers are not merged while a follower copies them ([Compaction.Pin]).
 //   - Queries about images and snapshots are served from the settled copy, so they see every change that was

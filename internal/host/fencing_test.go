@@ -25,7 +25,7 @@ func tokenOf(at *sitetest.Site, incarnation string, epoch uint64, ended chan str
 	return s.FencingToken(events.Assignment{Operation: "1", Directory: fencedID, Node: "node", Incarnation: incarnation, Role: events.Slave, Epoch: epoch})
 }
 
-func clientRecord() events.PositionCommitted {
+func followerRecord() events.PositionCommitted {
 	return events.PositionCommitted{Directory: fencedID, Client: "east.node", Role: events.Slave, State: events.ClientConnected}
 }
 
@@ -55,28 +55,28 @@ func TestFenceRevokesToken(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	ended := make(chan string, 1)
 	old := tokenOf(at, "1", 3, ended)
-	if err := old.Announce(t.Context(), clientRecord()); err != nil {
+	if err := old.Announce(t.Context(), followerRecord()); err != nil {
 		t.Fatal(err)
 	}
 	if said := lastWord(t, at); said.Incarnation != "1" || said.Epoch != 3 {
 		t.Errorf("said %+v", said)
 	}
 	at.Fence(t, fencedID, 2) // of its predecessor, late
-	if err := old.Announce(t.Context(), clientRecord()); err != nil || old.Revoked() {
+	if err := old.Announce(t.Context(), followerRecord()); err != nil || old.Revoked() {
 		t.Fatalf("a fence of an earlier epoch ended it: %v", err)
 	}
 	at.Fence(t, fencedID, 3)
-	if err := old.Announce(t.Context(), clientRecord()); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
+	if err := old.Announce(t.Context(), followerRecord()); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
 		t.Fatalf("a fenced holder was told %v", err)
 	}
 	if name := <-ended; name != "1" || !old.Revoked() {
 		t.Errorf("told of %q, over %v", name, old.Revoked())
 	}
 	next := tokenOf(at, "2", 4, ended)
-	if err := next.Announce(t.Context(), clientRecord()); err != nil {
+	if err := next.Announce(t.Context(), followerRecord()); err != nil {
 		t.Fatal(err)
 	}
-	for _, err := range []error{old.Announce(t.Context(), clientRecord()), old.Check(t.Context()), tokenOf(at, "1", 3, ended).Check(t.Context())} {
+	for _, err := range []error{old.Announce(t.Context(), followerRecord()), old.Check(t.Context()), tokenOf(at, "1", 3, ended).Check(t.Context())} {
 		if !errors.Is(err, applier.ErrFenced) {
 			t.Errorf("a fenced holder was told %v", err)
 		}
@@ -97,7 +97,7 @@ func TestTokenIsRenewed(t *testing.T) {
 	held.Renew(events.Assignment{Directory: fencedID, Incarnation: "1", Epoch: 4})
 	held.Renew(events.Assignment{Directory: fencedID, Incarnation: "1", Epoch: 2}) // late
 	at.Fence(t, fencedID, 3)
-	if err := held.Announce(t.Context(), clientRecord()); err != nil {
+	if err := held.Announce(t.Context(), followerRecord()); err != nil {
 		t.Fatal(err)
 	}
 	if said := lastWord(t, at); said.Epoch != 4 {
@@ -176,7 +176,7 @@ func TestFenceEndsOneSeat(t *testing.T) {
 		all := seated(at)
 		announce := func(wantFenced events.SeatID) {
 			for seat, d := range all {
-				if err := d.Token.Announce(t.Context(), clientRecord()); errors.Is(err, applier.ErrFenced) != (seat == wantFenced) || err != nil && seat != wantFenced {
+				if err := d.Token.Announce(t.Context(), followerRecord()); errors.Is(err, applier.ErrFenced) != (seat == wantFenced) || err != nil && seat != wantFenced {
 					t.Errorf("%q is fenced, and %s was told %v", wantFenced.Token(), seat.Token(), err)
 				}
 			}

@@ -30,10 +30,10 @@ type Journal struct {
 
 // JournalCondition is the changing part of a journal's description.
 type JournalCondition struct {
-	State   string                     // the directory's state
-	Cause   error                      // why it is in that state, or nil
-	Head    events.Mark                // how far the journal reaches
-	Clients []events.PositionCommitted // the journal's clients
+	State     string                     // the directory's state
+	Cause     error                      // why it is in that state, or nil
+	Head      events.Mark                // how far the journal reaches
+	Followers []events.PositionCommitted // the journal's followers
 }
 
 // handlers returns the handlers of JournalInfo, JournalStatus and JournalTags.
@@ -62,13 +62,13 @@ func (j *Journal) status(ctx context.Context) (api.JournalState, error) {
 	held, _ := j.Log.Size()
 	s := api.JournalState{
 		State: now.State, Tag: head.Position.Tag(), Entry: head.Position.Entry(), Entries: head.Entries, Bytes: held,
-		Clients: []api.JournalClient{},
+		Followers: []api.JournalFollower{},
 	}
 	if now.Cause != nil {
 		s.Error = now.Cause.Error()
 	}
-	for _, f := range now.Clients {
-		s.Clients = append(s.Clients, api.JournalClientOf(f, head))
+	for _, f := range now.Followers {
+		s.Followers = append(s.Followers, api.JournalFollowerOf(f, head))
 	}
 	s.Minimum, err = j.oldestPosition(ctx, log)
 	return s, err

@@ -31,7 +31,7 @@ func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer
 	return repair.New(cfg)
 }
 
-// copiesOf finds a directory's copies at other nodes among the clients of its journal, and its peers in POOLS.
+// copiesOf finds a directory's copies at other nodes among the followers of its journal, and its peers in POOLS.
 func (s Service) copiesOf(id events.DirectoryID, name events.DirectoryName) repair.Copies {
 	return repair.Copies{
 		Conn: s.Bus.Conn(), Permissions: s.permissions, Links: s.Links, Self: s.Node.Site.UUID, Directory: id, Name: name,

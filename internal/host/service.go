@@ -198,10 +198,10 @@ func (s Service) removeFiles(id events.DirectoryID, name events.DirectoryName) e
 // Admit returns an error if a site may not follow the directories of a pool now.
 func (s Service) Admit(pool, site string) error { return s.Followers.Admit(pool, site) }
 
-// Disconnected reports whether a directory's journal no longer retains entries for a client.
-func (s Service) Disconnected(id events.DirectoryID, client string) bool {
+// Disconnected reports whether a directory's journal no longer retains entries for a follower.
+func (s Service) Disconnected(id events.DirectoryID, follower string) bool {
 	for _, f := range s.Followers.Of(id) {
-		if f.Client == client {
+		if f.Client == follower {
 			return f.State == events.ClientDisconnected
 		}
 	}

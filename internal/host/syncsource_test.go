@@ -127,21 +127,21 @@ func TestSyncSource(t *testing.T) {
 	}.Handlers())
 
 	mark := events.Mark{Position: events.At(0x1001, 3), Chain: 5}
-	begin, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: "west.n", Mark: mark})
+	begin, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Follower: "west.n", Mark: mark})
 	if err != nil || begin.Site != "uuid" || begin.Stream != "JOURNAL_x" || known.marks["west.n"] != mark ||
 		begin.Hold != 0 {
 		t.Errorf("begin: %+v, %v, registered %v", begin, err, known.marks)
 	}
-	if _, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: "evil.n"}); fault.CodeOf(err) != fault.Denied {
+	if _, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Follower: "evil.n"}); fault.CodeOf(err) != fault.Denied {
 		t.Errorf("refused client: %v", err)
 	}
-	for _, client := range []string{"", "a/b", "*", ".."} {
-		if _, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: client}); fault.CodeOf(err) != fault.Usage {
-			t.Errorf("client %q: %v", client, err)
+	for _, follower := range []string{"", "a/b", "*", ".."} {
+		if _, err := ask(t, site, source.SyncBegin, api.SyncBeginRequest{Follower: follower}); fault.CodeOf(err) != fault.Usage {
+			t.Errorf("client %q: %v", follower, err)
 		}
 	}
 	checkDisconnected(t, site, known)
-	begin, err = ask(t, site, source.SyncBegin, api.SyncBeginRequest{Client: "west.n", Copying: true})
+	begin, err = ask(t, site, source.SyncBegin, api.SyncBeginRequest{Follower: "west.n", Copying: true})
 	if err != nil || begin.Hold == 0 {
 		t.Fatalf("begin to copy: %+v, %v", begin, err)
 	}
@@ -174,7 +174,7 @@ func (*admitted) Admit(_, site string) error {
 	return nil
 }
 
-func (f *admitted) Disconnected(_ events.DirectoryID, client string) bool { return f.gone[client] }
+func (f *admitted) Disconnected(_ events.DirectoryID, follower string) bool { return f.gone[follower] }
 
 func (f *admitted) Register(_ context.Context, p events.PositionCommitted) error {
 	if p.Client == "evil.n" {
@@ -184,10 +184,10 @@ func (f *admitted) Register(_ context.Context, p events.PositionCommitted) error
 	return nil
 }
 
-// checkDisconnected disconnects a client. Its requests report that, and it is not admitted until it is empty.
+// checkDisconnected disconnects a follower. Its requests report that, and it is not admitted until it is empty.
 func checkDisconnected(t *testing.T, site *sitetest.Site, known *admitted) {
 	t.Helper()
-	check := api.SyncCheckRequest{Client: "west.n"}
+	check := api.SyncCheckRequest{Follower: "west.n"}
 	if reply, err := ask(t, site, api.SyncCheck, check); err != nil || reply.Disconnected {
 		t.Errorf("connected: %+v, %v", reply, err)
 	}
@@ -196,7 +196,7 @@ func checkDisconnected(t *testing.T, site *sitetest.Site, known *admitted) {
 	if reply, err := ask(t, site, api.SyncCheck, check); err != nil || !reply.Disconnected {
 		t.Errorf("disconnected: %+v, %v", reply, err)
 	}
-	request := api.SyncBeginRequest{Client: "west.n", Mark: events.Mark{Position: events.At(0x1001, 3), Chain: 5}}
+	request := api.SyncBeginRequest{Follower: "west.n", Mark: events.Mark{Position: events.At(0x1001, 3), Chain: 5}}
 	if begin, err := ask(t, site, source.SyncBegin, request); err != nil || !begin.Disconnected || len(known.marks) > 0 {
 		t.Errorf("a disconnected client was let in: %+v, %v", begin, err)
 	}

@@ -67,7 +67,7 @@ func (e *environment) replicated() bool { return e.deps.Bus.Replicas() > 1 }
 // copies answers questions about one directory's copies at the nodes of this site, as far as this node knows them.
 type copies struct {
 	overrides *overrides
-	clients   *followers.Tracker
+	followers *followers.Tracker
 	site      string // UUID of this site
 	id        events.DirectoryID
 }
@@ -98,7 +98,7 @@ func (c copies) severalMasters() bool {
 	return now.masters > 1
 }
 
-// include reports whether a client of the journal is one of the copies, as a former owner is too. Unlike a replica,
+// include reports whether a follower of the journal is one of the copies, as a former owner is too. Unlike a replica,
 // such a copy repairs itself, and policy reports its problems.
 func (c copies) include(f events.PositionCommitted) bool {
 	return f.Site == c.site && c.configured()
@@ -110,7 +110,7 @@ func (c copies) checkEmptyStart(ctx context.Context) error {
 		return err
 	}
 	hasData := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
-	if !c.severalMasters() || !slices.ContainsFunc(c.clients.Of(c.id), hasData) {
+	if !c.severalMasters() || !slices.ContainsFunc(c.followers.Of(c.id), hasData) {
 		return nil
 	}
 	return absentError{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}

@@ -77,7 +77,7 @@ func (r *jobRig) quorum(outcome events.Outcome) {
 }
 
 func (r *jobRig) report(id events.DirectoryID) (f events.CopyReported) {
-	subject := (&events.CopyReported{Directory: id, Client: r.s.clients.Self()}).Subject()
+	subject := (&events.CopyReported{Directory: id, Client: r.s.followers.Self()}).Subject()
 	if m, err := r.at.Bus.Last(r.t.Context(), events.StreamPositions, subject); err == nil {
 		fact, err := events.Unmarshal(m.Data)
 		wantNil(r.t, err)

@@ -75,7 +75,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	res := &dirResources{
 		environment: s.environment, featureState: s.newFeatureState(dir), dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
 		sessions: ops.NewSessions(), unclosed: freeze.NewUnclosed(dir.Service.FS, dir.Folder(), dir.Log), peerCopies: newPeerCopies(dir),
-		copies: copies{overrides: s.overrides, clients: s.clients, site: s.deps.Node.Site.UUID, id: r.Directory},
+		copies: copies{overrides: s.overrides, followers: s.followers, site: s.deps.Node.Site.UUID, id: r.Directory},
 	}
 	return &directory{
 		dirResources: res, reason: firstReason(r), rescue: rescue{r.Rescued, r.Reset}, health: health{res: res},
@@ -419,13 +419,13 @@ func nodeWithCopy(dir *host.Directory) string {
 
 // replicaSites returns the other sites that follow the directory, the most up-to-date one first.
 func (d *dirResources) replicaSites() []hints.Place {
-	clients := d.clients.Others(d.dir.ID)
-	slices.SortStableFunc(clients, func(a, b events.PositionCommitted) int {
+	followers := d.followers.Others(d.dir.ID)
+	slices.SortStableFunc(followers, func(a, b events.PositionCommitted) int {
 		return cmp.Compare(b.Mark.Position, a.Mark.Position)
 	})
-	peers := d.clients.Peers.Receivable(d.dir.Name.Pool)
+	peers := d.followers.Peers.Receivable(d.dir.Name.Pool)
 	var found []hints.Place
-	for _, c := range clients {
+	for _, c := range followers {
 		i := slices.IndexFunc(peers, func(p events.PeerAdded) bool { return p.Peer == c.Site })
 		if i >= 0 && !slices.Contains(found, hints.PlaceOf(peers[i])) {
 			found = append(found, hints.PlaceOf(peers[i]))

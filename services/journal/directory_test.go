@@ -207,7 +207,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	d = s.start(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})
-	request := api.SyncBeginRequest{Client: "east.other", Site: at.Node.Site.UUID}
+	request := api.SyncBeginRequest{Follower: "east.other", Site: at.Node.Site.UUID}
 	sitetest.Eventually(t, "a follower is answered", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -6,7 +6,7 @@
 //	in    acquire and release of directories (role master), from the notifier
 //	      NBD requests; requests of the command line about images, snapshots and journals
 //	      numbered requests and calls of gateways and programs
-//	      commit positions of all clients of the journals (stream POSITIONS)
+//	      commit positions of all followers of the journals (stream POSITIONS)
 //	      settings of single journals, their masters' quorum, schedules of trees (stream DIRECTORIES, overrides.go)
 //	      peers' directories, and the tags and ends of their copies, every 3 s (splitbrain.go)
 //	out   tags and entries (the directory's journal stream)

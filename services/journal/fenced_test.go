@@ -54,7 +54,7 @@ func TestFencedOwner(t *testing.T) {
 	r.Operation, r.Epoch = "3", 2
 	_, err = s.Acquire(t.Context(), r)
 	wantNil(t, err)
-	if m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.dir.ID, s.clients.Self())); err != nil {
+	if m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.dir.ID, s.followers.Self())); err != nil {
 		t.Fatal(err)
 	} else if fact, err := events.Unmarshal(m.Data); err != nil || fact.(*events.PositionCommitted).Epoch != 2 {
 		t.Errorf("the last word is %+v, %v", fact, err)

@@ -218,7 +218,7 @@ func (od *openDirectory) journalHandlers() []rpc.Handler {
 			return reply, od.res.wrapWithDirectory(err)
 		}),
 		api.JournalResetLocal.HandleLong(od.Dir.ID, od.local.reset),
-		onChange(od, api.JournalDisconnect, od.disconnectClient, noReply),
+		onChange(od, api.JournalDisconnect, od.disconnectFollower, noReply),
 		api.JournalImport.Handle(od.Dir.ID, func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := od.importEvents(ctx, r)
 			return reply, od.res.wrapWithDirectory(od.awaitConfirmation(ctx, err))
@@ -226,20 +226,20 @@ func (od *openDirectory) journalHandlers() []rpc.Handler {
 	}
 }
 
-// disconnectClient makes the journal stop waiting for a client.
-func (od *openDirectory) disconnectClient(ctx context.Context, r api.JournalClientRequest) error {
+// disconnectFollower makes the journal stop waiting for a follower.
+func (od *openDirectory) disconnectFollower(ctx context.Context, r api.JournalFollowerRequest) error {
 	d := od.res
-	if r.Client == "" {
+	if r.Follower == "" {
 		return fault.New(fault.Usage, "say which client of the journal is meant")
 	}
-	disconnected, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, r.Client)
+	disconnected, err := d.followers.Disconnect(ctx, d.deps.Bus, d.dir.ID, r.Follower)
 	for _, f := range disconnected {
 		d.dir.EmitAt(f.Client, events.Disconnected, f.Mark, "by request")
 	}
 	return err
 }
 
-// resetJournal drops the journal's entries and disconnects its clients, which then need a resync. The copy here does
+// resetJournal drops the journal's entries and disconnects its followers, which then need a resync. The copy here does
 // not change, nor does a journal that contains only its reset. Unless r.Discard is set, the journal is saved to a file,
 // most of it before writers are paused. Only one reset runs at a time, so that the saved journal is in one piece.
 func (od *openDirectory) resetJournal(ctx context.Context, r api.JournalResetRequest) (api.JournalResetReply, error) {

@@ -109,7 +109,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 		defer cancel()
-		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
+		asking := api.SyncBeginRequest{Follower: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
 		err := source.SyncBegin.Do(ctx, api.AsFollower(api.ToHost(r.at.Bus.Conn(), server.ID), reads), asking)
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
 			t.Errorf("%s, revision %d: %v", when, reads, err)

@@ -274,7 +274,7 @@ func TestReset(t *testing.T) {
 	d := acquire(t, s)
 	prepare(t, s, at, d, pattern(1, 100_000))
 	follower := events.PositionCommitted{Directory: d.dir.ID, Client: "east.other", Site: at.Node.Site.UUID, Mark: d.opened.claim.Load().Mark}
-	wantNil(t, s.clients.Register(t.Context(), at.Bus, follower))
+	wantNil(t, s.followers.Register(t.Context(), at.Bus, follower))
 	must(t, at, d, api.JournalReset, api.Nothing{})
 	if left := journalOf(t, at, d); len(left) != 0 {
 		t.Errorf("%d entries are left", len(left))
@@ -282,8 +282,8 @@ func TestReset(t *testing.T) {
 	state := must(t, at, d, api.JournalStatus, api.Nothing{})
 	tags := must(t, at, d, api.JournalTags, api.Nothing{})
 	last := tags[len(tags)-1]
-	i := slices.IndexFunc(state.Clients, func(c api.JournalClient) bool { return c.ID == "east.other" })
-	if state.Minimum != events.At(last.Tag, 0) || last.Reason != events.TagReset || i < 0 || state.Clients[i].State != events.ClientDisconnected {
+	i := slices.IndexFunc(state.Followers, func(c api.JournalFollower) bool { return c.ID == "east.other" })
+	if state.Minimum != events.At(last.Tag, 0) || last.Reason != events.TagReset || i < 0 || state.Followers[i].State != events.ClientDisconnected {
 		t.Errorf("%+v, %+v", state, last)
 	}
 	must(t, at, d, api.JournalReset, api.Nothing{})
@@ -322,8 +322,8 @@ func TestJournalStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the own copy stands at the last write", func() bool {
-		for _, c := range must(t, at, d, api.JournalStatus, api.Nothing{}).Clients {
-			if c.ID == s.clients.Self() {
+		for _, c := range must(t, at, d, api.JournalStatus, api.Nothing{}).Followers {
+			if c.ID == s.followers.Self() {
 				return c.Commit == api.TagEntry{Tag: after.Tag, Entry: after.Entry} && c.Entries == 0
 			}
 		}

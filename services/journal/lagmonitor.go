@@ -23,9 +23,9 @@ const (
 	lagIdleInterval  = 2 * time.Second
 )
 
-// lagMonitor monitors the clients of a directory's journal: replicas, and the other copies at this site. It raises an
-// alarm for clients that lag, and disconnects those that lag too far, so that the journal can be trimmed. Its maps are
-// keyed by client name.
+// lagMonitor monitors the followers of a directory's journal: replicas, and the other copies at this site. It raises an
+// alarm for followers that lag, and disconnects those that lag too far, so that the journal can be trimmed. Its maps
+// are keyed by follower name.
 type lagMonitor struct {
 	*host.Copy
 	res    *dirResources
@@ -37,13 +37,13 @@ type lagMonitor struct {
 	limits   LagLimits
 	waitsFor func(site string) bool
 	now      func() time.Time
-	// alarmed records whether a client has an active lag alarm. A client without a key has not been seen yet.
+	// alarmed records whether a follower has an active lag alarm. A follower without a key has not been seen yet.
 	alarmed map[string]bool
-	// disconnected has the clients that the journal does not wait for.
+	// disconnected has the followers that the journal does not wait for.
 	disconnected map[string]bool
-	// overSince is when a client's lag exceeded the limit in bytes.
+	// overSince is when a follower's lag exceeded the limit in bytes.
 	overSince map[string]time.Time
-	// idle measures how long a client has committed nothing.
+	// idle measures how long a follower has committed nothing.
 	idle map[string]*idleClock
 	// lastPosition is the position of each copy at this site at the last check.
 	lastPosition map[string]events.Position
@@ -64,7 +64,7 @@ func newLagMonitor(od *openDirectory) *lagMonitor {
 	}
 }
 
-// run checks the clients until ctx ends. The next check retries whatever failed.
+// run checks the followers until ctx ends. The next check retries whatever failed.
 func (c *lagMonitor) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		_, configured := c.res.journalConfig(c.Dir.ID)
@@ -93,8 +93,8 @@ func (c *lagMonitor) run(ctx context.Context) error {
 	return nil
 }
 
-// settled reports whether the passing of time alone cannot change the result of a check: no connected client lags or is
-// a duplicate, and the journal has its configured limit and is within it.
+// settled reports whether the passing of time alone cannot change the result of a check: no connected follower lags or
+// is a duplicate, and the journal has its configured limit and is within it.
 func (c *lagMonitor) settled() bool {
 	head := c.Applier.Marks().Logged.Position
 	held, bound := c.Journal.Size()
@@ -105,25 +105,25 @@ func (c *lagMonitor) settled() bool {
 		})
 }
 
-// check applies the configured size limit, acts on each client's lag, and decides whether the journal may stretch
+// check applies the configured size limit, acts on each follower's lag, and decides whether the journal may stretch
 // (exceed that limit) for now.
 func (c *lagMonitor) check(ctx context.Context) error {
 	d := c.res
-	clients, bus := d.clients, d.deps.Bus
+	followers, bus := d.followers, d.deps.Bus
 	if !bus.Conn().IsConnected() {
-		return nil // clients cannot report, which must not count against them
+		return nil // followers cannot report, which must not count against them
 	}
 	config, _ := d.journalConfig(d.dir.ID)
 	c.limits, c.waitsFor = config.lag, config.waitsFor
-	if err := errors.Join(c.limit.apply(ctx, config.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
+	if err := errors.Join(c.limit.apply(ctx, config.bytesMax), followers.Overrule(ctx, bus, d.dir.ID)); err != nil {
 		return err
 	}
 	var all error
 	held, bound := c.Journal.Size()
 	stretch, slow := false, false
-	for _, f := range clients.Others(d.dir.ID) {
-		if clients.IsFormerPeer(d.dir.Name.Pool, f) || c.trackDuplicate(ctx, f) {
-			all = errors.Join(all, clients.Unregister(ctx, bus, d.dir.ID, f.Client))
+	for _, f := range followers.Others(d.dir.ID) {
+		if followers.IsFormerPeer(d.dir.Name.Pool, f) || c.trackDuplicate(ctx, f) {
+			all = errors.Join(all, followers.Unregister(ctx, bus, d.dir.ID, f.Client))
 			delete(c.alarmed, f.Client)
 			delete(c.disconnected, f.Client)
 			continue
@@ -151,17 +151,17 @@ func (c *lagMonitor) check(ctx context.Context) error {
 	return errors.Join(all, c.Journal.Stretch(ctx, stretch))
 }
 
-// loadAlarms loads the alarms that an earlier owner raised for a client, when the client is first seen.
-func (c *lagMonitor) loadAlarms(ctx context.Context, client string) {
-	if _, seen := c.alarmed[client]; seen {
+// loadAlarms loads the alarms that an earlier owner raised for a follower, when the follower is first seen.
+func (c *lagMonitor) loadAlarms(ctx context.Context, follower string) {
+	if _, seen := c.alarmed[follower]; seen {
 		return
 	}
 	d := c.res
-	c.alarmed[client] = d.dir.Ongoing(ctx, client, events.Lagging)
-	c.disconnected[client] = d.dir.Ongoing(ctx, client, events.Disconnected)
+	c.alarmed[follower] = d.dir.Ongoing(ctx, follower, events.Lagging)
+	c.disconnected[follower] = d.dir.Ongoing(ctx, follower, events.Disconnected)
 }
 
-// trackReconnect records whether a client is disconnected, and publishes an event when it is connected again.
+// trackReconnect records whether a follower is disconnected, and publishes an event when it is connected again.
 func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
 	gone := f.State == events.ClientDisconnected
 	if c.disconnected[f.Client] && !gone {
@@ -175,7 +175,7 @@ func (c *lagMonitor) act(ctx context.Context, f events.PositionCommitted, action
 	switch action {
 	case lagUnchanged:
 	case lagClear:
-		if !c.disconnected[f.Client] { // a disconnected client has not caught up
+		if !c.disconnected[f.Client] { // a disconnected follower has not caught up
 			c.alarmed[f.Client] = false
 			d.dir.EmitAt(f.Client, events.CaughtUp, f.Mark, "")
 		}
@@ -193,22 +193,22 @@ func (c *lagMonitor) act(ctx context.Context, f events.PositionCommitted, action
 	return nil
 }
 
-// disconnect makes the journal stop waiting for a client. A former primary that never connected is only unregistered:
+// disconnect makes the journal stop waiting for a follower. A former primary that never connected is only unregistered:
 // it can still follow when it returns, if the journal still has the entries that it needs.
 func (c *lagMonitor) disconnect(ctx context.Context, f events.PositionCommitted) error {
 	d := c.res
-	if d.clients.Awaited(f) {
+	if d.followers.Awaited(f) {
 		delete(c.alarmed, f.Client) // its alarms are loaded again if it returns
-		return d.clients.Unregister(ctx, d.deps.Bus, d.dir.ID, f.Client)
+		return d.followers.Unregister(ctx, d.deps.Bus, d.dir.ID, f.Client)
 	}
-	_, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, f.Client)
+	_, err := d.followers.Disconnect(ctx, d.deps.Bus, d.dir.ID, f.Client)
 	return err
 }
 
 // measureLag returns a replica's lag, and advances its clocks in overSince and idle.
-func (c *lagMonitor) measureLag(ctx context.Context, f events.PositionCommitted) (clientLag, error) {
+func (c *lagMonitor) measureLag(ctx context.Context, f events.PositionCommitted) (followerLag, error) {
 	head, now := c.Applier.Marks().Logged, c.now()
-	lag := clientLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
+	lag := followerLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
 	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
 		lag.bytes = head.Bytes - min(head.Bytes, f.Mark.Bytes)
 	}
@@ -223,14 +223,14 @@ func (c *lagMonitor) measureLag(ctx context.Context, f events.PositionCommitted)
 	return lag, c.measureIdle(ctx, &lag, now)
 }
 
-// inGrace reports whether clients still get time to reconnect after the opening.
+// inGrace reports whether followers still get time to reconnect after the opening.
 func (c *lagMonitor) inGrace(now time.Time, head events.Mark) bool {
 	held, bound := c.Journal.Size()
 	return inReconnectGrace(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
 }
 
 // measureIdle sets lag.idle, and stores it in POSITIONS from time to time. On those occasions it also sets lag.trimmed.
-func (c *lagMonitor) measureIdle(ctx context.Context, lag *clientLag, now time.Time) error {
+func (c *lagMonitor) measureIdle(ctx context.Context, lag *followerLag, now time.Time) error {
 	clock := c.idle[lag.Client]
 	if clock == nil {
 		clock = &idleClock{}
@@ -253,7 +253,7 @@ func (c *lagMonitor) measureIdle(ctx context.Context, lag *clientLag, now time.T
 	}
 	clock.stored = clock.counted
 	d := c.res
-	return d.clients.RecordIdle(ctx, d.deps.Bus, lag.PositionCommitted, clock.counted)
+	return d.followers.RecordIdle(ctx, d.deps.Bus, lag.PositionCommitted, clock.counted)
 }
 
 // checkCopy disconnects a copy at this site that has lagged too far for longer than the grace period. During that
@@ -285,8 +285,8 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 // and that has not reported since.
 const duplicateGrace = time.Hour
 
-// trackDuplicate reports whether f is the record of a second copy that ran under another client's name, and only one of
-// the two is left. It publishes events when the duplicate appears and when it ends.
+// trackDuplicate reports whether f is the record of a second copy that ran under another follower's name, and only one
+// of the two is left. It publishes events when the duplicate appears and when it ends.
 func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommitted) bool {
 	first, second := applier.OriginalName(f.Client)
 	if !second {
@@ -294,7 +294,7 @@ func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommit
 	}
 	d := c.res
 	switch {
-	case d.clients.IsDuplicated(d.dir.ID, first):
+	case d.followers.IsDuplicated(d.dir.ID, first):
 		if !c.duplicated[first] && !d.dir.Ongoing(ctx, first, events.Duplicated) {
 			d.dir.Log.Error("two copies run under one name", "client", first)
 			d.dir.EmitAt(first, events.Duplicated, f.Mark, followers.DuplicateError(first).Error())
@@ -309,9 +309,9 @@ func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommit
 	return true
 }
 
-// duplicateError returns the error for the first client name that two copies use, or nil.
-func duplicateError(clients []events.PositionCommitted) error {
-	for _, f := range clients {
+// duplicateError returns the error for the first follower name that two copies use, or nil.
+func duplicateError(all []events.PositionCommitted) error {
+	for _, f := range all {
 		if first, second := applier.OriginalName(f.Client); second {
 			return followers.DuplicateError(first)
 		}
@@ -356,23 +356,23 @@ const (
 	clearDivisor = 4
 )
 
-// clientLag is a client of a journal and its lag.
-type clientLag struct {
+// followerLag is a follower of a journal and its lag.
+type followerLag struct {
 	events.PositionCommitted
 	bytes uint64
 	// over is how long the lag in bytes has exceeded the limit.
 	over time.Duration
-	// idle is how long the client has committed nothing while it lagged.
+	// idle is how long the follower has committed nothing while it lagged.
 	idle time.Duration
-	// trimmed is set if the journal no longer has the entries that the client needs.
+	// trimmed is set if the journal no longer has the entries that the follower needs.
 	trimmed bool
-	// inGrace is set if the directory has just been opened, and the client gets time to reconnect.
+	// inGrace is set if the directory has just been opened, and the follower gets time to reconnect.
 	inGrace bool
-	// neverDisconnect is set if the journal waits for the client however far it lags.
+	// neverDisconnect is set if the journal waits for the follower however far it lags.
 	neverDisconnect bool
 }
 
-// lagAction is the decision about a client.
+// lagAction is the decision about a follower.
 type lagAction uint8
 
 const (
@@ -382,8 +382,8 @@ const (
 	lagDisconnect
 )
 
-// decide returns the action for a client and the reason for it. alarmed is set if the client has an active alarm.
-func (l LagLimits) decide(c clientLag, alarmed bool) (lagAction, string) {
+// decide returns the action for a follower and the reason for it. alarmed is set if the follower has an active alarm.
+func (l LagLimits) decide(c followerLag, alarmed bool) (lagAction, string) {
 	bytes, idle := c.bytes, c.idle
 	switch {
 	case c.State == events.ClientDisconnected:
@@ -407,8 +407,8 @@ func (l LagLimits) decide(c clientLag, alarmed bool) (lagAction, string) {
 	return lagUnchanged, ""
 }
 
-// consequence describes what happens if the client's lag reaches the limit.
-func (c clientLag) consequence(limit string) string {
+// consequence describes what happens if the follower's lag reaches the limit.
+func (c followerLag) consequence(limit string) string {
 	if c.neverDisconnect {
 		return "it is never disconnected: once the journal is full, writers wait for it"
 	}
@@ -416,8 +416,8 @@ func (c clientLag) consequence(limit string) string {
 }
 
 // stretches reports whether the journal may exceed its size limit for now, because it would otherwise fill up for a
-// client that seems to be away.
-func (l LagLimits) stretches(c clientLag) bool {
+// follower that seems to be away.
+func (l LagLimits) stretches(c followerLag) bool {
 	return c.State != events.ClientDisconnected && !c.neverDisconnect && exceeds(c.bytes, l.Bytes, 1) && c.idle >= stretchDelay
 }
 
@@ -454,24 +454,24 @@ const (
 	idleStoreInterval = time.Hour
 	// idleStoreDivisor shortens that interval to a fraction of the idle limit, if the limit is short.
 	idleStoreDivisor = 16
-	// returnGrace is how long after an opening the journal waits for a client that already lags too far. The client may be
-	// about to reconnect, as after a power cut at both sites.
+	// returnGrace is how long after an opening the journal waits for a follower that already lags too far. The follower
+	// may be about to reconnect, as after a power cut at both sites.
 	returnGrace = 15 * time.Minute
 )
 
-// idleClock measures how long a lagging client has committed nothing. It never compares wall-clock readings, and runs
-// only while this node owns the directory and monitors its clients. It cannot distinguish a client that is switched off
-// from one whose link is down.
+// idleClock measures how long a lagging follower has committed nothing. It never compares wall-clock readings, and runs
+// only while this node owns the directory and monitors its followers. It cannot distinguish a follower that is switched
+// off from one whose link is down.
 type idleClock struct {
-	mark    events.Mark // with at, the client's last report
+	mark    events.Mark // with at, the follower's last report
 	at      events.Instant
 	checked time.Time // time of the last count, with a monotonic reading
 	counted time.Duration
 	stored  time.Duration // the part of counted that is in POSITIONS
 }
 
-// count advances the clock to now. A new report of the client restarts it from f.Idle. lags is set if the client has
-// anything to commit.
+// count advances the clock to now. A new report of the follower restarts it from f.Idle. lags is set if the follower
+// has anything to commit.
 func (a *idleClock) count(f events.PositionCommitted, lags bool, now time.Time) {
 	switch {
 	case a.checked.IsZero() || a.mark != f.Mark || a.at != f.At:
@@ -493,7 +493,7 @@ func (a *idleClock) worthStoring(limit time.Duration) bool {
 	return a.counted-a.stored >= step
 }
 
-// inReconnectGrace reports whether a client that lags too far still gets time to reconnect. It does if the directory
+// inReconnectGrace reports whether a follower that lags too far still gets time to reconnect. It does if the directory
 // has been open only briefly, and the journal has space for as many bytes again as were written since.
 func inReconnectGrace(open time.Duration, written, held, bound uint64) bool {
 	return open < returnGrace && (bound == 0 || written <= bound-min(held, bound))

@@ -46,8 +46,8 @@ func lifecycleEvents(t *testing.T, at *sitetest.Site) func(events.Lifecycle) []e
 	}
 }
 
-// client lets a client in, or lets it say how far it has come.
-func client(d *directory, name, site string, mark events.Mark) events.PositionCommitted {
+// follower lets a follower in, or lets it say how far it has come.
+func follower(d *directory, name, site string, mark events.Mark) events.PositionCommitted {
 	return events.PositionCommitted{
 		Directory: d.dir.ID, Client: name, Site: site, Mark: mark,
 		Role: events.Slave, State: events.ClientConnected, At: events.InstantOf(time.Now()),
@@ -57,13 +57,13 @@ func client(d *directory, name, site string, mark events.Mark) events.PositionCo
 func register(t *testing.T, s *Service, d *directory, name string, mark events.Mark) {
 	t.Helper()
 	at := source.Admission{Service: s.shared, Applier: d.opened.Applier}
-	if err := at.Register(t.Context(), client(d, name, s.deps.Node.Site.UUID, mark)); err != nil {
+	if err := at.Register(t.Context(), follower(d, name, s.deps.Node.Site.UUID, mark)); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func stateOf(s *Service, d *directory, name string) events.ClientState {
-	for _, f := range s.clients.Of(d.dir.ID) {
+	for _, f := range s.followers.Of(d.dir.ID) {
 		if f.Client == name {
 			return f.State
 		}
@@ -71,9 +71,9 @@ func stateOf(s *Service, d *directory, name string) events.ClientState {
 	return ""
 }
 
-// A stalled client makes the journal retain entries until it lags too far. An alarm comes first, then it is
-// disconnected and named in heads, and the journal is trimmed. A client that keeps up is not affected. The stalled one
-// stays disconnected whatever it reports, also after a restart of the owner.
+// A stalled follower makes the journal retain entries until it lags too far. An alarm comes first, then it is
+// disconnected and named in heads, and the journal is trimmed. A follower that keeps up is not affected. The stalled
+// one stays disconnected whatever it reports, also after a restart of the owner.
 func TestLaggyClientIsDisconnected(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -113,7 +113,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	})
 	awaitHead()
 	// It does not know yet, and goes on.
-	if _, err := at.Bus.Publish(t.Context(), events.StreamPositions, ptr(client(d, "east.slow", at.Node.Site.UUID, begin))); err != nil {
+	if _, err := at.Bus.Publish(t.Context(), events.StreamPositions, ptr(follower(d, "east.slow", at.Node.Site.UUID, begin))); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the stream says again what was decided", func() bool {
@@ -135,7 +135,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 
 func ptr[T any](v T) *T { return &v }
 
-// headsNaming listens to a directory's heads, and returns what waits for one that names a client as disconnected.
+// headsNaming listens to a directory's heads, and returns what waits for one that names a follower as disconnected.
 // Copies at the same site are sent a head only when it is news.
 func headsNaming(t *testing.T, at *sitetest.Site, d *directory, name string) (await func()) {
 	t.Helper()
@@ -152,7 +152,7 @@ func headsNaming(t *testing.T, at *sitetest.Site, d *directory, name string) (aw
 	return func() { sitetest.Eventually(t, "a head names "+name, named.Load) }
 }
 
-// A client that stood at the head for long is not late the moment that something comes. What
+// A follower that stood at the head for long is not late the moment that something comes. What
 // was counted of one that leaves it lying is kept: the next owner goes on from there.
 func TestAbsenceIsKept(t *testing.T) {
 	t.Parallel()
@@ -167,7 +167,7 @@ func TestAbsenceIsKept(t *testing.T) {
 		return func() time.Duration {
 			t.Helper()
 			now = now.Add(idleGapMax)
-			f := s.clients.Others(d.dir.ID)[0]
+			f := s.followers.Others(d.dir.ID)[0]
 			lag, err := care.measureLag(t.Context(), f)
 			if err != nil || lag.trimmed || f.Client != "east.away" {
 				t.Fatal(f.Client, lag.trimmed, err)
@@ -199,12 +199,12 @@ func TestAbsenceIsKept(t *testing.T) {
 	}
 }
 
-// Commands disconnect and unregister the clients of a journal, and refuse unknown ones.
+// Commands disconnect and unregister the followers of a journal, and refuse unknown ones.
 func TestDisconnectAndUnregister(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
 	disconnect := func(name string) ([]string, fault.Code) {
-		done, err := s.clients.Disconnect(t.Context(), at.Bus, d.dir.ID, name)
+		done, err := s.followers.Disconnect(t.Context(), at.Bus, d.dir.ID, name)
 		var names []string
 		for _, f := range done {
 			names = append(names, f.Client)
@@ -224,7 +224,7 @@ func TestDisconnectAndUnregister(t *testing.T) {
 		code  fault.Code
 	}{
 		{"east.x", nil, fault.NotFound},
-		{s.clients.Self(), nil, fault.Usage},
+		{s.followers.Self(), nil, fault.Usage},
 		{"east.b", []string{"east.b"}, ""},
 		{"east.b", nil, ""}, // again
 		{"", []string{"east.a", "east.c"}, ""},
@@ -233,14 +233,14 @@ func TestDisconnectAndUnregister(t *testing.T) {
 			t.Errorf("disconnect %q: %v, %q", c.name, names, code)
 		}
 	}
-	if got := s.clients.Disconnected(d.dir.ID); !slices.Equal(got, []string{"east.a", "east.b", "east.c"}) {
+	if got := s.followers.Disconnected(d.dir.ID); !slices.Equal(got, []string{"east.a", "east.b", "east.c"}) {
 		t.Errorf("disconnected: %v", got)
 	}
-	if err := s.clients.Unregister(t.Context(), at.Bus, d.dir.ID, "east.a"); err != nil || stateOf(s, d, "east.a") != "" {
+	if err := s.followers.Unregister(t.Context(), at.Bus, d.dir.ID, "east.a"); err != nil || stateOf(s, d, "east.a") != "" {
 		t.Errorf("unregister: %v", err)
 	}
 	for _, name := range []string{"east.a", "east.x"} {
-		if err := s.clients.Unregister(t.Context(), at.Bus, d.dir.ID, name); fault.CodeOf(err) != fault.NotFound {
+		if err := s.followers.Unregister(t.Context(), at.Bus, d.dir.ID, name); fault.CodeOf(err) != fault.NotFound {
 			t.Errorf("unregister %s, who is none: %v", name, err)
 		}
 	}
@@ -253,7 +253,7 @@ func TestDisconnectAndUnregister(t *testing.T) {
 	}
 }
 
-// A client of a site that is no peer any more is removed.
+// A follower of a site that is no peer any more is removed.
 func TestStrangersAreRemoved(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -263,8 +263,8 @@ func TestStrangersAreRemoved(t *testing.T) {
 	if _, err := at.Bus.Publish(t.Context(), events.StreamPools, peer); err != nil {
 		t.Fatal(err)
 	}
-	sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
-	if err := s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.opened.Applier.Marks().Logged)); err != nil {
+	sitetest.Eventually(t, "the peer is known", func() bool { return s.followers.Peers.Has("vms", "west-uuid") })
+	if err := s.followers.Register(t.Context(), at.Bus, follower(d, "west.n", "west-uuid", d.opened.Applier.Marks().Logged)); err != nil {
 		t.Fatal(err)
 	}
 	care := newLagMonitor(d.opened)
@@ -301,7 +301,7 @@ func TestLostTailIsNoted(t *testing.T) {
 }
 
 // What was lost can be given up: the directory goes on from its last checkpoint, in a tag
-// that was never given out, and waits for no client.
+// that was never given out, and waits for no follower.
 func TestLostTailIsGivenUp(t *testing.T) {
 	t.Parallel()
 	at, s, d, stop := owning(t, 1<<20)
@@ -397,77 +397,77 @@ func TestLagLimits(t *testing.T) {
 	}
 }
 
-// A client is disconnected when it lags by too many bytes or for too long, with an alarm before.
+// A follower is disconnected when it lags by too many bytes or for too long, with an alarm before.
 func TestLagDecision(t *testing.T) {
 	limits := LagLimits{Bytes: 1000, Age: 7 * day, grace: time.Minute}
 	out := events.PositionCommitted{State: events.ClientDisconnected}
 	for _, c := range []struct {
-		name    string
-		limits  LagLimits
-		client  clientLag
-		alarmed bool
-		want    lagAction
-		why     string
+		name     string
+		limits   LagLimits
+		follower followerLag
+		alarmed  bool
+		want     lagAction
+		why      string
 	}{
-		{"level", limits, clientLag{}, false, lagUnchanged, ""},
-		{"half of the bytes", limits, clientLag{bytes: 500}, false, lagUnchanged, ""},
-		{"more than half", limits, clientLag{bytes: 501}, false, lagAlarm, "stops waiting for it, and it has to be synced again"},
-		{"an alarm was given", limits, clientLag{bytes: 501}, true, lagUnchanged, ""},
-		{"all of the bytes", limits, clientLag{bytes: 1000}, true, lagUnchanged, ""},
-		{"more, in a burst", limits, clientLag{bytes: 1001, over: time.Minute - 1}, true, lagUnchanged, ""},
-		{"much more, in a burst", limits, clientLag{bytes: 5000}, false, lagAlarm, "stops waiting for it"},
-		{"more", limits, clientLag{bytes: 1001, over: time.Minute}, true, lagDisconnect, "has to be synced again"},
-		{"more, and no alarm was given", limits, clientLag{bytes: 5000, over: time.Hour}, false, lagAlarm, "stops waiting for it"},
-		{"more just now, and away", limits, clientLag{bytes: 1001, idle: time.Minute}, true, lagDisconnect, "has to be synced again"},
-		{"more just now, and silent", limits, clientLag{bytes: 1001, idle: time.Minute - 1}, true, lagUnchanged, ""},
-		{"a little better", limits, clientLag{bytes: 251}, true, lagUnchanged, ""},
-		{"well again", limits, clientLag{bytes: 250}, true, lagClear, ""},
-		{"half of the age", limits, clientLag{idle: 7 * day / 2}, false, lagUnchanged, ""},
-		{"over it", limits, clientLag{idle: 4 * day}, false, lagAlarm, "has committed nothing for 96h"},
-		{"well by bytes, not by age", limits, clientLag{bytes: 1, idle: 2 * day}, true, lagUnchanged, ""},
-		{"over the age", limits, clientLag{idle: 7*day + 1}, true, lagDisconnect, "has committed nothing for 168h"},
-		{"no limit of bytes", LagLimits{Age: day}, clientLag{bytes: 1 << 60}, false, lagUnchanged, ""},
-		{"no limit of age", LagLimits{Bytes: 1}, clientLag{idle: 1 << 60}, false, lagUnchanged, ""},
-		{"what it needs is gone", LagLimits{}, clientLag{trimmed: true}, false, lagDisconnect, "does not reach back"},
-		{"it may be on its way", limits, clientLag{bytes: 5000, over: time.Hour, idle: 8 * day, inGrace: true}, true, lagUnchanged, ""},
-		{"it may, but in vain", limits, clientLag{trimmed: true, inGrace: true}, true, lagDisconnect, "does not reach back"},
-		{"never disconnected, behind", limits, clientLag{bytes: 5000, neverDisconnect: true}, false, lagAlarm, "is never disconnected: once the journal is full, writers wait"},
-		{"never disconnected, far behind", limits, clientLag{bytes: 5000, over: time.Hour, idle: 8 * day, neverDisconnect: true}, true, lagUnchanged, ""},
-		{"never disconnected, away", limits, clientLag{idle: 4 * day, neverDisconnect: true}, false, lagAlarm, "for 96h0m0s; it is never disconnected"},
-		{"never disconnected, in vain", limits, clientLag{trimmed: true, neverDisconnect: true}, true, lagDisconnect, "does not reach back"},
-		{"disconnected", limits, clientLag{PositionCommitted: out, bytes: 5000, trimmed: true}, true, lagUnchanged, ""},
+		{"level", limits, followerLag{}, false, lagUnchanged, ""},
+		{"half of the bytes", limits, followerLag{bytes: 500}, false, lagUnchanged, ""},
+		{"more than half", limits, followerLag{bytes: 501}, false, lagAlarm, "stops waiting for it, and it has to be synced again"},
+		{"an alarm was given", limits, followerLag{bytes: 501}, true, lagUnchanged, ""},
+		{"all of the bytes", limits, followerLag{bytes: 1000}, true, lagUnchanged, ""},
+		{"more, in a burst", limits, followerLag{bytes: 1001, over: time.Minute - 1}, true, lagUnchanged, ""},
+		{"much more, in a burst", limits, followerLag{bytes: 5000}, false, lagAlarm, "stops waiting for it"},
+		{"more", limits, followerLag{bytes: 1001, over: time.Minute}, true, lagDisconnect, "has to be synced again"},
+		{"more, and no alarm was given", limits, followerLag{bytes: 5000, over: time.Hour}, false, lagAlarm, "stops waiting for it"},
+		{"more just now, and away", limits, followerLag{bytes: 1001, idle: time.Minute}, true, lagDisconnect, "has to be synced again"},
+		{"more just now, and silent", limits, followerLag{bytes: 1001, idle: time.Minute - 1}, true, lagUnchanged, ""},
+		{"a little better", limits, followerLag{bytes: 251}, true, lagUnchanged, ""},
+		{"well again", limits, followerLag{bytes: 250}, true, lagClear, ""},
+		{"half of the age", limits, followerLag{idle: 7 * day / 2}, false, lagUnchanged, ""},
+		{"over it", limits, followerLag{idle: 4 * day}, false, lagAlarm, "has committed nothing for 96h"},
+		{"well by bytes, not by age", limits, followerLag{bytes: 1, idle: 2 * day}, true, lagUnchanged, ""},
+		{"over the age", limits, followerLag{idle: 7*day + 1}, true, lagDisconnect, "has committed nothing for 168h"},
+		{"no limit of bytes", LagLimits{Age: day}, followerLag{bytes: 1 << 60}, false, lagUnchanged, ""},
+		{"no limit of age", LagLimits{Bytes: 1}, followerLag{idle: 1 << 60}, false, lagUnchanged, ""},
+		{"what it needs is gone", LagLimits{}, followerLag{trimmed: true}, false, lagDisconnect, "does not reach back"},
+		{"it may be on its way", limits, followerLag{bytes: 5000, over: time.Hour, idle: 8 * day, inGrace: true}, true, lagUnchanged, ""},
+		{"it may, but in vain", limits, followerLag{trimmed: true, inGrace: true}, true, lagDisconnect, "does not reach back"},
+		{"never disconnected, behind", limits, followerLag{bytes: 5000, neverDisconnect: true}, false, lagAlarm, "is never disconnected: once the journal is full, writers wait"},
+		{"never disconnected, far behind", limits, followerLag{bytes: 5000, over: time.Hour, idle: 8 * day, neverDisconnect: true}, true, lagUnchanged, ""},
+		{"never disconnected, away", limits, followerLag{idle: 4 * day, neverDisconnect: true}, false, lagAlarm, "for 96h0m0s; it is never disconnected"},
+		{"never disconnected, in vain", limits, followerLag{trimmed: true, neverDisconnect: true}, true, lagDisconnect, "does not reach back"},
+		{"disconnected", limits, followerLag{PositionCommitted: out, bytes: 5000, trimmed: true}, true, lagUnchanged, ""},
 	} {
-		turn, why := c.limits.decide(c.client, c.alarmed)
+		turn, why := c.limits.decide(c.follower, c.alarmed)
 		if turn != c.want || !strings.Contains(why, c.why) || (why == "") != (c.why == "") {
 			t.Errorf("%s: turn %d, %q", c.name, turn, why)
 		}
 	}
 }
 
-// A journal grows beyond its bound for a client that seems to be away, and not for one that
+// A journal grows beyond its bound for a follower that seems to be away, and not for one that
 // is slow, as long as it is going to be decided whether it is waited for.
 func TestJournalIsStretched(t *testing.T) {
 	limits := LagLimits{Bytes: 1000, Age: 7 * day, grace: time.Minute}
 	for _, c := range []struct {
-		name   string
-		limits LagLimits
-		client clientLag
-		want   bool
+		name     string
+		limits   LagLimits
+		follower followerLag
+		want     bool
 	}{
-		{"away", limits, clientLag{bytes: 1001, idle: stretchDelay}, true},
-		{"slow", limits, clientLag{bytes: 1001, over: time.Hour, idle: stretchDelay - 1}, false},
-		{"away, and the journal is not full", limits, clientLag{bytes: 1000, idle: time.Hour}, false},
-		{"waited for without end", LagLimits{Age: day}, clientLag{bytes: 1 << 60, idle: time.Hour}, false},
-		{"never disconnected", limits, clientLag{bytes: 5000, idle: time.Hour, neverDisconnect: true}, false},
-		{"not waited for", limits, clientLag{PositionCommitted: events.PositionCommitted{State: events.ClientDisconnected}, bytes: 5000, idle: time.Hour}, false},
+		{"away", limits, followerLag{bytes: 1001, idle: stretchDelay}, true},
+		{"slow", limits, followerLag{bytes: 1001, over: time.Hour, idle: stretchDelay - 1}, false},
+		{"away, and the journal is not full", limits, followerLag{bytes: 1000, idle: time.Hour}, false},
+		{"waited for without end", LagLimits{Age: day}, followerLag{bytes: 1 << 60, idle: time.Hour}, false},
+		{"never disconnected", limits, followerLag{bytes: 5000, idle: time.Hour, neverDisconnect: true}, false},
+		{"not waited for", limits, followerLag{PositionCommitted: events.PositionCommitted{State: events.ClientDisconnected}, bytes: 5000, idle: time.Hour}, false},
 	} {
-		if got := c.limits.stretches(c.client); got != c.want {
+		if got := c.limits.stretches(c.follower); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}
 }
 
-// What a client is charged with is time in which it could have committed something, and in
+// What a follower is charged with is time in which it could have committed something, and in
 // which this node looked: neither what its own clock says, nor a holiday, nor a clock that is
 // set right.
 func TestAbsence(t *testing.T) {
@@ -536,17 +536,17 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
 	for site, direction := range map[string]events.Direction{"west": events.ReceiveAndSend, "north": events.ReceiveOnly} {
-		wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: site + "-uuid", Site: site, Direction: direction}))
+		wantNil(t, s.followers.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: site + "-uuid", Site: site, Direction: direction}))
 	}
 	mark := d.opened.Applier.Marks().Logged
 	for _, site := range []string{"west-uuid", "north-uuid", "unknown", at.Node.Site.UUID} {
 		last := &events.TagClaimed{Site: site, Node: "n1"}
-		wantNil(t, s.clients.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
+		wantNil(t, s.followers.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
 	}
 	want := func(names ...string) {
 		t.Helper()
 		var got []string
-		for _, f := range s.clients.Others(d.dir.ID) {
+		for _, f := range s.followers.Others(d.dir.ID) {
 			got = append(got, f.Client)
 		}
 		if !slices.Equal(got, names) {
@@ -555,9 +555,9 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 	}
 	want("west.n1")
 	gate := source.Admission{Service: s.shared, Applier: d.opened.Applier}
-	wantNil(t, gate.Register(t.Context(), client(d, "west.n2", "west-uuid", mark)))
+	wantNil(t, gate.Register(t.Context(), follower(d, "west.n2", "west-uuid", mark)))
 	want("west.n2")
-	wantNil(t, gate.Register(t.Context(), client(d, "west.n3", "west-uuid", mark))) // both follow
+	wantNil(t, gate.Register(t.Context(), follower(d, "west.n3", "west-uuid", mark))) // both follow
 	want("west.n2", "west.n3")
 }
 
@@ -566,19 +566,19 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	wantNil(t, s.clients.Peers.Evolve(0, &events.MirrorEnabled{Pool: d.dir.Name.Pool}))
-	wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: "west-uuid", Site: "west"}))
+	wantNil(t, s.followers.Peers.Evolve(0, &events.MirrorEnabled{Pool: d.dir.Name.Pool}))
+	wantNil(t, s.followers.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: "west-uuid", Site: "west"}))
 	mark := d.opened.Applier.Marks().Logged
 	last := &events.TagClaimed{Site: "west-uuid", Node: "n1"}
-	wantNil(t, s.clients.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
-	for _, f := range s.clients.Others(d.dir.ID) {
+	wantNil(t, s.followers.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
+	for _, f := range s.followers.Others(d.dir.ID) {
 		wantNil(t, newLagMonitor(d.opened).act(t.Context(), f, lagDisconnect, "it was away"))
 	}
-	if left := s.clients.Others(d.dir.ID); len(left) > 0 {
+	if left := s.followers.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)
 	}
 	begun, err := source.SyncBegin.Call(t.Context(), api.ToHost(at.Bus.Conn(), d.dir.ID),
-		api.SyncBeginRequest{Client: "west.n1", Site: "west-uuid", Mark: mark})
+		api.SyncBeginRequest{Follower: "west.n1", Site: "west-uuid", Mark: mark})
 	wantNil(t, err)
 	if begun.Disconnected {
 		t.Error("it is not let in")

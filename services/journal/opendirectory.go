@@ -365,7 +365,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	od.historyOps = &historyOperations{store: od.Store, dir: od.Dir, manager: od.history, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.historyOps.replicas = func() (events.Mark, []api.Replica) {
 		head := od.Applier.Marks().Logged
-		return head, od.replication(od.journalClients(), head).Replicas
+		return head, od.replication(od.journalFollowers(), head).Replicas
 	}
 	od.Features = od.features()
 }
@@ -382,11 +382,11 @@ func (od *openDirectory) announceCommit(ctx context.Context, mark events.Mark) e
 	return od.Dir.Token.Announce(ctx, od.Dir.Position(events.Master, mark))
 }
 
-// journalClients returns the commit positions of the copies that follow the journal, except removed ones. This copy
+// journalFollowers returns the commit positions of the copies that follow the journal, except removed ones. This copy
 // comes first, even before it has announced a position.
-func (od *openDirectory) journalClients() []events.PositionCommitted {
+func (od *openDirectory) journalFollowers() []events.PositionCommitted {
 	all := []events.PositionCommitted{od.Dir.Position(events.Master, od.Applier.Marks().Committed)}
-	for _, f := range od.res.clients.Of(od.Dir.ID) {
+	for _, f := range od.res.followers.Of(od.Dir.ID) {
 		if f.Client != all[0].Client {
 			all = append(all, f)
 		}
@@ -394,7 +394,7 @@ func (od *openDirectory) journalClients() []events.PositionCommitted {
 	return all
 }
 
-// amendHead adds to a head the disconnected clients, and whether followers should commit and confirm.
+// amendHead adds to a head the disconnected followers, and whether the others should commit and confirm.
 func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
 	head.Disconnected, head.Pressed = od.Dir.Service.Followers.Disconnected(od.Dir.ID), od.takeCommitRequest(head, now)
 	head.Confirm = od.syncMirror.Enabled()

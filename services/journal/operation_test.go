@@ -203,8 +203,8 @@ func TestRefusedOperations(t *testing.T) {
 		{api.ImageCompare, api.ImageCompareRequest{Image: "disk0", Compare: []byte("never there"), Data: []byte("11 bytes ab")}, fault.VersionMismatch},
 		// The entry carries both buffers, so half as much fits.
 		{api.ImageCompare, api.ImageCompareRequest{Image: "disk0", Compare: make([]byte, events.ComparedMax+1), Data: make([]byte, events.ComparedMax+1)}, fault.Usage},
-		{api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"}, fault.NotFound},
-		{api.JournalDisconnect, api.JournalClientRequest{}, fault.Usage},
+		{api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.node"}, fault.NotFound},
+		{api.JournalDisconnect, api.JournalFollowerRequest{}, fault.Usage},
 	} {
 		if _, err := call(t, at, d, api.Retyped[any, any](c.request), c.body); fault.CodeOf(err) != c.code {
 			t.Errorf("%s %+v: %v, not %s", c.request, c.body, err, c.code)

@@ -195,8 +195,8 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	for _, site := range []string{"west", "north"} {
 		_, err := at.Bus.Publish(t.Context(), events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: site + "-uuid", Site: site})
 		wantNil(t, err)
-		sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", site+"-uuid") })
-		wantNil(t, s.clients.Register(t.Context(), at.Bus, client(d, site+".n", site+"-uuid", begin)))
+		sitetest.Eventually(t, "the peer is known", func() bool { return s.followers.Peers.Has("vms", site+"-uuid") })
+		wantNil(t, s.followers.Register(t.Context(), at.Bus, follower(d, site+".n", site+"-uuid", begin)))
 	}
 	configure(t, at, d, events.JournalSettings{NeverDisconnect: map[string]string{"west-uuid": "west", "gone-uuid": "gone"}})
 	if j := must(t, at, d, api.JournalInfo, api.Nothing{}); len(j.Set.NeverDisconnect) != 1 || j.Set.NeverDisconnect[0] != "west" {
@@ -212,7 +212,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 		}
 		return false
 	})
-	for _, c := range must(t, at, d, api.JournalStatus, api.Nothing{}).Clients {
+	for _, c := range must(t, at, d, api.JournalStatus, api.Nothing{}).Followers {
 		if c.NeverDisconnect != (c.ID == "west.n") {
 			t.Errorf("%s is never disconnected: %v", c.ID, c.NeverDisconnect)
 		}

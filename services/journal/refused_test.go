@@ -119,10 +119,10 @@ func TestSilentReplicaIsUnheardAndStaysConnected(t *testing.T) {
 		_, err := at.Bus.Publish(t.Context(), events.StreamPools, f)
 		wantNil(t, err)
 	}
-	sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
-	wantNil(t, s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.opened.Applier.Marks().Logged)))
+	sitetest.Eventually(t, "the peer is known", func() bool { return s.followers.Peers.Has("vms", "west-uuid") })
+	wantNil(t, s.followers.Register(t.Context(), at.Bus, follower(d, "west.n", "west-uuid", d.opened.Applier.Marks().Logged)))
 	sitetest.Eventually(t, "the replica is silent, and the owner's copy is not", func() bool {
-		j, status := must(t, at, d, api.JournalStatus, api.Nothing{}).Clients, d.localStatus().Clients
+		j, status := must(t, at, d, api.JournalStatus, api.Nothing{}).Followers, d.localStatus().Followers
 		silent := []bool{j[0].SilentFor > 0, j[1].SilentFor > 0, status[0].SilentFor > 0, status[1].SilentFor > 0}
 		return slices.Equal(silent, []bool{false, true, false, true}) && j[1].State == events.ClientConnected
 	})

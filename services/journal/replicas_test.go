@@ -85,10 +85,10 @@ func TestConfirmationsAreChecked(t *testing.T) {
 		_, err := at.Bus.Publish(t.Context(), events.StreamPools, f)
 		wantNil(t, err)
 	}
-	sitetest.Eventually(t, "the peers are known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
+	sitetest.Eventually(t, "the peers are known", func() bool { return s.followers.Peers.Has("vms", "west-uuid") })
 	before := d.opened.Applier.Marks().Logged
 	for name, site := range map[string]string{"west.n": "west-uuid", "pool.n": "pool-uuid", "east.copy": own} {
-		wantNil(t, s.clients.Register(t.Context(), at.Bus, client(d, name, site, before)))
+		wantNil(t, s.followers.Register(t.Context(), at.Bus, follower(d, name, site, before)))
 	}
 	configure(t, at, d, events.JournalSettings{Synchronous: events.AwayWait})
 	sitetest.Eventually(t, "it waits", func() bool { return d.localStatus().Synchronous != nil })
@@ -104,23 +104,23 @@ func TestConfirmationsAreChecked(t *testing.T) {
 		word  api.Confirmation
 		taken bool
 	}{
-		{api.Confirmation{Client: "east.copy", Site: own, Safe: end}, false},
-		{api.Confirmation{Client: "pool.n", Site: "pool-uuid", Safe: end}, false},
-		{api.Confirmation{Client: "west.other", Site: "west-uuid", Safe: end}, false},
-		{api.Confirmation{Client: "west.n", Site: "north-uuid", Safe: end}, false},
-		{api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: diverged}, false},
-		{api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: beyond}, false},
-		{api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: end, Unfit: api.UnfitRelaxed}, true},
-		{api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: before}, true},
+		{api.Confirmation{Follower: "east.copy", Site: own, Safe: end}, false},
+		{api.Confirmation{Follower: "pool.n", Site: "pool-uuid", Safe: end}, false},
+		{api.Confirmation{Follower: "west.other", Site: "west-uuid", Safe: end}, false},
+		{api.Confirmation{Follower: "west.n", Site: "north-uuid", Safe: end}, false},
+		{api.Confirmation{Follower: "west.n", Site: "west-uuid", Safe: diverged}, false},
+		{api.Confirmation{Follower: "west.n", Site: "west-uuid", Safe: beyond}, false},
+		{api.Confirmation{Follower: "west.n", Site: "west-uuid", Safe: end, Unfit: api.UnfitRelaxed}, true},
+		{api.Confirmation{Follower: "west.n", Site: "west-uuid", Safe: before}, true},
 	} {
 		if _, err := call(t, at, d, api.SyncConfirm, c.word); (err == nil) != c.taken || len(flushed) > 0 {
 			t.Fatalf("%+v: %v, and %d flushes answered", c.word, err, len(flushed))
 		}
 	}
-	if needs := d.opened.syncMirror.Needs; !needs(client(d, "west.n", "west-uuid", before)) || needs(client(d, "pool.n", "pool-uuid", before)) {
+	if needs := d.opened.syncMirror.Needs; !needs(follower(d, "west.n", "west-uuid", before)) || needs(follower(d, "pool.n", "pool-uuid", before)) {
 		t.Error("the journal must wait for the replica at west, and for no other")
 	}
-	must(t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: d.opened.Applier.Marks().Logged})
+	must(t, at, d, api.SyncConfirm, api.Confirmation{Follower: "west.n", Site: "west-uuid", Safe: d.opened.Applier.Marks().Logged})
 	wantNil(t, <-flushed)
 	configure(t, at, d, events.JournalSettings{}) // the session ends without a replica
 }

@@ -48,7 +48,7 @@ func (b *binding) lost() bool {
 func (b *binding) superseded(owns func(events.DirectoryID) bool) bool {
 	id := b.opened.Dir.ID
 	later := func(f events.PositionCommitted) bool { return f.Mark.Position.Tag() > b.opened.claim.Load().Tag }
-	return slices.ContainsFunc(b.opened.res.clients.Copies(id), later) && !owns(id)
+	return slices.ContainsFunc(b.opened.res.followers.Copies(id), later) && !owns(id)
 }
 
 // snapshotID returns 0 if the image has no snapshot of that name.

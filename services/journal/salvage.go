@@ -206,21 +206,21 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 	return lost, nil
 }
 
-// describeContents describes a journal's contents, and the clients that would need a resync without it.
+// describeContents describes a journal's contents, and the followers that would need a resync without it.
 func (d *dirResources) describeContents(state bus.State) api.JournalLost {
-	lost := api.JournalLost{Bytes: state.Bytes, Clients: []string{}}
+	lost := api.JournalLost{Bytes: state.Bytes, Followers: []string{}}
 	if state.Last >= state.First {
 		lost.Messages, lost.Since = state.Last+1-state.First, events.InstantOf(state.Since)
 	}
-	for _, c := range d.clients.Others(d.dir.ID) {
+	for _, c := range d.followers.Others(d.dir.ID) {
 		if c.State != events.ClientDisconnected {
-			lost.Clients = append(lost.Clients, c.Client)
+			lost.Followers = append(lost.Followers, c.Client)
 		}
 	}
 	return lost
 }
 
-// giveUpJournal drops a journal that cannot be replayed, disconnects its clients, and makes the copy continue from
+// giveUpJournal drops a journal that cannot be replayed, disconnects its followers, and makes the copy continue from
 // where the replay ended. The copy's files may contain some later writes, like a disk after a power loss. Entries that
 // the copy lacks are dropped only once they are saved to a file, unless discard is set. A crash in between leaves the
 // copy unchanged and the journal shorter, and the reset can be requested again.
@@ -273,11 +273,11 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	return backup.Reply(), nil
 }
 
-// disconnectAll makes the journal wait for no client but this copy.
+// disconnectAll makes the journal wait for no follower but this copy.
 func (d *dirResources) disconnectAll(ctx context.Context) error {
-	_, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, "")
+	_, err := d.followers.Disconnect(ctx, d.deps.Bus, d.dir.ID, "")
 	if coded := (*fault.Error)(nil); errors.As(err, &coded) && coded.Code == fault.NotFound {
-		return nil // there are no clients
+		return nil // there are no followers
 	}
 	return err
 }

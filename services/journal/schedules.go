@@ -26,7 +26,7 @@ func (od *openDirectory) replaced() (may, is bool) {
 	if head.Position.Entry() > 0 || reason == events.TagPromoted || reason == events.TagForced {
 		return false, false
 	}
-	replicas := od.replication(od.journalClients(), head).Replicas
+	replicas := od.replication(od.journalFollowers(), head).Replicas
 	return mayBeReplaced(head, replicas, time.Now(), od.timeouts().ReplicaSilence), od.res.peerCopies.hasPrimary()
 }
 

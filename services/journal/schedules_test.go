@@ -335,7 +335,7 @@ func TestOlderCopyGetsNoEntryOfASchedule(t *testing.T) {
 			t.Errorf("logged: %+v", e)
 		}
 	}
-	r.do(api.JournalDisconnect, api.JournalClientRequest{Client: "west.old"})
+	r.do(api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.old"})
 	sitetest.Eventually(t, "the tree's schedule arrives", func() bool {
 		r.roundsAt("2026-05-01 11:00")
 		return len(r.d.opened.Store.Schedules().Schedules) == 1
@@ -347,7 +347,7 @@ func TestOlderCopyGetsNoEntryOfASchedule(t *testing.T) {
 	stop, err := r.d.dir.Serve(t.Context(), server.Handlers()...)
 	wantNil(t, err)
 	defer stop()
-	begin := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}}
+	begin := api.SyncBeginRequest{Follower: "west.node", Site: "west", Tip: &api.Tip{History: "another"}}
 	err = source.SyncBegin.Do(t.Context(), api.AsFollower(api.ToHost(r.at.Bus.Conn(), server.ID), events.RevisionShared), begin)
 	if err == nil || !strings.Contains(err.Error(), "has a schedule") {
 		t.Errorf("a follower of release 0.2.0: %v", err)

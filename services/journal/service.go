@@ -99,7 +99,7 @@ type Service struct {
 type environment struct {
 	deps         Deps
 	shared       *host.Service
-	clients      *followers.Tracker
+	followers    *followers.Tracker
 	fronts       *frontlog.Site
 	overrides    *overrides // overrides deps for single directories
 	stranded     stranded
@@ -127,7 +127,7 @@ func New(deps Deps) *Service {
 	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
 	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{
-		deps: deps, shared: shared, clients: shared.Followers, overrides: newOverrides(),
+		deps: deps, shared: shared, followers: shared.Followers, overrides: newOverrides(),
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, shared.Space).Within(shared.Memory.Budget()),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
 	}
@@ -152,7 +152,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	                                                   │ one goroutine each
 //	NBD ──> Exports ──> Session ──> Writer ──> log     directory.Run
 //	                        └───── store <── applier <─┘
-//	POSITIONS, POOLS ──> clients ──> which sites may follow, and what may be trimmed
+//	POSITIONS, POOLS ──> followers ──> which sites may follow, and what may be trimmed
 //	DIRECTORIES ──> overrides ──> settings of single journals, their masters' quorum, and the schedules of trees
 //	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
 func (s *Service) Run(ctx context.Context) error {
@@ -166,7 +166,7 @@ func (s *Service) Run(ctx context.Context) error {
 		return s.shared.Run(inner, s, func() { close(s.started) }, api.LocalAbandon.Handle(s.stranded.abandon))
 	})
 	group.Go(func() error { return s.followSettings(inner) })
-	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}
+	peerWatch := &splitBrainWatch{deps: s.deps, followers: s.followers, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}
 	group.Go(func() error { return peerWatch.run(inner) })
 	return group.Wait()
 }

@@ -232,7 +232,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	create(t, d, "disk0", 64<<20)
 	d.opened.writer.SetFullTimeout(0)
 	// A follower that is away holds everything.
-	err := s.clients.Register(t.Context(), at.Bus, events.PositionCommitted{
+	err := s.followers.Register(t.Context(), at.Bus, events.PositionCommitted{
 		Directory: d.dir.ID, Client: "west.node", Site: at.Node.Site.UUID, Mark: d.opened.claim.Load().Mark,
 	})
 	if err != nil {

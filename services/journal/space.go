@@ -130,7 +130,7 @@ func (d *directory) endShortage(grace time.Duration) {
 	}
 }
 
-// commitRequestInterval is how often heads request a commit from the clients of a journal that is filling up.
+// commitRequestInterval is how often heads request a commit from the followers of a journal that is filling up.
 const commitRequestInterval = time.Second
 
 // commitRequest records when a head asked followers to commit, and how many bytes the history had then.

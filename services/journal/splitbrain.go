@@ -35,7 +35,7 @@ const (
 // diverged from theirs. It only reports them. An operator decides which side to keep.
 type splitBrainWatch struct {
 	deps        Deps
-	clients     *followers.Tracker
+	followers   *followers.Tracker
 	directories func() []*directory
 	conns       map[peers.Endpoint]*nats.Conn
 	// settled has the directories that needed no query, each with a channel that is closed when that may have changed.
@@ -102,7 +102,7 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 	}
 	var all []survey
 	for pool, directories := range pools {
-		peers := w.clients.Peers.Receivable(pool)
+		peers := w.followers.Peers.Receivable(pool)
 		for _, d := range directories {
 			d.peerCopies.keepOnly(func(peer string) bool {
 				return slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == peer })
@@ -150,7 +150,7 @@ func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.deps.Node.Site.Name), nats.Timeout(w.deps.Timeouts.PeerRequest),
 		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchInterval), nats.IgnoreAuthErrorAbort(),
 		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {
-			if w.clients.Peers.Has(peer.Pool, peer.Peer) { // a former peer is expected to deny access
+			if w.followers.Peers.Has(peer.Pool, peer.Peer) { // a former peer is expected to deny access
 				bus.Report(log, sub, err)
 			}
 		}))...)

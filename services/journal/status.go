@@ -63,7 +63,7 @@ func (d *directory) localStatus() api.Status {
 		full = cmp.Or(frozen, d.dir.Service.Space.Check(diskspace.Data)) // no write has run into it yet
 	}
 	if full != nil {
-		s.State, s.Error = "full", explainFull(full, s.Clients)
+		s.State, s.Error = "full", explainFull(full, s.Followers)
 		s.FullDisk = diskspace.FullDisk(full)
 	}
 	if why := od.writer.QuorumLost(); why != nil {
@@ -76,35 +76,35 @@ func (d *directory) localStatus() api.Status {
 func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
 	s.Tag, s.Jobs = od.claim.Load().Tag, append(od.jobs.API().Open(), s.Jobs...)
-	clients := od.journalClients()
-	s.Clients = od.describeClients(clients, s.Position)
+	followers := od.journalFollowers()
+	s.Followers = od.describeFollowers(followers, s.Position)
 	host.AddConflicts(s, host.RefusedWrites(od.Store)) // replicas have them too, but cannot remove them
-	s.Replication = od.replication(clients, s.Position)
+	s.Replication = od.replication(followers, s.Position)
 	s.Synchronous, s.ClientsStatus = od.syncMirror.Describe(), od.clientServer.Status()
 	for _, c := range od.clientServer.List() {
 		s.Contents.Gateways = append(s.Contents.Gateways, api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open)})
 	}
-	if err := cmp.Or(h.faultError(), od.local.problem(), duplicateError(clients)); err != nil && s.Error == "" {
+	if err := cmp.Or(h.faultError(), od.local.problem(), duplicateError(followers)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
 }
 
-// describeClients describes the clients of a journal that ends at head.
-func (od *openDirectory) describeClients(known []events.PositionCommitted, head events.Mark) []api.Client {
-	clients := []api.Client{}
+// describeFollowers describes the followers of a journal that ends at head.
+func (od *openDirectory) describeFollowers(known []events.PositionCommitted, head events.Mark) []api.Follower {
+	followers := []api.Follower{}
 	for _, f := range known {
-		clients = append(clients, api.Client{
+		followers = append(followers, api.Follower{
 			ID: f.Client, Role: f.Role, State: f.State, Position: f.Mark.Position,
 			Entries: head.Entries - min(f.Mark.Entries, head.Entries),
 			Bytes:   head.Bytes - min(f.Mark.Bytes, head.Bytes), Seen: f.At,
 			FullDisk: od.res.peerCopies.fullDiskAt(f.Site), SilentFor: od.silentFor(f),
 		})
 	}
-	return clients
+	return followers
 }
 
-// silentFor returns for how many seconds a client of the journal has been silent, if that is unusually long. It is zero
-// for the copies at this site, which read the journal without contacting its owner.
+// silentFor returns for how many seconds a follower of the journal has been silent, if that is unusually long. It is
+// zero for the copies at this site, which read the journal without contacting its owner.
 func (od *openDirectory) silentFor(f events.PositionCommitted) float64 {
 	if f.Site == od.res.deps.Node.Site.UUID {
 		return 0
@@ -132,7 +132,7 @@ func (od *openDirectory) journalView() *host.Journal {
 			state, cause := od.state.stateAndError()
 			return host.JournalCondition{
 				State: string(state), Cause: cause, Head: od.Applier.Marks().Logged,
-				Clients: od.journalClients(),
+				Followers: od.journalFollowers(),
 			}
 		},
 	}
@@ -156,27 +156,27 @@ func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handl
 		j.Settling, j.LimitRefused = has.bytes != config.bytesMax, has.refused
 		// The journal does not wait for a site that is no longer a peer, nor for another site of the same name.
 		config.override.NeverDisconnect = maps.Clone(config.override.NeverDisconnect)
-		maps.DeleteFunc(config.override.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(od.Dir.Name.Pool, site) })
+		maps.DeleteFunc(config.override.NeverDisconnect, func(site, _ string) bool { return !s.followers.Peers.Has(od.Dir.Name.Pool, site) })
 		set := api.JournalSettingsOf(config.override)
 		j.Set = &set
 	})
 	return api.JournalStatus.Amend(id, handlers, func(j *api.JournalState) {
 		config, _ := s.journalConfig(id)
-		for _, f := range s.clients.Others(id) {
-			if i := slices.IndexFunc(j.Clients, func(c api.JournalClient) bool { return c.ID == f.Client }); i >= 0 {
-				j.Clients[i].NeverDisconnect, j.Clients[i].SilentFor = config.waitsFor(f.Site), od.silentFor(f)
+		for _, f := range s.followers.Others(id) {
+			if i := slices.IndexFunc(j.Followers, func(c api.JournalFollower) bool { return c.ID == f.Client }); i >= 0 {
+				j.Followers[i].NeverDisconnect, j.Followers[i].SilentFor = config.waitsFor(f.Site), od.silentFor(f)
 			}
 		}
 	})
 }
 
-// explainFull describes what writers wait for. It names the client that lags most, unless the cause is a full disk.
-func explainFull(why error, clients []api.Client) string {
+// explainFull describes what writers wait for. It names the follower that lags most, unless the cause is a full disk.
+func explainFull(why error, followers []api.Follower) string {
 	if disk := diskspace.FullDisk(why); disk != "" {
 		return disk + "; writers wait"
 	}
 	last, lag := "", uint64(0)
-	for _, c := range clients[1:] { // the first is this copy
+	for _, c := range followers[1:] { // the first is this copy
 		if c.State == events.ClientConnected && c.Bytes > lag {
 			last, lag = c.ID, c.Bytes
 		}
@@ -297,18 +297,18 @@ func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.Direct
 // commitSlack is the apparent lag of a replica that keeps up, because the primary sees only its checkpoints.
 const commitSlack = applier.CheckpointInterval + lagIdleInterval
 
-// replicaStats is what the primary has observed about one client of its journal, by its own clock.
+// replicaStats is what the primary has observed about one follower of its journal, by its own clock.
 type replicaStats struct {
 	watched  time.Time // time of the first check; zero before it
 	lastSeen time.Time // zero if there was no contact since then
-	// oldestMissing is the earliest time at which the oldest entry that the client lacks can have been written.
+	// oldestMissing is the earliest time at which the oldest entry that the follower lacks can have been written.
 	oldestMissing time.Time
 	current       bool            // it lacked nothing at the last check
 	datedFor      events.Position // the commit position for which oldestMissing was read from the journal
 	alarmed       bool            // its lag has reached half of the limit
 }
 
-// classify returns the status of a client of a journal that ends at head.
+// classify returns the status of a follower of a journal that ends at head.
 func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
 	r := api.Replica{State: api.ReplicaFollowing, NeverSeen: v.lastSeen.IsZero()}
 	var lag time.Duration
@@ -334,7 +334,8 @@ func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now
 	return r
 }
 
-// silentFor returns the seconds since a client's last contact, or else since its first check. It is zero within silence.
+// silentFor returns the seconds since a follower's last contact, or else since its first check. It is zero within
+// silence.
 func (v replicaStats) silentFor(now time.Time, silence time.Duration) float64 {
 	if quiet := now.Sub(cmp.Or(v.lastSeen, v.watched)); quiet > silence {
 		return quiet.Seconds()
@@ -342,23 +343,23 @@ func (v replicaStats) silentFor(now time.Time, silence time.Duration) float64 {
 	return 0
 }
 
-// lag returns an upper bound for the age of the oldest entry that a client lacks.
+// lag returns an upper bound for the age of the oldest entry that a follower lacks.
 func (v replicaStats) lag(f events.PositionCommitted, now time.Time) time.Duration {
 	return max(0, min(now.Sub(v.oldestMissing), now.Sub(f.Mark.Time.Time())))
 }
 
-// roster has the stats of a journal's clients, by name. [lagMonitor] updates it. It is not persisted: no decision
+// roster has the stats of a journal's followers, by name. [lagMonitor] updates it. It is not persisted: no decision
 // depends on it, and it is rebuilt within seconds.
 type roster struct {
 	mu sync.Mutex
 	of map[string]replicaStats
 }
 
-// stats returns the stats of a client. known is false if the client has not been checked yet.
-func (r *roster) stats(client string, now time.Time) (v replicaStats, known bool) {
+// stats returns the stats of a follower. known is false if the follower has not been checked yet.
+func (r *roster) stats(follower string, now time.Time) (v replicaStats, known bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	v = r.of[client]
+	v = r.of[follower]
 	if known = !v.watched.IsZero(); !known {
 		v.watched, v.oldestMissing = now, now
 	}
@@ -368,22 +369,23 @@ func (r *roster) stats(client string, now time.Time) (v replicaStats, known bool
 	return v, known
 }
 
-// recordContact records a request from a client. Replicas of release 0.1.0 use no feed, so this is their only contact.
-func (r *roster) recordContact(client string) {
+// recordContact records a request from a follower. Replicas of release 0.1.0 use no feed, so this is their only
+// contact.
+func (r *roster) recordContact(follower string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.of == nil {
 		r.of = map[string]replicaStats{}
 	}
-	r.of[client] = r.of[client].seenAt(time.Now()) // the next check drops unknown names
+	r.of[follower] = r.of[follower].seenAt(time.Now()) // the next check drops unknown names
 }
 
-// replace installs the result of a check of all clients, and preserves the contacts recorded meanwhile.
+// replace installs the result of a check of all followers, and preserves the contacts recorded meanwhile.
 func (r *roster) replace(all map[string]replicaStats) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for client, v := range all {
-		all[client] = v.seenAt(r.of[client].lastSeen)
+	for follower, v := range all {
+		all[follower] = v.seenAt(r.of[follower].lastSeen)
 	}
 	r.of = all
 }
@@ -400,7 +402,7 @@ func (c *lagMonitor) updateRoster(ctx context.Context) {
 	now := time.Now()
 	head := c.Applier.Marks().Logged
 	all := map[string]replicaStats{}
-	for _, f := range c.res.clients.Others(c.Dir.ID) {
+	for _, f := range c.res.followers.Others(c.Dir.ID) {
 		if c.res.copies.include(f) {
 			continue
 		}
@@ -421,15 +423,15 @@ func (c *lagMonitor) updateRoster(ctx context.Context) {
 	c.roster.replace(all)
 }
 
-// replication returns the status of the replicas at other sites. It shows each site's best client, because a replica
-// that moves to another node leaves a silent client at the old one.
-func (od *openDirectory) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
-	peers, pool, now := od.res.clients.Peers, od.Dir.Name.Pool, time.Now()
+// replication returns the status of the replicas at other sites. It shows each site's best follower, because a replica
+// that moves to another node leaves a silent follower at the old one.
+func (od *openDirectory) replication(followers []events.PositionCommitted, head events.Mark) api.Replication {
+	peers, pool, now := od.res.followers.Peers, od.Dir.Name.Pool, time.Now()
 	if !peers.Enabled(pool) {
 		return api.Replication{}
 	}
 	var all []api.Replica
-	for _, f := range clients {
+	for _, f := range followers {
 		if peer, ok := peers.Find(pool, f.Site); ok {
 			v, _ := od.roster.stats(f.Client, now)
 			v = v.seenAt(od.Heads.Journal().LastSeen(f.Client))
@@ -451,17 +453,17 @@ func bestOfEachSite(all []api.Replica) []api.Replica {
 	return slices.CompactFunc(all, func(a, b api.Replica) bool { return a.Site == b.Site })
 }
 
-// lastSeen returns when a client of the journal last made contact; zero if it never did.
-func (od *openDirectory) lastSeen(client string, now time.Time) time.Time {
-	v, _ := od.roster.stats(client, now)
-	return v.seenAt(od.Heads.Journal().LastSeen(client)).lastSeen
+// lastSeen returns when a follower of the journal last made contact; zero if it never did.
+func (od *openDirectory) lastSeen(follower string, now time.Time) time.Time {
+	v, _ := od.roster.stats(follower, now)
+	return v.seenAt(od.Heads.Journal().LastSeen(follower)).lastSeen
 }
 
 // siteIsCurrent reports whether a site is following the journal now, and has all its safe entries.
 func (od *openDirectory) siteIsCurrent(site string) bool {
 	d, safe := od.res, od.Applier.Marks().Safe.Position
 	return od.Heads.Journal().FeedsSite(site) &&
-		!slices.ContainsFunc(d.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
+		!slices.ContainsFunc(d.followers.Others(d.dir.ID), func(f events.PositionCommitted) bool {
 			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
 		})
 }

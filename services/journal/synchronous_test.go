@@ -91,9 +91,9 @@ func TestSynchronousOperationBeforeReadyAgainIsConfirmed(t *testing.T) {
 	for _, f := range []events.Fact{&events.MirrorEnabled{Pool: "vms"}, &events.PeerAdded{Pool: "vms", Peer: "west-uuid", Site: "west"}} {
 		wantNil(t, second(at.Bus.Publish(t.Context(), events.StreamPools, f)))
 	}
-	sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
+	sitetest.Eventually(t, "the peer is known", func() bool { return s.followers.Peers.Has("vms", "west-uuid") })
 	first := d.opened
-	wantNil(t, s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", first.Applier.Marks().Logged)))
+	wantNil(t, s.followers.Register(t.Context(), at.Bus, follower(d, "west.n", "west-uuid", first.Applier.Marks().Logged)))
 	configure(t, at, d, events.JournalSettings{Synchronous: events.AwayWait})
 	sitetest.Eventually(t, "flushes wait", first.syncMirror.Enabled)
 	dev := open(t, s, "vms/prod/disk0")
@@ -111,7 +111,7 @@ func TestSynchronousOperationBeforeReadyAgainIsConfirmed(t *testing.T) {
 		return ok
 	})
 	wantNil(t, od.operations.WithLock(t.Context(), func(context.Context) error { return nil })) // all its entries are logged
-	must(t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: od.Applier.Marks().Logged})
+	must(t, at, d, api.SyncConfirm, api.Confirmation{Follower: "west.n", Site: "west-uuid", Safe: od.Applier.Marks().Logged})
 	if err := <-answered; err != nil {
 		t.Errorf("an operation that another site has confirmed is answered with %v", err)
 	}

@@ -123,7 +123,7 @@ func TestResyncAlongAChain(t *testing.T) {
 	c := newChain(t)
 	sitetest.Eventually(t, "west is disconnected", func() bool {
 		// On a busy machine west may follow north for a moment, and is then no client of east's.
-		_, err := ask(c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+		_, err := ask(c.east, api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.node"})
 		if err != nil && fault.CodeOf(err) != fault.NotFound {
 			t.Fatal(err)
 		}
@@ -164,7 +164,7 @@ func TestPeersComeAndGo(t *testing.T) {
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
 	sitetest.Eventually(t, "east does not wait for west any more", func() bool {
-		clients := must(c.east, api.DirectoryStatus, api.Nothing{}).Clients
+		clients := must(c.east, api.DirectoryStatus, api.Nothing{}).Followers
 		for _, client := range clients {
 			if client.ID == "west.node" && client.Position <= lagging {
 				return false

@@ -93,7 +93,7 @@ func disconnectedWest(t *testing.T) (east, west *party) {
 	east.scribble(rng, "disk0", size, 500)
 	west.follow()
 	west.sameAs(east)
-	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.node"})
 	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
 	east.scribble(rng, "disk0", size, 20)
 	return east, west
@@ -117,7 +117,7 @@ func TestDisconnectedCopyResyncsByItself(t *testing.T) {
 	}
 	west.set(events.DirectoryConfigured{AutoResync: true})
 	west.sameAs(east)
-	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.node"})
 	sitetest.Eventually(t, "the second one has ended", func() bool { return len(west.notes(events.ResyncEnded)) == 2 })
 	west.sameAs(east)
 	if notes := west.notes(events.ResyncStarted); len(notes) != 2 || notes[0] != "by itself" {
@@ -153,7 +153,7 @@ func TestCopyWithMoreThanItsPrimaryIsNotResyncedByItself(t *testing.T) {
 	sitetest.Eventually(t, "north is paused", c.north.standsStill)
 	c.east.write("disk0", []byte("not at north"), 0)
 	c.west.sameAs(c.east)
-	must(c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(c.east, api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.node"})
 	sitetest.Eventually(t, "west is disconnected", c.west.shows(follow.Disconnected, ""))
 	c.toEast.Cut()
 	c.north.release()

@@ -54,7 +54,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 		ahead := commit(west)
 		clients := map[string]events.Position{}
 		sitetest.Eventually(t, "the primary knows how far west is", func() bool {
-			for _, c := range must(east, api.DirectoryStatus, api.Nothing{}).Clients {
+			for _, c := range must(east, api.DirectoryStatus, api.Nothing{}).Followers {
 				clients[c.ID] = c.Position
 			}
 			return clients["west.node"] >= ahead

@@ -55,7 +55,7 @@ func TestReplicaOnAFullDisk(t *testing.T) {
 		return err == nil && named(s.FullDisk)
 	})
 	sitetest.Eventually(t, "the primary names it", func() bool {
-		for _, c := range must(east, api.DirectoryStatus, api.Nothing{}).Clients {
+		for _, c := range must(east, api.DirectoryStatus, api.Nothing{}).Followers {
 			if named(c.FullDisk) {
 				return true
 			}
@@ -66,7 +66,7 @@ func TestReplicaOnAFullDisk(t *testing.T) {
 	west.sameAs(east)
 	sitetest.Eventually(t, "nobody names it any more", func() bool {
 		s := must(east, api.DirectoryStatus, api.Nothing{})
-		for _, c := range s.Clients {
+		for _, c := range s.Followers {
 			s.FullDisk += c.FullDisk
 		}
 		return s.FullDisk+must(west, api.DirectoryStatus, api.Nothing{}).FullDisk == ""

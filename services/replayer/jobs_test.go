@@ -199,7 +199,7 @@ func TestCancelledResyncDoesNotComeBackByItself(t *testing.T) {
 	if err := west.say(events.JobCancel); err != nil {
 		t.Fatal(err)
 	}
-	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.node"})
 	west.set(events.DirectoryConfigured{AutoResync: true, SyncRate: crawl})
 	sitetest.Eventually(t, "west stays disconnected", west.shows(follow.Disconnected, "its resync was cancelled"))
 	west.ends(job, events.JobCancelled)

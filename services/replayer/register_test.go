@@ -36,10 +36,10 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 		"north.chain": {otherChain, false}, "north.ahead": {ahead, false},
 	} {
 		reply := must(east, source.SyncBegin, api.SyncBeginRequest{
-			Client: client, Site: west.at.Node.Site.UUID, Mark: right.End, Tip: &c.tip,
+			Follower: client, Site: west.at.Node.Site.UUID, Mark: right.End, Tip: &c.tip,
 		})
 		known := func() bool {
-			return slices.ContainsFunc(east.status().Clients, func(c api.Client) bool { return c.ID == client })
+			return slices.ContainsFunc(east.status().Followers, func(c api.Follower) bool { return c.ID == client })
 		}
 		if reply.Linked != c.linked || reply.Stream == "" || !c.linked && known() {
 			t.Errorf("%s: %+v", client, reply)
@@ -101,7 +101,7 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	elsewhere, end := s.departures.Begin(t.Context(), westID, "another peer")
 	defer end()
 	east := sourceAt(o.site)
-	east.Client, east.ClientSite = last.Client, last.ClientSite
+	east.Follower, east.FollowerSite = last.Follower, last.FollowerSite
 	over, err := east.LastRecord(pending)
 	if err != nil {
 		t.Fatal(err)

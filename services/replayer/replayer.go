@@ -142,9 +142,9 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 // Run serves until ctx ends. All stored messages are safe when it returns.
 //
 //	notifier ──acquire/release──> agent.Run ──> Acquire, Release
-//	                                                   │ one goroutine each
-//	POOLS ──> clients ──> source ──journal, objects──> Follower.Run ──> journal here ──> applier
-//	DIRECTORIES ──> settings ─────────────────────────────┘
+//	                                                     │ one goroutine each
+//	POOLS ──> followers ──> source ──journal, objects──> Follower.Run ──> journal here ──> applier
+//	DIRECTORIES ──> settings ───────────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	if err := s.vaults.Load(); err != nil {
 		return fmt.Errorf("%s: %w", events.ServiceReplayer, err)
@@ -228,7 +228,7 @@ func (s *Service) stopOutdated(r *events.AcquireRequested) {
 //
 //   - With KeepAll all received messages must be safe. Otherwise Release fails, and a repeated request succeeds with
 //     the messages that the journal has.
-//   - With Remove the copy and the journal are deleted, and this client is unregistered at the source.
+//   - With Remove the copy and the journal are deleted, and this follower is unregistered at the source.
 //   - With Copy a standby is released instead; see releaseStandby.
 //   - With Discard nothing is released; see discard.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {

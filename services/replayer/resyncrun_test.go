@@ -324,7 +324,7 @@ func TestResyncOfADisconnectedReplica(t *testing.T) {
 	east.scribble(rng, "disk0", size, 3000)
 	west.follow()
 	west.sameAs(east)
-	must(east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	must(east, api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.node"})
 	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
 	east.scribble(rng, "disk0", size, 20)
 	west.stopFollowing()

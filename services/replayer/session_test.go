@@ -57,7 +57,7 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the owner knows the copy's position", func() bool {
-		return slices.ContainsFunc(east.status().Clients, func(c api.Client) bool { return c.ID == f.Source.Client && c.Position == end.Position })
+		return slices.ContainsFunc(east.status().Followers, func(c api.Follower) bool { return c.ID == f.Source.Follower && c.Position == end.Position })
 	})
 }
 
@@ -73,7 +73,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *follow.Session {
 	})}
 
 	src := fedSourceAt(t, at)
-	src.Client, src.ClientSite = service.Followers.Self(), node.Site.UUID
+	src.Follower, src.FollowerSite = service.Followers.Self(), node.Site.UUID
 	if err := errors.Join(src.Register(t.Context(), events.Mark{}, true), src.OpenJournal(t.Context())); err != nil {
 		t.Fatal(err)
 	}

@@ -239,7 +239,7 @@ func TestTwentyRounds(t *testing.T) {
 		if s := p.status(); s.Split != nil || p.told(events.Diverged) != 0 {
 			t.Errorf("%s: a split brain: %+v", p.at.Node.Site.Name, s.Split)
 		}
-		for _, c := range p.status().Clients {
+		for _, c := range p.status().Followers {
 			if c.State != events.ClientConnected || c.ID != "east.node" && c.ID != "west.node" {
 				t.Errorf("%s: a client is left behind: %+v", p.at.Node.Site.Name, c)
 			}

@@ -11,7 +11,7 @@
 //   - INSTANCES, LIFECYCLE, DELIVERIES: none. Instances keep sending heartbeats.
 //   - NOTIFICATIONS: each directory was acquired as it is mapped, by an instance that is gone. So it is fenced before
 //     it is assigned again.
-//   - POSITIONS: the fences that DIRECTORIES records. A client whose commit position is lost is assumed to need the
+//   - POSITIONS: the fences that DIRECTORIES records. A follower whose commit position is lost is assumed to need the
 //     whole journal, until it reports again.
 //   - POOLS, DIRECTORIES: the site's identity, its pools and its directories. Each directory gets the role that its
 //     last tag implies, and is mapped above every epoch found anywhere. These two streams are rebuilt only on an

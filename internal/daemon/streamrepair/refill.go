@@ -62,7 +62,7 @@ func hostsOf(f *events.AssignmentsRestated) []events.HostRecord {
 	return hosts
 }
 
-// refillPositions restores the fences. It puts each client whose commit position is lost at the start of its journal,
+// refillPositions restores the fences. It puts each follower whose commit position is lost at the start of its journal,
 // so that nothing is trimmed. begin returns where a directory's journal starts.
 func refillPositions(rem remnant, directories map[events.DirectoryID]*directory, peers map[string]string, begin func(*directory) (events.Mark, error), now events.Instant) (rebuiltStream, error) {
 	fences := map[events.SeatID]uint64{}
@@ -80,7 +80,7 @@ func refillPositions(rem remnant, directories map[events.DirectoryID]*directory,
 		}
 	}
 	for _, subject := range rem.lost {
-		id, client, ok := clientOf(subject)
+		id, follower, ok := followerOf(subject)
 		d := directories[id]
 		if !ok || d == nil || d.forgotten {
 			continue
@@ -89,22 +89,22 @@ func refillPositions(rem remnant, directories map[events.DirectoryID]*directory,
 		if err != nil {
 			return rebuiltStream{}, err
 		}
-		site, _, _ := strings.Cut(client, ".")
+		site, _, _ := strings.Cut(follower, ".")
 		facts = append(facts, &events.PositionCommitted{
-			Directory: id, Client: client, Site: peers[site], Role: events.Slave, State: events.ClientConnected, Mark: mark, At: now,
+			Directory: id, Client: follower, Site: peers[site], Role: events.Slave, State: events.ClientConnected, Mark: mark, At: now,
 		})
 	}
 	return rem.refill(facts...)
 }
 
-// clientOf parses the subject of a commit position into its directory and client.
-func clientOf(subject string) (id events.DirectoryID, client string, ok bool) {
+// followerOf parses the subject of a commit position into its directory and follower.
+func followerOf(subject string) (id events.DirectoryID, follower string, ok bool) {
 	tokens := strings.Split(subject, ".")
 	if len(tokens) != 4 || !strings.HasPrefix(subject, strings.TrimSuffix(events.PositionsSubject, ">")) {
 		return "", "", false
 	}
-	id, client = events.DirectoryID(tokens[2]), decodeToken(tokens[3])
-	return id, client, events.PositionSubject(id, client) == subject
+	id, follower = events.DirectoryID(tokens[2]), decodeToken(tokens[3])
+	return id, follower, events.PositionSubject(id, follower) == subject
 }
 
 // decodeToken undoes [events.Token].

@@ -77,14 +77,14 @@ func (local localData) source() Source {
 
 // cluster is the state of all nodes according to the streams of the surviving node.
 type cluster struct {
-	site     site.Site
-	node     string // the survivor
-	nodes    map[string]bool
-	retired  map[string]bool
-	alive    map[[2]string]*events.InstanceAdded // by node and service
-	clients  map[events.DirectoryID][]*events.PositionCommitted
-	settings map[events.DirectoryID]*events.ClusterConfigured
-	tags     map[events.DirectoryID]events.Tag // the highest that any fact names
+	site      site.Site
+	node      string // the survivor
+	nodes     map[string]bool
+	retired   map[string]bool
+	alive     map[[2]string]*events.InstanceAdded // by node and service
+	followers map[events.DirectoryID][]*events.PositionCommitted
+	settings  map[events.DirectoryID]*events.ClusterConfigured
+	tags      map[events.DirectoryID]events.Tag // the highest that any fact names
 	// incomplete names the streams whose last messages the survivor cannot read.
 	incomplete []string
 }
@@ -92,7 +92,7 @@ type cluster struct {
 func (s *survey) cluster(node string) *cluster {
 	c := &cluster{
 		site: s.identity(), node: node, nodes: map[string]bool{}, retired: map[string]bool{}, alive: map[[2]string]*events.InstanceAdded{},
-		clients: map[events.DirectoryID][]*events.PositionCommitted{}, settings: map[events.DirectoryID]*events.ClusterConfigured{},
+		followers: map[events.DirectoryID][]*events.PositionCommitted{}, settings: map[events.DirectoryID]*events.ClusterConfigured{},
 		tags: map[events.DirectoryID]events.Tag{},
 	}
 	for _, rem := range s.streams {
@@ -116,7 +116,7 @@ func (c *cluster) apply(fact events.Fact) {
 	case *events.ClusterConfigured:
 		c.settings[f.Directory] = f
 	case *events.PositionCommitted:
-		c.clients[f.Directory] = append(c.clients[f.Directory], f)
+		c.followers[f.Directory] = append(c.followers[f.Directory], f)
 		c.tags[f.Directory] = max(c.tags[f.Directory], f.Mark.Position.Tag())
 	case *events.AcquireAcknowledged:
 		c.tags[f.Directory] = max(c.tags[f.Directory], f.Mark.Position.Tag())
@@ -143,7 +143,7 @@ func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 		facts[events.StreamInstances] = append(facts[events.StreamInstances],
 			&events.InstanceRemoved{Node: f.Node, Service: f.Service, Incarnation: f.Incarnation, Reason: "left", At: at})
 	}
-	for _, f := range slices.Concat(slices.Collect(maps.Values(c.clients))...) {
+	for _, f := range slices.Concat(slices.Collect(maps.Values(c.followers))...) {
 		if node, inSite := strings.CutPrefix(f.Client, c.site.Name+"."); inSite && node != c.node && c.nodes[node] && f.State != events.ClientRemoved {
 			removed := *f
 			removed.State, removed.Registered, removed.Incarnation, removed.Epoch, removed.At = events.ClientRemoved, false, "", 0, at
@@ -167,7 +167,7 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 		r.Position, r.Time = local.end.Position, local.end.Time
 	}
 	r.moveCopyAway = local.unusable && (r.Source == FromJournal || r.Source == FromNothing)
-	for _, f := range c.clients[d.id] {
+	for _, f := range c.followers[d.id] {
 		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= local.end.Entries {
 			continue
 		}

@@ -91,13 +91,13 @@ func TestNothingFitsItsStream(t *testing.T) {
 func TestClientOfASubject(t *testing.T) {
 	t.Parallel()
 	for _, client := range []string{"west.n1", "a site.Knoten ä", "=.=="} {
-		id, got, ok := clientOf(events.PositionSubject("d1", client))
+		id, got, ok := followerOf(events.PositionSubject("d1", client))
 		if !ok || id != "d1" || got != client {
 			t.Errorf("%q: %q of %s, %v", client, got, id, ok)
 		}
 	}
 	for _, subject := range []string{events.FenceSubject("d1"), events.HeardSubject("d1", "west.n1"), "tidemark.pool.a.b", ""} {
-		if _, _, ok := clientOf(subject); ok {
+		if _, _, ok := followerOf(subject); ok {
 			t.Errorf("%s is taken for a commit position", subject)
 		}
 	}

@@ -41,11 +41,11 @@ func NewTracker(node site.Node) *Tracker {
 	return &Tracker{Peers: peers.New(), Positions: applier.NewPositions(), node: node, poolsRead: make(chan struct{})}
 }
 
-// Self returns the client name under which this node's copies publish their commit positions.
+// Self returns the follower name under which this node's copies publish their commit positions.
 func (t *Tracker) Self() string { return Name(t.node.Site.Name, t.node.Name) }
 
-// IdentityAt returns the client name and site UUID that this node uses when it follows peer.
-func (t *Tracker) IdentityAt(peer events.PeerAdded) (client, site string) {
+// IdentityAt returns the follower name and site UUID that this node uses when it follows peer.
+func (t *Tracker) IdentityAt(peer events.PeerAdded) (follower, site string) {
 	site, name := t.node.Site.UUID, t.node.Site.Name
 	if peer.SameSite {
 		site, name = events.CopyPeer(site, name, peer.Pool)
@@ -93,7 +93,7 @@ func (t *Tracker) Admit(pool, site string) error {
 	return t.Peers.Check(pool, site)
 }
 
-// Needed returns the position below which no client needs a directory's journal. It ignores sites that are no longer
+// Needed returns the position below which no follower needs a directory's journal. It ignores sites that are no longer
 // peers of the pool, and the site whose UUID is primary, because its commit positions here predate its promotion.
 func (t *Tracker) Needed(id events.DirectoryID, pool, primary string) events.Position {
 	return t.Positions.Needed(id, t.Self(), func(f events.PositionCommitted) bool {
@@ -101,9 +101,9 @@ func (t *Tracker) Needed(id events.DirectoryID, pool, primary string) events.Pos
 	})
 }
 
-// Of returns the records of a directory's clients, except removed ones, sorted by name.
+// Of returns the records of a directory's followers, except removed ones, sorted by name.
 func (t *Tracker) Of(id events.DirectoryID) []events.PositionCommitted {
-	return t.Positions.Clients(id)
+	return t.Positions.Followers(id)
 }
 
 // Others is [Tracker.Of] without this node's own copy.
@@ -116,29 +116,29 @@ func (t *Tracker) Copies(id events.DirectoryID) []events.PositionCommitted {
 	return slices.DeleteFunc(t.Others(id), func(f events.PositionCommitted) bool { return f.Site != t.node.Site.UUID })
 }
 
-// FollowedElsewhere reports whether a directory has a connected client at another site.
+// FollowedElsewhere reports whether a directory has a connected follower at another site.
 func (t *Tracker) FollowedElsewhere(id events.DirectoryID) bool {
 	return slices.ContainsFunc(t.Of(id), func(f events.PositionCommitted) bool {
 		return f.Site != t.node.Site.UUID && f.State == events.ClientConnected
 	})
 }
 
-// Own returns the latest record of this node's own copy, and false if that copy is not a client.
+// Own returns the latest record of this node's own copy, and false if that copy is not a follower.
 func (t *Tracker) Own(id events.DirectoryID) (events.PositionCommitted, bool) {
 	f, sequence := t.Positions.Last(id, t.Self())
 	return f, sequence > 0 && f.State != events.ClientRemoved
 }
 
-// IsFormerPeer reports whether a client belongs to a site that is no longer a peer of the pool.
+// IsFormerPeer reports whether a follower belongs to a site that is no longer a peer of the pool.
 func (t *Tracker) IsFormerPeer(pool string, f events.PositionCommitted) bool {
 	return f.Site != t.node.Site.UUID && !t.Peers.Has(pool, f.Site)
 }
 
-// Disconnected returns the clients for which a directory's journal no longer retains entries.
+// Disconnected returns the followers for which a directory's journal no longer retains entries.
 func (t *Tracker) Disconnected(id events.DirectoryID) []string { return t.Positions.Disconnected(id) }
 
-// Register durably records f as a connected client of a directory's journal, which then retains the entries after
-// f.Mark. It returns [fault.Denied] if the client uses the name of this node's own copy.
+// Register durably records f as a connected follower of a directory's journal, which then retains the entries after
+// f.Mark. It returns [fault.Denied] if the follower uses the name of this node's own copy.
 func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
 	if f.Client == t.Self() {
 		return fault.New(fault.Denied, "client %q is this node's own copy", f.Client)
@@ -160,9 +160,9 @@ func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	return t.stopAwaitingSite(ctx, b, f)
 }
 
-// Disconnect stops retaining a directory's journal for a client or, if name is empty, for all clients except this
-// node's own copy. It returns the clients that were not already disconnected. The error is [fault.NotFound] for an
-// unknown client, and [fault.Usage] for this node's own copy.
+// Disconnect stops retaining a directory's journal for a follower or, if name is empty, for all followers except this
+// node's own copy. It returns the followers that were not already disconnected. The error is [fault.NotFound] for an
+// unknown follower, and [fault.Usage] for this node's own copy.
 func (t *Tracker) Disconnect(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
 	if name == t.Self() {
 		return nil, fault.New(fault.Usage, "client %q is the primary's own copy: its journal cannot do without it", name)
@@ -185,7 +185,7 @@ func (t *Tracker) Disconnect(ctx context.Context, b *bus.Bus, id events.Director
 	return done, nil
 }
 
-// Unregister removes a client until it is admitted again. It returns [fault.NotFound] for an unknown client.
+// Unregister removes a follower until it is admitted again. It returns [fault.NotFound] for an unknown follower.
 func (t *Tracker) Unregister(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) error {
 	found, err := t.find(id, name)
 	if err != nil {
@@ -200,15 +200,16 @@ func (t *Tracker) Unregister(ctx context.Context, b *bus.Bus, id events.Director
 	return nil
 }
 
-// Dismiss is [Tracker.Unregister] for the copy at another node of this site. It does nothing if that copy is no client.
+// Dismiss is [Tracker.Unregister] for the copy at another node of this site. It does nothing if that copy is no
+// follower.
 func (t *Tracker) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID, node string) error {
 	name := Name(t.node.Site.Name, node)
 	return t.unregisterAll(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
 }
 
-// Overrule republishes the state of disconnected clients that have since reported themselves as connected. The stream
-// retains only the latest record of each client, so a new reader would otherwise see their report. A client that was
-// admitted again in the meantime is not affected.
+// Overrule republishes the state of disconnected followers that have since reported themselves as connected. The stream
+// retains only the latest record of each follower, so a new reader would otherwise see their report. A follower that
+// was admitted again in the meantime is not affected.
 func (t *Tracker) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
 	for _, f := range t.Positions.Overruled(id) {
 		again := f
@@ -220,21 +221,21 @@ func (t *Tracker) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryI
 	return nil
 }
 
-// RecordIdle records how long a client has committed nothing since it reported f, so that the directory's next owner
-// continues the count. A newer report of the client takes precedence.
+// RecordIdle records how long a follower has committed nothing since it reported f, so that the directory's next owner
+// continues the count. A newer report of the follower takes precedence.
 func (t *Tracker) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionCommitted, idle time.Duration) error {
 	idled := f
 	idled.Idle = idle
 	return t.replaceRecord(ctx, b, f, idled)
 }
 
-// replaceRecord publishes f as a client's record. It does nothing if the latest record is no longer known.
+// replaceRecord publishes f as a follower's record. It does nothing if the latest record is no longer known.
 func (t *Tracker) replaceRecord(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
 	last, seq := t.Positions.Last(f.Directory, f.Client)
 	if last != known {
 		return nil
 	}
-	f.Incarnation, f.Epoch = "", 0 // the record does not come from the client itself
+	f.Incarnation, f.Epoch = "", 0 // the record does not come from the follower itself
 	seq, err := b.PublishOver(ctx, events.StreamPositions, seq, &f)
 	if errors.Is(err, bus.ErrOvertaken) {
 		return nil
@@ -246,7 +247,7 @@ func (t *Tracker) replaceRecord(ctx context.Context, b *bus.Bus, known, f events
 	return nil
 }
 
-// find returns the named client or, if name is empty, all clients except this node's own copy.
+// find returns the named follower or, if name is empty, all followers except this node's own copy.
 func (t *Tracker) find(id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
 	others := t.Others(id)
 	if name == "" {
@@ -266,7 +267,7 @@ func (t *Tracker) find(id events.DirectoryID, name string) ([]events.PositionCom
 // publish stores f in POSITIONS with the given state, and adds it to the fold at once.
 func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionCommitted, state events.ClientState) error {
 	f.State, f.At = state, events.InstantOf(time.Now())
-	f.Incarnation, f.Epoch = "", 0 // the record does not come from the client itself
+	f.Incarnation, f.Epoch = "", 0 // the record does not come from the follower itself
 	seq, err := b.Publish(ctx, events.StreamPositions, &f)
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
@@ -276,9 +277,9 @@ func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 }
 
 // RetainForFormerPrimary is called when a directory is promoted here, and does not block. It registers the former primary, the
-// author of the claim last, as a client at mark, so that it can follow from there when it returns. As for any client,
-// entries are retained only up to the journal's limits. It does nothing unless that site is a peer that may follow.
-// reads is a revision that the history proves it to support.
+// author of the claim last, as a follower at mark, so that it can follow from there when it returns. As for any
+// follower, entries are retained only up to the journal's limits. It does nothing unless that site is a peer that may
+// follow. reads is a revision that the history proves it to support.
 func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
 	if last == nil || last.Site == t.node.Site.UUID {
 		return nil
@@ -293,10 +294,10 @@ func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id eve
 	}, events.ClientConnected)
 }
 
-// formerPrimaryRole is the role of a former primary among the clients, until it follows.
+// formerPrimaryRole is the role of a former primary among the followers, until it follows.
 const formerPrimaryRole = events.Master
 
-// Awaited reports whether a client of this site's journal is a former primary that has not returned.
+// Awaited reports whether a follower of this site's journal is a former primary that has not returned.
 func (t *Tracker) Awaited(f events.PositionCommitted) bool {
 	return f.Role == formerPrimaryRole && f.Site != t.node.Site.UUID
 }
@@ -326,12 +327,12 @@ func (t *Tracker) unregisterAll(ctx context.Context, b *bus.Bus, id events.Direc
 	return nil
 }
 
-// Copying a data folder, with its keys and names, makes two copies that follow under one client name. While both
-// report, the client's record has the more advanced position, and a second record has the lagging one
+// Copying a data folder, with its keys and names, makes two copies that follow under one follower name. While both
+// report, the follower's record has the more advanced position, and a second record has the lagging one
 // ([applier.DuplicateName]). So the journal is retained for both, either can be disconnected for its own lag, and the next
 // reader of POSITIONS sees both.
 
-// trackDuplicates records a client's report and the connection that it came on. twice is set if another copy reports
+// trackDuplicates records a follower's report and the connection that it came on. twice is set if another copy reports
 // under the same name. If f is in the connected state, it then publishes the lagging copy's record, and sets f.Mark to
 // the more advanced position.
 func (t *Tracker) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
@@ -368,25 +369,25 @@ func (t *Tracker) recordDuplicate(ctx context.Context, b *bus.Bus, f events.Posi
 	return nil
 }
 
-// DuplicateError returns the error, with the remedy, for a client of which two copies run.
-func DuplicateError(client string) error {
+// DuplicateError returns the error, with the remedy, for a follower of which two copies run.
+func DuplicateError(follower string) error {
 	return fault.New(fault.Busy, "two running copies call themselves %s: a data folder was copied. Stop one of them; if both are to stay, "+
-		"set that one up again as a site of its own, with an empty folder", client)
+		"set that one up again as a site of its own, with an empty folder", follower)
 }
 
-// IsDuplicated reports whether two copies report under a client's name.
-func (t *Tracker) IsDuplicated(id events.DirectoryID, client string) bool {
-	return t.Positions.Duplicated(id, client)
+// IsDuplicated reports whether two copies report under a follower's name.
+func (t *Tracker) IsDuplicated(id events.DirectoryID, follower string) bool {
+	return t.Positions.Duplicated(id, follower)
 }
 
 // Reports stores the position reports of followers at other sites in POSITIONS. Followers cannot publish there
-// themselves. A follower can therefore report only for clients of its own site, and this site is the stream's only
+// themselves. A follower can therefore report only for followers of its own site, and this site is the stream's only
 // writer.
 type Reports struct {
 	Bus       *bus.Bus
 	Site      string // this site's UUID
 	Directory events.DirectoryID
-	Followers *Tracker // this site's record of its clients
+	Followers *Tracker // this site's record of its followers
 	// Started is called when a follower reports different [events.HistoryStarts]. It may be nil.
 	Started func()
 }
@@ -400,13 +401,13 @@ func (r Reports) Handlers() []rpc.Handler {
 }
 
 // report serves [api.PositionReport]. The follower must already be registered, under its own site. With request.Over,
-// the record is stored only if the client's latest record still has that sequence.
+// the record is stored only if the follower's latest record still has that sequence.
 func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
 	var reply api.PositionReportReply
 	f := request.Position
 	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, rpc.Reads(ctx)
 	f.Copying, f.LagAllowed = false, rpc.LagAllowed(ctx)
-	f.At = events.InstantOf(time.Now()) // it orders the clients of a site, whose clocks may differ
+	f.At = events.InstantOf(time.Now()) // it orders the followers of a site, whose clocks may differ
 	known, err := r.lastRecord(ctx, f.Client)
 	switch {
 	case err != nil:
@@ -440,33 +441,33 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 }
 
 func (r Reports) last(ctx context.Context, request api.PositionLastRequest) (api.PositionLastReply, error) {
-	known, err := r.lastRecord(ctx, request.Client)
+	known, err := r.lastRecord(ctx, request.Follower)
 	return api.PositionLastReply{Sequence: known.sequence}, err
 }
 
-// clientRecord is the latest stored record of a client.
-type clientRecord struct {
+// followerRecord is the latest stored record of a follower.
+type followerRecord struct {
 	site     string
 	sequence uint64
 	starts   events.HistoryStarts
 }
 
-// lastRecord returns a client's latest record, or [fault.NotFound].
-func (r Reports) lastRecord(ctx context.Context, client string) (clientRecord, error) {
-	if err := events.CheckName(client); err != nil {
-		return clientRecord{}, fault.New(fault.Usage, "client: %w", err)
+// lastRecord returns a follower's latest record, or [fault.NotFound].
+func (r Reports) lastRecord(ctx context.Context, follower string) (followerRecord, error) {
+	if err := events.CheckName(follower); err != nil {
+		return followerRecord{}, fault.New(fault.Usage, "client: %w", err)
 	}
-	m, err := r.Bus.Last(ctx, events.StreamPositions, events.PositionSubject(r.Directory, client))
+	m, err := r.Bus.Last(ctx, events.StreamPositions, events.PositionSubject(r.Directory, follower))
 	if errors.Is(err, bus.ErrNotFound) {
-		return clientRecord{}, fault.New(fault.NotFound, "the journal has no client %q", client)
+		return followerRecord{}, fault.New(fault.NotFound, "the journal has no client %q", follower)
 	}
 	if err != nil {
-		return clientRecord{}, err
+		return followerRecord{}, err
 	}
 	fact, err := events.Unmarshal(m.Data)
 	f, ok := fact.(*events.PositionCommitted)
 	if err != nil || !ok {
-		return clientRecord{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", client)
+		return followerRecord{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", follower)
 	}
-	return clientRecord{f.Site, m.Sequence, f.Starts}, nil
+	return followerRecord{f.Site, m.Sequence, f.Starts}, nil
 }

@@ -10,13 +10,13 @@ import (
 	"tidemark/internal/host/followers"
 )
 
-// foldClients starts a site with a fold of its clients, and returns what a client reports there.
-func foldClients(t *testing.T) (at *sitetest.Site, clients *followers.Tracker, report events.PositionCommitted, stopFold func()) {
+// foldFollowers starts a site with a fold of its followers, and returns what a follower reports there.
+func foldFollowers(t *testing.T) (at *sitetest.Site, tracker *followers.Tracker, report events.PositionCommitted, stopFold func()) {
 	t.Helper()
 	at = sitetest.Start(t, "east")
-	clients = followers.NewTracker(at.Node)
+	tracker = followers.NewTracker(at.Node)
 	stopFold = sitetest.Run(t, func(ctx context.Context) error {
-		if err := clients.Follow(ctx, at.Bus); !errors.Is(err, context.Canceled) {
+		if err := tracker.Follow(ctx, at.Bus); !errors.Is(err, context.Canceled) {
 			return err
 		}
 		return nil
@@ -24,19 +24,19 @@ func foldClients(t *testing.T) (at *sitetest.Site, clients *followers.Tracker, r
 	report = events.PositionCommitted{
 		Directory: "00112233aabbccdd", Client: "west.node", Site: at.Node.Site.UUID, Role: events.Slave, State: events.ClientConnected,
 	}
-	if err := clients.AwaitLoaded(t.Context()); err != nil {
+	if err := tracker.AwaitLoaded(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return at, clients, report, stopFold
+	return at, tracker, report, stopFold
 }
 
-// POSITIONS retains one message for each client, so a report can replace a disconnect before any reader has seen it.
+// POSITIONS retains one message for each follower, so a report can replace a disconnect before any reader has seen it.
 func TestDisconnectOutlastsConcurrentReport(t *testing.T) {
 	t.Parallel()
-	at, clients, report, _ := foldClients(t)
+	at, tracker, report, _ := foldFollowers(t)
 	ctx := t.Context()
 	for round := range 200 {
-		if err := clients.Register(ctx, at.Bus, report); err != nil {
+		if err := tracker.Register(ctx, at.Bus, report); err != nil {
 			t.Fatal(err)
 		}
 		reported := make(chan error)
@@ -44,25 +44,25 @@ func TestDisconnectOutlastsConcurrentReport(t *testing.T) {
 			_, err := at.Bus.Publish(ctx, events.StreamPositions, &report)
 			reported <- err
 		}()
-		done, err := clients.Disconnect(ctx, at.Bus, report.Directory, report.Client)
+		done, err := tracker.Disconnect(ctx, at.Bus, report.Directory, report.Client)
 		if err = errors.Join(err, <-reported); err != nil || len(done) != 1 {
 			t.Fatalf("round %d: disconnected %v: %v", round, done, err)
 		}
-		if len(clients.Disconnected(report.Directory)) != 1 {
+		if len(tracker.Disconnected(report.Directory)) != 1 {
 			t.Fatalf("round %d: the disconnect is lost", round)
 		}
 	}
 }
 
-// A disconnect that is repeated over a newer registration would let the journal be trimmed under the client.
+// A disconnect that is repeated over a newer registration would let the journal be trimmed under the follower.
 func TestOverruleYieldsToRegistration(t *testing.T) {
 	t.Parallel()
-	at, clients, report, stopFold := foldClients(t)
+	at, tracker, report, stopFold := foldFollowers(t)
 	ctx, id := t.Context(), report.Directory
-	if err := clients.Register(ctx, at.Bus, report); err != nil {
+	if err := tracker.Register(ctx, at.Bus, report); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := clients.Disconnect(ctx, at.Bus, id, report.Client); err != nil {
+	if _, err := tracker.Disconnect(ctx, at.Bus, id, report.Client); err != nil {
 		t.Fatal(err)
 	}
 	say := func(entry uint32) {
@@ -71,10 +71,10 @@ func TestOverruleYieldsToRegistration(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	read := func() bool { return clients.Of(id)[0].Mark == report.Mark }
+	read := func() bool { return tracker.Of(id)[0].Mark == report.Mark }
 	overruleLeaves := func(want events.ClientState) {
 		t.Helper()
-		overruling := clients.Overrule(ctx, at.Bus, id)
+		overruling := tracker.Overrule(ctx, at.Bus, id)
 		last, reading := at.Bus.Last(ctx, events.StreamPositions, events.PositionSubject(id, report.Client))
 		fact, err := events.Unmarshal(last.Data)
 		if f, ok := fact.(*events.PositionCommitted); !ok || f.State != want || overruling != nil {

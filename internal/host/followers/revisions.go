@@ -14,8 +14,8 @@ import (
 //   - A replica reports the lowest revision of itself and its followers when it connects, and when that changes.
 //   - A source sends the same in its heads, so that a replica that is promoted knows it of its former primary.
 
-// Oldest returns the client of a directory's journal that supports the lowest revision, or a record without a name if
-// all support this program's. It ignores the clients of the site whose UUID is followed.
+// Oldest returns the follower of a directory's journal that supports the lowest revision, or a record without a name if
+// all support this program's. It ignores the followers of the site whose UUID is followed.
 func (t *Tracker) Oldest(id events.DirectoryID, followed string) events.PositionCommitted {
 	oldest := events.PositionCommitted{Reads: events.RevisionNewest}
 	for _, f := range t.readers(id) {
@@ -26,7 +26,7 @@ func (t *Tracker) Oldest(id events.DirectoryID, followed string) events.Position
 	return oldest
 }
 
-// readers returns the records of the other copies that will read a directory's journal. A disconnected client reads
+// readers returns the records of the other copies that will read a directory's journal. A disconnected follower reads
 // nothing until it is admitted again. Another site follows from one node, which reports for all its copies, so the
 // record that a replica has left at its former node says nothing.
 func (t *Tracker) readers(id events.DirectoryID) []events.PositionCommitted {
@@ -36,14 +36,14 @@ func (t *Tracker) readers(id events.DirectoryID) []events.PositionCommitted {
 	})
 }
 
-// succeeds reports whether a client follows for its site in place of an earlier one.
+// succeeds reports whether a follower follows for its site in place of an earlier one.
 func succeeds(later, earlier events.PositionCommitted) bool {
 	name, _ := applier.OriginalName(later.Client)
 	former, _ := applier.OriginalName(earlier.Client)
 	return later.Site == earlier.Site && name != former && later.At > earlier.At
 }
 
-// registeredRevision returns the revision to record for a client that registers. Its request gives only its own, so a
+// registeredRevision returns the revision to record for a follower that registers. Its request gives only its own, so a
 // lower one that its site has reported for its followers stays until the next report. A new copy sends none for long.
 func (t *Tracker) registeredRevision(f events.PositionCommitted) events.Revision {
 	if f.Site == t.node.Site.UUID || f.Copying {

@@ -11,18 +11,18 @@ import (
 
 func TestOldestCountsTheLatestClientOfAnotherSite(t *testing.T) {
 	t.Parallel()
-	at, clients, f, _ := foldClients(t)
-	register := func(client, site string, reads events.Revision, copying bool) {
+	at, tracker, f, _ := foldFollowers(t)
+	register := func(follower, site string, reads events.Revision, copying bool) {
 		t.Helper()
-		f.Client, f.Site, f.Reads, f.Copying = client, site, reads, copying
-		if err := clients.Register(t.Context(), at.Bus, f); err != nil {
+		f.Client, f.Site, f.Reads, f.Copying = follower, site, reads, copying
+		if err := tracker.Register(t.Context(), at.Bus, f); err != nil {
 			t.Fatal(err)
 		}
 	}
-	expect := func(when, client string) {
+	expect := func(when, follower string) {
 		t.Helper()
-		if got := clients.Oldest(f.Directory, "").Client; got != client {
-			t.Errorf("%s: the oldest is %q, want %q", when, got, client)
+		if got := tracker.Oldest(f.Directory, "").Client; got != follower {
+			t.Errorf("%s: the oldest is %q, want %q", when, got, follower)
 		}
 	}
 	register("west.w1", "west", events.RevisionShared, false)
@@ -30,7 +30,7 @@ func TestOldestCountsTheLatestClientOfAnotherSite(t *testing.T) {
 	expect("after a registration, which says nothing of the client's followers", "west.w1")
 	register("west.w2", "west", events.RevisionNewest, false)
 	expect("after a registration from another node", "west.w2")
-	if _, err := clients.Disconnect(t.Context(), at.Bus, f.Directory, "west.w1"); err != nil {
+	if _, err := tracker.Disconnect(t.Context(), at.Bus, f.Directory, "west.w1"); err != nil {
 		t.Fatal(err)
 	}
 	expect("without the silent client", "west.w2")
@@ -45,14 +45,14 @@ func TestOldestCountsTheLatestClientOfAnotherSite(t *testing.T) {
 func TestRefusalOfARevisionFirstOffersToLook(t *testing.T) {
 	t.Parallel()
 	for _, standby := range []bool{true, false} {
-		at, clients, f, _ := foldClients(t)
+		at, tracker, f, _ := foldFollowers(t)
 		if !standby {
 			f.Site = "west"
 		}
-		if err := clients.Register(t.Context(), at.Bus, f); err != nil {
+		if err := tracker.Register(t.Context(), at.Bus, f); err != nil {
 			t.Fatal(err)
 		}
-		d := host.NewDirectory(&host.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: clients},
+		d := host.NewDirectory(&host.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: tracker},
 			&events.AcquireRequested{Assignment: events.Assignment{Directory: f.Directory}, Pool: "vms", Path: "/db"})
 		err := d.RequireRevision(events.RevisionSchedules, "schedules")
 		if err == nil {

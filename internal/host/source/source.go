@@ -76,8 +76,8 @@ type Server struct {
 	Complete   func() bool
 	Followers  Followers
 	Compaction *host.Compaction
-	// OnContact is called for each client that registers or checks whether it may follow. It may be nil.
-	OnContact func(client string)
+	// OnContact is called for each follower that registers or checks whether it may follow. It may be nil.
+	OnContact func(follower string)
 	// OnCopied is called when a follower has copied all layers. It may be nil.
 	OnCopied func()
 	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
@@ -99,8 +99,8 @@ func New(c *host.Copy, complete func() bool) Server {
 type Followers interface {
 	// Admit returns an error if a site may not follow the directories of a pool.
 	Admit(pool, site string) error
-	// Disconnected reports whether a directory's journal no longer retains entries for a client.
-	Disconnected(id events.DirectoryID, client string) bool
+	// Disconnected reports whether a directory's journal no longer retains entries for a follower.
+	Disconnected(id events.DirectoryID, follower string) bool
 	// Register records a follower before anything that it needs can be trimmed. It returns [applier.ErrTrimmed] if that
 	// has already happened.
 	Register(ctx context.Context, f events.PositionCommitted) error
@@ -138,7 +138,7 @@ func (s Server) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, err
 // begin serves [SyncBegin]: it registers the follower, and pins the layers if the follower will copy them. A
 // foreign tip or a trimmed mark is no error, but is shown in the reply.
 func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {
-	if err := events.CheckName(r.Client); err != nil {
+	if err := events.CheckName(r.Follower); err != nil {
 		return SyncBeginReply{}, fault.New(fault.Usage, "client: %w", err)
 	}
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
@@ -150,7 +150,7 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 	if r.Tip != nil && !containsTip(host.HistoryOf(s.Store), *r.Tip) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream}, nil
 	}
-	if r.Mark != (events.Mark{}) && s.Followers.Disconnected(s.ID, r.Client) {
+	if r.Mark != (events.Mark{}) && s.Followers.Disconnected(s.ID, r.Follower) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream, Disconnected: true}, nil
 	}
 	if !s.Complete() {
@@ -162,7 +162,7 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 		mark, _ = s.Store.Committed()
 	}
 	err := s.Followers.Register(ctx, events.PositionCommitted{
-		Directory: s.ID, Client: r.Client, Site: r.Site, Mark: mark, Reads: rpc.Reads(ctx), Copying: r.Copying,
+		Directory: s.ID, Client: r.Follower, Site: r.Site, Mark: mark, Reads: rpc.Reads(ctx), Copying: r.Copying,
 	})
 	switch {
 	case errors.Is(err, applier.ErrTrimmed) && r.Mark != (events.Mark{}):
@@ -171,7 +171,7 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 		return SyncBeginReply{}, err
 	}
 	if s.OnContact != nil {
-		s.OnContact(r.Client)
+		s.OnContact(r.Follower)
 	}
 	reply := SyncBeginReply{Site: s.Site, Stream: s.Stream, Linked: r.Tip != nil, Feeds: s.Feed != nil, States: true}
 	if r.Copying {
@@ -203,9 +203,9 @@ func (s Server) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckR
 		return api.SyncCheckReply{}, err
 	}
 	if s.OnContact != nil {
-		s.OnContact(r.Client)
+		s.OnContact(r.Follower)
 	}
-	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Client)}
+	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Follower)}
 	if r.Site == s.SiteUUID {
 		reply.Resynced = s.Store.Resynced()
 	}

@@ -20,7 +20,7 @@ func TestFeedsEndWithTheirHolder(t *testing.T) {
 	c := client(t, s.site.Server.URL(), NewWindow())
 	j := s.journal("leaving")
 	journal := j.mustFollow(c, events.Mark{}, Part{})
-	heads, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w"}, Part{}, j.start)
+	heads, _, err := c.Open(t.Context(), api.FeedRequest{Follower: "west.node", Site: "w"}, Part{}, j.start)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func TestFeedWithoutReceiver(t *testing.T) {
 	s := newSource(t)
 	c := client(t, s.site.Server.URL(), NewWindow())
 	j := s.journal("unanswered")
-	_, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true}, Part{},
+	_, _, err := c.Open(t.Context(), api.FeedRequest{Follower: "west.node", Site: "w", Journal: true}, Part{},
 		func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 			if _, err := j.start(ctx, r); err != nil {
 				t.Error(err)

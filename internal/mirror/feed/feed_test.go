@@ -97,7 +97,7 @@ func (j *journal) start(ctx context.Context, r api.FeedRequest) (api.FeedReply, 
 
 // follow asks for a journal's messages from a mark on.
 func (j *journal) follow(c *Client, mark events.Mark, begun Part) (*Feed, api.FeedReply, error) {
-	return c.Open(j.source.t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true, Mark: mark}, begun, j.start)
+	return c.Open(j.source.t.Context(), api.FeedRequest{Follower: "west.node", Site: "w", Journal: true, Mark: mark}, begun, j.start)
 }
 
 func (j *journal) mustFollow(c *Client, mark events.Mark, begun Part) *Feed {
@@ -280,7 +280,7 @@ func TestFeedFullBeforeItsAnswer(t *testing.T) {
 		defer f.mu.Unlock()
 		return f.bytes, f.paused
 	}
-	f, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true}, Part{},
+	f, _, err := c.Open(t.Context(), api.FeedRequest{Follower: "west.node", Site: "w", Journal: true}, Part{},
 		func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 			reply, err := j.start(ctx, r)
 			sitetest.Eventually(t, "too much waits", func() bool { _, held := waiting(); return held })
@@ -305,7 +305,7 @@ func TestHeadThatIsToldLate(t *testing.T) {
 	j.Head(&events.HeadAdvanced{Logged: j.mark, Safe: j.mark, At: at, Origin: &events.Origin{Logged: j.mark, At: at}}, j.last)
 	const idle = 2 * time.Second
 	<-time.After(idle)
-	f, _, err := client(t, s.site.Server.URL(), NewWindow()).Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w"}, Part{}, j.start)
+	f, _, err := client(t, s.site.Server.URL(), NewWindow()).Open(t.Context(), api.FeedRequest{Follower: "west.node", Site: "w"}, Part{}, j.start)
 	if err != nil {
 		t.Fatal(err)
 	}

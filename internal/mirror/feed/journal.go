@@ -53,7 +53,7 @@ type Journal struct {
 
 	mu        sync.Mutex
 	feeds     map[*feed]bool
-	departed  map[string]time.Time // when the clients of ended feeds were last seen
+	departed  map[string]time.Time // when the followers of ended feeds were last seen
 	current   events.HeadAdvanced  // the newest head
 	currentAt time.Time            // when it was current; zero: there is none yet
 	head      []byte               // the same, encoded
@@ -93,7 +93,7 @@ type feed struct {
 	sender          *sender
 	journal         *Journal
 	id              uint32
-	client          string // SITE.NODE
+	follower        string // SITE.NODE
 	site            string // its UUID
 	carriesMessages bool   // it carries the journal's messages; otherwise heads
 
@@ -112,7 +112,7 @@ type feed struct {
 // Start begins to feed a follower: see [api.FeedRequest]. applied is the mark of the host's copy. No feed starts unless
 // the reply's relation is [api.FeedContinues].
 func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.Mark) (api.FeedReply, error) {
-	if err := events.CheckName(r.Client); err != nil {
+	if err := events.CheckName(r.Follower); err != nil {
 		return api.FeedReply{}, fault.New(fault.Usage, "client: %w", err)
 	}
 	if !rpc.Answerable(r.To) || r.To == "" {
@@ -133,7 +133,7 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 		return api.FeedReply{}, err
 	}
 	reply.Pace = snd.paceSub.Subject
-	f := &feed{sender: snd, journal: j, id: r.Feed, client: r.Client, site: r.Site, carriesMessages: r.Journal, next: reply.Sequence}
+	f := &feed{sender: snd, journal: j, id: r.Feed, follower: r.Follower, site: r.Site, carriesMessages: r.Journal, next: reply.Sequence}
 	if r.Sequence == reply.Sequence {
 		f.offset = r.Offset
 	}
@@ -229,18 +229,18 @@ func (j *Journal) refreshHead() (head []byte, last uint64) {
 	return j.head, j.last
 }
 
-// Feeds reports whether a client has a feed of heads.
-func (j *Journal) Feeds(client string) bool {
-	return j.any(func(f *feed) bool { return !f.carriesMessages && f.client == client })
+// Feeds reports whether a follower has a feed of heads.
+func (j *Journal) Feeds(follower string) bool {
+	return j.any(func(f *feed) bool { return !f.carriesMessages && f.follower == follower })
 }
 
-// LastSeen returns when a client was last seen; zero if it had no feed recently.
-func (j *Journal) LastSeen(client string) (seen time.Time) {
+// LastSeen returns when a follower was last seen; zero if it had no feed recently.
+func (j *Journal) LastSeen(follower string) (seen time.Time) {
 	j.mu.Lock()
-	feeds, seen := slices.Collect(maps.Keys(j.feeds)), j.departed[client]
+	feeds, seen := slices.Collect(maps.Keys(j.feeds)), j.departed[follower]
 	j.mu.Unlock()
 	for _, f := range feeds {
-		if f.client == client {
+		if f.follower == follower {
 			seen = later(seen, f.sender.lastSeen())
 		}
 	}
@@ -273,18 +273,18 @@ func (j *Journal) lastSequence() uint64 {
 	return j.last
 }
 
-// departedRetention is how long, at least, the last contact of an ended feed's client is kept. The goroutine that
+// departedRetention is how long, at least, the last contact of an ended feed's follower is kept. The goroutine that
 // feedEnded wakes has read it by then.
 const departedRetention = 10 * paceTimeout
 
-// forget removes a feed, records when its client was last seen, and notifies feedEnded.
+// forget removes a feed, records when its follower was last seen, and notifies feedEnded.
 func (j *Journal) forget(f *feed) {
 	seen := f.sender.lastSeen()
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	delete(j.feeds, f)
 	maps.DeleteFunc(j.departed, func(_ string, at time.Time) bool { return time.Since(at) > departedRetention })
-	j.departed[f.client] = later(j.departed[f.client], seen)
+	j.departed[f.follower] = later(j.departed[f.follower], seen)
 	j.feedEnded.Notify()
 }
 
@@ -374,4 +374,4 @@ func (f *feed) onHead(last uint64) {
 }
 
 // String names a feed in logs.
-func (f *feed) String() string { return fmt.Sprintf("%s of %s", f.journal.log.Name(), f.client) }
+func (f *feed) String() string { return fmt.Sprintf("%s of %s", f.journal.log.Name(), f.follower) }

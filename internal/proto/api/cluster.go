@@ -76,10 +76,10 @@ func (c *Cluster) Healthy() bool {
 
 // Member is a node that has a seat of a directory.
 type Member struct {
-	Node   string      `json:"node"`
-	Client string      `json:"client"` // its name among the clients of the journal
-	Zone   string      `json:"zone,omitempty"`
-	Role   events.Role `json:"role"` // the owner is a master, also at a site that mirrors the directory
+	Node     string      `json:"node"`
+	Follower string      `json:"client"` // its name among the followers of the journal
+	Zone     string      `json:"zone,omitempty"`
+	Role     events.Role `json:"role"` // the owner is a master, also at a site that mirrors the directory
 	// Position is its last commit position. In the reply to [ClusterStatus] it is the applied position, if the node
 	// replied.
 	Position events.Position `json:"position"`

@@ -42,7 +42,7 @@ var (
 	// JournalLoss reports what a reset would lose. Both may take long.
 	JournalLoss       = OfHost[Nothing, JournalLost]("journal.loss", rpc.Long, V02, PrimaryOnly)
 	JournalReset      = OfHost[JournalResetRequest, JournalResetReply]("journal.reset", rpc.Long, V01, PrimaryOnly)
-	JournalDisconnect = OfHost[JournalClientRequest, Nothing]("journal.disconnect", rpc.Plain, V01, PrimaryOnly)
+	JournalDisconnect = OfHost[JournalFollowerRequest, Nothing]("journal.disconnect", rpc.Plain, V01, PrimaryOnly)
 	// JournalResetLocal discards a local journal that cannot be opened, and reports the effect on its images.
 	JournalResetLocal = OfHost[Nothing, string]("journal.reset-local", rpc.Long, V02, PrimaryOnly)
 	// JournalImport executes again the events of an exported journal, which may be another directory's.

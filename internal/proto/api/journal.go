@@ -27,7 +27,7 @@ type Journal struct {
 	Writethrough bool   `json:"writethrough_until_flush"`
 	InFlight     int    `json:"max_in_flight_appends"`
 	PayloadBytes uint64 `json:"max_payload_bytes"`
-	// A client that lags by more is disconnected.
+	// A follower that lags by more is disconnected.
 	LagBytes   uint64  `json:"lag_bytes"`
 	LagSeconds float64 `json:"lag_age_seconds"`
 	// FrontLog is missing at a replica.
@@ -40,29 +40,29 @@ type Journal struct {
 	LimitRefused string `json:"limit_refused,omitempty"`
 }
 
-// JournalState has the positions of a journal and of its clients.
+// JournalState has the positions of a journal and of its followers.
 type JournalState struct {
-	State   string          `json:"state"` // of the directory
-	Error   string          `json:"error,omitempty"`
-	Minimum events.Position `json:"minimum"` // the first position that is still stored
-	Tag     events.Tag      `json:"tag"`
-	Entry   uint32          `json:"entry"`   // the last one logged in the tag
-	Entries uint64          `json:"entries"` // in the whole history
-	Bytes   uint64          `json:"bytes"`   // that the stream takes
-	Clients []JournalClient `json:"clients"`
+	State     string            `json:"state"` // of the directory
+	Error     string            `json:"error,omitempty"`
+	Minimum   events.Position   `json:"minimum"` // the first position that is still stored
+	Tag       events.Tag        `json:"tag"`
+	Entry     uint32            `json:"entry"`   // the last one logged in the tag
+	Entries   uint64            `json:"entries"` // in the whole history
+	Bytes     uint64            `json:"bytes"`   // that the stream takes
+	Followers []JournalFollower `json:"clients"`
 }
 
-// JournalClient is a consumer of a journal.
-type JournalClient struct {
+// JournalFollower is a copy that reads a journal.
+type JournalFollower struct {
 	ID      string             `json:"id"`
 	State   events.ClientState `json:"state"`
 	Commit  TagEntry           `json:"commit_position"`
 	Entries uint64             `json:"entries_behind"`
 	Bytes   uint64             `json:"bytes_behind"`
 	Seen    events.Instant     `json:"seen"`
-	// NeverDisconnect is set if the journal retains entries for the client at any lag.
+	// NeverDisconnect is set if the journal retains entries for the follower at any lag.
 	NeverDisconnect bool `json:"never_disconnect,omitempty"`
-	// SilentFor is as in [Client].
+	// SilentFor is as in [Follower].
 	SilentFor float64 `json:"seconds_unheard,omitempty"`
 }
 
@@ -91,9 +91,9 @@ func TagOf(t events.TagClaimed) Tag {
 	}
 }
 
-// JournalClientOf describes a client of a journal that ends at head.
-func JournalClientOf(f events.PositionCommitted, head events.Mark) JournalClient {
-	return JournalClient{
+// JournalFollowerOf describes a follower of a journal that ends at head.
+func JournalFollowerOf(f events.PositionCommitted, head events.Mark) JournalFollower {
+	return JournalFollower{
 		ID: f.Client, State: f.State, Commit: tagEntry(f.Mark.Position), Seen: f.At,
 		Entries: head.Entries - min(f.Mark.Entries, head.Entries),
 		Bytes:   head.Bytes - min(f.Mark.Bytes, head.Bytes),
@@ -102,9 +102,9 @@ func JournalClientOf(f events.PositionCommitted, head events.Mark) JournalClient
 
 func tagEntry(p events.Position) TagEntry { return TagEntry{p.Tag(), p.Entry()} }
 
-// JournalClientRequest names a client of a journal.
-type JournalClientRequest struct {
-	Client string `json:"client"`
+// JournalFollowerRequest names a follower of a journal.
+type JournalFollowerRequest struct {
+	Follower string `json:"client"`
 }
 
 // JournalImportRequest carries events to be executed again, in order. Images are identified by name, because their
@@ -274,8 +274,8 @@ type JournalLost struct {
 	Messages uint64         `json:"messages"`
 	Bytes    uint64         `json:"bytes"`
 	Since    events.Instant `json:"since"`
-	// Clients are the copies that must sync again.
-	Clients []string `json:"clients"`
+	// Followers are the copies that must sync again.
+	Followers []string `json:"clients"`
 }
 
 // JournalResetRequest asks for a journal to be replaced with an empty one.

@@ -197,7 +197,7 @@ type Status struct {
 	Applied    events.Mark      `json:"applied"`
 	Committed  events.Mark      `json:"committed"`
 	Lag        Lag              `json:"lag"` // at a follower: relative to the primary
-	Clients    []Client         `json:"clients"`
+	Followers  []Follower       `json:"clients"`
 	Durability string           `json:"durability"`
 	Progress   *rpc.Progress    `json:"progress,omitempty"` // of a first sync or resync
 	Jobs       []Job            `json:"jobs,omitempty"`     // that are not concluded
@@ -263,8 +263,8 @@ type Lag struct {
 	Left float64 `json:"seconds_left,omitempty"`
 }
 
-// Client is a consumer of the directory's journal.
-type Client struct {
+// Follower is a copy that reads the directory's journal.
+type Follower struct {
 	ID       string             `json:"id"`
 	Role     events.Role        `json:"role"`
 	State    events.ClientState `json:"state"`
@@ -272,14 +272,14 @@ type Client struct {
 	Entries  uint64             `json:"entries_behind"`
 	Bytes    uint64             `json:"bytes_behind"`
 	Seen     events.Instant     `json:"seen"`
-	// FullDisk is [Status.FullDisk] of the client's site, if it is known here.
+	// FullDisk is [Status.FullDisk] of the follower's site, if it is known here.
 	FullDisk string `json:"full_disk,omitempty"`
 	// SilentFor is the time in seconds since a replica's last contact, if that is unusually long.
 	SilentFor float64 `json:"seconds_unheard,omitempty"`
 }
 
-// ShownState returns the state that users see for a client of a journal. The journal waits for a silent client as for
-// any other, so its stored state remains [events.ClientConnected].
+// ShownState returns the state that users see for a follower of a journal. The journal waits for a silent follower as
+// for any other, so its stored state remains [events.ClientConnected].
 func ShownState(stored events.ClientState, silentFor float64) events.ClientState {
 	if silentFor > 0 && stored != events.ClientDisconnected {
 		return events.ClientState(ReplicaSilent)

@@ -10,10 +10,10 @@ import (
 // FeedRequest asks a directory's host to start a feed for a follower. The frames ([events.FeedFrame]) of all feeds with
 // the same To go to that one subject.
 type FeedRequest struct {
-	Client string `json:"client"` // SITE.NODE
-	Site   string `json:"site"`   // UUID of the follower's site, a peer of the pool
-	To     string `json:"to"`     // an inbox of the follower's
-	Feed   uint32 `json:"feed"`   // identifies this feed in frames
+	Follower string `json:"client"` // SITE.NODE
+	Site     string `json:"site"`   // UUID of the follower's site, a peer of the pool
+	To       string `json:"to"`     // an inbox of the follower's
+	Feed     uint32 `json:"feed"`   // identifies this feed in frames
 	// Window is how many bytes may be in flight over all feeds, until the follower changes it.
 	Window int64 `json:"window"`
 	// Journal requests the journal after Mark. Otherwise the feed carries only heads.
@@ -244,9 +244,9 @@ var SyncConfirm = OfHost[Confirmation, Nothing]("sync.confirm", rpc.Plain, V02)
 // Confirmation is a follower's promise that a forced promotion at its site would preserve everything up to a mark, even
 // after a power cut there.
 type Confirmation struct {
-	Client string      `json:"client"` // SITE.NODE
-	Site   string      `json:"site"`   // its UUID
-	Safe   events.Mark `json:"safe"`
+	Follower string      `json:"client"` // SITE.NODE
+	Site     string      `json:"site"`   // its UUID
+	Safe     events.Mark `json:"safe"`
 	// Unfit is why the follower cannot promise that. Safe is then zero.
 	Unfit Unfitness `json:"unfit,omitempty"`
 }
@@ -291,8 +291,8 @@ type Synchrony struct {
 
 // SyncBeginRequest registers a follower with a directory's owner.
 type SyncBeginRequest struct {
-	Client string `json:"client"` // SITE.NODE
-	Site   string `json:"site"`   // UUID of the follower's site, a peer of the pool
+	Follower string `json:"client"` // SITE.NODE
+	Site     string `json:"site"`   // UUID of the follower's site, a peer of the pool
 	// Mark is how far the follower's copy reaches; zero for one that is empty.
 	Mark events.Mark `json:"mark"`
 	// Copying is set if the follower is going to request objects.
@@ -312,8 +312,8 @@ type Tip struct {
 // PositionReportRequest is a follower's report of its position.
 type PositionReportRequest struct {
 	Position events.PositionCommitted `json:"position"`
-	// Over makes the report conditional: it is stored only if the client's latest record has this sequence. Zero stores it
-	// unconditionally.
+	// Over makes the report conditional: it is stored only if the follower's latest record has this sequence. Zero stores
+	// it unconditionally.
 	Over uint64 `json:"over,omitempty"`
 }
 
@@ -321,13 +321,13 @@ type PositionReportRequest struct {
 type PositionReportReply struct {
 	// Overtaken is set if the latest record was a different one, which stays in force.
 	Overtaken bool `json:"overtaken"`
-	// Twice is set if another running copy reports under the same client name.
+	// Twice is set if another running copy reports under the same follower name.
 	Twice bool `json:"twice,omitempty"`
 }
 
-// PositionLastRequest asks for the sequence of a client's latest record.
+// PositionLastRequest asks for the sequence of a follower's latest record.
 type PositionLastRequest struct {
-	Client string `json:"client"` // SITE.NODE
+	Follower string `json:"client"` // SITE.NODE
 }
 
 // PositionLastReply is the reply to a [PositionLastRequest].
@@ -337,8 +337,8 @@ type PositionLastReply struct {
 
 // SyncCheckRequest is a follower's periodic check that it may still follow.
 type SyncCheckRequest struct {
-	Client string `json:"client"` // SITE.NODE
-	Site   string `json:"site"`   // UUID of the follower's site
+	Follower string `json:"client"` // SITE.NODE
+	Site     string `json:"site"`   // UUID of the follower's site
 }
 
 // SyncCheckReply reports to an admitted follower whether the journal still retains entries for it.

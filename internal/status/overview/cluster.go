@@ -22,7 +22,7 @@ func withMembers(known []Copy, c *api.Cluster) []Copy {
 		return known
 	}
 	for _, m := range c.Nodes {
-		if i := slices.IndexFunc(known, func(k Copy) bool { return k.Node == m.Client || k.Node == m.Node }); i >= 0 {
+		if i := slices.IndexFunc(known, func(k Copy) bool { return k.Node == m.Follower || k.Node == m.Node }); i >= 0 {
 			if m.Node != c.Owner { // the journal lists a copy as a follower, or with its former role as the owner
 				known[i].Role = m.Role
 			}
@@ -36,7 +36,7 @@ func withMembers(known []Copy, c *api.Cluster) []Copy {
 			state = events.ClientSyncing
 		case api.MemberFaulty, api.MemberGone:
 		}
-		known = append(known, Copy{Node: m.Client, Role: m.Role, State: state, Position: m.Position})
+		known = append(known, Copy{Node: m.Follower, Role: m.Role, State: state, Position: m.Position})
 	}
 	return known
 }

@@ -16,11 +16,11 @@ func TestCopiesAreShown(t *testing.T) {
 		return RowOf(api.Directory{Name: name, State: Mapped, Cluster: &api.Cluster{
 			Masters: 3, Owner: "n1", Outcome: events.OutcomeNoQuorum, Reason: "too few",
 			Nodes: []api.Member{
-				{Node: "n1", Client: "east.n1", Role: events.Master, State: api.MemberHealthy},
-				{Node: "n2", Client: "east.n2", Role: events.Master, State: api.MemberFaulty, Error: "full"},
-				{Node: "n3", Client: "east.n3", Role: events.Master, State: api.MemberGone},
+				{Node: "n1", Follower: "east.n1", Role: events.Master, State: api.MemberHealthy},
+				{Node: "n2", Follower: "east.n2", Role: events.Master, State: api.MemberFaulty, Error: "full"},
+				{Node: "n3", Follower: "east.n3", Role: events.Master, State: api.MemberGone},
 			},
-		}}, &api.Status{Role: events.Master, Clients: []api.Client{{ID: "east.n1", Role: events.Master}, {ID: "east.n2", Role: events.Slave}}})
+		}}, &api.Status{Role: events.Master, Followers: []api.Follower{{ID: "east.n1", Role: events.Master}, {ID: "east.n2", Role: events.Slave}}})
 	}
 	a := line("p/a")
 	if len(a.Nodes) != 3 || a.Nodes[1].Role != events.Master || a.Nodes[2].State != events.ClientDisconnected || a.ShownQuorum() != "no_quorum 1/3" {

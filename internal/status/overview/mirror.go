@@ -68,8 +68,8 @@ type Copy struct {
 	Entries  uint64             `json:"entries_behind"`
 	Bytes    uint64             `json:"bytes_behind"`
 	Seen     events.Instant     `json:"seen"`
-	FullDisk string             `json:"full_disk,omitempty"` // as in [api.Client]
-	// SilentFor is as in [api.Client].
+	FullDisk string             `json:"full_disk,omitempty"` // as in [api.Follower]
+	// SilentFor is as in [api.Follower].
 	SilentFor float64 `json:"seconds_unheard,omitempty"`
 }
 
@@ -162,7 +162,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	m := Mirror{
 		Directory: d.Name, Role: s.Role, Primary: cmp.Or(s.Primary, s.LastPrimary), State: s.State, Error: s.Error, FullDisk: s.FullDisk,
 		Tag: s.Tag, Owner: cmp.Or(s.Owner, s.LastPrimary), Position: s.Applied.Position, Received: s.Position.Position,
-		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Clients)),
+		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Followers)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
 		Conflicts: s.Conflicts,
@@ -185,7 +185,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	} else if m.isPaused() {
 		m.Description = untilResumed(m.Directory)
 	}
-	for _, c := range s.Clients {
+	for _, c := range s.Followers {
 		m.Nodes = append(m.Nodes, Copy{c.ID, c.Role, api.ShownState(c.State, c.SilentFor), c.Position, c.Entries, c.Bytes, c.Seen, c.FullDisk, c.SilentFor})
 	}
 	if s.Role == events.Slave && len(m.Nodes) == 0 { // a follower lists only its own copy

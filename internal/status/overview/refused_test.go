@@ -57,12 +57,12 @@ func TestPrimaryShowsTheLagOfItsWorstReplica(t *testing.T) {
 }
 
 func TestSilentClientIsNotShownAsConnected(t *testing.T) {
-	row := primaryRow(api.Status{Clients: []api.Client{
+	row := primaryRow(api.Status{Followers: []api.Follower{
 		{State: events.ClientConnected}, {State: events.ClientConnected, SilentFor: 660}, {State: events.ClientDisconnected, SilentFor: 9},
 	}})
 	for i, want := range []string{"connected", "unheard for 11m0s", "disconnected, unheard for 9s"} {
 		n := row.Nodes[i]
-		if text := ClientStateText(n.State, n.SilentFor); text != want || !strings.HasPrefix(want, string(n.State)) {
+		if text := FollowerStateText(n.State, n.SilentFor); text != want || !strings.HasPrefix(want, string(n.State)) {
 			t.Errorf("%+v is shown as %q", n, text)
 		}
 	}

@@ -20,8 +20,8 @@ func (m Mirror) ShownLag() api.Lag {
 	return worst
 }
 
-// ClientStateText describes the state of a journal's client, and how long it has been silent.
-func ClientStateText(stored events.ClientState, silentFor float64) string {
+// FollowerStateText describes the state of a journal's follower, and how long it has been silent.
+func FollowerStateText(stored events.ClientState, silentFor float64) string {
 	state := api.ShownState(stored, silentFor)
 	if state == events.ClientDisconnected && silentFor > 0 {
 		state += ", " + events.ClientState(api.ReplicaSilent)

@@ -43,10 +43,10 @@ const (
 	// once: a backlog is cleared or a client has paused, and the disk is idle.
 	idlePart    = 16
 	idleTimeout = 200 * time.Millisecond
-	// clientsPollInterval is how soon the clients of an idle log are checked for trimming. It doubles up to
-	// clientsPollIntervalMax while they lag and do not advance.
-	clientsPollInterval    = time.Second
-	clientsPollIntervalMax = 8 * time.Second
+	// followersPollInterval is how soon the followers of an idle log are checked for trimming. It doubles up to
+	// followersPollIntervalMax while they lag and do not advance.
+	followersPollInterval    = time.Second
+	followersPollIntervalMax = 8 * time.Second
 )
 
 // Config configures an [Applier].
@@ -83,11 +83,11 @@ type Config struct {
 	// OnCommit is called after each checkpoint, before the log is trimmed. If it returns [ErrFenced], the applier ends
 	// without applying or trimming more. It may be nil.
 	OnCommit func(ctx context.Context, committed events.Mark) error
-	// TrimBelow returns the greatest position that no client of the journal needs any more. If it is nil, nothing is
+	// TrimBelow returns the greatest position that no follower of the journal needs any more. If it is nil, nothing is
 	// trimmed.
 	TrimBelow func() events.Position
-	// History returns the position from which the log is retained although no client needs it, or zero for no history. It
-	// also returns how many bytes that may take, or zero for as many as the disk can spare. Beyond that the oldest
+	// History returns the position from which the log is retained although no follower needs it, or zero for no history.
+	// It also returns how many bytes that may take, or zero for as many as the disk can spare. Beyond that the oldest
 	// messages are trimmed anyway. It is called as soon as the applier runs, and may be nil. See trimHistory.
 	History func() (from events.Position, bytesMax uint64)
 	// Delay returns how long after it was written a message is applied, and a channel that is closed when that may have

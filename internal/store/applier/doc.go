@@ -5,7 +5,7 @@
 //	            │                                                      │
 //	            └─ staged: served to readers from memory (owner)       └─ OnCommit
 //
-// The log is the stream of the directory's journal. A client is a copy that follows it. A step is one message, or all
+// The log is the stream of the directory's journal. A follower is a copy that follows it. A step is one message, or all
 // the messages of a run.
 //
 // # Invariants
@@ -30,8 +30,8 @@
 //     applied, where that pays, and checkpointed along the way. Writeback commits nothing (see pacer).
 //   - A mirrored copy writes back gently before a checkpoint is due, which is not later for that (spread.go).
 //   - A commit position is published only after its checkpoint.
-//   - The log is trimmed only below the position that every client needs ([Positions]), and not while a client is being
-//     admitted ([Applier.BetweenTrims]).
+//   - The log is trimmed only below the position that every follower needs ([Positions]), and not while a follower is
+//     being admitted ([Applier.BetweenTrims]).
 //   - History ([Config.History]) is the part of the log that would otherwise have been trimmed. It counts towards no
 //     limit of the log, and is trimmed, oldest first, before a writer would have to wait for its space.
 //

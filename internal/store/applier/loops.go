@@ -187,12 +187,12 @@ func (a *Applier) finishApplied(items []item) {
 
 // checkpointLoop takes a checkpoint CheckpointInterval after the first message applied since the last one. It takes it
 // later during a replay, and sooner if there is much to save or the log has gone idle. It trims the log after each
-// checkpoint, and also whenever the clients have advanced: a full log accepts no message, so a trim must not wait for
+// checkpoint, and also whenever the followers have advanced: a full log accepts no message, so a trim must not wait for
 // one.
 func (a *Applier) checkpointLoop(ctx context.Context) error {
 	idlePolls := 0
-	clients := time.NewTimer(clientsPollInterval)
-	defer clients.Stop()
+	followers := time.NewTimer(followersPollInterval)
+	defer followers.Stop()
 	trim := func() {
 		idlePolls++
 		if a.trimmer.hasWork() || a.trimRequested.Load() {
@@ -200,13 +200,13 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 			idlePolls = 0
 		}
 		if !a.trimmer.settled(a.Marks().Committed) {
-			clients.Reset(wait.Until(wait.Delay(clientsPollInterval, clientsPollIntervalMax, idlePolls)))
+			followers.Reset(wait.Until(wait.Delay(followersPollInterval, followersPollIntervalMax, idlePolls)))
 		}
 	}
 	for {
 		select {
 		case <-a.checkpointDue:
-		case <-clients.C:
+		case <-followers.C:
 			trim()
 			continue
 		case <-a.trimDue:
@@ -216,7 +216,7 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 			return nil
 		}
 		idlePolls = 0
-		clients.Reset(clientsPollInterval)
+		followers.Reset(followersPollInterval)
 		err := a.awaitCheckpointDue(ctx)
 		if err == nil {
 			err = a.checkpoint(ctx)

@@ -13,44 +13,44 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Positions holds the commit positions of the clients of this site's journals, as read from the stream POSITIONS. Not
-// every client holds back trimming: see [Positions.Needed].
+// Positions holds the commit positions of the followers of this site's journals, as read from the stream POSITIONS. Not
+// every follower holds back trimming: see [Positions.Needed].
 type Positions struct {
-	mu      sync.Mutex
-	known   chan struct{} // closed when the stream was read to its end once
-	clients map[events.DirectoryID]map[string]*client
-	heard   map[events.DirectoryID]events.HeadHeard
-	signals map[events.DirectoryID]*wait.Signal
+	mu        sync.Mutex
+	known     chan struct{} // closed when the stream was read to its end once
+	followers map[events.DirectoryID]map[string]*follower
+	heard     map[events.DirectoryID]events.HeadHeard
+	signals   map[events.DirectoryID]*wait.Signal
 }
 
-// client is the latest state of one client of a directory's journal.
-type client struct {
+// follower is the latest state of one follower of a directory's journal.
+type follower struct {
 	fact events.PositionCommitted
 	seq  uint64 // of fact in the stream; zero: no fact yet
-	// stateSeq is the sequence of the newest fact that sets the client's state.
+	// stateSeq is the sequence of the newest fact that sets the follower's state.
 	stateSeq uint64
-	// overruled is set if the client reports itself connected although it was disconnected or removed. The state should
+	// overruled is set if the follower reports itself connected although it was disconnected or removed. The state should
 	// then be published again, for readers of the stream that start later.
 	overruled bool
 	// pins counts the unreleased calls of Pin. They retain the log after the position since.
 	pins  int
 	since events.Position
-	// reporters are the connections that report in the client's name from other sites.
+	// reporters are the connections that report in the follower's name from other sites.
 	reporters reporters
 }
 
-// Everything is the trim limit of a log that no client needs: everything may be trimmed.
+// Everything is the trim limit of a log that no follower needs: everything may be trimmed.
 const Everything = ^events.Position(0)
 
 // NewPositions returns an empty Positions.
 func NewPositions() *Positions {
 	return &Positions{
-		known: make(chan struct{}), clients: map[events.DirectoryID]map[string]*client{},
+		known: make(chan struct{}), followers: map[events.DirectoryID]map[string]*follower{},
 		heard: map[events.DirectoryID]events.HeadHeard{}, signals: map[events.DirectoryID]*wait.Signal{},
 	}
 }
 
-// Signal returns a directory's signal, which Positions notifies on each fact about one of its clients.
+// Signal returns a directory's signal, which Positions notifies on each fact about one of its followers.
 func (p *Positions) Signal(id events.DirectoryID) *wait.Signal {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -101,25 +101,25 @@ func (p *Positions) forget(ids []events.DirectoryID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, id := range ids {
-		delete(p.clients, id)
+		delete(p.followers, id)
 		delete(p.heard, id)
 		delete(p.signals, id)
 	}
 }
 
-// Record processes the fact about a client that the stream has at seq.
+// Record processes the fact about a follower that the stream has at seq.
 //
-// A client that was disconnected or removed stays so, whatever it reports itself, until the directory's owner admits it
-// again.
+// A follower that was disconnected or removed stays so, whatever it reports itself, until the directory's owner admits
+// it again.
 //
 // A fact that arrives after a newer one is ignored, unless it is the newest that sets the state. The stream retains one
-// fact per client, so a position report can replace such a fact before it is read. Positions then receives it only from
-// its publisher, and late.
+// fact per follower, so a position report can replace such a fact before it is read. Positions then receives it only
+// from its publisher, and late.
 func (p *Positions) Record(seq uint64, f events.PositionCommitted) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.signals[f.Directory].Notify()
-	c := p.client(f.Directory, f.Client)
+	c := p.follower(f.Directory, f.Client)
 	newestState := setsState(f) && seq > c.stateSeq
 	if newestState {
 		c.stateSeq = seq
@@ -136,12 +136,12 @@ func (p *Positions) Record(seq uint64, f events.PositionCommitted) {
 	}
 }
 
-// setsState reports whether a fact sets a client's state, which a position report does not.
+// setsState reports whether a fact sets a follower's state, which a position report does not.
 func setsState(f events.PositionCommitted) bool {
 	return f.Registered || f.State != events.ClientConnected
 }
 
-// statePersists reports whether a client keeps its state despite a fact that has another.
+// statePersists reports whether a follower keeps its state despite a fact that has another.
 func statePersists(was events.ClientState, f events.PositionCommitted) bool {
 	switch {
 	case f.Registered || f.State == was:
@@ -152,23 +152,23 @@ func statePersists(was events.ClientState, f events.PositionCommitted) bool {
 	return was == events.ClientRemoved
 }
 
-// client returns a client's entry, and creates it if necessary. mu is held.
-func (p *Positions) client(id events.DirectoryID, name string) *client {
-	if p.clients[id] == nil {
-		p.clients[id] = map[string]*client{}
+// follower returns a follower's entry, and creates it if necessary. mu is held.
+func (p *Positions) follower(id events.DirectoryID, name string) *follower {
+	if p.followers[id] == nil {
+		p.followers[id] = map[string]*follower{}
 	}
-	if p.clients[id][name] == nil {
-		p.clients[id][name] = &client{}
+	if p.followers[id][name] == nil {
+		p.followers[id][name] = &follower{}
 	}
-	return p.clients[id][name]
+	return p.followers[id][name]
 }
 
-// Pin retains the log after a position for a client that is being admitted, regardless of its state, until release is
+// Pin retains the log after a position for a follower that is being admitted, regardless of its state, until release is
 // called.
 func (p *Positions) Pin(id events.DirectoryID, name string, since events.Position) (release func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c := p.client(id, name)
+	c := p.follower(id, name)
 	if c.pins == 0 || since < c.since {
 		c.since = since
 	}
@@ -180,9 +180,9 @@ func (p *Positions) Pin(id events.DirectoryID, name string, since events.Positio
 	})
 }
 
-// Needed returns the lowest position that a directory's clients have committed or pinned; the log after it must be
-// retained. It ignores clients for which counts is false, disconnected ones, and the owner, whose checkpoint the
-// trimmer has. It returns [Everything] if no client needs the log, and zero until the clients are known.
+// Needed returns the lowest position that a directory's followers have committed or pinned; the log after it must be
+// retained. It ignores followers for which counts is false, disconnected ones, and the owner, whose checkpoint the
+// trimmer has. It returns [Everything] if no follower needs the log, and zero until the followers are known.
 func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(events.PositionCommitted) bool) events.Position {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,7 +192,7 @@ func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(even
 		return 0
 	}
 	least, now := Everything, time.Now()
-	for name, c := range p.clients[id] {
+	for name, c := range p.followers[id] {
 		if c.pins > 0 {
 			least = min(least, c.since)
 		}
@@ -203,47 +203,47 @@ func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(even
 	return least
 }
 
-// Last returns the newest fact about a client and its sequence in the stream, or zero if there is none.
+// Last returns the newest fact about a follower and its sequence in the stream, or zero if there is none.
 func (p *Positions) Last(id events.DirectoryID, name string) (events.PositionCommitted, uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c := p.clients[id][name]; c != nil {
+	if c := p.followers[id][name]; c != nil {
 		return c.fact, c.seq
 	}
 	return events.PositionCommitted{}, 0
 }
 
-// waitedFor reports whether the journal waits for the client.
-func (c *client) waitedFor() bool {
+// waitedFor reports whether the journal waits for the follower.
+func (c *follower) waitedFor() bool {
 	return c.seq > 0 && c.fact.State != events.ClientDisconnected && c.fact.State != events.ClientRemoved
 }
 
-// Clients returns the state of a directory's clients, by name, without removed ones.
-func (p *Positions) Clients(id events.DirectoryID) []events.PositionCommitted {
-	return p.list(id, func(c *client) bool { return c.fact.State != events.ClientRemoved })
+// Followers returns the state of a directory's followers, by name, without removed ones.
+func (p *Positions) Followers(id events.DirectoryID) []events.PositionCommitted {
+	return p.list(id, func(c *follower) bool { return c.fact.State != events.ClientRemoved })
 }
 
-// Disconnected returns the names of a directory's clients that the journal does not wait
+// Disconnected returns the names of a directory's followers that the journal does not wait
 // for any more, sorted.
 func (p *Positions) Disconnected(id events.DirectoryID) []string {
 	var names []string
-	for _, f := range p.list(id, func(c *client) bool { return c.fact.State == events.ClientDisconnected }) {
+	for _, f := range p.list(id, func(c *follower) bool { return c.fact.State == events.ClientDisconnected }) {
 		names = append(names, f.Client)
 	}
 	return names
 }
 
-// Overruled returns the facts that should be published again, because their clients report themselves connected
+// Overruled returns the facts that should be published again, because their followers report themselves connected
 // although they were disconnected or removed.
 func (p *Positions) Overruled(id events.DirectoryID) []events.PositionCommitted {
-	return p.list(id, func(c *client) bool { return c.overruled })
+	return p.list(id, func(c *follower) bool { return c.overruled })
 }
 
-func (p *Positions) list(id events.DirectoryID, wanted func(*client) bool) []events.PositionCommitted {
+func (p *Positions) list(id events.DirectoryID, wanted func(*follower) bool) []events.PositionCommitted {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var all []events.PositionCommitted
-	for _, c := range p.clients[id] {
+	for _, c := range p.followers[id] {
 		if c.seq > 0 && wanted(c) {
 			all = append(all, c.fact)
 		}
@@ -252,12 +252,12 @@ func (p *Positions) list(id events.DirectoryID, wanted func(*client) bool) []eve
 	return all
 }
 
-// Starts returns the [events.HistoryStarts] of a directory's clients, without those at exceptSite. Removed clients
+// Starts returns the [events.HistoryStarts] of a directory's followers, without those at exceptSite. Removed followers
 // count: their site keeps its journal while the copy moves to another node.
 func (p *Positions) Starts(id events.DirectoryID, exceptSite string) (all []events.Position) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range p.clients[id] {
+	for _, c := range p.followers[id] {
 		if c.fact.Site != exceptSite {
 			all = append(all, c.fact.Starts.Positions()...)
 		}
@@ -267,8 +267,8 @@ func (p *Positions) Starts(id events.DirectoryID, exceptSite string) (all []even
 
 const (
 	// reporterGrace is how long the log is retained for a copy after its last report, once another connection reports in
-	// the same client's name. A following copy reports every few seconds while it advances. A connection that starts
-	// before the client's commit position is not a restarted process, and gets laggingReporterGrace.
+	// the same follower's name. A following copy reports every few seconds while it advances. A connection that starts
+	// before the follower's commit position is not a restarted process, and gets laggingReporterGrace.
 	reporterGrace        = 10 * time.Second
 	laggingReporterGrace = time.Minute
 	// A connection is forgotten once it has been silent for reporterTimeout, during which the others sent
@@ -282,7 +282,7 @@ const (
 	reportersMax    = 16
 )
 
-// reporter is a connection that reports positions in a client's name.
+// reporter is a connection that reports positions in a follower's name.
 type reporter struct {
 	connection string
 	mark       events.Mark // of its last report
@@ -292,9 +292,9 @@ type reporter struct {
 	missed     int // reports of other connections since its last
 }
 
-// reporters are the connections that report in a client's name, the most recent last. A process that restarts or
-// reconnects is a new reporter, and the old one falls silent. If both continue, the client's data folder was copied and
-// both copies run.
+// reporters are the connections that report in a follower's name, the most recent last. A process that restarts or
+// reconnects is a new reporter, and the old one falls silent. If both continue, the follower's data folder was copied
+// and both copies run.
 type reporters []reporter
 
 // withReport returns the reporters after another report.
@@ -346,17 +346,19 @@ func (rs reporters) marks(now time.Time) []events.Mark {
 	return marks
 }
 
-// duplicateSuffix ends the client name that represents the lagging one of two copies with the same name. No real client
-// can have such a name.
+// duplicateSuffix ends the follower name that represents the lagging one of two copies with the same name. No real
+// follower can have such a name.
 const duplicateSuffix = "@2"
 
-// DuplicateName returns the name under which a client's second copy is tracked.
-func DuplicateName(client string) string { return client + duplicateSuffix }
+// DuplicateName returns the name under which a follower's second copy is tracked.
+func DuplicateName(follower string) string { return follower + duplicateSuffix }
 
 // OriginalName reverses [DuplicateName]. It returns false for any other name.
-func OriginalName(client string) (string, bool) { return strings.CutSuffix(client, duplicateSuffix) }
+func OriginalName(follower string) (string, bool) {
+	return strings.CutSuffix(follower, duplicateSuffix)
+}
 
-// Duplicates describes a client in whose name more than one copy may report.
+// Duplicates describes a follower in whose name more than one copy may report.
 type Duplicates struct {
 	// Confirmed is set once it is certain that two copies report.
 	Confirmed bool
@@ -364,8 +366,8 @@ type Duplicates struct {
 	Least, Most events.Mark
 }
 
-// RecordReport records that a connection reports a client's committed mark. From then on nothing is trimmed that this
-// copy, or another with the client's name, may need. Reports without a connection are ignored.
+// RecordReport records that a connection reports a follower's committed mark. From then on nothing is trimmed that this
+// copy, or another with the follower's name, may need. Reports without a connection are ignored.
 func (p *Positions) RecordReport(id events.DirectoryID, name, connection string, mark events.Mark) Duplicates {
 	if connection == "" {
 		return Duplicates{}
@@ -373,27 +375,27 @@ func (p *Positions) RecordReport(id events.DirectoryID, name, connection string,
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	c := p.client(id, name)
+	c := p.follower(id, name)
 	c.reporters = c.reporters.withReport(connection, mark, now)
 	marks := c.reporters.marks(now)
 	return Duplicates{c.reporters.duplicated(), marks[0], marks[len(marks)-1]}
 }
 
-// unpublishedNeed returns the position from which a possible second copy of a client needs the log. It returns
+// unpublishedNeed returns the position from which a possible second copy of a follower needs the log. It returns
 // [Everything] if there is no such copy, or once it is confirmed and has its own fact in the stream. mu is held.
 func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time.Time) events.Position {
-	c := p.clients[id][name]
-	second := p.clients[id][DuplicateName(name)]
+	c := p.followers[id][name]
+	second := p.followers[id][DuplicateName(name)]
 	if len(c.reporters) < 2 || c.reporters.duplicated() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved {
 		return Everything
 	}
 	return c.reporters.marks(now)[0].Position
 }
 
-// Duplicated reports whether two copies report in a client's name.
+// Duplicated reports whether two copies report in a follower's name.
 func (p *Positions) Duplicated(id events.DirectoryID, name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c := p.clients[id][name]
+	c := p.followers[id][name]
 	return c != nil && c.reporters.duplicated()
 }

@@ -30,13 +30,13 @@ func TestPositions(t *testing.T) {
 		return nil
 	})
 	<-p.Known()
-	if p.Needed("d", "east.n", allClients) != Everything || len(p.Clients("d")) != 0 {
+	if p.Needed("d", "east.n", allClients) != Everything || len(p.Followers("d")) != 0 {
 		t.Error("something is needed without clients")
 	}
-	commit := func(id events.DirectoryID, client string, state events.ClientState, entry uint32) {
+	commit := func(id events.DirectoryID, follower string, state events.ClientState, entry uint32) {
 		t.Helper()
 		_, err := site.Bus.Publish(t.Context(), events.StreamPositions, &events.PositionCommitted{
-			Directory: id, Client: client, State: state, Mark: events.Mark{Position: events.At(1, entry)},
+			Directory: id, Client: follower, State: state, Mark: events.Mark{Position: events.At(1, entry)},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -47,7 +47,7 @@ func TestPositions(t *testing.T) {
 		sitetest.Eventually(t, "needed from "+want.String(), func() bool { return p.Needed("d", "east.n", allClients) == want })
 	}
 	commit("d", "east.n", events.ClientConnected, 1) // the owner does not count
-	commit("e", "west.n", events.ClientConnected, 2) // nor does another directory's client
+	commit("e", "west.n", events.ClientConnected, 2) // nor does another directory's follower
 	commit("d", "west.n", events.ClientConnected, 30)
 	needed(events.At(1, 30))
 	commit("d", "south.n", events.ClientSyncing, 20)
@@ -59,7 +59,7 @@ func TestPositions(t *testing.T) {
 	commit("d", "west.n", events.ClientDisconnected, 40)
 	needed(Everything)
 	got := map[string]events.Position{}
-	for _, c := range p.Clients("d") {
+	for _, c := range p.Followers("d") {
 		got[c.Client] = c.Mark.Position
 	}
 	want := map[string]events.Position{"east.n": events.At(1, 1), "west.n": events.At(1, 40), "south.n": events.At(1, 20)}
@@ -70,7 +70,7 @@ func TestPositions(t *testing.T) {
 
 func allClients(events.PositionCommitted) bool { return true }
 
-// said is a fold to which a client has said these things, one after the other.
+// said is a fold to which a follower has said these things, one after the other.
 func said(facts ...events.PositionCommitted) *Positions {
 	p := NewPositions()
 	close(p.known)
@@ -81,17 +81,17 @@ func said(facts ...events.PositionCommitted) *Positions {
 	return p
 }
 
-func word(client string, state events.ClientState, entry uint32) events.PositionCommitted {
-	return events.PositionCommitted{Client: client, State: state, Mark: events.Mark{Position: events.At(1, entry)}}
+func word(follower string, state events.ClientState, entry uint32) events.PositionCommitted {
+	return events.PositionCommitted{Client: follower, State: state, Mark: events.Mark{Position: events.At(1, entry)}}
 }
 
-func admitted(client string, entry uint32) events.PositionCommitted {
-	f := word(client, events.ClientConnected, entry)
+func admitted(follower string, entry uint32) events.PositionCommitted {
+	f := word(follower, events.ClientConnected, entry)
 	f.Registered = true
 	return f
 }
 
-// TestClientStates says what a client's words and its owner's make of it.
+// TestClientStates says what a follower's words and its owner's make of it.
 func TestClientStates(t *testing.T) {
 	const connected, out, removed = events.ClientConnected, events.ClientDisconnected, events.ClientRemoved
 	for _, c := range []struct {
@@ -121,7 +121,7 @@ func TestClientStates(t *testing.T) {
 				t.Errorf("needed from %v, want %v", got, c.needed)
 			}
 			var state events.ClientState
-			for _, f := range p.Clients("d") {
+			for _, f := range p.Followers("d") {
 				state = f.State
 			}
 			if state != c.state || (len(p.Disconnected("d")) == 1) != (c.state == out) || (len(p.Overruled("d")) == 1) != c.overruled {
@@ -131,7 +131,7 @@ func TestClientStates(t *testing.T) {
 	}
 }
 
-// TestLateWords: an older fact that is read late does not undo a newer one. A client that is being admitted pins the
+// TestLateWords: an older fact that is read late does not undo a newer one. A follower that is being admitted pins the
 // journal regardless of the facts meanwhile.
 func TestLateWords(t *testing.T) {
 	p := said()
@@ -142,8 +142,8 @@ func TestLateWords(t *testing.T) {
 		t.Errorf("needed from %v", got)
 	}
 	first, second := p.Pin("d", "x", events.At(1, 2)), p.Pin("d", "x", events.At(1, 4))
-	if got := p.Needed("d", "o", allClients); got != events.At(1, 2) || len(p.Clients("d")) != 1 {
-		t.Errorf("needed from %v by %v", got, p.Clients("d"))
+	if got := p.Needed("d", "o", allClients); got != events.At(1, 2) || len(p.Followers("d")) != 1 {
+		t.Errorf("needed from %v by %v", got, p.Followers("d"))
 	}
 	out := word("x", events.ClientDisconnected, 2)
 	out.Directory = "d"
@@ -171,7 +171,7 @@ func TestOvertakenWords(t *testing.T) {
 			want, got := said(first, late, report), said(first)
 			got.Record(3, report)
 			got.Record(2, late)
-			if diff := cmp.Diff(want.Clients("d"), got.Clients("d")) + cmp.Diff(want.Overruled("d"), got.Overruled("d")); diff != "" {
+			if diff := cmp.Diff(want.Followers("d"), got.Followers("d")) + cmp.Diff(want.Overruled("d"), got.Overruled("d")); diff != "" {
 				t.Errorf("%+v, then %+v:\n%s", first, late, diff)
 			}
 			got.Record(5, admittedToDirectory("w", 10))
@@ -183,20 +183,20 @@ func TestOvertakenWords(t *testing.T) {
 	}
 }
 
-func admittedToDirectory(client string, entry uint32) events.PositionCommitted {
-	f := admitted(client, entry)
+func admittedToDirectory(follower string, entry uint32) events.PositionCommitted {
+	f := admitted(follower, entry)
 	f.Directory = "d"
 	return f
 }
 
-// Any number of clients is listed, by name.
+// Any number of followers is listed, by name.
 func TestManyClients(t *testing.T) {
 	var words []events.PositionCommitted
 	for i := range uint32(512) {
 		words = append(words, admitted(fmt.Sprintf("w%03d", 511-i), 10+i))
 	}
 	p := said(words...)
-	all := p.Clients("d")
+	all := p.Followers("d")
 	for i, f := range all {
 		if want := fmt.Sprintf("w%03d", i); f.Client != want {
 			t.Fatalf("client %d is %s", i, f.Client)
@@ -207,7 +207,7 @@ func TestManyClients(t *testing.T) {
 	}
 }
 
-// TestForgottenState: a new reader of the stream gets only the last fact about a client. Once the owner has published
+// TestForgottenState: a new reader of the stream gets only the last fact about a follower. Once the owner has published
 // its decision again, that is the last fact.
 func TestForgottenState(t *testing.T) {
 	t.Parallel()
@@ -351,7 +351,7 @@ func TestSweptDirectoriesAreForgotten(t *testing.T) {
 	stop := sitetest.Run(t, func(ctx context.Context) error { _ = p.Follow(ctx, site.Bus); return nil })
 	<-p.Known()
 	stop()
-	if len(p.clients) != 1 || len(p.Clients("kept")) != 1 || len(p.signals) != 0 {
-		t.Errorf("%d directories have clients, and %d a signal", len(p.clients), len(p.signals))
+	if len(p.followers) != 1 || len(p.Followers("kept")) != 1 || len(p.signals) != 0 {
+		t.Errorf("%d directories have clients, and %d a signal", len(p.followers), len(p.signals))
 	}
 }

@@ -26,26 +26,26 @@ type trimmer struct {
 	history func() (from events.Position, bytesMax uint64)
 	// bytes is the history's byte count at the last cut, or where that cut would have been without retained history.
 	bytes uint64
-	// needed is what the clients needed at the last check, and retention the history that was wanted then.
+	// needed is what the followers needed at the last check, and retention the history that was wanted then.
 	needed    events.Position
 	retention retention
 
 	landmarks landmarks
 }
 
-// hasWork reports whether, since the last trim, the clients need less, the wanted history has changed, or the history
+// hasWork reports whether, since the last trim, the followers need less, the wanted history has changed, or the history
 // has outgrown its space.
 func (t *trimmer) hasWork() bool {
 	return t.below != nil && (t.below() > t.needed || t.wantedRetention() != t.retention || t.log.Crowded())
 }
 
-// settled reports whether nothing more can be trimmed before the next checkpoint: no client limited the last trim, and
-// there is no history, which also depends on time and disk space.
+// settled reports whether nothing more can be trimmed before the next checkpoint: no follower limited the last trim,
+// and there is no history, which also depends on time and disk space.
 func (t *trimmer) settled(committed events.Mark) bool {
 	return t.below == nil || t.needed >= committed.Position && t.retention == retention{} && t.log.Kept() == 0
 }
 
-// trim drops the messages that are below every client's commit position, are at least [bus.TrimSlack] before this
+// trim drops the messages that are below every follower's commit position, are at least [bus.TrimSlack] before this
 // store's checkpoint, and are not retained as history. Without history, it trims only if that frees at least step
 // bytes.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
@@ -83,7 +83,7 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 }
 
 // BetweenTrims calls f while no trim runs, with the position after which the log is complete, and returns f's error. If
-// f registers a client at or after that position, the next trim respects it.
+// f registers a follower at or after that position, the next trim respects it.
 func (a *Applier) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
@@ -141,7 +141,7 @@ func (t *trimmer) historyEstimated() bool { return t.log.Kept() > 0 && t.log.Kep
 
 // trimHistory determines how much of the log is history, and trims the part that is not wanted or does not fit.
 //
-// Messages that have become history remain history even if a returning client needs them. They are then not trimmed,
+// Messages that have become history remain history even if a returning follower needs them. They are then not trimmed,
 // but still do not count towards the log's limit, so they never make writers wait.
 func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) error {
 	if state.Last < state.First {
@@ -177,7 +177,7 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 			cut = further
 		}
 	}
-	// Keep the estimate until the clients are known, and while a client needs messages that must have been history.
+	// Keep the estimate until the followers are known, and while a follower needs messages that must have been history.
 	_, limit := t.log.Size()
 	keepEstimate := t.historyEstimated() && t.log.Kept() > historyBytes && (t.needed == 0 || limit > 0 && state.Bytes-historyBytes > limit)
 	if cut.seq > state.First {

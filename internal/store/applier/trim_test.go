@@ -13,10 +13,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// The trimmed part only grows, and never past a client or the copy's own checkpoint. A
-// disconnected client does not prevent trimming.
+// The trimmed part only grows, and never past a follower or the copy's own checkpoint. A
+// disconnected follower does not prevent trimming.
 //
-// TestTrim fills a log with more than 100 MiB while a slow client stands at its
+// TestTrim fills a log with more than 100 MiB while a slow follower stands at its
 // beginning, somewhere in the middle, and is disconnected. What it or the store needs
 // is never cut; the log shrinks as soon as they do not, without another write.
 func TestTrim(t *testing.T) {
@@ -25,14 +25,14 @@ func TestTrim(t *testing.T) {
 	positions := NewPositions()
 	close(positions.known)
 	said := uint64(0)
-	client := func(p events.Position, state events.ClientState) {
+	follower := func(p events.Position, state events.ClientState) {
 		said++
 		positions.Record(said, events.PositionCommitted{Directory: "d", Client: "west.n", State: state, Mark: events.Mark{Position: p}})
 	}
 	r.open(func(cfg *Config) {
 		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "east.n", allClients) }
 	})
-	client(1, events.ClientConnected)
+	follower(1, events.ClientConnected)
 	r.run()
 	r.begin()
 	const messages = 230 // of 512 KiB
@@ -47,7 +47,7 @@ func TestTrim(t *testing.T) {
 		t.Fatalf("the client that holds the log is not heeded: %+v", st)
 	}
 	half := marks[end/2]
-	client(half.Position, events.ClientConnected)
+	follower(half.Position, events.ClientConnected)
 	sitetest.Eventually(t, "trimmed", func() bool { return r.state().First > 1 })
 	st := r.state()
 	if cut := marks[st.First-1]; cut.Position > half.Position {
@@ -56,7 +56,7 @@ func TestTrim(t *testing.T) {
 	if held := marks[st.First-1]; half.Bytes-held.Bytes > bus.TrimSlack {
 		t.Errorf("%d bytes are kept that nobody needs", half.Bytes-held.Bytes)
 	}
-	client(half.Position, events.ClientDisconnected)
+	follower(half.Position, events.ClientDisconnected)
 	sitetest.Eventually(t, "trimmed to the checkpoint", func() bool { return r.state().First > st.First })
 	st = r.state()
 	if slack := r.mark.Bytes - marks[st.First-1].Bytes; slack < bus.TrimSlack || st.Bytes > 2*bus.TrimSlack {
@@ -153,7 +153,7 @@ func TestTrimIsCutShort(t *testing.T) {
 	}
 }
 
-// TestRegistrationAgainstTrim: while the log is trimmed repeatedly, a client that is admitted at the commit position
+// TestRegistrationAgainstTrim: while the log is trimmed repeatedly, a follower that is admitted at the commit position
 // finds the following messages in the log, until it releases its pin.
 func TestRegistrationAgainstTrim(t *testing.T) {
 	sitetest.Long(t)
@@ -188,7 +188,7 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 			return nil
 		})
 		<-trimmed
-		r.mib(24) // all of it may go but for the client
+		r.mib(24) // all of it may go but for the follower
 		r.drain()
 		if _, err := r.applier.Commit(r.ctx()); err != nil {
 			t.Fatal(err)
@@ -247,14 +247,14 @@ func TestLandmarksNarrowASearch(t *testing.T) {
 }
 
 // No caller asks for a checkpoint or a trim, and none comes by age. The limit is lowered while the applier runs, and its
-// client commits only after the checkpoint.
+// follower commits only after the checkpoint.
 func TestASmallLogIsTrimmedBeforeItIsFull(t *testing.T) {
 	t.Parallel()
 	const limit = 64 << 20
 	r := newRig(t)
-	var client atomic.Uint64
+	var follower atomic.Uint64
 	r.open(func(cfg *Config) {
-		cfg.CheckpointInterval, cfg.TrimBelow = time.Hour, func() events.Position { return events.Position(client.Load()) }
+		cfg.CheckpointInterval, cfg.TrimBelow = time.Hour, func() events.Position { return events.Position(follower.Load()) }
 		cfg.CheckpointBytes = 2 * idlePart * limit // nor because the log is idle
 	})
 	r.run()
@@ -274,6 +274,6 @@ func TestASmallLogIsTrimmedBeforeItIsFull(t *testing.T) {
 	r.mib(1) // the applier now waits for the next checkpoint
 	r.level("applied", applied)
 	changed := r.applier.Changed()
-	client.Store(uint64(r.mark.Position))
+	follower.Store(uint64(r.mark.Position))
 	sitetest.Eventually(t, "a trim that wakes the writers", func() bool { return wait.Fired(changed) && r.state().First > 1 })
 }

@@ -43,7 +43,7 @@ func TestConcernsOfADirectory(t *testing.T) {
 
 func TestCopies(t *testing.T) {
 	primary := replica("vms/a", replicaAtWest(api.ReplicaSilent, 90), func(s *api.Status) {
-		s.Position.Position, s.Clients = 1<<32|9, []api.Client{{ID: "west.w1", Position: 1<<32 | 7}}
+		s.Position.Position, s.Followers = 1<<32|9, []api.Follower{{ID: "west.w1", Position: 1<<32 | 7}}
 	})
 	primary.Cluster = &api.Cluster{Masters: 2, Outcome: events.OutcomeAgreed, Nodes: []api.Member{
 		{Node: "n1", Role: events.Master, State: api.MemberHealthy}, {Node: "n2", Role: events.Master, State: api.MemberFaulty, Error: "no disk"},

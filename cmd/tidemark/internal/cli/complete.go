@@ -159,7 +159,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	}
 	switch {
 	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
-		return n.journalClients(ctx)
+		return n.journalFollowers(ctx)
 	case kind == "NAME" && n.command == "access revoke":
 		invited, _ := api.AccessList.Call(ctx, n.site, api.Nothing{})
 		return namesOf(invited, func(k api.AccessKey) string { return k.Name })
@@ -196,14 +196,14 @@ func (n nameSearch) peers(ctx context.Context) []string {
 	return names
 }
 
-// journalClients returns the IDs of the copies that follow the journal in the first argument.
-func (n nameSearch) journalClients(ctx context.Context) []string {
+// journalFollowers returns the IDs of the copies that follow the journal in the first argument.
+func (n nameSearch) journalFollowers(ctx context.Context) []string {
 	name, err := admin.ParseDirectory(n.args[0])
 	if err != nil {
 		return nil
 	}
 	j, _ := api.JournalStatus.Call(ctx, n.site.HostOf(name), api.Nothing{})
-	return namesOf(j.Clients, func(c api.JournalClient) string { return c.ID })
+	return namesOf(j.Followers, func(c api.JournalFollower) string { return c.ID })
 }
 
 // knownClients returns the ids and names of the gateways and programs of the directory in the first argument.

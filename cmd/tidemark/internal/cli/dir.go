@@ -155,8 +155,8 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 	switch {
 	case err == nil:
 		info.Host = &status
-		for i, client := range status.Clients {
-			status.Clients[i].State = api.ShownState(client.State, client.SilentFor)
+		for i, client := range status.Followers {
+			status.Followers[i].State = api.ShownState(client.State, client.SilentFor)
 		}
 	case !rpc.IsNoResponder(err):
 		return err
@@ -192,8 +192,8 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("committed:", status.Committed.Position)
 		t.Row("durability:", status.Durability)
 		t.Row("journal:", status.Stream, quantity.Size(status.Bytes)+" of "+quantity.Size(status.BytesLimit))
-		for _, client := range status.Clients {
-			t.Row("client:", client.ID, overview.ClientStateText(client.State, client.SilentFor), client.Position, quantity.Size(client.Bytes)+" behind")
+		for _, client := range status.Followers {
+			t.Row("client:", client.ID, overview.FollowerStateText(client.State, client.SilentFor), client.Position, quantity.Size(client.Bytes)+" behind")
 		}
 	})
 }

@@ -94,9 +94,9 @@ func (c *cli) journalStatus(ctx context.Context, s *admin.Client, name events.Di
 	if err != nil {
 		return err
 	}
-	j.Clients = term.List(j.Clients)
-	for i, client := range j.Clients {
-		j.Clients[i].State = api.ShownState(client.State, client.SilentFor)
+	j.Followers = term.List(j.Followers)
+	for i, follower := range j.Followers {
+		j.Followers[i].State = api.ShownState(follower.State, follower.SilentFor)
 	}
 	return c.Show(j, func(t *term.Table) {
 		t.Row("state:", j.State, j.Error)
@@ -106,9 +106,9 @@ func (c *cli) journalStatus(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("takes:", quantity.Size(j.Bytes))
 		t.Gap()
 		t.Row("CLIENT", "STATE", "COMMITTED", "ENTRIES BEHIND", "BYTES BEHIND", "SEEN")
-		for _, client := range j.Clients {
-			t.Row(client.ID, clientStateText(client), events.At(client.Commit.Tag, client.Commit.Entry), client.Entries,
-				quantity.Size(client.Bytes), client.Seen.Time().Format(time.RFC3339))
+		for _, follower := range j.Followers {
+			t.Row(follower.ID, followerStateText(follower), events.At(follower.Commit.Tag, follower.Commit.Entry), follower.Entries,
+				quantity.Size(follower.Bytes), follower.Seen.Time().Format(time.RFC3339))
 		}
 	})
 }
@@ -138,7 +138,7 @@ that the journal can be trimmed. The client needs a resync when it returns.
 			if id == "" {
 				return fault.New(fault.Usage, "say which client: --client ID, as `tidemark journal status` shows it")
 			}
-			if err := api.JournalDisconnect.Do(ctx, s.HostOf(name), api.JournalClientRequest{Client: id}); err != nil {
+			if err := api.JournalDisconnect.Do(ctx, s.HostOf(name), api.JournalFollowerRequest{Follower: id}); err != nil {
 				return err
 			}
 			return c.ShowDone("disconnected", id)
@@ -306,10 +306,10 @@ func describeJournalSettings(t *term.Table, j api.Journal) {
 	}
 }
 
-// clientStateText formats a client's state, and whether it is exempt from disconnection.
-func clientStateText(client api.JournalClient) string {
-	text := overview.ClientStateText(client.State, client.SilentFor)
-	if client.NeverDisconnect {
+// followerStateText formats a follower's state, and whether it is exempt from disconnection.
+func followerStateText(follower api.JournalFollower) string {
+	text := overview.FollowerStateText(follower.State, follower.SilentFor)
+	if follower.NeverDisconnect {
 		text += ", never disconnected"
 	}
 	return text
@@ -474,8 +474,8 @@ func resetLossText(l api.JournalLost) string {
 	if l.Messages > 0 {
 		parts = append(parts, fmt.Sprintf("takes %s of entries, logged since %s, out of the journal", quantity.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
 	}
-	if len(l.Clients) > 0 {
-		parts = append(parts, "needing a resync: "+strings.Join(l.Clients, ", "))
+	if len(l.Followers) > 0 {
+		parts = append(parts, "needing a resync: "+strings.Join(l.Followers, ", "))
 	}
 	if len(parts) == 0 {
 		return "gives nothing up"

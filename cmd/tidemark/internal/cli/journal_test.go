@@ -160,7 +160,7 @@ func TestJournalWithoutAHolder(t *testing.T) {
 	}
 	var state api.JournalState
 	out, _ = run(0, "journal", "status", "vms/db", "-o", "json")
-	if err := json.Unmarshal([]byte(out), &state); err != nil || state.Entry == 0 || state.Minimum == 0 || state.Entries == 0 || len(state.Clients) != 1 {
+	if err := json.Unmarshal([]byte(out), &state); err != nil || state.Entry == 0 || state.Minimum == 0 || state.Entries == 0 || len(state.Followers) != 1 {
 		t.Errorf("%s, %v", out, err)
 	}
 	whole := filepath.Join(t.TempDir(), "whole")

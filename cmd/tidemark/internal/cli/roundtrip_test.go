@@ -291,6 +291,6 @@ func TestJournalStatusCounts(t *testing.T) {
 		if now.Tag != before.Tag || now.Entry < before.Entry+10 || now.Entry > before.Entry+11 { // a flush may leave a marker
 			t.Fatalf("the journal was at %d.%d and is at %d.%d", before.Tag, before.Entry, now.Tag, now.Entry)
 		}
-		return len(now.Clients) == 1 && now.Clients[0].ID == "east.n1" && now.Clients[0].Entries <= 1
+		return len(now.Followers) == 1 && now.Followers[0].ID == "east.n1" && now.Followers[0].Entries <= 1
 	})
 }

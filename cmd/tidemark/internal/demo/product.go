@@ -274,7 +274,7 @@ func (p *product) settle(ctx context.Context) error {
 func awaitCheckpoint(ctx context.Context, s *admin.Client, image events.ImageName) error {
 	for asked := false; ; asked = true {
 		journal, err := api.JournalStatus.Call(ctx, s.HostOf(image.DirectoryName), api.Nothing{})
-		if err == nil && !slices.ContainsFunc(journal.Clients, func(c api.JournalClient) bool { return c.Entries > 0 }) {
+		if err == nil && !slices.ContainsFunc(journal.Followers, func(c api.JournalFollower) bool { return c.Entries > 0 }) {
 			return nil
 		}
 		if err == nil && !asked {

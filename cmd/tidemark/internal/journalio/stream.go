@@ -210,7 +210,7 @@ func (j stream) status(ctx context.Context, why error) (s api.JournalState, err 
 		}
 	}
 	s.Tag, s.Entry, s.Entries = end.Position.Tag(), end.Position.Entry(), end.Entries
-	s.Clients, err = j.clients(ctx, end)
+	s.Followers, err = j.clients(ctx, end)
 	return s, err
 }
 
@@ -233,13 +233,13 @@ func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) e
 }
 
 // clients returns the journal's clients as POSITIONS records them.
-func (j stream) clients(ctx context.Context, head events.Mark) ([]api.JournalClient, error) {
-	all := []api.JournalClient{}
+func (j stream) clients(ctx context.Context, head events.Mark) ([]api.JournalFollower, error) {
+	all := []api.JournalFollower{}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	err := j.bus.Watch(reading, events.StreamPositions, events.ClientsSubject(j.directory.ID), stop, func(_ uint64, fact events.Fact) error {
 		if f, ok := fact.(*events.PositionCommitted); ok && f.State != events.ClientRemoved {
-			all = append(all, api.JournalClientOf(*f, head))
+			all = append(all, api.JournalFollowerOf(*f, head))
 		}
 		return nil
 	})

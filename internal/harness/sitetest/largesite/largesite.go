@@ -76,7 +76,7 @@ func statusOf(id events.DirectoryID, name events.DirectoryName, node string) api
 	at := events.Mark{Position: events.At(4097, 12345), Entries: 12345, Bytes: 1 << 30}
 	return api.ReportedStatus{Status: api.Status{
 		ID: id, Name: name.String(), Node: node, Role: events.Slave, State: "replaying", Primary: "west", Owner: "west",
-		Tag: 4097, Position: at, Safe: at, Applied: at, Committed: at, Clients: []api.Client{}, Durability: "sync",
+		Tag: 4097, Position: at, Safe: at, Applied: at, Committed: at, Followers: []api.Follower{}, Durability: "sync",
 		Stream: events.JournalStream(name, id), Bytes: 1 << 20, BytesLimit: 16 << 30, Ahead: &api.Ahead{},
 	}}
 }

@@ -1,8 +1,8 @@
 // Package syncmirror makes the flushes of a synchronous directory wait for another site.
 //
 // Heads ask followers to confirm how far their own journals are safe. A flush, a FUA write and the close of a session
-// that has written are first made safe here. They are then held until a client at another site has confirmed a mark of
-// this history at or after them. An operation waits likewise, but outside the operation lock. Flushes that are still
+// that has written are first made safe here. They are then held until a follower at another site has confirmed a mark
+// of this history at or after them. An operation waits likewise, but outside the operation lock. Flushes that are still
 // held when the directory closes fail. Of the state (see [phase]) only the alarm is stored, which the next opening
 // resumes. Local images are not affected.
 package syncmirror
@@ -38,8 +38,8 @@ type Tracker struct {
 	state       syncState
 	ended       bool
 	marks       []events.Mark            // ends of applied but unconfirmed messages, oldest first
-	confirmedBy string                   // the client with the highest confirmation
-	unfit       map[string]api.Unfitness // from each client's latest confirmation
+	confirmedBy string                   // the follower with the highest confirmation
+	unfit       map[string]api.Unfitness // from each follower's latest confirmation
 }
 
 // Config is what a [Tracker] needs from an open directory.
@@ -52,8 +52,8 @@ type Config struct {
 	Setting     Setting
 	// Unapplied is [writer.Writer.Unapplied]. It is called only after [Tracker.LoadSetting].
 	Unapplied func(events.Mark) bool
-	// LastSeen returns when a client of the journal last made contact; zero if it never did.
-	LastSeen func(client string, now time.Time) time.Time
+	// LastSeen returns when a follower of the journal last made contact; zero if it never did.
+	LastSeen func(follower string, now time.Time) time.Time
 }
 
 // Setting returns the directory's own journal settings, and a channel that is closed when they may have changed.
@@ -203,9 +203,9 @@ func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing,
 	if err := t.cfg.Dir.Service.Followers.Admit(t.cfg.Dir.Name.Pool, c.Site); err != nil {
 		return api.Nothing{}, err
 	}
-	known := func(f events.PositionCommitted) bool { return f.Client == c.Client && f.Site == c.Site }
+	known := func(f events.PositionCommitted) bool { return f.Client == c.Follower && f.Site == c.Site }
 	if !slices.ContainsFunc(t.candidates(), known) {
-		return api.Nothing{}, fault.New(fault.Denied, "%.64q is not a replica at another site", c.Client)
+		return api.Nothing{}, fault.New(fault.Denied, "%.64q is not a replica at another site", c.Follower)
 	}
 	if c.Unfit == "" {
 		if err := t.checkMark(ctx, c.Safe); err != nil {
@@ -213,10 +213,10 @@ func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing,
 		}
 	}
 	t.update(func(now time.Time) []pendingFlush {
-		if t.unfit[c.Client] = c.Unfit; c.Unfit != "" || c.Safe.Position <= t.state.confirmed {
+		if t.unfit[c.Follower] = c.Unfit; c.Unfit != "" || c.Safe.Position <= t.state.confirmed {
 			return nil
 		}
-		t.confirmedBy = c.Client
+		t.confirmedBy = c.Follower
 		t.marks = slices.DeleteFunc(t.marks, func(m events.Mark) bool { return m.Position < c.Safe.Position })
 		return t.state.confirm(c.Safe.Position, now)
 	})
@@ -240,16 +240,16 @@ func (t *Tracker) checkMark(ctx context.Context, mark events.Mark) error {
 	return err
 }
 
-// candidates returns the clients of the journal that would survive the loss of this site.
+// candidates returns the followers of the journal that would survive the loss of this site.
 func (t *Tracker) candidates() []events.PositionCommitted {
-	dir, clients := t.cfg.Dir, t.cfg.Dir.Service.Followers
-	return slices.DeleteFunc(clients.Others(dir.ID), func(f events.PositionCommitted) bool {
-		peer, ok := clients.Peers.Find(dir.Name.Pool, f.Site)
+	dir, followers := t.cfg.Dir, t.cfg.Dir.Service.Followers
+	return slices.DeleteFunc(followers.Others(dir.ID), func(f events.PositionCommitted) bool {
+		peer, ok := followers.Peers.Find(dir.Name.Pool, f.Site)
 		return !ok || peer.SameSite || f.Site == dir.Service.Node.Site.UUID || f.State == events.ClientRemoved
 	})
 }
 
-// Needs reports whether flushes would wait forever if the journal disconnected a client.
+// Needs reports whether flushes would wait forever if the journal disconnected a follower.
 func (t *Tracker) Needs(f events.PositionCommitted) bool {
 	if set, _ := t.cfg.Setting(); set.Synchronous != events.AwayWait {
 		return false
@@ -352,7 +352,7 @@ func (t *Tracker) Explain() string {
 		t.mu.Lock()
 		unfit, confirms := t.unfit[f.Client]
 		t.mu.Unlock()
-		all = append(all, "replica "+f.Client+" "+explainClient(f, inContact, confirms, unfit))
+		all = append(all, "replica "+f.Client+" "+explainFollower(f, inContact, confirms, unfit))
 	}
 	if all == nil {
 		return "no other site follows it: run `" + hints.Words("mirror", "add", dir.Name.String()) + "` at one" // not a command for this site
@@ -360,8 +360,8 @@ func (t *Tracker) Explain() string {
 	return strings.Join(all, "; ")
 }
 
-// explainClient describes why a client does not confirm. confirms is set if it has ever sent a confirmation.
-func explainClient(f events.PositionCommitted, inContact, confirms bool, unfit api.Unfitness) string {
+// explainFollower describes why a follower does not confirm. confirms is set if it has ever sent a confirmation.
+func explainFollower(f events.PositionCommitted, inContact, confirms bool, unfit api.Unfitness) string {
 	switch {
 	case f.State == events.ClientDisconnected:
 		return "was disconnected, and needs a resync"

@@ -159,8 +159,8 @@ func (s *State) seatCount(node string) int {
 	return s.Spreads[events.ServiceJournal].share(node).Directories + s.Spreads[events.ServiceReplayer].share(node).Directories - s.Replaced[node]
 }
 
-// clientName returns a node's name as a client of a journal.
-func (s *State) clientName(node string) string { return s.Site.Name + "." + node }
+// followerName returns a node's name as a follower of a journal.
+func (s *State) followerName(node string) string { return s.Site.Name + "." + node }
 
 // Fact returns the fact that gives a directory this configuration.
 func (c Cluster) Fact(d *Directory, at events.Instant) events.Fact {

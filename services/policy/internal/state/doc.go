@@ -158,8 +158,8 @@
 // A member is leaving if its node is retired or is configured for a soft copy, if
 // another copy was mapped to replace it, or if it has been gone or faulty for 10 minutes. It keeps its seat until
 // enough others are healthy, which is for ever if there is no spare node. Only a node that is retired and gone loses
-// its seat at once. A former member deletes its files on request, and is then no longer a client of the journal. If it
-// is gone, the owner stops waiting for it by itself.
+// its seat at once. A former member deletes its files on request, and is then no longer a follower of the journal. If
+// it is gone, the owner stops waiting for it by itself.
 //
 // The quorum outcome is that of package quorum over the members, counting the configured masters that have a seat. When
 // the outcome or its reason changes, QuorumChanged is published before any other step, except for the outcome wait and

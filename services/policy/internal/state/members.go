@@ -120,7 +120,7 @@ func (c *clusterView) fitToNodes() {
 // memberAt builds the member for a seat, and decides whether it is leaving.
 func (c *clusterView) memberAt(seat *seatView) *member {
 	s, id := c.v.s, c.v.d.ID
-	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.v.s.clientName(seat.Node)]}
+	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.v.s.followerName(seat.Node)]}
 	if !seat.Copy {
 		m.role = events.Master
 	}
@@ -210,7 +210,7 @@ func (c *clusterView) apiMembers() []api.Member {
 	all := make([]api.Member, len(c.members))
 	for i, m := range c.members {
 		all[i] = api.Member{
-			Node: m.node, Client: c.v.s.clientName(m.node), Zone: c.v.s.zone(m.node), Role: m.role,
+			Node: m.node, Follower: c.v.s.followerName(m.node), Zone: c.v.s.zone(m.node), Role: m.role,
 			Position: m.position, State: m.state, Error: m.err, Leaving: m.leaving, Removed: c.v.s.Retired[m.node],
 		}
 	}

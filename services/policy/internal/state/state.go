@@ -56,7 +56,7 @@ type State struct {
 	Measures map[events.DirectoryID]Measure
 	// NodeMeasures are the latest measurements of each node's copy.
 	NodeMeasures map[events.DirectoryID]map[string]Measure
-	// Reports are the conditions of copies, by node, and Commits the commit positions of the journals' clients.
+	// Reports are the conditions of copies, by node, and Commits the commit positions of the journals' followers.
 	Reports map[events.DirectoryID]map[string]Report
 	Commits map[events.DirectoryID]map[string]events.Position
 	// POOLS: the nodes that leave the site for good

@@ -87,7 +87,7 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 // complete is the result of Store.Complete. Delayed messages count, because a promotion applies them, unless they
 // include a restore that the copy cannot apply.
 func (s *Session) Confirmation(complete bool) api.Confirmation {
-	confirmation := api.Confirmation{Client: s.Source.Client, Site: s.Source.ClientSite}
+	confirmation := api.Confirmation{Follower: s.Source.Follower, Site: s.Source.FollowerSite}
 	switch safe, sure := s.Copy.Applier.SafeReachable(); {
 	case s.Dir.Service.Durability == bus.Relaxed:
 		confirmation.Unfit = api.UnfitRelaxed

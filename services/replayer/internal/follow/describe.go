@@ -16,7 +16,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// JournalCondition returns the state, the end and the clients of this site's journal.
+// JournalCondition returns the state, the end and the followers of this site's journal.
 func (st *Status) JournalCondition() host.JournalCondition {
 	st.mu.Lock()
 	own := st.openCopy
@@ -25,7 +25,7 @@ func (st *Status) JournalCondition() host.JournalCondition {
 	if own != nil {
 		condition.Head = own.Applier.Marks().Logged
 	}
-	condition.Clients = st.dir.Service.Followers.Of(st.dir.ID)
+	condition.Followers = st.dir.Service.Followers.Of(st.dir.ID)
 	return condition
 }
 

@@ -164,7 +164,7 @@ func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 	if head.Pressed {
 		s.Copy.Applier.RequestCheckpoint()
 	}
-	if slices.Contains(head.Disconnected, s.Source.Client) {
+	if slices.Contains(head.Disconnected, s.Source.Follower) {
 		return ErrReconnect // registering again returns ErrDisconnected, unless that has changed
 	}
 	return nil

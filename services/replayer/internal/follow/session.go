@@ -190,7 +190,7 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 		check, err := api.SyncCheck.Call(ctx, s.Source,
-			api.SyncCheckRequest{Client: s.Source.Client, Site: s.Source.ClientSite})
+			api.SyncCheckRequest{Follower: s.Source.Follower, Site: s.Source.FollowerSite})
 		if check.Disconnected && s.Source.Registration.Feeds {
 			return ErrReconnect // as for a head that lists this copy as disconnected
 		}

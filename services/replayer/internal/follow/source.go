@@ -36,10 +36,10 @@ const (
 // Source is the host of another copy of a directory, at any site. It provides its journal, heads and objects, and
 // accepts commit positions.
 type Source struct {
-	Site, SiteID       string             // name and UUID of its site
-	Directory          events.DirectoryID // its ID at the source
-	Client, ClientSite string             // the name and site UUID under which this copy is registered there
-	isPrimary          atomic.Bool        // it is the directory's primary
+	Site, SiteID           string             // name and UUID of its site
+	Directory              events.DirectoryID // its ID at the source
+	Follower, FollowerSite string             // the name and site UUID under which this copy is registered there
+	isPrimary              atomic.Bool        // it is the directory's primary
 
 	Link        *link.Link
 	peer        events.PeerAdded
@@ -108,7 +108,7 @@ func (s *Source) Register(ctx context.Context, committed events.Mark, copying bo
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
 	reply, err := source.SyncBegin.Call(ctx, s,
-		api.SyncBeginRequest{Client: s.Client, Site: s.ClientSite, Mark: committed, Copying: copying})
+		api.SyncBeginRequest{Follower: s.Follower, Site: s.FollowerSite, Mark: committed, Copying: copying})
 	if s.SetRegistration(reply); err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, erro
 
 // openFeed requests a feed from the source's host.
 func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, partial feed.Part) (*feed.Feed, api.FeedReply, error) {
-	r.Client, r.Site = s.Client, s.ClientSite
+	r.Follower, r.Site = s.Follower, s.FollowerSite
 	return s.Link.Feeds.Open(ctx, r, partial, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 		reply, err := api.SyncFeed.Call(ctx, s, r)
 		if err == nil {
@@ -161,13 +161,13 @@ func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
 	return fault.CodeOf(err) == fault.NotFound // a valid hold gives NotFound, because layer zero does not exist
 }
 
-// report sends this client's position to the source. duplicated means that another copy reports under the same name.
+// report sends this follower's position to the source. duplicated means that another copy reports under the same name.
 func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (duplicated bool, err error) {
 	reply, err := api.PositionReport.Call(ctx, s.reading(reads), api.PositionReportRequest{Position: position})
 	return reply.Twice, err
 }
 
-// Unregister marks this client as removed at the source, on condition that its record there has not changed since it
+// Unregister marks this follower as removed at the source, on condition that its record there has not changed since it
 // was read. It retries while ctx lasts. The caller cancels ctx before it registers again, so a later registration
 // survives.
 func (s *Source) Unregister(ctx context.Context) error {
@@ -187,18 +187,18 @@ func (s *Source) Unregister(ctx context.Context) error {
 	}
 }
 
-// LastRecord returns the sequence of the source's last record of this client.
+// LastRecord returns the sequence of the source's last record of this follower.
 func (s *Source) LastRecord(ctx context.Context) (uint64, error) {
-	reply, err := api.PositionLast.Call(ctx, s, api.PositionLastRequest{Client: s.Client})
+	reply, err := api.PositionLast.Call(ctx, s, api.PositionLastRequest{Follower: s.Follower})
 	return reply.Sequence, err
 }
 
-// UnregisterAt marks this client as removed if lastSequence is the sequence of its last record, and otherwise returns
+// UnregisterAt marks this follower as removed if lastSequence is the sequence of its last record, and otherwise returns
 // [bus.ErrOvertaken].
 func (s *Source) UnregisterAt(ctx context.Context, lastSequence uint64) error {
 	reply, err := api.PositionReport.Call(ctx, s, api.PositionReportRequest{
 		Position: events.PositionCommitted{
-			Client: s.Client, Site: s.ClientSite, Role: events.Slave,
+			Client: s.Follower, Site: s.FollowerSite, Role: events.Slave,
 			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
 		},
 		Over: lastSequence,

@@ -125,7 +125,7 @@ func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	return changed
 }
 
-// eventSubject returns the client or site that an event about a blockage concerns.
+// eventSubject returns the follower or site that an event about a blockage concerns.
 func (st *Status) eventSubject(event events.Lifecycle) string {
 	if event == events.Disconnected {
 		return st.dir.Service.Followers.Self()

@@ -36,11 +36,11 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 	if own.Unsynced() {
 		return nil
 	}
-	client := src.historyClient()
+	theirs := src.remoteCopy()
 	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
 	defer cancel()
 	local := host.HistoryOf(own.Store)
-	remote, err := client.History(reqCtx, local)
+	remote, err := theirs.History(reqCtx, local)
 	switch {
 	case rpc.IsNoResponder(err): // the directory has no host there, which registering reports
 		return nil
@@ -60,7 +60,7 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Store: own.Store, Journal: own.Journal,
 			Ours: local, Theirs: remote, TheirsPrimary: src.primary, Relation: relation,
 		}
-		return &follow.SplitError{Split: divergence.Describe(reqCtx, client)}
+		return &follow.SplitError{Split: divergence.Describe(reqCtx, theirs)}
 	case lineage.Forgotten:
 		if !src.primary { // only the primary's answer is final
 			return errJournalTooShort
@@ -84,9 +84,9 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 // primary.
 func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
 	primary := s.Status.Primary.Site()
-	clients := s.Dir.Service.Followers.Others(s.Dir.ID)
+	followers := s.Dir.Service.Followers.Others(s.Dir.ID)
 	return slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
-		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
+		follows := slices.ContainsFunc(followers, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
 		return p.Peer == src.SiteID || !follows && p.Site != primary
 	})
 }

@@ -65,7 +65,7 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 	}
 	s.departures.cancel(s.Dir.ID, src.SiteID)
 	begin, err := source.SyncBegin.Call(ctx, src.OnSameLink(last.Directory), api.SyncBeginRequest{
-		Client: src.Client, Site: src.ClientSite, Mark: own.Applier.Marks().Committed, Tip: tip,
+		Follower: src.Follower, Site: src.FollowerSite, Mark: own.Applier.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {
 		return nil
@@ -99,7 +99,7 @@ var ErrFollowsAgain = errors.New("the directory is followed there again")
 
 // Departures tracks the pending requests that unregister this node at former sources. Such a request may take
 // arbitrarily long, and must never remove a later registration. So registering again cancels a request that was not
-// sent yet, and a request that was sent is conditional on the source's last record of this client (see
+// sent yet, and a request that was sent is conditional on the source's last record of this follower (see
 // [follow.Source.Unregister]).
 type Departures struct {
 	mu      sync.Mutex

@@ -82,16 +82,16 @@ func (r *Remote) currentState(ctx context.Context, name events.DirectoryName) (c
 	return probe.candidate, err
 }
 
-// historyClient returns a client for requests about the source's history.
-func (r *Remote) historyClient() host.RemoteCopy {
-	return host.RemoteCopy{Conn: r.Link.Talk.Conn(), Directory: r.Directory, Peer: r.Peer, Self: r.ClientSite}
+// remoteCopy returns the source's copy, for requests about its history.
+func (r *Remote) remoteCopy() host.RemoteCopy {
+	return host.RemoteCopy{Conn: r.Link.Talk.Conn(), Directory: r.Directory, Peer: r.Peer, Self: r.FollowerSite}
 }
 
 // fetchHistory requests as much of the source's history as a comparison with local needs.
 func (r *Remote) fetchHistory(ctx context.Context, local lineage.History) (lineage.History, error) {
 	ctx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	defer cancel()
-	return r.historyClient().History(ctx, local)
+	return r.remoteCopy().History(ctx, local)
 }
 
 // fetchHistoryID requests the history ID of the source's directory. It returns "" (unknown) if the request fails, or
@@ -99,7 +99,7 @@ func (r *Remote) fetchHistory(ctx context.Context, local lineage.History) (linea
 func (r *Remote) fetchHistoryID(ctx context.Context, log *slog.Logger) (history string) {
 	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	defer cancel()
-	history, err := r.historyClient().Identity(reqCtx)
+	history, err := r.remoteCopy().Identity(reqCtx)
 	if err != nil {
 		log.Debug("a source did not report its history ID", "site", r.Site, "error", err)
 	}

@@ -244,7 +244,7 @@ func (s *Selector) dial(ctx context.Context, peer events.PeerAdded) (*Remote, er
 	if err != nil {
 		return nil, err
 	}
-	src.Client, src.ClientSite = s.Dir.Service.Followers.IdentityAt(peer)
+	src.Follower, src.FollowerSite = s.Dir.Service.Followers.IdentityAt(peer)
 	return &Remote{Source: src, Peer: peer}, nil
 }
 

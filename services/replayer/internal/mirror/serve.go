@@ -41,12 +41,12 @@ func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.Jour
 	return func(j *api.JournalState) {
 		s := f.Dir.Service
 		for _, c := range s.Followers.Others(f.Dir.ID) {
-			i := slices.IndexFunc(j.Clients, func(listed api.JournalClient) bool { return listed.ID == c.Client })
+			i := slices.IndexFunc(j.Followers, func(listed api.JournalFollower) bool { return listed.ID == c.Client })
 			if i < 0 || c.Site == s.Node.Site.UUID || c.Site == f.Status.Primary.SiteID() || c.Reads == 0 {
 				continue
 			}
 			if quiet := min(time.Since(opened), time.Since(own.Heads.Journal().LastSeen(c.Client))); quiet > f.Dir.Timeouts.Stall {
-				j.Clients[i].SilentFor = quiet.Seconds()
+				j.Followers[i].SilentFor = quiet.Seconds()
 			}
 		}
 	}

@@ -140,7 +140,7 @@ func ownerResyncNumber(ctx context.Context, dir *follow.Directory) (uint64, erro
 	defer cancel()
 	s := dir.Service
 	owner, err := api.SyncCheck.Call(ctx, api.ToHost(s.Bus.Conn(), dir.ID),
-		api.SyncCheckRequest{Client: s.Followers.Self(), Site: s.Node.Site.UUID})
+		api.SyncCheckRequest{Follower: s.Followers.Self(), Site: s.Node.Site.UUID})
 	if err != nil {
 		return 0, noOwner(err)
 	}

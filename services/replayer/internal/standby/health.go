@@ -185,7 +185,7 @@ func journalContinues(ctx context.Context, own *follow.Copy, mark events.Mark, t
 	return err == nil
 }
 
-// join registers the copy as a client of the journal, or updates its registration.
+// join registers the copy as a follower of the journal, or updates its registration.
 func (h *healthReporter) join(ctx context.Context, committed events.Mark) error {
 	record, known := h.dir.Service.Followers.Own(h.dir.ID)
 	if !known {
@@ -202,7 +202,7 @@ func (h *healthReporter) announceCommitted(ctx context.Context, mark events.Mark
 	return h.announce(ctx, mark, !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Followers.Self()), false)
 }
 
-// announce publishes a position. register readmits a client that the journal had stopped waiting for.
+// announce publishes a position. register readmits a follower that the journal had stopped waiting for.
 func (h *healthReporter) announce(ctx context.Context, mark events.Mark, connected, register bool) error {
 	position := h.dir.Position(events.Slave, mark)
 	if position.Registered = register; !connected {

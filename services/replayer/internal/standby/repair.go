@@ -215,7 +215,7 @@ func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*follow.
 	if err != nil {
 		return nil, err
 	}
-	src.Directory, src.Client, src.ClientSite = rp.dir.ID, s.Followers.Self(), s.Node.Site.UUID
+	src.Directory, src.Follower, src.FollowerSite = rp.dir.ID, s.Followers.Self(), s.Node.Site.UUID
 	committed, _ := staging.Committed()
 	if err = src.Register(ctx, committed, follow.Unsynced(staging)); err == nil {
 		if src.Journal, err = rp.heads.openJournal(ctx); err == nil {
