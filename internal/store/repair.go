@@ -84,6 +84,8 @@ func decideRepair(c repairCase, t Trust) repairAction {
 	switch {
 	case lags && (matches || usable && same):
 		return awaitTheirs
+	case c.ahead && c.state == BlockHole: // a discard is on its way here, and ends the damage
+		return awaitOurs
 	case !usable || t.Guarded && c.sum != c.actual:
 		return refuseBlock
 	case c.ahead:

@@ -204,6 +204,22 @@ func TestAChecksumFromBeforeALossOfEntriesIsRepaired(t *testing.T) {
 	w.wantDamaged("where the bytes differ too", 1)
 }
 
+func TestRepairWaitsForADiscardThatAnotherCopyHasApplied(t *testing.T) {
+	w := newTwins(t, 1)
+	w.log(fillBlocks(1, 0, 8, 1))
+	w.flip(1, 0)
+	w.scrub()
+	w.logIn(w.theirs, events.Discarded{Image: 1, Length: BlockSize})
+	offer := w.offerOf(w.theirs, 1, ReadData)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if got, err := w.ours.Integrity().Repair(ended, sameHistory(w.ours), offer); err != nil || got != (Repaired{Ahead: 1}) {
+		t.Fatalf("before the discard has arrived: %+v, %v", got, err)
+	}
+	w.must(replay(w.ours, w.j.messages))
+	w.wantWhole()
+}
+
 func TestRepairWaitsForTheVersionOfACopyThatIsAhead(t *testing.T) {
 	w := newTwins(t, 1)
 	w.log(fillBlocks(1, 0, 8, 1))
