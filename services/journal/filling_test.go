@@ -92,17 +92,24 @@ func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image st
 	return writeByte(t, dev)
 }
 
-func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {
+// emptyVault returns one repository, with the name vault.
+func emptyVault(t *testing.T) backup.Repositories {
+	t.Helper()
 	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
 	wantNil(t, err)
 	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{WorkFactor: 1})
 	wantNil(t, err)
-	disk, access := &disk{}, &backup.Access{Storage: folder, Password: "password"}
+	access := &backup.Access{Storage: folder, Password: "password"}
+	return backup.Repositories{"vault": backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil })}
+}
+
+func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {
+	disk := &disk{}
 	space := disk.space()
 	disk.free.Store(900)
 	r := newScheduleRig(t, func(r *scheduleRig) {
 		withSpace(t, r.at, space, nil)
-		r.repositories = backup.Repositories{"vault": backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil })}
+		r.repositories = emptyVault(t)
 	})
 	r.put("a", 0, 1)
 	r.snap("", "s")
