@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -126,7 +125,6 @@ func linkStream(from, to string, journal bool) error {
 	if err != nil {
 		return err
 	}
-	slices.Sort(blocks)
 	closed := map[string]bool{}
 	for _, n := range blocks[:max(len(blocks)-1, 0)] {
 		closed[source.path(n)] = journal

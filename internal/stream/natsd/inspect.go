@@ -132,7 +132,6 @@ func scanRaftLog(folder string) (*raftLog, error) {
 	if ignoreMissing(err) != nil {
 		return nil, err
 	}
-	slices.Sort(numbers)
 	reader := &raftReader{deliver: l.propose, purged: l.purge}
 	for i, n := range numbers {
 		block, err := os.ReadFile(files.path(n))

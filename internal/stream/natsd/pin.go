@@ -2,7 +2,6 @@ package natsd
 
 import (
 	"os"
-	"slices"
 )
 
 // pinnedMax is how many block files all streams together may have pinned. That covers a trim of 1 GiB.
@@ -16,7 +15,6 @@ const pinnedMax = 128
 func (s *Server) PinOldest(stream string) (release func()) {
 	b := s.files.stream(stream)
 	blocks, _ := b.list()
-	slices.Sort(blocks)
 	var pinned []*os.File
 	for _, n := range blocks {
 		file := s.files.pin(b.path(n))

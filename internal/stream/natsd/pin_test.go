@@ -28,15 +28,7 @@ func TestPinnedBlocksAreBoundedAndReleased(t *testing.T) {
 	s := &Server{files: newStreamFiles(root, "")}
 	const blocks = pinnedMax * 3 / 4
 	for _, stream := range []string{"A", "B"} {
-		b := s.files.stream(stream)
-		if err := os.MkdirAll(b.dir, 0o700); err != nil {
-			t.Fatal(err)
-		}
-		for n := range uint64(blocks) {
-			if err := os.WriteFile(b.path(n+1), nil, 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
+		writeBlocks(t, s.files.stream(stream), blocks)
 	}
 	s.PinOldest("missing")()
 	for range 2 {
@@ -49,5 +41,29 @@ func TestPinnedBlocksAreBoundedAndReleased(t *testing.T) {
 		if n := openBelow(t, root); n > 0 {
 			t.Errorf("%d files stay open", n)
 		}
+	}
+}
+
+// writeBlocks gives a stream empty blocks, numbered from 1.
+func writeBlocks(t *testing.T, b *blockFiles, count uint64) {
+	t.Helper()
+	if err := os.MkdirAll(b.dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for n := range count {
+		if err := os.WriteFile(b.path(n+1), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestFirstSyncOpensFewBlocksAtOnce(t *testing.T) {
+	t.Parallel()
+	f, most := newStreamFiles(t.TempDir(), t.TempDir()), 0
+	b := f.stream(testStream)
+	f.fsync = func(*os.File) error { most = max(most, len(b.handles.files)); return nil }
+	writeBlocks(t, b, 99)
+	if err := b.sync(); err != nil || most > 2 {
+		t.Errorf("%d blocks were open at once: %v", most, err)
 	}
 }

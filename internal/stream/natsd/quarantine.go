@@ -181,7 +181,6 @@ func readBlocks(store, stream string, from uint64, f func(sequence uint64, data 
 	if err != nil {
 		return err
 	}
-	slices.Sort(numbers)
 	for _, n := range numbers {
 		block, err := os.ReadFile(files.path(n))
 		if err != nil {

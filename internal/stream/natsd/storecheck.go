@@ -156,7 +156,6 @@ func (c *storeCheck) checkBlocks(dir string) error {
 	if err != nil || len(numbers) == 0 {
 		return err
 	}
-	slices.Sort(numbers)
 	indexed := false
 	if (events.TakesWrites(name) || events.IsKept(name)) && !c.thorough {
 		if indexed, err = c.indexTrusted(name, files, numbers); err != nil {

@@ -249,7 +249,6 @@ func readRaftLog(folder string, f func(proposal) error) error {
 	if err != nil {
 		return err
 	}
-	slices.Sort(blocks)
 	r := &raftReader{deliver: f}
 	for _, n := range blocks {
 		block, err := os.ReadFile(files.path(n))

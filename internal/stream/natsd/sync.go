@@ -291,10 +291,10 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 		if _, err := b.syncBlock(n); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		newest = max(newest, n)
-		if !b.rewritten && newest != n {
-			b.handles.close(b.path(n))
+		if !b.rewritten { // a history has more blocks than a process may open
+			b.handles.close(b.path(newest))
 		}
+		newest = n
 	}
 	return b.syncStream(meta, newest)
 }
@@ -326,8 +326,7 @@ func (b *blockFiles) syncOldest() error {
 	if err != nil || len(blocks) == 0 {
 		return err
 	}
-	oldest := slices.Min(blocks)
-	if err := b.handles.syncName(b.path(oldest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := b.handles.syncName(b.path(blocks[0])); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return b.handles.syncName(b.dir)
@@ -337,6 +336,7 @@ func (b *blockFiles) path(n uint64) string {
 	return filepath.Join(b.dir, strconv.FormatUint(n, 10)+".blk")
 }
 
+// list returns the numbers of the blocks, oldest first.
 func (b *blockFiles) list() ([]uint64, error) {
 	entries, err := os.ReadDir(b.dir)
 	if err != nil {
@@ -350,6 +350,7 @@ func (b *blockFiles) list() ([]uint64, error) {
 			}
 		}
 	}
+	slices.Sort(blocks)
 	return blocks, nil
 }
 
