@@ -4,12 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
-	"golang.org/x/sys/unix"
 
 	"tidemark/events"
 	"tidemark/internal/stream/frontlog/ring"
@@ -71,24 +68,6 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		}
 	}
 	return ctx.Err()
-}
-
-// dropCached evicts a journal's possibly unsynced blocks from the page cache. After a failed fsync the cache shows
-// messages that are not on the disk, and no later fsync writes them.
-func dropCached(cfg Config, stream string) {
-	b := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, markerFolder)).stream(stream)
-	synced, _ := b.marker.read() // without a marker any block may be unsynced
-	blocks, _ := b.list()        // the recovery reports the error
-	for _, n := range blocks {
-		if n < synced {
-			continue
-		}
-		if f, err := os.Open(b.path(n)); err == nil {
-			_ = f.Sync() // only clean pages are dropped
-			_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-			_ = f.Close()
-		}
-	}
 }
 
 // recoveryJournal is the [ring.Journal] into which recoverRings replays a ring.

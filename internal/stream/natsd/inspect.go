@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -310,4 +312,22 @@ func (all streamSpans) add(b checkedBlock) {
 	if b.valid < len(b.content) {
 		s.cut, s.invalid = true, s.invalid || !b.torn
 	}
+}
+
+// deletedFolders returns the folders of running groups, and of their streams, that have lost their blocks.
+func deletedFolders(dir string, groups map[string]server.RaftzGroup) (deleted []string) {
+	check := func(folder string, hasMessages bool) { // without messages there may be no block
+		blocks, err := (&blockFiles{dir: filepath.Join(folder, blocksFolder)}).list()
+		if errors.Is(err, fs.ErrNotExist) || err == nil && hasMessages && len(blocks) == 0 {
+			deleted = append(deleted, folder)
+		}
+	}
+	for name, group := range groups {
+		log := filepath.Join(raftFolder(dir), name)
+		check(log, group.WAL.Msgs > 0)
+		if stream, _ := streamOfLog(log); stream.name != "" { // a system error proves no deletion
+			check(filepath.Join(streamsFolder(dir), stream.name), false)
+		}
+	}
+	return deleted
 }

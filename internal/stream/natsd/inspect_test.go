@@ -227,34 +227,3 @@ func TestInspectionFindsLostRecords(t *testing.T) {
 		}
 	}
 }
-
-// Compaction purges single subjects of a control stream.
-func TestPurgedMessagesAreNoGap(t *testing.T) {
-	for missing, lost := range map[gap]bool{{3, 4}: false, {3, 5}: true, {2, 4}: true} {
-		log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: server.DeleteBlocks{&server.DeleteRange{First: 3, Num: 2}}}
-		if log.compare(&streamSpan{last: 9, gaps: []gap{missing}}, t.TempDir()); (log.damage != "") != lost {
-			t.Errorf("%v: %q", missing, log.damage)
-		}
-	}
-}
-
-// A server lists the messages that it has dropped as deleted, in its next snapshot.
-func TestDeletedMessagesOfAJournalAreLost(t *testing.T) {
-	log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: server.DeleteBlocks{&server.DeleteRange{First: 3, Num: 2}}}
-	if log.compare(&streamSpan{last: 9, gaps: []gap{{3, 4}}}, filepath.Join(t.TempDir(), inspectedStream)); log.damage == "" {
-		t.Error("the gap is no damage")
-	}
-}
-
-func TestDeletedFoldersAreNoticed(t *testing.T) {
-	dir := t.TempDir()
-	for _, group := range []string{"reset", "emptied"} {
-		if err := os.MkdirAll(filepath.Join(raftFolder(dir), group, blocksFolder), 0o700); err != nil {
-			t.Fatal(err)
-		}
-	}
-	deleted := deletedFolders(dir, map[string]server.RaftzGroup{"reset": {}, "emptied": {WAL: server.StreamState{Msgs: 1}}, "gone": {}})
-	if slices.Sort(deleted); !slices.Equal(deleted, []string{filepath.Join(raftFolder(dir), "emptied"), filepath.Join(raftFolder(dir), "gone")}) {
-		t.Error(deleted)
-	}
-}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -48,9 +47,6 @@ func (l serverLog) noteCorruption(detail string) {
 }
 
 func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
-
-// portOrID matches what differs between the log lines about one client's attempts to connect.
-var portOrID = regexp.MustCompile(`:\d+( |->|: )`)
 
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)

@@ -2,18 +2,15 @@ package natsd
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -30,22 +27,6 @@ const (
 	logEndsInterval         = 100 * time.Millisecond
 	logEndsIntervalPerGroup = time.Millisecond
 )
-
-// logEnd is the last entry of a Raft log. Of two logs of a group, the one with the later end has every committed entry
-// of the other.
-type logEnd struct {
-	Term  uint64 `json:"term"`
-	Index uint64 `json:"index"`
-}
-
-func (e logEnd) compare(other logEnd) int {
-	return cmp.Or(cmp.Compare(e.Term, other.Term), cmp.Compare(e.Index, other.Index))
-}
-
-func (e logEnd) before(other logEnd) bool { return e.compare(other) < 0 }
-
-// logEnds are the ends of a server's Raft logs, by group.
-type logEnds map[string]logEnd
 
 func logEndsLine(text []byte) []byte {
 	return fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(text), text)
@@ -75,10 +56,6 @@ func (ends logEnds) write(dir string) error {
 	_, err = f.Write(logEndsLine(text))
 	return errors.Join(err, f.Close())
 }
-
-// inMemory reports whether a Raft group has no log on disk. A name such as C-R3M-HASH gives the kind, the number of
-// replicas and the storage.
-func inMemory(group string) bool { return strings.Contains(group, "M-") }
 
 // groups returns the Raft groups that this server runs with a log on disk.
 func (m *Member) groups() map[string]server.RaftzGroup {
@@ -149,24 +126,6 @@ func (m *Member) watchFolders(ctx context.Context) {
 		}
 		before = deleted
 	}
-}
-
-// deletedFolders returns the folders of running groups, and of their streams, that have lost their blocks.
-func deletedFolders(dir string, groups map[string]server.RaftzGroup) (deleted []string) {
-	check := func(folder string, hasMessages bool) { // without messages there may be no block
-		blocks, err := (&blockFiles{dir: filepath.Join(folder, blocksFolder)}).list()
-		if errors.Is(err, fs.ErrNotExist) || err == nil && hasMessages && len(blocks) == 0 {
-			deleted = append(deleted, folder)
-		}
-	}
-	for name, group := range groups {
-		log := filepath.Join(raftFolder(dir), name)
-		check(log, group.WAL.Msgs > 0)
-		if stream, _ := streamOfLog(log); stream.name != "" { // a system error proves no deletion
-			check(filepath.Join(streamsFolder(dir), stream.name), false)
-		}
-	}
-	return deleted
 }
 
 func hasLog(dir, group string) bool {

@@ -1,7 +1,6 @@
 package natsd
 
 import (
-	"encoding/binary"
 	"errors"
 	"io/fs"
 	"maps"
@@ -102,9 +101,6 @@ func (v *voter) quarantineGroup(group, stream, kept string) error {
 	return errors.Join(seedTerm(cfg.Dir, group, term), ends.write(cfg.Dir))
 }
 
-// termFile is in the folder of a Raft group, and begins with the server's term.
-const termFile = "tav.idx"
-
 // seedTerms gives an empty store a term for each stream's group that a member has a log of. In term zero, a server takes
 // a recently created group for a new one. If it was the first leader, it then wins with the vote of any other empty log,
 // and the stream begins again without its messages.
@@ -124,14 +120,6 @@ func seedTerms(dir string, all roll) error {
 		}
 	}
 	return nil
-}
-
-func seedTerm(dir, group string, term uint64) error {
-	folder := filepath.Join(raftFolder(dir), group)
-	if err := os.MkdirAll(folder, 0o700); err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(folder, termFile), binary.LittleEndian.AppendUint64(nil, term), 0o600)
 }
 
 // DivergedStores reads the stores that a member has quarantined because the site continued without some of their
@@ -170,41 +158,6 @@ func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint6
 		}
 		if err != nil {
 			return err
-		}
-	}
-	return nil
-}
-
-func readBlocks(store, stream string, from uint64, f func(sequence uint64, data []byte) error) error {
-	files := &blockFiles{dir: filepath.Join(streamsFolder(store), stream, blocksFolder)}
-	numbers, err := files.list()
-	if err != nil {
-		return err
-	}
-	for _, n := range numbers {
-		block, err := os.ReadFile(files.path(n))
-		if err != nil {
-			return err
-		}
-		if err := readRecords(block[:validBytes(stream, n, block)], from, f); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// readRecords calls f with the messages in a series of valid records.
-func readRecords(valid []byte, from uint64, f func(sequence uint64, data []byte) error) error {
-	for record := range records(valid) {
-		sequence := recordSequence(record)
-		data := record[recordHeader+int(binary.LittleEndian.Uint16(record[20:])) : len(record)-checksumBytes]
-		if binary.LittleEndian.Uint32(record)&headersFlag != 0 {
-			data = data[min(len(data), 4+int(binary.LittleEndian.Uint32(data))):]
-		}
-		if sequence >= from && sequence&recordUnused == 0 {
-			if err := f(sequence, data); err != nil {
-				return err
-			}
 		}
 	}
 	return nil

@@ -82,25 +82,6 @@ func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server
 	return errors.Join(syncName(cfg.fsync(), cfg.Dir), Settle(cfg))
 }
 
-// keepConsumers copies the consumers' positions from the old streams to their replacements.
-func keepConsumers(from, to string) error {
-	streams, err := os.ReadDir(to)
-	if err != nil {
-		return err
-	}
-	for _, s := range streams {
-		old := filepath.Join(from, s.Name(), "obs")
-		if _, err := os.Stat(old); errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		fresh := filepath.Join(to, s.Name(), "obs")
-		if err := errors.Join(os.RemoveAll(fresh), os.CopyFS(fresh, os.DirFS(old))); err != nil { // fresh belongs to the draft, and is empty
-			return err
-		}
-	}
-	return nil
-}
-
 // Settle completes a rescue or a replacement of streams that was committed and then interrupted, and restores the files
 // that the server deleted during an interrupted start. It returns nil if there is nothing to do. No server may run on
 // the folder.

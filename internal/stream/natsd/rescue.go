@@ -3,7 +3,6 @@ package natsd
 import (
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -146,46 +145,6 @@ func (r *Rescue) fill(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// unshareInvalid replaces the hard links to invalid blocks in a stream's folder by copies. The server truncates such a
-// block in place, which would change the member's store too.
-func unshareInvalid(folder string) error {
-	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
-	blocks, err := files.list()
-	for _, n := range blocks {
-		block, err := os.ReadFile(files.path(n))
-		if err == nil && validBytes(filepath.Base(folder), n, block) < len(block) {
-			if err = os.Remove(files.path(n)); err == nil {
-				err = os.WriteFile(files.path(n), block, 0o600)
-			}
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return err
-}
-
-// makeSingle rewrites the configuration in a stream's folder: a single server opens no replicated stream.
-func makeSingle(folder string) error {
-	file := filepath.Join(folder, server.JetStreamMetaFile)
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return fmt.Errorf("%w; to go on without this stream, move its folder out of the store", err)
-	}
-	var info server.FileStreamInfo
-	if err := json.Unmarshal(text, &info); err != nil {
-		return fault.New(fault.Corrupt, "the configuration of stream %s is damaged; to go on without it, move its folder out of the store", filepath.Base(folder))
-	}
-	info.Replicas, info.Placement, info.AllowAtomicPublish = 1, nil, false
-	if text, err = json.Marshal(info); err != nil {
-		return err
-	}
-	h := keyedHash(filepath.Base(folder))
-	_, _ = h.Write(text) // writing to a hash cannot fail
-	sum := hex.EncodeToString(h.Sum(nil))
-	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, server.JetStreamMetaFileSum), []byte(sum), 0o600))
 }
 
 // replay appends the messages that a stream's Raft log holds beyond the stream's end. That includes entries which no

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 	_ "unsafe" // for go:linkname
 
@@ -27,14 +26,6 @@ const (
 	// spaceProbeName is the file with which the server tests its disk.
 	spaceProbeName = "room-probe"
 )
-
-// frozenByShortage reports whether a line of the server's log means that a stream accepts no more messages for lack of
-// space. Only the log reports that without polling. Other write errors, such as EIO, may have lost data in the page
-// cache, and need the checks of a new start.
-func frozenByShortage(line string) bool {
-	has := func(errno syscall.Errno) bool { return strings.Contains(line, errno.Error()) }
-	return strings.Contains(strings.ToLower(line), "critical write error") && (has(syscall.ENOSPC) || has(syscall.EDQUOT) || has(syscall.EFBIG))
-}
 
 // startRestarter starts a goroutine that restarts a single server after a full disk has frozen a stream. Admission
 // control normally keeps JetStream from a failed write, but it cannot see every quota, and another program may fill the

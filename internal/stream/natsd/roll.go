@@ -3,7 +3,6 @@ package natsd
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"maps"
 	"slices"
@@ -77,18 +76,6 @@ type tally struct {
 	Streams int `json:"streams"`
 	Short   int `json:"short"`  // with fewer than [Replicas] current replicas
 	Moving  int `json:"moving"` // on their way to other servers
-}
-
-// peerID returns a server's id in NATS' Raft groups. It is needed because a server has the names only of the peers that
-// it has seen since its start.
-func peerID(name string) string {
-	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-	sum := sha256.Sum256([]byte(name))
-	id := sum[:8]
-	for i, b := range id {
-		id[i] = digits[int(b)%len(digits)]
-	}
-	return string(id)
 }
 
 // callRoll returns the reports of the members that reply. Both sides exchange their lists of removed servers, and

@@ -3,20 +3,16 @@ package natsd
 import (
 	"bytes"
 	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 
-	"github.com/nats-io/nats-server/v2/server"
 	"golang.org/x/sys/unix"
 
 	"tidemark/events"
@@ -282,191 +278,4 @@ func damagedCopies(dir string) (folders []string) {
 		}
 	}
 	return folders
-}
-
-// The server deletes a stream that it fails to open, whatever the error, and no check can rule out that files or memory
-// run short a moment later. So each file of a stream has a hard link, its pin, while the server opens the streams. If
-// that fails, or the process dies meanwhile, the deleted files are restored from their pins.
-//
-// All pins lie in one folder next to the streams, named DIGEST-PATH: a digest of the stream's name, which may be as
-// long as a file's, and the escaped path within the stream. The folder is renamed instead of removed, so that it still
-// has its blocks when the disk is full.
-const (
-	pinnedFolder   = "pinned"   // the pins are valid
-	unpinnedFolder = "unpinned" // they are being made or removed
-)
-
-func pinFolders(dir string) (pinned, unpinned string) {
-	parent := filepath.Dir(streamsFolder(dir))
-	return filepath.Join(parent, pinnedFolder), filepath.Join(parent, unpinnedFolder)
-}
-
-func pinPrefix(stream string) string {
-	sum := sha256.Sum256([]byte(stream))
-	return hex.EncodeToString(sum[:8])
-}
-
-// openPinned calls open, in which srv opens its streams, while pins protect their files. If a stream fails to open, it
-// restores the deleted files. After an error JetStream does not run.
-func openPinned(srv *server.Server, cfg Config, open func()) error {
-	watch := &storeWatch{serverLog: newServerLog(cfg), server: srv}
-	srv.SetLoggerV2(watch, false, false, false)
-	if err := restorePins(cfg); err != nil {
-		return refuseStore(err)
-	}
-	unprotected := pin(cfg.Dir)
-	if unprotected != nil {
-		if err := mayOpenUnpinned(cfg.Dir, unprotected); err != nil {
-			return errors.Join(refuseStore(err), unpin(cfg.Dir))
-		}
-		cfg.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", unprotected)
-	}
-	open()
-	failure := watch.endOpening()
-	if failure == nil {
-		err := unpin(cfg.Dir)
-		if _, unpinned := pinFolders(cfg.Dir); err == nil && srv.JetStreamEnabled() {
-			_ = os.MkdirAll(unpinned, 0o700) // for a new store: at its next start the disk may be full
-		}
-		return err
-	}
-	if err := restorePins(cfg); err != nil {
-		return fault.New(fault.NotReady, "%w; the next start puts back what NATS has deleted, which fails now: %w", failure, vfs.ExplainFileLimit(err))
-	}
-	if unprotected != nil {
-		return fault.New(fault.NotReady, "%w; NATS may have deleted it, because it could not be protected: %w", failure, unprotected)
-	}
-	return refuseStore(failure)
-}
-
-// mayOpenUnpinned returns nil if the server may start although pinning failed with cause: on a full disk, or on a file
-// system without hard links. Any other cause would fail the server too.
-func mayOpenUnpinned(dir string, cause error) error {
-	for _, harmless := range []error{errors.ErrUnsupported, syscall.EPERM, syscall.EXDEV, syscall.ENAMETOOLONG} {
-		if errors.Is(cause, harmless) {
-			return nil
-		}
-	}
-	if noSpace(cause) {
-		return tryCreate(streamsFolder(dir)) // on tmpfs the pins have taken inodes
-	}
-	return cause
-}
-
-// pin links the files of all streams. The pins that it made are valid even after an error.
-func pin(dir string) error {
-	streams, err := storedStreams(dir)
-	if err != nil || len(streams) == 0 {
-		return err
-	}
-	pinned, unpinned := pinFolders(dir)
-	if err := os.MkdirAll(unpinned, 0o700); err != nil {
-		return err
-	}
-	if err := removePins(unpinned); err != nil {
-		return err
-	}
-	var failure error
-	for _, stream := range streams {
-		if err := pinStream(filepath.Join(streamsFolder(dir), stream), filepath.Join(unpinned, pinPrefix(stream))); failure == nil {
-			failure = err
-		}
-	}
-	return errors.Join(failure, vfs.OS().SyncDir(unpinned), os.Rename(unpinned, pinned), vfs.OS().SyncDir(filepath.Dir(pinned)))
-}
-
-func pinStream(folder, prefix string) error {
-	return fs.WalkDir(os.DirFS(folder), ".", withoutPurged(func(path string, entry fs.DirEntry) error {
-		if entry.IsDir() {
-			return nil
-		}
-		return os.Link(filepath.Join(folder, path), prefix+"-"+url.PathEscape(path))
-	}))
-}
-
-// unpin invalidates the pins durably, because the server may now delete files on purpose, and then removes them.
-func unpin(dir string) error {
-	pinned, unpinned := pinFolders(dir)
-	err := os.Rename(pinned, unpinned)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = errors.Join(vfs.OS().SyncDir(filepath.Dir(pinned)), removePins(unpinned))
-	}
-	if err != nil {
-		return fmt.Errorf("remove the links that protect the streams during a start: %w", err)
-	}
-	return nil
-}
-
-func removePins(folder string) error {
-	pins, err := os.ReadDir(folder)
-	for _, p := range pins {
-		if err := os.Remove(filepath.Join(folder, p.Name())); err != nil {
-			return err
-		}
-	}
-	return err
-}
-
-// restorePins puts back the files that the server deleted during a start that did not succeed.
-func restorePins(cfg Config) error {
-	pinned, _ := pinFolders(cfg.Dir)
-	pins, err := os.ReadDir(pinned)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	streams, err := pinnedStreams(pinned, pins)
-	if err != nil {
-		return err
-	}
-	restored := 0
-	for _, p := range pins {
-		prefix, escaped, _ := strings.Cut(p.Name(), "-")
-		path, err := url.PathUnescape(escaped)
-		if err != nil || streams[prefix] == "" || !filepath.IsLocal(path) {
-			continue
-		}
-		file := filepath.Join(streamsFolder(cfg.Dir), streams[prefix], path)
-		if err = os.MkdirAll(filepath.Dir(file), 0o700); err == nil {
-			err = os.Link(filepath.Join(pinned, p.Name()), file)
-		}
-		if err == nil {
-			restored++
-		} else if !errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("put back a file that NATS deleted: %w", err)
-		}
-	}
-	if restored > 0 {
-		cfg.Log.Warn("files that NATS deleted during a failed start were put back", "files", restored)
-		if err := syncTree(filepath.Dir(pinned), (*os.File).Sync); err != nil {
-			return err
-		}
-	}
-	return unpin(cfg.Dir)
-}
-
-// pinnedStreams returns the names of streams by the prefix of their pins. The server does not open, and so does not
-// delete, a stream whose configuration is damaged.
-func pinnedStreams(folder string, pins []fs.DirEntry) (map[string]string, error) {
-	streams := map[string]string{}
-	for _, p := range pins {
-		if _, path, _ := strings.Cut(p.Name(), "-"); path != server.JetStreamMetaFile {
-			continue
-		}
-		text, err := os.ReadFile(filepath.Join(folder, p.Name()))
-		if err != nil {
-			return nil, err
-		}
-		var config struct {
-			Name string `json:"name"`
-		}
-		if json.Unmarshal(text, &config) == nil {
-			streams[pinPrefix(config.Name)] = config.Name
-		}
-	}
-	return streams, nil
 }

@@ -161,22 +161,6 @@ func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
 	finds("a missing block", true)
 }
 
-func TestRaftLogIsCopiedFromItsDamageOn(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	blocks := filepath.Join(storeFolder(dir), "SYS", "_js_", "S-R3F-x", "msgs")
-	if err := errors.Join(os.MkdirAll(blocks, 0o700),
-		os.WriteFile(filepath.Join(blocks, "1.blk"), bytes.Repeat([]byte("damage"), 10), 0o600),
-		os.WriteFile(filepath.Join(blocks, "2.blk"), nil, 0o600), // valid
-	); err != nil {
-		t.Fatal(err)
-	}
-	err := checkStore(config(dir))
-	if copies, _ := filepath.Glob(filepath.Join(dir, damagedFolder, "S-R3F-x", "*.blk")); len(copies) != 2 || err != nil {
-		t.Errorf("the copies are %q: %v", copies, err)
-	}
-}
-
 // A folder in place of the key file passes the check, and makes the server fail as a shortage of files would.
 func TestStreamThatTheServerFailsToOpenStays(t *testing.T) {
 	t.Parallel()

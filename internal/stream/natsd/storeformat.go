@@ -4,19 +4,14 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/json"
-	"errors"
 	"hash"
 	"iter"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"time"
 
-	"github.com/klauspost/compress/s2"
 	"github.com/minio/highwayhash"
-	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats-server/v2/server/avl"
 )
 
@@ -180,203 +175,37 @@ func (r *varints) skip(n uint64) {
 	r.rest = r.rest[n:]
 }
 
-// A replicated stream acknowledges a message when it is in the Raft log, and writes the stream's own files later.
-// After a kill or a power cut only a quorum would make the server replay that log, so a rescue reads it here. The
-// formats are private to the pinned server version (raft.go, jetstream_cluster.go), and
-// TestRescueReplaysTheRaftLog checks them against it.
-const (
-	recordUnused      = 3 << 62 // bits in the index of an erased record or a tombstone
-	recordTombstone   = 1 << 62
-	appendHeaderBytes = 40 // leader, term, commit, previous term, previous index
-
-	opMessage           = 4
-	opPurge             = 5
-	opCompressedMessage = 14
-	opBatchMessage      = 16
-	opBatchCommit       = 17
-)
-
-var errRaftLog = errors.New("the Raft log is damaged")
-
-// proposal is a message of a stream in its Raft log.
-type proposal struct {
-	after        uint64 // the sequence that it follows
-	subject      string
-	header, data []byte
-}
-
-// raftLogs returns the folder of each stream's Raft log in a clustered server's folder.
-func raftLogs(dir string) (map[string]string, error) {
-	groups, err := os.ReadDir(raftFolder(dir))
-	if ignoreMissing(err) != nil {
-		return nil, err
-	}
-	folders, created := map[string]string{}, map[string]time.Time{}
-	for _, group := range groups {
-		folder := filepath.Join(raftFolder(dir), group.Name())
-		stream, err := streamOfLog(folder)
-		if err != nil {
-			return nil, err
-		}
-		// A stream that was deleted and created again may have left an older log.
-		if stream.created.After(created[stream.name]) {
-			folders[stream.name], created[stream.name] = folder, stream.created
-		}
-	}
-	return folders, nil
-}
-
-// loggedStream is the stream of a Raft log, and when that log was created.
-type loggedStream struct {
-	name    string
-	created time.Time
-}
-
-// streamOfLog returns zero if a log is not known to be a stream's.
-func streamOfLog(folder string) (loggedStream, error) {
-	text, err := os.ReadFile(filepath.Join(folder, server.JetStreamMetaFile))
-	var info server.FileStreamInfo
-	if err != nil || json.Unmarshal(text, &info) != nil || info.Metadata["type"] != "stream" {
-		return loggedStream{}, ignoreMissing(err)
-	}
-	return loggedStream{info.Metadata["stream"], info.Created}, nil
-}
-
-// readRaftLog calls f with each message in a log, in order. It returns errRaftLog at the first damaged record.
-func readRaftLog(folder string, f func(proposal) error) error {
-	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
-	blocks, err := files.list()
+func readBlocks(store, stream string, from uint64, f func(sequence uint64, data []byte) error) error {
+	files := &blockFiles{dir: filepath.Join(streamsFolder(store), stream, blocksFolder)}
+	numbers, err := files.list()
 	if err != nil {
 		return err
 	}
-	r := &raftReader{deliver: f}
-	for _, n := range blocks {
+	for _, n := range numbers {
 		block, err := os.ReadFile(files.path(n))
 		if err != nil {
 			return err
 		}
-		valid := validBytes(filepath.Base(folder), n, block)
-		if err := r.records(block[:valid]); err != nil {
-			return err
-		}
-		if valid < len(block) {
-			return errRaftLog
-		}
-	}
-	return nil
-}
-
-// raftReader decodes a log's records. It holds back the messages of an atomic batch until that is committed.
-type raftReader struct {
-	deliver func(proposal) error
-	purged  func(operation []byte) // it may be nil
-	batch   []proposal
-}
-
-// records decodes a series of valid records of a Raft log, which have neither subject nor headers.
-func (r *raftReader) records(b []byte) error {
-	for record := range records(b) {
-		if index := recordSequence(record); index == 0 || index&recordUnused != 0 {
-			continue
-		}
-		if err := r.entries(&fields{rest: record[recordHeader : len(record)-checksumBytes]}); err != nil {
+		if err := readRecords(block[:validBytes(stream, n, block)], from, f); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// entries decodes one append of the leader.
-func (r *raftReader) entries(in *fields) error {
-	in.take(appendHeaderBytes)
-	for range in.number(2) {
-		entry := in.sized(4)
-		if len(entry) < 2 || server.EntryType(entry[0]) != server.EntryNormal {
-			continue
+// readRecords calls f with the messages in a series of valid records.
+func readRecords(valid []byte, from uint64, f func(sequence uint64, data []byte) error) error {
+	for record := range records(valid) {
+		sequence := recordSequence(record)
+		data := record[recordHeader+int(binary.LittleEndian.Uint16(record[20:])) : len(record)-checksumBytes]
+		if binary.LittleEndian.Uint32(record)&headersFlag != 0 {
+			data = data[min(len(data), 4+int(binary.LittleEndian.Uint32(data))):]
 		}
-		if err := r.operation(entry[1], entry[2:]); err != nil {
-			return err
-		}
-	}
-	return in.err
-}
-
-// operation decodes one Raft entry and delivers its message, or holds it back if its batch is incomplete. A rescue
-// needs no other operations, not even purges: the owner of a journal trims it again.
-func (r *raftReader) operation(op byte, b []byte) error {
-	in, complete := &fields{rest: b}, op != opBatchMessage
-	if op == opBatchMessage || op == opBatchCommit {
-		in.sized(2) // the batch's id
-		batchSeq, n := binary.Uvarint(in.rest)
-		if n <= 0 {
-			return errRaftLog
-		}
-		in.take(uint64(n))
-		if op = byte(in.number(1)); batchSeq == 1 {
-			r.batch = nil
-		}
-	} else {
-		r.batch = nil
-	}
-	if op == opPurge && r.purged != nil {
-		r.purged(b)
-	}
-	if op != opMessage && op != opCompressedMessage {
-		return in.err
-	}
-	p, err := decodeProposal(in.rest, op == opCompressedMessage)
-	if r.batch = append(r.batch, p); err != nil || !complete {
-		return err
-	}
-	for _, p := range r.batch {
-		if err := r.deliver(p); err != nil {
-			return err
+		if sequence >= from && sequence&recordUnused == 0 {
+			if err := f(sequence, data); err != nil {
+				return err
+			}
 		}
 	}
-	r.batch = nil
 	return nil
 }
-
-func decodeProposal(b []byte, compressed bool) (p proposal, err error) {
-	if compressed {
-		if n, err := s2.DecodedLen(b); err != nil || n > 2*maxPayload {
-			return p, errRaftLog
-		}
-		if b, err = s2.Decode(nil, b); err != nil {
-			return p, errRaftLog
-		}
-	}
-	in := &fields{rest: b}
-	p.after = in.number(8)
-	in.take(8) // its time
-	p.subject = string(in.sized(2))
-	in.sized(2) // the reply subject
-	p.header = in.sized(2)
-	p.data = in.sized(4)
-	return p, in.err
-}
-
-// fields reads little-endian fields. After the first that is cut off, all are empty and err is set.
-type fields struct {
-	rest []byte
-	err  error
-}
-
-func (f *fields) take(n uint64) []byte {
-	if n > uint64(len(f.rest)) {
-		f.rest, f.err = nil, errRaftLog
-		return nil
-	}
-	b := f.rest[:n]
-	f.rest = f.rest[n:]
-	return b
-}
-
-func (f *fields) number(size uint64) uint64 {
-	var b [8]byte
-	copy(b[:], f.take(size))
-	return binary.LittleEndian.Uint64(b[:])
-}
-
-// sized reads a field that follows its length.
-func (f *fields) sized(lengthBytes uint64) []byte { return f.take(f.number(lengthBytes)) }

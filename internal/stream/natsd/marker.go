@@ -1,7 +1,6 @@
 package natsd
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -11,12 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"time"
 
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
-
-	"tidemark/events"
+	"golang.org/x/sys/unix"
 )
 
 // A power cut may leave a hole between two blocks of a journal: the kernel writes files back in any order, so the end
@@ -110,39 +105,6 @@ func (f *streamFiles) dropOrphans() error {
 	return err
 }
 
-// tornJournals returns the journals that have both a hole and blocks after their marker.
-func (s *Server) tornJournals(ctx context.Context) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	nc, err := nats.Connect("", s.InProcess())
-	if err != nil {
-		return nil, fmt.Errorf("connect: %w", err)
-	}
-	defer nc.Close()
-	js, err := jetstream.New(nc)
-	if err != nil {
-		return nil, err
-	}
-	var names []string
-	list := js.ListStreams(ctx)
-	for info := range list.Info() {
-		if !events.TakesWrites(info.Config.Name) || info.State.NumDeleted == 0 {
-			continue
-		}
-		blocks, err := s.files.stream(info.Config.Name).unsynced()
-		if err != nil {
-			return nil, err
-		}
-		if len(blocks) > 0 {
-			names = append(names, info.Config.Name)
-		}
-	}
-	if err := list.Err(); err != nil {
-		return nil, fmt.Errorf("list journals: %w", err)
-	}
-	return names, nil
-}
-
 // unsynced returns the blocks after the marker; none without a marker.
 func (b *blockFiles) unsynced() ([]uint64, error) {
 	synced, err := b.marker.read()
@@ -177,26 +139,20 @@ func (b *blockFiles) moveUnsynced(folder string) error {
 	return b.handles.syncName(b.dir)
 }
 
-// repairTorn stops the server if a power cut has left holes in its journals, and restarts it without the unsynced
-// blocks.
-func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
-	if err := s.files.dropOrphans(); err != nil {
-		cfg.Log.Warn("sync markers of deleted journals were not removed", "error", err)
-	}
-	names, err := s.tornJournals(ctx)
-	if err != nil { // the journal's readers refuse a hole that is not repaired
-		cfg.Log.Warn("looking for torn journals", "error", err)
-	}
-	if len(names) == 0 {
-		return s, nil
-	}
-	s.Stop()
-	for _, name := range names {
-		folder := filepath.Join(cfg.Dir, tornFolder, name+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
-		cfg.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away", "stream", name, "folder", folder)
-		if err := s.files.stream(name).moveUnsynced(folder); err != nil {
-			return nil, fmt.Errorf("move the torn end of %s away: %w", name, err)
+// dropCached evicts a journal's possibly unsynced blocks from the page cache. After a failed fsync the cache shows
+// messages that are not on the disk, and no later fsync writes them.
+func dropCached(cfg Config, stream string) {
+	b := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, markerFolder)).stream(stream)
+	synced, _ := b.marker.read() // without a marker any block may be unsynced
+	blocks, _ := b.list()        // the recovery reports the error
+	for _, n := range blocks {
+		if n < synced {
+			continue
+		}
+		if f, err := os.Open(b.path(n)); err == nil {
+			_ = f.Sync() // only clean pages are dropped
+			_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+			_ = f.Close()
 		}
 	}
-	return run(ctx, cfg)
 }

@@ -1,0 +1,396 @@
+package natsd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+const (
+	shortageTimeout    = 20 * time.Second // how long a sync waits for file descriptors or memory
+	shortageRetryDelay = 20 * time.Millisecond
+)
+
+// retryOnShortage retries a sync that fails for a temporary lack of file descriptors or memory. Such a failure loses
+// nothing, but would be permanent for the callers that wait for the sync.
+func retryOnShortage(ctx context.Context, sync func() error) error {
+	for began := time.Now(); ; {
+		err := sync()
+		scarce := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
+		if !scarce || time.Since(began) > shortageTimeout {
+			return err
+		}
+		if !wait.Sleep(ctx, shortageRetryDelay) {
+			return errors.Join(ctx.Err(), err)
+		}
+	}
+}
+
+// streamFiles finds the block files of each stream.
+type streamFiles struct {
+	root    string
+	markers string // folder of the [syncMarker] files
+	// fsync syncs an open file or folder; tests replace it.
+	fsync         func(*os.File) error
+	mu            sync.Mutex
+	open          map[string]*blockFiles
+	lastIdleCheck time.Time    // when closeIdle last ran
+	surviving     int          // how many streams dropDeleted last left in open
+	pinned        atomic.Int32 // files that [Server.PinOldest] holds open
+}
+
+func newStreamFiles(root, markers string) *streamFiles {
+	return &streamFiles{root: root, markers: markers, fsync: (*os.File).Sync, open: map[string]*blockFiles{}}
+}
+
+// closeIdle closes the files of streams that were not synced for idleFileTimeout. It checks at most twice in that time.
+func (f *streamFiles) closeIdle(now time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if now.Sub(f.lastIdleCheck) < idleFileTimeout/2 {
+		return
+	}
+	f.lastIdleCheck = now
+	for _, b := range f.open {
+		if b.mu.TryLock() { // otherwise it is not idle
+			b.closeIdle(now)
+			b.mu.Unlock()
+		}
+	}
+}
+
+func (f *streamFiles) stream(name string) *blockFiles {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	b := f.open[name]
+	if b == nil {
+		b = &blockFiles{
+			dir:       filepath.Join(f.root, name, "msgs"),
+			handles:   openFiles{fsync: func(file *os.File) error { return f.fsync(file) }},
+			rewritten: name == events.StreamPositions,
+		}
+		if events.TakesWrites(name) {
+			b.marker = syncMarker{file: filepath.Join(f.markers, name), fsync: b.handles.sync}
+		}
+		if _, err := os.Stat(b.dir); err == nil { // only streams that exist take memory
+			f.dropDeleted()
+			f.open[name] = b
+		}
+	}
+	return b
+}
+
+// dropDeletedMin is how many streams are known before any is looked for.
+const dropDeletedMin = 64
+
+// dropDeleted forgets the streams that were deleted, and removes their markers. It looks only when the number of known
+// streams has doubled, so each new stream pays for two looks. f.mu is held.
+func (f *streamFiles) dropDeleted() {
+	if len(f.open) < max(2*f.surviving, dropDeletedMin) {
+		return
+	}
+	for name, b := range f.open {
+		if b.mu.TryLock() { // otherwise it is in use
+			if b.closeIfDeleted() {
+				delete(f.open, name)
+			}
+			b.mu.Unlock()
+		}
+	}
+	f.surviving = len(f.open)
+}
+
+// blockFiles are the files 1.blk, 2.blk, … of one stream. Messages are appended to the
+// newest; an older one changes only when the head of the stream is trimmed.
+type blockFiles struct {
+	dir string
+	// rewritten is set for a stream that keeps the last message of each subject: the
+	// server drops messages from the middle of its blocks, so all of them may change. It
+	// stays small.
+	rewritten bool
+	marker    syncMarker // of a journal
+	mu        sync.Mutex
+	handles   openFiles // the newest block, or all blocks if rewritten is set
+	synced    time.Time // when the last sync succeeded; zero: the open files may need a sync
+	// meta describes the stream's configuration file at the last full sync. A recreated or updated stream has another
+	// file.
+	meta os.FileInfo
+	// newest is the block that the last sync ended with. All older ones are synced and
+	// so are the names of all up to it. Zero: none yet.
+	newest uint64
+}
+
+// sync makes the stream's acknowledged messages survive power loss. Only the error of an fsync is permanent: after any
+// other error the next call completes the work.
+func (b *blockFiles) sync() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.handles.failed != nil {
+		return b.handles.failed
+	}
+	b.synced = time.Time{}
+	if err := b.syncNew(); err != nil {
+		return err
+	}
+	b.synced = time.Now()
+	return nil
+}
+
+// syncNew syncs the blocks written since the last sync, or all blocks if it cannot tell which. The caller holds b.mu.
+func (b *blockFiles) syncNew() error {
+	meta, err := os.Stat(b.metaFile())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	// If the configuration has changed but the newest block is still open, the stream probably only got another limit. Its
+	// older blocks, thousands with a history, are then not synced again while flushes wait.
+	_, held := b.handles.files[b.path(b.newest)]
+	updated := !sameContent(b.meta, meta)
+	if b.newest == 0 || b.rewritten || updated && !held {
+		return b.syncAll(meta)
+	}
+	// The newest block is found before anything is synced: a block changes until the next
+	// one exists, so one that was synced while it was the newest must be synced again.
+	newest := b.newest
+	for {
+		next, err := exists(b.path(newest + 1))
+		if err != nil {
+			return err
+		}
+		if !next {
+			break
+		}
+		newest++
+	}
+	for n := b.newest; n <= newest; n++ {
+		replaced, err := b.syncBlock(n)
+		if replaced || errors.Is(err, fs.ErrNotExist) { // trimmed away, or all blocks were replaced
+			return b.syncAll(meta)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if updated {
+		return b.syncStream(meta, newest)
+	}
+	if newest == b.newest {
+		return nil
+	}
+	if err := b.handles.syncName(b.dir); err != nil {
+		return err
+	}
+	return b.recordNewest(newest)
+}
+
+// syncBlock syncs a block, and reports whether another file has replaced it since it was opened.
+func (b *blockFiles) syncBlock(n uint64) (replaced bool, err error) {
+	file, replaced, err := b.handles.open(b.path(n))
+	if err != nil {
+		return replaced, err
+	}
+	return replaced, b.handles.sync(file)
+}
+
+// recordNewest records the block that a sync ended with, durably if the stream has a marker, and closes the files that
+// need not stay open.
+func (b *blockFiles) recordNewest(newest uint64) error {
+	if b.marker.file != "" {
+		if err := b.marker.write(newest); err != nil {
+			return fmt.Errorf("note block %d: %w", newest, err)
+		}
+	}
+	b.newest = newest
+	for name := range b.handles.files {
+		if there, err := exists(name); err == nil && !there || !b.rewritten && name != b.path(newest) {
+			b.handles.close(name)
+		}
+	}
+	return nil
+}
+
+// closeIdle closes the files if they were not synced for a while. b.mu is held.
+func (b *blockFiles) closeIdle(now time.Time) {
+	if b.synced.IsZero() || now.Sub(b.synced) < idleFileTimeout {
+		return
+	}
+	for name := range b.handles.files {
+		b.handles.close(name)
+	}
+}
+
+// closeIfDeleted reports whether the stream is gone, and if so closes its files and removes its marker. A failed fsync
+// is never forgotten. b.mu is held.
+func (b *blockFiles) closeIfDeleted() bool {
+	if there, err := exists(b.dir); there || err != nil || b.handles.failed != nil {
+		return false
+	}
+	for name := range b.handles.files {
+		b.handles.close(name)
+	}
+	if b.newest = 0; b.marker.file != "" { // a caller that still has b syncs all of a new stream of that name
+		_ = os.Remove(b.marker.file) // otherwise the next start does
+	}
+	return true
+}
+
+func (b *blockFiles) metaFile() string { return filepath.Join(filepath.Dir(b.dir), "meta.inf") }
+
+// sameContent reports whether a and b describe the same file, with the same modification time.
+func sameContent(a, b os.FileInfo) bool {
+	return a != nil && b != nil && os.SameFile(a, b) && a.ModTime().Equal(b.ModTime())
+}
+
+// syncAll syncs every block, and the folders up to the stream's own name. meta describes the configuration file before
+// the sync.
+func (b *blockFiles) syncAll(meta os.FileInfo) error {
+	blocks, err := b.list()
+	if err != nil {
+		return err
+	}
+	var newest uint64
+	for _, n := range blocks {
+		if _, err := b.syncBlock(n); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if !b.rewritten { // a history has more blocks than a process may open
+			b.handles.close(b.path(newest))
+		}
+		newest = n
+	}
+	return b.syncStream(meta, newest)
+}
+
+// syncStream syncs all of a stream but its blocks, which are synced up to newest.
+func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
+	stream := filepath.Dir(b.dir)
+	for _, file := range []string{b.metaFile(), filepath.Join(stream, "meta.sum")} {
+		if err := b.handles.syncName(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	for _, dir := range []string{b.dir, stream, filepath.Dir(stream)} {
+		if err := b.handles.syncName(dir); err != nil {
+			return err
+		}
+	}
+	if err := b.recordNewest(newest); err != nil {
+		return err
+	}
+	b.meta = meta
+	return nil
+}
+
+func (b *blockFiles) syncOldest() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	blocks, err := b.list()
+	if err != nil || len(blocks) == 0 {
+		return err
+	}
+	if err := b.handles.syncName(b.path(blocks[0])); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return b.handles.syncName(b.dir)
+}
+
+var errProbeNotFound = errors.New("an acknowledged message is in no block file")
+
+func (b *blockFiles) find(payload []byte) error {
+	blocks, err := b.list()
+	if err != nil {
+		return err
+	}
+	for _, n := range blocks {
+		content, err := os.ReadFile(b.path(n))
+		if err == nil && bytes.Contains(content, payload) {
+			return nil
+		}
+	}
+	return errProbeNotFound
+}
+
+// How Linux reports a page that it could not write, and may have dropped: fsync returns the error once for each file
+// that was open at the time. A file that is opened later gets the error only if no other has by then (errseq_t,
+// Documentation/core-api/errseq.rst). The server also syncs its blocks, on a timer, so a block that is reopened for
+// each sync might never report the error to us. Therefore the newest block of a stream, the only one that grows, stays
+// open from one sync to the next. It is closed only after a sync: when there is a newer block, or when the stream has
+// been idle for as long as the server waits before it closes the block. For data written between two syncs to a block
+// that is not open yet, the error goes to the server instead only if its timer fired in those milliseconds, and the
+// server then accepts nothing more for the stream.
+//
+// A folder's names are in the file system's journal, whose failure lasts until the next mount. So a folder is opened
+// only for its sync.
+
+// idleFileTimeout is how long a stream's newest block stays open without a sync.
+const idleFileTimeout = 30 * time.Second
+
+// openFiles keeps files of a stream open between syncs.
+type openFiles struct {
+	fsync func(*os.File) error
+	files map[string]*os.File
+	// failed is the first error of an fsync. It is permanent: the kernel may have dropped the pages that it could not
+	// write, and a second fsync would succeed without them. Only a restart, which reads back the disk, shows what is
+	// stored.
+	failed error
+}
+
+// open returns the file at a path, and keeps it open. It reuses the open file unless another has taken its path, which
+// replaced reports.
+func (o *openFiles) open(name string) (file *os.File, replaced bool, err error) {
+	if file = o.files[name]; file != nil {
+		now, err := os.Lstat(name)
+		if err != nil {
+			return nil, false, err
+		}
+		before, err := file.Stat()
+		if err != nil {
+			return nil, false, err
+		}
+		if os.SameFile(before, now) {
+			return file, false, nil
+		}
+		o.close(name)
+		replaced = true
+	}
+	if file, err = os.Open(name); err != nil {
+		return nil, replaced, fmt.Errorf("open to sync: %w", err)
+	}
+	if o.files == nil {
+		o.files = map[string]*os.File{}
+	}
+	o.files[name] = file
+	return file, replaced, nil
+}
+
+// sync syncs an open file. After one failure it returns that error for every file, without syncing.
+func (o *openFiles) sync(file *os.File) error {
+	if o.failed == nil {
+		if err := o.fsync(file); err != nil {
+			o.failed = fmt.Errorf("sync %s: %w", filepath.Base(file.Name()), err)
+		}
+	}
+	return o.failed
+}
+
+// syncName syncs a file or folder that need not stay open.
+func (o *openFiles) syncName(name string) error { return syncName(o.sync, name) }
+
+// close closes a file that was synced or unlinked.
+func (o *openFiles) close(name string) {
+	if file := o.files[name]; file != nil {
+		_ = file.Close() // it was opened read-only
+		delete(o.files, name)
+	}
+}

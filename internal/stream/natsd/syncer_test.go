@@ -1,0 +1,159 @@
+package natsd
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// openBelow counts the files below a folder that this process has open, deleted or not.
+func openBelow(t *testing.T, dir string) (n int) {
+	t.Helper()
+	descriptors, err := filepath.Glob("/proc/self/fd/*")
+	if err != nil || len(descriptors) == 0 {
+		t.Skip("the system does not list open files")
+	}
+	for _, descriptor := range descriptors {
+		if name, _ := os.Readlink(descriptor); strings.HasPrefix(name, dir+"/") {
+			n++
+		}
+	}
+	return n
+}
+
+func TestPinnedBlocksAreBoundedAndReleased(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	s := &Server{files: newStreamFiles(root, "")}
+	const blocks = pinnedMax * 3 / 4
+	for _, stream := range []string{"A", "B"} {
+		writeBlocks(t, s.files.stream(stream), blocks)
+	}
+	s.PinOldest("missing")()
+	for range 2 {
+		releaseA, releaseB := s.PinOldest("A"), s.PinOldest("B")
+		if a, all := openBelow(t, filepath.Join(root, "A")), openBelow(t, root); a != blocks || all != pinnedMax {
+			t.Errorf("%d files are open, %d of them of the first stream", all, a)
+		}
+		releaseA()
+		releaseB()
+		if n := openBelow(t, root); n > 0 {
+			t.Errorf("%d files stay open", n)
+		}
+	}
+}
+
+// writeBlocks gives a stream empty blocks, numbered from 1.
+func writeBlocks(t *testing.T, b *blockFiles, count uint64) {
+	t.Helper()
+	if err := os.MkdirAll(b.dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for n := range count {
+		if err := os.WriteFile(b.path(n+1), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestFirstSyncOpensFewBlocksAtOnce(t *testing.T) {
+	t.Parallel()
+	f, most := newStreamFiles(t.TempDir(), t.TempDir()), 0
+	b := f.stream(testStream)
+	f.fsync = func(*os.File) error { most = max(most, len(b.handles.files)); return nil }
+	writeBlocks(t, b, 99)
+	if err := b.sync(); err != nil || most > 2 {
+		t.Errorf("%d blocks were open at once: %v", most, err)
+	}
+}
+
+// TestFilesThatStayOpen: only the newest block of a stream does, until the stream is idle.
+func TestFilesThatStayOpen(t *testing.T) {
+	s := start(t, config(t.TempDir()))
+	c := connect(t, s)
+	b := s.files.stream(testStream)
+	last := uint64(0)
+	for range 3 {
+		last = c.publishBytes(last+1, 9<<20)
+		if err := s.Sync(t.Context(), testStream); err != nil {
+			t.Fatal(err)
+		}
+		if len(b.handles.files) != 1 || b.handles.files[b.path(b.newest)] == nil {
+			t.Errorf("open at block %d: %v", b.newest, b.handles.files)
+		}
+	}
+	s.files.closeIdle(time.Now().Add(idleFileTimeout))
+	if len(b.handles.files) != 0 {
+		t.Errorf("%d files of an idle stream are open", len(b.handles.files))
+	}
+	c.publish(last + 1)
+	if err := s.Sync(t.Context(), testStream); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestDeletedJournalsLeaveNothing(t *testing.T) {
+	t.Parallel()
+	f := newStreamFiles(t.TempDir(), t.TempDir())
+	f.fsync = func(*os.File) error { return nil }
+	const kept = "JOURNAL_0"
+	for i := range 10 * dropDeletedMin {
+		name := "JOURNAL_" + strconv.Itoa(i)
+		blocks := filepath.Join(f.root, name, blocksFolder)
+		err := errors.Join(os.MkdirAll(blocks, 0o700), os.WriteFile(filepath.Join(blocks, "1.blk"), nil, 0o600), f.stream(name).sync())
+		if err == nil && name != kept {
+			err = os.RemoveAll(filepath.Join(f.root, name))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if markers := must(os.ReadDir(f.markers))(t); len(f.open) > dropDeletedMin || len(markers) != len(f.open) {
+		t.Errorf("%d streams are known, and %d have a marker", len(f.open), len(markers))
+	}
+	if block, err := f.stream(kept).marker.read(); block != 1 || err != nil {
+		t.Errorf("the marker of the remaining journal: %d, %v", block, err)
+	}
+}
+
+// TestTooManyOpenFiles: a moment without room for another open file loses nothing, and does
+// not last.
+func TestTooManyOpenFiles(t *testing.T) {
+	s := start(t, config(t.TempDir()))
+	connect(t, s).publish(1)
+	b := s.files.stream(testStream)
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	none := limit
+	none.Cur = 3
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &none); err != nil {
+		t.Fatal(err)
+	}
+	err := b.sync()
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	if !errors.Is(err, syscall.EMFILE) {
+		t.Fatalf("without open files: %v", err)
+	}
+	if err := s.Sync(t.Context(), testStream); err != nil {
+		t.Errorf("it lasts: %v", err)
+	}
+	tries := 0
+	err = retryOnShortage(t.Context(), func() error {
+		if tries++; tries < 3 {
+			return &os.PathError{Op: "open", Path: "x", Err: syscall.EMFILE}
+		}
+		return nil
+	})
+	if err != nil || tries != 3 {
+		t.Errorf("%d tries, %v", tries, err)
+	}
+}
