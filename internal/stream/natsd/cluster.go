@@ -370,13 +370,12 @@ func (s *Server) OthersDown(ctx context.Context, route func(name string) string)
 // otherMembers names the other servers that have a vote in the cluster, connected or not. all is false if the list may
 // be incomplete.
 func (s *Server) otherMembers() (names []string, all bool) {
-	const metaGroup = "_meta_"
-	accounts := s.srv().Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
+	accounts := s.srv().Raftz(&server.RaftzOptions{GroupFilter: MetaGroup})
 	if accounts == nil {
 		return nil, false
 	}
 	for _, groups := range *accounts {
-		meta := groups[metaGroup]
+		meta := groups[MetaGroup]
 		for id, peer := range meta.Peers {
 			if id != meta.ID {
 				names = append(names, peer.Name)

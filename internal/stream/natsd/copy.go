@@ -11,23 +11,22 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/nats-io/nats-server/v2/server"
-
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 )
 
-// linkStream duplicates a stream's folder. It hard-links the files that never change in place, and copies the others.
+// LinkStream duplicates a stream's folder. It hard-links the files that never change in place, and copies the others.
 // The server writes in place to the newest block and to its index. It only unlinks or replaces an older block of a
 // journal. It would truncate a torn one, but the previous start has done that.
-func linkStream(from, to string, journal bool) error {
-	source := blockFiles{dir: filepath.Join(from, "msgs")}
+func LinkStream(from, to string) error {
+	source := blocksOf(from)
 	blocks, err := source.list()
 	if err != nil {
 		return err
 	}
 	closed := map[string]bool{}
 	for _, n := range blocks[:max(len(blocks)-1, 0)] {
-		closed[source.path(n)] = journal
+		closed[source.path(n)] = events.TakesWrites(filepath.Base(from))
 	}
 	return filepath.WalkDir(from, withoutPurged(func(name string, e fs.DirEntry) error {
 		target := to + strings.TrimPrefix(name, from)
@@ -55,58 +54,51 @@ func copyFile(from, to string) error {
 	return errors.Join(err, target.Close())
 }
 
-// unshareInvalid replaces the hard links to invalid blocks in a stream's folder by copies. The server truncates such a
+// UnshareInvalid replaces the hard links to invalid blocks in a stream's folder by copies. The server truncates such a
 // block in place, which would change the member's store too.
-func unshareInvalid(folder string) error {
-	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
-	blocks, err := files.list()
-	for _, n := range blocks {
-		block, err := os.ReadFile(files.path(n))
-		if err == nil && validBytes(filepath.Base(folder), n, block) < len(block) {
-			if err = os.Remove(files.path(n)); err == nil {
-				err = os.WriteFile(files.path(n), block, 0o600)
-			}
+func UnshareInvalid(folder string) error {
+	return eachBlock(folder, func(file string, block []byte, valid int) error {
+		if valid == len(block) {
+			return nil
 		}
-		if err != nil {
+		if err := os.Remove(file); err != nil {
 			return err
 		}
-	}
-	return err
+		return os.WriteFile(file, block, 0o600)
+	})
 }
 
-// makeSingle rewrites the configuration in a stream's folder: a single server opens no replicated stream.
-func makeSingle(folder string) error {
-	file := filepath.Join(folder, server.JetStreamMetaFile)
+// EditConfig rewrites the configuration in a stream's folder, without a sync. C is the server's FileStreamInfo.
+func EditConfig[C any](folder string, edit func(*C)) error {
+	file := filepath.Join(folder, configFile)
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return fmt.Errorf("%w; to go on without this stream, move its folder out of the store", err)
 	}
-	var info server.FileStreamInfo
+	var info C
 	if err := json.Unmarshal(text, &info); err != nil {
 		return fault.New(fault.Corrupt, "the configuration of stream %s is damaged; to go on without it, move its folder out of the store", filepath.Base(folder))
 	}
-	info.Replicas, info.Placement, info.AllowAtomicPublish = 1, nil, false
+	edit(&info)
 	if text, err = json.Marshal(info); err != nil {
 		return err
 	}
-	h := keyedHash(filepath.Base(folder))
-	_, _ = h.Write(text) // writing to a hash cannot fail
-	sum := hex.EncodeToString(h.Sum(nil))
-	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, server.JetStreamMetaFileSum), []byte(sum), 0o600))
+	sum := hex.EncodeToString(checksum(filepath.Base(folder), text))
+	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, configSumFile), []byte(sum), 0o600))
 }
 
-// keepConsumers copies the consumers' positions from the old streams to their replacements.
-func keepConsumers(from, to string) error {
+// KeepConsumers copies the consumers' positions from the old streams to their replacements.
+func KeepConsumers(from, to string) error {
 	streams, err := os.ReadDir(to)
 	if err != nil {
 		return err
 	}
 	for _, s := range streams {
-		old := filepath.Join(from, s.Name(), "obs")
+		old := filepath.Join(from, s.Name(), consumersFolder)
 		if _, err := os.Stat(old); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		fresh := filepath.Join(to, s.Name(), "obs")
+		fresh := filepath.Join(to, s.Name(), consumersFolder)
 		if err := errors.Join(os.RemoveAll(fresh), os.CopyFS(fresh, os.DirFS(old))); err != nil { // fresh belongs to the draft, and is empty
 			return err
 		}

@@ -3,18 +3,17 @@ package natsd
 import (
 	"bytes"
 	"errors"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
-
-	"github.com/nats-io/nats-server/v2/server"
 )
 
 // Compaction purges single subjects of a control stream.
 func TestPurgedMessagesAreNoGap(t *testing.T) {
 	for missing, lost := range map[gap]bool{{3, 4}: false, {3, 5}: true, {2, 4}: true} {
-		log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: server.DeleteBlocks{&server.DeleteRange{First: 3, Num: 2}}}
+		log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: []iter.Seq[uint64]{slices.Values([]uint64{3, 4})}}
 		if log.compare(&streamSpan{last: 9, gaps: []gap{missing}}, t.TempDir()); (log.damage != "") != lost {
 			t.Errorf("%v: %q", missing, log.damage)
 		}
@@ -23,8 +22,8 @@ func TestPurgedMessagesAreNoGap(t *testing.T) {
 
 // A server lists the messages that it has dropped as deleted, in its next snapshot.
 func TestDeletedMessagesOfAJournalAreLost(t *testing.T) {
-	log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: server.DeleteBlocks{&server.DeleteRange{First: 3, Num: 2}}}
-	if log.compare(&streamSpan{last: 9, gaps: []gap{{3, 4}}}, filepath.Join(t.TempDir(), inspectedStream)); log.damage == "" {
+	log := &raftLog{first: 1, last: 9, snapshotted: 9, deleted: []iter.Seq[uint64]{slices.Values([]uint64{3, 4})}}
+	if log.compare(&streamSpan{last: 9, gaps: []gap{{3, 4}}}, filepath.Join(t.TempDir(), testJournal)); log.damage == "" {
 		t.Error("the gap is no damage")
 	}
 }
@@ -32,12 +31,12 @@ func TestDeletedMessagesOfAJournalAreLost(t *testing.T) {
 func TestDeletedFoldersAreNoticed(t *testing.T) {
 	dir := t.TempDir()
 	for _, group := range []string{"reset", "emptied"} {
-		if err := os.MkdirAll(filepath.Join(raftFolder(dir), group, blocksFolder), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(RaftFolder(dir), group, blocksFolder), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	deleted := deletedFolders(dir, map[string]server.RaftzGroup{"reset": {}, "emptied": {WAL: server.StreamState{Msgs: 1}}, "gone": {}})
-	if slices.Sort(deleted); !slices.Equal(deleted, []string{filepath.Join(raftFolder(dir), "emptied"), filepath.Join(raftFolder(dir), "gone")}) {
+	deleted := DeletedFolders(dir, map[string]uint64{"reset": 0, "emptied": 1, "gone": 0})
+	if slices.Sort(deleted); !slices.Equal(deleted, []string{filepath.Join(RaftFolder(dir), "emptied"), filepath.Join(RaftFolder(dir), "gone")}) {
 		t.Error(deleted)
 	}
 }
@@ -45,14 +44,14 @@ func TestDeletedFoldersAreNoticed(t *testing.T) {
 func TestRaftLogIsCopiedFromItsDamageOn(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	blocks := filepath.Join(storeFolder(dir), "SYS", "_js_", "S-R3F-x", "msgs")
+	blocks := filepath.Join(StoreFolder(dir), "SYS", "_js_", "S-R3F-x", "msgs")
 	if err := errors.Join(os.MkdirAll(blocks, 0o700),
 		os.WriteFile(filepath.Join(blocks, "1.blk"), bytes.Repeat([]byte("damage"), 10), 0o600),
 		os.WriteFile(filepath.Join(blocks, "2.blk"), nil, 0o600), // valid
 	); err != nil {
 		t.Fatal(err)
 	}
-	err := checkStore(config(dir))
+	err := storeIn(dir).Check()
 	if copies, _ := filepath.Glob(filepath.Join(dir, damagedFolder, "S-R3F-x", "*.blk")); len(copies) != 2 || err != nil {
 		t.Errorf("the copies are %q: %v", copies, err)
 	}

@@ -5,31 +5,17 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"tidemark/internal/base/vfs"
 )
 
 // HasStream reports whether a server's folder ([Config].Dir) has a stream. The server need not run.
 func HasStream(dir, stream string) (bool, error) {
-	_, err := os.Stat(filepath.Join(streamsFolder(dir), stream))
+	_, err := os.Stat(StreamFolder(dir, stream))
 	if errors.Is(err, fs.ErrNotExist) {
-		return exists(filepath.Join(streamsFolder(singleStoreDir(dir)), stream)) // while it grows into a cluster
+		return vfs.OS().Exists(StreamFolder(singleStoreDir(dir), stream)) // while it grows into a cluster
 	}
 	return err == nil, err
-}
-
-// exists reports whether a file exists, or an error if that cannot be determined.
-func exists(name string) (bool, error) {
-	_, err := os.Lstat(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // writeDurably replaces a file in the server's folder, atomically and durably.
@@ -41,13 +27,13 @@ func writeDurably(cfg Config, name string, text []byte) error {
 	if err := os.WriteFile(file+".new", text, 0o600); err != nil {
 		return err
 	}
-	if err := syncName(cfg.fsync(), file+".new"); err != nil {
+	if err := cfg.store().Sync(file + ".new"); err != nil {
 		return err
 	}
 	if err := os.Rename(file+".new", file); err != nil {
 		return err
 	}
-	return syncName(cfg.fsync(), cfg.Dir)
+	return cfg.store().Sync(cfg.Dir)
 }
 
 // move renames durably.
@@ -55,5 +41,9 @@ func move(cfg Config, from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return errors.Join(syncName(cfg.fsync(), filepath.Dir(to)), syncName(cfg.fsync(), filepath.Dir(from)))
+	return cfg.store().Sync(filepath.Dir(to), filepath.Dir(from))
+}
+
+func (cfg Config) store() Store {
+	return Store{Dir: cfg.Dir, Log: cfg.Log, Fsync: cfg.fsync()}
 }

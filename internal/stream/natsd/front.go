@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -25,6 +26,9 @@ func (s *Server) CloseFront(ctx context.Context, stream string) error {
 	return s.cfg.rings.Close(ctx, stream)
 }
 
+// replayTimeout is how long the server may take for one request of a replay.
+const replayTimeout = 20 * time.Second
+
 // recoverRings replays the front logs that a crash has left into their journals. The server runs without a listener
 // meanwhile, so that no client reads a journal's end or appends too early. A ring that cannot be recovered keeps only
 // its own directory down.
@@ -40,7 +44,7 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		return nil
 	}
 	for _, stream := range streams {
-		dropCached(cfg, stream)
+		cfg.store().DropCached(stream)
 	}
 	cfg.noListener, cfg.Sync = true, SyncFiles // the mode in which the rings were written, whatever is configured now
 	// Skip the probe: a disk that fails it must not lead to a mode in which no block is synced or repaired.
@@ -57,7 +61,7 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer nc.Close()
-	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(shortageTimeout))
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(replayTimeout))
 	if err != nil {
 		return err
 	}

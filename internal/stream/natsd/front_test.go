@@ -55,7 +55,7 @@ func TestRingIsRecoveredAndSynced(t *testing.T) {
 		dir, number, messages := flushedInRing(t)
 		cfg, synced := config(dir), false
 		cfg.Sync, cfg.Fsync = mode, func(f *os.File) error {
-			if strings.Contains(f.Name(), probeStream) {
+			if strings.Contains(f.Name(), ProbeStream) {
 				return os.ErrPermission
 			}
 			synced = synced || strings.HasSuffix(f.Name(), ".blk")

@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 )
 
@@ -178,7 +178,7 @@ func (g *grower) list(ctx context.Context) error {
 		return err
 	}
 	g.Node, g.ID = g.cfg.Name, rand.Text()
-	return syncTree(storeFolder(g.cfg.Dir), g.cfg.fsync())
+	return g.cfg.store().SyncTree(StoreFolder(g.cfg.Dir))
 }
 
 // place moves the single server's store away, joins the cluster, and creates each stream empty on this server.
@@ -292,10 +292,10 @@ func retryLogged(ctx context.Context, cfg Config, what string, try func() error)
 }
 
 // checkStartable refuses a store that a server with cfg would damage, or open only in part. It has the side effects of
-// [checkStore], and marks the store of a completed growth as clustered.
+// [Store.Check], and marks the store of a completed growth as clustered.
 func checkStartable(cfg Config) error {
 	if cfg.Cluster == nil { // a member checks its store in [newVoter]
-		if err := checkStore(cfg); err != nil {
+		if err := cfg.store().Check(); err != nil {
 			return err
 		}
 	}
@@ -340,7 +340,7 @@ func readGrowth(dir string) (growth, error) {
 	text, err := os.ReadFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		var moved bool
-		if moved, err = exists(storeFolder(singleStoreDir(dir))); err == nil && !moved {
+		if moved, err = vfs.OS().Exists(StoreFolder(singleStoreDir(dir))); err == nil && !moved {
 			return g, nil
 		}
 	}
@@ -350,7 +350,7 @@ func readGrowth(dir string) (growth, error) {
 	err = json.Unmarshal(text, &g)
 	if _, known := growthSteps()[g.Stage]; err != nil || g.Stage == stageSingle || !known && g.Stage != stageRaised {
 		return g, fault.New(fault.Corrupt, "%s does not say how far the growth into a cluster has come: remove it; if there is %s, that is the single node's whole store: move it to the place of %s",
-			name, storeFolder(singleStoreDir(dir)), storeFolder(dir))
+			name, StoreFolder(singleStoreDir(dir)), StoreFolder(dir))
 	}
 	return g, nil
 }
@@ -358,7 +358,7 @@ func readGrowth(dir string) (growth, error) {
 // write stores the growth durably: a crash leaves the old or the new one. At stageSingle it removes the file.
 func (g growth) write(cfg Config) error {
 	if g.Stage == stageSingle {
-		return errors.Join(os.RemoveAll(filepath.Join(cfg.Dir, growthFile)), syncName(cfg.fsync(), cfg.Dir))
+		return errors.Join(os.RemoveAll(filepath.Join(cfg.Dir, growthFile)), cfg.store().Sync(cfg.Dir))
 	}
 	text, err := json.Marshal(g)
 	if err != nil {
@@ -374,34 +374,34 @@ func hasSingleStore(dir string) (bool, error) {
 	if clustered, err := Clustered(dir); clustered || err != nil {
 		return false, err
 	}
-	names, err := storedStreams(dir)
+	names, err := StoredStreams(dir)
 	return len(names) > 0, err
 }
 
 // moveSingleStore moves the single server's store to where the clustered server does not open it, unless it is there.
 func moveSingleStore(cfg Config) error {
 	moved := singleStoreDir(cfg.Dir)
-	if there, err := exists(storeFolder(moved)); err != nil || there {
+	if there, err := vfs.OS().Exists(StoreFolder(moved)); err != nil || there {
 		return err
 	}
-	if err := errors.Join(os.MkdirAll(moved, 0o700), syncName(cfg.fsync(), cfg.Dir)); err != nil {
+	if err := errors.Join(os.MkdirAll(moved, 0o700), cfg.store().Sync(cfg.Dir)); err != nil {
 		return err
 	}
-	return move(cfg, storeFolder(cfg.Dir), storeFolder(moved))
+	return move(cfg, StoreFolder(cfg.Dir), StoreFolder(moved))
 }
 
 // restoreSingleStore replaces the clustered server's store by the single server's, if that was moved away.
 func restoreSingleStore(cfg Config) error {
-	moved := storeFolder(singleStoreDir(cfg.Dir))
-	there, err := exists(moved)
+	moved := StoreFolder(singleStoreDir(cfg.Dir))
+	there, err := vfs.OS().Exists(moved)
 	if err != nil {
 		return err
 	}
 	if there {
-		if err := os.RemoveAll(storeFolder(cfg.Dir)); err != nil {
+		if err := os.RemoveAll(StoreFolder(cfg.Dir)); err != nil {
 			return err
 		}
-		if err := move(cfg, moved, storeFolder(cfg.Dir)); err != nil {
+		if err := move(cfg, moved, StoreFolder(cfg.Dir)); err != nil {
 			return err
 		}
 	}
@@ -414,13 +414,13 @@ func removeSingleStore(dir string) error { return os.RemoveAll(singleStoreDir(di
 func linkStreams(cfg Config, streams []adoptedStream) error {
 	for _, s := range streams {
 		name := s.Config.Name
-		from, to := filepath.Join(streamsFolder(singleStoreDir(cfg.Dir)), name), filepath.Join(streamsFolder(cfg.Dir), name)
+		from, to := StreamFolder(singleStoreDir(cfg.Dir), name), StreamFolder(cfg.Dir, name)
 		if err := os.RemoveAll(to); err != nil {
 			return err
 		}
-		if err := linkStream(from, to, events.TakesWrites(name)); err != nil {
+		if err := LinkStream(from, to); err != nil {
 			return fmt.Errorf("link the files of stream %s: %w", name, err)
 		}
 	}
-	return syncTree(streamsFolder(cfg.Dir), cfg.fsync())
+	return cfg.store().SyncTree(StreamsFolder(cfg.Dir))
 }

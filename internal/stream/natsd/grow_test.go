@@ -17,6 +17,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/freeport"
 	"tidemark/internal/stream/bus"
 )
@@ -171,7 +172,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 			t.Fatalf("at %q the site seems lost", s)
 		}
 	}
-	if err := os.RemoveAll(filepath.Join(streamsFolder(dir), grownJournal)); err != nil {
+	if err := os.RemoveAll(StreamFolder(dir, grownJournal)); err != nil {
 		t.Fatal(err)
 	}
 	if log := growUntil(t, cfg, stageRaised); !strings.Contains(log, "adopting the single node") {
@@ -187,7 +188,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 	if err := errors.Join(<-first, <-second, <-third); err != nil {
 		t.Fatal(err)
 	}
-	if must(exists(singleStoreDir(dir)))(t) || must(exists(filepath.Join(dir, growthFile)))(t) {
+	if must(vfs.OS().Exists(singleStoreDir(dir)))(t) || must(vfs.OS().Exists(filepath.Join(dir, growthFile)))(t) {
 		t.Error("something is left of the growth")
 	}
 	n1.Stop()
@@ -243,7 +244,7 @@ func TestWhatTheServerWritesInPlaceIsNotLinked(t *testing.T) {
 		t.Fatal(err)
 	}
 	block := filepath.Join(grownJournal, "msgs", "1.blk")
-	if !os.SameFile(must(os.Stat(filepath.Join(streamsFolder(cfg.Dir), block)))(t), must(os.Stat(filepath.Join(streamsFolder(singleStoreDir(cfg.Dir)), block)))(t)) {
+	if !os.SameFile(must(os.Stat(StreamFolder(cfg.Dir, block)))(t), must(os.Stat(StreamFolder(singleStoreDir(cfg.Dir), block)))(t)) {
 		t.Error("a closed block was copied")
 	}
 	s := must(run(t.Context(), cfg))(t)

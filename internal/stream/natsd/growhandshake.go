@@ -116,7 +116,7 @@ func (l *localClient) serveOffers(offers func() offer) error {
 // syncStreams syncs the server's streams and returns their extents. Messages that a replica received by catch-up are in
 // no Raft log, and are not synced on arrival.
 func (s *Server) syncStreams() (map[string]extent, error) {
-	info, err := s.srv().Jsz(&server.JSzOptions{Account: account, Accounts: true, Streams: true})
+	info, err := s.srv().Jsz(&server.JSzOptions{Account: Account, Accounts: true, Streams: true})
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +129,7 @@ func (s *Server) syncStreams() (map[string]extent, error) {
 	if len(held) == 0 {
 		return held, nil
 	}
-	return held, syncTree(streamsFolder(s.cfg.Dir), s.cfg.fsync())
+	return held, s.cfg.store().SyncTree(StreamsFolder(s.cfg.Dir))
 }
 
 // collect sends a request, and collects replies until the timeout or until they are enough.
@@ -247,7 +247,7 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	held, err := storedStreams(s.cfg.Dir)
+	held, err := StoredStreams(s.cfg.Dir)
 	if err != nil {
 		return err
 	}

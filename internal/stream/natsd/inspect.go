@@ -7,17 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
 
-	"github.com/nats-io/nats-server/v2/server"
-
 	"tidemark/events"
 )
 
-// lostRecords says what a member's store lacks of what its server has written.
-type lostRecords struct {
+// LostRecords says what a member's store lacks of what its server has written.
+type LostRecords struct {
 	// Damage describes the first damage that was found, and names its file.
 	Damage string `json:"damage,omitempty"`
 	// DamagedGroups are all groups with damage in their log or their stream.
@@ -26,65 +25,71 @@ type lostRecords struct {
 	Torn []string `json:"torn,omitempty"`
 }
 
-func (l lostRecords) any() bool { return l.Damage != "" || len(l.Torn) > 0 }
+// Any reports whether anything may be lost.
+func (l LostRecords) Any() bool { return l.Damage != "" || len(l.Torn) > 0 }
 
-func (l lostRecords) damageReason() string { return "its NATS store is damaged: " + l.Damage }
-
-// inspection is the result of [inspectStore].
-type inspection struct {
-	lostRecords
-	// ends are where the logs end. In a damaged store they are how far the logs are known to have reached.
-	ends logEnds
+// Inspection is the result of [Store.Inspect].
+type Inspection struct {
+	LostRecords
+	// Ends are where the logs end. In a damaged store they are how far the logs are known to have reached.
+	Ends LogEnds
 }
 
-// inspectStore is [checkStore] for a member, and also finds the records that its store has lost. The server would
-// drop what follows them, or skip them, and vote as if it had never had them. With thorough, every block is read.
-func inspectStore(cfg Config, thorough bool) (inspection, error) {
+// StreamState is what a Raft snapshot says of its stream.
+type StreamState struct {
+	First, Last uint64
+	Deleted     []iter.Seq[uint64] // each in ascending order
+}
+
+// StateDecoder is the server's own decoder of that. It returns false for the snapshot of a group that is no stream's.
+type StateDecoder func([]byte) (StreamState, bool)
+
+// Inspect is [Store.Check] for a member, and also finds the records that its store has lost. The server would
+// drop what follows them, or skip them, and vote as if it had never had them. recorded is how far the logs are known
+// to have reached. With thorough, every block is read.
+func (s Store) Inspect(recorded LogEnds, decode StateDecoder, thorough bool) (Inspection, error) {
 	streams := streamSpans{}
-	if err := (&storeCheck{cfg: cfg, thorough: thorough, onBlock: streams.add}).run(); err != nil {
-		return inspection{}, err
+	if err := (&storeCheck{Store: s, thorough: thorough, onBlock: streams.add}).run(); err != nil {
+		return Inspection{}, err
 	}
-	found, err := inspectLogs(cfg.Dir, streams)
-	if err != nil {
-		return found, refuseStore(err)
-	}
-	return found, nil
+	found, err := inspectLogs(s.Dir, streams, recorded, decode)
+	return found, refuseStore(err)
 }
 
-func inspectLogs(dir string, streams streamSpans) (inspection, error) {
-	found, recorded := inspection{ends: logEnds{}}, readLogEnds(dir)
-	owners, err := raftLogs(dir)
+func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode StateDecoder) (Inspection, error) {
+	found := Inspection{Ends: LogEnds{}}
+	owners, err := RaftLogs(dir)
 	if err != nil {
 		return found, err
 	}
-	groups, err := os.ReadDir(raftFolder(dir))
+	groups, err := os.ReadDir(RaftFolder(dir))
 	if ignoreMissing(err) != nil {
 		return found, err
 	}
 	for _, group := range groups {
-		name, folder := group.Name(), filepath.Join(raftFolder(dir), group.Name())
-		if !group.IsDir() || inMemory(name) {
+		name, folder := group.Name(), GroupFolder(dir, group.Name())
+		if !group.IsDir() || InMemory(name) {
 			continue
 		}
-		log, err := scanRaftLog(folder)
+		log, err := scanRaftLog(folder, decode)
 		if err != nil {
 			return found, err
 		}
-		stream, _ := streamOfLog(folder) // raftLogs has read it
-		if _, was := recorded[name]; stream.name != "" && !was && (owners[stream.name] != folder || streams[stream.name] == nil) {
+		stream, _, _ := StreamOfLog(folder) // RaftLogs has read it
+		if _, was := recorded[name]; stream != "" && !was && (owners[stream] != folder || streams[stream] == nil) {
 			continue // a leftover of a deleted stream
 		}
-		found.ends[name] = log.end
+		found.Ends[name] = log.end
 		switch {
-		case !log.end.before(recorded[name]):
-		case stream.name == "" && name != metaGroup: // the server was removing the folder
+		case !log.end.Before(recorded[name]):
+		case stream == "" && name != MetaGroup: // the server was removing the folder
 			log.torn = true
 		default:
-			found.ends[name] = recorded[name]
+			found.Ends[name] = recorded[name]
 			log.damaged("%s ends at entry %d, and had reached entry %d", folder, log.end.Index, recorded[name].Index)
 		}
-		if stream.name != "" {
-			log.compare(cmp.Or(streams[stream.name], &streamSpan{}), filepath.Join(streamsFolder(dir), stream.name))
+		if stream != "" {
+			log.compare(cmp.Or(streams[stream], &streamSpan{}), StreamFolder(dir, stream))
 		}
 		if log.damage != "" {
 			found.Damage, found.DamagedGroups = cmp.Or(found.Damage, log.damage), append(found.DamagedGroups, name)
@@ -94,8 +99,8 @@ func inspectLogs(dir string, streams streamSpans) (inspection, error) {
 		}
 	}
 	for name, end := range recorded {
-		if _, there := found.ends[name]; !there && name == metaGroup {
-			found.Damage, found.ends[name] = filepath.Join(raftFolder(dir), name)+" is missing", end
+		if _, there := found.Ends[name]; !there && name == MetaGroup {
+			found.Damage, found.Ends[name] = GroupFolder(dir, name)+" is missing", end
 			found.DamagedGroups = append(found.DamagedGroups, name)
 		} else if !there { // its stream may have been deleted since the last sample
 			found.Torn = append(found.Torn, name)
@@ -107,14 +112,14 @@ func inspectLogs(dir string, streams streamSpans) (inspection, error) {
 // raftLog is what the files of one Raft group hold.
 type raftLog struct {
 	folder string
-	end    logEnd // of the entries that the server will keep
+	end    LogEnd // of the entries that the server will keep
 	torn   bool
 	damage string
 	// The group's stream has no message after last, and must have those from first on. first is zero if that is unknown.
 	first, last uint64
 	// snapshotted is the last message that the log cannot replay.
 	snapshotted uint64
-	deleted     server.DeleteBlocks // before that message
+	deleted     []iter.Seq[uint64] // before that message
 }
 
 // damaged records the log's first damage.
@@ -124,12 +129,12 @@ func (l *raftLog) damaged(format string, args ...any) {
 	}
 }
 
-func scanRaftLog(folder string) (*raftLog, error) {
+func scanRaftLog(folder string, decode StateDecoder) (*raftLog, error) {
 	l := &raftLog{folder: folder}
-	if err := l.readSnapshot(); err != nil {
+	if err := l.readSnapshot(decode); err != nil {
 		return nil, err
 	}
-	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
+	files := blocksOf(folder)
 	numbers, err := files.list()
 	if ignoreMissing(err) != nil {
 		return nil, err
@@ -151,7 +156,7 @@ func scanRaftLog(folder string) (*raftLog, error) {
 				l.damaged("%s lacks the entries from %d to %d", folder, l.end.Index+1, index-1)
 				return l, nil
 			}
-			l.end = logEnd{entry.number(8), index}
+			l.end = LogEnd{entry.number(8), index}
 			if reader.records(record) != nil { // its checksum is right, so the server reads it
 				l.first = 0
 			}
@@ -174,16 +179,16 @@ const (
 )
 
 // readSnapshot reads the group's newest snapshot, if it has one. The server does not start the group if that is invalid.
-func (l *raftLog) readSnapshot() error {
+func (l *raftLog) readSnapshot(decode StateDecoder) error {
 	entries, err := os.ReadDir(filepath.Join(l.folder, snapshotsFolder))
 	for _, entry := range entries {
-		var end logEnd
+		var end LogEnd
 		_, _ = fmt.Sscanf(entry.Name(), snapshotName, &end.Term, &end.Index) // the comparison fails for any other name
-		if entry.Name() == fmt.Sprintf(snapshotName, end.Term, end.Index) && l.end.before(end) {
+		if entry.Name() == fmt.Sprintf(snapshotName, end.Term, end.Index) && l.end.Before(end) {
 			l.end = end
 		}
 	}
-	if err != nil || l.end == (logEnd{}) {
+	if err != nil || l.end == (LogEnd{}) {
 		return ignoreMissing(err)
 	}
 	file := filepath.Join(l.folder, snapshotsFolder, fmt.Sprintf(snapshotName, l.end.Term, l.end.Index))
@@ -191,42 +196,41 @@ func (l *raftLog) readSnapshot() error {
 	if err != nil {
 		return err
 	}
-	h, end := keyedHash(filepath.Base(l.folder)), max(len(content)-checksumBytes, 0)
-	_, _ = h.Write(content[:end]) // writing to a hash cannot fail
-	if !bytes.Equal(h.Sum(nil), content[end:]) {
+	end := max(len(content)-checksumBytes, 0)
+	if !bytes.Equal(checksum(filepath.Base(l.folder), content[:end]), content[end:]) {
 		l.damaged("%s fails its checksum", file)
 		return nil
 	}
 	in := &fields{rest: content[:end]}
-	if held := (logEnd{in.number(8), in.number(8)}); held != l.end {
+	if held := (LogEnd{in.number(8), in.number(8)}); held != l.end {
 		l.damaged("%s holds another snapshot", file)
 	}
 	in.sized(4)
-	if state, err := server.DecodeStreamState(in.rest); err == nil { // otherwise the group is not a stream's
-		l.first, l.last, l.snapshotted, l.deleted = max(state.FirstSeq, 1), state.LastSeq, state.LastSeq, state.Deleted
+	if state, ok := decode(in.rest); ok {
+		l.first, l.last, l.snapshotted, l.deleted = max(state.First, 1), state.Last, state.Last, state.Deleted
 	}
 	return nil
 }
 
-func (l *raftLog) propose(p proposal) error {
-	if p.after == 0 {
+func (l *raftLog) propose(p Proposal) error {
+	if p.After == 0 {
 		l.first = max(l.first, 1)
 	}
-	l.last = max(l.last, p.after+1)
+	l.last = max(l.last, p.After+1)
 	return nil
 }
 
 func (l *raftLog) purge(operation []byte) {
 	var purge struct {
-		Last    uint64                         `json:"last_seq"`
-		Request server.JSApiStreamPurgeRequest `json:"request"`
+		Last    uint64               `json:"last_seq"`
+		Request struct{ Seq uint64 } `json:"request"`
 	}
 	switch {
 	case json.Unmarshal(operation, &purge) != nil:
 		l.first = 0
 	case l.first == 0:
-	case purge.Request.Sequence > 0:
-		l.first = max(l.first, purge.Request.Sequence)
+	case purge.Request.Seq > 0:
+		l.first = max(l.first, purge.Request.Seq)
 	default:
 		l.first = max(l.first, purge.Last+1)
 	}
@@ -258,7 +262,7 @@ func (l *raftLog) compare(s *streamSpan, folder string) {
 // deletedIn counts the messages of a range that the snapshot lists as deleted.
 func (l *raftLog) deletedIn(from, to uint64) (count uint64) {
 	for _, block := range l.deleted {
-		block.Range(func(sequence uint64) bool {
+		block(func(sequence uint64) bool {
 			if from <= sequence && sequence <= to {
 				count++
 			}
@@ -314,19 +318,20 @@ func (all streamSpans) add(b checkedBlock) {
 	}
 }
 
-// deletedFolders returns the folders of running groups, and of their streams, that have lost their blocks.
-func deletedFolders(dir string, groups map[string]server.RaftzGroup) (deleted []string) {
+// DeletedFolders returns the folders of running groups, and of their streams, that have lost their blocks. entries
+// is the length of each group's log.
+func DeletedFolders(dir string, entries map[string]uint64) (deleted []string) {
 	check := func(folder string, hasMessages bool) { // without messages there may be no block
-		blocks, err := (&blockFiles{dir: filepath.Join(folder, blocksFolder)}).list()
+		blocks, err := blocksOf(folder).list()
 		if errors.Is(err, fs.ErrNotExist) || err == nil && hasMessages && len(blocks) == 0 {
 			deleted = append(deleted, folder)
 		}
 	}
-	for name, group := range groups {
-		log := filepath.Join(raftFolder(dir), name)
-		check(log, group.WAL.Msgs > 0)
-		if stream, _ := streamOfLog(log); stream.name != "" { // a system error proves no deletion
-			check(filepath.Join(streamsFolder(dir), stream.name), false)
+	for name, count := range entries {
+		log := GroupFolder(dir, name)
+		check(log, count > 0)
+		if stream, _, _ := StreamOfLog(log); stream != "" { // a system error proves no deletion
+			check(StreamFolder(dir, stream), false)
 		}
 	}
 	return deleted

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -62,7 +61,7 @@ func usedMember(t *testing.T) (*Member, jetstream.Stream) {
 func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
 	t.Parallel()
 	m, stream := usedMember(t)
-	block := filepath.Join(streamsFolder(m.cfg.Dir), inspectedStream, blocksFolder, "1.blk")
+	block := filepath.Join(StreamsFolder(m.cfg.Dir), inspectedStream, "msgs", "1.blk")
 	content := must(os.ReadFile(block))(t)
 	content[len(content)/2] ^= 1
 	if err := errors.Join(os.WriteFile(block, content, 0o600), m.revive(t.Context())); err != nil {
@@ -94,7 +93,7 @@ func TestStartingMemberReadsAllBlocks(t *testing.T) {
 	t.Parallel()
 	m, _ := usedMember(t)
 	m.server.Stop()
-	block := filepath.Join(streamsFolder(m.cfg.Dir), inspectedStream, blocksFolder, "2.blk")
+	block := filepath.Join(StreamsFolder(m.cfg.Dir), inspectedStream, "msgs", "2.blk")
 	content := must(os.ReadFile(block))(t)
 	content[4] ^= 1 // in the sequence
 	if err := os.WriteFile(block, content, 0o600); err != nil {
@@ -114,7 +113,7 @@ func TestMemberWhoseLogIsDeletedWithholdsItsVote(t *testing.T) {
 		}
 		return nil
 	})
-	if err := os.RemoveAll(must(raftLogs(m.cfg.Dir))(t)[inspectedStream]); err != nil {
+	if err := os.RemoveAll(must(RaftLogs(m.cfg.Dir))(t)[inspectedStream]); err != nil {
 		t.Fatal(err)
 	}
 	m.unsound.Store(&unsoundStore{why: "deleted", urgent: true})
@@ -135,16 +134,16 @@ func TestGroupInMemoryHasLostNoFiles(t *testing.T) {
 	m, stream := usedMember(t)
 	until(t, "n1 runs the consumer's group", func(ctx context.Context) error {
 		_, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: "look", MemoryStorage: true})
-		if groups := (*m.srv().Raftz(&server.RaftzOptions{AccountFilter: account}))[account]; len(groups) != 2 {
+		if groups := (*m.srv().Raftz(&server.RaftzOptions{AccountFilter: Account}))[Account]; len(groups) != 2 {
 			return fmt.Errorf("%+v: %w", groups, err)
 		}
 		return err
 	})
-	if deleted := deletedFolders(m.cfg.Dir, m.groups()); len(deleted) > 0 {
+	if deleted := m.deletedFolders(); len(deleted) > 0 {
 		t.Error(deleted)
 	}
 	m.server.Stop()
-	if found := must(inspectStore(m.cfg, true))(t); found.any() || len(found.ends) != 2 {
+	if found := must(inspectStore(m.cfg, true))(t); found.Any() || len(found.Ends) != 2 {
 		t.Errorf("%+v", found)
 	}
 }
@@ -165,8 +164,11 @@ func TestInspectionFindsLostRecords(t *testing.T) {
 	}
 	flipMiddle, flipLast := flip(func(n int) int { return n / 2 }), flip(func(n int) int { return n - 20 })
 	dropRecord := change(func(b []byte) []byte {
-		all := slices.Collect(records(b))
-		return b[:len(b)-len(all[len(all)-1])]
+		last := 0
+		for next := 0; next < len(b); next += firstRecordBytes(b[next:]) {
+			last = next
+		}
+		return b[:last]
 	})
 	empty := change(func([]byte) []byte { return nil })
 	removeBlocks := func(file string) (err error) {
@@ -222,7 +224,7 @@ func TestInspectionFindsLostRecords(t *testing.T) {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, logEndsFile)))
 		}
 		found, inspectErr := inspectStore(config(dir), false)
-		if err := errors.Join(err, inspectErr); err != nil || !strings.Contains(found.Damage, c.damage) || c.damage == "" && (found.Damage != "" || c.torn != found.any()) {
+		if err := errors.Join(err, inspectErr); err != nil || !strings.Contains(found.Damage, c.damage) || c.damage == "" && (found.Damage != "" || c.torn != found.Any()) {
 			t.Errorf("%s: %+v, %v", name, found, err)
 		}
 	}

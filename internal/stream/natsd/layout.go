@@ -4,33 +4,64 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/nats-io/nats-server/v2/server"
 )
 
-func storeFolder(dir string) string { return filepath.Join(dir, server.JetStreamStoreDir) }
+// The accounts, each of which has a folder in the store.
+const (
+	Account       = "TIDEMARK" // of all of Tidemark's streams and users
+	SystemAccount = "SYS"
+)
 
-func streamsFolder(dir string) string {
-	return filepath.Join(dir, server.JetStreamStoreDir, account, "streams")
+// ProbeStream tests the server at each start, and holds nothing of the site.
+const ProbeStream = "TIDEMARK_PROBE"
+
+// The folder of a stream or Raft log has these.
+const (
+	configFile      = "meta.inf"
+	configSumFile   = "meta.sum"
+	consumersFolder = "obs"
+	blocksFolder    = "msgs" // with 1.blk, 2.blk, … and the index
+	blockSuffix     = ".blk"
+	indexFile       = "index.db"
+)
+
+// Store is the files of one server. Its methods, but for those that sync, require that JetStream does not run.
+type Store struct {
+	Dir   string // the folder that the server is given
+	Log   *slog.Logger
+	Fsync func(*os.File) error // syncs an open file or folder
 }
 
-// raftFolder has a folder for each Raft group.
-func raftFolder(dir string) string { return filepath.Join(storeFolder(dir), systemAccount, "_js_") }
+// StoreFolder has all that a server keeps in dir.
+func StoreFolder(dir string) string { return filepath.Join(dir, "jetstream") }
 
-// storedStreams returns the streams that a folder holds, without the probe and those that are being deleted.
-func storedStreams(dir string) ([]string, error) {
-	entries, err := os.ReadDir(streamsFolder(dir))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+// StreamsFolder has a folder for each stream.
+func StreamsFolder(dir string) string { return filepath.Join(StoreFolder(dir), Account, "streams") }
+
+// StreamFolder has all files of a stream.
+func StreamFolder(dir, stream string) string { return filepath.Join(StreamsFolder(dir), stream) }
+
+// RaftFolder has a folder for each Raft group.
+func RaftFolder(dir string) string { return filepath.Join(StoreFolder(dir), SystemAccount, "_js_") }
+
+// GroupFolder has the log of a Raft group.
+func GroupFolder(dir, group string) string { return filepath.Join(RaftFolder(dir), group) }
+
+// StoredStreams returns the streams that a folder holds, without the probe and those that are being deleted.
+func StoredStreams(dir string) ([]string, error) {
+	entries, err := os.ReadDir(StreamsFolder(dir))
+	if ignoreMissing(err) != nil {
 		return nil, err
 	}
 	var names []string
 	for _, e := range entries {
-		if e.IsDir() && e.Name() != probeStream && !strings.HasPrefix(e.Name(), ".") {
+		if e.IsDir() && e.Name() != ProbeStream && !strings.HasPrefix(e.Name(), ".") {
 			names = append(names, e.Name())
 		}
 	}
@@ -54,31 +85,45 @@ func withoutPurged(visit func(name string, e fs.DirEntry) error) fs.WalkDirFunc 
 	}
 }
 
-func syncTree(dir string, fsync func(*os.File) error) error {
-	return filepath.WalkDir(dir, withoutPurged(func(name string, _ fs.DirEntry) error { return syncName(fsync, name) }))
+// SyncTree syncs a folder and all below it.
+func (s Store) SyncTree(dir string) error {
+	return filepath.WalkDir(dir, withoutPurged(func(name string, _ fs.DirEntry) error { return s.Sync(name) }))
 }
 
-func syncName(fsync func(*os.File) error, name string) error {
-	file, err := os.Open(name)
-	if err != nil {
-		return fmt.Errorf("open to sync: %w", err)
+// Sync syncs files or folders, in order.
+func (s Store) Sync(names ...string) error { return syncNames(s.Fsync, names...) }
+
+func syncNames(fsync func(*os.File) error, names ...string) error {
+	for _, name := range names {
+		file, err := os.Open(name)
+		if err != nil {
+			return fmt.Errorf("open to sync: %w", err)
+		}
+		if err := errors.Join(fsync(file), file.Close()); err != nil {
+			return err
+		}
 	}
-	return errors.Join(fsync(file), file.Close())
+	return nil
 }
 
-func (b *blockFiles) path(n uint64) string {
-	return filepath.Join(b.dir, strconv.FormatUint(n, 10)+".blk")
+// blockFolder has the blocks of a stream or Raft log.
+type blockFolder struct{ dir string }
+
+func blocksOf(folder string) blockFolder { return blockFolder{filepath.Join(folder, blocksFolder)} }
+
+func (b blockFolder) path(n uint64) string {
+	return filepath.Join(b.dir, strconv.FormatUint(n, 10)+blockSuffix)
 }
 
 // list returns the numbers of the blocks, oldest first.
-func (b *blockFiles) list() ([]uint64, error) {
+func (b blockFolder) list() ([]uint64, error) {
 	entries, err := os.ReadDir(b.dir)
 	if err != nil {
 		return nil, fmt.Errorf("list blocks of a stream: %w", err)
 	}
 	var blocks []uint64
 	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), ".blk"); ok {
+		if name, ok := strings.CutSuffix(e.Name(), blockSuffix); ok {
 			if n, err := strconv.ParseUint(name, 10, 64); err == nil {
 				blocks = append(blocks, n)
 			}
@@ -86,4 +131,27 @@ func (b *blockFiles) list() ([]uint64, error) {
 	}
 	slices.Sort(blocks)
 	return blocks, nil
+}
+
+// eachBlock reads the blocks of a stream or Raft log, oldest first. valid is the length of a block's valid records.
+func eachBlock(folder string, visit func(file string, block []byte, valid int) error) error {
+	files := blocksOf(folder)
+	numbers, err := files.list()
+	for _, n := range numbers {
+		block, err := os.ReadFile(files.path(n))
+		if err != nil {
+			return err
+		}
+		if err := visit(files.path(n), block, validBytes(filepath.Base(folder), n, block)); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }

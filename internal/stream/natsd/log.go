@@ -41,7 +41,7 @@ func (l serverLog) Warnf(format string, v ...any) {
 
 // noteCorruption tells a member that its server has read an invalid record. The server never repairs that.
 func (l serverLog) noteCorruption(detail string) {
-	if l.member != nil && (strings.Contains(detail, "malformed or corrupt message") || strings.Contains(detail, "indexCacheBuf corrupt")) {
+	if l.member != nil && MetInvalidRecord(detail) {
 		l.member.unsound.CompareAndSwap(nil, &unsoundStore{why: "NATS has read an invalid record"})
 	}
 }
@@ -51,7 +51,7 @@ func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
 	l.noteCorruption(detail)
-	if frozenByShortage(detail) {
+	if FrozenByShortage(detail) {
 		select {
 		case l.frozen <- struct{}{}:
 		default:
@@ -60,8 +60,8 @@ func (l serverLog) Errorf(format string, v ...any) {
 	if l.limits.reportLimit(detail) || l.limits.reportRoute(detail) {
 		return
 	}
-	if strings.Contains(detail, "authentication error") || strings.Contains(detail, "TLS handshake error") {
-		if l.limits.takeLogSlot(portOrID.ReplaceAllString(detail, "")) { // a client with a revoked key retries without end
+	if RefusedClient(detail) {
+		if l.limits.takeLogSlot(WithoutConnection(detail)) { // a client with a revoked key retries without end
 			l.log.Warn("nats server refused a connection", "detail", detail) // an unknown client is not a failure of this site
 		}
 		return
@@ -103,27 +103,11 @@ func (l *limitLog) reportLimit(detail string) bool {
 
 // reportRoute is reportLimit for failed routes, each of which is retried every second.
 func (l *limitLog) reportRoute(detail string) bool {
-	var why string
-	switch has := func(s string) bool { return strings.Contains(detail, s) }; {
-	case has("trying to connect to route"):
-		why = "a node does not answer"
-	case has("TLS route handshake error") && (has("certificate") || has("does not look like")):
-		why = "a node has another secret, or none: give all nodes the same --cluster-secret-file"
-	case has("TLS route handshake error"):
-		why = "a node broke off the handshake"
-	case has("Waiting for routing"):
-		return true // [Member.Awaited] names the missing nodes
-	case has("cluster name") && (has("does not match") || has("conflicts")):
-		why = "a node is of another site: give all nodes the same --site"
-	case has("has a duplicate name"):
-		why = "two nodes have one name: give each its own with --node"
-	default:
-		return false
-	}
-	if l.takeLogSlot(why) {
+	why := RouteProblem(detail)
+	if why != "" && l.takeLogSlot(why) {
 		l.log.Warn("no route to another node", "why", why, "detail", detail)
 	}
-	return true
+	return why != "" || AwaitsRoutes(detail) // [Member.Awaited] names the missing nodes
 }
 
 // logReasonsMax bounds the reasons that are remembered, because clients choose some of them.
@@ -141,6 +125,17 @@ func (l *limitLog) takeLogSlot(why string) bool {
 		l.logged[why] = time.Now()
 	}
 	return due
+}
+
+// startProtected starts a server, and keeps it from deleting a stream that it fails to open. After an error JetStream
+// does not run.
+func startProtected(srv *server.Server, cfg Config) error {
+	watch := &storeWatch{serverLog: newServerLog(cfg), server: srv}
+	srv.SetLoggerV2(watch, false, false, false)
+	return cfg.store().Protect(func() (bool, error) {
+		srv.Start()
+		return srv.JetStreamEnabled(), watch.endOpening()
+	})
 }
 
 // storeWatch watches the server's log, the only place where it reports errors in opening and reading its store.
@@ -163,11 +158,11 @@ func (w *storeWatch) Warnf(format string, v ...any) {
 	}
 	err, _ := v[len(v)-1].(error)
 	switch {
-	case strings.Contains(format, "Error recreating stream") && server.IsNatsErr(err, server.JSStreamStoreFailedF):
+	case FailedToOpenStream(format) && server.IsNatsErr(err, server.JSStreamStoreFailedF):
 		if w.failOpening(fmt.Errorf("open stream %v: %w", v[0], err)) {
 			_ = w.server.ShutdownJetStream() // it returns no error
 		}
-	case strings.Contains(format, "loadBlock error") && errors.As(err, new(*fs.PathError)):
+	case FailedToLoadBlock(format) && errors.As(err, new(*fs.PathError)):
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.readFailure = err

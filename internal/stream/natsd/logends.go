@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 )
 
@@ -22,7 +23,7 @@ import (
 // reach, and compares them with that record at its next start. The file is not synced: an older or torn one only
 // detects less.
 const (
-	logEndsFile = "log-ends" // in Config.Dir: a checksum, and [logEnds] as JSON, on one line
+	logEndsFile = "log-ends" // in Config.Dir: a checksum, and [LogEnds] as JSON, on one line
 	// The ends are sampled every logEndsInterval, plus logEndsIntervalPerGroup for each group, which bounds the cost.
 	logEndsInterval         = 100 * time.Millisecond
 	logEndsIntervalPerGroup = time.Millisecond
@@ -33,7 +34,7 @@ func logEndsLine(text []byte) []byte {
 }
 
 // readLogEnds returns the recorded ends; none if the file is missing or invalid.
-func readLogEnds(dir string) (ends logEnds) {
+func readLogEnds(dir string) (ends LogEnds) {
 	content, _ := os.ReadFile(filepath.Join(dir, logEndsFile))
 	line, _, _ := bytes.Cut(content, []byte("\n"))
 	_, text, _ := bytes.Cut(line, []byte(" "))
@@ -43,8 +44,8 @@ func readLogEnds(dir string) (ends logEnds) {
 	return ends
 }
 
-// write overwrites the file in place. Replacing or truncating it would make ext4 write it out at once.
-func (ends logEnds) write(dir string) error {
+// writeLogEnds overwrites the file in place. Replacing or truncating it would make ext4 write it out at once.
+func writeLogEnds(dir string, ends LogEnds) error {
 	text, err := json.Marshal(ends)
 	if err != nil {
 		return err
@@ -57,15 +58,32 @@ func (ends logEnds) write(dir string) error {
 	return errors.Join(err, f.Close())
 }
 
+// inspectStore checks a member's store, and finds the records that it has lost.
+func inspectStore(cfg Config, thorough bool) (Inspection, error) {
+	return cfg.store().Inspect(readLogEnds(cfg.Dir), decodeStreamState, thorough)
+}
+
+func decodeStreamState(snapshot []byte) (StreamState, bool) {
+	decoded, err := server.DecodeStreamState(snapshot)
+	if err != nil {
+		return StreamState{}, false
+	}
+	state := StreamState{First: decoded.FirstSeq, Last: decoded.LastSeq}
+	for _, block := range decoded.Deleted {
+		state.Deleted = append(state.Deleted, block.Range)
+	}
+	return state, true
+}
+
 // groups returns the Raft groups that this server runs with a log on disk.
 func (m *Member) groups() map[string]server.RaftzGroup {
 	groups := map[string]server.RaftzGroup{}
-	for _, name := range []string{systemAccount, account} {
+	for _, name := range []string{SystemAccount, Account} {
 		if found := m.srv().Raftz(&server.RaftzOptions{AccountFilter: name}); found != nil {
 			maps.Copy(groups, (*found)[name])
 		}
 	}
-	maps.DeleteFunc(groups, func(name string, _ server.RaftzGroup) bool { return inMemory(name) })
+	maps.DeleteFunc(groups, func(name string, _ server.RaftzGroup) bool { return InMemory(name) })
 	return groups
 }
 
@@ -87,13 +105,13 @@ func (m *Member) recordLogEnds() {
 	if v.currentStatus().Withheld {
 		return
 	}
-	ends, was := logEnds{}, v.logEnds()
+	ends, was := LogEnds{}, v.logEnds()
 	for name, g := range m.groups() {
-		ends[name] = logEnd{g.PTerm, g.PIndex}
+		ends[name] = LogEnd{Term: g.PTerm, Index: g.PIndex}
 	}
 	// A server that is starting or has failed does not run all of its groups. A healthy one does: other logs are leftovers.
 	idle := maps.Clone(was)
-	maps.DeleteFunc(idle, func(name string, _ logEnd) bool {
+	maps.DeleteFunc(idle, func(name string, _ LogEnd) bool {
 		_, runs := ends[name]
 		return runs || !hasLog(m.cfg.Dir, name)
 	})
@@ -106,7 +124,7 @@ func (m *Member) recordLogEnds() {
 	v.mu.Lock()
 	v.ends = ends
 	v.mu.Unlock()
-	_ = ends.write(m.cfg.Dir) // a failing disk is reported by the server
+	_ = writeLogEnds(m.cfg.Dir, ends) // a failing disk is reported by the server
 }
 
 // watchFolders notices when the files of a running server are deleted, until ctx ends. The server would go on writing to
@@ -114,10 +132,10 @@ func (m *Member) recordLogEnds() {
 func (m *Member) watchFolders(ctx context.Context) {
 	var before []string
 	for wait.Sleep(ctx, storeCheckInterval) {
-		deleted := deletedFolders(m.cfg.Dir, m.groups())
+		deleted := m.deletedFolders()
 		for _, folder := range deleted {
 			if slices.Contains(before, folder) { // a purge or a deletion takes one away for a moment
-				isLog := filepath.Dir(folder) == raftFolder(m.cfg.Dir)
+				isLog := filepath.Dir(folder) == RaftFolder(m.cfg.Dir)
 				m.unsound.Store(&unsoundStore{why: "the files in " + folder + " were deleted while NATS used them", urgent: isLog})
 				if isLog {
 					break
@@ -128,7 +146,15 @@ func (m *Member) watchFolders(ctx context.Context) {
 	}
 }
 
+func (m *Member) deletedFolders() []string {
+	entries := map[string]uint64{}
+	for name, group := range m.groups() {
+		entries[name] = group.WAL.Msgs
+	}
+	return DeletedFolders(m.cfg.Dir, entries)
+}
+
 func hasLog(dir, group string) bool {
-	there, err := exists(filepath.Join(raftFolder(dir), group))
+	there, err := vfs.OS().Exists(GroupFolder(dir, group))
 	return there || err != nil
 }

@@ -12,10 +12,12 @@ import (
 // A server that has lost records of a Raft log may have acknowledged them. An entry that it alone shared with the leader
 // is then on no majority, and its vote can elect a leader that lacks the entry. So it withholds its vote until that
 // cannot happen. For each group it notes a goal, the latest end among the other members' logs, and waits until a
-// majority has reached that goal. The functions here are pure; inspect.go finds the lost records.
+// majority has reached that goal. The functions here are pure; [inspectStore] finds the lost records.
+
+func (r report) damageReason() string { return "its NATS store is damaged: " + r.Damage }
 
 // holders returns the ends of a group's log at the other members whose stores are not in doubt.
-func (all roll) holders(self report, group string) (ends []logEnd) {
+func (all roll) holders(self report, group string) (ends []LogEnd) {
 	for _, r := range all {
 		if end, has := r.Logs[group]; has && r.Node != self.Node && all.trusts(r) && !r.fresh() {
 			ends = append(ends, end)
@@ -28,7 +30,7 @@ func (all roll) trusts(r report) bool { d, _ := all.doubt(r); return d == noDoub
 
 // groupQuorum returns the majority of a group that a member is in.
 func groupQuorum(self report, group string) int {
-	if group == metaGroup {
+	if group == MetaGroup {
 		return max(Replicas, len(self.Members)+1)/2 + 1
 	}
 	return Replicas/2 + 1
@@ -44,14 +46,14 @@ func (r report) atRisk() []string {
 
 // goals adds to a member's goals those of the groups for which enough members have replied: one of them has each
 // committed entry. A goal never moves, or it could not be reached under load.
-func (all roll) goals(self report) logEnds {
-	goals := logEnds{}
+func (all roll) goals(self report) LogEnds {
+	goals := LogEnds{}
 	maps.Copy(goals, self.goals)
 	complete := all.complete(self)
 	for _, group := range self.atRisk() {
 		ends := all.holders(self, group)
 		if _, set := goals[group]; !set && (complete || len(ends) >= groupQuorum(self, group)) {
-			goals[group] = slices.MaxFunc(append(ends, logEnd{}), logEnd.compare)
+			goals[group] = slices.MaxFunc(append(ends, LogEnd{}), LogEnd.Compare)
 		}
 	}
 	return goals
@@ -74,8 +76,8 @@ func (all roll) exposed(self report) []string {
 		}
 		goal, set := goals[group]
 		// An empty log catches up only after an election, in which NATS counts its vote only if all members take part.
-		reached := slices.DeleteFunc(ends, func(end logEnd) bool { return end.before(goal) && end.Index > 0 })
-		return set && (len(reached) >= groupQuorum(self, group) || self.Damage == "" && !own.before(goal))
+		reached := slices.DeleteFunc(ends, func(end LogEnd) bool { return end.Before(goal) && end.Index > 0 })
+		return set && (len(reached) >= groupQuorum(self, group) || self.Damage == "" && !own.Before(goal))
 	})
 }
 
@@ -133,7 +135,7 @@ func (all roll) waitsInstead(self report) bool {
 
 // leads reports whether a member's log of a group ends later than those of all others.
 func (all roll) leads(r report, group string) bool {
-	return !slices.ContainsFunc(all.holders(r, group), func(end logEnd) bool { return !end.before(r.Logs[group]) })
+	return !slices.ContainsFunc(all.holders(r, group), func(end LogEnd) bool { return !end.Before(r.Logs[group]) })
 }
 
 // decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
@@ -176,7 +178,7 @@ const adviseEmptyFolder = "start the nodes that are away. If one is lost for goo
 // covers reports whether trusted members have logs that reach as far as those of a damaged one are known to have.
 func (all roll) covers(r report) bool {
 	for group, had := range r.Logs {
-		if had.Index > 0 && !slices.ContainsFunc(all.holders(r, group), func(end logEnd) bool { return !end.before(had) }) {
+		if had.Index > 0 && !slices.ContainsFunc(all.holders(r, group), func(end LogEnd) bool { return !end.Before(had) }) {
 			return false
 		}
 	}
@@ -192,7 +194,7 @@ func (all roll) replaces(self report, group string) bool {
 		suspect := d == older || d == diverged || slices.Contains(r.DamagedGroups, group) || slices.ContainsFunc(r.Quarantined, isUnrepaired)
 		if end := r.Logs[group]; end.Index > 0 && !suspect {
 			whole += oneIf(!slices.Contains(r.Torn, group))
-			covered = covered || !end.before(self.Logs[group])
+			covered = covered || !end.Before(self.Logs[group])
 		}
 	}
 	return covered || whole >= groupQuorum(self, group)

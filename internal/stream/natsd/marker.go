@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -20,11 +21,11 @@ import (
 // marker: nothing in a later block was ever reported as safe. If a journal has a hole after a start, the blocks after
 // the marker are moved away, and the journal ends where the hole began. A hole among the earlier blocks is damage, and
 // stays for its readers to refuse. So does every hole in a journal without a marker, because it is unknown what was
-// safe. Only [SyncFiles] keeps markers, so a start in another mode drops them: they would declare blocks unsynced that
+// safe. Only a [Syncer] keeps markers, so a start in a mode without one drops them: they would declare blocks unsynced that
 // this mode syncs.
 const (
-	markerFolder = "promised" // in Config.Dir: a file for each journal
-	tornFolder   = "torn"     // in Config.Dir: blocks that were moved away
+	markerFolder = "promised" // in Store.Dir: a file for each journal
+	tornFolder   = "torn"     // in Store.Dir: blocks that were moved away
 	markerBytes  = 12
 )
 
@@ -71,7 +72,7 @@ func (m syncMarker) write(block uint64) error {
 	}
 	dir := filepath.Dir(m.file)
 	if err == nil {
-		err = errors.Join(syncName(m.fsync, dir), syncName(m.fsync, filepath.Dir(dir)))
+		err = syncNames(m.fsync, dir, filepath.Dir(dir))
 	}
 	if err != nil { // the next attempt has to sync the names too
 		err = errors.Join(err, os.Remove(m.file))
@@ -79,34 +80,35 @@ func (m syncMarker) write(block uint64) error {
 	return err
 }
 
-// dropSyncMarkers removes the markers of all journals, durably.
-func dropSyncMarkers(cfg Config) error {
-	err := os.RemoveAll(filepath.Join(cfg.Dir, markerFolder))
+// DropMarkers removes the markers of all journals, durably.
+func (s Store) DropMarkers() error {
+	err := os.RemoveAll(filepath.Join(s.Dir, markerFolder))
 	if err == nil {
-		err = syncName(cfg.fsync(), cfg.Dir)
+		err = s.Sync(s.Dir)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if ignoreMissing(err) != nil {
 		return fmt.Errorf("remove the sync markers: %w", err)
 	}
 	return nil
 }
 
-// dropOrphans removes the markers of deleted journals. If a power cut brings one back, the next start removes it.
-func (f *streamFiles) dropOrphans() error {
-	markers, err := os.ReadDir(f.markers)
+// DropOrphans removes the markers of deleted journals. If a power cut brings one back, the next start removes it.
+func (s *Syncer) DropOrphans() error {
+	markers, err := os.ReadDir(filepath.Join(s.store.Dir, markerFolder))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	for _, marker := range markers {
-		if _, gone := os.Stat(filepath.Join(f.root, marker.Name())); errors.Is(gone, fs.ErrNotExist) {
-			err = errors.Join(err, os.Remove(filepath.Join(f.markers, marker.Name())))
+		if _, gone := os.Stat(StreamFolder(s.store.Dir, marker.Name())); errors.Is(gone, fs.ErrNotExist) {
+			err = errors.Join(err, os.Remove(filepath.Join(s.store.Dir, markerFolder, marker.Name())))
 		}
 	}
 	return err
 }
 
-// unsynced returns the blocks after the marker; none without a marker.
-func (b *blockFiles) unsynced() ([]uint64, error) {
+// Unsynced returns the numbers of a journal's blocks after its marker; none without a marker.
+func (s *Syncer) Unsynced(stream string) ([]uint64, error) {
+	b := s.stream(stream)
 	synced, err := b.marker.read()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -118,9 +120,11 @@ func (b *blockFiles) unsynced() ([]uint64, error) {
 	return slices.DeleteFunc(blocks, func(n uint64) bool { return n <= synced }), err
 }
 
-// moveUnsynced moves a journal's blocks after the marker into a folder. The server must not run.
-func (b *blockFiles) moveUnsynced(folder string) error {
-	blocks, err := b.unsynced()
+// MoveUnsynced moves a journal's blocks after the marker out of the store. The server must not run.
+func (s *Syncer) MoveUnsynced(stream string) error {
+	b, folder := s.stream(stream), filepath.Join(s.store.Dir, tornFolder, stream+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
+	s.store.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away", "stream", stream, "folder", folder)
+	blocks, err := s.Unsynced(stream)
 	if err != nil {
 		return err
 	}
@@ -128,21 +132,21 @@ func (b *blockFiles) moveUnsynced(folder string) error {
 		return err
 	}
 	for _, n := range blocks {
-		if err := os.Rename(b.path(n), filepath.Join(folder, strconv.FormatUint(n, 10)+".blk")); err != nil {
+		if err := os.Rename(b.path(n), filepath.Join(folder, filepath.Base(b.path(n)))); err != nil {
 			return err
 		}
 	}
 	// The server's index still lists the moved blocks.
-	if err := os.Remove(filepath.Join(b.dir, indexFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(b.dir, indexFile)); ignoreMissing(err) != nil {
 		return err
 	}
 	return b.handles.syncName(b.dir)
 }
 
-// dropCached evicts a journal's possibly unsynced blocks from the page cache. After a failed fsync the cache shows
+// DropCached evicts a journal's possibly unsynced blocks from the page cache. After a failed fsync the cache shows
 // messages that are not on the disk, and no later fsync writes them.
-func dropCached(cfg Config, stream string) {
-	b := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, markerFolder)).stream(stream)
+func (s Store) DropCached(stream string) {
+	b := NewSyncer(s).stream(stream)
 	synced, _ := b.marker.read() // without a marker any block may be unsynced
 	blocks, _ := b.list()        // the recovery reports the error
 	for _, n := range blocks {

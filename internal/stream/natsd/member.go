@@ -19,13 +19,12 @@ import (
 
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 )
 
 const (
-	systemAccount = "SYS"
-	metaGroup     = "_meta_"
-	otherNodes    = "the cluster's other nodes" // in errors about their listener
+	otherNodes = "the cluster's other nodes" // in errors about their listener
 	// replyTimeout is how long a server with a route may take to reply.
 	replyTimeout = 3 * time.Second
 	pollInterval = time.Second
@@ -193,11 +192,11 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 
 // meta returns this server's view of the meta group: the Raft group of all servers, which places the streams.
 func (m *Member) meta() server.RaftzGroup {
-	groups := m.srv().Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
+	groups := m.srv().Raftz(&server.RaftzOptions{GroupFilter: MetaGroup})
 	if groups == nil {
 		return server.RaftzGroup{}
 	}
-	return (*groups)[systemAccount][metaGroup]
+	return (*groups)[SystemAccount][MetaGroup]
 }
 
 // Removed returns a channel that is closed when this server finds that it was removed from its cluster.
@@ -301,7 +300,7 @@ func removedError(node string) error {
 
 // begin records, before the server first runs, that the folder is a member's.
 func (m *membership) begin() error {
-	if recorded, err := exists(filepath.Join(m.cfg.Dir, membershipFile)); err != nil {
+	if recorded, err := vfs.OS().Exists(filepath.Join(m.cfg.Dir, membershipFile)); err != nil {
 		return err
 	} else if !recorded {
 		if err := m.write(); err != nil {
@@ -353,19 +352,19 @@ const clusteredFile = "clustered"
 
 // Clustered reports whether a server's folder ([Config].Dir) has been used in a cluster.
 func Clustered(dir string) (bool, error) {
-	if marked, err := exists(filepath.Join(dir, clusteredFile)); marked || err != nil {
+	if marked, err := vfs.OS().Exists(filepath.Join(dir, clusteredFile)); marked || err != nil {
 		return marked, err
 	}
 	// The mark may be lost. Only a clustered server has a meta group, and only a growth runs one without the mark.
-	if growing, err := exists(filepath.Join(dir, growthFile)); growing || err != nil {
+	if growing, err := vfs.OS().Exists(filepath.Join(dir, growthFile)); growing || err != nil {
 		return false, err
 	}
-	return exists(filepath.Join(raftFolder(dir), metaGroup))
+	return vfs.OS().Exists(GroupFolder(dir, MetaGroup))
 }
 
 // markClustered durably records that a store belongs to a clustered server.
 func markClustered(cfg Config) error {
-	if marked, err := exists(filepath.Join(cfg.Dir, clusteredFile)); marked || err != nil {
+	if marked, err := vfs.OS().Exists(filepath.Join(cfg.Dir, clusteredFile)); marked || err != nil {
 		return err
 	}
 	return writeDurably(cfg, clusteredFile, nil)

@@ -80,7 +80,7 @@ func TestNextRemovalStep(t *testing.T) {
 			all.Servers = append(all.Servers, api.Server{ID: fmt.Sprint(i), Online: true, Current: true, Leader: i == 0})
 		}
 		if leaver != nil {
-			leaver.ID = peerID("old")
+			leaver.ID = PeerID("old")
 			all.Servers = append(all.Servers, *leaver)
 		}
 		if change != nil {
@@ -160,7 +160,7 @@ func TestStoppingMemberHasTheCallerTryAgain(t *testing.T) {
 func TestFolderWithAProbeIsMarkedAsAMembers(t *testing.T) {
 	t.Parallel()
 	at, dir := clusterAddresses(t, Replicas), t.TempDir()
-	if err := os.MkdirAll(filepath.Join(streamsFolder(dir), probeStream), 0o700); err != nil {
+	if err := os.MkdirAll(StreamFolder(dir, ProbeStream), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	start(t, clustered(dir, "n1", at[0], at))
@@ -187,8 +187,8 @@ func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
 	t.Parallel()
 	servers := members(t, "", "", "")
 	failing := servers[2]
-	if id := failing.srv().Node(); id != peerID("n3") {
-		t.Fatalf("NATS calls n3 %s, not %s", id, peerID("n3"))
+	if id := failing.srv().Node(); id != PeerID("n3") {
+		t.Fatalf("NATS calls n3 %s, not %s", id, PeerID("n3"))
 	}
 	nc, err := nats.Connect("", failing.InProcess())
 	if err != nil {

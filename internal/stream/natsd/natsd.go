@@ -27,7 +27,7 @@
 // syncing it, see [Server.Trimmed].
 //
 // After a power cut a journal may have a hole where one unsynced block ends and the next begins. [Start] repairs it
-// (torn.go), and then replays front logs into their journals (front.go). A single server restarts itself when a full
+// (sync.go), and then replays front logs into their journals (front.go). A single server restarts itself when a full
 // disk has frozen a stream and has space again (restart.go).
 //
 // # A second listener
@@ -36,9 +36,9 @@
 //
 // # What the server would destroy
 //
-// The server deletes or truncates what it cannot read. Before it runs, storecheck.go refuses a store with system
-// errors, and saves copies of the blocks with invalid records (storeformat.go). While the server opens the streams,
-// hard links protect their files. It reports errors only in its log (log.go). replace.go replaces damaged streams.
+// The server deletes or truncates what it cannot read. Package [jsfile], which alone knows the server's files and
+// texts, checks the store before each start and protects it during one. The server reports errors only in its log
+// (log.go). replace.go replaces damaged streams.
 //
 // # A cluster
 //
@@ -52,7 +52,7 @@
 //	placement.go    removing a server; spreading replicas over zones
 //	voting.go       a member with an older copy of its folder does not vote
 //	lostrecords.go  nor does one that has lost records, until a majority has them
-//	inspect.go      finding lost records in a store, with the help of logends.go
+//	logends.go      how far its logs have reached, by which lost records are found
 //	quarantine.go   the stores that a member has given up
 //	restart.go      a member starts JetStream, recovers from a failed disk, and resigns if its disk hangs
 //
@@ -77,7 +77,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -107,9 +106,6 @@ const (
 	// SyncNever leaves it to the operating system: for a durability of "relaxed".
 	SyncNever SyncMode = "never"
 )
-
-// account is the NATS account of all of Tidemark's streams and users.
-const account = "TIDEMARK"
 
 const (
 	// The server's own timer syncs a file even of an idle stream. Only under [SyncNever] does safety depend on it;
@@ -184,7 +180,7 @@ type Server struct {
 	own     *keys.Key // of this process's connections
 	auth    *authenticator
 	sync    SyncMode
-	files   *streamFiles
+	files   *Syncer
 	address string          // cfg.Listen, with the port that the system may have chosen
 	limit   int             // of connections
 	lost    map[string]bool // streams that were not recovered at the start
@@ -252,7 +248,7 @@ func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server,
 
 // runWithoutMarkers runs a server in a mode that keeps no sync markers.
 func runWithoutMarkers(ctx context.Context, cfg Config) (*Server, error) {
-	if err := dropSyncMarkers(cfg); err != nil {
+	if err := cfg.store().DropMarkers(); err != nil {
 		return nil, err
 	}
 	return run(ctx, cfg)
@@ -273,9 +269,7 @@ func run(ctx context.Context, cfg Config) (*Server, error) {
 
 // newServer wraps a NATS server that has just started.
 func newServer(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator) *Server {
-	files := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, markerFolder))
-	files.fsync = cfg.fsync()
-	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: files, limit: cfg.connections()}
+	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: NewSyncer(cfg.store()), limit: cfg.connections()}
 	s.server.Store(srv)
 	if bound, ok := srv.Addr().(*net.TCPAddr); ok {
 		host, _, _ := net.SplitHostPort(cfg.Listen) // the server listens there
@@ -427,7 +421,7 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
 		api.LogDamaged.Handle(func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
-			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir), Log: new(s.info("")), Links: s.Member().links()}, nil
+			return api.DamagedBlocks{Node: s.cfg.Name, Folders: DamagedCopies(s.cfg.Dir), Log: new(s.info("")), Links: s.Member().links()}, nil
 		}),
 		api.LogInfo.Handle(func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			return s.info(siteKey), nil

@@ -204,19 +204,6 @@ func TestRefusedStarts(t *testing.T) {
 	}
 }
 
-func TestSyncOfNoStream(t *testing.T) {
-	t.Parallel()
-	s := start(t, config(t.TempDir()))
-	for i := range 100 {
-		if err := s.Sync(t.Context(), fmt.Sprint("NONE", i)); err == nil {
-			t.Error("a stream that is not there was synced")
-		}
-	}
-	if n := len(s.files.open); n > 1 { // the probe's own
-		t.Errorf("%d streams are remembered", n)
-	}
-}
-
 // TestHandlers asks a server over the network to sync.
 func TestHandlers(t *testing.T) {
 	t.Parallel()
@@ -273,7 +260,7 @@ func TestHealthOfLostStream(t *testing.T) {
 	s := start(t, cfg)
 	connect(t, s).publish(1)
 	s.Stop()
-	if err := os.WriteFile(filepath.Join(s.files.root, testStream, "meta.inf"), []byte("damaged"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(StreamsFolder(s.cfg.Dir), testStream, "meta.inf"), []byte("damaged"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	again := start(t, cfg)
@@ -284,7 +271,7 @@ func TestHealthOfLostStream(t *testing.T) {
 		t.Error("the stream was recovered: this test shows nothing")
 	}
 	// What is lost from now on a restart may bring back.
-	if err := os.Mkdir(filepath.Join(s.files.root, "LATER"), 0o700); err != nil {
+	if err := os.Mkdir(filepath.Join(StreamsFolder(s.cfg.Dir), "LATER"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if again.Healthy() == nil {

@@ -13,8 +13,6 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/nats-io/nats-server/v2/server"
-
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 )
@@ -32,7 +30,7 @@ const (
 )
 
 func pinFolders(dir string) (pinned, unpinned string) {
-	parent := filepath.Dir(streamsFolder(dir))
+	parent := filepath.Dir(StreamsFolder(dir))
 	return filepath.Join(parent, pinnedFolder), filepath.Join(parent, unpinnedFolder)
 }
 
@@ -41,31 +39,28 @@ func pinPrefix(stream string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// openPinned calls open, in which srv opens its streams, while pins protect their files. If a stream fails to open, it
-// restores the deleted files. After an error JetStream does not run.
-func openPinned(srv *server.Server, cfg Config, open func()) error {
-	watch := &storeWatch{serverLog: newServerLog(cfg), server: srv}
-	srv.SetLoggerV2(watch, false, false, false)
-	if err := restorePins(cfg); err != nil {
+// Protect calls open, in which the server opens its streams, while pins protect their files. open returns whether
+// JetStream runs, and the first failure to open a stream, after which Protect restores the deleted files.
+func (s Store) Protect(open func() (running bool, failure error)) error {
+	if err := s.restorePins(); err != nil {
 		return refuseStore(err)
 	}
-	unprotected := pin(cfg.Dir)
+	unprotected := pin(s.Dir)
 	if unprotected != nil {
-		if err := mayOpenUnpinned(cfg.Dir, unprotected); err != nil {
-			return errors.Join(refuseStore(err), unpin(cfg.Dir))
+		if err := mayOpenUnpinned(s.Dir, unprotected); err != nil {
+			return errors.Join(refuseStore(err), unpin(s.Dir))
 		}
-		cfg.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", unprotected)
+		s.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", unprotected)
 	}
-	open()
-	failure := watch.endOpening()
+	running, failure := open()
 	if failure == nil {
-		err := unpin(cfg.Dir)
-		if _, unpinned := pinFolders(cfg.Dir); err == nil && srv.JetStreamEnabled() {
+		err := unpin(s.Dir)
+		if _, unpinned := pinFolders(s.Dir); err == nil && running {
 			_ = os.MkdirAll(unpinned, 0o700) // for a new store: at its next start the disk may be full
 		}
 		return err
 	}
-	if err := restorePins(cfg); err != nil {
+	if err := s.restorePins(); err != nil {
 		return fault.New(fault.NotReady, "%w; the next start puts back what NATS has deleted, which fails now: %w", failure, vfs.ExplainFileLimit(err))
 	}
 	if unprotected != nil {
@@ -83,14 +78,14 @@ func mayOpenUnpinned(dir string, cause error) error {
 		}
 	}
 	if noSpace(cause) {
-		return tryCreate(streamsFolder(dir)) // on tmpfs the pins have taken inodes
+		return tryCreate(StreamsFolder(dir)) // on tmpfs the pins have taken inodes
 	}
 	return cause
 }
 
 // pin links the files of all streams. The pins that it made are valid even after an error.
 func pin(dir string) error {
-	streams, err := storedStreams(dir)
+	streams, err := StoredStreams(dir)
 	if err != nil || len(streams) == 0 {
 		return err
 	}
@@ -103,7 +98,7 @@ func pin(dir string) error {
 	}
 	var failure error
 	for _, stream := range streams {
-		if err := pinStream(filepath.Join(streamsFolder(dir), stream), filepath.Join(unpinned, pinPrefix(stream))); failure == nil {
+		if err := pinStream(StreamFolder(dir, stream), filepath.Join(unpinned, pinPrefix(stream))); failure == nil {
 			failure = err
 		}
 	}
@@ -145,9 +140,11 @@ func removePins(folder string) error {
 	return err
 }
 
-// restorePins puts back the files that the server deleted during a start that did not succeed.
-func restorePins(cfg Config) error {
-	pinned, _ := pinFolders(cfg.Dir)
+// RestoreDeleted puts back the files that the server deleted during a start that did not succeed.
+func (s Store) RestoreDeleted() error { return refuseStore(s.restorePins()) }
+
+func (s Store) restorePins() error {
+	pinned, _ := pinFolders(s.Dir)
 	pins, err := os.ReadDir(pinned)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -165,7 +162,7 @@ func restorePins(cfg Config) error {
 		if err != nil || streams[prefix] == "" || !filepath.IsLocal(path) {
 			continue
 		}
-		file := filepath.Join(streamsFolder(cfg.Dir), streams[prefix], path)
+		file := filepath.Join(StreamsFolder(s.Dir), streams[prefix], path)
 		if err = os.MkdirAll(filepath.Dir(file), 0o700); err == nil {
 			err = os.Link(filepath.Join(pinned, p.Name()), file)
 		}
@@ -176,12 +173,12 @@ func restorePins(cfg Config) error {
 		}
 	}
 	if restored > 0 {
-		cfg.Log.Warn("files that NATS deleted during a failed start were put back", "files", restored)
-		if err := syncTree(filepath.Dir(pinned), (*os.File).Sync); err != nil {
+		s.Log.Warn("files that NATS deleted during a failed start were put back", "files", restored)
+		if err := s.SyncTree(filepath.Dir(pinned)); err != nil {
 			return err
 		}
 	}
-	return unpin(cfg.Dir)
+	return unpin(s.Dir)
 }
 
 // pinnedStreams returns the names of streams by the prefix of their pins. The server does not open, and so does not
@@ -189,7 +186,7 @@ func restorePins(cfg Config) error {
 func pinnedStreams(folder string, pins []fs.DirEntry) (map[string]string, error) {
 	streams := map[string]string{}
 	for _, p := range pins {
-		if _, path, _ := strings.Cut(p.Name(), "-"); path != server.JetStreamMetaFile {
+		if _, path, _ := strings.Cut(p.Name(), "-"); path != configFile {
 			continue
 		}
 		text, err := os.ReadFile(filepath.Join(folder, p.Name()))

@@ -34,7 +34,7 @@ func (m *Member) quarantineStore(decision decision) error {
 	if err := makeQuarantine(m.cfg, kept); err != nil {
 		return err
 	}
-	if err := move(m.cfg, storeFolder(m.cfg.Dir), storeFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := move(m.cfg, StoreFolder(m.cfg.Dir), StoreFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others", "reason", decision.reason, "kept", kept)
@@ -46,7 +46,7 @@ func quarantinePath(dir string, why doubt) string {
 }
 
 func makeQuarantine(cfg Config, folder string) error {
-	return errors.Join(os.MkdirAll(folder, 0o700), syncName(cfg.fsync(), filepath.Dir(folder)), syncName(cfg.fsync(), cfg.Dir))
+	return errors.Join(os.MkdirAll(folder, 0o700), cfg.store().Sync(filepath.Dir(folder), cfg.Dir))
 }
 
 // unrepairedFile is in quarantineFolder, and describes damage with which a member has gone on. A later inspection may
@@ -60,12 +60,12 @@ func isUnrepaired(path string) bool { return filepath.Base(path) == unrepairedFi
 func (v *voter) quarantineGroups(all roll) error {
 	cfg, self, kept := v.cfg, v.report(), quarantinePath(v.cfg.Dir, damaged)
 	for _, group := range self.DamagedGroups {
-		log := filepath.Join(raftFolder(cfg.Dir), group)
-		stream, err := streamOfLog(log)
+		log := GroupFolder(cfg.Dir, group)
+		stream, _, err := StreamOfLog(log)
 		switch {
 		case err != nil:
-		case stream.name != "" && all.replaces(self, group):
-			err = v.quarantineGroup(group, stream.name, kept)
+		case stream != "" && all.replaces(self, group):
+			err = v.quarantineGroup(group, stream, kept)
 		default:
 			folder := filepath.Dir(kept)
 			err = errors.Join(makeQuarantine(cfg, folder), vfs.WriteWhole(vfs.OS(), filepath.Join(folder, unrepairedFile), []byte(self.Damage+"\n")))
@@ -86,8 +86,8 @@ func (v *voter) quarantineGroup(group, stream, kept string) error {
 	if err := makeQuarantine(cfg, kept); err != nil {
 		return err
 	}
-	for _, folder := range []string{filepath.Join(streamsFolder(cfg.Dir), stream), filepath.Join(raftFolder(cfg.Dir), group)} {
-		if err := move(cfg, folder, filepath.Join(kept, filepath.Base(folder))); ignoreMissing(err) != nil {
+	for _, folder := range []string{StreamFolder(cfg.Dir, stream), GroupFolder(cfg.Dir, group)} {
+		if err := move(cfg, folder, filepath.Join(kept, filepath.Base(folder))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func (v *voter) quarantineGroup(group, stream, kept string) error {
 		s.DamagedGroups = slices.DeleteFunc(slices.Clone(s.DamagedGroups), func(g string) bool { return g == group })
 		v.ends = ends
 	})
-	return errors.Join(seedTerm(cfg.Dir, group, term), ends.write(cfg.Dir))
+	return errors.Join(SeedTerm(cfg.Dir, group, term), writeLogEnds(cfg.Dir, ends))
 }
 
 // seedTerms gives an empty store a term for each stream's group that a member has a log of. In term zero, a server takes
@@ -112,10 +112,10 @@ func seedTerms(dir string, all roll) error {
 		}
 	}
 	for group, term := range terms {
-		if group == metaGroup || term == 0 || filepath.Base(group) != group {
+		if group == MetaGroup || term == 0 || filepath.Base(group) != group {
 			continue
 		}
-		if err := seedTerm(dir, group, term); err != nil {
+		if err := SeedTerm(dir, group, term); err != nil {
 			return err
 		}
 	}
@@ -133,7 +133,7 @@ func quarantinedAs(folder string, why doubt) bool {
 // holding returns the stores that have a stream, oldest first.
 func (dir DivergedStores) holding(stream string) []string {
 	return slices.DeleteFunc(quarantinedStores(string(dir)), func(store string) bool {
-		there, _ := exists(filepath.Join(streamsFolder(store), stream)) // an unreadable store is skipped
+		there, _ := vfs.OS().Exists(StreamFolder(store, stream)) // an unreadable store is skipped
 		return !quarantinedAs(store, diverged) || !there
 	})
 }
@@ -144,16 +144,16 @@ func (dir DivergedStores) Has(stream string) bool { return len(dir.holding(strea
 // Read calls f with the messages of a stream from a sequence on, one store after the other, so a sequence may repeat.
 func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error {
 	for _, store := range dir.holding(stream) {
-		if err := readBlocks(store, stream, from, f); err != nil {
+		if err := ReadStream(StreamFolder(store, stream), from, f); err != nil {
 			return err
 		}
-		logs, err := raftLogs(store)
+		logs, err := RaftLogs(store)
 		if err == nil && logs[stream] != "" { // after a kill the newest messages are only there
-			err = readRaftLog(logs[stream], func(p proposal) error {
-				if p.after+1 < from {
+			err = ReadRaftLog(logs[stream], func(p Proposal) error {
+				if p.After+1 < from {
 					return nil
 				}
-				return f(p.after+1, p.data)
+				return f(p.After+1, p.Data)
 			})
 		}
 		if err != nil {

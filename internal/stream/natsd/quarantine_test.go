@@ -60,7 +60,7 @@ func TestMembersThatAreDamagedInDifferentStreamsHeal(t *testing.T) {
 	await(3, servers[:2]...)
 	for i, name := range journals {
 		servers[i].Stop()
-		if err := os.Remove(filepath.Join(streamsFolder(servers[i].cfg.Dir), name, blocksFolder, "2.blk")); err != nil {
+		if err := os.Remove(filepath.Join(StreamsFolder(servers[i].cfg.Dir), name, "msgs", "2.blk")); err != nil {
 			t.Fatal(err)
 		}
 	}

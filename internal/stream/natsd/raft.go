@@ -11,34 +11,37 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats-server/v2/server"
-
 	"github.com/klauspost/compress/s2"
 )
 
-// logEnd is the last entry of a Raft log. Of two logs of a group, the one with the later end has every committed entry
+// MetaGroup is the Raft group of all servers.
+const MetaGroup = "_meta_"
+
+// LogEnd is the last entry of a Raft log. Of two logs of a group, the one with the later end has every committed entry
 // of the other.
-type logEnd struct {
+type LogEnd struct {
 	Term  uint64 `json:"term"`
 	Index uint64 `json:"index"`
 }
 
-func (e logEnd) compare(other logEnd) int {
+// Compare orders ends by term, and then by index.
+func (e LogEnd) Compare(other LogEnd) int {
 	return cmp.Or(cmp.Compare(e.Term, other.Term), cmp.Compare(e.Index, other.Index))
 }
 
-func (e logEnd) before(other logEnd) bool { return e.compare(other) < 0 }
+// Before reports whether e is the earlier end.
+func (e LogEnd) Before(other LogEnd) bool { return e.Compare(other) < 0 }
 
-// logEnds are the ends of a server's Raft logs, by group.
-type logEnds map[string]logEnd
+// LogEnds are the ends of a server's Raft logs, by group.
+type LogEnds map[string]LogEnd
 
-// inMemory reports whether a Raft group has no log on disk. A name such as C-R3M-HASH gives the kind, the number of
+// InMemory reports whether a Raft group has no log on disk. A name such as C-R3M-HASH gives the kind, the number of
 // replicas and the storage.
-func inMemory(group string) bool { return strings.Contains(group, "M-") }
+func InMemory(group string) bool { return strings.Contains(group, "M-") }
 
-// peerID returns a server's id in NATS' Raft groups. It is needed because a server has the names only of the peers that
+// PeerID returns a server's id in NATS' Raft groups. It is needed because a server has the names only of the peers that
 // it has seen since its start.
-func peerID(name string) string {
+func PeerID(name string) string {
 	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	sum := sha256.Sum256([]byte(name))
 	id := sum[:8]
@@ -51,8 +54,9 @@ func peerID(name string) string {
 // termFile is in the folder of a Raft group, and begins with the server's term.
 const termFile = "tav.idx"
 
-func seedTerm(dir, group string, term uint64) error {
-	folder := filepath.Join(raftFolder(dir), group)
+// SeedTerm sets the term with which a server begins in a group of which it has no log.
+func SeedTerm(dir, group string, term uint64) error {
+	folder := GroupFolder(dir, group)
 	if err := os.MkdirAll(folder, 0o700); err != nil {
 		return err
 	}
@@ -66,7 +70,9 @@ func seedTerm(dir, group string, term uint64) error {
 const (
 	recordUnused      = 3 << 62 // bits in the index of an erased record or a tombstone
 	recordTombstone   = 1 << 62
-	appendHeaderBytes = 40 // leader, term, commit, previous term, previous index
+	appendHeaderBytes = 40      // leader, term, commit, previous term, previous index
+	proposalMax       = 4 << 20 // bytes; twice the payload that natsd lets a message have
+	entryNormal       = 0       // the type of an entry with an operation
 
 	opMessage           = 4
 	opPurge             = 5
@@ -75,81 +81,71 @@ const (
 	opBatchCommit       = 17
 )
 
-var errRaftLog = errors.New("the Raft log is damaged")
+// ErrRaftLog means that a Raft log cannot be read to its end.
+var ErrRaftLog = errors.New("the Raft log is damaged")
 
-// proposal is a message of a stream in its Raft log.
-type proposal struct {
-	after        uint64 // the sequence that it follows
-	subject      string
-	header, data []byte
+// Proposal is a message of a stream in its Raft log.
+type Proposal struct {
+	After        uint64 // the sequence that it follows
+	Subject      string
+	Header, Data []byte
 }
 
-// raftLogs returns the folder of each stream's Raft log in a clustered server's folder.
-func raftLogs(dir string) (map[string]string, error) {
-	groups, err := os.ReadDir(raftFolder(dir))
+// StoredBytes returns the most that the message counts towards its stream's limit.
+func (p Proposal) StoredBytes() int {
+	return recordHeader + checksumBytes + 4 + len(p.Subject) + len(p.Header) + len(p.Data)
+}
+
+// RaftLogs returns the folder of each stream's Raft log in a clustered server's folder.
+func RaftLogs(dir string) (map[string]string, error) {
+	groups, err := os.ReadDir(RaftFolder(dir))
 	if ignoreMissing(err) != nil {
 		return nil, err
 	}
 	folders, created := map[string]string{}, map[string]time.Time{}
 	for _, group := range groups {
-		folder := filepath.Join(raftFolder(dir), group.Name())
-		stream, err := streamOfLog(folder)
+		folder := GroupFolder(dir, group.Name())
+		stream, at, err := StreamOfLog(folder)
 		if err != nil {
 			return nil, err
 		}
 		// A stream that was deleted and created again may have left an older log.
-		if stream.created.After(created[stream.name]) {
-			folders[stream.name], created[stream.name] = folder, stream.created
+		if at.After(created[stream]) {
+			folders[stream], created[stream] = folder, at
 		}
 	}
 	return folders, nil
 }
 
-// loggedStream is the stream of a Raft log, and when that log was created.
-type loggedStream struct {
-	name    string
-	created time.Time
-}
-
-// streamOfLog returns zero if a log is not known to be a stream's.
-func streamOfLog(folder string) (loggedStream, error) {
-	text, err := os.ReadFile(filepath.Join(folder, server.JetStreamMetaFile))
-	var info server.FileStreamInfo
+// StreamOfLog returns the stream of a Raft log, and when the log was created; zero if it is not known to be a stream's.
+func StreamOfLog(folder string) (stream string, created time.Time, err error) {
+	text, err := os.ReadFile(filepath.Join(folder, configFile))
+	var info struct {
+		Created  time.Time
+		Metadata map[string]string
+	}
 	if err != nil || json.Unmarshal(text, &info) != nil || info.Metadata["type"] != "stream" {
-		return loggedStream{}, ignoreMissing(err)
+		return "", time.Time{}, ignoreMissing(err)
 	}
-	return loggedStream{info.Metadata["stream"], info.Created}, nil
+	return info.Metadata["stream"], info.Created, nil
 }
 
-// readRaftLog calls f with each message in a log, in order. It returns errRaftLog at the first damaged record.
-func readRaftLog(folder string, f func(proposal) error) error {
-	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
-	blocks, err := files.list()
-	if err != nil {
-		return err
-	}
+// ReadRaftLog calls f with each message in a log, in order. It returns ErrRaftLog at the first damaged record.
+func ReadRaftLog(folder string, f func(Proposal) error) error {
 	r := &raftReader{deliver: f}
-	for _, n := range blocks {
-		block, err := os.ReadFile(files.path(n))
-		if err != nil {
+	return eachBlock(folder, func(_ string, block []byte, valid int) error {
+		if err := r.records(block[:valid]); err != nil || valid == len(block) {
 			return err
 		}
-		valid := validBytes(filepath.Base(folder), n, block)
-		if err := r.records(block[:valid]); err != nil {
-			return err
-		}
-		if valid < len(block) {
-			return errRaftLog
-		}
-	}
-	return nil
+		return ErrRaftLog
+	})
 }
 
 // raftReader decodes a log's records. It holds back the messages of an atomic batch until that is committed.
 type raftReader struct {
-	deliver func(proposal) error
+	deliver func(Proposal) error
 	purged  func(operation []byte) // it may be nil
-	batch   []proposal
+	batch   []Proposal
 }
 
 // records decodes a series of valid records of a Raft log, which have neither subject nor headers.
@@ -170,7 +166,7 @@ func (r *raftReader) entries(in *fields) error {
 	in.take(appendHeaderBytes)
 	for range in.number(2) {
 		entry := in.sized(4)
-		if len(entry) < 2 || server.EntryType(entry[0]) != server.EntryNormal {
+		if len(entry) < 2 || entry[0] != entryNormal {
 			continue
 		}
 		if err := r.operation(entry[1], entry[2:]); err != nil {
@@ -188,7 +184,7 @@ func (r *raftReader) operation(op byte, b []byte) error {
 		in.sized(2) // the batch's id
 		batchSeq, n := binary.Uvarint(in.rest)
 		if n <= 0 {
-			return errRaftLog
+			return ErrRaftLog
 		}
 		in.take(uint64(n))
 		if op = byte(in.number(1)); batchSeq == 1 {
@@ -216,22 +212,22 @@ func (r *raftReader) operation(op byte, b []byte) error {
 	return nil
 }
 
-func decodeProposal(b []byte, compressed bool) (p proposal, err error) {
+func decodeProposal(b []byte, compressed bool) (p Proposal, err error) {
 	if compressed {
-		if n, err := s2.DecodedLen(b); err != nil || n > 2*maxPayload {
-			return p, errRaftLog
+		if n, err := s2.DecodedLen(b); err != nil || n > proposalMax {
+			return p, ErrRaftLog
 		}
 		if b, err = s2.Decode(nil, b); err != nil {
-			return p, errRaftLog
+			return p, ErrRaftLog
 		}
 	}
 	in := &fields{rest: b}
-	p.after = in.number(8)
+	p.After = in.number(8)
 	in.take(8) // its time
-	p.subject = string(in.sized(2))
+	p.Subject = string(in.sized(2))
 	in.sized(2) // the reply subject
-	p.header = in.sized(2)
-	p.data = in.sized(4)
+	p.Header = in.sized(2)
+	p.Data = in.sized(4)
 	return p, in.err
 }
 
@@ -243,7 +239,7 @@ type fields struct {
 
 func (f *fields) take(n uint64) []byte {
 	if n > uint64(len(f.rest)) {
-		f.rest, f.err = nil, errRaftLog
+		f.rest, f.err = nil, ErrRaftLog
 		return nil
 	}
 	b := f.rest[:n]

@@ -42,7 +42,7 @@ func Alone(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("set up NATS server: %w", err)
 	}
-	if err := openPinned(srv, cfg, srv.Start); err != nil {
+	if err := startProtected(srv, cfg); err != nil {
 		shutDown(srv)
 		return nil, err
 	}
@@ -70,16 +70,16 @@ func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server
 	if err != nil {
 		return err
 	}
-	if err := keepConsumers(streamsFolder(cfg.Dir), streamsFolder(draft.Dir)); err != nil {
+	if err := KeepConsumers(StreamsFolder(cfg.Dir), StreamsFolder(draft.Dir)); err != nil {
 		return err
 	}
-	if err := syncTree(draft.Dir, cfg.fsync()); err != nil {
+	if err := cfg.store().SyncTree(draft.Dir); err != nil {
 		return err
 	}
 	if err := os.Rename(draft.Dir, filepath.Join(cfg.Dir, committedFolder)); err != nil { // the commit point
 		return err
 	}
-	return errors.Join(syncName(cfg.fsync(), cfg.Dir), Settle(cfg))
+	return errors.Join(cfg.store().Sync(cfg.Dir), Settle(cfg))
 }
 
 // Settle completes a rescue or a replacement of streams that was committed and then interrupted, and restores the files
@@ -89,11 +89,11 @@ func Settle(cfg Config) error {
 	if err := finishRescue(cfg); err != nil {
 		return fmt.Errorf("complete the rescue: %w", err)
 	}
-	if err := restorePins(cfg); err != nil {
-		return refuseStore(err)
+	if err := cfg.store().RestoreDeleted(); err != nil {
+		return err
 	}
 	committed := filepath.Join(cfg.Dir, committedFolder)
-	from, to := streamsFolder(committed), streamsFolder(cfg.Dir)
+	from, to := StreamsFolder(committed), StreamsFolder(cfg.Dir)
 	streams, err := os.ReadDir(from)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -116,13 +116,11 @@ func Settle(cfg Config) error {
 		}
 		cfg.Log.Warn("a damaged stream was replaced by what could be read of it; the old one is kept", "stream", s.Name(), "kept", kept)
 	}
-	for _, dir := range []string{moved, to, cfg.Dir} {
-		if err := syncName(cfg.fsync(), dir); err != nil {
-			return err
-		}
+	if err := cfg.store().Sync(moved, to, cfg.Dir); err != nil {
+		return err
 	}
 	if err := os.RemoveAll(committed); err != nil { // only empty folders are left
 		return err
 	}
-	return syncName(cfg.fsync(), cfg.Dir)
+	return cfg.store().Sync(cfg.Dir)
 }

@@ -21,6 +21,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 )
 
@@ -101,27 +102,27 @@ func rescuable(cfg Config) (member membershipRecord, err error) {
 	if slices.Contains(member.Removed, member.Node) {
 		return member, fault.New(fault.Fenced, "node %q was removed from its site, and its streams were moved to the others: rescue one of those", member.Node)
 	}
-	return member, checkStore(cfg)
+	return member, cfg.store().Check()
 }
 
 // fill copies the member's streams into the draft, with one replica each, and appends the messages that only their Raft
 // logs hold.
 func (r *Rescue) fill(ctx context.Context) error {
-	streams, err := storedStreams(r.cfg.Dir)
+	streams, err := StoredStreams(r.cfg.Dir)
 	if err != nil {
 		return err
 	}
 	streams = slices.DeleteFunc(streams, func(name string) bool { return name == growthStream })
 	for _, name := range streams {
-		to := filepath.Join(streamsFolder(r.Draft.Dir), name)
-		if err := linkStream(filepath.Join(streamsFolder(r.cfg.Dir), name), to, events.TakesWrites(name)); err != nil {
+		to := StreamFolder(r.Draft.Dir, name)
+		if err := LinkStream(StreamFolder(r.cfg.Dir, name), to); err != nil {
 			return err
 		}
-		if err := errors.Join(unshareInvalid(to), makeSingle(to)); err != nil {
+		if err := errors.Join(UnshareInvalid(to), EditConfig(to, makeSingle)); err != nil {
 			return err
 		}
 	}
-	logs, err := raftLogs(r.cfg.Dir)
+	logs, err := RaftLogs(r.cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -138,13 +139,18 @@ func (r *Rescue) fill(ctx context.Context) error {
 		if logs[name] == "" {
 			continue
 		}
-		if err := l.replay(ctx, name, logs[name]); errors.Is(err, errRaftLog) {
+		if err := l.replay(ctx, name, logs[name]); errors.Is(err, ErrRaftLog) {
 			r.Incomplete = append(r.Incomplete, name)
 		} else if err != nil {
 			return fmt.Errorf("replay the Raft log of stream %s: %w", name, err)
 		}
 	}
 	return nil
+}
+
+// makeSingle leaves a stream one replica: a single server opens no replicated stream.
+func makeSingle(c *server.FileStreamInfo) {
+	c.Replicas, c.Placement, c.AllowAtomicPublish = 1, nil, false
 }
 
 // replay appends the messages that a stream's Raft log holds beyond the stream's end. That includes entries which no
@@ -155,24 +161,24 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 		return err
 	}
 	cfg, last, held := s.CachedInfo().Config, s.CachedInfo().State.LastSeq, int64(s.CachedInfo().State.Bytes) //nolint:gosec // far below 2^63
-	return readRaftLog(log, func(p proposal) (err error) {
+	return ReadRaftLog(log, func(p Proposal) (err error) {
 		switch {
-		case p.after < last:
+		case p.After < last:
 			return nil
-		case p.after > last || p.subject == "":
-			return errRaftLog
+		case p.After > last || p.Subject == "":
+			return ErrRaftLog
 		}
 		// The purges that made space for this message may be missing too.
-		if held += int64(recordHeader + checksumBytes + 4 + len(p.subject) + len(p.header) + len(p.data)); cfg.MaxBytes > 0 && held >= cfg.MaxBytes && events.TakesWrites(name) {
+		if held += int64(p.StoredBytes()); cfg.MaxBytes > 0 && held >= cfg.MaxBytes && events.TakesWrites(name) {
 			cfg.MaxBytes = held + maxPayload
 			if _, err := l.js.UpdateStream(ctx, cfg); err != nil {
 				return err
 			}
 		}
-		msg := &nats.Msg{Subject: p.subject, Data: p.data}
-		if len(p.header) > 0 {
-			if msg.Header, err = nats.DecodeHeadersMsg(p.header); err != nil {
-				return errRaftLog
+		msg := &nats.Msg{Subject: p.Subject, Data: p.Data}
+		if len(p.Header) > 0 {
+			if msg.Header, err = nats.DecodeHeadersMsg(p.Header); err != nil {
+				return ErrRaftLog
 			}
 			maps.DeleteFunc(msg.Header, func(key string, _ []string) bool { return strings.HasPrefix(key, "Nats-") }) // the leader has checked them
 		}
@@ -188,7 +194,7 @@ func (r *Rescue) Discard() error { return os.RemoveAll(r.Draft.Dir) }
 // Commit replaces the member's store by the draft, and records the lost nodes as removed. After a crash the folder is
 // still the member's, or [Settle] completes the change.
 func (r *Rescue) Commit(lost []string) error {
-	if err := syncTree(r.Draft.Dir, r.cfg.fsync()); err != nil {
+	if err := r.cfg.store().SyncTree(r.Draft.Dir); err != nil {
 		return err
 	}
 	r.record.Removed = slices.Compact(slices.Sorted(slices.Values(append(r.record.Removed, lost...))))
@@ -205,20 +211,20 @@ func finishRescue(cfg Config) error {
 		return err
 	}
 	draft, moved := filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, record.Pending)
-	if err := errors.Join(os.MkdirAll(moved, 0o700), syncName(cfg.fsync(), filepath.Dir(moved)), syncName(cfg.fsync(), cfg.Dir)); err != nil {
+	if err := errors.Join(os.MkdirAll(moved, 0o700), cfg.store().Sync(filepath.Dir(moved), cfg.Dir)); err != nil {
 		return err
 	}
-	drafted, err := exists(storeFolder(draft))
+	drafted, err := vfs.OS().Exists(StoreFolder(draft))
 	if err != nil {
 		return err
 	}
 	if drafted {
-		for _, name := range []string{server.JetStreamStoreDir, membershipFile, growthFile, singleFolder, supersededFile, logEndsFile, clusteredFile} {
+		for _, name := range []string{StoreFolder(""), membershipFile, growthFile, singleFolder, supersededFile, logEndsFile, clusteredFile} {
 			if err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(moved, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
 		}
-		if err := move(cfg, storeFolder(draft), storeFolder(cfg.Dir)); err != nil {
+		if err := move(cfg, StoreFolder(draft), StoreFolder(cfg.Dir)); err != nil {
 			return err
 		}
 	}
@@ -302,7 +308,7 @@ func (cfg Config) withEra() (Config, error) {
 	if err != nil {
 		return cfg, err
 	}
-	if superseded, err := exists(filepath.Join(cfg.Dir, supersededFile)); err != nil {
+	if superseded, err := vfs.OS().Exists(filepath.Join(cfg.Dir, supersededFile)); err != nil {
 		return cfg, err
 	} else if superseded {
 		return cfg, supersededError(cfg)
@@ -330,7 +336,7 @@ func followEra(cfg Config, neighbours []neighbour) error {
 	if i < 0 {
 		return nil
 	}
-	streams, err := storedStreams(cfg.Dir)
+	streams, err := StoredStreams(cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -406,7 +412,7 @@ func rescuedAlone(dir string) (bool, error) {
 	if node, err := Rescued(dir); err != nil || node == "" {
 		return false, err
 	}
-	growing, err := exists(filepath.Join(dir, growthFile))
+	growing, err := vfs.OS().Exists(filepath.Join(dir, growthFile))
 	return !growing, err
 }
 

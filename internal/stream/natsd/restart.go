@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 	_ "unsafe" // for go:linkname
 
@@ -68,7 +67,7 @@ func (s *Server) restartWhenSpaceFree(ctx context.Context) {
 
 func (s *Server) restart(ctx context.Context) error {
 	shutDown(s.srv())
-	if err := checkStore(s.cfg); err != nil {
+	if err := s.cfg.store().Check(); err != nil {
 		return err
 	}
 	select {
@@ -134,10 +133,8 @@ func (m *Member) storeFault() error {
 		return errors.New(u.why)
 	}
 	for _, e := range m.srv().Healthz(&server.HealthzOptions{Details: true}).Errors {
-		for _, sign := range []string{"write error", "apply error"} {
-			if strings.Contains(e.Error, sign) {
-				return errors.New(e.Error)
-			}
+		if StoppedStoring(e.Error) {
+			return errors.New(e.Error)
 		}
 	}
 	return nil
@@ -184,7 +181,7 @@ func (m *Member) revive(ctx context.Context) error {
 		return err
 	}
 	m.unsound.Store(nil)
-	if !unsound && found.Damage == "" || !found.any() { // after a failed write, a torn record is that write, and was not acknowledged
+	if !unsound && found.Damage == "" || !found.Any() { // after a failed write, a torn record is that write, and was not acknowledged
 		return m.reopen(ctx)
 	}
 	m.voter.withhold(found)
@@ -208,7 +205,7 @@ func (m *Member) stopJetStream(ctx context.Context) error {
 
 // startJetStream checks the store, which may have changed while the member waited, and opens it.
 func (m *Member) startJetStream(ctx context.Context) error {
-	if err := checkStore(m.cfg); err != nil {
+	if err := m.cfg.store().Check(); err != nil {
 		return err
 	}
 	return m.reopen(ctx)
@@ -288,7 +285,7 @@ func (m *Member) probeDisk() error {
 // resign steps down in every Raft group. A step-down that blocks on the disk holds the lock that heartbeats need, so
 // the others elect a leader either way.
 func (m *Member) resign() {
-	groups, _ := os.ReadDir(raftFolder(m.cfg.Dir)) // none before the first start
+	groups, _ := os.ReadDir(RaftFolder(m.cfg.Dir)) // none before the first start
 	for _, name := range groups {
 		if group := raftGroup(m.srv(), name.Name()); group != nil {
 			go func() { _ = group.StepDown() }() // it fails if another server leads

@@ -48,23 +48,23 @@ type report struct {
 	Removed []string `json:"removed,omitempty"`
 	Leader  bool     `json:"leader,omitempty"` // of the meta group
 	Current bool     `json:"current,omitempty"`
-	// Peers are the other servers of the meta group: names, which may be empty, by [peerID].
+	// Peers are the other servers of the meta group: names, which may be empty, by [PeerID].
 	Peers map[string]string `json:"peers,omitempty"`
-	// Led counts the streams that the reporting server leads, by the [peerID] of each server with a replica. Short counts
+	// Led counts the streams that the reporting server leads, by the [PeerID] of each server with a replica. Short counts
 	// those of them with too few current replicas, and Leaderless the server's streams that have no leader.
 	Led        map[string]tally `json:"led,omitempty"`
 	Short      int              `json:"short,omitempty"`
 	Leaderless int              `json:"leaderless,omitempty"`
-	// Stuck counts, by [peerID], the groups that it leads in which a server does not catch up.
+	// Stuck counts, by [PeerID], the groups that it leads in which a server does not catch up.
 	Stuck map[string]int `json:"stuck,omitempty"`
 	// Unsound is why it cannot rely on its store, although it votes.
 	Unsound string `json:"unsound,omitempty"`
 	// Logs are the ends of its Raft logs. It is nil unless they were requested, and from releases up to 0.3.0.
-	Logs logEnds `json:"logs,omitzero"`
+	Logs LogEnds `json:"logs,omitzero"`
 	storeStatus
 
 	// Only the member itself has these.
-	goals logEnds // see [roll.goals]
+	goals LogEnds // see [roll.goals]
 	data  string  // its data folder
 }
 
@@ -128,7 +128,7 @@ func (m *Member) answerRoll(request rollCall) report {
 
 // streams returns the streams that this server keeps; none while JetStream is not running.
 func (m *Member) streams() (all []server.StreamDetail) {
-	if info, err := m.srv().Jsz(&server.JSzOptions{Account: account, Streams: true}); err == nil {
+	if info, err := m.srv().Jsz(&server.JSzOptions{Account: Account, Streams: true}); err == nil {
 		for _, a := range info.AccountDetails {
 			all = append(all, a.Streams...)
 		}
@@ -146,7 +146,7 @@ func (r *report) addStream(group *server.ClusterInfo) {
 	if group.Leader != r.Node {
 		return
 	}
-	replicas, current := []string{peerID(r.Node)}, 1
+	replicas, current := []string{PeerID(r.Node)}, 1
 	for _, p := range group.Replicas {
 		replicas = append(replicas, p.Peer)
 		if !p.Offline && !p.Pending && p.Active > 0 && p.Active < contactTimeout && p.Lag <= lagMax {
@@ -219,11 +219,11 @@ func serversOf(reports []report) api.Servers {
 	led := slices.ContainsFunc(reports, func(r report) bool { return r.Leader })
 	for _, r := range reports {
 		for _, node := range append(slices.Collect(maps.Values(r.Peers)), append(r.Removed, r.Node)...) {
-			known[peerID(node)] = node
+			known[PeerID(node)] = node
 		}
 		if r.Leader || !led {
 			maps.Copy(names, r.Peers)
-			names[peerID(r.Node)] = r.Node
+			names[PeerID(r.Node)] = r.Node
 		}
 		all.Removed = append(all.Removed, r.Removed...)
 		all.Short, all.Leaderless = all.Short+r.Short, max(all.Leaderless, r.Leaderless)
@@ -323,7 +323,7 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 			t.Withheld, t.Advice = cmp.Or(r.Reason, doubt), r.Advice
 		} else {
 			for _, leader := range all {
-				t.Stuck += leader.Stuck[peerID(r.Node)]
+				t.Stuck += leader.Stuck[PeerID(r.Node)]
 			}
 		}
 		for _, folder := range r.Quarantined {

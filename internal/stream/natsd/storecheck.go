@@ -20,33 +20,33 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// checkStore runs before the server sees its store, because the server destroys what it cannot use:
+// Check runs before the server sees its store, because the server destroys what it cannot use:
 //
-//   - After any error in opening a stream it deletes the whole stream. See also [openPinned].
+//   - After any error in opening a stream it deletes the whole stream. See also [Store.Protect].
 //   - It cuts a block off at the first invalid record, and a Raft log at the first entry that it cannot read.
 //   - It forgets its vote if it cannot read it, and skips a stream whose configuration it cannot read.
 //
-// So checkStore refuses the store after a system error, and saves copies of the blocks with invalid records. It reads
+// So Check refuses the store after a system error, and saves copies of the blocks with invalid records. It reads
 // only what a start reads anyway: of a journal that was closed cleanly, that is the last block.
-func checkStore(cfg Config) error { return (&storeCheck{cfg: cfg}).run() }
+func (s Store) Check() error { return (&storeCheck{Store: s}).run() }
 
 func (c *storeCheck) run() error {
-	err := restorePins(c.cfg)
+	err := c.restorePins()
 	if err == nil {
-		err = c.checkPath(storeFolder(c.cfg.Dir))
+		err = c.checkPath(StoreFolder(c.Dir))
 	}
 	if err == nil {
-		err = tryCreate(streamsFolder(c.cfg.Dir))
+		err = tryCreate(StreamsFolder(c.Dir))
 	}
-	if err != nil {
-		return refuseStore(err)
-	}
-	return nil
+	return refuseStore(err)
 }
 
+// refuseStore explains a system error in the store; nil stays nil.
 func refuseStore(err error) error {
 	hint := ""
 	switch {
+	case err == nil:
+		return nil
 	case errors.Is(err, fs.ErrPermission):
 		hint = fmt.Sprintf("; if another user has run this site, give its data folder back with chown -R %d", os.Geteuid())
 	case errors.Is(err, syscall.EIO):
@@ -73,7 +73,7 @@ func tryCreate(dir string) error {
 
 // storeCheck is one pass over a store.
 type storeCheck struct {
-	cfg      Config
+	Store
 	thorough bool               // also reads the blocks that the server's start skips
 	onBlock  func(checkedBlock) // is called with each block of a stream that was read, in order; it may be nil
 	buffer   bytes.Buffer
@@ -89,7 +89,7 @@ func (c *storeCheck) checkPath(path string) error {
 		return err
 	}
 	if info.Mode().IsRegular() {
-		if filepath.Ext(path) == ".blk" {
+		if filepath.Ext(path) == blockSuffix {
 			_, err = fileEnd(path)
 		} else {
 			_, err = c.read(path)
@@ -147,7 +147,7 @@ func fileEnd(path string) ([]byte, error) {
 // drop.
 func (c *storeCheck) checkBlocks(dir string) error {
 	name := filepath.Base(filepath.Dir(dir))
-	files := &blockFiles{dir: dir, marker: syncMarker{file: filepath.Join(c.cfg.Dir, markerFolder, name)}}
+	files, marker := blockFolder{dir}, syncMarker{file: filepath.Join(c.Dir, markerFolder, name)}
 	numbers, err := files.list()
 	if err != nil || len(numbers) == 0 {
 		return err
@@ -161,10 +161,10 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		}
 	}
 	unsynced := numbers[len(numbers)-1]
-	if synced, err := files.marker.read(); err == nil {
+	if synced, err := marker.read(); err == nil {
 		unsynced = min(unsynced, synced)
 	}
-	isRaftLog := filepath.Dir(filepath.Dir(dir)) != streamsFolder(c.cfg.Dir)
+	isRaftLog := filepath.Dir(filepath.Dir(dir)) != StreamsFolder(c.Dir)
 	var cut *badBlock // a Raft log's first bad block: the server drops all later ones too
 	for _, n := range numbers {
 		content, err := c.read(files.path(n))
@@ -185,7 +185,7 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		if cut == nil && bad.valid == len(content) {
 			continue
 		}
-		if err := bad.save(c.cfg, content); err != nil {
+		if err := bad.save(c.Store, content); err != nil {
 			return err
 		}
 		if isRaftLog {
@@ -204,7 +204,7 @@ type checkedBlock struct {
 
 // indexTrusted reports whether the server will open a stream from its index, without reading its blocks, and whether
 // those are as long as the index says.
-func (c *storeCheck) indexTrusted(stream string, files *blockFiles, numbers []uint64) (bool, error) {
+func (c *storeCheck) indexTrusted(stream string, files blockFolder, numbers []uint64) (bool, error) {
 	content, err := c.read(filepath.Join(files.dir, indexFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -224,7 +224,7 @@ func (c *storeCheck) indexTrusted(stream string, files *blockFiles, numbers []ui
 	return bytes.Equal(end, index.lastChecksum), err
 }
 
-// damagedFolder is in Config.Dir. It has a folder for each stream or Raft log with saved copies of damaged blocks.
+// damagedFolder is in Store.Dir. It has a folder for each stream or Raft log with saved copies of damaged blocks.
 const damagedFolder = "damaged"
 
 // badBlock is a block of which the server will keep only the start.
@@ -236,14 +236,14 @@ type badBlock struct {
 }
 
 // save makes a durable copy of the block. The copy is named after its content, so repeated starts make only one.
-func (b badBlock) save(cfg Config, content []byte) error {
-	folder := filepath.Join(cfg.Dir, damagedFolder)
+func (b badBlock) save(s Store, content []byte) error {
+	folder := filepath.Join(s.Dir, damagedFolder)
 	if b.torn {
-		folder = filepath.Join(cfg.Dir, tornFolder)
+		folder = filepath.Join(s.Dir, tornFolder)
 	}
 	sum := sha256.Sum256(content)
 	file := filepath.Join(folder, b.stream, fmt.Sprintf("%d-%x.blk", b.number, sum[:4]))
-	if kept, err := exists(file); kept || err != nil {
+	if kept, err := vfs.OS().Exists(file); kept || err != nil {
 		return err
 	}
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
@@ -251,25 +251,25 @@ func (b badBlock) save(cfg Config, content []byte) error {
 		err = vfs.WriteWhole(vfs.OS(), file, content)
 	}
 	if err == nil {
-		err = errors.Join(vfs.OS().SyncDir(folder), vfs.OS().SyncDir(cfg.Dir))
+		err = errors.Join(vfs.OS().SyncDir(folder), vfs.OS().SyncDir(s.Dir))
 	} else {
 		_, _ = os.Remove(file+".new"), os.Remove(filepath.Dir(file)) // gives the space back; a folder with other copies stays
 	}
 	switch {
 	case b.torn && noSpace(err): // a full disk tears writes, and must not keep the site down
-		cfg.Log.Warn("a NATS block ends in an incomplete write, and there is no room for a copy", "stream", b.stream, "block", b.number, "offset", b.valid)
+		s.Log.Warn("a NATS block ends in an incomplete write, and there is no room for a copy", "stream", b.stream, "block", b.number, "offset", b.valid)
 	case err != nil:
 		return fmt.Errorf("block %d of %s is invalid from byte %d on, and no copy can be saved: %w", b.number, b.stream, b.valid, err)
 	case b.torn:
-		cfg.Log.Warn("a NATS block ends in an incomplete write, and a copy was saved", "stream", b.stream, "offset", b.valid, "file", file)
+		s.Log.Warn("a NATS block ends in an incomplete write, and a copy was saved", "stream", b.stream, "offset", b.valid, "file", file)
 	default:
-		cfg.Log.Error("a NATS block is damaged, and a copy was saved", "stream", b.stream, "offset", b.valid, "file", file)
+		s.Log.Error("a NATS block is damaged, and a copy was saved", "stream", b.stream, "offset", b.valid, "file", file)
 	}
 	return nil
 }
 
-// damagedCopies returns the folders with copies of damaged blocks, which stay until an operator removes them.
-func damagedCopies(dir string) (folders []string) {
+// DamagedCopies returns the folders with copies of damaged blocks, which stay until an operator removes them.
+func DamagedCopies(dir string) (folders []string) {
 	streams, _ := os.ReadDir(filepath.Join(dir, damagedFolder)) // usually there is no such folder
 	for _, stream := range streams {
 		folder := filepath.Join(dir, damagedFolder, stream.Name())

@@ -3,9 +3,13 @@ package natsd
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
+	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -20,7 +24,7 @@ func TestBlockThatCannotBeOpenedStopsTheStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	acknowledged := killOne(t, dir)
-	blocks, _ := filepath.Glob(filepath.Join(streamsFolder(dir), "JOURNAL*", "msgs", "1.blk"))
+	blocks, _ := filepath.Glob(filepath.Join(StreamsFolder(dir), "JOURNAL*", "msgs", "1.blk"))
 	if len(blocks) != 1 {
 		t.Fatalf("the journal's first blocks: %q", blocks)
 	}
@@ -46,11 +50,11 @@ func TestRemainsOfAStreamDoNotStopTheStart(t *testing.T) {
 	t.Parallel()
 	for _, folder := range []string{".DELETED", filepath.Join(testStream, "__msgs__")} {
 		dir, _, last := stoppedJournal(t, 1<<10)
-		remains := filepath.Join(streamsFolder(dir), folder)
+		remains := StreamFolder(dir, folder)
 		if err := errors.Join(os.Mkdir(remains, 0o700), os.Symlink("gone", filepath.Join(remains, "2.blk"))); err != nil {
 			t.Fatal(err)
 		}
-		if err := syncTree(filepath.Join(streamsFolder(dir), testStream), (*os.File).Sync); err != nil {
+		if err := config(dir).store().SyncTree(StreamFolder(dir, testStream)); err != nil {
 			t.Error(err)
 		}
 		connect(t, start(t, config(dir))).mustHold(1, last)
@@ -64,7 +68,7 @@ func stoppedJournal(t *testing.T, size int) (dir, blocks string, last uint64) {
 	s := start(t, config(dir))
 	last = connect(t, s).publishBytes(1, size)
 	s.Stop()
-	return dir, filepath.Join(streamsFolder(dir), testStream, "msgs"), last
+	return dir, filepath.Join(StreamsFolder(dir), testStream, "msgs"), last
 }
 
 func mustRefuse(t *testing.T, cfg Config, text string) {
@@ -95,19 +99,25 @@ func TestInvalidBlockIsSaved(t *testing.T) {
 		if err := errors.Join(os.WriteFile(block, content, 0o600), os.Remove(filepath.Join(blocks, "index.db"))); err != nil {
 			t.Fatal(err)
 		}
-		start(t, config(dir)).Stop()
+		var log strings.Builder
+		cfg := config(dir)
+		cfg.Log = slog.New(slog.NewTextHandler(&log, nil))
+		start(t, cfg).Stop()
 		copies, _ := filepath.Glob(filepath.Join(dir, "*", testStream, "*.blk"))
 		if len(copies) != 1 || !strings.HasPrefix(copies[0], filepath.Join(dir, c.folder)) || !bytes.Equal(must(os.ReadFile(copies[0]))(t), content) {
 			t.Errorf("%s: the copies are %q, want one in %s", name, copies, c.folder)
 		}
-		if reported := len(damagedCopies(dir)) > 0; reported != (c.folder == "damaged") {
+		if reported := len(DamagedCopies(dir)) > 0; reported != (c.folder == "damaged") {
 			t.Errorf("%s: reported: %t", name, reported)
 		}
-		if left, _ := os.ReadFile(block); len(left) != validBytes(testStream, 1, content) {
-			t.Errorf("%s: the server keeps %d bytes, not %d", name, len(left), validBytes(testStream, 1, content))
+		if left, _ := os.ReadFile(block); !strings.Contains(log.String(), fmt.Sprintf(" offset=%d ", len(left))) {
+			t.Errorf("%s: the server keeps %d bytes, and the check says:\n%s", name, len(left), &log)
 		}
 	}
 }
+
+// firstRecordBytes returns the length of the first record in a block.
+func firstRecordBytes(b []byte) int { return int(binary.LittleEndian.Uint32(b) &^ (1 << 31)) }
 
 // The check must agree with the server on when an index counts, or it reads too much or misses a truncation.
 func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
@@ -123,8 +133,7 @@ func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Stop()
-	files := s.files.stream(testStream)
-	index := filepath.Join(files.dir, indexFile)
+	index := filepath.Join(StreamFolder(dir, testStream), "msgs", "index.db")
 	rewrite := func(file string, change func([]byte) []byte) {
 		t.Helper()
 		if err := os.WriteFile(file, change(must(os.ReadFile(file))(t)), 0o600); err != nil {
@@ -134,28 +143,28 @@ func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
 	flip := func(b []byte) []byte { b[len(b)/2] ^= 1; return b }
 	finds := func(what string, want bool) {
 		t.Helper()
-		err := checkStore(config(dir))
-		if got := len(damagedCopies(dir)) > 0; got != want || err != nil {
+		err := config(dir).store().Check()
+		if got := len(DamagedCopies(dir)) > 0; got != want || err != nil {
 			t.Errorf("%s: damage found: %t, %v", what, got, err)
 		}
-		if err := os.RemoveAll(filepath.Join(dir, damagedFolder)); err != nil {
+		if err := os.RemoveAll(filepath.Join(dir, "damaged")); err != nil {
 			t.Fatal(err)
 		}
 	}
 	rewrite(index, flip)
 	finds("sound blocks", false)
-	rewrite(files.path(1), flip)
+	rewrite(blockFile(s, "1"), flip)
 	finds("a damaged index", true)
 	rewrite(index, flip)
 	finds("a current index", false)
-	rewrite(files.path(3), func(b []byte) []byte { return append(b, b[:recordLength(b)]...) })
+	rewrite(blockFile(s, "3"), func(b []byte) []byte { return append(b, b[:firstRecordBytes(b)]...) })
 	finds("a last block that has grown", true)
-	rewrite(files.path(3), func(b []byte) []byte { return b[:len(b)-recordLength(b)] })
+	rewrite(blockFile(s, "3"), func(b []byte) []byte { return b[:len(b)-firstRecordBytes(b)] })
 	finds("the last block as it was", false)
-	rewrite(files.path(3), flip)
+	rewrite(blockFile(s, "3"), flip)
 	finds("a damaged last block", true)
-	rewrite(files.path(3), flip)
-	if err := os.Remove(files.path(2)); err != nil {
+	rewrite(blockFile(s, "3"), flip)
+	if err := os.Remove(blockFile(s, "2")); err != nil {
 		t.Fatal(err)
 	}
 	finds("a missing block", true)
@@ -188,7 +197,13 @@ func TestStreamThatTheServerFailsToOpenStays(t *testing.T) {
 func TestPinsOutlastAKillAndEndWithTheStart(t *testing.T) {
 	t.Parallel()
 	dir, blocks, last := stoppedJournal(t, 1<<18)
-	if err := errors.Join(pin(dir), os.RemoveAll(filepath.Dir(blocks)), Settle(config(dir))); err != nil {
+	killed := make(chan struct{})
+	go func() {
+		defer close(killed)
+		t.Error(config(dir).store().Protect(func() (bool, error) { runtime.Goexit(); return false, nil }))
+	}()
+	<-killed
+	if err := errors.Join(os.RemoveAll(filepath.Dir(blocks)), Settle(config(dir))); err != nil {
 		t.Fatal(err)
 	}
 	if !must(HasStream(dir, testStream))(t) {
@@ -217,7 +232,7 @@ func TestCompressedBlockIsNoDamage(t *testing.T) {
 	s := start(t, config(dir))
 	js := connect(t, s).js
 	must(js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "OWN", Compression: jetstream.S2Compression, MaxBytes: 100 << 10}))(t)
-	block := filepath.Join(streamsFolder(dir), "OWN", "msgs", "1.blk")
+	block := filepath.Join(StreamsFolder(dir), "OWN", "msgs", "1.blk")
 	for range 2 { // the second begins a new block, and the server compresses the first
 		must(js.Publish(t.Context(), "OWN", make([]byte, 30<<10)))(t)
 	}
@@ -228,7 +243,7 @@ func TestCompressedBlockIsNoDamage(t *testing.T) {
 		return nil
 	})
 	s.Stop()
-	err := checkStore(config(dir))
+	err := config(dir).store().Check()
 	if copies, _ := filepath.Glob(filepath.Join(dir, "*", "OWN", "*.blk")); len(copies) > 0 || err != nil {
 		t.Errorf("the copies are %q: %v", copies, err)
 	}

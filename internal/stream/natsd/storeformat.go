@@ -6,8 +6,6 @@ import (
 	"encoding/binary"
 	"hash"
 	"iter"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 
@@ -18,8 +16,6 @@ import (
 // The server keeps each stream and each Raft log in a folder of numbered blocks, with an index of them. A block is a
 // series of records: length, sequence, time, length of the subject, subject, [length of the headers], content, checksum.
 const (
-	blocksFolder = "msgs"
-	indexFile    = "index.db"
 	indexMagic   = 11
 	indexVersion = 4
 
@@ -38,6 +34,13 @@ func keyedHash(name string) hash.Hash {
 	key := sha256.Sum256([]byte(name))
 	h, _ := highwayhash.New64(key[:]) // it fails only for a key of another length
 	return h
+}
+
+// checksum returns that of a whole file of the stream or Raft log with a given name.
+func checksum(name string, content []byte) []byte {
+	h := keyedHash(name)
+	_, _ = h.Write(content) // writing to a hash cannot fail
+	return h.Sum(nil)
 }
 
 // validBytes returns the length of the valid records at the start of a stream's block. The server cuts off the rest.
@@ -120,9 +123,8 @@ func decodeIndex(stream string, file []byte) (index blockIndex, ok bool) {
 	if len(file) < 2+2*checksumBytes || file[0] != indexMagic || file[1] != indexVersion {
 		return index, false
 	}
-	h, end := keyedHash(stream), len(file)-checksumBytes
-	_, _ = h.Write(file[:end]) // writing to a hash cannot fail
-	if !bytes.Equal(h.Sum(nil), file[end:]) {
+	end := len(file) - checksumBytes
+	if !bytes.Equal(checksum(stream, file[:end]), file[end:]) {
 		return index, false
 	}
 	r := &varints{rest: file[2:end]}
@@ -175,22 +177,10 @@ func (r *varints) skip(n uint64) {
 	r.rest = r.rest[n:]
 }
 
-func readBlocks(store, stream string, from uint64, f func(sequence uint64, data []byte) error) error {
-	files := &blockFiles{dir: filepath.Join(streamsFolder(store), stream, blocksFolder)}
-	numbers, err := files.list()
-	if err != nil {
-		return err
-	}
-	for _, n := range numbers {
-		block, err := os.ReadFile(files.path(n))
-		if err != nil {
-			return err
-		}
-		if err := readRecords(block[:validBytes(stream, n, block)], from, f); err != nil {
-			return err
-		}
-	}
-	return nil
+// ReadStream calls f with the messages in the blocks of a stream's folder, from a sequence on. It skips what follows an
+// invalid record in its block.
+func ReadStream(folder string, from uint64, f func(sequence uint64, data []byte) error) error {
+	return eachBlock(folder, func(_ string, block []byte, valid int) error { return readRecords(block[:valid], from, f) })
 }
 
 // readRecords calls f with the messages in a series of valid records.

@@ -4,8 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"path/filepath"
-	"strconv"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -20,8 +18,7 @@ func (s *Server) Sync(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()
 	}
-	s.files.closeIdle(time.Now())
-	return retryOnShortage(ctx, s.files.stream(stream).sync)
+	return s.files.Sync(ctx, stream)
 }
 
 // Trimmed syncs a stream's oldest block. It must be called after the stream's oldest messages were purged: the server
@@ -31,15 +28,13 @@ func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()
 	}
-	return retryOnShortage(ctx, s.files.stream(stream).syncOldest)
+	return s.files.SyncOldest(ctx, stream)
 }
 
-const (
-	probeStream  = "TIDEMARK_PROBE"
-	probeTimeout = 10 * time.Second
-	// storeDepth is how far Config.Dir's parent lies above the streams.
-	storeDepth = 4
-)
+// PinOldest is meant to surround a purge, so that appends do not wait for it: see [Syncer.PinOldest].
+func (s *Server) PinOldest(stream string) (release func()) { return s.files.PinOldest(stream) }
+
+const probeTimeout = 10 * time.Second
 
 // probe verifies the contract of SyncFiles: an acknowledged message is, byte for byte, in a block file where Sync
 // expects it.
@@ -56,7 +51,7 @@ func (s *Server) probe(ctx context.Context) error {
 		return err
 	}
 	_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
-		Name: probeStream, Subjects: []string{"tidemark.probe"}, MaxMsgs: 1, Storage: jetstream.FileStorage,
+		Name: ProbeStream, Subjects: []string{"tidemark.probe"}, MaxMsgs: 1, Storage: jetstream.FileStorage,
 	})
 	if err != nil {
 		return fmt.Errorf("create probe stream: %w", err)
@@ -68,19 +63,13 @@ func (s *Server) probe(ctx context.Context) error {
 	if _, err := js.Publish(ctx, "tidemark.probe", payload); err != nil {
 		return fmt.Errorf("publish probe: %w", err)
 	}
-	if err := s.files.stream(probeStream).find(payload); err != nil {
+	if err := s.files.Find(ProbeStream, payload); err != nil {
 		return err
 	}
-	if err := s.Sync(ctx, probeStream); err != nil {
+	if err := s.Sync(ctx, ProbeStream); err != nil {
 		return err
 	}
-	// The folders down to the streams are created once, by the first start.
-	for dir, levels := s.files.root, 0; levels <= storeDepth; dir, levels = filepath.Dir(dir), levels+1 {
-		if err := syncName(s.files.fsync, dir); err != nil {
-			return err
-		}
-	}
-	return nil
+	return s.files.SyncFolders()
 }
 
 // tornJournals returns the journals that have both a hole and blocks after their marker.
@@ -102,7 +91,7 @@ func (s *Server) tornJournals(ctx context.Context) ([]string, error) {
 		if !events.TakesWrites(info.Config.Name) || info.State.NumDeleted == 0 {
 			continue
 		}
-		blocks, err := s.files.stream(info.Config.Name).unsynced()
+		blocks, err := s.files.Unsynced(info.Config.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -119,7 +108,7 @@ func (s *Server) tornJournals(ctx context.Context) ([]string, error) {
 // repairTorn stops the server if a power cut has left holes in its journals, and restarts it without the unsynced
 // blocks.
 func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
-	if err := s.files.dropOrphans(); err != nil {
+	if err := s.files.DropOrphans(); err != nil {
 		cfg.Log.Warn("sync markers of deleted journals were not removed", "error", err)
 	}
 	names, err := s.tornJournals(ctx)
@@ -131,9 +120,7 @@ func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 	}
 	s.Stop()
 	for _, name := range names {
-		folder := filepath.Join(cfg.Dir, tornFolder, name+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
-		cfg.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away", "stream", name, "folder", folder)
-		if err := s.files.stream(name).moveUnsynced(folder); err != nil {
+		if err := s.files.MoveUnsynced(name); err != nil {
 			return nil, fmt.Errorf("move the torn end of %s away: %w", name, err)
 		}
 	}

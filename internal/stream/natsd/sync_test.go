@@ -27,10 +27,15 @@ type disk struct {
 	during func(name string)
 }
 
+// syncWith gives a running server another fsync for its streams.
+func syncWith(s *Server, fsync func(*os.File) error) {
+	s.files = NewSyncer(Store{Dir: s.cfg.Dir, Fsync: fsync})
+}
+
 // watch puts a disk under a server.
 func watch(t testing.TB, s *Server) *disk {
-	d := &disk{t: t, root: s.files.root, files: map[string][]byte{}}
-	s.files.fsync = d.fsync
+	d := &disk{t: t, root: StreamsFolder(s.cfg.Dir), files: map[string][]byte{}}
+	syncWith(s, d.fsync)
 	return d
 }
 
@@ -70,7 +75,7 @@ func (d *disk) powerCut() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for rel, content := range d.files {
-		name := filepath.Join(dir, "jetstream", account, "streams", rel)
+		name := filepath.Join(dir, "jetstream", Account, "streams", rel)
 		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 			d.t.Fatal(err)
 		}
@@ -82,6 +87,8 @@ func (d *disk) powerCut() string {
 }
 
 func block(n string) string { return testStream + "/msgs/" + n + ".blk" }
+
+func blockFile(s *Server, n string) string { return StreamFolder(s.cfg.Dir, block(n)) }
 
 // TestSyncFilesConformance is the contract with this version of the server, on which
 // SyncFiles rests: what is acknowledged stands in a block file at once, blocks are
@@ -95,19 +102,18 @@ func TestSyncFilesConformance(t *testing.T) {
 	last := uint64(0)
 	for range 5 {
 		last = c.publishBytes(last+1, 7<<20)
-		if err := s.files.stream(testStream).find(payload(last)); err != nil {
+		if err := s.files.Find(testStream, payload(last)); err != nil {
 			t.Fatalf("message %d: %v", last, err)
 		}
 		if err := s.Sync(t.Context(), testStream); err != nil {
 			t.Fatal(err)
 		}
 	}
-	blocks, err := s.files.stream(testStream).list()
+	blocks, err := filepath.Glob(blockFile(s, "*"))
 	if err != nil || len(blocks) < 4 {
 		t.Fatalf("%d blocks hold 35 MiB, %v", len(blocks), err)
 	}
-	for _, n := range blocks {
-		name := s.files.stream(testStream).path(n)
+	for _, name := range blocks {
 		content, err := os.ReadFile(name)
 		rel, _ := filepath.Rel(d.root, name)
 		if err != nil || !bytes.Equal(content, d.files[rel]) {
@@ -115,7 +121,7 @@ func TestSyncFilesConformance(t *testing.T) {
 		}
 	}
 	for number := uint64(1); number <= last; number += 7 {
-		if err := s.files.stream(testStream).find(payload(number)); err != nil {
+		if err := s.files.Find(testStream, payload(number)); err != nil {
 			t.Fatalf("message %d: %v", number, err)
 		}
 	}
@@ -202,11 +208,11 @@ func TestTrimmed(t *testing.T) {
 	if err := s.Trimmed(t.Context(), testStream); err != nil {
 		t.Fatal(err)
 	}
-	blocks, err := s.files.stream(testStream).list()
+	blocks, err := filepath.Glob(blockFile(s, "*"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	oldest := s.files.stream(testStream).path(min(blocks[0], blocks[len(blocks)-1]))
+	oldest := blocks[0]
 	rel, _ := filepath.Rel(d.root, oldest)
 	if diff := cmp.Diff([]string{rel, testStream + "/msgs"}, d.taken()); diff != "" {
 		t.Errorf("synced after the purge (-want +got)\n%s", diff)
@@ -335,18 +341,19 @@ func TestSyncReportsFailure(t *testing.T) {
 	c := connect(t, s)
 	c.publish(1)
 	broken := errors.New("broken disk")
-	s.files.fsync = func(file *os.File) error {
-		if strings.HasSuffix(file.Name(), ".blk") {
+	failing := true
+	syncWith(s, func(file *os.File) error {
+		if failing && strings.HasSuffix(file.Name(), ".blk") {
 			return broken
 		}
 		return file.Sync()
-	}
+	})
 	for range 2 {
 		if err := s.Sync(t.Context(), testStream); !errors.Is(err, broken) {
 			t.Fatalf("got %v", err)
 		}
 	}
-	s.files.fsync = (*os.File).Sync
+	failing = false
 	if err := s.Sync(t.Context(), testStream); !errors.Is(err, broken) {
 		t.Fatalf("the failure was forgotten: %v", err)
 	}
@@ -358,7 +365,7 @@ func TestProbeFailureFallsBack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s, err := startWith(t.Context(), config(dir), func(s *Server) {
-		s.files.root = filepath.Join(dir, "elsewhere")
+		s.files = NewSyncer(config(filepath.Join(dir, "elsewhere")).store())
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -409,13 +416,13 @@ func TestErrorThatAnotherSawFirst(t *testing.T) {
 	c := connect(t, s)
 	broken := errors.New("broken disk")
 	before, failed := map[*os.File]bool{}, false
-	s.files.fsync = func(file *os.File) error {
+	syncWith(s, func(file *os.File) error {
 		if failed && before[file] {
 			return broken
 		}
 		before[file] = before[file] || !failed
 		return file.Sync()
-	}
+	})
 	c.publish(1)
 	if err := s.Sync(t.Context(), testStream); err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 )
 
@@ -37,32 +38,45 @@ func retryOnShortage(ctx context.Context, sync func() error) error {
 	}
 }
 
-// streamFiles finds the block files of each stream.
-type streamFiles struct {
-	root    string
-	markers string // folder of the [syncMarker] files
-	// fsync syncs an open file or folder; tests replace it.
-	fsync         func(*os.File) error
+// Syncer syncs the block files of a running single server. It is safe for concurrent use.
+type Syncer struct {
+	store         Store
 	mu            sync.Mutex
 	open          map[string]*blockFiles
 	lastIdleCheck time.Time    // when closeIdle last ran
 	surviving     int          // how many streams dropDeleted last left in open
-	pinned        atomic.Int32 // files that [Server.PinOldest] holds open
+	pinned        atomic.Int32 // files that [Syncer.PinOldest] holds open
 }
 
-func newStreamFiles(root, markers string) *streamFiles {
-	return &streamFiles{root: root, markers: markers, fsync: (*os.File).Sync, open: map[string]*blockFiles{}}
+// NewSyncer returns the Syncer of a store.
+func NewSyncer(s Store) *Syncer { return &Syncer{store: s, open: map[string]*blockFiles{}} }
+
+// Sync returns when every message that the server has written to a stream's blocks survives power loss.
+func (s *Syncer) Sync(ctx context.Context, stream string) error {
+	s.closeIdle(time.Now())
+	return retryOnShortage(ctx, s.stream(stream).sync)
+}
+
+// SyncOldest syncs a stream's oldest block, which a purge may have rewritten.
+func (s *Syncer) SyncOldest(ctx context.Context, stream string) error {
+	return retryOnShortage(ctx, s.stream(stream).syncOldest)
+}
+
+// SyncFolders syncs the folders from that of the streams up to the parent of Store.Dir, which the first start creates.
+func (s *Syncer) SyncFolders() error {
+	dir, streams := filepath.Clean(s.store.Dir), StreamsFolder(s.store.Dir)
+	return s.store.Sync(streams, filepath.Dir(streams), StoreFolder(dir), dir, filepath.Dir(dir))
 }
 
 // closeIdle closes the files of streams that were not synced for idleFileTimeout. It checks at most twice in that time.
-func (f *streamFiles) closeIdle(now time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if now.Sub(f.lastIdleCheck) < idleFileTimeout/2 {
+func (s *Syncer) closeIdle(now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if now.Sub(s.lastIdleCheck) < idleFileTimeout/2 {
 		return
 	}
-	f.lastIdleCheck = now
-	for _, b := range f.open {
+	s.lastIdleCheck = now
+	for _, b := range s.open {
 		if b.mu.TryLock() { // otherwise it is not idle
 			b.closeIdle(now)
 			b.mu.Unlock()
@@ -70,22 +84,22 @@ func (f *streamFiles) closeIdle(now time.Time) {
 	}
 }
 
-func (f *streamFiles) stream(name string) *blockFiles {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	b := f.open[name]
+func (s *Syncer) stream(name string) *blockFiles {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b := s.open[name]
 	if b == nil {
 		b = &blockFiles{
-			dir:       filepath.Join(f.root, name, "msgs"),
-			handles:   openFiles{fsync: func(file *os.File) error { return f.fsync(file) }},
-			rewritten: name == events.StreamPositions,
+			blockFolder: blocksOf(StreamFolder(s.store.Dir, name)),
+			handles:     openFiles{fsync: s.store.Fsync},
+			rewritten:   name == events.StreamPositions,
 		}
 		if events.TakesWrites(name) {
-			b.marker = syncMarker{file: filepath.Join(f.markers, name), fsync: b.handles.sync}
+			b.marker = syncMarker{file: filepath.Join(s.store.Dir, markerFolder, name), fsync: b.handles.sync}
 		}
 		if _, err := os.Stat(b.dir); err == nil { // only streams that exist take memory
-			f.dropDeleted()
-			f.open[name] = b
+			s.dropDeleted()
+			s.open[name] = b
 		}
 	}
 	return b
@@ -95,26 +109,26 @@ func (f *streamFiles) stream(name string) *blockFiles {
 const dropDeletedMin = 64
 
 // dropDeleted forgets the streams that were deleted, and removes their markers. It looks only when the number of known
-// streams has doubled, so each new stream pays for two looks. f.mu is held.
-func (f *streamFiles) dropDeleted() {
-	if len(f.open) < max(2*f.surviving, dropDeletedMin) {
+// streams has doubled, so each new stream pays for two looks. s.mu is held.
+func (s *Syncer) dropDeleted() {
+	if len(s.open) < max(2*s.surviving, dropDeletedMin) {
 		return
 	}
-	for name, b := range f.open {
+	for name, b := range s.open {
 		if b.mu.TryLock() { // otherwise it is in use
 			if b.closeIfDeleted() {
-				delete(f.open, name)
+				delete(s.open, name)
 			}
 			b.mu.Unlock()
 		}
 	}
-	f.surviving = len(f.open)
+	s.surviving = len(s.open)
 }
 
 // blockFiles are the files 1.blk, 2.blk, … of one stream. Messages are appended to the
 // newest; an older one changes only when the head of the stream is trimmed.
 type blockFiles struct {
-	dir string
+	blockFolder
 	// rewritten is set for a stream that keeps the last message of each subject: the
 	// server drops messages from the middle of its blocks, so all of them may change. It
 	// stays small.
@@ -150,7 +164,7 @@ func (b *blockFiles) sync() error {
 // syncNew syncs the blocks written since the last sync, or all blocks if it cannot tell which. The caller holds b.mu.
 func (b *blockFiles) syncNew() error {
 	meta, err := os.Stat(b.metaFile())
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if ignoreMissing(err) != nil {
 		return err
 	}
 	// If the configuration has changed but the newest block is still open, the stream probably only got another limit. Its
@@ -164,7 +178,7 @@ func (b *blockFiles) syncNew() error {
 	// one exists, so one that was synced while it was the newest must be synced again.
 	newest := b.newest
 	for {
-		next, err := exists(b.path(newest + 1))
+		next, err := vfs.OS().Exists(b.path(newest + 1))
 		if err != nil {
 			return err
 		}
@@ -213,7 +227,7 @@ func (b *blockFiles) recordNewest(newest uint64) error {
 	}
 	b.newest = newest
 	for name := range b.handles.files {
-		if there, err := exists(name); err == nil && !there || !b.rewritten && name != b.path(newest) {
+		if there, err := vfs.OS().Exists(name); err == nil && !there || !b.rewritten && name != b.path(newest) {
 			b.handles.close(name)
 		}
 	}
@@ -233,7 +247,7 @@ func (b *blockFiles) closeIdle(now time.Time) {
 // closeIfDeleted reports whether the stream is gone, and if so closes its files and removes its marker. A failed fsync
 // is never forgotten. b.mu is held.
 func (b *blockFiles) closeIfDeleted() bool {
-	if there, err := exists(b.dir); there || err != nil || b.handles.failed != nil {
+	if there, err := vfs.OS().Exists(b.dir); there || err != nil || b.handles.failed != nil {
 		return false
 	}
 	for name := range b.handles.files {
@@ -245,7 +259,7 @@ func (b *blockFiles) closeIfDeleted() bool {
 	return true
 }
 
-func (b *blockFiles) metaFile() string { return filepath.Join(filepath.Dir(b.dir), "meta.inf") }
+func (b *blockFiles) metaFile() string { return filepath.Join(filepath.Dir(b.dir), configFile) }
 
 // sameContent reports whether a and b describe the same file, with the same modification time.
 func sameContent(a, b os.FileInfo) bool {
@@ -261,7 +275,7 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 	}
 	var newest uint64
 	for _, n := range blocks {
-		if _, err := b.syncBlock(n); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if _, err := b.syncBlock(n); ignoreMissing(err) != nil {
 			return err
 		}
 		if !b.rewritten { // a history has more blocks than a process may open
@@ -275,15 +289,13 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 // syncStream syncs all of a stream but its blocks, which are synced up to newest.
 func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	stream := filepath.Dir(b.dir)
-	for _, file := range []string{b.metaFile(), filepath.Join(stream, "meta.sum")} {
-		if err := b.handles.syncName(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	for _, file := range []string{b.metaFile(), filepath.Join(stream, configSumFile)} {
+		if err := b.handles.syncName(file); ignoreMissing(err) != nil {
 			return err
 		}
 	}
-	for _, dir := range []string{b.dir, stream, filepath.Dir(stream)} {
-		if err := b.handles.syncName(dir); err != nil {
-			return err
-		}
+	if err := syncNames(b.handles.sync, b.dir, stream, filepath.Dir(stream)); err != nil {
+		return err
 	}
 	if err := b.recordNewest(newest); err != nil {
 		return err
@@ -299,15 +311,15 @@ func (b *blockFiles) syncOldest() error {
 	if err != nil || len(blocks) == 0 {
 		return err
 	}
-	if err := b.handles.syncName(b.path(blocks[0])); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := b.handles.syncName(b.path(blocks[0])); ignoreMissing(err) != nil {
 		return err
 	}
 	return b.handles.syncName(b.dir)
 }
 
-var errProbeNotFound = errors.New("an acknowledged message is in no block file")
-
-func (b *blockFiles) find(payload []byte) error {
+// Find returns an error unless a payload is, byte for byte, in a block of a stream.
+func (s *Syncer) Find(stream string, payload []byte) error {
+	b := s.stream(stream)
 	blocks, err := b.list()
 	if err != nil {
 		return err
@@ -318,7 +330,7 @@ func (b *blockFiles) find(payload []byte) error {
 			return nil
 		}
 	}
-	return errProbeNotFound
+	return errors.New("an acknowledged message is in no block file")
 }
 
 // How Linux reports a page that it could not write, and may have dropped: fsync returns the error once for each file
@@ -385,7 +397,7 @@ func (o *openFiles) sync(file *os.File) error {
 }
 
 // syncName syncs a file or folder that need not stay open.
-func (o *openFiles) syncName(name string) error { return syncName(o.sync, name) }
+func (o *openFiles) syncName(name string) error { return syncNames(o.sync, name) }
 
 // close closes a file that was synced or unlinked.
 func (o *openFiles) close(name string) {
@@ -393,4 +405,42 @@ func (o *openFiles) close(name string) {
 		_ = file.Close() // it was opened read-only
 		delete(o.files, name)
 	}
+}
+
+// pinnedMax is how many block files all streams together may have pinned. That covers a trim of 1 GiB.
+const pinnedMax = 128
+
+// PinOldest keeps a stream's oldest block files open until release is called. It is meant to surround a purge.
+//
+// The server deletes blocks under the stream's lock, and a file system takes milliseconds to free each one, so appends
+// would wait for a tenth of a second or more. But it frees a file only when that is closed, which then happens in
+// release. Blocks that cannot be pinned are just deleted as usual.
+func (s *Syncer) PinOldest(stream string) (release func()) {
+	b := s.stream(stream)
+	blocks, _ := b.list()
+	var pinned []*os.File
+	for _, n := range blocks {
+		file := s.pin(b.path(n))
+		if file == nil {
+			break
+		}
+		pinned = append(pinned, file)
+	}
+	return func() {
+		for _, file := range pinned {
+			_ = file.Close() // it was opened read-only
+			s.pinned.Add(-1)
+		}
+	}
+}
+
+// pin opens a file and counts it. It returns nil if that fails, or too many are pinned.
+func (s *Syncer) pin(name string) *os.File {
+	if s.pinned.Add(1) <= pinnedMax {
+		if file, err := os.Open(name); err == nil {
+			return file
+		}
+	}
+	s.pinned.Add(-1)
+	return nil
 }

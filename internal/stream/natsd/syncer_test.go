@@ -2,6 +2,8 @@ package natsd
 
 import (
 	"errors"
+	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -10,6 +12,12 @@ import (
 	"testing"
 	"time"
 )
+
+const testJournal = "JOURNAL_test"
+
+func storeIn(dir string) Store {
+	return Store{Dir: dir, Log: slog.New(slog.DiscardHandler), Fsync: func(*os.File) error { return nil }}
+}
 
 // openBelow counts the files below a folder that this process has open, deleted or not.
 func openBelow(t *testing.T, dir string) (n int) {
@@ -29,15 +37,15 @@ func openBelow(t *testing.T, dir string) (n int) {
 func TestPinnedBlocksAreBoundedAndReleased(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
-	s := &Server{files: newStreamFiles(root, "")}
+	s := NewSyncer(storeIn(root))
 	const blocks = pinnedMax * 3 / 4
 	for _, stream := range []string{"A", "B"} {
-		writeBlocks(t, s.files.stream(stream), blocks)
+		writeBlocks(t, s.stream(stream), blocks)
 	}
 	s.PinOldest("missing")()
 	for range 2 {
 		releaseA, releaseB := s.PinOldest("A"), s.PinOldest("B")
-		if a, all := openBelow(t, filepath.Join(root, "A")), openBelow(t, root); a != blocks || all != pinnedMax {
+		if a, all := openBelow(t, StreamFolder(root, "A")), openBelow(t, root); a != blocks || all != pinnedMax {
 			t.Errorf("%d files are open, %d of them of the first stream", all, a)
 		}
 		releaseA()
@@ -63,9 +71,9 @@ func writeBlocks(t *testing.T, b *blockFiles, count uint64) {
 
 func TestFirstSyncOpensFewBlocksAtOnce(t *testing.T) {
 	t.Parallel()
-	f, most := newStreamFiles(t.TempDir(), t.TempDir()), 0
-	b := f.stream(testStream)
-	f.fsync = func(*os.File) error { most = max(most, len(b.handles.files)); return nil }
+	f, most := NewSyncer(storeIn(t.TempDir())), 0
+	b := f.stream(testJournal)
+	b.handles.fsync = func(*os.File) error { most = max(most, len(b.handles.files)); return nil }
 	writeBlocks(t, b, 99)
 	if err := b.sync(); err != nil || most > 2 {
 		t.Errorf("%d blocks were open at once: %v", most, err)
@@ -74,46 +82,43 @@ func TestFirstSyncOpensFewBlocksAtOnce(t *testing.T) {
 
 // TestFilesThatStayOpen: only the newest block of a stream does, until the stream is idle.
 func TestFilesThatStayOpen(t *testing.T) {
-	s := start(t, config(t.TempDir()))
-	c := connect(t, s)
-	b := s.files.stream(testStream)
-	last := uint64(0)
-	for range 3 {
-		last = c.publishBytes(last+1, 9<<20)
-		if err := s.Sync(t.Context(), testStream); err != nil {
+	s := NewSyncer(storeIn(t.TempDir()))
+	writeBlocks(t, s.stream(testJournal), 1)
+	b := s.stream(testJournal)
+	for n := range uint64(3) {
+		writeBlocks(t, b, n+2)
+		if err := s.Sync(t.Context(), testJournal); err != nil {
 			t.Fatal(err)
 		}
 		if len(b.handles.files) != 1 || b.handles.files[b.path(b.newest)] == nil {
 			t.Errorf("open at block %d: %v", b.newest, b.handles.files)
 		}
 	}
-	s.files.closeIdle(time.Now().Add(idleFileTimeout))
+	s.closeIdle(time.Now().Add(idleFileTimeout))
 	if len(b.handles.files) != 0 {
 		t.Errorf("%d files of an idle stream are open", len(b.handles.files))
 	}
-	c.publish(last + 1)
-	if err := s.Sync(t.Context(), testStream); err != nil {
+	if err := s.Sync(t.Context(), testJournal); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestDeletedJournalsLeaveNothing(t *testing.T) {
 	t.Parallel()
-	f := newStreamFiles(t.TempDir(), t.TempDir())
-	f.fsync = func(*os.File) error { return nil }
+	f := NewSyncer(storeIn(t.TempDir()))
 	const kept = "JOURNAL_0"
 	for i := range 10 * dropDeletedMin {
 		name := "JOURNAL_" + strconv.Itoa(i)
-		blocks := filepath.Join(f.root, name, blocksFolder)
+		blocks := filepath.Join(StreamsFolder(f.store.Dir), name, blocksFolder)
 		err := errors.Join(os.MkdirAll(blocks, 0o700), os.WriteFile(filepath.Join(blocks, "1.blk"), nil, 0o600), f.stream(name).sync())
 		if err == nil && name != kept {
-			err = os.RemoveAll(filepath.Join(f.root, name))
+			err = os.RemoveAll(StreamFolder(f.store.Dir, name))
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if markers := must(os.ReadDir(f.markers))(t); len(f.open) > dropDeletedMin || len(markers) != len(f.open) {
+	if markers, err := os.ReadDir(filepath.Join(f.store.Dir, markerFolder)); err != nil || len(f.open) > dropDeletedMin || len(markers) != len(f.open) {
 		t.Errorf("%d streams are known, and %d have a marker", len(f.open), len(markers))
 	}
 	if block, err := f.stream(kept).marker.read(); block != 1 || err != nil {
@@ -124,9 +129,9 @@ func TestDeletedJournalsLeaveNothing(t *testing.T) {
 // TestTooManyOpenFiles: a moment without room for another open file loses nothing, and does
 // not last.
 func TestTooManyOpenFiles(t *testing.T) {
-	s := start(t, config(t.TempDir()))
-	connect(t, s).publish(1)
-	b := s.files.stream(testStream)
+	s := NewSyncer(storeIn(t.TempDir()))
+	writeBlocks(t, s.stream(testJournal), 1)
+	b := s.stream(testJournal)
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		t.Fatal(err)
@@ -143,7 +148,7 @@ func TestTooManyOpenFiles(t *testing.T) {
 	if !errors.Is(err, syscall.EMFILE) {
 		t.Fatalf("without open files: %v", err)
 	}
-	if err := s.Sync(t.Context(), testStream); err != nil {
+	if err := s.Sync(t.Context(), testJournal); err != nil {
 		t.Errorf("it lasts: %v", err)
 	}
 	tries := 0
@@ -155,5 +160,18 @@ func TestTooManyOpenFiles(t *testing.T) {
 	})
 	if err != nil || tries != 3 {
 		t.Errorf("%d tries, %v", tries, err)
+	}
+}
+
+func TestSyncOfNoStream(t *testing.T) {
+	t.Parallel()
+	s := NewSyncer(storeIn(t.TempDir()))
+	for i := range 100 {
+		if err := s.Sync(t.Context(), fmt.Sprint("NONE", i)); err == nil {
+			t.Error("a stream that is not there was synced")
+		}
+	}
+	if n := len(s.open); n > 0 {
+		t.Errorf("%d streams are remembered", n)
 	}
 }

@@ -6,13 +6,65 @@ import (
 	"syscall"
 )
 
-// portOrID matches what differs between the log lines about one client's attempts to connect.
-var portOrID = regexp.MustCompile(`:\d+( |->|: )`)
-
-// frozenByShortage reports whether a line of the server's log means that a stream accepts no more messages for lack of
+// FrozenByShortage reports whether a line of the server's log means that a stream accepts no more messages for lack of
 // space. Only the log reports that without polling. Other write errors, such as EIO, may have lost data in the page
 // cache, and need the checks of a new start.
-func frozenByShortage(line string) bool {
+func FrozenByShortage(line string) bool {
 	has := func(errno syscall.Errno) bool { return strings.Contains(line, errno.Error()) }
 	return strings.Contains(strings.ToLower(line), "critical write error") && (has(syscall.ENOSPC) || has(syscall.EDQUOT) || has(syscall.EFBIG))
+}
+
+// MetInvalidRecord reports whether a line of the log means that the server has read an invalid record.
+func MetInvalidRecord(line string) bool {
+	return strings.Contains(line, "malformed or corrupt message") || strings.Contains(line, "indexCacheBuf corrupt")
+}
+
+// FailedToOpenStream recognises the format of a warning whose arguments are a stream's name and the error.
+func FailedToOpenStream(format string) bool {
+	return strings.Contains(format, "Error recreating stream")
+}
+
+// FailedToLoadBlock recognises the format of a warning whose last argument is the error of reading a block.
+func FailedToLoadBlock(format string) bool { return strings.Contains(format, "loadBlock error") }
+
+// RefusedClient reports whether a line of the log means that a client was not let in.
+func RefusedClient(line string) bool {
+	return strings.Contains(line, "authentication error") || strings.Contains(line, "TLS handshake error")
+}
+
+var portOrID = regexp.MustCompile(`:\d+( |->|: )`)
+
+// WithoutConnection removes what differs between the lines about one client's attempts to connect.
+func WithoutConnection(line string) string { return portOrID.ReplaceAllString(line, "") }
+
+// RouteProblem explains a line of the log about a failed route; "" for any other line.
+func RouteProblem(line string) string {
+	switch has := func(s string) bool { return strings.Contains(line, s) }; {
+	case has("trying to connect to route"):
+		return "a node does not answer"
+	case has("TLS route handshake error") && (has("certificate") || has("does not look like")):
+		return "a node has another secret, or none: give all nodes the same --cluster-secret-file"
+	case has("TLS route handshake error"):
+		return "a node broke off the handshake"
+	case has("cluster name") && (has("does not match") || has("conflicts")):
+		return "a node is of another site: give all nodes the same --site"
+	case has("has a duplicate name"):
+		return "two nodes have one name: give each its own with --node"
+	}
+	return ""
+}
+
+// AwaitsRoutes reports whether a line of the log only says that the server has no route yet.
+func AwaitsRoutes(line string) bool { return strings.Contains(line, "Waiting for routing") }
+
+// StoppedStoring reports whether an error of the health check means that a stream or Raft group has stalled for good.
+func StoppedStoring(health string) bool {
+	return strings.Contains(health, "write error") || strings.Contains(health, "apply error")
+}
+
+// DeniedSubject returns the subject in the server's refusal to let a client publish; false for any other error.
+func DeniedSubject(refusal error) (subject string, ok bool) {
+	_, rest, ok := strings.Cut(refusal.Error(), `Publish to "`)
+	subject, _, _ = strings.Cut(rest, `"`)
+	return subject, ok
 }

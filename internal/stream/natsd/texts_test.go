@@ -13,7 +13,7 @@ func TestOnlyAShortageRestartsTheServer(t *testing.T) {
 		"Filestore [B] Critical write error: write 1.blk: input/output error":                 false,
 		"Error writing the index: no space left on device":                                    false,
 	} {
-		if frozenByShortage(line) != want {
+		if FrozenByShortage(line) != want {
 			t.Errorf("%q: want %v", line, want)
 		}
 	}

@@ -36,8 +36,7 @@ func tornStore(t *testing.T, sync func(s *Server, c *client)) (dir string, last 
 // that was the last one there. The server must not run.
 func tear(t *testing.T, s *Server) (last uint64) {
 	t.Helper()
-	blocks := s.files.stream(testStream)
-	first := blocks.path(1)
+	first := blockFile(s, "1")
 	content, err := os.ReadFile(first)
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +46,7 @@ func tear(t *testing.T, s *Server) (last uint64) {
 	if err := os.Truncate(first, int64(len(content)-len(payload(last))/2)); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(blocks.dir, "index.db")); err != nil {
+	if err := os.Remove(filepath.Join(filepath.Dir(first), "index.db")); err != nil {
 		t.Fatal(err)
 	}
 	return last
@@ -65,7 +64,7 @@ func TestTornTail(t *testing.T) {
 	}
 	c.mustHold(1, last-1)
 	c.publishBytes(last, 10<<20)
-	if moved, err := filepath.Glob(filepath.Join(dir, tornFolder, "*", "*.blk")); err != nil || len(moved) == 0 {
+	if moved, err := filepath.Glob(filepath.Join(dir, "torn", "*", "*.blk")); err != nil || len(moved) == 0 {
 		t.Errorf("%d blocks were put aside, %v", len(moved), err)
 	}
 }
@@ -94,7 +93,7 @@ func mustStayDamaged(t *testing.T, dir string, last uint64) {
 	if info.State.LastSeq <= last || info.State.NumDeleted == 0 {
 		t.Errorf("the journal ends at %d and lacks %v: message %d is damaged", info.State.LastSeq, info.State.Deleted, last)
 	}
-	if _, err := os.Stat(filepath.Join(dir, tornFolder)); err == nil {
+	if _, err := os.Stat(filepath.Join(dir, "torn")); err == nil {
 		t.Error("blocks that were promised were put aside")
 	}
 }
@@ -104,7 +103,7 @@ func mustStayDamaged(t *testing.T, dir string, last uint64) {
 // or none.
 func TestHoleInWhatAnotherModeSynced(t *testing.T) {
 	t.Parallel()
-	fallback := func(s *Server) { s.files.root = t.TempDir() } // the probe finds no message
+	fallback := func(s *Server) { s.files = NewSyncer(config(t.TempDir()).store()) } // the probe finds no message
 	for _, c := range []struct {
 		name    string
 		mode    SyncMode
@@ -149,8 +148,8 @@ func TestHoleInWhatAnotherModeSynced(t *testing.T) {
 func TestNotesAreDroppedDurably(t *testing.T) {
 	t.Parallel()
 	cfg := config(t.TempDir())
-	record := filepath.Join(cfg.Dir, markerFolder, testStream)
-	if err := (syncMarker{file: record, fsync: (*os.File).Sync}).write(1); err != nil {
+	record := filepath.Join(cfg.Dir, "promised", testStream)
+	if err := errors.Join(os.Mkdir(filepath.Dir(record), 0o700), os.WriteFile(record, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	broken := errors.New("broken disk")
@@ -181,8 +180,8 @@ func TestNotesOfRemovedJournals(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Stop()
-	notes := filepath.Join(cfg.Dir, markerFolder)
-	if err := (syncMarker{file: filepath.Join(notes, "JOURNAL_gone"), fsync: (*os.File).Sync}).write(1); err != nil {
+	notes := filepath.Join(cfg.Dir, "promised")
+	if err := os.Link(filepath.Join(notes, testStream), filepath.Join(notes, "JOURNAL_gone")); err != nil {
 		t.Fatal(err)
 	}
 	start(t, cfg)

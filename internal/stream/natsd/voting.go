@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 )
 
 // Raft assumes that a server never forgets what it has acknowledged. A server that starts from an older copy of its
@@ -45,7 +46,7 @@ type stampRecord struct {
 	Stamp    stamp            `json:"stamp"`
 	Restarts []restart        `json:"restarts,omitempty"`
 	Seen     map[string]stamp `json:"seen,omitempty"`    // by node
-	Members  []string         `json:"members,omitempty"` // the [peerID] of each other server
+	Members  []string         `json:"members,omitempty"` // the [PeerID] of each other server
 }
 
 // skips reports whether s falls between the two stamps of a restart. This store never had such a stamp, so it is an
@@ -129,8 +130,8 @@ type storeStatus struct {
 	Restored map[string]stamp `json:"restored,omitempty"`
 	// Quarantined are the folders of the stores that the member has quarantined.
 	Quarantined []string `json:"aside,omitempty"`
-	// lostRecords is set until the member votes or is renewed.
-	lostRecords
+	// LostRecords is set until the member votes or is renewed.
+	LostRecords
 	// Reason and Advice are those of the last decision, if that was to withhold the vote.
 	Reason string `json:"reason,omitempty"`
 	Advice string `json:"advice,omitempty"`
@@ -224,7 +225,7 @@ type census struct {
 }
 
 func (all roll) count(self report) census {
-	c := census{quorum: groupQuorum(self, metaGroup)}
+	c := census{quorum: groupQuorum(self, MetaGroup)}
 	for _, r := range all {
 		if r.Node == self.Node || !all.trusts(r) || r.fresh() {
 			continue
@@ -306,7 +307,7 @@ func (all roll) complete(self report) bool {
 		accounted = append(append(accounted, r.Node), r.Removed...)
 	}
 	missing := slices.ContainsFunc(self.Members, func(id string) bool {
-		return !slices.ContainsFunc(accounted, func(node string) bool { return peerID(node) == id })
+		return !slices.ContainsFunc(accounted, func(node string) bool { return PeerID(node) == id })
 	})
 	return !missing && len(all) >= Replicas
 }
@@ -331,7 +332,7 @@ type voter struct {
 
 	mu          sync.Mutex
 	status      storeStatus // its maps and slices are replaced, never changed
-	ends, goals logEnds     // replaced, never changed; ends is never nil
+	ends, goals LogEnds     // replaced, never changed; ends is never nil
 	decision    decision
 	roll        roll  // the last one
 	admitted    bool  // it has followed a leader, and has sent its stamp to the others
@@ -347,7 +348,7 @@ func newVoter(cfg Config) (*voter, error) {
 	if err != nil {
 		return nil, err
 	}
-	voted, err := exists(raftFolder(cfg.Dir))
+	voted, err := vfs.OS().Exists(RaftFolder(cfg.Dir))
 	if err != nil {
 		return nil, err
 	}
@@ -365,12 +366,12 @@ func newVoter(cfg Config) (*voter, error) {
 }
 
 // withhold records that JetStream is off, and what its store holds.
-func (v *voter) withhold(found inspection) {
+func (v *voter) withhold(found Inspection) {
 	if found.Damage != "" {
 		v.cfg.Log.Error("the NATS store of this node is damaged", "damage", found.Damage)
 	}
 	v.change(func(s *storeStatus) {
-		s.Withheld, s.lostRecords, v.ends = true, found.lostRecords, found.ends
+		s.Withheld, s.LostRecords, v.ends = true, found.LostRecords, found.Ends
 	})
 }
 
@@ -382,7 +383,7 @@ func (v *voter) reviewSoon() {
 	}
 }
 
-func (v *voter) logEnds() logEnds {
+func (v *voter) logEnds() LogEnds {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.ends
@@ -428,7 +429,7 @@ func (v *voter) beginEmpty() {
 	}
 	_ = os.Remove(filepath.Join(v.cfg.Dir, logEndsFile)) // otherwise the next sample overwrites it
 	v.change(func(s *storeStatus) {
-		s.stampRecord, s.Empty, s.Unproven, s.Restored, s.lostRecords, v.ends = record, true, true, nil, lostRecords{}, logEnds{}
+		s.stampRecord, s.Empty, s.Unproven, s.Restored, s.LostRecords, v.ends = record, true, true, nil, LostRecords{}, LogEnds{}
 	})
 }
 
@@ -502,7 +503,7 @@ func (v *voter) wasAdmitted() bool {
 // the start: with it the server announces itself to the others as a JetStream peer. Such a server needs no disk.
 func startServer(srv *server.Server, cfg Config, opts *server.Options) error {
 	if !cfg.withheld {
-		return openPinned(srv, cfg, srv.Start)
+		return startProtected(srv, cfg)
 	}
 	srv.SetLoggerV2(newServerLog(cfg), false, false, false)
 	opts.JetStream = false
@@ -535,14 +536,14 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	}
 	rollCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	lost := v.currentStatus().any()
+	lost := v.currentStatus().Any()
 	reports, _ := m.callRoll(rollCtx, rollCall{Streams: reason != "", Logs: lost || reason != ""}) // the replies that did arrive count
 	self := v.report()
 	all := append(slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node }), self)
 	if ctx.Err() != nil || slices.Contains(m.removed(), self.Node) {
 		return rollInterval
 	}
-	if self.any() && !lost { // found during the call, which did not ask for the logs
+	if self.Any() && !lost { // found during the call, which did not ask for the logs
 		return 0
 	}
 	decision, goals := all.decide(self), all.goals(self)
@@ -624,7 +625,7 @@ func (m *Member) carryOut(ctx context.Context, decision decision, all roll) erro
 			return explainDamage(err, v.currentStatus().Damage, m.cfg.Dir)
 		}
 	}
-	v.change(func(s *storeStatus) { s.Withheld, s.lostRecords = false, lostRecords{} })
+	v.change(func(s *storeStatus) { s.Withheld, s.LostRecords = false, LostRecords{} })
 	return nil
 }
 
@@ -633,5 +634,5 @@ func explainDamage(err error, damage, dir string) error {
 	if damage == "" {
 		return err
 	}
-	return fmt.Errorf("%w; %s: move %s out of its folder, and this node copies the streams from the others", err, damage, storeFolder(dir))
+	return fmt.Errorf("%w; %s: move %s out of its folder, and this node copies the streams from the others", err, damage, StoreFolder(dir))
 }
