@@ -29,6 +29,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // Replicas is how many servers of a cluster keep each stream.
@@ -370,12 +371,12 @@ func (s *Server) OthersDown(ctx context.Context, route func(name string) string)
 // otherMembers names the other servers that have a vote in the cluster, connected or not. all is false if the list may
 // be incomplete.
 func (s *Server) otherMembers() (names []string, all bool) {
-	accounts := s.srv().Raftz(&server.RaftzOptions{GroupFilter: MetaGroup})
+	accounts := s.srv().Raftz(&server.RaftzOptions{GroupFilter: jsfile.MetaGroup})
 	if accounts == nil {
 		return nil, false
 	}
 	for _, groups := range *accounts {
-		meta := groups[MetaGroup]
+		meta := groups[jsfile.MetaGroup]
 		for id, peer := range meta.Peers {
 			if id != meta.ID {
 				names = append(names, peer.Name)

@@ -7,13 +7,14 @@ import (
 	"path/filepath"
 
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // HasStream reports whether a server's folder ([Config].Dir) has a stream. The server need not run.
 func HasStream(dir, stream string) (bool, error) {
-	_, err := os.Stat(StreamFolder(dir, stream))
+	_, err := os.Stat(jsfile.StreamFolder(dir, stream))
 	if errors.Is(err, fs.ErrNotExist) {
-		return vfs.OS().Exists(StreamFolder(singleStoreDir(dir), stream)) // while it grows into a cluster
+		return vfs.OS().Exists(jsfile.StreamFolder(singleStoreDir(dir), stream)) // while it grows into a cluster
 	}
 	return err == nil, err
 }
@@ -44,6 +45,6 @@ func move(cfg Config, from, to string) error {
 	return cfg.store().Sync(filepath.Dir(to), filepath.Dir(from))
 }
 
-func (cfg Config) store() Store {
-	return Store{Dir: cfg.Dir, Log: cfg.Log, Fsync: cfg.fsync()}
+func (cfg Config) store() jsfile.Store {
+	return jsfile.Store{Dir: cfg.Dir, Log: cfg.Log, Fsync: cfg.fsync()}
 }

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // flushedInRing returns a store whose ring has messages 1 to 6 of a journal, which has the first two, and no room.
@@ -55,7 +56,7 @@ func TestRingIsRecoveredAndSynced(t *testing.T) {
 		dir, number, messages := flushedInRing(t)
 		cfg, synced := config(dir), false
 		cfg.Sync, cfg.Fsync = mode, func(f *os.File) error {
-			if strings.Contains(f.Name(), ProbeStream) {
+			if strings.Contains(f.Name(), jsfile.ProbeStream) {
 				return os.ErrPermission
 			}
 			synced = synced || strings.HasSuffix(f.Name(), ".blk")

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // [Grow] is the only safe way to bring a single server's store into a cluster. A clustered server deletes the streams
@@ -178,7 +179,7 @@ func (g *grower) list(ctx context.Context) error {
 		return err
 	}
 	g.Node, g.ID = g.cfg.Name, rand.Text()
-	return g.cfg.store().SyncTree(StoreFolder(g.cfg.Dir))
+	return g.cfg.store().SyncTree(jsfile.StoreFolder(g.cfg.Dir))
 }
 
 // place moves the single server's store away, joins the cluster, and creates each stream empty on this server.
@@ -292,7 +293,7 @@ func retryLogged(ctx context.Context, cfg Config, what string, try func() error)
 }
 
 // checkStartable refuses a store that a server with cfg would damage, or open only in part. It has the side effects of
-// [Store.Check], and marks the store of a completed growth as clustered.
+// [jsfile.Store.Check], and marks the store of a completed growth as clustered.
 func checkStartable(cfg Config) error {
 	if cfg.Cluster == nil { // a member checks its store in [newVoter]
 		if err := cfg.store().Check(); err != nil {
@@ -340,7 +341,7 @@ func readGrowth(dir string) (growth, error) {
 	text, err := os.ReadFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		var moved bool
-		if moved, err = vfs.OS().Exists(StoreFolder(singleStoreDir(dir))); err == nil && !moved {
+		if moved, err = vfs.OS().Exists(jsfile.StoreFolder(singleStoreDir(dir))); err == nil && !moved {
 			return g, nil
 		}
 	}
@@ -350,7 +351,7 @@ func readGrowth(dir string) (growth, error) {
 	err = json.Unmarshal(text, &g)
 	if _, known := growthSteps()[g.Stage]; err != nil || g.Stage == stageSingle || !known && g.Stage != stageRaised {
 		return g, fault.New(fault.Corrupt, "%s does not say how far the growth into a cluster has come: remove it; if there is %s, that is the single node's whole store: move it to the place of %s",
-			name, StoreFolder(singleStoreDir(dir)), StoreFolder(dir))
+			name, jsfile.StoreFolder(singleStoreDir(dir)), jsfile.StoreFolder(dir))
 	}
 	return g, nil
 }
@@ -374,34 +375,34 @@ func hasSingleStore(dir string) (bool, error) {
 	if clustered, err := Clustered(dir); clustered || err != nil {
 		return false, err
 	}
-	names, err := StoredStreams(dir)
+	names, err := jsfile.StoredStreams(dir)
 	return len(names) > 0, err
 }
 
 // moveSingleStore moves the single server's store to where the clustered server does not open it, unless it is there.
 func moveSingleStore(cfg Config) error {
 	moved := singleStoreDir(cfg.Dir)
-	if there, err := vfs.OS().Exists(StoreFolder(moved)); err != nil || there {
+	if there, err := vfs.OS().Exists(jsfile.StoreFolder(moved)); err != nil || there {
 		return err
 	}
 	if err := errors.Join(os.MkdirAll(moved, 0o700), cfg.store().Sync(cfg.Dir)); err != nil {
 		return err
 	}
-	return move(cfg, StoreFolder(cfg.Dir), StoreFolder(moved))
+	return move(cfg, jsfile.StoreFolder(cfg.Dir), jsfile.StoreFolder(moved))
 }
 
 // restoreSingleStore replaces the clustered server's store by the single server's, if that was moved away.
 func restoreSingleStore(cfg Config) error {
-	moved := StoreFolder(singleStoreDir(cfg.Dir))
+	moved := jsfile.StoreFolder(singleStoreDir(cfg.Dir))
 	there, err := vfs.OS().Exists(moved)
 	if err != nil {
 		return err
 	}
 	if there {
-		if err := os.RemoveAll(StoreFolder(cfg.Dir)); err != nil {
+		if err := os.RemoveAll(jsfile.StoreFolder(cfg.Dir)); err != nil {
 			return err
 		}
-		if err := move(cfg, moved, StoreFolder(cfg.Dir)); err != nil {
+		if err := move(cfg, moved, jsfile.StoreFolder(cfg.Dir)); err != nil {
 			return err
 		}
 	}
@@ -414,13 +415,13 @@ func removeSingleStore(dir string) error { return os.RemoveAll(singleStoreDir(di
 func linkStreams(cfg Config, streams []adoptedStream) error {
 	for _, s := range streams {
 		name := s.Config.Name
-		from, to := StreamFolder(singleStoreDir(cfg.Dir), name), StreamFolder(cfg.Dir, name)
+		from, to := jsfile.StreamFolder(singleStoreDir(cfg.Dir), name), jsfile.StreamFolder(cfg.Dir, name)
 		if err := os.RemoveAll(to); err != nil {
 			return err
 		}
-		if err := LinkStream(from, to); err != nil {
+		if err := jsfile.LinkStream(from, to); err != nil {
 			return fmt.Errorf("link the files of stream %s: %w", name, err)
 		}
 	}
-	return cfg.store().SyncTree(StreamsFolder(cfg.Dir))
+	return cfg.store().SyncTree(jsfile.StreamsFolder(cfg.Dir))
 }

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/freeport"
 	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const grownJournal = "JOURNAL_grown"
@@ -172,7 +173,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 			t.Fatalf("at %q the site seems lost", s)
 		}
 	}
-	if err := os.RemoveAll(StreamFolder(dir, grownJournal)); err != nil {
+	if err := os.RemoveAll(jsfile.StreamFolder(dir, grownJournal)); err != nil {
 		t.Fatal(err)
 	}
 	if log := growUntil(t, cfg, stageRaised); !strings.Contains(log, "adopting the single node") {
@@ -244,7 +245,7 @@ func TestWhatTheServerWritesInPlaceIsNotLinked(t *testing.T) {
 		t.Fatal(err)
 	}
 	block := filepath.Join(grownJournal, "msgs", "1.blk")
-	if !os.SameFile(must(os.Stat(StreamFolder(cfg.Dir, block)))(t), must(os.Stat(StreamFolder(singleStoreDir(cfg.Dir), block)))(t)) {
+	if !os.SameFile(must(os.Stat(jsfile.StreamFolder(cfg.Dir, block)))(t), must(os.Stat(jsfile.StreamFolder(singleStoreDir(cfg.Dir), block)))(t)) {
 		t.Error("a closed block was copied")
 	}
 	s := must(run(t.Context(), cfg))(t)

@@ -17,6 +17,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // The nodes of a new cluster agree on the origin of its site by exchanging offers over core NATS. A site is created
@@ -116,7 +117,7 @@ func (l *localClient) serveOffers(offers func() offer) error {
 // syncStreams syncs the server's streams and returns their extents. Messages that a replica received by catch-up are in
 // no Raft log, and are not synced on arrival.
 func (s *Server) syncStreams() (map[string]extent, error) {
-	info, err := s.srv().Jsz(&server.JSzOptions{Account: Account, Accounts: true, Streams: true})
+	info, err := s.srv().Jsz(&server.JSzOptions{Account: jsfile.Account, Accounts: true, Streams: true})
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +130,7 @@ func (s *Server) syncStreams() (map[string]extent, error) {
 	if len(held) == 0 {
 		return held, nil
 	}
-	return held, s.cfg.store().SyncTree(StreamsFolder(s.cfg.Dir))
+	return held, s.cfg.store().SyncTree(jsfile.StreamsFolder(s.cfg.Dir))
 }
 
 // collect sends a request, and collects replies until the timeout or until they are enough.
@@ -247,7 +248,7 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	held, err := StoredStreams(s.cfg.Dir)
+	held, err := jsfile.StoredStreams(s.cfg.Dir)
 	if err != nil {
 		return err
 	}

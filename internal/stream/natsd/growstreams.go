@@ -15,6 +15,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const (
@@ -117,14 +118,14 @@ func (g *grower) eachStream(ctx context.Context, what string, do func(context.Co
 // would be deleted with the single server's store.
 func (l *localClient) inventory(ctx context.Context) ([]adoptedStream, error) {
 	dir := l.server.cfg.Dir
-	names, err := StoredStreams(dir)
+	names, err := jsfile.StoredStreams(dir)
 	if err != nil {
 		return nil, err
 	}
 	all := make([]adoptedStream, len(names))
 	for i, name := range names {
 		if all[i], err = l.describe(ctx, name); err != nil {
-			return nil, fmt.Errorf("read stream %s (repair it, or move it out of %s): %w", name, StreamsFolder(dir), err)
+			return nil, fmt.Errorf("read stream %s (repair it, or move it out of %s): %w", name, jsfile.StreamsFolder(dir), err)
 		}
 		if breaks := all[i].Content.Breaks; breaks > 0 {
 			l.server.cfg.Log.Warn("a journal's chain is broken; it is adopted as it is", "stream", name, "breaks", breaks)

@@ -13,6 +13,8 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const inspectedStream = "JOURNAL_inspected"
@@ -61,7 +63,7 @@ func usedMember(t *testing.T) (*Member, jetstream.Stream) {
 func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
 	t.Parallel()
 	m, stream := usedMember(t)
-	block := filepath.Join(StreamsFolder(m.cfg.Dir), inspectedStream, "msgs", "1.blk")
+	block := filepath.Join(jsfile.StreamsFolder(m.cfg.Dir), inspectedStream, "msgs", "1.blk")
 	content := must(os.ReadFile(block))(t)
 	content[len(content)/2] ^= 1
 	if err := errors.Join(os.WriteFile(block, content, 0o600), m.revive(t.Context())); err != nil {
@@ -93,7 +95,7 @@ func TestStartingMemberReadsAllBlocks(t *testing.T) {
 	t.Parallel()
 	m, _ := usedMember(t)
 	m.server.Stop()
-	block := filepath.Join(StreamsFolder(m.cfg.Dir), inspectedStream, "msgs", "2.blk")
+	block := filepath.Join(jsfile.StreamsFolder(m.cfg.Dir), inspectedStream, "msgs", "2.blk")
 	content := must(os.ReadFile(block))(t)
 	content[4] ^= 1 // in the sequence
 	if err := os.WriteFile(block, content, 0o600); err != nil {
@@ -113,7 +115,7 @@ func TestMemberWhoseLogIsDeletedWithholdsItsVote(t *testing.T) {
 		}
 		return nil
 	})
-	if err := os.RemoveAll(must(RaftLogs(m.cfg.Dir))(t)[inspectedStream]); err != nil {
+	if err := os.RemoveAll(must(jsfile.RaftLogs(m.cfg.Dir))(t)[inspectedStream]); err != nil {
 		t.Fatal(err)
 	}
 	m.unsound.Store(&unsoundStore{why: "deleted", urgent: true})
@@ -134,7 +136,7 @@ func TestGroupInMemoryHasLostNoFiles(t *testing.T) {
 	m, stream := usedMember(t)
 	until(t, "n1 runs the consumer's group", func(ctx context.Context) error {
 		_, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: "look", MemoryStorage: true})
-		if groups := (*m.srv().Raftz(&server.RaftzOptions{AccountFilter: Account}))[Account]; len(groups) != 2 {
+		if groups := (*m.srv().Raftz(&server.RaftzOptions{AccountFilter: jsfile.Account}))[jsfile.Account]; len(groups) != 2 {
 			return fmt.Errorf("%+v: %w", groups, err)
 		}
 		return err

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // serverLog forwards the server's log. Its notices become debug lines.
@@ -41,7 +42,7 @@ func (l serverLog) Warnf(format string, v ...any) {
 
 // noteCorruption tells a member that its server has read an invalid record. The server never repairs that.
 func (l serverLog) noteCorruption(detail string) {
-	if l.member != nil && MetInvalidRecord(detail) {
+	if l.member != nil && jsfile.MetInvalidRecord(detail) {
 		l.member.unsound.CompareAndSwap(nil, &unsoundStore{why: "NATS has read an invalid record"})
 	}
 }
@@ -51,7 +52,7 @@ func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
 	l.noteCorruption(detail)
-	if FrozenByShortage(detail) {
+	if jsfile.FrozenByShortage(detail) {
 		select {
 		case l.frozen <- struct{}{}:
 		default:
@@ -60,8 +61,8 @@ func (l serverLog) Errorf(format string, v ...any) {
 	if l.limits.reportLimit(detail) || l.limits.reportRoute(detail) {
 		return
 	}
-	if RefusedClient(detail) {
-		if l.limits.takeLogSlot(WithoutConnection(detail)) { // a client with a revoked key retries without end
+	if jsfile.RefusedClient(detail) {
+		if l.limits.takeLogSlot(jsfile.WithoutConnection(detail)) { // a client with a revoked key retries without end
 			l.log.Warn("nats server refused a connection", "detail", detail) // an unknown client is not a failure of this site
 		}
 		return
@@ -103,11 +104,11 @@ func (l *limitLog) reportLimit(detail string) bool {
 
 // reportRoute is reportLimit for failed routes, each of which is retried every second.
 func (l *limitLog) reportRoute(detail string) bool {
-	why := RouteProblem(detail)
+	why := jsfile.RouteProblem(detail)
 	if why != "" && l.takeLogSlot(why) {
 		l.log.Warn("no route to another node", "why", why, "detail", detail)
 	}
-	return why != "" || AwaitsRoutes(detail) // [Member.Awaited] names the missing nodes
+	return why != "" || jsfile.AwaitsRoutes(detail) // [Member.Awaited] names the missing nodes
 }
 
 // logReasonsMax bounds the reasons that are remembered, because clients choose some of them.
@@ -158,11 +159,11 @@ func (w *storeWatch) Warnf(format string, v ...any) {
 	}
 	err, _ := v[len(v)-1].(error)
 	switch {
-	case FailedToOpenStream(format) && server.IsNatsErr(err, server.JSStreamStoreFailedF):
+	case jsfile.FailedToOpenStream(format) && server.IsNatsErr(err, server.JSStreamStoreFailedF):
 		if w.failOpening(fmt.Errorf("open stream %v: %w", v[0], err)) {
 			_ = w.server.ShutdownJetStream() // it returns no error
 		}
-	case FailedToLoadBlock(format) && errors.As(err, new(*fs.PathError)):
+	case jsfile.FailedToLoadBlock(format) && errors.As(err, new(*fs.PathError)):
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.readFailure = err

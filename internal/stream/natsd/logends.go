@@ -17,13 +17,14 @@ import (
 
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // A Raft log that has lost whole records, or whole files, looks intact. So a member keeps recording how far its logs
 // reach, and compares them with that record at its next start. The file is not synced: an older or torn one only
 // detects less.
 const (
-	logEndsFile = "log-ends" // in Config.Dir: a checksum, and [LogEnds] as JSON, on one line
+	logEndsFile = "log-ends" // in Config.Dir: a checksum, and [jsfile.LogEnds] as JSON, on one line
 	// The ends are sampled every logEndsInterval, plus logEndsIntervalPerGroup for each group, which bounds the cost.
 	logEndsInterval         = 100 * time.Millisecond
 	logEndsIntervalPerGroup = time.Millisecond
@@ -34,7 +35,7 @@ func logEndsLine(text []byte) []byte {
 }
 
 // readLogEnds returns the recorded ends; none if the file is missing or invalid.
-func readLogEnds(dir string) (ends LogEnds) {
+func readLogEnds(dir string) (ends jsfile.LogEnds) {
 	content, _ := os.ReadFile(filepath.Join(dir, logEndsFile))
 	line, _, _ := bytes.Cut(content, []byte("\n"))
 	_, text, _ := bytes.Cut(line, []byte(" "))
@@ -45,7 +46,7 @@ func readLogEnds(dir string) (ends LogEnds) {
 }
 
 // writeLogEnds overwrites the file in place. Replacing or truncating it would make ext4 write it out at once.
-func writeLogEnds(dir string, ends LogEnds) error {
+func writeLogEnds(dir string, ends jsfile.LogEnds) error {
 	text, err := json.Marshal(ends)
 	if err != nil {
 		return err
@@ -59,16 +60,16 @@ func writeLogEnds(dir string, ends LogEnds) error {
 }
 
 // inspectStore checks a member's store, and finds the records that it has lost.
-func inspectStore(cfg Config, thorough bool) (Inspection, error) {
+func inspectStore(cfg Config, thorough bool) (jsfile.Inspection, error) {
 	return cfg.store().Inspect(readLogEnds(cfg.Dir), decodeStreamState, thorough)
 }
 
-func decodeStreamState(snapshot []byte) (StreamState, bool) {
+func decodeStreamState(snapshot []byte) (jsfile.StreamState, bool) {
 	decoded, err := server.DecodeStreamState(snapshot)
 	if err != nil {
-		return StreamState{}, false
+		return jsfile.StreamState{}, false
 	}
-	state := StreamState{First: decoded.FirstSeq, Last: decoded.LastSeq}
+	state := jsfile.StreamState{First: decoded.FirstSeq, Last: decoded.LastSeq}
 	for _, block := range decoded.Deleted {
 		state.Deleted = append(state.Deleted, block.Range)
 	}
@@ -78,12 +79,12 @@ func decodeStreamState(snapshot []byte) (StreamState, bool) {
 // groups returns the Raft groups that this server runs with a log on disk.
 func (m *Member) groups() map[string]server.RaftzGroup {
 	groups := map[string]server.RaftzGroup{}
-	for _, name := range []string{SystemAccount, Account} {
+	for _, name := range []string{jsfile.SystemAccount, jsfile.Account} {
 		if found := m.srv().Raftz(&server.RaftzOptions{AccountFilter: name}); found != nil {
 			maps.Copy(groups, (*found)[name])
 		}
 	}
-	maps.DeleteFunc(groups, func(name string, _ server.RaftzGroup) bool { return InMemory(name) })
+	maps.DeleteFunc(groups, func(name string, _ server.RaftzGroup) bool { return jsfile.InMemory(name) })
 	return groups
 }
 
@@ -105,13 +106,13 @@ func (m *Member) recordLogEnds() {
 	if v.currentStatus().Withheld {
 		return
 	}
-	ends, was := LogEnds{}, v.logEnds()
+	ends, was := jsfile.LogEnds{}, v.logEnds()
 	for name, g := range m.groups() {
-		ends[name] = LogEnd{Term: g.PTerm, Index: g.PIndex}
+		ends[name] = jsfile.LogEnd{Term: g.PTerm, Index: g.PIndex}
 	}
 	// A server that is starting or has failed does not run all of its groups. A healthy one does: other logs are leftovers.
 	idle := maps.Clone(was)
-	maps.DeleteFunc(idle, func(name string, _ LogEnd) bool {
+	maps.DeleteFunc(idle, func(name string, _ jsfile.LogEnd) bool {
 		_, runs := ends[name]
 		return runs || !hasLog(m.cfg.Dir, name)
 	})
@@ -135,7 +136,7 @@ func (m *Member) watchFolders(ctx context.Context) {
 		deleted := m.deletedFolders()
 		for _, folder := range deleted {
 			if slices.Contains(before, folder) { // a purge or a deletion takes one away for a moment
-				isLog := filepath.Dir(folder) == RaftFolder(m.cfg.Dir)
+				isLog := filepath.Dir(folder) == jsfile.RaftFolder(m.cfg.Dir)
 				m.unsound.Store(&unsoundStore{why: "the files in " + folder + " were deleted while NATS used them", urgent: isLog})
 				if isLog {
 					break
@@ -151,10 +152,10 @@ func (m *Member) deletedFolders() []string {
 	for name, group := range m.groups() {
 		entries[name] = group.WAL.Msgs
 	}
-	return DeletedFolders(m.cfg.Dir, entries)
+	return jsfile.DeletedFolders(m.cfg.Dir, entries)
 }
 
 func hasLog(dir, group string) bool {
-	there, err := vfs.OS().Exists(GroupFolder(dir, group))
+	there, err := vfs.OS().Exists(jsfile.GroupFolder(dir, group))
 	return there || err != nil
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // A server that has lost records of a Raft log may have acknowledged them. An entry that it alone shared with the leader
@@ -17,7 +18,7 @@ import (
 func (r report) damageReason() string { return "its NATS store is damaged: " + r.Damage }
 
 // holders returns the ends of a group's log at the other members whose stores are not in doubt.
-func (all roll) holders(self report, group string) (ends []LogEnd) {
+func (all roll) holders(self report, group string) (ends []jsfile.LogEnd) {
 	for _, r := range all {
 		if end, has := r.Logs[group]; has && r.Node != self.Node && all.trusts(r) && !r.fresh() {
 			ends = append(ends, end)
@@ -30,7 +31,7 @@ func (all roll) trusts(r report) bool { d, _ := all.doubt(r); return d == noDoub
 
 // groupQuorum returns the majority of a group that a member is in.
 func groupQuorum(self report, group string) int {
-	if group == MetaGroup {
+	if group == jsfile.MetaGroup {
 		return max(Replicas, len(self.Members)+1)/2 + 1
 	}
 	return Replicas/2 + 1
@@ -46,14 +47,14 @@ func (r report) atRisk() []string {
 
 // goals adds to a member's goals those of the groups for which enough members have replied: one of them has each
 // committed entry. A goal never moves, or it could not be reached under load.
-func (all roll) goals(self report) LogEnds {
-	goals := LogEnds{}
+func (all roll) goals(self report) jsfile.LogEnds {
+	goals := jsfile.LogEnds{}
 	maps.Copy(goals, self.goals)
 	complete := all.complete(self)
 	for _, group := range self.atRisk() {
 		ends := all.holders(self, group)
 		if _, set := goals[group]; !set && (complete || len(ends) >= groupQuorum(self, group)) {
-			goals[group] = slices.MaxFunc(append(ends, LogEnd{}), LogEnd.Compare)
+			goals[group] = slices.MaxFunc(append(ends, jsfile.LogEnd{}), jsfile.LogEnd.Compare)
 		}
 	}
 	return goals
@@ -76,7 +77,7 @@ func (all roll) exposed(self report) []string {
 		}
 		goal, set := goals[group]
 		// An empty log catches up only after an election, in which NATS counts its vote only if all members take part.
-		reached := slices.DeleteFunc(ends, func(end LogEnd) bool { return end.Before(goal) && end.Index > 0 })
+		reached := slices.DeleteFunc(ends, func(end jsfile.LogEnd) bool { return end.Before(goal) && end.Index > 0 })
 		return set && (len(reached) >= groupQuorum(self, group) || self.Damage == "" && !own.Before(goal))
 	})
 }
@@ -135,7 +136,7 @@ func (all roll) waitsInstead(self report) bool {
 
 // leads reports whether a member's log of a group ends later than those of all others.
 func (all roll) leads(r report, group string) bool {
-	return !slices.ContainsFunc(all.holders(r, group), func(end LogEnd) bool { return !end.Before(r.Logs[group]) })
+	return !slices.ContainsFunc(all.holders(r, group), func(end jsfile.LogEnd) bool { return !end.Before(r.Logs[group]) })
 }
 
 // decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
@@ -178,7 +179,7 @@ const adviseEmptyFolder = "start the nodes that are away. If one is lost for goo
 // covers reports whether trusted members have logs that reach as far as those of a damaged one are known to have.
 func (all roll) covers(r report) bool {
 	for group, had := range r.Logs {
-		if had.Index > 0 && !slices.ContainsFunc(all.holders(r, group), func(end LogEnd) bool { return !end.Before(had) }) {
+		if had.Index > 0 && !slices.ContainsFunc(all.holders(r, group), func(end jsfile.LogEnd) bool { return !end.Before(had) }) {
 			return false
 		}
 	}

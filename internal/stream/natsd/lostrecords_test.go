@@ -7,15 +7,17 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // stopped is a member of three that starts, with logs of the groups a and b that end at these entries.
 func stopped(name string, a, b uint64, changes ...func(*report)) report {
-	r := report{Node: name, Logs: LogEnds{MetaGroup: {Term: 1, Index: 1}, "a": {Term: 1, Index: a}, "b": {Term: 1, Index: b}}, data: "/data"}
+	r := report{Node: name, Logs: jsfile.LogEnds{jsfile.MetaGroup: {Term: 1, Index: 1}, "a": {Term: 1, Index: a}, "b": {Term: 1, Index: b}}, data: "/data"}
 	r.storeStatus = storeStatus{Withheld: true, Unproven: true, stampRecord: stampRecord{Stamp: 100}}
 	for _, other := range []string{"n1", "n2", "n3"} {
 		if other != name {
-			r.Members = append(r.Members, PeerID(other))
+			r.Members = append(r.Members, jsfile.PeerID(other))
 		}
 	}
 	for _, change := range changes {
@@ -31,16 +33,16 @@ func TestDecideOnLostRecords(t *testing.T) {
 	votes := func(r *report) { r.Withheld = false }
 	leads := func(r *report) { r.Withheld, r.Leader, r.Peers = false, true, map[string]string{"x": "", "y": ""} }
 	empty := func(r *report) {
-		r.Logs, r.storeStatus = LogEnds{}, storeStatus{Empty: true, stampRecord: stampRecord{Stamp: 300}}
+		r.Logs, r.storeStatus = jsfile.LogEnds{}, storeStatus{Empty: true, stampRecord: stampRecord{Stamp: 300}}
 	}
 	released := func(r *report) { r.Logs = nil }
 	electing := func(r *report) { r.Leaderless = 1 }
 	olderFolder := func(r *report) { r.External = 200 }
 	aims := func(index uint64) func(*report) {
-		return func(r *report) { r.goals = LogEnds{"a": {Term: 1, Index: index}} }
+		return func(r *report) { r.goals = jsfile.LogEnds{"a": {Term: 1, Index: index}} }
 	}
 	restoring := func(r *report) { r.Restored = map[string]stamp{"n1": 100} }
-	emptyA := func(r *report) { r.Logs["a"] = LogEnd{} }
+	emptyA := func(r *report) { r.Logs["a"] = jsfile.LogEnd{} }
 	lacksA := func(r *report) { delete(r.Logs, "a") }
 	for name, c := range map[string]struct {
 		all    roll // the first one decides
@@ -88,14 +90,14 @@ func TestDecideOnLostRecordsAmongFive(t *testing.T) {
 		r.Members = nil
 		for _, other := range []string{"n1", "n2", "n3", "n4", "n5"} {
 			if other != name {
-				r.Members = append(r.Members, PeerID(other))
+				r.Members = append(r.Members, jsfile.PeerID(other))
 			}
 		}
 		return r
 	}
 	broken := func(r *report) { r.Damage = "a file" }
-	ahead := func(r *report) { r.Logs["a"] = LogEnd{Term: 1, Index: 6} }
-	outside := func(r *report) { r.Withheld, r.Logs = false, LogEnds{MetaGroup: {Term: 1, Index: 1}} }
+	ahead := func(r *report) { r.Logs["a"] = jsfile.LogEnd{Term: 1, Index: 6} }
+	outside := func(r *report) { r.Withheld, r.Logs = false, jsfile.LogEnds{jsfile.MetaGroup: {Term: 1, Index: 1}} }
 	n4, n5 := node("n4", outside), node("n5", outside, func(r *report) { r.Leader, r.Peers = true, map[string]string{"1": "", "2": "", "3": "", "4": ""} })
 	if all := (roll{node("n1", broken, ahead), node("n2"), n4, n5}); all.decide(all[0]).step != withhold || all.decide(all[0]).advice == "" {
 		t.Errorf("a replica is away: %+v", all.decide(all[0]))
@@ -144,13 +146,13 @@ func TestPowerCutAlwaysLeavesASafeMajority(t *testing.T) {
 func TestRenewedStoreHasATermForEachStream(t *testing.T) {
 	dir := t.TempDir()
 	later := func(r *report) {
-		r.Logs["a"], r.Logs["c"] = LogEnd{Term: 7, Index: 1}, LogEnd{Term: 2, Index: 1}
+		r.Logs["a"], r.Logs["c"] = jsfile.LogEnd{Term: 7, Index: 1}, jsfile.LogEnd{Term: 2, Index: 1}
 	}
 	if err := seedTerms(dir, roll{stopped("n1", 5, 5), stopped("n2", 5, 5, later)}); err != nil {
 		t.Fatal(err)
 	}
 	for group, term := range map[string]uint64{"a": 7, "b": 1, "c": 2} {
-		if got := binary.LittleEndian.Uint64(must(os.ReadFile(filepath.Join(RaftFolder(dir), group, "tav.idx")))(t)); got != term {
+		if got := binary.LittleEndian.Uint64(must(os.ReadFile(filepath.Join(jsfile.RaftFolder(dir), group, "tav.idx")))(t)); got != term {
 			t.Errorf("%s: term %d", group, got)
 		}
 	}
@@ -189,7 +191,7 @@ func TestDamageThatStaysIsReported(t *testing.T) {
 	if err := v.quarantineGroups(roll{self, stopped("n2", 6, 5, damagedIn("a")), stopped("n3", 5, 5)}); err != nil {
 		t.Fatal(err)
 	}
-	v.status.LostRecords = LostRecords{} // it votes now
+	v.status.LostRecords = jsfile.LostRecords{} // it votes now
 	if n2 := stopped("n2", 6, 5, damagedIn("a")); (roll{v.report(), n2, stopped("n3", 5, 5)}).replaces(n2, "a") {
 		t.Error("another member takes the damaged stream for whole, and gives up its own")
 	}

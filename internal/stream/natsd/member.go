@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const (
@@ -192,11 +193,11 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 
 // meta returns this server's view of the meta group: the Raft group of all servers, which places the streams.
 func (m *Member) meta() server.RaftzGroup {
-	groups := m.srv().Raftz(&server.RaftzOptions{GroupFilter: MetaGroup})
+	groups := m.srv().Raftz(&server.RaftzOptions{GroupFilter: jsfile.MetaGroup})
 	if groups == nil {
 		return server.RaftzGroup{}
 	}
-	return (*groups)[SystemAccount][MetaGroup]
+	return (*groups)[jsfile.SystemAccount][jsfile.MetaGroup]
 }
 
 // Removed returns a channel that is closed when this server finds that it was removed from its cluster.
@@ -359,7 +360,7 @@ func Clustered(dir string) (bool, error) {
 	if growing, err := vfs.OS().Exists(filepath.Join(dir, growthFile)); growing || err != nil {
 		return false, err
 	}
-	return vfs.OS().Exists(GroupFolder(dir, MetaGroup))
+	return vfs.OS().Exists(jsfile.GroupFolder(dir, jsfile.MetaGroup))
 }
 
 // markClustered durably records that a store belongs to a clustered server.

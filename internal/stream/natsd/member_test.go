@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // A new version of the server may rename its variables or change their defaults.
@@ -80,7 +81,7 @@ func TestNextRemovalStep(t *testing.T) {
 			all.Servers = append(all.Servers, api.Server{ID: fmt.Sprint(i), Online: true, Current: true, Leader: i == 0})
 		}
 		if leaver != nil {
-			leaver.ID = PeerID("old")
+			leaver.ID = jsfile.PeerID("old")
 			all.Servers = append(all.Servers, *leaver)
 		}
 		if change != nil {
@@ -160,7 +161,7 @@ func TestStoppingMemberHasTheCallerTryAgain(t *testing.T) {
 func TestFolderWithAProbeIsMarkedAsAMembers(t *testing.T) {
 	t.Parallel()
 	at, dir := clusterAddresses(t, Replicas), t.TempDir()
-	if err := os.MkdirAll(StreamFolder(dir, ProbeStream), 0o700); err != nil {
+	if err := os.MkdirAll(jsfile.StreamFolder(dir, jsfile.ProbeStream), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	start(t, clustered(dir, "n1", at[0], at))
@@ -187,8 +188,8 @@ func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
 	t.Parallel()
 	servers := members(t, "", "", "")
 	failing := servers[2]
-	if id := failing.srv().Node(); id != PeerID("n3") {
-		t.Fatalf("NATS calls n3 %s, not %s", id, PeerID("n3"))
+	if id := failing.srv().Node(); id != jsfile.PeerID("n3") {
+		t.Fatalf("NATS calls n3 %s, not %s", id, jsfile.PeerID("n3"))
 	}
 	nc, err := nats.Connect("", failing.InProcess())
 	if err != nil {

@@ -94,6 +94,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // SyncMode selects how acknowledged messages become safe.
@@ -180,7 +181,7 @@ type Server struct {
 	own     *keys.Key // of this process's connections
 	auth    *authenticator
 	sync    SyncMode
-	files   *Syncer
+	files   *jsfile.Syncer
 	address string          // cfg.Listen, with the port that the system may have chosen
 	limit   int             // of connections
 	lost    map[string]bool // streams that were not recovered at the start
@@ -269,7 +270,7 @@ func run(ctx context.Context, cfg Config) (*Server, error) {
 
 // newServer wraps a NATS server that has just started.
 func newServer(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator) *Server {
-	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: NewSyncer(cfg.store()), limit: cfg.connections()}
+	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: jsfile.NewSyncer(cfg.store()), limit: cfg.connections()}
 	s.server.Store(srv)
 	if bound, ok := srv.Addr().(*net.TCPAddr); ok {
 		host, _, _ := net.SplitHostPort(cfg.Listen) // the server listens there
@@ -421,7 +422,7 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
 		api.LogDamaged.Handle(func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
-			return api.DamagedBlocks{Node: s.cfg.Name, Folders: DamagedCopies(s.cfg.Dir), Log: new(s.info("")), Links: s.Member().links()}, nil
+			return api.DamagedBlocks{Node: s.cfg.Name, Folders: jsfile.DamagedCopies(s.cfg.Dir), Log: new(s.info("")), Links: s.Member().links()}, nil
 		}),
 		api.LogInfo.Handle(func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			return s.info(siteKey), nil

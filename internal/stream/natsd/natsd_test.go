@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const (
@@ -260,7 +261,7 @@ func TestHealthOfLostStream(t *testing.T) {
 	s := start(t, cfg)
 	connect(t, s).publish(1)
 	s.Stop()
-	if err := os.WriteFile(filepath.Join(StreamsFolder(s.cfg.Dir), testStream, "meta.inf"), []byte("damaged"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(jsfile.StreamsFolder(s.cfg.Dir), testStream, "meta.inf"), []byte("damaged"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	again := start(t, cfg)
@@ -271,7 +272,7 @@ func TestHealthOfLostStream(t *testing.T) {
 		t.Error("the stream was recovered: this test shows nothing")
 	}
 	// What is lost from now on a restart may bring back.
-	if err := os.Mkdir(filepath.Join(StreamsFolder(s.cfg.Dir), "LATER"), 0o700); err != nil {
+	if err := os.Mkdir(filepath.Join(jsfile.StreamsFolder(s.cfg.Dir), "LATER"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if again.Healthy() == nil {

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // removalStep is the next step in the removal of a server. It follows from the cluster's state, so any node can resume
@@ -31,7 +32,7 @@ func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, e
 	var leaving *api.Server
 	others, current, moving := 0, true, 0
 	for _, s := range all.Servers {
-		if s.ID == PeerID(node) {
+		if s.ID == jsfile.PeerID(node) {
 			leaving = &s
 		} else if s.Online {
 			others, current, moving = others+1, current && s.Current, max(moving, s.Moving)
@@ -85,7 +86,7 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 // [Member.Removed]), and its successor expels it.
 func (m *Member) expel(ctx context.Context) {
 	for _, node := range m.removed() {
-		if _, member := m.meta().Peers[PeerID(node)]; !member || !m.srv().JetStreamIsLeader() {
+		if _, member := m.meta().Peers[jsfile.PeerID(node)]; !member || !m.srv().JetStreamIsLeader() {
 			continue
 		}
 		if err := m.requestRemoval(ctx, server.JSApiRemoveServer, node); err != nil {
@@ -96,7 +97,7 @@ func (m *Member) expel(ctx context.Context) {
 
 // requestRemoval has the meta leader evacuate or remove a server.
 func (m *Member) requestRemoval(ctx context.Context, subject, node string) error {
-	if err := m.requestLeader(ctx, subject, map[string]string{"peer_id": PeerID(node)}); err != nil {
+	if err := m.requestLeader(ctx, subject, map[string]string{"peer_id": jsfile.PeerID(node)}); err != nil {
 		return fault.New(fault.Timeout, "the leader of the site's nodes has not released %s: %w", node, err)
 	}
 	return nil
@@ -187,7 +188,7 @@ func (m *Member) spread(ctx context.Context) {
 		}
 		moves++
 		move := server.JSApiMetaServerStreamMoveRequest{Server: node, Tags: []string{zoneTag(zone)}}
-		if err := m.requestLeader(ctx, fmt.Sprintf(server.JSApiServerStreamMoveT, Account, s.Name), move); err != nil {
+		if err := m.requestLeader(ctx, fmt.Sprintf(server.JSApiServerStreamMoveT, jsfile.Account, s.Name), move); err != nil {
 			m.cfg.Log.Warn("two replicas of a stream stay in one zone for now", "stream", s.Name, "zone", zones[node], "error", err)
 			return
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // quarantinedStorePrefix begins the name of a whole store in quarantineFolder. The doubt and the time follow.
@@ -34,7 +35,7 @@ func (m *Member) quarantineStore(decision decision) error {
 	if err := makeQuarantine(m.cfg, kept); err != nil {
 		return err
 	}
-	if err := move(m.cfg, StoreFolder(m.cfg.Dir), StoreFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := move(m.cfg, jsfile.StoreFolder(m.cfg.Dir), jsfile.StoreFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others", "reason", decision.reason, "kept", kept)
@@ -60,8 +61,8 @@ func isUnrepaired(path string) bool { return filepath.Base(path) == unrepairedFi
 func (v *voter) quarantineGroups(all roll) error {
 	cfg, self, kept := v.cfg, v.report(), quarantinePath(v.cfg.Dir, damaged)
 	for _, group := range self.DamagedGroups {
-		log := GroupFolder(cfg.Dir, group)
-		stream, _, err := StreamOfLog(log)
+		log := jsfile.GroupFolder(cfg.Dir, group)
+		stream, _, err := jsfile.StreamOfLog(log)
 		switch {
 		case err != nil:
 		case stream != "" && all.replaces(self, group):
@@ -86,7 +87,7 @@ func (v *voter) quarantineGroup(group, stream, kept string) error {
 	if err := makeQuarantine(cfg, kept); err != nil {
 		return err
 	}
-	for _, folder := range []string{StreamFolder(cfg.Dir, stream), GroupFolder(cfg.Dir, group)} {
+	for _, folder := range []string{jsfile.StreamFolder(cfg.Dir, stream), jsfile.GroupFolder(cfg.Dir, group)} {
 		if err := move(cfg, folder, filepath.Join(kept, filepath.Base(folder))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -98,7 +99,7 @@ func (v *voter) quarantineGroup(group, stream, kept string) error {
 		s.DamagedGroups = slices.DeleteFunc(slices.Clone(s.DamagedGroups), func(g string) bool { return g == group })
 		v.ends = ends
 	})
-	return errors.Join(SeedTerm(cfg.Dir, group, term), writeLogEnds(cfg.Dir, ends))
+	return errors.Join(jsfile.SeedTerm(cfg.Dir, group, term), writeLogEnds(cfg.Dir, ends))
 }
 
 // seedTerms gives an empty store a term for each stream's group that a member has a log of. In term zero, a server takes
@@ -112,10 +113,10 @@ func seedTerms(dir string, all roll) error {
 		}
 	}
 	for group, term := range terms {
-		if group == MetaGroup || term == 0 || filepath.Base(group) != group {
+		if group == jsfile.MetaGroup || term == 0 || filepath.Base(group) != group {
 			continue
 		}
-		if err := SeedTerm(dir, group, term); err != nil {
+		if err := jsfile.SeedTerm(dir, group, term); err != nil {
 			return err
 		}
 	}
@@ -133,7 +134,7 @@ func quarantinedAs(folder string, why doubt) bool {
 // holding returns the stores that have a stream, oldest first.
 func (dir DivergedStores) holding(stream string) []string {
 	return slices.DeleteFunc(quarantinedStores(string(dir)), func(store string) bool {
-		there, _ := vfs.OS().Exists(StreamFolder(store, stream)) // an unreadable store is skipped
+		there, _ := vfs.OS().Exists(jsfile.StreamFolder(store, stream)) // an unreadable store is skipped
 		return !quarantinedAs(store, diverged) || !there
 	})
 }
@@ -144,12 +145,12 @@ func (dir DivergedStores) Has(stream string) bool { return len(dir.holding(strea
 // Read calls f with the messages of a stream from a sequence on, one store after the other, so a sequence may repeat.
 func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error {
 	for _, store := range dir.holding(stream) {
-		if err := ReadStream(StreamFolder(store, stream), from, f); err != nil {
+		if err := jsfile.ReadStream(jsfile.StreamFolder(store, stream), from, f); err != nil {
 			return err
 		}
-		logs, err := RaftLogs(store)
+		logs, err := jsfile.RaftLogs(store)
 		if err == nil && logs[stream] != "" { // after a kill the newest messages are only there
-			err = ReadRaftLog(logs[stream], func(p Proposal) error {
+			err = jsfile.ReadRaftLog(logs[stream], func(p jsfile.Proposal) error {
 				if p.After+1 < from {
 					return nil
 				}

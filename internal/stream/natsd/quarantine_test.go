@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // n3 lags, so neither damaged store can be replaced as a whole. Yet each stream has a whole copy.
@@ -60,7 +62,7 @@ func TestMembersThatAreDamagedInDifferentStreamsHeal(t *testing.T) {
 	await(3, servers[:2]...)
 	for i, name := range journals {
 		servers[i].Stop()
-		if err := os.Remove(filepath.Join(StreamsFolder(servers[i].cfg.Dir), name, "msgs", "2.blk")); err != nil {
+		if err := os.Remove(filepath.Join(jsfile.StreamsFolder(servers[i].cfg.Dir), name, "msgs", "2.blk")); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // Damaged streams are replaced while no server runs. The new streams are built in a separate store, which is renamed
@@ -70,7 +71,7 @@ func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server
 	if err != nil {
 		return err
 	}
-	if err := KeepConsumers(StreamsFolder(cfg.Dir), StreamsFolder(draft.Dir)); err != nil {
+	if err := jsfile.KeepConsumers(jsfile.StreamsFolder(cfg.Dir), jsfile.StreamsFolder(draft.Dir)); err != nil {
 		return err
 	}
 	if err := cfg.store().SyncTree(draft.Dir); err != nil {
@@ -93,7 +94,7 @@ func Settle(cfg Config) error {
 		return err
 	}
 	committed := filepath.Join(cfg.Dir, committedFolder)
-	from, to := StreamsFolder(committed), StreamsFolder(cfg.Dir)
+	from, to := jsfile.StreamsFolder(committed), jsfile.StreamsFolder(cfg.Dir)
 	streams, err := os.ReadDir(from)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // draftFolder is in [Config].Dir, and laid out like it. It is valid only while the [rescueRecord] is pending.
@@ -108,21 +109,21 @@ func rescuable(cfg Config) (member membershipRecord, err error) {
 // fill copies the member's streams into the draft, with one replica each, and appends the messages that only their Raft
 // logs hold.
 func (r *Rescue) fill(ctx context.Context) error {
-	streams, err := StoredStreams(r.cfg.Dir)
+	streams, err := jsfile.StoredStreams(r.cfg.Dir)
 	if err != nil {
 		return err
 	}
 	streams = slices.DeleteFunc(streams, func(name string) bool { return name == growthStream })
 	for _, name := range streams {
-		to := StreamFolder(r.Draft.Dir, name)
-		if err := LinkStream(StreamFolder(r.cfg.Dir, name), to); err != nil {
+		to := jsfile.StreamFolder(r.Draft.Dir, name)
+		if err := jsfile.LinkStream(jsfile.StreamFolder(r.cfg.Dir, name), to); err != nil {
 			return err
 		}
-		if err := errors.Join(UnshareInvalid(to), EditConfig(to, makeSingle)); err != nil {
+		if err := errors.Join(jsfile.UnshareInvalid(to), jsfile.EditConfig(to, makeSingle)); err != nil {
 			return err
 		}
 	}
-	logs, err := RaftLogs(r.cfg.Dir)
+	logs, err := jsfile.RaftLogs(r.cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -139,7 +140,7 @@ func (r *Rescue) fill(ctx context.Context) error {
 		if logs[name] == "" {
 			continue
 		}
-		if err := l.replay(ctx, name, logs[name]); errors.Is(err, ErrRaftLog) {
+		if err := l.replay(ctx, name, logs[name]); errors.Is(err, jsfile.ErrRaftLog) {
 			r.Incomplete = append(r.Incomplete, name)
 		} else if err != nil {
 			return fmt.Errorf("replay the Raft log of stream %s: %w", name, err)
@@ -161,12 +162,12 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 		return err
 	}
 	cfg, last, held := s.CachedInfo().Config, s.CachedInfo().State.LastSeq, int64(s.CachedInfo().State.Bytes) //nolint:gosec // far below 2^63
-	return ReadRaftLog(log, func(p Proposal) (err error) {
+	return jsfile.ReadRaftLog(log, func(p jsfile.Proposal) (err error) {
 		switch {
 		case p.After < last:
 			return nil
 		case p.After > last || p.Subject == "":
-			return ErrRaftLog
+			return jsfile.ErrRaftLog
 		}
 		// The purges that made space for this message may be missing too.
 		if held += int64(p.StoredBytes()); cfg.MaxBytes > 0 && held >= cfg.MaxBytes && events.TakesWrites(name) {
@@ -178,7 +179,7 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 		msg := &nats.Msg{Subject: p.Subject, Data: p.Data}
 		if len(p.Header) > 0 {
 			if msg.Header, err = nats.DecodeHeadersMsg(p.Header); err != nil {
-				return ErrRaftLog
+				return jsfile.ErrRaftLog
 			}
 			maps.DeleteFunc(msg.Header, func(key string, _ []string) bool { return strings.HasPrefix(key, "Nats-") }) // the leader has checked them
 		}
@@ -214,17 +215,17 @@ func finishRescue(cfg Config) error {
 	if err := errors.Join(os.MkdirAll(moved, 0o700), cfg.store().Sync(filepath.Dir(moved), cfg.Dir)); err != nil {
 		return err
 	}
-	drafted, err := vfs.OS().Exists(StoreFolder(draft))
+	drafted, err := vfs.OS().Exists(jsfile.StoreFolder(draft))
 	if err != nil {
 		return err
 	}
 	if drafted {
-		for _, name := range []string{StoreFolder(""), membershipFile, growthFile, singleFolder, supersededFile, logEndsFile, clusteredFile} {
+		for _, name := range []string{jsfile.StoreFolder(""), membershipFile, growthFile, singleFolder, supersededFile, logEndsFile, clusteredFile} {
 			if err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(moved, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
 		}
-		if err := move(cfg, StoreFolder(draft), StoreFolder(cfg.Dir)); err != nil {
+		if err := move(cfg, jsfile.StoreFolder(draft), jsfile.StoreFolder(cfg.Dir)); err != nil {
 			return err
 		}
 	}
@@ -336,7 +337,7 @@ func followEra(cfg Config, neighbours []neighbour) error {
 	if i < 0 {
 		return nil
 	}
-	streams, err := StoredStreams(cfg.Dir)
+	streams, err := jsfile.StoredStreams(cfg.Dir)
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // rescuedMessages are small, compressed in the Raft log, and, the last two, an atomic batch.
@@ -62,7 +63,7 @@ func killedMember(t *testing.T) Config {
 	until(t, "its folder is copied", func(context.Context) error { // a temporary file may vanish meanwhile
 		return errors.Join(os.RemoveAll(cfg.Dir), os.CopyFS(cfg.Dir, os.DirFS(servers[0].cfg.Dir)))
 	})
-	blocks := filepath.Join(StreamsFolder(cfg.Dir), "S", "msgs")
+	blocks := filepath.Join(jsfile.StreamsFolder(cfg.Dir), "S", "msgs")
 	if err := errors.Join(os.RemoveAll(blocks), os.Mkdir(blocks, 0o700)); err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +82,7 @@ func demandRescued(t *testing.T, cfg Config) {
 	if !slices.EqualFunc(held, rescuedMessages(), bytes.Equal) {
 		t.Fatalf("the stream holds %.20q", held)
 	}
-	if kept := must(filepath.Glob(filepath.Join(cfg.Dir, quarantineFolder, "*", "jetstream", SystemAccount)))(t); len(kept) != 1 {
+	if kept := must(filepath.Glob(filepath.Join(cfg.Dir, quarantineFolder, "*", "jetstream", jsfile.SystemAccount)))(t); len(kept) != 1 {
 		t.Errorf("the member's store is kept in %v", kept)
 	}
 }

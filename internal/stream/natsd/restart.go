@@ -15,6 +15,7 @@ import (
 
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const (
@@ -133,7 +134,7 @@ func (m *Member) storeFault() error {
 		return errors.New(u.why)
 	}
 	for _, e := range m.srv().Healthz(&server.HealthzOptions{Details: true}).Errors {
-		if StoppedStoring(e.Error) {
+		if jsfile.StoppedStoring(e.Error) {
 			return errors.New(e.Error)
 		}
 	}
@@ -285,7 +286,7 @@ func (m *Member) probeDisk() error {
 // resign steps down in every Raft group. A step-down that blocks on the disk holds the lock that heartbeats need, so
 // the others elect a leader either way.
 func (m *Member) resign() {
-	groups, _ := os.ReadDir(RaftFolder(m.cfg.Dir)) // none before the first start
+	groups, _ := os.ReadDir(jsfile.RaftFolder(m.cfg.Dir)) // none before the first start
 	for _, name := range groups {
 		if group := raftGroup(m.srv(), name.Name()); group != nil {
 			go func() { _ = group.StepDown() }() // it fails if another server leads

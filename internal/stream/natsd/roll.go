@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const (
@@ -48,24 +49,24 @@ type report struct {
 	Removed []string `json:"removed,omitempty"`
 	Leader  bool     `json:"leader,omitempty"` // of the meta group
 	Current bool     `json:"current,omitempty"`
-	// Peers are the other servers of the meta group: names, which may be empty, by [PeerID].
+	// Peers are the other servers of the meta group: names, which may be empty, by [jsfile.PeerID].
 	Peers map[string]string `json:"peers,omitempty"`
-	// Led counts the streams that the reporting server leads, by the [PeerID] of each server with a replica. Short counts
+	// Led counts the streams that the reporting server leads, by the [jsfile.PeerID] of each server with a replica. Short counts
 	// those of them with too few current replicas, and Leaderless the server's streams that have no leader.
 	Led        map[string]tally `json:"led,omitempty"`
 	Short      int              `json:"short,omitempty"`
 	Leaderless int              `json:"leaderless,omitempty"`
-	// Stuck counts, by [PeerID], the groups that it leads in which a server does not catch up.
+	// Stuck counts, by [jsfile.PeerID], the groups that it leads in which a server does not catch up.
 	Stuck map[string]int `json:"stuck,omitempty"`
 	// Unsound is why it cannot rely on its store, although it votes.
 	Unsound string `json:"unsound,omitempty"`
 	// Logs are the ends of its Raft logs. It is nil unless they were requested, and from releases up to 0.3.0.
-	Logs LogEnds `json:"logs,omitzero"`
+	Logs jsfile.LogEnds `json:"logs,omitzero"`
 	storeStatus
 
 	// Only the member itself has these.
-	goals LogEnds // see [roll.goals]
-	data  string  // its data folder
+	goals jsfile.LogEnds // see [roll.goals]
+	data  string         // its data folder
 }
 
 // fresh reports whether a member has begun without streams, and has never followed a leader. Its vote does not count.
@@ -128,7 +129,7 @@ func (m *Member) answerRoll(request rollCall) report {
 
 // streams returns the streams that this server keeps; none while JetStream is not running.
 func (m *Member) streams() (all []server.StreamDetail) {
-	if info, err := m.srv().Jsz(&server.JSzOptions{Account: Account, Streams: true}); err == nil {
+	if info, err := m.srv().Jsz(&server.JSzOptions{Account: jsfile.Account, Streams: true}); err == nil {
 		for _, a := range info.AccountDetails {
 			all = append(all, a.Streams...)
 		}
@@ -146,7 +147,7 @@ func (r *report) addStream(group *server.ClusterInfo) {
 	if group.Leader != r.Node {
 		return
 	}
-	replicas, current := []string{PeerID(r.Node)}, 1
+	replicas, current := []string{jsfile.PeerID(r.Node)}, 1
 	for _, p := range group.Replicas {
 		replicas = append(replicas, p.Peer)
 		if !p.Offline && !p.Pending && p.Active > 0 && p.Active < contactTimeout && p.Lag <= lagMax {
@@ -219,11 +220,11 @@ func serversOf(reports []report) api.Servers {
 	led := slices.ContainsFunc(reports, func(r report) bool { return r.Leader })
 	for _, r := range reports {
 		for _, node := range append(slices.Collect(maps.Values(r.Peers)), append(r.Removed, r.Node)...) {
-			known[PeerID(node)] = node
+			known[jsfile.PeerID(node)] = node
 		}
 		if r.Leader || !led {
 			maps.Copy(names, r.Peers)
-			names[PeerID(r.Node)] = r.Node
+			names[jsfile.PeerID(r.Node)] = r.Node
 		}
 		all.Removed = append(all.Removed, r.Removed...)
 		all.Short, all.Leaderless = all.Short+r.Short, max(all.Leaderless, r.Leaderless)
@@ -323,7 +324,7 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 			t.Withheld, t.Advice = cmp.Or(r.Reason, doubt), r.Advice
 		} else {
 			for _, leader := range all {
-				t.Stuck += leader.Stuck[PeerID(r.Node)]
+				t.Stuck += leader.Stuck[jsfile.PeerID(r.Node)]
 			}
 		}
 		for _, folder := range r.Quarantined {

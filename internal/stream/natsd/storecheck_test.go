@@ -17,6 +17,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // Permissions do not stop root, so the block is replaced by a link to itself, which no user can open.
@@ -24,7 +25,7 @@ func TestBlockThatCannotBeOpenedStopsTheStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	acknowledged := killOne(t, dir)
-	blocks, _ := filepath.Glob(filepath.Join(StreamsFolder(dir), "JOURNAL*", "msgs", "1.blk"))
+	blocks, _ := filepath.Glob(filepath.Join(jsfile.StreamsFolder(dir), "JOURNAL*", "msgs", "1.blk"))
 	if len(blocks) != 1 {
 		t.Fatalf("the journal's first blocks: %q", blocks)
 	}
@@ -50,11 +51,11 @@ func TestRemainsOfAStreamDoNotStopTheStart(t *testing.T) {
 	t.Parallel()
 	for _, folder := range []string{".DELETED", filepath.Join(testStream, "__msgs__")} {
 		dir, _, last := stoppedJournal(t, 1<<10)
-		remains := StreamFolder(dir, folder)
+		remains := jsfile.StreamFolder(dir, folder)
 		if err := errors.Join(os.Mkdir(remains, 0o700), os.Symlink("gone", filepath.Join(remains, "2.blk"))); err != nil {
 			t.Fatal(err)
 		}
-		if err := config(dir).store().SyncTree(StreamFolder(dir, testStream)); err != nil {
+		if err := config(dir).store().SyncTree(jsfile.StreamFolder(dir, testStream)); err != nil {
 			t.Error(err)
 		}
 		connect(t, start(t, config(dir))).mustHold(1, last)
@@ -68,7 +69,7 @@ func stoppedJournal(t *testing.T, size int) (dir, blocks string, last uint64) {
 	s := start(t, config(dir))
 	last = connect(t, s).publishBytes(1, size)
 	s.Stop()
-	return dir, filepath.Join(StreamsFolder(dir), testStream, "msgs"), last
+	return dir, filepath.Join(jsfile.StreamsFolder(dir), testStream, "msgs"), last
 }
 
 func mustRefuse(t *testing.T, cfg Config, text string) {
@@ -107,7 +108,7 @@ func TestInvalidBlockIsSaved(t *testing.T) {
 		if len(copies) != 1 || !strings.HasPrefix(copies[0], filepath.Join(dir, c.folder)) || !bytes.Equal(must(os.ReadFile(copies[0]))(t), content) {
 			t.Errorf("%s: the copies are %q, want one in %s", name, copies, c.folder)
 		}
-		if reported := len(DamagedCopies(dir)) > 0; reported != (c.folder == "damaged") {
+		if reported := len(jsfile.DamagedCopies(dir)) > 0; reported != (c.folder == "damaged") {
 			t.Errorf("%s: reported: %t", name, reported)
 		}
 		if left, _ := os.ReadFile(block); !strings.Contains(log.String(), fmt.Sprintf(" offset=%d ", len(left))) {
@@ -133,7 +134,7 @@ func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Stop()
-	index := filepath.Join(StreamFolder(dir, testStream), "msgs", "index.db")
+	index := filepath.Join(jsfile.StreamFolder(dir, testStream), "msgs", "index.db")
 	rewrite := func(file string, change func([]byte) []byte) {
 		t.Helper()
 		if err := os.WriteFile(file, change(must(os.ReadFile(file))(t)), 0o600); err != nil {
@@ -144,7 +145,7 @@ func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
 	finds := func(what string, want bool) {
 		t.Helper()
 		err := config(dir).store().Check()
-		if got := len(DamagedCopies(dir)) > 0; got != want || err != nil {
+		if got := len(jsfile.DamagedCopies(dir)) > 0; got != want || err != nil {
 			t.Errorf("%s: damage found: %t, %v", what, got, err)
 		}
 		if err := os.RemoveAll(filepath.Join(dir, "damaged")); err != nil {
@@ -232,7 +233,7 @@ func TestCompressedBlockIsNoDamage(t *testing.T) {
 	s := start(t, config(dir))
 	js := connect(t, s).js
 	must(js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "OWN", Compression: jetstream.S2Compression, MaxBytes: 100 << 10}))(t)
-	block := filepath.Join(StreamsFolder(dir), "OWN", "msgs", "1.blk")
+	block := filepath.Join(jsfile.StreamsFolder(dir), "OWN", "msgs", "1.blk")
 	for range 2 { // the second begins a new block, and the server compresses the first
 		must(js.Publish(t.Context(), "OWN", make([]byte, 30<<10)))(t)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // Sync returns when every message that the stream acknowledged before the call survives power loss. It normally costs
@@ -31,7 +32,7 @@ func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	return s.files.SyncOldest(ctx, stream)
 }
 
-// PinOldest is meant to surround a purge, so that appends do not wait for it: see [Syncer.PinOldest].
+// PinOldest is meant to surround a purge, so that appends do not wait for it: see [jsfile.Syncer.PinOldest].
 func (s *Server) PinOldest(stream string) (release func()) { return s.files.PinOldest(stream) }
 
 const probeTimeout = 10 * time.Second
@@ -51,7 +52,7 @@ func (s *Server) probe(ctx context.Context) error {
 		return err
 	}
 	_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
-		Name: ProbeStream, Subjects: []string{"tidemark.probe"}, MaxMsgs: 1, Storage: jetstream.FileStorage,
+		Name: jsfile.ProbeStream, Subjects: []string{"tidemark.probe"}, MaxMsgs: 1, Storage: jetstream.FileStorage,
 	})
 	if err != nil {
 		return fmt.Errorf("create probe stream: %w", err)
@@ -63,10 +64,10 @@ func (s *Server) probe(ctx context.Context) error {
 	if _, err := js.Publish(ctx, "tidemark.probe", payload); err != nil {
 		return fmt.Errorf("publish probe: %w", err)
 	}
-	if err := s.files.Find(ProbeStream, payload); err != nil {
+	if err := s.files.Find(jsfile.ProbeStream, payload); err != nil {
 		return err
 	}
-	if err := s.Sync(ctx, ProbeStream); err != nil {
+	if err := s.Sync(ctx, jsfile.ProbeStream); err != nil {
 		return err
 	}
 	return s.files.SyncFolders()

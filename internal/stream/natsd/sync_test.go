@@ -13,6 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // disk stands in for what survives a power cut: a file is on it as it was when it was
@@ -29,12 +31,12 @@ type disk struct {
 
 // syncWith gives a running server another fsync for its streams.
 func syncWith(s *Server, fsync func(*os.File) error) {
-	s.files = NewSyncer(Store{Dir: s.cfg.Dir, Fsync: fsync})
+	s.files = jsfile.NewSyncer(jsfile.Store{Dir: s.cfg.Dir, Fsync: fsync})
 }
 
 // watch puts a disk under a server.
 func watch(t testing.TB, s *Server) *disk {
-	d := &disk{t: t, root: StreamsFolder(s.cfg.Dir), files: map[string][]byte{}}
+	d := &disk{t: t, root: jsfile.StreamsFolder(s.cfg.Dir), files: map[string][]byte{}}
 	syncWith(s, d.fsync)
 	return d
 }
@@ -75,7 +77,7 @@ func (d *disk) powerCut() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for rel, content := range d.files {
-		name := filepath.Join(dir, "jetstream", Account, "streams", rel)
+		name := filepath.Join(dir, "jetstream", jsfile.Account, "streams", rel)
 		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 			d.t.Fatal(err)
 		}
@@ -88,7 +90,7 @@ func (d *disk) powerCut() string {
 
 func block(n string) string { return testStream + "/msgs/" + n + ".blk" }
 
-func blockFile(s *Server, n string) string { return StreamFolder(s.cfg.Dir, block(n)) }
+func blockFile(s *Server, n string) string { return jsfile.StreamFolder(s.cfg.Dir, block(n)) }
 
 // TestSyncFilesConformance is the contract with this version of the server, on which
 // SyncFiles rests: what is acknowledged stands in a block file at once, blocks are
@@ -365,7 +367,7 @@ func TestProbeFailureFallsBack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s, err := startWith(t.Context(), config(dir), func(s *Server) {
-		s.files = NewSyncer(config(filepath.Join(dir, "elsewhere")).store())
+		s.files = jsfile.NewSyncer(config(filepath.Join(dir, "elsewhere")).store())
 	})
 	if err != nil {
 		t.Fatal(err)

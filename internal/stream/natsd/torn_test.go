@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // tornStore returns a store whose journal has three blocks, of which the end of the first
@@ -103,7 +105,7 @@ func mustStayDamaged(t *testing.T, dir string, last uint64) {
 // or none.
 func TestHoleInWhatAnotherModeSynced(t *testing.T) {
 	t.Parallel()
-	fallback := func(s *Server) { s.files = NewSyncer(config(t.TempDir()).store()) } // the probe finds no message
+	fallback := func(s *Server) { s.files = jsfile.NewSyncer(config(t.TempDir()).store()) } // the probe finds no message
 	for _, c := range []struct {
 		name    string
 		mode    SyncMode

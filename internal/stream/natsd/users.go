@@ -15,6 +15,7 @@ import (
 
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // accounts returns the part of the server's configuration that defines its users. Only the [Member] may use the system
@@ -28,7 +29,7 @@ accounts {
 system_account: SYS
 `
 	if cfg.Auth {
-		return fmt.Sprintf(form, Account, "[]", "[]")
+		return fmt.Sprintf(form, jsfile.Account, "[]", "[]")
 	}
 	only := func(key *keys.Key) string { return fmt.Sprintf("[ { nkey: %s } ]", key.Public()) }
 	system := "[]"
@@ -36,7 +37,7 @@ system_account: SYS
 		system = only(cfg.member.key)
 	}
 	// No client has this key: any client that reaches the address is admitted without credentials.
-	return fmt.Sprintf(form+"no_auth_user: %s\n", Account, only(own), system, own.Public())
+	return fmt.Sprintf(form+"no_auth_user: %s\n", jsfile.Account, only(own), system, own.Public())
 }
 
 // authenticator admits clients, and tracks their connections. The server's own list of users can also be changed at run
@@ -106,7 +107,7 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	if a.server == nil || !known && opts.Nkey != a.own {
 		return false
 	}
-	acc, err := a.server.LookupAccount(Account)
+	acc, err := a.server.LookupAccount(jsfile.Account)
 	if err != nil {
 		return false
 	}

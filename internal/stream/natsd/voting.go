@@ -17,6 +17,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // Raft assumes that a server never forgets what it has acknowledged. A server that starts from an older copy of its
@@ -46,7 +47,7 @@ type stampRecord struct {
 	Stamp    stamp            `json:"stamp"`
 	Restarts []restart        `json:"restarts,omitempty"`
 	Seen     map[string]stamp `json:"seen,omitempty"`    // by node
-	Members  []string         `json:"members,omitempty"` // the [PeerID] of each other server
+	Members  []string         `json:"members,omitempty"` // the [jsfile.PeerID] of each other server
 }
 
 // skips reports whether s falls between the two stamps of a restart. This store never had such a stamp, so it is an
@@ -131,7 +132,7 @@ type storeStatus struct {
 	// Quarantined are the folders of the stores that the member has quarantined.
 	Quarantined []string `json:"aside,omitempty"`
 	// LostRecords is set until the member votes or is renewed.
-	LostRecords
+	jsfile.LostRecords
 	// Reason and Advice are those of the last decision, if that was to withhold the vote.
 	Reason string `json:"reason,omitempty"`
 	Advice string `json:"advice,omitempty"`
@@ -225,7 +226,7 @@ type census struct {
 }
 
 func (all roll) count(self report) census {
-	c := census{quorum: groupQuorum(self, MetaGroup)}
+	c := census{quorum: groupQuorum(self, jsfile.MetaGroup)}
 	for _, r := range all {
 		if r.Node == self.Node || !all.trusts(r) || r.fresh() {
 			continue
@@ -307,7 +308,7 @@ func (all roll) complete(self report) bool {
 		accounted = append(append(accounted, r.Node), r.Removed...)
 	}
 	missing := slices.ContainsFunc(self.Members, func(id string) bool {
-		return !slices.ContainsFunc(accounted, func(node string) bool { return PeerID(node) == id })
+		return !slices.ContainsFunc(accounted, func(node string) bool { return jsfile.PeerID(node) == id })
 	})
 	return !missing && len(all) >= Replicas
 }
@@ -331,8 +332,8 @@ type voter struct {
 	warned    bool // about a stamp that could not be written
 
 	mu          sync.Mutex
-	status      storeStatus // its maps and slices are replaced, never changed
-	ends, goals LogEnds     // replaced, never changed; ends is never nil
+	status      storeStatus    // its maps and slices are replaced, never changed
+	ends, goals jsfile.LogEnds // replaced, never changed; ends is never nil
 	decision    decision
 	roll        roll  // the last one
 	admitted    bool  // it has followed a leader, and has sent its stamp to the others
@@ -348,7 +349,7 @@ func newVoter(cfg Config) (*voter, error) {
 	if err != nil {
 		return nil, err
 	}
-	voted, err := vfs.OS().Exists(RaftFolder(cfg.Dir))
+	voted, err := vfs.OS().Exists(jsfile.RaftFolder(cfg.Dir))
 	if err != nil {
 		return nil, err
 	}
@@ -366,7 +367,7 @@ func newVoter(cfg Config) (*voter, error) {
 }
 
 // withhold records that JetStream is off, and what its store holds.
-func (v *voter) withhold(found Inspection) {
+func (v *voter) withhold(found jsfile.Inspection) {
 	if found.Damage != "" {
 		v.cfg.Log.Error("the NATS store of this node is damaged", "damage", found.Damage)
 	}
@@ -383,7 +384,7 @@ func (v *voter) reviewSoon() {
 	}
 }
 
-func (v *voter) logEnds() LogEnds {
+func (v *voter) logEnds() jsfile.LogEnds {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.ends
@@ -429,7 +430,7 @@ func (v *voter) beginEmpty() {
 	}
 	_ = os.Remove(filepath.Join(v.cfg.Dir, logEndsFile)) // otherwise the next sample overwrites it
 	v.change(func(s *storeStatus) {
-		s.stampRecord, s.Empty, s.Unproven, s.Restored, s.LostRecords, v.ends = record, true, true, nil, LostRecords{}, LogEnds{}
+		s.stampRecord, s.Empty, s.Unproven, s.Restored, s.LostRecords, v.ends = record, true, true, nil, jsfile.LostRecords{}, jsfile.LogEnds{}
 	})
 }
 
@@ -625,7 +626,7 @@ func (m *Member) carryOut(ctx context.Context, decision decision, all roll) erro
 			return explainDamage(err, v.currentStatus().Damage, m.cfg.Dir)
 		}
 	}
-	v.change(func(s *storeStatus) { s.Withheld, s.LostRecords = false, LostRecords{} })
+	v.change(func(s *storeStatus) { s.Withheld, s.LostRecords = false, jsfile.LostRecords{} })
 	return nil
 }
 
@@ -634,5 +635,5 @@ func explainDamage(err error, damage, dir string) error {
 	if damage == "" {
 		return err
 	}
-	return fmt.Errorf("%w; %s: move %s out of its folder, and this node copies the streams from the others", err, damage, StoreFolder(dir))
+	return fmt.Errorf("%w; %s: move %s out of its folder, and this node copies the streams from the others", err, damage, jsfile.StoreFolder(dir))
 }

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 func TestDecideOnVoting(t *testing.T) {
@@ -13,7 +15,7 @@ func TestDecideOnVoting(t *testing.T) {
 		r := report{Node: name, storeStatus: storeStatus{Withheld: true, Unproven: true, External: 100, stampRecord: stampRecord{Stamp: 100, Seen: map[string]stamp{}}}}
 		for _, other := range []string{"n1", "n2", "n3"} {
 			if other != name {
-				r.Seen[other], r.Members = 100, append(r.Members, PeerID(other))
+				r.Seen[other], r.Members = 100, append(r.Members, jsfile.PeerID(other))
 			}
 		}
 		for _, change := range changes {
@@ -102,7 +104,7 @@ func TestStuckFollowerIsReported(t *testing.T) {
 	for i := range uint64(5) {
 		now = now.Add(stuckTimeout / 4)
 		peers := map[string]server.RaftzGroupPeer{
-			PeerID("stuck"): {LastReplicatedIndex: 9}, PeerID("slow"): {LastReplicatedIndex: i}, PeerID("idle"): {LastReplicatedIndex: 10}, PeerID("dead"): {},
+			jsfile.PeerID("stuck"): {LastReplicatedIndex: 9}, jsfile.PeerID("slow"): {LastReplicatedIndex: i}, jsfile.PeerID("idle"): {LastReplicatedIndex: 10}, jsfile.PeerID("dead"): {},
 		}
 		if early := stalled.stuck(now.Add(-time.Second)); len(early) > 0 {
 			t.Fatalf("after %d samples: %v", i, early)

@@ -1,4 +1,4 @@
-package natsd
+package jsfile
 
 import (
 	"bytes"

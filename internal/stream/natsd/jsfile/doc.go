@@ -1,0 +1,21 @@
+// Package jsfile holds all that Tidemark knows of the NATS server's private files, and of the texts of its log and
+// errors. None of that is documented or stable. The package runs no server, and links only the server's small package
+// avl.
+//
+// # Upgrading NATS
+//
+// First run the tests of this package, which look for each text, name and number in the source of the server that
+// go.mod names, and those of natsd, which read and damage the files of real servers. No test notices what the server
+// has added, so then read its changes to filestore.go, raft.go, jetstream.go and jetstream_cluster.go, and ask:
+//
+//   - syncer.go, marker.go: Is an acknowledged message in its block file? Does only the newest block grow, and only the
+//     oldest change in a purge? Does a stream need another file to be opened? A mistake here loses flushed writes.
+//   - storecheck.go, protect.go: What does a start read, truncate or delete, and when does it trust an index?
+//   - layout.go, copy.go: Is there a new folder that is removed in the background, or a file that changes in place?
+//   - storeformat.go, raft.go: Is there a new flag in a record, or a new operation that carries messages?
+//   - inspect.go: Does a member still cut its stream back to the snapshot, and replay its log?
+//   - texts.go: Is there a new way in which the server stops storing, and says so only in its log?
+//
+// Check also the private names that natsd reaches with go:linkname: five timeouts, and one method, whose signature the
+// compiler does not check.
+package jsfile
