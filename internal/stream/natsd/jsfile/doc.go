@@ -16,6 +16,5 @@
 //   - inspect.go: Does a member still cut its stream back to the snapshot, and replay its log?
 //   - texts.go: Is there a new way in which the server stops storing, and says so only in its log?
 //
-// Check also the private names that natsd reaches with go:linkname: five timeouts, and one method, whose signature the
-// compiler does not check.
+// The tests also cover the private names that natsd reaches with go:linkname: five timeouts and one method.
 package jsfile
