@@ -1,6 +1,7 @@
 package natsd
 
 import (
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"os"
@@ -19,22 +20,21 @@ func HasStream(dir, stream string) (bool, error) {
 	return err == nil, err
 }
 
-// writeDurably replaces a file in the server's folder, atomically and durably.
-func writeDurably(cfg Config, name string, text []byte) error {
-	file := filepath.Join(cfg.Dir, name)
+// writeFile replaces a file in the server's folder, atomically and durably.
+func writeFile(cfg Config, name string, text []byte) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	if err := os.WriteFile(file+".new", text, 0o600); err != nil {
+	return vfs.WriteWhole(cfg.fs(), filepath.Join(cfg.Dir, name), text)
+}
+
+// writeRecord is writeFile for a line of JSON.
+func writeRecord(cfg Config, name string, record any) error {
+	text, err := json.Marshal(record)
+	if err != nil {
 		return err
 	}
-	if err := cfg.store().Sync(file + ".new"); err != nil {
-		return err
-	}
-	if err := os.Rename(file+".new", file); err != nil {
-		return err
-	}
-	return cfg.store().Sync(cfg.Dir)
+	return writeFile(cfg, name, append(text, '\n'))
 }
 
 // move renames durably.
@@ -43,8 +43,4 @@ func move(cfg Config, from, to string) error {
 		return err
 	}
 	return cfg.store().Sync(filepath.Dir(to), filepath.Dir(from))
-}
-
-func (cfg Config) store() jsfile.Store {
-	return jsfile.Store{Dir: cfg.Dir, Log: cfg.Log, Fsync: cfg.fsync()}
 }

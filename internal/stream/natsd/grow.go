@@ -361,11 +361,7 @@ func (g growth) write(cfg Config) error {
 	if g.Stage == stageSingle {
 		return errors.Join(os.RemoveAll(filepath.Join(cfg.Dir, growthFile)), cfg.store().Sync(cfg.Dir))
 	}
-	text, err := json.Marshal(g)
-	if err != nil {
-		return err
-	}
-	return writeDurably(cfg, growthFile, text)
+	return writeRecord(cfg, growthFile, g)
 }
 
 func singleStoreDir(dir string) string { return filepath.Join(dir, singleFolder) }

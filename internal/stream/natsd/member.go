@@ -312,11 +312,7 @@ func (m *membership) begin() error {
 }
 
 func (m *membership) write() error {
-	text, err := json.Marshal(m.record)
-	if err == nil {
-		err = writeDurably(m.cfg, membershipFile, append(text, '\n'))
-	}
-	if err != nil {
+	if err := writeRecord(m.cfg, membershipFile, m.record); err != nil {
 		return fmt.Errorf("note the members of the cluster: %w", err)
 	}
 	return nil
@@ -368,7 +364,7 @@ func markClustered(cfg Config) error {
 	if marked, err := vfs.OS().Exists(filepath.Join(cfg.Dir, clusteredFile)); marked || err != nil {
 		return err
 	}
-	return writeDurably(cfg, clusteredFile, nil)
+	return writeFile(cfg, clusteredFile, nil)
 }
 
 // refuseClustered keeps a single server from a member's folder: it would not open the replicated streams, and the other

@@ -141,7 +141,7 @@ type Config struct {
 	TLS *tls.Config
 	// Fsync syncs an open file or folder; nil uses the operating system's.
 	Fsync func(*os.File) error
-	// FS holds the front logs; nil is the operating system's.
+	// FS holds the front logs, and writes a member's records; nil is the operating system's.
 	FS vfs.FS
 	// Connections is the connection limit; zero derives it from the process's file limit.
 	Connections int
@@ -160,16 +160,18 @@ type Config struct {
 
 func (cfg Config) connections() int { return cmp.Or(cfg.Connections, connectionsFor(filesMax())) }
 
-func (cfg Config) fsync() func(*os.File) error {
-	if cfg.Fsync != nil {
-		return cfg.Fsync
+func (cfg Config) store() jsfile.Store {
+	if cfg.Fsync == nil {
+		cfg.Fsync = (*os.File).Sync
 	}
-	return (*os.File).Sync
+	return jsfile.Store{Dir: cfg.Dir, Log: cfg.Log, Fsync: cfg.Fsync}
 }
+
+func (cfg Config) fs() vfs.FS { return cmp.Or(cfg.FS, vfs.OS()) }
 
 func (cfg Config) withRings() Config {
 	if cfg.rings == nil {
-		cfg.rings = ring.In(cmp.Or(cfg.FS, vfs.OS()), cfg.Dir, cfg.Log)
+		cfg.rings = ring.In(cfg.fs(), cfg.Dir, cfg.Log)
 	}
 	return cfg
 }

@@ -295,13 +295,7 @@ func readRescue(dir string) (record rescueRecord, err error) {
 	return record, err
 }
 
-func (rec rescueRecord) write(cfg Config) error {
-	text, err := json.Marshal(rec)
-	if err != nil {
-		return err
-	}
-	return writeDurably(cfg, rescueFile, append(text, '\n'))
-}
+func (rec rescueRecord) write(cfg Config) error { return writeRecord(cfg, rescueFile, rec) }
 
 // withEra adds the folder's rescue record to a configuration, and refuses a node that a rescue has excluded.
 func (cfg Config) withEra() (Config, error) {
@@ -342,7 +336,7 @@ func followEra(cfg Config, neighbours []neighbour) error {
 		return err
 	}
 	if cfg.Cluster.Joined || len(streams) > 0 {
-		if err := writeDurably(cfg, supersededFile, []byte(neighbours[i].address+"\n")); err != nil {
+		if err := writeFile(cfg, supersededFile, []byte(neighbours[i].address+"\n")); err != nil {
 			cfg.Log.Warn("this node could not record that its site was rescued", "error", err)
 		}
 		return supersededError(cfg)

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -87,6 +88,21 @@ func demandRescued(t *testing.T, cfg Config) {
 	}
 }
 
+// interruptedFS lets an atomic write fail before its rename, or after it.
+type interruptedFS struct {
+	vfs.FS
+	sync func(name string) error
+}
+
+func (f interruptedFS) SyncDir(dir string) error { return f.sync(dir) }
+
+func (f interruptedFS) Rename(from, to string) error {
+	if err := f.sync(from); err != nil {
+		return err
+	}
+	return f.FS.Rename(from, to)
+}
+
 // The rescue is interrupted at each sync of its commit, and run again.
 func TestRescueReplaysTheRaftLog(t *testing.T) {
 	t.Parallel()
@@ -99,8 +115,8 @@ func TestRescueReplaysTheRaftLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := must(BeginRescue(t.Context(), cfg))(t)
-		r.cfg.Fsync = func(f *os.File) error {
-			if filepath.Dir(f.Name()) == cfg.Dir || f.Name() == cfg.Dir { // not each file of the draft
+		sync := func(name string) error {
+			if filepath.Dir(name) == cfg.Dir || name == cfg.Dir { // not each file of the draft
 				syncs++
 			}
 			if syncs >= crashAt {
@@ -108,6 +124,7 @@ func TestRescueReplaysTheRaftLog(t *testing.T) {
 			}
 			return nil
 		}
+		r.cfg.FS, r.cfg.Fsync = interruptedFS{vfs.OS(), sync}, func(f *os.File) error { return sync(f.Name()) }
 		crashed = errors.Is(r.Commit([]string{"n2", "n3"}), errCrash)
 		if err := Settle(cfg); err != nil {
 			t.Fatal(err)

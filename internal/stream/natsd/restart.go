@@ -280,7 +280,7 @@ func (m *Member) probeDisk() error {
 		return err
 	}
 	_, err = f.Write([]byte{0})
-	return errors.Join(err, m.cfg.fsync()(f), f.Close())
+	return errors.Join(err, m.cfg.store().Fsync(f), f.Close())
 }
 
 // resign steps down in every Raft group. A step-down that blocks on the disk holds the lock that heartbeats need, so

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
@@ -42,16 +41,12 @@ const probeTimeout = 10 * time.Second
 func (s *Server) probe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	nc, err := nats.Connect("", s.InProcess())
-	if err != nil {
-		return fmt.Errorf("connect: %w", err)
-	}
-	defer nc.Close()
-	js, err := jetstream.New(nc)
+	l, err := connectLocal(s)
 	if err != nil {
 		return err
 	}
-	_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
+	defer l.nc.Close()
+	_, err = l.js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
 		Name: jsfile.ProbeStream, Subjects: []string{"tidemark.probe"}, MaxMsgs: 1, Storage: jetstream.FileStorage,
 	})
 	if err != nil {
@@ -61,7 +56,7 @@ func (s *Server) probe(ctx context.Context) error {
 	if _, err := rand.Read(payload); err != nil {
 		return err
 	}
-	if _, err := js.Publish(ctx, "tidemark.probe", payload); err != nil {
+	if _, err := l.js.Publish(ctx, "tidemark.probe", payload); err != nil {
 		return fmt.Errorf("publish probe: %w", err)
 	}
 	if err := s.files.Find(jsfile.ProbeStream, payload); err != nil {
@@ -77,17 +72,13 @@ func (s *Server) probe(ctx context.Context) error {
 func (s *Server) tornJournals(ctx context.Context) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	nc, err := nats.Connect("", s.InProcess())
-	if err != nil {
-		return nil, fmt.Errorf("connect: %w", err)
-	}
-	defer nc.Close()
-	js, err := jetstream.New(nc)
+	l, err := connectLocal(s)
 	if err != nil {
 		return nil, err
 	}
+	defer l.nc.Close()
 	var names []string
-	list := js.ListStreams(ctx)
+	list := l.js.ListStreams(ctx)
 	for info := range list.Info() {
 		if !events.TakesWrites(info.Config.Name) || info.State.NumDeleted == 0 {
 			continue

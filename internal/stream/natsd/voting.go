@@ -70,13 +70,7 @@ func readStamp(cfg Config) (record stampRecord, err error) {
 	return record, err
 }
 
-func (rec stampRecord) write(cfg Config) error {
-	text, err := json.Marshal(rec)
-	if err != nil {
-		return err
-	}
-	return writeDurably(cfg, stampFile, append(text, '\n'))
-}
+func (rec stampRecord) write(cfg Config) error { return writeRecord(cfg, stampFile, rec) }
 
 // externalStamp is the content of [Cluster].ExternalStamp.
 type externalStamp struct {
