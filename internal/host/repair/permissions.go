@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // denialMemory is how long no request follows one that was denied, because each fills the logs of both ends.
@@ -32,8 +32,7 @@ type Permissions struct {
 func WatchPermissions(nc *nats.Conn, log *slog.Logger) *Permissions {
 	p, report := &Permissions{log: log}, nc.ErrorHandler()
 	nc.SetErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
-		if _, rest, ok := strings.Cut(err.Error(), `Publish to "`); ok && errors.Is(err, nats.ErrPermissionViolation) {
-			subject, _, _ := strings.Cut(rest, `"`)
+		if subject, ok := jsfile.DeniedSubject(err); ok && errors.Is(err, nats.ErrPermissionViolation) {
 			p.denials.Deny(subject, fault.New(fault.Denied, "%w", errNotPermitted))
 		}
 		if report != nil {

@@ -34,6 +34,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // Main runs the command line of this process and exits.
@@ -327,8 +328,7 @@ func (c *cli) runUntilDenied(ctx context.Context, command func(context.Context) 
 		detail := strings.TrimPrefix(err.Error(), nats.ErrPermissionViolation.Error()+": ")
 		denied := fault.New(fault.Denied, "the user of %s has no permission for this command (NATS: %s): set --creds to the operator's key, "+
 			"or --context to a context from `access invite operator`", c.keyName(), detail)
-		_, subject, _ := strings.Cut(detail, `Publish to "`)
-		if subject, _, _ = strings.Cut(subject, `"`); strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">")) {
+		if subject, _ := jsfile.DeniedSubject(err); strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">")) {
 			denials.Deny(subject, denied)
 		} else {
 			cancel(denied)
