@@ -19,12 +19,11 @@ import (
 // victimDir names the store in the environment of the child that is killed.
 const victimDir = "TIDEMARK_NATSD_VICTIM"
 
-func TestMain(m *testing.M) {
+// RunIfVictim does not return in that child.
+func RunIfVictim() {
 	if dir := os.Getenv(victimDir); dir != "" {
 		victim(dir)
-		return
 	}
-	os.Exit(m.Run())
 }
 
 // victim publishes for ever and prints the number of each acknowledged message.
@@ -32,7 +31,7 @@ func victim(dir string) {
 	ctx := context.Background()
 	s, err := Start(ctx, config(dir))
 	exitOn(err)
-	nc, err := nats.Connect("", s.InProcess())
+	nc, err := nats.Connect("", s.InProcess(), patient())
 	exitOn(err)
 	js, err := jetstream.New(nc)
 	exitOn(err)

@@ -55,7 +55,7 @@ func TestConnectionsForFiles(t *testing.T) {
 func flood(t *testing.T, s *Server) *nats.Conn {
 	t.Helper()
 	for {
-		nc, err := nats.Connect(s.URL(), nats.NoReconnect())
+		nc, err := nats.Connect(s.URL(), nats.NoReconnect(), patient())
 		if err == nil {
 			t.Cleanup(nc.Close)
 		}
@@ -81,7 +81,7 @@ func TestStrangersTakeAllConnections(t *testing.T) {
 	c.publish(1)
 	last := flood(t, s)
 	for range 3 {
-		if _, err := nats.Connect(s.URL()); err == nil {
+		if _, err := nats.Connect(s.URL(), patient()); err == nil {
 			t.Fatal("one more came in")
 		}
 	}

@@ -191,7 +191,7 @@ func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
 	if id := failing.srv().Node(); id != jsfile.PeerID("n3") {
 		t.Fatalf("NATS calls n3 %s, not %s", id, jsfile.PeerID("n3"))
 	}
-	nc, err := nats.Connect("", failing.InProcess())
+	nc, err := nats.Connect("", failing.InProcess(), patient())
 	if err != nil {
 		t.Fatal(err)
 	}

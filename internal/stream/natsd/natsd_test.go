@@ -42,6 +42,9 @@ func start(t testing.TB, cfg Config) *Server {
 	return s
 }
 
+// patient lets a connection wait for a server on a busy machine.
+func patient() nats.Option { return nats.Timeout(time.Minute) }
+
 // client is a connection to a server with its one stream.
 type client struct {
 	t      testing.TB
@@ -52,7 +55,7 @@ type client struct {
 
 func connect(t testing.TB, s *Server) *client {
 	t.Helper()
-	nc, err := nats.Connect("", s.InProcess())
+	nc, err := nats.Connect("", s.InProcess(), patient())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,7 @@ import (
 // store makes a stream with one message, or returns the message that it has.
 func store(t *testing.T, s *Server, stream, text string) string {
 	t.Helper()
-	nc, err := nats.Connect("", s.InProcess())
+	nc, err := nats.Connect("", s.InProcess(), patient())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -59,7 +59,7 @@ func freezeAndThaw(t *testing.T, s *Server) {
 		t.Fatal(err)
 	}
 	until("the server is healthy", func() bool { return s.Healthy() == nil })
-	nc, err := nats.Connect(url, s.InProcess())
+	nc, err := nats.Connect(url, s.InProcess(), patient())
 	if err != nil {
 		t.Fatal(err)
 	}

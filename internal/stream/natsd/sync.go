@@ -22,8 +22,7 @@ func (s *Server) Sync(ctx context.Context, stream string) error {
 }
 
 // Trimmed syncs a stream's oldest block. It must be called after the stream's oldest messages were purged: the server
-// may have rewritten the block that they ended in, without syncing it. Callers purge only messages that lie bus.TrimSlack
-// before their own checkpoint, so that this site's recovery needs nothing in that block if the power fails in between.
+// may have rewritten the block that they ended in, without syncing it. bus.TrimSlack covers a power cut in between.
 func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()

@@ -115,17 +115,22 @@ func TestSyncFilesConformance(t *testing.T) {
 	if err != nil || len(blocks) < 4 {
 		t.Fatalf("%d blocks hold 35 MiB, %v", len(blocks), err)
 	}
+	number := uint64(1)
 	for _, name := range blocks {
 		content, err := os.ReadFile(name)
 		rel, _ := filepath.Rel(d.root, name)
 		if err != nil || !bytes.Equal(content, d.files[rel]) {
 			t.Errorf("%s differs from what was synced (%v)", rel, err)
 		}
-	}
-	for number := uint64(1); number <= last; number += 7 {
-		if err := s.files.Find(testStream, payload(number)); err != nil {
-			t.Fatalf("message %d: %v", number, err)
+		for found := true; found && number <= last; {
+			_, content, found = bytes.Cut(content, payload(number))
+			if found {
+				number++
+			}
 		}
+	}
+	if number <= last {
+		t.Fatalf("message %d does not follow the one before in the blocks", number)
 	}
 	c = connect(t, start(t, config(d.powerCut())))
 	if got := c.last(); got != last {

@@ -1,7 +1,6 @@
 package natsd
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -43,7 +42,8 @@ func tear(t *testing.T, s *Server) (last uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for last = 1; bytes.Contains(content, payload(last+1)); last++ {
+	for at := 0; at < len(content); at += firstRecordBytes(content[at:]) {
+		last++
 	}
 	if err := os.Truncate(first, int64(len(content)-len(payload(last))/2)); err != nil {
 		t.Fatal(err)

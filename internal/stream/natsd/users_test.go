@@ -45,7 +45,7 @@ func visit(t testing.TB, s *Server, key *keys.Key, more ...nats.Option) (*visito
 			}
 		}))
 	var err error
-	if v.nc, err = nats.Connect(s.URL(), options...); err != nil {
+	if v.nc, err = nats.Connect(s.URL(), append(options, patient())...); err != nil {
 		return nil, err
 	}
 	t.Cleanup(v.nc.Close)

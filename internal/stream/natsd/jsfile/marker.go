@@ -21,8 +21,8 @@ import (
 // marker: nothing in a later block was ever reported as safe. If a journal has a hole after a start, the blocks after
 // the marker are moved away, and the journal ends where the hole began. A hole among the earlier blocks is damage, and
 // stays for its readers to refuse. So does every hole in a journal without a marker, because it is unknown what was
-// safe. Only a [Syncer] keeps markers, so a start in a mode without one drops them: they would declare blocks unsynced that
-// this mode syncs.
+// safe. Only a [Syncer] keeps markers, so a start in a mode without one drops them: they would declare blocks
+// unsynced that this mode syncs.
 const (
 	markerFolder = "promised" // in Store.Dir: a file for each journal
 	tornFolder   = "torn"     // in Store.Dir: blocks that were moved away
