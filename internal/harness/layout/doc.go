@@ -9,9 +9,8 @@
 // Services do not import each other, events imports nothing of ours, and JetStream is
 // reached only through internal/stream/bus and internal/stream/natsd, which runs the server.
 //
-// Inside internal, an area imports only itself and the areas to its right:
-//
-//	harness daemon volume device gateway host mirror cluster store stream status auth proto nbd base
+// Inside internal, the table in layout_test.go lists the areas that each area imports. It has no cycle and no unused entry.
+// So the host imports no feature. Features do not import each other, except for fill.
 //
 // # Budgets
 //

@@ -94,9 +94,31 @@ func folderIn(parent, path string) string {
 	return name
 }
 
-// areas are the folders of internal, from the bottom up.
-var areas = []string{
-	"base", "nbd", "proto", "auth", "status", "stream", "store", "cluster", "mirror", "host", "gateway", "device", "volume", "daemon", "harness",
+// areas lists for each folder of internal the others that it imports, besides base.
+var areas = map[string][]string{
+	// A node.
+	"feature": {"host", "cluster", "job", "store", "stream", "status", "proto", "nbd"},
+	"host":    {"mirror", "cluster", "job", "store", "stream", "status", "proto", "nbd"},
+	"mirror":  {"store", "stream", "auth", "proto"},
+	"cluster": {"stream", "status", "proto"},
+	"job":     {"proto"},
+	"store":   {"stream", "proto"},
+	"stream":  {"status", "auth", "proto"},
+	// A guest's host.
+	"volume":  {"device", "status", "proto"},
+	"device":  {"proto", "nbd"},
+	"gateway": {"stream", "freezer", "loss", "status", "auth", "proto", "nbd"},
+	// A process.
+	"daemon":  {"cluster", "store", "stream", "status", "auth", "proto"},
+	"harness": {"host", "cluster", "stream", "proto"},
+	// Shared.
+	"freezer": {},
+	"loss":    {"status", "nbd"},
+	"status":  {"proto"},
+	"auth":    {"proto"},
+	"proto":   {},
+	"nbd":     {},
+	"base":    {},
 }
 
 // stateImports are the packages whose types and pure functions policy's state uses.
@@ -108,6 +130,9 @@ var stateImports = strings.Fields(`cmp crypto/sha256 crypto/subtle errors fmt it
 // areaOf returns the area of a package in internal, and "" for any other package.
 func areaOf(path string) string { return folderIn("internal/", path) }
 
+// featureOf returns the feature that a package belongs to, "" for none.
+func featureOf(path string) string { return folderIn("internal/feature/", path) }
+
 // wrong says why a package must not import another; "" if it may.
 func wrong(from, to string) string {
 	switch {
@@ -117,8 +142,10 @@ func wrong(from, to string) string {
 		return "events imports nothing of ours"
 	case serviceOf(from) != "" && serviceOf(to) != "" && serviceOf(from) != serviceOf(to):
 		return "services do not import each other: they meet on the bus"
-	case areaOf(from) != "" && slices.Index(areas, areaOf(from)) < slices.Index(areas, areaOf(to)):
-		return "an area imports only the areas before it: " + strings.Join(areas, ", ")
+	case areaOf(from) != "" && !slices.Contains(append([]string{"", "base", areaOf(from)}, areas[areaOf(from)]...), areaOf(to)):
+		return "an area imports only those that the table of areas lists for it"
+	case featureOf(from) != "" && !slices.Contains([]string{"", "fill", featureOf(from)}, featureOf(to)):
+		return "a feature gets what it needs of another in its config"
 	case areaOf(to) == "harness" && (serviceOf(from) != "" || from == module+"client"):
 		return "the harness is for tests and the demo"
 	case from == module+"services/policy/internal/state" && !slices.Contains(stateImports, to):
@@ -155,11 +182,39 @@ func TestProgramHasNoGRPC(t *testing.T) {
 	}
 }
 
-func TestEveryPackageIsInAnArea(t *testing.T) {
+func TestTableOfAreasIsTrue(t *testing.T) {
+	used := map[[2]string]bool{}
 	for _, p := range list(t) {
-		if area := areaOf(p.ImportPath); area != "" && !slices.Contains(areas, area) {
-			t.Errorf("%s is in none of the areas %v", p.ImportPath, areas)
+		area := areaOf(p.ImportPath)
+		if area != "" && areas[area] == nil {
+			t.Errorf("the area of %s is not in the table", p.ImportPath)
 		}
+		for _, to := range p.Imports {
+			used[[2]string{area, areaOf(to)}] = true
+		}
+	}
+	for from, imports := range areas {
+		for _, to := range imports {
+			if !used[[2]string{from, to}] {
+				t.Errorf("%s does not import %s: remove that from the table", from, to)
+			}
+		}
+	}
+}
+
+// The compiler refuses cycles only between packages. This is what keeps the features out of the host, for example.
+func TestAreasHaveNoCycle(t *testing.T) {
+	var visit func(path []string, area string)
+	visit = func(path []string, area string) {
+		if slices.Contains(path, area) {
+			t.Fatalf("%s -> %s", strings.Join(path, " -> "), area)
+		}
+		for _, next := range areas[area] {
+			visit(append(path, area), next)
+		}
+	}
+	for area := range areas {
+		visit(nil, area)
 	}
 }
 
@@ -194,6 +249,9 @@ func TestWrongIsNoticed(t *testing.T) {
 		{"tidemark/internal/stream/bus", jetStream, false},
 		{"tidemark/internal/stream/bus", "tidemark/services/journal", true},
 		{"tidemark/events", "tidemark/internal/base/fault", true},
+		{"tidemark/internal/host/repair", "tidemark/internal/feature/scrub", true},
+		{"tidemark/internal/feature/backup", "tidemark/internal/feature/scrub", true},
+		{"tidemark/internal/gateway", "tidemark/internal/host", true},
 		{"tidemark/internal/store/applier", "tidemark/internal/stream/bus", false},
 		{"tidemark/internal/stream/bus", "tidemark/internal/store", true},
 		{"tidemark/internal/store/applier", "tidemark/internal/store", false},
