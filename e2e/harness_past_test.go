@@ -30,7 +30,7 @@ func (s *site) begin(args ...string) *process {
 }
 
 // inquire asks a site over NATS, which is far cheaper than a command, until it answers.
-func inquire[Body, T any](s *site, id events.DirectoryID, request api.Request[Body, T], body Body) (reply T) {
+func inquire[Body, T any](s *site, id events.DirectoryID, request caller[Body, T], body Body) (reply T) {
 	s.t.Helper()
 	options := []nats.Option{nats.Timeout(waitTimeout)}
 	if s.ca != "" { // it requires keys too
@@ -40,7 +40,7 @@ func inquire[Body, T any](s *site, id events.DirectoryID, request api.Request[Bo
 		}
 		options = append(append(options, key.Options()...), nats.RootCAs(s.ca))
 	}
-	await(s.t, waitTimeout, request.Name+" at "+s.name, func() error {
+	await(s.t, waitTimeout, request.String()+" at "+s.name, func() error {
 		nc, err := nats.Connect(s.url(), options...)
 		if err != nil {
 			return err
@@ -64,13 +64,13 @@ func (s *site) directoryID(dir string) events.DirectoryID {
 func (s *site) catalogue(dir string) catalogue {
 	s.t.Helper()
 	id, out := s.directoryID(dir), catalogue{}
-	for _, image := range inquire(s, id, api.ImageList.Request, api.Nothing{}) {
+	for _, image := range inquire(s, id, api.ImageList, api.Nothing{}) {
 		out[image.Image] = imageState{
 			Names: image.Names, Parent: image.Parent, Content: contentOf(s, image.Name), Snaps: map[string]snapState{},
-			Metadata: inquire(s, id, api.MetadataList.Request, api.ImageRequest{Image: image.Image}),
+			Metadata: inquire(s, id, api.MetadataList, api.ImageRequest{Image: image.Image}),
 		}
 	}
-	for _, snap := range inquire(s, id, api.SnapList.Request, api.ImageRequest{}) {
+	for _, snap := range inquire(s, id, api.SnapList, api.ImageRequest{}) {
 		out[snap.Image].Snaps[snap.Snapshot] = snapState{contentOf(s, snap.Name), snap.Protected}
 	}
 	return out
@@ -79,7 +79,7 @@ func (s *site) catalogue(dir string) catalogue {
 // jobs lists the jobs of a directory's journal.
 func (s *site) jobs(dir string) []api.Job {
 	s.t.Helper()
-	all := inquire(s, s.directoryID(dir), api.JobList.Request, api.ImageRequest{})
+	all := inquire(s, s.directoryID(dir), api.JobList, api.ImageRequest{})
 	return slices.DeleteFunc(all, func(job api.Job) bool { return ofACopy(string(job.Type)) })
 }
 
@@ -162,4 +162,10 @@ func demandSame(primary, replica *site, dir string, want catalogue) {
 	primary.demandCatalogue(dir, want)
 	replica.demandCatalogue(dir, want)
 	replica.must("mirror", "verify", dir)
+}
+
+// caller is a request to a site or to a host.
+type caller[Body, Reply any] interface {
+	api.Declaration
+	Call(context.Context, api.Target, Body) (Reply, error)
 }

@@ -17,7 +17,7 @@ func (s *site) idleImages(count int) (images []string) {
 	s.must("dir", "create", numbersDir)
 	id := s.directoryID(numbersDir)
 	for i := range count {
-		image := numbersDir + "/" + inquire(s, id, api.ImageCreate.Request, api.ImageCreateRequest{Image: fmt.Sprint("i", i), Size: 1 << 30}).Image
+		image := numbersDir + "/" + inquire(s, id, api.ImageCreate, api.ImageCreateRequest{Image: fmt.Sprint("i", i), Size: 1 << 30}).Image
 		s.put(image, 0, incompressible(numbersBlock))
 		images = append(images, image)
 	}

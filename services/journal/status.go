@@ -142,7 +142,7 @@ func (od *openDirectory) journalView() *host.Journal {
 // report the settings that the node was started with.
 func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handler {
 	s, id := od.res, od.Dir.ID
-	handlers = api.JournalInfo.Amend(id, handlers, func(j *api.Journal) {
+	handlers = api.Amend(api.JournalInfo, id, handlers, func(j *api.Journal) {
 		config, _ := s.journalConfig(id)
 		_, limit := od.Journal.Size()
 		j.BytesLimit, j.FrontLog = limit, od.front.describe()
@@ -160,7 +160,7 @@ func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handl
 		set := api.JournalSettingsOf(config.override)
 		j.Set = &set
 	})
-	return api.JournalStatus.Amend(id, handlers, func(j *api.JournalState) {
+	return api.Amend(api.JournalStatus, id, handlers, func(j *api.JournalState) {
 		config, _ := s.journalConfig(id)
 		for _, f := range s.followers.Others(id) {
 			if i := slices.IndexFunc(j.Followers, func(c api.JournalFollower) bool { return c.ID == f.Client }); i >= 0 {

@@ -206,7 +206,7 @@ func call[Body, R any](w *world, subject api.Request[Body, R], request any) R {
 // refused asserts that a request fails with a code and a message that holds all words.
 func (w *world) refused(code fault.Code, subject api.Declaration, request any, words ...string) {
 	w.t.Helper()
-	_, err := try(w, api.Retyped[any, any](subject).Request, request)
+	_, err := try(w, api.Request[any, any](api.Retyped[any, any](subject)), request)
 	if fault.CodeOf(err) != code {
 		w.t.Errorf("%s %+v: got %q (%v), want %q", subject, request, fault.CodeOf(err), err, code)
 		return

@@ -38,7 +38,7 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = try(east.world, api.Retyped[any, any](subject).Request, signed)
+		_, err = try(east.world, api.Request[any, any](api.Retyped[any, any](subject)), signed)
 		return err
 	}
 	hello := api.Hello{Correspondents: correspondents, Address: api.Address{Node: "n", URL: moved.server.URL()}}

@@ -223,7 +223,7 @@ func (s *scaled) commandTimes(subject api.Declaration, during func()) time.Durat
 	var took []time.Duration
 	for i := range s.size.commands {
 		start := time.Now()
-		if _, err := try(s.world, api.Retyped[any, any](subject).Request, dir("vms", fmt.Sprintf("/new%d", i))); err != nil {
+		if _, err := try(s.world, api.Request[any, any](api.Retyped[any, any](subject)), dir("vms", fmt.Sprintf("/new%d", i))); err != nil {
 			s.t.Fatal(err)
 		}
 		took = append(took, time.Since(start))

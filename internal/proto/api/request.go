@@ -85,6 +85,9 @@ func declare(s Spec, traits []Trait) Spec {
 }
 
 // Request is a request with a Body that one service answers with a Reply.
+//
+// Each package that names a request compiles all of its methods, promoted ones too, four times. So the methods are few
+// and short, [HostRequest] does not embed this type, and what only some requests need is a function.
 type Request[Body, Reply any] struct{ Spec }
 
 func ofSite[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) Request[Body, Reply] {
@@ -100,27 +103,19 @@ func (r Request[Body, Reply]) At(names ...string) Request[Body, Reply] {
 }
 
 // Call sends the request and returns its reply. The errors are those of [rpc.Call], as the target explains them.
-func (r Request[Body, Reply]) Call(ctx context.Context, to Target, body Body) (reply Reply, err error) {
-	send := func(ctx context.Context, nc *nats.Conn, subject string, o rpc.Options) (err error) {
-		reply, err = rpc.Call[Reply](ctx, nc, subject, body, o)
-		return err
-	}
-	err = to.Send(ctx, Call{Request: r.Spec, Options: rpc.Options{Exchange: r.Exchange}, send: send})
-	return reply, err
+func (r Request[Body, Reply]) Call(ctx context.Context, to Target, body Body) (Reply, error) {
+	return callTarget[Reply](ctx, to, r.Spec, body)
 }
 
 // Do is [Request.Call] for a caller that does not need the reply.
 func (r Request[Body, Reply]) Do(ctx context.Context, to Target, body Body) error {
-	_, err := r.Call(ctx, to, body)
+	_, err := callTarget[Reply](ctx, to, r.Spec, body)
 	return err
 }
 
 // Handle returns a handler that answers the request with f.
 func (r Request[Body, Reply]) Handle(f func(context.Context, Body) (Reply, error)) rpc.Handler {
-	if r.Exchange == rpc.Long {
-		return r.HandleLong(func(ctx context.Context, body Body, _ func(rpc.Progress)) (Reply, error) { return f(ctx, body) })
-	}
-	return rpc.On(r.Name, f)
+	return handle(r.Name, r.Exchange, f)
 }
 
 // HandleLong is [Request.Handle] for a function that reports its progress.
@@ -129,38 +124,64 @@ func (r Request[Body, Reply]) HandleLong(f func(context.Context, Body, func(rpc.
 }
 
 // HandleShared is [Request.Handle] for a peer's request about any pool; see [rpc.OnShared].
-func (r Request[Body, Reply]) HandleShared(pool func(Body) string, f func(context.Context, Body) (Reply, error)) rpc.Handler {
+func HandleShared[Body, Reply any](r Request[Body, Reply], pool func(Body) string, f func(context.Context, Body) (Reply, error)) rpc.Handler {
 	return rpc.OnShared(r.Name, pool, f)
 }
 
+func callTarget[Reply any](ctx context.Context, to Target, s Spec, body any) (reply Reply, err error) {
+	send := func(ctx context.Context, nc *nats.Conn, subject string, o rpc.Options) (err error) {
+		reply, err = rpc.Call[Reply](ctx, nc, subject, body, o)
+		return err
+	}
+	err = to.Send(ctx, Call{Request: s, Options: rpc.Options{Exchange: s.Exchange}, send: send})
+	return reply, err
+}
+
+func handle[Body, Reply any](subject string, exchange rpc.Exchange, f func(context.Context, Body) (Reply, error)) rpc.Handler {
+	if exchange == rpc.Long {
+		return rpc.OnLong(subject, func(ctx context.Context, body Body, _ func(rpc.Progress)) (Reply, error) { return f(ctx, body) })
+	}
+	return rpc.On(subject, f)
+}
+
 // HostRequest is a request to the host of a directory. Its [Target] names the directory.
-type HostRequest[Body, Reply any] struct{ Request[Body, Reply] }
+type HostRequest[Body, Reply any] struct{ Spec }
 
 // OfHost declares a request to a host, as the value of a package's variable. One whose types this package cannot import
 // is declared beside them, and can have no role.
 func OfHost[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) HostRequest[Body, Reply] {
-	return Retyped[Body, Reply](declare(Spec{Name: name, OfHost: true, Exchange: exchange, Since: since}, traits))
+	return HostRequest[Body, Reply]{declare(Spec{Name: name, OfHost: true, Exchange: exchange, Since: since}, traits)}
 }
 
 // Retyped returns a request with other types, such as those of an earlier release.
 func Retyped[Body, Reply any](d Declaration) HostRequest[Body, Reply] {
-	return HostRequest[Body, Reply]{Request[Body, Reply]{d.spec()}}
+	return HostRequest[Body, Reply]{d.spec()}
+}
+
+// Call is [Request.Call].
+func (r HostRequest[Body, Reply]) Call(ctx context.Context, to Target, body Body) (Reply, error) {
+	return callTarget[Reply](ctx, to, r.Spec, body)
+}
+
+// Do is [Request.Do].
+func (r HostRequest[Body, Reply]) Do(ctx context.Context, to Target, body Body) error {
+	_, err := callTarget[Reply](ctx, to, r.Spec, body)
+	return err
 }
 
 // Handle is [Request.Handle] for one directory.
 func (r HostRequest[Body, Reply]) Handle(id events.DirectoryID, f func(context.Context, Body) (Reply, error)) rpc.Handler {
-	r.Name = HostSubject(id, r)
-	return r.Request.Handle(f)
+	return handle(HostSubject(id, r.Spec), r.Exchange, f)
 }
 
 // HandleLong is [Request.HandleLong] for one directory.
 func (r HostRequest[Body, Reply]) HandleLong(id events.DirectoryID, f func(context.Context, Body, func(rpc.Progress)) (Reply, error)) rpc.Handler {
-	return rpc.OnLong(HostSubject(id, r), f)
+	return rpc.OnLong(HostSubject(id, r.Spec), f)
 }
 
 // Amend makes the request's handler among handlers edit its reply; see [rpc.Amended].
-func (r HostRequest[Body, Reply]) Amend(id events.DirectoryID, handlers []rpc.Handler, amend func(*Reply)) []rpc.Handler {
-	return rpc.Amended(handlers, HostSubject(id, r), amend)
+func Amend[Body, Reply any](r HostRequest[Body, Reply], id events.DirectoryID, handlers []rpc.Handler, amend func(*Reply)) []rpc.Handler {
+	return rpc.Amended(handlers, HostSubject(id, r.Spec), amend)
 }
 
 // SeriesRequest is a request that a host answers in binary, with an [rpc.Series].
@@ -177,7 +198,7 @@ func (r SeriesRequest[Body]) Open(to Route, body Body) (*rpc.Series, error) {
 
 // Handle returns a handler that answers the request about a directory with the messages that f sends.
 func (r SeriesRequest[Body]) Handle(id events.DirectoryID, f func(ctx context.Context, body Body, send func([]byte) error) error) rpc.Handler {
-	return rpc.OnSeries(HostSubject(id, r), f)
+	return rpc.OnSeries(HostSubject(id, r.Spec), f)
 }
 
 // EachRequest is a request that each process which serves it answers.

@@ -63,12 +63,21 @@ type Options struct {
 // Call sends a request and waits for its reply, of any size, until ctx ends. It returns the service's [*fault.Error], or
 // [fault.Timeout] if there was no reply.
 func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o Options) (Reply, error) {
-	var none Reply
+	answer, err := fetchAnswer(ctx, nc, subject, request, o)
+	if err != nil {
+		var none Reply
+		return none, err
+	}
+	return decodeAnswer[Reply](subject, answer)
+}
+
+// fetchAnswer is the part of [Call] that need not be compiled for each type of reply.
+func fetchAnswer(ctx context.Context, nc *nats.Conn, subject string, request any, o Options) ([]byte, error) {
 	ctx, release := untilDenied(ctx, subject)
 	defer release()
 	body, err := encodeRequest(request)
 	if err != nil {
-		return none, err
+		return nil, err
 	}
 	answer, err := roundTrip(ctx, nc, subject, body, o)
 	if undelivered(err) && !o.Direct {
@@ -79,9 +88,9 @@ func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 		}
 	}
 	if err != nil {
-		return none, noAnswerError(ctx, nc, subject, body, err)
+		return nil, noAnswerError(ctx, nc, subject, body, err)
 	}
-	return decodeAnswer[Reply](subject, answer)
+	return answer, nil
 }
 
 // undelivered reports whether no service has got a request, so that it may be sent through another server.

@@ -26,6 +26,7 @@ func TestDefaultPaceSilence(t *testing.T) {
 
 var EncodeAnswer = encodeAnswer
 
-func DecodeRequest[T any](subject string, data []byte) (T, error) {
-	return decodeRequest[T](subject, data)
+func DecodeRequest[T any](subject string, data []byte) (request T, err error) {
+	err = decodeRequest(subject, data, &request)
+	return request, err
 }

@@ -126,17 +126,16 @@ func encodeRequest(request any) ([]byte, error) {
 	return body, nil
 }
 
-func decodeRequest[Request any](subject string, body []byte) (Request, error) {
-	var request Request
+func decodeRequest(subject string, body []byte, request any) error {
 	dec := json.NewDecoder(bytes.NewReader(body))
 	dec.DisallowUnknownFields()
-	if err := dec.Decode(&request); err != nil {
-		return request, fault.New(fault.Usage, "request to %s: %w", subject, err)
+	if err := dec.Decode(request); err != nil {
+		return fault.New(fault.Usage, "request to %s: %w", subject, err)
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return request, fault.New(fault.Usage, "request to %s: something follows the request", subject)
+		return fault.New(fault.Usage, "request to %s: something follows the request", subject)
 	}
-	return request, nil
+	return nil
 }
 
 // encodeAnswer encodes a reply or an error. A reply may be large, so it is encoded only once.

@@ -26,10 +26,14 @@ type Handler struct {
 }
 
 // On returns a handler that calls f. Errors are answered with their code.
+//
+// Like [OnLong], it is not inlined, because each method of each request would get a copy of its closure.
+//
+//go:noinline
 func On[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
 	return Handler{Subject: subject, handle: func(ctx context.Context, r *response) (any, error) {
-		request, err := decodeRequest[Request](subject, r.request.Data)
-		if err != nil {
+		var request Request
+		if err := decodeRequest(subject, r.request.Data, &request); err != nil {
 			return nil, err
 		}
 		return f(ctx, request)
@@ -48,8 +52,8 @@ func OnEach[Request, Reply any](subject string, f func(context.Context, Request)
 func OnShared[Request, Reply any](subjects string, pool func(Request) string, f func(context.Context, Request) (Reply, error)) Handler {
 	return Handler{Subject: subjects, handle: func(ctx context.Context, r *response) (any, error) {
 		subject := r.request.Subject
-		request, err := decodeRequest[Request](subject, r.request.Data)
-		if err != nil {
+		var request Request
+		if err := decodeRequest(subject, r.request.Data, &request); err != nil {
 			return nil, err
 		}
 		if named := strings.Replace(subjects, "*", events.Token(pool(request)), 1); named != subject {
@@ -61,10 +65,12 @@ func OnShared[Request, Reply any](subjects string, pool func(Request) string, f 
 
 // OnLong returns a handler for work that may take hours. Only the end of serving bounds it. Every second the caller
 // receives the progress that f last reported.
+//
+//go:noinline
 func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Request, onProgress func(Progress)) (Reply, error)) Handler {
 	return Handler{Subject: subject, long: true, handle: func(ctx context.Context, r *response) (any, error) {
-		request, err := decodeRequest[Request](subject, r.request.Data)
-		if err != nil {
+		var request Request
+		if err := decodeRequest(subject, r.request.Data, &request); err != nil {
 			return nil, err
 		}
 		onProgress, stop := r.startProgress(ctx)
@@ -77,8 +83,8 @@ func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Re
 // this package; see [AnsweredError].
 func OnSeries[Request any](subject string, f func(ctx context.Context, r Request, send func([]byte) error) error) Handler {
 	return Handler{Subject: subject, series: true, handle: func(ctx context.Context, r *response) (any, error) {
-		request, err := decodeRequest[Request](subject, r.request.Data)
-		if err != nil {
+		var request Request
+		if err := decodeRequest(subject, r.request.Data, &request); err != nil {
 			return nil, err
 		}
 		return nil, f(ctx, request, func(data []byte) error { return r.sendPart(ctx, data) })

@@ -61,8 +61,8 @@ func (c *Commands) Handlers() []rpc.Handler {
 		api.DirectoryList.Handle(c.directoryList),
 		api.DirectoryResolve.Handle(c.DirectoryResolve),
 		api.DirectorySummary.Handle(c.directorySummary),
-		api.SharedResolve.HandleShared(func(r events.DirectoryName) string { return r.Pool }, c.sharedResolve),
-		api.SharedList.HandleShared(func(r api.SharedFilter) string { return r.Pool }, c.SharedList),
+		api.HandleShared(api.SharedResolve, func(r events.DirectoryName) string { return r.Pool }, c.sharedResolve),
+		api.HandleShared(api.SharedList, func(r api.SharedFilter) string { return r.Pool }, c.SharedList),
 
 		api.PoolCreate.Handle(c.poolCreate),
 		api.PoolSet.Handle(c.poolSet),

@@ -52,8 +52,8 @@ func (m *Monitor) Handlers() []rpc.Handler {
 	pool := func(r api.Signed) string { return r.Pool }
 	return []rpc.Handler{
 		api.PeerContacts.Handle(m.peerContacts),
-		api.SharedHello.HandleShared(pool, m.handleHello),
-		api.SharedLeave.HandleShared(pool, m.handleLeave),
+		api.HandleShared(api.SharedHello, pool, m.handleHello),
+		api.HandleShared(api.SharedLeave, pool, m.handleLeave),
 	}
 }
 

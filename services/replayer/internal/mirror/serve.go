@@ -28,7 +28,7 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition}
 	server := source.New(own.Copy, own.Consistent)
 	server.FullDisk, server.OnCopied = f.Status.FullDisk, own.History.FollowerCopied
-	queries := api.JournalStatus.Amend(f.Dir.ID, images.Handlers(), f.addSilence(own, time.Now()))
+	queries := api.Amend(api.JournalStatus, f.Dir.ID, images.Handlers(), f.addSilence(own, time.Now()))
 	return slices.Concat(queries, images.Refusals(), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
 		own.Reports(own.History.StartsChanged).Handlers(), own.Features.Handlers())
