@@ -1,6 +1,8 @@
 package journal
 
 import (
+	"context"
+
 	"tidemark/events"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/history"
@@ -10,6 +12,7 @@ import (
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/services/journal/internal/clones"
 )
 
 // addFeatures adds the features that concern the whole node.
@@ -48,4 +51,29 @@ func (f featureState) featureJobs() []job.Source { return []job.Source{f.scrubs,
 // featureGauges returns the features' metrics.
 func featureGauges() []host.Gauges {
 	return []host.Gauges{history.Gauges(events.Master), scrub.Gauges(events.Master), backup.Gauges(events.Master)}
+}
+
+// backupPrimary returns the operations with which backups take snapshots, and restores make images.
+func (od *openDirectory) backupPrimary() *backup.Primary {
+	return &backup.Primary{
+		Snapshots: od.snapshots, Filler: od.filler, Settled: od.operations.AwaitSettled, Released: od.schedules.Wake,
+		CreateSnapshot: od.createSnapshot,
+	}
+}
+
+// newCopier connects a copier of clones to the other parts of the directory, which must exist.
+func (od *openDirectory) newCopier() *clones.Copier {
+	return clones.New(clones.Config{
+		Copy: od.Copy, Catalog: od.catalog(), Jobs: od.res.backups.Jobs, Ops: od.operations, Filler: od.filler, SourceTimeout: od.timeouts().CloneSilence,
+		Replaced: func() bool {
+			may, is := od.replaced()
+			return may || is
+		},
+	})
+}
+
+// copyImage answers [api.ImageCopy].
+func (od *openDirectory) copyImage(ctx context.Context, r api.ImageCopyRequest) (api.ClonedImage, error) {
+	cloned, err := od.clones.Copy(ctx, r)
+	return cloned, od.res.wrapWithDirectory(err)
 }
