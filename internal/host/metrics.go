@@ -14,13 +14,10 @@ import (
 // Metrics exports the metrics of every directory that a service hosts, in any role. They are computed from local state
 // at each scrape, so those of a released directory disappear.
 type Metrics struct {
-	states   []string
-	statuses func() []api.ReportedStatus
-	replicas replicaMetrics
-	blocks   blockMetrics
-	gauges   []Gauges
-
-	state, split, applied, bytes, limit, journalSpan, quarantined, readErrors *prometheus.Desc
+	statuses   func() []api.ReportedStatus
+	blocks     blockMetrics
+	gauges     []Gauges
+	readErrors *prometheus.Desc
 
 	mu     sync.Mutex
 	failed map[events.DirectoryID]failedReads
@@ -62,46 +59,36 @@ func Labels(name events.DirectoryName, more ...string) []string {
 // NewMetrics returns the collector for the directories hosted in one role. states lists their possible states.
 func NewMetrics(role events.Role, states []string, statuses func() []api.ReportedStatus, features ...Gauges) *Metrics {
 	return &Metrics{
-		states: states, statuses: statuses, replicas: newReplicaMetrics(role), blocks: newBlockMetrics(role),
-		gauges: append(features, scheduleGauges(role)), failed: map[events.DirectoryID]failedReads{},
-		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
-		split: Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role),
-		applied: Desc("tidemark_last_applied_timestamp_seconds",
-			"When the newest entry that this copy has applied was written at its primary.", role),
-		bytes:       Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
-		limit:       Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
-		journalSpan: Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
-		quarantined: Desc("tidemark_images_aside", "Images of the directory that are quarantined at this node, because an entry can never be applied to them here.", role),
-		readErrors:  Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
+		statuses: statuses, blocks: newBlockMetrics(role), failed: map[events.DirectoryID]failedReads{},
+		gauges:     append(features, copyGauges(role, states), replicaGauges(role), scheduleGauges(role)),
+		readErrors: Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
 	}
 }
 
 // Describe implements [prometheus.Collector].
 func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.blocks.Describe(ch)
-	descs := append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.journalSpan, m.quarantined, m.readErrors)
+	ch <- m.readErrors
 	for _, g := range m.gauges {
-		descs = append(descs, g.Descs...)
-	}
-	for _, d := range descs {
-		ch <- d
+		for _, d := range g.Descs {
+			ch <- d
+		}
 	}
 }
 
 // Collect implements [prometheus.Collector].
 func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
-	now := events.InstantOf(time.Now())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	failed := map[events.DirectoryID]failedReads{}
 	for _, s := range m.statuses() {
 		failed[s.ID] = m.failed[s.ID].next(s.ReadErrors)
-		m.collect(ch, s, now, failed[s.ID].total)
+		m.collect(ch, s, failed[s.ID].total)
 	}
 	m.failed = failed // drops the counts of released directories
 }
 
-func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now events.Instant, readErrors uint64) {
+func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, readErrors uint64) {
 	name, err := events.ParseDirectory(s.Name)
 	if err != nil {
 		return // no hosted directory has such a name
@@ -109,22 +96,6 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now
 	gauge := func(d *prometheus.Desc, v float64, more ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, Labels(name, more...)...)
 	}
-	for _, state := range m.states {
-		gauge(m.state, gaugeOf(state == s.State), state)
-	}
-	if s.Role == events.Master {
-		m.replicas.collect(s.Replication, gauge)
-	}
-	gauge(m.split, gaugeOf(s.Split != nil || s.State == "split_brain"))
-	gauge(m.applied, float64(s.Applied.Time)/float64(time.Second))
-	gauge(m.bytes, float64(s.Bytes))
-	gauge(m.limit, float64(s.BytesLimit))
-	history := 0.0
-	if s.Since != 0 {
-		history = max(0, now.Sub(s.Since).Seconds())
-	}
-	gauge(m.journalSpan, history)
-	gauge(m.quarantined, float64(len(s.Quarantined)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 	m.blocks.collect(ch, name, s.BadBlocks)
 	for _, g := range m.gauges {
@@ -178,40 +149,60 @@ func gaugeOf(b bool) float64 {
 	return 0
 }
 
-// replicaMetrics are a primary's metrics about its replicas.
-type replicaMetrics struct{ missing, state, silent, seconds, bytes, synchronous *prometheus.Desc }
-
-func newReplicaMetrics(role events.Role) replicaMetrics {
-	return replicaMetrics{
-		missing: Desc("tidemark_replica_missing", "1 while the directory's pool is mirrored and no site follows the directory.", role),
-		state:   Desc("tidemark_replica_state", "1 for the state in which the primary sees a replica, 0 for the others.", role, "replica", "state"),
-		silent:  Desc("tidemark_replica_unheard_seconds", "How long the primary has had no contact with a replica; 0 while it has.", role, "replica"),
-		seconds: Desc("tidemark_replica_lag_seconds", "Age of the oldest entry that a replica has not committed.", role, "replica"),
-		bytes:   Desc("tidemark_replica_lag_bytes", "Bytes of entries that a replica has not committed.", role, "replica"),
-
-		synchronous: Desc("tidemark_synchronous_state", "1 for the state that a synchronous directory is in, 0 for the others.", role, "state"),
-	}
+// copyGauges returns the metrics of a copy and its journal.
+func copyGauges(role events.Role, states []string) Gauges {
+	state := Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state")
+	split := Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role)
+	applied := Desc("tidemark_last_applied_timestamp_seconds",
+		"When the newest entry that this copy has applied was written at its primary.", role)
+	bytes := Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role)
+	limit := Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role)
+	journalSpan := Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role)
+	quarantined := Desc("tidemark_images_aside", "Images of the directory that are quarantined at this node, because an entry can never be applied to them here.", role)
+	return Gauges{Descs: []*prometheus.Desc{state, split, applied, bytes, limit, journalSpan, quarantined}, Collect: func(s *api.Status, gauge SetGauge) {
+		for _, one := range states {
+			gauge(state, gaugeOf(one == s.State), one)
+		}
+		gauge(split, gaugeOf(s.Split != nil || s.State == "split_brain"))
+		gauge(applied, float64(s.Applied.Time)/float64(time.Second))
+		gauge(bytes, float64(s.Bytes))
+		gauge(limit, float64(s.BytesLimit))
+		span := 0.0
+		if s.Since != 0 {
+			span = max(0, time.Since(s.Since.Time()).Seconds())
+		}
+		gauge(journalSpan, span)
+		gauge(quarantined, float64(len(s.Quarantined)))
+	}}
 }
 
-func (m replicaMetrics) descs() []*prometheus.Desc {
-	return []*prometheus.Desc{m.missing, m.state, m.silent, m.seconds, m.bytes, m.synchronous}
-}
-
-func (m replicaMetrics) collect(of api.Replication, gauge SetGauge) {
-	gauge(m.missing, gaugeOf(of.Missing()))
-	if of.Synchronous != nil {
-		for _, state := range api.SynchronyStates() {
-			gauge(m.synchronous, gaugeOf(state == of.Synchronous.State), string(state))
+// replicaGauges returns a primary's metrics about its replicas.
+func replicaGauges(role events.Role) Gauges {
+	missing := Desc("tidemark_replica_missing", "1 while the directory's pool is mirrored and no site follows the directory.", role)
+	state := Desc("tidemark_replica_state", "1 for the state in which the primary sees a replica, 0 for the others.", role, "replica", "state")
+	silent := Desc("tidemark_replica_unheard_seconds", "How long the primary has had no contact with a replica; 0 while it has.", role, "replica")
+	seconds := Desc("tidemark_replica_lag_seconds", "Age of the oldest entry that a replica has not committed.", role, "replica")
+	bytes := Desc("tidemark_replica_lag_bytes", "Bytes of entries that a replica has not committed.", role, "replica")
+	synchronous := Desc("tidemark_synchronous_state", "1 for the state that a synchronous directory is in, 0 for the others.", role, "state")
+	return Gauges{Descs: []*prometheus.Desc{missing, state, silent, seconds, bytes, synchronous}, Collect: func(s *api.Status, gauge SetGauge) {
+		if s.Role != events.Master {
+			return
 		}
-	}
-	for _, r := range of.Replicas {
-		for _, state := range api.ReplicaStates() {
-			gauge(m.state, gaugeOf(state == r.State), r.Site, string(state))
+		gauge(missing, gaugeOf(s.Missing()))
+		if s.Synchronous != nil {
+			for _, one := range api.SynchronyStates() {
+				gauge(synchronous, gaugeOf(one == s.Synchronous.State), string(one))
+			}
 		}
-		gauge(m.silent, r.SilentFor, r.Site)
-		gauge(m.seconds, r.Seconds, r.Site)
-		gauge(m.bytes, float64(r.Bytes), r.Site)
-	}
+		for _, r := range s.Replicas {
+			for _, one := range api.ReplicaStates() {
+				gauge(state, gaugeOf(one == r.State), r.Site, string(one))
+			}
+			gauge(silent, r.SilentFor, r.Site)
+			gauge(seconds, r.Seconds, r.Site)
+			gauge(bytes, float64(r.Bytes), r.Site)
+		}
+	}}
 }
 
 // scheduleGauges returns the metrics of the schedules in a journal.
