@@ -410,9 +410,6 @@ func (s Service) reportDiverged(to *api.Report) {
 	if s.Name != events.ServiceReplayer { // the node's services share the folder, so only one reports it
 		return
 	}
-	if s.ReportStandbys != nil {
-		s.ReportStandbys(to)
-	}
 	parent := filepath.Clean(s.Node.ReplicaDir(""))
 	names, err := s.FS.ReadDir(parent)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

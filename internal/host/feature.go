@@ -72,12 +72,3 @@ func (fs Features) Handlers() (all []rpc.Handler) {
 func Task(work func(context.Context)) func(context.Context) error {
 	return func(ctx context.Context) error { work(ctx); return nil }
 }
-
-// ServiceFeature is the part of a feature that concerns the whole node.
-type ServiceFeature struct {
-	// Run works until ctx ends.
-	Run      func(ctx context.Context)
-	Handlers []rpc.Handler
-	// Report adds to the service's report. It may be nil.
-	Report func(*api.Report)
-}

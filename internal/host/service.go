@@ -49,16 +49,15 @@ type Service struct {
 	// Needed returns why an old copy must stay, or nil if it may be deleted. The field is nil in a service without old
 	// copies.
 	Needed func(ctx context.Context, r api.OldCopyRequest) error
-	// SoftLogs describes the logs of soft masters, from local state only. It is nil in a service without them.
-	SoftLogs func() []api.SoftLog
-	// ReportStandbys adds to a report what only standbys know. It is nil in a service without them.
-	ReportStandbys func(*api.Report)
 	// OwnerOf returns the node that has the owner's seat of a directory. It is nil in a service without standbys.
 	OwnerOf func(events.DirectoryID) string
 	// Measure finds what takes the space in the node's data folder.
 	Measure func(context.Context, api.UsageRequest) (*api.Usage, error)
-	// Features run for as long as the service.
-	Features []ServiceFeature
+	// Tasks run, Handlers are served, and Reports add to the service's report, for as long as it runs. The service and its
+	// features append to them before.
+	Tasks    []func(context.Context)
+	Handlers []rpc.Handler
+	Reports  []func(*api.Report)
 	// Ended receives the incarnation whose fencing token was found revoked. It has a buffer of one, and may be nil.
 	Ended chan string
 
@@ -79,26 +78,21 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	return s
 }
 
-// Run delivers acquire and release requests to h, and serves the handlers in more, until ctx ends. It calls ready once
+// Run delivers acquire and release requests to h, and serves s.Handlers, until ctx ends. It calls ready once
 // the followers are loaded, so that nothing that a follower needs can be trimmed.
-func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rpc.Handler) error {
+func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Followers.Follow(inner, s.Bus) })
-	reports := []func(*api.Report){s.reportDisk, s.reportNATS, s.reportDiverged}
-	for _, f := range s.Features {
-		group.Go(func() error { f.Run(inner); return nil })
-		more = append(more, f.Handlers...)
-		if f.Report != nil {
-			reports = append(reports, f.Report)
-		}
+	for _, task := range s.Tasks {
+		group.Go(func() error { task(inner); return nil })
 	}
 	go s.files.run(inner)
 	group.Go(func() error {
 		if err := s.Followers.AwaitLoaded(inner); err != nil {
 			return err
 		}
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, s.SoftLogs, reports...),
-			api.JournalDiscard.Handle(s.discardJournal))...)
+		report := Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, append(s.Reports, s.reportDisk, s.reportNATS, s.reportDiverged)...)
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(s.Handlers, report, api.JournalDiscard.Handle(s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)
 		}
@@ -115,7 +109,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 // Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. A
 // request that asks something else goes to answer, which may be nil.
 func Reporting(node, service string, statuses func() []api.ReportedStatus, answer func(context.Context, api.ReportRequest) (api.Report, error),
-	softLogs func() []api.SoftLog, more ...func(*api.Report),
+	more ...func(*api.Report),
 ) rpc.Handler {
 	return api.HostReport.At(node, service).Handle(func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
 		if answer != nil && (r.OldCopy != nil || r.Usage != nil) {
@@ -125,9 +119,6 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all}
 		for _, d := range all {
 			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
-		}
-		if softLogs != nil {
-			out.SoftLogs = softLogs()
 		}
 		for _, add := range more {
 			add(&out)

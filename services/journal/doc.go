@@ -19,7 +19,7 @@
 //
 // A [Service] runs one [directory] for each acquire. The directory opens its copy, and reopens it after a failure. Each
 // opening is an [openDirectory], which creates the following parts and connects them. Each of these packages, under
-// internal, imports only those above it.
+// internal, imports only those above it. The directory's features are listed in features.go.
 //
 //	writer       positions, batches, the append: the write path
 //	ops          operations on images and snapshots, and the operation lock

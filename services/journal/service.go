@@ -133,6 +133,7 @@ func New(deps Deps) *Service {
 	}
 	s.addFeatures()
 	s.shared.Statuses = s.statuses
+	s.shared.Handlers = append(s.shared.Handlers, api.LocalAbandon.Handle(s.stranded.abandon))
 	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.statuses)
 	return s
 }
@@ -162,9 +163,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.fronts.Stop()
 	group, inner := errgroup.WithContext(ctx)
 	defer s.directories.Begin(inner)()
-	group.Go(func() error {
-		return s.shared.Run(inner, s, func() { close(s.started) }, api.LocalAbandon.Handle(s.stranded.abandon))
-	})
+	group.Go(func() error { return s.shared.Run(inner, s, func() { close(s.started) }) })
 	group.Go(func() error { return s.followSettings(inner) })
 	peerWatch := &splitBrainWatch{deps: s.deps, followers: s.followers, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}
 	group.Go(func() error { return peerWatch.run(inner) })

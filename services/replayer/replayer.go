@@ -121,8 +121,10 @@ func New(deps Deps) *Service {
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
-	s.shared.Statuses, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
-	s.shared.ReportStandbys, s.shared.OwnerOf, s.shared.Links = s.reportStandbys, s.directories.Owner, s.links
+	s.shared.Statuses, s.shared.Needed = s.statuses, s.checkDiscard
+	s.shared.OwnerOf, s.shared.Links = s.directories.Owner, s.links
+	s.shared.Handlers = append(s.shared.Handlers, s.vaults.Handlers()...)
+	s.shared.Reports = append(s.shared.Reports, s.reportStandbys, func(r *api.Report) { r.SoftLogs = s.softLogs() })
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
 }
@@ -167,7 +169,7 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 		s.soft.Resume(inner)
 		group.Go(func() error { s.vaults.Run(inner); return nil })
-		return s.shared.Run(inner, s, func() { close(s.started) }, s.vaults.Handlers()...)
+		return s.shared.Run(inner, s, func() { close(s.started) })
 	})
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("%s: %w", events.ServiceReplayer, err)

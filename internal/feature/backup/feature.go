@@ -18,7 +18,9 @@ func (all Repositories) AddTo(s *host.Service) {
 	emit := func(with string, what events.Lifecycle, detail string) {
 		s.Events.Emit(events.LifecycleNoted{What: what, With: with, Detail: detail, Node: s.Node.Name, At: events.InstantOf(time.Now())})
 	}
-	s.Features = append(s.Features, host.ServiceFeature{Run: all.Watch, Handlers: all.Handlers(emit), Report: all.Report})
+	s.Tasks = append(s.Tasks, all.Watch)
+	s.Handlers = append(s.Handlers, all.Handlers(emit)...)
+	s.Reports = append(s.Reports, all.Report)
 }
 
 // NewRunner returns the runner of a directory in which the node has the owner's seat.

@@ -28,7 +28,7 @@ const applyTimeout = time.Second
 // AddTo lets a service, which must not run yet, answer an [api.UsageRequest] and forecast when its disk is full.
 func AddTo(s *host.Service) {
 	s.Measure = newMeter(s.Node, s.OpenCopies).measure
-	s.Features = append(s.Features, host.ServiceFeature{Run: func(ctx context.Context) { sampleDisks(ctx, s) }})
+	s.Tasks = append(s.Tasks, func(ctx context.Context) { sampleDisks(ctx, s) })
 }
 
 // meter measures a data folder.

@@ -90,7 +90,7 @@ func (l *Site) run(t testing.TB, node string) {
 	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
 		stop, err := rpc.Serve(ctx, l.site.Bus.Conn(), l.site.Log, host.Reporting(node, service, func() []api.ReportedStatus {
 			return l.statusesOf(node, service)
-		}, nil, nil))
+		}, nil))
 		if err != nil {
 			t.Fatal(err)
 		}
