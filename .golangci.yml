@@ -135,6 +135,9 @@ linters:
         linters: [forbidigo]
       - path: ^events/|bench_test\.go
         linters: [forbidigo]
+      # The declarations of requests.
+      - source: '= (api\.)?(OfHost|Retyped|ofSite|ofEach|series)\[|^var declared '
+        linters: [gochecknoglobals]
       # Fixed tables.
       - text: (transitions|copyTransitions|commandNames|factTypes) is a global variable
         linters: [gochecknoglobals]

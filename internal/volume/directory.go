@@ -141,7 +141,7 @@ func (d directory) read(ctx context.Context, name api.ContentName, bytes uint64)
 	return repeat(ctx, func() ([]byte, error) {
 		attempt, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		data, err := api.ReadContent(attempt, d.nc, d.id, api.ContentRequest{ContentName: name, ByteRange: api.ByteRange{Length: bytes}})
+		data, err := api.ReadContent(attempt, api.ToHost(d.nc, d.id), api.ContentRequest{ContentName: name, ByteRange: api.ByteRange{Length: bytes}})
 		switch {
 		case err == nil:
 		case rpc.IsNoResponder(err):

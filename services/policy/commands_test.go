@@ -2,6 +2,8 @@ package policy_test
 
 import (
 	"context"
+	"path"
+	"slices"
 	"strings"
 	"testing"
 
@@ -179,4 +181,15 @@ func TestSlowRemoval(t *testing.T) {
 		t.Error(err)
 	}
 	call(w, api.MirrorAdd, name)
+}
+
+func TestPolicyServesEveryRequest(t *testing.T) {
+	t.Parallel()
+	w, _ := startAll(t, "east")
+	for _, spec := range api.All() {
+		matches := func(pattern string) bool { return ok(path.Match(pattern, spec.Name))(t) }
+		if slices.ContainsFunc(api.PolicySubjects(), matches) && spec.Exchange != rpc.Each { // the process answers those
+			w.refused(fault.Usage, api.Request[any, any]{Spec: spec}.At("vms"), []int{}, "cannot unmarshal")
+		}
+	}
 }

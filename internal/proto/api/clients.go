@@ -22,8 +22,8 @@ const (
 var (
 	ClientAttach     = OfHost[AttachRequest, AttachReply]("client.attach", rpc.Taken, V02, Repeatable|Gateway)
 	ClientList       = OfHost[Nothing, []KnownClient]("client.list", rpc.Plain, V02, Repeatable|PrimaryOnly|Monitor|Driver)
-	ClientEvict      = OfHost[ClientRequest, []KnownClient]("client.evict", rpc.Plain, V02, Repeatable|PrimaryOnly|Driver) // the affected clients
-	ClientClear      = OfHost[ClientRequest, []KnownClient]("client.clear", rpc.Plain, V02, Repeatable|PrimaryOnly)        // the same
+	ClientEvict      = OfHost[ClientRequest, []KnownClient]("client.evict", rpc.Taken, V02, Repeatable|PrimaryOnly|Driver) // the affected clients
+	ClientClear      = OfHost[ClientRequest, []KnownClient]("client.clear", rpc.Taken, V02, Repeatable|PrimaryOnly)        // the same
 	ClientSet        = OfHost[ClientSetRequest, ClientSettings]("client.set", rpc.Plain, V02, PrimaryOnly)
 	ClientHandOver   = OfHost[ImageRequest, HandOver]("client.handover", rpc.Plain, V03, PrimaryOnly|Driver)
 	ClientClearImage = OfHost[ImageRequest, Nothing]("client.clearimage", rpc.Plain, V03, PrimaryOnly)

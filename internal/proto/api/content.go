@@ -7,7 +7,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/rpc"
 )
@@ -72,16 +71,18 @@ type ContentRequest struct {
 }
 
 // ReadContent sends a [ContentRead] to the host of a directory.
-func ReadContent(ctx context.Context, nc *nats.Conn, directory events.DirectoryID, r ContentRequest) ([]byte, error) {
-	series, err := ContentRead.Open(ToHost(nc, directory), r)
-	if err != nil {
-		return nil, err
-	}
-	defer series.Close()
-	data, err := series.Next(ctx)
-	if err == nil && uint64(len(data)) != r.Length {
-		return nil, fault.New(fault.Corrupt, "the host has sent %d bytes instead of %d", len(data), r.Length)
-	}
+func ReadContent(ctx context.Context, to Target, r ContentRequest) (data []byte, err error) {
+	err = to.Send(ctx, Call{Request: ContentRead.Spec, send: func(ctx context.Context, nc *nats.Conn, subject string, _ rpc.Options) error {
+		series, err := rpc.CallSeries(nc, subject, r)
+		if err != nil {
+			return err
+		}
+		defer series.Close()
+		if data, err = series.Next(ctx); err == nil && uint64(len(data)) != r.Length {
+			return fault.New(fault.Corrupt, "the host has sent %d bytes instead of %d", len(data), r.Length)
+		}
+		return err
+	}})
 	return data, err
 }
 

@@ -90,6 +90,7 @@ func declare(s Spec, traits []Trait) Spec {
 // and short, [HostRequest] does not embed this type, and what only some requests need is a function.
 type Request[Body, Reply any] struct{ Spec }
 
+// ofSite declares a request to a service of the site.
 func ofSite[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) Request[Body, Reply] {
 	return Request[Body, Reply]{declare(Spec{Name: prefix + name, Exchange: exchange, Since: since}, traits)}
 }

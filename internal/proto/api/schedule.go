@@ -8,8 +8,8 @@ import (
 // Requests about a directory's schedules, served by its primary. [Status] lists them at every site. For a schedule that
 // only makes backups, a replica serves the run, and the dry run of the creation.
 var (
-	ScheduleCreate = OfHost[ScheduleCreateRequest, ScheduleResult]("schedule.create", rpc.Plain, V03, Driver)
-	ScheduleRun    = OfHost[ScheduleRequest, ScheduleResult]("schedule.run", rpc.Plain, V03)
+	ScheduleCreate = OfHost[ScheduleCreateRequest, ScheduleResult]("schedule.create", rpc.Taken, V03, Driver)
+	ScheduleRun    = OfHost[ScheduleRequest, ScheduleResult]("schedule.run", rpc.Taken, V03)
 	ScheduleRemove = OfHost[ScheduleRequest, Nothing]("schedule.remove", rpc.Plain, V03, PrimaryOnly|Driver)
 )
 

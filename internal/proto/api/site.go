@@ -128,6 +128,7 @@ type AccessChange struct {
 
 // Requests that the notifier service serves.
 var (
+	// WebhookList is taken, so that [rpc.ErrTaken] tells a slow notifier from none.
 	WebhookList    = ofSite[Nothing, []Webhook]("webhook.list", rpc.Taken, V01, Repeatable|Monitor)
 	WebhookDead    = ofSite[Nothing, []DeadLetter]("webhook.dead", rpc.Query, V01, Repeatable|Monitor)
 	WebhookRetry   = ofSite[Letters, []DeadLetter]("webhook.retry", rpc.Taken, V01)   // those sent again

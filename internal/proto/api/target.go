@@ -95,18 +95,17 @@ type Retry struct {
 // To returns a target that repeats the calls to another.
 func (r Retry) To(to Target) Target {
 	return TargetFunc(func(ctx context.Context, call Call) error {
-		return r.Send(ctx, call.Request, func(ctx context.Context) error { return to.Send(ctx, call) })
+		return r.run(ctx, call.Request.Has(Repeatable), func(ctx context.Context) error { return to.Send(ctx, call) })
 	})
 }
 
 // Do repeats a step that may send any requests, so it ignores Attempt and Also.
 func (r Retry) Do(ctx context.Context, step func(context.Context) error) error {
-	return r.Send(ctx, Spec{}, step)
+	return r.run(ctx, false, step)
 }
 
-// Send repeats send, a function that sends the request.
-func (r Retry) Send(ctx context.Context, request Declaration, send func(context.Context) error) error {
-	if !request.spec().Has(Repeatable) {
+func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Context) error) error {
+	if !repeatable {
 		r.Attempt, r.Also = wait.Backoff{}, nil
 	}
 	deadline, timeout := time.Now().Add(r.For), r.Attempt.Next()

@@ -1,5 +1,5 @@
 // Package rpc carries JSON requests and replies over NATS, so that they can be tried with the stock nats command.
-// Package api declares them, and all other packages send and serve them through its declarations.
+// Package api declares them.
 //
 // A failed request is answered with {"error":{"code":…,"message":…}} (codes: package fault). Every request is bounded
 // by the server's largest message, decoded strictly (unknown fields are rejected) and answered once.

@@ -289,7 +289,7 @@ func TestWireAsksForProgress(t *testing.T) {
 		wait := calling(t, func(ctx context.Context) (string, error) {
 			return callLong[string](ctx, nc, subject, api.Nothing{}, sitetest.WaitTimeout, func(p rpc.Progress) { told = append(told, p) })
 		})
-		inbox := service.expectRequest("progress")
+		inbox := service.expectRequest("progress", "parts")
 		service.send(inbox, f.frame("progress", twoOfFive, `{"progress":*}`))
 		service.send(inbox, f.frame("end", doneAnswer, "*"))
 		wait()

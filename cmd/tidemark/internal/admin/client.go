@@ -1,7 +1,7 @@
 // Package admin is the client with which commands administer a site over NATS.
 //
-// A request goes either to the policy service ([Call]) or to the host of a directory, which is the journal or replayer
-// service that has it open ([CallHost] and its variants). An unanswered request becomes an error that names the likely
+// A request goes either to the policy service ([Client.Send]) or to the host of a directory, which is the journal or replayer
+// service that has it open ([Client.Host] and its variants). An unanswered request becomes an error that names the likely
 // cause. The methods of [Client] are procedures of several requests, such as a promotion or a survey of the site. The
 // package prints nothing.
 package admin

@@ -54,16 +54,6 @@ func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName)
 	return d, err
 }
 
-// ReadContent reads at most [api.ContentReadMax] bytes of an image or a snapshot.
-func (c *Client) ReadContent(ctx context.Context, d api.Directory, r api.ContentRequest) ([]byte, error) {
-	b, err := c.Connect()
-	if err != nil {
-		return nil, err
-	}
-	data, err := api.ReadContent(ctx, b.Conn(), d.ID, r)
-	return data, c.hostError(ctx, d, api.ContentRead, err)
-}
-
 // RemoveImage removes an image at the owner. If the owner has no image of that name, it removes the conflict image of
 // that name, if a node keeps one next to its copy.
 func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {

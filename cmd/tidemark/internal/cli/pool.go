@@ -13,7 +13,6 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 func newPool(c *cli) *cobra.Command {
@@ -85,12 +84,9 @@ days unless you set it.`,
 		if request == (api.PoolSettings{Pool: pool.Pool}) {
 			return fault.New(fault.Usage, "nothing to set: give --masters or --scrub-every")
 		}
-		reply, err := api.PoolSet.Call(ctx, s, request)
-		if rpc.IsNoResponder(err) {
-			if listErr := api.PoolList.Do(ctx, s, api.Nothing{}); listErr == nil {
-				return fault.New(fault.NotReady, "the site runs a version whose pools have no settings: upgrade it first")
-			}
-		}
+		reply, err := api.PoolSet.Call(ctx, api.Probe(s, func() error {
+			return fault.New(fault.NotReady, "the site runs a version whose pools have no settings: upgrade it first")
+		}), request)
 		if err != nil {
 			return err
 		}

@@ -215,10 +215,7 @@ func checkIsDue(reads int) bool { return reads >= firstCheckReads && reads&(read
 
 // read fills a piece. After an error the piece is never done.
 func (e *exporter) read(ctx context.Context, r api.ByteRange, p *piece) (err error) {
-	err = e.repeat(ctx, api.ContentRead, func(ctx context.Context) (err error) {
-		p.data, err = e.Site.ReadContent(ctx, e.directory, api.ContentRequest{ContentName: e.content.Name, ByteRange: r})
-		return err
-	})
+	p.data, err = api.ReadContent(ctx, e.host(e.directory), api.ContentRequest{ContentName: e.content.Name, ByteRange: r})
 	if err != nil {
 		return fmt.Errorf("read %s at byte %d: %w", e.name, r.Offset, err)
 	}

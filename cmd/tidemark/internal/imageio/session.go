@@ -49,26 +49,29 @@ type Session struct {
 	Timeout time.Duration
 }
 
-// repeat sends a request with send, until it is answered or the session's timeout has passed.
-func (s Session) repeat(ctx context.Context, request api.Declaration, send func(context.Context) error) error {
-	if _, err := s.Site.Connect(); err != nil {
-		return err
-	}
-	limited, cancel := context.WithTimeout(ctx, s.Timeout)
-	defer cancel()
-	retry := s.Site.Retry()
-	retry.For, retry.Attempt, retry.Also = s.Timeout, wait.Backoff{First: firstAttemptTimeout, Max: s.Timeout}, mayPass
-	err := retry.Send(limited, request, func(ctx context.Context) error {
-		err := send(ctx)
-		if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request
-			return fault.New(fault.Timeout, "the connection to NATS at %s is lost", redact.URL(s.Site.URL()))
+// host returns a target that repeats a request to the host of a directory, until it is answered or the session's timeout
+// has passed.
+func (s Session) host(d api.Directory) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		if _, err := s.Site.Connect(); err != nil {
+			return err
+		}
+		limited, cancel := context.WithTimeout(ctx, s.Timeout)
+		defer cancel()
+		retry := s.Site.Retry()
+		retry.For, retry.Attempt, retry.Also = s.Timeout, wait.Backoff{First: firstAttemptTimeout, Max: s.Timeout}, mayPass
+		err := retry.To(api.TargetFunc(func(ctx context.Context, call api.Call) error {
+			err := s.Site.HostOnce(d).Send(ctx, call)
+			if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request
+				return fault.New(fault.Timeout, "the connection to NATS at %s is lost", redact.URL(s.Site.URL()))
+			}
+			return err
+		})).Send(limited, call)
+		if mayPass(err) && errors.Is(ctx.Err(), context.Canceled) {
+			return ctx.Err()
 		}
 		return err
 	})
-	if mayPass(err) && errors.Is(ctx.Err(), context.Canceled) {
-		return ctx.Err()
-	}
-	return err
 }
 
 // mayPass reports whether a restart or a take-over can cause an error. Those of a closing store have no code.
@@ -79,13 +82,6 @@ func mayPass(err error) bool {
 	default:
 		return false
 	}
-}
-
-// host returns the target for the host of a directory; see [Session.repeat].
-func (s Session) host(d api.Directory) api.Target {
-	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
-		return s.repeat(ctx, call.Request, func(ctx context.Context) error { return s.Site.HostOnce(d).Send(ctx, call) })
-	})
 }
 
 // cleanupContext returns a context for undoing work that has ended with err, also after an interrupt.

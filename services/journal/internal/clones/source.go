@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -34,18 +35,9 @@ type source struct {
 	timeout time.Duration // see [Config].SourceTimeout
 }
 
-// directory returns the source's ID as a token of a subject, in which a wildcard would reach every directory.
-func (s source) directory() events.DirectoryID {
-	return events.DirectoryID(events.Token(string(s.Directory)))
-}
-
 // eachPiece calls f, in order, with ranges that cover the snapshot's data, and can each be read by one request.
 func (s source) eachPiece(ctx context.Context, f func(api.ByteRange) error) error {
-	ask := func(r api.ContentRequest) (api.DataMap, error) {
-		return repeat(ctx, s, func(ctx context.Context) (api.DataMap, error) {
-			return api.ContentMap.Call(ctx, api.ToHost(s.nc, s.directory()), r)
-		})
-	}
+	ask := func(r api.ContentRequest) (api.DataMap, error) { return api.ContentMap.Call(ctx, s, r) }
 	return s.Content.EachRead(s.Name, gapBytesMax, ask, f)
 }
 
@@ -63,9 +55,7 @@ func (s source) copyTo(ctx context.Context, device nbd.Device, m *job.Meter, slo
 		}
 		group.Go(func() error {
 			defer func() { <-slots }()
-			data, err := repeat(ctx, s, func(ctx context.Context) ([]byte, error) {
-				return api.ReadContent(ctx, s.nc, s.directory(), api.ContentRequest{ContentName: s.Content.Name, ByteRange: piece})
-			})
+			data, err := api.ReadContent(ctx, s, api.ContentRequest{ContentName: s.Content.Name, ByteRange: piece})
 			if err != nil {
 				return err
 			}
@@ -77,20 +67,21 @@ func (s source) copyTo(ctx context.Context, device nbd.Device, m *job.Meter, slo
 	return cmp.Or(group.Wait(), err) // a piece that fails cancels the walk
 }
 
-// repeat sends a request to the source until it is answered or refused for good, or the source's timeout has passed.
-func repeat[Reply any](ctx context.Context, s source, call func(context.Context) (Reply, error)) (Reply, error) {
-	deadline, backoff := time.Now().Add(s.timeout), wait.Backoff{First: 50 * time.Millisecond, Max: time.Second}
-	for {
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-		reply, err := call(attempt)
-		cancel()
-		switch code := fault.CodeOf(err); {
-		case err == nil:
-			return reply, nil
-		case code == fault.NotFound:
-			return reply, fault.New(code, "%s was removed before it was read to its end", s.Name)
-		case code == fault.Corrupt, code == fault.Usage, time.Now().After(deadline), !wait.Sleep(ctx, backoff.Next()):
-			return reply, fmt.Errorf("read %s: %w", s.Name, err)
-		}
+// Send sends a request to the source until it is answered or refused for good, or the source's timeout has passed.
+func (s source) Send(ctx context.Context, call api.Call) error {
+	final := []fault.Code{fault.NotFound, fault.Corrupt, fault.Usage}
+	retry := api.Retry{
+		For:     s.timeout,
+		Pause:   wait.Backoff{First: 50 * time.Millisecond, Max: time.Second},
+		Attempt: wait.Backoff{First: attemptTimeout, Max: attemptTimeout},
+		Also:    func(err error) bool { return !slices.Contains(final, fault.CodeOf(err)) },
 	}
+	host := api.ToHost(s.nc, events.DirectoryID(events.Token(string(s.Directory)))) // a wildcard would reach every directory
+	switch err := retry.To(host).Send(ctx, call); {
+	case fault.CodeOf(err) == fault.NotFound:
+		return fault.New(fault.NotFound, "%s was removed before it was read to its end", s.Name)
+	case err != nil:
+		return fmt.Errorf("read %s: %w", s.Name, err)
+	}
+	return nil
 }

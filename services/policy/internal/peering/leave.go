@@ -42,8 +42,7 @@ func (m *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdd
 	if err != nil {
 		return err
 	}
-	err = api.SharedLeave.At(pool).Do(ctx, api.ToSite(conn.nc), request)
-	return err
+	return api.SharedLeave.At(pool).Do(ctx, api.ToSite(conn.nc), request)
 }
 
 // recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.

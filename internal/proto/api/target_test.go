@@ -1,0 +1,78 @@
+package api_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+var (
+	errNobody   = rpc.NoResponder(fault.New(fault.Timeout, "nobody"))
+	errNotReady = fault.New(fault.NotReady, "opening")
+	errLate     = fault.New(fault.Timeout, "late")
+	errOld      = fault.New(fault.Busy, "too old")
+)
+
+// script is a target that answers with its errors, in order.
+type script []error
+
+func (s *script) Send(context.Context, api.Call) (err error) {
+	err, *s = (*s)[0], (*s)[1:]
+	return err
+}
+
+func TestRetryAndProbe(t *testing.T) {
+	retry := api.Retry{For: time.Second, Pause: wait.Backoff{First: time.Second, Max: time.Second}, Also: func(error) bool { return true }}.To
+	probe := func(to api.Target) api.Target { return api.Probe(to, func() error { return errOld }) }
+	for name, c := range map[string]struct {
+		through func(api.Target) api.Target
+		request api.Declaration
+		answers script
+		want    error
+	}{
+		"a command that was not executed is repeated": {retry, api.SnapCreate, script{errNobody, errNotReady, nil}, nil},
+		"a command that timed out is not":             {retry, api.SnapCreate, script{errLate}, errLate},
+		"a repeatable request is":                     {retry, api.SnapList, script{errLate, nil}, nil},
+		"repeating ends":                              {retry, api.SnapList, script{errNobody, errNobody, errNotReady}, errNotReady},
+		"an earlier host":                             {probe, api.ScrubStart, script{errNobody, nil, errNobody}, errOld},
+		"an earlier policy":                           {probe, api.AccessList, script{errNobody, nil, errNobody}, errOld},
+		"a host that has just started":                {probe, api.ScrubStart, script{errNobody, nil, nil}, nil},
+		"no host":                                     {probe, api.ScrubStart, script{errNobody, errNobody}, errNobody},
+		"a request that all releases serve":           {probe, api.ImageInfo, script{errNobody}, errNobody},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			err := api.Retyped[any, any](c.request).Do(t.Context(), c.through(&c.answers), nil)
+			if !errors.Is(err, c.want) || len(c.answers) > 0 {
+				t.Errorf("%s: %v, with %d answers left", name, err, len(c.answers))
+			}
+		})
+	}
+}
+
+func TestOnlyRepeatableAttemptsAreCutShort(t *testing.T) {
+	retry := api.Retry{For: time.Hour, Attempt: wait.Backoff{First: time.Second, Max: time.Hour}, Also: func(error) bool { return true }}
+	for request, want := range map[api.Declaration]string{api.SnapList: "[1s 2s 4s 3s]", api.SnapCreate: "[10s]"} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			defer cancel()
+			var took []time.Duration
+			silent := api.TargetFunc(func(ctx context.Context, _ api.Call) error {
+				start := time.Now()
+				<-ctx.Done()
+				took = append(took, time.Since(start))
+				return errLate
+			})
+			if err := api.Retyped[any, any](request).Do(ctx, retry.To(silent), nil); !errors.Is(err, errLate) || fmt.Sprint(took) != want {
+				t.Errorf("%s: %v after attempts of %v, want %s", request, err, took, want)
+			}
+		})
+	}
+}
