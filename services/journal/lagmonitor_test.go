@@ -74,7 +74,7 @@ func stateOf(s *Service, d *directory, name string) events.ClientState {
 // A stalled follower makes the journal retain entries until it lags too far. An alarm comes first, then it is
 // disconnected and named in heads, and the journal is trimmed. A follower that keeps up is not affected. The stalled
 // one stays disconnected whatever it reports, also after a restart of the owner.
-func TestLaggyClientIsDisconnected(t *testing.T) {
+func TestLaggyFollowerIsDisconnected(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.LagGrace = 300 * time.Millisecond })
@@ -509,7 +509,7 @@ func TestAbsence(t *testing.T) {
 	}
 }
 
-func TestWhenAClientMayReturn(t *testing.T) {
+func TestWhenAFollowerMayReturn(t *testing.T) {
 	for _, c := range []struct {
 		name                 string
 		open                 time.Duration

@@ -15,32 +15,32 @@ func TestPrimaryClassifiesAReplica(t *testing.T) {
 	ago := func(seconds time.Duration) time.Time { return now.Add(-seconds * time.Second) }
 	head := events.Mark{Position: events.At(5, 9)}
 	old := events.Mark{Position: events.At(5, 3), Time: events.InstantOf(ago(3600))}
-	type client = events.PositionCommitted
+	type record = events.PositionCommitted
 	for name, c := range map[string]struct {
-		client client
+		record record
 		vitals replicaStats
 		want   api.ReplicaState
 	}{
-		"idle and level":                {client{Mark: head, LagAllowed: time.Second}, replicaStats{lastSeen: ago(3)}, api.ReplicaFollowing},
-		"just after a restart":          {client{Mark: head}, replicaStats{watched: ago(1)}, api.ReplicaAwaited},
-		"dead before a restart":         {client{Mark: head}, replicaStats{watched: ago(8)}, api.ReplicaSilent},
-		"level and dead":                {client{Mark: head}, replicaStats{lastSeen: ago(8)}, api.ReplicaSilent},
-		"the first write after a pause": {client{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(6)}, api.ReplicaFollowing},
-		"beyond its target":             {client{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(9)}, api.ReplicaLagging},
-		"within its delay":              {client{Mark: old, LagAllowed: time.Hour}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
-		"its delay is not known":        {client{Mark: old}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
-		"near the journal's limit":      {client{Mark: old}, replicaStats{lastSeen: now, oldestMissing: now, alarmed: true}, api.ReplicaLagging},
-		"in its first sync":             {client{Mark: head, Copying: true}, replicaStats{lastSeen: now}, api.ReplicaSyncing},
-		"dead in its first sync":        {client{Mark: head, Copying: true}, replicaStats{lastSeen: ago(8)}, api.ReplicaSilent},
-		"disconnected":                  {client{Mark: old, State: events.ClientDisconnected}, replicaStats{lastSeen: ago(8)}, api.ReplicaDisconnected},
+		"idle and level":                {record{Mark: head, LagAllowed: time.Second}, replicaStats{lastSeen: ago(3)}, api.ReplicaFollowing},
+		"just after a restart":          {record{Mark: head}, replicaStats{watched: ago(1)}, api.ReplicaAwaited},
+		"dead before a restart":         {record{Mark: head}, replicaStats{watched: ago(8)}, api.ReplicaSilent},
+		"level and dead":                {record{Mark: head}, replicaStats{lastSeen: ago(8)}, api.ReplicaSilent},
+		"the first write after a pause": {record{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(6)}, api.ReplicaFollowing},
+		"beyond its target":             {record{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(9)}, api.ReplicaLagging},
+		"within its delay":              {record{Mark: old, LagAllowed: time.Hour}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
+		"its delay is not known":        {record{Mark: old}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
+		"near the journal's limit":      {record{Mark: old}, replicaStats{lastSeen: now, oldestMissing: now, alarmed: true}, api.ReplicaLagging},
+		"in its first sync":             {record{Mark: head, Copying: true}, replicaStats{lastSeen: now}, api.ReplicaSyncing},
+		"dead in its first sync":        {record{Mark: head, Copying: true}, replicaStats{lastSeen: ago(8)}, api.ReplicaSilent},
+		"disconnected":                  {record{Mark: old, State: events.ClientDisconnected}, replicaStats{lastSeen: ago(8)}, api.ReplicaDisconnected},
 	} {
-		if got := c.vitals.classify(c.client, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want {
+		if got := c.vitals.classify(c.record, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want {
 			t.Errorf("%s: %+v, want %s", name, got, c.want)
 		}
 	}
 }
 
-// The client entry that a replica has left at another node raises no alarm.
+// The record that a replica has left at another node raises no alarm.
 func TestSiteCountsByItsBestCopy(t *testing.T) {
 	left, moved := api.Replica{Site: "west", State: api.ReplicaSilent}, api.Replica{Site: "west", State: api.ReplicaFollowing}
 	other := api.Replica{Site: "north", State: api.ReplicaDisconnected}

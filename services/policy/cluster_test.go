@@ -25,13 +25,13 @@ func (w *world) startNode(name string) (stop func()) {
 	w.ready("policy", p.Ready())
 	h := newFakeHolder()
 	h.set(func(r *events.AcquireRequested) error {
-		client := w.node.Site.Name + "." + name
+		follower := w.node.Site.Name + "." + name
 		_, err := w.bus.Publish(context.Background(), events.StreamPositions, &events.PositionCommitted{
-			Directory: r.Directory, Client: client, State: events.ClientConnected, Mark: events.Mark{Position: events.At(1, 1)},
+			Directory: r.Directory, Client: follower, State: events.ClientConnected, Mark: events.Mark{Position: events.At(1, 1)},
 		})
 		if err == nil {
 			_, err = w.bus.Publish(context.Background(), events.StreamPositions, &events.CopyReported{
-				Directory: r.Directory, Client: client, Node: name, Condition: events.CopySound, Epoch: r.Epoch,
+				Directory: r.Directory, Client: follower, Node: name, Condition: events.CopySound, Epoch: r.Epoch,
 			})
 		}
 		return err

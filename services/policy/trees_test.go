@@ -211,11 +211,11 @@ func TestSharedListHasHistoriesAndFollowers(t *testing.T) {
 		w.publish(events.StreamDirectories, &events.DirectoryCreated{Directory: id, Pool: "vms", Path: path})
 	}
 	w.publish(events.StreamDirectories, &events.DirectoryTracked{Directory: "3", Pool: "vms", Path: "/c", History: "theirs"})
-	for client, f := range map[string]events.PositionCommitted{
+	for follower, f := range map[string]events.PositionCommitted{
 		"west.w1": {Directory: "1", Site: "00ff", State: events.ClientConnected}, "west.w2": {Directory: "1", Site: "00ff", State: events.ClientSyncing},
 		"west.w3": {Directory: "2", Site: "00ff", State: events.ClientRemoved}, "east.e1": {Directory: "2", Site: w.node.Site.UUID, State: events.ClientConnected},
 	} {
-		f.Client = client
+		f.Client = follower
 		w.publish(events.StreamPositions, &f)
 	}
 	for followers, want := range map[bool]string{true: "/a 1 [west], /b 2 [], /c theirs [], ", false: "/a 1 [], /b 2 [], /c theirs [], "} {

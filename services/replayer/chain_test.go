@@ -164,9 +164,9 @@ func TestPeersComeAndGo(t *testing.T) {
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
 	sitetest.Eventually(t, "east does not wait for west any more", func() bool {
-		clients := must(c.east, api.DirectoryStatus, api.Nothing{}).Followers
-		for _, client := range clients {
-			if client.ID == "west.node" && client.Position <= lagging {
+		followers := must(c.east, api.DirectoryStatus, api.Nothing{}).Followers
+		for _, follower := range followers {
+			if follower.ID == "west.node" && follower.Position <= lagging {
 				return false
 			}
 		}

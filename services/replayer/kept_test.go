@@ -54,8 +54,8 @@ func TestReplicaShowsItsSilentFollower(t *testing.T) {
 	c := newChain(t)
 	c.north.stop()
 	sitetest.Eventually(t, "only north is silent", func() bool {
-		clients := must(c.west, api.JournalStatus, api.Nothing{}).Followers
-		silent := slices.DeleteFunc(clients, func(c api.JournalFollower) bool { return c.SilentFor == 0 })
+		followers := must(c.west, api.JournalStatus, api.Nothing{}).Followers
+		silent := slices.DeleteFunc(followers, func(c api.JournalFollower) bool { return c.SilentFor == 0 })
 		return len(silent) == 1 && silent[0].ID == "north.node"
 	})
 }

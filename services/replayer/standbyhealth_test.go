@@ -229,7 +229,7 @@ func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
 	n2.awaitClient(events.ClientConnected)
 }
 
-func TestCopyWithoutASeatIsNoClientAnyMore(t *testing.T) {
+func TestCopyWithoutASeatIsNoFollowerAnyMore(t *testing.T) {
 	t.Parallel()
 	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
 	gone, back := n1.neighbour("gone"), n1.neighbour("back")

@@ -88,12 +88,12 @@ func TestNothingFitsItsStream(t *testing.T) {
 	}
 }
 
-func TestClientOfASubject(t *testing.T) {
+func TestFollowerOfASubject(t *testing.T) {
 	t.Parallel()
-	for _, client := range []string{"west.n1", "a site.Knoten ä", "=.=="} {
-		id, got, ok := followerOf(events.PositionSubject("d1", client))
-		if !ok || id != "d1" || got != client {
-			t.Errorf("%q: %q of %s, %v", client, got, id, ok)
+	for _, follower := range []string{"west.n1", "a site.Knoten ä", "=.=="} {
+		id, got, ok := followerOf(events.PositionSubject("d1", follower))
+		if !ok || id != "d1" || got != follower {
+			t.Errorf("%q: %q of %s, %v", follower, got, id, ok)
 		}
 	}
 	for _, subject := range []string{events.FenceSubject("d1"), events.HeardSubject("d1", "west.n1"), "tidemark.pool.a.b", ""} {
@@ -116,7 +116,7 @@ func say(t *testing.T, r rebuiltStream) (facts []events.Fact) {
 }
 
 // A directory whose last acquire is unreadable counts as hosted, in the epoch of its mapping, by an instance that is
-// gone. So it is fenced before it is reassigned. Fences and clients' commit positions are restored too.
+// gone. So it is fenced before it is reassigned. Fences and followers' commit positions are restored too.
 func TestWhatMustNotBeForgotten(t *testing.T) {
 	t.Parallel()
 	directories := leftWith(t, events.StreamDirectories, 1,
@@ -147,8 +147,8 @@ func TestWhatMustNotBeForgotten(t *testing.T) {
 	}
 	said = say(t, r)
 	fence, isFence := said[0].(*events.PositionsFenced)
-	client, isClient := said[1].(*events.PositionCommitted)
-	if len(said) != 2 || !isFence || fence.Epoch != 3 || !isClient || client.Mark != begin || client.Site != "w" || client.Client != "west.n2" {
+	follower, isFollower := said[1].(*events.PositionCommitted)
+	if len(said) != 2 || !isFence || fence.Epoch != 3 || !isFollower || follower.Mark != begin || follower.Site != "w" || follower.Client != "west.n2" {
 		t.Errorf("%+v", said)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/host"
 )
 
-func TestOldestCountsTheLatestClientOfAnotherSite(t *testing.T) {
+func TestOldestCountsTheLatestFollowerOfAnotherSite(t *testing.T) {
 	t.Parallel()
 	at, tracker, f, _ := foldFollowers(t)
 	register := func(follower, site string, reads events.Revision, copying bool) {

@@ -56,7 +56,7 @@ func TestPrimaryShowsTheLagOfItsWorstReplica(t *testing.T) {
 	}
 }
 
-func TestSilentClientIsNotShownAsConnected(t *testing.T) {
+func TestSilentFollowerIsNotShownAsConnected(t *testing.T) {
 	row := primaryRow(api.Status{Followers: []api.Follower{
 		{State: events.ClientConnected}, {State: events.ClientConnected, SilentFor: 660}, {State: events.ClientDisconnected, SilentFor: 9},
 	}})

@@ -139,7 +139,7 @@ func TestHistoryHasRoomOfItsOwn(t *testing.T) {
 	}
 }
 
-func TestHistoryIsNotCutPastAClientThatReturns(t *testing.T) {
+func TestHistoryIsNotCutPastAFollowerThatReturns(t *testing.T) {
 	t.Parallel()
 	r := newHistoryRig(t)
 	r.write(48)

@@ -20,7 +20,7 @@ func TestPositions(t *testing.T) {
 	t.Parallel()
 	site := sitetest.Start(t, "east")
 	p := NewPositions()
-	if p.Needed("d", "east.n", allClients) != 0 {
+	if p.Needed("d", "east.n", allFollowers) != 0 {
 		t.Error("something may be trimmed before it is known who needs it")
 	}
 	sitetest.Run(t, func(ctx context.Context) error {
@@ -30,7 +30,7 @@ func TestPositions(t *testing.T) {
 		return nil
 	})
 	<-p.Known()
-	if p.Needed("d", "east.n", allClients) != Everything || len(p.Followers("d")) != 0 {
+	if p.Needed("d", "east.n", allFollowers) != Everything || len(p.Followers("d")) != 0 {
 		t.Error("something is needed without clients")
 	}
 	commit := func(id events.DirectoryID, follower string, state events.ClientState, entry uint32) {
@@ -44,7 +44,7 @@ func TestPositions(t *testing.T) {
 	}
 	needed := func(want events.Position) {
 		t.Helper()
-		sitetest.Eventually(t, "needed from "+want.String(), func() bool { return p.Needed("d", "east.n", allClients) == want })
+		sitetest.Eventually(t, "needed from "+want.String(), func() bool { return p.Needed("d", "east.n", allFollowers) == want })
 	}
 	commit("d", "east.n", events.ClientConnected, 1) // the owner does not count
 	commit("e", "west.n", events.ClientConnected, 2) // nor does another directory's follower
@@ -68,7 +68,7 @@ func TestPositions(t *testing.T) {
 	}
 }
 
-func allClients(events.PositionCommitted) bool { return true }
+func allFollowers(events.PositionCommitted) bool { return true }
 
 // said is a fold to which a follower has said these things, one after the other.
 func said(facts ...events.PositionCommitted) *Positions {
@@ -91,8 +91,8 @@ func admitted(follower string, entry uint32) events.PositionCommitted {
 	return f
 }
 
-// TestClientStates says what a follower's words and its owner's make of it.
-func TestClientStates(t *testing.T) {
+// TestFollowerStates says what a follower's words and its owner's make of it.
+func TestFollowerStates(t *testing.T) {
 	const connected, out, removed = events.ClientConnected, events.ClientDisconnected, events.ClientRemoved
 	for _, c := range []struct {
 		name      string
@@ -117,7 +117,7 @@ func TestClientStates(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := said(c.words...)
-			if got := p.Needed("d", "o", allClients); got != c.needed {
+			if got := p.Needed("d", "o", allFollowers); got != c.needed {
 				t.Errorf("needed from %v, want %v", got, c.needed)
 			}
 			var state events.ClientState
@@ -138,11 +138,11 @@ func TestLateWords(t *testing.T) {
 	p.Record(5, admittedToDirectory("w", 5))
 	p.Record(3, admittedToDirectory("w", 90))
 	p.Record(5, admittedToDirectory("w", 80))
-	if got := p.Needed("d", "o", allClients); got != events.At(1, 5) {
+	if got := p.Needed("d", "o", allFollowers); got != events.At(1, 5) {
 		t.Errorf("needed from %v", got)
 	}
 	first, second := p.Pin("d", "x", events.At(1, 2)), p.Pin("d", "x", events.At(1, 4))
-	if got := p.Needed("d", "o", allClients); got != events.At(1, 2) || len(p.Followers("d")) != 1 {
+	if got := p.Needed("d", "o", allFollowers); got != events.At(1, 2) || len(p.Followers("d")) != 1 {
 		t.Errorf("needed from %v by %v", got, p.Followers("d"))
 	}
 	out := word("x", events.ClientDisconnected, 2)
@@ -150,11 +150,11 @@ func TestLateWords(t *testing.T) {
 	p.Record(6, out)
 	second()
 	second()
-	if got := p.Needed("d", "o", allClients); got != events.At(1, 2) {
+	if got := p.Needed("d", "o", allFollowers); got != events.At(1, 2) {
 		t.Errorf("who is let in is not waited for: %v", got)
 	}
 	first()
-	if got := p.Needed("d", "o", allClients); got != events.At(1, 5) {
+	if got := p.Needed("d", "o", allFollowers); got != events.At(1, 5) {
 		t.Errorf("held for good: %v", got)
 	}
 }
@@ -176,7 +176,7 @@ func TestOvertakenWords(t *testing.T) {
 			}
 			got.Record(5, admittedToDirectory("w", 10))
 			got.Record(4, late)
-			if needed := got.Needed("d", "o", allClients); needed != events.At(1, 10) {
+			if needed := got.Needed("d", "o", allFollowers); needed != events.At(1, 10) {
 				t.Errorf("%+v undoes a later registration: needed from %v", late, needed)
 			}
 		}
@@ -190,7 +190,7 @@ func admittedToDirectory(follower string, entry uint32) events.PositionCommitted
 }
 
 // Any number of followers is listed, by name.
-func TestManyClients(t *testing.T) {
+func TestManyFollowers(t *testing.T) {
 	var words []events.PositionCommitted
 	for i := range uint32(512) {
 		words = append(words, admitted(fmt.Sprintf("w%03d", 511-i), 10+i))
@@ -202,8 +202,8 @@ func TestManyClients(t *testing.T) {
 			t.Fatalf("client %d is %s", i, f.Client)
 		}
 	}
-	if len(all) != 512 || p.Needed("d", "o", allClients) != events.At(1, 10) {
-		t.Errorf("%d clients, needed from %v", len(all), p.Needed("d", "o", allClients))
+	if len(all) != 512 || p.Needed("d", "o", allFollowers) != events.At(1, 10) {
+		t.Errorf("%d followers, needed from %v", len(all), p.Needed("d", "o", allFollowers))
 	}
 }
 
@@ -237,7 +237,7 @@ func TestForgottenState(t *testing.T) {
 	sitetest.Eventually(t, "overruled", func() bool { return len(p.Overruled("d")) == 1 })
 	say(p.Overruled("d")[0])
 	sitetest.Eventually(t, "said again", func() bool { return len(p.Overruled("d")) == 0 })
-	if again := follow(); cmp.Diff(again.Disconnected("d"), []string{"w"}) != "" || again.Needed("d", "o", allClients) != Everything {
+	if again := follow(); cmp.Diff(again.Disconnected("d"), []string{"w"}) != "" || again.Needed("d", "o", allFollowers) != Everything {
 		t.Errorf("disconnected after a restart: %v", again.Disconnected("d"))
 	}
 }
@@ -325,7 +325,7 @@ func TestTheOlderWordHoldsTheLog(t *testing.T) {
 			commit("b", 10+i)
 			time.Sleep(5 * time.Second)
 			twins = commit("a", 310+i)
-			if got, want := p.Needed("d", "east.n", allClients), events.At(1, 10+i); got != want {
+			if got, want := p.Needed("d", "east.n", allFollowers), events.At(1, 10+i); got != want {
 				t.Fatalf("after %d words of each the log may be cut below %v, and %v is needed", i, got, want)
 			}
 			time.Sleep(5 * time.Second)

@@ -30,7 +30,7 @@ func TestTrim(t *testing.T) {
 		positions.Record(said, events.PositionCommitted{Directory: "d", Client: "west.n", State: state, Mark: events.Mark{Position: p}})
 	}
 	r.open(func(cfg *Config) {
-		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "east.n", allClients) }
+		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "east.n", allFollowers) }
 	})
 	follower(1, events.ClientConnected)
 	r.run()
@@ -161,7 +161,7 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 	r := newRig(t)
 	positions := said()
 	r.open(func(cfg *Config) {
-		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "o", allClients) }
+		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "o", allFollowers) }
 	})
 	r.run()
 	r.begin()

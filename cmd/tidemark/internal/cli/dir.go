@@ -155,8 +155,8 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 	switch {
 	case err == nil:
 		info.Host = &status
-		for i, client := range status.Followers {
-			status.Followers[i].State = api.ShownState(client.State, client.SilentFor)
+		for i, follower := range status.Followers {
+			status.Followers[i].State = api.ShownState(follower.State, follower.SilentFor)
 		}
 	case !rpc.IsNoResponder(err):
 		return err
@@ -192,8 +192,8 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("committed:", status.Committed.Position)
 		t.Row("durability:", status.Durability)
 		t.Row("journal:", status.Stream, quantity.Size(status.Bytes)+" of "+quantity.Size(status.BytesLimit))
-		for _, client := range status.Followers {
-			t.Row("client:", client.ID, overview.FollowerStateText(client.State, client.SilentFor), client.Position, quantity.Size(client.Bytes)+" behind")
+		for _, follower := range status.Followers {
+			t.Row("client:", follower.ID, overview.FollowerStateText(follower.State, follower.SilentFor), follower.Position, quantity.Size(follower.Bytes)+" behind")
 		}
 	})
 }

@@ -156,7 +156,7 @@ func isUnopened(err error) bool {
 	return rpc.IsNoResponder(err) || code == fault.NotReady || code == fault.Corrupt
 }
 
-// Status returns the positions of a journal and its clients, also if the directory has no host.
+// Status returns the positions of a journal and its followers, also if the directory has no host.
 func (s *Session) Status(ctx context.Context, name events.DirectoryName) (api.JournalState, error) {
 	return queryOrRead(ctx, s, name, api.JournalStatus, stream.status)
 }
@@ -186,7 +186,7 @@ func queryOrRead[Reply any](ctx context.Context, s *Session, name events.Directo
 	return read(j, ctx, err)
 }
 
-// status derives the positions of a journal and its clients from the streams. why is the error of the request to the
+// status derives the positions of a journal and its followers from the streams. why is the error of the request to the
 // host.
 func (j stream) status(ctx context.Context, why error) (s api.JournalState, err error) {
 	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
@@ -210,7 +210,7 @@ func (j stream) status(ctx context.Context, why error) (s api.JournalState, err 
 		}
 	}
 	s.Tag, s.Entry, s.Entries = end.Position.Tag(), end.Position.Entry(), end.Entries
-	s.Followers, err = j.clients(ctx, end)
+	s.Followers, err = j.followers(ctx, end)
 	return s, err
 }
 
@@ -232,8 +232,8 @@ func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) e
 	return nil
 }
 
-// clients returns the journal's clients as POSITIONS records them.
-func (j stream) clients(ctx context.Context, head events.Mark) ([]api.JournalFollower, error) {
+// followers returns the journal's followers as POSITIONS records them.
+func (j stream) followers(ctx context.Context, head events.Mark) ([]api.JournalFollower, error) {
 	all := []api.JournalFollower{}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()

@@ -116,7 +116,7 @@ func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 	return out, nil
 }
 
-// followers returns, for each directory, the names of the peers that are clients of its journal.
+// followers returns, for each directory, the names of the peers that follow its journal.
 func (c *Commands) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
 	names := map[string]string{}
 	for _, peer := range c.stateLog.PeersOf(pool) {
