@@ -29,7 +29,8 @@ type Feature struct {
 type Stage int
 
 const (
-	// Opened means that the copy and its conflicts are open. A replica's copy may still be incomplete.
+	// Opened means that the copy and its conflicts are open. A replica's copy may still be incomplete. A standby
+	// has no such stage.
 	Opened Stage = iota
 	// Recovered means that the copy is complete, and has replayed its journal. A primary has also finished the operations
 	// of the previous opening.
@@ -42,14 +43,17 @@ const (
 type Features []Feature
 
 // Start starts the features of a stage in order, with each Run in group, whose context is ctx. stop undoes each Start,
-// in reverse order.
+// in reverse order. It neither ends a Run nor waits for it.
 func (fs Features) Start(ctx context.Context, group *errgroup.Group, stage Stage) (stop func()) {
 	var stops []func()
 	for _, f := range fs {
-		if f.Stage == stage && f.Start != nil {
+		if f.Stage != stage {
+			continue
+		}
+		if f.Start != nil {
 			stops = append(stops, f.Start(ctx))
 		}
-		if f.Stage == stage && f.Run != nil {
+		if f.Run != nil {
 			group.Go(func() error { return f.Run(ctx) })
 		}
 	}

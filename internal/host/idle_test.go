@@ -37,6 +37,7 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 	}
 	synctest.Test(t, func(t *testing.T) {
 		s := &Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: followers.NewTracker(at.Node), Feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
+		s.open = &openCopies{byFolder: map[string]CopyInfo{}}
 		d, trash, n := NewDirectory(s, &events.AcquireRequested{}), trashOf(t, "a"), &looksCounted{}
 		c := NewCopy(d, trash.Catalog.Store, journal, applier.Config{})
 		c.Heads = openHeads(d, journal)

@@ -22,7 +22,7 @@ type CopyInfo struct {
 	Conflicts *Conflicts // may be nil
 }
 
-// openCopies lists the copies that a service has open, except staging copies. A nil list ignores them.
+// openCopies lists the copies that a service has open, except staging copies.
 type openCopies struct {
 	mu       sync.Mutex
 	byFolder map[string]CopyInfo
@@ -37,9 +37,6 @@ func (s Service) OpenCopies() map[string]CopyInfo {
 
 // add records a copy, or what has changed in it.
 func (o *openCopies) add(c *Copy) {
-	if o == nil {
-		return
-	}
 	kind := api.CopyReplica
 	switch {
 	case c.borrowed:
@@ -56,9 +53,6 @@ func (o *openCopies) add(c *Copy) {
 
 // remove forgets a copy, unless a later opening has taken its place.
 func (o *openCopies) remove(c *Copy) {
-	if o == nil {
-		return
-	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.byFolder[c.Store.Folder()].Store == c.Store {

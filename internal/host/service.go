@@ -51,10 +51,10 @@ type Service struct {
 	Needed func(ctx context.Context, r api.OldCopyRequest) error
 	// OwnerOf returns the node that has the owner's seat of a directory. It is nil in a service without standbys.
 	OwnerOf func(events.DirectoryID) string
-	// Measure finds what takes the space in the node's data folder.
+	// Measure finds what takes the space in the node's data folder. It must be set before [Service.Run].
 	Measure func(context.Context, api.UsageRequest) (*api.Usage, error)
 	// Tasks run, Handlers are served, and Reports add to the service's report, for as long as it runs. The service and its
-	// features append to them before.
+	// features append to them before [Service.Run].
 	Tasks    []func(context.Context)
 	Handlers []rpc.Handler
 	Reports  []func(*api.Report)
