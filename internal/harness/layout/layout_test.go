@@ -153,6 +153,7 @@ func wrong(from, to string) string {
 	// The test harness reads the server's own timestamps, which nothing else needs.
 	case to == jetStream && !slices.Contains([]string{module + "internal/stream/bus", module + "internal/stream/natsd", module + "internal/harness/sitetest"}, from):
 		return "JetStream is reached through internal/stream/bus"
+	case to == server+"v2/server/avl" && from == module+"internal/stream/natsd/jsfile": // an encoding in the server's files
 	case strings.HasPrefix(to, server) && from != module+"internal/stream/natsd":
 		return "the NATS server is run by internal/stream/natsd"
 	}
