@@ -22,7 +22,8 @@ type Rule struct {
 	PauseMax time.Duration
 	// BusyBandwidth is the most bytes per second beside guests, or zero.
 	BusyBandwidth uint64
-	// Credit is how far a job that has fallen behind its bandwidth may catch up.
+	// Credit is how far a job that has fallen behind its bandwidth may catch up. With any credit, it also makes up for
+	// a delay of less than one step.
 	Credit time.Duration
 }
 
@@ -136,7 +137,7 @@ func (m *Meter) Admit(ctx context.Context, bytes uint64) error {
 		if most := m.rule.BusyBandwidth; most > 0 && m.rule.busy() && (limit.Bandwidth == 0 || limit.Bandwidth > most) {
 			limit.Bandwidth = most
 		}
-		delay := max(m.account(limit, time.Now()), time.Until(resumes))
+		delay := max(m.account(limit, bytes, time.Now()), time.Until(resumes))
 		if delay <= 0 {
 			break
 		}
@@ -151,7 +152,7 @@ func (m *Meter) Admit(ctx context.Context, bytes uint64) error {
 
 // account subtracts from the backlog the bytes that the limit has allowed since the last call, and returns how long to
 // wait before the next. A running job waits by the second, because a new bandwidth counts since the last call.
-func (m *Meter) account(limit Limit, now time.Time) time.Duration {
+func (m *Meter) account(limit Limit, step uint64, now time.Time) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if limit.Paused {
@@ -160,7 +161,10 @@ func (m *Meter) account(limit Limit, now time.Time) time.Duration {
 	}
 	rate := float64(limit.Bandwidth)
 	if !m.accountedAt.IsZero() {
-		m.backlog = max(m.backlog-rate*now.Sub(m.accountedAt).Seconds(), -rate*m.rule.Credit.Seconds())
+		m.backlog -= rate * now.Sub(m.accountedAt).Seconds()
+	}
+	if m.rule.Credit == 0 || m.backlog < -float64(step) {
+		m.backlog = max(m.backlog, -rate*m.rule.Credit.Seconds())
 	}
 	m.accountedAt = now
 	if rate == 0 {

@@ -113,7 +113,7 @@ func TestMeterWaitsForItsBacklog(t *testing.T) {
 		{"the largest limit is none", 0, 1 << 20, math.MaxUint64, 0},
 	} {
 		now, m.backlog = now.Add(c.passed), m.backlog+c.bytes
-		if got := max(m.account(Limit{Bandwidth: c.bandwidth}, now), 0); got != c.want {
+		if got := max(m.account(Limit{Bandwidth: c.bandwidth}, uint64(c.bytes), now), 0); got != c.want {
 			t.Errorf("%s: it waits %v, want %v", c.what, got, c.want)
 		}
 	}
@@ -127,7 +127,7 @@ func TestMeterKeepsToItsBandwidth(t *testing.T) {
 	now := began
 	for range steps {
 		m.backlog += step
-		for wait := m.account(Limit{Bandwidth: bandwidth}, now); wait > 0; wait = m.account(Limit{Bandwidth: bandwidth}, now) {
+		for wait := m.account(Limit{Bandwidth: bandwidth}, step, now); wait > 0; wait = m.account(Limit{Bandwidth: bandwidth}, step, now) {
 			now = now.Add(wait + time.Millisecond) // timers are late
 		}
 		now = now.Add(100 * time.Millisecond) // and a step takes time
@@ -173,4 +173,24 @@ func TestMeterChargesWhatWasMoved(t *testing.T) {
 			t.Errorf("%d done and %d left after %s", done, left, time.Since(began))
 		}
 	})
+}
+
+func TestMeterMakesUpForALateStep(t *testing.T) {
+	const ms = time.Millisecond
+	for _, c := range []struct{ credit, stall, want time.Duration }{
+		{TimerSlack, 1900 * ms, 100 * ms},
+		{TimerSlack, time.Hour, time.Second - TimerSlack}, // an idle time allows no burst
+		{0, 1900 * ms, time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m := NewMeter(Rule{Credit: c.credit}, Fixed(1000))
+			m.Admit(t.Context(), 1000)
+			resumed := <-time.After(c.stall)
+			m.Admit(t.Context(), 1000)
+			m.Admit(t.Context(), 1000)
+			if got := time.Since(resumed).Round(ms); got != c.want {
+				t.Errorf("%+v: two steps took %s", c, got)
+			}
+		})
+	}
 }
