@@ -21,7 +21,8 @@ const fillOperationsMax = ops.QueueMax / 8
 // newFiller connects a filler to the directory's operations, which must exist.
 func (od *openDirectory) newFiller() *fill.Filler {
 	return &fill.Filler{
-		Images: od.images, RemoveSnapshot: od.snapshots.Remove, Operate: make(queueShare, fillOperationsMax).operate,
+		Images: od.images, RemoveSnapshot: od.snapshots.Remove,
+		Operate: make(queueShare, fillOperationsMax).operate, Free: make(queueShare, 1).operate,
 		Find: func(ctx context.Context, image string) (*store.Image, error) {
 			if err := od.operations.AwaitSettled(ctx); err != nil {
 				return nil, err

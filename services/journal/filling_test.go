@@ -72,6 +72,30 @@ func TestTrashRestoreLeavesNoHalfImageInASnapshot(t *testing.T) {
 	}
 }
 
+// On a full disk, creations wait for the space that the removal frees.
+func TestFailedRestoreIsRemovedWhileOthersWait(t *testing.T) {
+	t.Parallel()
+	at, _, d, _ := owning(t, 1<<20)
+	full, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
+	defer cancel()
+	err := restoreInHalves(t.Context(), d, "back", func() error {
+		for range fillOperationsMax {
+			waits := make(chan struct{})
+			go d.opened.filler.Operate(t.Context(), func() error {
+				close(waits)
+				<-full.Done()
+				return nil
+			})
+			<-waits
+		}
+		return fault.New(fault.NoSpace, "the disk is full")
+	})
+	if fault.CodeOf(err) != fault.NoSpace || full.Err() != nil {
+		t.Errorf("it returned %v; the others: %v", err, full.Err())
+	}
+	wantListed(t, at, d, "disk0")
+}
+
 // writeAsClient writes to an image as a client with a name, which stays attached.
 func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image string) error {
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.DirectoryResolve.Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {

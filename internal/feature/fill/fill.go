@@ -50,9 +50,12 @@ type Filler struct {
 	Find func(ctx context.Context, image string) (*store.Image, error)
 	// Open opens an image for writing. Closing it makes the writes safe.
 	Open func(context.Context, *store.Image) (nbd.Device, error)
-	// Operate calls a function that runs one operation, when the directory has room for it.
-	Operate func(context.Context, func() error) error
+	// Free admits removals, and Operate all other operations, which may be waiting for the space that a removal frees.
+	Operate, Free Gate
 }
+
+// Gate calls a function that runs one operation, when the directory has room for it.
+type Gate func(context.Context, func() error) error
 
 // Stage is a part of [Filler.Run]. It decides what a failure leaves.
 type Stage uint8
@@ -122,7 +125,7 @@ func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 	}
 	*d = created
 	for key, value := range d.Metadata {
-		if err := operate(ctx, f, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value}); err != nil {
+		if err := operate(ctx, f.Operate, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value}); err != nil {
 			return err
 		}
 	}
@@ -161,7 +164,7 @@ func (f *Filler) removeSnapshots(ctx context.Context, name string) error {
 		return err
 	}
 	for _, s := range image.Snapshots() {
-		if err := operate(ctx, f, f.RemoveSnapshot, api.SnapRequest{Image: name, Snapshot: s.Name}); unlessGone(err) != nil {
+		if err := operate(ctx, f.Free, f.RemoveSnapshot, api.SnapRequest{Image: name, Snapshot: s.Name}); unlessGone(err) != nil {
 			return err
 		}
 	}
@@ -170,11 +173,11 @@ func (f *Filler) removeSnapshots(ctx context.Context, name string) error {
 
 func (f *Filler) name(ctx context.Context, d *draft) error {
 	for _, other := range d.Names[1:] {
-		if err := operate(ctx, f, f.Images.Link, api.ImageNameRequest{Image: d.uuid, NewName: other}); err != nil {
+		if err := operate(ctx, f.Operate, f.Images.Link, api.ImageNameRequest{Image: d.uuid, NewName: other}); err != nil {
 			return err
 		}
 	}
-	return operate(ctx, f, f.Images.Rename, api.ImageNameRequest{Image: d.uuid, NewName: d.Names[0]})
+	return operate(ctx, f.Operate, f.Images.Rename, api.ImageNameRequest{Image: d.uuid, NewName: d.Names[0]})
 }
 
 // discard removes the drafts that were created, except those that a user has given a name.
@@ -194,11 +197,11 @@ func (f *Filler) Remove(ctx context.Context, image string) error {
 	if err := f.removeSnapshots(ctx, image); err != nil {
 		return unlessGone(err)
 	}
-	return unlessGone(operate(ctx, f, f.Images.Remove, api.ImageRequest{Image: image}))
+	return unlessGone(operate(ctx, f.Free, f.Images.Remove, api.ImageRequest{Image: image}))
 }
 
-func operate[Request any](ctx context.Context, f *Filler, operation func(context.Context, Request) error, r Request) error {
-	return f.Operate(ctx, func() error { return operation(ctx, r) })
+func operate[Request any](ctx context.Context, gate Gate, operation func(context.Context, Request) error, r Request) error {
+	return gate(ctx, func() error { return operation(ctx, r) })
 }
 
 func unlessGone(err error) error {
