@@ -9,8 +9,8 @@ import (
 const (
 	// busyDelay is how long after its last use a node counts as busy.
 	busyDelay = 100 * time.Millisecond
-	// WritingDelay is how long after their last change guests count as writing.
-	WritingDelay = 250 * time.Millisecond
+	// writingDelay is how long after their last change guests count as writing.
+	writingDelay = 250 * time.Millisecond
 )
 
 // Load says whether guests use a node, in any of its directories. The zero value is an idle node.
@@ -52,7 +52,7 @@ func (l *Load) GuestWrote(now time.Time) { l.written.Store(now.UnixNano()) }
 
 // GuestsWrite reports whether guests write at a time.
 func (l *Load) GuestsWrite(now time.Time) bool {
-	return now.Sub(time.Unix(0, l.written.Load())).Abs() < WritingDelay // the clock may have been set back
+	return now.Sub(time.Unix(0, l.written.Load())).Abs() < writingDelay // the clock may have been set back
 }
 
 // SharedPause returns the pause for a step that has just ended. The pauses of all callers add up, so that many jobs

@@ -30,7 +30,7 @@ func TestBackgroundWorkYieldsOnlyWhileGuestsWrite(t *testing.T) {
 		if took := fill(101, true); took != 100*(1+pauseFactor)*step {
 			t.Errorf("beside guests it waited %s", took)
 		}
-		if took := fill(100, false); took != job.WritingDelay {
+		if took := fill(100, false); took != 250*time.Millisecond {
 			t.Errorf("after the guests it waited %s", took)
 		}
 	})
