@@ -269,6 +269,7 @@ func sameContent(a, b os.FileInfo) bool {
 // syncAll syncs every block, and the folders up to the stream's own name. meta describes the configuration file before
 // the sync.
 func (b *blockFiles) syncAll(meta os.FileInfo) error {
+	b.newest = 0 // after a failure the next sync must be full too, but a replaced block is noticed only once
 	blocks, err := b.list()
 	if err != nil {
 		return err

@@ -175,3 +175,22 @@ func TestSyncOfNoStream(t *testing.T) {
 		t.Errorf("%d streams are remembered", n)
 	}
 }
+
+// A stream is recreated, and the sync that notices it cannot open a block.
+func TestInterruptedFullSyncIsRepeated(t *testing.T) {
+	t.Parallel()
+	b := NewSyncer(storeIn(t.TempDir())).stream(testJournal)
+	writeBlocks(t, b, 2)
+	if err := errors.Join(b.sync(), os.RemoveAll(b.dir)); err != nil {
+		t.Fatal(err)
+	}
+	writeBlocks(t, b, 2)
+	first, synced := b.path(1), map[string]bool{}
+	b.handles.fsync = func(f *os.File) error { synced[f.Name()] = true; return nil }
+	if err := errors.Join(os.Rename(first, first+".away"), os.Symlink(first, first), b.sync()); !errors.Is(err, syscall.ELOOP) {
+		t.Fatalf("with a block that cannot be opened: %v", err)
+	}
+	if err := errors.Join(os.Rename(first+".away", first), b.sync()); err != nil || !synced[first] {
+		t.Errorf("synced only %v: %v", synced, err)
+	}
+}
