@@ -13,7 +13,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/coreos/go-systemd/v22/activation"
 	"github.com/coreos/go-systemd/v22/daemon"
 
 	"tidemark/internal/base/fault"
@@ -168,16 +167,18 @@ func notifyReady(log *slog.Logger) {
 }
 
 // passedListeners returns the sockets that a service manager has passed to the process from descriptor 3 on
-// (sd_listen_fds).
+// (sd_listen_fds). go-systemd's version requires LISTEN_PID, and takes over all descriptors before any is checked.
 func passedListeners() (all []net.Listener, err error) {
 	const first = 3
-	if os.Getenv("LISTEN_PID") == "" { // the library requires it, but not every supervisor can set it
-		_ = os.Setenv("LISTEN_PID", strconv.Itoa(os.Getpid())) // the name is valid
+	n, _ := strconv.Atoi(os.Getenv("LISTEN_FDS")) // without it there are none
+	if pid := os.Getenv("LISTEN_PID"); pid != "" && pid != strconv.Itoa(os.Getpid()) {
+		return nil, nil // they were for the parent
 	}
-	for i, file := range activation.Files(true) {
+	for fd := first; fd < first+n; fd++ {
+		file := os.NewFile(uintptr(fd), "passed socket")
 		l, err := net.FileListener(file)
 		if err = errors.Join(err, file.Close()); err != nil {
-			return all, fault.New(fault.Usage, "LISTEN_FDS: descriptor %d is no listening socket: %w", first+i, err)
+			return all, fault.New(fault.Usage, "LISTEN_FDS: descriptor %d is no listening socket: %w", fd, err)
 		}
 		all = append(all, l)
 	}

@@ -1,9 +1,11 @@
 package server
 
 import (
+	"errors"
 	"io/fs"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -100,4 +102,26 @@ func TestLocksKeepTheSamePartsApart(t *testing.T) {
 		t.Fatalf("after the first has ended: %v", err)
 	}
 	again.release()
+}
+
+// The descriptors behind the passed ones are the process's own. The test runs in a child, whose descriptor 3 it knows.
+func TestPassedListenersStopAtTheFirstWrongDescriptor(t *testing.T) {
+	t.Parallel()
+	const many = "9000000000000000000"
+	if os.Getenv("LISTEN_FDS") == many {
+		if _, err := passedListeners(); fault.CodeOf(err) != fault.Usage {
+			t.Errorf("a file as descriptor 3: %v", err)
+		}
+		return
+	}
+	file, err := os.Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+	child.Env, child.ExtraFiles = []string{"LISTEN_FDS=" + many}, []*os.File{file}
+	out, err := child.CombinedOutput()
+	if err := errors.Join(err, file.Close()); err != nil {
+		t.Errorf("%v: %.500s", err, out)
+	}
 }
