@@ -212,7 +212,7 @@ func finishRescue(cfg Config) error {
 		return err
 	}
 	draft, moved := filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, record.Pending)
-	if err := errors.Join(os.MkdirAll(moved, 0o700), cfg.store().Sync(filepath.Dir(moved), cfg.Dir)); err != nil {
+	if err := makeQuarantine(cfg, moved); err != nil {
 		return err
 	}
 	drafted, err := vfs.OS().Exists(jsfile.StoreFolder(draft))

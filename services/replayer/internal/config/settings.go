@@ -225,11 +225,7 @@ func (c *Directories) Schedules(name events.DirectoryName) map[string]events.Tre
 
 // Changed returns a channel that is closed at the next change of any directory's settings. To miss no change, call it
 // before reading the settings.
-func (c *Directories) Changed() <-chan struct{} {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.changed.Watch()
-}
+func (c *Directories) Changed() <-chan struct{} { return c.changed.Watch() }
 
 // ApplyDelay returns how long a message is held back before it is applied.
 func (s Settings) ApplyDelay() time.Duration {
