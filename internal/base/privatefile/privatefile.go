@@ -1,18 +1,20 @@
-// Package privatefile writes small files atomically, with mode 0600. A file gets its name only when its content is on
-// the disk, so neither an old file's mode nor a descriptor that is already open exposes the new content. Several
-// processes may write the same file at once.
+// Package privatefile writes small files atomically and durably, with mode 0600. A file gets its name only when its
+// content is on the disk, so neither an old file's mode nor a descriptor that is already open exposes the new content.
+// Several processes may write the same file at once.
 package privatefile
 
 import (
 	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // Draft is a file that does not have its name yet.
 type Draft struct {
-	path string
-	temp *os.File
+	path  string
+	temp  *os.File
+	fsync func(*os.File) error
 }
 
 // NewDraft creates the temporary file. It fails if the folder is not writable. The caller must call Discard.
@@ -21,7 +23,7 @@ func NewDraft(path string) (*Draft, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Draft{path, temp}, nil
+	return &Draft{path, temp, (*os.File).Sync}, nil
 }
 
 // Commit writes the content and replaces the file.
@@ -29,10 +31,29 @@ func (d *Draft) Commit(text string) error { return d.commit(text, os.Rename) }
 
 func (d *Draft) commit(text string, name func(temp, path string) error) error {
 	_, err := d.temp.WriteString(text)
-	if err := errors.Join(err, d.temp.Sync(), d.temp.Close()); err != nil {
+	if err := errors.Join(err, d.fsync(d.temp), d.temp.Close()); err != nil {
 		return err
 	}
-	return name(d.temp.Name(), d.path)
+	named := name(d.temp.Name(), d.path)
+	// Also if another process has just created the file, because the caller goes on with that one.
+	if err := syncName(d.path, d.fsync); err != nil {
+		return err
+	}
+	return named
+}
+
+// SyncName makes the name of a file or folder durable, where that is possible.
+func SyncName(path string) error { return syncName(path, (*os.File).Sync) }
+
+func syncName(path string, fsync func(*os.File) error) error {
+	folder, err := os.Open(filepath.Dir(path))
+	if err == nil {
+		err = errors.Join(fsync(folder), folder.Close())
+	}
+	if errors.Is(err, os.ErrPermission) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return nil // the user may only write to the folder, or its file system syncs no folders
+	}
+	return err
 }
 
 // Discard removes the temporary file. A committed file stays.
@@ -44,20 +65,8 @@ func (d *Draft) Discard() {
 // Create writes a new file. It returns [os.ErrExist] if there is one.
 func Create(path, text string) error { return write(path, text, os.Link) }
 
-// Replace writes a file, whether or not it exists. A power cut may bring the old file back.
+// Replace writes a file, whether or not it exists.
 func Replace(path, text string) error { return write(path, text, os.Rename) }
-
-// ReplaceDurably is [Replace], and syncs the folder.
-func ReplaceDurably(path, text string) error {
-	if err := Replace(path, text); err != nil {
-		return err
-	}
-	folder, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(folder.Sync(), folder.Close())
-}
 
 func write(path, text string, name func(temp, path string) error) error {
 	d, err := NewDraft(path)

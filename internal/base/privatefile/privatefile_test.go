@@ -2,8 +2,10 @@ package privatefile
 
 import (
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -25,8 +27,31 @@ func TestCreateKeepsAFileAndReplaceMakesItPrivate(t *testing.T) {
 		t.Errorf("created twice: %v", err)
 	}
 	holds("first")
-	if err := errors.Join(os.Chmod(path, 0o644), ReplaceDurably(path, "third")); err != nil {
+	if err := errors.Join(os.Chmod(path, 0o644), Replace(path, "third")); err != nil {
 		t.Fatal(err)
 	}
 	holds("third")
+}
+
+func TestContentIsSyncedBeforeTheNameAndTheFolderAfter(t *testing.T) {
+	for _, c := range []struct{ ofFolder, want error }{{nil, nil}, {syscall.EIO, syscall.EIO}, {syscall.EINVAL, nil}} {
+		folder := t.TempDir()
+		d, err := NewDraft(filepath.Join(folder, "f"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		named := map[string]bool{} // by what was synced
+		d.fsync = func(f *os.File) error {
+			_, err := os.Stat(d.path)
+			named[f.Name()] = err == nil
+			if f.Name() == folder {
+				return c.ofFolder
+			}
+			return nil
+		}
+		if err := d.Commit("key"); !errors.Is(err, c.want) || !maps.Equal(named, map[string]bool{d.temp.Name(): false, folder: true}) {
+			t.Errorf("the folder's sync returns %v: %v, after %v", c.ofFolder, err, named)
+		}
+		d.Discard()
+	}
 }

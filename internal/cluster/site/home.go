@@ -13,7 +13,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/privatefile"
-	"tidemark/internal/base/vfs"
 )
 
 // The markers in a data folder. Each is durable before the data exists whose loss it would reveal.
@@ -86,7 +85,7 @@ func Remember(dir string, s Site, copies bool) error {
 	if err != nil {
 		return err
 	}
-	if err := privatefile.ReplaceDurably(filepath.Join(dir, homeFile), string(text)+"\n"); err != nil && h.Home != known.Home { // a full disk may do without the checksum
+	if err := privatefile.Replace(filepath.Join(dir, homeFile), string(text)+"\n"); err != nil && h.Home != known.Home { // a full disk may do without the checksum
 		return fmt.Errorf("note which site the data folder belongs to: %w", err)
 	}
 	return nil
@@ -113,7 +112,7 @@ func markCopies(dir string) error {
 	if err := os.MkdirAll(copies, 0o750); err != nil {
 		return err
 	}
-	return privatefile.ReplaceDurably(filepath.Join(copies, copiesMarker), id+"\n")
+	return privatefile.Replace(filepath.Join(copies, copiesMarker), id+"\n")
 }
 
 // lostAndFound appears in the folder of the copies if that is a file system of its own.
@@ -148,7 +147,11 @@ func DataID(dir string) (string, error) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return id, err
 	}
-	if err := createDataID(dir, name); err != nil {
+	id, err = NewID()
+	if err == nil {
+		err = privatefile.Create(name, id+"\n")
+	}
+	if err != nil && !errors.Is(err, fs.ErrExist) { // another process of the node may be first
 		return "", fmt.Errorf("give the data folder an id: %w", err)
 	}
 	return readDataID(name)
@@ -164,16 +167,4 @@ func readDataID(name string) (string, error) {
 		return "", fault.New(fault.Corrupt, "%s holds no id: remove it while nothing runs on this folder, and a new one is made", name)
 	}
 	return id, nil
-}
-
-// createDataID creates the file atomically, and keeps one that another process of the node created first.
-func createDataID(dir, name string) error {
-	id, err := NewID()
-	if err != nil {
-		return err
-	}
-	if err := privatefile.Create(name, id+"\n"); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return vfs.OS().SyncDir(dir)
 }

@@ -313,7 +313,7 @@ func (b guestbook) store(file string) error {
 	if err != nil {
 		return err
 	}
-	return privatefile.ReplaceDurably(file, string(text)+"\n")
+	return privatefile.Replace(file, string(text)+"\n")
 }
 
 // identity returns the fields of a user that stay the same when its key is replaced.

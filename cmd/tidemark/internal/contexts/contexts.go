@@ -181,6 +181,9 @@ func (s Store) Add(d Draft, replace bool) error {
 			}
 		}
 	}
+	if err == nil {
+		err = privatefile.SyncName(folder)
+	}
 	if err != nil {
 		return fmt.Errorf("store context %s: %w", d.Name, err)
 	}
