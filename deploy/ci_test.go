@@ -52,16 +52,17 @@ func TestFullRunResumes(t *testing.T) {
 	}
 	const commit = "git add . && git -c user.name=test -c user.email=test@localhost commit -qm test"
 	gate, all := run("git init -q && bash .ci/run"), run("bash .ci/run full && "+commit)
-	fuzz := slices.Index(all, "fuzz")
+	fuzz, always := slices.Index(all, "fuzz"), slices.Clone(gate)
+	always[slices.Index(gate, "package")] = "dist"
 	for _, c := range []struct {
 		command string
 		want    []string
 	}{
 		{"FAIL=fuzz bash .ci/run full", all[:fuzz+1]},
-		{"bash .ci/run full", slices.Concat(gate, all[fuzz:])},
+		{"bash .ci/run full", slices.Concat(always, all[fuzz:])},
 		{"bash .ci/run", gate},
 		{"FAIL=s3 bash .ci/run s3", []string{"s3"}},
-		{"bash .ci/run full", slices.Concat(gate, []string{"s3"})},
+		{"bash .ci/run full", slices.Concat(always, []string{"s3"})},
 		{"TIDEMARK_SWEEP=all bash .ci/run full", all},
 		{"touch new && bash .ci/run full", all},
 		{commit + " && bash .ci/run full", all},
