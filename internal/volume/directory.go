@@ -46,7 +46,7 @@ func repeat[T any](ctx context.Context, step func() (T, error)) (result T, err e
 func policy(nc *nats.Conn) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		detour.Settle(ctx, nc)
-		_, err := repeat(ctx, func() (none api.Nothing, _ error) { return none, api.ToSite(nc).AtLeast(rpc.Taken).Send(ctx, call) })
+		_, err := repeat(ctx, func() (none api.Nothing, _ error) { return none, api.ToSite(nc).Taking().Send(ctx, call) })
 		if api.IsStale(err) { // what this node does not know may exist
 			return fault.New(fault.NoQuorum, "%w", err)
 		}
@@ -78,7 +78,7 @@ func resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (dir
 func (d directory) Send(ctx context.Context, call api.Call) error {
 	call.Silence = settleTimeout
 	_, err := repeat(ctx, func() (none api.Nothing, _ error) {
-		if err := api.ToHost(d.nc, d.id).AtLeast(rpc.Taken).Send(ctx, call); !rpc.IsNoResponder(err) {
+		if err := api.ToHost(d.nc, d.id).Taking().Send(ctx, call); !rpc.IsNoResponder(err) {
 			return none, err
 		}
 		return none, d.whyUnserved(ctx)
@@ -88,7 +88,7 @@ func (d directory) Send(ctx context.Context, call api.Call) error {
 
 // whyUnserved returns the error for a request that no host has taken.
 func (d directory) whyUnserved(ctx context.Context) error {
-	now, err := api.DirectoryResolve.Call(ctx, api.ToSite(d.nc).AtLeast(rpc.Taken), d.name)
+	now, err := api.DirectoryResolve.Call(ctx, api.ToSite(d.nc).Taking(), d.name)
 	switch {
 	case api.IsStale(err), now.NoQuorum && now.ID != d.id: // that proves no removal
 	case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.id:

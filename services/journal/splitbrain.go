@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/detour"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/lineage"
 	"tidemark/internal/stream/bus"
 )
@@ -175,7 +174,7 @@ func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 // queryPeer checks a peer's copies of the survey's directories.
 func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
 	pool := s.peer.PoolThere()
-	list, err := api.SharedList.At(pool).Call(ctx, api.ToSite(conn).AtLeast(rpc.Query), api.SharedFilter{Pool: pool})
+	list, err := api.SharedList.At(pool).Call(ctx, api.ToSite(conn).Taking(), api.SharedFilter{Pool: pool})
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}

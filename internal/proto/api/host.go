@@ -15,7 +15,7 @@ var (
 	ImageList   = OfHost[Nothing, []Image]("image.list", rpc.Plain, V01, Repeatable|Monitor|Gateway)
 	ImageInfo   = OfHost[ImageRequest, Image]("image.info", rpc.Plain, V01, Repeatable|Monitor|Driver)
 	ImageResize = OfHost[ImageResizeRequest, Image]("image.resize", rpc.Plain, V01, PrimaryOnly|Driver)
-	ImageRemove = OfHost[ImageRequest, Nothing]("image.remove", rpc.Plain, V01, Repeatable|PrimaryOnly|Driver)
+	ImageRemove = OfHost[ImageRequest, Nothing]("image.remove", rpc.Taken, V01, Repeatable|PrimaryOnly|Driver)
 	ImageRename = OfHost[ImageNameRequest, Image]("image.rename", rpc.Plain, V01, PrimaryOnly|Driver)
 	ImageLink   = OfHost[ImageNameRequest, Image]("image.link", rpc.Plain, V01, PrimaryOnly)
 	ImageClone  = OfHost[ImageCloneRequest, Image]("image.clone", rpc.Plain, V01, PrimaryOnly)
@@ -29,7 +29,7 @@ var (
 	MetadataUnset = OfHost[MetadataRequest, Nothing]("meta.remove", rpc.Plain, V01, PrimaryOnly)
 	SnapCreate    = OfHost[SnapCreateRequest, []Snapshot]("snap.create", rpc.Taken, V01, PrimaryOnly|Driver)
 	SnapList      = OfHost[ImageRequest, []Snapshot]("snap.list", rpc.Plain, V01, Repeatable|Monitor|Driver) // an empty name means all images
-	SnapRemove    = OfHost[SnapRequest, Nothing]("snap.remove", rpc.Plain, V01, Repeatable|PrimaryOnly|Driver)
+	SnapRemove    = OfHost[SnapRequest, Nothing]("snap.remove", rpc.Taken, V01, Repeatable|PrimaryOnly|Driver)
 	SnapRename    = OfHost[SnapRenameRequest, Snapshot]("snap.rename", rpc.Plain, V01, PrimaryOnly)
 	SnapProtect   = OfHost[SnapRequest, Snapshot]("snap.protect", rpc.Plain, V01, PrimaryOnly)
 	SnapUnprotect = OfHost[SnapRequest, Snapshot]("snap.unprotect", rpc.Plain, V01, PrimaryOnly)

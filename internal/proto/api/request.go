@@ -37,7 +37,8 @@ const (
 type Trait uint8
 
 const (
-	// Repeatable means that a second execution does no harm, so that [Retry] may send it again after a timeout.
+	// Repeatable means that a second execution does no harm, so that [Retry] may send it again after a timeout. If such a
+	// request changes something, it must be declared as [rpc.Taken]: a plain one counts as a query.
 	Repeatable Trait = 1 << iota
 	// PrimaryOnly means that a replica refuses it with not_primary.
 	PrimaryOnly

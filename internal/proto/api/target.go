@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -33,9 +34,9 @@ type Call struct {
 
 // Route is the target that sends a request once, through a connection.
 type Route struct {
-	Conn    *nats.Conn
-	Seat    events.SeatID // for a request to a host
-	atLeast rpc.Exchange
+	Conn   *nats.Conn
+	Seat   events.SeatID // for a request to a host
+	taking bool
 }
 
 // ToSite returns the route to the services of a site.
@@ -49,10 +50,10 @@ func ToHost(nc *nats.Conn, id events.DirectoryID) Route {
 // ToSeat returns the route to the host of one seat.
 func ToSeat(nc *nats.Conn, seat events.SeatID) Route { return Route{Conn: nc, Seat: seat} }
 
-// AtLeast returns a route on which plain requests are taken too. A declaration names the exchange that all senders of
+// Taking returns a route on which plain requests are taken too. A declaration names the exchange that all senders of
 // the request can use, and taking needs a permission that a peer's key may lack.
-func (r Route) AtLeast(exchange rpc.Exchange) Route {
-	r.atLeast = exchange
+func (r Route) Taking() Route {
+	r.taking = true
 	return r
 }
 
@@ -62,7 +63,12 @@ func (r Route) Send(ctx context.Context, call Call) error {
 	if call.Request.OfHost {
 		subject = SeatSubject(r.Seat, call.Request)
 	}
-	call.Exchange = max(call.Exchange, r.atLeast)
+	if r.taking && call.Exchange == rpc.Plain {
+		call.Exchange = rpc.Taken
+		if call.Request.Has(Repeatable) {
+			call.Exchange = rpc.Query
+		}
+	}
 	return call.send(ctx, r.Conn, subject, call.Options)
 }
 
@@ -121,8 +127,8 @@ func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Conte
 		}
 		cancel()
 		switch {
-		case err == nil:
-			return nil
+		case err == nil, !repeatable && errors.Is(err, rpc.ErrTaken):
+			return err
 		case ctx.Err() != nil && previous != nil: // an attempt that was cut short explains nothing
 			return previous
 		case !r.mayPass(err), time.Now().After(deadline), !wait.Sleep(ctx, r.Pause.Next()):

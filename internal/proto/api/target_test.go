@@ -76,3 +76,21 @@ func TestOnlyRepeatableAttemptsAreCutShort(t *testing.T) {
 		})
 	}
 }
+
+// "Not ready" would tell the caller that nothing was executed.
+func TestRetryReportsACommandThatMayHaveRun(t *testing.T) {
+	for last, want := range map[error]error{rpc.ErrTaken: rpc.ErrTaken, errLate: errNotReady} {
+		ctx, cancel := context.WithCancel(t.Context())
+		answers := script{errNotReady, last}
+		host := api.TargetFunc(func(ctx context.Context, call api.Call) error {
+			if len(answers) == 1 {
+				cancel()
+			}
+			return answers.Send(ctx, call)
+		})
+		if err := api.SnapRollback.Do(ctx, api.Retry{For: time.Hour}.To(host), api.SnapRequest{}); !errors.Is(err, want) {
+			t.Errorf("%v, want %v", err, want)
+		}
+		cancel()
+	}
+}

@@ -25,7 +25,7 @@ var ErrTaken = errors.New("it was taken up, and may have been carried out all th
 // Exchange is the way in which a request is answered; see the package comment.
 type Exchange int
 
-// Each of the first three exchanges adds to the one before it.
+// The exchanges.
 const (
 	// Plain needs no further permission, and only it tells the service the [Caller]. If the answer exceeds a message, the
 	// request is sent again for an answer in parts. So a command whose answer may be that large must be taken.

@@ -56,7 +56,7 @@ func fetchDetails(ctx context.Context, nc *nats.Conn, d detailsRequest) (details
 	if !d.primary { // it may have been one
 		out.gateways, out.openAt = part[api.KnownClient]{}, nil
 	}
-	images, err := api.ImageList.Call(ctx, api.ToHost(nc, d.id).AtLeast(rpc.Query), api.Nothing{})
+	images, err := api.ImageList.Call(ctx, api.ToHost(nc, d.id).Taking(), api.Nothing{})
 	if err != nil {
 		return out, err
 	}
@@ -107,7 +107,7 @@ func (d *details) setGateways(all []api.KnownClient) {
 
 // fetchOptional sends a request that a host of an earlier release may not serve, and passes a reply to take.
 func fetchOptional[Body, Reply any](ctx context.Context, nc *nats.Conn, id events.DirectoryID, verb api.HostRequest[Body, Reply], request Body, take func(Reply)) error {
-	reply, err := verb.Call(ctx, api.ToHost(nc, id).AtLeast(rpc.Query), request)
+	reply, err := verb.Call(ctx, api.ToHost(nc, id).Taking(), request)
 	if err == nil {
 		take(reply)
 	} else if !rpc.IsNoResponder(err) {

@@ -35,7 +35,7 @@ func (c *Client) seat(seat events.SeatID, explain func(context.Context, api.Call
 		if err != nil {
 			return err
 		}
-		if err := api.ToSeat(b.Conn(), seat).AtLeast(rpc.Taken).Send(ctx, call); err != nil {
+		if err := api.ToSeat(b.Conn(), seat).Taking().Send(ctx, call); err != nil {
 			return explain(ctx, call, err)
 		}
 		return nil

@@ -103,35 +103,15 @@ func (c *Client) Instances(ctx context.Context) ([]api.Instance, error) {
 
 // ListDirectories lists the site's directories. If no policy service runs, it reads the control streams instead.
 func (c *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
-	b, err := c.Connect()
-	if err != nil {
-		return nil, err
+	all, err := api.DirectoryList.Call(ctx, c, filter)
+	if !rpc.IsNoResponder(err) {
+		return all, err
 	}
-	all, err := api.DirectoryList.Call(ctx, api.ToSite(b.Conn()), filter)
-	switch {
-	case err == nil:
-		return all, nil
-	case !rpc.IsNoResponder(err):
-		return nil, c.policyError(ctx, api.DirectoryList, err)
-	}
-	state, err := c.readState(ctx, c.policyError(ctx, api.DirectoryList, err))
+	state, err := c.readState(ctx, err)
 	if err != nil {
 		return nil, err
 	}
 	return state.DirectoryList(filter.Pool, events.InstantOf(time.Now()))
-}
-
-// Available lists the directories of a pool's peers.
-func (c *Client) Available(ctx context.Context, pool string) (api.Available, error) {
-	b, err := c.Connect()
-	if err != nil {
-		return api.Available{}, err
-	}
-	found, err := api.MirrorAvailable.Call(ctx, api.ToSite(b.Conn()), api.PoolFilter{Pool: pool})
-	if err != nil {
-		err = c.policyError(ctx, api.MirrorAvailable, err)
-	}
-	return found, err
 }
 
 // Directories lists the directories that [POOL[/DIR]] selects. It fails if a named directory does not exist.

@@ -235,7 +235,7 @@ func (n nameSearch) available(ctx context.Context) []string {
 	if !ok {
 		return n.pools(ctx, "/")
 	}
-	found, _ := n.site.Available(ctx, pool)
+	found, _ := api.MirrorAvailable.Call(ctx, n.site, api.PoolFilter{Pool: pool})
 	unfollowed := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
 	return namesOf(unfollowed, func(d api.AvailableDirectory) string { return d.Directory })
 }

@@ -184,7 +184,7 @@ A peer that does not answer is listed with the reason.`,
 			if err != nil {
 				return err
 			}
-			found, err := s.Available(ctx, pool.Pool)
+			found, err := api.MirrorAvailable.Call(ctx, s, api.PoolFilter{Pool: pool.Pool})
 			if err != nil {
 				return err
 			}

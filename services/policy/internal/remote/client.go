@@ -251,7 +251,7 @@ func (c *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, fol
 	}
 	// A reply in parts requires permission to follow a directory there, so it is only the fallback.
 	if fault.CodeOf(err) == fault.Internal {
-		return api.SharedList.At(pool).Call(ctx, api.ToSite(nc).AtLeast(rpc.Query), filter)
+		return api.SharedList.At(pool).Call(ctx, api.ToSite(nc).Taking(), filter)
 	}
 	return directories, err
 }
