@@ -14,7 +14,7 @@ import (
 
 // Repo returns the target for the nodes that have a backup repository. Its requests are long; see [api.Watch].
 func (c *Client) Repo(name string) api.Target {
-	return c.seat(events.SeatID{}, func(_ context.Context, _ api.Call, err error) error {
+	return c.seat(events.SeatID{}, func(_ context.Context, _ api.Declaration, err error) error {
 		if rpc.IsNoResponder(err) {
 			return fault.New(fault.NotFound, "no running node has a repository %.80q: name it with `serve --backup-repo NAME=FILE`", name)
 		}

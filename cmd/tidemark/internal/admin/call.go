@@ -24,21 +24,46 @@ func (c *Client) Send(ctx context.Context, call api.Call) error {
 	if call.Request.OfHost {
 		return fault.New(fault.Internal, "%s is a request to a host, but its target names no directory", call.Request)
 	}
-	return c.seat(events.SeatID{}, c.serviceError).Send(ctx, call)
+	return probeNew(c.seat(events.SeatID{}, c.policyError), "the policy service").Send(ctx, call)
+}
+
+// Notifier returns the target for the notifier service.
+func (c *Client) Notifier() api.Target {
+	return c.seat(events.SeatID{}, func(ctx context.Context, request api.Declaration, err error) error {
+		return c.serviceError(ctx, "notifier", request, err)
+	})
+}
+
+// probeNew returns a target that says so if a service is too old for a request. It leaves the requests of releases up to
+// 0.3.0 to their commands, which have fallbacks and exit codes of their own.
+func probeNew(to api.Target, service string) api.Target {
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		if call.Request.Since <= api.V03 {
+			return to.Send(ctx, call)
+		}
+		return api.Probe(to, func() error {
+			return fault.New(fault.Busy, "%s runs a release that does not serve %s: upgrade its node", service, call.Request)
+		}).Send(ctx, call)
+	})
 }
 
 // seat returns a target that connects, has a request taken, and passes its error through explain. The seat is zero for
 // the site's services.
-func (c *Client) seat(seat events.SeatID, explain func(context.Context, api.Call, error) error) api.Target {
+func (c *Client) seat(seat events.SeatID, explain func(context.Context, api.Declaration, error) error) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		b, err := c.Connect()
 		if err != nil {
 			return err
 		}
-		if err := api.ToSeat(b.Conn(), seat).Taking().Send(ctx, call); err != nil {
-			return explain(ctx, call, err)
+		if err = api.ToSeat(b.Conn(), seat).Taking().Send(ctx, call); err == nil {
+			return nil
 		}
-		return nil
+		if call.Silence > 0 { // then ctx has no deadline
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, call.Silence)
+			defer cancel()
+		}
+		return explain(ctx, call.Request, err)
 	})
 }
 
@@ -79,14 +104,10 @@ func (c *Client) HostUnlessStalled(d api.Directory) api.Target {
 
 // HostOnce is [Client.Host] without waiting for a host.
 func (c *Client) HostOnce(d api.Directory) api.Target {
-	return c.seat(events.SeatID{Directory: d.ID}, func(ctx context.Context, call api.Call, err error) error {
-		if call.Silence > 0 { // then ctx has no deadline
-			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, call.Silence)
-			defer cancel()
-		}
-		return c.hostError(ctx, d, call.Request, err)
-	})
+	explain := func(ctx context.Context, request api.Declaration, err error) error {
+		return c.hostError(ctx, d, request, err)
+	}
+	return probeNew(c.seat(events.SeatID{Directory: d.ID}, explain), "the host of directory "+d.Name)
 }
 
 // Answer is the reply of one directory's host.
@@ -101,16 +122,14 @@ type Answer[Reply any] struct {
 func CallHosts[Body, Reply any](ctx context.Context, c *Client, dirs []api.Directory, request api.HostRequest[Body, Reply]) []Answer[Reply] {
 	answers := make([]Answer[Reply], len(dirs))
 	b, err := c.Connect()
-	if err != nil {
-		for i, d := range dirs {
-			answers[i] = Answer[Reply]{Directory: d, Err: err}
-		}
-		return answers
-	}
 	slots := make(chan struct{}, ConcurrentCallsMax)
 	var empty Body
 	var calls sync.WaitGroup
 	for i, d := range dirs {
+		if err != nil {
+			answers[i] = Answer[Reply]{Directory: d, Err: err}
+			continue
+		}
 		slots <- struct{}{}
 		calls.Go(func() {
 			defer func() { <-slots }()
@@ -122,15 +141,15 @@ func CallHosts[Body, Reply any](ctx context.Context, c *Client, dirs []api.Direc
 	return answers
 }
 
-func (c *Client) serviceError(ctx context.Context, call api.Call, err error) error {
-	return c.policyError(ctx, call.Request, err)
+func (c *Client) policyError(ctx context.Context, request api.Declaration, err error) error {
+	return c.serviceError(ctx, "policy", request, err)
 }
 
-// policyError explains why a request to the policy service got no answer. It returns other errors unchanged.
-func (c *Client) policyError(ctx context.Context, request api.Declaration, err error) error {
+// serviceError explains why a request to a service got no answer. It returns other errors unchanged.
+func (c *Client) serviceError(ctx context.Context, service string, request api.Declaration, err error) error {
 	switch {
 	case rpc.IsNoResponder(err):
-		return rpc.NoResponder(fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(c.URL())))
+		return rpc.NoResponder(fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the %s service running there?", request, redact.URL(c.URL()), service))
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
 	}

@@ -75,7 +75,7 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 			continue
 		}
 		seat := events.SeatID{Directory: d.ID, Node: diverged.Node}
-		err := api.ImageRemove.Do(ctx, c.seat(seat, c.serviceError), request)
+		err := api.ImageRemove.Do(ctx, c.seat(seat, c.policyError), request)
 		if rpc.IsNoResponder(err) {
 			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there", diverged.Node, name, diverged.Folder)
 		}

@@ -232,8 +232,7 @@ func newImageMeta(c *cli) *cobra.Command {
 				if len(args[1]) > events.MetadataValueMax || !utf8.ValidString(args[1]) {
 					return fault.New(fault.Usage, "value of %q: it has at most %d bytes of UTF-8", args[0], events.MetadataValueMax)
 				}
-				err := api.MetadataSet.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0], Value: args[1]})
-				if err != nil {
+				if err := api.MetadataSet.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0], Value: args[1]}); err != nil {
 					return err
 				}
 				return c.showMetadata(args[0], args[1])
@@ -276,8 +275,7 @@ func newImageMeta(c *cli) *cobra.Command {
 		&cobra.Command{
 			Use: "remove POOL/DIR/IMAGE KEY", Short: "Remove a key", Args: takes(2, 2),
 			RunE: c.requestKey(func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) error {
-				err := api.MetadataUnset.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0]})
-				if err != nil {
+				if err := api.MetadataUnset.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0]}); err != nil {
 					return err
 				}
 				return c.ShowRemoved(args[0])

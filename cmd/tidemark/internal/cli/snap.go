@@ -88,8 +88,7 @@ func newSnapRemove(c *cli) *cobra.Command {
 		Long: "Removes a snapshot, unless it is protected." + groupHelp,
 		Args: takes(1, 1),
 		RunE: c.requestTarget(func(ctx context.Context, s *admin.Client, t admin.Target) error {
-			err := api.SnapRemove.Do(ctx, s.Host(t.Directory), api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot})
-			if err != nil {
+			if err := api.SnapRemove.Do(ctx, s.Host(t.Directory), api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot}); err != nil {
 				return err
 			}
 			return c.ShowRemoved(t.String())
@@ -174,8 +173,7 @@ mounted file system does not notice the rollback.`,
 			if err != nil {
 				return err
 			}
-			err = api.SnapRollback.Do(ctx, s.HostOf(name.DirectoryName), api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
-			if err != nil {
+			if err := api.SnapRollback.Do(ctx, s.HostOf(name.DirectoryName), api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot}); err != nil {
 				return s.ExplainDirectorySnapshot(ctx, name, err)
 			}
 			return c.ShowDone("rolled_back", name.String())
@@ -211,8 +209,7 @@ func newSnapLimit(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		err = api.SnapLimit.Do(ctx, s.HostOf(name.DirectoryName), api.SnapLimitRequest{Image: name.Image, Limit: limit})
-		if err != nil {
+		if err := api.SnapLimit.Do(ctx, s.HostOf(name.DirectoryName), api.SnapLimitRequest{Image: name.Image, Limit: limit}); err != nil {
 			return err
 		}
 		result := map[string]any{"image": name.String(), "snapshot_limit": limit}

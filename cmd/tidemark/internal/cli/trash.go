@@ -111,8 +111,7 @@ func newTrashRemove(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			err = api.TrashRemove.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: removed.Image})
-			if err != nil {
+			if err := api.TrashRemove.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: removed.Image}); err != nil {
 				return err
 			}
 			return c.ShowRemoved(name.Join(removed.Image))

@@ -11,9 +11,7 @@ import (
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 func newWebhook(c *cli) *cobra.Command {
@@ -21,7 +19,7 @@ func newWebhook(c *cli) *cobra.Command {
 		&cobra.Command{
 			Use: "list", Short: "List webhooks and their backlogs", Args: takes(0, 0),
 			RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-				hooks, err := api.WebhookList.Call(ctx, notifierOf(s), api.Nothing{})
+				hooks, err := api.WebhookList.Call(ctx, s.Notifier(), api.Nothing{})
 				if err != nil {
 					return err
 				}
@@ -32,7 +30,7 @@ func newWebhook(c *cli) *cobra.Command {
 			&cobra.Command{
 				Use: "list", Short: "List dead letters", Args: takes(0, 0),
 				RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-					dead, err := api.WebhookDead.Call(ctx, notifierOf(s), api.Nothing{})
+					dead, err := api.WebhookDead.Call(ctx, s.Notifier(), api.Nothing{})
 					if err != nil {
 						return err
 					}
@@ -63,7 +61,7 @@ func newLettersCommand(c *cli, use, short string, request api.Request[api.Letter
 			}
 			var done []api.DeadLetter
 			for _, r := range requests {
-				some, err := request.Call(ctx, notifierOf(s), r)
+				some, err := request.Call(ctx, s.Notifier(), r)
 				if err != nil {
 					return err
 				}
@@ -91,16 +89,6 @@ func parseLetters(args []string) ([]api.Letters, error) {
 		all = append(all, api.Letters{Webhook: hook, Sequence: sequence})
 	}
 	return all, nil
-}
-
-// notifierOf returns the target for a site's notifier service.
-func notifierOf(s *admin.Client) api.Target {
-	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
-		if err := s.Send(ctx, call); !rpc.IsNoResponder(err) {
-			return err
-		}
-		return fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the notifier service running there?", call.Request, redact.URL(s.URL()))
-	})
 }
 
 func webhookRows(t *term.Table, hooks []api.Webhook) {
