@@ -19,6 +19,7 @@ go() { :; }
 `
 
 func TestFullRunResumes(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	for _, tool := range []string{"bash", "git", "sha256sum"} {
 		if _, err := exec.LookPath(tool); err != nil {
