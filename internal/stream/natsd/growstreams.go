@@ -89,7 +89,7 @@ type localClient struct {
 
 func connectLocal(s *Server, more ...nats.Option) (*localClient, error) {
 	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // these errors come when the server stops; all others fail a request
-	nc, err := nats.Connect("", append([]nats.Option{s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), quiet}, more...)...)
+	nc, err := nats.Connect("", append([]nats.Option{s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), nats.Timeout(tlsTimeout), quiet}, more...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
