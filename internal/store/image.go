@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/stableid"
+	"tidemark/internal/base/wait"
 )
 
 // stripeCount is how many locks the objects of an image share.
@@ -497,10 +498,8 @@ func (s *Snapshot) Removed() <-chan struct{} { return s.removed }
 
 // usable checks that a range of the snapshot can be read. chain is held.
 func (s *Snapshot) usable(offset, length uint64) error {
-	select {
-	case <-s.removed:
+	if wait.Fired(s.removed) {
 		return fmt.Errorf("snapshot %q was removed: %w", s.Name(), ErrNotFound)
-	default:
 	}
 	if offset > s.size || length > s.size-offset {
 		return fmt.Errorf("%d bytes at %d of snapshot %q, which has %d: %w", length, offset, s.Name(), s.size, ErrRange)

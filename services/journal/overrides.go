@@ -128,12 +128,7 @@ func (c *overrides) changedLocked(id events.DirectoryID) <-chan struct{} {
 
 // await returns when the existing settings have been read, or ctx ends.
 func (c *overrides) await(ctx context.Context) error {
-	select {
-	case <-c.loaded:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return wait.For(ctx, c.loaded)
 }
 
 // journalConfig is the effective configuration of a directory's journal.

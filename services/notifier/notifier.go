@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -205,10 +206,7 @@ func (s *Service) serve(ctx context.Context) error {
 
 // wake signals a goroutine through a channel of capacity one, without blocking.
 func wake(sleeper chan<- struct{}) {
-	select {
-	case sleeper <- struct{}{}:
-	default: // already signalled
-	}
+	wait.Wake(sleeper)
 }
 
 // Timeouts are the time limits of the service. Only tests use values other than [DefaultTimeouts].

@@ -70,10 +70,7 @@ func (s *syncer) evolve(_ uint64, fact events.Fact) error {
 	s.mu.Lock()
 	s.peerUsers.Evolve(fact)
 	s.mu.Unlock()
-	select {
-	case s.changed <- struct{}{}:
-	default: // an update is already pending
-	}
+	wait.Wake(s.changed)
 	return nil
 }
 

@@ -76,10 +76,8 @@ func (t *Tracker) Follow(ctx context.Context, b *bus.Bus) error {
 // AwaitLoaded blocks until the folds contain all previously published facts.
 func (t *Tracker) AwaitLoaded(ctx context.Context) error {
 	for _, read := range []<-chan struct{}{t.poolsRead, t.Positions.Known()} {
-		select {
-		case <-read:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := wait.For(ctx, read); err != nil {
+			return err
 		}
 	}
 	return nil

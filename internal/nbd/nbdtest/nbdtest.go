@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
 )
 
@@ -240,10 +241,8 @@ func (h *handle) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	h.mu.RUnlock()
 	if hold != nil {
 		h.arrived <- struct{}{}
-		select {
-		case <-hold:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := wait.For(ctx, hold); err != nil {
+			return err
 		}
 	}
 	return err

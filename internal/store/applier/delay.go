@@ -128,9 +128,7 @@ func (a *Applier) finishReplay(whole bool) {
 	}
 	a.recovers = (whole || a.recovers) && a.cfg.Store.Recovering()
 	a.checkRecovered()
-	select {
-	case <-a.replayed:
-	default:
+	if !wait.Fired(a.replayed) {
 		close(a.replayed)
 	}
 }

@@ -186,9 +186,7 @@ func (p *Positions) Pin(id events.DirectoryID, name string, since events.Positio
 func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(events.PositionCommitted) bool) events.Position {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	select {
-	case <-p.known:
-	default:
+	if !wait.Fired(p.known) {
 		return 0
 	}
 	least, now := Everything, time.Now()

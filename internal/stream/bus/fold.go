@@ -122,12 +122,7 @@ func (f *Fold) Follow(ctx context.Context, sources ...Source) error {
 // Known waits until the state includes all that the sources held when Follow began, or returns ctx's error. It does not
 // wait for a source that has From set.
 func (f *Fold) Known(ctx context.Context) error {
-	select {
-	case <-f.known:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return wait.For(ctx, f.known)
 }
 
 // CatchUp returns when the state holds everything that the streams held at the call.
@@ -164,10 +159,8 @@ func (f *Fold) Await(ctx context.Context, stream string, condition func() bool) 
 		if done {
 			return nil
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := wait.For(ctx, changed); err != nil {
+			return err
 		}
 	}
 }

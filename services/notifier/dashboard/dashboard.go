@@ -295,10 +295,7 @@ func failureText(err error) string {
 func (s *Service) applyEvent(_ uint64, fact events.Fact) {
 	if f, ok := fact.(*events.LifecycleNoted); ok {
 		s.state.ApplyEvent(*f)
-		select {
-		case s.eventSeen <- struct{}{}:
-		default: // already signalled
-		}
+		wait.Wake(s.eventSeen)
 	}
 }
 

@@ -51,10 +51,7 @@ func setSecurityHeaders(h http.Header) {
 
 // signalVisit signals that a browser has loaded the page.
 func (s *Service) signalVisit() {
-	select {
-	case s.visited <- struct{}{}:
-	default: // already signalled
-	}
+	wait.Wake(s.visited)
 }
 
 func (s *Service) servePage(w http.ResponseWriter, r *http.Request) {

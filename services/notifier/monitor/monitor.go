@@ -114,10 +114,7 @@ func (m *Monitor) assess(ctx context.Context) {
 		m.succeeded, m.tracker.alive = float64(now.UnixMilli())/1000, survey.Map.Site.Instances
 	}
 	m.tracker.observe(now, warnings, covers)
-	select {
-	case m.assessed <- struct{}{}:
-	default: // already signalled
-	}
+	wait.Wake(m.assessed)
 }
 
 // publish folds the conditions' events in LIFECYCLE, and appends those that are due, until an error occurs or ctx ends.

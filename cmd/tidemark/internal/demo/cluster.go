@@ -221,10 +221,8 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 	var conn *nbdclient.Conn
 	buffer := make([]byte, writeBlocksMax*workload.BlockSize)
 	for wait.Sleep(ctx, clusterWriteInterval) {
-		select {
-		case <-until:
+		if wait.Fired(until) {
 			return conn.Close(ctx)
-		default:
 		}
 		next, _ := d.load.Begin(0) // always succeeds when no write is in flight
 		data := buffer[:next.Bytes()]

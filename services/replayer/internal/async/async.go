@@ -1,4 +1,4 @@
-// Package async has the helpers for goroutines that the replayer's packages share.
+// Package async lets the replayer's packages start goroutines that the service waits for.
 package async
 
 import "context"
@@ -7,14 +7,4 @@ import "context"
 type Background interface {
 	Context() context.Context
 	Go(work func())
-}
-
-// AwaitClosed waits until a channel is closed, or returns ctx's error if ctx ends first.
-func AwaitClosed(ctx context.Context, closed <-chan struct{}) error {
-	select {
-	case <-closed:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

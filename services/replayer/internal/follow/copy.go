@@ -132,8 +132,8 @@ type Inbox struct {
 	safe       events.Position // at the source
 	safeBefore events.Tag      // all messages of earlier tags are safe; zero if unknown
 	safeTag    events.Tag      // of the source's last safe position
-	// changed is closed when any of the above changes. It is nil while no goroutine waits.
-	changed chan struct{}
+	// changed fires when any of the above changes.
+	changed wait.Signal
 }
 
 // reset empties the inbox. The next message must continue mark.
@@ -141,7 +141,7 @@ func (in *Inbox) reset(mark events.Mark) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.messages, in.bytes, in.end, in.safe, in.safeBefore, in.safeTag = nil, 0, mark, mark.Position, 0, 0
-	in.broadcast()
+	in.changed.Notify()
 }
 
 // begin records p, the source's safe position from before the first message was read. If p is in a later tag than the
@@ -152,7 +152,7 @@ func (in *Inbox) begin(p events.Position) {
 	later := p.Tag() > in.end.Position.Tag()
 	if later {
 		in.safeBefore, in.safe = p.Tag(), events.At(p.Tag(), 0)-1
-		in.broadcast()
+		in.changed.Notify()
 	}
 	in.mu.Unlock()
 	if !later {
@@ -179,7 +179,7 @@ func (in *Inbox) put(ctx context.Context, r host.Message, budget int) error {
 		if batch, ok := r.Decoded.(*events.Batch); ok {
 			in.safe = max(in.safe, batch.Safe)
 		}
-		in.broadcast()
+		in.changed.Notify()
 		return true
 	})
 	if blocked {
@@ -202,14 +202,14 @@ func (in *Inbox) markSafe(p events.Position) (awaitsClaim bool) {
 	defer in.mu.Unlock()
 	if in.safeTag != p.Tag() {
 		in.safeTag = p.Tag()
-		in.broadcast()
+		in.changed.Notify()
 	}
 	if p.Tag() > in.end.Position.Tag() {
 		return in.claimPending(p.Tag())
 	}
 	if p > in.safe {
 		in.safe = p
-		in.broadcast()
+		in.changed.Notify()
 	}
 	return false
 }
@@ -233,7 +233,7 @@ func (in *Inbox) drop() {
 	in.bytes -= len(in.messages[0].Data)
 	in.messages[0] = host.Message{}
 	in.messages = in.messages[1:]
-	in.broadcast()
+	in.changed.Notify()
 }
 
 // Oldest returns the oldest message, safe or not. ok is false if the inbox is empty.
@@ -261,23 +261,10 @@ func (in *Inbox) wait(ctx context.Context, done func() bool) error {
 			in.mu.Unlock()
 			return nil
 		}
-		if in.changed == nil {
-			in.changed = make(chan struct{})
-		}
-		changed := in.changed
+		changed := in.changed.Watch()
 		in.mu.Unlock()
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := wait.For(ctx, changed); err != nil {
+			return err
 		}
-	}
-}
-
-// broadcast wakes all waiting goroutines. The caller holds mu.
-func (in *Inbox) broadcast() {
-	if in.changed != nil {
-		close(in.changed)
-		in.changed = nil
 	}
 }

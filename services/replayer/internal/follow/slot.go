@@ -49,7 +49,7 @@ func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 		return err
 	}
 	if s.released != nil {
-		if err := async.AwaitClosed(ctx, s.released); err != nil {
+		if err := wait.For(ctx, s.released); err != nil {
 			return err
 		}
 	}

@@ -160,10 +160,8 @@ func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position)
 		if head.Safe.Position >= end {
 			break
 		}
-		select {
-		case <-r.heads.arrived:
-		case <-ctx.Done():
-			return host.Message{}, ctx.Err()
+		if err := wait.For(ctx, r.heads.arrived); err != nil {
+			return host.Message{}, err
 		}
 	}
 	return host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, checkNotLost(message)

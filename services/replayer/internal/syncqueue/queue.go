@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/bus"
-	"tidemark/services/replayer/internal/async"
 )
 
 // Queue tracks the directories of this site that run or wait for a first sync or resync. It is a fold of the records
@@ -234,7 +234,7 @@ var errSuperseded = errors.New("another node hosts the directory now")
 // The caller must call Leave, even after an error.
 func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, partlyCopied bool) error {
 	for _, k := range []*latch{&q.positionsLoaded, &q.limitLoaded} {
-		if err := async.AwaitClosed(ctx, k.done); err != nil {
+		if err := wait.For(ctx, k.done); err != nil {
 			return err
 		}
 	}
@@ -257,7 +257,7 @@ func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, partl
 			f.Standing = events.SyncClaims
 			published, err = q.publish(ctx, b, f)
 		default:
-			err = async.AwaitClosed(ctx, changed)
+			err = wait.For(ctx, changed)
 		}
 	}
 	return err
@@ -278,7 +278,7 @@ func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (u
 		if e.sequence >= seq {
 			return seq, nil
 		}
-		err = async.AwaitClosed(ctx, changed)
+		err = wait.For(ctx, changed)
 	}
 	return 0, err
 }
