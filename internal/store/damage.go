@@ -3,6 +3,7 @@ package store
 import (
 	"encoding/binary"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -192,11 +193,7 @@ func (r *damageRecord) findings(at storedObject) []finding {
 func (r *damageRecord) damagedObjects() []storedObject {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	all := make([]storedObject, 0, len(r.objects))
-	for at := range r.objects {
-		all = append(all, at)
-	}
-	return all
+	return slices.Collect(maps.Keys(r.objects))
 }
 
 // listen adds a function to be called after new damage.

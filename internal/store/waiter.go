@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -176,10 +177,7 @@ func (ws *Waiters) structureChanged() {
 		return
 	}
 	ws.mu.Lock()
-	objects := make([]objectRef, 0, len(ws.objects))
-	for of := range ws.objects {
-		objects = append(objects, of)
-	}
+	objects := slices.Collect(maps.Keys(ws.objects))
 	ws.mu.Unlock()
 	for _, of := range objects {
 		img, _, err := ws.catalogue.view(View{Image: of.image})

@@ -188,10 +188,5 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 }
 
 func (e exports) isHosted(name events.DirectoryName) bool {
-	for _, d := range e.Hosted() {
-		if d.dir.Name == name {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(e.Hosted(), func(d *directory) bool { return d.dir.Name == name })
 }

@@ -2,6 +2,7 @@ package journal
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -128,10 +129,6 @@ func (e *exportSnapshots) abandoned(found []exportSnapshot) (silent []exportSnap
 			silent = append(silent, s)
 		}
 	}
-	for name, at := range e.heard {
-		if !exists[name] && time.Since(at) > e.timeout {
-			delete(e.heard, name)
-		}
-	}
+	maps.DeleteFunc(e.heard, func(name string, at time.Time) bool { return !exists[name] && time.Since(at) > e.timeout })
 	return silent
 }

@@ -341,12 +341,8 @@ const (
 
 // For resolves the defaults for a journal of journalBytes (0 for no limit). In the result, zero means no limit.
 func (l LagLimits) For(journalBytes int64) LagLimits {
-	if l.Bytes == 0 {
-		l.Bytes = journalBytes / 4 * 3
-	}
-	if l.Age == 0 {
-		l.Age = idleLimitDefault
-	}
+	l.Bytes = cmp.Or(l.Bytes, journalBytes/4*3)
+	l.Age = cmp.Or(l.Age, idleLimitDefault)
 	return LagLimits{Bytes: max(l.Bytes, 0), Age: max(l.Age, 0), grace: l.grace}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -99,14 +100,9 @@ func (d *Detector) Decide(s *State, now time.Time) []events.Fact {
 }
 
 func (d *Detector) keys() []Key {
-	keys := make([]Key, 0, len(d.heartbeats))
-	for k := range d.heartbeats {
-		keys = append(keys, k)
-	}
-	slices.SortFunc(keys, func(a, b Key) int {
+	return slices.SortedFunc(maps.Keys(d.heartbeats), func(a, b Key) int {
 		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))
 	})
-	return keys
 }
 
 // decideInstance returns the fact that brings the log in line with an instance's latest heartbeat, or nil.
@@ -183,12 +179,7 @@ func (s *Service) handleHeartbeat(m *nats.Msg) {
 }
 
 func isValidHeartbeat(h *events.Heartbeat) bool {
-	for _, name := range []string{h.Node, h.Service, h.Incarnation} {
-		if events.CheckName(name) != nil {
-			return false
-		}
-	}
-	return true
+	return events.CheckName(h.Node) == nil && events.CheckName(h.Service) == nil && events.CheckName(h.Incarnation) == nil
 }
 
 // publishLiveness publishes the detector's findings that the log lacks.

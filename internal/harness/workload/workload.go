@@ -2,6 +2,7 @@ package workload
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"maps"
@@ -81,9 +82,7 @@ type record struct {
 
 // New returns a workload that has written nothing.
 func New(cfg Config) *Workload {
-	if cfg.BlockBytes == 0 {
-		cfg.BlockBytes = BlockSize
-	}
+	cfg.BlockBytes = cmp.Or(cfg.BlockBytes, BlockSize)
 	w := &Workload{cfg: cfg, unit: uint64(cfg.BlockBytes), random: rand.New(rand.NewPCG(cfg.Seed, 0))}
 	w.blocks = cfg.ImageBytes / w.unit
 	for range cfg.Images {

@@ -3,6 +3,7 @@ package nbdtest
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 
@@ -30,12 +31,7 @@ func NewExports(disks ...*Disk) *Exports {
 func (e *Exports) List(context.Context) ([]string, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	names := make([]string, 0, len(e.disks))
-	for name := range e.disks {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names, nil
+	return slices.Sorted(maps.Keys(e.disks)), nil
 }
 
 // Open returns a handle on a disk; [fault.NotFound] if there is none.

@@ -177,9 +177,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 			m.State, m.Error = SplitBrain, splitError(s.Split)
 		}
 	}
-	if m.Error == "" {
-		m.Error = d.Error
-	}
+	m.Error = cmp.Or(m.Error, d.Error)
 	if m.Place = s.Place; m.Place > 0 {
 		m.Description, m.Error = m.Error, ""
 	} else if m.isPaused() {

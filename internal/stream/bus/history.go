@@ -1,6 +1,7 @@
 package bus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -152,9 +153,7 @@ func (l *Log) setBounds(ctx context.Context, b bounds) error {
 		cfg = now.CachedInfo().Config
 	}
 	cfg.MaxBytes, cfg.AllowDirect = int64(b.total()), true
-	if cfg.MaxBytes == 0 {
-		cfg.MaxBytes = -1
-	}
+	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, -1)
 	metadata := map[string]string{}
 	maps.Copy(metadata, cfg.Metadata)
 	metadata[grantedKey] = strconv.FormatUint(b.granted, 10)

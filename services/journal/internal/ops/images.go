@@ -133,9 +133,7 @@ func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
 
 // CreateAs is [Images.Create] under another name, which may depend on the new image's UUID.
 func (o *Images) CreateAs(ctx context.Context, r api.ImageCreateRequest, nameFor func(uuid string) string) error {
-	if r.ObjectSize == 0 {
-		r.ObjectSize = store.ObjectSizeDefault
-	}
+	r.ObjectSize = cmp.Or(r.ObjectSize, store.ObjectSizeDefault)
 	if err := CheckImage(r.Image, r.Size, r.ObjectSize); err != nil {
 		return err
 	}

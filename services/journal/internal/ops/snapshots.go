@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 
 	"tidemark/events"
@@ -223,9 +224,7 @@ func (o *Snapshots) Rollback(ctx context.Context, r api.SnapRequest) error {
 // Limit sets how many snapshots an image may have; 0 selects the maximum.
 func (o *Snapshots) Limit(ctx context.Context, r api.SnapLimitRequest) error {
 	limit := r.Limit
-	if limit == 0 {
-		limit = events.SnapshotsMax
-	}
+	limit = cmp.Or(limit, events.SnapshotsMax)
 	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.SnapshotLimitChanged{Image: image.ID(), Limit: limit}, nil
 	})

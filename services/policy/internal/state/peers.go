@@ -164,9 +164,7 @@ func (s *State) PeerSites() []string {
 				all = append(all, site)
 			}
 		}
-		for site := range p.Departed {
-			all = append(all, site)
-		}
+		all = slices.AppendSeq(all, maps.Keys(p.Departed))
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

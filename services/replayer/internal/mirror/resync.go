@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -152,9 +153,7 @@ func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since tim
 			return err
 		}
 		if head := r.Status.Primary.HeadSince(since); head != nil {
-			if target == 0 {
-				target = head.Safe.Position
-			}
+			target = cmp.Or(target, head.Safe.Position)
 			applied := next.Applier.Marks().Applied
 			near := applied.Bytes+swapBacklogBytesMax >= head.Logged.Bytes || time.Since(since) > r.Dir.Timeouts.Level
 			if next.Store.Complete() && applied.Position >= target && near {
