@@ -106,8 +106,6 @@ func readMarker(fsys vfs.FS, dir string) (marker conflictMarker, err error) {
 // Images in the [Trash] are looked up here in the same way, but are not listed.
 type Conflicts struct {
 	fs       vfs.FS
-	dir      string // the folder of the node's copy
-	log      *slog.Logger
 	mu       sync.Mutex
 	replaced []*replacedCopy
 	own      *store.Store     // the node's copy, for its trash; nil if that trash is not shown
@@ -125,7 +123,7 @@ type replacedCopy struct {
 // OpenConflicts opens the preserved copies next to the copy in dir, and finishes interrupted removals. A copy that
 // cannot be opened only causes a log line, because it must not prevent the directory from being served.
 func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
-	c := &Conflicts{fs: fsys, dir: dir, log: log}
+	c := &Conflicts{fs: fsys}
 	folders, err := store.RefusedFolders(fsys, dir)
 	if err != nil {
 		log.Error("conflict images cannot be listed", "error", err)

@@ -336,9 +336,6 @@ func (img *Image) Metadata() map[string]string {
 	return map[string]string{}
 }
 
-// Features returns the features that are turned on, sorted.
-func (img *Image) Features() []string { return slices.Clone(img.currentAttributes().features) }
-
 // ReadOnly reports whether the image has [events.FeatureReadOnly]. The owner enforces it; Apply does not.
 func (img *Image) ReadOnly() bool {
 	a := img.currentAttributes()
@@ -364,9 +361,6 @@ func (a *attributes) has(feature string) bool {
 	_, found := slices.BinarySearch(a.features, feature)
 	return found
 }
-
-// SnapshotLimit returns how many snapshots the image may have.
-func (img *Image) SnapshotLimit() uint32 { return img.currentAttributes().limit }
 
 // Parent returns the snapshot that a clone is based on. ok is false if the image is not a clone, or was flattened.
 func (img *Image) Parent() (image events.ImageID, snapshot events.SnapshotID, ok bool) {

@@ -109,13 +109,12 @@ func (in *Integrity) Names(at Cursor) (names []Showing) {
 
 // ReferencedLayer is a layer that an image, a snapshot or a restore point references.
 type ReferencedLayer struct {
-	Layer            LayerID
-	Below            LayerID // the next referenced layer down its chain; 0: none
-	Owner            events.ImageID
-	View             View   // zero for a restore point's
-	Name             string // as in [Showing]
-	Active           bool
-	Size, ObjectSize uint64 // bytes
+	Layer      LayerID
+	Below      LayerID // the next referenced layer down its chain; 0: none
+	Owner      events.ImageID
+	View       View   // zero for a restore point's
+	Name       string // as in [Showing]
+	ObjectSize uint64 // bytes
 }
 
 // Layers returns the referenced layers by number, so each follows those below it. It omits the trash, and quarantined
@@ -131,7 +130,7 @@ func (in *Integrity) Layers() (all []ReferencedLayer) {
 			continue
 		}
 		r := ReferencedLayer{
-			Layer: l.id, Owner: l.owner, View: h.view(), Name: h.name(), Active: h.kind == heldByImage, Size: l.size, ObjectSize: l.objectSize,
+			Layer: l.id, Owner: l.owner, View: h.view(), Name: h.name(), ObjectSize: l.objectSize,
 		}
 		for below := l.parent; below != nil && r.Below == 0; below = below.parent {
 			if listed(below) {

@@ -86,7 +86,6 @@ func DefaultSettings() Settings { return writer.DefaultSettings() }
 // Service is the journal service of one node.
 type Service struct {
 	*environment
-	metrics  *metrics
 	started  chan struct{}
 	expected expected
 	// lease is that of the current incarnation; nil if the log is not replicated.
@@ -134,7 +133,7 @@ func New(deps Deps) *Service {
 	s.addFeatures()
 	s.shared.Statuses = s.statuses
 	s.shared.Handlers = append(s.shared.Handlers, api.LocalAbandon.Handle(s.stranded.abandon))
-	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.statuses)
+	registerMetrics(deps.Metrics, s.directories.All, s.statuses)
 	return s
 }
 

@@ -220,7 +220,7 @@ func shownStates() []string {
 	return all
 }
 
-func newMetrics(reg prometheus.Registerer, directories func() []*directory, statuses func() []api.ReportedStatus) *metrics {
+func registerMetrics(reg prometheus.Registerer, directories func() []*directory, statuses func() []api.ReportedStatus) {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Master) }
 	m := &metrics{
 		directories:    directories,
@@ -237,7 +237,6 @@ func newMetrics(reg prometheus.Registerer, directories func() []*directory, stat
 	if reg != nil {
 		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), statuses, featureGauges()...))
 	}
-	return m
 }
 
 // Describe implements [prometheus.Collector].

@@ -18,7 +18,7 @@ type metrics struct {
 	mismatches, damaged, verifiedTime              *prometheus.Desc
 }
 
-func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
+func registerMetrics(reg prometheus.Registerer, s *Service) {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Slave) }
 	m := &metrics{
 		followers: s.followers.All,
@@ -37,7 +37,6 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	if reg != nil {
 		reg.MustRegister(m, host.NewMetrics(events.Slave, stateLabels(), s.statuses, mirror.FeatureGauges()...), host.NewStandbyMetrics(s.standbyBlocks))
 	}
-	return m
 }
 
 // stateLabels returns the states that a status can show.

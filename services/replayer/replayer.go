@@ -72,7 +72,6 @@ type LostJournals = standby.LostJournals
 type Service struct {
 	deps    Deps
 	shared  *host.Service
-	metrics *metrics
 	links   *link.Links // to peers
 	started chan struct{}
 
@@ -125,7 +124,7 @@ func New(deps Deps) *Service {
 	s.shared.OwnerOf, s.shared.Links = s.directories.Owner, s.links
 	s.shared.Handlers = append(s.shared.Handlers, s.vaults.Handlers()...)
 	s.shared.Reports = append(s.shared.Reports, s.reportStandbys, func(r *api.Report) { r.SoftLogs = s.softLogs() })
-	s.metrics = newMetrics(deps.Metrics, s)
+	registerMetrics(deps.Metrics, s)
 	return s
 }
 

@@ -89,7 +89,6 @@ func (c *comparison) result() Result {
 
 // localSite is a site in this process with one directory and one image.
 type localSite struct {
-	server  *natsd.Server
 	bus     *bus.Bus
 	node    site.Node
 	journal *journal.Service
@@ -124,7 +123,7 @@ func newLocalSite(ctx context.Context, o Options, name string) (*localSite, erro
 	if err != nil {
 		return nil, err
 	}
-	p := &localSite{server: server, bus: b}
+	p := &localSite{bus: b}
 	inner, cancel := context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	p.stop = func() {

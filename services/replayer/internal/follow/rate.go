@@ -87,7 +87,6 @@ const (
 type Meter struct {
 	mu      sync.Mutex
 	counted rpc.Progress // without the fields that progress computes
-	began   time.Time
 	// samples cover the last meterWindow, oldest first.
 	samples []meterSample
 	// done and size are the job's finished and total bytes. They include data that needs no transfer.
@@ -105,7 +104,6 @@ type meterSample struct {
 func newMeter(done, objects, bytes uint64, now time.Time) *Meter {
 	return &Meter{
 		counted: rpc.Progress{Objects: done, ObjectsTotal: done + objects, BytesTotal: bytes},
-		began:   now,
 		samples: []meterSample{{now, 0}},
 	}
 }
