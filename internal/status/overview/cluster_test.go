@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 )
 
 func TestCopiesAreShown(t *testing.T) {
@@ -77,7 +78,7 @@ func TestRecoveryNamesAwaitedClients(t *testing.T) {
 		SecondsLeft: 12, SecondsAtMost: 42, WaitingFor: []api.KnownClient{{ID: 7, Name: "host7", State: api.ClientRecovering, Gap: gap}},
 	}})
 	found := line.Warnings()
-	if len(found) != 1 || found[0].Rank != Busy || line.Healthy() || line.ShownState() != "ready, recovering" {
+	if len(found) != 1 || found[0].Rank != condition.Busy || line.Healthy() || line.ShownState() != "ready, recovering" {
 		t.Fatalf("%s: %+v", line.ShownState(), found)
 	}
 	for _, want := range []string{"12s more", "42s at most", "0000000000000007 (host7)", "requests from 42 after 0.9", "tidemark client evict vms/a"} {
@@ -90,16 +91,16 @@ func TestRecoveryNamesAwaitedClients(t *testing.T) {
 func TestAbsentClientWarnsOnlyIfSomethingIsAtStake(t *testing.T) {
 	for name, c := range map[string]struct {
 		client api.KnownClient
-		rank   Rank
+		rank   condition.Rank
 		verb   string
 	}{
-		"away":               {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "write"}}}, Noted, "evict"},
-		"away with a lease":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "lease"}}}, Busy, "evict"},
-		"with nothing open":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9}, Noted, "clear"},
-		"missed a recovery":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Gap: &api.Gap{}}, Busy, "evict"},
-		"stale":              {api.KnownClient{State: api.ClientStale, SecondsAway: 9}, Noted, "clear"},
-		"evicted and away":   {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9}, Noted, "clear"},
-		"its writes refused": {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9, Refused: 1}, Lagging, "clear"},
+		"away":               {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "write"}}}, condition.Noted, "evict"},
+		"away with a lease":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "lease"}}}, condition.Busy, "evict"},
+		"with nothing open":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9}, condition.Noted, "clear"},
+		"missed a recovery":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Gap: &api.Gap{}}, condition.Busy, "evict"},
+		"stale":              {api.KnownClient{State: api.ClientStale, SecondsAway: 9}, condition.Noted, "clear"},
+		"evicted and away":   {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9}, condition.Noted, "clear"},
+		"its writes refused": {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9, Refused: 1}, condition.Lagging, "clear"},
 	} {
 		c.client.ID = 7
 		found := attended(api.ClientsStatus{AbsentClients: []api.KnownClient{c.client}}).Warnings()
@@ -148,7 +149,7 @@ func TestEvictedClientThatRunsHasItsImagesCleared(t *testing.T) {
 		row := Row{Mirror: Mirror{Directory: "vms/a"}}
 		c.State = api.ClientEvicted
 		row.AbsentClients = []api.KnownClient{c}
-		if got := row.clientWarnings(); len(got) != 1 || got[0].Rank != Lagging || got[0].Do != want {
+		if got := row.clientWarnings(); len(got) != 1 || got[0].Rank != condition.Lagging || got[0].Do != want {
 			t.Errorf("want %q: %+v", want, got)
 		}
 	}

@@ -79,8 +79,8 @@ func (m Mirror) Pool() string {
 const DefaultRPO = 10 * time.Second
 
 // Worst returns the rank of a directory's worst problem, and false if the directory is healthy.
-func (row Row) Worst() (rank Rank, unhealthy bool) {
-	var ranks []Rank
+func (row Row) Worst() (rank condition.Rank, unhealthy bool) {
+	var ranks []condition.Rank
 	for _, w := range row.Warnings() {
 		ranks = append(ranks, w.Rank)
 	}

@@ -26,7 +26,7 @@ func TestAttention(t *testing.T) {
 		return l
 	}
 	type want struct {
-		rank        Rank
+		rank        condition.Rank
 		message, do string
 	}
 	for name, c := range map[string]struct {
@@ -39,10 +39,10 @@ func TestAttention(t *testing.T) {
 			line("split_brain", "parted at 5.7"),
 			[]want{{0, "split_brain: parted at 5.7", "see how: tidemark mirror status vms/a"}},
 		},
-		"an error": {line("error", "the disk is full"), []want{{Broken, "error: the disk is full", ""}}},
+		"an error": {line("error", "the disk is full"), []want{{condition.Broken, "error: the disk is full", ""}}},
 		"an error of a replica": {
 			with(line("error", "cannot connect"), func(l *Row) { l.Role = events.Slave }),
-			[]want{{Broken, "error: cannot connect", "it is tried again by itself; if it stays, look at what it names and the link"}},
+			[]want{{condition.Broken, "error: cannot connect", "it is tried again by itself; if it stays, look at what it names and the link"}},
 		},
 		"an error for want of room": {
 			with(line("error", "the disk of /data is full: no space left on device"), func(l *Row) { l.FullDisk = "the disk of /data is full" }),
@@ -69,7 +69,7 @@ func TestAttention(t *testing.T) {
 		},
 		"damaged": {
 			line("error", "damaged; `tidemark mirror resync vms/prod` makes this copy anew"),
-			[]want{{Broken, "error: damaged; `tidemark mirror resync vms/prod` makes this copy anew", "tidemark mirror resync vms/prod"}},
+			[]want{{condition.Broken, "error: damaged; `tidemark mirror resync vms/prod` makes this copy anew", "tidemark mirror resync vms/prod"}},
 		},
 		"a resync": {
 			with(line("resync", ""), func(l *Row) { l.Progress = &rpc.Progress{Objects: 3, ObjectsTotal: 9, Bytes: 4096} }),
@@ -172,9 +172,9 @@ func TestDamageNeedsAttention(t *testing.T) {
 			state = "replaying"
 		}
 		line := RowOf(api.Directory{Name: "vms/a", State: Mapped}, &api.Status{Role: c.role, State: state, Damage: c.damage})
-		warnings, rank := line.Warnings(), Grave
+		warnings, rank := line.Warnings(), condition.Grave
 		if len(c.damage.StrayFiles) > 0 {
-			rank = Undelivered
+			rank = condition.Undelivered
 		}
 		switch {
 		case c.message == "" && len(warnings) == 0:
@@ -193,7 +193,7 @@ func TestTooManyFilesAreToldOnce(t *testing.T) {
 	}
 	other := Warn(condition.ReplicaLagging, "vms/c", "", "")
 	got := Merge(append([]Warning{other}, found...))
-	if len(got) != 2 || got[0].Rank != Grave || !strings.Contains(got[0].Message, "this process may have") || !strings.Contains(got[0].Do, "LimitNOFILE") || !reflect.DeepEqual(got[1], other) {
+	if len(got) != 2 || got[0].Rank != condition.Grave || !strings.Contains(got[0].Message, "this process may have") || !strings.Contains(got[0].Do, "LimitNOFILE") || !reflect.DeepEqual(got[1], other) {
 		t.Errorf("%+v", got)
 	}
 }

@@ -22,23 +22,9 @@ type Attention struct {
 	Severity  condition.Severity `json:"severity"`
 }
 
-// Rank orders warnings.
-type Rank = condition.Rank
-
-// The ranks, the worst first.
-const (
-	Grave       = condition.Grave
-	Broken      = condition.Broken
-	Busy        = condition.Busy
-	Moving      = condition.Moving
-	Lagging     = condition.Lagging
-	Undelivered = condition.Undelivered
-	Noted       = condition.Noted
-)
-
 // Warning is a condition that holds for a subject. Only [Warn] makes one.
 type Warning struct {
-	Rank Rank
+	Rank condition.Rank
 	Attention
 	// Directory is set if the warning concerns one directory, and ID too if it is known.
 	Directory string

@@ -125,13 +125,13 @@ func attentionHeadline(all []concern, more string) Headline {
 	return Headline{levelOf(all[0].Rank), plural(len(all), "thing needs", "things need") + " attention", more}
 }
 
-func levelOf(r overview.Rank) Level {
+func levelOf(r condition.Rank) Level {
 	switch r {
 	case healthy:
 		return Good
-	case overview.Grave, overview.Broken:
+	case condition.Grave, condition.Broken:
 		return Alarm
-	case overview.Lagging, overview.Undelivered:
+	case condition.Lagging, condition.Undelivered:
 		return Warning
 	default:
 		return Notice

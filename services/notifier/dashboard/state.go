@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
 
@@ -18,14 +19,14 @@ type Snapshot struct {
 }
 
 // healthy sorts after every rank.
-const healthy overview.Rank = 1 << 10
+const healthy condition.Rank = 1 << 10
 
 // row is a directory, and how much attention it needs.
 type row struct {
 	overview.Row
-	rank     overview.Rank // of its worst warning, or healthy
-	reported bool          // its host has answered the poll
-	contents *api.Contents // nil if its host has not counted them
+	rank     condition.Rank // of its worst warning, or healthy
+	reported bool           // its host has answered the poll
+	contents *api.Contents  // nil if its host has not counted them
 }
 
 // lag returns the lag of a replica, or of a primary's worst replica.

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
 
@@ -175,7 +176,7 @@ func TestWhatAClientDidIsShownAndImported(t *testing.T) {
 
 func TestWhatIsOnlyNotedDoesNotCountForACheck(t *testing.T) {
 	var site siteStatus
-	site.setAttention(overview.Merge([]overview.Warning{{Rank: overview.Noted}, {Rank: overview.Busy, Attention: overview.Attention{What: "vms/a"}}}))
+	site.setAttention(overview.Merge([]overview.Warning{{Rank: condition.Noted}, {Rank: condition.Busy, Attention: overview.Attention{What: "vms/a"}}}))
 	if state, v := site.check(nil); state != pluginWarning || v.Message != ": vms/a: " || !strings.Contains(v.Performance, "warning=1;") {
 		t.Errorf("%v, %+v", state, v)
 	}

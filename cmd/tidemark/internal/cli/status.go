@@ -242,7 +242,7 @@ func (s *siteStatus) setAttention(warnings []overview.Warning) {
 		s.Attention[i] = w.Attention
 		if w.Rank.Critical() {
 			s.critical++
-		} else if w.Rank == overview.Noted {
+		} else if w.Rank == condition.Noted {
 			s.ignored++
 		}
 	}

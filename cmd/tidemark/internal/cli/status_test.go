@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
 
@@ -163,7 +164,7 @@ func TestStatusWithoutPolicy(t *testing.T) {
 // A name with a bar must not become performance data.
 func TestCheckResultIsOneLineWithOneBar(t *testing.T) {
 	site := siteStatus{Site: siteName{Name: "east"}, worstLag: 1.5}
-	site.setAttention([]overview.Warning{{Rank: overview.Lagging, Attention: overview.Attention{What: "vms/a|x=1", Message: "two\nlines"}}})
+	site.setAttention([]overview.Warning{{Rank: condition.Lagging, Attention: overview.Attention{What: "vms/a|x=1", Message: "two\nlines"}}})
 	var out bytes.Buffer
 	err := (&cli{Console: term.Console{Out: &out}}).showCheck(checkNagios, site, nil)
 	want := "TIDEMARK WARNING - east: vms/a¦x=1: two lines | critical=0;;0;0 warning=1;0;;0 directories=0;;;0 lag=1.5s;;;0\n"
