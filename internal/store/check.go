@@ -73,6 +73,14 @@ func imageOfIntent(intent events.Event) (image events.ImageID, ok bool) {
 	return image, ok
 }
 
+// SubjectOf returns the one existing image that an intent changes, and the snapshot of it that the intent concerns.
+// Either is zero if there is none.
+func SubjectOf(intent events.Event) (events.ImageID, events.SnapshotID) {
+	image, _ := imageOfIntent(intent)
+	_, snapshot, _ := snapshotOfIntent(intent)
+	return image, snapshot
+}
+
 // ImagesOf returns the existing images that an intent changes, directly or through their snapshots.
 func ImagesOf(intent events.Event) []events.ImageID {
 	if e, ok := intent.(events.SnapshotsCreated); ok {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/store"
 )
 
 // Named holds the names that an event refers to, as they were before it took effect.
@@ -102,47 +103,10 @@ func subjectOf(e events.Event) (events.ImageID, events.SnapshotID) {
 	if image, _, _, ok := events.Range(e); ok {
 		return image, 0
 	}
-	switch e := e.(type) {
-	case events.ImageResized:
-		return e.Image, 0
-	case events.ImageRemoved:
-		return e.Image, 0
-	case events.ImageCloned:
-		return e.Parent, e.Snapshot
-	case events.ImageRenamed:
-		return e.Image, 0
-	case events.ImageLinked:
-		return e.Image, 0
-	case events.ImageUnlinked:
-		return e.Image, 0
-	case events.ImageFlattened:
-		return e.Image, 0
-	case events.FeatureChanged:
-		return e.Image, 0
-	case events.MetadataSet:
-		return e.Image, 0
-	case events.MetadataRemoved:
-		return e.Image, 0
-	case events.SnapshotLimitChanged:
-		return e.Image, 0
+	if clone, ok := e.(events.ImageCloned); ok {
+		return clone.Parent, clone.Snapshot
 	}
-	return snapshotSubject(e)
-}
-
-func snapshotSubject(e events.Event) (events.ImageID, events.SnapshotID) {
-	switch e := e.(type) {
-	case events.SnapshotRemoved:
-		return e.Image, e.Snapshot
-	case events.SnapshotRenamed:
-		return e.Image, e.Snapshot
-	case events.SnapshotProtected:
-		return e.Image, e.Snapshot
-	case events.SnapshotUnprotected:
-		return e.Image, e.Snapshot
-	case events.SnapshotRolledBack:
-		return e.Image, e.Snapshot
-	}
-	return 0, 0
+	return store.SubjectOf(e)
 }
 
 func (n *Names) image(id events.ImageID) string { return first(n.images[id]) }
