@@ -234,6 +234,11 @@ func (t *Tracker) replaceRecord(ctx context.Context, b *bus.Bus, known, f events
 		return nil
 	}
 	f.Incarnation, f.Epoch = "", 0 // the record does not come from the follower itself
+	return t.publishOver(ctx, b, seq, f)
+}
+
+// publishOver replaces the follower's record at seq with f. It does nothing if another record has overtaken it.
+func (t *Tracker) publishOver(ctx context.Context, b *bus.Bus, seq uint64, f events.PositionCommitted) error {
 	seq, err := b.PublishOver(ctx, events.StreamPositions, seq, &f)
 	if errors.Is(err, bus.ErrOvertaken) {
 		return nil
@@ -356,15 +361,7 @@ func (t *Tracker) recordDuplicate(ctx context.Context, b *bus.Bus, f events.Posi
 	if last.State == events.ClientDisconnected || last.State == f.State && last.Mark == least {
 		return nil
 	}
-	seq, err := b.PublishOver(ctx, events.StreamPositions, seq, &f)
-	if errors.Is(err, bus.ErrOvertaken) {
-		return nil // the next report follows soon
-	}
-	if err != nil {
-		return fmt.Errorf("client %s: %w", f.Client, err)
-	}
-	t.Positions.Record(seq, f)
-	return nil
+	return t.publishOver(ctx, b, seq, f) // if it is overtaken, the next report follows soon
 }
 
 // DuplicateError returns the error, with the remedy, for a follower of which two copies run.
