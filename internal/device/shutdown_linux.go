@@ -1,6 +1,7 @@
 package device
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -109,10 +110,7 @@ func (h Host) abort(ctx context.Context, r *record) error {
 
 // name returns the most exact name that Unmap knows a device by.
 func (r *record) name() string {
-	if r.Path == "" {
-		return r.Image
-	}
-	return r.Path
+	return cmp.Or(r.Path, r.Image)
 }
 
 // killHelper kills the record's helper, and waits for its end.

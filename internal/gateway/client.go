@@ -244,7 +244,7 @@ func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, w
 		case c.ctx.Err() != nil:
 			c.mu.Unlock()
 			return nil, errClosed
-		case l == nil || isClosed(l.ended):
+		case l == nil || wait.Fired(l.ended):
 			unreported := l.unreportedEviction()
 			l = c.startLink(linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}, func(l *link) {
 				l.users, l.eviction, l.wanted = 1, unreported, wanted
@@ -256,20 +256,9 @@ func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, w
 		if l.addUser() {
 			return &Directory{link: l}, nil
 		}
-		select {
-		case <-l.ended:
-		case <-ctx.Done():
-			return nil, ctx.Err()
+		if err := wait.For(ctx, l.ended); err != nil {
+			return nil, err
 		}
-	}
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
 	}
 }
 

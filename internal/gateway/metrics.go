@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/clientproto"
 )
 
@@ -75,7 +76,7 @@ func (m *collector) Collect(out chan<- prometheus.Metric) {
 	links := maps.Clone(c.links)
 	c.mu.Unlock()
 	for name, l := range links {
-		if isClosed(l.ended) {
+		if wait.Fired(l.ended) {
 			continue
 		}
 		b := l.backlog(time.Now())

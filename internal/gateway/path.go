@@ -156,7 +156,7 @@ func (l *link) watchOwner(ctx context.Context, at route, ended <-chan struct{}) 
 		return
 	}
 	var before oldest
-	for probed := time.Now(); wait.Sleep(ctx, wait.UntilTick(stallTimeout)) && !isClosed(ended); {
+	for probed := time.Now(); wait.Sleep(ctx, wait.UntilTick(stallTimeout)) && !wait.Fired(ended); {
 		l.mu.Lock()
 		name, now := l.state.Directory, l.oldest()
 		l.unlock()

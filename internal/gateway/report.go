@@ -16,7 +16,7 @@ import (
 // a loss only by a guest.
 func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{}) {
 	var reported api.SiteReport // a new connection begins with an empty one
-	for !isClosed(ended) {
+	for !wait.Fired(ended) {
 		sitesChanged := l.refusalsChanged.Watch()
 		losses, lossesChanged := l.watchLosses()
 		now := api.SiteReport{Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses}

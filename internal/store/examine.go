@@ -89,8 +89,7 @@ func spans(blocks BlockSet) (all [][2]uint64) {
 func (in *Integrity) run(e *examination) error {
 	buffer, _ := in.buffers.Get().(*[]byte)
 	if size := min(e.layer.objectSize, spanBlocks*BlockSize); buffer == nil || uint64(len(*buffer)) < size {
-		aligned := vfs.DirectBuffer(int(size))
-		buffer = &aligned
+		buffer = new(vfs.DirectBuffer(int(size)))
 	}
 	defer in.buffers.Put(buffer)
 	if err := e.readChecksums(); err != nil {

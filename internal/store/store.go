@@ -111,8 +111,7 @@ func (st *Store) Tag() *events.TagClaimed {
 	if len(st.progress.tags) == 0 {
 		return nil
 	}
-	t := st.progress.tags[len(st.progress.tags)-1]
-	return &t
+	return new(st.progress.tags[len(st.progress.tags)-1])
 }
 
 // Tags returns all tags of the history as far as it was applied here, oldest first.

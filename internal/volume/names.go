@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -85,9 +86,7 @@ func shorten(name string, bytes int) string {
 		return name
 	}
 	part := plainRun.FindString(name)
-	if part == "" {
-		part = "x"
-	}
+	part = cmp.Or(part, "x")
 	return part[:min(len(part), bytes-len("~")-digestDigits)] + "~" + digest(name)
 }
 

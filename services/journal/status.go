@@ -157,8 +157,7 @@ func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handl
 		// The journal does not wait for a site that is no longer a peer, nor for another site of the same name.
 		config.override.NeverDisconnect = maps.Clone(config.override.NeverDisconnect)
 		maps.DeleteFunc(config.override.NeverDisconnect, func(site, _ string) bool { return !s.followers.Peers.Has(od.Dir.Name.Pool, site) })
-		set := api.JournalSettingsOf(config.override)
-		j.Set = &set
+		j.Set = new(api.JournalSettingsOf(config.override))
 	})
 	return api.Amend(api.JournalStatus, id, handlers, func(j *api.JournalState) {
 		config, _ := s.journalConfig(id)

@@ -153,12 +153,7 @@ func (s *State) Next(seat events.SeatID) (Request, bool) {
 
 // IsWaiting reports whether an operation is still unacknowledged.
 func (s *State) IsWaiting(a events.Assignment) bool {
-	for _, w := range s.Waiting[a.Seat()] {
-		if w.Assignment == a {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(s.Waiting[a.Seat()], func(w Request) bool { return w.Assignment == a })
 }
 
 // Alive reports whether an assignment's incarnation is alive.

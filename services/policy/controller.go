@@ -285,10 +285,7 @@ func (c *controller) markStale(st *state.State, fact events.Fact) {
 }
 
 func (c *controller) wake() {
-	select {
-	case c.work <- struct{}{}:
-	default: // already signalled
-	}
+	wait.Wake(c.work)
 }
 
 // takeDue removes and returns the directories that need a decision, in a fixed order, and the time at which the next
@@ -300,9 +297,7 @@ func (c *controller) takeDue(at events.Instant) (due []events.DirectoryID, next 
 
 // takeDueLocked is takeDue for a caller that holds the lock.
 func (c *controller) takeDueLocked(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	for id := range c.stale {
-		due = append(due, id)
-	}
+	due = slices.Collect(maps.Keys(c.stale))
 	clear(c.stale)
 	setBack := c.detectClockSetBack(at)
 	c.uneven = c.uneven || setBack

@@ -35,10 +35,7 @@ type sweeper struct {
 // observe schedules a sweep at each snapshot of DIRECTORIES, including the one that the service starts with.
 func (s *sweeper) observe(fact events.Fact) {
 	if f, ok := fact.(*events.StreamSnapshot); ok && f.Stream == events.StreamDirectories {
-		select {
-		case s.due <- struct{}{}:
-		default: // already scheduled
-		}
+		wait.Wake(s.due)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -192,11 +194,7 @@ func (d *dispatcher) markReleased(id events.DirectoryID) {
 func (d *dispatcher) acquiredDirectories() []*events.AcquireRequested {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := make([]*events.AcquireRequested, 0, len(d.acquired))
-	for _, r := range d.acquired {
-		all = append(all, r)
-	}
-	return all
+	return slices.Collect(maps.Values(d.acquired))
 }
 
 // finish wakes the waiters for a call's answer, and evicts the oldest cached answer if there are too many.

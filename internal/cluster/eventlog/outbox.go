@@ -88,10 +88,7 @@ func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 	for _, l := range lost {
 		o.drop(l, errors.New("too many are queued"))
 	}
-	select {
-	case o.wake <- struct{}{}:
-	default: // a wake-up is already pending
-	}
+	wait.Wake(o.wake)
 	return q.stored
 }
 

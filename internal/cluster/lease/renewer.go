@@ -90,8 +90,7 @@ func (r *Renewer) State() *events.LeaseState {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	state := r.state
-	return &state
+	return new(r.state)
 }
 
 func (r *Renewer) change(f func(*events.LeaseState)) {

@@ -105,10 +105,8 @@ func (c *Client) Close() {
 func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	send func(context.Context, api.FeedRequest) (api.FeedReply, error),
 ) (*Feed, api.FeedReply, error) {
-	select {
-	case <-c.subscribed:
-	case <-ctx.Done():
-		return nil, api.FeedReply{}, ctx.Err()
+	if err := wait.For(ctx, c.subscribed); err != nil {
+		return nil, api.FeedReply{}, err
 	}
 	part.Data = slices.Clip(part.Data) // the caller may give it to another feed too
 	f := &Feed{client: c, part: part, ready: make(chan struct{}, 1), bufferLimit: bufferMax}

@@ -145,10 +145,7 @@ func (f *Feed) end(err error) {
 }
 
 func (f *Feed) signal() {
-	select {
-	case f.ready <- struct{}{}:
-	default:
-	}
+	wait.Wake(f.ready)
 }
 
 // SetBufferLimit bounds how many bytes of the journal may be buffered.
@@ -183,7 +180,7 @@ func (f *Feed) Next(ctx context.Context) (bus.Message, error) {
 		if err != nil {
 			return bus.Message{}, err
 		}
-		if err := f.wait(ctx); err != nil {
+		if err := wait.For(ctx, f.ready); err != nil {
 			return bus.Message{}, err
 		}
 	}
@@ -202,18 +199,9 @@ func (f *Feed) NextHead(ctx context.Context) (Head, error) {
 		case err != nil:
 			return head, err
 		}
-		if err := f.wait(ctx); err != nil {
+		if err := wait.For(ctx, f.ready); err != nil {
 			return head, err
 		}
-	}
-}
-
-func (f *Feed) wait(ctx context.Context) error {
-	select {
-	case <-f.ready:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }
 
@@ -226,13 +214,6 @@ func (f *Feed) NotifyWhenQuiet(s *wait.Signal) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
 	f.quiet = s
-}
-
-// Last returns the sequence of the last message that has arrived.
-func (f *Feed) Last() uint64 {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.last
 }
 
 // Waiting returns how many bytes of the journal are buffered, including those of an incomplete message.

@@ -133,10 +133,7 @@ func encodeRefusal(why *fault.Error) []byte {
 }
 
 func (s *sender) signal() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	wait.Wake(s.wake)
 }
 
 // onPace handles a pace message of the follower.

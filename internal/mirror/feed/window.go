@@ -232,8 +232,5 @@ func (w *Window) wakeFirst() {
 	if len(w.waiters) == 0 {
 		return
 	}
-	select {
-	case w.waiters[0] <- struct{}{}:
-	default:
-	}
+	wait.Wake(w.waiters[0])
 }

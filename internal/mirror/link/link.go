@@ -112,10 +112,8 @@ func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) 
 	at := peers.EndpointOf(peer)
 	for {
 		p := l.findOrDial(at, peer)
-		select {
-		case <-p.done:
-		case <-ctx.Done():
-			return nil, ctx.Err()
+		if err := wait.For(ctx, p.done); err != nil {
+			return nil, err
 		}
 		if p.err != nil {
 			return nil, p.err

@@ -229,8 +229,7 @@ func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
 		LagSeconds: seconds(f.LagAge), FlushSeconds: seconds(f.FlushAge),
 	}
 	if f.WritethroughUntilFlush != 0 {
-		on := f.WritethroughUntilFlush > 0
-		s.Writethrough = &on
+		s.Writethrough = new(f.WritethroughUntilFlush > 0)
 	}
 	for _, site := range f.NeverDisconnect {
 		s.NeverDisconnect = append(s.NeverDisconnect, site)
@@ -253,8 +252,7 @@ func seconds(d time.Duration) *float64 {
 	if v == nil {
 		return nil
 	}
-	s := time.Duration(*v).Seconds()
-	return &s
+	return new(time.Duration(*v).Seconds())
 }
 
 // JournalDiscard deletes a journal that was kept at a reset. Any service that hosts directories serves it.

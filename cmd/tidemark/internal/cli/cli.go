@@ -7,6 +7,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -193,10 +194,7 @@ func eachCommand(cmd *cobra.Command, visit func(*cobra.Command)) {
 
 // envOr returns an environment variable or a default. It trims the white space that an environment file may leave.
 func envOr(name, otherwise string) string {
-	if v := strings.TrimSpace(os.Getenv(name)); v != "" {
-		return v
-	}
-	return otherwise
+	return cmp.Or(strings.TrimSpace(os.Getenv(name)), otherwise)
 }
 
 // group returns a command that only holds others.

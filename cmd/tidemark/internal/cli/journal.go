@@ -247,9 +247,7 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 		t.Row("SETTING", "VALUE")
 		for _, one := range journalSettings(set) {
 			value := one.value
-			if value == "" {
-				value = "default"
-			}
+			value = cmp.Or(value, "default")
 			t.Row(one.flag, value)
 		}
 		if set.Role != events.Master {

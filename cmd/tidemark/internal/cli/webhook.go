@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"strings"
@@ -109,9 +110,7 @@ func letterRows(t *term.Table, letters []api.DeadLetter) {
 	t.Row("LETTER", "HOST", "WHAT", "ABOUT", "TRIES", "GIVEN UP", "ERROR")
 	for _, l := range letters {
 		about := l.Event.Pool + l.Event.Path
-		if about == "" {
-			about = l.Event.Node + "/" + l.Event.With
-		}
+		about = cmp.Or(about, l.Event.Node+"/"+l.Event.With)
 		t.Row(l.Webhook+"/"+strconv.FormatUint(l.Sequence, 10), l.Host, l.Event.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
 	}
 }

@@ -172,10 +172,8 @@ func (e *exporter) copy(ctx context.Context, target *diskfile.Target) error {
 	})
 	group.Go(func() error {
 		for p := range pieces {
-			select {
-			case <-p.done:
-			case <-inner.Done():
-				return inner.Err()
+			if err := wait.For(inner, p.done); err != nil {
+				return err
 			}
 			if err := target.Write(inner, p.data, p.offset); err != nil {
 				return err

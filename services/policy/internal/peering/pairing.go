@@ -83,9 +83,7 @@ func (c *Pairing) Handlers() []rpc.Handler {
 // peerToken issues a token, and enables mirroring of the pool if it is off.
 func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
 	ttl := r.Expires
-	if ttl == 0 {
-		ttl = tokenTTLDefault
-	}
+	ttl = cmp.Or(ttl, tokenTTLDefault)
 	if ttl < 0 || ttl > tokenTTLMax {
 		return api.PeerTokenReply{}, fault.New(fault.Usage, "a token is valid for more than 0 and at most %s, not %s", tokenTTLMax, ttl)
 	}
@@ -327,9 +325,7 @@ const (
 
 // peerImport joins the site that created a token, as a peer of a pool. No lock is held during requests to that site.
 func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.Peer, error) {
-	if r.Direction == "" {
-		r.Direction = events.ReceiveAndSend
-	}
+	r.Direction = cmp.Or(r.Direction, events.ReceiveAndSend)
 	if r.Direction != events.ReceiveAndSend && r.Direction != events.ReceiveOnly {
 		return api.Peer{}, badDirection(r.Direction)
 	}

@@ -98,8 +98,7 @@ func (st *Status) Describe() api.Status {
 	defer st.mu.Unlock()
 	h = st.Primary.snapshot()
 	s.Lag = st.catchUp.annotate(st.lag(&h, applied, time.Now()), time.Now())
-	ahead := st.sourceAhead(&h, own.received())
-	s.Ahead = &ahead
+	s.Ahead = new(st.sourceAhead(&h, own.received()))
 	if s.Primary == "" {
 		s.LastPrimary = st.lastPrimary(&h, tag)
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
