@@ -149,7 +149,7 @@ func (c creation) createEmpty(ctx context.Context) (directory, error) {
 	if err != nil {
 		return d, err
 	}
-	return d, unless(fault.Exists, api.ImageCreate.Do(ctx, d, api.ImageCreateRequest{Image: c.draft, Size: c.Size}))
+	return d, fault.Ignore(fault.Exists, api.ImageCreate.Do(ctx, d, api.ImageCreateRequest{Image: c.draft, Size: c.Size}))
 }
 
 func (c creation) workSnapshot() string { return workSnapshotFor(c.target.DirectoryName, c.draft) }
@@ -161,14 +161,14 @@ func workSnapshotFor(d events.DirectoryName, draft string) string {
 
 // removeWorkSnapshot removes that snapshot, if source is the id of a volume.
 func (s *Site) removeWorkSnapshot(ctx context.Context, source, name string) error {
-	return unless(fault.NotFound, s.inDirectory(ctx, ID(source), func(d directory, image string) error { return d.removeSnapshot(ctx, image, name) }))
+	return fault.Ignore(fault.NotFound, s.inDirectory(ctx, ID(source), func(d directory, image string) error { return d.removeSnapshot(ctx, image, name) }))
 }
 
 // createClone makes the draft from a snapshot.
 func (c creation) createClone(ctx context.Context, source foundSnapshot) (directory, error) {
 	d, image, err := c.clone(ctx, source)
 	if fault.CodeOf(err) == fault.Exists { // an earlier attempt has cloned another snapshot of that name
-		if err := unless(fault.NotFound, c.abandon(ctx)); err != nil {
+		if err := fault.Ignore(fault.NotFound, c.abandon(ctx)); err != nil {
 			return d, err
 		}
 		if source, err = c.prepareSource(ctx); err == nil { // a work snapshot has gone with the draft
@@ -240,7 +240,7 @@ func (c creation) takeWorkSnapshot(ctx context.Context, source found) error {
 			return err
 		}
 	}
-	if err := unless(fault.NotFound, c.abandon(ctx)); err != nil {
+	if err := fault.Ignore(fault.NotFound, c.abandon(ctx)); err != nil {
 		return err
 	}
 	return source.takeSnapshot(ctx, c.workSnapshot())
@@ -252,14 +252,14 @@ func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
 		metadata, err := d.metadata(ctx, c.draft)
 		awaited, _ := time.Parse(time.RFC3339, metadata[keyAwaited]) // zero if no call has waited
 		current = time.Since(awaited) < resumeTimeout
-		if current || unless(fault.NotFound, err) != nil {
+		if current || fault.Ignore(fault.NotFound, err) != nil {
 			return err
 		}
 		job, err := api.JobInfo.Call(ctx, d, api.JobRequest{Image: c.draft})
 		current = err == nil && (job.Ending == "" || time.Since(job.Ended.Time()) < resumeTimeout)
 		return err
 	})
-	return current, unless(fault.NotFound, err)
+	return current, fault.Ignore(fault.NotFound, err)
 }
 
 // clone clones a snapshot into the draft, and waits until that is complete.

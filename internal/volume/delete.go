@@ -19,7 +19,7 @@ import (
 // has other snapshots, and its directory for as long as that has anything else. While a backup reads it together with
 // images that stay, the volume is gone, but the error is busy: repeat the call to free its space.
 func (s *Site) Delete(ctx context.Context, id ID) error {
-	return unless(fault.NotFound, s.inDirectory(ctx, id, func(d directory, image string) error {
+	return fault.Ignore(fault.NotFound, s.inDirectory(ctx, id, func(d directory, image string) error {
 		if err := d.requirePrimary(); err != nil {
 			return err
 		}
@@ -83,12 +83,12 @@ func (v found) requireUnused(ctx context.Context, name string) error {
 // repeated call would delete both.
 func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 	volume, name := id.split()
-	return unless(fault.NotFound, s.inDirectory(ctx, volume, func(d directory, image string) error {
+	return fault.Ignore(fault.NotFound, s.inDirectory(ctx, volume, func(d directory, image string) error {
 		if err := d.requirePrimary(); err != nil {
 			return err
 		}
 		all, err := d.findSnapshots(ctx, image, name)
-		if err := unless(fault.NotFound, err); err != nil {
+		if err := fault.Ignore(fault.NotFound, err); err != nil {
 			return err
 		}
 		if i := slices.IndexFunc(all, func(s foundSnapshot) bool { return s.position != all[0].position }); i >= 0 {
@@ -212,7 +212,7 @@ func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, goi
 	if used, err := d.hasVolume(ctx, going); err != nil || used {
 		return err
 	}
-	if err := unless(fault.NotFound, api.ScheduleRemove.Do(ctx, d, api.ScheduleRequest{Name: s.Name})); err != nil {
+	if err := fault.Ignore(fault.NotFound, api.ScheduleRemove.Do(ctx, d, api.ScheduleRequest{Name: s.Name})); err != nil {
 		return err
 	}
 	if used, err := d.hasVolume(ctx, going); err != nil || !used {
@@ -273,7 +273,7 @@ func (d directory) endCloning(ctx context.Context, image string) error {
 		return err
 	}
 	err = api.JobControl.Do(ctx, d, api.JobVerbRequest{JobRequest: api.JobRequest{Image: draft}, Verb: events.JobCancel})
-	if err := unless(fault.NotFound, unless(fault.Busy, err)); err != nil { // those say that the job has ended
+	if err := fault.Ignore(fault.NotFound, fault.Ignore(fault.Busy, err)); err != nil { // those say that the job has ended
 		return err
 	}
 	return fault.New(fault.NotReady, "the copy into %s has not ended yet", d.name.Join(draft))

@@ -117,11 +117,11 @@ func (d directory) snapshots(ctx context.Context, image string) ([]api.Snapshot,
 }
 
 func (d directory) takeSnapshot(ctx context.Context, image, name string) error {
-	return unless(fault.Exists, api.SnapCreate.Do(ctx, d, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}}))
+	return fault.Ignore(fault.Exists, api.SnapCreate.Do(ctx, d, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}}))
 }
 
 func (d directory) removeSnapshot(ctx context.Context, image, name string) error {
-	return unless(fault.NotFound, api.SnapRemove.Do(ctx, d, api.SnapRequest{Image: image, Snapshot: name}))
+	return fault.Ignore(fault.NotFound, api.SnapRemove.Do(ctx, d, api.SnapRequest{Image: image, Snapshot: name}))
 }
 
 func (d directory) rename(ctx context.Context, image, to string) error {
@@ -162,14 +162,6 @@ func (d directory) requirePrimary() error {
 		return fault.New(fault.NotPrimary, "directory %s is not primary at this site: change it at its primary, or promote it first", d.name)
 	}
 	return nil
-}
-
-// unless returns err, or nil if it has the code, which says that an earlier attempt has done the step.
-func unless(code fault.Code, err error) error {
-	if fault.CodeOf(err) == code {
-		return nil
-	}
-	return err
 }
 
 // status returns the status of the directory, once that is open.

@@ -75,7 +75,7 @@ func (h Host) attach(ctx context.Context, v found, readOnly bool) (path string, 
 func (h Host) detachIfStale(ctx context.Context, v found) error {
 	d, err := h.Device(ctx, v.ID)
 	if err != nil {
-		return unless(fault.NotFound, err)
+		return fault.Ignore(fault.NotFound, err)
 	}
 	why := v.checkDevice(ctx, d)
 	if !errors.Is(why, ErrStale) {
@@ -136,18 +136,18 @@ func (h Host) Detach(ctx context.Context, id ID) error {
 	if id.Name() == "" { // Unmap would also take the path of a device
 		return nil
 	}
-	refusal := unless(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
+	refusal := fault.Ignore(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
 	if fault.CodeOf(refusal) != fault.Busy {
 		return refusal
 	}
 	d, err := h.Device(ctx, id)
 	if err != nil {
-		return unless(fault.NotFound, err)
+		return fault.Ignore(fault.NotFound, err)
 	}
 	if thawed, err := thawUnmounted(d.Path); !thawed {
 		return errors.Join(refusal, err)
 	}
-	return unless(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
+	return fault.Ignore(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
 }
 
 // EndRequests makes a dead device fail the requests that its helper had taken. On the kernel's NBD client they would
@@ -156,7 +156,7 @@ func (h Host) EndRequests(ctx context.Context, d device.Device) error {
 	if d.State != device.Dead {
 		return nil
 	}
-	return unless(fault.Busy, h.Detach(ctx, ID(d.Image)))
+	return fault.Ignore(fault.Busy, h.Detach(ctx, ID(d.Image)))
 }
 
 // MountOptions say how to mount a volume. They add to those that it was created with.
@@ -203,7 +203,7 @@ func (h Host) Mount(ctx context.Context, id ID, target string, o MountOptions) e
 // confirm checks that an existing mount is what [Host.Mount] would make, and does its last step.
 func (h Host) confirm(ctx context.Context, id ID, m Mount, o MountOptions) error {
 	d, err := h.Device(ctx, id)
-	if unless(fault.NotFound, err) != nil {
+	if fault.Ignore(fault.NotFound, err) != nil {
 		return err
 	}
 	switch number, err := DeviceNumber(d.Path); {

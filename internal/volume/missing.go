@@ -15,5 +15,5 @@ func (s *Site) GetOrProveMissing(ctx context.Context, id ID) (Volume, error) {
 		return v, err
 	}
 	doubt := s.inDirectory(ctx, id, func(d directory, _ string) error { return d.requirePrimary() })
-	return v, cmp.Or(unless(fault.NotFound, doubt), err)
+	return v, cmp.Or(fault.Ignore(fault.NotFound, doubt), err)
 }

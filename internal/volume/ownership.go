@@ -24,7 +24,7 @@ func (d directory) ownedBy(ctx context.Context, selects func(image string) bool)
 			continue
 		}
 		metadata, err := d.metadata(ctx, handle(image))
-		if unless(fault.NotFound, err) != nil {
+		if fault.Ignore(fault.NotFound, err) != nil {
 			return false, err
 		}
 		if ownsDirectory(image, metadata) {
@@ -79,7 +79,7 @@ func (d directory) setOwnership(ctx context.Context, selects func(image string) 
 		if err == nil && ownsDirectory(image, v.metadata) != owns {
 			err = d.setMetadata(ctx, handle(image), volumeimage.KeyOwnsDirectory, ownershipValue(image, owns))
 		}
-		if unless(fault.NotFound, err) != nil {
+		if fault.Ignore(fault.NotFound, err) != nil {
 			return err
 		}
 	}

@@ -176,7 +176,7 @@ func (s *Site) List(ctx context.Context, pool string) ([]Volume, error) {
 func gather[T any](ctx context.Context, nc *nats.Conn, pool string, list func(directory) ([]T, error)) ([]T, error) {
 	dirs, err := api.DirectoryList.Call(ctx, policy(nc), api.PoolFilter{Pool: pool})
 	if err != nil {
-		return nil, unless(fault.NotFound, err)
+		return nil, fault.Ignore(fault.NotFound, err)
 	}
 	parts := make([][]T, len(dirs))
 	var calls errgroup.Group
@@ -185,7 +185,7 @@ func gather[T any](ctx context.Context, nc *nats.Conn, pool string, list func(di
 		if folder, _ := splitPath(d.Path); folder != "" {
 			calls.Go(func() (err error) {
 				parts[i], err = list(newDirectory(nc, d))
-				return unless(fault.NotFound, err)
+				return fault.Ignore(fault.NotFound, err)
 			})
 		}
 	}
@@ -282,7 +282,7 @@ func (s *Site) Evict(ctx context.Context, id ID, holder string) error {
 	holders, err := v.holders(ctx)
 	for _, h := range holders {
 		if h.is(holder) {
-			err = errors.Join(err, unless(fault.NotFound, api.ClientEvict.Do(ctx, v.dir, api.ClientRequest{Client: h.Client})))
+			err = errors.Join(err, fault.Ignore(fault.NotFound, api.ClientEvict.Do(ctx, v.dir, api.ClientRequest{Client: h.Client})))
 		}
 	}
 	return err

@@ -48,7 +48,7 @@ func (s foundSnapshot) fileSystem(ctx context.Context) (string, error) {
 	}
 	head, err := s.of.dir.read(ctx, api.ContentName{Image: handle(s.of.image), Snapshot: s.uuid}, headBytes)
 	if err != nil {
-		return "", unless(fault.Denied, err) // release 0.3.0 does not let a driver read: the first mount finds out
+		return "", fault.Ignore(fault.Denied, err) // release 0.3.0 does not let a driver read: the first mount finds out
 	}
 	return recognise(head, s.Size).fileSystem, nil
 }
@@ -170,7 +170,7 @@ func (s *Site) Snapshots(ctx context.Context, id ID) ([]Snapshot, error) {
 	for i, one := range listed {
 		all[i] = one.Snapshot
 	}
-	return all, unless(fault.NotFound, err)
+	return all, fault.Ignore(fault.NotFound, err)
 }
 
 // CreateSnapshot takes a snapshot of a volume, or returns the one that the volume has of that name.

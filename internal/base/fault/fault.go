@@ -77,6 +77,14 @@ func CodeOf(err error) Code {
 	return Internal
 }
 
+// Ignore returns nil if err has the code, and otherwise err. It suits a step that an earlier attempt may have done.
+func Ignore(code Code, err error) error {
+	if CodeOf(err) == code {
+		return nil
+	}
+	return err
+}
+
 // ExitCode returns the exit code of the command line for an error: 0 done, 1 failed,
 // 2 wrong usage, 3 not found, 4 already exists, 5 refused in this state, 6 timed out.
 func ExitCode(err error) int {

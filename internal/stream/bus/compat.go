@@ -10,10 +10,7 @@ import (
 
 // ignoreUnsupported ignores the refusal of release 0.1.0 to close a front log, which it does not have.
 func ignoreUnsupported(err error) error {
-	if fault.CodeOf(err) == fault.Usage {
-		return nil
-	}
-	return err
+	return fault.Ignore(fault.Usage, err)
 }
 
 // legacyLimits returns the limits in a reply without Limits. Release 0.2.0 reports only bytes, and 0.1.0 nothing.

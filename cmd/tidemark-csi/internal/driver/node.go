@@ -140,7 +140,7 @@ func (n *Node) stage(ctx context.Context, id volume.ID, a access, staging string
 		})
 	}
 	// The kubelet stages a raw volume again for each pod.
-	if _, targets, err := n.publications(ctx, id); unlessMissing(err) != nil || len(targets) > 0 {
+	if _, targets, err := n.publications(ctx, id); fault.Ignore(fault.NotFound, err) != nil || len(targets) > 0 {
 		return err
 	}
 	_, err = n.mapAs(ctx, id, a.readOnly)
@@ -176,7 +176,7 @@ func (n *Node) mapAs(ctx context.Context, id volume.ID, readOnly bool) (path str
 	if err == nil && d.ReadOnly != readOnly {
 		err = n.Host.Detach(ctx, id)
 	}
-	if unlessMissing(err) != nil {
+	if fault.Ignore(fault.NotFound, err) != nil {
 		return "", err
 	}
 	err = n.fenced(ctx, id, func() (err error) {
@@ -210,7 +210,7 @@ func (n *Node) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVolume
 
 func (n *Node) unstage(ctx context.Context, id volume.ID, staging string) error {
 	d, mounts, err := n.publications(ctx, id)
-	if unlessMissing(err) != nil {
+	if fault.Ignore(fault.NotFound, err) != nil {
 		return err
 	}
 	if _, others := split(mounts, staging); len(others) > 0 {
@@ -249,7 +249,7 @@ func (n *Node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolume
 
 func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, target string) error {
 	d, mounts, err := n.publications(ctx, id)
-	if unlessMissing(err) != nil {
+	if fault.Ignore(fault.NotFound, err) != nil {
 		return err
 	}
 	staged, mounts := split(mounts, staging)

@@ -55,13 +55,6 @@ func codeOf(err error) codes.Code {
 	}
 }
 
-func unlessMissing(err error) error {
-	if fault.CodeOf(err) == fault.NotFound {
-		return nil
-	}
-	return err
-}
-
 func required(field, value string) error {
 	if value == "" {
 		return fault.New(fault.Usage, "the request has no %s", field)

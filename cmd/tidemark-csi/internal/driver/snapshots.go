@@ -70,7 +70,7 @@ func (c *Controller) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshot
 func (c *Controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
 	only := req.GetSnapshotId()
 	all, err := c.Site.Snapshots(ctx, cmp.Or(volume.ID(req.GetSourceVolumeId()), volumeIn(only)))
-	if unlessMissing(err) != nil {
+	if fault.Ignore(fault.NotFound, err) != nil {
 		return nil, err
 	}
 	all = slices.DeleteFunc(all, func(s volume.Snapshot) bool { return only != "" && string(s.ID) != only })

@@ -143,7 +143,7 @@ func (e *exporter) takeSnapshot(ctx context.Context, r api.SnapRequest) error {
 func (e *exporter) removeSnapshot(ctx context.Context, r api.SnapRequest, cause error) {
 	ctx, cancel := e.cleanupContext(ctx, cause)
 	defer cancel()
-	if err := api.SnapRemove.Do(ctx, e.host(e.directory), r); unlessGone(err) != nil {
+	if err := api.SnapRemove.Do(ctx, e.host(e.directory), r); fault.Ignore(fault.NotFound, err) != nil {
 		e.Console.Warn(fmt.Sprintf("the export's snapshot may remain (%v): run `%s`", err, e.snapshotCommand("remove", r.Snapshot)))
 	}
 }

@@ -125,7 +125,7 @@ func (i *importer) checkNameIsFree(ctx context.Context) error {
 	if err == nil {
 		return fault.New(fault.Exists, "image %s exists: an import creates a new one, so remove it or choose another name", i.name)
 	}
-	return unlessGone(err)
+	return fault.Ignore(fault.NotFound, err)
 }
 
 // prepare finds or creates the directory, and makes sure that the image's two names are free.

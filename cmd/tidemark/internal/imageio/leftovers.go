@@ -75,7 +75,7 @@ func (i *importer) freeTemporaryName(ctx context.Context, leftover bool) error {
 	image, err := api.ImageInfo.Call(ctx, i.host(i.directory), api.ImageRequest{Image: temporaryName(i.name.Image)})
 	switch {
 	case err != nil:
-		return unlessGone(err)
+		return fault.Ignore(fault.NotFound, err)
 	case !leftover:
 		return fault.New(fault.Exists, "the import needs the name %s: if an earlier import has left that image, run `%s`",
 			image.Name, hints.Command("image", "remove", image.Name))
@@ -87,7 +87,7 @@ func (i *importer) freeTemporaryName(ctx context.Context, leftover bool) error {
 // dismissClient evicts or clears a client, unless it has left.
 func (i *importer) dismissClient(ctx context.Context, request api.HostRequest[api.ClientRequest, []api.KnownClient], id events.ClientID) error {
 	_, err := request.Call(ctx, i.host(i.directory), api.ClientRequest{Client: id.String()})
-	return unlessGone(err)
+	return fault.Ignore(fault.NotFound, err)
 }
 
 // undo removes the image of an import that has ended with cause. It returns an error if an incomplete image may remain.
@@ -115,11 +115,11 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 		if err == nil {
 			err = api.ImageRemove.Do(ctx, i.host(i.directory), api.ImageRequest{Image: reference(image)})
 		}
-		if unlessGone(err) != nil {
+		if fault.Ignore(fault.NotFound, err) != nil {
 			return err
 		}
 	}
-	return unlessGone(err)
+	return fault.Ignore(fault.NotFound, err)
 }
 
 // reference names an image in requests, also if another takes its name. Release 0.2.0 has no UUIDs.
@@ -129,7 +129,7 @@ func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
 	all, err := api.SnapList.Call(ctx, i.host(i.directory), api.ImageRequest{Image: reference(image)})
 	for _, s := range all {
 		err := api.SnapRemove.Do(ctx, i.host(i.directory), api.SnapRequest{Image: reference(image), Snapshot: s.Snapshot})
-		if unlessGone(err) != nil {
+		if fault.Ignore(fault.NotFound, err) != nil {
 			return fmt.Errorf("remove %s, which was taken during an import: %w", s.Name, err)
 		}
 	}

@@ -92,11 +92,3 @@ func (s Session) cleanupContext(ctx context.Context, err error) (context.Context
 	}
 	return context.WithTimeout(context.WithoutCancel(ctx), timeout)
 }
-
-// unlessGone returns nil if err means that there was nothing to remove.
-func unlessGone(err error) error {
-	if fault.CodeOf(err) == fault.NotFound {
-		return nil
-	}
-	return err
-}
