@@ -43,12 +43,10 @@ type repoClient struct {
 // repoCommand gives cmd the flag --repo, and run as its function. Its context has no deadline.
 func repoCommand(c *cli, cmd *cobra.Command, run func(ctx context.Context, r repoClient, args []string) error) *cobra.Command {
 	name := cmd.Flags().String("repo", "", "`name` of the repository, as in serve --backup-repo")
-	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 		if err := events.CheckName(*name); err != nil {
 			return fault.New(fault.Usage, "say which repository is meant: --repo NAME, with the name from `serve --backup-repo NAME=FILE`")
 		}
-		s := c.client()
-		defer s.Close()
 		return run(ctx, repoClient{s, c, *name}, args)
 	})
 	return cmd

@@ -243,15 +243,36 @@ func (c *cli) checkFlags() (err error) {
 	return err
 }
 
-// request is [cli.action] with a client for the site and a deadline of --timeout.
-func (c *cli) request(f func(ctx context.Context, s *admin.Client, args []string) error) func(*cobra.Command, []string) error {
+// siteFunc is the work of a command that talks to the site.
+type siteFunc func(ctx context.Context, s *admin.Client, args []string) error
+
+// withClient is [cli.action] with a client for the site, which connects when it is first used.
+func (c *cli) withClient(f siteFunc) func(*cobra.Command, []string) error {
 	return c.action(func(ctx context.Context, args []string) error {
-		ctx, cancel := context.WithTimeout(ctx, c.timeout)
-		defer cancel()
 		s := c.client()
 		defer s.Close()
 		return f(ctx, s, args)
 	})
+}
+
+// request is [cli.withClient] with a deadline of --timeout.
+func (c *cli) request(f siteFunc) func(*cobra.Command, []string) error {
+	return c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		return f(ctx, s, args)
+	})
+}
+
+// named parses a command's first argument for f, which also gets all the arguments as they were given.
+func named[Name any](parse func(string) (Name, error), f func(context.Context, *admin.Client, Name, []string) error) siteFunc {
+	return func(ctx context.Context, s *admin.Client, args []string) error {
+		name, err := parse(args[0])
+		if err != nil {
+			return err
+		}
+		return f(ctx, s, name, args)
+	}
 }
 
 // takes returns a validator that requires least to most arguments. Its error shows the command's usage line.

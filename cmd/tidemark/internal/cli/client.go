@@ -157,11 +157,7 @@ another host while its old connection stays open.
 
 The former writer keeps the image open. Once another client has written, the former
 writer gets errors for its writes, and for reads of data that has changed.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			done, err := api.ClientHandOver.Call(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
@@ -173,7 +169,7 @@ writer gets errors for its writes, and for reads of data that has changed.`,
 					t.Row(done.From + " has handed " + done.Image + " over")
 				}
 			})
-		}),
+		})),
 	}
 }
 

@@ -41,7 +41,7 @@ what repairs have moved away, and copies of directories that are gone.
 
 If a node does not answer, the rest is shown and the exit code is 6. It is 5 if
 a node runs a release that does not report its usage.`,
-		RunE: c.action(func(ctx context.Context, args []string) error {
+		RunE: c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 			var only events.DirectoryName
 			if len(args) > 0 {
 				var err error
@@ -49,8 +49,6 @@ a node runs a release that does not report its usage.`,
 					return err
 				}
 			}
-			s := c.client()
-			defer s.Close()
 			detailed := len(args) > 0 && strings.Contains(args[0], "/")
 			usage, err := fetchUsage(ctx, c, s, only, detailed)
 			if err != nil {

@@ -97,13 +97,9 @@ func abandonFlag(cmd *cobra.Command, abandon *bool) {
 
 // requestDirectory is [cli.request] for a command whose argument is a directory.
 func (c *cli) requestDirectory(f func(context.Context, *admin.Client, events.DirectoryName) error) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-		name, err := admin.ParseDirectory(args[0])
-		if err != nil {
-			return err
-		}
+	return c.request(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) error {
 		return f(ctx, s, name)
-	})
+	}))
 }
 
 // changeDirectory sends a request with a directory's name, and prints the directory in the reply.

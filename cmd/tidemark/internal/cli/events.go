@@ -34,9 +34,7 @@ func newEvents(c *cli) *cobra.Command {
 	var follow bool
 	cmd := &cobra.Command{
 		Use: "events", Short: "Print the messages of the site's streams as JSON lines", Args: takes(0, 0),
-		RunE: c.action(func(ctx context.Context, _ []string) error {
-			s := c.client()
-			defer s.Close()
+		RunE: c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
 			p := streamPrinter{cli: c, follow: follow}
 			if durable != "" {
 				return p.resume(ctx, s, stream, durable)

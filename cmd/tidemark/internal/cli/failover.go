@@ -79,11 +79,7 @@ directory, which holds the images named POOL/IMAGE.`,
 // changeRoles returns the command function that changes the role of one directory, or of all directories of a pool that
 // have the other role.
 func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-		name, err := admin.ParseDirectory(args[0])
-		if err != nil {
-			return err
-		}
+	return c.request(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, args []string) error {
 		if !strings.Contains(args[0], "/") {
 			return c.changePoolRoles(ctx, s, v, name.Pool)
 		}
@@ -92,7 +88,7 @@ func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
 			return err
 		}
 		return c.Show(change, func(t *term.Table) { directoryRows(t, change.Directory) })
-	})
+	}))
 }
 
 // changePoolRoles changes all directories of a pool that lack the new role, several at a time. It continues after a

@@ -40,23 +40,17 @@ or had.
 	flagvalue.DurationVar(cmd.Flags(), &request.Span, "span", 10*time.Minute, "how far --around looks to either side")
 	flagvalue.DurationVar(cmd.Flags(), &request.Step, "step", 0, "sum the writes of --around by this time, like 1s or 10m, instead of by the minute")
 	cmd.Flags().StringVar(&request.Image, "image", "", "with --around, list only this image of the directory")
-	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
-		name, err := admin.ParseDirectory(args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) (err error) {
 		if request, err = checkAround(cmd, name, request); err != nil {
 			return err
 		}
-		s := c.client()
-		defer s.Close()
 		if around.String() != "" {
 			return showAround(ctx, c, s, name, around.PointInTime, request)
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		return showHistory(ctx, c, s, name, api.PastInfo, api.Nothing{})
-	})
+	}))
 	cmd.AddCommand(newHistorySet(c))
 	return cmd
 }
@@ -248,11 +242,7 @@ func newMark(c *cli) *cobra.Command {
 		Long: `Names the present moment of all images of a directory, for 'tidemark clone --at' and
 'tidemark restore --at'. Nothing is copied. A mark stays until it is removed, and so
 do the blocks that only it holds. 'tidemark history' lists the marks.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseDirectory(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, args []string) error {
 			request := api.MarkRequest{Name: args[1]}
 			if err := flagvalue.CheckMarkName(request.Name); err != nil {
 				return err
@@ -268,7 +258,7 @@ do the blocks that only it holds. 'tidemark history' lists the marks.`,
 				return err
 			}
 			return c.Show(mark, func(t *term.Table) { markRows(t, mark) })
-		}),
+		})),
 	}
 	cmd.Flags().BoolVar(&remove, "remove", false, "remove the mark of that name")
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
@@ -303,16 +293,10 @@ without a progress report, not the total time.
 	at := atFlag(cmd, "the moment to go back to")
 	var pacing api.Pacing
 	cmd.Flags().Var((*flagvalue.Rate)(&pacing.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
-	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
-		name, err := admin.ParseDirectory(args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) error {
 		if at.String() == "" {
 			return fault.New(fault.Usage, "restore needs --at: a time, TAG.ENTRY or a mark")
 		}
-		s := c.client()
-		defer s.Close()
 		d, job, err := startJob(ctx, c, s, name, api.PastRestore, api.RestoreRequest{At: at.PointInTime, Pacing: pacing})
 		if err != nil {
 			return err
@@ -325,7 +309,7 @@ without a progress report, not the total time.
 			return fault.New(fault.Internal, "%s was %s", jobTitle(job), job.Ending)
 		}
 		return showJob(c, job)
-	})
+	}))
 	return cmd
 }
 

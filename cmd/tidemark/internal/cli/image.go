@@ -35,11 +35,7 @@ func newImageCreate(c *cli) *cobra.Command {
 	var bytes, objectBytes flagvalue.Size
 	cmd := &cobra.Command{
 		Use: "create POOL/DIR/IMAGE --size SIZE", Short: "Create an image, and its directory if it is missing", Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			if bytes == 0 {
 				return fault.New(fault.Usage, "say how large the image is: --size SIZE")
 			}
@@ -51,7 +47,7 @@ func newImageCreate(c *cli) *cobra.Command {
 				c.Warn(overview.SingleMasterText([]string{name.DirectoryName.String()}, 1))
 			}
 			return c.Show(image, func(t *term.Table) { imageRows(t, image.Image) })
-		}),
+		})),
 	}
 	cmd.Flags().Var(&bytes, "size", "size of the image")
 	cmd.Flags().Var(&objectBytes, "object-size", "size of its objects, a power of two (default 4MiB)")
@@ -85,11 +81,7 @@ func newImageList(c *cli) *cobra.Command {
 func newImageInfo(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "info POOL/DIR/IMAGE", Short: "Show an image", Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			image, err := api.ImageInfo.Call(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
@@ -116,7 +108,7 @@ func newImageInfo(c *cli) *cobra.Command {
 				t.Row("snapshot limit:", snapshotLimitText(image.SnapshotLimit))
 				t.Row("version:", image.Version)
 			})
-		}),
+		})),
 	}
 }
 
@@ -125,11 +117,7 @@ func newImageResize(c *cli) *cobra.Command {
 	var shrink bool
 	cmd := &cobra.Command{
 		Use: "resize POOL/DIR/IMAGE --size SIZE", Short: "Change an image's size", Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			if bytes == 0 {
 				return fault.New(fault.Usage, "say how large the image is to be: --size SIZE")
 			}
@@ -139,7 +127,7 @@ func newImageResize(c *cli) *cobra.Command {
 				return err
 			}
 			return c.Show(image, func(t *term.Table) { imageRows(t, image) })
-		}),
+		})),
 	}
 	cmd.Flags().Var(&bytes, "size", "new size of the image")
 	cmd.Flags().BoolVar(&shrink, "allow-shrink", false, "allow a smaller size, which discards the data beyond it")
@@ -152,16 +140,12 @@ func newImageRemove(c *cli) *cobra.Command {
 		Long: `Removes a name of an image. With its last name the image and its data are gone: that is
 refused while it has snapshots, or a client has it open. The snapshots that 'backup create'
 has taken for itself go with it.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			if err := s.RemoveImage(ctx, name); err != nil {
 				return err
 			}
 			return c.ShowRemoved(name.String())
-		}),
+		})),
 	}
 }
 
@@ -200,11 +184,7 @@ func newImageNaming(c *cli, verb, short string, request api.HostRequest[api.Imag
 		Use: verb + " POOL/DIR/IMAGE NEWNAME", Short: short, Args: takes(2, 2),
 		Long: short + `. NEWNAME is a name alone, or POOL/DIR/NEWNAME. An image
 stays in its directory, because its data is in the directory's journal.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) error {
 			renamed, err := admin.ParseSibling(name.DirectoryName, args[1])
 			if err != nil {
 				return err
@@ -214,7 +194,7 @@ stays in its directory, because its data is in the directory's journal.`,
 				return err
 			}
 			return c.Show(image, func(t *term.Table) { imageRows(t, image) })
-		}),
+		})),
 	}
 }
 
@@ -286,18 +266,14 @@ func newImageMeta(c *cli) *cobra.Command {
 
 // requestKey is [cli.request] for a command whose arguments are an image and optionally a key and a value.
 func (c *cli) requestKey(f func(context.Context, *admin.Client, events.ImageName, []string) error) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-		name, err := admin.ParseImage(args[0])
-		if err != nil {
-			return err
-		}
+	return c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) error {
 		if len(args) > 1 {
 			if err := checkKey(args[1]); err != nil {
 				return err
 			}
 		}
 		return f(ctx, s, name, args[1:])
-	})
+	}))
 }
 
 func checkKey(key string) error {
@@ -372,11 +348,7 @@ func newImageFill(c *cli) *cobra.Command {
 		Long: `Fills a range of an image with copies of a pattern (SCSI WRITE SAME). The journal and
 the replicas are given the pattern, not its copies.`,
 	}
-	cmd.RunE = c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-		name, err := admin.ParseImage(args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 		if err := requireFlags(cmd, "offset", "length", "pattern"); err != nil {
 			return err
 		}
@@ -393,7 +365,7 @@ the replicas are given the pattern, not its copies.`,
 			return err
 		}
 		return c.showRange(name, uint64(at), uint64(length))
-	})
+	}))
 	cmd.Flags().Var(&at, "offset", "where the range begins, in bytes")
 	cmd.Flags().Var(&length, "length", "length of the range")
 	cmd.Flags().StringVar(&pattern, "pattern", "", "the bytes to repeat, as hexadecimal `digits`")
@@ -410,11 +382,7 @@ the --data file there, atomically (SCSI COMPARE AND WRITE). Both files have the
 same length. On a mismatch nothing is written and the exit code is 5. One file
 may be "-" for standard input.`,
 	}
-	cmd.RunE = c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-		name, err := admin.ParseImage(args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) (err error) {
 		if err := requireFlags(cmd, "offset", "compare", "data"); err != nil {
 			return err
 		}
@@ -433,7 +401,7 @@ may be "-" for standard input.`,
 			return err
 		}
 		return c.showRange(name, uint64(at), uint64(len(request.Data)))
-	})
+	}))
 	cmd.Flags().Var(&at, "offset", "start of the range, in bytes")
 	cmd.Flags().StringVar(&compare, "compare", "", "`file` with the expected data")
 	cmd.Flags().StringVar(&data, "data", "", "`file` with the new data")

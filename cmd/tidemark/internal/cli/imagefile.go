@@ -98,7 +98,7 @@ With "-", standard output has the disk and nothing else.
 // transfer is [cli.action] for an import or an export. Those have something to remove when they fail, so neither a
 // closed pipe nor a closed terminal may end the process.
 func (c *cli) transfer(f func(context.Context, imageio.Session, []string) error) func(*cobra.Command, []string) error {
-	return c.action(func(ctx context.Context, args []string) error {
+	return c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 		brokenPipe := make(chan os.Signal, 1) // the write fails instead
 		signal.Notify(brokenPipe, syscall.SIGPIPE)
 		defer signal.Stop(brokenPipe)
@@ -111,8 +111,6 @@ func (c *cli) transfer(f func(context.Context, imageio.Session, []string) error)
 		if c.site.changed("timeout") {
 			timeout = c.timeout
 		}
-		s := c.client()
-		defer s.Close()
 		return f(ctx, imageio.Session{Site: s, Console: &c.Console, Timeout: timeout}, args)
 	})
 }

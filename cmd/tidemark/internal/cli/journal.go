@@ -488,15 +488,9 @@ func newJournalInspect(c *cli) *cobra.Command {
 		Long: `Checks that each message of a directory's journal is intact, that positions and
 checksums form a chain, and that no part of a large write lacks its earlier
 parts. Errors go to stderr, and the exit code is then 1.`,
-		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := admin.ParseDirectory(args[0])
-			if err != nil {
-				return err
-			}
-			s := c.client()
-			defer s.Close()
+		RunE: c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) error {
 			return c.journalSession(s).Inspect(ctx, name, verbose)
-		}),
+		})),
 	}
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "print every entry as a line of JSON, on stderr with -o json")
 	return cmd
@@ -514,15 +508,9 @@ and snapshots have the names that they had at the time of each entry.
 --no-error skips unreadable messages, reports them and exits with 1. --kept
 exports a former journal that 'tidemark journal kept' lists, without the
 messages that were unreadable at the reset.`,
-		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := admin.ParseDirectory(args[0])
-			if err != nil {
-				return err
-			}
-			s := c.client()
-			defer s.Close()
+		RunE: c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, args []string) error {
 			return c.journalSession(s).Export(ctx, name, args[1], o)
-		}),
+		})),
 	}
 	cmd.Flags().BoolVar(&o.Verbose, "verbose", false, "print every entry on stderr")
 	cmd.Flags().BoolVar(&o.SkipUnreadable, "no-error", false, "skip unreadable messages")
@@ -544,11 +532,7 @@ restore cannot be replayed: they are bad lines.
 
 The import stops at the first bad line and keeps what it has imported.
 --no-error skips bad lines; the exit code is still 1.`,
-		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := admin.ParseDirectory(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, args []string) error {
 			in := c.In
 			if args[1] != "-" {
 				f, err := os.Open(args[1])
@@ -558,10 +542,8 @@ The import stops at the first bad line and keeps what it has imported.
 				defer func() { _ = f.Close() }() // read-only
 				in = f
 			}
-			s := c.client()
-			defer s.Close()
 			return c.journalSession(s).Import(ctx, name, in, o)
-		}),
+		})),
 	}
 	cmd.Flags().BoolVar(&o.Verbose, "verbose", false, "print every line on stderr")
 	cmd.Flags().BoolVar(&o.SkipBad, "no-error", false, "skip bad lines and go on")
@@ -593,11 +575,7 @@ func newJournalKept(c *cli) *cobra.Command {
 func newJournalDiscard(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "discard POOL/DIR NAME", Short: "Delete a former journal that a reset has kept", Args: takes(2, 2),
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseDirectory(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, args []string) error {
 			d, err := s.Resolve(ctx, name)
 			if err != nil {
 				return err
@@ -606,6 +584,6 @@ func newJournalDiscard(c *cli) *cobra.Command {
 				return err
 			}
 			return c.ShowDone("discarded", args[1])
-		}),
+		})),
 	}
 }

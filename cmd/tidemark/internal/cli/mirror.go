@@ -179,11 +179,7 @@ func newMirrorAvailable(c *cli) *cobra.Command {
 		Long: `Lists the directories of a pool's peers: where each is primary, which sites have
 a replica, and why this site has none. The list relies on the peers that answer.
 A peer that does not answer is listed with the reason.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			pool, err := admin.ParsePool(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 			found, err := api.MirrorAvailable.Call(ctx, s, api.PoolFilter{Pool: pool.Pool})
 			if err != nil {
 				return err
@@ -198,7 +194,7 @@ A peer that does not answer is listed with the reason.`,
 					treeRows(t, found.Trees...)
 				}
 			})
-		}),
+		})),
 	}
 }
 

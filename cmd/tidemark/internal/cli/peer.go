@@ -34,11 +34,7 @@ func newPeer(c *cli) *cobra.Command {
 		newTokenCreate(c), newTokenImport(c),
 		&cobra.Command{
 			Use: "list POOL", Short: "List the peers of a pool", Args: takes(1, 1),
-			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-				pool, err := admin.ParsePool(args[0])
-				if err != nil {
-					return err
-				}
+			RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 				peers, err := api.PeerList.Call(ctx, s, pool)
 				if err != nil {
 					return err
@@ -49,15 +45,11 @@ func newPeer(c *cli) *cobra.Command {
 					contactRows(t, lines, peers)
 					attentionRows(t, overview.PeerWarnings(known.Of(pool.Pool), time.Now()))
 				})
-			}),
+			})),
 		},
 		&cobra.Command{
 			Use: "remove POOL PEER", Short: "Remove a peer, named by site or UUID", Args: takes(2, 2),
-			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-				pool, err := admin.ParsePool(args[0])
-				if err != nil {
-					return err
-				}
+			RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, args []string) error {
 				if err := events.CheckName(args[1]); err != nil {
 					return fault.New(fault.Usage, "peer: %w", err)
 				}
@@ -66,7 +58,7 @@ func newPeer(c *cli) *cobra.Command {
 					return err
 				}
 				return c.ShowRemoved(args[1])
-			}),
+			})),
 		},
 	)
 }
@@ -126,11 +118,7 @@ At a site that serves with --listen, the token also carries the site's certifica
 authority, so the other site needs nothing else. Release 0.2.0 cannot read such a
 token: --ca-out writes the authority to a file instead, which that site's serve takes
 as --nats-ca.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			pool, err := admin.ParsePool(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 			if expires <= 0 {
 				return fault.New(fault.Usage, "expires %s: it must be more than zero", expires)
 			}
@@ -158,7 +146,7 @@ as --nats-ca.`,
 				c.Infof("warning: the token goes to a file that every user can read; --out FILE writes it with mode 0600")
 			}
 			return c.Show(reply, func(t *term.Table) { t.Line(reply.Token) })
-		}),
+		})),
 	}
 	cmd.Flags().Var((*flagvalue.Expiry)(&expires), "expires", "how long the token can be imported, or the date and time at which it expires")
 	cmd.Flags().StringVar(&out, "out", "-", "`file` to write the token to, with mode 0600; - for standard output")
@@ -249,11 +237,7 @@ from a site that serves with --listen also creates the pool, if it is missing.
 With --remote-pool the pool here follows a pool of another name. The followed pool may
 even be at this same site. The following pool must then be new; it only receives, and
 its replicas cannot be promoted.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			pool, err := admin.ParsePool(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 			way := events.Direction(direction)
 			if way != events.ReceiveAndSend && way != events.ReceiveOnly {
 				return fault.New(fault.Usage, "direction %q: it is rx-tx or rx-only", direction)
@@ -271,7 +255,7 @@ its replicas cannot be promoted.`,
 				return err
 			}
 			return c.Show(peer, func(t *term.Table) { peerRows(t, peer) })
-		}),
+		})),
 	}
 	cmd.Flags().StringVar(&file, "token-file", "-", "`file` that holds the token, - for standard input")
 	cmd.Flags().StringVar(&remotePool, "remote-pool", "", "the `pool` that the token is for, if that has another name")

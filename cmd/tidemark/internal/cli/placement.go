@@ -120,11 +120,7 @@ func newMirrorDistribution(c *cli) *cobra.Command {
 		Use: "distribution POOL", Short: "Show how a pool's directories are spread over the site's nodes", Args: takes(1, 1),
 		Long: `Counts the directories that are assigned to each node. A dead node is listed
 until its directories are reassigned. Unassigned directories are not counted.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			pool, err := admin.ParsePool(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 			dirs, err := s.ListDirectories(ctx, api.PoolFilter{Pool: pool.Pool})
 			if err != nil {
 				return err
@@ -137,7 +133,7 @@ until its directories are reassigned. Unassigned directories are not counted.`,
 			return c.Show(shares, func(t *term.Table) {
 				distributionRows(t, shares)
 			})
-		}),
+		})),
 	}
 }
 

@@ -38,16 +38,12 @@ loss of a node; 'tidemark pool set' changes that.`,
 		newPoolSet(c),
 		&cobra.Command{
 			Use: "remove POOL", Short: "Remove an empty pool", Args: takes(1, 1),
-			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-				pool, err := admin.ParsePool(args[0])
-				if err != nil {
-					return err
-				}
+			RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 				if err := api.PoolRemove.Do(ctx, s, pool); err != nil {
 					return err
 				}
 				return c.ShowRemoved(pool.Pool)
-			}),
+			})),
 		},
 	)
 }
@@ -69,11 +65,7 @@ days unless you set it.`,
 	}
 	cmd.Flags().IntVar(&masters, "masters", 0, "copies of each new directory that vote and can take over")
 	cmd.Flags().Var(&scrubEvery, "scrub-every", "the time between two scrubs of a copy, such as 7d; off: never")
-	cmd.RunE = c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-		pool, err := admin.ParsePool(args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 		request := api.PoolSettings{Pool: pool.Pool}
 		if cmd.Flags().Changed("masters") {
 			request.Masters = &masters
@@ -92,7 +84,7 @@ days unless you set it.`,
 		}
 		c.Warn(reply.Warnings...)
 		return c.Show(reply, func(t *term.Table) { poolRows(t, reply.Pool) })
-	})
+	}))
 	return cmd
 }
 

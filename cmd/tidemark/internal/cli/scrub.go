@@ -50,11 +50,7 @@ Where copies differ without a majority of independent ones, a scrub overwrites n
 Read those ranges at each copy. Then name the right copy with --trust: the scrub
 overwrites the others' blocks there, for good.`,
 	}
-	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
-		name, err := admin.ParseDirectory(args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) (err error) {
 		var request api.ScrubRequest
 		if cmd.Flags().Changed("bandwidth") {
 			request.Bandwidth = &bandwidth
@@ -62,8 +58,6 @@ overwrites the others' blocks there, for good.`,
 		if request.Trust, err = parseTrust(trusted, within); err != nil {
 			return err
 		}
-		s := c.client()
-		defer s.Close()
 		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		d, err := s.Resolve(reqCtx, name)
@@ -81,7 +75,7 @@ overwrites the others' blocks there, for good.`,
 			return showJob(c, job)
 		}
 		return awaitScrub(ctx, c, s, d, job)
-	})
+	}))
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the scrub has ended, and print its result")
 	cmd.Flags().Var((*flagvalue.Rate)(&bandwidth), "bandwidth", "bytes per second that each copy may read, like 10MiB; 0: no bound")
 	cmd.Flags().StringVar(&trusted, "trust", "", "the `node` or peer whose blocks replace the others' where no majority decides")

@@ -138,11 +138,7 @@ func newSnapRename(c *cli) *cobra.Command {
 		Use: "rename POOL/DIR/IMAGE@SNAPSHOT NEWNAME", Short: "Rename a snapshot", Args: takes(2, 2),
 		Long: `Renames a snapshot. NEWNAME is the part after the @, or POOL/DIR/IMAGE@NEWNAME
 for the same image.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseSnapshot(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseSnapshot, func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) error {
 			renamed := args[1]
 			if strings.ContainsAny(renamed, "/@") {
 				other, err := admin.ParseSnapshot(renamed)
@@ -158,7 +154,7 @@ for the same image.`,
 			}
 			return changeSnapshot(ctx, c, s, name, api.SnapRename,
 				api.SnapRenameRequest{Image: name.Image, Snapshot: name.Snapshot, NewName: renamed})
-		}),
+		})),
 	}
 }
 
@@ -168,29 +164,21 @@ func newSnapRollback(c *cli) *cobra.Command {
 		Long: `Restores the size and content of an image from a snapshot. Later writes are lost
 at every site, unless another snapshot has them. Stop all writers first: a
 mounted file system does not notice the rollback.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseSnapshot(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseSnapshot, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			if err := api.SnapRollback.Do(ctx, s.HostOf(name.DirectoryName), api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot}); err != nil {
 				return s.ExplainDirectorySnapshot(ctx, name, err)
 			}
 			return c.ShowDone("rolled_back", name.String())
-		}),
+		})),
 	}
 }
 
 func newSnapProtection(c *cli, verb, short string, request api.HostRequest[api.SnapRequest, api.Snapshot]) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " POOL/DIR/IMAGE@SNAPSHOT", Short: short, Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseSnapshot(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseSnapshot, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			return changeSnapshot(ctx, c, s, name, request, api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
-		}),
+		})),
 	}
 }
 

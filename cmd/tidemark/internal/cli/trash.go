@@ -64,11 +64,7 @@ primary. The removed image stays in the trash. NEWIMAGE must be in a directory
 that is primary here: the same one after a promotion, or POOL/DIR/NEWIMAGE,
 whose directory is created if needed. It is named NEWIMAGE.restoring until it is
 complete. The restore continues if this command is interrupted.`,
-		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.withClient(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) (err error) {
 			into := events.ImageName{DirectoryName: name.DirectoryName, Image: args[1]}
 			if strings.Contains(args[1], "/") {
 				into, err = admin.ParseImage(args[1])
@@ -78,8 +74,6 @@ complete. The restore continues if this command is interrupted.`,
 			if err != nil {
 				return err
 			}
-			s := c.client()
-			defer s.Close()
 			reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
 			from, removed, err := s.RemovedImage(reqCtx, name)
@@ -95,18 +89,14 @@ complete. The restore continues if this command is interrupted.`,
 				return err
 			}
 			return c.Show(image, func(t *term.Table) { imageRows(t, image) })
-		}),
+		})),
 	}
 }
 
 func newTrashRemove(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove POOL/DIR/IMAGE", Short: "Delete an image from the trash", Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, err := admin.ParseImage(args[0])
-			if err != nil {
-				return err
-			}
+		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			_, removed, err := s.RemovedImage(ctx, name)
 			if err != nil {
 				return err
@@ -115,6 +105,6 @@ func newTrashRemove(c *cli) *cobra.Command {
 				return err
 			}
 			return c.ShowRemoved(name.Join(removed.Image))
-		}),
+		})),
 	}
 }
