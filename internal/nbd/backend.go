@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/sockpeer"
 	"tidemark/internal/nbd/wire"
 )
 
@@ -138,7 +139,7 @@ func userOf(conn net.Conn) string {
 	if !isUnix {
 		return conn.RemoteAddr().String()
 	}
-	if pid := peerProcess(socket); pid != 0 {
+	if pid, _, _ := sockpeer.Of(socket); pid != 0 {
 		return fmt.Sprint("process ", pid)
 	}
 	return fmt.Sprintf("connection %p", socket)

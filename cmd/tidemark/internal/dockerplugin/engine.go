@@ -11,12 +11,15 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"tidemark/internal/base/sockpeer"
 )
 
 // engineFolder returns the data folder of the dockerd at the other end of a connection, which always has its database of
 // volumes open. It returns "" for any other program.
 func engineFolder(docker net.Conn) string {
-	process := filepath.Join("/proc", strconv.Itoa(peerProcess(docker)))
+	pid, _, _ := sockpeer.Of(docker) // /proc has no process 0
+	process := filepath.Join("/proc", strconv.Itoa(pid))
 	files, _ := filepath.Glob(process + "/fd/*") // the pattern is valid
 	for _, file := range files {
 		path, _ := os.Readlink(file) // it fails for a file that was closed meanwhile

@@ -2,9 +2,7 @@ package dockerplugin
 
 import (
 	"errors"
-	"net"
 	"strings"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -20,22 +18,4 @@ func kernelRefuses(fileSystem, option string) bool {
 		return errors.Is(unix.FsconfigSetString(fd, name, value), unix.EINVAL)
 	}
 	return errors.Is(unix.FsconfigSetFlag(fd, option), unix.EINVAL)
-}
-
-// peerProcess returns the process at the other end of a unix socket, or zero if that is unknown.
-func peerProcess(c net.Conn) (pid int) {
-	socket, ok := c.(syscall.Conn)
-	if !ok {
-		return 0
-	}
-	raw, err := socket.SyscallConn()
-	if err != nil {
-		return 0
-	}
-	_ = raw.Control(func(fd uintptr) { // it fails only if Docker has hung up
-		if peer, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-			pid = int(peer.Pid)
-		}
-	})
-	return pid
 }

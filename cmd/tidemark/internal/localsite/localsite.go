@@ -23,6 +23,7 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -30,6 +31,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/sockpeer"
 	"tidemark/internal/base/textfile"
 )
 
@@ -53,7 +55,7 @@ var ErrNone = errors.New("no site announces itself at this address")
 // socketName returns the name of the socket for HOST:PORT. ok is false unless that is on loopback.
 func socketName(address string) (name string, ok bool) {
 	at, err := netip.ParseAddrPort(strings.Replace(strings.ToLower(address), "localhost:", "127.0.0.1:", 1))
-	return "@tidemark/nats/" + at.String(), supported && err == nil && at.Addr().IsLoopback()
+	return "@tidemark/nats/" + at.String(), runtime.GOOS == "linux" && err == nil && at.Addr().IsLoopback()
 }
 
 // Announce answers the commands that address a loopback HOST:PORT, until stop is called. The caller must be listening
@@ -124,7 +126,7 @@ func ask(ctx context.Context, natsURL string) (a Announcement, announcer uint32,
 		return a, 0, ErrNone
 	}
 	defer func() { _ = conn.Close() }() // only read
-	announcer, err = peerUser(conn)
+	_, announcer, err = sockpeer.Of(conn)
 	if err != nil {
 		return a, 0, fmt.Errorf("identify the process at %s: %w", name, err)
 	}
