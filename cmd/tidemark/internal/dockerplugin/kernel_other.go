@@ -1,5 +1,0 @@
-//go:build !linux
-
-package dockerplugin
-
-func kernelRefuses(_, _ string) bool { return false }
