@@ -71,6 +71,7 @@ func TestNodesOwnServerDisplacesAWriterThatIsAway(t *testing.T) {
 
 func TestLateWritesOfADisplacedWriterAreKept(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	sitetest.SetTimeouts(t, soonAway)
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a")
@@ -156,6 +157,7 @@ func TestSilentLinkIsGivenUpAndTheRequestSentAgain(t *testing.T) {
 
 func TestClientThatWaitsLongForItsResultKeepsItsRights(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	sitetest.ProductionTimeouts(t)
 	s := newSite(t, endless)
 	s.play("a create n; a open n; b join")
@@ -171,6 +173,7 @@ func TestClientThatWaitsLongForItsResultKeepsItsRights(t *testing.T) {
 
 func TestClientThatIsStuckInItsReplayHoldsUpOthersOnlyForAWhile(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, 500*time.Millisecond) // three of these end before its pipe does
 	s.play("a join; b join")
 	point := s.point()

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
 )
@@ -105,7 +106,7 @@ func TestClearedGatewayStillHearsOfARefusal(t *testing.T) {
 	t.Parallel()
 	s, h, _ := withRefusedWrite(t)
 	h.kill()
-	unaware := t.TempDir()
+	unaware := sitetest.Folder(t)
 	must(t, os.CopyFS(unaware, os.DirFS(h.config.Data)))
 	h.start()
 	h.awaitServed()

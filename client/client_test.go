@@ -13,6 +13,7 @@ import (
 
 func TestLargeWriteIsReplayedWhole(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; a open n")
 	point, image := s.point(), s.user("a").images["n"]
@@ -62,7 +63,7 @@ func TestFolderServesOneClientAtATime(t *testing.T) {
 	s.wantError("the same folder", err, "busy")
 
 	original := os.DirFS(config.Data)
-	config.Data, config.Patience = t.TempDir(), brief
+	config.Data, config.Patience = sitetest.Folder(t), brief
 	must(t, os.CopyFS(config.Data, original))
 	twin := &user{config: config, link: newLink(t, s.address())}
 	s.users["twin"] = twin

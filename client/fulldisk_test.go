@@ -11,10 +11,12 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
 )
 
 func TestWriteThatTheFrontLogCannotTakeIsAnsweredWhenItIsSafe(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	for name, writeback := range map[string]bool{"none": false, "writeback": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -23,7 +25,7 @@ func TestWriteThatTheFrontLogCannotTakeIsAnsweredWhenItIsSafe(t *testing.T) {
 			var full atomic.Bool
 			way := newLink(t, s.address())
 			c, err := gateway.Open(gateway.Config{
-				Data: t.TempDir(), Sites: []gateway.Site{{URL: way.url}}, Writeback: writeback, Log: s.Log,
+				Data: sitetest.Folder(t), Sites: []gateway.Site{{URL: way.url}}, Writeback: writeback, Log: s.Log,
 				FS: vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 					if full.Load() && op.Kind == vfstest.OpWrite {
 						return syscall.ENOSPC

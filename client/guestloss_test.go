@@ -10,6 +10,7 @@ import (
 )
 
 func TestReplayNeedsItsBase(t *testing.T) {
+	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{name: "another's write", safe: "a create n", lost: "b write n 2 b; b close n; a write n 4 c", primary: "a!", want: "n n.conflict:....c"},
 		{name: "an idle writer", safe: "a create n", lost: "b write n 2 b; b close n; a open n", primary: "a!", want: "n"},

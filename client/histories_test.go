@@ -49,6 +49,7 @@ func TestReplacedPrimaryIsRefusedUntilItIsForgotten(t *testing.T) {
 
 func TestForgettingKeepsTheFrontLog(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a")
 	s.wantError("forgetting what is open", s.forget("a"), "busy")

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/client"
 	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
@@ -29,7 +30,7 @@ func (s *site) host(name string, config gateway.Config) *host {
 	s.t.Helper()
 	link := newLink(s.t, s.address())
 	s.users[name] = &user{link: link}
-	config.Gateway, config.Name, config.Data = true, name, s.t.TempDir()
+	config.Gateway, config.Name, config.Data = true, name, sitetest.Folder(s.t)
 	config.Sites, config.Log = []gateway.Site{{URL: link.url}}, s.Log.With("host", name)
 	h := &host{site: s, name: name, config: config}
 	h.start()

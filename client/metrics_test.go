@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 )
@@ -17,7 +18,7 @@ func TestGatewayMetricsShowWhatWaitsAndWhatIsLost(t *testing.T) {
 	s := newSite(t, endless)
 	s.play("a create n")
 	link := newLink(t, s.address())
-	config := gateway.Config{Gateway: true, Writeback: true, Data: t.TempDir(), Sites: []gateway.Site{{URL: link.url}, {URL: link.url}}, Log: s.Log}
+	config := gateway.Config{Gateway: true, Writeback: true, Data: sitetest.Folder(t), Sites: []gateway.Site{{URL: link.url}, {URL: link.url}}, Log: s.Log}
 	ended, end := context.WithCancel(s.ctx)
 	end()
 	var g *gateway.Client

@@ -43,6 +43,7 @@ func (s *site) wander(r *rand.Rand, steps int) {
 
 func TestRandomWorkOfThreeClientsIsRecoveredWhole(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	sitetest.ProductionTimeouts(t)
 	for seed := range sitetest.Rounds(uint64(12)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

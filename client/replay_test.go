@@ -53,6 +53,7 @@ func runLosses(t *testing.T, losses []loss) {
 }
 
 func TestNothingIsLostWhenAllClientsComeBack(t *testing.T) {
+	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{name: "nothing to replay", safe: "a create n; a write n 0 a", primary: "a b", then: "a write n 1 b", want: "n:ab"},
 		{
@@ -94,6 +95,7 @@ func TestNothingIsLostWhenAllClientsComeBack(t *testing.T) {
 
 // In all of these b never comes back.
 func TestWritesAreReplayedWhereTheirObjectsHaveTheVersionsThatTheyHad(t *testing.T) {
+	sitetest.OnDisk(t)
 	const shared = "a share n; a open n; b open n"
 	runLosses(t, []loss{
 		{name: "before the gap", safe: shared, lost: "a write n 0 a; b write n 0 b", primary: "a", want: "n:a"},
@@ -123,6 +125,7 @@ func TestWritesAreReplayedWhereTheirObjectsHaveTheVersionsThatTheyHad(t *testing
 
 // In all of these b never comes back.
 func TestOperationsAreReplayedWhereTheirNamesHaveTheVersionsThatTheyHad(t *testing.T) {
+	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{name: "create after a lost removal", lost: "a create n; b remove n; a create n 2", primary: "a!", want: "n"},
 		{name: "create after a lost rename", lost: "a create n; b rename n m; a create n 2", primary: "a!", want: "n"},
@@ -155,6 +158,7 @@ func TestOperationsAreReplayedWhereTheirNamesHaveTheVersionsThatTheyHad(t *testi
 
 // In all of these b never comes back.
 func TestReadsAreValidatedObjectByObject(t *testing.T) {
+	sitetest.OnDisk(t)
 	const two = "a create n; a create m; b write n 0 a; a view n; a open m"
 	runLosses(t, []loss{
 		{name: "a lost version", safe: two, lost: "b write n 2 b; a read n 2 b; a write m 0 c", primary: "a!", then: "a write m 1 d", want: "m:cd n:a"},
@@ -172,6 +176,7 @@ func TestReadsAreValidatedObjectByObject(t *testing.T) {
 }
 
 func TestLateClientRecoversLate(t *testing.T) {
+	sitetest.OnDisk(t)
 	const shared = "a share n; a open n; b open n"
 	runLosses(t, []loss{
 		{
@@ -223,6 +228,7 @@ func TestLateClientRecoversLate(t *testing.T) {
 }
 
 func TestLateCreationsWhoseNumbersWereGivenOutGetOthers(t *testing.T) {
+	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{
 			name: "passed over by the others' replays", lost: "a create k; b create n; b write n 0 b; a create l; a write l 0 a",
@@ -262,6 +268,7 @@ func TestLateCreationsWhoseNumbersWereGivenOutGetOthers(t *testing.T) {
 }
 
 func TestOrphansStayWhileTheyAreOpen(t *testing.T) {
+	sitetest.OnDisk(t)
 	const orphan = "b create n; b write n 0 a; b remove n"
 	runLosses(t, []loss{
 		{name: "through a recovery", safe: orphan, lost: "b write n 1 b", primary: "a b", then: "b read n 1 b", want: "n.orphan:ab"},
@@ -289,6 +296,7 @@ func TestSnapshotOfTheDirectoryLeavesOrphansOut(t *testing.T) {
 func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a; b create m")
 	point := s.point()
@@ -304,6 +312,7 @@ func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testin
 func TestReplayEndsARightThatItHadFoundEnded(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a; b join")
 	point := s.point()
@@ -319,6 +328,7 @@ func TestReplayEndsARightThatItHadFoundEnded(t *testing.T) {
 func TestLateReplayDoesNotTakeAnImageFromItsWriter(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("b create n; b write n 0 b; a join")
 	point := s.point()
@@ -333,6 +343,7 @@ func TestLateReplayDoesNotTakeAnImageFromItsWriter(t *testing.T) {
 func TestRefusalEvictsFromAnImageThatWasOpenedAgain(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("a create n; b join")
 	point := s.point()
@@ -345,6 +356,7 @@ func TestRefusalEvictsFromAnImageThatWasOpenedAgain(t *testing.T) {
 
 func TestWhatFollowedAnEvictionIsReplayed(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	for name, lost := range map[string]string{"opening": "a write n 0 a; a create m", "operation": "a create m; a write n 0 a"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

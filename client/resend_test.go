@@ -32,6 +32,7 @@ func interruptions() map[string]func(s *site, before disk) {
 
 func TestWritesWhoseAnswersAreLostAreCarriedOutOnce(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	const writes = 200
 	for name, interrupt := range interruptions() {
 		t.Run(name, func(t *testing.T) {
@@ -62,6 +63,7 @@ func TestWritesWhoseAnswersAreLostAreCarriedOutOnce(t *testing.T) {
 func TestResentWriteDoesNotUndoALaterOneAndCanBeReplayed(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b open n")
 	point, last := s.point(), s.known("a").LastRequest
@@ -94,6 +96,7 @@ func TestLostRequestsAreSentAgain(t *testing.T) {
 
 func TestOperationWhoseAnswerIsLostIsCarriedOutOnce(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	// Each of these would fail the second time.
 	operations := map[string]string{"a create m": "m n", "a rename n m": "m", "a remove n": "", "a snapshot n s": "n n@s"}
 	for name, interrupt := range interruptions() {
@@ -171,6 +174,7 @@ func TestCreationIsAnsweredAsItWasThoughTheImageIsGone(t *testing.T) {
 
 func TestOperationThatHasFailedIsNotReplayed(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("a join")
 	point := s.point()
@@ -199,6 +203,7 @@ func TestClosingWhoseAnswerIsLostEndsTheHold(t *testing.T) {
 
 func TestReplayedRemovalWhoseAnswerIsLostIsCarriedOutOnce(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n")
 	point, last := s.point(), s.known("a").LastRequest
@@ -244,6 +249,7 @@ func TestWriteThatWasGivenUpIsNotSentAgain(t *testing.T) {
 
 func TestRecoveryOutlastsACrashInItsMiddle(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	for name, crash := range map[string]func(s *site, begun disk){
 		"answers to replays are lost": func(s *site, _ disk) { s.sever("a") },
 		"client":                      func(s *site, _ disk) { s.user("a").kill(); s.revive("a") },
@@ -291,6 +297,7 @@ func TestClientThatWasKilledReplaysFromItsFolder(t *testing.T) {
 func TestImagesThatAKilledClientHadOpenAreGivenUpInTheReplayToo(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; a create m; a view m; b join")
 	point := s.point()
@@ -322,6 +329,7 @@ func TestClientWhoseLeavingIsLostStartsOver(t *testing.T) {
 // The second loss takes back the first recovery, and what was done after it.
 func TestWhatWasReplayedIsReplayedAgain(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	for name, again := range map[string]string{"with the same numbers": "a join", "with yet others": "a create j; a remove j"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -347,6 +355,7 @@ func TestWhatWasReplayedIsReplayedAgain(t *testing.T) {
 
 func TestClientThatWasClearedHasItsWritesKept(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a; a flush n")
 	point := s.point()

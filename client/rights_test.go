@@ -196,6 +196,7 @@ func TestImageThatBecomesReadOnlyIsNotCached(t *testing.T) {
 
 func TestCachedWritesAreReplayedInTheirPlace(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	for name, c := range map[string]struct{ lost, want string }{
 		"alone":                     {"a write n 0 a; a write n 0 b; a discard n 0; a write n 1 c", "m n:.c"},
 		"before its own snapshot":   {"a write n 0 a; a snapshot n s; a write n 0 b", "m n:b n@s:a"},

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/client"
 	"tidemark/events"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 )
 
@@ -37,7 +38,7 @@ type user struct {
 func (s *site) join(name string, config client.Config) *user {
 	s.t.Helper()
 	u := &user{config: config, link: newLink(s.t, s.address())}
-	u.config.Name, u.config.Data, u.config.Sites = name, s.t.TempDir(), []client.Site{{URL: u.link.url}}
+	u.config.Name, u.config.Data, u.config.Sites = name, sitetest.Folder(s.t), []client.Site{{URL: u.link.url}}
 	u.config.Log = s.Log.With("user", name)
 	s.users[name] = u
 	s.revive(name)

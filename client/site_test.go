@@ -94,7 +94,7 @@ func newSiteWithin(t testing.TB, window, timeout time.Duration) *site {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	t.Cleanup(cancel)
 	s := &site{t: t, ctx: ctx, users: map[string]*user{}, boot: "first", running: scope{TB: t}}
-	s.start(t.TempDir(), "")
+	s.start(sitetest.Folder(t), "")
 	s.configure(api.ClientSetRequest{Window: &window})
 	return s
 }
@@ -219,7 +219,7 @@ func (s *site) promoteByForce(d disk) {
 func (s *site) startFrom(d disk, promote events.TagReason) {
 	s.t.Helper()
 	s.halt()
-	folder := s.t.TempDir()
+	folder := sitetest.Folder(s.t)
 	for _, path := range slices.Sorted(maps.Keys(d)) {
 		if d[path] == nil {
 			must(s.t, os.MkdirAll(filepath.Join(folder, path), 0o700))

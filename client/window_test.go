@@ -18,6 +18,7 @@ import (
 
 func TestOthersWaitOnlyWhereAnsweredWritesCanBeMissing(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	for name, c := range map[string]struct {
 		script string
 		event  func(*site)
@@ -73,6 +74,7 @@ func TestRecoveryReportsAwaitedClientsAndWhatEachLacks(t *testing.T) {
 func TestNoClientOvertakesAnAwaitedOne(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b open n; c open n")
 	point := s.point()
@@ -94,6 +96,7 @@ func TestNoClientOvertakesAnAwaitedOne(t *testing.T) {
 
 func TestClientThatIsKilledWhileItWaitsForItsTurnComesBack(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b open n")
 	point := s.point()
@@ -113,11 +116,12 @@ func TestClientThatIsKilledWhileItWaitsForItsTurnComesBack(t *testing.T) {
 func TestCopyOfAFolderDoesNotDisplaceAClientThatReplays(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; a open n; b join")
 	point, a := s.point(), s.user("a")
 	twin := &user{config: a.config, link: newLink(t, "")}
-	twin.config.Data, twin.config.Sites, twin.config.Patience = t.TempDir(), []client.Site{{URL: twin.link.url}}, time.Second
+	twin.config.Data, twin.config.Sites, twin.config.Patience = sitetest.Folder(t), []client.Site{{URL: twin.link.url}}, time.Second
 	must(t, os.CopyFS(twin.config.Data, os.DirFS(a.config.Data)))
 	s.users["twin"] = twin
 	t.Cleanup(twin.kill)
@@ -167,6 +171,7 @@ func TestClientWhosePositionWasPassedReplaysAfterTheOthers(t *testing.T) {
 
 func TestClientThatWaitsForItsResultOutlastsABreak(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	for name, interrupt := range map[string]func(*site){"its link": func(s *site) { s.sever("a") }, "the owner": (*site).kill} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -188,6 +193,7 @@ func TestClientThatWaitsForItsResultOutlastsABreak(t *testing.T) {
 func TestEvictionEndsAReplayThatWaitsForItsTurn(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; b create m; b write m 0 x")
 	point := s.point()
@@ -202,6 +208,7 @@ func TestEvictionEndsAReplayThatWaitsForItsTurn(t *testing.T) {
 
 func TestNewClientIsServedWhenTheWindowEnds(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("a create n")
 	s.losePower(s.point())
@@ -218,6 +225,7 @@ func TestNewClientIsServedWhenTheWindowEnds(t *testing.T) {
 
 func TestOperatorEndsTheWaitByEvicting(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; b create m; b write m 0 a; b create l; b open l; b remove l")
 	point := s.point()
@@ -247,6 +255,7 @@ func TestClientThatHasSeenWhatIsLostOpensTheWindow(t *testing.T) {
 
 func TestClientThatHasLeftIsNotWaitedFor(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a; a close n")
 	s.user("a").dir.Close()
@@ -259,6 +268,7 @@ func TestClientThatHasLeftIsNotWaitedFor(t *testing.T) {
 
 func TestRefusalNamesObjectVersionsAndWhereWritesAreKept(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, brief)
 	s.play("a share n; a write n 2 a")
 	found, point := s.status().Position.Position, s.point()
@@ -329,6 +339,7 @@ func TestCommitOnSharingMakesSafeWhatAnotherBuildsOn(t *testing.T) {
 
 func TestWriteWhoseSyncHasFailedIsNotFlushedAndIsReplayed(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a; a flush n") // until a flush every write is synced
 	point := s.point()

@@ -118,7 +118,7 @@ func TestFencedNodeDropsNoJournal(t *testing.T) {
 	if _, err := log.Append(t.Context(), "tidemark.journal.east.x.entries", []byte("its successor's"), 0); err != nil {
 		t.Fatal(err)
 	}
-	copied, err := store.Create(vfs.OS(), filepath.Join(t.TempDir(), "copy"), store.Identity{Directory: fencedID, History: "h"})
+	copied, err := store.Create(vfs.OS(), filepath.Join(sitetest.Folder(t), "copy"), store.Identity{Directory: fencedID, History: "h"})
 	if err != nil {
 		t.Fatal(err)
 	}

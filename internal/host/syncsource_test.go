@@ -31,7 +31,7 @@ const (
 func filled(t *testing.T) (host.Catalog, []byte) {
 	t.Helper()
 	name := events.DirectoryName{Pool: "vms", Path: "/prod"}
-	r, err := store.Create(vfs.OS(), t.TempDir(), store.Identity{Directory: id, Name: name, History: "h"})
+	r, err := store.Create(vfs.OS(), sitetest.Folder(t), store.Identity{Directory: id, Name: name, History: "h"})
 	if err != nil {
 		t.Fatal(err)
 	}

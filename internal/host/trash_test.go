@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -49,7 +50,7 @@ func TestOldestGoFirst(t *testing.T) {
 // trashOf returns the trash of a copy from which images of these names were removed, in this order.
 func trashOf(t *testing.T, names ...string) *Trash {
 	t.Helper()
-	name, folder := events.DirectoryName{Pool: "vms", Path: "/prod"}, filepath.Join(t.TempDir(), "copy")
+	name, folder := events.DirectoryName{Pool: "vms", Path: "/prod"}, filepath.Join(sitetest.Folder(t), "copy")
 	r, err := store.Create(vfs.OS(), folder, store.Identity{Directory: "d", Name: name, History: "h"})
 	if err != nil {
 		t.Fatal(err)

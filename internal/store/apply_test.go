@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 )
 
 // twoImages returns a journal with a tag and two images of four objects of 8 KiB.
@@ -42,7 +43,7 @@ func TestGapAndDivergence(t *testing.T) {
 	j.claim(3)
 	j.claim(1)
 
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages[:3]); err != nil { // up to first
 		t.Fatal(err)
 	}
@@ -98,7 +99,7 @@ func TestGapAndDivergence(t *testing.T) {
 
 func TestTagThatSkipsUs(t *testing.T) {
 	j := twoImages()
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	fork := *j
 	fork.now = j.now.clone()
 	fork.claim(2)
@@ -155,7 +156,7 @@ func TestRefusedEntries(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			j := twoImages()
 			j.batch(events.Written{Image: 1, Data: []byte("abc")})
-			r := create1(t, vfs.OS(), memDir(t))
+			r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 			if err := replay(r, j.messages); err != nil {
 				t.Fatal(err)
 			}
@@ -181,7 +182,7 @@ func TestRefusedEntries(t *testing.T) {
 
 func TestEntryReplayedByRecovery(t *testing.T) {
 	j := twoImages()
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -209,7 +210,7 @@ func TestEntryReplayedByRecovery(t *testing.T) {
 // A resync looks only at images that have changed, and the old version of a replay does not show that.
 func TestImageCountsAsChangedByALateReplay(t *testing.T) {
 	j := twoImages()
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -227,7 +228,7 @@ func TestImageCountsAsChangedByALateReplay(t *testing.T) {
 
 func TestReadRange(t *testing.T) {
 	j := twoImages()
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -267,7 +268,7 @@ func TestReadRange(t *testing.T) {
 // not allocated read as zeroes, also around what is written into them.
 func TestUnallocatedBlocks(t *testing.T) {
 	j := twoImages()
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -296,7 +297,7 @@ func TestConcurrentReads(t *testing.T) {
 	j := newJournal(rand.New(rand.NewPCG(1, 8)).IntN)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: blocks * BlockSize, ObjectSize: 2 * BlockSize})
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -445,7 +446,7 @@ func TestRuns(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			j := twoImages()
-			r := create1(t, vfs.OS(), memDir(t))
+			r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 			if err := replay(r, j.messages); err != nil {
 				t.Fatal(err)
 			}
@@ -477,7 +478,7 @@ func TestPattern(t *testing.T) {
 	j.claim(1)
 	const size = 1 << 30
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 4 << 20, ObjectSize: 1 << 20})
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 )
 
 const benchImage = 1 << 30 // bytes
@@ -18,7 +19,7 @@ const benchImage = 1 << 30 // bytes
 // throughout when filled is set.
 func benchStore(b *testing.B, filled bool) (*Store, *journal) {
 	b.Helper()
-	return benchStoreIn(b, memDir(b), filled)
+	return benchStoreIn(b, sitetest.MemoryFolder(b), filled)
 }
 
 // benchStoreIn is benchStore in any folder.
@@ -141,7 +142,7 @@ func BenchmarkApply4K(b *testing.B) {
 		})
 	}
 	b.Run("bare", func(b *testing.B) {
-		f, err := os.Create(filepath.Join(memDir(b), "f"))
+		f, err := os.Create(filepath.Join(sitetest.MemoryFolder(b), "f"))
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 )
 
 // comparer is an image or a snapshot.
@@ -56,7 +57,7 @@ func withBase(t *testing.T) (*journal, *Store, *Image) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 16 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 8, 1), snapshotOfFirst(1))
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -174,7 +175,7 @@ func TestChangedMissesNothing(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 23))
-			j, r := newJournal(rng.IntN), create1(t, vfs.OS(), memDir(t))
+			j, r := newJournal(rng.IntN), create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 			for range 60 {
 				j.random(6)
 				mustApply(t, r, j.messages[len(j.messages)-1])
@@ -227,7 +228,7 @@ func TestAHundredNights(t *testing.T) {
 // BenchmarkChanged asks about 4 GiB of which nothing was touched, beside the same of Extents.
 func BenchmarkChanged(b *testing.B) {
 	const size = 4 << 30
-	j, r := newJournal(nil), create1(b, vfs.OS(), memDir(b))
+	j, r := newJournal(nil), create1(b, vfs.OS(), sitetest.MemoryFolder(b))
 	j.claim(1)
 	builder := events.NewBatchBuilder(nil)
 	builder.Append(events.Entry{Before: []events.Position{0}, Event: events.ImageCreated{Image: 1, Name: "a", Size: size, ObjectSize: ObjectSizeDefault}})

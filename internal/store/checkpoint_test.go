@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest"
 )
 
 func TestInPieces(t *testing.T) {
@@ -61,7 +62,7 @@ func TestWriteBack(t *testing.T) {
 		if what == "start" || what == "await" {
 			calls = append(calls, what)
 		}
-	}}, filepath.Join(memDir(t), "r"))
+	}}, filepath.Join(sitetest.MemoryFolder(t), "r"))
 	j := backlog(rand.New(rand.NewPCG(1, 6)), 0)
 	for range 2 {
 		whole := make([]byte, backlogObjectSize)
@@ -102,7 +103,7 @@ func TestSpreadWriteBack(t *testing.T) {
 			if what == "start" {
 				started++
 			}
-		}}, filepath.Join(memDir(t), "r"))
+		}}, filepath.Join(sitetest.MemoryFolder(t), "r"))
 		j := newJournal(rand.New(rand.NewPCG(1, 8)).IntN)
 		j.claim(1)
 		j.batch(events.ImageCreated{Image: 1, Name: "disk", Size: ObjectSizeDefault, ObjectSize: ObjectSizeDefault})
@@ -137,7 +138,7 @@ func TestSpreadWriteBack(t *testing.T) {
 // The kernel may report a page that it could not write only once, to the first caller that waits for it.
 func TestAFailedWriteBackIsNotForgotten(t *testing.T) {
 	t.Parallel()
-	r := create1(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWriteback, 2, errInjected)), filepath.Join(memDir(t), "r"))
+	r := create1(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWriteback, 2, errInjected)), filepath.Join(sitetest.MemoryFolder(t), "r"))
 	j := backlog(rand.New(rand.NewPCG(1, 7)), 1)
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)

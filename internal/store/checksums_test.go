@@ -10,6 +10,7 @@ import (
 
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // Checksums are stored and compared between copies, so their values must never change.
@@ -58,7 +59,7 @@ func openChecksumFile(t *testing.T, fsys vfs.FS, name string) *checksumFile {
 
 // The pages in use share slots of the cache, so they keep displacing each other.
 func TestChecksumFileMatchesModel(t *testing.T) {
-	rng, name := rand.New(rand.NewPCG(1, 9)), filepath.Join(memDir(t), "1.sum")
+	rng, name := rand.New(rand.NewPCG(1, 9)), filepath.Join(sitetest.MemoryFolder(t), "1.sum")
 	f, want := openChecksumFile(t, vfs.OS(), name), map[uint64]Checksum{}
 	for range 3000 {
 		number := rng.Uint64N(3)*cachedPages*checksumsPerPage + rng.Uint64N(3*checksumsPerPage)
@@ -90,7 +91,7 @@ func TestChecksumFileMatchesModel(t *testing.T) {
 
 func TestScatteredChecksumsAreWrittenByPage(t *testing.T) {
 	fsys := vfstest.NewFaulty(vfs.OS(), func(vfstest.Op) error { return nil })
-	f := openChecksumFile(t, fsys, filepath.Join(memDir(t), "1.sum"))
+	f := openChecksumFile(t, fsys, filepath.Join(sitetest.MemoryFolder(t), "1.sum"))
 	for number := uint64(0); number < 4*checksumsPerPage; number += 3 {
 		if err := f.set(number, []Checksum{1}, writeLater); err != nil {
 			t.Fatal(err)
@@ -104,7 +105,7 @@ func TestScatteredChecksumsAreWrittenByPage(t *testing.T) {
 // It is not parallel, because it takes all of the process's memory for checksums.
 func TestPendingChecksumsAreBounded(t *testing.T) {
 	before := memory.pending.Load()
-	f := openChecksumFile(t, vfs.OS(), filepath.Join(memDir(t), "1.sum"))
+	f := openChecksumFile(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "1.sum"))
 	const pages = pendingBytesMax/(pendingPageBytes+pendingChecksumBytes) + 100
 	for i := range uint64(pages) {
 		if err := f.set((pages-1-i)*checksumsPerPage, []Checksum{1}, writeLater); err != nil {
@@ -131,7 +132,7 @@ func TestUnreadablePageOfChecksums(t *testing.T) {
 		}
 		return nil
 	})
-	f := openChecksumFile(t, fsys, filepath.Join(memDir(t), "1.sum"))
+	f := openChecksumFile(t, fsys, filepath.Join(sitetest.MemoryFolder(t), "1.sum"))
 	check := func(what string, err error, want ...Checksum) {
 		t.Helper()
 		got := make([]Checksum, len(want))

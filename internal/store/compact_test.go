@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // diskUsed returns how many bytes the layers' data files take on the disk, and how many there are. It demands that no
@@ -82,7 +83,7 @@ func TestSpaceComesBack(t *testing.T) {
 	j.claim(1)
 	one := []events.ImageID{1}
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 4 << 20, ObjectSize: 64 << 10})
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	for i := range 4 { // each layer holds 48 blocks of its own, 32 of which the next one covers
 		j.batch(fillBlocks(1, 16*i, 48, byte(i+1)))
 		j.batch(events.SnapshotsCreated{Name: string(rune('a' + i)), First: events.SnapshotID(i + 1), Images: one})
@@ -176,7 +177,7 @@ func TestDeepChain(t *testing.T) {
 	for i := range depth {
 		j.batch(j.io(), events.SnapshotsCreated{Name: fmt.Sprintf("s%d", i), First: events.SnapshotID(i + 1), Images: []events.ImageID{1}})
 	}
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -201,7 +202,7 @@ func TestConcurrentStructure(t *testing.T) {
 	j := newJournal(rand.New(rand.NewPCG(1, 21)).IntN)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: blocks * BlockSize, ObjectSize: 2 * BlockSize})
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -319,7 +320,7 @@ func TestPullAfterAPartOfAMerge(t *testing.T) {
 		events.SnapshotsCreated{Name: "t", First: 2, Images: []events.ImageID{2}}, fillBlocks(2, 8, 8, 3),
 		events.SnapshotRemoved{Image: 2, Snapshot: 2},
 	)
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -349,7 +350,7 @@ func TestMergeUnderWrites(t *testing.T) {
 		events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}}, fillBlocks(1, 0, 8, 2),
 		events.SnapshotRemoved{Image: 1, Snapshot: 1},
 	)
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -393,7 +394,7 @@ func TestReadsOfACloneWhileItsLayersMerge(t *testing.T) {
 		events.ImageCloned{Image: 2, Name: "c", Parent: 1, Snapshot: 2}, fillBlocks(2, 0, 8, 9),
 		events.SnapshotRemoved{Image: 1, Snapshot: 1},
 	)
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -433,7 +434,7 @@ func TestIdleCopyLosesItsMergedFiles(t *testing.T) {
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 4 << 20, ObjectSize: 64 << 10}, fillBlocks(1, 0, 8, 1))
 	j.batch(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}}, fillBlocks(1, 8, 16, 2))
 	j.batch(events.SnapshotRemoved{Image: 1, Snapshot: 1})
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	err := replay(r, j.messages)
 	for more := true; more && err == nil; {
 		more, err = r.Compactor().Compact(t.Context())
@@ -484,7 +485,7 @@ func (o *owner) wantBlocks(what string, want int) {
 
 func TestAbortedFlattenGivesBackAllButWhatAGuestWrote(t *testing.T) {
 	for _, ending := range []events.JobEnding{events.JobCancelled, events.JobFailed} {
-		o := largeClone(t, create1(t, vfs.OS(), memDir(t)))
+		o := largeClone(t, create1(t, vfs.OS(), sitetest.MemoryFolder(t)))
 		job := o.log(events.JobCreated{Type: events.JobFlatten, Image: 2})
 		o.write(fillBlocks(2, 1, 2, 7))
 		o.pull(4)
@@ -511,7 +512,7 @@ func TestAbortedFlattenGivesBackAllButWhatAGuestWrote(t *testing.T) {
 }
 
 func TestFlattenAfterAGiveBackCopiesEverythingAgain(t *testing.T) {
-	o := largeClone(t, create1(t, vfs.OS(), memDir(t)))
+	o := largeClone(t, create1(t, vfs.OS(), sitetest.MemoryFolder(t)))
 	o.pull(4)
 	o.r.Compactor().AbandonPull(2)
 	compactAll(t, o.r)
@@ -521,7 +522,7 @@ func TestFlattenAfterAGiveBackCopiesEverythingAgain(t *testing.T) {
 }
 
 func TestCancelledCommitGivesBackWhatItLifted(t *testing.T) {
-	o := largeClone(t, create1(t, vfs.OS(), memDir(t)))
+	o := largeClone(t, create1(t, vfs.OS(), sitetest.MemoryFolder(t)))
 	o.write(fillBlocks(1, 3, 2, 2), snapshotOfFirst(2))
 	job := o.log(events.JobCreated{Type: events.JobCommit, Image: 1, Base: 1, Top: 2})
 	_, _, _, err := o.r.Compactor().Lift(t.Context(), Commit{Base: 1, Top: 2}, 0, StepBytes)
@@ -572,7 +573,7 @@ func (d *smallDisk) SpareBackground() uint64 {
 
 // A replica copies a clone's content only after the flatten has ended at its primary.
 func TestCompactionPullsOnlyWhatFits(t *testing.T) {
-	o := largeClone(t, create1(t, vfs.OS(), memDir(t)))
+	o := largeClone(t, create1(t, vfs.OS(), sitetest.MemoryFolder(t)))
 	disk := &smallDisk{o, 2*parentBlocks - 1}
 	o.r.Compactor().KeepWithin(disk)
 	o.write(events.ImageFlattened{Image: 2})
@@ -596,7 +597,7 @@ func TestCompactionPullsOnlyWhatFits(t *testing.T) {
 // Merging is how a full disk gets room, so it must not need much.
 func TestMergeNeedsRoomForOneStep(t *testing.T) {
 	for _, byJob := range []bool{false, true} {
-		o := newOwner(t, rand.New(rand.NewPCG(1, 2)), create1(t, vfs.OS(), memDir(t)), newModel())
+		o := newOwner(t, rand.New(rand.NewPCG(1, 2)), create1(t, vfs.OS(), sitetest.MemoryFolder(t)), newModel())
 		o.write(
 			events.ImageCreated{Image: 1, Name: "a", Size: 128 * BlockSize, ObjectSize: 8 * BlockSize},
 			fillBlocks(1, 0, 48, 1), snapshotOfFirst(1), fillBlocks(1, 48, 64, 2), events.SnapshotRemoved{Image: 1, Snapshot: 1},

@@ -64,7 +64,7 @@ func (c *crasher) before(op vfstest.Op) {
 }
 
 func (c *crasher) take(at string) {
-	dir := filepath.Join(memDir(c.t), "r")
+	dir := filepath.Join(sitetest.MemoryFolder(c.t), "r")
 	if err := c.crash.Image(c.dir, dir, c.rng); err != nil {
 		c.t.Fatal(err)
 	}
@@ -275,7 +275,7 @@ func crashRounds(t *testing.T, rounds uint64, depth int, on func(fsys vfs.FS, se
 					j.across()
 				}
 			}
-			dir := filepath.Join(memDir(t), "r")
+			dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 			r := create1(t, vfs.OS(), dir)
 			if largestFile(seed) > 1<<30 && seed%2 == 0 { // no image is quarantined
 				if err := r.Trash().SetRetention(time.Hour); err != nil {
@@ -429,7 +429,7 @@ func failEach(t *testing.T, kind vfstest.OpKind, seed uint64) {
 		for range 25 {
 			j.random(6)
 		}
-		dir := filepath.Join(memDir(t), "r")
+		dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 		if err := create1(t, vfs.OS(), dir).Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -495,7 +495,7 @@ func TestFailedCommit(t *testing.T) {
 	for range 20 {
 		j.random(6)
 	}
-	dir := filepath.Join(memDir(t), "r")
+	dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 	r := create1(t, vfs.OS(), dir)
 	if err := replay(r, j.messages[:10]); err != nil {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // sevenBlocks is a filesystem whose files hold no more than that.
@@ -25,7 +26,7 @@ func TestLargerThanFiles(t *testing.T) {
 	j.batch(fillBlocks(1, 5, 9, 2), events.ImageCloned{Image: 2, Name: "c", Parent: 1, Snapshot: 1}, fillBlocks(2, 18, 2, 3))
 	j.batch(events.ImageResized{Image: 1, Size: 50 * BlockSize}, fillBlocks(1, 47, 3, 4), events.Zeroed{Image: 1, Offset: 25 * BlockSize, Length: 10 * BlockSize})
 	j.batch(events.ImageResized{Image: 1, Size: 30 * BlockSize}, events.Discarded{Image: 1, Length: 30 * BlockSize}, fillBlocks(1, 13, 2, 5))
-	r := create1(t, sevenBlocks(), memDir(t))
+	r := create1(t, sevenBlocks(), sitetest.MemoryFolder(t))
 	for _, m := range j.messages {
 		mustApply(t, r, m)
 		mustCheckpoint(t, r)
@@ -36,7 +37,7 @@ func TestLargerThanFiles(t *testing.T) {
 	}
 	j.now.check(t, r)
 
-	follower := create1(t, sevenBlocks(), memDir(t))
+	follower := create1(t, sevenBlocks(), sitetest.MemoryFolder(t))
 	copyAll(t, r, follower)
 	j.now.check(t, follower)
 
@@ -84,7 +85,7 @@ func TestFormerLayer(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 30 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 3, 4, 1))
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +130,7 @@ func TestLargerThanAllFiles(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: tooMany - 1, ObjectSize: BlockSize})
-	r := create1(t, fsys, memDir(t))
+	r := create1(t, fsys, sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -158,11 +159,11 @@ func TestFirstSyncOfTooLargeAnImage(t *testing.T) {
 	j.batch(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}}, events.SnapshotProtected{Image: 1, Snapshot: 1})
 	j.batch(events.ImageCloned{Image: 2, Name: "c", Parent: 1, Snapshot: 1}, events.ImageCreated{Image: 3, Name: "b", Size: 8 * BlockSize, ObjectSize: 4 * BlockSize})
 	j.batch(events.ImageResized{Image: 1, Size: tooMany}, fillBlocks(1, 4000, 90, 2), fillBlocks(2, 5, 1, 3), fillBlocks(3, 6, 2, 4))
-	source := create1(t, vfs.OS(), memDir(t))
+	source := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(source, j.messages); err != nil {
 		t.Fatal(err)
 	}
-	follower := create1(t, fsys, memDir(t))
+	follower := create1(t, fsys, sitetest.MemoryFolder(t))
 	copyAll(t, source, follower)
 	for range 2 {
 		mustApply(t, follower, j.batch(fillBlocks(1, 7, 2, 5), fillBlocks(2, 6, 1, 6), fillBlocks(3, 0, 5, 7)))

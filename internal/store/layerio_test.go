@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // specimen is a store whose image 1 has 8 blocks of data in one object, followed by holes.
@@ -281,7 +282,7 @@ func TestMergeWaitsForAnUnreadableBlock(t *testing.T) {
 }
 
 func TestSurplusThatIsTheOnlyGoodCopyStays(t *testing.T) {
-	s := &specimen{owner: largeClone(t, create1(t, vfs.OS(), memDir(t)))}
+	s := &specimen{owner: largeClone(t, create1(t, vfs.OS(), sitetest.MemoryFolder(t)))}
 	s.pull(1)
 	s.overwrite(checksumPath(s.r.dir, 1), checksumSize, []byte{1, 2, 3, 4})
 	s.r.Compactor().AbandonPull(2)
@@ -321,7 +322,7 @@ func TestChecksumsTakeLittleSpaceAndGiveItBack(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: size, ObjectSize: ObjectSizeDefault}, events.Zeroed{Image: 1, Length: size})
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	for _, want := range []int64{size / 1024, 0} {
 		var stat syscall.Stat_t
 		err := replay(r, j.messages)
@@ -339,7 +340,7 @@ func TestChecksumsLargerThanAFile(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: (far + 1) * BlockSize, ObjectSize: 1 << 20}, fillBlocks(1, 0, 1, 1), fillBlocks(1, far, 1, 2))
-	r := create1(t, vfs.NewBounded(fsys, 16), memDir(t))
+	r := create1(t, vfs.NewBounded(fsys, 16), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}

@@ -23,7 +23,7 @@ func TestNotesKeepTheirBytesAndSyncs(t *testing.T) {
 		ops = append(ops, fmt.Sprint(op.Kind, " ", filepath.Base(op.Name)))
 		return nil
 	})
-	dir := filepath.Join(memDir(t), "r")
+	dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 	r := create1(t, fsys, dir)
 	ops = nil
 	did := func(err error, name, wantOps, wantBytes string) {
@@ -65,11 +65,11 @@ func TestNotesKeepTheirBytesAndSyncs(t *testing.T) {
 func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 	for seed := range seeded.Each(t, sitetest.Rounds(uint64(20))) {
 		rng := rand.New(rand.NewPCG(seed, 21))
-		fsys, dir := vfstest.NewCrash(vfs.OS(), nil), filepath.Join(memDir(t), "r")
+		fsys, dir := vfstest.NewCrash(vfs.OS(), nil), filepath.Join(sitetest.MemoryFolder(t), "r")
 		r := create1(t, fsys, dir)
 		cut := func(want uint64, noted bool) {
 			t.Helper()
-			after := filepath.Join(memDir(t), "after")
+			after := filepath.Join(sitetest.MemoryFolder(t), "after")
 			if err := fsys.Image(dir, after, rng); err != nil {
 				t.Fatal(err)
 			}
@@ -104,7 +104,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 }
 
 func TestDamagedDueNoteIsNone(t *testing.T) {
-	dir := filepath.Join(memDir(t), "r")
+	dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 	r := create1(t, vfs.OS(), dir)
 	if err := r.Markers().RecordDue(7); err != nil {
 		t.Fatal(err)
@@ -146,9 +146,9 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 5))
 	var fsys *vfstest.Crash
-	dir, armed := filepath.Join(memDir(t), "r"), false
+	dir, armed := filepath.Join(sitetest.MemoryFolder(t), "r"), false
 	cut := func(done bool) {
-		after := filepath.Join(memDir(t), "after")
+		after := filepath.Join(sitetest.MemoryFolder(t), "after")
 		if err := fsys.Image(dir, after, rng); err != nil {
 			t.Fatal(err)
 		}

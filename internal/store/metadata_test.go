@@ -25,7 +25,7 @@ import (
 // sample returns a closed store with something of everything, in a new folder.
 func sample(t *testing.T) (dir string, j *journal) {
 	j = newJournal(rand.New(rand.NewPCG(3, 10)).IntN)
-	dir = filepath.Join(memDir(t), "r")
+	dir = filepath.Join(sitetest.MemoryFolder(t), "r")
 	r := create1(t, vfs.OS(), dir)
 	for len(j.now.images) < 2 || len(j.messages) < 60 || len(j.now.unfinished) == 0 || j.now.snapshots() == 0 {
 		j.random(6)
@@ -298,7 +298,7 @@ func startOf(t *testing.T, r *Store) (s SyncStart) {
 func TestContradictions(t *testing.T) {
 	_, source := withSnapshots(t)
 	for what, spoil := range contradictions {
-		follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "f"))
+		follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "f"))
 		start := startOf(t, source)
 		spoil(&start)
 		if err := follower.BeginSync(start); fault.CodeOf(err) != fault.Corrupt {

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // syncedBlocks is the size of the image, and of its only object, in the tests of this file.
@@ -35,7 +36,7 @@ func syncSource(t *testing.T, further ...events.Event) (*Store, *journal) {
 		events.ImageCreated{Image: 1, Name: "a", Size: syncedBlocks * BlockSize, ObjectSize: syncedBlocks * BlockSize},
 		events.Written{Image: 1, Data: blocksFilledWith(1, 2, 3, 4)},
 	}, further...)...)
-	source := create1(t, vfs.OS(), filepath.Join(memDir(t), "source"))
+	source := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source"))
 	if err := replay(source, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +55,7 @@ func spoilInFirstLayer(t *testing.T, st *Store, block uint64) {
 // syncedFrom fills a new store from a source that is idle. edit may change each object on its way.
 func syncedFrom(t *testing.T, source *Store, edit func(*ObjectCopy)) *Store {
 	t.Helper()
-	follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+	follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "follower"))
 	err := follower.BeginSync(startOf(t, source))
 	for _, l := range source.Layers() {
 		c, copyErr := source.Reader().CopyObject(l.ID, 0, nil)
@@ -126,7 +127,7 @@ func TestGarbageThatNothingShowsIsNoDamage(t *testing.T) {
 
 func TestStatesThatContradictEachOtherAreRefused(t *testing.T) {
 	source, _ := syncSource(t)
-	follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+	follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "follower"))
 	if err := follower.BeginSync(startOf(t, source)); err != nil {
 		t.Fatal(err)
 	}
@@ -237,10 +238,10 @@ func TestFirstSyncRaisesNoAlarmAfterAPowerCut(t *testing.T) {
 func powerCutsOf(t *testing.T, rng *rand.Rand, work func(*Store) error) (images []string) {
 	t.Helper()
 	var crash *vfstest.Crash
-	dir, working := filepath.Join(memDir(t), "follower"), false
+	dir, working := filepath.Join(sitetest.MemoryFolder(t), "follower"), false
 	crash = vfstest.NewCrash(vfs.OS(), func(vfstest.Op) {
 		if working {
-			images = append(images, filepath.Join(memDir(t), "cut"))
+			images = append(images, filepath.Join(sitetest.MemoryFolder(t), "cut"))
 			if err := crash.Image(dir, images[len(images)-1], rng); err != nil {
 				t.Error(err)
 			}

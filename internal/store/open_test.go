@@ -82,13 +82,13 @@ func TestPowerCutInCreationAndRemoval(t *testing.T) {
 	t.Parallel()
 	for seed := range seeded.Each(t, sitetest.Rounds(uint64(10))) {
 		rng := rand.New(rand.NewPCG(seed, 7))
-		root := memDir(t)
+		root := sitetest.MemoryFolder(t)
 		dir := filepath.Join(root, "replicas", "r")
 		type image struct{ dir, at string }
 		var images []image
 		var crash *vfstest.Crash
 		crash = vfstest.NewCrash(vfs.OS(), func(op vfstest.Op) {
-			to := memDir(t)
+			to := sitetest.MemoryFolder(t)
 			if err := crash.Image(root, to, rng); err != nil {
 				t.Fatal(err)
 			}
@@ -163,7 +163,7 @@ func TestStrayThatCannotBeTakenBackIsNotMissing(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 4 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 3, 1))
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}

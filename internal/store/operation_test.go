@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 )
 
 // withSnapshots returns a journal and a store with image 1 ("a") that has the snapshots 1
@@ -31,7 +32,7 @@ func withSnapshots(t *testing.T) (*journal, *Store) {
 		events.Discarded{Image: 1, Offset: 0, Length: 8 << 10},
 		events.MetadataSet{Image: 1, Key: "k", Value: "v"},
 	)
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}

@@ -84,7 +84,7 @@ func TestImagesAreQuarantined(t *testing.T) {
 			for range 150 {
 				j.batch(j.event())
 			}
-			dir := filepath.Join(memDir(t), "r")
+			dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 			fsys := smallFiles{vfs.OS(), 32 << 10} // a whole number of objects
 			r := create1(t, fsys, dir)
 			for end := 0; end < len(j.messages); {
@@ -200,7 +200,7 @@ func TestAFileThatFailsForGood(t *testing.T) {
 			for range 120 {
 				j.batch(j.io())
 			}
-			dir := filepath.Join(memDir(t), "r")
+			dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 			broken, left := false, c.lasts
 			fsys := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 				if !broken || left == 0 || op.Name != layerPath(dir, 1) || !slices.Contains(c.kinds, op.Kind) {

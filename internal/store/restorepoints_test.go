@@ -175,7 +175,7 @@ func guardingLinks(t *testing.T) vfs.FS {
 	})
 }
 
-func newDir(t *testing.T) string { return filepath.Join(memDir(t), "r") }
+func newDir(t *testing.T) string { return filepath.Join(sitetest.MemoryFolder(t), "r") }
 
 // reopened returns a copy after a kill, with the messages applied again that it had.
 func (o *owner) reopened(r *Store) *Store {
@@ -398,7 +398,7 @@ func TestPowerCutsDuringJobsAndRestoresLoseNothing(t *testing.T) {
 // A fork is whole before it gets its name, and the source is none the worse for it.
 func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 	eachSeed(t, 24, func(t *testing.T, _ uint64, rng *rand.Rand) {
-		root, cut := memDir(t), memDir(t)
+		root, cut := sitetest.MemoryFolder(t), sitetest.MemoryFolder(t)
 		dir := filepath.Join(root, "clone")
 		var crash *vfstest.Crash
 		crash = vfstest.NewCrash(vfs.OS(), func(op vfstest.Op) {

@@ -22,7 +22,7 @@ import (
 // complete.
 func twoCopies(t *testing.T) (dir string, old, fresh events.Mark) {
 	t.Helper()
-	dir = filepath.Join(memDir(t), "copy")
+	dir = filepath.Join(sitetest.MemoryFolder(t), "copy")
 	fill := func(dir string, seed uint64) events.Mark {
 		j := newJournal(rand.New(rand.NewPCG(seed, 3)).IntN)
 		r := create1(t, vfs.OS(), dir)
@@ -111,7 +111,7 @@ func TestReplaceIsCutShortAnywhere(t *testing.T) {
 }
 
 func TestNoteOfResyncsOnlyGrows(t *testing.T) {
-	dir := filepath.Join(memDir(t), "copy")
+	dir := filepath.Join(sitetest.MemoryFolder(t), "copy")
 	r := create1(t, vfs.OS(), dir)
 	if r.Resynced() != 0 {
 		t.Error("a new copy has seen a resync")
@@ -185,7 +185,7 @@ func TestBlocksThatAreTheSameAreLeftOut(t *testing.T) {
 // A copy whose note of resyncs cannot be read is not opened as one that has seen none; one that lacks
 // the resync record has seen none.
 func TestDamagedNoteOfResyncs(t *testing.T) {
-	dir := filepath.Join(memDir(t), "copy")
+	dir := filepath.Join(sitetest.MemoryFolder(t), "copy")
 	r := create1(t, vfs.OS(), dir)
 	if err := errors.Join(r.SetResynced(4), r.Close()); err != nil {
 		t.Fatal(err)
@@ -221,7 +221,7 @@ func TestImprintsTellMergedLayers(t *testing.T) {
 	misleading := 0
 	for seed := range seeded.Each(t, sitetest.Rounds(uint64(20))) {
 		j := newJournal(rand.New(rand.NewPCG(seed, 8)).IntN)
-		merged, apart := create1(t, vfs.OS(), filepath.Join(memDir(t), "a")), create1(t, vfs.OS(), filepath.Join(memDir(t), "b"))
+		merged, apart := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "a")), create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "b"))
 		for range 60 {
 			j.random(6)
 			for _, r := range []*Store{merged, apart} {

@@ -106,7 +106,7 @@ func TestStepsAreSerial(t *testing.T) {
 // applyInSteps applies the journal to a new store, compares it with the model, and
 // returns what it and its metadata say of the layers.
 func (j *journal) applyInSteps(t *testing.T, rng *rand.Rand, most int, staged bool) string {
-	dir := filepath.Join(memDir(t), "r")
+	dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 	r := create1(t, vfs.OS(), dir)
 	for next := 0; next < len(j.messages); {
 		end := stepEnd(j.messages, next, 1+rng.IntN(most))
@@ -186,7 +186,7 @@ func TestReadersSeeOrder(t *testing.T) {
 			j := newJournal(rand.New(rand.NewPCG(5, 5)).IntN)
 			j.claim(1)
 			j.batch(events.ImageCreated{Image: 1, Name: "a", Size: objects * BlockSize, ObjectSize: BlockSize})
-			r := create1(t, vfs.OS(), filepath.Join(memDir(t), "r"))
+			r := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "r"))
 			if err := replay(r, j.messages); err != nil {
 				t.Fatal(err)
 			}
@@ -238,7 +238,7 @@ func count(t *testing.T, img *Image, offset int64) uint64 {
 // nothing of itself that a reopened one would miss.
 func TestStepRefused(t *testing.T) {
 	j := twoImages()
-	dir := filepath.Join(memDir(t), "r")
+	dir := filepath.Join(sitetest.MemoryFolder(t), "r")
 	r := create1(t, vfs.OS(), dir)
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
@@ -323,7 +323,7 @@ func TestABacklogIsAppliedAsIfInOrder(t *testing.T) {
 // there that was not written.
 func TestOneOfSeveralFilesRefuses(t *testing.T) {
 	t.Parallel()
-	j, dir := backlog(rand.New(rand.NewPCG(1, 4)), 2), filepath.Join(memDir(t), "r")
+	j, dir := backlog(rand.New(rand.NewPCG(1, 4)), 2), filepath.Join(sitetest.MemoryFolder(t), "r")
 	writes := 0
 	r := create1(t, vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
 		if op.Kind == vfstest.OpWrite && op.Name == layerPath(dir, 2) {
@@ -404,7 +404,7 @@ func TestSeveralFilesAtATime(t *testing.T) {
 				meet()
 			}
 			<-met
-		}}, filepath.Join(memDir(t), "r"))
+		}}, filepath.Join(sitetest.MemoryFolder(t), "r"))
 		j := backlog(rand.New(rand.NewPCG(1, 5)), 1)
 		if err := replaySteps(r, j.messages, len(j.messages)); err != nil {
 			t.Fatal(err)

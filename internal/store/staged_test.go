@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 )
 
@@ -93,7 +94,7 @@ func checkSegments(t *rapid.T, segs segments, dumb *dumbStage) {
 // TestStagedReads stages ahead of what is applied and compares every read with a model
 // that has everything staged.
 func TestStagedReads(t *testing.T) {
-	root := memDir(t)
+	root := sitetest.MemoryFolder(t)
 	runs := 0
 	seeded.Check(t, func(t *rapid.T) {
 		runs++
@@ -150,7 +151,7 @@ func TestStagedReads(t *testing.T) {
 // yet: the image shows them all, the snapshot only what was applied before it.
 func TestStagedAcrossSnapshot(t *testing.T) {
 	j := twoImages()
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}

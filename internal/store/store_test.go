@@ -7,8 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
-	"sync"
 	"testing"
 
 	"tidemark/events"
@@ -20,39 +18,6 @@ import (
 func testIdentity() Identity {
 	return Identity{Directory: "0123456789abcdef", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, History: "h1"}
 }
-
-// memDir returns a folder in memory where there is such a filesystem: a crash test cuts
-// the power of its own filesystem, and needs no disk to wait for.
-func memDir(t testing.TB) string {
-	t.Helper()
-	removeStale()
-	dir, err := os.MkdirTemp(memFolder, memPrefix+strconv.Itoa(os.Getpid())+"-")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() {
-		if err := os.RemoveAll(dir); err != nil {
-			t.Error(err)
-		}
-	})
-	return dir
-}
-
-const (
-	memFolder = "/dev/shm"
-	memPrefix = "tidemark-replica-" // then the process
-)
-
-// removeStale removes, once, what tests left in memory that were killed.
-var removeStale = sync.OnceFunc(func() {
-	left, _ := filepath.Glob(filepath.Join(memFolder, memPrefix+"*-*"))
-	for _, dir := range left {
-		process, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(dir), memPrefix), "-")
-		if _, err := os.Stat(filepath.Join("/proc", process)); errors.Is(err, os.ErrNotExist) {
-			_ = os.RemoveAll(dir) // another's is none of our business
-		}
-	}
-})
 
 func create1(t testing.TB, fsys vfs.FS, dir string) *Store {
 	t.Helper()
@@ -246,7 +211,7 @@ func applyRandom(t *testing.T, rng *rand.Rand) {
 // Claims that nothing followed are given up, durably, and another history goes on from there.
 func TestRewind(t *testing.T) {
 	for _, saved := range []bool{true, false} { // the claims were checkpointed, or not
-		dir := memDir(t)
+		dir := sitetest.MemoryFolder(t)
 		j := twoImages()
 		j.batch(events.Written{Image: 1, Data: []byte{1}})
 		common := j.mark
@@ -309,7 +274,7 @@ func TestRewindLosesNothing(t *testing.T) {
 	j.batch(events.Written{Image: 1, Data: []byte{1}})
 	written := j.mark
 	j.claim(1)
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -336,7 +301,7 @@ func TestChangedSince(t *testing.T) {
 	middle := j.mark.Position
 	j.batch(events.Written{Image: 1, Offset: 1, Data: []byte{2}}, events.Written{Image: 1, Offset: 3, Data: []byte{2}})
 	j.batch(events.Zeroed{Image: 2, Offset: 16 << 10, Length: 9 << 10}) // two objects
-	r := create1(t, vfs.OS(), memDir(t))
+	r := create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestOlderMetadata opens a copy with the metadata that it had before it got new layers, as a
@@ -18,7 +19,7 @@ func TestOlderMetadata(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 20 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 3, 1))
-	r := create1(t, sevenBlocks(), memDir(t))
+	r := create1(t, sevenBlocks(), sitetest.MemoryFolder(t))
 	meta := filepath.Join(r.dir, metaName)
 	restart := func(restored []byte) (former []byte) {
 		t.Helper()
@@ -76,7 +77,7 @@ func TestLeftovers(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 20 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 3, 1))
-	r := create1(t, sevenBlocks(), memDir(t))
+	r := create1(t, sevenBlocks(), sitetest.MemoryFolder(t))
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +136,7 @@ func TestKilledInACheckpointWithNewLayers(t *testing.T) {
 		j.claim(1)
 		j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 20 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 3, 1))
 		fsys := &dyingFS{FS: vfs.OS()}
-		r := create1(t, fsys, memDir(t))
+		r := create1(t, fsys, sitetest.MemoryFolder(t))
 		if err := replay(r, j.messages); err != nil {
 			t.Fatal(err)
 		}

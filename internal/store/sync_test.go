@@ -25,7 +25,7 @@ func TestSyncRefusals(t *testing.T) {
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 64 << 10, ObjectSize: 8 << 10})
 	j.batch(events.Written{Image: 1, Offset: 0, Data: []byte("hello")})
-	source := create1(t, vfs.OS(), filepath.Join(memDir(t), "source"))
+	source := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source"))
 	if err := replay(source, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestSyncRefusals(t *testing.T) {
 	if err := source.EndSync(start.Mark.Position, start.Mark.Position); !errors.Is(err, ErrNotSyncing) {
 		t.Errorf("end without a sync: %v", err)
 	}
-	follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+	follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "follower"))
 	twice := start
 	twice.Images = append(twice.Images[:1:1], twice.Images[0])
 	if err := follower.BeginSync(twice); fault.CodeOf(err) != fault.Corrupt {
@@ -77,7 +77,7 @@ func TestSyncRefusals(t *testing.T) {
 	if err := follower.EndSync(start.Mark.Position, start.Mark.Position); fault.CodeOf(err) != fault.Corrupt || !follower.Syncing() {
 		t.Errorf("end with a copy from behind the journal's end: %v", err)
 	}
-	follower = create1(t, vfs.OS(), filepath.Join(memDir(t), "another"))
+	follower = create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "another"))
 	if err := follower.BeginSync(start); err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func refuseCopies(t *testing.T, follower *Store, c ObjectCopy) {
 func TestObjectThatNeverCame(t *testing.T) {
 	j := twoImages()
 	j.batch(events.Written{Image: 1, Data: []byte("hello")})
-	source := create1(t, vfs.OS(), filepath.Join(memDir(t), "source"))
+	source := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source"))
 	if err := replay(source, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +132,7 @@ func TestObjectThatNeverCame(t *testing.T) {
 	for _, drop := range []bool{false, true} {
 		j := *j
 		j.now = j.now.clone()
-		dir := filepath.Join(memDir(t), "follower")
+		dir := filepath.Join(sitetest.MemoryFolder(t), "follower")
 		follower := create1(t, vfs.OS(), dir)
 		if err := follower.BeginSync(start); err != nil {
 			t.Fatal(err)
@@ -179,7 +179,7 @@ func TestSyncAcrossMerge(t *testing.T) {
 		events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}},
 		events.Written{Image: 1, Offset: BlockSize, Data: []byte("above")},
 	)
-	source, follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "source")), create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+	source, follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source")), create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "follower"))
 	if err := replay(source, j.messages); err != nil {
 		t.Fatal(err)
 	}
@@ -259,7 +259,7 @@ func TestSyncedBeyondTheHistory(t *testing.T) {
 		j := twoImages()
 		start := *j
 		start.now = j.now.clone()
-		source := create1(t, vfs.OS(), filepath.Join(memDir(t), "source"))
+		source := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source"))
 		if err := replay(source, j.messages); err != nil {
 			t.Fatal(err)
 		}
@@ -267,7 +267,7 @@ func TestSyncedBeyondTheHistory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+		follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "follower"))
 		if err := follower.BeginSync(begin); err != nil {
 			t.Fatal(err)
 		}
@@ -319,7 +319,7 @@ func TestDecodeSyncStart(t *testing.T) {
 	if again, _ := json.Marshal(got); string(again) != string(data) {
 		t.Errorf("decoded\n%s\nsent\n%s", again, data)
 	}
-	if err := create1(t, vfs.OS(), memDir(t)).BeginSync(got); err != nil {
+	if err := create1(t, vfs.OS(), sitetest.MemoryFolder(t)).BeginSync(got); err != nil {
 		t.Error(err)
 	}
 	outline, err := source.Outline()
@@ -406,7 +406,7 @@ func TestFuzzySync(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 5))
 			s := &fuzzySync{t: t, rng: rng, j: newJournal(rng.IntN)}
-			s.source = create1(t, vfs.OS(), filepath.Join(memDir(t), "source"))
+			s.source = create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source"))
 			for range 5 + rng.IntN(20) {
 				s.advance()
 			}
@@ -483,7 +483,7 @@ func (s *fuzzySync) run() {
 
 // begin makes a new follower that waits for the source's objects.
 func (s *fuzzySync) begin() SyncStart {
-	s.fs, s.dir = vfstest.NewCrash(vfs.OS(), nil), filepath.Join(memDir(s.t), "follower")
+	s.fs, s.dir = vfstest.NewCrash(vfs.OS(), nil), filepath.Join(sitetest.MemoryFolder(s.t), "follower")
 	s.follower = create1(s.t, s.fs, s.dir)
 	start := startOf(s.t, s.source)
 	if err := s.follower.BeginSync(start); err != nil {
@@ -496,7 +496,7 @@ func (s *fuzzySync) begin() SyncStart {
 func (s *fuzzySync) restart() {
 	s.crashes++
 	s.before = max(s.before, s.follower.Applied().Position)
-	dir := filepath.Join(memDir(s.t), "follower")
+	dir := filepath.Join(sitetest.MemoryFolder(s.t), "follower")
 	if err := s.fs.Image(s.dir, dir, s.rng); err != nil {
 		s.t.Fatal(err)
 	}
@@ -566,7 +566,7 @@ func TestCountWhileASyncBegins(t *testing.T) {
 		events.ImageCreated{Image: 1, Name: "a", Size: 16 << 10, ObjectSize: 8 << 10},
 		events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}},
 	)
-	source, follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "source")), create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+	source, follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source")), create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "follower"))
 	if err := replay(source, j.messages); err != nil {
 		t.Fatal(err)
 	}

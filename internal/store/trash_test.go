@@ -45,7 +45,7 @@ func (m *model) checkTrash(t testing.TB, r *Store) {
 // keeping returns a store in a folder of its own that keeps what is removed.
 func keeping(t *testing.T) *Store {
 	t.Helper()
-	r := create1(t, vfs.OS(), filepath.Join(memDir(t), "r"))
+	r := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "r"))
 	if err := r.Trash().SetRetention(time.Hour); err != nil {
 		t.Fatal(err)
 	}

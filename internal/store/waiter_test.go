@@ -57,8 +57,8 @@ func TestWaitersSeeWhatTheSourceHad(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 8))
 			j := newJournal(rng.IntN)
-			source := create1(t, vfs.OS(), filepath.Join(memDir(t), "source"))
-			follower := create1(t, vfs.OS(), filepath.Join(memDir(t), "follower"))
+			source := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "source"))
+			follower := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "follower"))
 			waited, digester := 0, follower.NewDigester() // what it remembers must outlast writes and merges
 			for round := range uint64(25) {
 				stop := sampling(source, seed<<8+round)
@@ -144,7 +144,7 @@ func withNoise(t *testing.T) (j *journal, source, follower *Store) {
 	j.batch(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}})
 	j.batch(events.SnapshotProtected{Image: 1, Snapshot: 1}, events.ImageCloned{Image: 2, Name: "b", Parent: 1, Snapshot: 1})
 	j.batch(fillBlocks(1, 2, 2, 3), fillBlocks(2, 4, 2, 4))
-	source, follower = create1(t, vfs.OS(), memDir(t)), create1(t, vfs.OS(), memDir(t))
+	source, follower = create1(t, vfs.OS(), sitetest.MemoryFolder(t)), create1(t, vfs.OS(), sitetest.MemoryFolder(t))
 	for _, r := range []*Store{source, follower} {
 		if err := replay(r, j.messages); err != nil {
 			t.Fatal(err)

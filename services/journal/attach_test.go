@@ -81,7 +81,7 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 	wantNil(t, err)
 	t.Cleanup(stop)
 	o.gateway, err = gateway.Open(gateway.Config{
-		Gateway: true, Data: t.TempDir(), Sites: []gateway.Site{{URL: at.Server.URL()}}, Writeback: writeback, Timeout: sitetest.WaitTimeout, Log: at.Log,
+		Gateway: true, Data: sitetest.Folder(t), Sites: []gateway.Site{{URL: at.Server.URL()}}, Writeback: writeback, Timeout: sitetest.WaitTimeout, Log: at.Log,
 	})
 	wantNil(t, err)
 	dev, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk0")
@@ -194,6 +194,7 @@ func TestLeavingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 
 func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	o, dev := startFullOwner(t, diskspace.Admitted, false)
 	o.full.Store(true)
 	for _, powerLost := range []bool{true, false} { // one that the journal does not know of is still due
@@ -282,7 +283,7 @@ func (c cutOff) Use(_ context.Context, f func(softlog.Base) error) error { retur
 // the outcomes.
 func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_ nbd.Device, _ *softlog.Deliverer, refused *[]bool) {
 	t.Helper()
-	log, err := softlog.Open(fsys, filepath.Join(t.TempDir(), "soft", "d"), 1<<30, at.Log)
+	log, err := softlog.Open(fsys, filepath.Join(sitetest.Folder(t), "soft", "d"), 1<<30, at.Log)
 	od, closed := d.current()
 	wantNil(t, err, closed)
 	t.Cleanup(func() { wantNil(t, log.Close()) })

@@ -42,7 +42,7 @@ func unhurried(to *Timeouts) {
 // nodeRig starts the service of a node. It holds nothing yet.
 func nodeRig(t *testing.T, at *sitetest.Site, node string, timeouts func(*Timeouts)) *jobRig {
 	t.Helper()
-	r, data := &jobRig{t: t, at: at}, t.TempDir()
+	r, data := &jobRig{t: t, at: at}, sitetest.Folder(t)
 	r.repair()
 	r.s, r.stop = with(t, at, func(d *Deps) {
 		d.Node.Name, d.Node.Data, d.Settings = node, data, DefaultSettings()

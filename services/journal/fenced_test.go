@@ -91,7 +91,7 @@ func TestReplacedCopyIsNoOwners(t *testing.T) {
 	end := logEnd(t, at, d)
 
 	other := *at
-	other.Node.Name, other.Node.Data = "n2", t.TempDir()
+	other.Node.Name, other.Node.Data = "n2", sitetest.Folder(t)
 	fresh, err := store.Create(vfs.OS(), store.StagingDir(other.Node.ReplicaDir(d.dir.ID)), store.Identity{Directory: d.dir.ID, Name: d.dir.Name})
 	wantNil(t, err)
 	wantNil(t, fresh.BecomeReplacement(1, ""))

@@ -103,7 +103,7 @@ func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image st
 	}))
 	wantNil(t, err)
 	defer stop()
-	client, err := gateway.Open(gateway.Config{Data: t.TempDir(), Name: name, Sites: []gateway.Site{{URL: at.Server.URL()}}, Timeout: sitetest.WaitTimeout, Log: at.Log})
+	client, err := gateway.Open(gateway.Config{Data: sitetest.Folder(t), Name: name, Sites: []gateway.Site{{URL: at.Server.URL()}}, Timeout: sitetest.WaitTimeout, Log: at.Log})
 	wantNil(t, err)
 	t.Cleanup(func() { _ = client.Close(context.WithoutCancel(t.Context())) })
 	link, err := client.Directory(t.Context(), d.dir.Name)
@@ -119,7 +119,7 @@ func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image st
 // emptyVault returns one repository, with the name vault.
 func emptyVault(t *testing.T) backup.Repositories {
 	t.Helper()
-	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
+	folder, err := bucket.Open(bucket.Config{URL: "file://" + sitetest.Folder(t)})
 	wantNil(t, err)
 	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{WorkFactor: 1})
 	wantNil(t, err)

@@ -75,6 +75,7 @@ func answerEarly(t *testing.T) answering {
 // then, also at the last moment. Each reads what it was answered, and the journal is one history.
 func TestWritersShareTheTurn(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	const sessions, writes = 4, 200
 	at := sitetest.Start(t, "east")
 	withSpace(t, at, &fickleSpace{guardedSpace: func() error { return nil }}, nil)
@@ -98,7 +99,7 @@ func TestWritersShareTheTurn(t *testing.T) {
 	writing.Wait()
 	want := read(t, open(t, s, "vms/prod/disk0"), 0, sessions*4096)
 	stop()
-	s, _ = with(t, at, func(deps *Deps) { deps.Node.Data = t.TempDir() }) // it has nothing but the journal
+	s, _ = with(t, at, func(deps *Deps) { deps.Node.Data = sitetest.Folder(t) }) // it has nothing but the journal
 	acquire(t, s)
 	if !bytes.Equal(read(t, open(t, s, "vms/prod/disk0"), 0, len(want)), want) {
 		t.Error("the journal holds something else than was read")
@@ -120,6 +121,7 @@ func (f *fickleSpace) Check(u diskspace.Use) error {
 
 func TestOperationFollowsAnsweredWrites(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	a := answerEarly(t)
 	made := make(chan error, 1)
 	go func() {
@@ -141,6 +143,7 @@ func TestOperationFollowsAnsweredWrites(t *testing.T) {
 // TestTakeOverClosesTheFrontLog has a node in another process open a directory whose owner knows nothing of that.
 func TestTakeOverClosesTheFrontLog(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	t.Run("sync", func(t *testing.T) {
 		t.Parallel()
 		takeOver(t, func(nc *nats.Conn) bus.Syncer { return bus.NewRemoteSyncer(nc) })
@@ -157,7 +160,7 @@ func takeOver(t *testing.T, syncer func(*nats.Conn) bus.Syncer) {
 	wantNil(t, err)
 	t.Cleanup(stop) // after the node that needs it
 	other := *a.at
-	other.Node.Name, other.Node.Data = "other", t.TempDir()
+	other.Node.Name, other.Node.Data = "other", sitetest.Folder(t)
 	guarded(t, &other, nil, syncer(a.free.Conn()))
 	s, _ := start(t, &other)
 	go func() {
@@ -179,6 +182,7 @@ func takeOver(t *testing.T, syncer func(*nats.Conn) bus.Syncer) {
 // TestAnsweredWritePassesTheLimit lowers a journal's limit, as an operator may, to what it holds.
 func TestAnsweredWritePassesTheLimit(t *testing.T) {
 	t.Parallel()
+	sitetest.OnDisk(t)
 	a := answerEarly(t)
 	m, err := jetstream.New(a.free.Conn())
 	wantNil(t, err)

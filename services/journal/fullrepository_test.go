@@ -39,7 +39,7 @@ func (s *smallStorage) Delete(ctx context.Context, name string) error {
 }
 
 func TestOversizedBackupGivesItsSpaceBack(t *testing.T) {
-	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
+	folder, err := bucket.Open(bucket.Config{URL: "file://" + sitetest.Folder(t)})
 	wantNil(t, err)
 	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{ChunkBytes: 4096, WorkFactor: 1})
 	wantNil(t, err)

@@ -182,7 +182,7 @@ func TestAnotherNodeTakesLocalImagesOver(t *testing.T) {
 	at, s, d, _ := owning(t, 8<<20)
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
 	demand, dev := fillDisk(t, s), open(t, s, localExport)
-	data := t.TempDir()
+	data := sitetest.Folder(t)
 	next, _ := with(t, at, func(deps *Deps) { deps.Node.Name, deps.Node.Data = "next", data })
 	acquire(t, next)
 	if err := <-later(t, dev, pattern(9, 4096), 4<<20, false); err == nil {
@@ -200,7 +200,7 @@ func TestOldLocalFilesAreNotTakenForTheContent(t *testing.T) {
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
 	fillDisk(t, s)
 	stop()
-	data := t.TempDir()
+	data := sitetest.Folder(t)
 	next, stop := with(t, at, func(deps *Deps) { deps.Node.Name, deps.Node.Data = "next", data })
 	acquire(t, next)
 	stop()

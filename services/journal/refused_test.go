@@ -24,7 +24,7 @@ func guestsOf(t *testing.T, at *sitetest.Site, d *directory, writeback bool, ima
 	wantNil(t, err)
 	t.Cleanup(stop)
 	g, err := gateway.Open(gateway.Config{
-		Gateway: true, Data: t.TempDir(), Sites: []gateway.Site{{URL: at.Server.URL()}}, Writeback: writeback, Timeout: sitetest.WaitTimeout, Log: at.Log,
+		Gateway: true, Data: sitetest.Folder(t), Sites: []gateway.Site{{URL: at.Server.URL()}}, Writeback: writeback, Timeout: sitetest.WaitTimeout, Log: at.Log,
 	})
 	wantNil(t, err)
 	t.Cleanup(func() { _ = g.Close(t.Context()) }) // the context has ended, so it waits for no owner

@@ -48,6 +48,7 @@ func (b *breakAt) arm(n int64) {
 // A write that takes several messages is there as a whole or not at all, wherever the owner is
 // killed between them, and no message is larger than the bus carries.
 func TestRunIsAllOrNothing(t *testing.T) {
+	sitetest.OnDisk(t)
 	for cut := int64(1); !t.Failed(); cut++ {
 		complete := false
 		t.Run(fmt.Sprintf("killed before message %d", cut), func(t *testing.T) { complete = cutRun(t, cut) })
@@ -263,7 +264,7 @@ func TestLargeWriteAfterABrokenOne(t *testing.T) {
 // only, and its writes are read back.
 func TestLogEndsInsideARun(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
+	dir := sitetest.Folder(t)
 	at := sitetest.StartIn(t, "east", dir)
 	s, stop := start(t, at)
 	d := acquire(t, s)
@@ -315,7 +316,7 @@ func TestLogEndsInsideARun(t *testing.T) {
 func TestLargestWrites(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	at := sitetest.StartIn(t, "east", t.TempDir())
+	at := sitetest.StartIn(t, "east", sitetest.Folder(t))
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)
@@ -333,7 +334,7 @@ func TestLargestWrites(t *testing.T) {
 // is refused before any of it is logged, where it would stay for ever.
 func TestRunThatCouldNotBeApplied(t *testing.T) {
 	t.Parallel()
-	at := sitetest.StartIn(t, "east", t.TempDir())
+	at := sitetest.StartIn(t, "east", sitetest.Folder(t))
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)

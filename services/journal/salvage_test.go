@@ -212,7 +212,7 @@ func TestCloneIsBuiltOnce(t *testing.T) {
 	refused(at, s)
 
 	first := at.Node
-	at.Node.Name, at.Node.Data, at.Node.Incarnation = "n2", t.TempDir(), "inc-2"
+	at.Node.Name, at.Node.Data, at.Node.Incarnation = "n2", sitetest.Folder(t), "inc-2"
 	second, stopSecond := start(t, at)
 	refused(at, second)
 	stopSecond()
@@ -241,7 +241,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	stop()
 
 	dir := at.Node.ReplicaDir(d.dir.ID)
-	meta, moved := filepath.Join(dir, "meta.db"), filepath.Join(t.TempDir(), "meta.db")
+	meta, moved := filepath.Join(dir, "meta.db"), filepath.Join(sitetest.Folder(t), "meta.db")
 	wantNil(t, os.Rename(meta, moved))
 	s, stop = start(t, at)
 	request := &events.AcquireRequested{

@@ -67,7 +67,7 @@ type backupRig struct {
 }
 
 func newBackupRig(t *testing.T, keepBackups uint32) backupRig {
-	folder, err := bucket.Open(bucket.Config{URL: "file://" + t.TempDir()})
+	folder, err := bucket.Open(bucket.Config{URL: "file://" + sitetest.Folder(t)})
 	wantNil(t, err)
 	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{ChunkBytes: 4096, WorkFactor: 1})
 	wantNil(t, err)

@@ -93,7 +93,7 @@ func read(t testing.TB, dev nbd.Device, off uint64, n int) []byte {
 
 func TestWriteIsReadBackAtOnceAndAfterRestart(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
+	dir := sitetest.Folder(t)
 	at := sitetest.StartIn(t, "east", dir)
 	s, stop := start(t, at)
 	d := acquire(t, s)

@@ -41,7 +41,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(sitetest.NewLog(t, "site"), nil))
 	server, err := natsd.Start(t.Context(), natsd.Config{
-		Name: "test", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Log: log,
+		Name: "test", Dir: sitetest.Folder(t), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Log: log,
 	})
 	if err != nil {
 		t.Fatal(err)

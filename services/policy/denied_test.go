@@ -27,7 +27,7 @@ import (
 func guardedServer(t *testing.T, seed *keys.Key, config *tls.Config) *natsd.Server {
 	t.Helper()
 	cfg := natsd.Config{
-		Name: "guarded", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Auth: true, TLS: config,
+		Name: "guarded", Dir: sitetest.Folder(t), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Auth: true, TLS: config,
 		Log: slog.New(slog.DiscardHandler),
 	}
 	if seed != nil {

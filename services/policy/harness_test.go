@@ -69,7 +69,7 @@ func newUncheckedWorld(t *testing.T, name string, log *slog.Logger) *world {
 func startWorld(t *testing.T, name string, log *slog.Logger, auth bool) *world {
 	t.Helper()
 	server, err := natsd.Start(t.Context(), natsd.Config{
-		Name: name, Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Log: log, Auth: auth,
+		Name: name, Dir: sitetest.Folder(t), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Log: log, Auth: auth,
 	})
 	if err != nil {
 		t.Fatal(err)

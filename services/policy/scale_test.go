@@ -97,7 +97,7 @@ type scaled struct {
 }
 
 func newScaled(t *testing.T, size scale) *scaled {
-	server, err := natsd.Start(t.Context(), natsd.Config{Name: "west", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncFiles, Log: slog.New(slog.DiscardHandler)})
+	server, err := natsd.Start(t.Context(), natsd.Config{Name: "west", Dir: sitetest.Folder(t), Listen: "127.0.0.1:0", Sync: natsd.SyncFiles, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

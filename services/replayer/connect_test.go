@@ -119,7 +119,7 @@ func TestSourceRefusesOnce(t *testing.T) {
 	o := newOrigin(t)
 	o.create("disk0", 4<<20)
 	o.settle()
-	s, _, _ := west(t, t.TempDir(), o)
+	s, _, _ := west(t, sitetest.Folder(t), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	f := s.followers.Get(westID)
 	source := f.Selector.Last()

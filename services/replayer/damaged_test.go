@@ -75,7 +75,7 @@ func TestReplicaWithoutMetadataIsKept(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	dir := west.at.Node.ReplicaDir(west.id)
-	meta, movedAway := filepath.Join(dir, "meta.db"), filepath.Join(t.TempDir(), "meta.db")
+	meta, movedAway := filepath.Join(dir, "meta.db"), filepath.Join(sitetest.Folder(t), "meta.db")
 	move := func(from, to string) {
 		t.Helper()
 		if err := os.Rename(from, to); err != nil {
@@ -111,7 +111,7 @@ func TestJournalOfAMissingCopyIsKept(t *testing.T) {
 	west.sameAs(east)
 	west.stopFollowing()
 	dir := west.at.Node.ReplicaDir(west.id)
-	movedAway := filepath.Join(t.TempDir(), "volume")
+	movedAway := filepath.Join(sitetest.Folder(t), "volume")
 	if err := os.Rename(dir, movedAway); err != nil {
 		t.Fatal(err)
 	}

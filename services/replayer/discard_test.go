@@ -33,7 +33,7 @@ type moved struct {
 }
 
 func newMoved(t *testing.T) *moved {
-	m := &moved{t: t, origin: newOrigin(t), at: sitetest.Start(t, "west"), backup: filepath.Join(t.TempDir(), "backup")}
+	m := &moved{t: t, origin: newOrigin(t), at: sitetest.Start(t, "west"), backup: filepath.Join(sitetest.Folder(t), "backup")}
 	m.origin.create("disk0", 8<<20)
 	m.origin.random(50)
 	m.origin.settle()
@@ -52,7 +52,7 @@ func newMoved(t *testing.T) *moved {
 // goOn has the other node follow.
 func (m *moved) goOn() {
 	other := *m.at
-	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", m.t.TempDir(), "inc-2"
+	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", sitetest.Folder(m.t), "inc-2"
 	m.origin.random(50)
 	m.origin.settle()
 	m.holder, m.release = startFollower(m.t, &other)
@@ -142,7 +142,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	m.refused("nobody holds the directory", fault.NotReady)
 	m.link.Cut()
 	other := *m.at
-	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", t.TempDir(), "inc-2"
+	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", sitetest.Folder(t), "inc-2"
 	_, stop := startFollower(t, &other)
 	m.refused("the other node has no copy yet", fault.NotReady)
 	stop()

@@ -20,7 +20,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	west.stop()
-	folder := t.TempDir()
+	folder := sitetest.Folder(t)
 	if err := os.CopyFS(folder, os.DirFS(west.at.Node.Data)); err != nil {
 		t.Fatal(err)
 	}

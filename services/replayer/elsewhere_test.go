@@ -18,7 +18,7 @@ func TestReplicaComesBackToANode(t *testing.T) {
 	o.create("disk0", 8<<20)
 	o.random(100)
 	o.settle()
-	s, at, stop := west(t, t.TempDir(), o)
+	s, at, stop := west(t, sitetest.Folder(t), o)
 	sitetest.Eventually(t, "the first node is level", s.level(o.mark()))
 	o.random(50) // followed, not copied
 	o.settle()
@@ -26,7 +26,7 @@ func TestReplicaComesBackToANode(t *testing.T) {
 	stop()
 
 	other := *at
-	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", t.TempDir(), "inc-2"
+	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", sitetest.Folder(t), "inc-2"
 	o.random(100)
 	o.settle()
 	s2, stop2 := startFollower(t, &other)
@@ -119,7 +119,7 @@ func keepCopyWhileMoving(t *testing.T, followed bool) {
 		return s, stop
 	}
 	other := *at
-	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", t.TempDir(), "inc-2"
+	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", sitetest.Folder(t), "inc-2"
 	s2, stop2 := acquired(other, "n2", 2)
 	sitetest.Eventually(t, "the second node tells that its copy is not complete", func() bool {
 		m, err := at.Bus.Last(t.Context(), events.StreamPositions, (&events.DirectoryMeasured{Directory: westID, Client: s2.shared.Followers.Self()}).Subject())
@@ -162,7 +162,7 @@ func TestReplicaMovesAtTheEndOfAChain(t *testing.T) {
 	c.north.sameAs(c.east)
 	c.north.release()
 	at := *c.north.at
-	at.Node.Name, at.Node.Data, at.Node.Incarnation = "n2", t.TempDir(), "inc-2"
+	at.Node.Name, at.Node.Data, at.Node.Incarnation = "n2", sitetest.Folder(t), "inc-2"
 	c.north.at = &at
 	c.north.restartFollower()
 	_, err := c.north.follower.Acquire(t.Context(), &events.AcquireRequested{

@@ -167,7 +167,7 @@ func TestFirstSyncCopiesLayers(t *testing.T) {
 				o.settle()
 			}
 			turns(150)
-			_, at, stop := west(t, t.TempDir(), o)
+			_, at, stop := west(t, sitetest.Folder(t), o)
 			turns(20)
 			stop()
 			turns(20)
@@ -196,7 +196,7 @@ func TestFirstSyncCopiesWhatALayerHides(t *testing.T) {
 	o.entry(o.images[0], events.Discarded{Image: 1, Offset: 8192, Length: 32768}, 8192, make([]byte, 32768))
 	o.publish()
 	o.settle()
-	s, _, _ := west(t, t.TempDir(), o)
+	s, _, _ := west(t, sitetest.Folder(t), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), o.want("disk0")) {
 		t.Error("the image differs")

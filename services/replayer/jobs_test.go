@@ -283,7 +283,7 @@ func TestFirstSyncIsOneJobOverAChangeOfNode(t *testing.T) {
 	west.restart(0)
 	job := west.job(events.JobFirstSync, events.JobIsRunning)
 	west.stopFollowing()
-	west.at.Node.Name, west.at.Node.Data, west.at.Node.Incarnation = "n2", t.TempDir(), "inc-2"
+	west.at.Node.Name, west.at.Node.Data, west.at.Node.Incarnation = "n2", sitetest.Folder(t), "inc-2"
 	west.limit(0)
 	west.restartFollower()
 	_, err := west.follower.Acquire(t.Context(), &events.AcquireRequested{

@@ -140,7 +140,7 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 			o.create("disk0", 4<<20)
 			o.random(20)
 			o.settle()
-			s, _, _ := west(t, t.TempDir(), o)
+			s, _, _ := west(t, sitetest.Folder(t), o)
 			sitetest.Eventually(t, "west is level", s.level(o.mark()))
 			o.random(5) // which west keeps where it can look for it
 			o.settle()

@@ -17,7 +17,7 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 	o.create("disk0", 4<<20)
 	o.random(20)
 	o.settle()
-	s, at, stop := west(t, t.TempDir(), o)
+	s, at, stop := west(t, sitetest.Folder(t), o)
 	ahead := func() *api.Ahead {
 		t.Helper()
 		status, err := s.followers.Get(westID).Status.Query(t.Context())

@@ -86,7 +86,7 @@ func levelWest(t testing.TB, size, changes int) (o *origin, s *Service, at *site
 	o.create("disk0", size)
 	o.random(changes)
 	o.settle()
-	s, at, stop = west(t, t.TempDir(), o)
+	s, at, stop = west(t, sitetest.Folder(t), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	return o, s, at, stop
 }
@@ -149,7 +149,7 @@ func TestFollowerIsSyncedAndThenFollows(t *testing.T) {
 	o.random(200)
 	o.settle()
 	o.random(100) // logged, and not applied when the sync begins
-	s, _, _ := west(t, t.TempDir(), o)
+	s, _, _ := west(t, sitetest.Folder(t), o)
 	o.settle()
 	sitetest.Eventually(t, "west holds what the journal held", s.level(o.mark()))
 	if !bytes.Equal(content(t, s, "disk0", 16<<20), o.want("disk0")) {
@@ -204,7 +204,7 @@ func TestReleaseForPromotionKeepsWhatWasReceived(t *testing.T) {
 		o := newOrigin(t)
 		o.create("disk0", 4<<20)
 		o.settle()
-		s, at, _ := west(t, t.TempDir(), o)
+		s, at, _ := west(t, sitetest.Folder(t), o)
 		sitetest.Eventually(t, "west is level", s.level(o.mark()))
 		want := o.mark()
 		o.random(50)
@@ -407,7 +407,7 @@ func TestClientWaitsForTheReplay(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	west.stopFollowing()
-	dir, checkpoint := west.at.Node.ReplicaDir(west.id), t.TempDir()
+	dir, checkpoint := west.at.Node.ReplicaDir(west.id), sitetest.Folder(t)
 	if err := os.CopyFS(checkpoint, os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}

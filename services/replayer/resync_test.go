@@ -193,7 +193,7 @@ func TestResyncAfterSplitBrain(t *testing.T) {
 func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
-	left := filepath.Join(t.TempDir(), "left") // as it would be after a kill
+	left := filepath.Join(sitetest.Folder(t), "left") // as it would be after a kill
 	copied := func() *store.Store {
 		t.Helper()
 		if err := os.CopyFS(left, os.DirFS(west.at.Node.ReplicaDir(westID))); err != nil {
@@ -245,7 +245,7 @@ func TestResyncToAnotherDirectory(t *testing.T) {
 		o.settle()
 	}
 	write(1)
-	s, _, _ := west(t, t.TempDir(), o)
+	s, _, _ := west(t, sitetest.Folder(t), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	former := o.mark()
 	s.release(t, false)

@@ -144,7 +144,7 @@ func (s *script) begin() {
 	if s.log, err = s.at.Bus.OpenLog(context.Background(), s.stream()); err != nil {
 		s.t.Fatal(err)
 	}
-	s.replica, err = store.Create(vfs.OS(), s.t.TempDir()+"/east", store.Identity{Directory: eastID, History: s.history})
+	s.replica, err = store.Create(vfs.OS(), sitetest.Folder(s.t)+"/east", store.Identity{Directory: eastID, History: s.history})
 	if err != nil {
 		s.t.Fatal(err)
 	}

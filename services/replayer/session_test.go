@@ -77,7 +77,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *follow.Session {
 	if err := errors.Join(src.Register(t.Context(), events.Mark{}, true), src.OpenJournal(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	r, err := store.Create(vfs.OS(), filepath.Join(t.TempDir(), "copy"), store.Identity{Directory: dir.ID, Name: dir.Name})
+	r, err := store.Create(vfs.OS(), filepath.Join(sitetest.Folder(t), "copy"), store.Identity{Directory: dir.ID, Name: dir.Name})
 	if err != nil {
 		t.Fatal(err)
 	}

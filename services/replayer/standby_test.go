@@ -37,7 +37,7 @@ var epochs atomic.Uint64
 func (p *party) neighbour(node string) *party {
 	p.t.Helper()
 	at := *p.at
-	at.Node.Name, at.Node.Data, at.Log = node, p.t.TempDir(), p.at.Log.With("node", node)
+	at.Node.Name, at.Node.Data, at.Log = node, sitetest.Folder(p.t), p.at.Log.With("node", node)
 	return nodeAt(p.t, &at, p.id)
 }
 
@@ -92,7 +92,7 @@ func (p *party) handOver() {
 // frozen returns what puts the node's files back as they are now, in use: as a kill would leave them. They must be quiet.
 func (p *party) frozen() (putBack func()) {
 	p.t.Helper()
-	folder, kept := p.at.Node.ReplicaDir(p.id), p.t.TempDir()
+	folder, kept := p.at.Node.ReplicaDir(p.id), sitetest.Folder(p.t)
 	if err := os.CopyFS(kept, os.DirFS(folder)); err != nil {
 		p.t.Fatal(err)
 	}

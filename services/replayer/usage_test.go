@@ -32,7 +32,7 @@ func TestCopyIsMeasuredWhenItIsClosed(t *testing.T) {
 	o := newOrigin(t)
 	o.create("disk0", 1<<20)
 	o.settle()
-	s, at, stop := west(t, t.TempDir(), o)
+	s, at, stop := west(t, sitetest.Folder(t), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	stop()
 	if m := measuredAt(t, at); m == nil || !m.Complete || m.Applied != o.mark().Position || m.Unheard {
@@ -47,7 +47,7 @@ func TestCopyIsMeasured(t *testing.T) {
 	o.create("disk0", 16<<20)
 	o.random(100)
 	o.settle()
-	_, at, _ := west(t, t.TempDir(), o)
+	_, at, _ := west(t, sitetest.Folder(t), o)
 	var m *events.DirectoryMeasured
 	sitetest.Eventually(t, "a complete copy is measured", func() bool {
 		m = measuredAt(t, at)

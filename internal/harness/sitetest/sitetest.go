@@ -1,5 +1,5 @@
 // Package sitetest has the helpers that the tests of several packages share: a site in the test's own process (a NATS
-// server on disk, its streams, a node), a link that fails on demand, waits with a deadline, and a check that no seat
+// server, its streams, a node), a link that fails on demand, waits with a deadline, and a check that no seat
 // ever had two hosts at a time.
 //
 // Nothing here sleeps. A test waits for an observable condition, for at most [WaitTimeout]. [Within] and [Prompt] check
@@ -28,10 +28,10 @@ type Site struct {
 	Log    *slog.Logger
 }
 
-// Start creates a site in a temporary folder. It is stopped when the test ends.
+// Start creates a site in a new [Folder]. It is stopped when the test ends.
 func Start(t testing.TB, name string) *Site {
 	t.Helper()
-	return StartIn(t, name, t.TempDir())
+	return StartIn(t, name, Folder(t))
 }
 
 // StartIn starts a site in a folder, which may hold one already.

@@ -12,23 +12,29 @@ import (
 // Distant is a timeout that no test reaches, however busy the machine is.
 const Distant = time.Hour
 
-// timeoutChoices has the choices of each running top-level test, by its name. A test states them in one line, and
+// testChoices has the choices of each running top-level test, by its name. A test states them in one line, and
 // the helpers that start its services, in subtests too, need no parameter for them.
-var timeoutChoices sync.Map //nolint:gochecknoglobals // see above
+var testChoices sync.Map //nolint:gochecknoglobals // see above
 
-// production is the choice of [ProductionTimeouts]. Any other is a function that changes a service's timeouts.
+// production is the choice of [ProductionTimeouts]. That of [SetTimeouts] is its function.
 type production struct{}
 
 // Timeouts returns the timeouts with which a test starts a service. They are [Distant], except for those that the
 // service needs to make progress (tagged expires:"normally") and those that the test has set. Benchmarks and
 // measurements keep the defaults.
 func Timeouts[T any](t testing.TB, defaults T) T {
-	if _, benchmark := t.(*testing.B); benchmark || os.Getenv(NumbersVariable) != "" {
+	if measures(t) {
 		return withChoices(t, defaults, defaults)
 	}
 	distant := defaults
 	postpone(reflect.ValueOf(&distant).Elem())
 	return withChoices(t, distant, defaults)
+}
+
+// measures reports whether t is a benchmark, or measurements are requested.
+func measures(t testing.TB) bool {
+	_, benchmark := t.(*testing.B)
+	return benchmark || os.Getenv(NumbersVariable) != ""
 }
 
 func postpone(timeouts reflect.Value) {
@@ -62,15 +68,15 @@ func ProductionTimeouts(t testing.TB) { choose(t, production{}) }
 
 func choose(t testing.TB, choice any) {
 	if strings.Contains(t.Name(), "/") {
-		t.Fatal("only a top-level test sets timeouts: its subtests share them")
+		t.Fatal("only a top-level test chooses timeouts and disks: its subtests share them")
 	}
-	timeoutChoices.Store(t.Name(), append(choicesOf(t), choice))
-	t.Cleanup(func() { timeoutChoices.Delete(t.Name()) })
+	testChoices.Store(t.Name(), append(choicesOf(t), choice))
+	t.Cleanup(func() { testChoices.Delete(t.Name()) })
 }
 
 func choicesOf(t testing.TB) []any {
 	test, _, _ := strings.Cut(t.Name(), "/")
-	stored, _ := timeoutChoices.Load(test)
+	stored, _ := testChoices.Load(test)
 	choices, _ := stored.([]any)
 	return choices
 }

@@ -50,7 +50,7 @@ func block(fill byte) []byte { return bytes.Repeat([]byte{fill}, store.BlockSize
 // newNode returns a node whose image has 1, 2 and 3 in its first blocks.
 func newNode(t *testing.T, at *sitetest.Site, fsys vfs.FS) *node {
 	t.Helper()
-	st, err := store.Create(fsys, t.TempDir(), store.Identity{Directory: directory, History: "h"})
+	st, err := store.Create(fsys, sitetest.Folder(t), store.Identity{Directory: directory, History: "h"})
 	if err != nil {
 		t.Fatal(err)
 	}

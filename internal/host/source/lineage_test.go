@@ -49,7 +49,7 @@ func claims(t *testing.T, r *store.Store, n int, site uint16) lineage.History {
 
 func newCopy(t *testing.T) *store.Store {
 	t.Helper()
-	r, err := store.Create(vfs.OS(), t.TempDir()+"/copy", store.Identity{Directory: "00112233aabbccdd", History: "h"})
+	r, err := store.Create(vfs.OS(), sitetest.Folder(t)+"/copy", store.Identity{Directory: "00112233aabbccdd", History: "h"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -93,7 +93,7 @@ type rig struct {
 
 func newRig(t *testing.T) *rig {
 	t.Helper()
-	return newRigOn(t, sitetest.Start(t, "east"), "JOURNAL_tail")
+	return newRigOn(t, sitetest.StartIn(t, "east", t.TempDir()), "JOURNAL_tail")
 }
 
 func newRigOn(t *testing.T, site *sitetest.Site, stream string) *rig {

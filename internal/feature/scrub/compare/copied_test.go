@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/feature/scrub/compare"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -125,7 +126,7 @@ func TestOverruledCopyRepeatsItsSource(t *testing.T) {
 func (c *twin) cloneSnapshot() *twin {
 	r, t := c.rig, c.rig.t
 	image, _ := c.Image(1)
-	clone := &twin{rig: r, name: "clone", dir: filepath.Join(t.TempDir(), "clone")}
+	clone := &twin{rig: r, name: "clone", dir: filepath.Join(sitetest.Folder(t), "clone")}
 	from := events.SourceImage{Name: "disk", ImageUUID: c.Identity().ImageUUID(1), SnapshotUUID: image.Bases()[0].UUID()}
 	r.must(c.CloneSnapshot(t.Context(), clone.dir, store.Identity{Directory: "c", History: "c"}, from, 1))
 	var err error

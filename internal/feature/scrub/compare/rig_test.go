@@ -76,7 +76,7 @@ func (r *rig) must(err error) {
 }
 
 func (r *rig) newTwin(name string) *twin {
-	c := &twin{rig: r, name: name, dir: r.t.TempDir()}
+	c := &twin{rig: r, name: name, dir: sitetest.Folder(r.t)}
 	var err error
 	c.Store, err = store.Create(vfs.OS(), c.dir, store.Identity{Directory: directory, Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, History: "h"})
 	r.must(err)

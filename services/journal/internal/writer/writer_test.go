@@ -69,7 +69,7 @@ func newRig(t *testing.T) *rig {
 	t.Cleanup(b.Close)
 	log, err := b.OpenLog(ctx, events.Stream{Name: "TEST", Subjects: []string{subject}})
 	check(t, err)
-	st, err := store.Create(vfs.OS(), filepath.Join(t.TempDir(), "copy"), store.Identity{
+	st, err := store.Create(vfs.OS(), filepath.Join(sitetest.Folder(t), "copy"), store.Identity{
 		Directory: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, History: "test",
 	})
 	check(t, err)

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -62,7 +63,7 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 // storeWith returns a checkpointed store with one image, which begins with data.
 func storeWith(t *testing.T, data []byte) *store.Store {
 	t.Helper()
-	r, err := store.Create(vfs.OS(), t.TempDir()+"/east", store.Identity{Directory: eastID, History: "h"})
+	r, err := store.Create(vfs.OS(), sitetest.Folder(t)+"/east", store.Identity{Directory: eastID, History: "h"})
 	if err != nil {
 		t.Fatal(err)
 	}
