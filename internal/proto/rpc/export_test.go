@@ -25,8 +25,3 @@ func TestDefaultPaceSilence(t *testing.T) {
 }
 
 var EncodeAnswer = encodeAnswer
-
-func DecodeRequest[T any](subject string, data []byte) (request T, err error) {
-	err = decodeRequest(subject, data, &request)
-	return request, err
-}

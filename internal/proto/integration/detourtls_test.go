@@ -1,4 +1,4 @@
-package detour_test
+package integration_test
 
 import (
 	"crypto/ed25519"

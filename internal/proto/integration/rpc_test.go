@@ -1,4 +1,4 @@
-package rpc_test
+package integration_test
 
 import (
 	"context"
@@ -376,17 +376,5 @@ func TestServingEndsWithoutALink(t *testing.T) {
 		if got, err := callPlain[answer](within(t), site.Bus.Conn(), "test.work", question{}); err != nil || got.Text != "done" {
 			t.Fatalf("%+v, %v", got, err)
 		}
-	}
-}
-
-// BenchmarkEncodeDirectories encodes the answer that holds 10,000 directories.
-func BenchmarkEncodeDirectories(b *testing.B) {
-	all := make([]api.Directory, 10_000)
-	for i := range all {
-		all[i] = api.Directory{Pool: "vms", Path: fmt.Sprintf("/d%05d", i), Name: fmt.Sprintf("vms/d%05d", i), Node: "n1", MappedTo: "n1", State: "mapped", Epoch: 1}
-	}
-	b.ReportAllocs()
-	for b.Loop() {
-		b.SetBytes(int64(len(rpc.EncodeAnswer(all, nil))))
 	}
 }

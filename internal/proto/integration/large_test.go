@@ -1,4 +1,4 @@
-package rpc_test
+package integration_test
 
 import (
 	"context"
