@@ -12,4 +12,4 @@ package main
 
 import "tidemark/cmd/tidemark/internal/cli"
 
-func main() { cli.Main() }
+func main() { cli.Main(timeouts()) }

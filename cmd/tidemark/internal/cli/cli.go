@@ -12,7 +12,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/signal"
 	"strings"
@@ -39,21 +38,16 @@ import (
 )
 
 // Main runs the command line of this process and exits.
-func Main() {
+func Main(timeouts server.Timeouts) {
 	if device.IsHelper(os.Args) { // a host runs many, so they build no commands and keep no heap in reserve
 		os.Exit(device.RunHelper())
 	}
 	ctx, stop := untilSignal(context.Background())
 	go gctuner.Run(ctx, store.Freed())
-	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
+	c := &cli{Console: term.Console{In: os.Stdin, Out: os.Stdout, Messages: os.Stderr}, timeouts: timeouts}
+	code := c.runLine(ctx, os.Args[1:])
 	stop()
 	os.Exit(code)
-}
-
-// runCommand executes one command line and returns its exit code.
-func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
-	c := &cli{Console: term.Console{In: in, Out: out, Messages: messages}, timeouts: server.ProcessTimeouts()}
-	return c.runLine(ctx, args)
 }
 
 // runLine runs a command line, reports its error and returns the exit code.

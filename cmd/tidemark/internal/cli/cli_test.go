@@ -2,13 +2,16 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/services/journal"
@@ -80,7 +83,7 @@ func testTimeouts(t testing.TB) server.Timeouts {
 // Other tests run with other timeouts, and would not notice a change of those that users rely on.
 func TestDefaultTimeouts(t *testing.T) {
 	t.Parallel()
-	to := server.ProcessTimeouts().Timeouts
+	to := server.DefaultTimeouts().Timeouts
 	const want = "{NBDStop:15s ServiceStop:30s OtherStop:5s Monitor:5s Completion:2s NATSCheck:5s DashboardLookup:1s NBDHandshake:10s NBDDrain:5s " +
 		"Embedder:5s Directories:20s GatewayOpen:30s Settle:5s Details:2s Loss:500ms OldCopies:5s}"
 	if got := fmt.Sprintf("%+v", to); got != want {
@@ -89,4 +92,10 @@ func TestDefaultTimeouts(t *testing.T) {
 	if to.NBDStop <= 2*to.NBDDrain {
 		t.Error("an NBD server must have the time to drain its requests and close its devices")
 	}
+}
+
+// runCommand executes one command line with the default timeouts, and returns its exit code.
+func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
+	c := &cli{Console: term.Console{In: in, Out: out, Messages: messages}, timeouts: server.DefaultTimeouts()}
+	return c.runLine(ctx, args)
 }

@@ -27,7 +27,7 @@ The thaw begins after 25s at the latest, and at once if the caller goes away. At
 its start the freezer thaws whatever the --state folder lists.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.started = true
-			return cfg.Run(cmd.Context(), c.Logger(slog.LevelInfo), c.Out)
+			return cfg.Run(cmd.Context(), c.timeouts.Freezer, c.Logger(slog.LevelInfo), c.Out)
 		},
 	}
 	cfg.Register(cmd.Flags())

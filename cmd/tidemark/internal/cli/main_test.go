@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	testscript.Main(sideBySide{m}, map[string]func(){"tidemark": Main})
+	testscript.Main(sideBySide{m}, map[string]func(){"tidemark": func() { Main(server.DefaultTimeouts()) }})
 }
 
 // sideBySide runs more tests at a time. TestMain cannot set that itself: it also runs as

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"math"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -24,10 +23,6 @@ func TestASiteSurvivesItsDeath(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	executable, err := exec.LookPath("tidemark") // this test binary, see TestMain
-	if err != nil {
-		t.Fatal(err)
-	}
 	s := &site{name: "east", dir: filepath.Join(dir, "east"), executable: executable}
 	if err := s.start(t.Context()); err != nil {
 		t.Fatal(err)
@@ -56,10 +51,6 @@ func TestASiteSurvivesItsDeath(t *testing.T) {
 }
 
 func TestAChildThatDoesNotStartSaysWhy(t *testing.T) {
-	executable, err := exec.LookPath("tidemark")
-	if err != nil {
-		t.Fatal(err)
-	}
 	c, err := startChild(executable, []string{"serve"}, filepath.Join(t.TempDir(), "log"))
 	if err != nil {
 		t.Fatal(err)

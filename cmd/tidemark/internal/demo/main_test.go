@@ -1,25 +1,30 @@
-package demo_test
+package demo
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
 
-	"github.com/rogpeppe/go-internal/testscript"
-
-	"tidemark/cmd/tidemark/internal/cli"
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestMain lets the tests run this test binary as tidemark.
+// executable is the path of tidemark. To run this test binary in its place, go would have to compile cli once more.
+var executable string
+
 func TestMain(m *testing.M) {
-	if err := sitetest.DisableRaceExitDelay(); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	testscript.Main(withoutContexts{m}, map[string]func(){"tidemark": cli.Main})
+	os.Exit(sitetest.WithoutContexts(func() int {
+		dir, err := os.MkdirTemp("", "tidemark-demo-")
+		if err == nil {
+			defer func() { _ = os.RemoveAll(dir) }() // a temporary folder: best effort
+			executable = filepath.Join(dir, "tidemark")
+			err = errors.Join(sitetest.DisableRaceExitDelay(), sitetest.Build(executable))
+		}
+		if err != nil {
+			fmt.Fprintln(os.Stderr, "build tidemark:", err)
+			return 1
+		}
+		return m.Run()
+	}))
 }
-
-type withoutContexts struct{ m *testing.M }
-
-func (w withoutContexts) Run() int { return sitetest.WithoutContexts(w.m.Run) }

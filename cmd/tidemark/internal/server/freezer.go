@@ -59,7 +59,7 @@ func (cfg *Freezer) Register(f *pflag.FlagSet) {
 }
 
 // Run serves until ctx ends. It prints the ready line to out.
-func (cfg *Freezer) Run(ctx context.Context, log *slog.Logger, out io.Writer) (err error) {
+func (cfg *Freezer) Run(ctx context.Context, timeouts freezer.Timeouts, log *slog.Logger, out io.Writer) (err error) {
 	c := cfg.config
 	if c.Hooks == "" || c.State == "" {
 		return fault.New(fault.Usage, "--hooks and --state each name a folder")
@@ -73,7 +73,7 @@ func (cfg *Freezer) Run(ctx context.Context, log *slog.Logger, out io.Writer) (e
 		}
 	}
 	c.Spare, c.Env, c.Log = append(c.Spare, unitFolders()...), hookEnvironment(os.Environ()), log
-	c.Timeouts = cmp.Or(ProcessTimeouts().Freezer, freezer.DefaultTimeouts())
+	c.Timeouts = cmp.Or(timeouts, freezer.DefaultTimeouts())
 	server, err := freezer.Open(c)
 	if err != nil {
 		return err

@@ -43,6 +43,9 @@ type Timeouts struct {
 	Freezer  freezer.Timeouts
 }
 
+// DefaultTimeouts returns the timeouts of a process that no test has started.
+func DefaultTimeouts() Timeouts { return Timeouts{Timeouts: program.DefaultTimeouts()} }
+
 type namedService struct {
 	name string
 	service
