@@ -60,6 +60,7 @@ func (s *site) wantFreezeFailed(done <-chan error, texts ...string) {
 }
 
 func TestEveryGatewayFreezes(t *testing.T) {
+	t.Parallel()
 	s := withImage(t)
 	a, atA := s.freezingHost("a", true)
 	b, atB := s.freezingHost("b", false)
@@ -92,6 +93,7 @@ func TestEveryGatewayFreezes(t *testing.T) {
 }
 
 func TestGatewayThawsWithoutItsOwner(t *testing.T) {
+	t.Parallel()
 	s := withImage(t)
 	a, atA := s.freezingHost("a", false)
 	b, atB := s.freezingHost("b", false)
@@ -110,12 +112,14 @@ func TestGatewayThawsWithoutItsOwner(t *testing.T) {
 }
 
 func TestClientWithoutHooksPreventsAFreeze(t *testing.T) {
+	t.Parallel()
 	s := withImage(t)
 	s.host("old", gateway.Config{}).connect()
 	s.wantFreezeFailed(s.snapFrozen("s"), "(old) has n open", "runs no hooks")
 }
 
 func TestNoFreezeAfterAGuestHasVanished(t *testing.T) {
+	t.Parallel()
 	s := withImage(t)
 	a, _ := s.freezingHost("a", false)
 	a.connect().put(0, 'x')
@@ -133,6 +137,7 @@ func TestNoFreezeAfterAGuestHasVanished(t *testing.T) {
 }
 
 func TestGuestThatVanishesAfterAHandOverDoesNotCount(t *testing.T) {
+	t.Parallel()
 	s := withImage(t)
 	a, _ := s.freezingHost("a", false)
 	b, _ := s.freezingHost("b", false)
@@ -145,6 +150,7 @@ func TestGuestThatVanishesAfterAHandOverDoesNotCount(t *testing.T) {
 }
 
 func TestGuestThatVanishesWithoutASuccessorCounts(t *testing.T) {
+	t.Parallel()
 	s := withImage(t)
 	a, _ := s.freezingHost("a", false)
 	a.connect().put(0, 'x')

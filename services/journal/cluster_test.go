@@ -286,6 +286,7 @@ func TestFullOwnerIsFaultyAndMayStillMakeRoom(t *testing.T) {
 }
 
 func TestDiskMustStayFullToBeFaulty(t *testing.T) {
+	t.Parallel()
 	var p fullStreak
 	for look, full := range []error{bus.ErrFull, bus.ErrFull, nil, bus.ErrFull, bus.ErrFull, bus.ErrFull} {
 		if err := p.check(full); (err != nil) != (look == 5) {

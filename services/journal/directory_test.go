@@ -328,6 +328,7 @@ fenced     closing
 
 // Every pair of states is allowed or is not, as the table says.
 func TestTransitions(t *testing.T) {
+	t.Parallel()
 	may := map[string][]string{}
 	var states []string
 	for line := range strings.SplitSeq(strings.TrimSpace(journalStates), "\n") {

@@ -24,6 +24,7 @@ func logEnd(t *testing.T, at *sitetest.Site, d *directory) uint64 {
 // again: neither when it reopens, nor on an acquire in the fenced epoch. In a later epoch it may. The test fails if a
 // tag is claimed without the check.
 func TestFencedOwner(t *testing.T) {
+	t.Parallel()
 	at, s, d, _ := owning(t, 4<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 4096), 0, true)
@@ -64,6 +65,7 @@ func TestFencedOwner(t *testing.T) {
 // A node that was suspended between the end of its replay and its claim is fenced and replaced meanwhile. Its claim is
 // refused, and it does not continue after its successor.
 func TestFencedBeforeItClaims(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s, _ := start(t, at)
 	d := acquire(t, s)
@@ -85,6 +87,7 @@ func TestFencedBeforeItClaims(t *testing.T) {
 // A copy that has replaced another has no part in the site's journal yet, and would recreate it. If another node became
 // the owner meanwhile, the journal contains what that node acknowledged, and must be left alone.
 func TestReplacedCopyIsNoOwners(t *testing.T) {
+	t.Parallel()
 	at, s, d, stop := owning(t, 4<<20)
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, true)
 	stop()

@@ -128,6 +128,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 
 // TestHistoryMakesNoSplitBrain: a primary that may have been replaced logs no restore point of its own accord.
 func TestHistoryMakesNoSplitBrain(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	logged := func(entry uint32, ago time.Duration) events.Mark {
 		return events.Mark{Position: events.At(2, entry), Time: events.InstantOf(now.Add(-ago))}

@@ -91,6 +91,7 @@ func TestOperationsOnALocalImageAreAnnouncedOnce(t *testing.T) {
 }
 
 func TestDeadlineOfARequestIsATimeout(t *testing.T) {
+	t.Parallel()
 	err := ops.WrapWithDirectory(events.DirectoryName{Pool: "vms", Path: "/a"}, fmt.Errorf("wait: %w", context.DeadlineExceeded))
 	if fault.CodeOf(err) != fault.Timeout {
 		t.Errorf("%v has the code %s", err, fault.CodeOf(err))

@@ -68,6 +68,7 @@ func TestOperations(t *testing.T) {
 	was := pattern(5, 200_000)
 	for _, c := range operationCases(was) {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			at := sitetest.Start(t, "east")
 			s, stop := start(t, at)
 			d := acquire(t, s)
@@ -95,6 +96,7 @@ func TestOperations(t *testing.T) {
 
 // unfinished has an owner start an operation and die, and the next owner finish it.
 func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s, stop := start(t, at)
 	d := acquire(t, s)

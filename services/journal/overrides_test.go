@@ -15,6 +15,7 @@ import (
 // What is set for a journal counts over what its node was started with, and what is not, or cannot be,
 // does not.
 func TestKeeping(t *testing.T) {
+	t.Parallel()
 	node := Deps{Timeouts: DefaultTimeouts(), Settings: DefaultSettings(), JournalBytesMax: 1 << 30, Lag: LagLimits{Age: time.Hour}}
 	node.Settings.FlushAge, node.Settings.FlushEntries = time.Second, 7
 	for _, c := range []struct {
@@ -46,6 +47,7 @@ func TestKeeping(t *testing.T) {
 
 // What is set for one journal is of no interest to the others of a node.
 func TestOnlyTheDirectoryIsWoken(t *testing.T) {
+	t.Parallel()
 	s := &environment{overrides: newOverrides()}
 	_, changed := s.journalConfig("a")
 	_, other := s.journalConfig("b")

@@ -11,6 +11,7 @@ import (
 )
 
 func TestPrimaryClassifiesAReplica(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	ago := func(seconds time.Duration) time.Time { return now.Add(-seconds * time.Second) }
 	head := events.Mark{Position: events.At(5, 9)}
@@ -42,6 +43,7 @@ func TestPrimaryClassifiesAReplica(t *testing.T) {
 
 // The record that a replica has left at another node raises no alarm.
 func TestSiteCountsByItsBestCopy(t *testing.T) {
+	t.Parallel()
 	left, moved := api.Replica{Site: "west", State: api.ReplicaSilent}, api.Replica{Site: "west", State: api.ReplicaFollowing}
 	other := api.Replica{Site: "north", State: api.ReplicaDisconnected}
 	if got := bestOfEachSite([]api.Replica{left, other, moved}); !slices.Equal(got, []api.Replica{other, moved}) {
@@ -51,6 +53,7 @@ func TestSiteCountsByItsBestCopy(t *testing.T) {
 
 // A replica that came and died between two looks at its site is unheard, not missing.
 func TestAnswerOfNoCopyIsOutdatedByALaterWord(t *testing.T) {
+	t.Parallel()
 	e := newPeerCopies(nil)
 	e.setHasCopy(events.PeerAdded{Peer: "west"}, false)
 	if !e.lacksCopy("west", time.Time{}) || e.lacksCopy("west", time.Now().Add(time.Second)) || e.lacksCopy("north", time.Time{}) {
@@ -60,6 +63,7 @@ func TestAnswerOfNoCopyIsOutdatedByALaterWord(t *testing.T) {
 
 // An up-to-date replica is not checked. The first write after a long pause must not make it lag by hours.
 func TestLevelReplicaIsNotLateAfterARest(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	looked := now.Add(-time.Hour)
 	r := roster{of: map[string]replicaStats{"west.n": {watched: looked, oldestMissing: looked, current: true}}}

@@ -48,6 +48,7 @@ func (b *breakAt) arm(n int64) {
 // A write that takes several messages is there as a whole or not at all, wherever the owner is
 // killed between them, and no message is larger than the bus carries.
 func TestRunIsAllOrNothing(t *testing.T) {
+	t.Parallel()
 	sitetest.OnDisk(t)
 	for cut := int64(1); !t.Failed(); cut++ {
 		complete := false

@@ -297,6 +297,7 @@ func TestRestoreLeavesSchedulesAlone(t *testing.T) {
 
 // A former primary that awaits its resync must not stop the schedules of a primary that restarts.
 func TestDivergedReplicaIsNoOtherPrimary(t *testing.T) {
+	t.Parallel()
 	p := newPeerCopies(nil)
 	p.splits["level"], p.splits["diverged"] = nil, &api.Split{Peer: "north"}
 	if p.hasPrimary() {

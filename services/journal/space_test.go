@@ -154,6 +154,7 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 }
 
 func TestWhenFollowersAreAskedToCommit(t *testing.T) {
+	t.Parallel()
 	last := commitRequest{time.Unix(1, 0), 1000}
 	for name, c := range map[string]struct {
 		after                time.Duration
@@ -174,6 +175,7 @@ func TestWhenFollowersAreAskedToCommit(t *testing.T) {
 }
 
 func TestNearlyFull(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		bytes, bound uint64
 		was, want    bool
@@ -197,6 +199,7 @@ func TestNearlyFull(t *testing.T) {
 
 // A journal that is full again and again within seconds is one alarm, with one end.
 func TestShortageIsToldOnce(t *testing.T) {
+	t.Parallel()
 	var s shortage
 	told := ""
 	for second := range 100 {

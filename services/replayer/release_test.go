@@ -73,6 +73,7 @@ func TestManyTagsAreFollowed(t *testing.T) {
 // nothing more, at either site. Asked again in a later epoch it goes on where it stood, and ends
 // as the origin is.
 func TestFencedFollower(t *testing.T) {
+	t.Parallel()
 	o, s, at, _ := levelWest(t, 4<<20, 50)
 	f := s.followers.Get(westID)
 	at.Fence(t, westID, 1)
@@ -120,6 +121,7 @@ func TestFencedFollower(t *testing.T) {
 // The same after a swap, when the site's journal is to be recreated: a follower that is fenced after it has opened the
 // copy leaves the journal to its successor.
 func TestFencedFollowerDropsNoJournal(t *testing.T) {
+	t.Parallel()
 	o, s, at, stop := levelWest(t, 4<<20, 0)
 	o.random(5)
 	o.settle()

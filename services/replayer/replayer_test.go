@@ -333,6 +333,7 @@ func TestFollowerStopsWhenItsSourceSaysSo(t *testing.T) {
 
 // A first sync goes on only where the history is its own.
 func TestFirstSyncGoesOnOnlyInItsHistory(t *testing.T) {
+	t.Parallel()
 	tag := func(generation events.Tag, site string, chain events.Chain) events.TagClaimed {
 		number := generation << 12
 		return events.TagClaimed{Tag: number, Site: site, Mark: events.Mark{Position: events.At(number, 0), Chain: chain}}

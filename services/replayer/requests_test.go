@@ -12,6 +12,7 @@ import (
 
 // The tests of this package link all packages that declare requests.
 func TestSubjectsAreUnique(t *testing.T) {
+	t.Parallel()
 	seen := map[string]bool{}
 	for _, request := range api.All() {
 		if seen[request.Subject()] {

@@ -29,6 +29,7 @@ func measuredAt(t *testing.T, at *sitetest.Site) *events.DirectoryMeasured {
 // A copy that is released as soon as it is complete is reported complete, with its position. A forced promotion finds
 // it by that report.
 func TestCopyIsMeasuredWhenItIsClosed(t *testing.T) {
+	t.Parallel()
 	o := newOrigin(t)
 	o.create("disk0", 1<<20)
 	o.settle()

@@ -78,6 +78,7 @@ func list(t *testing.T, s repo.Storage, prefix string) (names []string) {
 }
 
 func TestStorageKeepsItsContract(t *testing.T) {
+	t.Parallel()
 	for kind, c := range map[string]Config{"folder": {URL: "file://" + t.TempDir() + "/new folder/100%"}, "s3": s3Config(startS3(t))} {
 		t.Run(kind, func(t *testing.T) {
 			s, ctx := open(t, c), t.Context()
@@ -112,6 +113,7 @@ func TestStorageKeepsItsContract(t *testing.T) {
 }
 
 func TestListingContinuesAfterAFailure(t *testing.T) {
+	t.Parallel()
 	target := startS3(t)
 	direct := open(t, s3Config(target))
 	must(t, direct.Prepare(t.Context()))
@@ -149,6 +151,7 @@ func (i image) ReadAt(_ context.Context, p []byte, offset uint64) error {
 }
 
 func TestBackupsThroughFaults(t *testing.T) {
+	t.Parallel()
 	random := seeded.Rand(t)
 	var mu sync.Mutex
 	faults := map[int]int{}
@@ -220,6 +223,7 @@ func TestBackupsThroughFaults(t *testing.T) {
 }
 
 func TestFailuresOfS3AreExplained(t *testing.T) {
+	t.Parallel()
 	answering := func(status int, code string) string {
 		return between(t, "", func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { refuse(w, status, code) })
 	}
@@ -267,6 +271,7 @@ func TestFailuresOfS3AreExplained(t *testing.T) {
 
 // TestWebServerIsNoEmptyBucket plays a proxy whose service is down.
 func TestWebServerIsNoEmptyBucket(t *testing.T) {
+	t.Parallel()
 	c := s3Config(between(t, "", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		if r.URL.Query().Has("list-type") {
 			io.WriteString(w, "<html><body>Back soon</body></html>")
@@ -285,6 +290,7 @@ func TestWebServerIsNoEmptyBucket(t *testing.T) {
 }
 
 func TestListingThatBreaksOffFails(t *testing.T) {
+	t.Parallel()
 	s := open(t, s3Config(between(t, "", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		if query := r.URL.Query(); query.Has("continuation-token") || query.Has("start-after") {
 			refuse(w, http.StatusNotFound, "NoSuchKey")
@@ -300,6 +306,7 @@ func TestListingThatBreaksOffFails(t *testing.T) {
 }
 
 func TestMountPointIsNoEmptyRepository(t *testing.T) {
+	t.Parallel()
 	root := filepath.Join(t.TempDir(), "mnt")
 	s, ctx := open(t, Config{URL: "file://" + root}), t.Context()
 	must(t, errors.Join(s.Prepare(ctx), s.Put(ctx, "backups/a", nil), os.Rename(root, root+".volume"), os.Mkdir(root, 0o700)))
@@ -316,6 +323,7 @@ func TestMountPointIsNoEmptyRepository(t *testing.T) {
 }
 
 func TestPutsOfOneBaseDoNotMix(t *testing.T) {
+	t.Parallel()
 	s := open(t, Config{URL: "file://" + t.TempDir()})
 	must(t, s.Prepare(t.Context()))
 	var puts sync.WaitGroup
@@ -332,6 +340,7 @@ func TestPutsOfOneBaseDoNotMix(t *testing.T) {
 }
 
 func TestHungFolderIsAbandoned(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f, hung := newFolder("/mnt", time.Second), make(chan struct{})
 		defer close(hung)
@@ -353,6 +362,7 @@ func TestHungFolderIsAbandoned(t *testing.T) {
 }
 
 func TestFolderIsPrivate(t *testing.T) {
+	t.Parallel()
 	root := filepath.Join(t.TempDir(), "a b")
 	s := open(t, Config{URL: " FILE://localhost" + strings.ReplaceAll(root, " ", "%20") + "/ "})
 	must(t, errors.Join(s.Prepare(t.Context()), s.Put(t.Context(), "keys/a", nil)))
@@ -362,6 +372,7 @@ func TestFolderIsPrivate(t *testing.T) {
 }
 
 func TestWrongConfigurationIsRefused(t *testing.T) {
+	t.Parallel()
 	for says, change := range map[string]func(*Config){
 		"write file:///":     func(c *Config) { c.URL = "/srv/backups" },
 		"three slashes":      func(c *Config) { *c = Config{URL: "file://srv/backups"} },

@@ -70,6 +70,7 @@ func (f usedFolder) spoil(pattern string, change func([]byte) []byte) {
 }
 
 func TestBackupReusesNoSpoiltChunk(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		change        func([]byte) []byte
 		full, hasBase bool
@@ -96,6 +97,7 @@ func TestBackupReusesNoSpoiltChunk(t *testing.T) {
 }
 
 func TestSpoiltOrLostKeyHasOneWayOut(t *testing.T) {
+	t.Parallel()
 	f := newUsedFolder(t)
 	f.spoil("keys/*", func(p []byte) []byte { return p[:100] })
 	if _, err := repo.Open(t.Context(), f.folder, "password"); fault.CodeOf(err) != fault.Denied || !strings.Contains(err.Error(), "age -p") {

@@ -52,6 +52,7 @@ func backUpText(t *testing.T, r *repo.Repository) (repo.Backup, error) {
 }
 
 func TestArchivedChunksAreNotReused(t *testing.T) {
+	t.Parallel()
 	for _, class := range []string{"GLACIER", "DEEP_ARCHIVE", "INTELLIGENT_TIERING"} {
 		var suffix atomic.Value // of the archived chunks
 		suffix.Store("none")
@@ -85,6 +86,7 @@ func TestArchivedChunksAreNotReused(t *testing.T) {
 }
 
 func TestOnlyAListingProvesThatADeniedObjectIsMissing(t *testing.T) {
+	t.Parallel()
 	s := quirky(t, func(r *http.Request, answer *httptest.ResponseRecorder) {
 		private := r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, "private")
 		if private || strings.Contains(answer.Body.String(), "NoSuchKey") || strings.Contains(r.URL.RawQuery, "unlisted") ||
@@ -107,6 +109,7 @@ func TestOnlyAListingProvesThatADeniedObjectIsMissing(t *testing.T) {
 }
 
 func TestLostKeyIsNoMissingRepository(t *testing.T) {
+	t.Parallel()
 	folder := t.TempDir()
 	s := open(t, Config{URL: "file://" + folder})
 	if _, err := repo.Open(t.Context(), s, "password"); !errors.Is(err, repo.ErrNoRepository) {
@@ -124,6 +127,7 @@ func TestLostKeyIsNoMissingRepository(t *testing.T) {
 }
 
 func TestVersionedBucketIsNoticed(t *testing.T) {
+	t.Parallel()
 	for _, sign := range []string{"none", "marker", "setting"} {
 		s := quirky(t, func(r *http.Request, answer *httptest.ResponseRecorder) {
 			switch query := r.URL.Query(); {
@@ -145,6 +149,7 @@ func TestVersionedBucketIsNoticed(t *testing.T) {
 }
 
 func TestUnfinishedBackupIsMeasured(t *testing.T) {
+	t.Parallel()
 	for _, c := range []Config{{URL: "file://" + t.TempDir()}, s3Config(startS3(t))} {
 		r := initRepository(t, open(t, c))
 		b, err := backUpText(t, r)
@@ -157,6 +162,7 @@ func TestUnfinishedBackupIsMeasured(t *testing.T) {
 }
 
 func TestRegionOfAnEndpoint(t *testing.T) {
+	t.Parallel()
 	for text, want := range map[string]string{
 		"s3.eu-west-3.amazonaws.com":                         "eu-west-3",
 		"S3.eu-central-003.backblazeb2.com:443":              "eu-central-003",

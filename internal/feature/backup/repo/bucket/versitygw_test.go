@@ -10,6 +10,7 @@ import (
 )
 
 func TestWrongSecretIsDenied(t *testing.T) {
+	t.Parallel()
 	if !versitygw.Available() {
 		t.Skip("SKIPPED: no server checks signatures: `.ci/run s3` runs this package's tests against versitygw")
 	}
