@@ -49,11 +49,16 @@ func TestClearedGatewayDeliversNoRefusedWriteAgain(t *testing.T) {
 		before func(*site, *host) // the clear
 		killed bool
 	}{
-		"it runs":              {before: func(*site, *host) {}},
-		"it is cut off":        {before: func(s *site, _ *host) { s.sever("h") }},
-		"it is killed":         {before: func(_ *site, h *host) { h.kill() }, killed: true},
-		"both are killed":      {before: func(s *site, h *host) { h.kill(); s.kill() }, killed: true},
-		"it was cleared twice": {before: func(s *site, h *host) { s.dismiss(api.ClientClear); h.awaitServed(); s.dismiss(api.ClientEvict) }},
+		"it runs":         {before: func(*site, *host) {}},
+		"it is cut off":   {before: func(s *site, _ *host) { s.sever("h") }},
+		"it is killed":    {before: func(_ *site, h *host) { h.kill() }, killed: true},
+		"both are killed": {before: func(s *site, h *host) { h.kill(); s.kill() }, killed: true},
+		"it was cleared twice": {before: func(s *site, h *host) {
+			s.dismiss(api.ClientClear)
+			h.awaitServed()
+			s.dismiss(api.ClientEvict)
+			h.awaitServed() // it reconnects, and cannot be cleared while it recovers
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
