@@ -213,7 +213,7 @@ func (p *party) digest(export string) (sum [sha256.Size]byte) {
 	dev := p.open(export)
 	defer func() { _ = dev.Close(context.Background()) }()
 	hash, size := sha256.New(), dev.Info().Size
-	room := make([]byte, min(size, 4<<20))
+	room := make([]byte, min(size, 256<<10))
 	for off := uint64(0); off < size; off += uint64(len(room)) {
 		room = room[:min(uint64(len(room)), size-off)]
 		if err := dev.ReadAt(context.Background(), room, off); err != nil {

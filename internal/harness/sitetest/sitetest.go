@@ -92,16 +92,23 @@ func Run(t testing.TB, run func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// Eventually waits until ok returns true, and fails the test after [WaitTimeout].
+// The pause between two polls is the time waited so far over pollDivisor, within these bounds.
+const (
+	pollIntervalMin = 5 * time.Millisecond
+	pollIntervalMax = 50 * time.Millisecond
+	pollDivisor     = 8
+)
+
+// Eventually waits until ok returns true, and fails the test after [WaitTimeout]. The longer it waits, the less often
+// it polls: most polls send a request, and take the processor from the work that they wait for.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(WaitTimeout)
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
+	began := time.Now()
 	for !ok() {
-		if time.Now().After(deadline) {
+		waited := time.Since(began)
+		if waited > WaitTimeout {
 			t.Fatalf("never: %s", what)
 		}
-		<-tick.C
+		<-time.After(min(max(waited/pollDivisor, pollIntervalMin), pollIntervalMax))
 	}
 }
