@@ -206,9 +206,7 @@ func (s *Server) begin(ctx context.Context, r request) (*freeze, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Turn)
 	defer cancel()
 	for released := s.released.Watch(); !s.tryClaim(r.Images); released = s.released.Watch() {
-		select {
-		case <-released:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, released) {
 			return nil, errors.New("an earlier freeze of the images is not yet thawed: the log of the freezer says why")
 		}
 	}

@@ -272,10 +272,7 @@ func (c *Client) Close(ctx context.Context) error {
 	var pending []string
 	for _, l := range links {
 		if !l.hasUsers() {
-			select {
-			case <-l.ended:
-			case <-ctx.Done():
-			}
+			wait.Receive(ctx, l.ended)
 		}
 		if name, unfinished := l.unfinished(); unfinished {
 			pending = append(pending, name.String())

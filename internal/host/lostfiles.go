@@ -207,10 +207,7 @@ func (c *Copy) RestoreFiles(ctx context.Context) (blocks uint64, text string) {
 	s.mu.Lock()
 	done := s.restore()
 	s.mu.Unlock()
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
+	wait.Receive(ctx, done)
 	if lost := s.describe(); lost != nil && lost.Unrestored != "" {
 		s.mu.Lock()
 		defer s.mu.Unlock()

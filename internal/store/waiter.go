@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 )
 
 // Waiters holds the callers that wait for an object to have an exact version, or for the store to be at an exact
@@ -138,10 +139,7 @@ func (ws *Waiters) awaitApplied(ctx context.Context, p events.Position) {
 			return
 		}
 		if advanced != nil {
-			select {
-			case <-*advanced:
-			case <-ctx.Done():
-			}
+			wait.Receive(ctx, *advanced)
 		}
 	}
 }

@@ -133,9 +133,7 @@ func (s *localImages) keepOpen(ctx context.Context) (fenced error) {
 // repair waits until a repair is needed, and attempts it once: it discards what an interrupted move has left in the
 // main journal, and aligns the local journal.
 func (s *localImages) repair(ctx context.Context) error {
-	select {
-	case <-s.needsRepair:
-	case <-ctx.Done():
+	if !wait.Receive(ctx, s.needsRepair) {
 		return nil
 	}
 	err := s.main.operations.WithLock(ctx, s.discardMirroredData) // releasing the lock runs afterOperation, which aligns

@@ -181,9 +181,7 @@ func (od *openDirectory) configureWriter(ctx context.Context) error {
 		config, changed := od.res.journalConfig(od.Dir.ID)
 		od.writer.Configure(config.group)
 		od.writer.SetMastersOutage(od.res.copies.outage())
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, changed) {
 			return nil
 		}
 	}

@@ -206,9 +206,7 @@ func (s *Service) dispatch(ctx context.Context) error {
 		for _, seat := range s.claimSeats() {
 			running.Go(func() { s.deliverSeat(ctx, seat) })
 		}
-		select {
-		case <-s.work:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, s.work) {
 			return nil
 		}
 	}
@@ -272,12 +270,9 @@ func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		a.due = true
-		wake(s.due)
+		wait.Wake(s.due)
 	}).Stop()
-	select {
-	case <-a.stored:
-	case <-ctx.Done():
-	}
+	wait.Receive(ctx, a.stored)
 }
 
 // onAckStored unblocks the goroutine that delivered an assignment. It runs under the lock.
@@ -299,10 +294,7 @@ func (s *Service) storeAcks(ctx context.Context) {
 			wait.Sleep(ctx, s.retryDelay(failures))
 			continue
 		case count == 0:
-			select {
-			case <-s.due:
-			case <-ctx.Done():
-			}
+			wait.Receive(ctx, s.due)
 		case s.replicated():
 			wait.Sleep(ctx, batchDelay)
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/lease"
 )
 
@@ -178,22 +179,13 @@ const leaseTick = 100 * time.Millisecond
 // watchLeases revokes expired leases until ctx ends. It never blocks on the log, because a late tick is taken to mean
 // that the process was paused.
 func (s *Service) watchLeases(ctx context.Context, heartbeats *nats.Subscription) {
-	select {
-	case <-s.leased:
-	case <-ctx.Done():
+	if !wait.Receive(ctx, s.leased) {
 		return
 	}
 	var running sync.WaitGroup
 	defer running.Wait()
 	var examined sync.Map // the Keys whose check is in progress
-	tick := time.NewTicker(leaseTick)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	for range wait.Every(ctx, leaseTick) {
 		s.mu.Lock()
 		s.checkReconnects()
 		suspects := s.detector.Leases.Suspects(s.state, time.Now())
@@ -244,7 +236,7 @@ func (s *Service) observeRecord(k Key, record lease.Record, now time.Time) *even
 	s.checkReconnects()
 	revocation := s.detector.Leases.ObserveRecord(k, record, now)
 	if s.detector.Leases.HasEnded(k, s.state.Instances[k].Incarnation) {
-		wake(s.livenessChanged)
+		wait.Wake(s.livenessChanged)
 	}
 	return revocation
 }

@@ -175,7 +175,7 @@ func (s *Service) handleHeartbeat(m *nats.Msg) {
 	if known.Alive && known.Incarnation == h.Incarnation && !h.Leaving {
 		return
 	}
-	wake(s.livenessChanged)
+	wait.Wake(s.livenessChanged)
 }
 
 func isValidHeartbeat(h *events.Heartbeat) bool {

@@ -145,7 +145,7 @@ func (s *Service) evolve(seq uint64, fact events.Fact) {
 	s.state.Evolve(seq, fact)
 	if requested, _ := requestOf(fact); requested != (events.Assignment{}) {
 		s.fresh[requested.Seat()] = true
-		wake(s.work)
+		wait.Wake(s.work)
 	}
 	switch f := fact.(type) {
 	case *events.AcquireAcknowledged:
@@ -154,7 +154,7 @@ func (s *Service) evolve(seq uint64, fact events.Fact) {
 		s.onAckStored(f.Assignment)
 	case *events.InstanceAdded:
 		if f.Lease != 0 {
-			wake(s.leased)
+			wait.Wake(s.leased)
 		}
 	case *events.StreamSnapshot:
 		s.onRestored()
@@ -171,10 +171,10 @@ func (s *Service) onRestored() {
 			s.onAckStored(assignment)
 		}
 	}
-	wake(s.work)
+	wait.Wake(s.work)
 	for _, i := range s.state.Instances {
 		if i.Lease != 0 {
-			wake(s.leased)
+			wait.Wake(s.leased)
 		}
 	}
 }
@@ -202,11 +202,6 @@ func (s *Service) serve(ctx context.Context) error {
 	g.Go(func() error { s.storeAcks(ctx); return nil })
 	g.Go(func() error { s.watchLeases(ctx, heartbeats); return nil })
 	return g.Wait()
-}
-
-// wake signals a goroutine through a channel of capacity one, without blocking.
-func wake(sleeper chan<- struct{}) {
-	wait.Wake(sleeper)
 }
 
 // Timeouts are the time limits of the service. Only tests use values other than [DefaultTimeouts].

@@ -41,12 +41,7 @@ func (s *sweeper) observe(fact events.Fact) {
 
 // run sweeps until ctx ends.
 func (s *sweeper) run(ctx context.Context) {
-	for {
-		select {
-		case <-s.due:
-		case <-ctx.Done():
-			return
-		}
+	for wait.Receive(ctx, s.due) {
 		for err := s.sweep(ctx); err != nil && ctx.Err() == nil; err = s.sweep(ctx) {
 			s.log.Warn("the records of removed directories are not purged; retrying", "error", err)
 			wait.Sleep(ctx, sweepRetryDelay)

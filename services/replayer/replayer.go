@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/scrub"
@@ -161,9 +162,7 @@ func (s *Service) Run(ctx context.Context) error {
 	group.Go(func() error { return s.dismissLoop(inner) })
 	group.Go(func() error { return s.queue.Watch(inner, s.deps.Bus, s.deps.Log) })
 	group.Go(func() error {
-		select {
-		case <-s.directories.Loaded():
-		case <-inner.Done():
+		if !wait.Receive(inner, s.directories.Loaded()) {
 			return nil
 		}
 		s.soft.Resume(inner)

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/internal/base/textfile"
+	"tidemark/internal/base/wait"
 )
 
 // fileBytesMax bounds a PEM file. Some contain all authorities that a system trusts.
@@ -187,9 +188,7 @@ func Watch(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 		for _, r := range reloaders {
 			r.check(time.Now())
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, tick.C) {
 			return nil
 		}
 	}

@@ -37,20 +37,36 @@ func Tick(d time.Duration) <-chan time.Time { return time.After(UntilTick(d)) }
 func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
+	return Receive(ctx, timer.C)
+}
+
+// Every yields at each tick of a [time.Ticker] with the period d, until ctx ends.
+func Every(ctx context.Context, d time.Duration) func(yield func() bool) {
+	return func(yield func() bool) {
+		tick := time.NewTicker(d)
+		defer tick.Stop()
+		for Receive(ctx, tick.C) {
+			if !yield() {
+				return
+			}
+		}
+	}
+}
+
+// Receive waits until it receives from a channel or the channel is closed. It reports false if ctx ends first.
+func Receive[T any](ctx context.Context, c <-chan T) bool {
 	select {
-	case <-timer.C:
+	case <-c:
 		return true
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// For waits until it receives from a channel or the channel is closed. It returns ctx's error if ctx ends first.
+// For is [Receive] for a caller that fails with ctx's error.
 func For(ctx context.Context, c <-chan struct{}) error {
-	select {
-	case <-c:
-		return nil
-	case <-ctx.Done():
+	if !Receive(ctx, c) {
 		return ctx.Err()
 	}
+	return nil
 }

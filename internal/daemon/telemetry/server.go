@@ -16,6 +16,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"tidemark/internal/base/wait"
 )
 
 const (
@@ -153,12 +155,10 @@ var errNotYet = errors.New("not ready yet")
 // Signalled returns a check that passes once the channel is closed.
 func Signalled(name string, ready <-chan struct{}) Check {
 	return Check{name, func() error {
-		select {
-		case <-ready:
-			return nil
-		default:
+		if !wait.Fired(ready) {
 			return errNotYet
 		}
+		return nil
 	}}
 }
 

@@ -79,9 +79,7 @@ func (s *syncer) evolve(_ uint64, fact events.Fact) error {
 func (s *syncer) run(ctx context.Context, caughtUp *sync.WaitGroup) error {
 	read := make(chan struct{})
 	go func() { caughtUp.Wait(); close(read) }() // ends with the process if a stream is never read
-	select {
-	case <-read:
-	case <-ctx.Done():
+	if !wait.Receive(ctx, read) {
 		return nil
 	}
 	for {

@@ -349,10 +349,8 @@ func (s *series) backUpInTurn(ctx context.Context, repository *Repository, p Pla
 				return g, err
 			}
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return goal{plan: p}, ctx.Err()
+		if err := wait.For(ctx, changed); err != nil {
+			return goal{plan: p}, err
 		}
 	}
 }

@@ -73,10 +73,7 @@ func (s *Scrubber) work(ctx context.Context, c *Copy) {
 		if due {
 			(&worker{Scrubber: s, copy: c, pass: r.Pass, trust: j.Trust}).run(passCtx, j.Automatic)
 		} else {
-			select {
-			case <-changed:
-			case <-ctx.Done():
-			}
+			wait.Receive(ctx, changed)
 		}
 		stop()
 		s.mu.Lock()

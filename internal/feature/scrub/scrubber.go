@@ -202,10 +202,7 @@ func (s *Scrubber) command(ctx context.Context, decide func(history) (history, e
 		if done {
 			return describe(s.cfg.Directory, h.newest(), reports), nil
 		}
-		select {
-		case <-told:
-		case <-ctx.Done():
-		}
+		wait.Receive(ctx, told)
 	}
 }
 

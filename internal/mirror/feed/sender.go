@@ -185,9 +185,7 @@ func (f *feed) setPaused(on bool) {
 // watch ends the sender when its follower is gone, and ends the feeds that are no longer admitted.
 func (s *sender) watch() {
 	for changed := s.server.Admissions.Watch(); ; {
-		select {
-		case <-wait.Tick(admitInterval):
-		case <-s.ctx.Done():
+		if !wait.Receive(s.ctx, wait.Tick(admitInterval)) {
 			return
 		}
 		s.mu.Lock()
@@ -397,10 +395,7 @@ func (s *sender) awaitWindow() (waited bool) {
 			return waited
 		}
 		waited = true
-		select {
-		case <-s.wake:
-		case <-s.ctx.Done():
-		}
+		wait.Receive(s.ctx, s.wake)
 	}
 	return waited
 }

@@ -188,10 +188,7 @@ func (w *Window) Take(ctx context.Context, n int64) error {
 		}
 		w.markFullLocked()
 		w.mu.Unlock()
-		select {
-		case <-me:
-		case <-ctx.Done():
-		}
+		wait.Receive(ctx, me)
 		w.mu.Lock()
 	}
 	return ctx.Err()

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // Handler answers one kind of request.
@@ -203,17 +204,10 @@ func (r *response) startProgress(ctx context.Context) (onProgress func(Progress)
 	ctx, cancel := context.WithCancel(ctx)
 	var sending sync.WaitGroup
 	sending.Go(func() {
-		tick := time.NewTicker(progressInterval)
-		defer tick.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-				data, _ := json.Marshal(newest.Load()) // numbers always encode
-				if r.send(frame{kind: frameProgress, data: data}) != nil {
-					return // the end frame will get the same error, and report it
-				}
+		for range wait.Every(ctx, progressInterval) {
+			data, _ := json.Marshal(newest.Load()) // numbers always encode
+			if r.send(frame{kind: frameProgress, data: data}) != nil {
+				return // the end frame will get the same error, and report it
 			}
 		}
 	})

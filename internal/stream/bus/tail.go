@@ -93,10 +93,7 @@ func (l *Log) FollowBurst(ctx context.Context, from uint64, ahead int, f func(Me
 		case ok:
 			err, next, caughtUp = f(m), next+1, true
 		case caughtUp && next > last:
-			select {
-			case <-grown:
-			case <-ctx.Done():
-			}
+			wait.Receive(ctx, grown)
 		default:
 			next, err = l.followToTail(ctx, next, ahead, f)
 			caughtUp = true

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -53,10 +54,7 @@ func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
 	l.noteCorruption(detail)
 	if jsfile.FrozenByShortage(detail) {
-		select {
-		case l.frozen <- struct{}{}:
-		default:
-		}
+		wait.Wake(l.frozen)
 	}
 	if l.limits.reportLimit(detail) || l.limits.reportRoute(detail) {
 		return

@@ -37,9 +37,7 @@ func (s *Server) startRestarter(ctx context.Context) {
 	go func() {
 		defer close(done)
 		for {
-			select {
-			case <-s.cfg.frozen:
-			case <-ctx.Done():
+			if !wait.Receive(ctx, s.cfg.frozen) {
 				return
 			}
 			s.cfg.Log.Error("a stream is frozen until the disk has room; the NATS server then restarts by itself", "folder", s.cfg.Dir)
@@ -265,10 +263,7 @@ func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
 			defer close(probed)
 			_ = m.probeDisk() // only a hang matters here
 		}()
-		select {
-		case <-probed:
-		case <-ctx.Done():
-		}
+		wait.Receive(ctx, probed)
 		hang.Stop()
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -372,10 +373,7 @@ func (v *voter) withhold(found jsfile.Inspection) {
 
 // reviewSoon ends the wait for the next roll call.
 func (v *voter) reviewSoon() {
-	select {
-	case v.wake <- struct{}{}:
-	default:
-	}
+	wait.Wake(v.wake)
 }
 
 func (v *voter) logEnds() jsfile.LogEnds {

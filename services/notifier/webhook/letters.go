@@ -87,12 +87,10 @@ func (l *letters) list() []deadLetter {
 
 // await returns once the fold has caught up.
 func (l *letters) await(ctx context.Context) error {
-	select {
-	case <-l.known:
-		return nil
-	case <-ctx.Done():
-		return fault.New(fault.NotReady, "the dead letters are being read: %w", ctx.Err())
+	if err := wait.For(ctx, l.known); err != nil {
+		return fault.New(fault.NotReady, "the dead letters are being read: %w", err)
 	}
+	return nil
 }
 
 // list returns the webhooks that are configured here or still have dead letters.

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -108,9 +109,7 @@ func (s *Service) measureBacklog(ctx context.Context) {
 			s.metrics.deliveries.WithLabelValues(h.Webhook, h.Host) // creates both counters at 0
 			s.metrics.failures.WithLabelValues(h.Webhook, h.Host)
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, tick.C) {
 			return
 		}
 	}

@@ -125,14 +125,7 @@ func (w *worker) whileAssigned(ctx context.Context, d *bus.Delivery, f func()) {
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(func() {
-		tick := time.NewTicker(w.timeouts.Redelivery / 3)
-		defer tick.Stop()
-		for {
-			select {
-			case <-tick.C:
-			case <-ctx.Done():
-				return
-			}
+		for range wait.Every(ctx, w.timeouts.Redelivery/3) {
 			if err := d.Working(); err != nil {
 				w.log.Debug("an event may be delivered twice at once", "webhook", w.endpoint, "error", err)
 			}

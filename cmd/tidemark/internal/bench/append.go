@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/applier"
@@ -93,18 +94,12 @@ func startBaseline(ctx context.Context, o Options, safe bool) (func(context.Cont
 
 // syncOften syncs a log as often as the applier does when clients never flush, until ctx ends.
 func syncOften(ctx context.Context, log *bus.Log) error {
-	tick := time.NewTicker(applier.SyncDelayMax)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return nil
-		}
+	for range wait.Every(ctx, applier.SyncDelayMax) {
 		if err := log.Sync(ctx); err != nil && ctx.Err() == nil {
 			return err
 		}
 	}
+	return nil
 }
 
 // publish appends baseline messages one at a time for one round, and returns their number. It advances *last.

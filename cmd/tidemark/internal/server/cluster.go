@@ -267,10 +267,7 @@ func (p *process) awaitCluster(ctx context.Context) error {
 	if p.member() == nil {
 		return nil
 	}
-	select {
-	case <-p.clusterWait.hasLeader:
-	case <-ctx.Done():
-	}
+	wait.Receive(ctx, p.clusterWait.hasLeader)
 	return ctx.Err()
 }
 

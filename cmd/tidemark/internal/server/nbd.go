@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
 )
 
@@ -16,10 +17,7 @@ type startingExports struct {
 }
 
 func (e startingExports) await(ctx context.Context) error {
-	select {
-	case <-e.started:
-	case <-ctx.Done():
-	}
+	wait.Receive(ctx, e.started)
 	select { // started takes precedence, because ctx may have expired during an earlier wait
 	case <-e.started:
 		return nil
@@ -88,10 +86,7 @@ func (e waitingExports) Open(ctx context.Context, name string) (nbd.Device, erro
 		if device, err := e.exportsMux.Open(ctx, name); fault.CodeOf(err) != fault.NotFound {
 			return device, err
 		}
-		select {
-		case <-ready:
-		case <-ctx.Done():
-		}
+		wait.Receive(ctx, ready)
 	}
 	return e.exportsMux.Open(ctx, name)
 }

@@ -25,6 +25,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/earlier"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/memorylimit"
@@ -390,9 +391,7 @@ func atEnd(stop func()) func(context.Context) error {
 // and waits until ctx ends. The listeners are open by then.
 func (p *process) announce(ctx context.Context, out io.Writer) error {
 	for _, s := range p.services {
-		select {
-		case <-s.Ready():
-		case <-ctx.Done():
+		if !wait.Receive(ctx, s.Ready()) {
 			return nil
 		}
 	}

@@ -154,9 +154,7 @@ func (srv *Server) suspectLoss(after events.Position) error {
 // finishRecovery blocks until a recovery window opens, which may be never, or ctx ends. It then waits for the clients'
 // replays, records the missing clients and the end in the journal, and closes the window even if that append fails.
 func (srv *Server) finishRecovery(ctx context.Context) {
-	select {
-	case <-srv.window.opened:
-	case <-ctx.Done():
+	if !wait.Receive(ctx, srv.window.opened) {
 		return
 	}
 	if srv.window.awaitReplays(ctx); ctx.Err() != nil {
@@ -502,12 +500,10 @@ func (w *recoveryWindow) await(ctx context.Context) error {
 	if !w.isOpen.Load() {
 		return nil
 	}
-	select {
-	case <-w.closed:
-		return nil
-	case <-ctx.Done():
-		return fault.New(fault.NotReady, "it is waiting for clients to replay writes that its journal may lack; `tidemark status` lists them: %w", ctx.Err())
+	if err := wait.For(ctx, w.closed); err != nil {
+		return fault.New(fault.NotReady, "it is waiting for clients to replay writes that its journal may lack; `tidemark status` lists them: %w", err)
 	}
+	return nil
 }
 
 // awaitReplays returns when every client has replayed or timed out, or when ctx ends.

@@ -159,9 +159,7 @@ func (c *Copier) build(ctx, open context.Context, one *clone, m *job.Meter) erro
 func (c *Copier) RemoveLeftovers(ctx context.Context) {
 	for {
 		c.removeUntilGone(ctx)
-		select {
-		case <-c.removalDue:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, c.removalDue) {
 			return
 		}
 	}

@@ -52,10 +52,7 @@ func (w *worker) run(ctx context.Context) {
 		}
 		if job.Paused || job.ServesParentReads() {
 			w.updateProgress(job)
-			select {
-			case <-changed:
-			case <-ctx.Done():
-			}
+			wait.Receive(ctx, changed)
 			continue
 		}
 		before, _ := w.meter.Progress()

@@ -383,12 +383,7 @@ func (r *Runner) AwaitApplied(position events.Position) error {
 // RunCheckpoints takes a checkpoint soon after each operation, until ctx ends. A replay after a crash then rarely
 // starts much before the last operation.
 func (r *Runner) RunCheckpoints(ctx context.Context) error {
-	for {
-		select {
-		case <-r.checkpointDue:
-		case <-ctx.Done():
-			return nil
-		}
+	for wait.Receive(ctx, r.checkpointDue) {
 		wait.Sleep(ctx, checkpointDelay)
 		if err := r.AwaitSettled(ctx); err != nil {
 			return nil //nolint:nilerr // the applier reports its failure itself
@@ -397,6 +392,7 @@ func (r *Runner) RunCheckpoints(ctx context.Context) error {
 			return nil //nolint:nilerr // the same
 		}
 	}
+	return nil
 }
 
 // EveryImage is the Operation.Recalls that selects all images.

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -234,9 +235,7 @@ func (c *Commands) awaitArrival(ctx context.Context, id events.DirectoryID, name
 				"promote %s: site %s has more of its history, up to %s, and this site has it up to %s; wait until it has arrived (%s), resync that site if it is in a split brain, or promote with --force and lose it",
 				name, there.Site, there.Position.Position, here.Position.Position, hints.Command("mirror", "status", name.String()))
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, tick.C) {
 			return ctx.Err()
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -69,9 +70,7 @@ func (m *Monitor) Run(ctx context.Context) {
 				wg.Go(func() { m.monitorPeer(ctx, site) })
 			}
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, changed) {
 			return
 		}
 	}

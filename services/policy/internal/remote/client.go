@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -149,9 +150,7 @@ func (c *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 			return status, err
 		}
 		lastErr = err
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, tick.C) {
 			return status, err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/scrub"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
@@ -76,9 +77,7 @@ func (d *Directory) Until(ctx context.Context, cond func(config.Settings) bool) 
 	}
 	go func() {
 		for ctx.Err() == nil {
-			select {
-			case <-changed:
-			case <-ctx.Done():
+			if !wait.Receive(ctx, changed) {
 				return
 			}
 			changed = d.Config.Changed()

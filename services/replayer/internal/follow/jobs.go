@@ -186,12 +186,7 @@ func (j *Jobs) List() []api.Job {
 
 // RetryStore stores the record again after each failure, until ctx ends.
 func (j *Jobs) RetryStore(ctx context.Context) {
-	for {
-		select {
-		case <-j.unstored:
-		case <-ctx.Done():
-			return
-		}
+	for wait.Receive(ctx, j.unstored) {
 		wait.Sleep(ctx, time.Second)
 		j.mu.Lock()
 		j.storeOrRetry(ctx)

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -183,15 +184,8 @@ func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show
 // renewHold renews the hold on the source's layers until ctx ends. It ignores errors: a source that is down or has
 // dropped the hold fails the next request for an object.
 func (c *objectCopier) renewHold(ctx context.Context, interval time.Duration) {
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			c.source.renewHold(ctx, c.source.Registration.Hold)
-		case <-ctx.Done():
-			return
-		}
+	for range wait.Every(ctx, interval) {
+		c.source.renewHold(ctx, c.source.Registration.Hold)
 	}
 }
 
@@ -307,16 +301,10 @@ func (c *objectCopier) fetch(ctx context.Context, missing missingObject) (store.
 
 // checkpointLoop checkpoints the copied objects periodically until ctx ends.
 func (c *objectCopier) checkpointLoop(ctx context.Context) error {
-	tick := time.NewTicker(syncCheckpointInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			if _, err := c.store.Checkpoint(ctx); err != nil && ctx.Err() == nil {
-				return fmt.Errorf("checkpoint the first sync: %w", err)
-			}
-		case <-ctx.Done():
-			return nil
+	for range wait.Every(ctx, syncCheckpointInterval) {
+		if _, err := c.store.Checkpoint(ctx); err != nil && ctx.Err() == nil {
+			return fmt.Errorf("checkpoint the first sync: %w", err)
 		}
 	}
+	return nil
 }

@@ -349,9 +349,7 @@ func (f *Follower) watchSettings(ctx context.Context, tasks *sync.WaitGroup) {
 			monitoring = true
 			tasks.Go(func() { f.monitorStandbys(ctx) })
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, changed) {
 			return
 		}
 	}

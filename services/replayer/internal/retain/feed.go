@@ -50,10 +50,7 @@ var (
 func (m *Manager) Follow(ctx context.Context, dir *follow.Directory, own *follow.Copy) {
 	for ctx.Err() == nil {
 		if changed := m.settings.Changed(); dir.Settings().Retain <= 0 {
-			select {
-			case <-changed:
-			case <-ctx.Done():
-			}
+			wait.Receive(ctx, changed)
 			continue
 		}
 		retaining, stop := dir.Until(ctx, func(s config.Settings) bool { return s.Retain <= 0 })
