@@ -107,7 +107,6 @@ type OfferOptions struct {
 	Depth Depth
 	Quiet bool // change nothing, as in [CheckOptions]
 	// Protect gives provisional checksums to the unproven blocks that are read. The next checkpoint makes that durable.
-	// Only [Integrity.Offer] heeds it.
 	Protect bool
 }
 
@@ -274,36 +273,6 @@ func (d *draft) offer() Offer {
 		out.add(b)
 	}
 	return out
-}
-
-// OfferWaiter waits for an offer of an object at an exact version.
-type OfferWaiter struct {
-	*Waiter
-	Offer Offer // once Done is closed, without error
-}
-
-// OfferAt returns a waiter that makes an offer of an image's active layer as soon as the object has exactly a version.
-// If the object is past that version, or never gets it, the waiter waits until it is stopped. The applier waits for the
-// reads, so they go through the cache. It fails with [ErrNotFound] for an unknown image.
-func (in *Integrity) OfferAt(image events.ImageID, index uint64, version events.Position, blocks BlockSet, o OfferOptions) (*OfferWaiter, error) {
-	if err := in.locked(func() error { return nil }); err != nil {
-		return nil, err
-	}
-	w := &OfferWaiter{}
-	var err error
-	w.Waiter, err = in.waiters.add(image, index, version, func(l *layer) error {
-		in.core.chain.RLock()
-		defer in.core.chain.RUnlock()
-		d, err := in.newDraft(l, index, blocks, o.Depth)
-		if err == nil {
-			err = in.examineCached(d, o.Quiet)
-		}
-		if err == nil {
-			w.Offer = d.offer()
-		}
-		return err
-	})
-	return w, err
 }
 
 // Prove gives the unproven blocks of this copy's own offer the checksums in it, and returns how many those are. It

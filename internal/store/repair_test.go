@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"math"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -124,19 +123,6 @@ func TestOffers(t *testing.T) {
 	w.log(events.SnapshotRemoved{Image: 1, Snapshot: 1})
 	if _, err := w.ours.Integrity().Offer(1, 0, nil, OfferOptions{}); !errors.Is(err, ErrNotFound) {
 		t.Errorf("a layer that nothing references: %v", err)
-	}
-}
-
-func TestOfferAtAnExactVersion(t *testing.T) {
-	w := newTwins(t, 1)
-	w.logIn(w.theirs, fillBlocks(1, 0, 2, 1))
-	want := w.offerOf(w.theirs, 1, ReadData)
-	waiter, err := w.ours.Integrity().OfferAt(1, 0, want.Version, want.Blocks, OfferOptions{Depth: ReadData})
-	w.must(err)
-	w.j.batch(fillBlocks(1, 0, 3, 2))
-	w.must(replaySteps(w.ours, w.j.messages, math.MaxInt16))
-	if <-waiter.Done(); waiter.Err() != nil || !slices.Equal(waiter.Offer.Sums, want.Sums) || !slices.Equal(waiter.Offer.Data, want.Data) {
-		t.Errorf("states %v: %v", waiter.Offer.States, waiter.Err())
 	}
 }
 
