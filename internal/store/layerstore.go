@@ -486,10 +486,7 @@ func (f *layerFiles) syncNames(fresh []string) error {
 	if len(fresh) == 0 {
 		return nil
 	}
-	if err := f.syncFolder(); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return vfs.IgnoreMissing(f.syncFolder())
 }
 
 func (f *layerFiles) syncFolder() error {

@@ -3,6 +3,7 @@ package vfs
 import (
 	"errors"
 	"io"
+	"io/fs"
 	"path/filepath"
 )
 
@@ -108,4 +109,12 @@ func ReadWhole(fsys FS, name string) (_ []byte, err error) {
 	data := make([]byte, size)
 	_, err = io.ReadFull(io.NewSectionReader(file, 0, size), data)
 	return data, err
+}
+
+// IgnoreMissing returns nil if err says that a file does not exist, and otherwise err.
+func IgnoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }

@@ -164,7 +164,7 @@ func (f *Filler) removeSnapshots(ctx context.Context, name string) error {
 		return err
 	}
 	for _, s := range image.Snapshots() {
-		if err := operate(ctx, f.Free, f.RemoveSnapshot, api.SnapRequest{Image: name, Snapshot: s.Name}); unlessGone(err) != nil {
+		if err := operate(ctx, f.Free, f.RemoveSnapshot, api.SnapRequest{Image: name, Snapshot: s.Name}); fault.Ignore(fault.NotFound, err) != nil {
 			return err
 		}
 	}
@@ -187,7 +187,7 @@ func (f *Filler) discard(ctx context.Context, drafts []draft) (first error) {
 		if err == nil && slices.Equal(image.Names(), []string{d.temporary}) {
 			err = f.Remove(ctx, d.uuid)
 		}
-		first = cmp.Or(first, unlessGone(err))
+		first = cmp.Or(first, fault.Ignore(fault.NotFound, err))
 	}
 	return first
 }
@@ -195,20 +195,13 @@ func (f *Filler) discard(ctx context.Context, drafts []draft) (first error) {
 // Remove removes an unfinished image with its snapshots, unless it is gone. image is its name or its UUID.
 func (f *Filler) Remove(ctx context.Context, image string) error {
 	if err := f.removeSnapshots(ctx, image); err != nil {
-		return unlessGone(err)
+		return fault.Ignore(fault.NotFound, err)
 	}
-	return unlessGone(operate(ctx, f.Free, f.Images.Remove, api.ImageRequest{Image: image}))
+	return fault.Ignore(fault.NotFound, operate(ctx, f.Free, f.Images.Remove, api.ImageRequest{Image: image}))
 }
 
 func operate[Request any](ctx context.Context, gate Gate, operation func(context.Context, Request) error, r Request) error {
 	return gate(ctx, func() error { return operation(ctx, r) })
-}
-
-func unlessGone(err error) error {
-	if fault.CodeOf(err) == fault.NotFound {
-		return nil
-	}
-	return err
 }
 
 // WriteSparse writes the blocks of p that are not all zeroes, so that a new image takes no more space than the old one.

@@ -3,7 +3,6 @@ package dockerplugin
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/device"
 	"tidemark/internal/volume"
 )
@@ -131,7 +131,7 @@ func (p *Plugin) unmount(ctx context.Context, r request) (reply, error) {
 // releaseIfUnused unmounts and detaches a volume, unless it has a user. bound is [bindMounts]. It does not need the site.
 func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bound func() (map[uint64]bool, error)) error {
 	if _, err := os.Lstat(p.folderOf(id)); err != nil || u.mayBeStarting(time.Now()) {
-		return unlessMissing(err)
+		return vfs.IgnoreMissing(err)
 	}
 	target := p.targetOf(id)
 	if m, mounted, err := volume.MountAt(target); err != nil {
@@ -152,20 +152,13 @@ func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bo
 		return err
 	}
 	// A mount namespace that was made meanwhile has a copy of the mount. Removing the mount point ends those.
-	if err := unlessMissing(os.Remove(target)); err != nil {
+	if err := vfs.IgnoreMissing(os.Remove(target)); err != nil {
 		return err
 	}
 	if err := host.Detach(ctx, id); err != nil {
 		return err
 	}
 	return os.Remove(p.folderOf(id))
-}
-
-func unlessMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // bindMounts returns the devices of which any process has a subfolder mounted, as a container has of its volumes.
@@ -193,7 +186,7 @@ func bindMounts() (map[uint64]bool, error) {
 // sweep releases the volumes whose last user has ended without an Unmount.
 func (p *Plugin) sweep(ctx context.Context) {
 	entries, err := os.ReadDir(p.cfg.Folder)
-	if unlessMissing(err) != nil {
+	if vfs.IgnoreMissing(err) != nil {
 		p.cfg.Log.Warn("unused volumes cannot be found", "error", err)
 	}
 	// One look at the processes serves all volumes. A container that it misses has had its Mount within startTimeout.

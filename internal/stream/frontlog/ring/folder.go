@@ -129,10 +129,7 @@ func (f *Folder) makeFolder(name string) error {
 }
 
 func (f *Folder) remove(name string) error {
-	if err := f.fs.Remove(f.path(name)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return vfs.IgnoreMissing(f.fs.Remove(f.path(name)))
 }
 
 // read returns at most the given number of bytes from the beginning of a stream's file.

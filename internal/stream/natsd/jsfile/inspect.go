@@ -13,6 +13,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
 )
 
 // LostRecords says what a member's store lacks of what its server has written.
@@ -63,7 +64,7 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 		return found, err
 	}
 	groups, err := os.ReadDir(RaftFolder(dir))
-	if ignoreMissing(err) != nil {
+	if vfs.IgnoreMissing(err) != nil {
 		return found, err
 	}
 	for _, group := range groups {
@@ -136,7 +137,7 @@ func scanRaftLog(folder string, decode StateDecoder) (*raftLog, error) {
 	}
 	files := blocksOf(folder)
 	numbers, err := files.list()
-	if ignoreMissing(err) != nil {
+	if vfs.IgnoreMissing(err) != nil {
 		return nil, err
 	}
 	reader := &raftReader{deliver: l.propose, purged: l.purge}
@@ -189,7 +190,7 @@ func (l *raftLog) readSnapshot(decode StateDecoder) error {
 		}
 	}
 	if err != nil || l.end == (LogEnd{}) {
-		return ignoreMissing(err)
+		return vfs.IgnoreMissing(err)
 	}
 	file := filepath.Join(l.folder, snapshotsFolder, fmt.Sprintf(snapshotName, l.end.Term, l.end.Index))
 	content, err := os.ReadFile(file)

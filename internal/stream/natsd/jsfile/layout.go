@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"tidemark/internal/base/vfs"
 )
 
 // The accounts, each of which has a folder in the store.
@@ -56,7 +58,7 @@ func GroupFolder(dir, group string) string { return filepath.Join(RaftFolder(dir
 // StoredStreams returns the streams that a folder holds, without the probe and those that are being deleted.
 func StoredStreams(dir string) ([]string, error) {
 	entries, err := os.ReadDir(StreamsFolder(dir))
-	if ignoreMissing(err) != nil {
+	if vfs.IgnoreMissing(err) != nil {
 		return nil, err
 	}
 	var names []string
@@ -145,13 +147,6 @@ func eachBlock(folder string, visit func(file string, block []byte, valid int) e
 		if err := visit(files.path(n), block, validBytes(filepath.Base(folder), n, block)); err != nil {
 			return err
 		}
-	}
-	return err
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
 	}
 	return err
 }

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"tidemark/internal/base/vfs"
 )
 
 // A power cut may leave a hole between two blocks of a journal: the kernel writes files back in any order, so the end
@@ -86,7 +88,7 @@ func (s Store) DropMarkers() error {
 	if err == nil {
 		err = s.Sync(s.Dir)
 	}
-	if ignoreMissing(err) != nil {
+	if vfs.IgnoreMissing(err) != nil {
 		return fmt.Errorf("remove the sync markers: %w", err)
 	}
 	return nil
@@ -137,7 +139,7 @@ func (s *Syncer) MoveUnsynced(stream string) error {
 		}
 	}
 	// The server's index still lists the moved blocks.
-	if err := os.Remove(filepath.Join(b.dir, indexFile)); ignoreMissing(err) != nil {
+	if err := os.Remove(filepath.Join(b.dir, indexFile)); vfs.IgnoreMissing(err) != nil {
 		return err
 	}
 	return b.handles.syncName(b.dir)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/s2"
+
+	"tidemark/internal/base/vfs"
 )
 
 // MetaGroup is the Raft group of all servers.
@@ -99,7 +101,7 @@ func (p Proposal) StoredBytes() int {
 // RaftLogs returns the folder of each stream's Raft log in a clustered server's folder.
 func RaftLogs(dir string) (map[string]string, error) {
 	groups, err := os.ReadDir(RaftFolder(dir))
-	if ignoreMissing(err) != nil {
+	if vfs.IgnoreMissing(err) != nil {
 		return nil, err
 	}
 	folders, created := map[string]string{}, map[string]time.Time{}
@@ -125,7 +127,7 @@ func StreamOfLog(folder string) (stream string, created time.Time, err error) {
 		Metadata map[string]string
 	}
 	if err != nil || json.Unmarshal(text, &info) != nil || info.Metadata["type"] != "stream" {
-		return "", time.Time{}, ignoreMissing(err)
+		return "", time.Time{}, vfs.IgnoreMissing(err)
 	}
 	return info.Metadata["stream"], info.Created, nil
 }

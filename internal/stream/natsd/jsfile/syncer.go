@@ -164,7 +164,7 @@ func (b *blockFiles) sync() error {
 // syncNew syncs the blocks written since the last sync, or all blocks if it cannot tell which. The caller holds b.mu.
 func (b *blockFiles) syncNew() error {
 	meta, err := os.Stat(b.metaFile())
-	if ignoreMissing(err) != nil {
+	if vfs.IgnoreMissing(err) != nil {
 		return err
 	}
 	// If the configuration has changed but the newest block is still open, the stream probably only got another limit. Its
@@ -276,7 +276,7 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 	}
 	var newest uint64
 	for _, n := range blocks {
-		if _, err := b.syncBlock(n); ignoreMissing(err) != nil {
+		if _, err := b.syncBlock(n); vfs.IgnoreMissing(err) != nil {
 			return err
 		}
 		if !b.rewritten { // a history has more blocks than a process may open
@@ -291,7 +291,7 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	stream := filepath.Dir(b.dir)
 	for _, file := range []string{b.metaFile(), filepath.Join(stream, configSumFile)} {
-		if err := b.handles.syncName(file); ignoreMissing(err) != nil {
+		if err := b.handles.syncName(file); vfs.IgnoreMissing(err) != nil {
 			return err
 		}
 	}
@@ -312,7 +312,7 @@ func (b *blockFiles) syncOldest() error {
 	if err != nil || len(blocks) == 0 {
 		return err
 	}
-	if err := b.handles.syncName(b.path(blocks[0])); ignoreMissing(err) != nil {
+	if err := b.handles.syncName(b.path(blocks[0])); vfs.IgnoreMissing(err) != nil {
 		return err
 	}
 	return b.handles.syncName(b.dir)
