@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/deviceproto"
 )
@@ -59,18 +60,14 @@ func (m *mapping) err() error {
 func (m *mapping) watchesContent() bool { return m.ReadOnly && !m.Shared && m.Image.Snapshot == 0 }
 
 func (l *link) findMapping(id string) *mapping {
-	if i := slices.IndexFunc(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.unneeded }); i >= 0 {
-		return l.state.Mapped[i]
-	}
-	return nil
+	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.unneeded })
+	return found
 }
 
 // mappedWriter returns a writable mapping of a hold, or nil.
 func (l *link) mappedWriter(h *hold) *mapping {
-	if i := slices.IndexFunc(l.state.Mapped, func(m *mapping) bool { return m.hold == h && !m.ReadOnly }); i >= 0 {
-		return l.state.Mapped[i]
-	}
-	return nil
+	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.hold == h && !m.ReadOnly })
+	return found
 }
 
 // attachMapping gives a mapping its reference to a hold.

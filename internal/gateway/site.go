@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -137,10 +138,7 @@ func elect(all []candidate, name events.DirectoryName) error {
 		return !slices.ContainsFunc(primaries, func(other candidate) bool { return !c.beats(other) })
 	})
 	if i < 0 {
-		var urls []string
-		for _, c := range primaries {
-			urls = append(urls, c.url)
-		}
+		urls := lists.Map(primaries, func(c candidate) string { return c.url })
 		return fault.New(fault.SplitBrain, "%s is primary at %d sites, and none was promoted over the others: demote all but one of %s",
 			name, len(primaries), strings.Join(urls, " and "))
 	}

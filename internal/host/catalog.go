@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -94,10 +95,7 @@ func NameOf(image *store.Image, requested string) string {
 func (c Catalog) Images() []api.Image {
 	infos := c.Store.Images()
 	slices.SortFunc(infos, func(a, b store.ImageInfo) int { return strings.Compare(a.Name, b.Name) })
-	images := make([]api.Image, len(infos))
-	for i, info := range infos {
-		images[i] = c.describe(info)
-	}
+	images := lists.Map(infos, c.describe)
 	return append(images, c.Conflicts.describe(c)...)
 }
 

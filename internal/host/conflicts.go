@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
@@ -212,12 +213,7 @@ func (c *Conflicts) find(name string) (conflict, bool) {
 	if !strings.Contains(name, conflictInfix) {
 		return conflict{}, false
 	}
-	for _, k := range c.all() {
-		if k.name() == name {
-			return k, true
-		}
-	}
-	return conflict{}, false
+	return lists.Find(c.all(), func(k conflict) bool { return k.name() == name })
 }
 
 // Names returns the names of the conflict images, in order.

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
@@ -167,10 +168,7 @@ func (v View) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, er
 	if err != nil {
 		return nil, rangeError(err)
 	}
-	extents := make([]nbd.Extent, len(found))
-	for i, e := range found {
-		extents[i] = nbd.Extent{Length: e.Length, Hole: e.Hole, Zero: e.Zero}
-	}
+	extents := lists.Map(found, func(e store.Extent) nbd.Extent { return nbd.Extent{Length: e.Length, Hole: e.Hole, Zero: e.Zero} })
 	return extents, nil
 }
 
@@ -186,10 +184,7 @@ func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
 				return nil, err
 			}
 			found, err := v.Content.Changed(since, off, length, most)
-			extents := make([]nbd.Extent, len(found))
-			for i, s := range found {
-				extents[i] = nbd.Extent{Length: s.Length, Dirty: s.Changed}
-			}
+			extents := lists.Map(found, func(s store.ChangeRun) nbd.Extent { return nbd.Extent{Length: s.Length, Dirty: s.Changed} })
 			return extents, rangeError(err)
 		}
 		all = append(all, nbd.Bitmap{Name: since.Name(), ID: since.UUID(), Extents: changed})

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -48,7 +49,7 @@ func (j *Journal) handlers(c Catalog) []rpc.Handler {
 		api.JournalStatus.Handle(c.ID, func(ctx context.Context, _ api.Nothing) (api.JournalState, error) {
 			return j.status(ctx)
 		}),
-		onSettled(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return describeTags(c.Store.Tags()), nil }),
+		onSettled(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return lists.Map(c.Store.Tags(), api.TagOf), nil }),
 	}
 }
 
@@ -106,14 +107,6 @@ func firstPosition(m bus.Message) (events.Position, error) {
 		return batch.Position(0), nil
 	}
 	return message.Ends().Position, nil
-}
-
-func describeTags(tags []events.TagClaimed) []api.Tag {
-	all := make([]api.Tag, len(tags))
-	for i, t := range tags {
-		all[i] = api.TagOf(t)
-	}
-	return all
 }
 
 // JournalArchiver copies a journal that is about to be reset to the directory's stream of kept journals. After a crash

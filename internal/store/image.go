@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/stableid"
 	"tidemark/internal/base/wait"
 )
@@ -376,11 +377,7 @@ func (img *Image) Snapshots() []SnapshotInfo {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
 	children := img.catalogue.children()
-	out := make([]SnapshotInfo, 0, len(img.snapshots))
-	for _, s := range img.snapshots {
-		out = append(out, s.info(children[s]))
-	}
-	return out
+	return lists.Map(img.snapshots, func(s *Snapshot) SnapshotInfo { return s.info(children[s]) })
 }
 
 // Snapshot returns a snapshot of the image by its name or its [Snapshot.UUID].
@@ -399,12 +396,7 @@ func (img *Image) Snapshot(name string) (*Snapshot, bool) {
 }
 
 func (a *attributes) snapshot(name string) (*Snapshot, bool) {
-	for _, s := range a.snapshots {
-		if s.name == name {
-			return s, true
-		}
-	}
-	return nil, false
+	return lists.Find(a.snapshots, func(s *Snapshot) bool { return s.name == name })
 }
 
 // SnapshotInfo describes a snapshot.

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/vfs"
 )
 
@@ -529,10 +530,7 @@ func (st *Store) CheckIntact() error {
 	if len(all) == 0 {
 		return nil
 	}
-	names := make([]string, len(all))
-	for i, a := range all {
-		names[i] = a.Name
-	}
+	names := lists.Map(all, func(a QuarantinedImage) string { return a.Name })
 	return fault.New(fault.NotReady, "image %s: %w: %s", strings.Join(names, ", "), ErrQuarantined, all[0].Cause)
 }
 

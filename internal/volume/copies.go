@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 )
@@ -81,10 +82,5 @@ func (d directory) countMasters(ctx context.Context) (masterCount, error) {
 // countNodes counts the nodes that run the service which hosts standbys.
 func (s *Site) countNodes(ctx context.Context) (nodes int, _ error) {
 	site, err := api.SiteInfo.Call(ctx, policy(s.nc), api.Nothing{})
-	for _, i := range site.Instances {
-		if i.Service == events.ServiceReplayer {
-			nodes++
-		}
-	}
-	return nodes, err
+	return lists.Count(site.Instances, func(i api.Instance) bool { return i.Service == events.ServiceReplayer }), err
 }

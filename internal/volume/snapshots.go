@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/volumeimage"
@@ -166,10 +167,7 @@ func (s *Site) Snapshots(ctx context.Context, id ID) ([]Snapshot, error) {
 	}
 	slices.SortFunc(listed, compareSnapshots)
 	listed = slices.CompactFunc(listed, func(a, b foundSnapshot) bool { return a.ID == b.ID })
-	all := make([]Snapshot, len(listed))
-	for i, one := range listed {
-		all[i] = one.Snapshot
-	}
+	all := lists.Map(listed, func(one foundSnapshot) Snapshot { return one.Snapshot })
 	return all, fault.Ignore(fault.NotFound, err)
 }
 

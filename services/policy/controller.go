@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
@@ -450,12 +451,7 @@ func (r *contention) observe(fact events.Fact, at time.Time) {
 
 // delay returns how much longer to leave the work to another policy. Zero or less means not at all.
 func (r *contention) delay(st *state.State, at time.Time) time.Duration {
-	nodesAhead := 0
-	for _, h := range st.Spreads[events.ServiceReplayer] {
-		if h.Alive && h.Node < r.node {
-			nodesAhead++
-		}
-	}
+	nodesAhead := lists.Count(st.Spreads[events.ServiceReplayer], func(h state.Share) bool { return h.Alive && h.Node < r.node })
 	if nodesAhead == 0 || r.otherSeenAt.IsZero() {
 		return 0
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/base/wait"
 )
@@ -178,10 +179,9 @@ type reloader struct {
 // Watch reloads certificates whenever their files change, renews those of [Issue], and logs their problems, until ctx
 // ends. The first check runs at once.
 func Watch(ctx context.Context, log *slog.Logger, all []*Certificate) error {
-	reloaders := make([]*reloader, len(all))
-	for i, c := range all {
-		reloaders[i] = &reloader{Certificate: c, log: log.With("listener", c.Listener)}
-	}
+	reloaders := lists.Map(all, func(c *Certificate) *reloader {
+		return &reloader{Certificate: c, log: log.With("listener", c.Listener)}
+	})
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for {

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -33,10 +34,7 @@ func Service(site, service string) Grant {
 	case Notifier:
 		return Join(service, process(), notifier())
 	case Node:
-		var all []Grant
-		for _, s := range Services() {
-			all = append(all, Service(site, s))
-		}
+		all := lists.Map(Services(), func(s string) Grant { return Service(site, s) })
 		return Join(service, all...)
 	}
 	return Grant{Name: service}

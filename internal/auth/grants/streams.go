@@ -1,6 +1,9 @@
 package grants
 
-import "tidemark/events"
+import (
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+)
 
 const jsAPI = "$JS.API."
 
@@ -72,11 +75,7 @@ func compactSubjects(stream string) []string {
 
 // siteStreams names the streams that every site has.
 func siteStreams() []string {
-	var names []string
-	for _, s := range events.SiteStreams() {
-		names = append(names, s.Name)
-	}
-	return names
+	return lists.Map(events.SiteStreams(), func(s events.Stream) string { return s.Name })
 }
 
 // each concatenates the results of f for the streams.

@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"tidemark/internal/base/lists"
 )
 
 const (
@@ -59,11 +61,7 @@ func (osFS) ReadDir(dir string) ([]string, error) {
 	if err != nil {
 		return nil, ExplainFileLimit(err)
 	}
-	names := make([]string, len(entries))
-	for i, e := range entries {
-		names[i] = e.Name()
-	}
-	return names, nil
+	return lists.Map(entries, os.DirEntry.Name), nil
 }
 
 func (osFS) Exists(name string) (bool, error) {

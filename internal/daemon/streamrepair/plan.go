@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
@@ -338,10 +339,7 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 			}
 		}
 	})
-	var pools []string
-	for _, e := range s.known() {
-		pools = append(pools, e.name.Pool)
-	}
+	pools := lists.Map(s.known(), func(e *evidence) string { return e.name.Pool })
 	slices.Sort(pools)
 	for _, pool := range slices.Compact(pools) {
 		if exists[pool] {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
@@ -48,12 +49,7 @@ func (o *opening) plans() []Plan {
 }
 
 func (o *opening) plan(name string) (Plan, bool) {
-	for _, p := range o.plans() {
-		if p.Name == name {
-			return p, true
-		}
-	}
-	return Plan{}, false
+	return lists.Find(o.plans(), func(p Plan) bool { return p.Name == name })
 }
 
 // moment is a snapshot of the whole directory, or a backup of one. The zero value is none.
@@ -100,10 +96,8 @@ func awaitsSnapshot(primary []store.Schedule, due, next, now time.Time) bool {
 
 // claimOf returns the mark of the claim under which a position was written, or zero if tags lack it.
 func claimOf(tags []events.TagClaimed, at events.Position) events.Mark {
-	if i := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Tag == at.Tag() }); i >= 0 {
-		return tags[i].Mark
-	}
-	return events.Mark{}
+	claim, _ := lists.Find(tags, func(t events.TagClaimed) bool { return t.Tag == at.Tag() })
+	return claim.Mark
 }
 
 // ofOtherClaim reports whether a backup's position only looks like one of this history. A tag's number is used twice if a

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
@@ -123,10 +124,7 @@ func (a *attempt) ask(ctx context.Context, sources []*Source) (again []*Source) 
 	if len(sources) == 0 || a.finished() {
 		return nil
 	}
-	var showings [][]store.Showing
-	for _, d := range a.left {
-		showings = append(showings, a.in.ShownBy(d))
-	}
+	showings := lists.Map(a.left, a.in.ShownBy)
 	var answered []answer
 	for got := range askAll(ctx, sources, func(ctx context.Context, s *Source) answer { return a.fetch(ctx, s, showings) }) {
 		name := got.source.Name

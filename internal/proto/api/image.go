@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -231,10 +232,7 @@ func (t Trash) Find(directory events.DirectoryName, name string) (RemovedImage, 
 	case 1:
 		return found[0], nil
 	}
-	names := make([]string, len(found))
-	for i, f := range found {
-		names[i] = f.Image
-	}
+	names := lists.Map(found, func(f RemovedImage) string { return f.Image })
 	return RemovedImage{}, fault.New(fault.Usage, "%d removed images were called %s; say which: %s", len(found), directory.Join(name), strings.Join(names, ", "))
 }
 

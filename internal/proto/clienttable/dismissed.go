@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 )
 
 // dismissedMax bounds the records of dismissed clients, most of which never return.
@@ -23,10 +24,7 @@ type Dismissed struct {
 
 // FindDismissed returns what remains of a client's epoch.
 func (t *Table) FindDismissed(id events.ClientID, line uint64) (_ Dismissed, found bool) {
-	if i := slices.IndexFunc(t.Dismissed, func(d Dismissed) bool { return d.ID == id && d.Line == line }); i >= 0 {
-		return t.Dismissed[i], true
-	}
-	return Dismissed{}, false
+	return lists.Find(t.Dismissed, func(d Dismissed) bool { return d.ID == id && d.Line == line })
 }
 
 func (t *Table) dismiss(c *Client) {

@@ -29,6 +29,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/base/lists"
 )
 
 const (
@@ -145,10 +147,7 @@ func (c *cluster) remember(nc *nats.Conn) {
 	if name == "" {
 		return
 	}
-	var all []*url.URL
-	for _, s := range nc.ServerPool() {
-		all = append(all, s.URL)
-	}
+	all := lists.Map(nc.ServerPool(), func(s nats.Server) *url.URL { return s.URL })
 	for _, listed := range c.listed {
 		if u, err := url.Parse(listed); err == nil && u.Port() != "" {
 			all = append(all, u)

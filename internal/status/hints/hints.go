@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/redact"
 )
 
@@ -95,10 +96,7 @@ func (p Place) Flags() string {
 
 // Words quotes words for a shell, and joins them.
 func Words(words ...string) string {
-	all := make([]string, len(words))
-	for i, w := range words {
-		all[i] = quoted(w)
-	}
+	all := lists.Map(words, quoted)
 	return strings.Join(all, " ")
 }
 

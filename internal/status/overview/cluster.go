@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
@@ -50,12 +51,7 @@ func (m Mirror) ShownQuorum() string {
 	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" { // the NATS cluster has no quorum, so the voters are unknown
 		return string(m.Cluster.Outcome)
 	}
-	voters := 0
-	for _, n := range m.Cluster.Nodes {
-		if n.Role == events.Master && n.State == api.MemberHealthy {
-			voters++
-		}
-	}
+	voters := lists.Count(m.Cluster.Nodes, func(n api.Member) bool { return n.Role == events.Master && n.State == api.MemberHealthy })
 	return fmt.Sprintf("%s %d/%d", m.Cluster.Outcome, voters, m.Cluster.Masters)
 }
 
@@ -138,10 +134,7 @@ func GapText(gap *api.Gap) string {
 
 // OpenImagesText lists the images that a client has open.
 func OpenImagesText(open []api.OpenImage) string {
-	names := make([]string, len(open))
-	for i, o := range open {
-		names[i] = o.Image + ":" + o.Mode
-	}
+	names := lists.Map(open, func(o api.OpenImage) string { return o.Image + ":" + o.Mode })
 	return strings.Join(names, ",")
 }
 

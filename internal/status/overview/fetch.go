@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -99,11 +100,7 @@ func (m Map) DirectoryCount() (n int) {
 
 // PeersOf pairs each peer with its pool.
 func PeersOf(pool string, peers []api.Peer) []PoolPeer {
-	all := make([]PoolPeer, len(peers))
-	for i, p := range peers {
-		all[i] = PoolPeer{pool, p}
-	}
-	return all
+	return lists.Map(peers, func(p api.Peer) PoolPeer { return PoolPeer{pool, p} })
 }
 
 // Reports has the combined reports of a site's hosts, and lists the hosts that did not reply.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
@@ -80,10 +81,7 @@ const DefaultRPO = 10 * time.Second
 
 // Worst returns the rank of a directory's worst problem, and false if the directory is healthy.
 func (row Row) Worst() (rank condition.Rank, unhealthy bool) {
-	var ranks []condition.Rank
-	for _, w := range row.Warnings() {
-		ranks = append(ranks, w.Rank)
-	}
+	ranks := lists.Map(row.Warnings(), func(w Warning) condition.Rank { return w.Rank })
 	for _, t := range row.sharedCauses() {
 		ranks = append(ranks, t.condition().Row().Rank)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
@@ -304,9 +305,6 @@ func siteName(site string) string {
 }
 
 func directoryNames(rows []Row) string {
-	names := make([]string, len(rows))
-	for i, d := range rows {
-		names[i] = d.Directory
-	}
+	names := lists.Map(rows, func(d Row) string { return d.Directory })
 	return Some(names, namesShown)
 }

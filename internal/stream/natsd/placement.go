@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/natsd/jsfile"
 )
@@ -178,10 +179,7 @@ func (m *Member) spread(ctx context.Context) {
 		moves += oneIf(s.Cluster.Desired != nil)
 	}
 	for _, s := range led {
-		var replicas []string
-		for _, p := range s.Cluster.Replicas {
-			replicas = append(replicas, p.Name)
-		}
+		replicas := lists.Map(s.Cluster.Replicas, func(p *server.PeerInfo) string { return p.Name })
 		node, zone, found := findZoneMove(append(replicas, m.cfg.Name), zones) // prefer to move a follower: that needs no election
 		if !found || s.Cluster.Desired != nil || moves >= movesMax {
 			continue

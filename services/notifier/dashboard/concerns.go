@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"tidemark/internal/base/lists"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -60,11 +61,7 @@ func concernsOf(warnings []overview.Warning, at time.Time, known []concern) []co
 			since[key{c.Condition, c.What}] = c.since
 		}
 	}
-	all := make([]concern, len(warnings))
-	for i, w := range warnings {
-		all[i] = concern{w, since[key{w.Condition, w.What}]}
-	}
-	return all
+	return lists.Map(warnings, func(w overview.Warning) concern { return concern{w, since[key{w.Condition, w.What}]} })
 }
 
 // concernsAbout assesses the site as if it had only one directory, so that a warning that several directories share

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -110,10 +111,8 @@ func schedulesOf(a Answer[api.Status]) ([]api.Schedule, error) {
 // findSchedule returns the schedule of a name among those that only make backups, or among the others. It is zero if there
 // is none.
 func findSchedule(all []api.Schedule, name string, backupOnly bool) api.Schedule {
-	if i := slices.IndexFunc(all, func(s api.Schedule) bool { return s.Name == name && s.BackupOnly == backupOnly }); i >= 0 {
-		return all[i]
-	}
-	return api.Schedule{}
+	found, _ := lists.Find(all, func(s api.Schedule) bool { return s.Name == name && s.BackupOnly == backupOnly })
+	return found
 }
 
 // RemoveSchedule removes a schedule of a directory's journal, or else one of this site that only backs it up.

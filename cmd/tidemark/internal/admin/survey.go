@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
@@ -67,11 +68,7 @@ func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mi
 		}
 	}
 	rows, _ := c.directoryRows(ctx, dirs, instances)
-	states := make([]overview.Mirror, len(rows))
-	for i, l := range rows {
-		states[i] = l.Mirror
-	}
-	return states, nil
+	return lists.Map(rows, func(l overview.Row) overview.Mirror { return l.Mirror }), nil
 }
 
 // errNodeHangs is reported for the directories of an unresponsive node.

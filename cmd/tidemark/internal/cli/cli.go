@@ -27,6 +27,7 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/daemon/gctuner"
@@ -196,10 +197,7 @@ func group(use, short string, commands ...*cobra.Command) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short}
 	cmd.AddCommand(commands...)
 	cmd.RunE = func(_ *cobra.Command, _ []string) error {
-		names := make([]string, 0, len(commands))
-		for _, sub := range cmd.Commands() {
-			names = append(names, sub.Name())
-		}
+		names := lists.Map(cmd.Commands(), (*cobra.Command).Name)
 		return fmt.Errorf("%s needs a command: one of %s", cmd.CommandPath(), strings.Join(names, ", "))
 	}
 	return cmd

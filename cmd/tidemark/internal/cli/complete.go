@@ -15,6 +15,7 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 )
 
@@ -59,10 +60,7 @@ func placeholder(use string, n int) string {
 
 // flagWords returns the values of a flag that takes fixed words.
 func flagWords(flag string) []string {
-	var streams []string
-	for _, s := range events.SiteStreams() {
-		streams = append(streams, s.Name)
-	}
+	streams := lists.Map(events.SiteStreams(), func(s events.Stream) string { return s.Name })
 	return map[string][]string{
 		"output":                   {term.FormatTable, term.FormatJSON},
 		"durability":               server.Durabilities(),
@@ -74,7 +72,7 @@ func flagWords(flag string) []string {
 		"cache":                    {server.CacheNone, server.CacheWriteback},
 		"format":                   diskfile.Formats(),
 		"check":                    {"nagios"},
-		"on-error":                 namesOf(events.ErrorPolicies(), func(p events.ErrorPolicy) string { return string(p) }),
+		"on-error":                 lists.Map(events.ErrorPolicies(), func(p events.ErrorPolicy) string { return string(p) }),
 		"stream":                   streams,
 		"writethrough-until-flush": {"true", "false", "default"},
 	}[flag]
@@ -155,14 +153,14 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 		}
 	case "node":
 		instances, _ := n.site.Instances(ctx)
-		return namesOf(instances, func(i api.Instance) string { return i.Node })
+		return lists.Map(instances, func(i api.Instance) string { return i.Node })
 	}
 	switch {
 	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
 		return n.journalFollowers(ctx)
 	case kind == "NAME" && n.command == "access revoke":
 		invited, _ := api.AccessList.Call(ctx, n.site, api.Nothing{})
-		return namesOf(invited, func(k api.AccessKey) string { return k.Name })
+		return lists.Map(invited, func(k api.AccessKey) string { return k.Name })
 	case kind == "[CLIENT]":
 		return n.knownClients(ctx)
 	case kind == "layer" && len(n.args) > 0:
@@ -181,7 +179,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 
 func (n nameSearch) pools(ctx context.Context, suffix string) []string {
 	pools, _ := api.PoolList.Call(ctx, n.site, api.Nothing{})
-	return namesOf(pools, func(p api.Pool) string { return p.Pool + suffix })
+	return lists.Map(pools, func(p api.Pool) string { return p.Pool + suffix })
 }
 
 // peers returns the peers of the pool in the first argument, or of all pools if there is none yet.
@@ -190,7 +188,7 @@ func (n nameSearch) peers(ctx context.Context) []string {
 	for _, pool := range n.pools(ctx, "") {
 		if len(n.args) == 0 || strings.HasPrefix(n.args[0]+"/", pool+"/") {
 			peers, _ := api.PeerList.Call(ctx, n.site, api.Pool{Pool: pool})
-			names = append(names, namesOf(peers, func(p api.Peer) string { return p.Site })...)
+			names = append(names, lists.Map(peers, func(p api.Peer) string { return p.Site })...)
 		}
 	}
 	return names
@@ -203,7 +201,7 @@ func (n nameSearch) journalFollowers(ctx context.Context) []string {
 		return nil
 	}
 	j, _ := api.JournalStatus.Call(ctx, n.site.HostOf(name), api.Nothing{})
-	return namesOf(j.Followers, func(c api.JournalFollower) string { return c.ID })
+	return lists.Map(j.Followers, func(c api.JournalFollower) string { return c.ID })
 }
 
 // knownClients returns the ids and names of the gateways and programs of the directory in the first argument.
@@ -226,7 +224,7 @@ func (n nameSearch) layers(ctx context.Context) []string {
 		return nil
 	}
 	snapshots, _ := api.SnapList.Call(ctx, n.site.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
-	return namesOf(snapshots, func(s api.Snapshot) string { return s.Snapshot })
+	return lists.Map(snapshots, func(s api.Snapshot) string { return s.Snapshot })
 }
 
 // available returns the directories of peers that this site does not follow yet.
@@ -237,7 +235,7 @@ func (n nameSearch) available(ctx context.Context) []string {
 	}
 	found, _ := api.MirrorAvailable.Call(ctx, n.site, api.PoolFilter{Pool: pool})
 	unfollowed := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
-	return namesOf(unfollowed, func(d api.AvailableDirectory) string { return d.Directory })
+	return lists.Map(unfollowed, func(d api.AvailableDirectory) string { return d.Directory })
 }
 
 // paths returns directories or their contents, as the placeholder kind requires. For a name that is to be created it
@@ -251,15 +249,15 @@ func (n nameSearch) paths(ctx context.Context, kind string) []string {
 	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !isAncestor(d) && !strings.HasPrefix(withSlash(d), n.typed) })
 	switch {
 	case n.command == "dir create", n.command == "image create", n.command == "image import", kind == "POOL/NEWDIR":
-		return append(n.pools(ctx, "/"), namesOf(dirs, withSlash)...)
+		return append(n.pools(ctx, "/"), lists.Map(dirs, withSlash)...)
 	case strings.Contains(kind, "[/DIR]"):
-		return append(n.pools(ctx, ""), namesOf(dirs, name)...)
+		return append(n.pools(ctx, ""), lists.Map(dirs, name)...)
 	case !strings.Contains(kind, "IMAGE"):
-		return namesOf(dirs, name)
+		return lists.Map(dirs, name)
 	}
 	var names []string
 	if len(dirs) > admin.ConcurrentCallsMax { // too many to query: the user picks a directory first
-		names = namesOf(dirs, withSlash)
+		names = lists.Map(dirs, withSlash)
 		dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !isAncestor(d) })
 	}
 	return append(names, n.contents(ctx, kind, dirs)...)
@@ -273,7 +271,7 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 	switch {
 	case strings.HasPrefix(n.command, "mirror trash"):
 		for _, a := range admin.CallHosts(ctx, n.site, dirs, api.TrashList) {
-			names = append(names, namesOf(a.Reply.Images, func(i api.RemovedImage) string { return i.Name })...)
+			names = append(names, lists.Map(a.Reply.Images, func(i api.RemovedImage) string { return i.Name })...)
 		}
 		return names
 	case n.command == "snap create":
@@ -291,18 +289,10 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 		}
 	}
 	for _, a := range admin.CallHosts(ctx, n.site, dirs, api.ImageList) {
-		names = append(names, namesOf(a.Reply, func(i api.Image) string { return i.Name + suffix })...)
+		names = append(names, lists.Map(a.Reply, func(i api.Image) string { return i.Name + suffix })...)
 		if wholeDirectory {
 			names = append(names, a.Directory.Name+suffix)
 		}
-	}
-	return names
-}
-
-func namesOf[T any](all []T, name func(T) string) []string {
-	names := make([]string, len(all))
-	for i, one := range all {
-		names[i] = name(one)
 	}
 	return names
 }
@@ -314,5 +304,5 @@ func (n nameSearch) marks(ctx context.Context) []string {
 		return nil
 	}
 	history, _ := api.PastInfo.Call(ctx, n.site.HostOf(name), api.Nothing{})
-	return namesOf(history.Marks, func(m api.NamedPoint) string { return m.Name })
+	return lists.Map(history.Marks, func(m api.NamedPoint) string { return m.Name })
 }

@@ -11,6 +11,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 )
 
@@ -139,10 +140,7 @@ func (c *cli) changeRole(ctx context.Context, s *admin.Client, v *roleCommand, n
 }
 
 func roleRows(t *term.Table, changes []roleChange) {
-	dirs := make([]api.Directory, len(changes))
-	for i, change := range changes {
-		dirs[i] = change.Directory
-	}
+	dirs := lists.Map(changes, func(change roleChange) api.Directory { return change.Directory })
 	directoryRows(t, dirs...)
 }
 

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 )
@@ -86,9 +87,9 @@ func (p *pipedCommand) end(t *testing.T, code int, message string) []byte {
 // has checks that a directory has these images and snapshots, and no client.
 func (s siteUnderTest) has(t *testing.T, dir string, want ...string) {
 	t.Helper()
-	images := namesOf(shownJSON[[]api.Image](t, s, "image", "list", dir), func(i api.Image) string { return i.Image })
-	snapshots := namesOf(shownJSON[[]api.Snapshot](t, s, "snap", "list", dir), func(s api.Snapshot) string { return s.Image + "@" + s.Snapshot })
-	clients := namesOf(shownJSON[[]api.KnownClient](t, s, "client", "list", dir), func(c api.KnownClient) string { return c.Name })
+	images := lists.Map(shownJSON[[]api.Image](t, s, "image", "list", dir), func(i api.Image) string { return i.Image })
+	snapshots := lists.Map(shownJSON[[]api.Snapshot](t, s, "snap", "list", dir), func(s api.Snapshot) string { return s.Image + "@" + s.Snapshot })
+	clients := lists.Map(shownJSON[[]api.KnownClient](t, s, "client", "list", dir), func(c api.KnownClient) string { return c.Name })
 	if got := slices.Concat(images, snapshots, clients); !slices.Equal(got, want) {
 		t.Errorf("%s has %q, want %q", dir, got, want)
 	}

@@ -17,6 +17,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -441,10 +442,7 @@ func nextText(s api.Schedule) string {
 }
 
 func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
-	var all []api.Schedule
-	for _, r := range results {
-		all = append(all, r.Schedule)
-	}
+	all := lists.Map(results, func(r api.ScheduleResult) api.Schedule { return r.Schedule })
 	scheduleRows(t, all...)
 	for _, r := range results {
 		took, removed, backs := "took ", "removed ", "backing up "

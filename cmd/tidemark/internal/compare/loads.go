@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 )
 
 // The sizes of requests, in bytes. An image is a multiple of LargeBlock.
@@ -87,10 +88,7 @@ func shareServers(loads []Load) (groups [][]Load) {
 
 // Choose returns the loads whose names match one of the patterns, as in a shell.
 func Choose(patterns []string) ([]Load, error) {
-	var names []string
-	for _, l := range Loads() {
-		names = append(names, l.Name)
-	}
+	names := lists.Map(Loads(), func(l Load) string { return l.Name })
 	if len(patterns) == 0 {
 		patterns = []string{""}
 	}

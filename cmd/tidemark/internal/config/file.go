@@ -13,6 +13,7 @@ import (
 	"github.com/pelletier/go-toml/v2/unstable"
 	"go.yaml.in/yaml/v3"
 
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/textfile"
 )
 
@@ -97,10 +98,7 @@ func (f *File) Count(key string) int {
 }
 
 func (f *File) find(key string) (entry, bool) {
-	if i := slices.IndexFunc(f.entries, func(e entry) bool { return e.key == key }); i >= 0 {
-		return f.entries[i], true
-	}
-	return entry{}, false
+	return lists.Find(f.entries, func(e entry) bool { return e.key == key })
 }
 
 func (f *File) location(e entry) string { return fmt.Sprintf("%s:%d", f.name, e.line) }

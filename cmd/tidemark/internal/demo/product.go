@@ -19,6 +19,7 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/workload"
@@ -171,10 +172,7 @@ func (p *product) addMasters(ctx context.Context) (string, error) {
 
 // startGateway starts a gateway to the site, and returns its socket.
 func (p *product) startGateway(ctx context.Context) (string, error) {
-	var urls []string
-	for _, n := range p.nodes {
-		urls = append(urls, n.nats)
-	}
+	urls := lists.Map(p.nodes, func(n node) string { return n.nats })
 	process, socket, err := p.bed.launch(&p.server, p.column.Build, func(socket, data string) []string {
 		return []string{
 			"gateway", "--data", data, "--nats-url", strings.Join(urls, ","), "--nbd", server.UnixPrefix + socket,

@@ -151,7 +151,7 @@ func (c *Crash) Remove(name string) error {
 // RemoveAll implements [vfs.FS]. It removes the files one by one. The removals become durable when dir's parent is synced.
 func (c *Crash) RemoveAll(dir string) error {
 	c.mu.Lock()
-	names := sortedKeys(c.live)
+	names := slices.Sorted(maps.Keys(c.live))
 	c.mu.Unlock()
 	for _, name := range names {
 		if name != dir && !isBelow(name, dir) {
@@ -166,7 +166,7 @@ func (c *Crash) RemoveAll(dir string) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, folder := range sortedKeys(c.names) {
+	for _, folder := range slices.Sorted(maps.Keys(c.names)) {
 		if folder == dir || isBelow(folder, dir) {
 			parent := filepath.Dir(dir)
 			c.names[parent] = append(c.names[parent], c.names[folder]...)
@@ -231,7 +231,7 @@ func (c *Crash) Image(root, dst string, rng *rand.Rand) error {
 	for name, n := range c.durable {
 		names[name] = n
 	}
-	for _, dir := range sortedKeys(c.names) {
+	for _, dir := range slices.Sorted(maps.Keys(c.names)) {
 		for _, op := range c.names[dir] {
 			if rng.IntN(2) == 0 {
 				op.applyTo(names)
@@ -241,7 +241,7 @@ func (c *Crash) Image(root, dst string, rng *rand.Rand) error {
 	if err := c.copyOthers(root, dst); err != nil {
 		return fmt.Errorf("copy untracked files: %w", err)
 	}
-	for _, name := range sortedKeys(names) {
+	for _, name := range slices.Sorted(maps.Keys(names)) {
 		rel, err := filepath.Rel(root, name)
 		if err != nil || !filepath.IsLocal(rel) {
 			continue
@@ -255,15 +255,6 @@ func (c *Crash) Image(root, dst string, rng *rand.Rand) error {
 		}
 	}
 	return nil
-}
-
-func sortedKeys[V any](m map[string]V) []string {
-	keys := make([]string, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
 }
 
 // copyOthers makes the folders, and copies the files that are not tracked.

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"tidemark/internal/base/lists"
 )
 
 // Verified is the result of a verification.
@@ -62,10 +64,7 @@ func (r *Repository) Reconsider(ctx context.Context) error {
 	if err := r.ReadFindings(ctx); err != nil {
 		return err
 	}
-	var ids []string
-	for _, f := range r.table.Findings() {
-		ids = append(ids, f.ID)
-	}
+	ids := lists.Map(r.table.Findings(), func(f Finding) string { return f.ID })
 	if len(ids) == 0 {
 		return nil
 	}

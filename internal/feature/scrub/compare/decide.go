@@ -3,6 +3,7 @@ package compare
 import (
 	"slices"
 
+	"tidemark/internal/base/lists"
 	"tidemark/internal/store"
 )
 
@@ -80,23 +81,13 @@ func against(ours vote, winner store.Checksum) outcome {
 }
 
 // count returns how many votes count for a checksum.
-func count(votes []vote, sum store.Checksum) (n int) {
-	for _, v := range votes {
-		if v.kind >= weak && v.sum == sum && !v.repeats {
-			n++
-		}
-	}
-	return n
+func count(votes []vote, sum store.Checksum) int {
+	return lists.Count(votes, func(v vote) bool { return v.kind >= weak && v.sum == sum && !v.repeats })
 }
 
 // majority returns the checksum that has most of all votes, provided that one of those is of the given kind.
 func majority(votes []vote, kind voteKind) (sum store.Checksum, found bool) {
-	all := 0
-	for _, v := range votes {
-		if !v.repeats {
-			all++
-		}
-	}
+	all := lists.Count(votes, func(v vote) bool { return !v.repeats })
 	for _, candidate := range votes {
 		if candidate.kind == kind && 2*count(votes, candidate.sum) > all {
 			return candidate.sum, true

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -130,10 +131,7 @@ func (m *Manager) planIntermediateCommit(job *store.Job, image *store.Image, r a
 		err = m.checkRemovable(plan.Removed)
 	}
 	if err == nil && !r.Delete {
-		names := make([]string, len(plan.Removed))
-		for i, s := range plan.Removed {
-			names[i] = s.Name
-		}
+		names := lists.Map(plan.Removed, func(s store.SnapshotInfo) string { return s.Name })
 		err = fault.New(fault.Busy, "the merged layer shows %q, so the snapshots %s would go: say --delete to agree", r.Top, strings.Join(names, ", "))
 	}
 	job.Intent.Base, job.Intent.Top, job.Intent.Bytes, job.Intent.Delete = plan.Base, plan.Top, plan.Bytes, true

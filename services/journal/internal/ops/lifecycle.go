@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/status/overview"
@@ -67,10 +68,7 @@ func imageAnnouncements(st *store.Store, intent events.Event) []announcement {
 func snapshotAnnouncements(st *store.Store, intent events.Event) []announcement {
 	switch e := intent.(type) {
 	case events.SnapshotsCreated:
-		names := make([]string, len(e.Images))
-		for i, id := range e.Images {
-			names[i] = imageName(st, id)
-		}
+		names := lists.Map(e.Images, func(id events.ImageID) string { return imageName(st, id) })
 		if !e.Group && len(names) == 1 {
 			return announce(events.SnapshotWasCreated, names[0]+"@"+e.Name, "")
 		}

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -53,11 +54,7 @@ func viewsOf(outline store.Outline) (views []*view) {
 
 // storeViews returns the views as the store names them.
 func (v *verification) storeViews() []store.View {
-	views := make([]store.View, len(v.views))
-	for i, w := range v.views {
-		views[i] = w.View
-	}
-	return views
+	return lists.Map(v.views, func(w *view) store.View { return w.View })
 }
 
 // skipQuarantined reports a mismatch for an image that one side has quarantined, and for each of its snapshots. They
