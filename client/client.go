@@ -109,12 +109,8 @@ func (c *closing) run(ctx context.Context, end func(context.Context) error) erro
 		defer close(c.done)
 		return public(end(ctx))
 	}
-	select {
-	case <-c.done:
-	case <-ctx.Done():
-		if !wait.Fired(c.done) {
-			return ctx.Err()
-		}
+	if !wait.Receive(ctx, c.done) && !wait.Fired(c.done) {
+		return ctx.Err()
 	}
 	return nil
 }

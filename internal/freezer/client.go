@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 )
 
 // SocketDefault is where the systemd unit listens.
@@ -67,10 +68,8 @@ func At(socket, data string) Func {
 			return fmt.Errorf("ask its freezer: %w", err)
 		}
 		go func() {
-			select {
-			case <-thaw:
+			if wait.Receive(ctx, thaw) {
 				_ = conn.CloseWrite() // the read below reports a broken connection
-			case <-ctx.Done():
 			}
 		}()
 		return readReplies(conn, frozen)

@@ -103,11 +103,9 @@ func (s *site) maintain(ctx context.Context, name string) {
 		lost, old := s.lost.Watch(), s.conn.Load()
 		if old != nil && old.IsConnected() {
 			s.record(nil, time.Now())
-			select {
-			case <-lost:
+			if wait.Receive(ctx, lost) {
 				s.rejection.Store(nil)
 				s.awaitReconnect(ctx, old)
-			case <-ctx.Done():
 			}
 			continue
 		}

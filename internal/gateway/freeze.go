@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/transport"
@@ -63,10 +64,8 @@ func (l *link) freeze(conn *transport.Conn, id uint64, images []string, opens ma
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() {
-		select {
-		case <-conn.Done():
+		if wait.Receive(ctx, conn.Done()) {
 			cancel()
-		case <-ctx.Done():
 		}
 	}()
 	frozen := func() { conn.Send(true, (&clientproto.Call{ID: id, Verb: clientproto.Frozen}).Append) }

@@ -114,12 +114,8 @@ func (ws *Waiters) runAt(ctx context.Context, of objectRef, version events.Posit
 		return err
 	}
 	why := ErrChanged
-	if w.Since < version {
-		select {
-		case <-w.done:
-		case <-ctx.Done():
-			why = ctx.Err()
-		}
+	if w.Since < version && !wait.Receive(ctx, w.done) {
+		why = ctx.Err()
 	}
 	if ws.drop(w) {
 		return why

@@ -43,14 +43,10 @@ type splitBrainWatch struct {
 
 func (w *splitBrainWatch) run(ctx context.Context) error {
 	defer w.closeConnsIf(func(peers.Endpoint) bool { return true })
-	for {
-		select {
-		case <-wait.Tick(watchInterval):
-			w.poll(ctx)
-		case <-ctx.Done():
-			return nil
-		}
+	for wait.Receive(ctx, wait.Tick(watchInterval)) {
+		w.poll(ctx)
 	}
+	return nil
 }
 
 // survey is a peer, and the directories of one pool to query it about.

@@ -193,16 +193,12 @@ const saveInterval = time.Second
 
 // saveLoop saves the progress periodically until ctx ends.
 func (p *eventPublisher) saveLoop(ctx context.Context) error {
-	for {
-		select {
-		case <-wait.Tick(saveInterval):
-			if err := p.saveProgress(ctx); err != nil {
-				return err
-			}
-		case <-ctx.Done():
-			return nil
+	for wait.Receive(ctx, wait.Tick(saveInterval)) {
+		if err := p.saveProgress(ctx); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // saveProgress saves the unsaved progress. After an error, the next call saves the rest.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
@@ -156,13 +157,11 @@ func (s *Service) serve(ctx context.Context) error {
 
 // whenReady calls run once the service is ready, or returns ctx's error.
 func (s *Service) whenReady(ctx context.Context, run func(context.Context)) error {
-	select {
-	case <-s.ready:
-		run(ctx)
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := wait.For(ctx, s.ready); err != nil {
+		return err
 	}
+	run(ctx)
+	return nil
 }
 
 // observe passes a fact that has been applied to the state on to the controller, and starts the expiry timer of a new

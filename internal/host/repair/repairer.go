@@ -89,10 +89,8 @@ func (r *Repairer) Repair(ctx context.Context, damage ...store.Damage) (Result, 
 func (r *Repairer) repair(ctx context.Context, damage []store.Damage, unproven bool) (result Result, err error) {
 	for batch := range batches(damage, DataBlocksMax) {
 		for _, a := range r.attemptsFor(r.in.Remaining(batch), unproven) {
-			select {
-			case <-a.done:
+			if wait.Receive(ctx, a.done) {
 				result.Why = cmp.Or(a.why, result.Why)
-			case <-ctx.Done():
 			}
 		}
 		if err = ctx.Err(); err == nil && r.ctx.Err() != nil {

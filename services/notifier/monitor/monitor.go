@@ -131,11 +131,8 @@ func (m *Monitor) publish(ctx context.Context) error {
 	g.Go(func() error {
 		err := fold.CatchUp(ctx, events.StreamLifecycle)
 		for err == nil {
-			select {
-			case <-m.assessed:
+			if err = wait.For(ctx, m.assessed); err == nil {
 				err = fold.Reconcile(ctx, events.StreamLifecycle, m.next)
-			case <-ctx.Done():
-				err = ctx.Err()
 			}
 		}
 		return err

@@ -30,6 +30,7 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/gctuner"
 	"tidemark/internal/device"
 	"tidemark/internal/proto/api"
@@ -82,12 +83,10 @@ func untilSignal(parent context.Context) (context.Context, func()) {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
 	go func() {
-		select {
-		case <-signals:
-			cancel()
-		case <-ctx.Done():
+		if !wait.Receive(ctx, signals) {
 			return
 		}
+		cancel()
 		<-signals
 		os.Exit(1)
 	}()

@@ -227,11 +227,9 @@ func (p *process) watchCluster(ctx context.Context) {
 			wait.Sleep(ctx, waitPollInterval) // Awaited checks ctx
 		}
 		close(p.clusterWait.hasLeader)
-		select {
-		case <-m.Removed():
+		if wait.Receive(ctx, m.Removed()) {
 			p.log.Warn("this node was removed from its site for good, and stops")
 			p.cancel(nil)
-		case <-ctx.Done():
 		}
 	}()
 }

@@ -18,12 +18,10 @@ type startingExports struct {
 
 func (e startingExports) await(ctx context.Context) error {
 	wait.Receive(ctx, e.started)
-	select { // started takes precedence, because ctx may have expired during an earlier wait
-	case <-e.started:
-		return nil
-	default:
+	if !wait.Fired(e.started) { // started takes precedence, because ctx may have expired during an earlier wait
 		return fault.New(fault.NotReady, "this node is still starting: its log says what it waits for")
 	}
+	return nil
 }
 
 // List implements [nbd.Exports].

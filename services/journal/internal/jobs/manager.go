@@ -16,6 +16,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/job"
@@ -92,9 +93,7 @@ func (m *Manager) Run(ctx context.Context) error {
 			}
 		}
 		m.mu.Unlock()
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wait.Receive(ctx, changed) {
 			all, _ = m.store.Jobs().All()
 			publisher.publish(all) // a client may have seen the latest step already
 			return nil

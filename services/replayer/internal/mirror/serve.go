@@ -110,10 +110,8 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 		return err
 	}
 	defer stop()
-	select {
-	case <-f.Dir.Config.Loaded(): // without the settings the retention would be zero
+	if wait.Receive(ctx, f.Dir.Config.Loaded()) { // without the settings the retention would be zero
 		trash.Run(ctx)
-	case <-ctx.Done():
 	}
 	return nil
 }

@@ -19,6 +19,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -75,10 +76,8 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 		return api.Verified{}, err
 	}
 	go func() { // so that a verification never delays closing the copy
-		select {
-		case <-own.Ended():
+		if wait.Receive(ctx, own.Ended()) {
 			cancel(nil)
-		case <-ctx.Done():
 		}
 	}()
 	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress}
