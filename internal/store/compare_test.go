@@ -69,21 +69,10 @@ func (m *modelImage) differs(img *Image, info ImageInfo) error {
 	if err := m.contentDiffers(img); err != nil {
 		return err
 	}
-	var listed []uint64
-	for i := range img.Objects() {
-		listed = append(listed, i)
-	}
-	var want []uint64
 	for i := range objectCount(m.size, m.objectSize) {
 		if got := img.ObjectVersion(i); got != m.versions[i] {
 			return fmt.Errorf("object %d has version %v where the model has %v", i, got, m.versions[i])
 		}
-		if m.versions[i] != 0 {
-			want = append(want, i)
-		}
-	}
-	if !slices.Equal(listed, want) {
-		return fmt.Errorf("objects %v are listed, not %v", listed, want)
 	}
 	extents, err := img.Extents(0, m.size)
 	if err != nil {

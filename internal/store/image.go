@@ -2,7 +2,6 @@ package store
 
 import (
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -253,43 +252,6 @@ func (img *Image) versionOf(index uint64) events.Position {
 		defer img.core.chain.RUnlock()
 	}
 	return l.version(index)
-}
-
-// Objects yields the indices of all objects that have a version, ascending: those
-// whose content or version a first sync must copy. An object that gets its first
-// version meanwhile may be missed.
-func (img *Image) Objects() iter.Seq[uint64] {
-	return func(yield func(uint64) bool) {
-		for index := uint64(0); ; index++ {
-			found := false
-			index, found = img.nextObject(index)
-			if !found || !yield(index) {
-				return
-			}
-		}
-	}
-}
-
-// nextObject returns the first object from index on that has a version.
-func (img *Image) nextObject(index uint64) (uint64, bool) {
-	for {
-		s := img.stripe(index)
-		s.mu.RLock()
-		l, t := img.active, img.active.objects
-		switch {
-		case index >= t.count:
-			s.mu.RUnlock()
-			return 0, false
-		case img.versionOf(index) != 0:
-			s.mu.RUnlock()
-			return index, true
-		case l.parent == nil && l.floor == 0:
-			index = t.nextIndex(index)
-		default:
-			index++
-		}
-		s.mu.RUnlock()
-	}
 }
 
 // attributes are an image's properties other than its data. The slices and the map are replaced, never modified, so a
