@@ -22,7 +22,7 @@ type Rule struct {
 	PauseMax time.Duration
 	// BusyBandwidth is the most bytes per second beside guests, or zero.
 	BusyBandwidth uint64
-	// Credit is how far a job that has fallen behind its bandwidth may catch up. With any credit, it also makes up for
+	// Credit is how far a job that was slower than its bandwidth may catch up. With any credit, it also makes up for
 	// a delay of less than one step.
 	Credit time.Duration
 }

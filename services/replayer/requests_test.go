@@ -28,7 +28,7 @@ func TestHostsServeOrRefuseEveryRequest(t *testing.T) {
 	withTwoBlocks(east, west)
 	silent := map[*party][]api.Spec{
 		east: {scrub.SendOrder.Spec}, // only standbys get it
-		// Whoever sends one of the others learns from the silence that this is no primary.
+		// A caller that sends one of the others learns from the silence that this is no primary.
 		west: {scrub.SendOrder.Spec, api.ClientAttach.Spec, api.SessionList.Spec, api.SyncConfirm.Spec},
 	}
 	for _, request := range api.All() {

@@ -1,4 +1,4 @@
-// Package sockpeer asks the kernel who is at the other end of a unix socket.
+// Package sockpeer asks the kernel which process is at the other end of a unix socket.
 package sockpeer
 
 import (

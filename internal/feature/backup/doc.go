@@ -32,6 +32,6 @@
 //
 //	hosts          feature.go
 //	jobs           runner.go create.go restore.go salvage.go schedules.go series.go plan.go retention.go assess.go verifications.go
-//	repositories   repositories.go watch.go damage.go
-//	parts          snapshot.go space.go
+//	repositories   repositories.go watch.go damage.go space.go
+//	parts          snapshot.go
 package backup

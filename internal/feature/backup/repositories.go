@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -353,4 +354,9 @@ func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest
 		result.Damaged = append(result.Damaged, api.DamagedBackup{ID: id, Cause: v.Damaged[id]})
 	}
 	return result, err
+}
+
+// yieldingWhile returns the rule for work on a repository. With a nil busy it never yields.
+func yieldingWhile(busy func() bool) job.Rule {
+	return job.Rule{Busy: busy, BusyBandwidth: yieldBandwidth * uint64(runtime.GOMAXPROCS(0)), Credit: job.TimerSlack}
 }

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"maps"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -216,11 +215,6 @@ func (r *Runner) repository(name string) (*Repository, error) {
 	}
 	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, has no repository %.80q: give its `serve` --backup-repo NAME=FILE",
 		r.cfg.Node, r.cfg.Directory, name)
-}
-
-// yieldingWhile returns the rule for work on a repository. With a nil busy it never yields.
-func yieldingWhile(busy func() bool) job.Rule {
-	return job.Rule{Busy: busy, BusyBandwidth: yieldBandwidth * uint64(runtime.GOMAXPROCS(0)), Credit: job.TimerSlack}
 }
 
 // start starts a job that yields while busy, which may be nil, reports true.

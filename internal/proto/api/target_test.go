@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	errNobody   = rpc.NoResponder(fault.New(fault.Timeout, "nobody"))
+	errAbsent   = rpc.NoResponder(fault.New(fault.Timeout, "absent"))
 	errNotReady = fault.New(fault.NotReady, "opening")
 	errLate     = fault.New(fault.Timeout, "late")
 	errOld      = fault.New(fault.Busy, "too old")
@@ -38,15 +38,15 @@ func TestRetryAndProbe(t *testing.T) {
 		answers script
 		want    error
 	}{
-		"a command that was not executed is repeated": {retry, api.SnapCreate, script{errNobody, errNotReady, nil}, nil},
+		"a command that was not executed is repeated": {retry, api.SnapCreate, script{errAbsent, errNotReady, nil}, nil},
 		"a command that timed out is not":             {retry, api.SnapCreate, script{errLate}, errLate},
 		"a repeatable request is":                     {retry, api.SnapList, script{errLate, nil}, nil},
-		"repeating ends":                              {retry, api.SnapList, script{errNobody, errNobody, errNotReady}, errNotReady},
-		"an earlier host":                             {probe, api.ScrubStart, script{errNobody, nil, errNobody}, errOld},
-		"an earlier policy":                           {probe, api.AccessList, script{errNobody, nil, errNobody}, errOld},
-		"a host that has just started":                {probe, api.ScrubStart, script{errNobody, nil, nil}, nil},
-		"no host":                                     {probe, api.ScrubStart, script{errNobody, errNobody}, errNobody},
-		"a request that all releases serve":           {probe, api.ImageInfo, script{errNobody}, errNobody},
+		"repeating ends":                              {retry, api.SnapList, script{errAbsent, errAbsent, errNotReady}, errNotReady},
+		"an earlier host":                             {probe, api.ScrubStart, script{errAbsent, nil, errAbsent}, errOld},
+		"an earlier policy":                           {probe, api.AccessList, script{errAbsent, nil, errAbsent}, errOld},
+		"a host that has just started":                {probe, api.ScrubStart, script{errAbsent, nil, nil}, nil},
+		"no host":                                     {probe, api.ScrubStart, script{errAbsent, errAbsent}, errAbsent},
+		"a request that all releases serve":           {probe, api.ImageInfo, script{errAbsent}, errAbsent},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			err := api.Retyped[any, any](c.request).Do(t.Context(), c.through(&c.answers), nil)

@@ -104,7 +104,7 @@ func TestLocksKeepTheSamePartsApart(t *testing.T) {
 	again.release()
 }
 
-// The descriptors behind the passed ones are the process's own. The test runs in a child, whose descriptor 3 it knows.
+// The descriptors after the passed ones are the process's own. The test runs in a child, whose descriptor 3 it knows.
 func TestPassedListenersStopAtTheFirstWrongDescriptor(t *testing.T) {
 	t.Parallel()
 	const many = "9000000000000000000"

@@ -27,7 +27,7 @@ func FailedToOpenStream(format string) bool {
 // FailedToLoadBlock recognises the format of a warning whose last argument is the error of reading a block.
 func FailedToLoadBlock(format string) bool { return strings.Contains(format, "loadBlock error") }
 
-// RefusedClient reports whether a line of the log means that a client was not let in.
+// RefusedClient reports whether a line of the log means that a client was not admitted.
 func RefusedClient(line string) bool {
 	return strings.Contains(line, "authentication error") || strings.Contains(line, "TLS handshake error")
 }
