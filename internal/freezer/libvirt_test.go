@@ -41,7 +41,7 @@ func newLibvirtRig(t *testing.T) *rig {
 	if _, err := exec.LookPath("/bin/bash"); err != nil || runtime.GOOS != "linux" {
 		sitetest.Missing(t, "the hook needs Linux and /bin/bash")
 	}
-	hook, err := os.ReadFile("../../../deploy/freeze.d/50-libvirt")
+	hook, err := os.ReadFile("../../deploy/freeze.d/50-libvirt")
 	r.must(err)
 	r.write("hooks/libvirt", string(hook))
 	r.write("virsh", fakeVirsh)
