@@ -358,5 +358,8 @@ func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest
 
 // yieldingWhile returns the rule for work on a repository. With a nil busy it never yields.
 func yieldingWhile(busy func() bool) job.Rule {
+	// yieldBandwidth is how many bytes a backup reads per second and core while guests use the node. Hashing, compressing
+	// and encrypting that takes about a tenth of a core.
+	const yieldBandwidth = 32 << 20
 	return job.Rule{Busy: busy, BusyBandwidth: yieldBandwidth * uint64(runtime.GOMAXPROCS(0)), Credit: job.TimerSlack}
 }

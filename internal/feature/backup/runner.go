@@ -31,9 +31,6 @@ const (
 	recordName = "backups"
 	// beginTimeout is how long the request that starts a job waits for the repository, to report a wrong one at once.
 	beginTimeout = 3 * time.Second
-	// yieldBandwidth is how many bytes a backup reads per second and core while guests use the node. Hashing, compressing
-	// and encrypting that takes about a tenth of a core.
-	yieldBandwidth = 32 << 20
 )
 
 // Config describes the directory of a [Runner].
