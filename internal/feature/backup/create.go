@@ -81,7 +81,7 @@ func IsBase(s store.SnapshotInfo) bool {
 }
 
 func (r *Runner) noSnapshotError() error {
-	return fault.New(fault.NotFound, "there is no snapshot of the whole directory to back up: take one at the primary, with `tidemark snap create %s@NAME`", r.cfg.Directory)
+	return fault.New(fault.NotFound, "there is no snapshot of the whole directory to back up: take one at the primary, with `snap create %s@NAME`", r.cfg.Directory)
 }
 
 // snapshotAndBackUp takes a snapshot for a backup. That stays as the base of the next backup, in place of earlier ones.
@@ -133,7 +133,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 		return r.noSnapshotError()
 	}
 	if head.Frozen && !of.Frozen {
-		return fault.New(fault.Usage, "snapshot %s was not frozen, and only a new one at the primary can be: take that with `tidemark snap create %s@NAME --freeze`", of.Name, r.cfg.Directory)
+		return fault.New(fault.Usage, "snapshot %s was not frozen, and only a new one at the primary can be: take that with `snap create %s@NAME --freeze`", of.Name, r.cfg.Directory)
 	}
 	contents, err := collect(&head, o.Store, o.Repairs, r.cfg.Writer+"/"+r.cfg.Node, of)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 )
 
@@ -13,6 +14,13 @@ func TestWhyOmitted(t *testing.T) {
 		{Name: "disk"}, {Name: "new"}, {Name: "swap", Features: []string{"local"}}, {Name: "bad", Quarantine: &store.Quarantine{}},
 	})
 	if !maps.Equal(got, map[string]string{"swap": api.OmittedLocal, "bad": api.OmittedQuarantined, "new": api.OmittedAbsent}) {
+		t.Error(got)
+	}
+}
+
+func TestAdviceForThePrimaryDoesNotAddressTheReplica(t *testing.T) {
+	advice := new(Runner).noSnapshotError().Error()
+	if got := hints.Redirect(advice, func(string, hints.Place) string { return "--context replica" }); got != advice {
 		t.Error(got)
 	}
 }
