@@ -36,13 +36,14 @@ const (
 // A Trait is a property of a request.
 type Trait uint8
 
+// The traits.
 const (
 	// Repeatable means that a second execution does no harm, so that [Retry] may send it again after a timeout. If such a
 	// request changes something, it must be declared as [rpc.Taken]: a plain one counts as a query.
 	Repeatable Trait = 1 << iota
 	// PrimaryOnly means that a replica refuses it with not_primary.
 	PrimaryOnly
-	// Monitor, Gateway and Driver are the roles whose keys may send it, besides the operator's. A driver is also a gateway.
+	// Monitor and the next two are the roles whose keys may send it, besides the operator's. A driver is also a gateway.
 	// That a request changes nothing is not enough for a monitor, which must not see the content of images.
 	Monitor
 	Gateway

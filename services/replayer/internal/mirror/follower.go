@@ -241,7 +241,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 func (f *Follower) runRecovered(ctx context.Context, own *follow.Copy) error {
 	f.awaitFirstSync(ctx, own)
 	if own.AwaitReplay(ctx) != nil || ctx.Err() != nil {
-		return nil //nolint:nilerr // serve reports a failed replay
+		return nil // serve reports a failed replay
 	}
 	group, inner := errgroup.WithContext(ctx)
 	defer own.Features.Start(inner, group, host.Recovered)()
