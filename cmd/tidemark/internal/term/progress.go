@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"tidemark/internal/base/quantity"
-
 	"github.com/mattn/go-runewidth"
+
+	"tidemark/internal/base/quantity"
 )
 
 const (
