@@ -1,21 +1,19 @@
 package sitetest
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
 const (
 	memoryRoot   = "/dev/shm"
-	memoryPrefix = "tidemark-test-" // followed by the process id
+	memoryPrefix = "tidemark-test-"
 	// memoryBytesMin is the free space that sites need in memoryRoot. A container has only 64 MiB there by default.
 	memoryBytesMin = 4 << 30
 )
@@ -36,17 +34,18 @@ func Folder(t testing.TB) string {
 	return MemoryFolder(t)
 }
 
-func memoryHasSpace() bool {
+// memoryHasSpace decides once, because tests rename files from one folder to another.
+var memoryHasSpace = sync.OnceValue(func() bool { //nolint:gochecknoglobals // once for each process
 	var stat unix.Statfs_t
 	return unix.Statfs(memoryRoot, &stat) == nil && stat.Bavail*uint64(stat.Bsize) >= memoryBytesMin
-}
+})
 
 // MemoryFolder returns a temporary folder in memory, or on a disk if the machine has no such file system. It is for a
 // test that simulates power cuts in a file system of its own, and so has no use for a disk in any run.
 func MemoryFolder(t testing.TB) string {
 	t.Helper()
 	removeStale()
-	dir, err := os.MkdirTemp(memoryRoot, memoryPrefix+strconv.Itoa(os.Getpid())+"-")
+	dir, err := os.MkdirTemp(memoryRoot, memoryPrefix)
 	if err != nil {
 		return t.TempDir()
 	}
@@ -58,12 +57,12 @@ func MemoryFolder(t testing.TB) string {
 	return dir
 }
 
-// removeStale removes the folders that killed tests have left in memory.
+// removeStale removes the folders that killed tests have left in memory. It goes by their age, because containers may
+// share memoryRoot without seeing each other's processes.
 var removeStale = sync.OnceFunc(func() { //nolint:gochecknoglobals // once for each process
-	left, _ := filepath.Glob(filepath.Join(memoryRoot, memoryPrefix+"*-*")) // the pattern is valid
+	left, _ := filepath.Glob(filepath.Join(memoryRoot, memoryPrefix+"*")) // the pattern is valid
 	for _, dir := range left {
-		process, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(dir), memoryPrefix), "-")
-		if _, err := os.Stat(filepath.Join("/proc", process)); errors.Is(err, os.ErrNotExist) {
+		if info, err := os.Stat(dir); err == nil && time.Since(info.ModTime()) > 6*time.Hour {
 			_ = os.RemoveAll(dir) // it may belong to another user
 		}
 	}
