@@ -297,6 +297,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 
 func TestFaultyCopyIsRepaired(t *testing.T) {
 	sitetest.Medium(t)
+	sitetest.OnDisk(t) // in memory the rebuild can meet the fault too, and the next one waits for a minute
 	t.Parallel()
 	var failure atomic.Pointer[syscall.Errno]
 	disk := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
