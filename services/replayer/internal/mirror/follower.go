@@ -221,7 +221,14 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	own.Maintain(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.Status.Primary.Origin(own, now) })
 	group.Go(func() error { return own.AwaitReplay(inner) })
 	defer own.Features.Start(inner, group, host.Opened)()
-	group.Go(func() error { return f.runRecovered(inner, own) })
+	stopRecovered := func() {}
+	group.Go(func() error {
+		f.awaitFirstSync(inner, own)
+		if own.AwaitReplay(inner) == nil && inner.Err() == nil {
+			stopRecovered = own.Features.Start(inner, group, host.Recovered)
+		}
+		return nil
+	})
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
 		if err == nil {
@@ -234,19 +241,9 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	if errors.Is(context.Cause(ctx), follow.ErrCancelled) {
 		ended = errReplaced // reopen the same copy
 	}
-	return errors.Join(ended, group.Wait(), f.makeSafe(context.WithoutCancel(ctx), own))
-}
-
-// runRecovered waits until the copy is complete and replayed, and then runs the features of that stage until ctx ends.
-func (f *Follower) runRecovered(ctx context.Context, own *follow.Copy) error {
-	f.awaitFirstSync(ctx, own)
-	if own.AwaitReplay(ctx) != nil || ctx.Err() != nil {
-		return nil // serve reports a failed replay
-	}
-	group, inner := errgroup.WithContext(ctx)
-	defer own.Features.Start(inner, group, host.Recovered)()
-	<-inner.Done()
-	return group.Wait()
+	err = group.Wait()
+	stopRecovered()
+	return errors.Join(ended, err, f.makeSafe(context.WithoutCancel(ctx), own))
 }
 
 // followAll follows the directory's source, whichever site that is, until ctx ends. It returns an error only if the
