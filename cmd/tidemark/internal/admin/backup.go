@@ -39,6 +39,6 @@ func ListBackups(ctx context.Context, c *Client, silence time.Duration, repo, sc
 	}
 	return slices.DeleteFunc(all, func(b api.Backup) bool {
 		name, unknown := ParseDirectory(b.Directory) // an unreadable backup may be of any
-		return scope != "" && unknown == nil && !in.has(name)
+		return scope != "" && unknown == nil && !in.Has(name)
 	}), err
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"golang.org/x/sync/errgroup"
 
@@ -17,49 +16,6 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Scope is what a schedule applies to: a directory, or the tree at its path.
-type Scope struct {
-	events.DirectoryName
-	Tree bool
-}
-
-// ParseScope parses POOL/DIR or POOL/TREE/... .
-func ParseScope(text string) (Scope, error) {
-	at, tree := api.CutTree(text)
-	name, err := ParseDirectory(at)
-	return Scope{name, tree}, err
-}
-
-// String returns the scope as users write it.
-func (s Scope) String() string {
-	if s.Tree {
-		return api.TreeName(s.DirectoryName)
-	}
-	return s.DirectoryName.String()
-}
-
-// has reports whether a directory, or the root of a tree, is within the scope. The zero scope is the whole site.
-func (s Scope) has(name events.DirectoryName) bool {
-	below := s.Tree && name.Pool == s.Pool && strings.HasPrefix(name.Path, strings.TrimSuffix(s.Path, "/")+"/")
-	return s == Scope{} || name == s.DirectoryName || below
-}
-
-// directoriesIn lists the directories within a scope.
-func (c *Client) directoriesIn(ctx context.Context, s Scope) ([]api.Directory, error) {
-	if s != (Scope{}) && !s.Tree {
-		d, err := c.Resolve(ctx, s.DirectoryName)
-		return []api.Directory{d}, err
-	}
-	all, err := c.ListDirectories(ctx, api.PoolFilter{Pool: s.Pool})
-	return slices.DeleteFunc(all, func(d api.Directory) bool { return !s.has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }), err
-}
-
-// primariesIn lists the directories within a scope that are primary at this site.
-func (c *Client) primariesIn(ctx context.Context, s Scope) ([]api.Directory, error) {
-	all, err := c.directoriesIn(ctx, s)
-	return slices.DeleteFunc(all, func(d api.Directory) bool { return d.Role != events.Master }), err
-}
-
 // ExplainNoSchedules adds to the error of a request about schedules that an earlier release does not answer those.
 func ExplainNoSchedules(err error) error {
 	if rpc.IsNoResponder(err) {
@@ -70,7 +26,7 @@ func ExplainNoSchedules(err error) error {
 
 // Schedules lists the schedules of the trees and directories within a scope. unknown says which could not be listed.
 func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, unknown []string, err error) {
-	dirs, err := c.directoriesIn(ctx, s)
+	dirs, err := c.DirectoriesIn(ctx, s)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -86,7 +42,7 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 	}
 	all = slices.DeleteFunc(all, func(one api.Schedule) bool {
 		tree, _ := ParseScope(cmp.Or(one.Tree, one.Directory)) // policy has checked it
-		return !s.has(tree.DirectoryName)
+		return !s.Has(tree.DirectoryName)
 	})
 	for _, a := range CallHosts(ctx, c, dirs, api.DirectoryStatus) {
 		more, err := schedulesOf(a)
@@ -203,7 +159,7 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string, selects func(api.Schedule, events.Role) bool,
 	request api.HostRequest[Body, api.ScheduleResult], body Body,
 ) ([]Answer[api.ScheduleResult], error) {
-	dirs, err := c.directoriesIn(ctx, tree)
+	dirs, err := c.DirectoriesIn(ctx, tree)
 	if err != nil {
 		return nil, err
 	}

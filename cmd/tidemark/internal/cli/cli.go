@@ -1,7 +1,7 @@
 // Package cli defines the commands of tidemark and prints their results.
 //
 // cli.go executes one command line and has the helpers that wrap each command. Most other files are named after a noun
-// (pool.go, image.go, mirror.go) and hold its commands. The commands of mirror continue in failover.go, placement.go,
+// (pool.go, image.go, mirror.go) and hold its commands. The commands of mirror continue in role.go, placement.go,
 // trash.go and peer.go. site.go decides which site a command reaches, and advice.go completes the commands that
 // messages quote. examples.txt has the examples of the help texts.
 package cli
