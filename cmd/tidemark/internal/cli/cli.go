@@ -107,6 +107,7 @@ type cli struct {
 	natsCA  string
 	timeout time.Duration
 	version bool
+	yes     bool // see [cli.yesFlag]
 	site    siteChoice
 
 	natsOptions []nats.Option // for every connection; set by runUntilDenied

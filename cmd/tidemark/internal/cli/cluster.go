@@ -464,7 +464,6 @@ type rescueResult struct {
 
 func newClusterRescue(c *cli) *cobra.Command {
 	var data string
-	var yes bool
 	cmd := &cobra.Command{
 		Use:   "rescue --data DIR",
 		Short: "Make a site of one node, when most nodes are lost for good",
@@ -492,10 +491,10 @@ nodes. To grow again, start two empty nodes with new names, and restart this nod
 			return err
 		}
 		defer release()
-		return c.rescue(ctx, cfg, data, yes)
+		return c.rescue(ctx, cfg, data, c.agreed())
 	})
 	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the surviving node")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	c.yesFlag(cmd)
 	return cmd
 }
 
@@ -517,7 +516,7 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 	rows := func(t *term.Table) { rescueRows(t, plan) }
 	if !yes {
 		err := c.Show(rescueResult{Rescue: plan}, rows)
-		if err == nil && !c.Confirm("Go on without the other nodes, for good?") {
+		if err == nil && !c.Ask(ctx, "Go on without the other nodes, for good?") {
 			err = fault.New(fault.NotReady, "nothing was changed: --yes carries this plan out")
 		}
 		if err != nil {

@@ -26,7 +26,6 @@ type repairResult struct {
 
 func newMend(c *cli) *cobra.Command {
 	var data string
-	var yes bool
 	cmd := &cobra.Command{
 		Use:   "mend --data DIR",
 		Short: "Rebuild a site's damaged or missing streams",
@@ -52,10 +51,10 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 			return err
 		}
 		defer release()
-		return c.repairStreams(ctx, data, yes)
+		return c.repairStreams(ctx, data, c.agreed())
 	})
 	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the site")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	c.yesFlag(cmd)
 	return cmd
 }
 
@@ -83,7 +82,7 @@ func (c *cli) repairStreams(ctx context.Context, data string, yes bool) error {
 		if err := c.showRepair(result); err != nil {
 			return err
 		}
-		if !c.Confirm("Rebuild the streams?") {
+		if !c.Ask(ctx, "Rebuild the streams?") {
 			return fault.New(fault.NotReady, "nothing was changed: --yes rebuilds the streams")
 		}
 	}

@@ -3,7 +3,6 @@
 package term
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/json"
 	"fmt"
@@ -128,16 +127,6 @@ func List[T any](all []T) []T {
 
 // OneLine collapses all white space, including newlines, into single spaces.
 func OneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
-
-// Confirm asks the user a yes-or-no question. It returns false if the input is not a terminal.
-func (c *Console) Confirm(question string) bool {
-	if !onTerminal(c.In) {
-		return false
-	}
-	_, _ = fmt.Fprintf(c.Messages, "%s ", wrapMessage(question+" [y/N]", terminalWidth(c.Messages)))
-	answer, err := bufio.NewReader(io.LimitReader(c.In, 16)).ReadString('\n')
-	return err == nil && strings.HasPrefix(strings.ToLower(strings.TrimSpace(answer)), "y")
-}
 
 // Logger returns a logger that writes text to a terminal, and JSON otherwise.
 func (c *Console) Logger(level slog.Level) *slog.Logger {

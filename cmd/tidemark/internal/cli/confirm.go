@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/internal/base/fault"
+)
+
+// yesFlag defines --yes for a command that calls [cli.confirm].
+func (c *cli) yesFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&c.yes, "yes", false, "do not ask for confirmation (env TIDEMARK_YES)")
+}
+
+// agreed reports whether the user has answered every question in advance.
+func (c *cli) agreed() bool {
+	return c.yes || !slices.Contains([]string{"", "0", "false", "no", "n", "off"}, strings.ToLower(envOr("TIDEMARK_YES", "")))
+}
+
+// asks reports whether [cli.confirm] would ask. Scripts are never asked.
+func (c *cli) asks() bool { return !c.agreed() && c.Interactive() }
+
+// confirm prints what would be lost, asks, and returns an error unless the answer is yes. It does nothing unless
+// [cli.asks]. A person may think for long, so ctx must not have the deadline of --timeout.
+func (c *cli) confirm(ctx context.Context, question string, losses ...string) error {
+	if !c.asks() || c.Ask(ctx, question, losses...) {
+		return nil
+	}
+	return fault.New(fault.Busy, "not confirmed, so nothing was changed; --yes skips the question")
+}
