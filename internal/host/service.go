@@ -111,6 +111,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 func Reporting(node, service string, statuses func() []api.ReportedStatus, answer func(context.Context, api.ReportRequest) (api.Report, error),
 	more ...func(*api.Report),
 ) rpc.Handler {
+	var growth journalGrowth
 	return api.HostReport.At(node, service).Handle(func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
 		if answer != nil && (r.OldCopy != nil || r.Usage != nil) {
 			return answer(ctx, r)
@@ -120,6 +121,8 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 		for _, d := range all {
 			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
 		}
+		logged := growth.observe(all)
+		out.Logged = &logged
 		for _, add := range more {
 			add(&out)
 		}

@@ -105,6 +105,26 @@ type PeerRemoveRequest struct {
 	Peer string `json:"peer"`
 }
 
+// PeerDirectories asks which directories the peers of a pool have. Policy sends [SharedList] to each that has an address.
+var PeerDirectories = ofSite[Pool, []PeerListing]("peer.directories", rpc.Query, V04, Repeatable|Monitor)
+
+// PeerListing is a peer's side of a pool, without its drills.
+type PeerListing struct {
+	Peer        string          `json:"peer"` // its UUID
+	Site        string          `json:"site"`
+	Directories []PeerDirectory `json:"directories"`
+	// Error is why the peer has given no list.
+	Error string `json:"error,omitempty"`
+}
+
+// PeerDirectory is a directory in a peer's map.
+type PeerDirectory struct {
+	Name   string      `json:"name"` // POOL/DIR, with the pool's name at this site
+	Role   events.Role `json:"role"`
+	State  string      `json:"state"` // as in [Directory]
+	Paused bool        `json:"paused,omitempty"`
+}
+
 // PeerContacts asks how this site and its peers reach each other.
 var PeerContacts = ofSite[Nothing, Contacts]("peer.contacts", rpc.Plain, V02, Repeatable|Monitor)
 

@@ -56,6 +56,9 @@ type Report struct {
 	Directories []ReportedStatus `json:"directories"` // in no order
 	// WorstLag is the greatest lag of a replica in seconds, including the healthy ones.
 	WorstLag float64 `json:"worst_lag_seconds,omitempty"`
+	// Logged counts the bytes by which the journals of the host's directories have grown from report to report, since
+	// its process started. Releases up to 0.3.0 send none.
+	Logged *uint64 `json:"logged_bytes,omitempty"`
 	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 	// Diverged are the copies that a replayer preserves because they alone have some writes.

@@ -114,6 +114,9 @@ type Reports struct {
 	Disks    map[string]api.Disk // by node
 	Standbys map[events.DirectoryID][]api.StandbyBlocks
 
+	// Logged has [api.Report].Logged of the hosts that count it, by node and service.
+	Logged map[[2]string]uint64
+
 	NATSFaults   []NodeFault
 	Repositories []api.RepoHealth // once for each host that reports it
 }
@@ -136,7 +139,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		defer cancel()
 		reports[i], failures[i] = api.HostReport.At(hosts[i].Node, hosts[i].Service).Call(within, api.ToSite(nc), api.ReportRequest{Unusual: unusual})
 	})
-	all := Reports{Statuses: map[events.DirectoryID]api.ReportedStatus{}, Held: map[[2]string]int{}}
+	all := Reports{Statuses: map[events.DirectoryID]api.ReportedStatus{}, Held: map[[2]string]int{}, Logged: map[[2]string]uint64{}}
 	for i, r := range reports {
 		if failures[i] != nil {
 			all.Silent = append(all.Silent, Silence{hosts[i], failures[i]})
@@ -149,6 +152,9 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		all.addStandbys(r)
 		all.addNATSFaults(r)
 		all.Held[[2]string{hosts[i].Node, hosts[i].Service}] = r.Held
+		if r.Logged != nil {
+			all.Logged[[2]string{hosts[i].Node, hosts[i].Service}] = *r.Logged
+		}
 		for _, d := range r.Directories {
 			all.add(d)
 		}

@@ -88,6 +88,7 @@ func (c *Commands) Handlers() []rpc.Handler {
 
 		api.MirrorPromote.Handle(c.mirrorPromote),
 		api.MirrorDemote.Handle(c.mirrorDemote),
+		api.PeerDirectories.Handle(c.peerDirectories),
 		api.MirrorPeers.Handle(c.mirrorPeers),
 
 		api.ClusterSet.Handle(c.clusterSet),

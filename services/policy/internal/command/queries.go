@@ -116,6 +116,23 @@ func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 	return out, nil
 }
 
+// peerDirectories asks the peers of a pool for their directories.
+func (c *Commands) peerDirectories(ctx context.Context, r api.Pool) ([]api.PeerListing, error) {
+	all := []api.PeerListing{}
+	for _, got := range c.remote.ListPool(ctx, r.Pool, false) {
+		l := api.PeerListing{Peer: got.Peer.Peer, Site: got.Peer.Site, Directories: make([]api.PeerDirectory, len(got.Directories))}
+		if got.Err != nil {
+			l.Error = got.Err.Error()
+		}
+		for i, d := range got.Directories {
+			name := events.DirectoryName{Pool: r.Pool, Path: d.Path}
+			l.Directories[i] = api.PeerDirectory{Name: name.String(), Role: d.Role, State: d.State, Paused: d.Paused}
+		}
+		all = append(all, l)
+	}
+	return all, nil
+}
+
 // followers returns, for each directory, the names of the peers that follow its journal.
 func (c *Commands) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
 	names := map[string]string{}

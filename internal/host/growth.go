@@ -1,0 +1,41 @@
+package host
+
+import (
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// journalGrowth counts the bytes that a service's journals have taken. It compares the marks of successive reports, so
+// it costs a write nothing.
+type journalGrowth struct {
+	mu    sync.Mutex
+	marks map[events.DirectoryID]events.Mark
+	total uint64
+}
+
+// observe returns the count so far. The history with which a directory arrives, or that a sync skips, is not counted.
+func (g *journalGrowth) observe(all []api.ReportedStatus) uint64 {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	marks := make(map[events.DirectoryID]events.Mark, len(all))
+	for i := range all {
+		s := &all[i]
+		mark := s.Position
+		if mark.Bytes == 0 || s.Role != events.Master && s.State != overview.Replaying && s.Outage == nil && !s.Paused {
+			continue
+		}
+		switch last, known := g.marks[s.ID]; {
+		case !known:
+		case mark.Bytes >= last.Bytes:
+			g.total += mark.Bytes - last.Bytes
+		case mark.Position.Tag() == last.Position.Tag(): // a later report has overtaken this one
+			mark = last
+		}
+		marks[s.ID] = mark
+	}
+	g.marks = marks
+	return g.total
+}
