@@ -225,6 +225,7 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Since = c.Journal.Since()
 	s.Damage, s.Contents = c.Damage(), &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
+	s.Contents.LastSnapshot, s.Contents.WithoutSnapshot = c.Store.LastSnapshots()
 	AddConflicts(s, c.Conflicts.keptByResync())
 	for _, schedule := range c.Store.Schedules().Schedules {
 		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -117,7 +118,7 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 			return answer(ctx, r)
 		}
 		all := statuses()
-		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all}
+		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all, Protection: overview.ProtectionOf(all, time.Now())}
 		for _, d := range all {
 			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
 		}

@@ -330,6 +330,27 @@ func (st *Store) Count() (images, snapshots int, size uint64) {
 	return len(st.catalogue.images), snapshots, size
 }
 
+// LastSnapshots looks at the newest snapshot of each image that is not local. It returns the time of the oldest of
+// them, and how many such images have none. It does not wait for the applier.
+func (st *Store) LastSnapshots() (oldest events.Instant, without int) {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	for _, img := range st.catalogue.images {
+		var newest events.Instant
+		for _, s := range img.snapshots {
+			newest = max(newest, s.created)
+		}
+		switch {
+		case img.has(events.FeatureLocal):
+		case len(img.snapshots) == 0:
+			without++
+		case oldest == 0 || newest < oldest:
+			oldest = newest
+		}
+	}
+	return oldest, without
+}
+
 // Image returns an image by its number.
 func (st *Store) Image(id events.ImageID) (*Image, bool) {
 	st.core.mu.RLock()

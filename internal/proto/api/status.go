@@ -17,6 +17,8 @@ type Summary struct {
 	Held []Held `json:"held"`
 	// SingleMasters are the sorted names of all directories that have [Directory.SingleMaster] set.
 	SingleMasters []string `json:"single_masters,omitempty"`
+	// Copies counts the copies of all directories, by pool. Releases up to 0.3.0 send none.
+	Copies map[string]CopyCount `json:"copies,omitempty"`
 }
 
 // Held counts the directories that a service of a node hosts.
@@ -59,6 +61,8 @@ type Report struct {
 	// Logged counts the bytes by which the journals of the host's directories have grown from report to report, since
 	// its process started. Releases up to 0.3.0 send none.
 	Logged *uint64 `json:"logged_bytes,omitempty"`
+	// Protection sums up all directories, by pool. Releases up to 0.3.0 send none.
+	Protection map[string]Protection `json:"protection,omitempty"`
 	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 	// Diverged are the copies that a replayer preserves because they alone have some writes.
@@ -240,6 +244,10 @@ type Contents struct {
 	Images    int    `json:"images"`
 	Snapshots int    `json:"snapshots"`
 	Size      uint64 `json:"size"` // bytes, of all images as their guests see them
+	// LastSnapshot is the time of the newest snapshot of the image for which that is longest ago, and WithoutSnapshot
+	// counts the images that have none. Local images need none. Releases up to 0.3.0 send neither.
+	LastSnapshot    events.Instant `json:"last_snapshot_time,omitempty"`
+	WithoutSnapshot int            `json:"images_without_snapshot,omitempty"`
 	// Gateways are the gateways and programs that a primary knows.
 	Gateways []ClientSummary `json:"gateways,omitempty"`
 }

@@ -117,6 +117,7 @@ type Reports struct {
 	// Logged has [api.Report].Logged of the hosts that count it, by node and service.
 	Logged map[[2]string]uint64
 
+	Protection   map[string]api.Protection // by pool
 	NATSFaults   []NodeFault
 	Repositories []api.RepoHealth // once for each host that reports it
 }
@@ -149,6 +150,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		all.Diverged = append(all.Diverged, r.Diverged...)
 		all.Repositories = append(all.Repositories, r.Repositories...)
 		all.addDisk(r)
+		all.addProtection(r)
 		all.addStandbys(r)
 		all.addNATSFaults(r)
 		all.Held[[2]string{hosts[i].Node, hosts[i].Service}] = r.Held
@@ -202,6 +204,7 @@ type Brief struct {
 	Rows    []Row // the unusual directories, by name
 	// SingleMasters is the result of [SingleMasters] for all directories.
 	SingleMasters []string
+	Copies        map[string]api.CopyCount // as in [api.Summary]
 }
 
 // FetchBrief fetches the unusual directories. complete is false if the hosts have fewer directories than the map
@@ -214,7 +217,7 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 	if err != nil {
 		return b, false, fmt.Errorf("ask for what is unusual: %w", err)
 	}
-	b.Rows, b.SingleMasters = b.Reports.Rows(summary.Unusual), summary.SingleMasters
+	b.Rows, b.SingleMasters, b.Copies = b.Reports.Rows(summary.Unusual), summary.SingleMasters, summary.Copies
 	named := map[events.DirectoryID]bool{}
 	for _, d := range summary.Unusual {
 		named[d.ID] = true

@@ -40,7 +40,8 @@ type Row struct {
 	// Standbys are those that have or had damaged blocks, by node.
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
 
-	siteLacksQuorum bool // set by [Survey.Warnings]
+	contents        *api.Contents // nil if the host has not told
+	siteLacksQuorum bool          // set by [Survey.Warnings]
 }
 
 // errNoHost is the error of a directory that no report names.
@@ -59,7 +60,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
 		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub, Schedules: status.Schedules,
-		Retention: status.Retention, Backups: status.Backups,
+		Retention: status.Retention, Backups: status.Backups, contents: status.Contents,
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 )
 
@@ -17,6 +18,7 @@ type Survey struct {
 	Rows    []Row // a brief survey omits the healthy directories
 	Reports Reports
 	Details Details
+	Copies  map[string]api.CopyCount // as in [api.Summary]; only a brief survey has it
 	// FromLog is set if no policy service answered, and the map was read from the control streams.
 	FromLog bool
 }
@@ -31,7 +33,7 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 	defer func() { s.Details, s.At = <-details, time.Now() }()
 	if !all {
 		if brief, complete, err := FetchBrief(ctx, nc, s.Map.Site.Instances); complete && err == nil {
-			s.Rows, s.Reports = brief.Rows, brief.Reports
+			s.Rows, s.Reports, s.Copies = brief.Rows, brief.Reports, brief.Copies
 			return s, nil
 		}
 	}

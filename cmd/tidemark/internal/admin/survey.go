@@ -32,7 +32,7 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 		if !all && m.DirectoryCount() > briefAbove {
 			if brief, complete, err := overview.FetchBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
 				survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
-				survey.Brief, survey.SingleMasters = true, brief.SingleMasters
+				survey.Brief, survey.SingleMasters, survey.Copies = true, brief.SingleMasters, brief.Copies
 				return survey, nil
 			}
 		}

@@ -257,10 +257,11 @@ func (s *State) DescribeCluster(id events.DirectoryID, now events.Instant) *api.
 
 // Summary describes the directories that need attention, and counts the others.
 func (s *State) Summary(now events.Instant) api.Summary {
-	out := api.Summary{Unusual: []api.Directory{}, Held: []api.Held{}}
+	out := api.Summary{Unusual: []api.Directory{}, Held: []api.Held{}, Copies: map[string]api.CopyCount{}}
 	held := map[Key]int{}
 	for id := range s.Directories {
 		d := s.Describe(id, now)
+		out.Copies[d.Pool] = out.Copies[d.Pool].Plus(d.CopyCount())
 		if d.SingleMaster {
 			out.SingleMasters = append(out.SingleMasters, d.Name)
 		}

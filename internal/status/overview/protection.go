@@ -1,0 +1,178 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// PoolProtection says what a pool would lose now. Its keys are part of the interface.
+type PoolProtection struct {
+	Pool string `json:"pool"`
+	api.Protection
+	Copies api.CopyCount `json:"copies"`
+}
+
+// Protection sums up each pool, in the order of the map. A directory that no host accounts for counts as unknown.
+func (s Survey) Protection() []PoolProtection {
+	sums, copies := s.Reports.Protection, s.Copies
+	if len(s.Rows) >= s.Map.DirectoryCount() {
+		sums = map[string]api.Protection{}
+		for _, row := range s.Rows {
+			sums[row.Pool()] = sums[row.Pool()].Plus(row.Protection(s.At))
+		}
+	}
+	if len(s.Map.Directories) > 0 {
+		copies = map[string]api.CopyCount{}
+		for _, d := range s.Map.Directories {
+			copies[d.Pool] = copies[d.Pool].Plus(d.CopyCount())
+		}
+	}
+	all := make([]PoolProtection, len(s.Map.Pools))
+	for i, p := range s.Map.Pools {
+		sum := sums[p.Pool].Plus(unknownProtection(max(0, p.Directories-sums[p.Pool].Directories)))
+		all[i] = PoolProtection{p.Pool, sum, copies[p.Pool]}
+	}
+	return all
+}
+
+// TotalProtection sums up several pools. The result has no name.
+func TotalProtection(pools []PoolProtection) (total PoolProtection) {
+	for _, p := range pools {
+		total.Protection, total.Copies = total.Plus(p.Protection), total.Copies.Plus(p.Copies)
+	}
+	return total
+}
+
+// ProtectionOf sums up the directories of a host, by pool.
+func ProtectionOf(all []api.ReportedStatus, now time.Time) map[string]api.Protection {
+	sums := map[string]api.Protection{}
+	for _, s := range all {
+		row := RowOfStatus(s)
+		sums[row.Pool()] = sums[row.Pool()].Plus(row.Protection(now))
+	}
+	return sums
+}
+
+// addProtection adds a host's sums.
+func (r *Reports) addProtection(report api.Report) {
+	for pool, p := range report.Protection {
+		if r.Protection == nil {
+			r.Protection = map[string]api.Protection{}
+		}
+		r.Protection[pool] = r.Protection[pool].Plus(p)
+	}
+}
+
+func unknownProtection(directories int) api.Protection {
+	unknown := api.Coverage{Unknown: directories}
+	return api.Protection{Directories: directories, Replica: unknown, Snapshot: unknown, Backup: unknown}
+}
+
+// Protection describes one directory. It goes by what exists, and not by what is configured or due.
+func (row Row) Protection(now time.Time) api.Protection {
+	p, c := unknownProtection(1), row.contents
+	if row.Role == events.Master {
+		p.Primaries = 1
+	}
+	if c != nil || row.Unpromotable || row.State == SplitBrain || len(row.Replicas) > 0 {
+		p.Replica = row.coverage(row.replicaAges()...)
+	}
+	switch {
+	case c == nil:
+		return p
+	case c.Images == 0:
+		p.Snapshot, p.Backup = api.Coverage{}, api.Coverage{}
+		return p
+	case c.Snapshots == 0 || c.WithoutSnapshot > 0:
+		p.Snapshot = row.coverage()
+	case c.LastSnapshot != 0:
+		p.Snapshot = row.coverage(now.Sub(c.LastSnapshot.Time()).Seconds())
+	}
+	var ages []float64
+	for _, b := range row.Backups {
+		if b.ID != "" {
+			ages = append(ages, b.AgeSeconds)
+		}
+	}
+	p.Backup = row.coverage(ages...)
+	return p
+}
+
+// replicaAges returns the lag in seconds of each replica that could take over. It grows while there is no contact.
+func (row Row) replicaAges() (ages []float64) {
+	switch {
+	case row.State == SplitBrain || row.Unpromotable:
+		return nil
+	case row.Role != events.Master:
+		return []float64{row.Lag.Seconds}
+	}
+	for _, r := range row.Replicas {
+		if !r.SameSite && r.State != api.ReplicaSyncing {
+			ages = append(ages, max(r.Seconds, r.SilentFor))
+		}
+	}
+	return ages
+}
+
+// coverage returns the coverage of a directory that can be recovered from things of these ages.
+func (row Row) coverage(ages ...float64) api.Coverage {
+	if len(ages) == 0 {
+		return api.Coverage{None: 1}
+	}
+	return api.Coverage{Have: 1, Oldest: row.Directory, OldestSeconds: max(0, slices.Min(ages))}
+}
+
+// CoverageText formats a coverage, as "3m", "3m, 2 without", "none" or "unknown". It is empty if nothing needs any.
+func CoverageText(c api.Coverage) string {
+	var parts []string
+	switch {
+	case c.Have > 0:
+		parts = append(parts, AgeText(c.OldestSeconds))
+	case c.None > 0 && c.Unknown == 0:
+		return "none"
+	case c.Unknown > 0 && c.None == 0:
+		return "unknown"
+	}
+	if c.None > 0 {
+		parts = append(parts, fmt.Sprint(c.None, " without"))
+	}
+	if c.Unknown > 0 {
+		parts = append(parts, fmt.Sprint(c.Unknown, " unknown"))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// CopiesText formats the number of copies, as "3", "1-3" or "unknown". It is empty without directories.
+func (p PoolProtection) CopiesText() string {
+	switch c := p.Copies; {
+	case p.Directories == 0:
+		return ""
+	case c.Directories == 0:
+		return "unknown"
+	case c.Fewest < c.Most:
+		return fmt.Sprintf("%d-%d", c.Fewest, c.Most)
+	}
+	return strconv.Itoa(p.Copies.Most)
+}
+
+// AgeText formats seconds in the largest unit of which there are at least two.
+func AgeText(seconds float64) string {
+	const minute, hour, day = 60, 60 * 60, 24 * 60 * 60
+	switch {
+	case seconds >= 2*day:
+		return fmt.Sprintf("%.0fd", seconds/day)
+	case seconds >= 2*hour:
+		return fmt.Sprintf("%.0fh", seconds/hour)
+	case seconds >= 2*minute:
+		return fmt.Sprintf("%.0fm", seconds/minute)
+	case seconds > 0 && seconds < 1:
+		return "<1s"
+	}
+	return fmt.Sprintf("%.0fs", seconds)
+}
