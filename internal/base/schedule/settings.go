@@ -56,14 +56,19 @@ func timesText(s events.ScheduleSettings) string {
 	if s.Cron != "" {
 		return s.Cron + " (" + cmp.Or(s.TimeZone, "UTC") + ")"
 	}
-	text, left := "every ", s.EverySeconds
+	text := "every " + intervalText(s.EverySeconds)
+	if s.TimeZone != "" {
+		text += " (" + s.TimeZone + ")"
+	}
+	return text
+}
+
+// intervalText formats seconds like 1d12h. It is empty for zero.
+func intervalText(left uint32) (text string) {
 	for i, seconds := range []uint32{24 * 60 * 60, 60 * 60, 60, 1} {
 		if left >= seconds {
 			text, left = fmt.Sprintf("%s%d%c", text, left/seconds, "dhms"[i]), left%seconds
 		}
-	}
-	if s.TimeZone != "" {
-		text += " (" + s.TimeZone + ")"
 	}
 	return text
 }

@@ -69,11 +69,17 @@ func (s *Scheduler) ofTree(t events.TreeScheduleSet) store.Schedule {
 
 // followTree makes a schedule agree with this site's trees. The directory's own schedule of that name prevails. One from
 // another site's tree stays, unless a tree here has that name: so it survives a fail-over.
+//
+// Only a command may end protection, because it warns and has a dry run. So a tree's schedule from before the promotion
+// is widened by what the directory has brought along.
 func (s *Scheduler) followTree(ctx context.Context, name string) error {
 	intend := func() (events.Event, error) {
 		has, found := s.table().Find(name)
 		tree, wanted := s.cfg.Trees()[name]
 		want := s.ofTree(tree)
+		if found && has.Settings != want.Settings && (has.Site != want.Site || has.Tree == want.Tree) && tree.At < s.promoted() {
+			want.Settings = schedule.Widen(want.Settings, has.Settings)
+		}
 		switch want.Done = has.Done; {
 		case wanted && (!found || has.Tree != "" && has != want):
 			return s.setting(want), nil
@@ -93,8 +99,18 @@ func (s *Scheduler) followTree(ctx context.Context, name string) error {
 	return unlessObsolete("follow the schedule of its tree", err)
 }
 
-// reportEndedBackups says so if a tree without backups has replaced another site's schedule that made some. No command
-// has warned of that.
+// promoted returns when the directory last became primary here by a promotion, on this site's clock. It is zero if it
+// never did.
+func (s *Scheduler) promoted() events.Instant {
+	for _, claim := range slices.Backward(s.cfg.Copy.Store.Tags()) {
+		if claim.Reason == events.TagPromoted || claim.Reason == events.TagForced {
+			return claim.Mark.Time
+		}
+	}
+	return 0
+}
+
+// reportEndedBackups says so if a new tree without backups has replaced another site's schedule that made some.
 func (s *Scheduler) reportEndedBackups(was store.Schedule) {
 	now, _ := s.table().Find(was.Name)
 	if repo := was.Settings.Backup.Repo; repo != "" && was.Site != s.site() && now.Settings.Backup.Repo == "" {

@@ -1,0 +1,182 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// carryTimeout bounds each look at a site or a repository. A disaster may have taken either, and must not hold up guests.
+const carryTimeout = 3 * time.Second
+
+// CarrySource is the site from which the directories of a scope move.
+type CarrySource struct {
+	Client *Client // nil if the site is dead, or the operator has no context for it
+	Site   string
+	Pool   string // its name for the pool; empty: the same
+}
+
+// Chore is something that is left for the operator.
+type Chore struct {
+	Text string `json:"text"`
+	// Command is for the site that becomes primary. It may be empty.
+	Command string `json:"command,omitempty"`
+}
+
+// Carry is what a site needs so that directories which move to it stay protected.
+//
+// A directory's schedules are in its journal, and its backups in their repository, so both move by themselves. Carry is
+// about what belongs to a site: the schedules of trees, the repositories, and the settings of mirroring.
+type Carry struct {
+	// Schedules are those of trees that the site gets or, after [Carry.Apply], has got.
+	Schedules []api.Schedule `json:"schedules,omitempty"`
+	Left      []Chore        `json:"left,omitempty"`
+
+	client *Client
+	facts  carryFacts
+}
+
+// PlanCarry looks at both sites before the directories of a scope move here, and changes nothing. It cannot fail, because
+// no schedule is worth a fail-over: what it cannot find out is left for the operator.
+func (c *Client) PlanCarry(ctx context.Context, scope Scope, from CarrySource) Carry {
+	facts := carryFacts{scope: scope, site: cmp.Or(from.Site, "the other site")}
+	if from.Client != nil {
+		theirs := scope
+		theirs.Pool = cmp.Or(from.Pool, scope.Pool)
+		facts.there = from.Client.protection(ctx, theirs, scope.Pool)
+	}
+	return c.planCarry(ctx, facts)
+}
+
+func (c *Client) planCarry(ctx context.Context, facts carryFacts) Carry {
+	facts.here = c.protection(ctx, facts.scope, facts.scope.Pool)
+	facts.repos = c.checkRepos(ctx, facts.neededRepos(), facts.repos)
+	plan := facts.decide()
+	plan.client, plan.facts = c, facts
+	return plan
+}
+
+// Apply creates the missing schedules, and returns them with what is left. Call it after the promotions, since a tree's
+// schedule would start a series of backups of each replica. It looks at this site again, and no longer needs the other.
+// It replaces and removes nothing, so it may be repeated.
+func (p Carry) Apply(ctx context.Context) Carry {
+	if p.client == nil {
+		return p
+	}
+	done := p.client.planCarry(ctx, p.facts)
+	done.Schedules = slices.DeleteFunc(done.Schedules, func(s api.Schedule) bool {
+		err := p.client.createCarried(ctx, s)
+		if err != nil && fault.CodeOf(err) != fault.Exists {
+			done.leave(createCommand(s, "--dry-run"), "%s was not created here: %v", ruleName(s), ExplainNoSchedules(err))
+		}
+		return err != nil
+	})
+	return done
+}
+
+func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle+carryTimeout)
+	defer cancel()
+	request := api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: s.Name}, Settings: s.ScheduleSettings}
+	// A directory that gets the schedule now may have kept the snapshots and backups of an earlier one of its name.
+	trial := request
+	trial.DryRun = true
+	isNew := func(has api.Schedule, role events.Role) bool { return role == events.Master && has.Name == "" }
+	answers, err := CallTree(ctx, c, treeOf(s), s.Name, isNew, api.ScheduleCreate, trial)
+	if err != nil {
+		return err
+	}
+	for _, a := range answers {
+		if a.Err != nil {
+			return a.Err
+		} else if len(a.Reply.Removed)+len(a.Reply.Held)+len(a.Reply.RemovedBackups) > 0 {
+			return fmt.Errorf("it would remove snapshots or backups of %s", a.Directory.Name)
+		}
+	}
+	return api.TreeScheduleCreate.Do(ctx, c, api.TreeScheduleCreateRequest{DirectoryName: treeOf(s).DirectoryName, ScheduleCreateRequest: request})
+}
+
+// protection reads what protects a scope at this site, and gives its trees the name pool.
+func (c *Client) protection(ctx context.Context, scope Scope, pool string) (p siteProtection) {
+	ctx, cancel := context.WithTimeout(ctx, carryTimeout)
+	defer cancel()
+	dirs, err := c.DirectoriesIn(ctx, scope)
+	if err != nil && fault.CodeOf(err) != fault.NotFound {
+		return p
+	} else if err == nil {
+		p.directories = dirs
+	}
+	rules, err := api.TreeScheduleList.Call(ctx, c, api.Nothing{})
+	p.known = err == nil || rpc.IsNoResponder(err) // of a release without schedules
+	for _, s := range rules {
+		if tree := treeOf(s); s.Tree != "" && (scope.Has(tree.DirectoryName) || tree.Has(scope.DirectoryName)) {
+			p.rules = append(p.rules, inPool(s, pool))
+		}
+	}
+	for _, a := range CallHosts(ctx, c, p.directories, api.DirectoryStatus) {
+		schedules, err := schedulesOf(a)
+		if err != nil { // the move reports a directory that does not answer
+			continue
+		}
+		p.backups = append(p.backups, a.Reply.Backups...)
+		for _, s := range schedules {
+			if !s.BackupOnly {
+				p.schedules = append(p.schedules, inPool(s, pool))
+			}
+		}
+	}
+	return p
+}
+
+func inPool(s api.Schedule, pool string) api.Schedule {
+	if s.Tree != "" {
+		s.Tree = api.TreeName(events.DirectoryName{Pool: pool, Path: treeOf(s).Path})
+	}
+	return s
+}
+
+// checkRepos returns known, and the state of each needed repository that it lacks.
+func (c *Client) checkRepos(ctx context.Context, needed map[string]api.LastBackup, known map[string]repoCheck) map[string]repoCheck {
+	all := map[string]repoCheck{}
+	maps.Copy(all, known)
+	var mu sync.Mutex
+	var calls sync.WaitGroup
+	for name, newest := range needed {
+		if _, done := known[name]; !done {
+			calls.Go(func() {
+				check := c.checkRepo(ctx, name, newest.ID)
+				mu.Lock()
+				defer mu.Unlock()
+				all[name] = check
+			})
+		}
+	}
+	calls.Wait()
+	return all
+}
+
+// checkRepo opens a repository, and looks for the backup id unless that is empty.
+func (c *Client) checkRepo(ctx context.Context, name, id string) (check repoCheck) {
+	ctx, cancel := context.WithTimeout(ctx, carryTimeout)
+	defer cancel()
+	nodes := api.Watch(c.seat(events.SeatID{}, func(_ context.Context, _ api.Declaration, err error) error { return err }), carryTimeout, nil)
+	_, err := api.RepoList.At(name).Call(ctx, nodes, api.BackupListRequest{Directory: "/"}) // no backup matches, so none is read
+	if err == nil && id != "" {
+		if _, err = api.RepoList.At(name).Call(ctx, nodes, api.BackupListRequest{ID: id}); fault.CodeOf(err) == fault.NotFound {
+			return repoCheck{lacks: id}
+		}
+	}
+	if err != nil && ctx.Err() != nil {
+		err = fmt.Errorf("no answer within %s", carryTimeout)
+	}
+	return repoCheck{absent: rpc.IsNoResponder(err), err: err}
+}

@@ -1,0 +1,216 @@
+package admin
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// carryFacts is all that decides a [Carry].
+type carryFacts struct {
+	scope       Scope
+	site        string // the name of the other site
+	here, there siteProtection
+	repos       map[string]repoCheck // of this site
+}
+
+// siteProtection is what protects a scope at one site.
+type siteProtection struct {
+	known       bool           // whether the site has listed its rules
+	rules       []api.Schedule // of the trees in and around the scope
+	schedules   []api.Schedule // in the journals of the directories
+	backups     []api.LastBackup
+	directories []api.Directory
+}
+
+// repoCheck is what is wrong with a repository of this site. It is zero if nothing is.
+type repoCheck struct {
+	absent bool   // no node has its name
+	lacks  string // the ID of a backup that the other site has in a repository of that name
+	err    error
+}
+
+func treeOf(s api.Schedule) Scope {
+	tree, _ := ParseScope(s.Tree) // policy has checked it
+	return tree
+}
+
+func ruleName(s api.Schedule) string { return "schedule " + s.Name + " of " + s.Tree }
+
+func createCommand(s api.Schedule, more ...string) string {
+	return hints.Command(slices.Concat([]string{"schedule", "create", s.Tree, s.Name}, schedule.Flags(s.ScheduleSettings), more)...)
+}
+
+func findRule(all []api.Schedule, like api.Schedule) (api.Schedule, bool) {
+	return lists.Find(all, func(s api.Schedule) bool { return s.Tree == like.Tree && s.Name == like.Name })
+}
+
+// Lines describes each of the schedules, like "schedule daily of vms/... (every 1d, keeps 7 daily)".
+func (p Carry) Lines() []string {
+	return lists.Map(p.Schedules, func(s api.Schedule) string { return ruleName(s) + " (" + settingsText(s) + ")" })
+}
+
+func settingsText(s api.Schedule) string {
+	text := schedule.WhenText(s.ScheduleSettings) + ", keeps " + schedule.KeepText(s.KeepCounts)
+	if s.Backup.Repo != "" {
+		text += ", backs up to " + schedule.BackupText(s.Backup)
+	}
+	return text
+}
+
+func (p *Carry) leave(command, format string, args ...any) {
+	p.Left = append(p.Left, Chore{fmt.Sprintf(format, args...), command})
+}
+
+// arriving returns the schedules that the directories bring along.
+func (f carryFacts) arriving() []api.Schedule {
+	if f.there.known {
+		return f.there.schedules
+	}
+	return f.here.schedules
+}
+
+// theirRules returns the schedules of trees that were in force at the other site, the innermost first. Journals repeat
+// them, so even those of a dead site are known, unless their tree has no directory.
+func (f carryFacts) theirRules() []api.Schedule {
+	rules := slices.Clone(f.there.rules)
+	for _, s := range f.arriving() {
+		if _, found := findRule(rules, s); s.Tree != "" && !found {
+			rules = append(rules, api.Schedule{Name: s.Name, Tree: s.Tree, ScheduleSettings: s.ScheduleSettings})
+		}
+	}
+	slices.SortStableFunc(rules, func(a, b api.Schedule) int { return len(b.Tree) - len(a.Tree) })
+	return rules
+}
+
+// neededRepos returns the repositories that this site needs, each with the other site's newest backup if that is known.
+func (f carryFacts) neededRepos() map[string]api.LastBackup {
+	needed := map[string]api.LastBackup{}
+	for _, s := range slices.Concat(f.there.rules, f.arriving()) {
+		if own, _ := findRule(f.here.rules, s); own.Backup.Repo != "" {
+			s = own
+		}
+		if s.Backup.Repo != "" {
+			needed[s.Backup.Repo] = api.LastBackup{}
+		}
+	}
+	for _, b := range f.there.backups {
+		if b.Time > needed[b.Repo].Time {
+			needed[b.Repo] = b
+		}
+	}
+	return needed
+}
+
+func (f carryFacts) decide() (p Carry) {
+	if !f.here.known {
+		p.leave(hints.Command("schedule", "list", f.scope.String()), "the schedules of this site could not be read, so none of %s is added: run this again", f.site)
+		return p
+	}
+	for _, name := range slices.Sorted(maps.Keys(f.repos)) {
+		f.decideRepo(&p, name)
+	}
+	theirs := f.theirRules()
+	for _, s := range theirs {
+		f.decideRule(&p, s)
+	}
+	for _, s := range f.here.rules {
+		if _, found := findRule(theirs, s); f.there.known && !found {
+			p.leave(hints.Command("schedule", "list", s.Tree), "%s applies here, but did not at %s: remove it if it was ended there on purpose", ruleName(s), f.site)
+		}
+	}
+	f.decideSettings(&p)
+	return p
+}
+
+func (f carryFacts) decideRepo(p *Carry, name string) {
+	list := hints.Command("backup", "list", "--repo", name)
+	switch check := f.repos[name]; {
+	case check.absent:
+		p.leave(list, "this site has no repository %s, so it can neither make nor restore those backups: %s", name, hints.AddRepository(name))
+	case check.err != nil:
+		p.leave(list, "repository %s could not be read from this site: %v", name, check.err)
+	case check.lacks != "":
+		p.leave(list, "repository %s lacks backup %s of %s: if the sites use different storage, add that of %[3]s here under another name to restore from it",
+			name, check.lacks, f.site)
+	}
+}
+
+// decideRule deals with a tree's schedule of the other site. It never replaces one of this site: the sites may differ on
+// purpose, and their clocks cannot tell which change is the later one.
+func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
+	own, exists := findRule(f.here.rules, s)
+	switch weakened := f.weakenedBy(s, p.Schedules); {
+	case exists:
+		if !own.SameTimes(s.ScheduleSettings) || schedule.Widen(own.ScheduleSettings, s.ScheduleSettings) != own.ScheduleSettings {
+			both := s
+			both.ScheduleSettings = schedule.Widen(own.ScheduleSettings, s.ScheduleSettings)
+			both.EverySeconds, both.Cron, both.TimeZone = s.EverySeconds, s.Cron, s.TimeZone
+			p.leave(createCommand(both, "--replace"), "%s differs here (%s) from that at %s (%s): its times apply, and only the directories that move keep what either keeps",
+				ruleName(s), settingsText(own), f.site, settingsText(s))
+		}
+	case !f.scope.Tree || !f.scope.Has(treeOf(s).DirectoryName):
+		// It would reach directories that the operator has not named. Those that move have it in their journals.
+		if f.scope.Tree {
+			p.leave(createCommand(s, "--dry-run"), "%s reaches beyond %s, so new directories here do not get it", ruleName(s), f.scope)
+		}
+	case f.repos[s.Backup.Repo].absent:
+		p.leave(createCommand(s), "new directories here do not get %s: create it once this site has repository %s", ruleName(s), s.Backup.Repo)
+	case weakened != "":
+		p.leave(createCommand(s, "--dry-run"), "%s is not added here, because %s would keep less than it does", ruleName(s), weakened)
+	default:
+		p.Schedules = append(p.Schedules, s)
+	}
+}
+
+// weakenedBy returns a directory that would lose protection if this site got a rule after those of added, or "".
+func (f carryFacts) weakenedBy(rule api.Schedule, added []api.Schedule) string {
+	rules := slices.Concat(f.here.rules, added)
+	found, _ := lists.Find(f.here.schedules, func(has api.Schedule) bool {
+		name, _ := ParseDirectory(has.Directory) // its host has formatted it
+		applies := func(r api.Schedule) bool { return r.Name == has.Name && treeOf(r).Has(name) }
+		nearer := slices.ContainsFunc(rules, func(r api.Schedule) bool { return applies(r) && len(r.Tree) > len(rule.Tree) })
+		return has.Tree != "" && applies(rule) && !nearer && schedule.Widen(rule.ScheduleSettings, has.ScheduleSettings) != rule.ScheduleSettings
+	})
+	return found.Directory
+}
+
+// decideSettings names the protection that ends because it is a setting of one site. It is not copied: it costs the
+// other site's space, or makes guests wait for it.
+func (f carryFacts) decideSettings(p *Carry) {
+	const named = 3
+	there := map[string]api.Directory{}
+	for _, d := range f.there.directories {
+		there[d.Path] = d
+	}
+	synchronous := map[events.WhenAway][]string{}
+	var retaining []string
+	for _, d := range f.here.directories {
+		other, found := there[d.Path]
+		if other.WhenAway != "" && d.WhenAway == "" {
+			synchronous[other.WhenAway] = append(synchronous[other.WhenAway], d.Name)
+		}
+		if found && (d.Retain > 0 && other.Retain <= 0 || d.Delay > 0 && other.Delay == 0 || d.KeepRemoved > 0 && other.KeepRemoved == 0) {
+			retaining = append(retaining, d.Name)
+		}
+	}
+	for _, whenAway := range slices.Sorted(maps.Keys(synchronous)) {
+		names := synchronous[whenAway]
+		target := names[0]
+		if len(names) == len(f.here.directories) {
+			target = f.scope.String()
+		}
+		p.leave(hints.Command("mirror", "set", target, "--synchronous", "--when-away", string(whenAway)),
+			"mirroring is synchronous from %s, but not from this site: %s", f.site, overview.Some(names, named))
+	}
+	if len(retaining) > 0 {
+		p.leave("", "the replicas at %s lack the --retain, --delay or --keep-removed that this site has for %s", f.site, overview.Some(retaining, named))
+	}
+}

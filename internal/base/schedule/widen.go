@@ -1,0 +1,59 @@
+package schedule
+
+import (
+	"cmp"
+	"fmt"
+
+	"tidemark/events"
+)
+
+// Widen returns s with all the protection that other gives: the higher of each count, and its freezing, backups and
+// verification. The times stay those of s, and so does its repository if it has one.
+func Widen(s, other events.ScheduleSettings) events.ScheduleSettings {
+	s.KeepCounts, s.Freeze = widenCounts(s.KeepCounts, other.KeepCounts), s.Freeze || other.Freeze
+	if s.Backup.Repo == "" {
+		s.Backup = other.Backup
+	} else if other.Backup.Repo != "" {
+		s.Backup.KeepCounts = widenCounts(s.Backup.KeepCounts, other.Backup.KeepCounts)
+		s.Backup.VerifySeconds = cmp.Or(s.Backup.VerifySeconds, other.Backup.VerifySeconds)
+	}
+	return s
+}
+
+func widenCounts(a, b events.KeepCounts) (all events.KeepCounts) {
+	if a == all || b == all {
+		return all
+	}
+	return events.KeepCounts{
+		Last: max(a.Last, b.Last), Hourly: max(a.Hourly, b.Hourly), Daily: max(a.Daily, b.Daily),
+		Weekly: max(a.Weekly, b.Weekly), Monthly: max(a.Monthly, b.Monthly),
+	}
+}
+
+// Flags returns the words with which `schedule create` gives these settings.
+func Flags(s events.ScheduleSettings) (words []string) {
+	add := func(flag string, value any) {
+		if text := fmt.Sprint(value); text != "" && value != uint32(0) && value != uint64(0) {
+			words = append(words, flag, text)
+		}
+	}
+	counts := func(prefix string, k events.KeepCounts) {
+		add(prefix+"last", k.Last)
+		add(prefix+"hourly", k.Hourly)
+		add(prefix+"daily", k.Daily)
+		add(prefix+"weekly", k.Weekly)
+		add(prefix+"monthly", k.Monthly)
+	}
+	add("--every", intervalText(s.EverySeconds))
+	add("--cron", s.Cron)
+	add("--time-zone", s.TimeZone)
+	counts("--keep-", s.KeepCounts)
+	if s.Freeze {
+		words = append(words, "--freeze")
+	}
+	add("--backup", s.Backup.Repo)
+	counts("--backup-keep-", s.Backup.KeepCounts)
+	add("--backup-bandwidth", s.Backup.Bandwidth)
+	add("--verify-every", intervalText(s.Backup.VerifySeconds))
+	return words
+}
