@@ -84,6 +84,8 @@ type AcquireRequested struct {
 	// Promote is "orderly" or "forced" if the node becomes master of a directory that this site has been following.
 	// Otherwise it is empty.
 	Promote TagReason `json:"promote,omitempty"`
+	// Replace is copied from [PromotionRequested].
+	Replace bool `json:"replace,omitempty"`
 	// Resync is the number of the newest [ResyncRequested] that applies, or zero, and KeepRefused is that request's
 	// option. A copy whose last resync had a lower number is resynced.
 	Resync      uint64  `json:"resync,omitempty"`

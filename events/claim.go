@@ -32,7 +32,7 @@ type TagClaimed struct {
 	Reason      TagReason
 	Site        string // site UUID of the owner
 	Node        string
-	Incarnation string
+	Incarnation string // of the process, perhaps followed by a [ClaimNote]
 	// Predecessor is the last entry of the history that the tag continues, with the
 	// chain up to it. A history's first tag has a zero predecessor.
 	Predecessor Mark

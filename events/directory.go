@@ -144,6 +144,8 @@ type PromotionRequested struct {
 	Pool      string      `json:"pool"`
 	Force     bool        `json:"force"`
 	At        Instant     `json:"at"`
+	// Replace requests [ClaimNote.Replaces] for a forced promotion.
+	Replace bool `json:"replace,omitempty"`
 }
 
 // DemotionRequested records an operator's request that this site stop being the primary of a directory.

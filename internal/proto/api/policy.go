@@ -263,6 +263,8 @@ type Following struct {
 type Promote struct {
 	events.DirectoryName
 	Force bool `json:"force"`
+	// Replace makes a forced promotion record the primary that it replaces. Releases up to 0.3.0 reject the field.
+	Replace bool `json:"replace,omitempty"`
 }
 
 // PeerCopy is another site's report of its copy of a directory.

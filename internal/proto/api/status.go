@@ -213,6 +213,11 @@ type Status struct {
 	Retention *Retention `json:"retention,omitempty"`
 	// Split is set while this history and another site's have diverged, or the other site is primary too.
 	Split *Split `json:"split,omitempty"`
+	// Replaced is set at a replaced primary, and Replaces at the primary that sees one. Neither counts as a Split.
+	Replaced *Replacement `json:"replaced,omitempty"`
+	Replaces *Replacement `json:"replaces,omitempty"`
+	// Replaceable is set at a primary that has taken no write since its site started.
+	Replaceable bool `json:"replaceable,omitempty"`
 	// Failures and Recoveries count, at a follower, how often following failed permanently and how often it resumed, since
 	// this node acquired the directory.
 	Failures   uint64 `json:"failure_count"`

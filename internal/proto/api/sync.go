@@ -86,6 +86,8 @@ type History struct {
 	More    bool                `json:"more"`    // there are earlier tags
 	End     events.Mark         `json:"end"`
 	Objects uint64              `json:"objects"` // that changed after Since
+	// Now is the time on the host's clock. Releases up to 0.3.0 send none.
+	Now events.Instant `json:"now,omitempty"`
 	// FullDisk is as in [Status].
 	FullDisk string `json:"full_disk,omitempty"`
 }
@@ -100,6 +102,8 @@ type Split struct {
 	CommonTime  events.Instant  `json:"common_time"` // null: not known any more
 	Ours        SplitSide       `json:"ours"`
 	Theirs      SplitSide       `json:"theirs"`
+	// PromotedOver is set if the other side has a forced promotion that this side lacks.
+	PromotedOver *PromotedOver `json:"promoted_over,omitempty"`
 	// Resolve lists the alternative command lines that resolve the split. Each names the site that it addresses.
 	Resolve []string `json:"resolve"`
 }

@@ -58,6 +58,7 @@ const (
 // The conditions between sites.
 const (
 	SplitBrain          Name = "split_brain"
+	PrimaryReplaced     Name = "primary_replaced"
 	ReplicaUnheard      Name = "replica_unheard"
 	ReplicaStalled      Name = "replica_stalled"
 	ReplicaDisconnected Name = "replica_disconnected"
@@ -289,6 +290,10 @@ func mirrorRows() []Condition {
 		Name: SplitBrain, Rank: Grave, From: Hosts, Alert: "SplitBrain",
 		Summary: "two sites hold different histories of a directory",
 		Do:      "Choose a history. `tidemark status` prints the commands for each choice.",
+	}, {
+		Name: PrimaryReplaced, Rank: Broken, From: Hosts, Alert: "PrimaryReplaced",
+		Summary: "a former primary is back after a forced fail-over, takes no writes, and follows nobody",
+		Do:      "Run the fail-back that `tidemark status` prints. Until then, nothing is mirrored to that site.",
 	}, {
 		Name: ReplicaUnheard, Rank: Broken, From: Hosts, Alert: "ReplicaUnheard", For: time.Minute,
 		Summary: "a site that holds replicas is silent",

@@ -27,11 +27,7 @@ const (
 
 // Promote requests a promotion and waits until the directory accepts writes here.
 func (c *Client) Promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
-	d, err := api.MirrorPromote.Call(ctx, c, api.Promote{DirectoryName: name, Force: force})
-	if err != nil {
-		return d, err
-	}
-	return c.AwaitRole(ctx, name, d, events.Master)
+	return c.promote(ctx, api.Promote{DirectoryName: name, Force: force})
 }
 
 // AwaitRole waits until a directory has the given role at this site and its host confirms it. initial is policy's reply

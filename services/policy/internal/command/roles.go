@@ -24,7 +24,7 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 		return api.Directory{}, err
 	}
 	if r.Force {
-		return c.promoteForced(ctx, name)
+		return c.promoteForced(ctx, name, r.Replace)
 	}
 	proposed := time.Now()
 	id, proposal, err := c.propose(ctx, name)
@@ -47,7 +47,7 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 }
 
 // promoteForced promotes without consent. It turns an orderly promotion in progress into a forced one.
-func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName, replace bool) (api.Directory, error) {
 	return c.changeRole(ctx, name, events.Master, func(st *state.State, d *state.Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
 			underWay := st.IsPromoting(d.ID)
@@ -55,7 +55,7 @@ func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName)
 				return nil, alreadyInRoleError(d.Name, "primary", underWay)
 			}
 		}
-		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, Force: true, At: statelog.Now()}, nil
+		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, Force: true, Replace: replace, At: statelog.Now()}, nil
 	})
 }
 

@@ -239,7 +239,7 @@ func (v *view) acquire() events.Fact {
 	if v.owner.Role == events.Master && v.isPromoting() {
 		f.Promote, f.Above = events.TagPromoted, v.forgottenTag()
 		if v.d.Intent.Force {
-			f.Promote = events.TagForced
+			f.Promote, f.Replace = events.TagForced, v.d.Intent.Replace
 		}
 		if v.d.Rescue.Above > 0 { // a resync may have replaced the rescue's tags by lower ones
 			f.Above = max(f.Above, v.a.Tag)

@@ -166,6 +166,7 @@ type Intent struct {
 	// Promoted is set when an operator has requested the master role, so that the first acquire in that role is a
 	// promotion. Force is set when that needs no consent.
 	Promoted, Force bool
+	Replace         bool   // see [events.PromotionRequested]
 	Sequence        uint64 // of the fact in DIRECTORIES
 }
 
@@ -342,7 +343,7 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 		s.forget(f.Directory)
 	case *events.PromotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {
-			d.Intent = Intent{Role: events.Master, Promoted: true, Force: f.Force, Sequence: seq}
+			d.Intent = Intent{Role: events.Master, Promoted: true, Force: f.Force, Replace: f.Replace, Sequence: seq}
 			if d.Resync.Wanted > 0 && d.Resync.Rebinds { // it may not have been carried out
 				d.History = ""
 			}

@@ -1,0 +1,69 @@
+package admin
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// PromoteReplacing is a forced [Client.Promote] that also records which primary it replaces, so that this does not come
+// back as one. recorded is false if policy runs a release up to 0.3.0, which promotes without the record.
+func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName) (d api.Directory, recorded bool, err error) {
+	d, err = c.promote(ctx, api.Promote{DirectoryName: name, Force: true, Replace: true})
+	if rpc.IsUnknownField(err) {
+		d, err = c.Promote(ctx, name, true)
+		return d, false, err
+	}
+	return d, err == nil, err
+}
+
+// promote sends a promotion and waits for it. For policy a replaced primary is primary already, so its owner promotes it.
+func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, error) {
+	d, err := api.MirrorPromote.Call(ctx, c, r)
+	if err == nil {
+		return c.AwaitRole(ctx, r.DirectoryName, d, events.Master)
+	}
+	if fault.CodeOf(err) != fault.Busy {
+		return d, err
+	}
+	primary, _ := c.Resolve(ctx, r.DirectoryName) // without it, the refusal stands
+	switch replaced := c.Replacement(ctx, primary); {
+	case replaced == nil:
+		return d, err
+	case !r.Force:
+		return d, fault.New(fault.Busy, "site %s has replaced this site as the primary of %s: `tidemark failback %s` brings it back with what was written there, and --force goes on without that",
+			replaced.By, primary.Name, primary.Name)
+	}
+	return primary, c.overrule(ctx, primary, r.Replace)
+}
+
+// Replacement returns nil unless a directory is a replaced primary, and its owner says so.
+func (c *Client) Replacement(ctx context.Context, d api.Directory) *api.Replacement {
+	if d.Role != events.Master {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
+	defer cancel()
+	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
+	return status.Replaced
+}
+
+// overrule promotes a replaced primary, and waits until it is open again.
+func (c *Client) overrule(ctx context.Context, d api.Directory, replace bool) error {
+	if err := api.MirrorOverrule.Do(ctx, c.HostOnce(d), api.Overrule{Replace: replace}); err != nil {
+		return err
+	}
+	for {
+		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
+		if err == nil && status.Replaced == nil && status.Stream != "" {
+			return nil
+		}
+		if !wait.Sleep(ctx, rolePollInterval) {
+			return fault.New(fault.Timeout, "directory %s is promoted, but not open yet", d.Name)
+		}
+	}
+}

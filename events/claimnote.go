@@ -1,0 +1,74 @@
+package events
+
+import (
+	"net/url"
+	"strconv"
+	"strings"
+)
+
+// ClaimNote is what a claim records about the replacement of a primary. It is stored as a suffix of
+// [TagClaimed.Incarnation], which no release interprets, and every release preserves. Earlier releases would refuse a
+// new field, and would not treat a new reason as a promotion.
+type ClaimNote struct {
+	// Replaces is set on a forced promotion that replaces the primary of the predecessor's tag.
+	Replaces bool
+	// Overrules is, on a forced promotion of a replaced primary, the promotion that had replaced it.
+	Overrules Tag
+	// Started is set on a mirrored primary's first claim after the start of its site.
+	Started bool
+
+	// ReplacedBy is set on each claim of a replaced primary, up to its demotion: the name of the site that was promoted.
+	ReplacedBy string
+	// Promotion is the tag of that promotion, and PromotedAt its time by that site's clock.
+	Promotion  Tag
+	PromotedAt Instant
+	// LastWrite is when the replaced primary last changed an image, by its own clock; zero if that is not known.
+	LastWrite Instant
+}
+
+// Note returns the claim's note, which is zero for most claims. It skips what it cannot read.
+func (t *TagClaimed) Note() ClaimNote {
+	_, query, found := strings.Cut(t.Incarnation, "?")
+	if !found {
+		return ClaimNote{}
+	}
+	v, _ := url.ParseQuery(query)
+	number := func(key string) int64 {
+		n, _ := strconv.ParseInt(v.Get(key), 10, 64)
+		return n
+	}
+	return ClaimNote{
+		Replaces: v.Has("replaces"), Overrules: Tag(number("overrules")), Started: v.Has("started"), ReplacedBy: v.Get("replaced_by"),
+		Promotion: Tag(number("promotion")), PromotedAt: Instant(number("promoted_at")), LastWrite: Instant(number("last_write")),
+	}
+}
+
+// Process returns the incarnation of the process that made the claim, without the note.
+func (t *TagClaimed) Process() string {
+	incarnation, _, _ := strings.Cut(t.Incarnation, "?")
+	return incarnation
+}
+
+// SetNote replaces the claim's note. It must precede [TagClaimed.Encode], because the chain covers the note.
+func (t *TagClaimed) SetNote(n ClaimNote) {
+	v := url.Values{}
+	for key, number := range map[string]int64{
+		"overrules": int64(n.Overrules), "promotion": int64(n.Promotion), "promoted_at": int64(n.PromotedAt), "last_write": int64(n.LastWrite),
+	} {
+		if number != 0 {
+			v.Set(key, strconv.FormatInt(number, 10))
+		}
+	}
+	if n.Replaces {
+		v.Set("replaces", "1")
+	}
+	if n.Started {
+		v.Set("started", "1")
+	}
+	if n.ReplacedBy != "" {
+		v.Set("replaced_by", n.ReplacedBy)
+	}
+	if t.Incarnation = t.Process(); len(v) > 0 {
+		t.Incarnation += "?" + v.Encode()
+	}
+}

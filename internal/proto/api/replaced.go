@@ -1,0 +1,61 @@
+package api
+
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
+
+// StateReplaced is the [Status.State] of a replaced primary.
+const StateReplaced = "replaced"
+
+// MirrorOverrule makes a replaced primary take writes again, by a forced promotion. It is answered once the claim of
+// that promotion is safe.
+var MirrorOverrule = OfHost[Overrule, Nothing]("mirror.overrule", rpc.Taken, V04, PrimaryOnly)
+
+// Overrule is the body of [MirrorOverrule].
+type Overrule struct {
+	Replace bool `json:"replace,omitempty"` // as in [Promote]
+}
+
+// Replacement describes a primary that a forced fail-over has replaced. It refuses writes, and follows nobody.
+type Replacement struct {
+	Site string `json:"site"` // of the replaced primary
+	// URL is the address of that site, and Pool the pool's name there if it differs. Only the other site sets them.
+	URL  string `json:"url,omitempty"`
+	Pool string `json:"remote_pool,omitempty"`
+	// By is the site that was promoted, Tag that promotion, and At its time by that site's clock.
+	By  string         `json:"by"`
+	Tag events.Tag     `json:"tag"`
+	At  events.Instant `json:"at"`
+	// Sides compares the two histories. It is nil until the other site has answered this process.
+	Sides *Split `json:"sides,omitempty"`
+}
+
+// PromotedOver describes the forced promotion with which another site's history left this one.
+type PromotedOver struct {
+	At events.Instant `json:"at"` // by the clock of the promoted site
+	// LastWrite is when an image last changed here, by this site's clock. It is zero if that is not known, or if the other
+	// site has that change.
+	LastWrite events.Instant `json:"last_write,omitempty"`
+	// WrittenAfter says whether an image changed here after the promotion.
+	WrittenAfter Written `json:"written_after"`
+}
+
+// Written says whether images were written to.
+type Written string
+
+// The answers.
+const (
+	WrittenNo  Written = "no"
+	WrittenYes Written = "yes"
+	// WrittenUnknown means that the journal no longer has the last write, or that the answer depends on which clock is right.
+	WrittenUnknown Written = "unknown"
+)
+
+// Sides compares the histories of a split brain or of a replaced primary. It returns nil if there is no comparison.
+func (s *Status) Sides() *Split {
+	if s.Replaced != nil {
+		return s.Replaced.Sides
+	}
+	return s.Split
+}
