@@ -117,14 +117,14 @@ func writeAsClient(t *testing.T, at *sitetest.Site, d *directory, name, image st
 }
 
 // emptyVault returns one repository, with the name vault.
-func emptyVault(t *testing.T) backup.Repositories {
+func emptyVault(t *testing.T) *backup.Repositories {
 	t.Helper()
 	folder, err := bucket.Open(bucket.Config{URL: "file://" + sitetest.Folder(t)})
 	wantNil(t, err)
 	_, err = repo.Init(t.Context(), folder, "password", repo.Settings{WorkFactor: 1})
 	wantNil(t, err)
 	access := &backup.Access{Storage: folder, Password: "password"}
-	return backup.Repositories{"vault": backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil })}
+	return backup.NewRepositories(backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil }))
 }
 
 func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {

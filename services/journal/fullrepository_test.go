@@ -45,7 +45,7 @@ func TestOversizedBackupGivesItsSpaceBack(t *testing.T) {
 	wantNil(t, err)
 	small := &smallStorage{Storage: folder, held: map[string]bool{}}
 	r := backupRig{storage: &unsteadyStorage{Storage: small}}
-	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backup.Repositories{"vault": r.repository("vault")} })
+	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backup.NewRepositories(r.repository("vault")) })
 	fails := func(want fault.Code) {
 		t.Helper()
 		r.do(api.BackupCreate, api.BackupRequest{Repo: "vault"})

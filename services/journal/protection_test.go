@@ -89,7 +89,7 @@ func TestExpiryInAVersionedBucketNamesTheLifecycleRule(t *testing.T) {
 	r := newBackupRig(t, 1)
 	r.stop()
 	access := &backup.Access{Storage: versionedStorage{r.storage}, Password: "password"}
-	r.repositories = backup.Repositories{"vault": backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil })}
+	r.repositories = backup.NewRepositories(backup.NewRepository("vault", func() (*backup.Access, error) { return access, nil }))
 	r.open()
 	r.roundsAt("2026-05-01 11:00")
 	r.awaitBackups("h-20260501T110000Z")

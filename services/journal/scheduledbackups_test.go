@@ -73,7 +73,7 @@ func newBackupRig(t *testing.T, keepBackups uint32) backupRig {
 	wantNil(t, err)
 	r := backupRig{storage: &unsteadyStorage{Storage: folder}}
 	r.vault = r.repository("vault")
-	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backup.Repositories{"vault": r.vault} })
+	r.scheduleRig = newScheduleRig(t, func(s *scheduleRig) { s.repositories = backup.NewRepositories(r.vault) })
 	r.change(0)
 	r.do(api.ScheduleCreate, backingUp(keepBackups))
 	return r
@@ -295,7 +295,7 @@ func TestTwoSchedulesOfOneName(t *testing.T) {
 	r.awaitBackups("h-20260501T110000Z")
 	own := &events.TreeScheduleSet{Pool: "vms", Path: "/prod", Name: "h", OfDirectory: true, At: 1, Settings: backingUp(0).Settings}
 	own.Settings.Backup.Repo = "own"
-	backsUpTo := func(want string, repositories backup.Repositories) {
+	backsUpTo := func(want string, repositories *backup.Repositories) {
 		t.Helper()
 		r.stop()
 		r.repositories = repositories
@@ -306,8 +306,8 @@ func TestTwoSchedulesOfOneName(t *testing.T) {
 			return len(last) == 1 && last[0].Repo == want && last[0].ID != "" && last[0].Error == ""
 		})
 	}
-	backsUpTo("own", backup.Repositories{"own": r.repository("own")})
-	backsUpTo("vault", backup.Repositories{"own": r.repository("own"), "vault": r.vault})
+	backsUpTo("own", backup.NewRepositories(r.repository("own")))
+	backsUpTo("vault", backup.NewRepositories(r.repository("own"), r.vault))
 }
 
 func TestImageGoesWithTheSnapshotsOfItsBackups(t *testing.T) {

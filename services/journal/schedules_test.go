@@ -22,7 +22,7 @@ import (
 type scheduleRig struct {
 	*jobRig
 	clock        atomic.Int64
-	repositories backup.Repositories
+	repositories *backup.Repositories
 }
 
 func newScheduleRig(t *testing.T, prepare ...func(*scheduleRig)) *scheduleRig {

@@ -56,7 +56,7 @@ type Deps struct {
 	// Load is shared too, so that their jobs yield to all guests. It may be nil.
 	Load *job.Load
 	// Repositories are the backup repositories of the process. It may be nil.
-	Repositories backup.Repositories
+	Repositories *backup.Repositories
 	// Freezer freezes the users of images on this host, for the node's own NBD clients. It may be nil.
 	Freezer freezer.Func
 	// Settings configures group commit; the zero value is [DefaultSettings].

@@ -53,7 +53,7 @@ type Deps struct {
 	// Load is shared too, so that their jobs yield to all guests. It may be nil.
 	Load *job.Load
 	// Repositories are the backup repositories of the process. It may be nil.
-	Repositories backup.Repositories
+	Repositories *backup.Repositories
 	// Lost gives access to the node's NATS replicas of journals that have lost messages. It is nil if there are none.
 	Lost LostJournals
 	// Timeouts are the time limits; the zero value means [DefaultTimeouts].

@@ -13,7 +13,7 @@ import (
 // SizeUnits are the first letters of the units of size, from KiB upwards.
 const SizeUnits = "KMGTPE"
 
-// ParseSize parses a number of bytes: 512, 64KiB, 1.5 GiB, 10G. All units are powers of 1024.
+// ParseSize parses a number of bytes: 512, 64KiB, 1.5 GiB, 10Gi, 10G. All units are powers of 1024.
 func ParseSize(text string) (uint64, error) {
 	number, unit := splitQuantity(text)
 	n, err := parseDecimal(number)
@@ -84,7 +84,7 @@ func unitShift(unit string) (int, bool) {
 		return 0, true
 	}
 	i := strings.IndexByte(SizeUnits, unit[0])
-	return 10 * (i + 1), i >= 0 && (len(unit) == 1 || unit[1:] == "IB")
+	return 10 * (i + 1), i >= 0 && strings.HasPrefix("IB", unit[1:])
 }
 
 // ParseRate parses bytes or bits per second: 10MiB/s, 100 Mbit/s.
@@ -109,7 +109,7 @@ func ParseRate(text string) (uint64, error) {
 // IsSizeUnit reports whether a word is a unit like GiB.
 func IsSizeUnit(word string) bool {
 	_, ok := unitShift(strings.ToUpper(word))
-	return ok && len(word) == len("GiB")
+	return ok && len(word) >= len("Gi")
 }
 
 // Size formats a number of bytes. Whole units have no fraction.

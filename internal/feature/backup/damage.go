@@ -14,23 +14,26 @@ import (
 const tablePrefix = "backup-damage."
 
 // RememberIn keeps the known damage in a folder of the node, so that it outlasts the process even if a repository is
-// read-only or away. Call it before the repositories are used. Only the first call counts.
-func (all Repositories) RememberIn(fsys vfs.FS, folder string, log *slog.Logger) {
-	for name, r := range all {
-		r.remembering.Do(func() {
-			path := filepath.Join(folder, tablePrefix+name+".json")
-			saved, err := vfs.ReadWhole(fsys, path)
-			err = errors.Join(err, r.table.Persist(saved, func(text []byte) bool {
-				err := vfs.WriteWhole(fsys, path, text)
-				if err != nil {
-					log.Warn("the known damage of a repository cannot be saved at this node", "repo", name, "error", err)
-				}
-				return err == nil
-			}))
-			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				log.Warn("the known damage of a repository cannot be read at this node", "repo", name, "error", err)
+// read-only or away. Call it before the repositories are used.
+func (all *Repositories) RememberIn(fsys vfs.FS, folder string, log *slog.Logger) {
+	all.adding.Lock()
+	defer all.adding.Unlock()
+	all.prepare = func(r *Repository) {
+		path := filepath.Join(folder, tablePrefix+r.name+".json")
+		saved, err := vfs.ReadWhole(fsys, path)
+		err = errors.Join(err, r.table.Persist(saved, func(text []byte) bool {
+			err := vfs.WriteWhole(fsys, path, text)
+			if err != nil {
+				log.Warn("the known damage of a repository cannot be saved at this node", "repo", r.name, "error", err)
 			}
-		})
+			return err == nil
+		}))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			log.Warn("the known damage of a repository cannot be read at this node", "repo", r.name, "error", err)
+		}
+	}
+	for _, r := range all.sorted() {
+		all.prepare(r)
 	}
 }
 

@@ -13,7 +13,7 @@
 // snapshots never waits for it. A second goroutine verifies the series.
 //
 // A status does not trust that rule: it compares the clock with the newest backup that is neither damaged nor gone
-// (assess.go). It reads only memory, which [Repositories.Watch] keeps current.
+// (assess.go). It reads only memory, which watch.go keeps current.
 //
 // # When a step fails
 //
@@ -32,6 +32,6 @@
 //
 //	hosts          feature.go
 //	jobs           runner.go create.go restore.go salvage.go schedules.go series.go plan.go retention.go assess.go verifications.go
-//	repositories   repositories.go watch.go damage.go space.go
+//	repositories   registry.go repositories.go watch.go damage.go space.go
 //	parts          snapshot.go
 package backup

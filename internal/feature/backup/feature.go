@@ -3,28 +3,69 @@ package backup
 import (
 	"context"
 	"fmt"
+	"path/filepath"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 )
 
 // AddTo lets a service, which must not run yet, watch the repositories and serve the requests about them.
-func (all Repositories) AddTo(s *host.Service) {
+func (all *Repositories) AddTo(s *host.Service) {
+	if all == nil {
+		return
+	}
 	emit := func(with string, what events.Lifecycle, detail string) {
 		s.Events.Emit(events.LifecycleNoted{What: what, With: with, Detail: detail, Node: s.Node.Name, At: events.InstantOf(time.Now())})
 	}
-	s.Tasks = append(s.Tasks, all.Watch)
-	s.Handlers = append(s.Handlers, all.Handlers(emit)...)
+	first := all.sorted() // they are served before the service is ready
+	for _, r := range first {
+		s.Handlers = append(s.Handlers, r.handlers(emit)...)
+	}
+	s.Handlers = append(s.Handlers, api.RepoReload.Handle(func(context.Context, api.Nothing) (api.ReposLoaded, error) {
+		loaded := all.Reload()
+		loaded.Node, loaded.Folder = s.Node.Name, filepath.Join(s.Node.Data, hints.RepositoriesFolder)
+		return loaded, nil
+	}))
+	s.Tasks = append(s.Tasks, func(ctx context.Context) {
+		var running sync.WaitGroup
+		unfollow := all.follow(func(r *Repository) {
+			running.Go(func() { r.watch(ctx) })
+			if !slices.Contains(first, r) {
+				serveLater(ctx, s, &running, r.handlers(emit))
+			}
+		})
+		<-ctx.Done()
+		unfollow()
+		running.Wait()
+	})
 	s.Reports = append(s.Reports, all.Report)
 }
 
+// serveLater adds handlers to a running service. If NATS is away, it goes on trying in the background.
+func serveLater(ctx context.Context, s *host.Service, running *sync.WaitGroup, handlers []rpc.Handler) {
+	stop, err := rpc.Serve(ctx, s.Bus.Conn(), s.Log, handlers...)
+	running.Go(func() {
+		for err != nil && wait.Sleep(ctx, time.Second) {
+			stop, err = rpc.Serve(ctx, s.Bus.Conn(), s.Log, handlers...)
+		}
+		if err == nil {
+			<-ctx.Done()
+			stop()
+		}
+	})
+}
+
 // NewRunner returns the runner of a directory in which the node has the owner's seat.
-func (all Repositories) NewRunner(d *host.Directory) *Runner {
+func (all *Repositories) NewRunner(d *host.Directory) *Runner {
 	s := d.Service
 	return NewRunner(Config{
 		Directory: d.Name, Site: s.Node.Site.Name, Node: s.Node.Name, Writer: s.Node.Site.UUID + "/" + string(d.ID),

@@ -41,7 +41,7 @@ func (o *opening) plans() []Plan {
 	}
 	for _, s := range o.Store.Schedules().Schedules {
 		_, taken := byName[s.Name]
-		if repo := s.Settings.Backup.Repo; o.Primary != nil && repo != "" && (!taken || o.repositories[repo] != nil) {
+		if repo := s.Settings.Backup.Repo; o.Primary != nil && repo != "" && (!taken || o.repositories.get(repo) != nil) {
 			byName[s.Name] = Plan{Name: s.Name, Settings: s.Settings}
 		}
 	}

@@ -43,17 +43,13 @@ type Access struct {
 // is called before each use, so new secrets need no restart.
 type ReadAccess func() (*Access, error)
 
-// Repositories are those that a process has, by name. A nil value has none.
-type Repositories map[string]*Repository
-
 // Repository is a repository that a process has. It is opened by its first use.
 type Repository struct {
 	name       string
 	readAccess ReadAccess
 	opening    singleflight.Group // because scrypt takes much memory
 
-	table       *repo.DamageTable
-	remembering sync.Once
+	table *repo.DamageTable
 
 	scheduled, listing *semaphore.Weighted // of [scheduledMax]
 	pruning            *semaphore.Weighted // of one; it guards prunedFor
@@ -150,22 +146,21 @@ func (r *Repository) explain(err error) error {
 	return fmt.Errorf("repository %s: %w", r.name, err)
 }
 
-// Handlers returns the handlers of the requests about the repositories. emit publishes an event of the site.
-func (all Repositories) Handlers(emit func(with string, what events.Lifecycle, detail string)) (handlers []rpc.Handler) {
-	for name, r := range all {
-		verify := func(ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress)) (api.BackupsVerified, error) {
-			result, err := r.verify(ctx, request, progress)
-			if n := len(result.Damaged); n > 0 {
-				first := result.Damaged[0]
-				emit(name, events.BackupDamaged, fmt.Sprintf("%d of %d backups; %s: %s", n, result.Backups, first.ID, first.Cause))
-			}
-			return result, r.explain(err)
+// handlers returns the handlers of the requests about the repository. emit publishes an event of the site.
+func (r *Repository) handlers(emit func(with string, what events.Lifecycle, detail string)) []rpc.Handler {
+	verify := func(ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress)) (api.BackupsVerified, error) {
+		result, err := r.verify(ctx, request, progress)
+		if n := len(result.Damaged); n > 0 {
+			first := result.Damaged[0]
+			emit(r.name, events.BackupDamaged, fmt.Sprintf("%d of %d backups; %s: %s", n, result.Backups, first.ID, first.Cause))
 		}
-		handlers = append(handlers, api.RepoVerify.At(name).HandleLong(verify),
-			onLong(r, api.RepoInit, r.create), onLong(r, api.RepoPassword, r.changePassword),
-			onLong(r, api.RepoList, r.List), onLong(r, api.RepoRemove, r.Remove))
+		return result, r.explain(err)
 	}
-	return handlers
+	return []rpc.Handler{
+		api.RepoVerify.At(r.name).HandleLong(verify),
+		onLong(r, api.RepoInit, r.create), onLong(r, api.RepoPassword, r.changePassword),
+		onLong(r, api.RepoList, r.List), onLong(r, api.RepoRemove, r.Remove),
+	}
 }
 
 func onLong[Request, Reply any](r *Repository, request api.Request[Request, Reply], f func(context.Context, Request) (Reply, error)) rpc.Handler {

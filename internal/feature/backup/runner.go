@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,6 +24,7 @@ import (
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 )
 
@@ -39,7 +41,7 @@ type Config struct {
 	// Site and Node are names. Writer identifies the directory at this site.
 	Site, Node, Writer string
 	SiteUUID           string
-	Repositories       Repositories
+	Repositories       *Repositories
 	FS                 vfs.FS
 	Folder             string // of the copy
 	Log                *slog.Logger
@@ -121,7 +123,7 @@ type opening struct {
 	Copy
 	ctx          context.Context //nolint:containedctx // a job outlives the request that starts it
 	running      sync.WaitGroup
-	repositories Repositories
+	repositories *Repositories
 	series       map[string]*series // by the name of the plan; guarded by Runner.mu
 }
 
@@ -205,13 +207,21 @@ func (r *Runner) save() {
 // work is the work of a job. Its own context ends with a cancel, and the opening's does not.
 type work func(ctx context.Context, o *opening, j *task) error
 
-// repository returns a repository of the node.
+// repository returns a repository of the node, and looks in the node's files for one that is new.
 func (r *Runner) repository(name string) (*Repository, error) {
-	if found := r.cfg.Repositories[name]; found != nil {
+	if r.cfg.Repositories.get(name) == nil {
+		r.cfg.Repositories.Reload()
+	}
+	return r.knownRepository(name)
+}
+
+// knownRepository is repository for a status, which must wait for no file.
+func (r *Runner) knownRepository(name string) (*Repository, error) {
+	if found := r.cfg.Repositories.get(name); found != nil {
 		return found, nil
 	}
-	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, has no repository %.80q: give its `serve` --backup-repo NAME=FILE",
-		r.cfg.Node, r.cfg.Directory, name)
+	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, has no repository %.80q: %s",
+		r.cfg.Node, r.cfg.Directory, name, cmp.Or(r.cfg.Repositories.problem(name), hints.AddRepository(name)))
 }
 
 // start starts a job that yields while busy, which may be nil, reports true.

@@ -31,7 +31,7 @@ func (r *Runner) Describe() (schedules []api.Schedule, last []api.LastBackup) {
 		}
 	}
 	for from, g := range r.last {
-		if repository := r.cfg.Repositories[g.Repo]; from.Schedule == "" && repository != nil && !repository.lost()(g.ID) {
+		if repository := r.cfg.Repositories.get(g.Repo); from.Schedule == "" && repository != nil && !repository.lost()(g.ID) {
 			last = append(last, g.describe())
 		}
 	}
@@ -65,7 +65,7 @@ func (g good) describe() api.LastBackup {
 func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 	s := cmp.Or(o.series[p.Name], &series{Runner: r})
 	last := r.lastOf(p).describe()
-	if repository, missing := r.repository(p.repo()); missing != nil {
+	if repository, missing := r.knownRepository(p.repo()); missing != nil {
 		last.Overdue, last.Error = true, missing.Error()
 	} else {
 		last = s.assess(p, r.lastOf(p), repository.lost(), time.Now())

@@ -105,7 +105,7 @@ func (s *series) run(ctx context.Context) {
 		}
 		s.takeInventory(p)
 		if g := s.goalOf(p); g != tried || again {
-			before, readable, err := tried, s.watchReadable(p), error(nil)
+			before, readable, err := tried, s.cfg.Repositories.watchReadable(p.repo()), error(nil)
 			if tried, err = s.attempt(ctx, p); ctx.Err() != nil {
 				return
 			}
@@ -134,14 +134,6 @@ func (s *series) run(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
-}
-
-// watchReadable returns a channel that is closed when work that has failed at a plan's repository is worth another try.
-func (s *series) watchReadable(p Plan) <-chan struct{} {
-	if repository := s.cfg.Repositories[p.repo()]; repository != nil {
-		return repository.readable.Watch()
-	}
-	return nil
 }
 
 // planOrRetire returns the plan. If that is gone, the next [Runner.Wake] starts another series for its name.

@@ -70,7 +70,7 @@ func (s *series) runVerifications(ctx context.Context) {
 		s.mu.Lock()
 		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && len(s.listed.backups) > 0
 		s.mu.Unlock()
-		readable := s.watchReadable(p)
+		readable := s.cfg.Repositories.watchReadable(p.repo())
 		var tick <-chan time.Time
 		switch left := v.left(p, time.Now()); {
 		case !wanted:

@@ -19,26 +19,20 @@ const (
 	damageInterval = 10 * time.Second
 )
 
-// Watch keeps current what the process knows of its repositories, until ctx ends. Each service of a process calls it.
-func (all Repositories) Watch(ctx context.Context) {
-	var running sync.WaitGroup
-	for _, r := range all {
-		running.Go(func() {
-			for wait.Sleep(ctx, damageInterval) {
-				if r.present.claimRefresh(time.Now()) || len(r.Damage()) > 0 {
-					r.refresh(ctx)
-				}
-			}
-		})
+// watch keeps current what the process knows of the repository, until ctx ends. Each service of a process calls it.
+func (r *Repository) watch(ctx context.Context) {
+	for wait.Sleep(ctx, damageInterval) {
+		if r.present.claimRefresh(time.Now()) || len(r.Damage()) > 0 {
+			r.refresh(ctx)
+		}
 	}
-	running.Wait()
 }
 
 // Report adds the repositories that have damaged backups to a host's report.
-func (all Repositories) Report(report *api.Report) {
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if found := all[name].Damage(); len(found) > 0 {
-			report.Repositories = append(report.Repositories, api.RepoHealth{Repo: name, Damaged: len(found), Newest: found[len(found)-1].ID})
+func (all *Repositories) Report(report *api.Report) {
+	for _, r := range all.sorted() {
+		if found := r.Damage(); len(found) > 0 {
+			report.Repositories = append(report.Repositories, api.RepoHealth{Repo: r.name, Damaged: len(found), Newest: found[len(found)-1].ID})
 		}
 	}
 }
@@ -74,7 +68,7 @@ func (r *Repository) lost() func(id string) bool {
 // presence is which backups a repository has. Listings overlap, so each counts as of the time at which it began.
 type presence struct {
 	mu     sync.Mutex
-	asked  time.Time            // by [Repositories.Watch]
+	asked  time.Time            // by [Repository.watch]
 	listed time.Time            // of the last listing of all; zero before the first
 	seen   map[string]time.Time // by ID
 }

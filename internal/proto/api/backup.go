@@ -20,6 +20,18 @@ var (
 	RepoRemove   = ofSite[BackupRemoveRequest, BackupsRemoved]("backup.*.remove", rpc.Long, V03)
 )
 
+// RepoReload makes each service that hosts directories look for new repositories in its node's files.
+var RepoReload = ofEach[Nothing, ReposLoaded]("backup.reload", V04, Repeatable)
+
+// ReposLoaded is the repositories that a node has after [RepoReload].
+type ReposLoaded struct {
+	Node   string   `json:"node"`
+	Folder string   `json:"folder"` // in which each file describes a repository
+	Repos  []string `json:"repos"`
+	// Problems says why a file is not used, by the repository's name. "" is for a problem of no single repository.
+	Problems map[string]string `json:"problems,omitempty"`
+}
+
 // RepoSubjects matches every request about a repository.
 const RepoSubjects = prefix + "backup.>"
 

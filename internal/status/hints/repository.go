@@ -7,6 +7,6 @@ const RepositoriesFolder = "backup-repos"
 
 // AddRepository says how a running node gets a backup repository.
 func AddRepository(name string) string {
-	return fmt.Sprintf("at each node, put its file into the data folder as %s/%.48s.toml, or add it to backup-repo in the --config file; "+
-		"unlike serve --backup-repo NAME=FILE, these need no restart", RepositoriesFolder, name)
+	return fmt.Sprintf("put its file into each node's data folder as %s/%.48s.toml, or add it to backup-repo in the --config file; "+
+		"`%s` then adds it without a restart", RepositoriesFolder, name, Command("backup", "reload"))
 }

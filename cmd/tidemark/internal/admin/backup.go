@@ -1,7 +1,10 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -10,16 +13,47 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 )
 
 // Repo returns the target for the nodes that have a backup repository. Its requests are long; see [api.Watch].
+// If none has it, the nodes first look for it in their files.
 func (c *Client) Repo(name string) api.Target {
-	return c.seat(events.SeatID{}, func(_ context.Context, _ api.Declaration, err error) error {
-		if rpc.IsNoResponder(err) {
-			return fault.New(fault.NotFound, "no running node has a repository %.80q: name it with `serve --backup-repo NAME=FILE`", name)
+	nodes := c.seat(events.SeatID{}, func(_ context.Context, _ api.Declaration, err error) error { return err })
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		if err := nodes.Send(ctx, call); !rpc.IsNoResponder(err) {
+			return err
 		}
-		return err
+		reloadCtx, cancel := context.WithTimeout(ctx, cmp.Or(call.Silence, c.cfg.Timeouts.Settle))
+		defer cancel()
+		loaded, unasked := c.ReloadRepos(reloadCtx) // a monitor's key may not ask
+		if err := nodes.Send(ctx, call); !rpc.IsNoResponder(err) {
+			return err
+		}
+		why := hints.AddRepository(name)
+		if unasked == nil && len(loaded) == 0 { // as up to release 0.3.0
+			why = "name it with `serve --backup-repo NAME=FILE`"
+		}
+		for _, n := range loaded {
+			if problem := cmp.Or(n.Problems[name], n.Problems[""]); problem != "" {
+				why = "at node " + n.Node + ", " + problem
+			}
+		}
+		return fault.New(fault.NotFound, "%w %.80q: %s", errNoRepo, name, why)
 	})
+}
+
+var errNoRepo = errors.New("no running node has a repository")
+
+// ReloadRepos makes the nodes look for new repositories. A node is listed twice only if its processes differ.
+func (c *Client) ReloadRepos(ctx context.Context) ([]api.ReposLoaded, error) {
+	b, err := c.Connect()
+	if err != nil {
+		return nil, err
+	}
+	all, err := api.RepoReload.Call(ctx, b.Conn(), api.Nothing{})
+	slices.SortFunc(all, func(a, b api.ReposLoaded) int { return cmp.Compare(a.Node, b.Node) })
+	return slices.CompactFunc(all, func(a, b api.ReposLoaded) bool { return reflect.DeepEqual(a, b) }), err
 }
 
 // ListBackups returns the backups in a scope, or all if that is empty. A pool stands for all its directories.

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -168,7 +169,7 @@ func (c *Client) checkRepos(ctx context.Context, needed map[string]api.LastBacku
 func (c *Client) checkRepo(ctx context.Context, name, id string) (check repoCheck) {
 	ctx, cancel := context.WithTimeout(ctx, carryTimeout)
 	defer cancel()
-	nodes := api.Watch(c.seat(events.SeatID{}, func(_ context.Context, _ api.Declaration, err error) error { return err }), carryTimeout, nil)
+	nodes := api.Watch(c.Repo(name), carryTimeout, nil)
 	_, err := api.RepoList.At(name).Call(ctx, nodes, api.BackupListRequest{Directory: "/"}) // no backup matches, so none is read
 	if err == nil && id != "" {
 		if _, err = api.RepoList.At(name).Call(ctx, nodes, api.BackupListRequest{ID: id}); fault.CodeOf(err) == fault.NotFound {
@@ -178,5 +179,5 @@ func (c *Client) checkRepo(ctx context.Context, name, id string) (check repoChec
 	if err != nil && ctx.Err() != nil {
 		err = fmt.Errorf("no answer within %s", carryTimeout)
 	}
-	return repoCheck{absent: rpc.IsNoResponder(err), err: err}
+	return repoCheck{absent: errors.Is(err, errNoRepo), err: err}
 }

@@ -134,7 +134,7 @@ func (f carryFacts) decideRepo(p *Carry, name string) {
 	list := hints.Command("backup", "list", "--repo", name)
 	switch check := f.repos[name]; {
 	case check.absent:
-		p.leave(list, "this site has no repository %s, so it can neither make nor restore those backups: %s", name, hints.AddRepository(name))
+		p.leave(list, "this site can neither make nor restore the backups in %s, because %v", name, check.err)
 	case check.err != nil:
 		p.leave(list, "repository %s could not be read from this site: %v", name, check.err)
 	case check.lacks != "":

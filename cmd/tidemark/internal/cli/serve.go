@@ -28,6 +28,7 @@ func newServe(c *cli) *cobra.Command {
 that starts with "ready" when all of it is serving.
 
 Every flag can also be set in a --config file: see 'tidemark help config'.
+SIGHUP adds new backup repositories, as 'tidemark backup reload' does.
 
 SIGTERM or SIGINT stops it in order: no new NBD requests, then the services, then NATS.
 When it exits with 0, everything that was acknowledged is safe. A part that does not
@@ -42,7 +43,7 @@ is 1. A second signal ends the process at once, with 1.`,
 		}
 		log := c.Logger(s.logLevel)
 		s.warn(log, s.cfg.Doubts())
-		s.cfg.Timeouts = c.timeouts
+		s.cfg.Timeouts, s.cfg.BackupRepos = c.timeouts, s.backupRepos
 		return server.Run(cmd.Context(), s.cfg, log, c.Out)
 	}
 	return cmd

@@ -3,8 +3,10 @@ package server
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 
@@ -19,14 +21,15 @@ import (
 )
 
 const (
-	caBytesMax = 1 << 20
-	repoKeys   = "url, password, old_password, endpoint, region, access_key, secret_key and ca_file"
+	caBytesMax   = 1 << 20
+	repoNameRule = "a name of at most 48 letters, digits and _.-"
+	repoKeys     = "url, password, old_password, endpoint, region, access_key, secret_key and ca_file"
 )
 
 // backupFlags are the flags of serve that name backup repositories.
 type backupFlags struct {
-	given        []string
-	repositories backup.Repositories
+	given []string
+	files map[string]*repoFile // by name
 }
 
 func (b *backupFlags) register(f *pflag.FlagSet) {
@@ -35,33 +38,45 @@ func (b *backupFlags) register(f *pflag.FlagSet) {
 
 // check reads the files, and contacts no repository: a site must start while one is away.
 func (b *backupFlags) check() error {
-	b.repositories = backup.Repositories{}
-	for _, given := range b.given {
-		name, path, _ := strings.Cut(given, "=")
-		name, path = strings.TrimSpace(name), strings.TrimSpace(path)
-		if !regexp.MustCompile(`^[\pL\pN][\pL\pN_.-]{0,47}$`).MatchString(name) || path == "" { // it is part of the names of snapshots
-			return fault.New(fault.Usage, "--backup-repo: write NAME=FILE, with a name of at most 48 letters, digits and _.-")
-		}
-		if strings.Contains(path, "://") { // it may have a secret, so it is not quoted
-			return fault.New(fault.Usage, "--backup-repo %s: give a file, not a URL: that goes into the file, as url", name)
-		}
-		if b.repositories[name] != nil {
-			return fault.New(fault.Usage, "--backup-repo: %s is given twice", name)
-		}
-		file := &repoFile{path: path}
-		if _, err := file.access(); err != nil {
+	paths, err := parseRepos(b.given)
+	b.files = map[string]*repoFile{}
+	for _, name := range slices.Sorted(maps.Keys(paths)) {
+		b.files[name] = &repoFile{path: paths[name]}
+		if _, err := b.files[name].access(); err != nil {
 			return fmt.Errorf("--backup-repo %s: %w", name, err)
 		}
-		b.repositories[name] = backup.NewRepository(name, file.access)
 	}
-	return nil
+	return err
+}
+
+// isRepoName is strict, because a repository's name is part of the names of snapshots.
+func isRepoName(name string) bool {
+	return regexp.MustCompile(`^[\pL\pN][\pL\pN_.-]{0,47}$`).MatchString(name)
+}
+
+// parseRepos returns the file of each name in the values of --backup-repo.
+func parseRepos(values []string) (map[string]string, error) {
+	paths := map[string]string{}
+	for _, given := range values {
+		name, path, _ := strings.Cut(given, "=")
+		name, path = strings.TrimSpace(name), strings.TrimSpace(path)
+		switch {
+		case !isRepoName(name) || path == "":
+			return nil, fault.New(fault.Usage, "--backup-repo: write NAME=FILE, with %s", repoNameRule)
+		case strings.Contains(path, "://"): // it may have a secret, so it is not quoted
+			return nil, fault.New(fault.Usage, "--backup-repo %s: give a file, not a URL: that goes into the file, as url", name)
+		case paths[name] != "":
+			return nil, fault.New(fault.Usage, "--backup-repo: %s is given twice", name)
+		}
+		paths[name] = path
+	}
+	return paths, nil
 }
 
 // repoFile is the file of a repository.
 type repoFile struct {
-	path string
-
 	mu       sync.Mutex
+	path     string
 	settings repoSettings // of current
 	current  *backup.Access
 }
@@ -71,14 +86,20 @@ type repoSettings struct {
 	password, oldPassword string
 }
 
+func (f *repoFile) moveTo(path string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.path = path
+}
+
 // access is a [backup.ReadAccess].
 func (f *repoFile) access() (*backup.Access, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	settings, err := readRepoFile(f.path)
 	if err != nil {
 		return nil, fault.New(fault.Usage, "%w", err)
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
 	if f.current == nil || settings != f.settings {
 		storage, err := bucket.Open(settings.Config)
 		if err != nil {

@@ -59,6 +59,8 @@ type Config struct {
 	NATSCA         string        // the file with trusted CA certificates
 	ConnectTimeout time.Duration // for an external NATS server
 	Timeouts       Timeouts
+	// BackupRepos reads the values of --backup-repo again from the configuration. It may be nil.
+	BackupRepos func() ([]string, error)
 
 	data, site, node string
 	services         []string

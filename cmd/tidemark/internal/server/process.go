@@ -30,6 +30,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/feature/backup"
 	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -95,6 +96,8 @@ type process struct {
 
 	evidence site.Evidence // what that folder records about its site
 
+	repositories *backup.Repositories
+
 	services  []namedService
 	dashboard *dashboard.Service // nil without the notifier or HTTP
 	exports   exportsMux
@@ -125,6 +128,8 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(Version().Version)}
 	ctx, p.cancel = context.WithCancelCause(ctx)
 	defer p.cancel(nil)
+	p.repositories = p.cfg.openRepositories(log)
+	p.reloadOnHangup(ctx)
 	p.primariesReady, p.replicasReady = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
 	for _, step := range []func(context.Context) error{

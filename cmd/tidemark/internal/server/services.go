@@ -72,7 +72,7 @@ func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
 	store.LimitChecksums(p.cfg.memory.Budget().Checksums)
 	scrubs, load := scrub.NewNode(), &job.Load{}
-	p.cfg.backups.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
+	p.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
 	for _, name := range p.cfg.services {
 		var s service
 		log := p.log.With("service", name)
@@ -83,7 +83,7 @@ func (p *process) createServices(context.Context) error {
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Scrubs: scrubs, Load: load, Servers: p.servers(),
 				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
-				Repositories: p.cfg.backups.repositories, Freezer: freezer.At(string(p.cfg.freezer), p.cfg.data),
+				Repositories: p.repositories, Freezer: freezer.At(string(p.cfg.freezer), p.cfg.data),
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner
@@ -91,7 +91,7 @@ func (p *process) createServices(context.Context) error {
 			follower := replayer.New(replayer.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer, Lost: natsd.DivergedStores(p.natsDir()),
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Scrubs: scrubs, Load: load, Timeouts: p.cfg.Timeouts.Replayer,
-				Repositories: p.cfg.backups.repositories,
+				Repositories: p.repositories,
 			})
 			p.exports = append(p.exports, follower.Exports())
 			s = follower

@@ -52,7 +52,7 @@ type Config struct {
 	Departures      *Departures
 	Background      async.Background
 	Vaults          *retain.Manager
-	Repositories    backup.Repositories
+	Repositories    *backup.Repositories
 	JournalBytesMax int64 // of each journal at this site; zero means no limit
 }
 

@@ -1,0 +1,166 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"golang.org/x/term"
+
+	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup"
+	"tidemark/internal/status/hints"
+)
+
+// repoLoader gives a process the repositories that its configuration and its folder of repositories name. It reads only
+// files that the host's administrator has chosen: a request can make it look, but names nothing.
+type repoLoader struct {
+	configured func() ([]string, error) // the values of --backup-repo, as they are now
+	folder     string
+	log        *slog.Logger
+	into       *backup.Repositories
+
+	mu       sync.Mutex
+	files    map[string]*repoFile // by name
+	reported map[string]string    // the problems that are in the log
+}
+
+// ConfigError says that the configuration file has become unusable. Err may quote a secret, so only the log gets it.
+type ConfigError struct {
+	File string
+	Err  error
+}
+
+func (e ConfigError) Error() string {
+	return e.File + " is not valid: the node's log says why, and so does `tidemark config check` there"
+}
+
+// openRepositories returns the repositories of the process. A wrong file in the folder does not keep a site from starting.
+func (cfg *Config) openRepositories(log *slog.Logger) *backup.Repositories {
+	l := &repoLoader{
+		configured: cfg.BackupRepos, folder: filepath.Join(cfg.data, hints.RepositoriesFolder), log: log,
+		into: backup.NewRepositories(), files: map[string]*repoFile{},
+	}
+	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
+		return l.into
+	}
+	if l.configured == nil {
+		l.configured = func() ([]string, error) { return cfg.backups.given, nil }
+	}
+	for name, file := range cfg.backups.files {
+		l.add(name, file)
+	}
+	l.into.Load = l.load
+	l.into.Reload()
+	return l.into
+}
+
+func (l *repoLoader) add(name string, file *repoFile) {
+	l.files[name] = file
+	l.into.Add(backup.NewRepository(name, file.access))
+}
+
+// load implements [backup.Repositories].Load. A wrong file changes nothing, and does not hold up the others.
+func (l *repoLoader) load() map[string]string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	problems := map[string]string{}
+	paths, incomplete := l.paths()
+	if incomplete != nil {
+		problems[""] = strings.ReplaceAll(incomplete.Error(), "\n", "; ")
+	}
+	for name, candidates := range paths {
+		if err := l.adopt(name, candidates, incomplete == nil); err != nil {
+			problems[name] = err.Error()
+		}
+	}
+	detailed := maps.Clone(problems)
+	if invalid, ok := errors.AsType[ConfigError](incomplete); ok {
+		detailed[""] = invalid.Err.Error()
+	}
+	for name, problem := range detailed {
+		if problem != l.reported[name] {
+			l.log.Warn("a setting of backup repositories is not used", "repo", name, "error", problem)
+		}
+	}
+	l.reported = detailed
+	return problems
+}
+
+// adopt adds a repository, or else gives it another file if mayMove is set.
+func (l *repoLoader) adopt(name string, paths []string, mayMove bool) error {
+	if paths = slices.CompactFunc(paths, isSameFile); len(paths) > 1 {
+		return fmt.Errorf("both %s and %s describe %s: remove one", paths[0], paths[1], name)
+	}
+	file := &repoFile{path: paths[0]}
+	if _, err := file.access(); err != nil {
+		return err
+	}
+	if known := l.files[name]; known == nil {
+		l.add(name, file)
+		l.log.Info("added a backup repository", "repo", name, "file", paths[0])
+	} else if mayMove {
+		known.moveTo(paths[0])
+	}
+	return nil
+}
+
+func isSameFile(a, b string) bool {
+	one, errA := os.Stat(a)
+	other, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(one, other)
+}
+
+// paths returns the files of each name, as far as they are known despite the error.
+func (l *repoLoader) paths() (map[string][]string, error) {
+	paths := map[string][]string{}
+	given, unread := l.configured()
+	named, wrong := parseRepos(given)
+	for name, path := range named {
+		paths[name] = []string{path}
+	}
+	entries, err := os.ReadDir(l.folder)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	for _, e := range entries {
+		extension, path := filepath.Ext(e.Name()), filepath.Join(l.folder, e.Name())
+		switch name := strings.TrimSuffix(e.Name(), extension); {
+		case e.Name()[0] == '.' || !slices.Contains([]string{".toml", ".yaml", ".yml"}, strings.ToLower(extension)): // as of an editor
+		case isRepoName(name):
+			paths[name] = append(paths[name], path)
+		default:
+			err = fmt.Errorf("%q: a repository has %s", path, repoNameRule)
+		}
+	}
+	return paths, errors.Join(unread, wrong, err)
+}
+
+// reloadOnHangup reloads the repositories at each SIGHUP until ctx ends. If the signal means that the process has lost its
+// terminal, it stops the process instead.
+func (p *process) reloadOnHangup(ctx context.Context) {
+	hasTerminal := func() bool { return slices.ContainsFunc([]int{0, 1, 2}, term.IsTerminal) }
+	attached := hasTerminal() && !signal.Ignored(syscall.SIGHUP) // as under nohup
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP) // never stopped: a late signal must not cut the shutdown short
+	go func() {
+		for wait.Receive(ctx, hangups) {
+			if attached && !hasTerminal() {
+				p.cancel(nil)
+				return
+			}
+			loaded := p.repositories.Reload()
+			p.log.Info("reloaded the backup repositories; other settings need a restart", "repos", loaded.Repos, "problems", len(loaded.Problems))
+		}
+	}()
+}
