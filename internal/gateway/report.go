@@ -16,12 +16,16 @@ import (
 // a loss only by a guest.
 func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{}) {
 	var reported api.SiteReport // a new connection begins with an empty one
+	oneSite := len(l.sites) == 1
 	for !wait.Fired(ended) {
 		sitesChanged := l.refusalsChanged.Watch()
 		losses, lossesChanged := l.watchLosses()
-		now := api.SiteReport{Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses}
-		if !slices.Equal(now.Refused, reported.Refused) || !slices.Equal(now.Losses, reported.Losses) {
+		now := api.SiteReport{Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses, OneSite: oneSite}
+		if !slices.Equal(now.Refused, reported.Refused) || !slices.Equal(now.Losses, reported.Losses) || now.OneSite != reported.OneSite {
 			switch err := l.report(ctx, at, now); {
+			case oneSite && fault.CodeOf(err) == fault.Usage: // release 0.3.0 takes the rest
+				oneSite = false
+				continue
 			case fault.CodeOf(err) == fault.Usage: // release 0.2.0 takes no reports
 				return
 			case err != nil && wait.Sleep(ctx, diagnoseInterval):

@@ -82,7 +82,7 @@ func (od *openDirectory) describe(s *api.Status, h *health) {
 	s.Replication = od.replication(followers, s.Position)
 	s.Synchronous, s.ClientsStatus = od.syncMirror.Describe(), od.clientServer.Status()
 	for _, c := range od.clientServer.List() {
-		s.Contents.Gateways = append(s.Contents.Gateways, api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open)})
+		s.Contents.Gateways = append(s.Contents.Gateways, api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open), OneSite: c.OneSite})
 	}
 	if err := cmp.Or(h.faultError(), od.local.problem(), duplicateError(followers)); err != nil && s.Error == "" {
 		s.Error = err.Error()

@@ -116,6 +116,8 @@ type KnownClient struct {
 	Reason        string          `json:"reason,omitempty"`
 	// RefusedSites are from its [SiteReport], while it is connected.
 	RefusedSites []RefusedSite `json:"refused_sites,omitempty"`
+	// OneSite is from that report too. Such a client cannot follow a fail-over.
+	OneSite bool `json:"one_site,omitempty"`
 	// EvictedFrom are the images that it was evicted from, and has not opened since.
 	EvictedFrom []string `json:"evicted_from,omitempty"`
 	// Losses are the images of its [SiteReport] that no operator has cleared since.

@@ -13,6 +13,8 @@ type SiteReport struct {
 	Refused     []RefusedSite   `json:"refused"`
 	// Losses are the directory's images whose guests get errors from this gateway, at most [ReportedLossesMax].
 	Losses []ReportedLoss `json:"losses,omitempty"`
+	// OneSite is set if the client knows no other site. Releases up to 0.3.0 refuse it.
+	OneSite bool `json:"one_site,omitempty"`
 }
 
 // ReportedLossesMax bounds the losses in a [SiteReport].

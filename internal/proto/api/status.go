@@ -259,10 +259,11 @@ type Contents struct {
 
 // ClientSummary is a [KnownClient] without its details.
 type ClientSummary struct {
-	ID     events.ClientID `json:"id"`
-	Name   string          `json:"name"`
-	State  string          `json:"state"`
-	Images int             `json:"open_images"`
+	ID      events.ClientID `json:"id"`
+	Name    string          `json:"name"`
+	State   string          `json:"state"`
+	Images  int             `json:"open_images"`
+	OneSite bool            `json:"one_site,omitempty"`
 }
 
 // Lag is how far a copy lags the primary. All fields are from the same instant.

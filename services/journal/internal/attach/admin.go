@@ -33,7 +33,7 @@ func (srv *Server) List() []api.KnownClient {
 		known := api.KnownClient{
 			ID: id, Name: c.Name, State: clientState(c, recovering, isAway, away, keepFor), LastCommitted: c.Position, LastRequest: c.Last,
 			Open: []api.OpenImage{}, SecondsAway: away.Round(time.Millisecond).Seconds(), Refused: c.Refused, Reason: c.Reason,
-			RefusedSites: report.Refused, Losses: srv.unclearedImages(report.Losses),
+			RefusedSites: report.Refused, OneSite: report.OneSite, Losses: srv.unclearedImages(report.Losses),
 		}
 		if gap != 0 {
 			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
