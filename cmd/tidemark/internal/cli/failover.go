@@ -1,0 +1,253 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/cmd/tidemark/internal/failover"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// operatorTimeout is how long a move waits by default for a person at a terminal to run a command at another site.
+	operatorTimeout = 15 * time.Minute
+	// remarkCommandsShown bounds the commands below one thing that is left to do.
+	remarkCommandsShown = 3
+)
+
+const moveHelp = `
+
+Send it to the site that is to become primary. POOL alone is the whole pool, and
+POOL/TREE/... a tree. The command reaches the other site through your stored context of
+that site. Without one, it prints what to run there, and waits.
+
+It can be interrupted at any step: run it again. --timeout is how long it goes on
+without progress. It exits with 0 only if all that it has not skipped is primary here.`
+
+// moveFlags are the flags of failover and failback.
+type moveFlags struct {
+	failover.Goal
+	from   string
+	dryRun bool
+}
+
+func newFailover(c *cli) *cobra.Command {
+	f := &moveFlags{}
+	cmd := c.moveCommand(f, "failover", "Make this site the primary of a pool, a tree or a directory",
+		`Checks both sites, copies the directories that this site lacks, and then demotes each
+directory there and promotes it here. Guests on gateways pause briefly, and no write is
+lost. With --force it promotes without the other site, and shows what is lost.`)
+	cmd.Flags().BoolVar(&f.Force, "force", false, "the primary is lost: promote without it, and without the writes that only it has")
+	return cmd
+}
+
+func newFailback(c *cli) *cobra.Command {
+	f := &moveFlags{Goal: failover.Goal{Back: true}}
+	cmd := c.moveCommand(f, "failback", "Make this site the primary again after a forced fail-over",
+		`Makes this site follow the site that was promoted over it, and then fails over to it as
+planned. What only this site had is kept as conflict images. If guests wrote here after
+that promotion, the command shows both sides and needs --keep.`)
+	cmd.Flags().StringVar(&f.Keep, "keep", "", "the `site` whose history is kept, in every directory of the scope that has two")
+	return cmd
+}
+
+func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command {
+	cmd := &cobra.Command{Use: name + " POOL[/DIR]", Short: short, Long: long + moveHelp, Args: takes(1, 1)}
+	cmd.Flags().StringVar(&f.from, "from-context", "", "`name` of the other site's context (default: the one with that site's identity)")
+	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "check and show the plan, but change nothing")
+	c.yesFlag(cmd)
+	cmd.RunE = c.withClient(named(admin.ParsePoolScope, func(ctx context.Context, s *admin.Client, scope admin.Scope, _ []string) error {
+		f.Scope = scope
+		progress := c.Progress()
+		defer progress.End()
+		cfg := c.moveConfig(f.Goal, s, progress)
+		if f.from != "" {
+			from, err := contexts.Load(f.from)
+			if err != nil {
+				return err
+			}
+			if !isOperator(from) {
+				return fault.New(fault.Denied, "context %s has the role %s: --from-context needs an operator's", from.Name, from.Role)
+			}
+			cfg.From = c.clientOf(from)
+			defer cfg.From.Close()
+		}
+		m, err := failover.New(ctx, cfg)
+		if err != nil {
+			return err
+		}
+		defer m.Close()
+		return c.move(ctx, m, f.dryRun, progress)
+	}))
+	return cmd
+}
+
+func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.Progress) failover.Config {
+	progress.SetUnit(func(n uint64) string { return quantity.Count(int(n), "directory", "directories") })
+	cfg := failover.Config{
+		Goal: goal, Here: here, Find: c.clientsOfPeer, Timeout: c.timeout,
+		Progress: func(stage string, done, total int) {
+			if c.JSON() {
+				return
+			}
+			if progress.Stage() != stage {
+				progress.Begin(stage)
+			}
+			progress.Update(uint64(done), uint64(total))
+		},
+		Ask: func(site string, commands []string) {
+			progress.End()
+			c.Print("waiting for you to run this at site " + site + ":")
+			for _, command := range commands {
+				_, _ = fmt.Fprintln(c.Messages, "  "+c.Redirect(command)) // never wrapped, and best effort as all messages
+			}
+		},
+	}
+	if c.Interactive() && !c.site.changed("timeout") {
+		cfg.OperatorTimeout = operatorTimeout
+	}
+	return cfg
+}
+
+func isOperator(to contexts.Context) bool { return to.Role == "" || to.Role == grants.RoleOperator }
+
+func (c *cli) clientOf(to contexts.Context) *admin.Client {
+	return admin.New(admin.Config{URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts})
+}
+
+// clientsOfPeer returns a client for each stored context that may be an operator's at a peer.
+func (c *cli) clientsOfPeer(p api.Peer) (clients []*admin.Client) {
+	store := contexts.UserStore()
+	names, _ := store.Names() // a move can do without contexts
+	for _, name := range names {
+		to, err := store.Load(name)
+		likely := to.SiteUUID == "" && (name == p.Site || overview.ShareAddress(to.URL(), p.URL))
+		if err == nil && isOperator(to) && (to.SiteUUID == p.Peer || likely) {
+			clients = append(clients, c.clientOf(to))
+		}
+	}
+	return clients
+}
+
+// move shows the plan, asks if that is dangerous, carries it out, and shows the result.
+func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress *term.Progress) error {
+	plan, err := m.Check(ctx)
+	if progress.End(); err != nil {
+		return err
+	}
+	dangers := lists.Map(plan.Dangers, failover.Remark.String)
+	if dryRun || plan.Err != nil && !plan.Urgent {
+		c.Warn(dangers...)
+		err := c.Show(plan, func(t *term.Table) {
+			for _, line := range planLines(plan) {
+				t.Message(line)
+			}
+			moveRows(t, plan.Report)
+		})
+		if plan.Err != nil {
+			return fmt.Errorf("nothing was changed: %w", plan.Err)
+		}
+		return err
+	}
+	for _, line := range planLines(plan) {
+		c.Infof("%s", line)
+	}
+	if len(dangers) == 0 || !c.asks() {
+		c.Warn(dangers...)
+	} else if err := c.confirm(ctx, "Go on?", dangers...); err != nil {
+		return err
+	}
+	report, failure := m.Run(ctx)
+	progress.End()
+	err = c.Show(report, func(t *term.Table) { moveRows(t, report) })
+	return cmp.Or(failure, err)
+}
+
+func planLines(p failover.Plan) (lines []string) {
+	if len(p.Steps) > 0 {
+		lines = append(lines, fmt.Sprintf("plan to make site %s the primary of %s:", p.Site, p.Scope))
+	}
+	for _, step := range p.Steps {
+		lines = append(lines, "  "+step.String())
+	}
+	for _, note := range p.Notes {
+		lines = append(lines, "note: "+note.String())
+	}
+	return lines
+}
+
+func moveRows(t *term.Table, r failover.Report) {
+	t.Row("DIRECTORY", "RESULT", "POSITION", "LOST", "GATEWAYS")
+	for _, d := range r.Directories {
+		t.Row(d.Directory, strings.ReplaceAll(string(d.Result), "_", " "), d.Position, moveLossText(d), followedText(d.Gateways))
+	}
+	if slices.ContainsFunc(r.Directories, func(d failover.Outcome) bool { return d.Sides != nil }) {
+		t.Line("")
+		t.Row("DIRECTORY", "SITE", "WRITTEN SINCE THE SPLIT", "SPLIT AT")
+		for _, d := range r.Directories {
+			if d.Sides == nil {
+				continue
+			}
+			for _, s := range []api.SplitSide{d.Sides.Theirs, d.Sides.Ours} {
+				t.Row(d.Directory, s.Site, overview.Entries(s.Entries)+", "+quantity.Size(s.Bytes), d.Sides.CommonTime)
+			}
+		}
+	}
+	if len(r.Left) > 0 {
+		t.Line("")
+		t.Line("left to do:")
+	}
+	for _, left := range r.Left {
+		t.Message("- " + left.String())
+		for _, command := range left.Commands[:min(len(left.Commands), remarkCommandsShown)] {
+			t.Line("    " + command)
+		}
+		if more := len(left.Commands) - remarkCommandsShown; more > 0 {
+			t.Line(fmt.Sprintf("    # and %d more, which -o json lists", more))
+		}
+	}
+}
+
+func moveLossText(d failover.Outcome) string {
+	l := d.Lost
+	switch {
+	case l == nil:
+		return ""
+	case !l.Known && len(d.ConflictImages) > 0:
+		return "see its conflict images"
+	case !l.Known:
+		return "unknown"
+	case l.Heard > 0:
+		return fmt.Sprintf("%s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Heard))
+	case l.Entries == 0:
+		return "nothing"
+	case len(d.ConflictImages) > 0:
+		return fmt.Sprintf("%s of %s, kept in conflict images", quantity.Size(l.Bytes), l.Site)
+	}
+	return fmt.Sprintf("%s of %s", quantity.Size(l.Bytes), l.Site)
+}
+
+func followedText(gateways []failover.Gateway) string {
+	if len(gateways) == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("%d of %d followed", lists.Count(gateways, func(g failover.Gateway) bool { return g.Followed }), len(gateways))
+	if slices.ContainsFunc(gateways, func(g failover.Gateway) bool { return g.LostWrites }) {
+		text += ", writes lost"
+	}
+	return text
+}

@@ -1,0 +1,22 @@
+// Package failover makes one site the primary of a scope, for `tidemark failover` and `tidemark failback`. It prints
+// nothing.
+//
+// A [Move] works in rounds. Each looks at the sites (observe.go), derives every directory's next [Step] from what it has
+// seen (decide.go), and sends the requests for those steps (run.go, steps.go):
+//
+//	only at the other site ──add─────────────┐
+//	primary at both ──yield──> diverged ──resync──> syncing ──> lags by little ──switch──> primary here
+//	primary nowhere ──promote──────────────────────────────────────────────────────────────────^
+//
+// No directory is switched before all of them have been ready for it.
+//
+// # Failures
+//
+// A move stores nothing, and each request leaves the sites in a state that has a next step. So a second move continues a
+// killed one, and may also run next to it. The sites are read one after the other, so a round can see a state that never
+// existed. Therefore an obstacle counts only if two rounds in a row see it, and a directory is read again just before it
+// is demoted or resynced.
+//
+// If a promotion fails, the other site gets an orderly promotion. That site asks this one for its consent, so the
+// roll-back can neither make a second primary nor undo the promotion of another move.
+package failover
