@@ -112,6 +112,9 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	}
 }
 
+// NoSuccessor begins the note of [Client.DemotionImpact] on a directory that no other site could promote.
+const NoSuccessor = "no replica follows it at another site"
+
 // DemotionImpact returns notes on the clients that a demotion would cut off, and on whether another site could take
 // over.
 func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []string) {
@@ -132,7 +135,7 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
-		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+back+"` takes it back (with --force while a peer cannot be reached)")
+		notes = append(notes, NoSuccessor+", so none can take over and it is read-only everywhere; `"+back+"` takes it back (with --force while a peer cannot be reached)")
 	}
 	return notes
 }

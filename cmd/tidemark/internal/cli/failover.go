@@ -84,7 +84,6 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 				return fault.New(fault.Denied, "context %s has the role %s: --from-context needs an operator's", from.Name, from.Role)
 			}
 			cfg.From = c.clientOf(from)
-			defer cfg.From.Close()
 		}
 		m, err := failover.New(ctx, cfg)
 		if err != nil {

@@ -2,6 +2,9 @@ package cli
 
 import (
 	"context"
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 
@@ -13,10 +16,15 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // roleChangesMax bounds the concurrent role changes in a pool.
 const roleChangesMax = 10
+
+// leftOutShown bounds the directories that a warning after such changes names.
+const leftOutShown = 20
 
 // roleChange is the result of promoting or demoting one directory.
 type roleChange struct {
@@ -47,7 +55,9 @@ primary, or has changes that have not arrived here. With --force it promotes any
 and prints what is lost.
 
 POOL alone means every replica of the pool. POOL/ means only the pool's root
-directory, which holds the images named POOL/IMAGE.`,
+directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
+
+"tidemark failover" demotes and promotes in one command, and checks both sites first.`,
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "promote even if the present primary is not demoted; writes that only it has will be missing here")
 	cmd.Flags().StringVar(&keep, "keep", "", "the `site` that is to be primary: any other site refuses the command, and nothing changes if it is primary already")
@@ -77,14 +87,14 @@ directory, which holds the images named POOL/IMAGE.`,
 	return cmd
 }
 
-// changeRoles returns the command function that changes the role of one directory, or of all directories of a pool that
+// changeRoles returns the command function that changes the role of one directory, or of all directories of a tree that
 // have the other role.
 func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
-	return c.request(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, args []string) error {
-		if !strings.Contains(args[0], "/") {
-			return c.changePoolRoles(ctx, s, v, name.Pool)
+	return c.request(named(admin.ParsePoolScope, func(ctx context.Context, s *admin.Client, scope admin.Scope, _ []string) error {
+		if scope.Tree {
+			return c.changeTreeRoles(ctx, s, v, scope)
 		}
-		change, err := c.changeRole(ctx, s, v, name)
+		change, err := c.changeRole(ctx, s, v, scope.DirectoryName)
 		if err != nil {
 			return err
 		}
@@ -92,16 +102,20 @@ func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
 	}))
 }
 
-// changePoolRoles changes all directories of a pool that lack the new role, several at a time. It continues after a
+// changeTreeRoles changes all directories of a tree that lack the new role, several at a time. It continues after a
 // failure, and returns an error that counts the failures and wraps the first.
-func (c *cli) changePoolRoles(ctx context.Context, s *admin.Client, v *roleCommand, pool string) error {
-	all, err := api.DirectoryList.Call(ctx, s, api.PoolFilter{Pool: pool})
+func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleCommand, scope admin.Scope) error {
+	all, err := api.DirectoryList.Call(ctx, s, api.PoolFilter{Pool: scope.Pool})
 	if err != nil {
 		return err
 	}
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return !scope.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) })
+	if len(all) == 0 && scope.Path != "/" { // scripts rely on success for an empty pool
+		return fault.New(fault.NotFound, "%s matches no directory at this site", scope)
+	}
 	var dirs []api.Directory
 	for _, d := range all {
-		if d.Role != v.role {
+		if d.Role != v.role || v.role == events.Master && s.Replacement(ctx, d) != nil {
 			dirs = append(dirs, d)
 		}
 	}
@@ -124,7 +138,55 @@ func (c *cli) changePoolRoles(ctx context.Context, s *admin.Client, v *roleComma
 	if err := c.Show(term.List(changes), func(t *term.Table) { roleRows(t, changes) }); err != nil {
 		return err
 	}
-	return c.reportPoolRoles(v, pool, errs)
+	err = c.reportTreeRoles(v, scope, errs)
+	if v.role == events.Slave {
+		c.Warn(withoutSuccessor(scope, changes)...)
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Details)
+	defer cancel()
+	available, listErr := api.MirrorAvailable.Call(ctx, s, api.PoolFilter{Pool: scope.Pool})
+	c.Warn(notPromoted(scope, all, available, listErr == nil)...)
+	return err
+}
+
+// withoutSuccessor warns of the demoted directories that no other site can promote.
+func withoutSuccessor(scope admin.Scope, changes []roleChange) []string {
+	var names []string
+	for _, change := range changes {
+		if slices.ContainsFunc(change.Notes, func(note string) bool { return strings.HasPrefix(note, admin.NoSuccessor) }) {
+			names = append(names, change.Name)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("PRIMARY NOWHERE, and no other site has a replica to promote: %s. Run `%s` at the site that is to take over: it copies them first",
+		overview.Some(names, leftOutShown), hints.Words("failover", scope.String()))}
+}
+
+// notPromoted warns of the peers' directories in a scope that a promotion of those here has left out.
+func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, complete bool) (warnings []string) {
+	bySite := map[string][]string{}
+	for _, row := range peers.Directories {
+		complete = complete && row.Directory != ""
+		name, err := admin.ParseDirectory(row.Directory)
+		known := slices.ContainsFunc(here, func(d api.Directory) bool { return d.Path == name.Path })
+		if err == nil && scope.Has(name) && (row.Site == "" || !known) {
+			bySite[row.Site] = append(bySite[row.Site], row.Directory)
+		}
+	}
+	for _, site := range slices.Sorted(maps.Keys(bySite)) {
+		state := "ONLY AT SITE " + site
+		if site == "" {
+			state = "PRIMARY NOWHERE"
+		}
+		warnings = append(warnings, fmt.Sprintf("%s: %s. `%s` moves what is left", state, overview.Some(bySite[site], leftOutShown), hints.Command("failover", scope.String())))
+	}
+	if !complete {
+		warnings = append(warnings, "a peer does not answer: directories that only it has are not promoted, and cannot be listed")
+	}
+	return warnings
 }
 
 // changeRole changes the role of one directory and prints the notes about it.
@@ -144,9 +206,9 @@ func roleRows(t *term.Table, changes []roleChange) {
 	directoryRows(t, dirs...)
 }
 
-// reportPoolRoles prints how many of a pool's directories were changed. If any failed, it returns an error with the
+// reportTreeRoles prints how many of a tree's directories were changed. If any failed, it returns an error with the
 // failures' common code, or with Internal if their codes differ.
-func (c *cli) reportPoolRoles(v *roleCommand, pool string, errs []error) error {
+func (c *cli) reportTreeRoles(v *roleCommand, scope admin.Scope, errs []error) error {
 	var first error
 	failed, code := 0, fault.Code("")
 	for _, err := range errs {
@@ -160,11 +222,15 @@ func (c *cli) reportPoolRoles(v *roleCommand, pool string, errs []error) error {
 			code = fault.Internal
 		}
 	}
-	c.Infof("%s %d of %d directories of pool %s", v.done, len(errs)-failed, len(errs), pool)
+	where := scope.String()
+	if scope.Path == "/" {
+		where = "pool " + scope.Pool
+	}
+	c.Infof("%s %d of %d directories of %s", v.done, len(errs)-failed, len(errs), where)
 	if failed == 0 {
 		return nil
 	}
-	return fault.New(code, "%d of %d directories of pool %s were not %s; the first: %w", failed, len(errs), pool, v.done, first)
+	return fault.New(code, "%d of %d directories of %s were not %s; the first: %w", failed, len(errs), where, v.done, first)
 }
 
 func newMirrorDemote(c *cli) *cobra.Command {
@@ -175,7 +241,9 @@ lists those clients and the replicas that do not have all writes yet, and tells 
 the directory has no replica. "mirror promote" undoes a demotion.
 
 POOL alone means every directory of the pool that is primary here. POOL/ means only
-the pool's root directory, which holds the images named POOL/IMAGE.`,
+the pool's root directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
+
+"tidemark failover" demotes and promotes in one command, and checks both sites first.`,
 	}
 	cmd.RunE = c.changeRoles(&roleCommand{
 		role: events.Slave, done: "demoted",

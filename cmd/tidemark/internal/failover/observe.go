@@ -137,6 +137,8 @@ func (m *Move) observe(ctx context.Context) error {
 	var asking sync.WaitGroup
 	var err error
 	if !m.Force || m.theirs == nil { // a forced move waits for a dead site only once
+		ctx, cancel := m.withPeerTimeout(ctx)
+		defer cancel()
 		m.theirs = make([]listing, len(m.peers))
 		asking.Go(func() { m.available, err = m.fetchAvailable(ctx) })
 		for i, p := range m.peers {
@@ -156,11 +158,6 @@ func (m *Move) observe(ctx context.Context) error {
 
 // fetchAvailable returns what this site sees of its peers. A forced move can do without that.
 func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
-	if m.Force {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, forcedPeerTimeout)
-		defer cancel()
-	}
 	available, err := api.MirrorAvailable.Call(ctx, m.Here, api.PoolFilter{Pool: m.Scope.Pool})
 	if err == nil || !m.Force {
 		return available, err

@@ -172,11 +172,8 @@ func (m *Move) noteSettings(t *task) {
 // that has to be copied.
 func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
 	sizes, bySite := map[*task]uint64{}, map[*admin.Client][]api.Directory{}
-	if m.Force {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, forcedPeerTimeout)
-		defer cancel()
-	}
+	ctx, cancel := m.withPeerTimeout(ctx)
+	defer cancel()
 	for _, t := range m.at(Add, Yield, Resync, Wait, Switch, Promote, Force) {
 		if t.there.open() {
 			bySite[t.peer.client] = append(bySite[t.peer.client], t.there.Directory)

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
@@ -35,7 +36,7 @@ type Config struct {
 	Goal
 	// Here is the site that is to become primary.
 	Here *admin.Client
-	// From, if set, must be a peer of the pool.
+	// From, if set, must be a peer of the pool. The move closes it.
 	From *admin.Client
 	// Find returns unconnected clients that may lead to a peer with an operator's key. The move closes them.
 	Find func(api.Peer) []*admin.Client
@@ -125,34 +126,69 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 	case m.Keep != "" && m.Keep != m.site && !slices.ContainsFunc(m.peers, func(p *peer) bool { return p.Site == m.Keep }):
 		return nil, fault.New(fault.Usage, "--keep %.100q: that is neither this site (%s) nor a peer of pool %s", m.Keep, m.site, m.Scope.Pool)
 	}
-	if m.Force { // it asks nothing of the other sites, and must not wait for a dead one
-		return m, nil
-	}
 	return m, m.connect(ctx, site.UUID)
+}
+
+// withPeerTimeout keeps a forced move from waiting for a dead site.
+func (m *Move) withPeerTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if m.Force {
+		return context.WithTimeout(ctx, forcedPeerTimeout)
+	}
+	return context.WithCancel(ctx)
+}
+
+// identify returns the site that a client leads to, or closes the client. Connecting cannot be cancelled, so that may
+// outlast the call.
+func identify(ctx context.Context, c *admin.Client) (api.Site, error) {
+	var site api.Site
+	answered := make(chan error)
+	go func() {
+		var err error
+		site, err = api.SiteInfo.Call(ctx, c, api.Nothing{})
+		select {
+		case answered <- err:
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+		if err != nil {
+			c.Close()
+		}
+	}()
+	select {
+	case err := <-answered:
+		return site, err
+	case <-ctx.Done():
+		return api.Site{}, fault.New(fault.Timeout, "no answer from %s", redact.URL(c.URL()))
+	}
 }
 
 // connect gives each peer the first client that leads to it.
 func (m *Move) connect(ctx context.Context, self string) error {
+	ctx, cancel := m.withPeerTimeout(ctx)
+	defer cancel()
 	if m.From != nil {
-		site, err := m.From.Identity(ctx)
-		if err != nil {
+		site, err := identify(ctx, m.From)
+		switch p, found := lists.Find(m.peers, func(p *peer) bool { return p.Peer.Peer == site.UUID }); {
+		case found:
+			p.client = m.From
+		case err == nil:
+			m.From.Close()
+			return fault.New(fault.Usage, "--from-context leads to site %s (%s), which site %s does not follow in pool %s", site.Name, site.UUID, m.site, m.Scope.Pool)
+		case !m.Force:
 			return err
 		}
-		p, found := lists.Find(m.peers, func(p *peer) bool { return p.Peer.Peer == site.UUID })
-		if !found {
-			return fault.New(fault.Usage, "--from-context leads to site %s (%s), which site %s does not follow in pool %s", site.Name, site.UUID, m.site, m.Scope.Pool)
-		}
-		p.client = m.From
 	}
 	for _, p := range m.peers {
 		for _, c := range m.Find(p.Peer) {
 			if p.client != nil {
 				break
 			}
-			site, err := c.Identity(ctx)
-			if err == nil && site.UUID == p.Peer.Peer {
+			switch site, err := identify(ctx, c); {
+			case site.UUID == p.Peer.Peer:
 				p.client = c
-			} else if c.Close(); err != nil {
+			case err == nil:
+				c.Close()
+			case !m.Force:
 				m.notes.add("", err.Error(), "")
 			}
 		}
@@ -172,7 +208,7 @@ func (m *Move) connect(ctx context.Context, self string) error {
 // Close closes the connections to the other sites.
 func (m *Move) Close() {
 	for _, p := range m.peers {
-		if p.client != nil && p.client != m.From {
+		if p.client != nil {
 			p.client.Close()
 		}
 	}

@@ -136,7 +136,8 @@ func forcedLoss(s *api.Status) *admin.Loss {
 	if s.Ahead == nil || !s.Ahead.Known {
 		return &admin.Loss{}
 	}
-	return admin.LossOf(s.Ahead)
+	a := s.Ahead
+	return &admin.Loss{Entries: a.Entries, Bytes: a.Bytes, Seconds: a.Seconds, Heard: max(0, time.Since(a.LastSeen.Time()).Seconds()), Site: a.Site, Known: true}
 }
 
 // givenUp returns what the site that a step resyncs has written since the histories diverged, or nil if that is not known.
