@@ -188,7 +188,10 @@ type DirectoryConfigured struct {
 	// Retain is how long the replica keeps its own past. Only a negative value discards what it has kept: zero may come
 	// from a release that does not know the setting, or from a stream that was rebuilt.
 	Retain time.Duration `json:"retain,omitempty"` // nanoseconds
-	At     Instant       `json:"at"`
+	// Removed is set, with Paused, for a replica that was removed while its primary could not be reached. Its copy is
+	// kept. A release that skips this field shows a paused replica.
+	Removed bool    `json:"removed,omitempty"`
+	At      Instant `json:"at"`
 }
 
 // ResyncRequested records that an operator gives up the changes that this site's copy has and the primary lacks. Number

@@ -271,6 +271,9 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 		}
 		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil
 	})
+	if err == nil {
+		err = t.restoreKept(ctx, at)
+	}
 	if err != nil {
 		return api.Tree{}, err
 	}
@@ -288,6 +291,22 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	}
 	slices.Sort(tree.Silent)
 	return tree, nil
+}
+
+// restoreKept brings back the removed replicas of a tree whose copies are kept.
+func (t *treeFollower) restoreKept(ctx context.Context, at events.DirectoryName) error {
+	for _, kept := range statelog.Get(t.stateLog, func(st *state.State) []api.Directory { return st.KeptList(at.Pool, statelog.Now()) }) {
+		_, err := t.stateLog.Change(ctx, "restore replica "+kept.Name, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+			if d := st.Directories[kept.ID]; d != nil && d.IsKept() && state.Within(d.Name, at) {
+				return d.Keep(false, statelog.Now()), nil
+			}
+			return nil, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // mirrorUnfollow stops following a tree. Its existing replicas stay and keep replicating.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
@@ -279,7 +280,7 @@ func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 
 // statuses returns the status and settings of the directories that this node follows.
 func (s *Service) statuses() []api.ReportedStatus {
-	followers := s.followers.All()
+	followers := slices.DeleteFunc(s.followers.All(), func(f *mirror.Follower) bool { return f.Dir.Settings().Removed })
 	all := make([]api.ReportedStatus, len(followers))
 	for i, f := range followers {
 		settings := f.Dir.Settings()

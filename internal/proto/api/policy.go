@@ -150,6 +150,8 @@ type PoolSetReply struct {
 // PoolFilter selects one pool, or all of them when empty.
 type PoolFilter struct {
 	Pool string `json:"pool"`
+	// Removed makes [DirectoryList] return the removed replicas whose copies are kept. Release 0.3.0 refuses it.
+	Removed bool `json:"removed,omitempty"`
 }
 
 // Directory is a directory's entry in policy's map, which assigns directories to nodes.
@@ -208,10 +210,9 @@ type Clone struct {
 // Removal asks for a directory to be removed. It must contain no images, unless it is a drill (the clone of a replica).
 type Removal struct {
 	events.DirectoryName
-	// Force removes any clone with all its content.
+	// Force removes any clone with all its content. With [MirrorRemove] it deletes a copy that would be kept, or is.
 	Force bool `json:"force,omitempty"`
-	// AbandonUndelivered proceeds even if a soft master may have writes to deliver. It is the only option of
-	// [MirrorRemove].
+	// AbandonUndelivered proceeds even if a soft master may have writes to deliver.
 	AbandonUndelivered bool `json:"abandon_undelivered,omitempty"`
 }
 
@@ -283,6 +284,9 @@ type PeerCopy struct {
 	// Error is why the site is unreachable, or cannot report its position.
 	Error string `json:"error,omitempty"`
 }
+
+// IsPrimary reports whether the site has answered that it is the directory's primary.
+func (p PeerCopy) IsPrimary() bool { return p.Role == events.Master && !p.Other }
 
 // Track asks for a peer's directory to be followed.
 type Track struct {

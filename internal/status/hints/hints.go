@@ -35,6 +35,14 @@ func PlaceOf(p events.PeerAdded) Place { return Place{Site: p.Site, URL: p.URL, 
 // NameOf returns a directory's name at the site.
 func (p Place) NameOf(name events.DirectoryName) string { return cmp.Or(p.Pool, name.Pool) + name.Path }
 
+// Directory returns a directory's name for a command to which the name of a pool alone means the whole pool.
+func Directory(name string) string {
+	if !strings.Contains(name, "/") {
+		return name + "/"
+	}
+	return name
+}
+
 // Keep returns, in one line, the commands that replace the content of all other sites with that of keep.
 func Keep(name events.DirectoryName, keep Place, others ...Place) string {
 	var steps []string
@@ -68,6 +76,12 @@ func Resync(name events.DirectoryName, at Place, keep string) string {
 		words = append(words, "--keep-refused")
 	}
 	return at.Command(append(words, at.NameOf(name))...)
+}
+
+// Kept says how to get back, and how to delete, the copy that is kept of a removed replica.
+func Kept(name events.DirectoryName) string {
+	directory := Place{}.NameOf(name)
+	return "`" + Command("mirror", "add", directory) + "` brings it back, and `" + Command("mirror", "remove", "--force", directory) + "` deletes it"
 }
 
 // ResetLocal returns the command that discards a directory's local journal.

@@ -63,6 +63,11 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 	if err := c.stateLog.Sync(ctx); err != nil {
 		return api.Directory{}, err
 	}
+	if id, err := c.restoreKept(ctx, name, r.From); err != nil {
+		return api.Directory{}, err
+	} else if id != "" {
+		return c.describeIfKnown(id, name)
+	}
 	var history string
 	if c.trackable(name) { // otherwise the command fails, and the peers need not be queried
 		if history, err = c.remote.ResolveHistory(ctx, name, r.From); err != nil {
@@ -243,16 +248,17 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 	return err
 }
 
-// mirrorRemove removes a replica.
-func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
-	name, err := state.CheckName(r.DirectoryName)
+// findRemovable finds a directory whose removal nothing prevents.
+func findRemovable(st *state.State, name events.DirectoryName, find lookupFunc) (*state.Directory, error) {
+	d, err := find(st, name)
 	if err == nil {
-		err = c.checkDelivered(ctx, r, name, findReplica)
+		err = st.CheckNoPendingClones(d)
 	}
-	if err != nil {
-		return api.Nothing{}, err
+	if err == nil && d.Settings.Retain > 0 {
+		err = fault.New(fault.Busy, "the directory %s retains its past, which would be lost: `%s` lists that, and `%s` discards it",
+			name, hints.Command("mirror", "retained", name.String()), hints.Command("mirror", "set", name.String(), "--retain", "off"))
 	}
-	return api.Nothing{}, c.removeDirectory(ctx, name, findReplica, false)
+	return d, err
 }
 
 // removeDirectory records a removal, and waits briefly for it to complete or be refused. A nil result does not prove
@@ -260,13 +266,7 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryName, find lookupFunc, ifEmpty bool) error {
 	var id events.DirectoryID
 	seq, err := c.stateLog.Change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		d, err := find(st, name)
-		if err == nil {
-			err = st.CheckNoPendingClones(d)
-		}
-		if err == nil && d.Settings.Retain > 0 {
-			err = fault.New(fault.Busy, "the directory %s retains its past, which would be lost: `%s` discards that", name, hints.Command("mirror", "set", name.String(), "--retain", "off"))
-		}
+		d, err := findRemovable(st, name, find)
 		if err != nil {
 			return nil, err
 		}

@@ -49,6 +49,9 @@ func (c *Commands) EnsurePool(ctx context.Context, pool string) error {
 }
 
 func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
+	if err := c.deleteKept(ctx, r.Pool); err != nil {
+		return api.Nothing{}, err
+	}
 	empty := func(st *state.State, _ events.PeerAdded) bool { return st.DirectoriesIn(r.Pool) == 0 }
 	if err := c.UnpairLocalPools(ctx, r.Pool, empty); err != nil {
 		return api.Nothing{}, err

@@ -32,6 +32,9 @@ func (c *Commands) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, err
 func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
 	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) ([]api.Directory, error) {
 		all, err := st.DirectoryList(r.Pool, statelog.Now())
+		if r.Removed {
+			all = st.KeptList(r.Pool, statelog.Now())
+		}
 		for i := range all {
 			all[i] = withQuorumState(all[i], noQuorum)
 		}

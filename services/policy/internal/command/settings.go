@@ -141,11 +141,7 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 		if settings == d.Settings {
 			return nil, nil
 		}
-		return &events.DirectoryConfigured{
-			Directory: id, Pool: name.Pool,
-			Delay: settings.Delay, TargetRPO: settings.TargetRPO, SyncRate: settings.SyncRate,
-			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved, Retain: settings.Retain, At: statelog.Now(),
-		}, nil
+		return settings.Fact(d, statelog.Now()), nil
 	})
 	if err != nil {
 		return api.Directory{}, err

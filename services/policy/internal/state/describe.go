@@ -36,7 +36,9 @@ func instanceList(instances map[Key]Instance) []api.Instance {
 func (s *State) PoolList() []api.Pool {
 	counts := map[string]int{}
 	for _, d := range s.Directories {
-		counts[d.Name.Pool]++
+		if !d.IsKept() {
+			counts[d.Name.Pool]++
+		}
 	}
 	out := []api.Pool{}
 	for name, p := range s.Pools {
@@ -67,7 +69,7 @@ func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory,
 	}
 	out := []api.Directory{}
 	for id, d := range s.Directories {
-		if pool == "" || d.Name.Pool == pool {
+		if !d.IsKept() && (pool == "" || d.Name.Pool == pool) {
 			out = append(out, s.Describe(id, now))
 		}
 	}
@@ -260,6 +262,9 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	out := api.Summary{Unusual: []api.Directory{}, Held: []api.Held{}, Copies: map[string]api.CopyCount{}}
 	held := map[Key]int{}
 	for id := range s.Directories {
+		if s.Directories[id].IsKept() {
+			continue
+		}
 		d := s.Describe(id, now)
 		out.Copies[d.Pool] = out.Copies[d.Pool].Plus(d.CopyCount())
 		if d.SingleMaster {

@@ -117,6 +117,8 @@ func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 	switch {
 	case d.Removing:
 		return OfferDecision{Reason: "the directory here is being removed"}
+	case d.IsKept():
+		return OfferDecision{Reason: KeptText(d.Name)}
 	case d.Intent.Role == events.Slave:
 		return OfferDecision{Followed: true}
 	}

@@ -18,17 +18,27 @@ type Settings struct {
 	Paused, AutoResync bool
 	KeepRemoved        time.Duration
 	Retain             time.Duration // negative once it was turned off
+	Removed            bool          // see [Directory.IsKept]
 }
 
 func settingsOf(f *events.DirectoryConfigured) Settings {
 	return Settings{
 		Delay: f.Delay, TargetRPO: f.TargetRPO, SyncRate: f.SyncRate,
-		Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: f.KeepRemoved, Retain: f.Retain,
+		Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: f.KeepRemoved, Retain: f.Retain, Removed: f.Removed,
+	}
+}
+
+// Fact returns the fact that gives a directory the settings.
+func (s Settings) Fact(d *Directory, now events.Instant) events.Fact {
+	return &events.DirectoryConfigured{
+		Directory: d.ID, Pool: d.Name.Pool, Delay: s.Delay, TargetRPO: s.TargetRPO, SyncRate: s.SyncRate,
+		Paused: s.Paused, AutoResync: s.AutoResync, KeepRemoved: s.KeepRemoved, Retain: s.Retain, Removed: s.Removed, At: now,
 	}
 }
 
 // With returns the settings with the requested changes.
 func (s Settings) With(r api.MirrorSettings) Settings {
+	s.Removed = false // only a directory that commands see is configured
 	override(&s.Delay, r.Delay)
 	override(&s.TargetRPO, r.TargetRPO)
 	override(&s.SyncRate, r.Limit)

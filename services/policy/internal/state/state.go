@@ -458,6 +458,9 @@ func (s *State) Find(name events.DirectoryName) (*Directory, error) {
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no directory %s", name)
 	}
+	if s.Directories[id].IsKept() {
+		return nil, fault.New(fault.NotFound, "there is no directory %s: %s", name, KeptText(name))
+	}
 	return s.Directories[id], nil
 }
 
@@ -480,6 +483,8 @@ func (s *State) CheckNameFree(name events.DirectoryName) error {
 	switch {
 	case d.Removing:
 		return fault.New(fault.Busy, "the directory %s is being removed: try again when that is done", name)
+	case d.IsKept():
+		return fault.New(fault.Busy, "the name %s is not free: %s", name, KeptText(name))
 	case d.Intent.Role == events.Slave:
 		return fault.New(fault.Exists, "the directory %s exists already: it follows a peer", name)
 	}

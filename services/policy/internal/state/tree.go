@@ -167,7 +167,7 @@ func (s *State) DescribeTree(at events.DirectoryName) api.Tree {
 		out.From = p.nameOf(mark.Peer)
 	}
 	for _, d := range s.Directories {
-		if d.Intent.Role == events.Slave && !d.Removing && Within(d.Name, at) {
+		if d.Intent.Role == events.Slave && !d.Removing && !d.IsKept() && Within(d.Name, at) {
 			out.Copies++
 		}
 	}

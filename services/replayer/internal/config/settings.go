@@ -21,6 +21,7 @@ type Settings struct {
 	Paused, AutoResync bool
 	KeepRemoved        time.Duration
 	Retain             time.Duration // see [events.DirectoryConfigured] for zero and less
+	Removed            bool          // with Paused: only the copy is kept, and reports leave it out
 }
 
 // Directories is a fold of the stream DIRECTORIES: the settings and seats of every directory.
@@ -74,14 +75,14 @@ func (c *Directories) Apply(fact events.Fact) {
 	case *events.DirectoryConfigured:
 		id, settings = f.Directory, Settings{
 			Delay: max(f.Delay, 0), TargetRPO: max(f.TargetRPO, 0), SyncRate: f.SyncRate,
-			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0), Retain: f.Retain,
+			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0), Retain: f.Retain, Removed: f.Removed,
 		}
 	case *events.DemotionRequested: // a directory that was paused before its promotion follows its next primary
 		id = f.Directory
 		c.mu.Lock()
 		settings = c.byID[id]
 		c.mu.Unlock()
-		settings.Paused = false
+		settings.Paused, settings.Removed = false, false
 	case *events.ClusterConfigured:
 		c.updateMembership(f.Directory, func(s *membership) { s.clustered, s.softMaster = true, f.SoftMaster })
 		return

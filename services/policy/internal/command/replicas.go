@@ -1,0 +1,120 @@
+package command
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// mirrorRemove removes a replica. Unless forced, it keeps the copy of one whose primary cannot be reached.
+func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
+	find := findReplica
+	if r.Force {
+		find = findReplicaOrKept
+	}
+	name, err := state.CheckName(r.DirectoryName)
+	if err == nil {
+		err = c.checkDelivered(ctx, r, name, find)
+	}
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	keep := false
+	if !r.Force {
+		if keep, err = c.mayBeLastCopy(ctx, name); err != nil {
+			return api.Nothing{}, err
+		}
+	}
+	if !keep {
+		return api.Nothing{}, c.removeDirectory(ctx, name, find, false)
+	}
+	_, err = c.stateLog.Change(ctx, "remove replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d, err := findRemovable(st, name, find)
+		if err != nil {
+			return nil, err
+		}
+		return d.Keep(true, statelog.Now()), nil
+	})
+	return api.Nothing{}, err
+}
+
+func findReplicaOrKept(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+	if d := st.Kept(name); d != nil {
+		return d, nil
+	}
+	return findReplica(st, name)
+}
+
+// mayBeLastCopy reports whether a node has a whole copy of a replica, and its primary cannot be reached.
+func (c *Commands) mayBeLastCopy(ctx context.Context, name events.DirectoryName) (bool, error) {
+	var id events.DirectoryID
+	whole, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (whole bool, _ error) {
+		d, err := findReplica(st, name)
+		if err != nil {
+			return false, err
+		}
+		id, whole = d.ID, d.Owned
+		for _, m := range st.NodeMeasures[id] {
+			whole = whole || m.Complete
+		}
+		return whole, nil
+	})
+	if err != nil {
+		return false, err
+	}
+	status, statusErr := c.remote.HostStatus(ctx, c.bus.Conn(), id, 0)
+	if !whole && (statusErr != nil || status.Unpromotable) {
+		return false, nil
+	}
+	// The host knows of a silent primary beyond the peers, but notices a silence only after a while.
+	return status.Outage != nil || state.PrimaryMayBeLost(c.remote.PeerCopies(ctx, id, name, 0)), nil
+}
+
+// restoreKept brings a removed replica back, if its copy is kept, and returns its id. It needs no peer.
+func (c *Commands) restoreKept(ctx context.Context, name events.DirectoryName, from string) (id events.DirectoryID, err error) {
+	if !statelog.Get(c.stateLog, func(st *state.State) bool { return st.Kept(name) != nil }) {
+		return "", nil
+	}
+	var wanted string
+	if from != "" {
+		wanted, _ = c.remote.ResolveHistory(ctx, name, from) // that site may be the dead primary
+	}
+	_, err = c.stateLog.Change(ctx, "restore replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d := st.Kept(name)
+		if d == nil {
+			return nil, nil
+		}
+		if has := st.HistoryOf(d.ID); wanted != "" && has != "" && has != wanted {
+			return nil, fault.New(fault.Exists, "%s was a replica of another directory than that of site %s: %s", name, from, state.KeptText(name))
+		}
+		id = d.ID
+		return d.Keep(false, statelog.Now()), nil
+	})
+	return id, err
+}
+
+// deleteKept deletes the removed replicas of a pool that has nothing else, so that the pool can be removed.
+func (c *Commands) deleteKept(ctx context.Context, pool string) error {
+	kept, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) {
+		if kept := st.KeptList(pool, statelog.Now()); len(kept) == st.DirectoriesIn(pool) {
+			return kept, nil
+		}
+		return nil, nil
+	})
+	stillKept := func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+		if d := st.Kept(name); d != nil {
+			return d, nil
+		}
+		return nil, fault.New(fault.Busy, "the directory %s has changed meanwhile: try again", name)
+	}
+	for _, d := range kept {
+		if err := c.removeDirectory(ctx, events.DirectoryName{Pool: d.Pool, Path: d.Path}, stillKept, false); err != nil {
+			return err
+		}
+	}
+	return err
+}

@@ -1,0 +1,56 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// IsKept reports whether a replica was removed while it may have been the only copy. It keeps its name, seats, files and
+// journal, and is paused. Commands and peers do not see it.
+func (d *Directory) IsKept() bool {
+	// A release that ignores the setting may have promoted it.
+	return d.Settings.Removed && d.Settings.Paused && !d.Removing && d.Intent.Role == events.Slave
+}
+
+// Kept returns the removed replica of a name whose copy is kept, or nil.
+func (s *State) Kept(name events.DirectoryName) *Directory {
+	if d := s.Directories[s.Names[name]]; d != nil && d.IsKept() {
+		return d
+	}
+	return nil
+}
+
+// KeptList describes the removed replicas of a pool, or of all pools if pool is empty, sorted by name.
+func (s *State) KeptList(pool string, now events.Instant) []api.Directory {
+	out := []api.Directory{}
+	for id, d := range s.Directories {
+		if d.IsKept() && (pool == "" || d.Name.Pool == pool) {
+			out = append(out, s.Describe(id, now))
+		}
+	}
+	slices.SortFunc(out, func(a, b api.Directory) int { return strings.Compare(a.Name, b.Name) })
+	return out
+}
+
+// Keep returns the fact that removes a replica and keeps its copy, or that brings it back.
+func (d *Directory) Keep(removed bool, now events.Instant) events.Fact {
+	settings := d.Settings
+	settings.Removed, settings.Paused = removed, removed
+	return settings.Fact(d, now)
+}
+
+// KeptText says what can be done with the kept copy of a removed replica.
+func KeptText(name events.DirectoryName) string {
+	return fmt.Sprintf("the replica was removed here, and its copy is kept: %s", hints.Kept(name))
+}
+
+// PrimaryMayBeLost reports whether no peer answers as a directory's primary, and one that could be does not answer.
+func PrimaryMayBeLost(copies []api.PeerCopy) bool {
+	return !slices.ContainsFunc(copies, api.PeerCopy.IsPrimary) &&
+		slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Error != "" && p.Role == "" })
+}
