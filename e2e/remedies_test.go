@@ -168,7 +168,7 @@ func advised(t *testing.T, s *site, what string) (command string) {
 		}
 		for _, a := range status.Attention {
 			if at := strings.LastIndex(a.Do, "tidemark "); strings.HasPrefix(a.What, what) && at >= 0 {
-				command = a.Do[at:]
+				command, _, _ = strings.Cut(a.Do[at:], ", or ")
 				return nil
 			}
 		}

@@ -86,12 +86,6 @@ func sharesTag(tags []events.TagClaimed, ours lineage.History) bool {
 	})
 }
 
-// countChanged fetches how many remote objects have changed after a position.
-func (rc RemoteCopy) countChanged(ctx context.Context, position events.Position) (uint64, error) {
-	reply, err := rc.read(ctx, api.HistoryRequest{Site: rc.Self, Below: 1, Changed: true, Since: position})
-	return reply.Objects, err
-}
-
 func (rc RemoteCopy) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
 	return api.HistoryRead.Call(ctx, api.ToHost(rc.Conn, rc.Directory), r)
 }
@@ -127,38 +121,21 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
 	s.Ours.Objects = b.Store.ChangedSince(common.Position)
-	s.Theirs.Objects, _ = at.countChanged(ctx, common.Position)
-	s.Resolve = b.choices(at.Peer)
+	s.Ours.Writes = WritesSince(ctx, b.Store, b.Journal, common.Position)
+	changed, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1, Changed: true, Since: common.Position})
+	s.Theirs.Objects, s.Theirs.Writes = changed.Objects, changed.Writes
+	if changed.Writes.Until == 0 && s.Theirs.Entries > 0 && (err != nil || changed.Objects > 0) {
+		common.Time = s.CommonTime
+		s.Theirs.Writes = entriesPeriod(b.Theirs, common)
+	}
+	b.advise(s, at.Peer)
 	return s
-}
-
-// choices returns the alternative command lines that resolve a split brain with a peer.
-func (b SplitBrain) choices(peer events.PeerAdded) []string {
-	ours := hints.Place{Site: b.Self.Site.Name, URL: b.Self.URL, Primary: b.Primary}
-	if peer.SameSite { // such a copy is never promoted
-		return []string{hints.Resync(b.Name, ours, "") + " # keeps the history of " + peer.There(b.Name).String()}
-	}
-	theirs := hints.PlaceOf(peer)
-	theirs.Primary = b.TheirsPrimary
-	var others []hints.Place
-	for _, o := range b.Others {
-		if o.Peer != peer.Peer && o.Peer != b.Self.Site.UUID {
-			others = append(others, hints.PlaceOf(o))
-		}
-	}
-	choice := func(keep, giveUp hints.Place) string {
-		line := fmt.Sprintf("%s # keeps the history of %s", hints.Keep(b.Name, keep, append([]hints.Place{giveUp}, others...)...), keep.Site)
-		if b.Store != nil && b.Store.HasLocal() {
-			line += ", and deletes the content of local images at " + giveUp.Site
-		}
-		return line
-	}
-	return []string{choice(theirs, ours), choice(ours, theirs)}
 }
 
 func (b SplitBrain) side(name string, primary bool, end events.Mark, rest lineage.Suffix, peer events.PeerAdded) api.SplitSide {
 	side := api.SplitSide{
 		Site: name, Primary: primary, End: end.Position, Tags: []api.SplitTag{}, Entries: rest.Entries, Bytes: rest.Bytes,
+		Promoted: lastPromotion(rest.Tags),
 	}
 	for _, t := range rest.Tags[:min(len(rest.Tags), splitTagsMax)] {
 		owner := t.Site
@@ -198,4 +175,17 @@ func SplitSummary(s *api.Split) string {
 func Owns(h lineage.History, site string) bool {
 	n := len(h.Tags)
 	return n > 0 && h.Tags[n-1].Site == site && h.Tags[n-1].Reason != events.TagDemoted
+}
+
+// PrimaryPlace returns where commands reach the site that has claimed the copy's last tag.
+func (c *Copy) PrimaryPlace() (at hints.Place) {
+	if tag, s := c.Store.Tag(), c.Dir.Service; tag != nil && tag.Site != s.Node.Site.UUID {
+		at.Site = tag.Site // beyond the peers only its UUID is known
+		if peer, ok := s.Followers.Peers.Find(c.Dir.Name.Pool, tag.Site); ok {
+			at = hints.PlaceOf(peer)
+		}
+	} else if s.Followers != nil {
+		at.Pool = s.Followers.Peers.CopyOf(c.Dir.Name.Pool)
+	}
+	return at
 }

@@ -482,6 +482,24 @@ func (st *Store) ChangedSince(p events.Position) (objects uint64) {
 	return objects
 }
 
+// LastWritten returns the position of the last change to the data of any image.
+func (st *Store) LastWritten() (last events.Position) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	replayed := st.clients.All().Replayed // a replayed write keeps its first version
+	for id, img := range st.catalogue.images {
+		last = max(last, replayed[id])
+		for l := img.active; l != nil; l = l.parent {
+			last = max(last, l.floor)
+			l.objects.each(0, func(_ uint64, o *object) bool {
+				last = max(last, o.version)
+				return true
+			})
+		}
+	}
+	return last
+}
+
 // HasLater reports whether the image, or one of its objects, has a version after a position.
 func (img *Image) HasLater(p events.Position) bool {
 	img.core.applying.Lock()

@@ -218,6 +218,9 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
 	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherDirectory)
+	if divergence.Relation.Kind == lineage.OtherDirectory {
+		d.peerCopies.setNamesake(at.Peer)
+	}
 	if !isSplitBrain(divergence.Relation, divergence.TheirsPrimary, self.UUID, at.Peer.Peer) {
 		d.peerCopies.setSplit(ctx, at.Peer, nil)
 		return nil
@@ -270,6 +273,8 @@ type peerCopies struct {
 	copies map[string]events.PeerAdded
 	// noCopy is when a site replied that it has no copy, if that was its last reply.
 	noCopy map[string]time.Time
+	// namesakes has the names of those among them that have an unrelated directory of this name.
+	namesakes map[string]string
 	// fullDisks has the full disk that each site has reported.
 	fullDisks map[string]string
 }
@@ -280,6 +285,7 @@ func newPeerCopies(dir *host.Directory) *peerCopies {
 		splits:    map[string]*api.Split{},
 		copies:    map[string]events.PeerAdded{},
 		noCopy:    map[string]time.Time{},
+		namesakes: map[string]string{},
 		fullDisks: map[string]string{},
 	}
 }
@@ -310,6 +316,7 @@ func (p *peerCopies) keepOnly(keep func(peer string) bool) {
 	for peer := range p.splits {
 		if !keep(peer) {
 			delete(p.splits, peer)
+			delete(p.namesakes, peer)
 		}
 	}
 	maps.DeleteFunc(p.copies, func(peer string, _ events.PeerAdded) bool { return !keep(peer) })
@@ -320,11 +327,25 @@ func (p *peerCopies) setHasCopy(peer events.PeerAdded, has bool) {
 	defer p.mu.Unlock()
 	delete(p.copies, peer.Peer)
 	delete(p.noCopy, peer.Peer)
+	delete(p.namesakes, peer.Peer)
 	if has {
 		p.copies[peer.Peer] = peer
 	} else {
 		p.noCopy[peer.Peer] = time.Now()
 	}
+}
+
+func (p *peerCopies) setNamesake(peer events.PeerAdded) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.namesakes[peer.Peer] = peer.Site
+}
+
+// withNamesake returns the sorted names of the sites that have an unrelated directory of this name.
+func (p *peerCopies) withNamesake() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Sorted(maps.Values(p.namesakes))
 }
 
 // lacksCopy reports whether a site has replied, after its replica was last seen, that it has no copy.

@@ -440,7 +440,7 @@ func (od *openDirectory) replication(followers []events.PositionCommitted, head 
 			}
 		}
 	}
-	return api.Replication{Mirrored: !od.Dir.Drill, Replicas: bestOfEachSite(all)}
+	return api.Replication{Mirrored: !od.Dir.Drill, Replicas: bestOfEachSite(all), Namesakes: od.res.peerCopies.withNamesake()}
 }
 
 func bestOfEachSite(all []api.Replica) []api.Replica {

@@ -57,8 +57,9 @@ func demandSplit(t *testing.T, s *api.Split, common events.Position, ours, their
 			t.Errorf("side %+v, want %+v", got, want)
 		}
 	}
-	for i, keep := range []string{theirs.Site, ours.Site} {
-		if i >= len(s.Resolve) || !strings.Contains(s.Resolve[i], " mirror resync --keep "+keep+" --keep-refused vms/prod # keeps the history of "+keep) {
+	for i, keep := range []string{"west", "east"} { // at both sites
+		if i >= len(s.Resolve) || !strings.Contains(s.Resolve[i], " mirror resync --keep "+keep+" --keep-refused vms/prod # gives up ") ||
+			!strings.HasSuffix(s.Resolve[i], " # keeps the history of "+keep) {
 			t.Errorf("to keep %s: %q", keep, s.Resolve)
 		}
 	}

@@ -238,7 +238,7 @@ func (c *cluster) decideRole(r *RescuedDirectory, local localData, opened bool) 
 	case r.Source == FromNothing:
 		r.addNote("nothing shows that it was ever opened")
 	case primary && r.Role == events.Slave:
-		r.addNote("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", hints.Command("mirror", "promote", "--force", r.Name))
+		r.addNote("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", hints.Command("mirror", "promote", "--force", hints.Directory(r.Name)))
 	case primary && r.Source == FromCheckpoint:
 		r.addNote("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", local.end.Position)
 	}

@@ -13,7 +13,6 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -146,6 +145,7 @@ func (hm *Manager) explainUnreachable(ctx context.Context, why error) error {
 	case !errors.Is(why, applier.ErrTrimmed):
 		return why
 	}
+	primary := hm.copy.PrimaryPlace()
 	past, err := hm.Info(ctx)
 	switch {
 	case err != nil:
@@ -155,10 +155,10 @@ func (hm *Manager) explainUnreachable(ctx context.Context, why error) error {
 			name, past.Reaches.Time.Time().UTC().Format(time.RFC3339Nano), past.Reaches.Position)
 	case past.KeepSeconds > 0:
 		return fault.New(fault.NotFound, "the history of %s begins with the next restore point here; until then there are only marks, which `%s` sets at its primary",
-			name, hints.Command("mark", name.String(), "NAME"))
+			name, primary.Command("mark", primary.NameOf(name), "NAME"))
 	}
 	return fault.New(fault.NotFound, "%s keeps no history, so there are only marks; `%s` at its primary begins one",
-		name, hints.Command("history", "set", name.String(), "--keep", "48h"))
+		name, primary.Command("history", "set", primary.NameOf(name), "--keep", "48h"))
 }
 
 // Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.

@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/store/lineage"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -83,6 +84,8 @@ type Server struct {
 	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
 	FullDisk func() string
 	Feed     *feed.Journal // if nil, followers read the journal directly, as in release 0.1.0
+
+	journal *bus.Log
 }
 
 // New returns the server of a copy's followers. complete becomes [Server.Complete].
@@ -91,7 +94,7 @@ func New(c *host.Copy, complete func() bool) Server {
 	return Server{
 		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		Memory: s.Memory,
+		Memory: s.Memory, journal: c.Journal,
 	}
 }
 
@@ -416,7 +419,7 @@ func (s Server) checkRevision(reads events.Revision) error {
 }
 
 // history serves [api.HistoryRead].
-func (s Server) history(_ context.Context, r api.HistoryRequest) (api.History, error) {
+func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History, error) {
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.History{}, err
 	}
@@ -433,6 +436,9 @@ func (s Server) history(_ context.Context, r api.HistoryRequest) (api.History, e
 	reply.Tags, reply.More = tags[first:], first > 0
 	if r.Changed {
 		reply.Objects = s.Store.ChangedSince(r.Since)
+	}
+	if r.Changed && s.journal != nil {
+		reply.Writes = host.WritesSince(ctx, s.Store, s.journal, r.Since)
 	}
 	return reply, nil
 }

@@ -145,6 +145,8 @@ type Replication struct {
 	// Mirrored is set if the pool is mirrored, so that the directory should have a replica. It is never set for a drill.
 	Mirrored bool      `json:"mirrored,omitempty"`
 	Replicas []Replica `json:"replicas,omitempty"` // by site
+	// Namesakes are the sites that cannot follow, because an unrelated directory has the name there.
+	Namesakes []string `json:"namesakes,omitempty"`
 	// Synchronous is nil unless flushes are to wait for another site.
 	Synchronous *Synchrony `json:"synchronous,omitempty"`
 }

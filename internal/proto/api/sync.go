@@ -86,6 +86,8 @@ type History struct {
 	More    bool                `json:"more"`    // there are earlier tags
 	End     events.Mark         `json:"end"`
 	Objects uint64              `json:"objects"` // that changed after Since
+	// Writes is when they changed. Release 0.3.0 sends none.
+	Writes Period `json:"writes,omitzero"`
 	// Now is the time on the host's clock. Releases up to 0.3.0 send none.
 	Now events.Instant `json:"now,omitempty"`
 	// FullDisk is as in [Status].
@@ -105,7 +107,18 @@ type Split struct {
 	// PromotedOver is set if the other side has a forced promotion that this side lacks.
 	PromotedOver *PromotedOver `json:"promoted_over,omitempty"`
 	// Resolve lists the alternative command lines that resolve the split. Each names the site that it addresses.
+	// The one that is most likely wanted comes first.
 	Resolve []string `json:"resolve"`
+	// Keep is the site whose history the first line keeps. It is empty if an operator has to compare the sides first. Why
+	// has the reason for either.
+	Keep string `json:"keep,omitempty"`
+	Why  string `json:"why,omitempty"`
+}
+
+// Period is the time from a first write to a last one, by the clocks of their writers.
+type Period struct {
+	From  events.Instant `json:"from"` // null: not known
+	Until events.Instant `json:"until"`
 }
 
 // Ahead counts the entries that the source had at the last contact and this copy has not received. The source may have
@@ -129,6 +142,9 @@ type SplitSide struct {
 	Entries uint64          `json:"entries"`
 	Bytes   uint64          `json:"bytes"` // of the journal
 	Objects uint64          `json:"objects_changed"`
+	// Promoted is the time of the side's last promotion, and Writes when its data changed. Each is absent if there is none.
+	Promoted events.Instant `json:"promoted,omitempty"`
+	Writes   Period         `json:"writes,omitzero"`
 }
 
 // SplitTag is one claim.

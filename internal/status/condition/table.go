@@ -237,7 +237,7 @@ func directoryRows() []Condition {
 	}, {
 		Name: ImageQuarantined, Rank: Grave, From: Hosts, Alert: "ImageSetAside",
 		Summary: "an image is quarantined: this copy can apply no more entries to it",
-		Do:      "Fix the cause that status names, then resync this copy.",
+		Do:      "Fix the cause that status names, then resync this copy. At a primary, first fail over to a replica.",
 	}, {
 		Name: ImageUnreadable, Rank: Grave, From: Hosts, Alert: "ReadErrors",
 		Summary: "blocks of an image are bad or unreadable, and are not repaired yet",
@@ -277,7 +277,7 @@ func directoryRows() []Condition {
 	}, {
 		Name: HistoryNearlyFull, Rank: Undelivered, From: Hosts, Alert: "HistoryShrinking", For: 10 * time.Minute,
 		Summary: "a history is short of space, so its oldest part is dropped early",
-		Do:      "Give it more space, or keep less, with `tidemark history set`.",
+		Do:      "Give it more space, or keep less, with `tidemark history set` at the primary.",
 	}, {
 		Name: StrayFiles, Rank: Undelivered, From: Hosts, Alert: "StrayFiles", For: time.Minute,
 		Summary: "a copy has data files that its meta.db does not list, as after an older meta.db was restored",
@@ -289,7 +289,7 @@ func mirrorRows() []Condition {
 	return []Condition{{
 		Name: SplitBrain, Rank: Grave, From: Hosts, Alert: "SplitBrain",
 		Summary: "two sites hold different histories of a directory",
-		Do:      "Choose a history. `tidemark status` prints the commands for each choice.",
+		Do:      "Run the first command that `tidemark status` prints. It keeps the side that was promoted last or that guests use, or else shows both.",
 	}, {
 		Name: PrimaryReplaced, Rank: Broken, From: Hosts, Alert: "PrimaryReplaced",
 		Summary: "a former primary is back after a forced fail-over, takes no writes, and follows nobody",
@@ -301,15 +301,15 @@ func mirrorRows() []Condition {
 	}, {
 		Name: ReplicaStalled, Rank: Broken, From: Hosts, Alert: "ReplicaStalled", For: time.Minute,
 		Summary: "a replica here does not follow its primary",
-		Do:      "Check the link and each site up to the primary. If the primary's site is gone for good, promote this replica by force.",
+		Do:      "Check the link and each site up to the primary. If the primary's site is gone for good, run `tidemark failover --force` here.",
 	}, {
 		Name: ReplicaDisconnected, Rank: Broken, From: Hosts, Alert: "ReplicaDisconnected", For: 30 * time.Second, Overlaps: []string{"ReplicaStalled"},
 		Summary: "the journal no longer keeps what a replica needs",
-		Do:      "Run `tidemark mirror resync` at the replica's site.",
+		Do:      "Run `tidemark mirror resync --keep-refused` at the replica's site.",
 	}, {
 		Name: RetentionStalled, Rank: Lagging, From: Hosts, Alert: "RetentionStalled", For: time.Minute,
 		Summary: "a replica retains no new points, or has stopped replicating to keep those that it has",
-		Do:      "Add space, or retain less with `tidemark mirror set --retain`. First make sure that the primary is not under attack.",
+		Do:      "Add space. Or make sure that the primary is not under attack, and retain less with `tidemark mirror set --retain`.",
 	}, {
 		Name: PeerUnreachable, Rank: Broken, From: Peers, Alert: "PeerUnreachable", For: time.Minute,
 		Summary: "this site and a peer cannot reach each other in both directions",

@@ -123,9 +123,9 @@ func (row Row) unreadableHint(node string, u api.Unreadable) string {
 	switch {
 	case node != row.Node:
 	case row.Role == events.Slave:
-		back += ", or by: " + hints.Command("mirror", "verify", "--repair", row.Directory)
+		back += ", and at once by: " + hints.Command("mirror", "verify", "--repair", row.Directory)
 	case u.Image != "":
-		back += ", or by: " + hints.Command("image", "repair", row.Directory+"/"+u.Image)
+		back += ", and at once by: " + hints.Command("image", "repair", row.Directory+"/"+u.Image)
 	}
 	var steps []string
 	if !u.NotInImage || len(u.Clones) > 0 {
@@ -137,5 +137,5 @@ func (row Row) unreadableHint(node string, u api.Unreadable) string {
 	if u.RestorePoints > 0 || u.Trash {
 		steps = append(steps, "wait until the history and the trash have dropped it")
 	}
-	return "if no copy has the blocks: " + strings.Join(steps, ", and ") + Or + back
+	return back + Or + "if no copy has the blocks: " + strings.Join(steps, ", and ")
 }

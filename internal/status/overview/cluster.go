@@ -69,12 +69,12 @@ func (row Row) clusterWarnings() (found []Warning) {
 	}
 	statusCommand := hints.Command("cluster", "status", row.Directory)
 	if row.lacksMasters() {
-		do := "bring the masters back" + Or + "ask for fewer: " + hints.Command("cluster", "set", row.Directory, "--masters", "1")
+		do := "bring the masters back; see which: " + statusCommand + Or + "ask for fewer: " + hints.Command("cluster", "set", row.Directory, "--masters", "1")
 		switch {
 		case slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.Role == events.Master && m.Removed }):
 			do = row.fewerCopiesHint()
 		case c.Masters == 1:
-			do = "bring node " + c.Owner + " back" + Or + "if it is lost for good, have a slave take its place: " + hints.Command("cluster", "remove", c.Owner)
+			do = "bring node " + c.Owner + " back; see what the other copies have: " + statusCommand + Or + "if it is lost for good, have a slave take its place: " + hints.Command("cluster", "remove", c.Owner)
 		}
 		found = append(found, row.warning(condition.QuorumLost, row.ifChangeable(do), "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
@@ -84,7 +84,7 @@ func (row Row) clusterWarnings() (found []Warning) {
 			found = append(found, row.warning(condition.CopyFaulty, row.ifChangeable(row.fewerCopiesHint()), "node %s was removed from the site, and its copy is not replaced yet", m.Node))
 		case m.State == api.MemberGone:
 			found = append(found, Warn(condition.CopyFaulty,
-				m.Node, "it is gone, and its copies are not updated", row.ifChangeable("start it"+Or+"if it is lost for good: "+hints.Command("cluster", "remove", m.Node))))
+				m.Node, "it is gone, and its copies are not updated", row.ifChangeable("start it; see the nodes: "+hints.Command("mirror", "daemons")+Or+"if it is lost for good: "+hints.Command("cluster", "remove", m.Node))))
 		case m.State == api.MemberFaulty:
 			found = append(found, row.warning(condition.CopyFaulty, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:

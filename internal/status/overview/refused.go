@@ -2,6 +2,7 @@ package overview
 
 import (
 	"fmt"
+	"path"
 	"strings"
 
 	"tidemark/internal/proto/api"
@@ -37,7 +38,7 @@ func (row Row) conflictWarning(c api.ConflictImage) Warning {
 	}
 	do := "keep it under another name: " + hints.Command("image", "rename", image, strings.ReplaceAll(c.Image, ".conflict-", ".kept-"))
 	if !c.HasSnapshots { // as after a snapshot of its directory, which prevents its removal
-		do = removeHint(image) + Or + do
+		do += Or + removeHint(image)
 	}
 	if strings.HasPrefix(c.Client, api.SoftMasterPrefix) {
 		return Warn(condition.WritesRefused, image, fmt.Sprintf("a conflict image: it has the refused writes of the %s to %s", c.Client, c.Of), do)
@@ -54,7 +55,13 @@ func resyncWarnings(c api.DivergedCopy) (found []Warning) {
 }
 
 func resyncWarning(image, node string) Warning {
-	return Warn(condition.ConflictImage, image, "a conflict image at node "+node+": it has this site's changes that a resync gave up", removeHint(image))
+	return Warn(condition.ConflictImage, image, "a conflict image at node "+node+": it has this site's changes that a resync gave up",
+		listHint(path.Dir(image))+Or+removeHint(image))
+}
+
+// listHint comes before [removeHint], because a conflict image has the only copy of its writes.
+func listHint(directory string) string {
+	return "see what was kept: " + hints.Command("image", "list", "--conflicts", hints.Directory(directory))
 }
 
 func removeHint(image string) string {

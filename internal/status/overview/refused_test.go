@@ -16,7 +16,7 @@ func primaryRow(s api.Status) Row {
 
 func TestEvictionsAndConflictImagesAreWarnings(t *testing.T) {
 	const image, remove = "d.conflict-3.4", "tidemark image remove vms/a/d.conflict-3.4"
-	const either = remove + Or + "keep it under another name: tidemark image rename vms/a/d.conflict-3.4 d.kept-3.4"
+	const either = "tidemark image rename vms/a/d.conflict-3.4 d.kept-3.4, or copy what you need from it, then: " + remove
 	for _, c := range []struct {
 		status api.Status
 		want   condition.Name

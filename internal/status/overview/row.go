@@ -131,7 +131,8 @@ func (row Row) Warnings() []Warning {
 
 // retentionWarnings reports a replica that is to keep its own past, and gets no new points.
 func (row Row) retentionWarnings() []Warning {
-	do := "add space, or retain less: " + hints.Command("mirror", "set", row.Directory, "--retain", "AGE")
+	do := "add space; see what takes it: " + hints.Command("mirror", "retained", row.Directory) + Or +
+		"give up older points, unless the primary is under attack: " + hints.Command("mirror", "set", row.Directory, "--retain", "AGE")
 	switch r := row.Retention; {
 	case r != nil && r.Full != "":
 		return []Warning{row.warning(condition.RetentionStalled, do, "replication has stopped, so that nothing retained is dropped: %s", r.Full)}
@@ -180,17 +181,17 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.FullDisk != "":
 		return row.warning(condition.DiskFull, freeSpaceHint, "%s", row.FullDisk), true
 	case row.State == Errored:
-		return row.warning(row.errorCondition(), cmp.Or(commandsIn(row.Error), row.retryHint()), "error: %s", row.Error), true
+		return row.warning(row.errorCondition(), cmp.Or(row.errorHint(), row.retryHint()), "error: %s", row.Error), true
 	case row.State == Disconnected:
-		return row.warning(condition.ReplicaDisconnected, cmp.Or(commandsIn(row.Error), hints.Command("mirror", "resync", row.Directory)), "disconnected: %s", row.Error), true
+		return row.warning(condition.ReplicaDisconnected, cmp.Or(row.errorHint(), hints.Command("mirror", "resync", "--keep-refused", row.Directory)), "disconnected: %s", row.Error), true
 	case row.State == Stalled && row.Primary != "":
 		return row.warning(condition.ReplicaStalled, "look at site "+row.Primary+" and the link to it", "stalled: %s", row.Error), true
 	case row.State == Stalled && row.Ahead != nil: // reported by a follower, which sees only its neighbors
 		return row.warning(condition.ReplicaStalled, "look at each site up to the primary, and the links between them", "stalled: %s", row.Error), true
 	case row.State == Stalled && strings.HasPrefix(row.Error, "directory "+row.Directory): // a node has it, and cannot open it
-		return row.warning(condition.DirectoryStalled, cmp.Or(commandsIn(row.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", row.Error), true
+		return row.warning(condition.DirectoryStalled, cmp.Or(row.errorHint(), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", row.Error), true
 	case row.State == Stalled:
-		return row.warning(condition.DirectoryStalled, cmp.Or(commandsIn(row.Error), "start a node with its copy"), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
+		return row.warning(condition.DirectoryStalled, cmp.Or(row.errorHint(), "start a node with its copy"), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
 	case row.State == Resync && row.Place > 0:
 		return row.warning(condition.CopySyncing, "nothing: it goes on by itself", "resync: %s", row.Description), true
 	case row.State == Resync && row.Error != "":
@@ -198,11 +199,11 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.State == Resync:
 		return row.warning(condition.CopySyncing, "nothing: it goes on by itself", "resync: %s", ProgressText(row.Progress)), true
 	case row.Error != "":
-		return row.warning(row.errorCondition(), commandsIn(row.Error), "%s: %s", row.ShownState(), row.Error), true
+		return row.warning(row.errorCondition(), cmp.Or(row.errorHint(), "remove the cause that it names: "+hints.Command("mirror", "status", row.Directory)), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
-		return row.warning(condition.DirectoryMoving, "", "it is not where it should be yet: %s", row.Mapping), true
+		return row.warning(condition.DirectoryMoving, row.movingHint(), "it is not where it should be yet: %s", row.Mapping), true
 	case row.primaryState() != "" && !row.isOpen():
-		return row.warning(condition.DirectoryMoving, "", "it takes no requests yet: %s", row.primaryState()), true
+		return row.warning(condition.DirectoryMoving, row.movingHint(), "it takes no requests yet: %s", row.primaryState()), true
 	}
 	return Warning{}, false
 }
@@ -218,6 +219,20 @@ func (row Row) errorCondition() condition.Name {
 		return condition.QuorumLost
 	}
 	return condition.DirectoryNotServed
+}
+
+func (row Row) movingHint() string {
+	return "wait; if it lasts, see what it waits for: " + hints.Command("mirror", "dirmap", row.Directory)
+}
+
+// errorHint returns the commands that the directory's error quotes. Those that reset or replace a primary give up writes
+// that no other copy may have, and only the error says when that is right, so the first command then shows it.
+func (row Row) errorHint() string {
+	commands := commandsIn(row.Error)
+	if row.Role == events.Master && (strings.Contains(commands, " journal reset ") || strings.Contains(commands, " mirror resync ")) {
+		return hints.Command("mirror", "status", row.Directory) + " # says what each choice gives up" + Or + commands
+	}
+	return commands
 }
 
 // commandsIn returns the commands that an error message quotes in backquotes, as alternatives, or "" if it has none.
@@ -240,14 +255,6 @@ func (row Row) retryHint() string {
 		return "it is opened again by itself; if it stays, look at the disk and the log of node " + row.Node
 	}
 	return ""
-}
-
-// splitHint returns the commands that resolve a split brain.
-func (row Row) splitHint() string {
-	if row.Split != nil && len(row.Split.Resolve) > 0 {
-		return strings.Join(row.Split.Resolve, Or)
-	}
-	return "see how: " + hints.Command("mirror", "status", row.Directory)
 }
 
 // LagAllowed returns the acceptable lag in seconds. A configured delay does not count as lag.
@@ -290,8 +297,11 @@ func (row Row) quarantineHint() string {
 	if row.Role == events.Slave {
 		return "fix the cause, then: " + hints.Command("mirror", "resync", row.Directory)
 	}
-	return "fix the cause; demote it here (" + hints.Command("mirror", "demote", row.Directory) + "), promote it at the site of a replica, and rebuild this copy: " +
-		hints.Command("mirror", "resync", row.Directory)
+	if len(row.Replicas) == 0 {
+		return "fix the cause; no replica has the image, so export what it shows, remove it, and import that or restore a backup: " + hints.Command("image", "list", row.Directory)
+	}
+	// A primary refuses the resync, so it does no harm before the fail-over.
+	return "fix the cause; run `failover` at the site of a replica, and then rebuild this copy: " + hints.Command("mirror", "resync", row.Directory)
 }
 
 // mergeFileLimit replaces a warning caused by too many open files with one about that limit, which is identical for

@@ -48,7 +48,7 @@ func TestAttention(t *testing.T) {
 			with(line("error", "the disk of /data is full: no space left on device"), func(l *Row) { l.FullDisk = "the disk of /data is full" }),
 			[]want{{1, "the disk of /data is full", "make room on that disk, or enlarge it"}},
 		},
-		"disconnected": {line("disconnected", "too old"), []want{{1, "disconnected: too old", "tidemark mirror resync vms/a"}}},
+		"disconnected": {line("disconnected", "too old"), []want{{1, "disconnected: too old", "tidemark mirror resync --keep-refused vms/a"}}},
 		"a silent primary": {
 			line("stalled", "not heard for 8s"), []want{{1, "stalled: not heard for 8s", "look at site west and the link to it"}},
 		},
@@ -81,7 +81,7 @@ func TestAttention(t *testing.T) {
 		},
 		"on its way": {
 			with(line("replaying", ""), func(l *Row) { l.Mapping = "shuffling" }),
-			[]want{{3, "it is not where it should be yet: shuffling", ""}},
+			[]want{{3, "it is not where it should be yet: shuffling", "wait; if it lasts, see what it waits for: tidemark mirror dirmap vms/a"}},
 		},
 		"lag": {
 			with(line("replaying", ""), func(l *Row) { l.Lag = api.Lag{Entries: 2, Bytes: 512, Seconds: 11} }),
@@ -111,7 +111,7 @@ func TestAttention(t *testing.T) {
 		},
 		"paused, and broken": {
 			with(line("stopped", "the disk is broken"), func(l *Row) { l.Role, l.Paused = events.Slave, true }),
-			[]want{{1, "paused: the disk is broken", ""}},
+			[]want{{1, "paused: the disk is broken", "remove the cause that it names: tidemark mirror status vms/a"}},
 		},
 		"a first sync in the line": {
 			with(line("stopped", ""), func(l *Row) { l.Role, l.Place, l.Lag.Seconds = events.Slave, 7, 600 }), nil,
@@ -161,7 +161,7 @@ func TestDamageNeedsAttention(t *testing.T) {
 		message, help string
 	}{
 		{events.Slave, quarantined, "image disk0 was quarantined: it lacks everything from 4097.12 on, and it shows what was before that: too large", "tidemark mirror resync vms/a"},
-		{events.Master, quarantined, "image disk0 was quarantined", "tidemark mirror demote vms/a"},
+		{events.Master, quarantined, "image disk0 was quarantined", "no replica has the image"},
 		{events.Slave, unread, "image disk1 cannot be read at 4096 (8KiB), one of 2 places: I/O error", "tidemark mirror verify --repair vms/a"},
 		{events.Master, unread, "image disk1 cannot be read", "tidemark image repair vms/a/disk1"},
 		{events.Master, api.Damage{StrayFiles: []string{"2.img.stray", "3.img.stray"}}, "2 files that its metadata do not know: 2.img.stray", "meta.db"},

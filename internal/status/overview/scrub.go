@@ -55,8 +55,8 @@ func (row Row) scrubWarnings() (found []Warning) {
 			where = append(where, c.Differing...)
 		}
 		slices.Sort(where)
-		advice := "check disks and memory; write those ranges again, or remove what shows them; then: " + scrub +
-			"; or read them over NBD at each copy's node, and add --trust NODE for the one that is right"
+		advice := "check disks and memory; write those ranges again or remove what shows them; then: " + scrub + Or +
+			"read them over NBD at each copy's node, and add --trust NODE for the one that is right"
 		found = append(found, row.warning(condition.CopiesDiffer, advice,
 			"its copies differ in %d blocks, and no majority tells which is right: %s", last.DifferingBlocks, Some(slices.Compact(where), 1)))
 	}

@@ -110,7 +110,7 @@ func (c sharedCause) warning(rows []Row, m Map, now time.Time) Warning {
 		return silenceWarning(c.of, rows, m, now)
 	case api.ReplicaDisconnected:
 		return Warn(c.condition(), site, "disconnected from "+directoryNames(rows)+": the journal no longer keeps what its replica needs",
-			m.commandsAt(c.of, rows, "mirror", "resync")+Or+"give the site up: "+hints.Command("mirror", "peer", "remove", first.Pool(), c.of))
+			m.commandsAt(c.of, rows, "mirror", "resync", "--keep-refused")+Or+"give the site up: "+hints.Command("mirror", "peer", "remove", first.Pool(), c.of))
 	case api.ReplicaSyncing:
 		return Warn(c.condition(), site, "still copying "+directoryNames(rows)+": it cannot be promoted yet", "nothing: it goes on by itself")
 	case api.ReplicaAwaited:
@@ -202,7 +202,7 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) string {
 			targets[root] += "/" // its name alone means the whole pool
 		}
 		for _, target := range targets {
-			commands = append(commands, hints.Command("mirror", "promote", "--force", target))
+			commands = append(commands, hints.Command("failover", "--force", target))
 		}
 	}
 	return inTurn(commands)
@@ -239,10 +239,19 @@ func (m Map) commandsAt(site string, rows []Row, words ...string) string {
 
 // replicaHint returns the commands that give a pool's directories a replica.
 func (m Map) replicaHint(pool string, rows []Row) string {
+	namesakes := ""
 	for _, p := range m.Peers {
-		if p.Pool == pool && p.Direction != events.ReceiveOnly {
-			return "unless it is queued at site " + p.Site + ": " + m.commandsAt(p.Site, rows, "mirror", "add")
+		if p.Pool != pool || p.Direction == events.ReceiveOnly {
+			continue
 		}
+		if free := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return slices.Contains(r.Namesakes, p.Site) }); len(free) > 0 {
+			return "unless it is queued at site " + p.Site + ": " + m.commandsAt(p.Site, free, "mirror", "add")
+		}
+		namesakes = p.Site
+	}
+	if namesakes != "" {
+		return "site " + namesakes + " has an unrelated directory of that name; at one site, clone the images into another directory and remove the old one; see both: " +
+			hints.Command("mirror", "available", pool)
 	}
 	return "pair it with a site that is to keep the replica: " + hints.Command("mirror", "peer", "create-token", pool)
 }

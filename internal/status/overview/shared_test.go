@@ -41,7 +41,7 @@ func TestDeadSiteIsOneLine(t *testing.T) {
 	want := Warn(condition.ReplicaStalled,
 		"site east",
 		"has not been heard for 1m0s, since 2026-11-20T12:00:00Z; its replica does not follow vms/own; stalled here: vms/d0, vms/d1, vms/d2 and 2 more",
-		"check the site and the link to it, or take over if it is gone for good: tidemark mirror promote --force vms")
+		"check the site and the link to it, or take over if it is gone for good: tidemark failover --force vms")
 	if len(got) != 1 || got[0] != want {
 		t.Errorf("%+v", got)
 	}
@@ -63,7 +63,7 @@ func TestTakeOverNamesOnlyWhatTheSiteOwned(t *testing.T) {
 		"the root directory":        {[]Row{of("vms")}, "vms/"},
 	} {
 		got := takeOverCommands("east", c.lines, []api.Pool{{Pool: "vms", Directories: 3}})
-		if strings.ReplaceAll(got, "tidemark mirror promote --force ", "") != c.want {
+		if strings.ReplaceAll(got, "tidemark failover --force ", "") != c.want {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
@@ -94,7 +94,7 @@ func TestSharedHintsAreWholeCommands(t *testing.T) {
 		"tidemark --nats-url nats://w:4222 mirror add dr/a":    SharedWarnings([]Row{primaryWith("vms/a")}, peered, api.Contacts{}, time.Now()),
 		"tidemark mirror peer create-token vms":                SharedWarnings([]Row{primaryWith("vms/a")}, Map{}, api.Contacts{}, time.Now()),
 		"tidemark mirror promote vms/":                         SharedWarnings([]Row{demoted}, peered, api.Contacts{}, time.Now()),
-		"tidemark --nats-url nats://w:4222 mirror resync dr/a": SharedWarnings([]Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaDisconnected})}, peered, api.Contacts{}, time.Now()),
+		"tidemark --nats-url nats://w:4222 mirror resync --keep-refused dr/a": SharedWarnings([]Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaDisconnected})}, peered, api.Contacts{}, time.Now()),
 	} {
 		if len(got) != 1 || !strings.Contains(got[0].Do, want) {
 			t.Errorf("%+v, want %q", got, want)

@@ -166,7 +166,7 @@ func (r Reports) divergedWarnings() (found []Warning) {
 			export := c.Name + "/" + image
 			found = append(found, Warn(condition.WritesStranded,
 				c.Name, fmt.Sprintf("its copy at node %s had diverged and was kept: %s %s writes after %v that the directory has lost", c.Node, export, has, c.Common),
-				fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then: %s", export, c.Node, hints.Command("image", "remove", export))).In(c.Name, ""))
+				listHint(c.Name)+Or+fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then: %s", export, c.Node, hints.Command("image", "remove", export))).In(c.Name, ""))
 		}
 	}
 	return found

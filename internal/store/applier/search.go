@@ -98,6 +98,16 @@ func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequen
 	})
 }
 
+// TimeOf returns when the entry at a position was published. Errors are those of [Locate].
+func TimeOf(ctx context.Context, log *bus.Log, position events.Position) (events.Instant, error) {
+	seq, err := Locate(ctx, log, position)
+	if err != nil {
+		return 0, err
+	}
+	mark, err := (&trimmer{log: log}).markAt(ctx, seq)
+	return mark.Time, err
+}
+
 // LocateTime returns the sequence of the last message that was published at or before a time, by its writer's clock, or
 // [ErrTrimmed] if there is none. If that clock was set back across the time, the result is one of several such
 // boundaries.

@@ -28,7 +28,7 @@ func TestConcernsOfADirectory(t *testing.T) {
 	heard.At = at(30)
 	s.ApplySnapshot(heard)
 	all := s.DirectoryPage("vms/a", at(30)).Concerns
-	if len(all) != 1 || !strings.HasSuffix(all[0].Do[1].Command, "promote --force vms/a") || strings.Contains(fmt.Sprint(all), "vms/b") || all[0].Since.Age != "30 s" {
+	if len(all) != 1 || !strings.HasSuffix(all[0].Do[1].Command, "failover --force vms/a") || strings.Contains(fmt.Sprint(all), "vms/b") || all[0].Since.Age != "30 s" {
 		t.Errorf("a stalled directory: %+v", all)
 	}
 	if p := s.DirectoryPage("vms/d", at(30)); p.Concerns != nil || p.Headline.Level != Good {

@@ -1,11 +1,15 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
@@ -47,4 +51,18 @@ func (c *Client) Identity(ctx context.Context) (api.Site, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
 	return api.SiteInfo.Call(ctx, c, api.Nothing{})
+}
+
+// PrimaryPlace returns where advice for a directory's primary goes. It is zero for this site, or if none is known.
+func (c *Client) PrimaryPlace(ctx context.Context, name events.DirectoryName) hints.Place {
+	status, err := api.DirectoryStatus.Call(ctx, c.HostOf(name), api.Nothing{})
+	if err != nil || status.Role == events.Master {
+		return hints.Place{}
+	}
+	at := hints.Place{Site: cmp.Or(status.Primary, status.LastPrimary)}
+	peers, _ := api.PeerList.Call(ctx, c, api.Pool{Pool: name.Pool}) // the site's name is enough to refuse any other
+	if p, ok := lists.Find(peers, func(p api.Peer) bool { return p.Site == at.Site }); ok {
+		at.URL, at.Pool = p.URL, p.RemotePool
+	}
+	return at
 }

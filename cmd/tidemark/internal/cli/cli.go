@@ -145,6 +145,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 		newWebhook(c), newEvents(c), newDecode(c), newBench(c), newAccess(c), newHealth(c), newMend(c), newVersion(c), newMan(c),
 		newFailover(c), newFailback(c), newContext(c), newMap(c), newUnmap(c), newFreezer(c), newDockerPlugin(c),
 	)
+	c.addQuestions(root)
 	addHelp(c, root)
 	return root
 }

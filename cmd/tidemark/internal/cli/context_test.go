@@ -234,7 +234,7 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 
 	east.stop(t)
 	both.must("tidemark context use at-east")
-	both.must(both.await(flagsOf("at-west")+stored[1].URLs[0]+" status", `gone for good: (tidemark .* mirror promote --force vms)$`))
+	both.must(both.await(flagsOf("at-west")+stored[1].URLs[0]+" status", `gone for good: (tidemark .* failover --force vms)$`))
 	atWest.await("tidemark mirror status vms/c", `^vms/c +primary +west`)
 }
 

@@ -18,7 +18,6 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/status/hints"
 )
 
 func newHistory(c *cli) *cobra.Command {
@@ -111,7 +110,8 @@ func showHistory[Body any](ctx context.Context, c *cli, s *admin.Client, name ev
 		return err
 	}
 	if history.KeepSeconds == 0 && request.Spec == api.PastInfo.Spec {
-		c.Infof("no history is kept: `%s` begins one", hints.Command("history", "set", name.String(), "--keep", "48h"))
+		primary := s.PrimaryPlace(ctx, name)
+		c.Infof("no history is kept: `%s` begins one", primary.Command("history", "set", primary.NameOf(name), "--keep", "48h"))
 	}
 	history.Marks = term.List(history.Marks)
 	return c.Show(history, func(t *term.Table) { historyRows(t, history) })

@@ -391,7 +391,7 @@ func newJournalReset(c *cli) *cobra.Command {
 		Long: `Starts a new journal for a directory, which no copy follows yet. Images and snapshots
 stay as they are; every replica needs a resync. A reset also reopens a directory whose
 journal is damaged: the images keep all that is still readable. The command prints
-what is lost and does not ask for confirmation. The old journal is kept:
+what is lost. The old journal is kept:
 'tidemark journal kept' lists it, and 'tidemark journal discard' deletes it.
 
 --local resets only the journal of the directory's local images, and does not keep it.

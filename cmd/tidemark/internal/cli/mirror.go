@@ -37,7 +37,7 @@ func newMirror(c *cli) *cobra.Command {
 			}),
 		},
 		newMirrorAdd(c),
-		newMirrorRemove(c),
+		newMirrorRemove(c), newMirrorRemoved(c),
 		newMirrorStatus(c),
 		newMirrorPromote(c),
 		newMirrorDemote(c),
@@ -99,34 +99,6 @@ func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal 
 		}
 	}
 	return refusal
-}
-
-func newMirrorRemove(c *cli) *cobra.Command {
-	var all, abandon bool
-	cmd := &cobra.Command{
-		Use: "remove POOL/DIR", Short: "Delete this site's replica, or stop adding replicas of a tree", Args: takes(1, 1),
-		Long: `Deletes this site's replica of a directory, and excludes it from any followed
-tree.
-
-With POOL/DIR/... or --all nothing is deleted: new directories no longer get
-replicas. Existing replicas continue until you remove each of them.`,
-		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			name, tree, err := parseTree(args[0], all)
-			if err != nil {
-				return err
-			}
-			if tree {
-				return c.unfollowTree(ctx, s, name)
-			}
-			if err := api.MirrorRemove.Do(ctx, s, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
-				return err
-			}
-			return c.ShowRemoved(name.String())
-		}),
-	}
-	cmd.Flags().BoolVar(&all, "all", false, "stop adding replicas at and below this path; existing replicas stay")
-	abandonFlag(cmd, &abandon)
-	return cmd
 }
 
 // parseTree parses POOL/DIR, and reports whether the whole tree below it is meant.
@@ -249,6 +221,7 @@ and how long the rest takes.`,
 			for i, m := range states {
 				states[i].Lag = m.ShownLag()
 			}
+			c.noteKept(ctx, s)
 			if s.FromLog() {
 				c.Infof("the policy service does not answer: which directories there are was read from the log")
 			}
@@ -277,28 +250,6 @@ func remark(m overview.Mirror) string {
 		return cmp.Or(m.Error, m.SynchronyRemark(), m.ReplicaRemark())
 	}
 	return cmp.Or(m.Error, m.Description)
-}
-
-// splitRows describes a split brain, below the table of directories.
-func splitRows(t *term.Table, directory string, s *api.Split) {
-	t.Gap()
-	t.Row(fmt.Sprintf("%s: split brain with %s, diverged %s", directory, s.Peer, overview.DivergedAt(s)))
-	t.Row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
-	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
-		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, quantity.Size(side.Bytes), side.Objects, firstTag(side))
-	}
-	t.Row("to resolve it, choose one:")
-	for _, command := range s.Resolve {
-		t.Row(command)
-	}
-}
-
-func firstTag(side api.SplitSide) string {
-	if len(side.Tags) == 0 {
-		return ""
-	}
-	tag := side.Tags[0]
-	return fmt.Sprintf("%d %s by %s at %s", tag.Tag, tag.Reason, tag.Site, tag.At.Time().Format(time.RFC3339))
 }
 
 func yesNo(b bool) string {

@@ -51,7 +51,9 @@ after the point. EXPIRES IN counts only the time during which the node runs.`,
 			if len(points) == 0 && incomplete != nil {
 				return incomplete
 			}
-			if d.Retain == 0 {
+			if d.Retain == 0 && d.Role == events.Master {
+				c.Infof("%s is primary here, and only a replica retains: `mirror set --retain 7d` at its site begins that", name)
+			} else if d.Retain == 0 {
 				c.Infof("%s retains nothing new: `%s` at a replica begins that", name, hints.Command("mirror", "set", d.Name, "--retain", "7d"))
 			}
 			return errors.Join(c.Show(term.List(points), func(t *term.Table) { retainedRows(t, points) }), incomplete)

@@ -136,7 +136,7 @@ func (s *Selector) noPeerHint(b Binding) string {
 	if b.empty {
 		return fmt.Sprintf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", s.Dir.Here().Command("mirror", "remove", s.Dir.Name.String()))
 	}
-	return fmt.Sprintf("`%s` makes this site its primary", s.Dir.Here().Command("mirror", "promote", s.Dir.Name.String()))
+	return fmt.Sprintf("`%s` makes this site its primary", s.Dir.Here().Command("mirror", "promote", s.Dir.Here().NameOf(s.Dir.Name)))
 }
 
 // queryAll queries all peers concurrently, so that an unreachable one delays nothing. It returns the first primary that

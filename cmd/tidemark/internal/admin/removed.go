@@ -1,0 +1,19 @@
+package admin
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// RemovedReplicas lists the replicas of a scope that were removed, and whose copies are kept.
+func (c *Client) RemovedReplicas(ctx context.Context, s Scope) ([]api.Directory, error) {
+	all, err := api.DirectoryList.Call(ctx, c, api.PoolFilter{Pool: s.Pool, Removed: true})
+	if rpc.IsUnknownField(err) { // an earlier release keeps none
+		return nil, nil
+	}
+	return slices.DeleteFunc(all, func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }), err
+}

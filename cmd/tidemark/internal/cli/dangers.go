@@ -1,0 +1,161 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// danger is a command that can destroy the only reachable copy of something, or make a second primary.
+type danger struct {
+	question string
+	// needs lists flags, of which one must be set for the command to be dangerous. If it is empty, none is needed.
+	needs []string
+	// losses says what this run would lose, and changes nothing. Without a loss nothing is asked.
+	losses lossFunc
+	// notForTrees is set if a tree loses nothing, or has a question of its own.
+	notForTrees bool
+}
+
+type lossFunc func(context.Context, invocation) ([]string, error)
+
+// invocation is a command line whose losses are assessed.
+type invocation struct {
+	site  *admin.Client
+	flags *pflag.FlagSet
+	args  []string
+}
+
+// has reports whether a flag is given, and is not false.
+func (in invocation) has(flag string) bool {
+	return in.flags.Changed(flag) && in.flags.Lookup(flag).Value.String() != "false"
+}
+
+// dangers returns the commands that ask on a terminal before they run. mend, cluster rescue, failover and failback ask
+// by themselves, after their plans.
+func dangers() map[string]danger {
+	const mark = "the moment that the mark names is lost at every site, unless the history still reaches it"
+	return map[string]danger{
+		"backup remove":       {question: "Remove from the repository?", losses: backupLosses},
+		"cluster remove":      {question: "Remove the node?", needs: []string{"force"}, losses: always("the directories and undelivered writes that only this node has are lost")},
+		"dir remove":          {question: "Remove the directory?", losses: inScope(admin.ParseScope, directoryLoss), notForTrees: true},
+		"history set":         {question: "Drop that history?", needs: []string{"keep", "keep-bytes"}, losses: inScope(admin.ParseScope, historyLoss)},
+		"image remove":        {question: "Remove the image?", losses: imageLoss},
+		"image resize":        {question: "Shrink the image?", needs: []string{"allow-shrink"}, losses: shrinkLoss},
+		"journal discard":     {question: "Delete the former journal?", losses: always("the entries that the reset left out exist only in the former journal")},
+		"journal reset":       {question: "Reset the journal?", needs: []string{"discard", "local"}, losses: always("the old journal is not kept, so the entries that cannot be applied are lost")},
+		"mark":                {question: "Remove the mark?", needs: []string{"remove"}, losses: always(mark)},
+		"mark remove":         {question: "Remove the mark?", losses: always(mark)},
+		"mirror promote":      {question: "Promote by force?", needs: []string{"force"}, losses: inScope(admin.ParsePoolScope, promotionLoss)},
+		"mirror remove":       {question: "Remove?", losses: replicaLosses},
+		"mirror resync":       {question: "Discard these changes?", losses: inScope(admin.ParseScope, resyncLoss), notForTrees: true},
+		"mirror set":          {question: "Drop them?", needs: []string{"retain", "keep-removed"}, losses: inScope(admin.ParseScope, retentionLoss)},
+		"mirror trash remove": {question: "Delete the image?", losses: always("the primary has removed this image, so the trash may have its last copy")},
+		"pool remove":         {question: "Remove the pool?", losses: poolLosses},
+		"restore":             {question: "Restore the directory?", needs: []string{"at"}, losses: inScope(admin.ParseScope, restoreLoss), notForTrees: true},
+		"scrub":               {question: "Overwrite them?", needs: []string{"trust"}, losses: always("the blocks in which other copies differ from the trusted one are overwritten"), notForTrees: true},
+		"snap remove":         {question: "Remove the snapshot?", losses: always("what only this snapshot shows is deleted at every site"), notForTrees: true},
+		"snap rollback":       {question: "Roll the image back?", losses: always("what was written since is lost at every site, unless another snapshot or the history has it")},
+	}
+}
+
+// addQuestions makes the dangerous commands ask. They ask before their own code runs, so --timeout begins after the
+// answer.
+func (c *cli) addQuestions(root *cobra.Command) {
+	all := dangers()
+	eachCommand(root, func(cmd *cobra.Command) {
+		d, dangerous := all[strings.TrimPrefix(cmd.CommandPath(), "tidemark ")]
+		if !dangerous {
+			return
+		}
+		if cmd.Flags().Lookup("yes") == nil {
+			c.yesFlag(cmd)
+		}
+		cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+			in := invocation{flags: cmd.Flags(), args: args}
+			if !c.asks() || !d.appliesTo(in) {
+				return nil
+			}
+			return c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
+				in.site = s
+				return c.askAbout(ctx, d, in)
+			})(cmd, args)
+		}
+	})
+}
+
+func (d danger) appliesTo(in invocation) bool {
+	path, _, _ := strings.Cut(in.args[0], "@")
+	if _, tree := api.CutTree(path); tree && d.notForTrees {
+		return false
+	}
+	return len(d.needs) == 0 || slices.ContainsFunc(d.needs, in.has)
+}
+
+// askAbout asks once if a command line would lose something, or if that cannot be told.
+func (c *cli) askAbout(ctx context.Context, d danger, in invocation) error {
+	if _, err := in.site.Connect(); err != nil {
+		return err
+	}
+	within, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	losses, err := d.losses(within, in)
+	switch code := fault.CodeOf(err); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case code == fault.Usage, code == fault.NotFound, code == fault.Denied, err == nil && len(losses) == 0:
+		return nil // the command reports such errors in its own words
+	case err != nil:
+		losses = []string{in.args[0] + ": " + unknownLoss(err)}
+	}
+	return c.confirm(ctx, d.question, losses...)
+}
+
+func unknownLoss(why error) string { return fmt.Sprintf("what would be lost is not known: %v", why) }
+
+// always returns the losses of a command that needs no look at the site.
+func always(loss string) lossFunc {
+	return func(_ context.Context, in invocation) ([]string, error) {
+		return []string{strings.Join(in.args, " ") + ": " + loss}, nil
+	}
+}
+
+// inScope returns the losses of each directory that the first argument names. loss returns "" for none.
+func inScope(parse func(string) (admin.Scope, error), loss func(context.Context, invocation, api.Directory) (string, error)) lossFunc {
+	return func(ctx context.Context, in invocation) ([]string, error) {
+		scope, err := parse(in.args[0])
+		if err != nil {
+			return nil, err
+		}
+		dirs, err := in.site.DirectoriesIn(ctx, scope)
+		if err != nil {
+			return nil, err
+		}
+		losses := make([]string, len(dirs))
+		var asking errgroup.Group
+		asking.SetLimit(admin.ConcurrentCallsMax)
+		for i, d := range dirs {
+			asking.Go(func() error {
+				text, err := loss(ctx, in, d)
+				if err != nil {
+					text = unknownLoss(err)
+				}
+				if text != "" {
+					losses[i] = d.Name + ": " + text
+				}
+				return nil
+			})
+		}
+		err = asking.Wait()
+		return slices.DeleteFunc(losses, func(loss string) bool { return loss == "" }), err
+	}
+}

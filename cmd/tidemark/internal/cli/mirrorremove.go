@@ -1,0 +1,128 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+func newMirrorRemove(c *cli) *cobra.Command {
+	var all bool
+	var r api.Removal
+	cmd := &cobra.Command{
+		Use: "remove POOL/DIR", Short: "Delete this site's replica, or stop adding replicas of a tree", Args: takes(1, 1),
+		Long: `Deletes this site's replica of a directory, and excludes it from any followed
+tree.
+
+While the primary cannot be reached, the replica may be the last copy. It is then
+removed, but its data are kept: 'tidemark mirror removed' lists them, 'tidemark
+mirror add' brings the replica back, and --force deletes them.
+
+With POOL/DIR/... or --all nothing is deleted: new directories no longer get
+replicas. Existing replicas continue until you remove each of them. With a tree
+and --force, the command only deletes the kept data of removed replicas.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			name, tree, err := parseTree(args[0], all)
+			r.DirectoryName = name
+			switch {
+			case err != nil:
+				return err
+			case tree && r.Force:
+				return c.deleteKept(ctx, s, r)
+			case tree:
+				return c.unfollowTree(ctx, s, name)
+			}
+			return c.removeReplica(ctx, s, r)
+		}),
+	}
+	cmd.Flags().BoolVar(&all, "all", false, "stop adding replicas at and below this path; existing replicas stay")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "delete the data even if the primary cannot be reached, or if they were kept for that reason")
+	abandonFlag(cmd, &r.AbandonUndelivered)
+	return cmd
+}
+
+func (c *cli) removeReplica(ctx context.Context, s *admin.Client, r api.Removal) error {
+	if err := api.MirrorRemove.Do(ctx, s, r); err != nil {
+		return err
+	}
+	name := r.DirectoryName
+	if kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name}); len(kept) == 0 { // it is removed in any case
+		return c.ShowRemoved(name.String())
+	}
+	message := "its primary cannot be reached, so its copy is kept: " + hints.Kept(name)
+	c.Infof("%s: %s", name, message)
+	return c.Show(map[string]string{"removed": name.String(), "kept": name.String(), "message": message}, func(t *term.Table) {
+		t.Row("removed " + name.String())
+	})
+}
+
+// deleteKept deletes the kept copies in the tree that r names.
+func (c *cli) deleteKept(ctx context.Context, s *admin.Client, r api.Removal) error {
+	scope := admin.Scope{DirectoryName: r.DirectoryName, Tree: true}
+	kept, err := s.RemovedReplicas(ctx, scope)
+	if err != nil {
+		return err
+	}
+	if len(kept) == 0 {
+		return fault.New(fault.NotFound, "no removed replica is kept in %s; without --force, the command stops adding replicas there", scope)
+	}
+	for _, d := range kept {
+		r.Path = d.Path
+		if err := api.MirrorRemove.Do(ctx, s, r); err != nil {
+			return err
+		}
+	}
+	return c.Show(kept, func(t *term.Table) {
+		for _, d := range kept {
+			t.Row("removed " + d.Name)
+		}
+	})
+}
+
+func newMirrorRemoved(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "removed [POOL]", Short: "List the removed replicas whose data are kept", Args: takes(0, 1),
+		Long: `Lists the replicas that were removed while their primary could not be reached.
+Their data take space until 'tidemark mirror remove --force' deletes them.
+'tidemark mirror add' brings one back, also while its primary is down.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) (err error) {
+			var scope admin.Scope
+			if len(args) > 0 {
+				if scope, err = admin.ParsePoolScope(args[0]); err != nil {
+					return err
+				}
+			}
+			kept, err := s.RemovedReplicas(ctx, scope)
+			if err != nil {
+				return err
+			}
+			return c.Show(term.List(kept), func(t *term.Table) {
+				t.Row("DIRECTORY", "NODE", "CONTENT")
+				for _, a := range admin.CallHosts(ctx, s, kept, api.DirectoryStatus) {
+					content := ""
+					if a.Reply.Contents != nil {
+						content = contentsText(a.Reply.Contents)
+					}
+					t.Row(a.Directory.Name, a.Directory.MappedTo, content)
+				}
+			})
+		}),
+	}
+}
+
+// noteKept says so if the site keeps removed replicas, which no other listing shows.
+func (c *cli) noteKept(ctx context.Context, s *admin.Client) {
+	if c.JSON() || s.FromLog() {
+		return
+	}
+	if kept, _ := s.RemovedReplicas(ctx, admin.Scope{}); len(kept) > 0 { // a note is best effort
+		c.Infof("the data of %s are kept: `%s`", quantity.Count(len(kept), "removed replica", "removed replicas"), hints.Command("mirror", "removed"))
+	}
+}

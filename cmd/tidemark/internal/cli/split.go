@@ -1,0 +1,67 @@
+package cli
+
+import (
+	"fmt"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// splitRows describes a split brain, below the table of directories.
+func splitRows(t *term.Table, directory string, s *api.Split) {
+	t.Gap()
+	t.Row(fmt.Sprintf("%s: split brain with %s, diverged %s", directory, s.Peer, overview.DivergedAt(s)))
+	t.Row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "LAST WRITE", "WHAT HAPPENED")
+	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
+		written := ""
+		if side.Writes.Until != 0 {
+			written = side.Writes.Until.Time().Format(time.RFC3339)
+		}
+		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, quantity.Size(side.Bytes), side.Objects, written, whatHappened(side))
+	}
+	switch {
+	case s.Keep != "":
+		t.Row(s.Why + ", so the first choice keeps it; what a choice gives up stays in conflict images")
+	case s.Why != "":
+		t.Row(s.Why + ", so find out which side your guests need; what a choice gives up stays in conflict images")
+	}
+	t.Row("to resolve it, choose one:")
+	for _, command := range s.Resolve {
+		t.Row(command)
+	}
+	if back := overview.FailbackHint(directory, s); back != "" {
+		t.Row(back)
+	}
+}
+
+// whatHappened describes a side's last promotion since the histories diverged, or else its first claim.
+func whatHappened(side api.SplitSide) string {
+	if len(side.Tags) == 0 {
+		return "went on as before"
+	}
+	tag := side.Tags[0]
+	for _, later := range side.Tags {
+		if later.At == side.Promoted {
+			tag = later
+		}
+	}
+	what := "went on as before"
+	switch tag.Reason {
+	case events.TagOpened:
+		what = "started again"
+	case events.TagPromoted, events.TagDemoted:
+		what = "was " + string(tag.Reason)
+	case events.TagForced:
+		what = "was promoted by force"
+	case events.TagReset:
+		what = "reset its journal"
+	case events.TagLost:
+		what = "lost the end of its journal"
+	case events.TagFull:
+	}
+	return fmt.Sprintf("%s %s at %s", tag.Site, what, tag.At.Time().Format(time.RFC3339))
+}

@@ -1,0 +1,136 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
+	"tidemark/internal/stream/bus"
+)
+
+// WritesSince returns when data were first and last written after a position, or zero if none were. Where the journal
+// is trimmed, the times of claims stand in, which can only widen the period.
+func WritesSince(ctx context.Context, st *store.Store, journal *bus.Log, since events.Position) api.Period {
+	last := st.LastWritten()
+	if last <= since {
+		return api.Period{}
+	}
+	h := HistoryOf(st)
+	first := since + 1
+	for _, t := range h.Tags {
+		if t.Predecessor.Position == first-1 { // no entry lies between
+			first = t.Mark.Position + 1
+		}
+	}
+	timeOf := func(p events.Position, otherwise events.Instant) events.Instant {
+		if at, err := applier.TimeOf(ctx, journal, p); err == nil {
+			return at
+		}
+		return otherwise
+	}
+	return api.Period{From: timeOf(first, tagPeriod(h, first).From), Until: timeOf(last, tagPeriod(h, last).Until)}
+}
+
+// tagPeriod returns from when until when the tag of a position was in use.
+func tagPeriod(h lineage.History, p events.Position) api.Period {
+	period := api.Period{Until: h.End.Time}
+	for _, t := range h.Tags {
+		if t.Mark.Position > p {
+			period.Until = t.Mark.Time
+			break
+		}
+		period.From = t.Mark.Time
+	}
+	return period
+}
+
+// entriesPeriod bounds the times of a history's entries after a mark by its claims, for a site that reports no times.
+func entriesPeriod(h lineage.History, common events.Mark) api.Period {
+	period := api.Period{From: common.Time, Until: h.End.Time}
+	for _, t := range h.Tags {
+		switch {
+		case t.Mark.Position <= common.Position:
+			period.From = max(period.From, t.Mark.Time)
+		case t.Mark.Entries == common.Entries:
+			period.From = t.Mark.Time
+		case t.Mark.Entries == h.End.Entries:
+			return api.Period{From: period.From, Until: t.Mark.Time}
+		}
+	}
+	return period
+}
+
+// lastPromotion returns the time of the last promotion among claims, or zero.
+func lastPromotion(tags []events.TagClaimed) events.Instant {
+	for _, t := range slices.Backward(tags) {
+		if t.Reason == events.TagForced || t.Reason == events.TagPromoted {
+			return t.Mark.Time
+		}
+	}
+	return 0
+}
+
+// preferredSide returns the side of a split brain that is offered first, and why. It is not sure if that side may lack
+// the writes that are wanted. The result does not depend on the order of the sides, so both sites give the same advice.
+func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure bool) {
+	if b.Promoted > a.Promoted || b.Promoted == a.Promoted && (b.Writes.Until > a.Writes.Until || b.Writes.Until == a.Writes.Until && b.Site < a.Site) {
+		a, b = b, a
+	}
+	inUse := func(x, y *api.SplitSide) bool { return x.Primary && !y.Primary && x.Writes.Until >= y.Writes.Until }
+	switch promoted := a.Promoted > b.Promoted; {
+	case promoted && b.Writes.Until <= a.Promoted:
+		return a, a.Site + " was promoted last", true
+	case promoted && a.Writes.Until == 0:
+		return b, fmt.Sprintf("guests have written only at %s since %s was promoted", b.Site, a.Site), true
+	case inUse(a, b):
+		return a, a.Site + " is the only primary and has the newest writes", true
+	case inUse(b, a):
+		return b, b.Site + " is the only primary and has the newest writes", true
+	case promoted:
+		return a, fmt.Sprintf("guests may have written at both sites since %s was promoted", a.Site), false
+	}
+	return a, "neither site was promoted over the other", false
+}
+
+// advise fills in the alternative command lines that resolve a split brain with a peer, the preferred one first.
+func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
+	ours := hints.Place{Site: b.Self.Site.Name, URL: b.Self.URL, Primary: b.Primary}
+	// Programs find a choice by the words that end its line.
+	const format = "%s # gives up %s # keeps the history of %s"
+	if peer.SameSite {
+		s.Keep, s.Why = s.Theirs.Site, "a second copy at its primary's site is never promoted"
+		s.Resolve = []string{fmt.Sprintf(format, hints.Resync(b.Name, ours, ""), overview.GivenUp(s.Ours), peer.There(b.Name))}
+		return
+	}
+	theirs := hints.PlaceOf(peer)
+	theirs.Primary = b.TheirsPrimary
+	var others []hints.Place
+	for _, o := range b.Others {
+		if o.Peer != peer.Peer && o.Peer != b.Self.Site.UUID {
+			others = append(others, hints.PlaceOf(o))
+		}
+	}
+	choice := func(keep, giveUp hints.Place, lost api.SplitSide) string {
+		line := fmt.Sprintf(format, hints.Keep(b.Name, keep, append([]hints.Place{giveUp}, others...)...), overview.GivenUp(lost), keep.Site)
+		if b.Store != nil && b.Store.HasLocal() {
+			line += ", and deletes the content of local images at " + giveUp.Site
+		}
+		return line
+	}
+	s.Resolve = []string{choice(theirs, ours, s.Ours), choice(ours, theirs, s.Theirs)}
+	keep, why, sure := preferredSide(&s.Theirs, &s.Ours)
+	if keep == &s.Ours {
+		slices.Reverse(s.Resolve)
+	}
+	s.Why = why
+	if sure {
+		s.Keep = keep.Site
+	}
+}

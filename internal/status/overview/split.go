@@ -1,0 +1,58 @@
+package overview
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// GivenUp says, in time and bytes, what only one side of a split brain has.
+func GivenUp(side api.SplitSide) string {
+	switch {
+	case side.Entries == 0:
+		return "nothing at " + side.Site + ": 0s, 0B"
+	case side.Writes.Until == 0:
+		return fmt.Sprintf("0s of writes and %s of other changes at %s", quantity.Size(side.Bytes), side.Site)
+	}
+	return fmt.Sprintf("%s of writes, %s, at %s", PeriodText(side.Writes), quantity.Size(side.Bytes), side.Site)
+}
+
+// PeriodText formats the length of a period in which something was written, which is never "0s".
+func PeriodText(p api.Period) string {
+	if p.From == 0 {
+		return "an unknown time"
+	}
+	return max(p.Until.Sub(p.From).Round(time.Second), time.Second).String()
+}
+
+// FailbackHint returns the command that ends a split brain and also moves the directory back to this site. It is empty
+// unless the other site was promoted over this one, and is the side to keep.
+func FailbackHint(directory string, s *api.Split) string {
+	if s.Keep != s.Theirs.Site || !s.Theirs.Primary || s.Theirs.Promoted <= max(s.Ours.Promoted, s.Ours.Writes.Until) {
+		return ""
+	}
+	return hints.Command("failback", hints.Directory(directory)) + " # does the same as the first choice, and then makes " + s.Ours.Site + " the primary"
+}
+
+// splitHint returns the commands that resolve a split brain. If it is not clear which side is wanted, the first command
+// only shows both.
+func (row Row) splitHint() string {
+	show := hints.Command("mirror", "status", row.Directory)
+	s := row.Split
+	if s == nil || len(s.Resolve) == 0 {
+		return "see how: " + show
+	}
+	choices := strings.Join(s.Resolve, Or)
+	if s.Keep == "" {
+		return show + " # shows both sides: " + cmp.Or(s.Why, "compare them first") + Or + choices
+	}
+	if back := FailbackHint(row.Directory, s); back != "" {
+		choices += Or + back
+	}
+	return choices
+}
