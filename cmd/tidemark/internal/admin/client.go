@@ -67,6 +67,8 @@ type Config struct {
 type Client struct {
 	cfg Config
 	bus *bus.Bus
+	// borrowed is set if another client closes the connection.
+	borrowed bool
 	// fromLog is set once the client has folded the control streams itself, because policy did not answer.
 	fromLog bool
 
@@ -77,6 +79,9 @@ type Client struct {
 // New returns a client that is not connected yet. The caller must close it.
 func New(cfg Config) *Client { return &Client{cfg: cfg} }
 
+// Borrow returns a client for another goroutine, which uses this one's connection and leaves it open.
+func (c *Client) Borrow() *Client { return &Client{cfg: c.cfg, bus: c.bus, borrowed: c.bus != nil} }
+
 // URL returns the site's NATS URL.
 func (c *Client) URL() string { return c.cfg.URL }
 
@@ -85,7 +90,7 @@ func (c *Client) FromLog() bool { return c.fromLog }
 
 // Close closes the connection, if there is one.
 func (c *Client) Close() {
-	if c.bus != nil {
+	if c.bus != nil && !c.borrowed {
 		c.bus.Close()
 	}
 }

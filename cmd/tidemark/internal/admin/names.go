@@ -38,21 +38,6 @@ func ParseImage(s string) (events.ImageName, error) {
 	return name, nil
 }
 
-// parseFilter parses [POOL[/DIR]]. It returns the pool to list and a predicate for its directories.
-func parseFilter(args []string) (api.PoolFilter, func(api.Directory) bool, error) {
-	if len(args) == 0 {
-		return api.PoolFilter{}, func(api.Directory) bool { return true }, nil
-	}
-	name, err := ParseDirectory(args[0])
-	if err != nil {
-		return api.PoolFilter{}, nil, err
-	}
-	if !strings.Contains(args[0], "/") {
-		return api.PoolFilter{Pool: name.Pool}, func(api.Directory) bool { return true }, nil
-	}
-	return api.PoolFilter{Pool: name.Pool}, func(d api.Directory) bool { return d.Path == name.Path }, nil
-}
-
 // ParseSnapshot parses POOL/DIR/IMAGE@SNAPSHOT.
 func ParseSnapshot(s string) (events.ImageName, error) {
 	name, err := events.ParseImage(s)

@@ -6,7 +6,9 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // Scope is what a command applies to: a directory, or the tree at its path.
@@ -51,6 +53,44 @@ func (c *Client) DirectoriesIn(ctx context.Context, s Scope) ([]api.Directory, e
 	}
 	all, err := c.ListDirectories(ctx, api.PoolFilter{Pool: s.Pool})
 	return slices.DeleteFunc(all, func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }), err
+}
+
+// Directories lists the directories that an optional argument selects; see [Select].
+func (c *Client) Directories(ctx context.Context, args []string) ([]api.Directory, error) {
+	s, err := ParseFilter(args)
+	if err != nil {
+		return nil, err
+	}
+	all, err := c.ListDirectories(ctx, api.PoolFilter{Pool: s.Pool})
+	if err != nil {
+		return nil, err
+	}
+	return Select(all, args)
+}
+
+// ParseFilter is [ParsePoolScope] for an optional argument, without which the scope is the whole site.
+func ParseFilter(args []string) (Scope, error) {
+	if len(args) == 0 {
+		return Scope{}, nil
+	}
+	return ParsePoolScope(args[0])
+}
+
+// Select returns the directories within the scope of an optional argument. It fails if a directory or a tree matches
+// nothing. A site, or a pool that is named alone, may be empty.
+func Select(all []api.Directory, args []string) ([]api.Directory, error) {
+	s, err := ParseFilter(args)
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) })
+	switch {
+	case len(all) > 0 || len(args) == 0 || !strings.Contains(args[0], "/"):
+		return all, nil
+	case s.Tree:
+		return nil, fault.New(fault.NotFound, "%s matches no directory at this site: see `%s`", s, hints.Command("dir", "list", s.Pool))
+	}
+	return nil, fault.New(fault.NotFound, "directory %s does not exist", args[0])
 }
 
 // primariesIn lists the directories within a scope that are primary at this site.

@@ -114,28 +114,6 @@ func (c *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]
 	return state.DirectoryList(filter.Pool, events.InstantOf(time.Now()))
 }
 
-// Directories lists the directories that [POOL[/DIR]] selects. It fails if a named directory does not exist.
-func (c *Client) Directories(ctx context.Context, args []string) ([]api.Directory, error) {
-	filter, wanted, err := parseFilter(args)
-	if err != nil {
-		return nil, err
-	}
-	all, err := c.ListDirectories(ctx, filter)
-	if err != nil {
-		return nil, err
-	}
-	var selected []api.Directory
-	for _, d := range all {
-		if wanted(d) {
-			selected = append(selected, d)
-		}
-	}
-	if len(selected) == 0 && len(args) > 0 && strings.Contains(args[0], "/") {
-		return nil, fault.New(fault.NotFound, "directory %s does not exist", args[0])
-	}
-	return selected, nil
-}
-
 // Contacts returns the state of the contacts between the site and its peers. It returns the zero value if the request
 // fails, as it does with release 0.1.0.
 func (c *Client) Contacts(ctx context.Context) api.Contacts {

@@ -198,6 +198,9 @@ is unreadable.`,
 			}
 			return hidden
 		})
+		if len(backups) == 0 && len(args) > 0 && isTree(args[0]) {
+			c.Infof("%s matches no backup", args[0])
+		}
 		return c.Show(term.List(backups), func(t *term.Table) { backupRows(t, all, backups...) })
 	})
 	cmd.Flags().StringVar(&request.Label, "label", "", "list only the backups with this `label`")

@@ -3,7 +3,8 @@
 // cli.go executes one command line and has the helpers that wrap each command. Most other files are named after a noun
 // (pool.go, image.go, mirror.go) and hold its commands. The commands of mirror continue in role.go, placement.go,
 // trash.go and peer.go. site.go decides which site a command reaches, and advice.go completes the commands that
-// messages quote. examples.txt has the examples of the help texts.
+// messages quote. scope.go runs a command for each directory of a tree.
+// examples.txt has the examples of the help texts.
 package cli
 
 import (
@@ -113,6 +114,9 @@ type cli struct {
 	natsOptions []nats.Option // for every connection; set by runUntilDenied
 	timeouts    server.Timeouts
 
+	line   []string    // the arguments of the program
+	member *treeMember // set if this runs the line for one directory of a tree
+
 	// started is set once a command's own code runs. An error before that is a usage error.
 	started bool
 }
@@ -123,6 +127,9 @@ func newRoot(c *cli) *cobra.Command {
 		Short: "Keep disk images safe at a second place",
 		Long: `Tidemark serves disk images over NBD, logs every change to NATS JetStream before
 it reaches the disk, and keeps replicas of them in the same site or another.
+
+In place of a directory, commands take a tree (POOL/TREE/...) or a whole pool
+(POOL/...). They go on after a failure, and report on each directory.
 
 Tables leave out columns that do not fit the terminal, and show … in the header.
 Piped output and -o json are complete.
@@ -146,6 +153,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 		newFailover(c), newFailback(c), newContext(c), newMap(c), newUnmap(c), newFreezer(c), newDockerPlugin(c),
 	)
 	c.addQuestions(root)
+	c.addScopes(root)
 	addHelp(c, root)
 	return root
 }
@@ -176,6 +184,7 @@ func (c *cli) execute(ctx context.Context, root *cobra.Command, args []string) e
 			args = []string{"version"}
 		}
 	}
+	c.line = args
 	root.SetArgs(args)
 	return root.ExecuteContext(ctx)
 }
@@ -211,6 +220,9 @@ func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use =
 func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c.started = true
+		if c.member != nil { // the command for the tree has checked the flags, and watches for denials
+			return f(cmd.Context(), args)
+		}
 		if err := c.checkFlags(); err != nil {
 			return err
 		}
@@ -292,7 +304,12 @@ func (c *cli) clientConfig() admin.Config {
 	}
 }
 
-func (c *cli) client() *admin.Client { return admin.New(c.clientConfig()) }
+func (c *cli) client() *admin.Client {
+	if c.member != nil {
+		return c.member.run.site.Borrow()
+	}
+	return admin.New(c.clientConfig())
+}
 
 // printError prints an error as one line, in JSON if that was requested.
 func (c *cli) printError(err error, args []string) {

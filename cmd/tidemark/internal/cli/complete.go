@@ -99,11 +99,15 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), wait)
 	defer cancel()
+	command := commandName(cmd)
+	if cmd.Flags().Changed(conflictsFlag) && strings.Contains(kind, "POOL") {
+		command, kind = "image list", "POOL[/DIR]"
+	}
 	found := make(chan []string, 1)
 	go func() { // connecting cannot be cancelled
 		s := c.client()
 		defer s.Close()
-		found <- nameSearch{s, strings.TrimPrefix(cmd.CommandPath(), "tidemark "), args, typed}.names(ctx, kind)
+		found <- nameSearch{s, command, args, typed}.names(ctx, kind)
 	}()
 	select {
 	case names := <-found:
@@ -174,7 +178,15 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	case n.command == "mirror add":
 		return n.available(ctx)
 	}
-	return n.paths(ctx, kind)
+	dirs, _ := n.site.ListDirectories(ctx, api.PoolFilter{})
+	var trees []string
+	if takesTree(n.command) {
+		trees = treesOf(lists.Map(dirs, func(d api.Directory) string { return d.Name }), n.typed)
+	}
+	if strings.HasSuffix(kind, "@SNAPSHOT") {
+		trees = lists.Map(trees, func(tree string) string { return tree + "@" })
+	}
+	return append(trees, n.paths(ctx, kind, dirs)...)
 }
 
 func (n nameSearch) pools(ctx context.Context, suffix string) []string {
@@ -235,13 +247,32 @@ func (n nameSearch) available(ctx context.Context) []string {
 	}
 	found, _ := api.MirrorAvailable.Call(ctx, n.site, api.PoolFilter{Pool: pool})
 	unfollowed := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
-	return lists.Map(unfollowed, func(d api.AvailableDirectory) string { return d.Directory })
+	names := lists.Map(unfollowed, func(d api.AvailableDirectory) string { return d.Directory })
+	return append(names, treesOf(names, n.typed)...)
+}
+
+// treesOf returns the trees that have several of the directories. A tree with only one would keep the shell from
+// completing that one's name, so it is returned only once a dot is typed.
+func treesOf(directories []string, typed string) (trees []string) {
+	members := map[string]int{}
+	for _, name := range directories {
+		at := ""
+		for part := range strings.SplitSeq(strings.TrimSuffix(name, "/"), "/") {
+			at += part + "/"
+			members[at]++
+		}
+	}
+	for at, n := range members {
+		if at != "/" && (n > 1 || strings.HasPrefix(typed, at+".")) {
+			trees = append(trees, at+"...")
+		}
+	}
+	return trees
 }
 
 // paths returns directories or their contents, as the placeholder kind requires. For a name that is to be created it
 // returns the possible prefixes.
-func (n nameSearch) paths(ctx context.Context, kind string) []string {
-	dirs, _ := n.site.ListDirectories(ctx, api.PoolFilter{})
+func (n nameSearch) paths(ctx context.Context, kind string, dirs []api.Directory) []string {
 	name := func(d api.Directory) string { return d.Name }
 	withSlash := func(d api.Directory) string { return strings.TrimSuffix(d.Name, "/") + "/" }
 	path, _, _ := strings.Cut(n.typed, "@")

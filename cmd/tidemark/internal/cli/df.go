@@ -11,7 +11,6 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
-	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
@@ -42,15 +41,12 @@ what repairs have moved away, and copies of directories that are gone.
 If a node does not answer, the rest is shown and the exit code is 6. It is 5 if
 a node runs a release that does not report its usage.`,
 		RunE: c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
-			var only events.DirectoryName
-			if len(args) > 0 {
-				var err error
-				if only, err = admin.ParseDirectory(args[0]); err != nil {
-					return err
-				}
+			only, err := admin.ParseFilter(args)
+			if err != nil {
+				return err
 			}
-			detailed := len(args) > 0 && strings.Contains(args[0], "/")
-			usage, err := fetchUsage(ctx, c, s, only, detailed)
+			detailed := len(args) > 0 && !only.Tree
+			usage, err := fetchUsage(ctx, c, s, only, args)
 			if err != nil {
 				return err
 			}
@@ -62,27 +58,27 @@ a node runs a release that does not report its usage.`,
 	}
 }
 
-// fetchUsage returns the usage of all nodes, and of one directory if detailed is set, or else of its pool, or of all pools
-// for the zero name.
-func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only events.DirectoryName, detailed bool) (overview.Usage, error) {
+// fetchUsage returns the usage of all nodes, and of the scope that args name. A single directory gets its details.
+func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, args []string) (overview.Usage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	m, err := s.SiteMap(ctx)
 	if err != nil {
 		return overview.Usage{}, err
 	}
-	selected, items := map[string]bool{}, ""
-	for _, d := range m.Directories {
-		selected[d.Name] = only.Pool == "" || d.Pool == only.Pool && (!detailed || d.Path == only.Path)
-	}
-	if detailed {
-		items = only.String()
-	}
-	switch {
-	case only.Pool != "" && !slices.ContainsFunc(m.Pools, func(p api.Pool) bool { return p.Pool == only.Pool }):
+	if only.Pool != "" && !slices.ContainsFunc(m.Pools, func(p api.Pool) bool { return p.Pool == only.Pool }) {
 		return overview.Usage{}, fault.New(fault.NotFound, "pool %s does not exist", only.Pool)
-	case detailed && !selected[items]:
-		return overview.Usage{}, fault.New(fault.NotFound, "directory %s does not exist", items)
+	}
+	dirs, err := admin.Select(m.Directories, args)
+	if err != nil {
+		return overview.Usage{}, err
+	}
+	selected, items := map[string]bool{}, ""
+	for _, d := range dirs {
+		selected[d.Name] = true
+	}
+	if !only.Tree {
+		items = only.String()
 	}
 	b, err := s.Connect()
 	if err != nil {

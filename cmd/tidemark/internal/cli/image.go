@@ -26,7 +26,7 @@ import (
 
 func newImage(c *cli) *cobra.Command {
 	return group("image", "Manage disk images",
-		newImageCreate(c), newImageList(c), newImageInfo(c), newImageResize(c), newImageRemove(c),
+		newImageCreate(c), listingConflicts(c, newImageList(c)), newImageInfo(c), newImageResize(c), removingConflicts(c, newImageRemove(c)),
 		newImageRename(c), newImageLink(c), newImageMeta(c), newImageFeature(c), newImageFill(c), newImageCompareAndWrite(c),
 		newImageRepair(c), newImageImport(c), newImageExport(c))
 }

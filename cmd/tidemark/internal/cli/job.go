@@ -42,7 +42,7 @@ func newJobList(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "list [POOL[/DIR[/IMAGE]]]", Short: "List jobs, oldest first", Args: takes(0, 1),
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			if len(args) == 0 || !strings.Contains(args[0], "/") {
+			if len(args) == 0 || !strings.Contains(args[0], "/") || isTree(args[0]) {
 				return listAllJobs(ctx, c, s, args)
 			}
 			t, err := findJobTarget(ctx, s, args[0])
@@ -58,7 +58,7 @@ func newJobList(c *cli) *cobra.Command {
 	}
 }
 
-// listAllJobs prints the jobs of a pool or of the site, and fails afterwards if a directory has not answered.
+// listAllJobs prints the jobs of a tree, a pool or the site, and fails afterwards if a directory has not answered.
 func listAllJobs(ctx context.Context, c *cli, s *admin.Client, pool []string) error {
 	dirs, err := s.Directories(ctx, pool)
 	if err != nil {

@@ -60,7 +60,11 @@ POOL/DIR/... adds every directory at and below a path, and POOL --all every
 directory of a pool, including those created later. --from SITE limits this to
 one peer. A replica that you remove stays excluded until you add it or its tree
 again. 'tidemark mirror available POOL' lists the peers' directories, and why
-any is not followed.`,
+any is not followed.
+
+POOL/... is the same as POOL --all. POOL alone is only the pool's root directory, and
+is refused if the peers have other directories and not that one. Otherwise a replica
+may be added before its source exists: the command warns, and the replica waits.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			name, tree, err := parseTree(args[0], all)
 			if err != nil {
@@ -70,6 +74,13 @@ any is not followed.`,
 			if tree {
 				return c.followTree(ctx, s, request)
 			}
+			var warnings []string
+			bare := !strings.Contains(args[0], "/")
+			if bare {
+				if warnings, err = c.checkRootSource(ctx, s, name); err != nil {
+					return err
+				}
+			}
 			d, err := api.MirrorAdd.Call(ctx, s, request)
 			if fault.CodeOf(err) == fault.Exists {
 				return explainNamesake(ctx, s, request, err)
@@ -77,6 +88,10 @@ any is not followed.`,
 			if err != nil {
 				return err
 			}
+			if !bare {
+				warnings = sourceWarnings(ctx, s, name)
+			}
+			c.Warn(warnings...)
 			return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 		}),
 	}
@@ -114,6 +129,9 @@ func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track
 		return err
 	}
 	available := hints.Command("mirror", "available", request.Pool)
+	if tree.Copies+tree.Troubled+len(tree.Silent) == 0 {
+		c.Infof("%s matches no directory of a peer yet; those created later are followed (`%s` lists what the peers have)", tree.Tree, available)
+	}
 	if tree.Troubled > 0 {
 		c.Infof("in that tree but not followed: %d (`%s` says why)", tree.Troubled, available)
 	}

@@ -294,6 +294,9 @@ those of its own site that back it up.`,
 				return err
 			}
 			c.Warn(unknown...)
+			if len(all) == 0 && len(args) > 0 && isTree(args[0]) {
+				c.Infof("%s matches no schedule", scope)
+			}
 			return c.Show(term.List(all), func(t *term.Table) { scheduleRows(t, all...) })
 		}),
 	}

@@ -27,8 +27,10 @@ type Console struct {
 	NoProgress bool
 	// Redirect, if set, completes the commands that results and messages quote, so that they can be pasted.
 	Redirect func(text string) string
+	// Record, if set, takes the result, notes and warnings, which are then not printed.
+	Record *Record
 
-	mu sync.Mutex // serializes Print
+	mu sync.Mutex // serializes messages
 }
 
 // JSON reports whether results are printed as JSON.
@@ -51,6 +53,10 @@ func (c *Console) ShowVerbatim(result any, fill func(t *Table)) error {
 }
 
 func (c *Console) show(result any, fill func(t *Table), redirect func(string) string) error {
+	if c.Record != nil {
+		c.Record.Result, c.Record.Rows = result, Cells(fill)
+		return nil
+	}
 	var text bytes.Buffer
 	if c.JSON() {
 		enc := json.NewEncoder(&text)
@@ -86,7 +92,11 @@ func (c *Console) ShowDone(what, name string) error {
 
 // Infof prints a message for the user, unless the format is JSON. It is safe for concurrent use.
 func (c *Console) Infof(format string, args ...any) {
-	if !c.JSON() {
+	if c.Record != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.Record.Notes = append(c.Record.Notes, fmt.Sprintf(format, args...))
+	} else if !c.JSON() {
 		text := fmt.Sprintf(format, args...)
 		if c.Redirect != nil {
 			text = c.Redirect(text)
@@ -97,6 +107,12 @@ func (c *Console) Infof(format string, args ...any) {
 
 // Warn prints each warning on a line. It does so with JSON too, so that scripts do not miss them.
 func (c *Console) Warn(warnings ...string) {
+	if c.Record != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.Record.Warnings = append(c.Record.Warnings, warnings...)
+		return
+	}
 	for _, text := range warnings {
 		if c.Redirect != nil {
 			text = c.Redirect(text)

@@ -23,6 +23,9 @@ type Table struct {
 	}
 	width    int
 	redirect func(string) string // see [Console.Redirect]; may be nil
+
+	recording bool // see [Cells]
+	recorded  [][]string
 }
 
 // NewTable returns a table for a terminal of the given width. Width 0 is a pipe or a file: nothing is cut.
@@ -42,6 +45,9 @@ func (t *Table) Row(cells ...any) {
 		}
 		texts[i] = cmp.Or(t.redirected(OneLine(fmt.Sprint(cell))), "-")
 	}
+	if t.recording {
+		t.recorded = append(t.recorded, texts)
+	}
 	_, _ = io.WriteString(t.w, strings.Join(texts, "\t")+"\n") // into memory
 }
 
@@ -52,6 +58,7 @@ func (t *Table) Line(text string) { t.line(text, 0) }
 func (t *Table) Message(text string) { t.line(text, t.width) }
 
 func (t *Table) line(text string, width int) {
+	t.recording = false
 	text = t.redirected(strings.NewReplacer("\t", " ", "\n", " ").Replace(text))
 	_, _ = io.WriteString(t.w, wrapMessage(text, width)+"\n") // into memory
 }

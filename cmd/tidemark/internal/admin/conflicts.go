@@ -1,0 +1,64 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"regexp"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// conflictName matches the names that Tidemark gives to conflict images. An operator who renames one means to keep it.
+var conflictName = regexp.MustCompile(`\.conflict-\d+\.\d+$`)
+
+// Conflict is a conflict image. Of one next to a standby, only the name is known.
+type Conflict struct {
+	api.Image
+	Node string `json:"node"` // where it can be read
+}
+
+// Conflicts returns the conflict images of each directory, including those that other nodes keep next to a standby.
+func (c *Client) Conflicts(ctx context.Context, dirs []api.Directory) ([]Answer[[]Conflict], error) {
+	var reports overview.Reports
+	if slices.ContainsFunc(dirs, func(d api.Directory) bool { return d.Cluster != nil }) {
+		instances, err := c.Instances(ctx)
+		if err != nil {
+			return nil, err
+		}
+		reports = overview.FetchReports(ctx, c.bus.Conn(), instances, true)
+	}
+	var answers []Answer[[]Conflict]
+	for _, a := range CallHosts(ctx, c, dirs, api.ImageList) {
+		if a.Err == nil && a.Directory.Cluster != nil && len(reports.Silent) > 0 {
+			a.Err = fault.New(fault.Timeout, "a node does not answer, and may keep more conflict images of %s", a.Directory.Name)
+		}
+		answers = append(answers, Answer[[]Conflict]{a.Directory, conflictsOf(a.Directory, a.Reply, reports.Diverged), a.Err})
+	}
+	return answers, nil
+}
+
+// conflictsOf returns the conflict images among a directory's images and the nodes' diverged copies, by name.
+func conflictsOf(d api.Directory, images []api.Image, diverged []api.DivergedCopy) (all []Conflict) {
+	for _, image := range images {
+		if image.ConflictOf != "" && conflictName.MatchString(image.Image) {
+			all = append(all, Conflict{image, d.Node})
+		}
+	}
+	for _, kept := range diverged {
+		for _, image := range kept.Images {
+			if kept.Name != d.Name || slices.ContainsFunc(all, func(c Conflict) bool { return c.Image.Image == image && c.Node == kept.Node }) {
+				continue
+			}
+			name := events.DirectoryName{Pool: d.Pool, Path: d.Path}.Join(image)
+			all = append(all, Conflict{api.Image{
+				Name: name, Image: image, Directory: d.ID, ReadOnly: true, ConflictOf: conflictName.ReplaceAllString(image, ""),
+			}, kept.Node})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Conflict) int { return cmp.Compare(a.Name, b.Name) })
+	return all
+}

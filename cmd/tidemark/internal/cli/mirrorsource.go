@@ -1,0 +1,75 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// sourceTimeout bounds the look at the peers after a replica was added, which needs no peer that answers.
+const sourceTimeout = 2 * time.Second
+
+// peerOffer is what the peers have at and below the name of a new replica.
+type peerOffer struct {
+	exists bool // a peer has a directory of that name
+	silent bool // a peer has not answered
+	below  int  // the directories below it
+}
+
+func lookAtPeers(ctx context.Context, s *admin.Client, name events.DirectoryName) peerOffer {
+	found, err := api.MirrorAvailable.Call(ctx, s, api.PoolFilter{Pool: name.Pool})
+	offer, tree := peerOffer{silent: err != nil}, admin.Scope{DirectoryName: name, Tree: true}
+	for _, d := range found.Directories {
+		switch other, err := admin.ParseDirectory(d.Directory); {
+		case err != nil: // the row is about a site
+			offer.silent = true
+		case other == name:
+			offer.exists = true
+		case tree.Has(other):
+			offer.below++
+		}
+	}
+	return offer
+}
+
+// checkRootSource looks at the peers for `mirror add POOL`, which means the pool's root directory. It refuses only if
+// they have other directories and certainly not that one: a script may add a replica before its source exists.
+func (c *cli) checkRootSource(ctx context.Context, s *admin.Client, root events.DirectoryName) (warnings []string, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout/2)
+	defer cancel()
+	if _, err := s.Resolve(ctx, root); fault.CodeOf(err) != fault.NotFound {
+		return nil, nil // the request reports it
+	}
+	whole := "`" + hints.Command("mirror", "add", api.TreeName(root)) + "` mirrors the whole pool"
+	switch offer := lookAtPeers(ctx, s, root); {
+	case offer.exists && offer.below == 0:
+		return nil, nil
+	case offer.exists:
+		return []string{fmt.Sprintf("%s alone is only the pool's root directory; %s", root.Pool, whole)}, nil
+	case offer.silent || offer.below == 0:
+		return []string{fmt.Sprintf("nothing is mirrored yet: %s alone is the pool's root directory, which no peer is known to have; %s", root.Pool, whole)}, nil
+	}
+	return nil, fault.New(fault.NotFound, "%s alone is the pool's root directory, which no peer has: %s; to wait for a root directory, write %s", root.Pool, whole, root)
+}
+
+// sourceWarnings says so if the peers answer, and none has the directory of a new replica.
+func sourceWarnings(ctx context.Context, s *admin.Client, name events.DirectoryName) []string {
+	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
+	defer cancel()
+	copies, err := api.MirrorPeers.Call(ctx, s, name)
+	if err != nil || slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Role != "" || p.Other || p.Error != "" }) {
+		return nil
+	}
+	next := "`" + hints.Command("mirror", "available", name.Pool) + "` lists what they have"
+	if below := lookAtPeers(ctx, s, name).below; below > 0 {
+		next = fmt.Sprintf("`%s` mirrors the %s below it", hints.Command("mirror", "add", api.TreeName(name)), directoriesText(below))
+	}
+	return []string{fmt.Sprintf("nothing is mirrored yet: the peers have no directory %s, so the replica waits for one; %s", name, next)}
+}

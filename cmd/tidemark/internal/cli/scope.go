@@ -1,0 +1,250 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// A command is written for one directory. Given a tree, the program runs the same command line once for each directory,
+// each time with flags and a console of its own, and combines what those runs have recorded. scopetable.go has the rule
+// of each command, and scopereport.go the output.
+
+const (
+	// treeRunsMax bounds the directories of a tree that a command works on at a time.
+	treeRunsMax = 8
+	// questionNamesMax bounds the directories or images that a question names.
+	questionNamesMax = 20
+)
+
+// treeRun is one command for the directories of a tree.
+type treeRun struct {
+	scope   admin.Scope
+	site    *admin.Client
+	flags   *pflag.FlagSet
+	timeout time.Duration // for each directory
+	members []*treeMember
+}
+
+// flag returns the value of one of the command's flags.
+func (r *treeRun) flag(name string) string { return r.flags.Lookup(name).Value.String() }
+
+// chosen returns the directories that are not skipped.
+func (r *treeRun) chosen() []*treeMember {
+	return slices.DeleteFunc(slices.Clone(r.members), func(m *treeMember) bool { return m.skipped != "" })
+}
+
+// treeMember is one directory of a [treeRun].
+type treeMember struct {
+	api.Directory
+	run     *treeRun
+	implied string // a boolean flag that is set for this directory, or ""
+	atStake string // what a question says about it, or ""
+	skipped string // why the command does not apply to it, or ""
+	output  term.Record
+	err     error
+}
+
+// isTree reports whether an argument, which may end in a snapshot's name, names a tree.
+func isTree(arg string) bool {
+	path, _, _ := strings.Cut(arg, "@")
+	_, tree := api.CutTree(path)
+	return tree
+}
+
+// commandName returns a command's path without the program's name.
+func commandName(cmd *cobra.Command) string {
+	return strings.TrimPrefix(cmd.CommandPath(), "tidemark ")
+}
+
+// addScopes makes each command treat a tree as its rule says.
+func (c *cli) addScopes(root *cobra.Command) {
+	rules, refusals := treeRules(), treeRefusals()
+	eachCommand(root, func(cmd *cobra.Command) {
+		name, single := commandName(cmd), cmd.RunE
+		if why, ok := refusals[name]; ok {
+			cmd.Args = cobra.MatchAll(cmd.Args, refuseTree(why))
+		}
+		if slices.Contains(treeListings(), name) {
+			cmd.Long = cmp.Or(cmd.Long, cmd.Short+".") + "\n\n" + treeListingHelp
+		}
+		rule, ok := rules[name]
+		if !ok {
+			return
+		}
+		cmd.Long = cmp.Or(cmd.Long, cmd.Short+".") + "\n\n" + rule.helpText(cmd.Use)
+		if rule.question != "" && cmd.Flags().Lookup("yes") == nil {
+			c.yesFlag(cmd)
+		}
+		cmd.RunE = func(cmd *cobra.Command, args []string) error {
+			switch {
+			case c.member != nil:
+				return single(cmd, c.member.adapt(cmd.Flags(), args))
+			case isTree(args[0]):
+				return c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
+					return c.runTree(ctx, &treeRun{site: s, flags: cmd.Flags(), timeout: c.timeout}, rule, args[0])
+				})(cmd, args)
+			}
+			return c.explainBarePool(cmd.Context(), args[0], single(cmd, args))
+		}
+	})
+}
+
+// refuseTree returns a validator for a command that has no meaning for a tree.
+func refuseTree(why string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if tree, ok := lists.Find(args, isTree); ok {
+			return fmt.Errorf("%s is a tree, and %s takes one directory: %s", tree, commandName(cmd), why)
+		}
+		return nil
+	}
+}
+
+// explainBarePool names POOL/... in the error of a command that got POOL alone, if the pool has no root directory.
+func (c *cli) explainBarePool(ctx context.Context, arg string, err error) error {
+	if fault.CodeOf(err) != fault.NotFound || strings.Contains(arg, "/") {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	s := c.client()
+	defer s.Close()
+	pool, _, _ := strings.Cut(arg, "@")
+	all, listErr := s.ListDirectories(ctx, api.PoolFilter{Pool: pool})
+	if listErr != nil || slices.ContainsFunc(all, func(d api.Directory) bool { return d.Path == "/" }) {
+		return err
+	}
+	return fmt.Errorf("%w; for all directories of the pool, write %s", err, hints.Words(pool+"/..."+arg[len(pool):]))
+}
+
+// adapt turns the flags and arguments that were given for the tree into those for this directory.
+func (m *treeMember) adapt(flags *pflag.FlagSet, args []string) []string {
+	if m.implied != "" {
+		_ = flags.Set(m.implied, "true") // the rule names a boolean flag of its command
+	}
+	flags.Visit(func(f *pflag.Flag) {
+		own, isMoment := f.Value.(*flagvalue.PointInTime)
+		if first, ok := m.run.flags.Lookup(f.Name).Value.(*flagvalue.PointInTime); ok && isMoment {
+			*own = *first // "10m ago" is one moment for all directories
+		}
+	})
+	// The slash tells the directory from an image of the same name, and one that is named "..." from a tree.
+	tree, _, _ := strings.Cut(args[0], "@")
+	return append([]string{strings.TrimSuffix(m.Name, "/") + "/" + args[0][len(tree):]}, args[1:]...)
+}
+
+// runTree runs the command for each directory of a tree to which it applies, and goes on after a failure.
+func (c *cli) runTree(ctx context.Context, r *treeRun, rule treeRule, arg string) (err error) {
+	tree, _, _ := strings.Cut(arg, "@")
+	if r.scope, err = admin.ParseScope(tree); err != nil {
+		return err
+	}
+	if err := rule.checkFlags(r.flags); err != nil {
+		return err
+	}
+	if err := c.chooseMembers(ctx, r, rule); err != nil {
+		return err
+	}
+	chosen := r.chosen()
+	if rule.question != "" && len(chosen) > 0 {
+		names := lists.Map(chosen, func(m *treeMember) string { return strings.TrimSpace(m.Name + " " + m.atStake) })
+		if err := c.confirm(ctx, fmt.Sprintf(rule.question, directoriesText(len(chosen))), overview.Some(names, questionNamesMax)); err != nil {
+			return err
+		}
+	}
+	c.runMembers(ctx, r, rule)
+	return c.reportTree(r, rule)
+}
+
+// chooseMembers lists the tree's directories, and marks those that the command skips. It changes nothing at the site.
+func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) error {
+	listCtx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	all, err := r.site.Directories(listCtx, []string{r.scope.String()})
+	if err != nil {
+		return err
+	}
+	r.members = lists.Map(all, func(d api.Directory) *treeMember {
+		return &treeMember{Directory: d, run: r, skipped: rule.wrongRole(d)}
+	})
+	if rule.plan != nil {
+		if err := rule.plan(ctx, r); err != nil {
+			return err
+		}
+	}
+	if rule.skip != nil {
+		inParallel(r.chosen(), admin.ConcurrentCallsMax, func(m *treeMember) {
+			ctx, cancel := context.WithTimeout(ctx, c.timeout)
+			defer cancel()
+			m.skipped = rule.skip(ctx, m)
+		})
+	}
+	return ctx.Err()
+}
+
+// runMembers runs the command line for each chosen directory. After an interrupt it starts no more.
+func (c *cli) runMembers(ctx context.Context, r *treeRun, rule treeRule) {
+	chosen, bar := r.chosen(), c.Progress()
+	defer bar.End()
+	bar.SetUnit(func(n uint64) string { return directoriesText(int(n)) })
+	if (rule.long || r.flags.Changed("wait")) && len(chosen) > 0 && !c.JSON() {
+		bar.Begin("working on " + r.scope.String())
+	}
+	var mu sync.Mutex
+	var done uint64
+	inParallel(chosen, treeRunsMax, func(m *treeMember) {
+		if m.err == nil && ctx.Err() != nil {
+			m.err = fmt.Errorf("not started: %w", ctx.Err())
+		}
+		if m.err == nil {
+			one := &cli{
+				Console:  term.Console{In: strings.NewReader(""), Out: io.Discard, Messages: io.Discard, Record: &m.output},
+				timeouts: c.timeouts, member: m,
+			}
+			m.err = one.execute(ctx, newRoot(one), c.line)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if done++; bar.Stage() != "" {
+			bar.Update(done, uint64(len(chosen)))
+		}
+	})
+}
+
+// inParallel calls f for each item, for at most limit at a time.
+func inParallel[T any](all []T, limit int, f func(T)) {
+	var calls errgroup.Group
+	calls.SetLimit(limit)
+	for _, one := range all {
+		calls.Go(func() error {
+			f(one)
+			return nil
+		})
+	}
+	_ = calls.Wait() // no call fails
+}
+
+func directoriesText(n int) string {
+	if n == 1 {
+		return "1 directory"
+	}
+	return fmt.Sprintf("%d directories", n)
+}

@@ -1,0 +1,173 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// alikeNamesMax bounds the further directories that are named next to a message.
+const alikeNamesMax = 3
+
+// The outcomes of a command for one directory of a tree.
+const (
+	outcomeOK      = "ok"
+	outcomeSkipped = "skipped"
+	outcomeFailed  = "failed"
+)
+
+// treeItem is the output of a command for one directory of a tree.
+type treeItem struct {
+	Directory string     `json:"directory"`
+	Outcome   string     `json:"outcome"`
+	Reason    string     `json:"reason,omitempty"` // why it was skipped
+	Code      fault.Code `json:"code,omitempty"`
+	Error     string     `json:"error,omitempty"`
+	// Result is what the command prints for that directory alone. A failure may have one too.
+	Result any `json:"result,omitempty"`
+}
+
+func (m *treeMember) item() treeItem {
+	item := treeItem{Directory: m.Name, Outcome: outcomeOK, Result: m.output.Result}
+	switch {
+	case m.skipped != "":
+		item.Outcome, item.Reason = outcomeSkipped, m.skipped
+	case m.err != nil:
+		item.Outcome, item.Code, item.Error = outcomeFailed, fault.CodeOf(m.err), term.OneLine(m.err.Error())
+	}
+	return item
+}
+
+// reportTree prints one table or array and each message once, and returns the error of the whole command.
+func (c *cli) reportTree(r *treeRun, rule treeRule) error {
+	chosen := r.chosen()
+	allHave := func(code fault.Code) bool {
+		return len(chosen) > 0 && !slices.ContainsFunc(chosen, func(m *treeMember) bool { return fault.CodeOf(m.err) != code })
+	}
+	if allHave(fault.Usage) { // the command line is wrong, and not a directory
+		return chosen[0].err
+	}
+	mayLack := rule.mayLack && !allHave(fault.NotFound)
+	table := term.Merged{Lead: []string{"DIRECTORY", "RESULT"}}
+	var notes, warnings, skips alikeMessages
+	for _, m := range r.members {
+		if mayLack && fault.CodeOf(m.err) == fault.NotFound {
+			m.skipped = term.OneLine(m.err.Error())
+		}
+		table.Add(briefCells(m.output), m.Name, m.item().Outcome)
+		notes.add(m.Name, m.output.Notes...)
+		warnings.add(m.Name, m.output.Warnings...)
+		skips.add(m.Name, m.skipped)
+	}
+	items := lists.Map(r.members, (*treeMember).item)
+	if err := c.Show(items, table.Fill); err != nil {
+		return err
+	}
+	for _, line := range slices.Concat(notes.lines(""), skips.lines("skipped ")) {
+		c.Infof("%s", line)
+	}
+	c.Warn(warnings.lines("")...)
+	switch {
+	case len(chosen) > 0:
+		return c.treeError(r.scope.String(), items)
+	case slices.ContainsFunc(r.members, func(m *treeMember) bool { return rule.wrongRole(m.Directory) == "" && m.skipped != resyncNeedsKeep }):
+		c.Warn("nothing was done: every directory of " + r.scope.String() + " is skipped")
+		return nil
+	}
+	// This is probably the wrong site.
+	return fault.New(fault.Busy, "nothing was done: every directory of %s is a %s here", r.scope, overview.RoleName(r.members[0].Role))
+}
+
+// treeError returns an error that counts the failures and has the first, and prints the others. Its code is the
+// failures' common one, or Internal if their exit codes differ.
+func (c *cli) treeError(scope string, items []treeItem) error {
+	var failures alikeMessages
+	var code fault.Code
+	exit := func(code fault.Code) int { return fault.ExitCode(&fault.Error{Code: code}) }
+	failed := slices.DeleteFunc(slices.Clone(items), func(i treeItem) bool { return i.Outcome != outcomeFailed })
+	if len(failed) == 0 {
+		return nil
+	}
+	for _, item := range failed {
+		failures.add(item.Directory, item.Error)
+		if code = cmp.Or(code, item.Code); exit(code) != exit(item.Code) {
+			code = fault.Internal
+		}
+	}
+	lines := failures.lines("")
+	for _, line := range lines[1:] {
+		c.Infof("failed for %s", line)
+	}
+	return fault.New(code, "failed for %d of %s in %s: %s", len(failed), directoriesText(len(items)), scope, lines[0])
+}
+
+// alikeMessages groups the messages that differ only in their directory's name.
+type alikeMessages struct {
+	groups    []*alikeGroup
+	byPattern map[string]*alikeGroup
+}
+
+type alikeGroup struct {
+	text        string // about the first directory
+	directories []string
+}
+
+// add adds messages about a directory, except for empty ones.
+func (a *alikeMessages) add(directory string, texts ...string) {
+	if a.byPattern == nil {
+		a.byPattern = map[string]*alikeGroup{}
+	}
+	for _, text := range texts {
+		if text == "" {
+			continue
+		}
+		pattern := strings.ReplaceAll(text, directory, "\x00")
+		group := a.byPattern[pattern]
+		if group == nil {
+			group = &alikeGroup{text: text}
+			a.byPattern[pattern], a.groups = group, append(a.groups, group)
+		}
+		group.directories = append(group.directories, directory)
+	}
+}
+
+// lines returns one line for each group. The names come first, because a message may end in a command.
+func (a *alikeMessages) lines(prefix string) []string {
+	return lists.Map(a.groups, func(g *alikeGroup) string {
+		names := g.directories[0]
+		text := strings.TrimPrefix(strings.TrimPrefix(g.text, "directory "+names+": "), names+": ")
+		if len(g.directories) > 1 {
+			names += " (likewise " + overview.Some(g.directories[1:], alikeNamesMax) + ")"
+		}
+		return prefix + names + ": " + text
+	})
+}
+
+// briefCells returns what a tree's table shows of a command's output. That is its first table, unless that has details
+// instead of a summary.
+func briefCells(output term.Record) [][]string {
+	brief := term.Cells(func(t *term.Table) {
+		switch r := output.Result.(type) {
+		case api.Job:
+			jobRows(t, r)
+		case api.Verified:
+			t.Row("DIFFERED", "REPAIRED", "POSITION", "IMAGES", "SNAPSHOTS", "COMPARED")
+			t.Row(r.MismatchesTotal, r.Repaired, r.Position, r.Images, r.Snapshots, quantity.Size(r.Bytes))
+		case scrubbed:
+			t.Row("TOOK", "FOUND")
+			t.Row(fmt.Sprintf("%.1fs", r.Seconds), overview.ScrubText(r.ScrubResult))
+		}
+	})
+	if brief == nil {
+		return output.Rows
+	}
+	return brief
+}

@@ -1,0 +1,151 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// Why the resync of a tree skips a directory.
+const (
+	resyncNeedsKeep = "it is a primary here, and no --keep names another"
+	resyncNotNeeded = "it needs no resync; name it alone to resync it anyway"
+	resyncRuns      = "its resync is running"
+)
+
+func resyncRule() treeRule {
+	return treeRule{
+		plan: planTreeResync, single: []string{"from"},
+		question: "Replace this site's content of %s with the other site's?",
+		help: `Only directories in a split brain, and disconnected or damaged replicas, are resynced.
+Discarded changes are kept as conflict images unless you give --keep-refused=false, or
+the copy is damaged. If this site was promoted last in only some of the split brains,
+the command refuses.`,
+	}
+}
+
+// planTreeResync chooses the directories that need a resync. Resyncing the others would end a replica's delay, or make
+// the last good copy wait for a primary that is gone.
+func planTreeResync(ctx context.Context, r *treeRun) error {
+	listCtx, cancel := context.WithTimeout(ctx, r.timeout)
+	defer cancel()
+	all, err := r.site.MirrorStates(listCtx, []string{r.scope.String()})
+	if err != nil {
+		return err
+	}
+	choice := resyncChoice{yields: r.flag("keep") != "", mustKeep: r.flag("keep-refused") == "true"}
+	if err := choice.checkOneDirection(all); err != nil {
+		return fmt.Errorf("%w: resolve one group first, as `%s` shows", err, hints.Command("mirror", "status", r.scope.String()))
+	}
+	states := map[string]overview.Mirror{}
+	for _, state := range all {
+		states[state.Directory] = state
+	}
+	for _, m := range r.members {
+		state := states[m.Name]
+		m.skipped, m.err = choice.skip(state)
+		if state.Split != nil {
+			m.atStake = "(gives up " + quantity.Size(state.Split.Ours.Bytes) + ")"
+		}
+		if !r.flags.Changed("keep-refused") && !needsRebuild(state) {
+			m.implied = "keep-refused"
+		}
+	}
+	inParallel(r.chosen(), admin.ConcurrentCallsMax, func(m *treeMember) {
+		if state := states[m.Name]; m.Role == events.Master || state.Demoted && !needsRebuild(state) {
+			ctx, cancel := context.WithTimeout(ctx, r.timeout)
+			defer cancel()
+			var copies []api.PeerCopy
+			if copies, m.err = api.MirrorPeers.Call(ctx, r.site, events.DirectoryName{Pool: m.Pool, Path: m.Path}); m.err == nil {
+				m.skipped, m.err = skipWithoutSuccessor(copies, r.flag("keep"))
+			}
+		}
+	})
+	return nil
+}
+
+// resyncChoice is what decides which directories of a tree are resynced.
+type resyncChoice struct {
+	yields   bool // --keep is given, so a primary may be demoted
+	mustKeep bool // the user has asked for conflict images
+}
+
+// skip says why a directory is not resynced, or returns "". A site that was just demoted may not know of its split
+// brain yet.
+func (c resyncChoice) skip(m overview.Mirror) (string, error) {
+	switch {
+	case m.Role == events.Master && !c.yields:
+		return resyncNeedsKeep, nil
+	case needsRebuild(m) && c.mustKeep:
+		return "", fault.New(fault.Busy, "its copy is damaged, and cannot be kept as conflict images: resync it without --keep-refused")
+	case m.State == overview.Resync:
+		return resyncRuns, nil
+	case m.Role == events.Master, m.Demoted, needsRebuild(m), m.State == overview.SplitBrain, m.State == overview.Disconnected:
+		return "", nil
+	case m.Error != "":
+		return "", fault.New(fault.NotReady, "whether it needs a resync is not known: %s", m.Error)
+	}
+	return resyncNotNeeded, nil
+}
+
+// checkOneDirection refuses to give up the older side of some split brains and the newer side of others. Skipping
+// the latter would not do: the same command would give them up when it is run again.
+func (c resyncChoice) checkOneDirection(all []overview.Mirror) error {
+	byLast := map[bool][]string{}
+	for _, m := range all {
+		if why, _ := c.skip(m); why == "" && m.Split != nil {
+			here := promotedHereLast(m.Split)
+			byLast[here] = append(byLast[here], m.Directory)
+		}
+	}
+	if len(byLast) < 2 {
+		return nil
+	}
+	return fault.New(fault.SplitBrain, "nothing was done, because this site was promoted last for %s, and not for %s",
+		overview.Some(byLast[true], alikeNamesMax), overview.Some(byLast[false], alikeNamesMax))
+}
+
+// needsRebuild reports whether a replica's copy is damaged. Only its advice tells that from an error that passes.
+func needsRebuild(m overview.Mirror) bool {
+	return m.Role == events.Slave && m.State == overview.Errored && strings.Contains(m.Error, " mirror resync ")
+}
+
+// promotedHereLast reports whether this site has the later promotion of a split brain.
+func promotedHereLast(s *api.Split) bool {
+	last := func(side api.SplitSide) (at events.Instant) {
+		for _, tag := range side.Tags {
+			if slices.Contains([]events.TagReason{events.TagForced, events.TagPromoted}, tag.Reason) {
+				at = tag.At
+			}
+		}
+		return at
+	}
+	return last(s.Ours) > last(s.Theirs)
+}
+
+// skipWithoutSuccessor skips a present or demoted primary unless another site has taken over. If keep is not empty,
+// that must be the site.
+func skipWithoutSuccessor(copies []api.PeerCopy, keep string) (string, error) {
+	copies = slices.DeleteFunc(slices.Clone(copies), func(p api.PeerCopy) bool { return keep != "" && p.Site != keep })
+	switch silent, isSilent := lists.Find(copies, func(p api.PeerCopy) bool { return p.Error != "" }); {
+	case slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Role == events.Master && !p.Other }):
+		return "", nil
+	case isSilent:
+		return "", fault.New(fault.NotReady, "whether site %s is its primary is not known: %s", silent.Site, silent.Error)
+	case keep == "":
+		return "no other site is its primary", nil
+	case len(copies) == 0: // the command says what is wrong with that name
+		return "", nil
+	}
+	return "site " + keep + " is not its primary", nil
+}

@@ -1,0 +1,209 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// treeRule says how a command for one directory applies to a tree. The zero rule runs it for every directory.
+type treeRule struct {
+	// role is the one that a directory needs at this site, or empty.
+	role events.Role
+	// plan chooses among the directories by looking at all of them. It may be nil.
+	plan func(context.Context, *treeRun) error
+	// skip says why the command has no meaning for a directory. If it cannot tell, it returns "", and the command reports
+	// the error. It may be nil.
+	skip func(context.Context, *treeMember) string
+	// mayLack is set if the command names something that only some directories have. It fails only if none has it.
+	mayLack bool
+	// long is set if the command shows its progress even without --wait.
+	long bool
+	// single lists the flags that have a meaning only for one directory.
+	single []string
+	// question is asked on a terminal first, with the number of directories. It may be empty.
+	question string
+	// help is added to the command's help.
+	help string
+}
+
+// treeRules returns the commands that run once for each directory of a tree.
+func treeRules() map[string]treeRule {
+	const primary, replica = events.Master, events.Slave
+	openJob := treeRule{skip: skipWithoutOpenJob, help: "Jobs of images, and jobs that have ended, are left alone."}
+	return map[string]treeRule{
+		"backup create":      {skip: skipForBackup, help: "Drills and directories without images are skipped."},
+		"client clear":       {role: primary, mayLack: true},
+		"client evict":       {role: primary, mayLack: true},
+		"client list":        {role: primary, mayLack: true},
+		"client set":         {role: primary},
+		"cluster set":        {},
+		"cluster status":     {},
+		"dir info":           {},
+		"dir remove":         {role: primary, question: "Remove %s, with all history, and with the images of drills and (with --force) of clones?"},
+		"history":            {mayLack: true},
+		"history set":        {role: primary},
+		"job cancel":         openJob,
+		"job info":           {mayLack: true},
+		"job limit":          openJob,
+		"job pause":          openJob,
+		"job resume":         openJob,
+		"job wait":           {mayLack: true, long: true},
+		"journal disconnect": {role: primary, mayLack: true},
+		"journal info":       {},
+		"journal inspect":    {long: true, single: []string{"verbose"}},
+		"journal kept":       {},
+		"journal set":        {},
+		"journal status":     {},
+		"journal tags":       {},
+		"mark":               {role: primary, mayLack: true, help: ownMomentHelp},
+		"mirror dirmap":      {},
+		"mirror discard":     {role: replica, skip: skipWithoutOldCopy},
+		"mirror pause":       {role: replica},
+		"mirror resume":      {role: replica},
+		"mirror resync":      resyncRule(),
+		"mirror retained":    {},
+		"mirror set":         {skip: skipUnmirrored, help: "Drills are skipped, and with --synchronous so are primaries without a replica."},
+		"mirror verify":      {role: replica, long: true},
+		"restore":            {role: primary, long: true, question: "Put all images of %s back to that moment?", help: "Give a time or a mark: a position belongs to one directory."},
+		"scrub":              {single: []string{"trust", "range"}},
+		"snap create":        {role: primary, skip: skipWithoutImages, help: ownMomentHelp},
+		"snap list":          {},
+		"snap remove":        {role: primary, mayLack: true, question: "Remove that snapshot from %s?"},
+	}
+}
+
+// treeListings returns the commands that list the things of many directories anyway, so that a tree only selects.
+func treeListings() []string {
+	return []string{"df", "dir list", "image list", "job list", "mirror status", "mirror trash list"}
+}
+
+// treeAware returns the commands that give a tree a meaning of their own, which their help explains.
+func treeAware() []string {
+	return []string{
+		"backup list", "failback", "failover", "mirror add", "mirror demote", "mirror promote", "mirror remove",
+		"schedule create", "schedule list", "schedule remove", "schedule run",
+	}
+}
+
+// treeRefusals returns the commands that take a directory and no tree, with the reason.
+func treeRefusals() map[string]string {
+	return map[string]string{
+		"backup restore":  "a backup holds one directory",
+		"clone":           "each clone needs a name of its own",
+		"dir create":      "a tree exists as soon as it has a directory",
+		"gateway forget":  "it reaches no site that could list the tree",
+		"journal discard": "the name of a former journal belongs to one directory",
+		"journal export":  "a file holds one journal",
+		"journal import":  "a file holds one journal",
+		"journal reset":   "it gives up what one damaged journal has lost, and would cut off the replicas of healthy ones",
+	}
+}
+
+// takesTree reports whether the first argument of a command may be a tree.
+func takesTree(command string) bool {
+	_, each := treeRules()[command]
+	return each || slices.Contains(treeListings(), command) || slices.Contains(treeAware(), command)
+}
+
+const (
+	treeListingHelp = "POOL/TREE/... selects the directories at and below a path."
+	ownMomentHelp   = "Directories have separate journals, so they share no exact moment."
+)
+
+// helpText returns the paragraph on trees for a command with that usage line.
+func (rule treeRule) helpText(use string) string {
+	which, snapshot := "directory", ""
+	if rule.role != "" {
+		which = overview.RoleName(rule.role)
+	}
+	if strings.HasSuffix(use, "@SNAPSHOT") {
+		snapshot = "@SNAPSHOT"
+	}
+	return strings.TrimSpace("POOL/TREE/..." + snapshot + " runs the command for each " + which + " at and below a path, and\n" +
+		"POOL/..." + snapshot + " for the whole pool. --timeout then applies to each.\n" + rule.help)
+}
+
+// wrongRole says why a directory's role excludes it, or returns "".
+func (rule treeRule) wrongRole(d api.Directory) string {
+	if rule.role == "" || rule.role == d.Role {
+		return ""
+	}
+	return "it is a " + overview.RoleName(d.Role) + " here"
+}
+
+// checkFlags refuses the flags and values that have a meaning only for one directory.
+func (rule treeRule) checkFlags(flags *pflag.FlagSet) (err error) {
+	if flag, ok := lists.Find(rule.single, flags.Changed); ok {
+		return fault.New(fault.Usage, "--%s is about one directory: name that instead of a tree", flag)
+	}
+	flags.Visit(func(f *pflag.Flag) {
+		if at, ok := f.Value.(*flagvalue.PointInTime); ok && at.Position != 0 {
+			err = fault.New(fault.Usage, "--%s %s is a position in one directory's journal: for a tree, give a time or a mark", f.Name, at)
+		}
+	})
+	return err
+}
+
+const skippedDrill = "it is a drill"
+
+func skipWithoutImages(ctx context.Context, m *treeMember) string {
+	// A replica also has no images early in its first sync, and then the command must fail.
+	host := m.run.site.HostOnce(m.Directory)
+	if m.Role == events.Slave {
+		if status, err := api.DirectoryStatus.Call(ctx, host, api.Nothing{}); err != nil || status.State != overview.Replaying {
+			return ""
+		}
+	}
+	if images, err := api.ImageList.Call(ctx, host, api.Nothing{}); err == nil && len(images) == 0 {
+		return "it has no images"
+	}
+	return ""
+}
+
+func skipForBackup(ctx context.Context, m *treeMember) string {
+	if m.DrillSince != 0 {
+		return skippedDrill
+	}
+	return skipWithoutImages(ctx, m)
+}
+
+func skipWithoutOpenJob(ctx context.Context, m *treeMember) string {
+	job, err := api.JobInfo.Call(ctx, m.run.site.HostOnce(m.Directory), api.JobRequest{})
+	if fault.CodeOf(err) == fault.NotFound || job.State == events.JobIsConcluded {
+		return "it has no unfinished job"
+	}
+	return ""
+}
+
+func skipWithoutOldCopy(_ context.Context, m *treeMember) string {
+	node := m.run.flag("node")
+	if node != "" && !slices.ContainsFunc(m.OldCopies, func(old api.OldCopy) bool { return old.Node == node }) {
+		return "node " + node + " has no old copy of it"
+	}
+	return ""
+}
+
+// skipUnmirrored keeps a tree's --synchronous from stopping the guests of a directory that is not mirrored at all.
+func skipUnmirrored(ctx context.Context, m *treeMember) string {
+	if m.DrillSince != 0 {
+		return skippedDrill
+	}
+	if m.Role != events.Master || m.run.flag("synchronous") != "true" || m.WhenAway != "" {
+		return ""
+	}
+	status, err := api.DirectoryStatus.Call(ctx, m.run.site.HostOnce(m.Directory), api.Nothing{})
+	if err == nil && !slices.ContainsFunc(status.Replicas, func(r api.Replica) bool { return !r.SameSite }) {
+		return "no other site has a replica that could confirm its flushes"
+	}
+	return ""
+}

@@ -1,0 +1,89 @@
+package term
+
+import (
+	"io"
+	"slices"
+	"strings"
+)
+
+// Record is what a command would have printed, so that another can combine the output of several.
+type Record struct {
+	Result   any        // as JSON shows it; nil if there is none
+	Rows     [][]string // the cells of its first table
+	Notes    []string
+	Warnings []string
+}
+
+// Cells returns the rows that fill writes before its first line of text or gap.
+func Cells(fill func(*Table)) [][]string {
+	t := NewTable(io.Discard, 0)
+	t.recording = true
+	fill(t)
+	return t.recorded
+}
+
+// Merged combines tables about several things into one, whose columns are those of all.
+type Merged struct {
+	// Lead names the columns that say what a row is about.
+	Lead    []string
+	columns []string
+	rows    []map[string]string
+}
+
+// Add adds the rows of one thing, and at least one. lead has the cells of [Merged.Lead], of which the first is its name.
+func (m *Merged) Add(table [][]string, lead ...string) {
+	header, rows := asList(table)
+	if len(rows) == 0 {
+		header, rows = nil, [][]string{nil}
+	}
+	for _, cells := range rows {
+		row := map[string]string{}
+		for i, column := range header[:min(len(header), len(cells))] {
+			if slices.Contains(m.Lead, column) || cells[i] == lead[0] {
+				continue
+			}
+			if !slices.Contains(m.columns, column) {
+				m.columns = append(m.columns, column)
+			}
+			row[column] = strings.TrimPrefix(row[column]+", "+cells[i], ", ") // a key may repeat
+		}
+		for i, column := range m.Lead {
+			row[column] = lead[i]
+		}
+		m.rows = append(m.rows, row)
+	}
+}
+
+// Fill writes the combined table.
+func (m *Merged) Fill(t *Table) {
+	columns := slices.Concat(m.Lead, m.columns)
+	cells := make([]any, len(columns))
+	for i, column := range columns {
+		cells[i] = column
+	}
+	t.Row(cells...)
+	for _, row := range m.rows {
+		for i, column := range columns {
+			cells[i] = row[column]
+		}
+		t.Row(cells...)
+	}
+}
+
+// asList gives a header to each shape of table that commands print: sentences, keys with their values, or a list.
+func asList(table [][]string) (header []string, rows [][]string) {
+	switch {
+	case len(table) == 0 || len(table[0]) == 1:
+		return []string{"DETAIL"}, table
+	case slices.Equal(table[0], []string{"SETTING", "VALUE"}):
+		table = table[1:]
+	case !strings.HasSuffix(table[0][0], ":"):
+		return table[0], table[1:]
+	}
+	var values []string
+	for _, row := range table {
+		header = append(header, strings.ToUpper(strings.TrimSuffix(row[0], ":")))
+		values = append(values, strings.TrimSuffix(strings.Join(row[1:], " "), " -"))
+	}
+	return header, [][]string{values}
+}
