@@ -40,6 +40,17 @@ func (v vault) configure(lines string) {
 
 func (v vault) flag() string { return "--backup-repo=vault=" + v.file }
 
+// addTo puts the repository's file where a running site finds it.
+func (v vault) addTo(s *site) {
+	folder := query[[]api.ReposLoaded](s, "backup", "reload")[0].Folder
+	if err := os.Mkdir(folder, 0o700); err != nil {
+		v.t.Fatal(err)
+	}
+	if err := os.Symlink(v.file, filepath.Join(folder, "vault.yaml")); err != nil {
+		v.t.Fatal(err)
+	}
+}
+
 func (v vault) chunks() []string {
 	all, _ := filepath.Glob(filepath.Join(v.folder, "chunks", "*", "*")) // the pattern is valid
 	return all

@@ -130,9 +130,8 @@ func TestConditionOfAnOverdueBackup(t *testing.T) {
 		t.Errorf("events: %q", failures)
 	}
 
-	west.terminate()
-	west.flags = append(west.flags, v.flag())
-	west.start()
+	v.addTo(west)
+	west.must("backup", "reload")
 	o.expectEnded(condition.BackupOverdue, "vms/a")
 	if b := west.awaitBackupsOf(t, query[api.ScheduleResult](west, "schedule", "run", "vms/a", "s").Snapshot)[0]; b.Site != "west" || b.ReadBytes > 0 {
 		t.Errorf("%+v", b)

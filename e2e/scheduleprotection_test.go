@@ -112,22 +112,31 @@ func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
 	says("will no longer make backups to vault", "create", "vms/...", "t", leapDay, "--replace")
 }
 
-func TestTreeThatEndsBackupsAfterAFailOverSaysSo(t *testing.T) {
+func TestPromotionEndsNoBackupsAndExpiresNothing(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	east, west := startSite(t, "east", newVault(t).flag()), startSite(t, "west")
+	v := newVault(t)
+	east, west := startSite(t, "east", v.flag()), startSite(t, "west", v.flag())
 	peers(t, "vms", east, west)
 	east.must(inVault("init")...)
 	east.createImage("vms/a/disk", "1MiB")
 	west.must("mirror", "add", "vms/a")
-	east.must("schedule", "create", "vms/...", "s", leapDay, "--backup=vault")
-	west.must("schedule", "create", "vms/...", "s", leapDay)
+	east.must("schedule", "create", "vms/...", "s", leapDay, "--keep-last=9", "--backup=vault")
+	west.must("schedule", "create", "vms/...", "s", leapDay, "--keep-last=1")
+	east.runAndAwaitBackup("vms/a")
 	east.runAndAwaitBackup("vms/a")
 	awaitLevel(t, east, west, "vms/a")
 	east.terminate()
 	west.must("mirror", "promote", "vms/a", "--force")
-	await(t, waitTimeout, "an event says that the backups have ended", func() error {
-		got := west.lifecycle("backup_failed")
-		return unless(slices.ContainsFunc(got, func(e string) bool { return contains(e, "makes no more backups") }), "%q", got)
-	})
+	west.runAndAwaitBackup("vms/a")
+	west.terminate()
+	west.start()
+	west.runAndAwaitBackup("vms/a")
+	if s := query[[]api.Schedule](west, "schedule", "list", "vms/a")[0]; s.Snapshots != 4 || s.Last != 9 {
+		t.Errorf("after the promotion: %+v", s)
+	}
+	west.must("schedule", "create", "vms/...", "s", leapDay, "--keep-last=1", "--replace")
+	if s := query[[]api.Schedule](west, "schedule", "list", "vms/a")[0]; s.Backup.Repo != "" || s.Last != 1 {
+		t.Errorf("after the command: %+v", s)
+	}
 }

@@ -155,6 +155,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 	c.addQuestions(root)
 	c.addScopes(root)
 	addHelp(c, root)
+	addSynonyms(root)
 	return root
 }
 

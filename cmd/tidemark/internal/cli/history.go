@@ -241,7 +241,7 @@ func newMark(c *cli) *cobra.Command {
 		Use: "mark POOL/DIR NAME", Short: "Give the present moment of a directory a name", Args: takes(2, 2),
 		Long: `Names the present moment of all images of a directory, for 'tidemark clone --at' and
 'tidemark restore --at'. Nothing is copied. A mark stays until it is removed, and so
-do the blocks that only it holds. 'tidemark history' lists the marks.`,
+do the blocks that only it holds. 'tidemark mark list' lists the marks.`,
 		RunE: c.request(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, args []string) error {
 			request := api.MarkRequest{Name: args[1]}
 			if err := flagvalue.CheckMarkName(request.Name); err != nil {
@@ -267,6 +267,7 @@ do the blocks that only it holds. 'tidemark history' lists the marks.`,
 		}
 		return c.complete(cmd, placeholder(cmd.Use, len(args)), args, typed)
 	}
+	addMarkVerbs(c, cmd)
 	return cmd
 }
 

@@ -149,6 +149,9 @@ func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Sc
 	return nil
 }
 
+// inheritedTimeout keeps a directory that hangs from using up the time in which its tree is to get a schedule.
+const inheritedTimeout = 3 * time.Second
+
 // replacedSchedule returns the schedule whose place a new one takes, which is zero if there is none. For a tree, that
 // may be the schedule of a tree around it.
 func replacedSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest, atReplica bool) (was api.Schedule, err error) {
@@ -164,6 +167,16 @@ func replacedSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r
 		applies := !scope.Tree || len(one.Tree) > len(was.Tree) && strings.HasPrefix(scope.String(), strings.TrimSuffix(one.Tree, "..."))
 		if applies && one.Name == r.Name && one.BackupOnly == atReplica {
 			was = one
+		}
+	}
+	if scope.Tree && err == nil { // its directories may have brought more protection from another site
+		ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
+		defer cancel()
+		all, _, _ = s.Schedules(ctx, scope) // the creation reports what is wrong
+		for _, one := range all {
+			if one.Name == r.Name && one.Next != 0 && !one.BackupOnly && scope.Yields(one) { // only a primary has a next time
+				was.ScheduleSettings = schedule.Widen(was.ScheduleSettings, one.ScheduleSettings)
+			}
 		}
 	}
 	return was, err
