@@ -66,6 +66,7 @@ func treeRules() map[string]treeRule {
 		"journal status":     {},
 		"journal tags":       {},
 		"mark":               {role: primary, mayLack: true, help: ownMomentHelp},
+		"mark list":          {},
 		"mirror dirmap":      {},
 		"mirror discard":     {role: replica, skip: skipWithoutOldCopy},
 		"mirror pause":       {role: replica},
@@ -91,7 +92,7 @@ func treeListings() []string {
 func treeAware() []string {
 	return []string{
 		"backup list", "failback", "failover", "mirror add", "mirror demote", "mirror promote", "mirror remove",
-		"schedule create", "schedule list", "schedule remove", "schedule run",
+		"mark create", "mark remove", "schedule create", "schedule list", "schedule remove", "schedule run",
 	}
 }
 

@@ -43,7 +43,7 @@ func synonyms() map[string][]synonym {
 func addSynonyms(root *cobra.Command) {
 	all := synonyms()
 	eachCommand(root, func(cmd *cobra.Command) {
-		for _, add := range all[strings.TrimPrefix(cmd.CommandPath(), "tidemark ")] {
+		for _, add := range all[commandName(cmd)] {
 			add(cmd)
 		}
 	})
