@@ -196,13 +196,11 @@ func moveRows(t *term.Table, r failover.Report) {
 	}
 	if slices.ContainsFunc(r.Directories, func(d failover.Outcome) bool { return d.Sides != nil }) {
 		t.Line("")
-		t.Row("DIRECTORY", "SITE", "WRITTEN SINCE THE SPLIT", "SPLIT AT")
+		t.Row("DIRECTORY", "KEEPING", "GIVES UP")
 		for _, d := range r.Directories {
-			if d.Sides == nil {
-				continue
-			}
-			for _, s := range []api.SplitSide{d.Sides.Theirs, d.Sides.Ours} {
-				t.Row(d.Directory, s.Site, overview.Entries(s.Entries)+", "+quantity.Size(s.Bytes), d.Sides.CommonTime)
+			if s := d.Sides; s != nil {
+				t.Row(d.Directory, s.Theirs.Site, overview.GivenUp(s.Ours))
+				t.Row(d.Directory, s.Ours.Site, overview.GivenUp(s.Theirs))
 			}
 		}
 	}
@@ -230,6 +228,8 @@ func moveLossText(d failover.Outcome) string {
 		return "see its conflict images"
 	case !l.Known:
 		return "unknown"
+	case l.Heard > 0 && l.Entries == 0:
+		return "any writes of the last " + quantity.Seconds(l.Heard)
 	case l.Heard > 0:
 		return fmt.Sprintf("%s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Heard))
 	case l.Entries == 0:

@@ -241,7 +241,7 @@ func promotedAt(s api.SplitSide) (at events.Instant) {
 			at = t.At
 		}
 	}
-	return at
+	return cmp.Or(s.Promoted, at) // release 0.3.0 sends only the tags
 }
 
 // decideReplica is for a directory that is a replica here.
@@ -278,8 +278,12 @@ func decideSwitch(p *pair) decision {
 	switch {
 	case p.peer.client != nil && (!there.open() || there.Promoting):
 		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
-	case s.State != stateReplaying || s.Primary == "" || s.Ahead == nil || !s.Ahead.Known:
+	case p.here.noJournalService:
+		return because(Blocked, "its replica is at node %s, which runs no journal service; start one there", p.here.Node).as(fault.NotReady)
+	case s.State != stateReplaying:
 		return because(Wait, "its replica does not follow: %s", p.here.problem())
+	case s.Primary == "" || s.Ahead == nil || !s.Ahead.Known:
+		return because(Wait, "its replica has not heard the primary yet")
 	case there.status.Recovery != nil:
 		return because(Wait, "site %s waits for the writes of its gateways", p.peer.Site)
 	}

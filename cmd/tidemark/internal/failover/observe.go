@@ -40,6 +40,8 @@ func (p *peer) scopeOf(s admin.Scope) admin.Scope {
 type side struct {
 	api.Directory
 	status api.Status // zero unless its host has answered
+	// noJournalService is set if the only copy is at a node that cannot host a primary.
+	noJournalService bool
 }
 
 func (s *side) exists() bool  { return s.Role != "" }
@@ -114,7 +116,10 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 	l := listing{sides: map[string]side{}, disks: reports.Disks}
 	for _, d := range directories {
 		if scope.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) {
-			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status}
+			journal := func(i api.Instance) bool {
+				return i.Service == events.ServiceJournal && (i.Node == d.Node || d.Cluster != nil)
+			}
+			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status, !slices.ContainsFunc(site.Instances, journal)}
 		}
 	}
 	return l
@@ -127,7 +132,7 @@ func read(ctx context.Context, c *admin.Client, name events.DirectoryName) (side
 		return side{}, fault.Ignore(fault.NotFound, err)
 	}
 	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{}) // without it the copy is not open
-	return side{d, status}, nil
+	return side{Directory: d, status: status}, nil
 }
 
 // observe looks at all sites. It fails only if this one does not answer.

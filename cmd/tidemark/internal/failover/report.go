@@ -90,6 +90,9 @@ func (t *task) connected(c api.ClientSummary) bool {
 
 // followed reports whether the other site has a replica of what is primary here.
 func (t *task) followed() bool {
+	if s := &t.there.status; t.there.open() && s.State != stateResync && s.Primary == "" { // a new primary assumes that it follows
+		return false
+	}
 	return slices.ContainsFunc(t.here.status.Replicas, func(r api.Replica) bool {
 		return r.Site == t.peer.Site && (r.State == api.ReplicaFollowing || r.State == api.ReplicaLagging || r.State == api.ReplicaSyncing)
 	})
@@ -218,16 +221,32 @@ func (t *task) result(planned bool) Result {
 	return NotMoved
 }
 
-// offerChoices offers first to keep the site that was promoted last. Keeping the other is offered for this directory
-// alone: in the rest of the scope it would give up the only history that guests have written.
+// offerChoices offers first the side that the sites suggest, or else the one that was promoted last. Keeping this site is
+// offered for single directories: in the rest of the scope it would give up the only history that guests have written.
 func (m *Move) offerChoices(t *task, left *remarks) {
 	if !promotedOver(t.pair) {
 		left.add("", "to move the work to site "+t.peer.Site+", fail back there", t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope))))
 		return
 	}
-	left.add("", "either keep the history of "+t.peer.Site+", which was promoted last; the writes of "+m.site+" become conflict images",
-		hints.Command("failback", argument(m.Scope), "--keep", t.peer.Site))
-	left.add("", "or keep that of "+m.site+"; the writes of "+t.peer.Site+" become conflict images", hints.Command("failback", t.target(), "--keep", m.site))
+	offer := func(keep, giveUp, target string) {
+		left.add("", "to keep the history of "+keep+", with the writes of "+giveUp+" as conflict images", hints.Command("failback", target, "--keep", keep))
+	}
+	ours := func(t *task) bool {
+		s := t.here.status.Sides()
+		return t.step == Blocked && s != nil && s.Keep == m.site
+	}
+	switch {
+	case m.count(ours) == 0:
+		offer(t.peer.Site, m.site, argument(m.Scope))
+		offer(m.site, t.peer.Site, t.target())
+	case m.count(ours) == len(m.tasks):
+		offer(m.site, t.peer.Site, argument(m.Scope))
+		offer(t.peer.Site, m.site, argument(m.Scope))
+	case ours(t):
+		offer(m.site, t.peer.Site, t.target())
+	default:
+		offer(t.peer.Site, m.site, t.target())
+	}
 }
 
 func (t *task) gateways() []Gateway {
@@ -264,10 +283,17 @@ func (m *Move) leaveForSites(t *task, left *remarks) {
 	switch {
 	case t.peer.Direction != events.ReceiveAndSend:
 		left.add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies", hints.Command("mirror", "peer", "list", m.Scope.Pool))
-	case t.there.primary() && !t.replacedThere() && !t.there.drill():
-		left.add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", t.targetThere()))
+	case t.there.drill() || unrelated(&t.here, &t.there):
+		left.add(name, "site "+site+" cannot follow it, because it has an unrelated directory of the same name", "")
+	case t.there.primary() && !t.replacedThere():
+		target := t.targetThere()
+		if m.count(func(t *task) bool { return t.step != Done || unrelated(&t.here, &t.there) }) == 0 {
+			target = argument(t.peer.scopeOf(m.Scope))
+		}
+		left.add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", target))
 	case m.Force && t.silent != "":
-		left.add("", "when site "+site+" is back, fail back; until then it has no replica. If it runs release 0.3.0 or older, it returns as a primary: keep guests away from it", back)
+		left.add("", "when site "+site+" is back, fail back; it protects nothing until then", back)
+		left.add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
 	case t.followed():
 	case t.replacedThere() || t.here.status.Split != nil && t.sent != Overrule:
 		left.add(name, "site "+site+" has another history, and does not follow this site", back)

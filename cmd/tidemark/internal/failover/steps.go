@@ -150,8 +150,9 @@ func givenUp(p *pair, step Step) *admin.Loss {
 	if step == Overrule {
 		s = sides.Theirs
 	}
-	if s.Entries <= uint64(len(s.Tags)) { // claims hold no data
-		return &admin.Loss{Known: true}
+	lost := &admin.Loss{Entries: s.Entries, Bytes: s.Bytes, Site: s.Site, Known: true}
+	if s.Writes.From != 0 {
+		lost.Seconds = s.Writes.Until.Sub(s.Writes.From).Seconds()
 	}
-	return &admin.Loss{Entries: s.Entries, Bytes: s.Bytes, Site: s.Site, Known: true}
+	return lost
 }

@@ -1,0 +1,84 @@
+package cli
+
+import (
+	"encoding/json"
+	"strings"
+	"sync"
+	"testing"
+
+	"tidemark/cmd/tidemark/internal/failover"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/harness/sitetest"
+)
+
+// storeContexts gives the test the contexts east and west.
+func (p *twoSites) storeContexts() {
+	p.t.Setenv("XDG_CONFIG_HOME", p.t.TempDir())
+	p.must(p.east, "", "context", "add", "east")
+	p.must(p.west, "", "context", "add", "west")
+}
+
+// expectMove runs a command line, and checks its exit code and the results of its directories.
+func expectMove(t *testing.T, line string, wantCode int, want string) {
+	t.Helper()
+	code, out, messages := tidemark(t, "", strings.Fields(line+" -o json")...)
+	var report failover.Report
+	err := json.Unmarshal([]byte(out), &report)
+	got := strings.Join(lists.Map(report.Directories, func(o failover.Outcome) string { return string(o.Result) }), " ")
+	if err != nil || code != wantCode || got != want {
+		t.Fatalf("%s: exit code %d, results %q, want %d, %q: %v\n%s%s", line, code, got, wantCode, want, err, messages, out)
+	}
+}
+
+func TestFailoverChecksFirstAndSkipsWhatIsExcluded(t *testing.T) {
+	sitetest.Long(t)
+	p := mirroredPair(t, "vms/a", "vms/b", "vms/excluded")
+	p.storeContexts()
+	p.must(p.west, "", "mirror", "add", "vms", "--all")
+	p.must(p.west, "", "mirror", "remove", "vms/excluded")
+	p.must(p.west, "", "mirror", "pause", "vms/b")
+	expectMove(t, "--context west failover vms", 5, "planned blocked skipped")
+	p.must(p.west, "", "mirror", "resume", "vms/b")
+	expectMove(t, "--context west failover vms --dry-run", 0, "planned planned skipped")
+	var runs sync.WaitGroup
+	for range 2 {
+		runs.Go(func() {
+			if code, out, messages := tidemark(t, "", "--context", "west", "failover", "vms"); code != 0 {
+				t.Errorf("exit code %d: %s%s", code, messages, out)
+			}
+		})
+	}
+	runs.Wait()
+	expectMove(t, "--context west failover vms", 0, "already_primary already_primary skipped")
+	p.must(p.west, "", "dir", "create", "vms/new")
+	p.await(p.east, "east follows the pool too", "dir", "info", "vms/new")
+}
+
+func TestDirectoryThatIsLeftOutIsNamedAndFetched(t *testing.T) {
+	sitetest.Long(t)
+	p := mirroredPair(t, "vms/a")
+	p.storeContexts()
+	p.must(p.east, "", "image", "create", "vms/new/disk", "--size", "1MiB")
+	for _, line := range []string{"--context east mirror demote vms/...", "--context west mirror promote vms"} {
+		code, _, messages := tidemark(t, "", strings.Fields(line)...)
+		if _, warning, _ := strings.Cut(messages, "PRIMARY NOWHERE"); code != 0 || !strings.Contains(warning, ": vms/new.") {
+			t.Fatalf("%s: exit code %d: %s", line, code, messages)
+		}
+	}
+	expectMove(t, "--context west failover vms", 0, "already_primary promoted")
+}
+
+func TestFailedPromotionIsRolledBack(t *testing.T) {
+	sitetest.Long(t)
+	p := &twoSites{
+		t:    t,
+		east: startServe(t, "--data", t.TempDir(), "--site", "east"),
+		west: startServe(t, "--data", t.TempDir(), "--site", "west", "--services", "policy,notifier,replayer"),
+	}
+	p.mirror("vms/a")
+	p.storeContexts()
+	expectMove(t, "--context west failover vms", 5, "blocked")
+	p.must(p.east, "", "mirror", "demote", "vms/a")
+	expectMove(t, "--context west failover vms --timeout 12s", 5, "rolled_back")
+	p.must(p.east, "", "snap", "create", "vms/a@writable")
+}
