@@ -66,7 +66,7 @@ func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagRe
 // an ordinary opening of a directory that this site does not own, because another site may own it.
 func (od *openDirectory) checkClaim(reason events.TagReason) error {
 	name, self := od.Dir.Name, od.res.deps.Node.Site
-	promoting := reason == events.TagPromoted || reason == events.TagForced
+	promoting := isPromotion(reason)
 	if !od.Store.Consistent() || promoting && !od.Store.Complete() {
 		return errIncomplete()
 	}
@@ -151,6 +151,7 @@ func (od *openDirectory) lostSafeEntries() bool {
 func (od *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
 	d := od.res
 	claim := d.newClaim(tag, reason, od.Applier)
+	claim.SetNote(od.noteFor(reason))
 	if last := od.claim.Load(); last != nil {
 		claim.PredecessorSite = last.Site
 	} else if previous := od.Store.Tag(); previous != nil {
@@ -212,12 +213,12 @@ func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 }
 
 // writerConfig returns the part of a writer's configuration that the main and the local journal have in common.
-func (e *environment) writerConfig(c *host.Copy, subject string) writer.Config {
-	t := e.deps.Timeouts
+func (d *dirResources) writerConfig(c *host.Copy, subject string) writer.Config {
+	t := d.deps.Timeouts
 	return writer.Config{
-		Store: c.Store, Log: c.Journal, Applier: c.Applier, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
-		Timeouts: writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
-		Disks: c.Dir.Service.Space, Load: e.shared.Load,
+		Store: c.Store, Log: c.Journal, Applier: c.Applier, Subject: subject, Settings: d.deps.Settings, Logger: c.Dir.Log,
+		Timeouts: writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: d.replicated(),
+		Disks: c.Dir.Service.Space, Load: d.shared.Load, Latch: &d.replacement.latch,
 	}
 }
 
@@ -303,6 +304,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		if tag := od.Store.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 			return nil
 		}
+		od.loadReplacement(events.TagDemoted)
 		if err := od.finishOperations(ctx); err != nil {
 			return err
 		}

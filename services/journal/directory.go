@@ -60,14 +60,15 @@ type directory struct {
 type dirResources struct {
 	*environment
 	featureState
-	dir        *host.Directory
-	above      events.Tag     // see [events.AcquireRequested]
-	source     *events.Source // of a clone
-	lease      *lease.Lease   // of the incarnation that acquired the directory
-	sessions   *ops.Sessions
-	unclosed   *freeze.Unclosed
-	peerCopies *peerCopies
-	copies     copies
+	dir         *host.Directory
+	above       events.Tag     // see [events.AcquireRequested]
+	source      *events.Source // of a clone
+	lease       *lease.Lease   // of the incarnation that acquired the directory
+	sessions    *ops.Sessions
+	unclosed    *freeze.Unclosed
+	peerCopies  *peerCopies
+	copies      copies
+	replacement replacement
 }
 
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
@@ -75,7 +76,8 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	res := &dirResources{
 		environment: s.environment, featureState: s.newFeatureState(dir), dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
 		sessions: ops.NewSessions(), unclosed: freeze.NewUnclosed(dir.Service.FS, dir.Folder(), dir.Log), peerCopies: newPeerCopies(dir),
-		copies: copies{overrides: s.overrides, followers: s.followers, site: s.deps.Node.Site.UUID, id: r.Directory},
+		copies:      copies{overrides: s.overrides, followers: s.followers, site: s.deps.Node.Site.UUID, id: r.Directory},
+		replacement: replacement{forced: events.ClaimNote{Replaces: r.Replace}},
 	}
 	return &directory{
 		dirResources: res, reason: firstReason(r), rescue: rescue{r.Rescued, r.Reset}, health: health{res: res},

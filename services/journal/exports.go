@@ -76,7 +76,8 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		b.Device, err = od.openSnapshot(ctx, image, name)
 		return b, err
 	}
-	readOnly := image.ReadOnly() || image.Quarantine() != nil || od.jobs.Blocks(image.ID())
+	replaced := od.res.replacement.latch.Err() != nil
+	readOnly := replaced || image.ReadOnly() || image.Quarantine() != nil || od.jobs.Blocks(image.ID())
 	s, err := od.openSession(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err
@@ -94,7 +95,9 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 			return func(closed bool) { end(closed || s.WriteRight().HandedOver() && unclosed.HasSuccessor(image.ID())) }
 		}
 	}
-	od.clientServer.OpenedDirect(ctx, image)
+	if !replaced {
+		od.clientServer.OpenedDirect(ctx, image)
+	}
 	b.session, b.Device = s, export.UnderLease(od.res.lease, s)
 	if readOnly || s.Image().Quarantine() != nil {
 		b.Device = export.UnderLease(od.res.lease, s.Export(s.Release))

@@ -20,6 +20,9 @@ func (od *openDirectory) catalog() host.Catalog {
 	c := od.Catalog()
 	c.Settled, c.Journal, c.Local = od.operations.AwaitSettled, od.journalView(), od.local.content
 	c.RecallLeases = func(ctx context.Context) (func(), error) {
+		if od.servesReplaced.Load() { // no client can deliver here
+			return func() {}, nil
+		}
 		return od.clientServer.BeforeOperation(ctx, ops.Operation{Recalls: ops.EveryImage})
 	}
 	return c
@@ -36,6 +39,7 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	handlers = append(handlers, od.clientHandlers()...)
 	handlers = append(handlers, od.Features.Handlers()...)
 	handlers = append(handlers, source.RefuseVerify(od.Dir.ID, od.Dir.Name), api.SessionList.Handle(c.ID, od.listSessions))
+	handlers = append(handlers, api.MirrorOverrule.Handle(c.ID, od.res.replacement.overrule))
 	return append(handlers, od.journalHandlers()...)
 }
 

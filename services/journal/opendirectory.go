@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -50,8 +51,10 @@ type openDirectory struct {
 	claim             atomic.Pointer[events.TagClaimed] // this opening's latest claim; nil before the first
 	lastCommitRequest commitRequest                     // see takeCommitRequest
 	limit             *sizeLimit
-	resetting         sync.Mutex // held during a reset of the journal
-	end               func()     // [host.Copy.End], once
+	resetting         sync.Mutex  // held during a reset of the journal
+	end               func()      // [host.Copy.End], once
+	atSiteStart       bool        // see [events.ClaimNote].Started
+	servesReplaced    atomic.Bool // see [directory.serveReplaced]
 
 	// These parts serve requests. Like operations, they are nil until assemble has run.
 	images       *ops.Images
@@ -84,8 +87,8 @@ func (od *openDirectory) claimed() bool {
 // ended reports whether the opening has stopped serving requests. The directory's state follows a little later.
 func (od *openDirectory) ended() bool { return wait.Fired(od.Ended()) }
 
-// openAndServe runs one opening: open, replay, claim, serve, close. It returns when ctx ends or the opening fails.
-func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) (err error) {
+// runOpening runs one opening: open, replay, claim, serve, close. It returns when ctx ends or the opening fails.
+func (d *directory) runOpening(ctx context.Context, reason events.TagReason) (err error) {
 	od, err := d.open(ctx, reason)
 	if err != nil {
 		return err
@@ -166,7 +169,7 @@ func (d *dirResources) openLog(ctx context.Context, st *store.Store) (*bus.Log, 
 func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (*store.Store, error) {
 	dir, fsys := d.dir.Folder(), d.deps.FS
 	r, err := store.OpenCopy(fsys, dir, d.dir.ID)
-	promoting := reason == events.TagPromoted || reason == events.TagForced
+	promoting := isPromotion(reason)
 	if errors.Is(err, store.ErrNotFound) && !promoting {
 		err = cmp.Or(d.copies.checkEmptyStart(ctx), err)
 	}
@@ -247,6 +250,7 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 	if err := od.local.dropStale(ctx); err != nil {
 		return err
 	}
+	mustAsk := od.loadReplacement(reason)
 	od.retainForFormerPrimary(ctx) // before the former primary can connect
 	group, inner := errgroup.WithContext(ctx)
 	stopSource := func() {}
@@ -279,26 +283,46 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 		if err := serveFollowers(); err != nil {
 			return err
 		}
+		if mustAsk { // only now, because the peer may be starting too, and waiting for this history
+			d.startQuery.await(inner, d.dir.Name, func(peer events.PeerAdded, theirs lineage.History) { od.yieldIfReplaced(inner, peer, theirs) })
+		}
 		return d.serveRequests(inner, od)
 	})
 	return group.Wait()
 }
 
-// serveRequests finishes the operations that an earlier opening left unfinished, and then serves requests until ctx
-// ends. If it returns nil, all accepted changes are logged.
+// serveRequests serves requests until ctx ends. If it returns nil, all accepted changes are logged.
 func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err error) {
 	od.OpenConflicts()
 	defer func() { err = errors.Join(err, od.Conflicts.Close()) }()
 	group, inner := errgroup.WithContext(ctx)
-	od.assemble(inner)
+	writable, stopWriting := d.replacement.untilReplaced(inner)
+	defer stopWriting()
+	od.assemble(writable)
 	defer od.operations.Wait()
 	group.Go(func() error { return od.configureWriter(inner) })
-	od.syncMirror.LoadSetting() // before the first flush
-	group.Go(func() error { return od.syncMirror.Run(inner) })
+	od.syncMirror.Begin() // before the first flush
+	group.Go(func() error { return od.syncMirror.Run(writable) })
 	group.Go(func() error { return od.writer.Run(inner) })
 	group.Go(func() error { return od.writer.WatchSpace(inner) })
 	group.Go(func() error { return od.operations.RunCheckpoints(inner) })
 	defer od.Features.Start(inner, group, host.Opened)()
+	group.Go(func() error {
+		if d.replacement.latch.Err() == nil {
+			if err := d.serveWritable(writable, od, stopWriting); d.replacement.latch.Err() == nil || inner.Err() != nil || isFenced(err) {
+				return err
+			}
+		}
+		return d.serveReplaced(inner, od)
+	})
+	return group.Wait()
+}
+
+// serveWritable finishes the operations that an earlier opening left unfinished, and then runs all that changes the
+// directory, until ctx ends. After a failure it calls cancel, because operations and clients run under ctx.
+func (d *directory) serveWritable(ctx context.Context, od *openDirectory, cancel func()) error {
+	group, inner := errgroup.WithContext(ctx)
+	context.AfterFunc(inner, cancel)
 	group.Go(func() error {
 		if err := od.operations.Recover(inner); err != nil {
 			return err
@@ -334,6 +358,9 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 func (od *openDirectory) assemble(ctx context.Context) {
 	deps := &od.res.deps
 	before := func(ctx context.Context, op ops.Operation) (func(), error) {
+		if err := od.res.replacement.latch.Err(); err != nil {
+			return nil, err
+		}
 		return od.clientServer.BeforeOperation(ctx, op)
 	}
 	after := func(ctx context.Context) {

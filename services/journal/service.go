@@ -104,6 +104,8 @@ type environment struct {
 	stranded     stranded
 	resumables   resumables
 	scrubService *scrub.Service
+	startQuery   startQuery
+	readyAt      time.Time // set before the first acquire
 }
 
 // New returns a service. It owns no directory until it runs.
@@ -129,6 +131,7 @@ func New(deps Deps) *Service {
 		deps: deps, shared: shared, followers: shared.Followers, overrides: newOverrides(),
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, shared.Space).Within(shared.Memory.Budget()),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
+		startQuery: startQuery{deps: deps, peers: shared.Followers.Peers, context: s.directories.Context},
 	}
 	s.addFeatures()
 	s.shared.Statuses = s.statuses
@@ -162,7 +165,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.fronts.Stop()
 	group, inner := errgroup.WithContext(ctx)
 	defer s.directories.Begin(inner)()
-	group.Go(func() error { return s.shared.Run(inner, s, func() { close(s.started) }) })
+	group.Go(func() error { return s.shared.Run(inner, s, func() { s.readyAt = time.Now(); close(s.started) }) })
 	group.Go(func() error { return s.followSettings(inner) })
 	peerWatch := &splitBrainWatch{deps: s.deps, followers: s.followers, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}
 	group.Go(func() error { return peerWatch.run(inner) })
@@ -380,7 +383,7 @@ type Timeouts struct {
 	Resume time.Duration `expires:"normally"`
 	// Accept is how long a client may take to accept the connection that it was offered.
 	Accept time.Duration `expires:"normally"`
-	// PeerRequest bounds the requests to one peer about one pool.
+	// PeerRequest bounds the requests to one peer about one pool, and how long a site that starts waits for its peers.
 	PeerRequest time.Duration `expires:"normally"`
 }
 

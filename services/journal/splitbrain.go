@@ -31,7 +31,8 @@ const (
 )
 
 // splitBrainWatch looks for other primaries of the directories that this node owns, and for copies whose history has
-// diverged from theirs. It only reports them. An operator decides which side to keep.
+// diverged from theirs. An operator decides which side to keep. The watch only reports them, and tells a primary
+// that it has been replaced.
 type splitBrainWatch struct {
 	deps        Deps
 	followers   *followers.Tracker
@@ -169,8 +170,7 @@ func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 
 // queryPeer checks a peer's copies of the survey's directories.
 func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
-	pool := s.peer.PoolThere()
-	list, err := api.SharedList.At(pool).Call(ctx, api.ToSite(conn).Taking(), api.SharedFilter{Pool: pool})
+	list, err := sharedDirectories(ctx, conn, s.peer)
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}
@@ -211,6 +211,7 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 		return err
 	}
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
+	od.yieldIfReplaced(ctx, at.Peer, theirs)
 	self := d.deps.Node.Site
 	divergence := host.SplitBrain{
 		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Store: od.Store, Journal: od.Journal, Primary: true,
@@ -225,7 +226,15 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 		d.peerCopies.setSplit(ctx, at.Peer, nil)
 		return nil
 	}
-	d.peerCopies.setSplit(ctx, at.Peer, divergence.Describe(ctx, at))
+	replaced, err := d.replacementWith(ctx, at, divergence)
+	if err != nil {
+		return err
+	}
+	split := divergence.Describe(ctx, at)
+	if replaced != nil {
+		replaced.Sides, split = split, nil
+	}
+	d.peerCopies.setDifference(ctx, at.Peer, split, replaced)
 	return nil
 }
 
@@ -269,6 +278,8 @@ type peerCopies struct {
 	mu sync.Mutex
 	// splits has the split brain with each checked site, or nil.
 	splits map[string]*api.Split
+	// replacements has the replacement between this site and each checked one, or nil.
+	replacements map[string]*api.Replacement
 	// copies has the sites that had a copy at their last check.
 	copies map[string]events.PeerAdded
 	// noCopy is when a site replied that it has no copy, if that was its last reply.
@@ -281,21 +292,27 @@ type peerCopies struct {
 
 func newPeerCopies(dir *host.Directory) *peerCopies {
 	return &peerCopies{
-		dir:       dir,
-		splits:    map[string]*api.Split{},
-		copies:    map[string]events.PeerAdded{},
-		noCopy:    map[string]time.Time{},
-		namesakes: map[string]string{},
-		fullDisks: map[string]string{},
+		dir:          dir,
+		splits:       map[string]*api.Split{},
+		replacements: map[string]*api.Replacement{},
+		copies:       map[string]events.PeerAdded{},
+		noCopy:       map[string]time.Time{},
+		namesakes:    map[string]string{},
+		fullDisks:    map[string]string{},
 	}
 }
 
 // setSplit records the split brain with a peer, or nil for none. One event is published when a split brain begins and
 // one when it ends, even if an earlier owner saw the beginning.
 func (p *peerCopies) setSplit(ctx context.Context, peer events.PeerAdded, split *api.Split) {
+	p.setDifference(ctx, peer, split, nil)
+}
+
+// setDifference is setSplit that also records a replacement, or nil for none.
+func (p *peerCopies) setDifference(ctx context.Context, peer events.PeerAdded, split *api.Split, replaced *api.Replacement) {
 	p.mu.Lock()
 	was, seen := p.splits[peer.Peer]
-	p.splits[peer.Peer] = split
+	p.splits[peer.Peer], p.replacements[peer.Peer] = split, replaced
 	p.mu.Unlock()
 	switch {
 	case was == nil && split != nil:
@@ -316,6 +333,7 @@ func (p *peerCopies) keepOnly(keep func(peer string) bool) {
 	for peer := range p.splits {
 		if !keep(peer) {
 			delete(p.splits, peer)
+			delete(p.replacements, peer)
 			delete(p.namesakes, peer)
 		}
 	}
@@ -373,6 +391,18 @@ func (p *peerCopies) split() *api.Split {
 		}
 	}
 	return first
+}
+
+// replacement returns the replacement between this site and the named one, or any if the name is empty. It may be nil.
+func (p *peerCopies) replacement(site string) *api.Replacement {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, peer := range slices.Sorted(maps.Keys(p.replacements)) {
+		if r := p.replacements[peer]; r != nil && (site == "" || r.Sides.Peer == site) {
+			return r
+		}
+	}
+	return nil
 }
 
 // hasPrimary reports whether another site is known to be primary too. A replica that has diverged is not.

@@ -46,7 +46,7 @@ func (d *directory) status(ctx context.Context) (api.Status, error) {
 func (d *directory) localStatus() api.Status {
 	s := d.dir.Status(events.Master)
 	s.Primary = d.dir.Service.Node.Site.Name
-	s.Owner = s.Primary
+	s.Owner, s.Replaceable = s.Primary, d.replacement.latch.Unwritten()
 	d.mu.Lock()
 	od, full := d.opened, d.full
 	s.State = string(d.state)
@@ -69,6 +69,7 @@ func (d *directory) localStatus() api.Status {
 	if why := od.writer.QuorumLost(); why != nil {
 		s.State, s.Error = string(fault.NoQuorum), why.Error()
 	}
+	d.describeReplacement(&s, od)
 	return s
 }
 
@@ -212,7 +213,7 @@ func (w written) next(mark events.Mark) written {
 }
 
 func shownStates() []string {
-	all := []string{"full", string(fault.NoQuorum)}
+	all := []string{"full", string(fault.NoQuorum), api.StateReplaced}
 	for _, s := range []State{Closed, Opening, Replaying, Flushing, Ready, Importing, Stopping, Closing, Restarting, Failed, Fenced} {
 		all = append(all, string(s))
 	}

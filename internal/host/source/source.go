@@ -424,7 +424,7 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 		return api.History{}, err
 	}
 	id, tags, end := s.Store.History()
-	reply := api.History{History: id, End: end}
+	reply := api.History{History: id, End: end, Now: events.InstantOf(time.Now())}
 	if s.FullDisk != nil {
 		reply.FullDisk = s.FullDisk()
 	}

@@ -100,6 +100,13 @@ func (p *Peers) Check(pool, site string) error {
 	return nil
 }
 
+// Pools returns the pools that are mirrored.
+func (p *Peers) Pools() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Sorted(maps.Keys(p.enabled))
+}
+
 // Enabled reports whether mirroring of a pool is on here.
 func (p *Peers) Enabled(pool string) bool {
 	p.mu.Lock()

@@ -8,8 +8,8 @@ import (
 // StateReplaced is the [Status.State] of a replaced primary.
 const StateReplaced = "replaced"
 
-// MirrorOverrule makes a replaced primary take writes again, by a forced promotion. It is answered once the claim of
-// that promotion is safe.
+// MirrorOverrule makes a replaced primary take writes again, by a forced promotion. It is answered when the promotion
+// begins. The status shows its end.
 var MirrorOverrule = OfHost[Overrule, Nothing]("mirror.overrule", rpc.Taken, V04, PrimaryOnly)
 
 // Overrule is the body of [MirrorOverrule].

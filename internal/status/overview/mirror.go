@@ -19,7 +19,7 @@ type Mirror struct {
 	Role      events.Role `json:"role"`
 	Primary   string      `json:"primary"`
 	// State is syncing, replaying, stopped, error, split_brain, resync or stalled. The primary's own copy has no source,
-	// and is stopped.
+	// and is stopped, or replaced.
 	State       string `json:"state"`
 	Description string `json:"description,omitempty"`
 	// Place is the copy's place in the queue for syncs, starting at 1, or zero if it is not queued.
@@ -46,6 +46,9 @@ type Mirror struct {
 	Recoveries uint64 `json:"recovery_count"`
 	// Split is set in a split brain. It describes how the histories diverged, and how to resolve it.
 	Split *api.Split `json:"split,omitempty"`
+	// Replaced and Replaces are as in [api.Status].
+	Replaced *api.Replacement `json:"replaced,omitempty"`
+	Replaces *api.Replacement `json:"replaces,omitempty"`
 	// Ahead is, at a replica, what a forced promotion would lose as far as it is known.
 	Ahead *api.Ahead `json:"ahead,omitempty"`
 	// Demoted, Outage and Unpromotable are as in [api.Status].
@@ -165,13 +168,13 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Followers)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
-		Conflicts: s.Conflicts,
+		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces,
 	}
 	if s.Role == events.Master {
 		m.Description = primaryPrefix + s.State
 		m.State, m.Position = Stopped, s.Position.Position
-		if s.State == Errored {
-			m.State = Errored
+		if s.State == Errored || s.State == Replaced {
+			m.State = s.State
 		}
 		if s.Split != nil {
 			m.State, m.Error = SplitBrain, splitError(s.Split)

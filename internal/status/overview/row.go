@@ -100,7 +100,13 @@ func (row Row) Healthy() bool {
 
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
 func (row Row) Warnings() []Warning {
-	var found []Warning
+	found := row.replacementWarnings()
+	if row.Replaced != nil { // its clients, jobs, schedules and backups are the other site's now
+		if row.FullDisk != "" {
+			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "%s", row.FullDisk))
+		}
+		return slices.Concat(found, row.damageWarnings(), row.clusterWarnings())
+	}
 	if w, unhealthy := row.stateWarning(); unhealthy {
 		found = append(found, w)
 	}

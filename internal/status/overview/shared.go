@@ -49,7 +49,7 @@ func (c sharedCause) condition() condition.Name {
 }
 
 func (m Mirror) sharedCauses() (all []sharedCause) {
-	if m.State == SplitBrain { // that explains why the other site does not follow
+	if m.State == SplitBrain || m.Replaced != nil { // that explains why the other site does not follow
 		return nil
 	}
 	if m.Outage != nil {
@@ -58,11 +58,11 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 	if m.Demoted && m.State == Replaying {
 		all = append(all, sharedCause{orphaned, m.Pool()})
 	}
-	if m.Missing() {
+	if m.Missing() && m.Replaces == nil {
 		all = append(all, sharedCause{missing, m.Pool()})
 	}
 	for _, r := range m.Replicas {
-		if r.State != api.ReplicaFollowing {
+		if r.State != api.ReplicaFollowing && (m.Replaces == nil || m.Replaces.Site != r.Site) {
 			all = append(all, sharedCause{r.State, r.Site})
 		}
 	}

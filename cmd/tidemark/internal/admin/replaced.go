@@ -63,7 +63,7 @@ func (c *Client) overrule(ctx context.Context, d api.Directory, replace bool) er
 			return nil
 		}
 		if !wait.Sleep(ctx, rolePollInterval) {
-			return fault.New(fault.Timeout, "directory %s is promoted, but not open yet", d.Name)
+			return fault.New(fault.Timeout, "directory %s does not take writes yet; repeat the command if it stays replaced", d.Name)
 		}
 	}
 }

@@ -133,7 +133,7 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 		notes = append(notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
 	}
 	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
-	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
+	if err == nil && status.Stream != "" && status.Split == nil && status.Replaced == nil && !hasRemoteReplica(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
 		notes = append(notes, NoSuccessor+", so none can take over and it is read-only everywhere; `"+back+"` takes it back (with --force while a peer cannot be reached)")
 	}

@@ -65,7 +65,7 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 		role: events.Master, done: "promoted",
 		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
 			if keep != "" {
-				if d, err := s.ResolveAtSite(ctx, name, keep); err != nil || d.Role == events.Master {
+				if d, err := s.ResolveAtSite(ctx, name, keep); err != nil || d.Role == events.Master && s.Replacement(ctx, d) == nil {
 					return roleChange{Directory: d}, err
 				}
 			}

@@ -210,6 +210,13 @@ func (srv *Server) checkReplayVersion(e events.Entry) error {
 // Recovering reports whether the recovery window is open.
 func (srv *Server) Recovering() bool { return srv.window.isOpen.Load() }
 
+// AbandonRecovery lets reads continue after the server has ended during a recovery. The journal still says that one is due.
+func (srv *Server) AbandonRecovery() {
+	if srv.Recovering() {
+		srv.window.close()
+	}
+}
+
 // HasRecovery reports whether a recovery has begun during this opening, whether or not it has ended.
 func (srv *Server) HasRecovery() bool { return wait.Fired(srv.window.opened) }
 

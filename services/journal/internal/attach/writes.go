@@ -96,7 +96,7 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
 	p := &placement{from: cc, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
-	c := writer.Change{Image: image, Event: e.Event, Guard: p, Durable: cc.soft != nil}
+	c := writer.Change{Image: image, Event: e.Event, Guard: p, Durable: cc.soft != nil, Replayed: e.Version != 0 || e.Request.Refused}
 	_, c.Offset, c.Length, _ = events.Range(e.Event)
 	if written, ok := e.Event.(events.Written); ok {
 		c.Bytes = len(written.Data)

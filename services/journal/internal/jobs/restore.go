@@ -175,6 +175,9 @@ func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, past store.
 		if err != nil || changes.Failed() {
 			return cmp.Or(err, changes.Wait())
 		}
+		for i := range parts {
+			parts[i].Replayed = true
+		}
 		bytes := uint64(0)
 		if _, frees := change.(events.Discarded); !frees {
 			_, _, bytes, _ = events.Range(change)

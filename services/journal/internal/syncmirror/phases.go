@@ -66,6 +66,8 @@ type syncState struct {
 	// ended.
 	relapses              int
 	penaltyEnd, recovered time.Time
+	// failedOver makes the directory degrade whatever its setting, from a forced fail-over until it is first synchronous.
+	failedOver bool
 }
 
 // recoveryThreshold is how fast the other site must confirm to count as back. The gap to awayTimeout prevents flapping.
@@ -73,7 +75,7 @@ func (s *syncState) recoveryThreshold() time.Duration { return s.awayTimeout / 2
 
 // set applies the setting; an empty whenAway turns synchronous mirroring off. logged is the end of the journal.
 func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []pendingFlush) {
-	s.whenAway = whenAway
+	s.whenAway, s.failedOver = whenAway, s.failedOver && whenAway == s.whenAway
 	switch {
 	case whenAway == "":
 		due = s.pending
@@ -84,6 +86,15 @@ func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now ti
 		s.enter(starting, now)
 	}
 	return s.advance(now)
+}
+
+// waits reports whether flushes wait for a site that is away.
+func (s *syncState) waits() bool { return s.whenAway == events.AwayWait && !s.failedOver }
+
+// failOver degrades a directory that has just been opened, until a replica has caught up.
+func (s *syncState) failOver(since, now time.Time) (due []pendingFlush) {
+	s.failedOver = s.failedOver || s.phase == starting
+	return s.restore(degraded, since, now)
 }
 
 // restore resumes an alarm that an earlier owner has raised.
@@ -130,13 +141,13 @@ func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 	complete, alarmed := s.confirmed >= s.acknowledged, s.phase.alarm() != ""
 	switch away := oldest >= s.awayTimeout; {
 	case s.phase == asynchronous:
-	case s.phase == degraded && s.whenAway == events.AwayDegrade:
+	case s.phase == degraded && !s.waits():
 		if complete && s.penaltyOver(now) {
 			s.enter(inSync, now)
 		}
 	case complete && (!alarmed && !away || oldest <= s.recoveryThreshold()):
 		s.enter(inSync, now)
-	case s.whenAway == events.AwayWait && (away || alarmed):
+	case s.waits() && (away || alarmed):
 		s.enter(waiting, now)
 	case away, s.phase == waiting:
 		s.degrade(now)
@@ -180,7 +191,7 @@ func (s *syncState) enter(p phase, now time.Time) {
 			s.recovered = now
 		}
 	}
-	s.phase = p
+	s.phase, s.failedOver = p, s.failedOver && p != inSync
 }
 
 // nextDeadline returns when the passing of time alone changes the state; zero for never.

@@ -84,6 +84,25 @@ func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
 	}
 }
 
+// Begin is the first [Tracker.LoadSetting], once the opening's claim is applied. If that claim has replaced a primary, it
+// degrades the directory: the site that would confirm its flushes is gone.
+func (t *Tracker) Begin() {
+	t.LoadSetting()
+	if t.cfg.Store.Tag().Note().Replaces {
+		t.update(func(now time.Time) []pendingFlush { return t.state.failOver(now, now) })
+	}
+}
+
+// failedOver reports whether the last promotion in a history has replaced a primary.
+func failedOver(tags []events.TagClaimed) bool {
+	for _, t := range slices.Backward(tags) {
+		if t.Reason == events.TagForced || t.Reason == events.TagPromoted {
+			return t.Note().Replaces
+		}
+	}
+	return false
+}
+
 // LoadSetting applies the directory's current setting, and returns a channel that is closed when it may have changed.
 func (t *Tracker) LoadSetting() <-chan struct{} {
 	set, changed := t.cfg.Setting()
@@ -255,7 +274,7 @@ func (t *Tracker) Needs(f events.PositionCommitted) bool {
 		return false
 	}
 	t.mu.Lock()
-	needed := t.state.phase != inSync || t.confirmedBy == f.Client
+	needed := !t.state.failedOver && (t.state.phase != inSync || t.confirmedBy == f.Client)
 	t.mu.Unlock()
 	return needed && slices.ContainsFunc(t.candidates(), func(c events.PositionCommitted) bool { return c.Client == f.Client })
 }
@@ -265,7 +284,13 @@ func (t *Tracker) Needs(f events.PositionCommitted) bool {
 func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 	for _, p := range []phase{waiting, degraded} {
 		if since, active := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm()); active {
-			t.update(func(now time.Time) []pendingFlush { return t.state.restore(p, since, now) })
+			resumes := p == degraded && failedOver(t.cfg.Store.Tags())
+			t.update(func(now time.Time) []pendingFlush {
+				if resumes {
+					return t.state.failOver(since, now)
+				}
+				return t.state.restore(p, since, now)
+			})
 			return p.alarm()
 		}
 	}

@@ -213,6 +213,8 @@ type Change struct {
 	Bytes   int    // of data
 	growth  int    // see [Writer.growth]; set when the change is submitted
 	Durable bool   // complete only once it survives a power loss
+	// Replayed is set if a gateway or a restore repeats an earlier change. That is no sign of a running guest; see [Latch].
+	Replayed bool
 	// Guard is set for the request of a gateway or a program.
 	Guard Guard
 }

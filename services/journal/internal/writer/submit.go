@@ -158,6 +158,9 @@ func (w *Writer) admit(c *Change, entries uint32) error {
 	case c.Offset+c.Length > c.Image.Size():
 		return ErrBeyondEnd
 	}
+	if err := w.passLatch(c); err != nil {
+		return err
+	}
 	if err := w.prepareTag(entries); err != nil || c.Guard == nil {
 		return err
 	}

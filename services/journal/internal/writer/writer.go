@@ -41,6 +41,7 @@ type Writer struct {
 	load         *job.Load
 	background   background
 	gate         quorumGate
+	latch        *Latch
 	onFull       func(why error)
 	fullTimeout  atomic.Int64 // a time.Duration; see SetFullTimeout
 	// maxEntry is the highest entry number in a tag.
@@ -118,6 +119,7 @@ type Config struct {
 	Settings Settings
 	Timeouts Timeouts
 	Logger   *slog.Logger
+	Latch    *Latch // may be nil
 	// Disks and Load are those of the node, for [Writer.BeginBackground].
 	Disks bus.Space
 	Load  *job.Load
@@ -145,7 +147,7 @@ func New(cfg Config, claim events.Mark) *Writer {
 	w := &Writer{
 		store: cfg.Store, log: cfg.Log, applier: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
 		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, onFull: cfg.OnFull, disks: cfg.Disks, load: cfg.Load,
-		tag: claim.Position.Tag(), end: endState{mark: claim}, next: 1,
+		tag: claim.Position.Tag(), end: endState{mark: claim}, next: 1, latch: cfg.Latch,
 		now:       time.Now,
 		spaceGate: spaceGate{blocked: make(chan struct{}, 1)},
 		gate:      quorumGate{timeouts: cfg.Timeouts, logger: cfg.Logger, replicated: cfg.Replicated},

@@ -1,0 +1,74 @@
+package host
+
+import (
+	"context"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// LastWrite returns when an image of a copy last changed, by its writer's clock. If the journal no longer has that
+// change, exact is false and the result is an upper bound.
+func LastWrite(ctx context.Context, st *store.Store, log *bus.Log) (at events.Instant, exact bool) {
+	version := st.NewestVersion()
+	_, tags, end := st.History()
+	if n := len(tags); n > 0 && tags[n-1].Note().LastWrite != 0 {
+		return tags[n-1].Note().LastWrite, true
+	}
+	m, err := applier.MessageFrom(ctx, log, version)
+	if err != nil {
+		return end.Time, end.Position == version
+	}
+	before, _ := m.Continues()
+	return m.Ends().Time, before < version && m.Ends().Position.Tag() == version.Tag()
+}
+
+// promotedOver describes the other side's first forced promotion, or returns nil. changed is set if an image has changed
+// here since the histories diverged.
+func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed bool) *api.PromotedOver {
+	promotion, found := lists.Find(b.Relation.Theirs.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
+	if !found {
+		return nil
+	}
+	over := &api.PromotedOver{At: promotion.Mark.Time, WrittenAfter: api.WrittenNo}
+	if !changed {
+		return over
+	}
+	last, exact := LastWrite(ctx, b.Store, b.Journal)
+	if exact {
+		over.LastWrite = last
+	}
+	sent := time.Now()
+	reply, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1})
+	if over.WrittenAfter = api.WrittenUnknown; err == nil {
+		over.WrittenAfter = writtenAfter(last.Sub(over.At), clockLead(sent, time.Now(), reply.Now), exact)
+	}
+	return over
+}
+
+// clockLead returns how far another clock is ahead at most, given its reading during a request. It is zero if the
+// reading is missing, or shows no difference.
+func clockLead(sent, answered time.Time, theirs events.Instant) time.Duration {
+	if t := theirs.Time(); theirs != 0 && (t.Before(sent) || t.After(answered)) {
+		return t.Sub(sent)
+	}
+	return 0
+}
+
+// writtenAfter decides whether a write came after a promotion. gap is the difference of their timestamps, and lead how
+// far the promotion's clock is ahead now. Either clock may have been set since, so the answer must hold both with and
+// without that correction.
+func writtenAfter(gap, lead time.Duration, exact bool) api.Written {
+	switch {
+	case max(gap, gap+lead) < 0:
+		return api.WrittenNo
+	case min(gap, gap+lead) >= 0 && exact:
+		return api.WrittenYes
+	}
+	return api.WrittenUnknown
+}

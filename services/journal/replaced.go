@@ -1,0 +1,266 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/journal/internal/writer"
+)
+
+// siteStartMax is how long after a node is ready another node's directory may still arrive as part of the site's start.
+const siteStartMax = time.Minute
+
+// isSiteStart tells an opening after the start of a site from a take-over or a reopening. last and end are the journal's
+// last claim and the time of its last message, and ready is when this service became ready.
+func isSiteStart(last *events.TagClaimed, end time.Time, self site.Node, ready, now time.Time) bool {
+	if last.Node == self.Name {
+		return last.Process() != self.Incarnation
+	}
+	return end.Before(ready) && now.Sub(ready) < siteStartMax
+}
+
+// startOf returns the position of the primary's claim at the last start of its site. found is false if the role has
+// changed since.
+func startOf(tags []events.TagClaimed) (_ events.Position, found bool) {
+	for _, t := range slices.Backward(tags) {
+		if t.Note().Started {
+			return t.Mark.Position, true
+		}
+		if isPromotion(t.Reason) {
+			break
+		}
+	}
+	return 0, false
+}
+
+func isPromotion(r events.TagReason) bool { return r == events.TagPromoted || r == events.TagForced }
+
+// replacement tracks whether another site has replaced a primary, and whether it still can. It outlasts the openings.
+type replacement struct {
+	latch writer.Latch
+
+	mu sync.Mutex
+	// replaced is the note of a replaced primary's claims. It is set exactly while the latch is closed.
+	replaced events.ClaimNote
+	// forced is the note for the claim of a forced promotion.
+	forced events.ClaimNote
+	// stopWriting ends the part of the opening that changes the directory, and reopen ends the whole opening.
+	stopWriting, reopen context.CancelFunc
+}
+
+func (r *replacement) update(change func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	change()
+}
+
+func (r *replacement) notes() (replaced, forced events.ClaimNote) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.replaced, r.forced
+}
+
+// replace makes the directory a replaced primary, unless it is one or a guest has written.
+func (r *replacement) replace(name events.DirectoryName, note events.ClaimNote) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	refusal := fault.New(fault.NotPrimary, "site %s has replaced this site as the primary; use it there, or run `%s` here", note.ReplacedBy, hints.Command("failback", name.Pool+cmp.Or(name.Path, "/")))
+	if !r.latch.Close(refusal) {
+		return
+	}
+	if r.replaced = note; r.stopWriting != nil {
+		r.stopWriting()
+	}
+}
+
+// untilReplaced returns a context that also ends when the primary is replaced.
+func (r *replacement) untilReplaced(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	if r.update(func() { r.stopWriting = cancel }); r.latch.Err() != nil {
+		cancel()
+	}
+	return ctx, cancel
+}
+
+// loadReplacement decides from the replayed journal whether the primary is replaced, or can be. It reports whether the
+// opening must ask the peers before it takes writes.
+func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool) {
+	d, last, r := od.res, od.Store.Tag(), &od.res.replacement
+	mirrored := len(successors(d.followers.Peers, d.dir.Name.Pool)) > 0
+	known, _ := r.notes() // a full journal may have refused its claim
+	armed := true
+	switch {
+	case isPromotion(reason):
+		armed, known = false, events.ClaimNote{}
+	case last == nil:
+	case last.Note().ReplacedBy != "":
+		known = last.Note()
+	case isSiteStart(last, od.Applier.Marks().Logged.Time.Time(), d.deps.Node, d.readyAt, time.Now()):
+		od.atSiteStart, mustAsk = mirrored, mirrored
+	default: // guests may have written under an earlier owner, and still be running
+		start, found := startOf(od.Store.Tags())
+		armed = found && !od.Store.HasLocal() && od.Store.NewestVersion() < start
+		mustAsk = armed && mirrored && last.Node == d.deps.Node.Name
+	}
+	r.update(func() {
+		r.replaced = events.ClaimNote{}
+		r.latch.Reset(armed || known.ReplacedBy != "")
+	})
+	if known.ReplacedBy != "" {
+		r.replace(d.dir.Name, known)
+	}
+	return mustAsk
+}
+
+// noteFor returns the note of the opening's next claim.
+func (od *openDirectory) noteFor(reason events.TagReason) events.ClaimNote {
+	switch replaced, forced := od.res.replacement.notes(); {
+	case reason == events.TagForced:
+		return forced
+	case replaced.ReplacedBy != "":
+		return replaced
+	}
+	return events.ClaimNote{Started: od.atSiteStart && od.claim.Load() == nil}
+}
+
+// yieldIfReplaced makes the directory a replaced primary if a peer's history says so, and no guest has written.
+func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAdded, theirs lineage.History) {
+	d, r := od.res, &od.res.replacement
+	trusted := slices.ContainsFunc(successors(d.followers.Peers, peer.Pool), func(p events.PeerAdded) bool { return p.Peer == peer.Peer })
+	if !trusted || !r.latch.Unwritten() || r.latch.Err() != nil {
+		return
+	}
+	promotion := lineage.Compare(host.HistoryOf(od.Store), theirs).Replacement(d.deps.Node.Site.UUID)
+	if promotion == nil {
+		return
+	}
+	promoted, _ := d.followers.Peers.Find(peer.Pool, promotion.Site) // the peer may only follow that site
+	note := events.ClaimNote{ReplacedBy: cmp.Or(promoted.Site, peer.Site), Promotion: promotion.Tag, PromotedAt: promotion.Mark.Time}
+	if at, exact := host.LastWrite(ctx, od.Store, od.Journal); exact { // the journal may be trimmed before the fail-back
+		note.LastWrite = at
+	}
+	r.replace(d.dir.Name, note)
+}
+
+// serveReplaced serves reads and queries, and refuses all else, until ctx ends.
+func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error {
+	note, _ := d.replacement.notes()
+	if od.claim.Load().Note() != note {
+		// This claim commits the state. It is no entry, so it never makes a resync necessary.
+		if err := od.writer.ClaimNext(events.TagOpened, 0); err != nil {
+			d.dir.Log.Warn("after a restart, the peers must be asked again whether this primary is replaced", "error", err)
+		}
+	}
+	d.dir.Log.Warn("another site has replaced this primary, which takes no writes until a fail-back", "site", note.ReplacedBy)
+	od.clientServer.AbandonRecovery()
+	stop, err := d.dir.Serve(ctx, od.replacedHandlers()...)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	od.servesReplaced.Store(true)
+	if d.checkServing() != nil {
+		od.local.begin(ctx)
+		d.health.reportServing(ctx, od)
+		d.becameReady(od)
+	}
+	<-ctx.Done()
+	return nil
+}
+
+// replacedHandlers returns the handlers of a replaced primary. A gateway that is refused with not_primary keeps its
+// writes, and tries its other sites.
+func (od *openDirectory) replacedHandlers() []rpc.Handler {
+	r, id := &od.res.replacement, od.Dir.ID
+	refusal := od.res.wrapWithDirectory(r.latch.Err())
+	handlers := od.withCurrentSettings(od.handlers())
+	alsoRefused := []api.Spec{api.ClientAttach.Spec, api.BackupCreate.Spec, api.BackupRestore.Spec, api.ScheduleCreate.Spec, api.ScheduleRun.Spec, api.JobControl.Spec}
+	served := []api.Spec{api.ClientList.Spec, api.MirrorOverrule.Spec}
+	for _, request := range api.All() {
+		if request.Has(api.PrimaryOnly) && !slices.Contains(served, request) || slices.Contains(alsoRefused, request) {
+			refuse := api.Retyped[any, any](request).Handle(id, func(context.Context, any) (any, error) { return nil, refusal })
+			handlers = append(slices.DeleteFunc(handlers, func(h rpc.Handler) bool { return h.Subject == refuse.Subject }), refuse)
+		}
+	}
+	return handlers
+}
+
+// overrule answers [api.MirrorOverrule].
+func (r *replacement) overrule(_ context.Context, request api.Overrule) (api.Nothing, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.replaced.ReplacedBy == "" {
+		return api.Nothing{}, fault.New(fault.Busy, "the directory is already primary")
+	}
+	r.forced = events.ClaimNote{Replaces: request.Replace, Overrules: r.replaced.Promotion}
+	r.reopen()
+	return api.Nothing{}, nil
+}
+
+// openAndServe runs an opening until ctx ends or it fails. If an operator overrules a replacement, it continues with
+// another one, as a forced promotion. Unlike a demotion and a promotion, that never lets the copy follow the other site.
+func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) error {
+	for {
+		opening, reopen := context.WithCancel(ctx)
+		d.replacement.update(func() { d.replacement.reopen = reopen })
+		err := d.runOpening(opening, reason)
+		state, _ := d.stateAndError()
+		if reopen(); ctx.Err() != nil || state != Closing {
+			return err
+		}
+		d.enter(Closed, nil) // the next opening replays whatever this one could not apply
+		d.enter(Opening, nil)
+		reason = events.TagForced
+	}
+}
+
+// replacementWith returns the replacement that explains a difference from a peer's history, in either direction, or nil.
+// A peer that has not learned of its replacement yet counts too, so that no split brain is reported meanwhile.
+func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b host.SplitBrain) (*api.Replacement, error) {
+	if d.replacement.latch.Err() != nil {
+		return d.ownReplacement(), nil
+	}
+	promotion := b.Relation.Reversed().Replacement(at.Peer.Peer)
+	if promotion == nil || len(b.Theirs.Tags) == 0 {
+		return nil, nil
+	}
+	if b.Theirs.Tags[len(b.Theirs.Tags)-1].Note().ReplacedBy == "" {
+		status, err := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{})
+		if err != nil || !status.Replaceable || at.Peer.Direction != events.ReceiveAndSend {
+			return nil, err
+		}
+	}
+	return &api.Replacement{
+		Site: at.Peer.Site, URL: redact.URL(at.Peer.URL), Pool: at.Peer.RemotePool, By: d.deps.Node.Site.Name, Tag: promotion.Tag, At: promotion.Mark.Time,
+	}, nil
+}
+
+func (d *directory) ownReplacement() *api.Replacement {
+	note, _ := d.replacement.notes()
+	return &api.Replacement{Site: d.deps.Node.Site.Name, By: note.ReplacedBy, Tag: note.Promotion, At: note.PromotedAt}
+}
+
+// describeReplacement adds a replacement in either direction to the status of a serving directory.
+func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
+	own, refusal := d.ownReplacement(), d.replacement.latch.Err()
+	seen := d.peerCopies.replacement(own.By)
+	switch {
+	case refusal != nil && od.servesReplaced.Load():
+		s.State, s.Error, s.Primary, s.Replaced = api.StateReplaced, refusal.Error(), own.By, cmp.Or(seen, own)
+		s.Split, s.Synchronous = nil, nil
+	case seen != nil && seen.By == own.Site:
+		s.Replaces = seen
+	}
+}

@@ -1,0 +1,157 @@
+package journal
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/lineage"
+)
+
+const (
+	// startConcurrency bounds the requests to one peer about one pool: 2,000 directories take 32 round trips.
+	startConcurrency = 64
+	// startRetryInterval is the pause before a peer whose services are just starting is asked again.
+	startRetryInterval = 100 * time.Millisecond
+)
+
+// startQuery asks all rx-tx peers for their histories, once in the life of the service, and for at most
+// Timeouts.PeerRequest. It does not wait for the directories here, so one that opens late finds its answer too.
+type startQuery struct {
+	deps    Deps
+	peers   *peers.Peers
+	context func() context.Context // of the service
+
+	once    sync.Once
+	pools   map[string][]*peerAnswer
+	expired <-chan struct{}
+}
+
+// peerAnswer is what one peer says about one pool.
+type peerAnswer struct {
+	peer   events.PeerAdded
+	listed chan struct{}          // closed once byPath is final
+	byPath map[string]*copyAnswer // empty if the peer gave no list
+}
+
+// copyAnswer is what a peer says about one directory.
+type copyAnswer struct {
+	done    chan struct{}
+	history lineage.History // zero unless it has a promotion that replaces a primary
+}
+
+// await calls found with each history of a directory that may replace it. It returns when all peers have answered or
+// failed, or the time is up. The first call starts the query.
+func (q *startQuery) await(ctx context.Context, name events.DirectoryName, found func(events.PeerAdded, lineage.History)) {
+	q.once.Do(q.start)
+	arrives := func(c <-chan struct{}) bool {
+		select {
+		case <-c:
+		case <-q.expired:
+		case <-ctx.Done():
+		}
+		return wait.Fired(c)
+	}
+	for _, a := range q.pools[name.Pool] {
+		if !arrives(a.listed) {
+			continue
+		}
+		if c := a.byPath[name.Path]; c != nil && arrives(c.done) && len(c.history.Tags) > 0 {
+			found(a.peer, c.history)
+		}
+	}
+}
+
+func (q *startQuery) start() {
+	ctx, cancel := context.WithTimeout(q.context(), q.deps.Timeouts.PeerRequest)
+	q.pools, q.expired = map[string][]*peerAnswer{}, ctx.Done()
+	var asking sync.WaitGroup
+	for _, pool := range q.peers.Pools() {
+		for _, peer := range successors(q.peers, pool) {
+			a := &peerAnswer{peer: peer, listed: make(chan struct{}), byPath: map[string]*copyAnswer{}}
+			q.pools[pool] = append(q.pools[pool], a)
+			asking.Go(func() {
+				if err := q.ask(ctx, a); err != nil {
+					q.deps.Log.Info("a peer could not be asked whether it has taken over", "site", peer.Site, "pool", pool, "error", err)
+				}
+			})
+		}
+	}
+	go func() {
+		asking.Wait()
+		cancel()
+	}()
+}
+
+// ask fills in one peer's answer. Unlike [splitBrainWatch] it dials only once, so that a refusal costs no time.
+func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
+	listed := sync.OnceFunc(func() { close(a.listed) })
+	defer listed()
+	options, err := q.deps.Dialer.Options(a.peer)
+	if err != nil {
+		return err
+	}
+	conn, err := peers.Reach(a.peer.URL, append(options, nats.Name("tidemark watch of "+q.deps.Node.Site.Name), nats.NoReconnect(),
+		nats.Timeout(q.deps.Timeouts.PeerRequest), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))...) // the watch reports them
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	list, err := sharedDirectories(ctx, conn, a.peer)
+	for rpc.IsNoResponder(err) && wait.Sleep(ctx, startRetryInterval) {
+		list, err = sharedDirectories(ctx, conn, a.peer)
+	}
+	if err != nil {
+		return err
+	}
+	answers := make([]copyAnswer, len(list))
+	for i, there := range list {
+		answers[i].done, a.byPath[there.Path] = make(chan struct{}), &answers[i]
+	}
+	listed()
+	var group errgroup.Group
+	group.SetLimit(startConcurrency)
+	for i, there := range list {
+		group.Go(func() error {
+			defer close(answers[i].done)
+			answers[i].history = q.replacingHistory(ctx, conn, there.Directory)
+			return nil
+		})
+	}
+	return group.Wait()
+}
+
+// replacingHistory returns the newest tags of a peer's copy, if one of them replaces a primary. It waits for a host only
+// if the copy is primary.
+func (q *startQuery) replacingHistory(ctx context.Context, conn *nats.Conn, there api.Directory) lineage.History {
+	for {
+		h, err := api.HistoryRead.Call(ctx, api.ToHost(conn, there.ID), api.HistoryRequest{Site: q.deps.Node.Site.UUID})
+		if slices.ContainsFunc(h.Tags, func(t events.TagClaimed) bool { return t.Note().Replaces }) {
+			return lineage.History{ID: h.History, Tags: h.Tags, End: h.End}
+		}
+		if !rpc.IsNoResponder(err) || there.Role != events.Master || !wait.Sleep(ctx, startRetryInterval) {
+			return lineage.History{}
+		}
+	}
+}
+
+// successors returns the peers that may replace a pool's primaries.
+func successors(all *peers.Peers, pool string) []events.PeerAdded {
+	return slices.DeleteFunc(all.Mirroring(pool), func(p events.PeerAdded) bool {
+		return p.Direction != events.ReceiveAndSend || p.SameSite || p.URL == ""
+	})
+}
+
+func sharedDirectories(ctx context.Context, conn *nats.Conn, peer events.PeerAdded) ([]api.SharedDirectory, error) {
+	pool := peer.PoolThere()
+	return api.SharedList.At(pool).Call(ctx, api.ToSite(conn).Taking(), api.SharedFilter{Pool: pool})
+}
