@@ -1,8 +1,15 @@
 package overview
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
 	"slices"
+	"strings"
 
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 )
 
@@ -25,16 +32,235 @@ type Cause struct {
 	Consequences []Warning `json:"-"`
 }
 
-// Causes groups the survey's warnings, the worst first. Each warning belongs to exactly one cause.
-func (s Survey) Causes(warnings []Warning) (all []Cause) {
-	for _, w := range warnings {
-		i := slices.IndexFunc(all, func(c Cause) bool { return c.Condition == w.Condition && w.Directory != "" })
-		if i < 0 {
-			i, all = len(all), append(all, Cause{Condition: w.Condition, Rank: w.Rank, Severity: w.Severity, What: w.What, Message: w.Message, Advice: w.Do, Command: "tidemark status --all"})
-		}
-		if all[i].Warnings = append(all[i].Warnings, w); w.Directory != "" {
-			all[i].Directories = append(all[i].Directories, w.Directory)
+// Also names the conditions of the consequences, or returns "".
+func (c Cause) Also() string {
+	names := map[string]bool{}
+	for _, w := range c.Consequences {
+		if w.Condition != c.Condition {
+			names[strings.ReplaceAll(string(w.Condition), "_", " ")] = true
 		}
 	}
+	return strings.Join(slices.Sorted(maps.Keys(names)), ", ")
+}
+
+// effect lists the conditions that another one brings about in the directories, or at the subject, that have it.
+type effect struct {
+	of      condition.Name
+	follows []condition.Name
+}
+
+// effects returns the table of consequences. A condition comes before all that follow from it. One that needs a
+// decision of its own while the cause lasts, such as flushes that wait or a journal that fills up, follows from none.
+func effects() []effect {
+	overdue := []condition.Name{condition.SnapshotOverdue, condition.BackupOverdue}
+	and := func(list []condition.Name, more ...condition.Name) []condition.Name { return slices.Concat(list, more) }
+	unhosted := and(overdue, condition.DirectoryStalled, condition.DirectoryMoving, condition.CopyFaulty)
+	unfollowed := and(nil, condition.ReplicaMissing, condition.SynchronousDegraded, condition.CopySyncing)
+	twoPrimaries := and(and(overdue, unfollowed...), condition.ReplicaUnheard, condition.ReplicaLagging, condition.ClientAway, condition.ClientAwaited)
+	return []effect{
+		{condition.QuorumLost, and(unhosted, condition.QuorumLost, condition.DirectoryNotServed)},
+		{condition.NodeSilent, unhosted},
+		{condition.SplitBrain, twoPrimaries},
+		{condition.DiskFull, and(overdue, condition.ReplicaLagging)},
+		{condition.DirectoryNotServed, overdue},
+		{condition.ReplicaStalled, and(unfollowed, condition.ReplicaLagging, condition.BackupOverdue)},
+		{condition.ReplicaUnheard, unfollowed},
+		{condition.PeerUnreachable, unfollowed},
+		{condition.ReplicaDisconnected, and(nil, condition.ReplicaLagging, condition.SynchronousDegraded)},
+		{condition.CopySyncing, and(nil, condition.ReplicaLagging, condition.SynchronousDegraded)},
+		{condition.ReplicaMissing, and(nil, condition.SynchronousDegraded)},
+		{condition.SnapshotOverdue, and(nil, condition.BackupOverdue)},
+	}
+}
+
+// variantsMax bounds the causes of one condition. If the directories' messages differ in more ways, they are one cause.
+const variantsMax = 3
+
+// grouping is a survey with the indexes that [Survey.Causes] needs.
+type grouping struct {
+	Survey
+	rows map[string]*Row
+	// shared has the directories of the results of [SharedWarnings].
+	shared map[subject][]string
+}
+
+type subject struct {
+	condition condition.Name
+	what      string
+}
+
+// Causes groups the survey's warnings, the worst first. Each warning belongs to exactly one cause. If the map lacks the
+// directories, a command that changes something widens only to a whole pool.
+func (s Survey) Causes(warnings []Warning) (all []Cause) {
+	g := newGrouping(s)
+	groups := g.alike(warnings)
+	for _, e := range effects() {
+		for _, c := range groups {
+			if c.Condition == e.of && len(c.Warnings) > 0 {
+				g.absorb(c, e.follows, groups)
+			}
+		}
+	}
+	for _, c := range groups {
+		if len(c.Warnings) > 0 {
+			all = append(all, g.describe(*c))
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Cause) int { return cmp.Compare(a.Rank, b.Rank) })
 	return all
+}
+
+func newGrouping(s Survey) *grouping {
+	g := &grouping{Survey: s, rows: map[string]*Row{}, shared: map[subject][]string{}}
+	for i := range s.Rows {
+		row := &s.Rows[i]
+		g.rows[row.Directory] = row
+		add := func(to subject) { g.shared[to] = append(g.shared[to], row.Directory) }
+		for _, c := range row.sharedCauses() {
+			switch c.state {
+			case missing, orphaned:
+				add(subject{c.condition(), "pool " + c.of})
+			case api.ReplicaSilent: // see silenceWarning
+				add(subject{condition.ReplicaStalled, siteName(c.of)})
+				fallthrough
+			default:
+				add(subject{c.condition(), siteName(c.of)})
+			}
+		}
+	}
+	return g
+}
+
+// directoriesOf returns the sorted names of the directories that some warnings concern.
+func (g *grouping) directoriesOf(warnings ...Warning) (names []string) {
+	for _, w := range warnings {
+		if w.Directory != "" {
+			names = append(names, w.Directory)
+		} else {
+			names = append(names, g.shared[subject{w.Condition, w.What}]...)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// particulars matches what differs between the messages of one cause: figures with their units, and paths.
+var particulars = regexp.MustCompile(`\S*[\d/]\S*( entr(y|ies))?`)
+
+// variant returns what the warnings of one cause have in common, besides their condition.
+func (g *grouping) variant(w Warning) string {
+	if row := g.rows[w.Directory]; w.Condition == condition.SplitBrain && row != nil && row.Split != nil {
+		return fmt.Sprint(row.Split.Peer, row.promotedOver())
+	}
+	return particulars.ReplaceAllString(strings.ReplaceAll(w.Message, w.Directory, "/"), "#")
+}
+
+// alike groups the warnings that say the same of several directories, or that have the same other subject and remedy.
+func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
+	type key struct {
+		subject
+		variant string
+	}
+	keys, seen, variants := make([]key, len(warnings)), map[key]bool{}, map[subject]int{}
+	for i, w := range warnings {
+		k := key{subject{w.Condition, w.What}, w.Do}
+		if w.Directory != "" {
+			k.what, k.variant = "", g.variant(w)
+		}
+		if keys[i] = k; !seen[k] {
+			seen[k] = true
+			variants[k.subject]++
+		}
+	}
+	byKey := map[key]*Cause{}
+	for i, k := range keys {
+		if variants[k.subject] > variantsMax {
+			k.variant = ""
+		}
+		if byKey[k] == nil {
+			byKey[k] = &Cause{Condition: k.condition}
+			groups = append(groups, byKey[k])
+		}
+		byKey[k].Warnings = append(byKey[k].Warnings, warnings[i])
+	}
+	return groups
+}
+
+// absorb moves to a cause the warnings that it explains in every directory that they concern.
+func (g *grouping) absorb(root *Cause, follows []condition.Name, groups []*Cause) {
+	first, reach := root.Warnings[0], g.reach(root)
+	for _, c := range groups {
+		if c == root || !slices.Contains(follows, c.Condition) {
+			continue
+		}
+		c.Warnings = slices.DeleteFunc(c.Warnings, func(w Warning) bool {
+			names := g.directoriesOf(w)
+			explained := len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return !reach[name] })
+			if len(names) == 0 || isSite(w) && isSite(first) {
+				explained = w.What == first.What
+			}
+			if explained {
+				root.Consequences = append(root.Consequences, w)
+			}
+			return explained
+		})
+		if len(c.Warnings) == 0 {
+			root.Consequences, c.Consequences = append(root.Consequences, c.Consequences...), nil
+		}
+	}
+}
+
+func isSite(w Warning) bool { return w.Directory == "" && strings.HasPrefix(w.What, "site ") }
+
+// reach returns the directories in which a cause has consequences.
+func (g *grouping) reach(c *Cause) map[string]bool {
+	first, reach := c.Warnings[0], setOf(g.directoriesOf(c.Warnings...))
+	// The pools whose directories cannot get a replica, because their peer is away.
+	cutOff := map[string]bool{}
+	for _, p := range g.Map.Peers {
+		if isSite(first) && first.What == siteName(p.Site) && g.isUnreachable(p.Site) {
+			cutOff[p.Pool] = true
+		}
+	}
+	for name, row := range g.rows {
+		if cutOff[row.Pool()] && row.Missing() || c.Condition == condition.NodeSilent && row.mappedTo == first.What ||
+			c.Condition == condition.QuorumLost && first.Directory == "" {
+			reach[name] = true
+		}
+	}
+	return reach
+}
+
+func (g *grouping) isUnreachable(site string) bool {
+	return slices.ContainsFunc(g.Details.Contacts.Peers, func(p api.Contact) bool { return p.Site == site && p.State == api.Unreachable })
+}
+
+// describe fills in a cause from its warnings.
+func (g *grouping) describe(c Cause) Cause {
+	first, all := c.Warnings[0], slices.Concat(c.Warnings, c.Consequences)
+	c.Rank = slices.Min(lists.Map(all, func(w Warning) condition.Rank { return w.Rank }))
+	c.Severity, c.What, c.Message, c.Directories = c.Rank.Severity(), first.What, first.Message, g.directoriesOf(all...)
+	own, messages := g.directoriesOf(c.Warnings...), slices.Compact(lists.Map(c.Warnings, func(w Warning) string { return w.Message }))
+	switch {
+	case len(c.Warnings) == 1:
+	case first.Directory == "":
+		c.Message = Some(messages, namesShown)
+	case len(own) == 1:
+		c.Message += fmt.Sprintf(" (and %d more of this kind)", len(c.Warnings)-1)
+	default:
+		c.What = fmt.Sprintf("%d directories in %s", len(own), Some(enclosing(own), namesShown))
+		if len(messages) > 1 || first.What != first.Directory {
+			c.Message = "such as " + first.What + ": " + first.Message
+		}
+	}
+	c.Advice, c.Command = g.remedy(c, own)
+	return c
+}
+
+func setOf(names []string) map[string]bool {
+	set := make(map[string]bool, len(names))
+	for _, name := range names {
+		set[name] = true
+	}
+	return set
 }

@@ -13,7 +13,8 @@
 // both sent in parts. No directory is queried individually.
 //
 // One cause yields one warning: [SharedWarnings] reports a silent site, or a pool without replicas, once for all
-// directories that depend on it.
+// directories that depend on it. For people, [Survey.Causes] goes further: it groups the warnings that are alike, folds
+// consequences into their cause, and picks one command. [Survey.Protection] says what each pool would lose now.
 //
 // Only the Fetch functions do I/O.
 package overview

@@ -207,6 +207,12 @@ type Brief struct {
 	Copies        map[string]api.CopyCount // as in [api.Summary]
 }
 
+// NeedsDirectories reports whether more directories have problems than a command can name. [Survey.Causes] then needs
+// the map's directories to tell which trees contain no others.
+func (b Brief) NeedsDirectories() bool {
+	return len(b.Rows)-lists.Count(b.Rows, Row.Healthy) > namesShown
+}
+
 // FetchBrief fetches the unusual directories. complete is false if the hosts have fewer directories than the map
 // assigns to them. Only the full listing then shows which are missing.
 func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {

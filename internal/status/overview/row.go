@@ -41,6 +41,7 @@ type Row struct {
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
 
 	contents        *api.Contents // nil if the host has not told
+	mappedTo        string        // the node that should host it, if none has reported it
 	siteLacksQuorum bool          // set by [Survey.Warnings]
 }
 
@@ -54,7 +55,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 		if d.Error != "" {
 			why = errors.New(d.Error)
 		}
-		return Row{Mirror: Unreported(d, why, true), ID: d.ID, Mapping: d.State}
+		return Row{Mirror: Unreported(d, why, true), ID: d.ID, Mapping: d.State, mappedTo: cmp.Or(d.Node, d.MappedTo)}
 	}
 	return Row{
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,

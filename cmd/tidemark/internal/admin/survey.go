@@ -15,7 +15,6 @@ import (
 // Survey is the state of a whole site.
 type Survey struct {
 	overview.Survey
-	Brief bool // only the directories that need attention are of interest
 	// SingleMasters is the result of [overview.SingleMasters] for all directories.
 	SingleMasters []string
 }
@@ -31,8 +30,11 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	if err == nil {
 		if !all && m.DirectoryCount() > briefAbove {
 			if brief, complete, err := overview.FetchBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
+				if brief.NeedsDirectories() {
+					m.Directories, _ = overview.FetchDirectories(ctx, b.Conn()) // without them, commands have narrower scopes
+				}
 				survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
-				survey.Brief, survey.SingleMasters, survey.Copies = true, brief.SingleMasters, brief.Copies
+				survey.SingleMasters, survey.Copies = brief.SingleMasters, brief.Copies
 				return survey, nil
 			}
 		}
@@ -45,7 +47,7 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	}
 	rows, reports := c.directoryRows(ctx, m.Directories, m.Site.Instances)
 	survey := c.surveyOf(ctx, m, rows, reports)
-	survey.Brief, survey.SingleMasters = !all && len(m.Directories) > briefAbove, overview.SingleMasters(m.Directories)
+	survey.SingleMasters = overview.SingleMasters(m.Directories)
 	return survey, nil
 }
 

@@ -146,7 +146,7 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 // Status sends no request twice, and lists the directories only of a site that is small enough to show them.
 func TestStatusAsksOnce(t *testing.T) {
 	t.Parallel()
-	for directories, unasked := range map[int]string{directoriesShown: api.DirectorySummary.Subject(), directoriesShown + 1: api.DirectoryList.Subject()} {
+	for directories, unasked := range map[int]string{briefAbove: api.DirectorySummary.Subject(), briefAbove + 1: api.DirectoryList.Subject()} {
 		t.Run(strconv.Itoa(directories), func(t *testing.T) {
 			_, at, _ := largeSite(t, directories, 1)
 			asked := statusRequests(t, at)
@@ -183,7 +183,7 @@ func statusRequests(t *testing.T, at string) map[string]int {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
-	if _, err := s.Survey(ctx, false, directoriesShown); err != nil {
+	if _, err := s.Survey(ctx, false, briefAbove); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.Conn().FlushWithContext(ctx); err != nil {

@@ -24,15 +24,8 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-const (
-	// directoriesShown is the number of directories up to which the table lists all. For a larger site it lists only those
-	// that need attention.
-	directoriesShown = 20
-	// warningsShown bounds the ATTENTION lines of a brief status.
-	warningsShown = 20
-	// singleMastersNamed bounds the directories that the NOTE of a brief status names.
-	singleMastersNamed = 5
-)
+// briefAbove is the number of directories above which the plain status does not fetch the healthy ones.
+const briefAbove = 20
 
 // siteStatus is the output of `status`.
 type siteStatus struct {
@@ -50,11 +43,14 @@ type siteStatus struct {
 	FromLog bool `json:"from_log,omitempty"`
 	// SingleMasters are the directories that would not survive their node, if the site is a cluster.
 	SingleMasters []string `json:"single_masters,omitempty"`
-	// brief omits healthy directories.
-	brief    bool
-	critical int     // the number of critical items in Attention
-	ignored  int     // the number of items at the end of Attention that --check ignores
-	worstLag float64 // the largest lag of a replica, in seconds
+	// Causes groups the items of Attention.
+	Causes     []overview.Cause          `json:"causes"`
+	Protection []overview.PoolProtection `json:"protection"`
+
+	notes    []overview.Cause // what the plain status shows although it is no condition
+	critical int              // the number of critical items in Attention
+	ignored  int              // the number of items at the end of Attention that --check ignores
+	worstLag float64          // the largest lag of a replica, in seconds
 }
 
 type siteName struct {
@@ -74,17 +70,18 @@ func newStatus(c *cli) *cobra.Command {
 	var check checkMode
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the whole site at a glance, what needs attention first", Args: check.args,
-		Long: fmt.Sprintf(`Status shows first what needs attention, with the reason and what to do; then the
-site, its nodes, pools, directories, jobs and peers. A site with more than %d
-directories lists only those that need attention; --all and -o json list all of them.
+		Long: `Status fits one screen. It says how the site is, names each cause of a problem once
+with one command, and sums up each pool: its copies at this site, and the age of its
+oldest replica, snapshot and backup. --all lists every problem with all its remedies,
+and the nodes, directories, jobs and peers. -o json has everything.
 
 --check prints one line for monitoring plugins, with performance data. It exits with 0 when
 nothing needs attention, 5 when something does, and 6 when the site does not answer. --check=nagios
 exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
 has no undelivered writes is listed, and does not count for a check. Nor does the NOTE
-about the directories of a cluster that have one master.`, directoriesShown),
+about the directories of a cluster that have one master.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, directoriesShown)
+			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, briefAbove)
 			status := statusOf(survey)
 			if check != checkOff {
 				return c.showCheck(check, status, err)
@@ -92,10 +89,13 @@ about the directories of a cluster that have one master.`, directoriesShown),
 			if err != nil {
 				return err
 			}
-			return c.Show(status, status.table)
+			if everything {
+				return c.Show(status, status.table)
+			}
+			return c.Show(status, status.screen)
 		}),
 	}
-	cmd.Flags().BoolVar(&everything, "all", false, "show every directory, including healthy ones")
+	cmd.Flags().BoolVar(&everything, "all", false, "list every problem, node, directory, job and peer")
 	cmd.Flags().VarPF(&check, "check", "", "print a one-line result; --check=nagios also uses the exit codes of monitoring plugins").NoOptDefVal = "true"
 	return cmd
 }
@@ -105,13 +105,18 @@ func statusOf(survey admin.Survey) siteStatus {
 	status := siteStatus{
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
 		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Rows), FromLog: survey.FromLog,
-		Certificates: survey.Details.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.Reports.WorstLag,
-		SingleMasters: survey.SingleMasters,
+		Certificates: survey.Details.Certificates, Jobs: []api.Job{}, worstLag: survey.Reports.WorstLag,
+		SingleMasters: survey.SingleMasters, Protection: survey.Protection(),
 	}
 	for _, d := range survey.Rows {
 		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
-	status.setAttention(survey.Warnings())
+	warnings := survey.Warnings()
+	status.setAttention(warnings)
+	status.Causes = term.List(survey.Causes(warnings))
+	if len(survey.SingleMasters) > 0 {
+		status.notes = append(status.notes, singleMasterNote(survey.Survey, survey.SingleMasters))
+	}
 	return status
 }
 
@@ -135,7 +140,10 @@ func nodesOf(instances []api.Instance) []nodeStatus {
 	return sorted
 }
 
+// table prints the status for --all.
 func (s siteStatus) table(t *term.Table) {
+	t.Message(s.headline())
+	t.Gap()
 	s.attentionRows(t)
 	s.singleMasterRow(t)
 	t.Row("site:", s.Site.Name)
@@ -145,6 +153,8 @@ func (s siteStatus) table(t *term.Table) {
 	for _, c := range s.Certificates {
 		t.Row("certificate:", c.Node, c.Listener, "expires "+c.Expires.Time().Format(time.RFC3339))
 	}
+	t.Gap()
+	protectionRows(t, s.Protection)
 	t.Gap()
 	s.poolRows(t)
 	s.directoryRows(t)
@@ -180,7 +190,7 @@ func (s siteStatus) poolRows(t *term.Table) {
 			unhealthy[d.Pool()]++
 		}
 	}
-	t.Row("POOL", "MIRRORING", "DIRECTORIES", "UNUSUAL", "PEERS")
+	t.Row("POOL", "MIRRORING", "DIRECTORIES", "WITH PROBLEMS", "PEERS")
 	for _, p := range s.Pools {
 		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, unhealthy[p.Pool], p.Peers)
 	}
@@ -188,10 +198,6 @@ func (s siteStatus) poolRows(t *term.Table) {
 
 func (s siteStatus) directoryRows(t *term.Table) {
 	shown := s.Directories
-	if s.brief {
-		shown = slices.DeleteFunc(slices.Clone(shown), overview.Row.Healthy)
-		shown = shown[:min(len(shown), directoriesShown)]
-	}
 	if len(shown) == 0 {
 		return
 	}
@@ -221,17 +227,9 @@ func (s siteStatus) directoryRows(t *term.Table) {
 }
 
 func (s siteStatus) jobRows(t *term.Table) {
-	shown := s.Jobs
-	if s.brief {
-		shown = shown[:min(len(shown), directoriesShown)]
-	}
-	if len(shown) == 0 {
-		return
-	}
-	t.Gap()
-	jobRows(t, shown...)
-	if more := len(s.Jobs) - len(shown); more > 0 {
-		t.Line(fmt.Sprintf("and %d more: tidemark job list", more))
+	if len(s.Jobs) > 0 {
+		t.Gap()
+		jobRows(t, s.Jobs...)
 	}
 }
 
@@ -251,30 +249,23 @@ func (s *siteStatus) setAttention(warnings []overview.Warning) {
 // attentionRows prints the warnings as plain lines, because they contain commands to copy and differ too much for
 // columns.
 func (s siteStatus) attentionRows(t *term.Table) {
-	shown := s.Attention
-	if more := len(shown) - warningsShown; s.brief && more > 0 {
-		shown = append(shown[:warningsShown:warningsShown], overview.Attention{What: fmt.Sprintf("and %d more", more), Message: "tidemark status --all"})
-	}
-	for _, w := range shown {
+	for _, w := range s.Attention {
 		line := "ATTENTION  " + w.What + "  " + term.OneLine(w.Message)
 		if !strings.Contains(w.Message, w.Do) {
 			line += "  " + w.Do
 		}
 		t.Message(line)
 	}
-	if len(shown) > 0 {
+	if len(s.Attention) > 0 {
 		t.Gap()
 	}
 }
 
-// singleMasterRow names the directories that would not survive their node. A brief status names only the first.
+// singleMasterRow names the directories that would not survive their node.
 func (s siteStatus) singleMasterRow(t *term.Table) {
 	named := len(s.SingleMasters)
 	if named == 0 {
 		return
-	}
-	if s.brief {
-		named = singleMastersNamed
 	}
 	t.Message("NOTE  " + overview.SingleMasterText(s.SingleMasters, named))
 	t.Gap()

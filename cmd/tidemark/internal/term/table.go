@@ -8,6 +8,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"github.com/mattn/go-runewidth"
 	"golang.org/x/term"
 
 	"tidemark/cmd/tidemark/internal/columns"
@@ -56,6 +57,16 @@ func (t *Table) Line(text string) { t.line(text, 0) }
 
 // Message is [Table.Line] for sentences, which a terminal shows wrapped.
 func (t *Table) Message(text string) { t.line(text, t.width) }
+
+// Height returns how many lines some messages take on a terminal of a width.
+func (t *Table) Height(width int, messages ...string) (lines int) {
+	for _, text := range messages {
+		for line := range strings.SplitSeq(wrapMessage(t.redirected(text), width), "\n") {
+			lines += 1 + (runewidth.StringWidth(line)-1)/width
+		}
+	}
+	return lines
+}
 
 func (t *Table) line(text string, width int) {
 	t.recording = false

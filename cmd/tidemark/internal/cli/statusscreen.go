@@ -1,0 +1,130 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// screenLines and screenColumns are the screen that the plain status fits.
+	screenLines   = 24
+	screenColumns = 100
+	// poolsShown bounds the rows of its summary, and namesListed each of its lists.
+	poolsShown  = 5
+	namesListed = 3
+)
+
+// screen prints the plain status. Causes get the lines that the summary leaves.
+func (s siteStatus) screen(t *term.Table) {
+	const frame = 6 // the headline, two gaps, the summary's header, the inventory and the last line
+	pools := s.Protection
+	if len(pools) > poolsShown {
+		rest := overview.TotalProtection(pools[poolsShown-1:])
+		rest.Pool = fmt.Sprintf("(%d more)", len(pools)-poolsShown+1)
+		pools = append(slices.Clone(pools[:poolsShown-1]), rest)
+	}
+	t.Message(s.headline())
+	t.Gap()
+	causeLines(t, slices.Concat(s.Causes, s.notes), screenLines-frame-len(pools))
+	protectionRows(t, pools)
+	t.Message(s.inventory())
+	t.Line("each directory, and all remedies: " + overview.ShowAll)
+}
+
+// headline says how the site is, with the state that --check reports.
+func (s siteStatus) headline() string {
+	state, _ := s.check(nil)
+	problems, affected := 0, map[string]bool{}
+	for _, c := range s.Causes {
+		if c.Rank != condition.Noted {
+			problems++
+			for _, name := range c.Directories {
+				affected[name] = true
+			}
+		}
+	}
+	line := fmt.Sprintf("%s  site %s: ", state, s.Site.Name)
+	if problems == 0 {
+		return line + "nothing needs attention"
+	}
+	line += quantity.Count(problems, "problem", "problems")
+	if len(affected) > 0 {
+		total := overview.TotalProtection(s.Protection).Directories
+		line += fmt.Sprintf(", in %d of %s", len(affected), quantity.Count(total, "directory", "directories"))
+	}
+	return line
+}
+
+// causeLines prints as many causes as fit in some lines, but at least one, and names the others.
+func causeLines(t *term.Table, causes []overview.Cause, room int) {
+	for i, c := range causes {
+		label := "ATTENTION"
+		if c.Rank == condition.Noted {
+			label = "NOTE"
+		}
+		text := label + "  " + term.OneLine(c.What) + "  " + term.OneLine(c.Message)
+		if also := c.Also(); also != "" {
+			text += "; as a result: " + also
+		}
+		lines := []string{text, "  " + term.OneLine(c.Advice), "    " + c.Command}
+		if c.Advice == "" {
+			lines = slices.Delete(lines, 1, 2)
+		}
+		room -= t.Height(screenColumns, lines...)
+		if i > 0 && room < min(1, len(causes)-i-1) {
+			names := lists.Map(causes[i:], func(c overview.Cause) string { return strings.ReplaceAll(string(c.Condition), "_", " ") })
+			t.Message(label + "  not shown: " + overview.Some(names, namesListed))
+			break
+		}
+		for _, line := range lines[:len(lines)-1] {
+			t.Message(line)
+		}
+		t.Line(lines[len(lines)-1])
+	}
+	if len(causes) > 0 {
+		t.Gap()
+	}
+}
+
+// singleMasterNote describes the directories that would not survive their node, in the form of a cause.
+func singleMasterNote(survey overview.Survey, names []string) overview.Cause {
+	return overview.Cause{
+		Condition: "one master", Rank: condition.Noted, What: overview.Some(names, 1), Message: "one master, which would not survive the loss of its node",
+		Advice: "with three nodes, keep three:", Command: survey.SingleMasterCommand(names),
+	}
+}
+
+// protectionRows says for each pool what it would lose now.
+func protectionRows(t *term.Table, pools []overview.PoolProtection) {
+	t.Row("POOL", "DIRECTORIES", "COPIES", "OLDEST REPLICA", "OLDEST SNAPSHOT", "OLDEST BACKUP")
+	for _, p := range pools {
+		directories := fmt.Sprintf("%d (%d primary)", p.Directories, p.Primaries)
+		if p.Directories == 0 || p.Replica.Unknown > 0 { // a host that tells nothing does not tell the roles either
+			directories = fmt.Sprint(p.Directories)
+		}
+		t.Row(p.Pool, directories, p.CopiesText(), overview.CoverageText(p.Replica), overview.CoverageText(p.Snapshot), overview.CoverageText(p.Backup))
+	}
+}
+
+// inventory names the site's nodes and peers, and the kinds of its jobs.
+func (s siteStatus) inventory() string {
+	some := func(names []string) string {
+		slices.Sort(names)
+		return cmp.Or(overview.Some(slices.Compact(names), namesListed), "none")
+	}
+	jobs := some(lists.Map(s.Jobs, func(j api.Job) string { return fmt.Sprint(j.Type) }))
+	if len(s.Jobs) > 0 {
+		jobs = fmt.Sprintf("%d (%s)", len(s.Jobs), jobs)
+	}
+	return "nodes: " + some(lists.Map(s.Nodes, func(n nodeStatus) string { return n.Node })) +
+		"; peers: " + some(lists.Map(s.Peers, func(p overview.PoolPeer) string { return p.Site })) + "; jobs: " + jobs
+}

@@ -1,0 +1,185 @@
+package overview
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// anyDirectory stands for the directory in a step. No quoted word equals it.
+const anyDirectory = "<directory>"
+
+// blank matches a word that the operator has to replace.
+var blank = regexp.MustCompile(`^(AGE|FILE|SIZE|NAME|SITE)$`)
+
+// ShowAll is the command that lists every warning with all its remedies.
+const ShowAll = "tidemark status --all"
+
+// remedy returns the one command for a cause, and the words that lead up to it. It is the first that the warnings
+// offer, if that is right for all their directories and gives nothing up. Otherwise it shows more.
+func (g *grouping) remedy(c Cause, directories []string) (advice, command string) {
+	if advice, command = g.moveRemedy(c, directories); command != "" {
+		return advice, command
+	}
+	first := c.Warnings[0]
+	before, steps := hints.FirstLine(first.Do)
+	switch {
+	case len(steps) == 0, slices.ContainsFunc(steps, needsThought):
+	case strings.Contains(first.What, "tidemark "): // a user's name must not become a command
+	case len(directories) <= 1 && len(c.Warnings) == 1:
+		command = inOneLine(lists.Map(steps, hints.Step.String))
+	default:
+		command = g.widened(c.Warnings, directories)
+	}
+	switch {
+	case command == "":
+		if len(steps) > 0 { // keep the alternatives that need no command
+			before = before[:max(0, strings.LastIndex(before, Or))]
+		}
+		return strings.TrimPrefix(before+"; see more:", "; "), cmp.Or(showCommand(c.Condition, directories), ShowAll)
+	case strings.HasSuffix(before, "`"), strings.HasSuffix(before, "("): // it is in the middle of a sentence
+		return first.Do, command
+	case slices.ContainsFunc(c.Warnings, func(w Warning) bool { return !strings.HasPrefix(w.Do, before) }):
+		return "for " + first.What + ", and likewise for the others: " + strings.TrimSpace(before), command
+	}
+	return strings.TrimSpace(before), command
+}
+
+// needsThought reports whether a step must not be pasted as it is: it has a blank, or gives something up for good.
+func needsThought(s hints.Step) bool {
+	return slices.ContainsFunc(s, blank.MatchString) || s.Is("image remove", "cluster remove", "client evict", "mirror peer remove")
+}
+
+// moveRemedy returns the remedy for a primary site that is silent, or for this site after another has replaced it.
+func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command string) {
+	only := func(keep func(*Row) bool) []string {
+		return slices.DeleteFunc(slices.Clone(directories), func(name string) bool { return g.rows[name] == nil || !keep(g.rows[name]) })
+	}
+	var moved, flags []string
+	verb := "failback"
+	switch {
+	case c.Condition == condition.ReplicaStalled && isSite(c.Warnings[0]):
+		verb, flags, moved = "failover", []string{"--force", "--dry-run"}, only((*Row).canTakeOver)
+		advice = "check the site and the link; if it is gone, see what a take-over loses, then omit --dry-run:"
+	case c.Condition == condition.SplitBrain:
+		moved = only((*Row).promotedOver)
+		advice = "fetch what was written at the other site, and move the work back here:"
+	}
+	scopes := g.exactly(moved, func(d api.Directory) bool {
+		row := g.rows[d.Name]
+		return d.Role == events.Master && (row == nil || row.Split == nil)
+	})
+	if len(scopes) > namesShown {
+		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
+		advice = "see the plan first, and narrow its scope if it moves directories that are to stay:"
+	}
+	return advice, inTurn(lists.Map(scopes, func(scope string) string {
+		if pool := strings.TrimSuffix(scope, treeSuffix); !strings.Contains(pool, "/") {
+			scope = pool
+		}
+		return hints.Command(append([]string{verb, scope}, flags...)...)
+	}))
+}
+
+// canTakeOver reports whether a replica is whole, and the silent site is its primary and not one on the way there.
+func (row Row) canTakeOver() bool {
+	o := row.Outage
+	return o != nil && o.Site != "" && o.Relay == "" && (row.Primary == o.Site || row.Demoted) && !row.Unpromotable
+}
+
+// promotedOver reports whether another site was promoted by force while this one was primary.
+func (row Row) promotedOver() bool {
+	forced := func(t api.SplitTag) bool { return t.Reason == events.TagForced }
+	s := row.Split
+	return s != nil && s.Ours.Primary && s.Theirs.Primary && slices.ContainsFunc(s.Theirs.Tags, forced) && !slices.ContainsFunc(s.Ours.Tags, forced)
+}
+
+// widened returns the command that does for several directories what their warnings offer for each, or "".
+func (g *grouping) widened(warnings []Warning, directories []string) string {
+	step := commonStep(warnings, directories)
+	switch {
+	case !slices.Contains(step, anyDirectory):
+		return step.String()
+	case step.Is("mirror status", "mirror retained", "journal status", "cluster status", "schedule list", "client list", "image list", "history "+anyDirectory):
+		return forScopes(step, enclosing(directories))
+	case step.Is("mirror resync"): // of a tree, it takes only the directories that need it
+		return forScopes(step, g.exactly(directories, func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }))
+	case step.Is("mirror add", "mirror set", "mirror resume", "mirror verify", "mirror promote "+anyDirectory, "cluster set", "history set", "schedule run", "client clear", "scrub "+anyDirectory):
+		return forScopes(step, g.exactly(directories, func(api.Directory) bool { return false }))
+	}
+	return forScopes(step, lists.Map(directories, argument))
+}
+
+func (row Row) needsNoResync() bool {
+	rank, unhealthy := row.Worst()
+	return !unhealthy || !rank.Critical()
+}
+
+// commonStep returns the one step that warnings offer first, apart from the directory in it, or nil.
+func commonStep(warnings []Warning, directories []string) (common hints.Step) {
+	names := map[string]bool{}
+	for _, name := range directories {
+		names[hints.Words(name)], names[hints.Words(argument(name))] = true, true
+	}
+	for _, w := range warnings {
+		_, steps := hints.FirstLine(w.Do)
+		if len(steps) == 0 {
+			return nil
+		}
+		for _, step := range steps {
+			if i := slices.IndexFunc(step, func(word string) bool { return names[word] }); i > 1 && !step.Is("mirror peer") {
+				step[i] = anyDirectory
+			}
+			if common != nil && !slices.Equal(common, step) {
+				return nil
+			}
+			common = step
+		}
+	}
+	return common
+}
+
+// forScopes returns a line that runs a step for each of a few scopes, or "" if there are too many.
+func forScopes(step hints.Step, scopes []string) string {
+	if len(scopes) > namesShown {
+		return ""
+	}
+	return inOneLine(lists.Map(scopes, func(scope string) string {
+		one := slices.Clone(step)
+		one[slices.Index(one, anyDirectory)] = hints.Words(scope)
+		return one.String()
+	}))
+}
+
+func inOneLine(commands []string) string { return strings.Join(commands, " && ") }
+
+// showCommand returns a command that tells more about a condition than [ShowAll] does, or "".
+func showCommand(c condition.Name, directories []string) string {
+	each := func(command string) string {
+		return forScopes(hints.Step{"tidemark", command, anyDirectory}, enclosing(directories))
+	}
+	switch c {
+	case condition.DiskFull, condition.DiskFilling:
+		return hints.Command("df")
+	case condition.ConflictImage, condition.WritesRefused:
+		return each("image list --conflicts")
+	case condition.SplitBrain, condition.CopySyncing, condition.ReplicaLagging, condition.ReplicaMissing:
+		return each("mirror status")
+	default:
+		return ""
+	}
+}
+
+// SingleMasterCommand returns the command that gives some directories more masters, or else one that shows them.
+func (s Survey) SingleMasterCommand(directories []string) string {
+	step := hints.Step{"tidemark cluster set", anyDirectory, "--masters", strconv.Itoa(api.SafeMasters)}
+	return cmp.Or(forScopes(step, newGrouping(s).exactly(directories, func(api.Directory) bool { return false })), ShowAll)
+}
