@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
+	"tidemark/services/journal/internal/scheduler"
 )
 
 // scheduleRig is a jobRig whose schedules have a clock of their own. It starts at 2026-05-01 10:30 UTC.
@@ -293,6 +294,25 @@ func TestRestoreLeavesSchedulesAlone(t *testing.T) {
 	}
 	r.roundsAt("2026-05-01 12:01", "2026-05-01 13:00")
 	r.has("a", "h-20260501T120000Z h-20260501T130000Z")
+}
+
+func TestReturnedPrimaryIsOverdueOnlyWhenDue(t *testing.T) {
+	r := newScheduleRig(t)
+	r.do(api.ScheduleCreate, hourly(2))
+	r.roundsAt("2026-05-01 11:00")
+	now := time.Date(2026, 5, 1, 11, 58, 0, 0, time.UTC) // the directory's own scheduler stays at 11:00
+	returned := scheduler.New(scheduler.Config{
+		Copy: r.d.opened.Copy, Backups: r.d.backups, Now: func() time.Time { return now },
+		Trees:    func() map[string]events.TreeScheduleSet { return nil },
+		Replaced: func() (may, is bool) { return true, true },
+	})
+	for _, due := range []bool{false, true} {
+		now = now.Add(time.Minute)
+		returned.Round(t.Context())
+		if got := returned.Describe()[0]; got.Overdue != due || (got.Error != "") != due {
+			t.Errorf("at %s: %+v", now, got)
+		}
+	}
 }
 
 // A former primary that awaits its resync must not stop the schedules of a primary that restarts.

@@ -206,7 +206,7 @@ func (s *Scheduler) report(name string, err error) {
 func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (again time.Time, f failure) {
 	retry := func() time.Time { return s.cfg.Now().Add(retryInterval) }
 	if replaced {
-		return retry(), failure{err: fault.New(fault.SplitBrain, "another site is primary too, and a snapshot here would make a resync necessary"), overdue: true}
+		return retry(), s.heldBack(name)
 	}
 	treeErr := s.followTree(ctx, name)
 	one, found := s.table().Find(name)
@@ -232,6 +232,19 @@ func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (agai
 		return now, f
 	}
 	return again, f
+}
+
+// heldBack returns the failure of a schedule that may take no snapshot, which has none until a snapshot is due.
+func (s *Scheduler) heldBack(name string) failure {
+	one, found := s.table().Find(name)
+	if !found {
+		return failure{}
+	}
+	now := s.cfg.Now()
+	if calendar, err := s.calendar(one.Settings); err == nil && upcoming(calendar, one, now).After(now) {
+		return failure{}
+	}
+	return failure{err: fault.New(fault.SplitBrain, "another site is primary too, and a snapshot here would make a resync necessary"), overdue: true}
 }
 
 // upcoming returns the time that a schedule runs for next.
