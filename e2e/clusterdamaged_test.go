@@ -70,7 +70,7 @@ func (s *site) awaitAdvice(texts ...string) {
 	s.t.Helper()
 	for _, text := range texts {
 		await(s.t, waitTimeout, "status at "+s.node()+" says "+text, func() error {
-			r := s.run("status")
+			r := s.run("status", "--all")
 			return unless(r.code != 0 && contains(r.String(), text), "%s", r)
 		})
 	}
@@ -79,7 +79,7 @@ func (s *site) awaitAdvice(texts ...string) {
 func (s *site) removeDamagedStores(t *testing.T) {
 	t.Helper()
 	await(t, waitTimeout, "status names the damaged store", func() error {
-		status := s.must("status")
+		status := s.must("status", "--all")
 		return unless(contains(status, "store-damaged"), "%s", status)
 	})
 	runTool(t, "", "rm", "-rf", filepath.Join(s.data(), "nats", "aside"), filepath.Join(s.data(), "nats", "damaged"))
@@ -178,7 +178,7 @@ func TestStoresDeletedUnderRunningNodesAreCopiedAgain(t *testing.T) {
 	c.flushBlock(c.nodes...)
 	for _, n := range deleted {
 		await(t, waitTimeout, "status names the store of "+n.node(), func() error {
-			r := whole.run("status")
+			r := whole.run("status", "--all")
 			return unless(contains(r.String(), filepath.Join(n.data(), "nats", "aside", "store-damaged")), "%s", r)
 		})
 	}

@@ -186,11 +186,11 @@ func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 	c.awaitWhole(clusterDirectory)
 	var export string
 	await(t, waitTimeout, "status names a conflict image and the store", func() error {
-		status := n3.must("status")
+		status := n3.must("status", "--all")
 		export = regexp.MustCompile(clusterImage + `\.conflict-[0-9.]+`).FindString(status)
 		return unless(export != "" && contains(status, "store-diverged"), "%s", status)
 	})
-	t.Log(n3.must("status"))
+	t.Log(n3.must("status", "--all"))
 	if _, err := try[any](n3, "status", "--check"); err == nil {
 		t.Error("the check passes")
 	}
@@ -198,7 +198,7 @@ func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 		t.Errorf("%s lacks the block", export)
 	}
 	n3.must("image", "remove", export)
-	if status := n3.must("status"); contains(status, export) {
+	if status := n3.must("status", "--all"); contains(status, export) {
 		t.Error(status)
 	}
 	n1.kill()

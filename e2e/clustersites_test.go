@@ -93,7 +93,7 @@ func TestTheOnlyCopyIsAwaited(t *testing.T) {
 	owner.kill()
 	other := c.but(owner)[0]
 	await(t, waitTimeout, "status names the node that has the copy", func() error {
-		r := other.run("status")
+		r := other.run("status", "--all")
 		return unless(contains(r.String(), "its copy is at node "+owner.node()+": start that"), "%s", r)
 	})
 	c.start(owner)

@@ -130,7 +130,7 @@ func TestRefilledCopyCastsNoSecondVote(t *testing.T) {
 				t.Errorf("%+v", r)
 			}
 			demandRightContent(t, copiedImage, c.nodes...)
-			if status := rotten.must("status"); contains(status, "copies differ") {
+			if status := rotten.must("status", "--all"); contains(status, "copies differ") {
 				t.Error(status)
 			}
 		})

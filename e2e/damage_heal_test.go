@@ -32,7 +32,7 @@ var waysOut = []wayOut{
 	{regexp.MustCompile(`is the store of node .* or an empty --data`), func(s *sweptSite, n *site, _ []string) { removeAll(s.t, n.data()) }},
 	{regexp.MustCompile(`tidemark .*access compare`), func(s *sweptSite, _ *site, _ []string) { s.nodes[0].run("access", "compare", "--accept") }},
 	{regexp.MustCompile(`tidemark .*scrub `), func(s *sweptSite, _ *site, _ []string) { s.nodes[0].run("scrub", clusterDirectory, "--wait") }},
-	{regexp.MustCompile(`files that its metadata do not know.*delete them`), func(s *sweptSite, n *site, _ []string) {
+	{regexp.MustCompile(`files? that its metadata do not know.*delete them`), func(s *sweptSite, n *site, _ []string) {
 		strays, _ := filepath.Glob(filepath.Join(n.data(), "replicas", "*", "layers", "*.stray"))
 		removeNamed(s, n, append([]string{""}, strays...))
 	}},

@@ -114,7 +114,7 @@ func TestDeployedNATSCluster(t *testing.T) {
 	all[0].createImage(clusterImage, "8MiB")
 	c.keepThrice(clusterDirectory)
 	all[0].awaitNoAttention()
-	if status := all[0].must("status"); !contains(status, "quorum") {
+	if status := all[0].must("status", "--all"); !contains(status, "quorum") {
 		t.Errorf("the durability is not quorum:\n%s", status)
 	}
 	owner := c.owner(clusterImage, c.nodes...)

@@ -73,7 +73,7 @@ func TestSingleMastersAreNamed(t *testing.T) {
 			t.Error(r)
 		}
 	}
-	if shown := n.must("status"); !strings.HasSuffix(shown, "one master\n") {
+	if shown := n.must("status", "--all"); !strings.HasSuffix(shown, "one master\n") {
 		t.Errorf("the directory's row does not show it:\n%s", shown)
 	}
 	n.awaitNoAttention()
@@ -81,7 +81,7 @@ func TestSingleMastersAreNamed(t *testing.T) {
 		t.Errorf("status names %q", got)
 	}
 	c.keepThrice(clusterDirectory)
-	if shown := n.must("status"); contains(shown, "survive") {
+	if shown := n.must("status", "--all"); contains(shown, "survive") {
 		t.Error(shown)
 	}
 }

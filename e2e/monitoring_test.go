@@ -81,8 +81,8 @@ func TestReplicaTellsOfItsPrimary(t *testing.T) {
 	west.start()
 	demandStalled("(" + east.url() + ": connection refused)")
 	status := west.must("status")
-	line, _, _ := strings.Cut(status, "\n")
-	_, command, found := strings.Cut(line, "gone for good: tidemark ")
+	_, command, _ := strings.Cut(status, "\n    tidemark ")
+	command, _, found := strings.Cut(command, " --dry-run\n")
 	if strings.Count(status, "ATTENTION") != 1 || !found {
 		t.Fatal(status)
 	}
@@ -160,7 +160,7 @@ func TestPausedRelayIsNotThePrimary(t *testing.T) {
 	awaitLevel(t, east, north, "vms/a")
 	west.must("mirror", "pause", "vms/a")
 	north.awaitCheck(2, "(through site west)")
-	if status := north.must("status"); north.mirror("vms/a").Primary != "east" || contains(status, "promote") {
+	if status := north.must("status"); north.mirror("vms/a").Primary != "east" || contains(status, "--force") {
 		t.Error(status)
 	}
 }

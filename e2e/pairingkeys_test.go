@@ -222,7 +222,7 @@ func TestOneWayPairingAndGoingBack(t *testing.T) {
 	west.restartAs(old)
 	east.put(clusterImage, 0, textBlock("unheard"))
 	await(t, waitTimeout, "status names the way out", func() error {
-		shown := east.run("status").stdout
+		shown := east.run("status", "--all").stdout
 		return unless(contains(shown, "gone back to release 0.3.0 or earlier, remove the peer there, and import a new token"), "%s", shown)
 	})
 	west.must("mirror", "peer", "remove", "vms", "east")

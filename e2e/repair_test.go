@@ -108,7 +108,7 @@ func TestAlteredMasterServesTheRightBytes(t *testing.T) {
 			t.Errorf("%s lacks %s", node.node(), series)
 		}
 	}
-	if status := second.run("status"); !contains(status.stdout, "REPAIRED BLOCKS") {
+	if status := second.run("status", "--all"); !contains(status.stdout, "REPAIRED BLOCKS") {
 		t.Error(status)
 	}
 }
@@ -155,7 +155,7 @@ func TestSitesRepairEachOther(t *testing.T) {
 	if err := guest.ReadAt(t.Context(), block, 3*4096); !errors.Is(err, wire.EIO) {
 		t.Fatalf("a block without a good copy: %v", err)
 	}
-	if status := east.run("status"); !contains(status.stdout, "cannot be read at 12288 (4KiB)") {
+	if status := east.run("status", "--all"); !contains(status.stdout, "cannot be read at 12288 (4KiB)") {
 		t.Error(status)
 	}
 	copy(want[3*4096:], textBlock("overwritten"))

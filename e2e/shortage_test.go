@@ -78,7 +78,7 @@ func TestShortagesOtherThanBytes(t *testing.T) {
 			s.must("snap", "create", "vms/prod/a@applied")
 			end := c.begin(s)
 			await(t, waitTimeout, "the cause is named", func() error {
-				if r := s.run("status"); !strings.Contains(r.stdout, c.says) {
+				if r := s.run("status", "--all"); !strings.Contains(r.stdout, c.says) {
 					return errors.New(r.String())
 				}
 				return nil

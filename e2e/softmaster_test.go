@@ -88,11 +88,11 @@ func TestSoftMaster(t *testing.T) {
 	}
 	demandTextAt(owner, images[kept].Name, first, "soft")
 	await(t, waitTimeout, "status names the refused writes, although the soft master was restarted", func() error {
-		status := owner.must("status")
+		status := owner.must("status", "--all")
 		return unless(contains(status, "refused writes of the soft master at "+soft.node()), "%s", status)
 	})
 	owner.must("image", "remove", images[kept].Name)
-	if status := owner.must("status"); contains(status, "refused writes") {
+	if status := owner.must("status", "--all"); contains(status, "refused writes") {
 		t.Error(status)
 	}
 }

@@ -130,7 +130,7 @@ func TestSynchronousWhenAway(t *testing.T) {
 	east.kill()
 	east.start()
 	awaitSynchrony(east, "degraded", "")
-	if status := east.run("status"); !contains(status.String(), "degraded: flushes are safe at this site only") {
+	if status := east.run("status", "--all"); !contains(status.String(), "degraded: flushes are safe at this site only") {
 		t.Errorf("status: %s", status)
 	}
 	wire.Heal()

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 )
 
 // Limits of an image's attributes.
@@ -180,7 +181,7 @@ func (img *Image) check(intent events.Event) error {
 		return CheckImage(e.Size, img.objectSize)
 	case events.ImageRemoved:
 		if n := len(a.snapshots); n > 0 {
-			return fault.New(fault.Busy, "image %q has %d snapshots", a.names[0], n)
+			return fault.New(fault.Busy, "image %q has %s", a.names[0], quantity.Count(n, "snapshot", "snapshots"))
 		}
 		if j, ok := cat.restorePoints.jobs.Find(func(j Job) bool { return j.ServesParentReads() && j.Involves(img.id) }); ok {
 			return fault.New(fault.Busy, "image %q is in job %v, which is ready", a.names[0], j.ID())
@@ -275,7 +276,7 @@ func (cat *catalogue) checkSnapshots(e events.SnapshotsCreated) error {
 			return fault.New(fault.Exists, "snapshot %q of image %q %w", e.Name, img.names[0], ErrExists)
 		}
 		if uint64(len(img.snapshots)) >= uint64(img.limit) {
-			return fault.New(fault.NoSpace, "image %q has %d snapshots, its limit", img.names[0], len(img.snapshots))
+			return fault.New(fault.NoSpace, "image %q has %s, its limit", img.names[0], quantity.Count(len(img.snapshots), "snapshot", "snapshots"))
 		}
 	}
 	return nil
@@ -315,7 +316,7 @@ func (cat *catalogue) checkSnapshot(img *Image, id events.SnapshotID, intent eve
 			return fault.New(fault.Usage, "snapshot %q is not protected", s.name)
 		}
 		if n := cat.children()[s]; n > 0 {
-			return fault.New(fault.Busy, "snapshot %q has %d clones", s.name, n)
+			return fault.New(fault.Busy, "snapshot %q has %s", s.name, quantity.Count(n, "clone", "clones"))
 		}
 	case events.SnapshotRolledBack:
 		if img.has(events.FeatureReadOnly) {

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 )
 
@@ -390,7 +391,7 @@ func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 		case s == nil || !j.Involves(s.image.id) || slices.Contains(e.Remove[:i], id):
 			return fault.New(fault.NotFound, "there is no snapshot %d: %w", id, ErrNotFound)
 		case clones[s] > 0:
-			return fault.New(fault.Busy, "snapshot %q has %d clones", s.name, clones[s])
+			return fault.New(fault.Busy, "snapshot %q has %s", s.name, quantity.Count(clones[s], "clone", "clones"))
 		}
 	}
 	return nil

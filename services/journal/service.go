@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
@@ -278,7 +279,7 @@ func (s *Service) checkEmpty(ctx context.Context, id events.DirectoryID, name ev
 	case err != nil:
 		return fmt.Errorf("check whether %s is empty: %w", name, err)
 	case images > 0:
-		return fault.New(fault.Busy, "it holds %d images: remove them first", images)
+		return fault.New(fault.Busy, "it holds %s first", quantity.Count(images, "image: remove it", "images: remove them"))
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ func (row Row) fileWarnings(node string, b api.BadBlocks) (found []Warning) {
 
 // LostFilesText describes lost files, and why they are not restored.
 func LostFilesText(lost api.LostFiles) string {
-	text := fmt.Sprintf("%d files in %s were deleted or replaced while in use: %s", lost.Count, lost.Folder, Some(lost.Files, 3))
+	text := fmt.Sprintf("in %s, %s deleted or replaced while in use: %s", lost.Folder, quantity.Count(lost.Count, "file was", "files were"), Some(lost.Files, 3))
 	if lost.Unrestored != "" {
 		text += "; not written again: " + lost.Unrestored
 	}

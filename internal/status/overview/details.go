@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -131,7 +132,7 @@ func restoreWarnings(all []api.AccessReport) (found []Warning) {
 	for _, g := range all {
 		if g.Restored {
 			found = append(found, Warn(condition.SiteRestored, g.Node,
-				fmt.Sprintf("the site is older than it was, as after a backup was restored: %d peers, tokens or keys differ", len(g.Changes)),
+				fmt.Sprintf("the site is older than it was, as after a backup was restored: %s", quantity.Count(len(g.Changes), "peer, token or key differs", "peers, tokens or keys differ")),
 				hints.Command("access", "compare")))
 		}
 	}

@@ -208,7 +208,7 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.Error != "":
 		return row.warning(row.errorCondition(), cmp.Or(row.errorHint(), "remove the cause that it names: "+hints.Command("mirror", "status", row.Directory)), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
-		return row.warning(condition.DirectoryMoving, row.movingHint(), "it is not where it should be yet: %s", row.Mapping), true
+		return row.warning(condition.DirectoryMoving, row.movingHint(), "it is not where it should be yet: %s", MappingName(row.Mapping)), true
 	case row.primaryState() != "" && !row.isOpen():
 		return row.warning(condition.DirectoryMoving, row.movingHint(), "it takes no requests yet: %s", row.primaryState()), true
 	}
@@ -294,7 +294,7 @@ func (row Row) damageWarnings() []Warning {
 	}
 	if n := len(row.StrayFiles); n > 0 {
 		found = append(found, row.warning(condition.StrayFiles, "put the newer meta.db back if there is one; delete them if all images are as they should be",
-			"its copy at node %s has %d files that its metadata do not know: %s", row.Node, n, row.StrayFiles[0]))
+			"its copy at node %s has %s that its metadata do not know: %s", row.Node, quantity.Count(n, "file", "files"), row.StrayFiles[0]))
 	}
 	return found
 }

@@ -16,7 +16,7 @@ import (
 
 // ScrubText sums up the result of a scrub.
 func ScrubText(r *api.ScrubResult) string {
-	text := fmt.Sprintf("%s checked, %d blocks repaired, %d damaged", quantity.Size(r.CheckedBytes), r.RepairedBlocks, r.DamagedBlocks)
+	text := fmt.Sprintf("%s checked, %s repaired, %d damaged", quantity.Size(r.CheckedBytes), quantity.Count(r.RepairedBlocks, "block", "blocks"), r.DamagedBlocks)
 	if r.DifferingBlocks > 0 {
 		text += fmt.Sprintf(", %d differing", r.DifferingBlocks)
 	}
@@ -58,7 +58,7 @@ func (row Row) scrubWarnings() (found []Warning) {
 		advice := "check disks and memory; write those ranges again or remove what shows them; then: " + scrub + Or +
 			"read them over NBD at each copy's node, and add --trust NODE for the one that is right"
 		found = append(found, row.warning(condition.CopiesDiffer, advice,
-			"its copies differ in %d blocks, and no majority tells which is right: %s", last.DifferingBlocks, Some(slices.Compact(where), 1)))
+			"its copies differ in %s, and no majority tells which is right: %s", quantity.Count(last.DifferingBlocks, "block", "blocks"), Some(slices.Compact(where), 1)))
 	}
 	if row.Scrub.Overdue {
 		since := "it has never been scrubbed"

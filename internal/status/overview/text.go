@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -85,6 +86,12 @@ func RoleName(r events.Role) string {
 	default:
 		return string(r)
 	}
+}
+
+// MappingName returns the display name of a state of the map. JSON and metric labels have the state's own value.
+func MappingName(state string) string {
+	names := map[string]string{Mapped: "hosted", "mapping": "opening", "resolving": "reopening", "shuffling": "moving", "unmapping": "removing"}
+	return cmp.Or(names[state], state)
 }
 
 // Some joins the first names with commas, up to the limit most, and appends the number of the rest.

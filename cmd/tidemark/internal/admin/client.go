@@ -56,6 +56,8 @@ type Config struct {
 
 	// Context names the stored context that URL, Creds and CA come from, or is empty.
 	Context string
+	// Unselected, if set, says that URL is the default because none of the stored contexts is selected.
+	Unselected string
 	// OnlyAt, if set, is the name or UUID that the site must have.
 	OnlyAt string
 	// Err says why it is not known how to reach the site. A command that never connects does not notice it.
@@ -107,6 +109,8 @@ func (c *Client) Connect() (*bus.Bus, error) {
 	if err != nil {
 		if c.cfg.Context != "" {
 			err = fmt.Errorf("context %s: %w", c.cfg.Context, err)
+		} else if c.cfg.Unselected != "" {
+			err = fmt.Errorf("%s; %w", c.cfg.Unselected, err)
 		}
 		return nil, err
 	}

@@ -290,7 +290,7 @@ func takes(least, most int) cobra.PositionalArgs {
 					return fmt.Errorf("%q stands alone: write a size as one word, like 1%s", arg, arg)
 				}
 			}
-			return fmt.Errorf("%d arguments where %s is expected", len(args), cmd.UseLine())
+			return fmt.Errorf("%s where %s is expected", quantity.Count(len(args), "argument", "arguments"), cmd.UseLine())
 		}
 		return nil
 	}
@@ -300,7 +300,7 @@ func takes(least, most int) cobra.PositionalArgs {
 func (c *cli) clientConfig() admin.Config {
 	to, err := c.target()
 	return admin.Config{
-		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name, OnlyAt: c.site.onlyAt, Err: err,
+		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name, OnlyAt: c.site.onlyAt, Err: err, Unselected: c.unselected(),
 		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts,
 	}
 }

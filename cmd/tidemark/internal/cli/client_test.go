@@ -107,7 +107,7 @@ func TestClientIsListedEvictedAndCleared(t *testing.T) {
 	sitetest.Eventually(t, "it is away", func() bool { _, text := s.run("client list vms/db"); return strings.Contains(text, "delayed") })
 	s.says("client clear vms/db", 0, "^no client is stale or evicted")
 	s.says("client evict vms/db", 0, "^evicted "+id+` \(host7\)\n.*kept in a conflict image`)
-	s.says("status", 0, "^ATTENTION +vms/db +client evicted: "+id+".* client clear vms/db "+id)
+	s.says("status --all", 0, "^ATTENTION +vms/db +client evicted: "+id+".* client clear vms/db "+id)
 	s.says("status -o json", 0, `"absent_clients"`)
 	s.says("status --check", 0, "OK")
 	s.says("client clear vms/db", 0, "^cleared "+id)

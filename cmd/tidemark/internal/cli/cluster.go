@@ -324,7 +324,7 @@ func serverRows(t *term.Table, all api.Servers) {
 		t.Row(cmp.Or(s.Node, "("+s.ID+")"), s.Zone, s.Online, s.Current, s.Leader, s.Streams, s.Short)
 	}
 	if all.Leaderless > 0 {
-		t.Line(fmt.Sprintf("%d streams have no leader, and are not counted", all.Leaderless))
+		t.Line(quantity.Count(all.Leaderless, "stream has no leader, and is", "streams have no leader, and are") + " not counted")
 	}
 	if len(all.Removed) > 0 {
 		t.Line("removed: " + strings.Join(all.Removed, ", "))
@@ -392,7 +392,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 			return ""
 		}
 		held = true
-		return strings.TrimSuffix(fmt.Sprintf("%s still holds %d directories: %s", r.node, left.Directories, left.Waiting), ": ")
+		return strings.TrimSuffix(fmt.Sprintf("%s still holds %s: %s", r.node, quantity.Count(left.Directories, "directory", "directories"), left.Waiting), ": ")
 	})
 	switch {
 	case err != nil && (!hasServer || fault.CodeOf(err) != fault.NotFound): // a server's node may be unknown to policy
@@ -425,7 +425,7 @@ func (r *nodeRemoval) removeServer(ctx context.Context) error {
 		if left.Done {
 			return ""
 		}
-		return fmt.Sprintf("%s still keeps %d streams; %d are being copied", r.node, left.Streams, left.Short)
+		return fmt.Sprintf("%s still keeps %s; %s being copied", r.node, quantity.Count(left.Streams, "stream", "streams"), quantity.Count(left.Short, "is", "are"))
 	}, fault.Busy)
 }
 

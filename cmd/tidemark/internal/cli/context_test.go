@@ -209,9 +209,9 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 	abandonClient(t, stored[0], "vms/c")
 	eastByFlags := flagsOf("at-east") + stored[0].URLs[0]
 	both.await(eastByFlags+" client list vms/c", "delayed")
-	evict := both.await(eastByFlags+" status", `(tidemark --nats-url tls://\S+ --creds '/.* --nats-ca '/.* client evict vms/c[ \w]*)$`)
+	evict := both.await(eastByFlags+" status --all", `(tidemark --nats-url tls://\S+ --creds '/.* --nats-ca '/.* client evict vms/c[ \w]*)$`)
 	both.must(evict)
-	both.must(both.await("tidemark --context at-east status", `(tidemark --context at-east client clear vms/c \w+)$`))
+	both.must(both.await("tidemark --context at-east status --all", `(tidemark --context at-east client clear vms/c \w+)$`))
 
 	split := func(dir string) {
 		atWest.must("tidemark mirror promote --force " + dir + " && tidemark image meta set " + dir + "/disk by 'tidemark status'")
@@ -234,7 +234,7 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 
 	east.stop(t)
 	both.must("tidemark context use at-east")
-	both.must(both.await(flagsOf("at-west")+stored[1].URLs[0]+" status", `gone for good: (tidemark .* failover --force vms)$`))
+	both.must(both.await(flagsOf("at-west")+stored[1].URLs[0]+" status --all", `gone for good: (tidemark .* failover --force vms)$`))
 	atWest.await("tidemark mirror status vms/c", `^vms/c +primary +west`)
 }
 

@@ -124,7 +124,7 @@ func directoryRows(t *term.Table, all ...api.Directory) {
 	}
 	row("DIRECTORY", "ROLE", "NODE", "STATE", "DRILL SINCE", "ERROR")
 	for _, d := range all {
-		row(d.Name, d.Role, d.Node, d.State, drillSince(d), d.Error)
+		row(d.Name, d.Role, d.Node, overview.MappingName(d.State), drillSince(d), d.Error)
 	}
 }
 
@@ -162,7 +162,7 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("id:", d.ID)
 		t.Row("role:", d.Role)
 		t.Row("node:", d.Node)
-		t.Row("mapping:", d.State)
+		t.Row("placement:", overview.MappingName(d.State))
 		if from := d.ClonedFrom; from != nil && from.Image != nil {
 			t.Row("cloned from:", from.Image.From)
 		} else if from != nil {

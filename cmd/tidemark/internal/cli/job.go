@@ -449,7 +449,7 @@ func (c *cli) withProgress(name events.DirectoryName, stage string) api.Target {
 			return err
 		}
 		bar := c.Progress()
-		bar.SetUnit(func(n uint64) string { return fmt.Sprintf("%d objects", n) })
+		bar.SetUnit(func(n uint64) string { return quantity.Count(n, "object", "objects") })
 		begin := sync.OnceFunc(func() { bar.Begin(stage) })
 		if call.Request != api.ImageFeature.Spec { // a feature change is immediate, unless content moves
 			begin()

@@ -152,7 +152,7 @@ func describeFrontLog(f *api.FrontLog) string {
 	if f.Frames == 0 {
 		return f.Mode
 	}
-	return fmt.Sprintf("%s (has answered %d flushes, and %d messages early)", f.Mode, f.Flushes, f.Early)
+	return fmt.Sprintf("%s (has answered %s, and %s early)", f.Mode, quantity.Count(f.Flushes, "flush", "flushes"), quantity.Count(f.Early, "message", "messages"))
 }
 
 func (c *cli) journalSession(s *admin.Client) *journalio.Session {

@@ -84,7 +84,7 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 	}
 	out, took := run("status")
 	sitetest.Within(t, "status", took, bound)
-	if lines := strings.Count(out, "\n"); lines > 60 || strings.Contains(out, "ATTENTION") {
+	if lines := strings.Count(out, "\n"); lines > screenLines || strings.Contains(out, "ATTENTION") {
 		t.Errorf("status of a site that is well has %d lines:\n%s", lines, out)
 	}
 	for _, args := range [][]string{{"mirror", "status", "-o", "json"}, {"status", "-o", "json"}, {"status", "--all"}} {

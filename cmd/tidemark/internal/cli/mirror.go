@@ -541,6 +541,7 @@ func verifiedRows(t *term.Table, v api.Verified) {
 	if len(v.Mismatches) > 0 {
 		t.Gap()
 	}
-	t.Row(fmt.Sprintf("compared at %v: %d images, %d snapshots, %d objects, %s in %.1fs; %d differed, %d repaired",
-		v.Position, v.Images, v.Snapshots, v.Objects, quantity.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
+	t.Row(fmt.Sprintf("compared at %v: %s, %s, %s, %s in %.1fs; %d differed, %d repaired",
+		v.Position, quantity.Count(v.Images, "image", "images"), quantity.Count(v.Snapshots, "snapshot", "snapshots"), quantity.Count(v.Objects, "object", "objects"),
+		quantity.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
 }

@@ -43,7 +43,7 @@ func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) 
 
 func dirmapRows(t *term.Table, d api.Directory) {
 	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), cmp.Or(d.Reason, d.Error, overview.SettingsText(d)))
+	t.Row(d.Name, d.Role, d.MappedTo, overview.MappingName(d.State), d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), cmp.Or(d.Reason, d.Error, overview.SettingsText(d)))
 	for _, old := range d.OldCopies {
 		state := "old copy"
 		if !old.Alive {

@@ -123,8 +123,8 @@ func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 		return fault.New(fault.Corrupt, "directory %s: no good copy is within reach for %d of its blocks; `%s` says what helps",
 			d.Name, result.DamagedBlocks, hints.Command("status"))
 	case result.DifferingBlocks > 0:
-		return fault.New(fault.Corrupt, "directory %s: its copies differ in %d blocks, and no majority tells which is right; nothing was overwritten there; `%s` says what helps",
-			d.Name, result.DifferingBlocks, hints.Command("status"))
+		return fault.New(fault.Corrupt, "directory %s: its copies differ in %s, and no majority tells which is right; nothing was overwritten there; `%s` says what helps",
+			d.Name, quantity.Count(result.DifferingBlocks, "block", "blocks"), hints.Command("status"))
 	}
 	return nil
 }

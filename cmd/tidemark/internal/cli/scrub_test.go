@@ -226,7 +226,7 @@ func TestScrubRunsByItself(t *testing.T) {
 	n.createDisk()
 	n.awaitStored("a")
 	n.must("pool set vms --scrub-every 1s")
-	n.eventually("status", "1MiB checked")
+	n.eventually("status --all", "1MiB checked")
 	if job := n.job(); job.Type != events.JobScrub || !job.Automatic {
 		t.Errorf("%+v", job)
 	}

@@ -114,6 +114,18 @@ func (c *cli) chooseTarget() (contexts.Context, error) {
 	return c.flagTarget(), nil
 }
 
+// unselected returns a remark if the command goes to the default address although contexts are stored, or else "".
+func (c *cli) unselected() string {
+	if to, err := c.target(); err != nil || to.Name != "" || c.site.overridden() {
+		return ""
+	}
+	names, _ := contexts.UserStore().Names() // the remark does without contexts that cannot be read
+	if len(names) == 0 {
+		return ""
+	}
+	return "no context is selected (stored: " + strings.Join(names, ", ") + "): add --context NAME, or run `tidemark context use NAME`"
+}
+
 // flagTarget returns what the connection flags and their variables say.
 func (c *cli) flagTarget() contexts.Context {
 	return contexts.Context{URLs: strings.Split(c.natsURL, ","), Creds: c.creds, CA: c.natsCA}

@@ -89,6 +89,9 @@ about the directories of a cluster that have one master.`,
 			if err != nil {
 				return err
 			}
+			if remark := c.unselected(); remark != "" {
+				c.Infof("%s", remark)
+			}
 			if everything {
 				return c.Show(status, status.table)
 			}

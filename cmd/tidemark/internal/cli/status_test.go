@@ -43,8 +43,10 @@ func testSite() siteStatus {
 		},
 		Peers: []overview.PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", URL: "nats://u:secret@h:4222", Direction: events.ReceiveAndSend}}},
 	}
-	alive := overview.Map{Site: api.Site{Instances: []api.Instance{{Node: "n1"}}}}
-	site.setAttention(overview.Survey{Map: alive, Rows: site.Directories}.Warnings())
+	alive := overview.Map{Site: api.Site{Instances: []api.Instance{{Node: "n1"}}}, Pools: site.Pools}
+	survey := overview.Survey{Map: alive, Rows: site.Directories}
+	site.setAttention(survey.Warnings())
+	site.Causes, site.Protection = survey.Causes(survey.Warnings()), survey.Protection()
 	return site
 }
 
@@ -71,7 +73,9 @@ func TestStatusTable(t *testing.T) {
 	if err := c.Show(site, site.table); err != nil {
 		t.Fatal(err)
 	}
-	want := `ATTENTION  vms/d  split_brain: both sites wrote  see how: tidemark mirror status vms/d
+	want := `CRITICAL  site east: 4 problems, in 4 of 4 directories
+
+ATTENTION  vms/d  split_brain: both sites wrote  see how: tidemark mirror status vms/d
 ATTENTION  vms/c  stalled: no node hosts directory vms/c  start a node with its copy
 ATTENTION  vms/a  its journal is almost full: 95B of 100B  see which client it waits for: tidemark journal status vms/a
 ATTENTION  vms/b  lagging: 12.3s behind its primary (4 entries, 1MiB)  tidemark mirror status vms/b
@@ -80,8 +84,11 @@ site:  east
 node:  n1  journal replayer  since 0001-01-01T00:00:00Z
 node:  n2  journal           since 0001-01-01T00:00:00Z
 
-POOL  MIRRORING  DIRECTORIES  UNUSUAL  PEERS
-vms   on         4            4        1
+POOL  DIRECTORIES  COPIES   OLDEST REPLICA        OLDEST SNAPSHOT  OLDEST BACKUP
+vms   4            unknown  1 without, 3 unknown  unknown          unknown
+
+POOL  MIRRORING  DIRECTORIES  WITH PROBLEMS  PEERS
+vms   on         4            4              1
 
 DIRECTORY  ROLE     PRIMARY  STATE        POSITION  BEHIND           NODE  DURABILITY  JOURNAL
 vms/a      primary  east     ready        4097.7    0                n1    sync        95B
@@ -144,10 +151,10 @@ func TestStatusWithoutPolicy(t *testing.T) {
 	if after := must("mirror", "status", "vms"); after != before {
 		t.Errorf("mirror status without policy:\n%s\nwith it:\n%s", after, before)
 	}
-	all := must("status")
+	all := must("status", "--all")
 	for _, want := range []string{
 		"ATTENTION  policy  no answer: this status was read from the log, and nothing can be changed  start the policy service of a node",
-		"site:  east", "vms   off        1            0        0", "vms/prod   primary  east     ready",
+		"site:  east", "vms   off        1            0              0", "vms/prod   primary  east     ready",
 	} {
 		if !strings.Contains(all, want) {
 			t.Errorf("status does not say %q:\n%s", want, all)

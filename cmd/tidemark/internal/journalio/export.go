@@ -16,6 +16,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 )
 
@@ -159,7 +160,7 @@ func (e *exporter) writeTo(ctx context.Context, file string) error {
 		return err
 	}
 	err := e.console.Show(e.count, func(t *term.Table) {
-		t.Row(fmt.Sprintf("%d entries exported to %s", e.count.Entries, file))
+		t.Row(fmt.Sprintf("%s exported to %s", quantity.Count(e.count.Entries, "entry", "entries"), file))
 	})
 	if err == nil {
 		err = e.reportOmissions()
@@ -188,7 +189,7 @@ func (e *exporter) leaveOut(first, last uint64) {
 // reportOmissions prints what an import of the file will lack. It returns an error if messages were skipped.
 func (e *exporter) reportOmissions() error {
 	if n := e.count.Unnamed; n > 0 {
-		e.console.Infof("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
+		e.console.Infof("%s about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", quantity.Count(n, "entry is", "entries are"))
 	}
 	if n := e.count.LeftOut; n > 0 {
 		return fault.New(fault.Corrupt, "%d of %d messages of the journal of %s cannot be read, and are not in the export",

@@ -13,6 +13,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 )
 
@@ -54,7 +55,7 @@ type importResult struct {
 }
 
 func (n importResult) rows(t *term.Table) {
-	t.Row(fmt.Sprintf("%d entries executed, %d had no effect, %d lines skipped", n.Executed, n.Ignored, n.Skipped))
+	t.Row(fmt.Sprintf("%s executed, %d had no effect, %s skipped", quantity.Count(n.Executed, "entry", "entries"), n.Ignored, quantity.Count(n.Skipped, "line", "lines")))
 }
 
 // importer turns the lines of an export into requests.
@@ -136,7 +137,7 @@ func (i *importer) importAll(ctx context.Context, in io.Reader) error {
 		return err
 	}
 	if i.count.Skipped > 0 {
-		return fault.New(fault.Corrupt, "%d lines were skipped", i.count.Skipped)
+		return fault.New(fault.Corrupt, "%s skipped", quantity.Count(i.count.Skipped, "line was", "lines were"))
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/stream/bus"
 )
 
@@ -41,7 +42,7 @@ func (s *Session) showInspection(name events.DirectoryName, found *inspectResult
 		t.Row(fmt.Sprintf("%d entries inspected, %d errors", found.Entries, found.Errors))
 	})
 	if err == nil && found.Errors > 0 {
-		err = fault.New(fault.Corrupt, "journal of %s: %d errors", name, found.Errors)
+		err = fault.New(fault.Corrupt, "journal of %s: %s", name, quantity.Count(found.Errors, "error", "errors"))
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -296,7 +297,7 @@ func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (unreac
 	case len(unreachable) > 0 && (!founded || 2*len(proven) <= max(size, len(all))):
 		return nil, unreachable[0]
 	case size < natsd.Replicas:
-		return nil, fault.New(fault.NotReady, "--durability quorum: the NATS cluster has %d servers with JetStream, and needs %d", size, natsd.Replicas)
+		return nil, fault.New(fault.NotReady, "--durability quorum: the NATS cluster has %s with JetStream, and needs %d", quantity.Count(size, "server", "servers"), natsd.Replicas)
 	case len(proven)+len(unreachable) < size:
 		return nil, fault.New(fault.NotReady, "--nats-monitor names %d of the %d NATS servers: name the monitoring of each, with commas between", len(proven)+len(unreachable), size)
 	}

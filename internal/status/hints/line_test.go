@@ -1,0 +1,22 @@
+package hints
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestFirstLine(t *testing.T) {
+	for text, want := range map[string]string{
+		"wait": "wait[]",
+		"wait, or go on: tidemark scrub vms/a, or tidemark df":   "wait, or go on: [tidemark scrub vms/a]",
+		"tidemark scrub 'vms/a, or b' && tidemark df # and more": "[tidemark scrub 'vms/a, or b' tidemark df]",
+		"tidemark scrub vms/a, --wait":                           "[tidemark scrub vms/a, --wait]",
+		"when `tidemark cluster nodes` shows it":                 "when `[tidemark cluster nodes]",
+		"see `tidemark decode < FILE`":                           "see `tidemark decode < FILE`[]",
+		"vms/my tidemark status is full":                         "vms/my tidemark status is full[]",
+	} {
+		if got := fmt.Sprint(FirstLine(text)); got != want {
+			t.Errorf("%q: %q, want %q", text, got, want)
+		}
+	}
+}

@@ -1,0 +1,134 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// twenty surveys site east with the healthy primaries vms/prod/0 to 9 and vms/test/10 to 19, after a change to each.
+func twenty(change func(i int, s *api.Status)) Survey {
+	s := Survey{At: time.Unix(1e6, 0), Map: Map{
+		Site:  api.Site{Instances: []api.Instance{{Node: "n1"}}},
+		Pools: []api.Pool{{Pool: "vms", Directories: 20}}, Peers: []PoolPeer{{"vms", api.Peer{Site: "west"}}},
+	}}
+	for i := range 20 {
+		status := api.Status{Name: fmt.Sprint("vms/", []string{"prod/", "test/"}[i/10], i), Role: events.Master, State: primaryReady, Node: "n1"}
+		change(i, &status)
+		d := api.Directory{Name: status.Name, Pool: "vms", Role: status.Role, State: Mapped, Node: "n1"}
+		s.Map.Directories, s.Rows = append(s.Map.Directories, d), append(s.Rows, RowOf(d, &status))
+	}
+	return s
+}
+
+// wantCommands demands one cause for each command, and that no warning is lost.
+func wantCommands(t *testing.T, s Survey, want ...string) {
+	t.Helper()
+	causes, held := s.Causes(s.Warnings()), 0
+	for _, c := range causes {
+		held += len(c.Warnings) + len(c.Consequences)
+	}
+	got := lists.Map(causes, func(c Cause) string { return strings.TrimPrefix(c.Command, "tidemark ") })
+	if !slices.Equal(got, want) || held != len(s.Warnings()) {
+		t.Errorf("%q with %d of %d warnings, want %q", got, held, len(s.Warnings()), want)
+	}
+}
+
+func TestCommandWidensOnlyWhereItIsRight(t *testing.T) {
+	const degrade = " --when-away degrade"
+	waiting := func(which func(i int) bool) Survey {
+		return twenty(func(i int, s *api.Status) {
+			if which(i) {
+				s.Synchronous = &api.Synchrony{State: api.Waiting}
+			}
+		})
+	}
+	all, tree := waiting(func(int) bool { return true }), waiting(func(i int) bool { return i < 10 })
+	wantCommands(t, all, "mirror set vms/..."+degrade)
+	wantCommands(t, tree, "mirror set vms/prod/..."+degrade)
+	wantCommands(t, waiting(func(i int) bool { return i <= 10 }), "mirror set vms/prod/..."+degrade+" && tidemark mirror set vms/test/10"+degrade)
+	wantCommands(t, waiting(func(i int) bool { return i > 0 }), "status --all")
+	all.Map.Directories, tree.Map.Directories = nil, nil
+	wantCommands(t, all, "mirror set vms/..."+degrade)
+	wantCommands(t, tree, "status --all")
+}
+
+func TestFailoverSparesTheReplicasOfALiveSite(t *testing.T) {
+	for role, scope := range map[events.Role]string{events.Master: "vms --force --dry-run", events.Slave: "vms/prod/... --force --dry-run && tidemark failover vms/test/10 --force --dry-run"} {
+		wantCommands(t, twenty(func(i int, s *api.Status) {
+			if s.Role = role; i <= 10 {
+				s.Role, s.State, s.Primary, s.Outage = events.Slave, Stalled, "west", &api.Outage{Site: "west"}
+			}
+		}), "failover "+scope)
+	}
+}
+
+func TestConsequencesJoinTheirCause(t *testing.T) {
+	split := func(below int) Survey {
+		return twenty(func(i int, s *api.Status) {
+			s.Schedules = []api.Schedule{{Name: "h", Overdue: true}}
+			if i < below {
+				s.Split = &api.Split{Peer: "west", Keep: "west", Ours: api.SplitSide{Primary: true, Entries: uint64(i)}, Theirs: api.SplitSide{Site: "west", Primary: true, Promoted: 1}}
+				s.Mirrored, s.AbsentClients = true, []api.KnownClient{{State: api.ClientStale}}
+			}
+		})
+	}
+	wantCommands(t, split(20), "failback vms")
+	wantCommands(t, split(10), "failback vms/prod/...", "schedule list vms/test/...")
+
+	alone := twenty(func(_ int, s *api.Status) { s.Mirrored, s.Synchronous = true, &api.Synchrony{State: api.Degraded} })
+	wantCommands(t, alone, "--only-at west mirror add vms/...")
+	alone.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Unreachable}}}
+	wantCommands(t, alone, "--only-at west status")
+}
+
+func TestSplitBrainsInBothDirectionsStayApart(t *testing.T) {
+	wantCommands(t, twenty(func(i int, s *api.Status) {
+		keep := []string{"east", "west"}[i/10]
+		s.Split = &api.Split{Peer: "west", Keep: keep, Resolve: []string{hints.Command("mirror", "resync", "--keep", keep, s.Name)}}
+	}), "mirror resync --keep east vms/prod/...", "mirror resync --keep west vms/test/...")
+}
+
+func TestCauseOffersNoRemoval(t *testing.T) {
+	wantCommands(t, twenty(func(_ int, s *api.Status) {
+		s.Conflicts = []api.ConflictImage{{Image: "disk.conflict-1.0", Resync: true}}
+	}), "image list --conflicts vms/...")
+}
+
+func TestProtectionGoesByWhatExists(t *testing.T) {
+	var reported []api.ReportedStatus
+	s := twenty(func(i int, s *api.Status) {
+		s.Contents = &api.Contents{Images: 2, Snapshots: 2, LastSnapshot: events.InstantOf(time.Unix(1e6-int64(i)*60, 0))}
+		s.Replicas = []api.Replica{{Lag: api.Lag{Seconds: 3}}, {Lag: api.Lag{SilentFor: 99}}}
+		s.Backups = []api.LastBackup{{Schedule: "has made none"}}
+		switch i {
+		case 0:
+			s.Contents.WithoutSnapshot, s.Replicas = 1, []api.Replica{{State: api.ReplicaSyncing}, {SameSite: true}}
+		case 1: // as release 0.3.0 reports it
+			s.Contents.LastSnapshot = 0
+		}
+		reported = append(reported, api.ReportedStatus{Status: *s})
+	})
+	want := func(text string) {
+		t.Helper()
+		p := s.Protection()[0]
+		if got := strings.Join([]string{p.CopiesText(), CoverageText(p.Replica), CoverageText(p.Snapshot), CoverageText(p.Backup)}, "|"); got != text {
+			t.Errorf("%q, want %q", got, text)
+		}
+	}
+	const whole = "|3s, 1 without|19m, 1 without, 1 unknown|none"
+	want("1" + whole)
+	s.Rows, s.Map.Directories = nil, nil
+	want("unknown|unknown|unknown|unknown")
+	s.Reports.addProtection(api.Report{Protection: ProtectionOf(reported[10:], s.At)})
+	want("unknown|3s, 10 unknown|19m, 10 unknown|10 without, 10 unknown")
+	s.Reports.addProtection(api.Report{Protection: ProtectionOf(reported[:10], s.At)})
+	want("unknown" + whole)
+}
