@@ -60,6 +60,7 @@ func effects() []effect {
 	return []effect{
 		{condition.QuorumLost, and(unhosted, condition.QuorumLost, condition.DirectoryNotServed)},
 		{condition.NodeSilent, unhosted},
+		{condition.PrimaryReplaced, unfollowed},
 		{condition.SplitBrain, twoPrimaries},
 		{condition.DiskFull, and(overdue, condition.ReplicaLagging)},
 		{condition.DirectoryNotServed, overdue},
@@ -150,7 +151,10 @@ var particulars = regexp.MustCompile(`\S*[\d/]\S*( entr(y|ies))?`)
 // variant returns what the warnings of one cause have in common, besides their condition.
 func (g *grouping) variant(w Warning) string {
 	if row := g.rows[w.Directory]; w.Condition == condition.SplitBrain && row != nil && row.Split != nil {
-		return fmt.Sprint(row.Split.Peer, row.promotedOver())
+		return fmt.Sprintln(row.Split.Peer, row.Split.Keep, row.promotedOver())
+	}
+	if w.Condition == condition.PrimaryReplaced { // it names only sites, whose names may have digits
+		return w.Message
 	}
 	return particulars.ReplaceAllString(strings.ReplaceAll(w.Message, w.Directory, "/"), "#")
 }
@@ -220,6 +224,11 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 	for _, p := range g.Map.Peers {
 		if isSite(first) && first.What == siteName(p.Site) && g.isUnreachable(p.Site) {
 			cutOff[p.Pool] = true
+		}
+	}
+	for name := range reach {
+		if row := g.rows[name]; c.Condition == condition.PrimaryReplaced && row != nil && row.Replaces != nil {
+			cutOff[row.Pool()] = true // the fail-back adds their replicas
 		}
 	}
 	for name, row := range g.rows {

@@ -86,7 +86,18 @@ func TestConsequencesJoinTheirCause(t *testing.T) {
 	alone := twenty(func(_ int, s *api.Status) { s.Mirrored, s.Synchronous = true, &api.Synchrony{State: api.Degraded} })
 	wantCommands(t, alone, "--only-at west mirror add vms/...")
 	alone.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Unreachable}}}
-	wantCommands(t, alone, "--only-at west status")
+	wantCommands(t, alone, "mirror peer list vms")
+}
+
+func TestBothSitesNameTheFailback(t *testing.T) {
+	wantCommands(t, twenty(func(_ int, s *api.Status) {
+		s.State, s.Replaced = Replaced, &api.Replacement{Site: "east", By: "west"}
+	}), "failback vms")
+	wantCommands(t, twenty(func(i int, s *api.Status) {
+		if s.Mirrored = true; i > 0 { // the first was created during the outage
+			s.Replaces = &api.Replacement{Site: "west", By: "east"}
+		}
+	}), "--only-at west failback vms")
 }
 
 func TestSplitBrainsInBothDirectionsStayApart(t *testing.T) {

@@ -44,13 +44,28 @@ func (g *grouping) remedy(c Cause, directories []string) (advice, command string
 		if len(steps) > 0 { // keep the alternatives that need no command
 			before = before[:max(0, strings.LastIndex(before, Or))]
 		}
-		return strings.TrimPrefix(before+"; see more:", "; "), cmp.Or(showCommand(c.Condition, directories), ShowAll)
+		return strings.TrimPrefix(before+"; see more:", "; "), cmp.Or(showCommand(c.Condition, c.Directories), ShowAll)
+	case before == "":
+		return g.purpose(c), command
 	case strings.HasSuffix(before, "`"), strings.HasSuffix(before, "("): // it is in the middle of a sentence
 		return first.Do, command
 	case slices.ContainsFunc(c.Warnings, func(w Warning) bool { return !strings.HasPrefix(w.Do, before) }):
 		return "for " + first.What + ", and likewise for the others: " + strings.TrimSpace(before), command
 	}
 	return strings.TrimSpace(before), command
+}
+
+// purpose says what the command of a cause does, if its warnings have that in a comment after it.
+func (g *grouping) purpose(c Cause) string {
+	first := c.Warnings[0]
+	if row := g.rows[first.Directory]; len(c.Warnings) > 1 && c.Condition == condition.SplitBrain && row != nil && row.Split != nil && row.Split.Keep != "" {
+		return "keep the history of " + row.Split.Keep + "; what only the other site has becomes conflict images:"
+	}
+	choice, _, _ := strings.Cut(first.Do, Or)
+	if _, comment, found := strings.Cut(choice, " # "); found && first.Directory != "" {
+		return "this " + comment + ":"
+	}
+	return ""
 }
 
 // needsThought reports whether a step must not be pasted as it is: it has a blank, or gives something up for good.
@@ -64,28 +79,36 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 		return slices.DeleteFunc(slices.Clone(directories), func(name string) bool { return g.rows[name] == nil || !keep(g.rows[name]) })
 	}
 	var moved, flags []string
-	verb := "failback"
-	switch {
+	verb, site := "failback", ""
+	switch first := g.rows[c.Warnings[0].Directory]; {
+	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaces != nil:
+		site, moved = first.Replaces.Site, only(func(r *Row) bool { return r.Replaces != nil && r.Replaces.Site == first.Replaces.Site })
+		advice = "give it what was written here, and move the work back there:"
 	case c.Condition == condition.ReplicaStalled && isSite(c.Warnings[0]):
 		verb, flags, moved = "failover", []string{"--force", "--dry-run"}, only((*Row).canTakeOver)
 		advice = "check the site and the link; if it is gone, see what a take-over loses, then omit --dry-run:"
-	case c.Condition == condition.SplitBrain:
+	case c.Condition == condition.SplitBrain, c.Condition == condition.PrimaryReplaced:
 		moved = only((*Row).promotedOver)
 		advice = "fetch what was written at the other site, and move the work back here:"
 	}
 	scopes := g.exactly(moved, func(d api.Directory) bool {
 		row := g.rows[d.Name]
-		return d.Role == events.Master && (row == nil || row.Split == nil)
+		if site != "" { // what was created here meanwhile is to come along
+			return row != nil && row.Missing() && row.Split == nil
+		}
+		return d.Role == events.Master && (row == nil || row.Split == nil && row.Replaced == nil)
 	})
 	if len(scopes) > namesShown {
 		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
 		advice = "see the plan first, and narrow its scope if it moves directories that are to stay:"
 	}
 	return advice, inTurn(lists.Map(scopes, func(scope string) string {
-		if pool := strings.TrimSuffix(scope, treeSuffix); !strings.Contains(pool, "/") {
-			scope = pool
+		pool := ancestors(scope)[0]
+		at, path := g.Map.placeOf(site, pool), strings.TrimPrefix(scope, pool)
+		if path == treeSuffix {
+			path = ""
 		}
-		return hints.Command(append([]string{verb, scope}, flags...)...)
+		return at.Command(append([]string{verb, cmp.Or(at.Pool, pool) + path}, flags...)...)
 	}))
 }
 
@@ -95,11 +118,9 @@ func (row Row) canTakeOver() bool {
 	return o != nil && o.Site != "" && o.Relay == "" && (row.Primary == o.Site || row.Demoted) && !row.Unpromotable
 }
 
-// promotedOver reports whether another site was promoted by force while this one was primary.
+// promotedOver reports whether another site was promoted over this one, and has the history to keep.
 func (row Row) promotedOver() bool {
-	forced := func(t api.SplitTag) bool { return t.Reason == events.TagForced }
-	s := row.Split
-	return s != nil && s.Ours.Primary && s.Theirs.Primary && slices.ContainsFunc(s.Theirs.Tags, forced) && !slices.ContainsFunc(s.Ours.Tags, forced)
+	return row.Replaced != nil || row.Split != nil && FailbackHint(row.Directory, row.Split) != ""
 }
 
 // widened returns the command that does for several directories what their warnings offer for each, or "".
@@ -108,14 +129,16 @@ func (g *grouping) widened(warnings []Warning, directories []string) string {
 	switch {
 	case !slices.Contains(step, anyDirectory):
 		return step.String()
-	case step.Is("mirror status", "mirror retained", "journal status", "cluster status", "schedule list", "client list", "image list", "history "+anyDirectory):
+	case step.Is("mirror status", "mirror retained", "mirror dirmap", "journal status", "cluster status", "schedule list", "client list", "image list",
+		"history "+anyDirectory):
 		return forScopes(step, enclosing(directories))
 	case step.Is("mirror resync"): // of a tree, it takes only the directories that need it
 		return forScopes(step, g.exactly(directories, func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }))
-	case step.Is("mirror add", "mirror set", "mirror resume", "mirror verify", "mirror promote "+anyDirectory, "cluster set", "history set", "schedule run", "client clear", "scrub "+anyDirectory):
+	case step.Is("mirror add", "mirror set", "mirror resume", "mirror verify", "mirror promote "+anyDirectory,
+		"cluster set", "history set", "schedule run", "client clear", "scrub "+anyDirectory):
 		return forScopes(step, g.exactly(directories, func(api.Directory) bool { return false }))
 	}
-	return forScopes(step, lists.Map(directories, argument))
+	return forScopes(step, lists.Map(directories, hints.Directory))
 }
 
 func (row Row) needsNoResync() bool {
@@ -127,7 +150,7 @@ func (row Row) needsNoResync() bool {
 func commonStep(warnings []Warning, directories []string) (common hints.Step) {
 	names := map[string]bool{}
 	for _, name := range directories {
-		names[hints.Words(name)], names[hints.Words(argument(name))] = true, true
+		names[hints.Words(name)], names[hints.Words(hints.Directory(name))] = true, true
 	}
 	for _, w := range warnings {
 		_, steps := hints.FirstLine(w.Do)
@@ -169,6 +192,11 @@ func showCommand(c condition.Name, directories []string) string {
 	switch c {
 	case condition.DiskFull, condition.DiskFilling:
 		return hints.Command("df")
+	case condition.PeerUnreachable:
+		if len(directories) == 0 {
+			return ""
+		}
+		return hints.Command("mirror", "peer", "list", ancestors(directories[0])[0])
 	case condition.ConflictImage, condition.WritesRefused:
 		return each("image list --conflicts")
 	case condition.SplitBrain, condition.CopySyncing, condition.ReplicaLagging, condition.ReplicaMissing:

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // treeSuffix makes a tree of the name of a pool or a directory.
@@ -19,14 +20,6 @@ func ancestors(directory string) (all []string) {
 		}
 	}
 	return append(all, directory)
-}
-
-// argument returns a directory's name for a command, to which the name of a pool alone may mean the whole pool.
-func argument(directory string) string {
-	if !strings.Contains(directory, "/") {
-		return directory + "/"
-	}
-	return directory
 }
 
 // enclosing returns, for each pool, the smallest scope that contains some directories.
@@ -44,7 +37,7 @@ func scopesBy(directories []string, key func(string) string) (scopes []string) {
 	for _, k := range slices.Sorted(maps.Keys(sets)) {
 		names := sets[k]
 		if len(names) == 1 {
-			scopes = append(scopes, argument(names[0]))
+			scopes = append(scopes, hints.Directory(names[0]))
 			continue
 		}
 		roots := slices.DeleteFunc(ancestors(names[0]), func(root string) bool {

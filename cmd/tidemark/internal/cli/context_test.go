@@ -67,6 +67,11 @@ func TestWhichSiteACommandReaches(t *testing.T) {
 		}
 	}
 
+	unselected := &cli{} // no command runs: the default address may be that of a real site
+	newRoot(unselected)
+	if got := unselected.clientConfig().Unselected; !strings.Contains(got, "no context is selected (stored: east, west)") {
+		t.Errorf("without a selected context: %q", got)
+	}
 	expect(t, "", "context use north", 3, "no context north")
 	expect(t, "", "context use east", 0, "selected east")
 	expect(t, "", "pool list", 6, "context east: .* at nats://127.0.0.1:1,nats://127.0.0.2:1:")
