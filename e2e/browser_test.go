@@ -102,7 +102,7 @@ func TestDashboard(t *testing.T) {
 
 	run(b, chromedp.Navigate("http://"+west.http+"/"))
 	b.awaitText("#feed", "live")
-	b.awaitText(".title", "Everything is safe")
+	b.awaitText(".title", "Nothing needs attention")
 	b.awaitText("#rows", hostile)
 	b.check("well")
 	if title, images := ask[string](b, "document.title"), ask[int](b, "document.images.length"); strings.Contains(title, "owned") || images != 0 {

@@ -4,16 +4,19 @@ package e2e_test
 
 import (
 	"bytes"
+	"errors"
 	"flag"
 	"image"
 	"image/color"
 	"image/draw"
 	"image/png"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/chromedp/chromedp"
 
@@ -74,12 +77,31 @@ func showcase(t *testing.T) (east, west *site) {
 	east.must("snap", "create", "vms/staging/app/base@v41")
 	east.must("snap", "protect", "vms/staging/app/base@v41")
 	east.must("clone", "vms/staging/app/base@v41", "next")
+	east.must("snap", "create", "vms/prod/web@nightly")
+	east.must("snap", "create", "vms/staging/app@nightly")
+	west.must("snap", "create", "vms/office/mail@nightly")
 	for _, dir := range dirs {
 		awaitLevel(t, east, west, dir)
 	}
 	awaitLevel(t, west, east, "vms/office/mail")
-	east.must("flatten", "vms/staging/app/next", "--async", "--bandwidth", "128KiB")
+	east.must("flatten", "vms/staging/app/next", "--async", "--bandwidth", "32KiB")
 	return east, west
+}
+
+// fillGraphs writes at both sites for most of the shortest period of the graphs, at a rate that rises and falls.
+func fillGraphs(t *testing.T, east, west *site) {
+	here, there, data := east.dial("vms/staging/app/base"), west.dial("vms/office/mail/system"), bytes.Repeat([]byte{0xa5}, 1<<20)
+	defer hangUp(here)
+	defer hangUp(there)
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for i := range 210 {
+		<-tick.C
+		blocks := int(120 + 70*math.Sin(float64(i)/23) + 30*math.Sin(float64(i)/7))
+		if err := errors.Join(here.WriteAt(t.Context(), data[:blocks<<12], 0, true), there.WriteAt(t.Context(), data[:128<<10], 0, true)); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
 // TestDashboardScreenshot finds the images, gateways, jobs and space of a site in its pages, and then the death of its
@@ -96,17 +118,20 @@ func TestDashboardScreenshot(t *testing.T) {
 	for _, want := range [][2]string{
 		{"#feed", "live"},
 		{"#facts", "440 GiB provisioned"},
-		{"#facts", "Lag in the last"},
+		{"#trends", "/s from peers"},
+		{"#risks", "all 4 covered"},
 		{"#gateways", "kvm2"},
 		{"#jobs", "MiB of"},
-		{"#peers", "3 replicas there"},
+		{"#peers", "1 primary, 3 replicas"},
 		{`#rows tr:last-child [data-label="Space"]`, "MiB"},
 		{"#space", "snapshots"},
-		{".title", "Everything is safe"},
+		{".title", "Nothing needs attention"},
 	} {
 		b.awaitText(want[0], want[1])
 	}
 	if *updateScreenshot {
+		fillGraphs(t, east, west)
+		b.awaitText(".title", "Nothing needs attention")
 		b.saveScreenshot("../docs/images/dashboard.png", east.dir)
 	}
 	b.check("overview")
@@ -114,7 +139,7 @@ func TestDashboardScreenshot(t *testing.T) {
 	link := ask[string](b, `[...document.querySelectorAll("#rows a")].find((a) => a.innerText === "vms/prod/db").href`)
 	run(b, chromedp.Navigate(link))
 	for _, want := range [][2]string{
-		{".title", "This directory is safe"},
+		{".title", "Nothing needs attention"},
 		{"#images", "kvm1"},
 		{"#snapshots", "nightly"},
 		{"#history", "before-upgrade"},
@@ -134,7 +159,7 @@ func TestDashboardScreenshot(t *testing.T) {
 	b.awaitText(`[data-condition="replica_unheard"]`, "vms/prod/db")
 	b.check("directory-alone")
 	run(b, chromedp.Navigate("http://"+east.http+"/"))
-	b.awaitText("#peers tr.alarm", "west")
+	b.awaitText("#peers .alarm:last-child", "had 1 primary, 3 replicas")
 	b.awaitText("#verdict", "stalled here: vms/office/mail")
 	b.check("overview-alone")
 	b.calm("with both sites, and with one")

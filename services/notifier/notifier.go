@@ -33,6 +33,8 @@ type Deps struct {
 	Timeouts Timeouts
 	// Webhooks are the HTTP endpoints that receive lifecycle events.
 	Webhooks webhook.Config
+	// Assessed, if not nil, gets each survey that the monitor has made. It must not block or modify it.
+	Assessed func(overview.Survey)
 }
 
 const (
@@ -98,7 +100,11 @@ func New(d Deps) *Service {
 	s.monitor = monitor.New(monitor.Deps{
 		Bus: d.Bus, Node: d.Node, Log: s.log, Metrics: d.Metrics, Timeouts: s.timeouts.Monitor,
 		Survey: func(ctx context.Context) (overview.Survey, error) {
-			return overview.FetchSurvey(ctx, d.Bus.Conn(), false)
+			survey, err := overview.FetchSurvey(ctx, d.Bus.Conn(), false)
+			if err == nil && ctx.Err() == nil && d.Assessed != nil {
+				d.Assessed(survey)
+			}
+			return survey, err
 		},
 	})
 	if d.Metrics != nil {

@@ -1,6 +1,8 @@
 package dashboard
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +16,9 @@ import (
 // concernsMax is how many concerns a page lists, unless more than that many conditions hold.
 const concernsMax = 12
 
+// partsMax is the same for the warnings that one cause explains.
+const partsMax = 3
+
 // Concern is one thing that needs attention.
 type Concern struct {
 	Level               Level
@@ -21,6 +26,9 @@ type Concern struct {
 	What, Link, Message string
 	Do                  []Remedy // alternatives
 	Since               Timestamp
+	// Parts are the first of the PartCount warnings that it explains, and at least one of each condition.
+	Parts     []Concern
+	PartCount int
 }
 
 // Remedy is advice, a command, or advice that ends with a command.
@@ -40,28 +48,75 @@ func remedies(do string) (all []Remedy) {
 	return all
 }
 
-// concern is a warning, and when a poll first found it.
+// concern is a cause or a single warning, and when a poll first found it.
 type concern struct {
 	overview.Warning
 	since time.Time
+	// Only a cause has the rest.
+	remedy    Remedy
+	parts     []concern // as in [Concern]
+	partCount int
 }
 
-// concernsOf returns the warnings of a survey. Those that are among known keep their time.
-func concernsOf(warnings []overview.Warning, at time.Time, known []concern) []concern {
-	type key struct {
-		condition condition.Name
-		what      string
-	}
-	since := make(map[key]time.Time, len(warnings))
+// has reports whether the concern is or explains a condition.
+func (c *concern) has(name condition.Name) bool {
+	return c.Condition == name || slices.ContainsFunc(c.parts, func(p concern) bool { return p.Condition == name })
+}
+
+// onsets has the time at which a poll first found each warning, by subject and condition.
+type onsets map[string]map[condition.Name]time.Time
+
+// next returns the onsets of the warnings of a poll.
+func (o onsets) next(warnings []overview.Warning, at time.Time) onsets {
+	next := make(onsets, len(warnings))
 	for _, w := range warnings {
-		since[key{w.Condition, w.What}] = at
+		if next[w.What] == nil {
+			next[w.What] = map[condition.Name]time.Time{}
+		}
+		next[w.What][w.Condition] = cmp.Or(o[w.What][w.Condition], at)
 	}
-	for _, c := range known {
-		if _, holds := since[key{c.Condition, c.What}]; holds {
-			since[key{c.Condition, c.What}] = c.since
+	return next
+}
+
+// of returns the onset of a warning or, if the site does not have it, the earliest about its subject.
+func (o onsets) of(w overview.Warning) time.Time {
+	if since, known := o[w.What][w.Condition]; known || len(o[w.What]) == 0 {
+		return since
+	}
+	return slices.MinFunc(slices.Collect(maps.Values(o[w.What])), time.Time.Compare)
+}
+
+// concernOf returns a cause, with the time of its earliest warning.
+func (o onsets) concernOf(cause overview.Cause) concern {
+	c := concern{Warning: overview.Warn(cause.Condition, cause.What, cause.Message, ""), remedy: Remedy{cause.Advice, cause.Command}}
+	c.Rank = cause.Rank
+	if len(cause.Warnings) == 1 {
+		c.Directory = cause.Warnings[0].Directory
+	}
+	var parts []concern
+	for _, w := range slices.Concat(cause.Warnings, cause.Consequences) {
+		parts = append(parts, concern{Warning: w})
+		if since := o.of(w); c.since.IsZero() || since.Before(c.since) {
+			c.since = since
 		}
 	}
-	return lists.Map(warnings, func(w overview.Warning) concern { return concern{w, since[key{w.Condition, w.What}]} })
+	c.parts, c.partCount = someOfEach(parts, partsMax), len(parts)
+	return c
+}
+
+// someOfEach returns the first concerns up to a limit, but at least one of each condition.
+func someOfEach(all []concern, limit int) (some []concern) {
+	unlisted := map[condition.Name]bool{}
+	for i := range all {
+		unlisted[all[i].Condition] = true
+	}
+	for _, c := range all {
+		if unlisted[c.Condition] || len(some)+len(unlisted) < limit {
+			delete(unlisted, c.Condition)
+			some = append(some, c)
+		}
+	}
+	return some
 }
 
 // concernsAbout assesses the site as if it had only one directory, so that a warning that several directories share
@@ -81,40 +136,33 @@ func (s *State) concernsAbout(r *row) []concern {
 		shared := w.What == r.Node || w.What == "nats" || w.What == "site" || strings.HasPrefix(w.What, "site ")
 		return general[w] && (!shared || !w.Rank.Critical())
 	})
-	all := make([]concern, len(warnings))
-	for i, w := range warnings {
-		all[i].Warning = w
-		for _, c := range s.concerns { // the site's warning about the same subject may have another condition
-			if c.What == w.What && (c.Condition == w.Condition || all[i].since.IsZero()) {
-				all[i].since = c.since
-			}
-		}
-	}
-	return all
+	return lists.Map(warnings, func(w overview.Warning) concern { return concern{Warning: w, since: s.onsets.of(w)} })
 }
 
 // fillConcerns lists the worst concerns, and at least one of each condition. While polls fail, that comes first.
 func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 	if s.blind() {
-		all = append([]concern{{overview.Unassessed(s.failure), s.failed}}, all...)
+		all = append([]concern{{Warning: overview.Unassessed(s.failure), since: s.failed}}, all...)
 	}
-	unlisted := map[condition.Name]bool{}
-	for _, c := range all {
-		unlisted[c.Condition] = true
-	}
-	for _, c := range all {
-		if !unlisted[c.Condition] && len(f.Concerns)+len(unlisted) >= concernsMax {
-			continue
-		}
-		delete(unlisted, c.Condition)
-		shown := Concern{Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: c.Message, Since: timestamp(c.since, now)}
-		shown.Do = remedies(s.withSite(c.Do))
-		if f.Directory == "" && s.row(c.Directory) != nil {
-			shown.Link = directoryURL(c.Directory)
-		}
-		f.Concerns = append(f.Concerns, shown)
+	for _, c := range someOfEach(all, concernsMax) {
+		f.Concerns = append(f.Concerns, s.showConcern(c, f.Directory == "", now))
 	}
 	f.MoreConcerns = len(all) - len(f.Concerns)
+}
+
+func (s *State) showConcern(c concern, linked bool, now time.Time) Concern {
+	shown := Concern{Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: c.Message, Since: timestamp(c.since, now)}
+	shown.Do = remedies(s.withSite(c.Do))
+	if c.remedy != (Remedy{}) {
+		shown.Do = []Remedy{{s.withSite(c.remedy.Text), s.withSite(c.remedy.Command)}}
+	}
+	if linked && s.row(c.Directory) != nil {
+		shown.Link = directoryURL(c.Directory)
+	}
+	if c.partCount > 1 || c.partCount == 1 && strings.Contains(c.parts[0].Do, overview.Or) { // else they would say nothing new
+		shown.Parts, shown.PartCount = lists.Map(c.parts, func(p concern) Concern { return s.showConcern(p, linked, now) }), c.partCount
+	}
+	return shown
 }
 
 // attentionHeadline sums up concerns, of which the first is the worst.

@@ -91,6 +91,9 @@ func New(d Deps) (*Service, error) {
 		deps: d, renderer: r, streams: make(chan struct{}, streamsMax), ended: make(chan struct{}), eventSeen: make(chan struct{}, 1), visited: make(chan struct{}, 1),
 		wanted: make(chan detailsRequest, detailsMax), state: NewState(time.Now()),
 	}
+	if s.state.day, err = loadDay(d.Node.Data); err != nil {
+		d.Log.Warn("the graphs start empty, because their file cannot be read", "file", trendsFile, "error", err)
+	}
 	// Unreadable messages are skipped, because nothing depends on the page.
 	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Recovery: bus.Skip, Pause: retryDelay, Quiet: true, Log: d.Log})
 	return s, nil
@@ -100,6 +103,8 @@ func New(d Deps) (*Service, error) {
 //
 //	poll: policy and hosts, periodically ────────┐
 //	usage: all hosts, rarely ────────────────────┤
+//	listings: the peers, through policy ─────────┤
+//	Record: the monitor's assessments ───────────┤
 //	details: a directory's host, on demand ──────┼─► State ─► changed ─► streams
 //	LIFECYCLE ─► follow ─────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
@@ -115,6 +120,8 @@ func (s *Service) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { s.pollLoop(ctx); return nil })
 	g.Go(func() error { s.usageLoop(ctx); return nil })
+	g.Go(func() error { s.listingLoop(ctx); return nil })
+	g.Go(func() error { s.saveLoop(ctx); return nil })
 	for range detailsWorkers {
 		g.Go(func() error { s.detailsLoop(ctx); return nil })
 	}

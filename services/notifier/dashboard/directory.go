@@ -47,13 +47,14 @@ func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 		s.fillConcerns(&p.Frame, nil, now)
 		return p
 	}
-	concerns := s.concernsAbout(r)
+	concerns, sum := s.concernsAbout(r), summarize([]row{*r})
 	if p.Found = true; s.failed.IsZero() {
-		p.Headline = directoryHeadline(r, concerns)
+		p.Headline = directoryHeadline(r, sum.unmirrored, concerns)
 	}
 	s.fillConcerns(&p.Frame, concerns, now)
+	p.Risks = s.risks(r.protection, sum.histories, concerns)
 	shown := s.directoryRow(r)
-	p.Figures, p.Lag, p.Space = directoryFigures(r, shown, now), shown.Chart, s.usage.panel(s.usage.directories[name], now)
+	p.Figures, p.Lag, p.Space = directoryFigures(r, shown, s.last.At), shown.Chart, s.usage.panel(s.usage.directories[name], now)
 	s.fillCopies(&p.Copies, r, shown)
 	for _, j := range first(r.Jobs, jobsShown) {
 		p.Jobs.add(s.jobCells(j, text(cmp.Or(j.Image, name)), now)...)
@@ -63,20 +64,22 @@ func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 	return p
 }
 
-func directoryHeadline(r *row, concerns []concern) Headline {
+func directoryHeadline(r *row, unmirrored int, concerns []concern) Headline {
 	place := "This site is its primary."
 	if r.Role != events.Master {
 		place = "This site keeps a replica of " + cmp.Or(r.Primary, "another site") + "'s directory."
+	} else if r.State == api.StateReplaced {
+		place = "This site was its primary."
 	}
 	switch {
 	case len(concerns) > 0:
 		return attentionHeadline(concerns, place)
-	case !r.protected():
-		return Headline{Notice, "Nothing needs attention", "It is" + unprotectedText}
-	case r.Role == events.Master:
-		return Headline{Good, "This directory is safe", "This site is its primary, and its replicas keep up."}
+	case r.unprotected():
+		return Headline{Notice, calm, "It is" + unprotectedText}
 	}
-	return Headline{Good, "This directory is safe", place}
+	h := calmHeadline(r.protection.Protection, unmirrored, "This directory is safe")
+	h.More = place + " " + h.More
+	return h
 }
 
 func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
@@ -84,9 +87,10 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	if r.contents != nil {
 		images.More = size(r.contents.Size) + " provisioned"
 	}
-	journal := Figure{Name: "Journal", Value: shown.Journal}
+	journal := Figure{Name: "Journal", Value: shown.Journal, More: "on disk"}
 	if r.BytesLimit > 0 {
-		journal.More, journal.Level = "of "+size(r.BytesLimit), fillMeter(r.Bytes, r.BytesLimit).Level
+		fill := fillMeter(r.Bytes, r.BytesLimit)
+		journal.More, journal.Level = "on disk; "+count(fill.Percent)+"% full", fill.Level
 	}
 	lag := Figure{Name: "Lag", Value: shown.Lag, More: "at most " + shortSeconds(r.LagAllowed()) + " expected"}
 	if r.unheard() {
@@ -102,7 +106,7 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	if r.Durability != "" {
 		position.More = "durability " + r.Durability
 	}
-	return slices.Concat([]Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}, scheduleFigures(r.Schedules, now), backupFigures(r.Backups, now))
+	return slices.Concat([]Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}, scheduleFigures(r.Schedules, now), backupFigures(r.Backups))
 }
 
 // scheduleFigures give the age of each schedule's last snapshot.
@@ -124,14 +128,14 @@ func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
 }
 
 // backupFigures give the ages of the last good backups.
-func backupFigures(all []api.LastBackup, now time.Time) (figures []Figure) {
+func backupFigures(all []api.LastBackup) (figures []Figure) {
 	for _, b := range all {
 		f := Figure{Name: "Last backup to " + b.Repo, Value: none, More: "by command"}
 		if b.Schedule != "" {
 			f.More = "schedule " + b.Schedule
 		}
 		if b.ID != "" {
-			f.Value = shortSeconds(max(0, now.Sub(b.Time.Time()).Seconds())) + " ago"
+			f.Value = shortSeconds(b.AgeSeconds) + " ago"
 		}
 		if b.Overdue {
 			f.More, f.Level = "overdue; "+f.More, Warning
@@ -240,7 +244,7 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 }
 
 func lagCell(l api.Lag) Cell {
-	c := text(shortSeconds(l.Seconds))
+	c := text(shortSeconds(max(l.Seconds, l.SilentFor)))
 	if l.Entries > 0 {
 		c.More = size(l.Bytes)
 	}

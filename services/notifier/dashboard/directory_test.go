@@ -53,10 +53,10 @@ func TestCopies(t *testing.T) {
 	expectLines(t, s.DirectoryPage("vms/a", at(0)).Copies,
 		"node n1 primary, this site | good ready | 1.9 | –",
 		"node n2 standby, master | alarm faulty no disk | – | –",
-		"site west replica, node w1 | alarm unheard for 1 min 30 s | 1.7 | 0 s")
+		"site west replica, node w1 | alarm unheard for 1 min 30 s | 1.7 | 1 min 30 s")
 	expectLines(t, s.DirectoryPage("vms/b", at(0)).Copies,
 		"site west primary | alarm unheard for 1 min 10 s | – | –",
-		"node n1 replica, this site | alarm stalled | – | 0 s")
+		"node n1 replica, this site | alarm stalled | – | 1 min 10 s")
 }
 
 // Each row's link leads to its directory, whatever the name is.

@@ -15,6 +15,8 @@ const (
 	// eventsMax is how many recent events are retained. A directory's page shows its own among them.
 	eventsMax   = 4096
 	eventsShown = 8
+	// burstSpan is within what time the same event of several directories is one row.
+	burstSpan = time.Minute
 	// detailMax bounds the bytes of an event's detail.
 	detailMax = 500
 )
@@ -24,6 +26,7 @@ type EventRow struct {
 	When                           Timestamp
 	Level                          Level
 	What, Of, Link, Detail, AtNode string
+	Others                         int // how many more directories had the same event at about that time
 }
 
 // ApplyEvent records a lifecycle event.
@@ -35,15 +38,45 @@ func (s *State) ApplyEvent(f events.LifecycleNoted) {
 	s.recent = append(s.recent[max(0, len(s.recent)-eventsMax+1):], f)
 }
 
+// burst is the same event in several directories of a pool.
+type burst struct {
+	last  events.LifecycleNoted
+	paths map[string]bool
+}
+
+// takes reports whether an earlier event belongs to the burst.
+func (b *burst) takes(f *events.LifecycleNoted) bool {
+	return f.What == b.last.What && f.Pool == b.last.Pool && (f.Condition == nil || f.With == b.last.With) &&
+		b.last.At.Sub(f.At) <= burstSpan && !b.paths[f.Path]
+}
+
 // eventRows returns the newest events of a directory, or of the whole site if the name is empty.
 func (s *State) eventRows(directory string, now time.Time) (rows []EventRow) {
 	pool, path, _ := strings.Cut(directory, "/")
 	path = "/" + path
-	for i := len(s.recent) - 1; i >= 0 && len(rows) < eventsShown; i-- {
-		f := s.recent[i]
+	var bursts []burst // one for each row
+	for _, f := range slices.Backward(s.recent) {
+		if len(rows) == eventsShown && bursts[eventsShown-1].last.At.Sub(f.At) > burstSpan {
+			break
+		}
 		if directory != "" && (f.Pool != pool || f.Path != path) {
 			continue
 		}
+		if i := slices.IndexFunc(bursts, func(b burst) bool { return b.takes(&f) }); i >= 0 {
+			bursts[i].paths[f.Path] = true
+			rows[i].Others++
+			if f.Detail != bursts[i].last.Detail || f.With != bursts[i].last.With {
+				rows[i].Detail = ""
+			}
+			if f.Node != rows[i].AtNode {
+				rows[i].AtNode = ""
+			}
+			continue
+		}
+		if len(rows) == eventsShown {
+			continue
+		}
+		bursts = append(bursts, burst{f, map[string]bool{f.Path: true}})
 		r := eventRow(f, now)
 		if f.Pool != "" && directory == "" {
 			r.Of = events.DirectoryName{Pool: f.Pool, Path: f.Path}.String()

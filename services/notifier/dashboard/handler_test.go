@@ -214,7 +214,7 @@ func TestManyDirectories(t *testing.T) {
 	if n := page.Body.Len(); n > 100<<10 {
 		t.Errorf("the page has %d bytes", n)
 	}
-	if !bytes.Contains(page.Body.Bytes(), []byte("100 things need attention")) || !bytes.Contains(page.Body.Bytes(), []byte("and 88 more")) {
+	if !bytes.Contains(page.Body.Bytes(), []byte("1 thing needs attention")) || !bytes.Contains(page.Body.Bytes(), []byte("Explains 100 warnings")) {
 		t.Error("it does not say what is wrong")
 	}
 }

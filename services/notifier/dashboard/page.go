@@ -15,7 +15,6 @@ import (
 const (
 	rowsMax      = 50
 	nodesShown   = 100
-	peersShown   = 100
 	namesShown   = 3
 	lagFullScale = 10 // seconds; the smallest scale of a chart
 )
@@ -30,6 +29,7 @@ type Frame struct {
 	Concerns            []Concern
 	MoreConcerns        int
 	Figures             []Figure
+	Risks               []Risk
 	Lag                 *Chart
 	Space               SpacePanel
 	Gateways, Jobs      Table
@@ -54,7 +54,10 @@ type Page struct {
 	Rows         []DirectoryRow
 	Directories  string // how many of how many are shown
 	Older, Newer string // links to the next and the previous page; empty for none
-	Nodes, Peers Table
+	Trends       Trends
+	PoolRows     []PoolRow
+	MorePools    int
+	Nodes        Table
 }
 
 // Headline is the one-sentence summary of a page.
@@ -77,7 +80,8 @@ type DirectoryRow struct {
 	Images, Space                 string
 	Lag, Backlog                  string
 	Chart                         *Chart
-	Journal                       string
+	Snapshot, Backup              string // their ages
+	Journal                       string // on disk
 	JournalMeter                  *Meter
 }
 
@@ -86,7 +90,6 @@ func (s *State) Page(q Query, now time.Time) Page {
 	p := Page{
 		Frame: s.frame("", now), Query: q,
 		Nodes: newTable("nodes", "Nodes", "No node is known.", "Node", "State", "#Directories", "#Free space"),
-		Peers: newTable("peers", "Peer sites", "No other site shares a pool.", "Site", "State", "Mirrors"),
 	}
 	p.Search = q.Search()
 	p.Gateways = newTable("gateways", "Gateways", "No gateway uses a directory here.", "Gateway", "State", "Directories", "#Open images")
@@ -97,13 +100,13 @@ func (s *State) Page(q Query, now time.Time) Page {
 	if s.failed.IsZero() {
 		p.Headline = s.headline()
 	}
-	p.Figures, p.Lag, p.Space = s.figures(), s.worst.chart(lagFullScale), s.usage.panel(s.usage.sum, now)
+	p.Risks, p.Trends, p.Figures, p.Space = s.risks(s.total, s.summary.histories, s.concerns), s.trends(q, now), s.figures(), s.usage.sitePanel(now)
 	for _, pool := range s.last.Map.Pools {
 		p.Pools = append(p.Pools, pool.Pool)
 	}
 	s.fillRows(&p)
 	s.fillNodes(&p.Nodes, now)
-	s.fillPeers(&p.Peers, now)
+	s.fillPools(&p, now)
 	s.fillGateways(&p.Gateways)
 	for _, j := range s.summary.jobs.items {
 		p.Jobs.add(s.jobCells(j.Job, Cell{Text: j.Name, Link: directoryURL(j.directory)}, now)...)
@@ -141,12 +144,26 @@ func (s *State) headline() Headline {
 	case n == 0:
 		return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
 	case s.summary.unprotected > 0:
-		return Headline{Notice, "Nothing needs attention", plural(s.summary.unprotected, "directory is", "directories are") + unprotectedText}
+		return Headline{Notice, calm, plural(s.summary.unprotected, "directory is", "directories are") + unprotectedText}
 	}
-	return Headline{Good, "Everything is safe", plural(n, "directory is", "directories are") + " served, and replicas keep up."}
+	return calmHeadline(s.total.Protection, s.summary.unmirrored, "Everything is safe")
 }
 
-const unprotectedText = " unprotected: not mirrored to another site, paused or still being copied."
+const unprotectedText = " unprotected: no second copy, no replica at another site, no snapshot and no backup."
+
+// lagFigure returns the age of the oldest replica, which is also what the loss of a primary site would cost.
+func (s *State) lagFigure() Figure {
+	f := Figure{Name: "Lag", Value: none, More: "no replica"}
+	if c := s.total.Replica; c.Have > 0 {
+		f.Value, f.More = shortSeconds(c.OldestSeconds), "of the oldest replica"
+	} else if c.Unknown > 0 {
+		f.More = "not known"
+	}
+	if s.summary.unheard > 0 {
+		f.More, f.Level = count(s.summary.unheard)+" out of contact", Alarm
+	}
+	return f
+}
 
 // figures returns the key numbers of the whole site.
 func (s *State) figures() []Figure {
@@ -155,17 +172,11 @@ func (s *State) figures() []Figure {
 	if sum.uncounted > 0 {
 		images.More = plural(sum.uncounted, "directory", "directories") + " not counted"
 	}
-	lag := Figure{Name: "Worst lag", Value: shortSeconds(sum.worstLag), More: cmp.Or(sum.laggard, "nothing lags")}
-	if sum.unheard > 0 {
-		lag.More, lag.Level = plural(sum.unheard, "directory", "directories")+" out of contact", Alarm
+	backlog := Figure{Name: "Backlog", Value: none}
+	if sum.knowsBacklog {
+		backlog.Value = size(sum.backlog)
 	}
-	return []Figure{
-		{Name: "Directories", Value: count(len(s.rows)), More: count(sum.primaries) + " primary, " + count(len(s.rows)-sum.primaries) + " replica"},
-		images,
-		freeSpace(s.last.Reports.Disks),
-		{Name: "Backlog", Value: size(sum.backlog), More: "not at the replicas yet"},
-		lag,
-	}
+	return []Figure{{Name: "Total", Value: count(len(s.rows))}, images, backlog}
 }
 
 // fillRows fills in the page's rows that match the query, and its pagination.
@@ -198,10 +209,11 @@ func (s *State) fillRows(p *Page) {
 }
 
 func (s *State) directoryRow(r *row) DirectoryRow {
+	used := s.usage.directories[r.Directory]
 	d := DirectoryRow{
 		Name: r.Directory, Link: directoryURL(r.Directory), Role: overview.RoleName(r.Role), State: words(r.ShownState()), Node: r.Node,
-		Level: s.current(levelOf(r.rank)), Images: none, Space: s.usage.usedBy(r.Directory),
-		Lag: shortSeconds(r.lag().Seconds), Backlog: size(r.lag().Bytes), Journal: size(r.Bytes),
+		Level: s.current(levelOf(r.rank)), Images: none, Space: measured(used.UsedBytes), Journal: measured(used.JournalBytes),
+		Lag: shortSeconds(r.lag().Seconds), Backlog: size(r.lag().Bytes), Snapshot: coverageText(r.protection.Snapshot), Backup: coverageText(r.protection.Backup),
 	}
 	if m := fillMeter(r.Bytes, r.BytesLimit); m.Percent >= meterShownPercent {
 		d.JournalMeter = m
@@ -212,12 +224,18 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 	if r.contents != nil {
 		d.Images = count(r.contents.Images)
 	}
-	if len(r.Replicas) > 0 {
+	if !r.knowsBacklog() {
+		d.Backlog = none
+	}
+	if r.Role != events.Master && r.protection.Backup.None > 0 {
+		d.Backup = "none here"
+	}
+	if len(r.Replicas) > 0 && !r.diverged() {
 		d.Remark = r.ReplicaRemark()
 	}
 	switch {
-	case !r.reported && r.Error != "":
-		d.Lag, d.Backlog, d.Journal = none, none, none
+	case !r.reported && r.Error != "", r.diverged():
+		d.Lag, d.Backlog = none, none
 	case r.Role == events.Master && len(r.Replicas) == 0:
 		d.Lag, d.Backlog = none, "no replica"
 	default:
@@ -254,67 +272,6 @@ func (s *State) fillNodes(t *Table, now time.Time) {
 	add(silent, Alarm, "silent")
 	add(alive, Good, "alive")
 	t.limit(len(silent)+len(alive), s.command("status"))
-}
-
-// fillPeers lists the other sites, the worst first.
-func (s *State) fillPeers(t *Table, now time.Time) {
-	pools := map[string][]string{}
-	for _, p := range s.last.Map.Peers {
-		name := p.Pool
-		if p.Direction != events.ReceiveAndSend {
-			name += " (" + string(p.Direction) + ")"
-		}
-		pools[p.Site] = append(pools[p.Site], name)
-	}
-	for _, site := range slices.Sorted(maps.Keys(pools)) {
-		var contact api.Contact
-		if i := slices.IndexFunc(s.last.Details.Contacts.Peers, func(c api.Contact) bool { return c.Site == site }); i >= 0 {
-			contact = s.last.Details.Contacts.Peers[i]
-		}
-		seen := cmp.Or(s.summary.peers[site], &peerSummary{})
-		state := peerState(contact, seen, now)
-		state.Mark = s.current(state.Mark)
-		t.add(Cell{Text: site, More: "pool " + overview.Some(pools[site], namesShown)}, state, seen.mirrors())
-	}
-	slices.SortStableFunc(t.Rows, func(a, b TableRow) int { return b.Level.severity() - a.Level.severity() })
-	t.Rows = first(t.Rows, peersShown)
-	t.limit(len(pools), s.command("status"))
-}
-
-// peerState describes another site. Policy's contact with it and the directories each notice failures that the other
-// does not, so the worse view counts.
-func peerState(c api.Contact, seen *peerSummary, now time.Time) Cell {
-	replicas := func(state api.ReplicaState) string { return plural(seen.replicas[state], "replica", "replicas") }
-	switch silent := seen.outages + seen.replicas[api.ReplicaSilent]; {
-	case c.State == api.Unreachable:
-		return Cell{Mark: Alarm, Text: "unreachable", More: "since " + clock(c.StateSince, now)}
-	case silent > 0:
-		return Cell{Mark: Alarm, Text: "unheard", More: plural(silent, "directory", "directories") + ", for " + age(duration(seen.silentFor))}
-	case c.BackError != "":
-		return Cell{Mark: Alarm, Text: "cannot reach this site"}
-	case c.State == api.Reachable && c.Error != "":
-		return Cell{Mark: Alarm, Text: "reachable, with an error"}
-	case seen.replicas[api.ReplicaDisconnected] > 0:
-		return Cell{Mark: Alarm, Text: "disconnected", More: replicas(api.ReplicaDisconnected)}
-	case seen.replicas[api.ReplicaLagging] > 0:
-		return Cell{Mark: Warning, Text: "lagging", More: replicas(api.ReplicaLagging)}
-	case seen.replicas[api.ReplicaSyncing] > 0:
-		return Cell{Mark: Notice, Text: "copying", More: replicas(api.ReplicaSyncing)}
-	case c.State == api.Reachable:
-		return Cell{Mark: Good, Text: "reachable", More: "since " + clock(c.StateSince, now)}
-	case seen.replicas[api.ReplicaFollowing] > 0:
-		return Cell{Mark: Good, Text: "following"}
-	}
-	return Cell{Mark: Unknown, Text: "not known"}
-}
-
-// mirrors says how many directories are mirrored in each direction.
-func (p *peerSummary) mirrors() Cell {
-	there := 0
-	for _, n := range p.replicas {
-		there += n
-	}
-	return Cell{Text: plural(there, "replica", "replicas") + " there", More: plural(p.followed, "replica", "replicas") + " here"}
 }
 
 func (s *State) fillGateways(t *Table) {

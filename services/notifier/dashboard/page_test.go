@@ -71,7 +71,8 @@ func TestPeerState(t *testing.T) {
 		s, heard := NewState(noon()), snapshot(at(0), c.row)
 		heard.Details.Contacts.Peers = []api.Contact{{Site: "west", Pools: []string{"vms"}, Reach: c.reach}}
 		s.ApplySnapshot(heard)
-		if got := lines(s.Page(Query{}, at(0)).Peers); len(got) != 1 || !strings.Contains(got[0], "| "+want+" |") {
+		state := s.Page(Query{Pool: "vms"}, at(0)).PoolRows[0].Sides[1].State
+		if got := strings.TrimSpace(fmt.Sprint(state.Mark, " ", state.Text, " ", state.More)); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
@@ -79,11 +80,10 @@ func TestPeerState(t *testing.T) {
 
 // Every condition that holds is listed, however many worse things there are.
 func TestNoConditionIsLeftOut(t *testing.T) {
-	rows := []overview.Row{replica("vms/late", lagging)}
+	s, heard := NewState(noon()), snapshot(at(0), replica("vms/late", lagging), replica("vms/a", failing))
 	for i := range 2 * concernsMax {
-		rows = append(rows, replica(fmt.Sprint("vms/d", i), failing))
+		heard.Map.Site.Silent = append(heard.Map.Site.Silent, api.Instance{Node: fmt.Sprint("m", i), Service: "journal", Since: instant(0)})
 	}
-	s, heard := NewState(noon()), withSilentNode(snapshot(at(0), rows...))
 	heard.Map.Site.NoQuorum = true
 	s.ApplySnapshot(heard)
 	p := s.Page(Query{}, at(1))
@@ -137,7 +137,7 @@ func TestOverviewSumsDirectoriesUp(t *testing.T) {
 	expectLines(t, p.Jobs, "vms/b/disk flatten | good running at most 1 KiB/s | 25% 1 MiB of 4 MiB")
 	expectLines(t, p.Nodes, "n1 journal, replayer | good alive since 10:58:20 | 3 | 4 GiB full in 2 h")
 	for _, want := range []Figure{{"Images", "4", "1 directory not counted", ""}, {"Free space", "4 GiB", "full in 2 h", Alarm}} {
-		if !slices.Contains(p.Figures, want) {
+		if !slices.Contains(p.Figures, want) && p.Trends.Graphs[2].Figure != want {
 			t.Errorf("%v is not among %v", want, p.Figures)
 		}
 	}

@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,9 +18,10 @@ const (
 
 // Query is the filter and page number that a reader requested.
 type Query struct {
-	Text string // part of a name
-	Pool string
-	Page int // from 1
+	Text   string // part of a name
+	Pool   string
+	Page   int    // from 1
+	Period string // of the graphs; empty for all that is recorded
 }
 
 // ParseQuery parses a query, and ignores invalid values.
@@ -27,6 +29,9 @@ func ParseQuery(v url.Values) Query {
 	q := Query{Text: cut(v.Get("q"), queryMax), Pool: cut(v.Get("pool"), poolMax)}
 	q.Page, _ = strconv.Atoi(v.Get("page"))
 	q.Page = max(1, q.Page)
+	if name := v.Get("period"); slices.ContainsFunc(periods(), func(p period) bool { return p.name == name }) {
+		q.Period = name
+	}
 	return q
 }
 
@@ -38,6 +43,9 @@ func (q Query) URL(page int) string {
 	}
 	if q.Pool != "" {
 		v.Set("pool", q.Pool)
+	}
+	if q.Period != "" {
+		v.Set("period", q.Period)
 	}
 	if page > 1 {
 		v.Set("page", strconv.Itoa(page))

@@ -30,8 +30,8 @@ func TestFailedScheduleIsAWarning(t *testing.T) {
 
 func TestBackupFigures(t *testing.T) {
 	got := backupFigures([]api.LastBackup{
-		{Repo: "a", ID: "x", Time: events.InstantOf(noon().Add(-30 * time.Second))}, {Repo: "b", Schedule: "daily", Overdue: true},
-	}, noon())
+		{Repo: "a", ID: "x", AgeSeconds: 30}, {Repo: "b", Schedule: "daily", Overdue: true},
+	})
 	want := []Figure{{"Last backup to a", "30 s ago", "by command", ""}, {"Last backup to b", none, "overdue; schedule daily", Warning}}
 	if !slices.Equal(got, want) {
 		t.Errorf("%+v, want %+v", got, want)

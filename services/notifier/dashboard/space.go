@@ -21,10 +21,11 @@ const (
 
 // usage is the last measurement of the site's space.
 type usage struct {
-	at          time.Time // zero before the first
-	directories map[string]api.Space
-	sum         api.Space
-	missing     []string // the nodes that are not or not wholly in the sums
+	at            time.Time // zero before the first
+	directories   map[string]api.Space
+	sum           api.Space
+	inDirectories uint64   // the part of the sum that directories take
+	missing       []string // the nodes that are not or not wholly in the sums
 }
 
 // ApplyUsage records a measurement of the site's space. One that no node has answered does not replace a better one.
@@ -38,18 +39,24 @@ func (s *State) ApplyUsage(measured overview.Usage, at time.Time) {
 	}
 	for _, d := range measured.Directories {
 		u.directories[d.Directory] = d.Space
+		u.inDirectories += d.UsedBytes
+		for _, c := range d.Copies {
+			if c.Node == "" && c.Kind == api.CopyJournal { // at a NATS server of its own, so in no node's sum
+				u.sum.Add(c.Space)
+			}
+		}
 	}
 	if u.sum.UsedBytes > 0 || s.usage.sum.UsedBytes == 0 {
 		s.usage = u
 	}
 }
 
-// usedBy formats the space that a directory takes.
-func (u usage) usedBy(directory string) string {
-	if used := u.directories[directory].UsedBytes; used > 0 {
-		return size(used)
+// measured formats a part of a measurement, which is zero if there is none yet.
+func measured(bytes uint64) string {
+	if bytes == 0 {
+		return none
 	}
-	return none
+	return size(bytes)
 }
 
 // freeSpace returns the key figure of the node that has the least free space.
@@ -102,12 +109,22 @@ func fillMeter(used, limit uint64) *Meter {
 type SpacePanel struct {
 	Used    string
 	Shares  []Share
+	Own     string // what belongs to no directory
 	Missing string // the nodes that are not counted
 	At      Timestamp
 }
 
 // Share is one use of space. X and Width place it in a bar that is 100 wide.
 type Share struct{ Name, Size, X, Width string }
+
+// sitePanel breaks the site's space down, and says by how much it exceeds the sum of the directories.
+func (u usage) sitePanel(now time.Time) SpacePanel {
+	p := u.panel(u.sum, now)
+	if u.sum.UsedBytes > u.inDirectories {
+		p.Own = size(u.sum.UsedBytes - u.inDirectories)
+	}
+	return p
+}
 
 // panel breaks a sum of this measurement down.
 func (u usage) panel(of api.Space, now time.Time) SpacePanel {

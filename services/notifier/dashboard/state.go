@@ -7,9 +7,11 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
+	"tidemark/services/notifier/dashboard/trend"
 )
 
 // Snapshot is the result of one poll of the site.
@@ -24,24 +26,45 @@ const healthy condition.Rank = 1 << 10
 // row is a directory, and how much attention it needs.
 type row struct {
 	overview.Row
-	rank     condition.Rank // of its worst warning, or healthy
-	reported bool           // its host has answered the poll
-	contents *api.Contents  // nil if its host has not counted them
+	rank       condition.Rank // of its worst warning, or healthy
+	reported   bool           // its host has answered the poll
+	contents   *api.Contents  // nil if its host has not counted them
+	restorable bool           // it has a history
+	protection overview.PoolProtection
 }
 
-// lag returns the lag of a replica, or of a primary's worst replica.
-func (r *row) lag() api.Lag { return overview.WorstLag(r.Lag, r.Replicas) }
+// lag returns the lag of a replica, or of a primary's replicas. Its seconds are those that a fail-over would lose.
+func (r *row) lag() api.Lag {
+	lag := overview.WorstLag(r.Lag, r.Replicas)
+	if c := r.protection.Replica; c.Have > 0 {
+		lag.Seconds = c.OldestSeconds
+	}
+	return lag
+}
 
-// protected reports whether two sites have a current copy, as far as the roles tell. A primary in a pool that is not
-// mirrored needs no attention, but is not safe either.
-func (r *row) protected() bool {
-	return r.State == overview.Replaying && !r.Unpromotable || slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return !p.SameSite })
+// mirrored reports whether two sites have a copy that is kept current.
+func (r *row) mirrored() bool {
+	return r.protection.Replica.Have > 0 && (r.Role == events.Master || r.State == overview.Replaying)
+}
+
+// unprotected reports whether a primary is known to have no protection of any kind.
+func (r *row) unprotected() bool {
+	p := r.protection
+	return r.Role == events.Master && p.Copies.Most < 2 && p.Replica.None > 0 && p.Snapshot.Have+p.Snapshot.Unknown+p.Backup.Have == 0
+}
+
+// diverged reports whether another site has gone on with a history of its own, so that neither lags the other.
+func (r *row) diverged() bool { return r.State == overview.SplitBrain || r.State == api.StateReplaced }
+
+// knowsBacklog reports whether the bytes of the lag are current. A replica cannot count what a silent primary writes.
+func (r *row) knowsBacklog() bool {
+	return r.reported && !r.diverged() && r.Outage == nil && (r.Role != events.Master || len(r.Replicas) > 0)
 }
 
 // unheard reports whether the directory's primary or one of its replicas is silent, so that its lag may be greater than
 // is known.
 func (r *row) unheard() bool {
-	return r.Outage != nil || slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.State == api.ReplicaSilent })
+	return r.Outage != nil || !r.diverged() && slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.State == api.ReplicaSilent })
 }
 
 // clients returns the directory's gateways and programs. A host of release 0.2.0 reports only the absent ones.
@@ -83,13 +106,19 @@ type State struct {
 	rows     []row          // sorted by rank, then by name
 	index    map[string]int // into rows, by name
 	summary  summary
+	pools    []overview.PoolProtection
+	total    overview.PoolProtection
 	concerns []concern // the worst first
+	onsets   onsets
 	failure  string
 	failed   time.Time // since when polls fail; zero while they succeed
 
 	lags    map[string]*series // of each directory, by name
-	worst   series             // the greatest lag of any directory
 	sampled time.Time
+	day     trend.Day
+	reading trend.Reading // the last one
+
+	listings map[poolAt]*listing // for each peer of the last poll, by its UUID
 
 	usage   usage
 	details detailsCache
@@ -113,16 +142,26 @@ func (s *State) ApplySnapshot(snapshot Snapshot) {
 		s.index[s.rows[i].Directory] = i
 	}
 	s.summary = summarize(s.rows)
-	s.concerns = concernsOf(snapshot.Warnings(), snapshot.At, s.concerns)
+	s.pools = snapshot.Protection()
+	s.total = overview.TotalProtection(s.pools)
+	s.compareListings()
+	warnings := snapshot.Warnings()
+	s.onsets = s.onsets.next(warnings, snapshot.At)
+	s.concerns = lists.Map(snapshot.Causes(warnings), s.onsets.concernOf)
 	s.sampleLags(snapshot.At)
 }
 
 // rowsOf returns a snapshot's directories, the worst first.
 func rowsOf(snapshot Snapshot) []row {
+	copies := make(map[events.DirectoryID]api.CopyCount, len(snapshot.Map.Directories))
+	for _, d := range snapshot.Map.Directories {
+		copies[d.ID] = d.CopyCount()
+	}
 	rows := make([]row, len(snapshot.Rows))
 	for i, l := range snapshot.Rows {
 		status, reported := snapshot.Reports.Statuses[l.ID]
-		rows[i] = row{Row: l, rank: healthy, reported: reported, contents: status.Contents}
+		rows[i] = row{Row: l, rank: healthy, reported: reported, contents: status.Contents, restorable: status.Retained != nil && status.Retained.Reaches != nil}
+		rows[i].protection = overview.PoolProtection{Protection: l.Protection(snapshot.At), Copies: copies[l.ID]}
 		if rank, wrong := l.Worst(); wrong {
 			rows[i].rank = rank
 		}
@@ -147,7 +186,6 @@ func (s *State) sampleLags(at time.Time) {
 		kept.advance(passed, r.lag().Seconds)
 		lags[r.Directory] = kept
 	}
-	s.worst.advance(passed, s.summary.worstLag)
 	s.sampled, s.lags = slot, lags
 }
 

@@ -22,6 +22,7 @@ func noon() time.Time { return time.Date(2027, 1, 15, 12, 0, 0, 0, time.UTC) }
 // replica is a directory that follows west and is well.
 func replica(name string, change ...func(*api.Status)) overview.Row {
 	s := api.Status{Node: "n1", Role: events.Slave, Primary: "west", State: "replaying", Bytes: 1 << 20, BytesLimit: 1 << 30}
+	s.Contents = &api.Contents{Images: 2, Size: 3 << 30}
 	for _, c := range change {
 		c(&s)
 	}
@@ -68,18 +69,20 @@ func TestHeadline(t *testing.T) {
 		"nothing was heard": {func(*State) {}, Headline{Unknown, "Not known yet", "The site has not answered: it was not asked yet"}},
 		"no directory":      {func(s *State) { s.ApplySnapshot(snapshot(at(0))) }, Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}},
 		"all is well": {
-			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/a"), replica("vms/b", owned, followed))) },
-			Headline{Good, "Everything is safe", "2 directories are served, and replicas keep up."},
+			func(s *State) {
+				s.ApplySnapshot(snapshot(at(0), replica("vms/a", saved), replica("vms/b", owned, followed, saved)))
+			},
+			Headline{Good, "Everything is safe", "Replicas keep up, and there are snapshots and backups."},
 		},
 		"a primary alone": {
 			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/b", owned))) },
-			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored to another site, paused or still being copied."},
+			Headline{Notice, "Nothing needs attention", "1 directory is" + unprotectedText},
 		},
 		"a first sync": {
 			func(s *State) {
 				s.ApplySnapshot(snapshot(at(0), replica("vms/b", func(s *api.Status) { s.State = "syncing" })))
 			},
-			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored to another site, paused or still being copied."},
+			Headline{Notice, "Nothing needs attention", "There is no current replica at another site, no snapshot, and no backup by this site."},
 		},
 		"mirrored, and nobody follows": {
 			func(s *State) {
@@ -106,7 +109,7 @@ func TestHeadline(t *testing.T) {
 			func(s *State) {
 				s.ApplySnapshot(snapshot(at(0), replica("vms/a", lagging), replica("vms/b", failing, lagging)))
 			},
-			Headline{Alarm, "3 things need attention", "Of 2 directories, 2 are affected."},
+			Headline{Alarm, "2 things need attention", "Of 2 directories, 2 are affected."},
 		},
 		"the site is gone": {
 			func(s *State) {
@@ -121,7 +124,7 @@ func TestHeadline(t *testing.T) {
 				s.ApplyFailure(at(5), "no policy service answers")
 				s.ApplySnapshot(snapshot(at(6), replica("vms/a")))
 			},
-			Headline{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
+			Headline{Good, calm, "Replicas keep up. There is no snapshot, and no backup by this site."},
 		},
 		"a node fell silent": {
 			func(s *State) {
@@ -141,14 +144,14 @@ func TestHeadline(t *testing.T) {
 			func(s *State) {
 				s.ApplySnapshot(snapshot(at(0), replica("vms/b", owned, followed, func(s *api.Status) { s.Replicas[0].SameSite = true })))
 			},
-			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored to another site, paused or still being copied."},
+			Headline{Notice, "Nothing needs attention", "1 directory is" + unprotectedText},
 		},
 		"and a silent one is back": {
 			func(s *State) {
 				s.ApplySnapshot(withSilentNode(snapshot(at(0), replica("vms/a"))))
 				s.ApplySnapshot(snapshot(at(2), replica("vms/a")))
 			},
-			Headline{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
+			Headline{Good, calm, "Replicas keep up. There is no snapshot, and no backup by this site."},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -340,7 +343,7 @@ func TestLagOfASiteThatIsAskedSeldom(t *testing.T) {
 	s := NewState(noon())
 	worstAfter := func(seconds int, change ...func(*api.Status)) float32 {
 		s.ApplySnapshot(snapshot(at(seconds), replica("vms/a", change...)))
-		return max(slices.Max(s.worst.values()), slices.Max(s.lags["vms/a"].values()))
+		return slices.Max(s.lags["vms/a"].values())
 	}
 	worstAfter(0, lagging)
 	if got := worstAfter(300); got != 42 {

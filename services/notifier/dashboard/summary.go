@@ -13,25 +13,31 @@ import (
 // summary has what the overview says about all directories together. It is computed once for each poll, so that the
 // cost of a page does not depend on their number.
 type summary struct {
-	primaries, unhealthy, unprotected int
-	unheard                           int // directories whose primary or replica is silent
-	images                            int
-	imageBytes                        uint64
-	uncounted                         int // directories whose host has not counted their images
-	worstLag                          float64
-	laggard                           string
-	backlog                           uint64
-	held                              map[string]int // directories, by node
-	peers                             map[string]*peerSummary
-	gateways                          part[gatewaySummary] // the worst first
-	jobs                              part[directoryJob]   // the worst first
+	unhealthy, unmirrored, unprotected int
+	unheard                            int // directories whose primary or replica is silent
+	histories                          int // directories that have one
+	images                             int
+	imageBytes                         uint64
+	uncounted                          int // directories whose host has not counted their images
+	backlog                            uint64
+	knowsBacklog                       bool                    // of any directory
+	held                               map[string]int          // directories, by node
+	peers                              map[poolAt]*peerSummary // by the site's name
+	pools                              map[string]poolSummary
+	gateways                           part[gatewaySummary] // the worst first
+	jobs                               part[directoryJob]   // the worst first
 }
 
-// peerSummary is what the directories know about another site.
+// poolSummary counts the directories of a pool that need attention.
+type poolSummary struct {
+	unhealthy, replaced int
+	level               Level // of the worst
+}
+
+// peerSummary is what the directories of a pool know about another site.
 type peerSummary struct {
 	replicas  map[api.ReplicaState]int // of the primaries here
-	followed  int                      // its primaries that have a replica here
-	outages   int                      // those of them that are not heard
+	outages   int                      // its primaries that a replica here does not hear
 	silentFor float64                  // the shortest silence, in seconds
 }
 
@@ -48,7 +54,7 @@ type directoryJob struct {
 }
 
 func summarize(rows []row) summary {
-	sum := summary{held: map[string]int{}, peers: map[string]*peerSummary{}}
+	sum := summary{held: map[string]int{}, peers: map[poolAt]*peerSummary{}, pools: map[string]poolSummary{}}
 	gateways := map[events.ClientID]gatewaySummary{}
 	var jobs []directoryJob
 	for i := range rows {
@@ -78,13 +84,22 @@ func summarize(rows []row) summary {
 
 func (sum *summary) count(r *row) {
 	sum.held[r.Node]++
-	if r.Role == events.Master {
-		sum.primaries++
-	}
 	if r.rank != healthy {
 		sum.unhealthy++
+		pool := sum.pools[r.Pool()]
+		pool.unhealthy, pool.level = pool.unhealthy+1, cmp.Or(pool.level, levelOf(r.rank)) // the worst row is the first
+		if r.State == api.StateReplaced {
+			pool.replaced++
+		}
+		sum.pools[r.Pool()] = pool
 	}
-	if !r.protected() {
+	if r.restorable {
+		sum.histories++
+	}
+	if !r.mirrored() {
+		sum.unmirrored++
+	}
+	if r.unprotected() {
 		sum.unprotected++
 	}
 	if r.unheard() {
@@ -95,28 +110,28 @@ func (sum *summary) count(r *row) {
 	} else {
 		sum.images, sum.imageBytes = sum.images+r.contents.Images, sum.imageBytes+r.contents.Size
 	}
-	lag := r.lag()
-	if sum.backlog += lag.Bytes; lag.Seconds > sum.worstLag {
-		sum.worstLag, sum.laggard = lag.Seconds, r.Directory
+	if r.knowsBacklog() {
+		sum.backlog, sum.knowsBacklog = sum.backlog+r.lag().Bytes, true
 	}
 }
 
 func (sum *summary) countPeers(r *row) {
 	of := func(site string, silentFor float64) *peerSummary {
-		if sum.peers[site] == nil {
-			sum.peers[site] = &peerSummary{replicas: map[api.ReplicaState]int{}}
+		key := poolAt{r.Pool(), site}
+		if sum.peers[key] == nil {
+			sum.peers[key] = &peerSummary{replicas: map[api.ReplicaState]int{}}
 		}
-		p := sum.peers[site]
+		p := sum.peers[key]
 		if silentFor > 0 && (p.silentFor == 0 || silentFor < p.silentFor) {
 			p.silentFor = silentFor
 		}
 		return p
 	}
+	if r.diverged() { // its replicas are silent for that reason, and not because their site is
+		return
+	}
 	for _, replica := range r.Replicas {
 		of(replica.Site, replica.SilentFor).replicas[replica.State]++
-	}
-	if r.Role != events.Master {
-		of(r.Primary, 0).followed++
 	}
 	if r.Outage != nil {
 		of(r.Outage.Site, r.Lag.SilentFor).outages++

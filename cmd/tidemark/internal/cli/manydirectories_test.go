@@ -114,7 +114,7 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 			}
 		}
 	}
-	look("Everything is safe")
+	look("Nothing needs attention")
 	large.Change(77, func(s *api.ReportedStatus) { s.State, s.Error = "error", "the disk is on fire" })
 	large.Change(78, func(s *api.ReportedStatus) { s.Lag = api.Lag{Entries: 9, Bytes: 1 << 20, Seconds: 99} })
 	out, took = run("status")

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 	"tidemark/services/notifier/dashboard"
 )
 
@@ -98,6 +99,13 @@ func (p *process) createDashboard() error {
 		URL: scheme + p.http.Addr().String() + "/",
 	})
 	return err
+}
+
+// recordAssessment passes the notifier's assessment to the dashboard's graphs, if there is a dashboard.
+func (p *process) recordAssessment(survey overview.Survey) {
+	if p.dashboard != nil {
+		p.dashboard.Record(survey)
+	}
 }
 
 // dashboardLocation returns a sentence that directs users to the site's dashboard.

@@ -19,6 +19,9 @@ function busy(part) {
   return selection && !selection.isCollapsed && part.contains(selection.anchorNode);
 }
 
+// keyOf names a link or a summary, so that the next rendering can give it the focus again.
+function keyOf(control) { return control.getAttribute("href") ?? control.parentElement.dataset.key; }
+
 function replace(html) {
   const fresh = new DOMParser().parseFromString(html, "text/html");
   for (const group of fresh.querySelectorAll("[data-shape]")) {
@@ -27,10 +30,13 @@ function replace(html) {
   }
   for (const part of fresh.querySelectorAll("[data-part]")) {
     const shown = document.getElementById(part.id);
-    if (!shown || shown.outerHTML === part.outerHTML || busy(shown)) continue;
-    const focused = shown.contains(document.activeElement) ? document.activeElement.getAttribute("href") : null;
+    if (!shown) continue;
+    const open = new Set([...shown.querySelectorAll("details[open]")].map((d) => d.dataset.key));
+    for (const details of part.querySelectorAll("details")) details.open = open.has(details.dataset.key);
+    if (shown.outerHTML === part.outerHTML || busy(shown)) continue;
+    const focused = shown.contains(document.activeElement) ? keyOf(document.activeElement) : null;
     shown.replaceWith(part);
-    if (focused) for (const link of part.querySelectorAll("a")) if (link.getAttribute("href") === focused) link.focus();
+    if (focused) for (const control of part.querySelectorAll("a, summary")) if (keyOf(control) === focused) control.focus({ preventScroll: true });
   }
 }
 

@@ -1,0 +1,276 @@
+package dashboard
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
+)
+
+const (
+	poolsShown = 12
+	// While a page is open, the peers are asked for their directories after listingInterval, and listingCost for each
+	// directory. While none is open they are asked after pollIntervalMax, so that a peer that dies has a last known side.
+	listingInterval = 4 * time.Second
+	listingCost     = 10 * time.Millisecond
+	listingTimeout  = 20 * time.Second
+	listingWorkers  = 4
+)
+
+// PoolRow is a pool at this site and at its peers.
+type PoolRow struct {
+	Name, Link string
+	Sides      []Side // this site first
+}
+
+// Side is what one site has of a pool.
+type Side struct {
+	Site, Remark string
+	State        Cell
+	Holds        string // its primaries and replicas
+	Outdated     bool   // Holds is missing or old
+	Note         string
+	Differences  []Cell // from this site
+}
+
+// poolAt is a pool at a site.
+type poolAt struct{ pool, site string }
+
+// listing is a peer's last list of a pool's directories.
+type listing struct {
+	directories []api.PeerDirectory
+	at          time.Time // zero if it has given none
+	failure     string    // of the last request
+	// holds and differences are computed once for each poll and each list.
+	holds       string
+	differences []Cell
+}
+
+// listingLoop asks the peers for their directories when that is due.
+func (s *Service) listingLoop(ctx context.Context) {
+	for ended := (time.Time{}); ; ended = time.Now() {
+		var pools []api.Pool
+		due := func() bool {
+			if !s.state.failed.IsZero() || len(s.state.last.Map.Peers) == 0 {
+				return false
+			}
+			pools = s.state.last.Map.Pools
+			return time.Since(ended) >= pollIntervalMax || s.shown.After(ended) && time.Since(ended) >= s.state.listingDelay()
+		}
+		if s.fold.Await(ctx, bus.AnyStream, due) != nil {
+			return
+		}
+		var g errgroup.Group
+		g.SetLimit(listingWorkers)
+		for _, p := range pools {
+			if p.Peers > 0 {
+				g.Go(func() error { s.listPeers(ctx, p.Pool); return nil })
+			}
+		}
+		_ = g.Wait() // each pool records its own error
+	}
+}
+
+func (s *Service) listPeers(ctx context.Context, pool string) {
+	ctx, cancel := context.WithTimeout(ctx, listingTimeout)
+	defer cancel()
+	got, err := api.PeerDirectories.Call(ctx, api.ToSite(s.deps.Bus.Conn()), api.Pool{Pool: pool})
+	s.change(func(state *State) { state.ApplyListings(pool, got, err, time.Now()) })
+}
+
+func (s *State) listingDelay() time.Duration {
+	return listingInterval + time.Duration(len(s.rows))*listingCost
+}
+
+// ApplyListings records what the peers of a pool have answered. A peer without an answer keeps its last list.
+func (s *State) ApplyListings(pool string, got []api.PeerListing, err error, at time.Time) {
+	for key, l := range s.listings {
+		i := slices.IndexFunc(got, func(g api.PeerListing) bool { return g.Peer == key.site })
+		switch {
+		case key.pool != pool:
+			continue
+		case rpc.IsNoResponder(err):
+			l.failure = "no policy service of this release runs here to ask it"
+		case err != nil:
+			l.failure = cut(err.Error(), detailMax)
+		case i < 0:
+			l.failure = "it gave no address at which to ask it"
+		case got[i].Error != "":
+			l.failure = "it does not answer"
+		default:
+			l.directories, l.at, l.failure = got[i].Directories, at, ""
+		}
+		s.compare(pool, l)
+	}
+}
+
+// compareListings compares each peer's list with a new poll, and drops those of former peers.
+func (s *State) compareListings() {
+	listings := map[poolAt]*listing{}
+	for _, p := range s.last.Map.Peers {
+		key := poolAt{p.Pool, p.Peer.Peer}
+		listings[key] = cmp.Or(s.listings[key], &listing{})
+		s.compare(p.Pool, listings[key])
+	}
+	s.listings = listings
+}
+
+// compare sums up a peer's list, and finds where it does not mirror this site's.
+func (s *State) compare(pool string, l *listing) {
+	var both, idle, paused, onlyThere, onlyHere []string
+	there, primaries := make(map[string]bool, len(l.directories)), 0
+	for _, d := range l.directories {
+		there[d.Name] = true
+		if d.Role == events.Master {
+			primaries++
+		}
+		switch r := s.row(d.Name); {
+		case r == nil:
+			onlyThere = append(onlyThere, d.Name)
+		case d.Role == events.Master && r.Role == events.Master && r.State == overview.SplitBrain: // else the list may predate a fail-over
+			both = append(both, d.Name)
+		case d.State == overview.Stalled:
+			idle = append(idle, d.Name)
+		case d.Paused && d.Role != events.Master:
+			paused = append(paused, d.Name)
+		}
+	}
+	for _, d := range s.last.Map.Directories {
+		if d.Pool == pool && !there[d.Name] && d.DrillSince == 0 {
+			onlyHere = append(onlyHere, d.Name)
+		}
+	}
+	l.holds, l.differences = holdings(primaries, 0, len(l.directories)), nil
+	add := func(level Level, names []string, what string) {
+		if len(names) > 0 {
+			l.differences = append(l.differences, Cell{Mark: level, Text: count(len(names)) + " " + what, More: cut(overview.Some(names, 2), detailMax)})
+		}
+	}
+	add(Alarm, both, "primary at both sites")
+	add(Alarm, idle, "stalled there")
+	add(Notice, paused, "paused there")
+	add(Notice, onlyThere, "only there")
+	add(Notice, onlyHere, "not there")
+}
+
+// holdings counts a site's directories by role. The replaced ones are among the primaries.
+func holdings(primaries, replaced, total int) string {
+	var parts []string
+	add := func(n int, one, many string) {
+		if n > 0 {
+			parts = append(parts, plural(n, one, many))
+		}
+	}
+	add(primaries-replaced, "primary", "primaries")
+	add(replaced, "replaced primary", "replaced primaries")
+	add(total-primaries, "replica", "replicas")
+	return cmp.Or(strings.Join(parts, ", "), "no directory")
+}
+
+// fillPools lists the pools that match the query, the worst first.
+func (s *State) fillPools(p *Page, now time.Time) {
+	var all []PoolRow
+	for _, pool := range s.pools {
+		if p.Query.Pool != "" && pool.Pool != p.Query.Pool {
+			continue
+		}
+		r := PoolRow{Name: pool.Pool, Link: Query{Pool: pool.Pool, Period: p.Query.Period}.URL(1) + "#directories", Sides: []Side{s.ownSide(pool)}}
+		for _, peer := range s.last.Map.Peers {
+			if peer.Pool == pool.Pool {
+				r.Sides = append(r.Sides, s.peerSide(peer, now))
+			}
+		}
+		all = append(all, r)
+	}
+	slices.SortStableFunc(all, func(a, b PoolRow) int { return b.severity() - a.severity() })
+	p.PoolRows, p.MorePools = first(all, poolsShown), max(0, len(all)-poolsShown)
+}
+
+func (r PoolRow) severity() (worst int) {
+	for _, side := range r.Sides {
+		worst = max(worst, side.State.Mark.severity())
+	}
+	return worst
+}
+
+func (s *State) ownSide(pool overview.PoolProtection) Side {
+	sum := s.summary.pools[pool.Pool]
+	side := Side{Site: s.last.Map.Site.Name, Remark: "this site", Holds: holdings(pool.Primaries, sum.replaced, pool.Directories)}
+	switch {
+	case sum.unhealthy > 0:
+		side.State = Cell{Mark: sum.level, Text: count(sum.unhealthy) + " affected"}
+	case s.current(Good) == Good:
+		side.State = Cell{Mark: Good, Text: "healthy"}
+	default:
+		side.State = Cell{Mark: Unknown, Text: "not known"}
+	}
+	if len(s.pools) > 1 && pool.Directories > 0 {
+		side.Note = "replica " + coverageText(pool.Replica) + " · snapshot " + coverageText(pool.Snapshot) + " · backup " + coverageText(pool.Backup)
+	}
+	return side
+}
+
+func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
+	var contact api.Contact
+	if i := slices.IndexFunc(s.last.Details.Contacts.Peers, func(c api.Contact) bool { return c.Peer == peer.Peer.Peer }); i >= 0 {
+		contact = s.last.Details.Contacts.Peers[i]
+	}
+	seen := cmp.Or(s.summary.peers[poolAt{peer.Pool, peer.Site}], &peerSummary{})
+	side := Side{Site: peer.Site, Remark: "peer", State: peerState(contact, seen, now)}
+	side.State.Mark = s.current(side.State.Mark)
+	if peer.Direction != events.ReceiveAndSend {
+		side.Remark += ", " + string(peer.Direction)
+	}
+	if peer.RemotePool != "" {
+		side.Remark += ", as pool " + peer.RemotePool
+	}
+	l := s.listings[poolAt{peer.Pool, peer.Peer.Peer}]
+	why := cmp.Or(l.failure, s.failure, "it is being asked")
+	switch {
+	case l.at.IsZero():
+		side.Holds, side.Outdated, side.Note = "not known", true, why
+	case l.failure != "" || contact.State == api.Unreachable || now.Sub(l.at) > s.listingDelay()+listingTimeout:
+		side.Holds, side.Outdated, side.Note = "had "+l.holds, true, "at "+timestamp(l.at, now).Clock()+"; "+why
+	default:
+		side.Holds, side.Differences = l.holds, l.differences
+	}
+	return side
+}
+
+// peerState describes another site. Policy's contact with it and the directories each notice failures that the other
+// does not, so the worse view counts.
+func peerState(c api.Contact, seen *peerSummary, now time.Time) Cell {
+	replicas := func(state api.ReplicaState) string { return plural(seen.replicas[state], "replica", "replicas") }
+	switch silent := seen.outages + seen.replicas[api.ReplicaSilent]; {
+	case c.State == api.Unreachable && seen.silentFor > 0: // policy notices it later than the directories do
+		return Cell{Mark: Alarm, Text: "unreachable", More: "for " + age(duration(max(seen.silentFor, now.Sub(c.StateSince.Time()).Seconds())))}
+	case c.State == api.Unreachable:
+		return Cell{Mark: Alarm, Text: "unreachable", More: "since " + clock(c.StateSince, now)}
+	case silent > 0:
+		return Cell{Mark: Alarm, Text: "unheard", More: plural(silent, "directory", "directories") + ", for " + age(duration(seen.silentFor))}
+	case c.BackError != "":
+		return Cell{Mark: Alarm, Text: "cannot reach this site"}
+	case c.State == api.Reachable && c.Error != "":
+		return Cell{Mark: Alarm, Text: "reachable, with an error"}
+	case seen.replicas[api.ReplicaDisconnected] > 0:
+		return Cell{Mark: Alarm, Text: "disconnected", More: replicas(api.ReplicaDisconnected)}
+	case seen.replicas[api.ReplicaLagging] > 0:
+		return Cell{Mark: Warning, Text: "lagging", More: replicas(api.ReplicaLagging)}
+	case seen.replicas[api.ReplicaSyncing] > 0:
+		return Cell{Mark: Notice, Text: "copying", More: replicas(api.ReplicaSyncing)}
+	case c.State == api.Reachable:
+		return Cell{Mark: Good, Text: "reachable", More: "since " + clock(c.StateSince, now)}
+	case seen.replicas[api.ReplicaFollowing] > 0:
+		return Cell{Mark: Good, Text: "following"}
+	}
+	return Cell{Mark: Unknown, Text: "not known"}
+}
