@@ -128,7 +128,7 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 		common.Time = s.CommonTime
 		s.Theirs.Writes = entriesPeriod(b.Theirs, common)
 	}
-	s.PromotedOver = b.promotedOver(ctx, at, s.Ours.Objects > 0)
+	s.PromotedOver = b.promotedOver(ctx, at, s.Ours.Writes.Until != 0)
 	b.advise(s, at.Peer)
 	return s
 }

@@ -15,17 +15,14 @@ import (
 // LastWrite returns when an image of a copy last changed, by its writer's clock. If the journal no longer has that
 // change, exact is false and the result is an upper bound.
 func LastWrite(ctx context.Context, st *store.Store, log *bus.Log) (at events.Instant, exact bool) {
-	version := st.NewestVersion()
-	_, tags, end := st.History()
-	if n := len(tags); n > 0 && tags[n-1].Note().LastWrite != 0 {
-		return tags[n-1].Note().LastWrite, true
+	last, h := st.LastWritten(), HistoryOf(st)
+	if n := len(h.Tags); n > 0 && h.Tags[n-1].Note().LastWrite != 0 {
+		return h.Tags[n-1].Note().LastWrite, true
 	}
-	m, err := applier.MessageFrom(ctx, log, version)
-	if err != nil {
-		return end.Time, end.Position == version
+	if at, err := applier.TimeOf(ctx, log, last); err == nil {
+		return at, true
 	}
-	before, _ := m.Continues()
-	return m.Ends().Time, before < version && m.Ends().Position.Tag() == version.Tag()
+	return tagPeriod(h, last).Until, false
 }
 
 // promotedOver describes the other side's first forced promotion, or returns nil. changed is set if an image has changed

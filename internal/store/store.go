@@ -459,21 +459,6 @@ func (st *Store) Outline() (Outline, error) {
 	return st.catalogue.outline(st.operations.unfinished), nil
 }
 
-// NewestVersion returns the highest version of any object of the images and their snapshots.
-func (st *Store) NewestVersion() (newest events.Position) {
-	st.core.applying.Lock()
-	defer st.core.applying.Unlock()
-	for _, img := range st.catalogue.images {
-		for l := img.active; l != nil && l.owner == img.id; l = l.parent {
-			l.objects.each(0, func(_ uint64, o *object) bool {
-				newest = max(newest, o.version)
-				return true
-			})
-		}
-	}
-	return newest
-}
-
 // ChangedSince counts the objects of images that changed after a position of this history, also before a snapshot. What
 // a clone inherits counts only for its parent.
 func (st *Store) ChangedSince(p events.Position) (objects uint64) {

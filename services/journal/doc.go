@@ -61,6 +61,13 @@
 // in no other copy: only the log's quorum counts for them, and a master that lacks their content serves the other
 // images.
 //
+// # A replaced primary
+//
+// An opening after the start of the site waits for the peers' histories (startquery.go). If one has a promotion that
+// replaces this primary, then or later, and [writer.Latch] shows that no guest has written, the parts that change the
+// directory end. The opening records that in a claim, and goes on serving reads (replaced.go). Its state stays ready, and
+// its status is replaced.
+//
 // # States of a directory
 //
 //	closed ──> opening ──> replaying ──> flushing ──> ready <──> importing

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
@@ -111,7 +112,7 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 		od.atSiteStart, mustAsk = mirrored, mirrored
 	default: // guests may have written under an earlier owner, and still be running
 		start, found := startOf(od.Store.Tags())
-		armed = found && !od.Store.HasLocal() && od.Store.NewestVersion() < start
+		armed = found && !od.Store.HasLocal() && od.Store.LastWritten() < start
 		mustAsk = armed && mirrored && last.Node == d.deps.Node.Name
 	}
 	r.update(func() {
@@ -165,6 +166,10 @@ func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error 
 	}
 	d.dir.Log.Warn("another site has replaced this primary, which takes no writes until a fail-back", "site", note.ReplacedBy)
 	od.clientServer.AbandonRecovery()
+	if j, _ := od.local.current(); j != nil { // it ends with the parts that write
+		wait.Receive(ctx, j.Ended())
+	}
+	od.local.begin(ctx)
 	stop, err := d.dir.Serve(ctx, od.replacedHandlers()...)
 	if err != nil {
 		return err
@@ -172,7 +177,6 @@ func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error 
 	defer stop()
 	od.servesReplaced.Store(true)
 	if d.checkServing() != nil {
-		od.local.begin(ctx)
 		d.health.reportServing(ctx, od)
 		d.becameReady(od)
 	}

@@ -141,23 +141,6 @@ func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
 	})
 }
 
-// MessageFrom returns the first message that ends at or after a position. It is an error if there is none.
-func MessageFrom(ctx context.Context, log *bus.Log, at events.Position) (events.JournalMessage, error) {
-	t := &trimmer{log: log}
-	seq, err := t.lookUp(ctx, func(state bus.State) (uint64, error) {
-		next, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Position < at })
-		return next.seq, err
-	})
-	if err != nil {
-		return nil, err
-	}
-	m, err := log.Get(ctx, seq)
-	if err != nil {
-		return nil, err
-	}
-	return events.DecodeJournal(m.Data)
-}
-
 // FirstAfter returns the message that continues a history which ends at mark: see
 // [Find]. It is an error if there is none yet.
 func FirstAfter(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -66,4 +67,10 @@ func (c *Client) overrule(ctx context.Context, d api.Directory, replace bool) er
 			return fault.New(fault.Timeout, "directory %s does not take writes yet; repeat the command if it stays replaced", d.Name)
 		}
 	}
+}
+
+// overruledLoss returns what a replaced primary lacks: all that the other site has written since its promotion.
+func overruledLoss(r *api.Replacement) *Loss {
+	since := max(0, time.Since(r.At.Time()).Seconds())
+	return &Loss{Site: r.By, AtRisk: since}
 }

@@ -60,6 +60,8 @@ type Loss struct {
 	Bytes   uint64  `json:"bytes"`
 	Seconds float64 `json:"seconds"` // from the newest entry here to the newest there
 	Heard   float64 `json:"heard_seconds_ago"`
+	// AtRisk is the sum of the two: whatever was written since the last contact is lost too, and cannot be counted.
+	AtRisk float64 `json:"seconds_at_risk,omitempty"`
 	// Known is false if there has been no contact with a primary, or no host here answered.
 	Known bool   `json:"known"`
 	Site  string `json:"site,omitempty"` // the former primary
@@ -70,11 +72,30 @@ type Loss struct {
 
 // String describes the loss for the operator.
 func (l Loss) String() string {
+	if !l.Known && l.AtRisk > 0 {
+		return fmt.Sprintf("forced: gives up whatever site %s has written since it replaced this site %s ago", l.Site, quantity.Seconds(l.AtRisk))
+	}
 	if !l.Known {
 		return "forced: gives up what the other site has logged and this one has not; how much is not known here"
 	}
-	return fmt.Sprintf("forced: gives up %s (%s, %s) that site %s had logged when last heard %s ago",
-		overview.Entries(l.Entries), quantity.Size(l.Bytes), quantity.Seconds(l.Seconds), l.Site, quantity.Seconds(l.Heard))
+	unheard := fmt.Sprintf("wrote in the last %s, since it was last heard (amount unknown)", quantity.Seconds(l.Heard))
+	if l.Entries == 0 {
+		return fmt.Sprintf("forced: gives up whatever site %s %s; all earlier writes are here", l.Site, unheard)
+	}
+	known := quantity.Size(l.Bytes)
+	if l.Seconds > 0 {
+		known += ", written within " + quantity.Seconds(l.Seconds)
+	}
+	return fmt.Sprintf("forced: gives up %s (%s) of site %s, and whatever it %s", overview.Entries(l.Entries), known, l.Site, unheard)
+}
+
+// LossOf returns what a forced promotion of a replica would discard. ahead may be nil.
+func LossOf(ahead *api.Ahead) *Loss {
+	if ahead == nil || !ahead.Known {
+		return &Loss{}
+	}
+	heard := max(0, time.Since(ahead.LastSeen.Time()).Seconds())
+	return &Loss{Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + heard, Site: ahead.Site, Known: true}
 }
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
@@ -95,6 +116,9 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err != nil {
 		return &Loss{Doubtful: true}
 	}
+	if r := c.Replacement(ctx, d); r != nil {
+		return overruledLoss(r)
+	}
 	if d.Role != events.Slave {
 		return nil
 	}
@@ -102,14 +126,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err != nil || status.Ahead == nil || status.Unpromotable {
 		return &Loss{Doubtful: true}
 	}
-	if !status.Ahead.Known {
-		return &Loss{}
-	}
-	ahead := status.Ahead
-	return &Loss{
-		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds,
-		Heard: max(0, time.Since(ahead.LastSeen.Time()).Seconds()), Site: ahead.Site, Known: true,
-	}
+	return LossOf(status.Ahead)
 }
 
 // NoSuccessor begins the note of [Client.DemotionImpact] on a directory that no other site could promote.

@@ -179,7 +179,7 @@ func (m *Move) report(planned bool) Report {
 		case Planned:
 			o.Lost = cmp.Or(givenUp(t.pair, t.step), &admin.Loss{Known: true})
 			if t.step == Force {
-				o.Lost = forcedLoss(&t.here.status)
+				o.Lost = admin.LossOf(t.here.status.Ahead)
 			}
 		case Skipped:
 			o.Reason = t.why

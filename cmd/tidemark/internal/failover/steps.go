@@ -100,7 +100,7 @@ func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here
 
 // force promotes without the other site.
 func (m *Move) force(ctx context.Context, t *task) error {
-	lost := forcedLoss(&t.here.status)
+	lost := admin.LossOf(t.here.status.Ahead)
 	_, recorded, err := m.Here.PromoteReplacing(ctx, t.name)
 	if t.lost == nil || lost.Known {
 		t.lost = lost
@@ -129,15 +129,6 @@ func (m *Move) overrule(ctx context.Context, p *pair) error {
 		return err
 	}
 	return api.MirrorResync.Do(ctx, p.peer.client, api.Resync{DirectoryName: name, KeepRefused: true})
-}
-
-// forcedLoss returns what a replica lacks of its primary's last known state.
-func forcedLoss(s *api.Status) *admin.Loss {
-	if s.Ahead == nil || !s.Ahead.Known {
-		return &admin.Loss{}
-	}
-	a := s.Ahead
-	return &admin.Loss{Entries: a.Entries, Bytes: a.Bytes, Seconds: a.Seconds, Heard: max(0, time.Since(a.LastSeen.Time()).Seconds()), Site: a.Site, Known: true}
 }
 
 // givenUp returns what the site that a step resyncs has written since the histories diverged, or nil if that is not known.

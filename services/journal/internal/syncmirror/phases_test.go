@@ -131,3 +131,16 @@ func TestPhases(t *testing.T) {
 		s.is(inSync, 2)
 	})
 }
+
+func TestFailOverDegradesUntilAReplicaReturns(t *testing.T) {
+	s := &story{T: t, state: syncState{awayTimeout: time.Second}, now: time.Unix(1, 0)}
+	s.set(events.AwayWait, 1)
+	s.answer(s.state.failOver(s.now, s.now))
+	s.set(events.AwayWait, 1)
+	s.flush(2)
+	s.is(degraded, 2)
+	s.confirm(2)
+	s.flush(3)
+	s.pass(time.Minute)
+	s.is(waiting, 2)
+}

@@ -114,9 +114,14 @@ func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 // recordBlockage remembers state as that of the last event, with the details of a split brain if err has any. It
 // reports whether the state differs, in which case the caller emits an event. The caller also calls [Status.Enter].
 func (st *Status) recordBlockage(state State, err error) (changed bool) {
+	if own := st.Copy(); own != nil && state == SplitBrain {
+		if tag := own.Store.Tag(); tag != nil && tag.Note().ReplacedBy != "" {
+			state = "" // no event: a fail-back passes through this between its demotion and its resync
+		}
+	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	changed = st.blockage.published != state
+	changed = st.blockage.published != state && state != ""
 	st.blockage.published, st.blockage.split, st.blockage.splitAt = state, nil, time.Now()
 	var split *SplitError
 	if errors.As(err, &split) {

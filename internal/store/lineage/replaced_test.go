@@ -1,0 +1,37 @@
+package lineage
+
+import (
+	"testing"
+
+	"tidemark/events"
+)
+
+func TestReplacement(t *testing.T) {
+	claim := func(tag events.Tag, site string, reason events.TagReason, note events.ClaimNote) events.TagClaimed {
+		c := events.TagClaimed{Tag: tag, Site: site, Reason: reason, Incarnation: "1"}
+		c.SetNote(note)
+		return c
+	}
+	type tags = []events.TagClaimed
+	var none events.ClaimNote
+	record, restart := claim(10, "west", events.TagForced, events.ClaimNote{Replaces: true}), claim(2, "east", events.TagOpened, none)
+	forced := claim(11, "east", events.TagForced, events.ClaimNote{Replaces: true, Overrules: 10})
+	for name, c := range map[string]struct {
+		kind         Kind
+		ours, theirs tags
+		want         bool
+	}{
+		"a fail-over":            {Lagging, nil, tags{record}, true},
+		"restarts at both sites": {Diverged, tags{restart}, tags{record, claim(12, "west", events.TagOpened, none)}, true},
+		"a plain promotion":      {Diverged, tags{restart}, tags{claim(10, "west", events.TagForced, none)}, false},
+		"overruled":              {Diverged, tags{restart, forced}, tags{record}, false},
+		"overruled in turn":      {Diverged, tags{forced}, tags{record, claim(20, "west", events.TagForced, events.ClaimNote{Replaces: true, Overrules: 11})}, true},
+		"continued by this site": {Lagging, nil, tags{record, claim(12, "east", events.TagPromoted, none)}, false},
+		"another directory":      {OtherDirectory, nil, tags{record}, false},
+	} {
+		r := Relation{Kind: c.kind, Ours: Suffix{Tags: c.ours}, Theirs: Suffix{Tags: c.theirs}}
+		if got := r.Replacement("east") != nil; got != c.want || got && r.Reversed().Replacement("west") != nil {
+			t.Errorf("%s: east is replaced: %v; west: %v", name, got, r.Reversed().Replacement("west"))
+		}
+	}
+}
