@@ -21,6 +21,8 @@ const (
 	readIdleTimeout = 1500 * time.Millisecond
 	readBusyTimeout = 20 * time.Millisecond
 	readQuantum     = 1 << 20
+	// readYieldInterval is how often an idle reader checks whether another has begun to wait for its slot.
+	readYieldInterval = 100 * time.Millisecond
 )
 
 // readers limits the journal readers of one sender.
@@ -59,12 +61,35 @@ func (r readers) withSlot(ctx context.Context, read func() error) error {
 	}
 }
 
-// idleTimeout is how long a reader waits for more.
-func (r readers) idleTimeout() time.Duration {
-	if r.waiting.Load() > 0 {
-		return readBusyTimeout
+// idleTimer ends a reader that gets no message.
+type idleTimer struct {
+	*time.Timer
+	waiting *atomic.Int32
+	checks  atomic.Int64 // how many more times the timer may fire before it ends the reader
+}
+
+// newIdleTimer returns a timer that allows readIdleTimeout for the first message, whoever waits. That message exists: a
+// reader that gave up on a busy server would start again at once, and make the server busier.
+func (r readers) newIdleTimer(end func()) *idleTimer {
+	t := &idleTimer{waiting: r.waiting}
+	t.Timer = time.AfterFunc(readIdleTimeout, func() {
+		if t.checks.Add(-1) <= 0 || t.waiting.Load() > 0 {
+			end()
+			return
+		}
+		t.Reset(readYieldInterval)
+	})
+	return t
+}
+
+// restart begins the wait for a further message.
+func (t *idleTimer) restart() {
+	t.checks.Store(int64(readIdleTimeout / readYieldInterval))
+	if t.waiting.Load() > 0 {
+		t.Reset(readBusyTimeout)
+		return
 	}
-	return readIdleTimeout
+	t.Reset(readYieldInterval)
 }
 
 // read passes the journal's messages to the sender, until the journal is idle, the feed is paused, or another reader
@@ -74,12 +99,12 @@ func (f *feed) read(ctx context.Context) {
 	defer cancel()
 	all := f.sender.readers
 	err := all.withSlot(ctx, func() error {
-		idle := time.AfterFunc(all.idleTimeout(), cancel)
+		idle := all.newIdleTimer(cancel)
 		defer idle.Stop()
 		handed := 0
 		return f.journal.log.FollowBurst(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
 			idle.Stop()
-			defer func() { idle.Reset(all.idleTimeout()) }()
+			defer idle.restart()
 			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
 				return errYield
 			}
