@@ -143,21 +143,32 @@ type blockFiles struct {
 	// newest is the block that the last sync ended with. All older ones are synced and
 	// so are the names of all up to it. Zero: none yet.
 	newest uint64
+	// begun counts the syncs, and succeeded is the number of the last one that did.
+	begun     atomic.Uint64
+	succeeded uint64
 }
 
 // sync makes the stream's acknowledged messages survive power loss. Only the error of an fsync is permanent: after any
 // other error the next call completes the work.
-func (b *blockFiles) sync() error {
+func (b *blockFiles) sync() error { return b.syncAfter(b.begun.Load()) }
+
+// syncAfter returns when a sync with a higher number than begun has succeeded. So the callers that wait during one sync
+// share the next, which matters for the streams that all directories publish to.
+func (b *blockFiles) syncAfter(begun uint64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.handles.failed != nil {
 		return b.handles.failed
 	}
+	if b.succeeded > begun {
+		return nil
+	}
+	number := b.begun.Add(1)
 	b.synced = time.Time{}
 	if err := b.syncNew(); err != nil {
 		return err
 	}
-	b.synced = time.Now()
+	b.synced, b.succeeded = time.Now(), number
 	return nil
 }
 

@@ -194,3 +194,26 @@ func TestInterruptedFullSyncIsRepeated(t *testing.T) {
 		t.Errorf("synced only %v: %v", synced, err)
 	}
 }
+
+func TestCallersThatWaitShareTheNextSync(t *testing.T) {
+	t.Parallel()
+	var b *blockFiles
+	var arrival uint64 // of a caller that comes during the latest fsync
+	fsyncs, store := 0, storeIn(t.TempDir())
+	store.Fsync = func(*os.File) error { fsyncs, arrival = fsyncs+1, b.begun.Load(); return nil }
+	b = NewSyncer(store).stream(testJournal)
+	writeBlocks(t, b, 1)
+	if err := b.sync(); err != nil {
+		t.Fatal(err)
+	}
+	during := arrival
+	for i, want := range []bool{true, false, false} {
+		fsyncs = 0
+		if err := b.syncAfter(during); err != nil || fsyncs > 0 != want {
+			t.Errorf("caller %d: %d fsyncs, %v", i, fsyncs, err)
+		}
+	}
+	if err := b.sync(); err != nil || fsyncs == 0 {
+		t.Errorf("a later caller: %d fsyncs, %v", fsyncs, err)
+	}
+}
