@@ -70,7 +70,12 @@ func (s *syncer) evolve(_ uint64, fact events.Fact) error {
 	s.mu.Lock()
 	s.peerUsers.Evolve(fact)
 	s.mu.Unlock()
-	wait.Wake(s.changed)
+	switch fact.(type) {
+	case *events.DemotionRequested, *events.PromotionProposed, *events.PromotionRequested, *events.DirectoryMapped:
+		// These change no grant. A fail-over has them for every directory, and an update costs time for every directory.
+	default:
+		wait.Wake(s.changed)
+	}
 	return nil
 }
 

@@ -92,7 +92,7 @@ func (c *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name eve
 func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, openTimeout time.Duration) api.PeerCopy {
 	result := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
 	err := func() error {
-		nc, err := c.connect(peer, "tidemark promote")
+		nc, err := c.connect(peer, grants.ConnectionFor("tidemark promote", peer.There(name).String()))
 		if err != nil {
 			return err
 		}
