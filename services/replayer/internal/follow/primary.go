@@ -208,6 +208,14 @@ func (t *PrimaryTracker) Load(ctx context.Context) {
 	}
 }
 
+// RecordOwnClaim takes the copy's newest claim, which may be nil. If that is this site's demotion, there was a primary
+// until then, however old the saved head is.
+func (t *PrimaryTracker) RecordOwnClaim(claim *events.TagClaimed) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.recordOwnClaim(claim, t.dir.Service.Node.Site.UUID)
+}
+
 // primaryState is the last known state of the source and, through it, of the primary. Its heads are immutable.
 type primaryState struct {
 	source       *Source              // nil while there is none
@@ -248,6 +256,15 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	}
 	if applied >= origin.Logged.Position {
 		p.caughtUp = seenAt
+	}
+}
+
+func (p *primaryState) recordOwnClaim(claim *events.TagClaimed, self string) {
+	if claim == nil || claim.Site != self || claim.Reason != events.TagDemoted || p.seen() {
+		return
+	}
+	if at := claim.Mark.Time.Time(); at.Before(p.began) { // or the clock was set back, and new heads would look old
+		p.headAt = later(p.headAt, at)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/link"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -262,7 +263,7 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		return f.disconnect(ctx, own, follow.ErrDisconnected)
 	}
 	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: config.RetryBackoffMax}
-	for ctx.Err() == nil {
+	for retries := handoverRetries(0); ctx.Err() == nil; {
 		started := time.Now()
 		err := f.followOne(ctx, own)
 		f.Status.Primary.SetSource(nil)
@@ -290,12 +291,40 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		if time.Since(started) > config.RetryBackoffMax {
 			backoff.Reset()
 		}
+		if retries.take(err) {
+			wait.Sleep(ctx, handoverRetryDelay)
+			continue
+		}
 		if !errors.Is(err, follow.ErrReconnect) {
 			wait.Sleep(ctx, wait.Jitter(f.Status.AttemptFailed(ctx, err, backoff.Next())))
 		}
 		f.Status.Enter(follow.Stopped, err)
 	}
 	return nil
+}
+
+// A source that ends a session may be passing the directory to another service, as at a demotion. For a moment none
+// answers. That is no failure, and no time to back off: guests wait until this copy has the demotion.
+const (
+	handoverRetriesMax = 20
+	handoverRetryDelay = 50 * time.Millisecond
+)
+
+// handoverRetries is how many more attempts may find no service at the source before that counts as a failure.
+type handoverRetries int
+
+// take records how an attempt ended, and reports whether to repeat it after handoverRetryDelay.
+func (r *handoverRetries) take(err error) bool {
+	switch {
+	case errors.Is(err, follow.ErrReconnect):
+		*r = handoverRetriesMax
+	case *r > 0 && rpc.IsNoResponder(err):
+		*r--
+		return true
+	default:
+		*r = 0
+	}
+	return false
 }
 
 // followOne follows one source until ctx ends, the link is lost, or the histories diverge.
@@ -432,6 +461,7 @@ func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 		}
 	}
 	if err == nil {
+		f.Status.Primary.RecordOwnClaim(r.Tag())
 		// Only a primary has a ring. If the store still refers to one, another node has owned the directory since, so
 		// the ring is obsolete. A later promotion here would fail if the reference remained and the ring was gone.
 		err = r.SetFrontLog(0)
