@@ -27,6 +27,7 @@
 //	harness_disk     what a power cut leaves of a NATS store
 //	harness_proxy    a faultlink between sites, which can be cut, stalled and slowed down
 //	harness_network  a link between network namespaces, packet by packet (Linux, root)
+//	harness_badday   two sites on such a link, with an administrator and guests that number their writes
 //	harness_partition    a cluster and hosts of its clients, between which links are cut (Linux, root)
 //	harness_browser  a headless Chromium with one page
 //	harness_conditions   an observer that finds a condition in status, the dashboard, the metrics, an alert and LIFECYCLE

@@ -19,6 +19,7 @@ import (
 // and silence as on a real one. (tc netem would do, but not every kernel has it.)
 type cable struct {
 	t      *testing.T
+	net    int       // the number in its addresses
 	spaces [2]string // network namespaces, of east and west
 	ends   [2]*os.File
 	passed sync.WaitGroup
@@ -38,9 +39,8 @@ type weather struct {
 // queueDelay is how much a cable with a rate holds before it drops: its far end's router.
 const queueDelay = 250 * time.Millisecond
 
-// cabledPair starts two sites, each in a network namespace of its own, which reach each
-// other over a cable alone.
-func cabledPair(t *testing.T) (east, west *site, c *cable) {
+// newCable makes two network namespaces, and a cable between them.
+func newCable(t *testing.T) *cable {
 	t.Helper()
 	need(t, "ip", "ss")
 	if os.Geteuid() != 0 {
@@ -49,17 +49,11 @@ func cabledPair(t *testing.T) (east, west *site, c *cable) {
 	if _, err := os.Stat("/dev/net/tun"); err != nil {
 		t.Skipf("SKIPPED: %v", err)
 	}
-	net := freeNetwork(t)
-	c = &cable{t: t}
-	sites := [2]*site{newSite(t, "east"), newSite(t, "west")}
-	for i, s := range sites {
-		c.addSpace(i, net)
-		s.within = []string{"ip", "netns", "exec", c.spaces[i]}
-		_, port, _ := strings.Cut(s.nats, ":")
-		s.nats = fmt.Sprintf("10.77.%d.%d:%s", net, 4*i+2, port) // for this process
-		s.flags = []string{"--insecure", "--nats-listen", "0.0.0.0:" + port, "--advertise", fmt.Sprintf("nats://10.78.%d.%d:%s", net, i+1, port)}
+	c := &cable{t: t, net: freeNetwork(t)}
+	for i := range c.spaces {
+		c.addSpace(i)
 	}
-	for i := range sites {
+	for i := range c.spaces {
 		random := seeded.Fork(t)
 		c.passed.Go(func() { c.pass(c.ends[i], c.ends[1-i], random) })
 	}
@@ -69,9 +63,26 @@ func cabledPair(t *testing.T) (east, west *site, c *cable) {
 		}
 		c.passed.Wait()
 	})
-	east, west = sites[0], sites[1]
-	east.launch()
-	west.launch()
+	return c
+}
+
+// address is where this process reaches a namespace, and ownAddress is where the namespace reaches this process.
+func (c *cable) address(i int) string { return fmt.Sprintf("10.77.%d.%d", c.net, 4*i+2) }
+
+func (c *cable) ownAddress(i int) string { return fmt.Sprintf("10.77.%d.%d", c.net, 4*i+1) }
+
+// cabledPair starts two sites, each in a network namespace of its own, which reach each
+// other over a cable alone.
+func cabledPair(t *testing.T) (east, west *site, c *cable) {
+	t.Helper()
+	c, east, west = newCable(t), newSite(t, "east"), newSite(t, "west")
+	for i, s := range []*site{east, west} {
+		s.within = []string{"ip", "netns", "exec", c.spaces[i]}
+		_, port, _ := strings.Cut(s.nats, ":")
+		s.nats = c.address(i) + ":" + port
+		s.flags = []string{"--insecure", "--nats-listen", "0.0.0.0:" + port, "--advertise", fmt.Sprintf("nats://10.78.%d.%d:%s", c.net, i+1, port)}
+		s.launch()
+	}
 	east.awaitReady(t)
 	west.awaitReady(t)
 	peers(t, "vms", east, west)
@@ -102,9 +113,9 @@ func freeNetwork(t *testing.T) int {
 func spaceName(net, end int) string { return fmt.Sprintf("tm%d%c", net, 'e'+rune(18*end)) }
 
 // addSpace makes a namespace with an end of the cable, and a way to it for this process.
-func (c *cable) addSpace(i, net int) {
+func (c *cable) addSpace(i int) {
 	c.t.Helper()
-	space := spaceName(net, i)
+	space := spaceName(c.net, i)
 	c.spaces[i] = space
 	if out, err := exec.Command("ip", "netns", "add", space).CombinedOutput(); err != nil {
 		c.t.Skipf("SKIPPED: no network namespace: %v: %s", err, out)
@@ -114,13 +125,13 @@ func (c *cable) addSpace(i, net int) {
 	c.ip("link", "set", space+"t", "netns", space)
 	c.t.Cleanup(func() { _ = exec.Command("ip", "link", "del", space+"h").Run() }) // best effort
 	c.ip("link", "add", space+"h", "type", "veth", "peer", "name", space+"v", "netns", space)
-	c.ip("addr", "add", fmt.Sprintf("10.77.%d.%d/30", net, 4*i+1), "dev", space+"h")
+	c.ip("addr", "add", c.ownAddress(i)+"/30", "dev", space+"h")
 	c.ip("link", "set", space+"h", "up")
 	for _, args := range [][]string{
 		{"link", "set", "lo", "up"},
-		{"addr", "add", fmt.Sprintf("10.77.%d.%d/30", net, 4*i+2), "dev", space + "v"},
+		{"addr", "add", c.address(i) + "/30", "dev", space + "v"},
 		{"link", "set", space + "v", "up"},
-		{"addr", "add", fmt.Sprintf("10.78.%d.%d", net, i+1), "peer", fmt.Sprintf("10.78.%d.%d", net, 2-i), "dev", space + "t"},
+		{"addr", "add", fmt.Sprintf("10.78.%d.%d", c.net, i+1), "peer", fmt.Sprintf("10.78.%d.%d", c.net, 2-i), "dev", space + "t"},
 		{"link", "set", space + "t", "up"},
 	} {
 		c.ip(append([]string{"-n", space}, args...)...)
