@@ -140,3 +140,47 @@ func TestPromotionEndsNoBackupsAndExpiresNothing(t *testing.T) {
 		t.Errorf("after the command: %+v", s)
 	}
 }
+
+// The commands have no context for the other site, so they learn its schedules from the journals.
+func TestSchedulesAndBackupsOfAnOutageComeAlong(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	v := newVault(t)
+	east, west := startSite(t, "east", v.flag()), startSite(t, "west")
+	peers(t, "vms", east, west)
+	east.must(inVault("init")...)
+	east.createImage("vms/a/disk", "1MiB")
+	west.must("mirror", "add", "vms/a")
+	east.must("schedule", "create", "vms/...", "s", leapDay, "--backup=vault")
+	east.runAndAwaitBackup("vms/a")
+	awaitLevel(t, east, west, "vms/a")
+	east.kill()
+	v.addTo(west)
+	west.must("failover", "vms", "--force")
+	west.must("schedule", "create", "vms/...", "t", leapDay)
+	west.createImage("vms/new/disk", "1MiB")
+	written := west.writeNoise(seeded.Rand(t), "vms/new/disk", 0, 1<<20)
+	await(t, waitTimeout, "the new directory has both schedules", func() error {
+		all, err := try[[]api.Schedule](west, "schedule", "list", "vms/new")
+		return unless(len(all) == 2, "%+v, %v", all, err)
+	})
+	made := west.runAndAwaitBackup("vms/new")
+
+	east.start()
+	east.must("mirror", "demote", "vms/a")
+	east.must("mirror", "add", "vms/new")
+	for _, dir := range []string{"vms/a", "vms/new"} {
+		awaitLevel(t, west, east, dir)
+		west.mustUnused("mirror", "demote", dir)
+	}
+	if added := query[struct{ Schedules []api.Schedule }](east, "failback", "vms").Schedules; len(added) != 1 || added[0].Name != "t" {
+		t.Errorf("the fail-back has added %+v", added)
+	}
+	if next := east.runAndAwaitBackup("vms/new"); next.ReadBytes > 0 {
+		t.Errorf("the series does not go on: %+v", next)
+	}
+	east.must(inVault("restore", made.ID, "lab/new", "--wait")...)
+	if !slices.Equal(east.readAll("lab/new/disk"), written) {
+		t.Error("the backup of the outage has other data")
+	}
+}

@@ -53,13 +53,13 @@ func (c *Client) PlanCarry(ctx context.Context, scope Scope, from CarrySource) C
 	if from.Client != nil {
 		theirs := scope
 		theirs.Pool = cmp.Or(from.Pool, scope.Pool)
-		facts.there = from.Client.protection(ctx, theirs, scope.Pool)
+		facts.there = from.Client.protection(ctx, theirs, scope.Pool, carryTimeout)
 	}
-	return c.planCarry(ctx, facts)
+	return c.planCarry(ctx, facts, carryTimeout)
 }
 
-func (c *Client) planCarry(ctx context.Context, facts carryFacts) Carry {
-	facts.here = c.protection(ctx, facts.scope, facts.scope.Pool)
+func (c *Client) planCarry(ctx context.Context, facts carryFacts, timeout time.Duration) Carry {
+	facts.here = c.protection(ctx, facts.scope, facts.scope.Pool, timeout)
 	facts.repos = c.checkRepos(ctx, facts.neededRepos(), facts.repos)
 	plan := facts.decide()
 	plan.client, plan.facts = c, facts
@@ -73,7 +73,7 @@ func (p Carry) Apply(ctx context.Context) Carry {
 	if p.client == nil {
 		return p
 	}
-	done := p.client.planCarry(ctx, p.facts)
+	done := p.client.planCarry(ctx, p.facts, p.client.cfg.Timeouts.Settle+carryTimeout) // no guest waits any more
 	done.Schedules = slices.DeleteFunc(done.Schedules, func(s api.Schedule) bool {
 		err := p.client.createCarried(ctx, s)
 		if err != nil && fault.CodeOf(err) != fault.Exists {
@@ -107,8 +107,8 @@ func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
 }
 
 // protection reads what protects a scope at this site, and gives its trees the name pool.
-func (c *Client) protection(ctx context.Context, scope Scope, pool string) (p siteProtection) {
-	ctx, cancel := context.WithTimeout(ctx, carryTimeout)
+func (c *Client) protection(ctx context.Context, scope Scope, pool string, timeout time.Duration) (p siteProtection) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	dirs, err := c.DirectoriesIn(ctx, scope)
 	if err != nil && fault.CodeOf(err) != fault.NotFound {

@@ -153,7 +153,7 @@ func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 			both := s
 			both.ScheduleSettings = schedule.Widen(own.ScheduleSettings, s.ScheduleSettings)
 			both.EverySeconds, both.Cron, both.TimeZone = s.EverySeconds, s.Cron, s.TimeZone
-			p.leave(createCommand(both, "--replace"), "%s differs here (%s) from that at %s (%s): its times apply, and only the directories that move keep what either keeps",
+			p.leave(createCommand(both, "--replace"), "%s differs here (%s) from that at %s (%s): the directories that move get this site's times and the protection of both, and new ones only this site's",
 				ruleName(s), settingsText(own), f.site, settingsText(s))
 		}
 	case !f.scope.Tree || !f.scope.Has(treeOf(s).DirectoryName):

@@ -204,6 +204,9 @@ func moveRows(t *term.Table, r failover.Report) {
 			}
 		}
 	}
+	for _, line := range (admin.Carry{Schedules: r.Schedules}).Lines() {
+		t.Line("added " + line)
+	}
 	if len(r.Left) > 0 {
 		t.Line("")
 		t.Line("left to do:")

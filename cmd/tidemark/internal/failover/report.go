@@ -39,6 +39,8 @@ type Report struct {
 	Notes       []Remark  `json:"notes,omitempty"`
 	// Left is what the operator has to do.
 	Left remarks `json:"left_to_do"`
+	// Schedules are those of trees that the move has created at this site.
+	Schedules []api.Schedule `json:"schedules,omitempty"`
 }
 
 // Outcome describes one directory.
