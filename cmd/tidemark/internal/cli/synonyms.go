@@ -83,6 +83,9 @@ func (s flagSynonym) Set(text string) error {
 func waitsAnyway(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	wait := flags.Bool("wait", false, "wait until it has ended, as it does by default")
+	if cmd.Args == nil {
+		cmd.Args = cobra.ArbitraryArgs
+	}
 	cmd.Args = cobra.MatchAll(cmd.Args, func(*cobra.Command, []string) error {
 		switch {
 		case !flags.Changed("wait"):
