@@ -117,7 +117,9 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 		m.planCarries(ctx)
 	}
 	for _, c := range m.carries {
-		r.addChores(c.Apply(ctx))
+		done := c.Apply(ctx)
+		r.Schedules = append(r.Schedules, done.Schedules...)
+		r.addChores(done)
 	}
 	for _, p := range m.sources() {
 		if !m.Force && failure == nil && p.Direction == events.ReceiveAndSend {
