@@ -199,8 +199,8 @@ func moveRows(t *term.Table, r failover.Report) {
 		t.Row("DIRECTORY", "KEEPING", "GIVES UP")
 		for _, d := range r.Directories {
 			if s := d.Sides; s != nil {
-				t.Row(d.Directory, s.Theirs.Site, overview.GivenUp(s.Ours))
-				t.Row(d.Directory, s.Ours.Site, overview.GivenUp(s.Theirs))
+				t.Row(d.Directory, s.Theirs.Site, sideText(s.Ours))
+				t.Row(d.Directory, s.Ours.Site, sideText(s.Theirs))
 			}
 		}
 	}
@@ -220,6 +220,13 @@ func moveRows(t *term.Table, r failover.Report) {
 			t.Line(fmt.Sprintf("    # and %d more, which -o json lists", more))
 		}
 	}
+}
+
+func sideText(s api.SplitSide) string {
+	if s.Objects > 0 && s.Writes.Until == 0 { // release 0.3.0 sends no times
+		return quantity.Size(s.Bytes) + " at " + s.Site
+	}
+	return overview.GivenUp(s)
 }
 
 func moveLossText(d failover.Outcome) string {

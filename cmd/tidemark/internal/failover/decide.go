@@ -191,16 +191,16 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	switch {
 	case !g.Back:
 		return g.needsFailback(p)
+	case replaced(&p.here) && p.here.status.Sides() == nil && p.there.exists():
+		return because(Unknown, "its histories here and at site %s have not been compared yet", p.peer.Site)
 	case g.Keep == g.site:
 		return decision{step: Overrule}
 	case !p.there.exists() && p.peer.client != nil:
 		return because(Blocked, "site %s was promoted over it, and has removed it since", p.peer.Site).try(hints.Command("failback", p.target(), "--keep", g.site))
 	case g.Keep != p.peer.Site && !promotedOver(p):
 		return because(Blocked, "site %s was not promoted over this site; fail back there, or choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
-	case p.here.status.Sides() == nil && (replaced(&p.here) || !p.replacedThere()):
-		return because(Unknown, "its histories here and at site %s have not been compared yet", p.peer.Site)
 	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) == api.WrittenUnknown:
-		return because(Blocked, "guests may have written here after site %s was promoted; choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
+		return because(Blocked, "this site cannot tell whether guests wrote here after site %s was promoted (release 0.3.0 never can); choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) != api.WrittenNo:
 		return because(Blocked, "guests wrote here after site %s was promoted; choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case !p.there.primary() || p.replacedThere():
@@ -220,6 +220,7 @@ func promotedOver(p *pair) bool {
 // site has writes that the other lacks.
 func writtenAfter(s *api.Split) api.Written {
 	switch {
+	case s == nil:
 	case s.PromotedOver != nil:
 		return s.PromotedOver.WrittenAfter
 	case s.Ours.Objects == 0:

@@ -133,6 +133,7 @@ func TestDecide(t *testing.T) {
 		{"promoted last", back, primary(before, promotedLast), primary(), nil, Blocked},
 		{"keep theirs", keepTheirs, primary(after), primary(), nil, Yield},
 		{"keep ours", keepOurs, primary(after), primary(), nil, Overrule},
+		{"keep ours, loss not known yet", keepOurs, primary(wasReplaced), primary(), nil, Unknown},
 		{"keep ours, killed", keepOurs, primary(after), replica(after), nil, Overrule},
 		{"keep ours, resyncing", keepOurs, primary(after), replica(after, state(stateResync)), nil, Done},
 		{"keep ours, one history", keepOurs, replica(), primary(), nil, Switch},

@@ -206,7 +206,7 @@ func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
 // images.
 func (t *task) needsCopy() bool {
 	lost := givenUp(t.pair, Resync)
-	return t.step == Add || t.step == Resync || t.step == Yield && (lost == nil || lost.Entries > 0)
+	return t.step == Add || t.step == Resync || t.step == Yield && (!lost.Known || lost.Entries > 0)
 }
 
 // checkSpace blocks the directories that have to be copied, unless all of them fit.

@@ -181,10 +181,7 @@ func (m *Move) report(planned bool) Report {
 			m.leaveForGuests(t, o, &r.Left)
 			m.leaveForSites(t, &r.Left)
 		case Planned:
-			o.Lost = cmp.Or(givenUp(t.pair, t.step), &admin.Loss{Known: true})
-			if t.step == Force {
-				o.Lost = admin.LossOf(t.here.status.Ahead)
-			}
+			o.Lost = t.expectedLoss()
 		case Skipped:
 			o.Reason = t.why
 		case Refused, NotMoved, RolledBack, NoPrimary:
@@ -203,6 +200,17 @@ func (m *Move) report(planned bool) Report {
 	return r
 }
 
+func (t *task) expectedLoss() *admin.Loss {
+	switch t.step {
+	case Force:
+		return admin.LossOf(t.here.status.Ahead)
+	case Yield, Resync, Overrule:
+		return givenUp(t.pair, t.step)
+	default:
+		return &admin.Loss{Known: true}
+	}
+}
+
 func (t *task) result(planned bool) Result {
 	switch {
 	case t.step == Skip:
@@ -215,7 +223,7 @@ func (t *task) result(planned bool) Result {
 		return Promoted
 	case t.rolledBack:
 		return RolledBack
-	case !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || t.here.status.Demoted && t.wasReady):
+	case t.demoted, !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || t.here.status.Demoted && t.wasReady):
 		return NoPrimary
 	case t.step == Blocked:
 		return Refused
@@ -275,7 +283,7 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *remarks) {
 	if len(o.ConflictImages) > 0 {
 		left.add(o.Directory, "conflict images hold the writes that were given up; copy what you need, and remove them", hints.Command("image", "list", "--conflicts", argument(m.Scope)))
 	}
-	if t.sent == Overrule {
+	if t.sent == Overrule && (!t.lost.Known || t.lost.Entries > 0) {
 		left.add(o.Directory, "site "+t.peer.Site+" keeps the writes that it gives up as conflict images", t.peer.place().Command("image", "list", "--conflicts", argument(t.peer.scopeOf(m.Scope))))
 	}
 }

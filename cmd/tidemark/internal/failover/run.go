@@ -76,6 +76,7 @@ type task struct {
 	sent          Step // the last step whose requests have succeeded
 	attempts      int
 	err           error // of the last attempt
+	demoted       bool  // perhaps, and the other site has not been seen as primary since
 	rolledBack    bool
 	unrecorded    bool // promoted by force, by a release that does not record it
 	degraded      bool // by a change of its setting
@@ -239,7 +240,7 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 
 // update takes in a round's result, and reports whether that is progress.
 func (t *task) update(p *pair, d decision) (progress bool) {
-	t.pair, t.decision = p, d
+	t.pair, t.decision, t.demoted = p, d, t.demoted && !p.there.primary()
 	if t.blockedRounds++; d.step != Blocked {
 		t.blockedRounds = 0
 	}

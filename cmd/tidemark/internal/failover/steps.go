@@ -45,6 +45,7 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	if err := demote(request, t.peer.client, t.peer.nameOf(t.name)); err != nil && !unanswered(err) {
 		return false, err
 	}
+	t.demoted = true
 	return true, m.promote(ctx, t)
 }
 
@@ -131,11 +132,15 @@ func (m *Move) overrule(ctx context.Context, p *pair) error {
 	return api.MirrorResync.Do(ctx, p.peer.client, api.Resync{DirectoryName: name, KeepRefused: true})
 }
 
-// givenUp returns what the site that a step resyncs has written since the histories diverged, or nil if that is not known.
+// givenUp returns what the site that a step resyncs has written since the histories diverged.
 func givenUp(p *pair, step Step) *admin.Loss {
 	sides := p.here.status.Sides()
+	if sides == nil && p.there.status.Sides() != nil {
+		theirs := p.there.status.Sides()
+		sides = &api.Split{Ours: theirs.Theirs, Theirs: theirs.Ours}
+	}
 	if sides == nil {
-		return nil
+		return &admin.Loss{}
 	}
 	s := sides.Ours
 	if step == Overrule {
