@@ -90,6 +90,7 @@ func (c *cluster) flushBlock(among ...*site) {
 		defer hangUp(conn)
 		return conn.WriteAt(c.t.Context(), flushedBlock(), flushedAt, true)
 	})
+	among[0].noteWrite(clusterImage, flushedAt, flushedBlock())
 }
 
 func (s *site) hasBlock(export string) bool {

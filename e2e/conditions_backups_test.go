@@ -6,6 +6,7 @@ import (
 	"os"
 	"testing"
 
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 )
 
@@ -34,8 +35,8 @@ func TestConditionOfADamagedBackup(t *testing.T) {
 	if got := o.events(condition.BackupDamaged, "repository vault"); len(got) != 1 {
 		t.Errorf("after a restart: %q", got)
 	}
-	second := s.backUpToVault("vms/a")
-	o.expectEnded(condition.BackupDamaged, "repository vault")
+	var second api.Backup
+	o.remedy(condition.BackupDamaged, "repository vault", looking("backup verify", "make a new backup", func() { second = s.backUpToVault("vms/a") }))
 
 	loseChunk()
 	s.run(inVault("restore", second.ID, "vms/b", "--wait")...)
@@ -50,18 +51,19 @@ func TestConditionOfAnOmittedLocalImage(t *testing.T) {
 	s := startSite(t, "east", newVault(t).flag())
 	o := observe(t, s)
 	s.must(inVault("init")...)
-	s.createImage("vms/a/disk", "1MiB")
-	s.createImage("vms/a/swap", "1MiB")
-	s.must("image", "feature", "enable", "vms/a/swap", "local")
+	s.createWritten("vms/a/disk")
+	s.createWritten("vms/a/swap")
+	s.mustUnused("image", "feature", "enable", "vms/a/swap", "local")
 	s.must("schedule", "create", "vms/a", "s", leapDay, "--backup=vault")
 	s.runAndAwaitBackup("vms/a")
 	o.expect(condition.BackupOmitsLocal, "vms/a")
 	if listed := s.run("schedule", "list"); !contains(listed.String(), "omit local images: swap") {
 		t.Error(listed)
 	}
-	s.must("image", "feature", "disable", "vms/a/swap", "local")
-	s.runAndAwaitBackup("vms/a")
-	o.expectEnded(condition.BackupOmitsLocal, "vms/a")
+	o.remedy(condition.BackupOmitsLocal, "vms/a", byHand("disable their feature local", func() {
+		s.must("image", "feature", "disable", "vms/a/swap", "local")
+		s.runAndAwaitBackup("vms/a")
+	}))
 }
 
 func TestConditionOfAnOmittedQuarantinedImage(t *testing.T) {
@@ -70,7 +72,7 @@ func TestConditionOfAnOmittedQuarantinedImage(t *testing.T) {
 	s := startSite(t, "east", newVault(t).flag())
 	o := observe(t, s)
 	s.must(inVault("init")...)
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	s.createImage("vms/a/huge", "1TiB")
 	s.must("schedule", "create", "vms/a", "s", leapDay, "--backup=vault")
 	lift := s.limitFileSize(64 << 20)
@@ -81,7 +83,8 @@ func TestConditionOfAnOmittedQuarantinedImage(t *testing.T) {
 	lift()
 	s.runAndAwaitBackup("vms/a")
 	o.expect(condition.BackupIncomplete, "vms/a")
-	s.mustUnused("image", "remove", "vms/a/huge")
-	s.runAndAwaitBackup("vms/a")
-	o.expectEnded(condition.BackupIncomplete, "vms/a")
+	o.remedy(condition.BackupIncomplete, "vms/a", byHand("end any quarantine", func() {
+		s.mustUnused("image", "remove", "vms/a/huge")
+		s.runAndAwaitBackup("vms/a")
+	}))
 }

@@ -18,15 +18,9 @@ func observeRemote(t *testing.T, flags ...string) (*remote, *observer) {
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ClientAway = 2 * time.Second })
 	address := sitetest.FreeAddress(t)
 	r := newRemote(t, append(flags, "--http", address)...)
+	r.awaitWrite(9, "acknowledged")
+	r.site.noteWrite(guestImage, 9*4096, textBlock("acknowledged"))
 	return r, observe(t, r.site, address)
-}
-
-// reopen does what a guest does that is started again.
-func (r *remote) reopen() {
-	r.t.Helper()
-	disconnect(r.t, r.conn)
-	r.conn = r.dial(guestImage)
-	r.awaitWrite(0, "reopened")
 }
 
 // expectNoAlert waits until the alert of a condition that only Prometheus finds has ended.
@@ -45,21 +39,17 @@ func TestConditionsOfAGatewayThatLosesWrites(t *testing.T) {
 	r.cache("late")
 	o.expect(condition.ClientAwaited, guestDirectory)
 	o.expectAlert(condition.GatewayCutOff)
-	o.followAdvice(condition.ClientAwaited, guestDirectory, "client evict")
-	o.expectEnded(condition.ClientAwaited, guestDirectory)
+	o.remedy(condition.ClientAwaited, guestDirectory, pasting("client evict"))
 
-	r.wire.Heal()
+	r.site.noteWrite(guestImage, 0, textBlock("late")) // until now only the gateway had it
+	o.remedy(condition.GatewayCutOff, "", byHand("the network between them", r.wire.Heal))
 	o.expect(condition.WritesRefused, guestDirectory)
 	kept := o.awaitSubject(condition.ConflictImage)
 	o.expect(condition.ConflictImage, kept)
 	o.expectAlert(condition.GatewayLoss)
-	o.expectNoAlert(condition.GatewayCutOff)
 
-	o.followAdvice(condition.ConflictImage, kept, "image remove")
-	o.followAdvice(condition.WritesRefused, guestDirectory, "client clear")
-	r.reopen()
-	o.expectEnded(condition.WritesRefused, guestDirectory)
-	o.expectEnded(condition.ConflictImage, kept)
+	o.remedy(condition.WritesRefused, guestDirectory, pastingAfter("client clear", "stop them", func() { disconnect(t, r.conn) }))
+	o.remedy(condition.ConflictImage, kept, pasting("image rename"))
 	o.expectNoAlert(condition.GatewayLoss)
 }
 
@@ -70,15 +60,21 @@ func TestConditionsOfAGatewayWithoutWrites(t *testing.T) {
 	r.site.must("client", "evict", guestDirectory, "remote")
 	o.expect(condition.ClientEvicted, guestDirectory)
 	o.expectAlert(condition.GatewayLoss)
-	o.followAdvice(condition.ClientEvicted, guestDirectory, "client clear")
-	r.reopen()
-	o.expectEnded(condition.ClientEvicted, guestDirectory)
+	stopGuest := func() { hangUp(r.conn) }
+	startGuest := func() {
+		r.conn = r.dial(guestImage)
+		r.awaitWrite(0, "started")
+	}
+	o.remedy(condition.ClientEvicted, guestDirectory, pastingAfter("client clear", "stop them", stopGuest))
+	startGuest()
+	r.site.must("client", "evict", guestDirectory, "remote")
+	o.expectAlert(condition.GatewayLoss)
+	o.remedy(condition.GatewayLoss, guestImage, pastingAfter("client clear", "Stop the guests", stopGuest))
+	startGuest()
 
 	r.kill()
 	o.expect(condition.ClientAway, guestDirectory)
-	o.followAdvice(condition.ClientAway, guestDirectory, "client evict")
-	o.followAdvice(condition.ClientAway, guestDirectory, "client clear")
-	o.expectEnded(condition.ClientAway, guestDirectory)
+	o.remedy(condition.ClientAway, guestDirectory, pasting("client clear"))
 }
 
 // The site that serves a gateway tells of the one that refuses it, and of the one that it cannot reach.
@@ -86,7 +82,7 @@ func TestConditionsOfAGatewayWithoutItsSecondSite(t *testing.T) {
 	t.Parallel()
 	monitorEagerly(t)
 	east, west := startSite(t, "east"), startSite(t, "west", "--auth")
-	east.createImage(guestImage, "1MiB")
+	east.createWritten(guestImage)
 	address := sitetest.FreeAddress(t)
 	g := startGateway(t, []string{east.url(), west.url()}, "--http", address)
 	defer hangUp(g.dial(guestImage))
@@ -94,11 +90,13 @@ func TestConditionsOfAGatewayWithoutItsSecondSite(t *testing.T) {
 	o.expect(condition.ClientRefused, guestDirectory)
 	o.expectAlert(condition.GatewayRefused)
 
-	west.terminate()
-	west.flags = nil
-	west.start()
-	o.expectEnded(condition.ClientRefused, guestDirectory)
-	o.expectNoAlert(condition.GatewayRefused)
+	o.remedy(condition.GatewayRefused, "", byHand("a key that this site admits", func() {
+		o.remedy(condition.ClientRefused, guestDirectory, byHand("key of that site", func() {
+			west.terminate() // a site without --auth admits any key
+			west.flags = nil
+			west.start()
+		}))
+	}))
 
 	west.kill()
 	o.expect(condition.ClientRefused, guestDirectory)

@@ -3,6 +3,7 @@
 package e2e_test
 
 import (
+	"strings"
 	"testing"
 
 	"tidemark/internal/status/condition"
@@ -14,6 +15,7 @@ func TestConditionsOfAnOlderNode(t *testing.T) {
 	monitorQuickly(t)
 	c := newCluster(t, "east", "--failure-timeout", "4s")
 	c.startWithImage()
+	c.flushBlock(c.nodes...)
 	n3 := c.nodes[2]
 	o := observe(t, c.nodes[0])
 	c.awaitWhole(clusterDirectory)
@@ -28,12 +30,12 @@ func TestConditionsOfAnOlderNode(t *testing.T) {
 	o.expect(condition.TimeoutsDiffer, "site")
 
 	c.awaitWhole(clusterDirectory)
-	removeAll(t, o.folderOf(condition.OldStore))
-	o.expectEnded(condition.OldStore, "n3")
-	n3.terminate()
-	n3.flags = append(n3.flags, "--failure-timeout", "4s")
-	c.start(n3)
-	o.expectEnded(condition.TimeoutsDiffer, "site")
+	o.remedy(condition.OldStore, "n3", looking("cluster nodes", "delete that folder", func() { removeAll(t, o.folderOf(condition.OldStore)) }))
+	o.remedy(condition.TimeoutsDiffer, "site", byHand("the same --failure-timeout", func() {
+		n3.terminate()
+		n3.flags = append(n3.flags, "--failure-timeout", "4s")
+		c.start(n3)
+	}))
 }
 
 // The site goes on from an older data folder while the only node with a flushed block is away.
@@ -49,6 +51,12 @@ func TestConditionOfStrandedWrites(t *testing.T) {
 	o := observe(t, n3)
 	o.expect(condition.WritesStranded, "n2")
 	o.expect(condition.WritesStranded, clusterDirectory)
+	o.remedy(condition.WritesStranded, clusterDirectory, looking("image list --conflicts", "copy what you need", func() {
+		advice, _ := o.adviceFor(condition.WritesStranded, clusterDirectory)
+		n2.copyImage(advice[strings.LastIndex(advice, " ")+1:], n3, clusterImage+".saved")
+		o.followAdvice(condition.WritesStranded, clusterDirectory, "image remove")
+		o.remedy(condition.WritesStranded, "n2", byHand("delete that folder", func() { removeAll(t, o.folderOf(condition.WritesStranded)) }))
+	}))
 }
 
 // A node's NATS server can store nothing, while the others go on.
@@ -65,6 +73,5 @@ func TestConditionOfAServerThatCannotStore(t *testing.T) {
 	hog := full.fillDisk()
 	c.flushBlock(c.but(full)...)
 	o.expect(condition.ServerNotVoting, full.node())
-	removeAll(t, hog)
-	o.expectEnded(condition.ServerNotVoting, full.node())
+	o.remedy(condition.ServerNotVoting, full.node(), byHand("disk", func() { removeAll(t, hog) }))
 }

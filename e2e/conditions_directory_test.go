@@ -52,11 +52,7 @@ func TestConditionOfDamagedLayers(t *testing.T) {
 	}
 	hangUp(conn)
 	o.expect(condition.ImageUnreadable, "vms/a")
-	advice := advised(t, east, "vms/a")
-	west.overwriteLayer("vms/a", incompressible(64<<10), 0)
-	obey(t, advice)
-	o = observe(t, east) // ten minutes later: for so long the alert reports the failed read
-	o.expectEnded(condition.ImageUnreadable, "vms/a")
+	o.remedy(condition.ImageUnreadable, "vms/a", pastingAfter("image repair", "bring back a copy", func() { west.overwriteLayer("vms/a", incompressible(64<<10), 0) }))
 }
 
 // A replica cannot store a write far into an image, not even in the many files that its size limit asks for.
@@ -69,9 +65,7 @@ func TestConditionOfAQuarantinedImage(t *testing.T) {
 	lift := west.limitFileSize(64 << 20)
 	east.put("vms/a/huge", 900<<30, incompressible(4096))
 	o.expect(condition.ImageQuarantined, "vms/a")
-	lift()
-	obey(t, advised(t, west, "vms/a"))
-	o.expectEnded(condition.ImageQuarantined, "vms/a")
+	o.remedy(condition.ImageQuarantined, "vms/a", pastingAfter("mirror resync", "fix the cause", lift))
 }
 
 // A copy of a replica's data folder is started beside it.
@@ -91,12 +85,22 @@ func TestConditionOfADuplicateReplica(t *testing.T) {
 	o.expect(condition.DirectoryError, "vms/a")
 }
 
+func TestConditionOfAReplicaWhosePoolIsNotMirrored(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	_, west := writtenPair(t)
+	o := observe(t, west)
+	west.must("mirror", "disable", "vms")
+	o.expect(condition.DirectoryError, "vms/a")
+	o.remedy(condition.DirectoryError, "vms/a", pasting("mirror enable"))
+}
+
 // A copy has a layer file that only newer metadata can know.
 func TestConditionOfStrayFiles(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
 	s := startSite(t, "east")
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	stray := filepath.Join(s.data(), "replicas", s.idOf("vms/a"), "layers", "99.img")
 	s.terminate()
 	if err := os.WriteFile(stray, incompressible(4096), 0o600); err != nil {
@@ -105,20 +109,20 @@ func TestConditionOfStrayFiles(t *testing.T) {
 	s.start()
 	o := observe(t, s)
 	o.expect(condition.StrayFiles, "vms/a")
-	removeAll(t, stray+".stray")
-	o.expectEnded(condition.StrayFiles, "vms/a")
+	o.remedy(condition.StrayFiles, "vms/a", byHand("delete them", func() { removeAll(t, stray+".stray") }))
 }
 
 func TestConditionsOfADirectoryWithoutANode(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
 	s, owner := fencedSite(t)
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	o := observe(t, s)
 	owner.stop(t)
 	o.expect(condition.DirectoryStalled, "vms/a")
-	s.serve("owner", "--services", "journal", "--nats-url", s.url(), "--nbd", "unix:"+s.socket, "--http", "").awaitReady(t)
-	o.expectEnded(condition.DirectoryStalled, "vms/a")
+	o.remedy(condition.DirectoryStalled, "vms/a", byHand("start a node", func() {
+		s.serve("owner", "--services", "journal", "--nats-url", s.url(), "--nbd", "unix:"+s.socket, "--http", "").awaitReady(t)
+	}))
 }
 
 // A directory is to have a copy for which no node runs.
@@ -126,11 +130,10 @@ func TestConditionOfACopyWithoutANode(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
 	s := newNodes(t, "east", "spare")
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	o := observe(t, s.site)
 	s.parts["spare"].stop(t)
 	s.must("cluster", "set", "vms/a", "--slaves", "1")
 	o.expect(condition.DirectoryMoving, "vms/a")
-	s.must("cluster", "set", "vms/a", "--slaves", "0")
-	o.expectEnded(condition.DirectoryMoving, "vms/a")
+	o.remedy(condition.DirectoryMoving, "vms/a", looking("cluster status", "", func() { s.must("cluster", "set", "vms/a", "--slaves", "0") }))
 }

@@ -25,8 +25,7 @@ func TestConditionsOfLostFiles(t *testing.T) {
 	}
 	o.expect(condition.FilesLost, clusterDirectory)
 	demandReads(t, s.dial(clusterImage), want)
-	removeAll(t, layers)
-	o.expectEnded(condition.FilesLost, clusterDirectory)
+	o.remedy(condition.FilesLost, clusterDirectory, looking("image list", "remove that obstacle", func() { removeAll(t, layers) }))
 
 	s.terminate()
 	removeAll(t, sums)
@@ -36,6 +35,5 @@ func TestConditionsOfLostFiles(t *testing.T) {
 	s.terminate()
 	s.start()
 	o.expect(condition.ChecksumsLost, clusterDirectory)
-	s.must("scrub", clusterDirectory, "--wait")
-	o.expectEnded(condition.ChecksumsLost, clusterDirectory)
+	o.remedy(condition.ChecksumsLost, clusterDirectory, pasting("scrub"))
 }

@@ -14,13 +14,12 @@ func TestConditionOfAnUnfrozenSnapshot(t *testing.T) {
 	monitorQuickly(t)
 	s := startSite(t, "east", "--freezer", shortDir(t)+"/none")
 	o := observe(t, s)
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	guest := s.dial("vms/a/disk")
 	s.must("schedule", "create", "vms/a", "often", "--every", "5s", "--freeze")
 	o.expect(condition.SnapshotUnfrozen, "vms/a")
 	if listed := s.run("schedule", "list", "vms/a"); !contains(listed.String(), "start tidemark-freezer.socket") {
 		t.Error(listed)
 	}
-	hangUp(guest)
-	o.expectEnded(condition.SnapshotUnfrozen, "vms/a")
+	o.remedy(condition.SnapshotUnfrozen, "vms/a", looking("schedule list", "remove the cause", func() { hangUp(guest) }))
 }

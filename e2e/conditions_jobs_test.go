@@ -44,9 +44,9 @@ func TestConditionOfAPausedJob(t *testing.T) {
 		t.Fatal(r)
 	}
 	o.expect(condition.JobPaused, "vms/a/c")
-	if err := os.WriteFile(layer, stored, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	o.followAdvice(condition.JobPaused, "vms/a/c", "job resume")
-	o.expectEnded(condition.JobPaused, "vms/a/c")
+	o.remedy(condition.JobPaused, "vms/a/c", pastingAfter("job resume", "", func() {
+		if err := os.WriteFile(layer, stored, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}))
 }

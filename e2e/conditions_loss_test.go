@@ -24,6 +24,7 @@ func TestConditionOfWritesThatAFailOverLost(t *testing.T) {
 	r.conn = r.dial(guestImage)
 	defer func() { hangUp(r.conn) }()
 	r.awaitWrite(0, "1")
+	east.noteWrite(guestImage, 0, textBlock("1")) // the next is lost before any advice
 	awaitLevel(t, east, west, guestDirectory)
 	west.terminate()
 	r.awaitWrite(1, "2")
@@ -41,6 +42,5 @@ func TestConditionOfWritesThatAFailOverLost(t *testing.T) {
 	west.terminate()
 	west.start()
 	o.expect(condition.WritesLost, guestImage)
-	west.must("client", "clear", guestImage)
-	o.expectEnded(condition.WritesLost, guestImage)
+	o.remedy(condition.WritesLost, guestImage, pasting("client clear"))
 }

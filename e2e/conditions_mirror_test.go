@@ -4,6 +4,7 @@ package e2e_test
 
 import (
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -53,21 +54,18 @@ func TestConditionsOfASlowReplica(t *testing.T) {
 	wire.setRate(slow)
 	west.must("mirror", "add", "vms/a")
 	o.expect(condition.CopySyncing, "site west")
-	wire.setRate(0)
-	o.expectEnded(condition.CopySyncing, "site west")
+	o.remedy(condition.CopySyncing, "site west", byHand("it goes on by itself", func() { wire.setRate(0) }))
 
 	west.must("mirror", "set", "vms/a", "--target-rpo", "1s")
 	awaitLevel(t, east, west, "vms/a")
 	wire.setRate(slow)
 	east.put("vms/a/disk", 0, incompressible(size))
 	o.expect(condition.ReplicaLagging, "site west")
-	wire.setRate(0)
-	o.expectEnded(condition.ReplicaLagging, "site west")
+	o.remedy(condition.ReplicaLagging, "site west", byHand("check the link", func() { wire.setRate(0) }))
 
 	east.must("journal", "disconnect", "vms/a", "--client", "west.west-1")
 	o.expect(condition.ReplicaDisconnected, "site west")
-	o.followAdvice(condition.ReplicaDisconnected, "site west", "mirror resync")
-	o.expectEnded(condition.ReplicaDisconnected, "site west")
+	o.remedy(condition.ReplicaDisconnected, "site west", pasting("mirror resync --keep-refused"))
 }
 
 // A synchronous directory waits for its dead replica, goes on without it, and fills its journal for it.
@@ -77,7 +75,7 @@ func TestConditionsOfASynchronousDirectory(t *testing.T) {
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.SiteAway, to.ReplicaSilence = 2*time.Second, 4*time.Second })
 	east, west := pair(t, "--journal-max-bytes", "64MiB", "--journal-lag-bytes", "never")
 	o := observe(t, east)
-	east.createImage("vms/prod/disk", "1MiB")
+	east.createWritten("vms/prod/disk")
 	west.must("mirror", "add", "vms/prod")
 	east.must("mirror", "set", "vms/prod", "--synchronous")
 	awaitSynchrony(east, "synchronous", "")
@@ -87,9 +85,8 @@ func TestConditionsOfASynchronousDirectory(t *testing.T) {
 	defer hangUp(conn)
 	answer := writeSafely(t.Context(), conn)
 	o.expect(condition.SynchronousWaiting, "vms/prod")
-	o.followAdvice(condition.SynchronousWaiting, "vms/prod", "degrade")
+	o.remedy(condition.SynchronousWaiting, "vms/prod", pasting("--when-away degrade"))
 	o.expect(condition.SynchronousDegraded, "vms/prod")
-	o.expectEnded(condition.SynchronousWaiting, "vms/prod")
 	if err := <-answer; err != nil {
 		t.Fatal(err)
 	}
@@ -99,10 +96,9 @@ func TestConditionsOfASynchronousDirectory(t *testing.T) {
 		east.put("vms/prod/disk", 0, content)
 	}
 	o.expect(condition.JournalNearlyFull, "vms/prod")
-	o.followAdvice(condition.JournalNearlyFull, "vms/prod", "journal status")
-	west.start()
-	o.expectEnded(condition.JournalNearlyFull, "vms/prod")
-	o.expectEnded(condition.SynchronousDegraded, "vms/prod")
+	o.remedy(condition.SynchronousDegraded, "vms/prod", byHand("bring a replica back", func() {
+		o.remedy(condition.JournalNearlyFull, "vms/prod", looking("journal status", "which client it waits for", func() { west.start() }))
+	}))
 }
 
 // The peers have no directory, so no replica tells of the link.
@@ -112,17 +108,16 @@ func TestConditionsOfAPeer(t *testing.T) {
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.ContactLost, to.Hello = time.Second, time.Second })
 	east, west, wire := linkedPair(t)
 	atEast, atWest := observe(t, east), observe(t, west)
+	east.createWritten("unmirrored/a/disk")
 	wire.Cut()
 	atWest.expect(condition.PeerUnreachable, "site east")
 	atEast.expect(condition.PeerUnreachable, "site west")
-	wire.Heal()
+	atEast.remedy(condition.PeerUnreachable, "site west", byHand("the network between the sites", func() { wire.Heal() }))
 	atWest.expectEnded(condition.PeerUnreachable, "site east")
-	atEast.expectEnded(condition.PeerUnreachable, "site west")
 
 	west.must("mirror", "peer", "remove", "vms", "east")
 	atEast.expect(condition.MirroringEnded, "pool vms")
-	atEast.followAdvice(condition.MirroringEnded, "pool vms", "peer remove")
-	atEast.expectEnded(condition.MirroringEnded, "pool vms")
+	atEast.remedy(condition.MirroringEnded, "pool vms", pasting("peer remove"))
 }
 
 // The old primary gives up its history, and keeps what it wrote until the operator has looked at it.
@@ -142,13 +137,17 @@ func TestConditionsOfAResolvedSplitBrain(t *testing.T) {
 	west.put("vms/a/disk", 0, []byte("west"))
 	east.start()
 	o.expect(condition.SplitBrain, "vms/a")
-	o.followAdvice(condition.SplitBrain, "vms/a", "keeps the history of west")
-	o.expectEnded(condition.SplitBrain, "vms/a")
+	for _, at := range []*site{east, west} {
+		await(t, waitTimeout, "every view at "+at.name+" first offers to keep west", func() error { return at.offersFirst("--keep west") })
+	}
+	o.remedy(condition.SplitBrain, "vms/a", pasting("at east # keeps the history of west"))
 
 	kept := o.awaitSubject(condition.ConflictImage)
 	o.expect(condition.ConflictImage, kept)
-	o.followAdvice(condition.ConflictImage, kept, "image remove")
-	o.expectEnded(condition.ConflictImage, kept)
+	o.remedy(condition.ConflictImage, kept, looking("image list --conflicts", "copy what you need", func() {
+		east.copyImage(kept, west, "vms/a/disk.saved")
+		o.followAdvice(condition.ConflictImage, kept, "image remove")
+	}))
 }
 
 // awaitSubject returns the subject of a condition, for one that the test cannot know in advance.
@@ -162,4 +161,33 @@ func (o *observer) awaitSubject(name condition.Name) (subject string) {
 		return errors.Join(err, unless(subject != "", "%+v", status.Attention))
 	})
 	return subject
+}
+
+// offersFirst returns an error unless the first choice for a split brain has some words, wherever a site offers one.
+func (s *site) offersFirst(words string) error {
+	choice := regexp.MustCompile(`mirror resync --keep \w+|failback`)
+	page, err := httpText(s.http, "/")
+	for view, text := range map[string]string{
+		"status": s.run("status").stdout, "JSON": s.run("status", "-o", "json").stdout, "mirror status": s.run("mirror", "status").stdout,
+		"events": s.run("events", "--stream", "LIFECYCLE").stdout, "dashboard": page,
+	} {
+		first := choice.FindString(text)
+		err = errors.Join(err, unless(contains(first, words) || first == "failback", "%s: %s", view, text))
+	}
+	return err
+}
+
+// Two sites have unrelated directories of one name, so that `mirror add` would be refused.
+func TestConditionOfANamesake(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	east, west := pair(t)
+	o := observe(t, east)
+	east.createWritten("vms/a/disk")
+	west.must("dir", "create", "vms/a")
+	o.expect(condition.ReplicaMissing, "pool vms")
+	o.remedy(condition.ReplicaMissing, "pool vms", looking("mirror available", "remove the old one", func() {
+		west.must("dir", "remove", "vms/a")
+		o.followAdvice(condition.ReplicaMissing, "pool vms", "mirror add")
+	}))
 }

@@ -30,16 +30,14 @@ func TestConditionsOfAnExternalCluster(t *testing.T) {
 	i.process = i.serve("serve", "--nats-url", i.url(), "--nats-ca", i.ca, "--nats-monitor", i.settings["TIDEMARK_NATS_MONITOR_URL"],
 		"--durability", "quorum", "--creds", i.seed("node"), "--nbd", "unix:"+i.socket, "--http", i.http)
 	i.awaitReady(t)
-	i.createImage("vms/a/disk", "1MiB")
+	i.createWritten("vms/a/disk")
 	o, server := observe(t, i.site), "nats "+other.monitorURL()
 
 	other.server.kill()
 	o.expect(condition.ServerSilent, server)
-	other.restartNATS(false)
+	o.remedy(condition.ServerSilent, server, byHand("start that NATS server", func() { other.restartNATS(false) }))
 	o.expect(condition.ServerNotSyncing, server)
-	o.expectEnded(condition.ServerSilent, server)
-	other.restartNATS(true)
-	o.expectEnded(condition.ServerNotSyncing, server)
+	o.remedy(condition.ServerNotSyncing, server, byHand("correct that setting", func() { other.restartNATS(true) }))
 
 	name := events.DirectoryName{Pool: "vms", Path: "/a"}
 	journal := events.JournalStream(name, query[struct{ ID events.DirectoryID }](i.site, "dir", "info", name.String()).ID)
@@ -60,8 +58,7 @@ func TestConditionsOfAnExternalCluster(t *testing.T) {
 	}
 	setReplicas(1)
 	o.expect(condition.StreamUnsafe, "stream "+journal)
-	setReplicas(3)
-	o.expectEnded(condition.StreamUnsafe, "stream "+journal)
+	o.remedy(condition.StreamUnsafe, "stream "+journal, byHand("change them back", func() { setReplicas(3) }))
 }
 
 // The journal service still asks for each sync, and the restarted process answers without one.

@@ -40,6 +40,7 @@ func TestConditionOfARestoredBackup(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
 	s := startSite(t, "east")
+	s.createWritten("own/a/disk")
 	s.terminate()
 	restore := s.backUp(t)
 	s.start()
@@ -51,8 +52,7 @@ func TestConditionOfARestoredBackup(t *testing.T) {
 	s.start()
 	o := observe(t, s)
 	o.expect(condition.SiteRestored, s.node())
-	s.must("access", "compare", "--accept")
-	o.expectEnded(condition.SiteRestored, s.node())
+	o.remedy(condition.SiteRestored, s.node(), looking("access compare", "", func() { s.must("access", "compare", "--accept") }))
 }
 
 // A bit flips in the last message of a journal.
@@ -79,10 +79,10 @@ func TestConditionsOfADamagedStore(t *testing.T) {
 	o := observe(t, s)
 	o.expect(condition.StoreDamaged, s.node())
 	o.expect(condition.DirectoryNotServed, "vms/a")
-	removeAll(t, o.folderOf(condition.StoreDamaged))
-	s.must("journal", "reset", "vms/a")
-	o.expectEnded(condition.StoreDamaged, s.node())
-	o.expectEnded(condition.DirectoryNotServed, "vms/a")
+	o.remedy(condition.DirectoryNotServed, "vms/a", looking("mirror status", "what each choice gives up", func() {
+		o.followAdvice(condition.DirectoryNotServed, "vms/a", "journal reset")
+	}))
+	o.remedy(condition.StoreDamaged, s.node(), byHand("remove the folder", func() { removeAll(t, o.folderOf(condition.StoreDamaged)) }))
 }
 
 func TestConditionOfTooManyConnections(t *testing.T) {
@@ -91,16 +91,18 @@ func TestConditionOfTooManyConnections(t *testing.T) {
 	s := newSite(t, "east")
 	s.within = []string{"sh", "-c", `ulimit -n 400 && exec "$@"`, "sh"} // a quarter of them for connections
 	s.start()
+	s.createWritten("vms/a/disk")
 	o := observe(t, s)
 	taken := takeConnections(t, s)
 	for _, nc := range taken[:10] { // for the commands
 		nc.Close()
 	}
 	o.expect(condition.LimitReached, "nats")
-	for _, nc := range taken {
-		nc.Close()
-	}
-	o.expectEnded(condition.LimitReached, "nats")
+	o.remedy(condition.LimitReached, "nats", byHand("end some", func() {
+		for _, nc := range taken {
+			nc.Close()
+		}
+	}))
 }
 
 // The certificate's file is replaced while the process runs.
@@ -112,13 +114,13 @@ func TestConditionsOfACertificate(t *testing.T) {
 	expireIn := func(d time.Duration) { writeCertificateFor(t, file, time.Now().Add(-300*day), time.Now().Add(d)) }
 	expireIn(day)
 	s := startSite(t, "east", "--nbd-tls-cert", file, "--nbd-tls-key", file)
+	s.createWritten("vms/a/disk")
 	o := observe(t, s)
 	o.expect(condition.CertificateExpires, s.node())
+	o.remedy(condition.CertificateExpires, s.node(), byHand("replace its files", func() { expireIn(300 * day) }))
 	expireIn(-day)
 	o.expect(condition.CertificateRefused, s.node())
-	expireIn(300 * day)
-	o.expectEnded(condition.CertificateRefused, s.node())
-	o.expectEnded(condition.CertificateExpires, s.node())
+	o.remedy(condition.CertificateRefused, s.node(), byHand("replace its files", func() { expireIn(300 * day) }))
 }
 
 func TestConditionOfARefusingWebhook(t *testing.T) {
@@ -134,12 +136,10 @@ func TestConditionOfARefusingWebhook(t *testing.T) {
 	})
 	s := startSite(t, "east", hookFlags(t, secret, receiver)...)
 	o, subject := observe(t, s), "webhook "+receiver.server.Listener.Addr().String()
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	s.must("mirror", "demote", "vms/a")
 	o.expect(condition.DeadLetters, subject)
-	fixed.Store(true)
-	obey(t, advised(t, s, subject))
-	o.expectEnded(condition.DeadLetters, subject)
+	o.remedy(condition.DeadLetters, subject, pastingAfter("webhook dead retry", "fix the receiver", func() { fixed.Store(true) }))
 }
 
 // Another program fills the disk to below the reserve. Events still fit.
@@ -149,13 +149,12 @@ func TestConditionOfAFullDisk(t *testing.T) {
 	s := newSite(t, "east")
 	s.onDisk("200")
 	s.start()
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	o := observe(t, s)
 	hog := filepath.Join(s.data(), "hog")
 	if err := os.WriteFile(hog, make([]byte, 175<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	o.expect(condition.DiskFull, "vms/a")
-	removeAll(t, hog)
-	o.expectEnded(condition.DiskFull, "vms/a")
+	o.remedy(condition.DiskFull, "vms/a", byHand("remove what is not needed", func() { removeAll(t, hog) }))
 }

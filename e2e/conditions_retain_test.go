@@ -35,9 +35,10 @@ func TestConditionOfARetentionWithoutSpace(t *testing.T) {
 		t.Error("the retained point has changed")
 	}
 
-	west.must("mirror", "set", dir, "--retain", "off")
-	west.awaitRetained(dir, "no point is left", func(points []api.RetainedPoint) bool { return len(points) == 0 })
-	o.expectEnded(condition.RetentionStalled, dir)
+	o.remedy(condition.RetentionStalled, dir, looking("mirror retained", "give up older points", func() {
+		west.must("mirror", "set", dir, "--retain", "off")
+		west.awaitRetained(dir, "no point is left", func(points []api.RetainedPoint) bool { return len(points) == 0 })
+	}))
 	awaitLevel(t, east, west, dir)
 	if west.digest("vms/past/disk") != want {
 		t.Error("the clone has gone with the vault")

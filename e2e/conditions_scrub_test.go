@@ -23,8 +23,7 @@ func TestConditionOfAnOverdueScrub(t *testing.T) {
 	s.must("job", "pause", "vms/a")
 	s.must("pool", "set", "vms", "--scrub-every", "1s")
 	o.expect(condition.ScrubOverdue, "vms/a")
-	s.must("scrub", "vms/a", "--bandwidth", "0", "--wait")
-	o.expectEnded(condition.ScrubOverdue, "vms/a")
+	o.remedy(condition.ScrubOverdue, "vms/a", looking("job info", "does not end", func() { s.must("scrub", "vms/a", "--bandwidth", "0", "--wait") }))
 }
 
 // The three copies that 0.2.0 left have three different contents of a block.
@@ -49,13 +48,15 @@ func TestConditionOfDifferingCopies(t *testing.T) {
 	c.start(c.nodes...)
 	c.awaitSynced("vms/db")
 	n1 := c.nodes[0]
+	n1.createImage("vms/db/other", "1MiB")
+	c.owner("vms/db/other", c.nodes...).put("vms/db/other", 0, textBlock("acknowledged"))
 	o := observe(t, n1, c.nodes[1].http, c.nodes[2].http)
 	if r := n1.run("scrub", "vms/db", "--wait"); r.code != 1 || !contains(r.stdout, "differing at") {
 		t.Fatal(r)
 	}
 	o.expect(condition.CopiesDiffer, "vms/db")
-	n1.must("snap", "remove", "vms/db/disk0@monday")
-	n1.must("image", "remove", "vms/db/disk0")
-	n1.must("scrub", "vms/db", "--wait")
-	o.expectEnded(condition.CopiesDiffer, "vms/db")
+	o.remedy(condition.CopiesDiffer, "vms/db", pastingAfter("scrub", "remove what shows them", func() {
+		n1.must("snap", "remove", "vms/db/disk0@monday")
+		n1.must("image", "remove", "vms/db/disk0")
+	}))
 }

@@ -37,15 +37,17 @@ func TestConditionOfAFullControlStream(t *testing.T) {
 	}
 	i.process = i.serve("serve", "--nats-url", i.url(), "--nats-monitor", "http://"+i.monitor, "--creds", i.seed("node"), "--nbd", "unix:"+i.socket, "--http", i.http)
 	i.awaitReady(t)
+	i.createWritten("vms/a/disk")
 	o := observe(t, i.site)
 	o.expect(condition.ControlStreamFull, events.StreamNotifications)
 	if status := i.run("status").stdout; !strings.Contains(status, "STREAM.UPDATE.NOTIFICATIONS") || !strings.Contains(status, "access users") {
 		t.Errorf("status names neither cause nor remedy:\n%s", status)
 	}
 
-	i.renderUsers()
-	i.server.signal(t, syscall.SIGHUP)
-	o.expectEnded(condition.ControlStreamFull, events.StreamNotifications)
+	o.remedy(condition.ControlStreamFull, events.StreamNotifications, byHand("`access users` of this release", func() {
+		i.renderUsers()
+		i.server.signal(t, syscall.SIGHUP)
+	}))
 	i.terminate()
 	i.server.kill()
 	for _, log := range i.logs { // the refusals in them were the point

@@ -18,6 +18,7 @@ func TestConditionOfADiskThatIsNearlyFull(t *testing.T) {
 	s := newSite(t, "east")
 	s.onDisk("200")
 	s.start()
+	s.createWritten("vms/a/disk")
 	o := observe(t, s)
 	hog := filepath.Join(s.data(), "hog")
 	if err := os.WriteFile(hog, make([]byte, 145<<20), 0o600); err != nil {
@@ -27,8 +28,9 @@ func TestConditionOfADiskThatIsNearlyFull(t *testing.T) {
 	if r := s.run("df"); r.code != 0 || !strings.Contains(r.stdout, " 200MiB ") || !strings.Contains(r.stdout, " 145.") {
 		t.Error(r)
 	}
-	if err := os.Remove(hog); err != nil {
-		t.Fatal(err)
-	}
-	o.expectEnded(condition.DiskFilling, s.node())
+	o.remedy(condition.DiskFilling, s.node(), looking("df", "what can be removed", func() {
+		if err := os.Remove(hog); err != nil {
+			t.Fatal(err)
+		}
+	}))
 }

@@ -39,13 +39,12 @@ func TestConditionOfAnOverdueSnapshot(t *testing.T) {
 	monitorQuickly(t)
 	s := startSite(t, "east")
 	o := observe(t, s)
-	s.createImage("vms/a/disk", "1MiB")
+	s.createWritten("vms/a/disk")
 	s.must("snap", "create", "vms/a/disk@mine")
 	s.must("snap", "limit", "set", "vms/a/disk", "1")
 	s.must("schedule", "create", "vms/a", "often", "--every", "5s")
 	o.expect(condition.SnapshotOverdue, "vms/a")
-	s.must("snap", "limit", "clear", "vms/a/disk")
-	o.expectEnded(condition.SnapshotOverdue, "vms/a")
+	o.remedy(condition.SnapshotOverdue, "vms/a", looking("schedule list", "remove the cause", func() { s.must("snap", "limit", "clear", "vms/a/disk") }))
 	metrics, err := httpText(s.http, "/metrics")
 	if err != nil || !contains(metrics, `tidemark_schedule_last_snapshot_age_seconds{directory="vms/a",pool="vms",role="master",schedule="often"}`) {
 		t.Errorf("the age is not exported (%v):\n%s", err, metrics)
@@ -130,9 +129,7 @@ func TestConditionOfAnOverdueBackup(t *testing.T) {
 		t.Errorf("events: %q", failures)
 	}
 
-	v.addTo(west)
-	west.must("backup", "reload")
-	o.expectEnded(condition.BackupOverdue, "vms/a")
+	o.remedy(condition.BackupOverdue, "vms/a", pastingAfter("backup reload", "", func() { v.addTo(west) }))
 	if b := west.awaitBackupsOf(t, query[api.ScheduleResult](west, "schedule", "run", "vms/a", "s").Snapshot)[0]; b.Site != "west" || b.ReadBytes > 0 {
 		t.Errorf("%+v", b)
 	}

@@ -216,4 +216,5 @@ func (s *site) put(image string, offset uint64, data []byte) {
 	if err := errors.Join(conn.WriteAt(ctx, data, offset, true), conn.Close(ctx)); err != nil {
 		s.t.Fatalf("write to %s at %s: %v", image, s.name, err)
 	}
+	s.noteWrite(image, offset, data)
 }

@@ -373,7 +373,7 @@ func clientRows() []Condition {
 	}, {
 		Name: ClientAway, Rank: Noted, From: Hosts, Alert: "ClientAway", For: 24 * time.Hour,
 		Summary: "a gateway is away, and holds no writes",
-		Do:      "Start it, or evict and clear it if it is gone for good.",
+		Do:      "Start it, or clear it if it is gone for good.",
 	}}
 }
 

@@ -62,8 +62,8 @@ func (row Row) fileWarnings(node string, b api.BadBlocks) (found []Warning) {
 	for _, lost := range b.LostFiles {
 		hint := "do not stop node " + node + " before it has written them again"
 		if lost.Unrestored != "" {
-			hint = "remove that obstacle, and do not stop node " + node + " before it has written them again; if that is impossible, save the images first: " +
-				hints.Command("image", "export", row.Directory+"/IMAGE", "FILE")
+			hint = "remove that obstacle, and do not stop node " + node + " before it has written them again; if that is impossible, first save each image with `image export`: " +
+				hints.Command("image", "list", row.Directory)
 		}
 		found = append(found, row.warning(condition.FilesLost, hint, "at node %s, %s", node, LostFilesText(lost)))
 	}

@@ -207,13 +207,11 @@ func absenceOf(c api.KnownClient) absence {
 		return absence{condition.ClientAway, "evicted", "if it is gone for good: ", "clear"}
 	case hasWrites:
 		return absence{condition.ClientAwaited, c.State + ", and may hold answered writes", start, "evict"}
-	case c.State == api.ClientStale:
-		return absence{condition.ClientAway, c.State, start, "clear"}
 	case c.State == api.ClientDelayed && len(c.Open)+len(c.EvictedFrom) == 0:
 		// A client asks only once to leave. If that is lost, it stays away although it runs.
 		return absence{condition.ClientAway, c.State + ", with nothing open", "it may be running, and only its departure was not recorded: ", "clear"}
 	}
-	return absence{condition.ClientAway, c.State, start, "evict"}
+	return absence{condition.ClientAway, c.State, start, "clear"} // an evicted client would still be away
 }
 
 func describeClients(clients []api.KnownClient) string {

@@ -53,7 +53,7 @@ func fullStream(s api.FullStream) Warning {
 	remedy := "remove that cause; the policy service then compacts it by itself"
 	switch fault.Code(s.Code) {
 	case fault.Denied:
-		remedy = "give the NATS server the users that `tidemark access users` of this release prints, and reload it"
+		remedy = "give the NATS server the users that `access users` of this release prints, and reload it"
 	case fault.VersionMismatch:
 		remedy = "upgrade or stop that process"
 	case fault.NotReady:

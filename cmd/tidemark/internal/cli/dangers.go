@@ -73,7 +73,7 @@ func dangers() map[string]danger {
 func (c *cli) addQuestions(root *cobra.Command) {
 	all := dangers()
 	eachCommand(root, func(cmd *cobra.Command) {
-		d, dangerous := all[strings.TrimPrefix(cmd.CommandPath(), "tidemark ")]
+		d, dangerous := all[commandName(cmd)]
 		if !dangerous {
 			return
 		}
@@ -94,8 +94,7 @@ func (c *cli) addQuestions(root *cobra.Command) {
 }
 
 func (d danger) appliesTo(in invocation) bool {
-	path, _, _ := strings.Cut(in.args[0], "@")
-	if _, tree := api.CutTree(path); tree && d.notForTrees {
+	if d.notForTrees && isTree(in.args[0]) {
 		return false
 	}
 	return len(d.needs) == 0 || slices.ContainsFunc(d.needs, in.has)
