@@ -23,6 +23,14 @@ func observeRemote(t *testing.T, flags ...string) (*remote, *observer) {
 	return r, observe(t, r.site, address)
 }
 
+func (r *remote) stopGuest() { hangUp(r.conn) }
+
+func (r *remote) startGuest() {
+	r.t.Helper()
+	r.conn = r.dial(guestImage)
+	r.awaitWrite(0, "started")
+}
+
 // expectNoAlert waits until the alert of a condition that only Prometheus finds has ended.
 func (o *observer) expectNoAlert(name condition.Name) {
 	o.t.Helper()
@@ -48,8 +56,9 @@ func TestConditionsOfAGatewayThatLosesWrites(t *testing.T) {
 	o.expect(condition.ConflictImage, kept)
 	o.expectAlert(condition.GatewayLoss)
 
-	o.remedy(condition.WritesRefused, guestDirectory, pastingAfter("client clear", "stop them", func() { disconnect(t, r.conn) }))
+	o.remedy(condition.WritesRefused, guestDirectory, pastingAfter("client clear", "stop them", r.stopGuest))
 	o.remedy(condition.ConflictImage, kept, pasting("image rename"))
+	r.startGuest()
 	o.expectNoAlert(condition.GatewayLoss)
 }
 
@@ -60,17 +69,11 @@ func TestConditionsOfAGatewayWithoutWrites(t *testing.T) {
 	r.site.must("client", "evict", guestDirectory, "remote")
 	o.expect(condition.ClientEvicted, guestDirectory)
 	o.expectAlert(condition.GatewayLoss)
-	stopGuest := func() { hangUp(r.conn) }
-	startGuest := func() {
-		r.conn = r.dial(guestImage)
-		r.awaitWrite(0, "started")
-	}
-	o.remedy(condition.ClientEvicted, guestDirectory, pastingAfter("client clear", "stop them", stopGuest))
-	startGuest()
+	o.remedy(condition.ClientEvicted, guestDirectory, pastingAfter("client clear", "stop them", r.stopGuest))
+	r.startGuest()
 	r.site.must("client", "evict", guestDirectory, "remote")
 	o.expectAlert(condition.GatewayLoss)
-	o.remedy(condition.GatewayLoss, guestImage, pastingAfter("client clear", "Stop the guests", stopGuest))
-	startGuest()
+	o.remedy(condition.GatewayLoss, guestImage, pastingAfter("client clear", "Stop the guests", r.stopGuest).then(r.startGuest))
 
 	r.kill()
 	o.expect(condition.ClientAway, guestDirectory)

@@ -62,7 +62,7 @@ func conditionCalls(t *testing.T) map[[2]string]bool {
 			}
 			_, method := splitSelector(call.Fun)
 			if advice, ok := call.Args[len(call.Args)-1].(*ast.CallExpr); ok && method == "remedy" {
-				method = types.ExprString(advice.Fun)
+				method, _, _ = strings.Cut(types.ExprString(advice), "(")
 			}
 			if from, constant := splitSelector(call.Args[0]); from == "condition" {
 				calls[[2]string{method, strings.ToLower(constant)}] = true

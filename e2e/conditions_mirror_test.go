@@ -4,12 +4,14 @@ package e2e_test
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -190,4 +192,34 @@ func TestConditionOfANamesake(t *testing.T) {
 		west.must("dir", "remove", "vms/a")
 		o.followAdvice(condition.ReplicaMissing, "pool vms", "mirror add")
 	}))
+}
+
+func TestConditionOfAReplacedPrimary(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	east, west := pair(t)
+	followAll(t, east, west, "vms/a")
+	west.must("mirror", "pause", "vms/a")
+	east.put("vms/a/disk", 0, []byte("east"))
+	east.kill()
+	west.must("failover", "--force", "vms")
+	west.put("vms/a/disk", 0, []byte("west"))
+	east.start()
+	observers := []*observer{observe(t, east), observe(t, west)}
+	for _, o := range observers {
+		o.expect(condition.PrimaryReplaced, "vms/a")
+	}
+	if advice, err := observers[1].adviceFor(condition.PrimaryReplaced, "vms/a"); !contains(advice, east.url()+" failback") {
+		t.Errorf("west advises %q (%v)", advice, err)
+	}
+	observers[0].shell = fmt.Sprintf("export XDG_CONFIG_HOME=%s && tidemark context add west --nats-url %s && ", t.TempDir(), west.url())
+	observers[0].remedy(condition.PrimaryReplaced, "vms/a", pasting("failback"))
+	for _, o := range observers {
+		o.expectEnded(condition.PrimaryReplaced, "vms/a")
+		if found := o.at.lifecycle(string(events.Diverged)); len(found) > 0 {
+			t.Errorf("site %s has reported a split brain: %v", o.at.name, found)
+		}
+	}
+	east.expectPrefix("vms/a/disk", "west")
+	east.put("vms/a/disk", 0, []byte("back"))
 }

@@ -28,6 +28,12 @@ type firstAdvice struct {
 	shows   bool   // that command changes nothing
 	words   string // a part of the advice, which do carries out
 	do      func()
+	after   func() // what the words ask for after the command; it may be nil
+}
+
+func (a firstAdvice) then(after func()) firstAdvice {
+	a.after = after
+	return a
 }
 
 // pasting is advice whose first command ends the condition.
@@ -72,7 +78,10 @@ func (o *observer) remedy(name condition.Name, subject string, want firstAdvice)
 		o.at.must(append(strings.Fields(command)[1:], subject)...)
 	default:
 		want.do()
-		obey(o.t, command)
+		obey(o.t, o.shell+command)
+	}
+	if want.after != nil {
+		want.after()
 	}
 	switch {
 	case name.Row().From == condition.Scrapes:

@@ -38,6 +38,8 @@ type observer struct {
 	targets []string
 	earlier []alerting.Scrape
 	rules   []alerting.Rule
+	// shell precedes the advice that is pasted, and prepares the operator's machine.
+	shell string
 }
 
 // observe begins to observe the site of a node. Prometheus scrapes that node, and the HTTP addresses in more.

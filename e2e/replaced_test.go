@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
 
@@ -283,33 +282,4 @@ func TestReplacedPrimaryReplacesItsSuccessor(t *testing.T) {
 	east.terminate()
 	east.start()
 	east.put("vms/a/disk", 0, []byte("east"))
-}
-
-func TestConditionOfAReplacedPrimary(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	monitorQuickly(t)
-	east, west := pair(t)
-	followAll(t, east, west, "vms/a")
-	west.must("mirror", "pause", "vms/a")
-	east.put("vms/a/disk", 0, []byte("east"))
-	east.kill()
-	west.must("failover", "--force", "vms")
-	west.put("vms/a/disk", 0, []byte("west"))
-	east.start()
-	observers := []*observer{observe(t, east), observe(t, west)}
-	for _, o := range observers {
-		o.expect(condition.PrimaryReplaced, "vms/a")
-	}
-	attention := query[struct{ Attention []overview.Attention }](west, "status").Attention
-	advice, _ := lists.Find(attention, func(a overview.Attention) bool { return a.Condition == condition.PrimaryReplaced })
-	obey(t, fmt.Sprintf("export XDG_CONFIG_HOME=%s && tidemark context add west --nats-url %s && %s", t.TempDir(), west.url(), advice.Do))
-	for _, o := range observers {
-		o.expectEnded(condition.PrimaryReplaced, "vms/a")
-		if found := o.at.lifecycle(string(events.Diverged)); len(found) > 0 {
-			t.Errorf("site %s has reported a split brain: %v", o.at.name, found)
-		}
-	}
-	east.expectPrefix("vms/a/disk", "west")
-	east.put("vms/a/disk", 0, []byte("back"))
 }
