@@ -100,6 +100,26 @@ func TestBothSitesNameTheFailback(t *testing.T) {
 	}), "--only-at west failback vms")
 }
 
+func TestReplacedPrimaryIsNoReplica(t *testing.T) {
+	s := twenty(func(i int, s *api.Status) {
+		if s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaSilent}}; i < 10 {
+			s.Replaced = &api.Replacement{Site: "east", By: "west"}
+		} else {
+			s.Replaces = &api.Replacement{Site: "west", By: "east"}
+		}
+	})
+	if got := s.Protection()[0].Replica; got.None != 20 {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestUnreachableSiteGetsNoCommand(t *testing.T) {
+	s := twenty(func(_ int, s *api.Status) { s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaSilent}} })
+	wantCommands(t, s, "--only-at west status")
+	s.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Unreachable}}}
+	wantCommands(t, s, "mirror peer list vms")
+}
+
 func TestSplitBrainsInBothDirectionsStayApart(t *testing.T) {
 	wantCommands(t, twenty(func(i int, s *api.Status) {
 		keep := []string{"east", "west"}[i/10]

@@ -30,6 +30,9 @@ func (g *grouping) remedy(c Cause, directories []string) (advice, command string
 		return advice, command
 	}
 	first := c.Warnings[0]
+	if c.Condition == condition.ReplicaUnheard && g.isUnreachable(strings.TrimPrefix(first.What, "site ")) { // it would not answer a command
+		return "start that site, or repair the link; see why it is not reached:", cmp.Or(showCommand(condition.PeerUnreachable, directories), ShowAll)
+	}
 	before, steps := hints.FirstLine(first.Do)
 	switch {
 	case len(steps) == 0, slices.ContainsFunc(steps, needsThought):

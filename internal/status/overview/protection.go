@@ -107,13 +107,13 @@ func (row Row) Protection(now time.Time) api.Protection {
 // replicaAges returns the lag in seconds of each replica that could take over. It grows while there is no contact.
 func (row Row) replicaAges() (ages []float64) {
 	switch {
-	case row.State == SplitBrain || row.Unpromotable:
+	case row.State == SplitBrain || row.Unpromotable || row.Replaced != nil:
 		return nil
 	case row.Role != events.Master:
 		return []float64{row.Lag.Seconds}
 	}
 	for _, r := range row.Replicas {
-		if !r.SameSite && r.State != api.ReplicaSyncing {
+		if !r.SameSite && r.State != api.ReplicaSyncing && (row.Replaces == nil || row.Replaces.Site != r.Site) {
 			ages = append(ages, max(r.Seconds, r.SilentFor))
 		}
 	}

@@ -81,7 +81,7 @@ func TestAttention(t *testing.T) {
 		},
 		"on its way": {
 			with(line("replaying", ""), func(l *Row) { l.Mapping = "shuffling" }),
-			[]want{{3, "it is not where it should be yet: shuffling", "wait; if it lasts, see what it waits for: tidemark mirror dirmap vms/a"}},
+			[]want{{3, "it is not where it should be yet: moving", "wait; if it lasts, see what it waits for: tidemark mirror dirmap vms/a"}},
 		},
 		"lag": {
 			with(line("replaying", ""), func(l *Row) { l.Lag = api.Lag{Entries: 2, Bytes: 512, Seconds: 11} }),
