@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -226,11 +227,11 @@ func (c *cli) reportTreeRoles(v *roleCommand, scope admin.Scope, errs []error) e
 	if scope.Path == "/" {
 		where = "pool " + scope.Pool
 	}
-	c.Infof("%s %d of %d directories of %s", v.done, len(errs)-failed, len(errs), where)
+	c.Infof("%s %d of %s of %s", v.done, len(errs)-failed, quantity.Count(len(errs), "directory", "directories"), where)
 	if failed == 0 {
 		return nil
 	}
-	return fault.New(code, "%d of %d directories of %s were not %s; the first: %w", failed, len(errs), where, v.done, first)
+	return fault.New(code, "%d of %s of %s were not %s; the first: %w", failed, quantity.Count(len(errs), "directory", "directories"), where, v.done, first)
 }
 
 func newMirrorDemote(c *cli) *cobra.Command {
