@@ -19,6 +19,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -163,15 +164,35 @@ func (c *cli) runTree(ctx context.Context, r *treeRun, rule treeRule, arg string
 	if err := c.chooseMembers(ctx, r, rule); err != nil {
 		return err
 	}
-	chosen := r.chosen()
-	if rule.question != "" && len(chosen) > 0 {
-		names := lists.Map(chosen, func(m *treeMember) string { return strings.TrimSpace(m.Name + " " + m.atStake) })
-		if err := c.confirm(ctx, fmt.Sprintf(rule.question, directoriesText(len(chosen))), overview.Some(names, questionNamesMax)); err != nil {
-			return err
-		}
+	if err := c.confirmTree(ctx, r, rule); err != nil {
+		return err
 	}
 	c.runMembers(ctx, r, rule)
 	return c.reportTree(r, rule)
+}
+
+// confirmTree asks the rule's question once, and says what each directory would lose.
+func (c *cli) confirmTree(ctx context.Context, r *treeRun, rule treeRule) error {
+	chosen := slices.DeleteFunc(r.chosen(), func(m *treeMember) bool { return m.err != nil })
+	if rule.question == "" || len(chosen) == 0 || !c.asks() {
+		return nil
+	}
+	if rule.loss != nil {
+		inParallel(chosen, admin.ConcurrentCallsMax, func(m *treeMember) {
+			ctx, cancel := context.WithTimeout(ctx, c.timeout)
+			defer cancel()
+			var err error
+			if m.atStake, err = rule.loss(ctx, invocation{site: r.site, flags: r.flags}, m.Directory); err != nil {
+				m.atStake = unknownLoss(err)
+			}
+		})
+	}
+	var losses alikeMessages
+	for _, m := range chosen {
+		losses.add(m.Name, m.atStake)
+	}
+	names := overview.Some(lists.Map(chosen, func(m *treeMember) string { return m.Name }), questionNamesMax)
+	return c.confirm(ctx, fmt.Sprintf(rule.question, directoriesText(len(chosen))), append([]string{"This applies to " + names}, losses.lines("")...)...)
 }
 
 // chooseMembers lists the tree's directories, and marks those that the command skips. It changes nothing at the site.
@@ -242,9 +263,4 @@ func inParallel[T any](all []T, limit int, f func(T)) {
 	_ = calls.Wait() // no call fails
 }
 
-func directoriesText(n int) string {
-	if n == 1 {
-		return "1 directory"
-	}
-	return fmt.Sprintf("%d directories", n)
-}
+func directoriesText(n int) string { return quantity.Count(n, "directory", "directories") }

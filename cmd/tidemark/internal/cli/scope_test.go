@@ -104,7 +104,7 @@ func TestWhatTheResyncOfATreeTouches(t *testing.T) {
 		touched bool
 	}{
 		"healthy":             {resyncChoice{yields: true}, replica(overview.Replaying, ""), false},
-		"paused":              {resyncChoice{}, replica(overview.Stopped, ""), false},
+		"paused":              {resyncChoice{}, overview.Mirror{Role: events.Slave, State: overview.Stopped, Following: api.Following{Paused: true}}, false},
 		"primary is dead":     {resyncChoice{}, replica(overview.Stalled, "no contact"), false},
 		"full disk":           {resyncChoice{}, replica(overview.Errored, "no space"), false},
 		"resyncing":           {resyncChoice{}, replica(overview.Resync, ""), false},

@@ -62,7 +62,7 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 		if mayLack && fault.CodeOf(m.err) == fault.NotFound {
 			m.skipped = term.OneLine(m.err.Error())
 		}
-		table.Add(briefCells(m.output), m.Name, m.item().Outcome)
+		table.Add(rule.briefCells(m.output), m.Name, m.item().Outcome)
 		notes.add(m.Name, m.output.Notes...)
 		warnings.add(m.Name, m.output.Warnings...)
 		skips.add(m.Name, m.skipped)
@@ -153,9 +153,15 @@ func (a *alikeMessages) lines(prefix string) []string {
 
 // briefCells returns what a tree's table shows of a command's output. That is its first table, unless that has details
 // instead of a summary.
-func briefCells(output term.Record) [][]string {
+func (rule treeRule) briefCells(output term.Record) [][]string {
 	brief := term.Cells(func(t *term.Table) {
 		switch r := output.Result.(type) {
+		case api.Directory:
+			if rule.settings {
+				t.Row("ROLE", "PAUSED", "DELAY", "TARGET RPO", "LIMIT", "RETAIN", "KEEP REMOVED", "AUTO RESYNC", "SYNCHRONOUS")
+				t.Row(r.Role, yesNo(r.Paused), settingText(r.Delay), settingText(r.TargetRPO), limitRateText(r.Following),
+					settingText(r.Retain), settingText(r.KeepRemoved), yesNo(r.AutoResync), r.WhenAway)
+			}
 		case api.Job:
 			jobRows(t, r)
 		case api.Verified:

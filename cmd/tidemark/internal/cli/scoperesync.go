@@ -1,16 +1,18 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
-	"tidemark/internal/base/quantity"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -37,9 +39,7 @@ the command refuses.`,
 // planTreeResync chooses the directories that need a resync. Resyncing the others would end a replica's delay, or make
 // the last good copy wait for a primary that is gone.
 func planTreeResync(ctx context.Context, r *treeRun) error {
-	listCtx, cancel := context.WithTimeout(ctx, r.timeout)
-	defer cancel()
-	all, err := r.site.MirrorStates(listCtx, []string{r.scope.String()})
+	all, err := settledStates(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -54,12 +54,10 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 	for _, m := range r.members {
 		state := states[m.Name]
 		m.skipped, m.err = choice.skip(state)
-		if state.Split != nil {
-			m.atStake = "(gives up " + quantity.Size(state.Split.Ours.Bytes) + ")"
-		}
 		if !r.flags.Changed("keep-refused") && !needsRebuild(state) {
 			m.implied = "keep-refused"
 		}
+		m.atStake = resyncStake(state, choice.mustKeep || m.implied != "")
 	}
 	inParallel(r.chosen(), admin.ConcurrentCallsMax, func(m *treeMember) {
 		if state := states[m.Name]; m.Role == events.Master || state.Demoted && !needsRebuild(state) {
@@ -72,6 +70,23 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 		}
 	})
 	return nil
+}
+
+// settledStates returns the states of a tree. It gives replicas that are starting a third of --timeout to compare their
+// histories with the primary's, as they do after a demotion.
+func settledStates(ctx context.Context, r *treeRun) ([]overview.Mirror, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.timeout)
+	defer cancel()
+	for deadline := time.Now().Add(r.timeout / 3); ; {
+		all, err := r.site.MirrorStates(ctx, []string{r.scope.String()})
+		if !slices.ContainsFunc(all, isStarting) || time.Now().After(deadline) || !wait.Sleep(ctx, admin.RetryDelay) {
+			return all, err
+		}
+	}
+}
+
+func isStarting(m overview.Mirror) bool {
+	return m.Role == events.Slave && m.State == overview.Stopped && !m.Paused && !m.Demoted && m.Place == 0
 }
 
 // resyncChoice is what decides which directories of a tree are resynced.
@@ -92,8 +107,8 @@ func (c resyncChoice) skip(m overview.Mirror) (string, error) {
 		return resyncRuns, nil
 	case m.Role == events.Master, m.Demoted, needsRebuild(m), m.State == overview.SplitBrain, m.State == overview.Disconnected:
 		return "", nil
-	case m.Error != "":
-		return "", fault.New(fault.NotReady, "whether it needs a resync is not known: %s", m.Error)
+	case m.Error != "", isStarting(m):
+		return "", fault.New(fault.NotReady, "whether it needs a resync is not known: %s", cmp.Or(m.Error, "it has not heard its primary yet"))
 	}
 	return resyncNotNeeded, nil
 }
@@ -115,6 +130,18 @@ func (c resyncChoice) checkOneDirection(all []overview.Mirror) error {
 		overview.Some(byLast[true], alikeNamesMax), overview.Some(byLast[false], alikeNamesMax))
 }
 
+// resyncStake says what the resync of a directory gives up.
+func resyncStake(m overview.Mirror, kept bool) string {
+	what := "whatever only this site has"
+	if m.Split != nil {
+		what = overview.GivenUp(m.Split.Ours)
+	}
+	if kept {
+		return "gives up " + what + ", and keeps it as conflict images"
+	}
+	return "gives up " + what + " for good"
+}
+
 // needsRebuild reports whether a replica's copy is damaged. Only its advice tells that from an error that passes.
 func needsRebuild(m overview.Mirror) bool {
 	return m.Role == events.Slave && m.State == overview.Errored && strings.Contains(m.Error, " mirror resync ")
@@ -128,7 +155,7 @@ func promotedHereLast(s *api.Split) bool {
 				at = tag.At
 			}
 		}
-		return at
+		return cmp.Or(side.Promoted, at) // releases up to 0.3.0 send only the first tags
 	}
 	return last(s.Ours) > last(s.Theirs)
 }

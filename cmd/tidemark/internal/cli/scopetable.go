@@ -28,10 +28,14 @@ type treeRule struct {
 	mayLack bool
 	// long is set if the command shows its progress even without --wait.
 	long bool
+	// settings is set if the table shows the mirror settings of the resulting directory.
+	settings bool
 	// single lists the flags that have a meaning only for one directory.
 	single []string
 	// question is asked on a terminal first, with the number of directories. It may be empty.
 	question string
+	// loss says before the question what a directory would lose, or returns "". It may be nil.
+	loss func(context.Context, invocation, api.Directory) (string, error)
 	// help is added to the command's help.
 	help string
 }
@@ -49,7 +53,7 @@ func treeRules() map[string]treeRule {
 		"cluster set":        {},
 		"cluster status":     {},
 		"dir info":           {},
-		"dir remove":         {role: primary, question: "Remove %s, with all history, and with the images of drills and (with --force) of clones?"},
+		"dir remove":         {role: primary, loss: directoryLoss, question: "Remove %s?"},
 		"history":            {mayLack: true},
 		"history set":        {role: primary},
 		"job cancel":         openJob,
@@ -57,7 +61,7 @@ func treeRules() map[string]treeRule {
 		"job limit":          openJob,
 		"job pause":          openJob,
 		"job resume":         openJob,
-		"job wait":           {mayLack: true, long: true},
+		"job wait":           {skip: skipWithoutJob, long: true},
 		"journal disconnect": {role: primary, mayLack: true},
 		"journal info":       {},
 		"journal inspect":    {long: true, single: []string{"verbose"}},
@@ -69,13 +73,13 @@ func treeRules() map[string]treeRule {
 		"mark list":          {},
 		"mirror dirmap":      {},
 		"mirror discard":     {role: replica, skip: skipWithoutOldCopy},
-		"mirror pause":       {role: replica},
-		"mirror resume":      {role: replica},
+		"mirror pause":       {settings: true, role: replica},
+		"mirror resume":      {settings: true, role: replica},
 		"mirror resync":      resyncRule(),
 		"mirror retained":    {},
-		"mirror set":         {skip: skipUnmirrored, help: "Drills are skipped, and with --synchronous so are primaries without a replica."},
+		"mirror set":         {settings: true, skip: skipUnmirrored, help: "Drills are skipped, and with --synchronous so are primaries without a replica."},
 		"mirror verify":      {role: replica, long: true},
-		"restore":            {role: primary, long: true, question: "Put all images of %s back to that moment?", help: "Give a time or a mark: a position belongs to one directory."},
+		"restore":            {role: primary, long: true, loss: restoreLoss, question: "Put all images of %s back to that moment?", help: "Give a time or a mark: a position belongs to one directory."},
 		"scrub":              {single: []string{"trust", "range"}},
 		"snap create":        {role: primary, skip: skipWithoutImages, help: ownMomentHelp},
 		"snap list":          {},
@@ -176,6 +180,14 @@ func skipForBackup(ctx context.Context, m *treeMember) string {
 		return skippedDrill
 	}
 	return skipWithoutImages(ctx, m)
+}
+
+// skipWithoutJob looks before the command does, for which a job that vanishes later is a failure.
+func skipWithoutJob(ctx context.Context, m *treeMember) string {
+	if err := api.JobInfo.Do(ctx, m.run.site.HostOnce(m.Directory), api.JobRequest{}); fault.CodeOf(err) == fault.NotFound {
+		return "it has no job"
+	}
+	return ""
 }
 
 func skipWithoutOpenJob(ctx context.Context, m *treeMember) string {

@@ -34,7 +34,7 @@ type Merged struct {
 func (m *Merged) Add(table [][]string, lead ...string) {
 	header, rows := asList(table)
 	if len(rows) == 0 {
-		header, rows = nil, [][]string{nil}
+		rows = [][]string{make([]string, len(header))}
 	}
 	for _, cells := range rows {
 		row := map[string]string{}
@@ -73,7 +73,9 @@ func (m *Merged) Fill(t *Table) {
 // asList gives a header to each shape of table that commands print: sentences, keys with their values, or a list.
 func asList(table [][]string) (header []string, rows [][]string) {
 	switch {
-	case len(table) == 0 || len(table[0]) == 1:
+	case len(table) == 0:
+		return nil, nil
+	case len(table[0]) == 1:
 		return []string{"DETAIL"}, table
 	case slices.Equal(table[0], []string{"SETTING", "VALUE"}):
 		table = table[1:]
