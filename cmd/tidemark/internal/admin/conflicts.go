@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// conflictName matches the names that Tidemark gives to conflict images. An operator who renames one means to keep it.
+// conflictName matches the names that Tidemark gives to conflict images. A renamed one is meant to be kept.
 var conflictName = regexp.MustCompile(`\.conflict-\d+\.\d+$`)
 
 // Conflict is a conflict image. Of one next to a standby, only the name is known.
