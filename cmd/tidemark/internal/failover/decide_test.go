@@ -196,3 +196,21 @@ func TestRepetitionIsNoProgress(t *testing.T) {
 		}
 	}
 }
+
+func TestReportAfterThisSiteHasDied(t *testing.T) {
+	m := &Move{tasks: []*task{{}, {}, {}}}
+	for _, one := range m.tasks {
+		one.update(&pair{here: replica(), there: primary(), peer: peerNamed("west")}, decision{step: Switch})
+	}
+	m.tasks[0].record(true, nil)
+	m.tasks[1].demoted = true
+	r := m.report(false)
+	for i, want := range []Result{Promoted, NoPrimary, NotMoved} {
+		if got := r.Directories[i].Result; got != want {
+			t.Errorf("directory %d: %s, want %s", i, got, want)
+		}
+	}
+	if slices.ContainsFunc(r.Left, func(r Remark) bool { return r.Commands != nil }) {
+		t.Errorf("advice from an outdated view: %v", r.Left)
+	}
+}

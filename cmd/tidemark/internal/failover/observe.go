@@ -3,6 +3,7 @@ package failover
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -155,7 +156,7 @@ func (m *Move) observe(ctx context.Context) error {
 	ours := list(ctx, m.Here, m.Scope)
 	asking.Wait()
 	if err := cmp.Or(ours.err, err); err != nil {
-		return err
+		return fmt.Errorf("site %s cannot be read: %w", m.site, err)
 	}
 	m.view = combine(m.Scope, ours, m.peers, m.theirs, m.available)
 	return nil

@@ -92,7 +92,8 @@ func (t *task) connected(c api.ClientSummary) bool {
 
 // followed reports whether the other site has a replica of what is primary here.
 func (t *task) followed() bool {
-	if s := &t.there.status; t.there.open() && s.State != stateResync && s.Primary == "" { // a new primary assumes that it follows
+	// A new primary assumes that the old one follows.
+	if s := &t.there.status; t.there.open() && s.State != stateResync && s.Position.Position.Tag() != t.here.status.Tag {
 		return false
 	}
 	return slices.ContainsFunc(t.here.status.Replicas, func(r api.Replica) bool {
@@ -178,8 +179,10 @@ func (m *Move) report(planned bool) Report {
 			if t.moves {
 				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: !m.Force && (!m.Back || len(o.ConflictImages) == 0)})
 			}
-			m.leaveForGuests(t, o, &r.Left)
-			m.leaveForSites(t, &r.Left)
+			if t.here.primary() { // else this site has not answered since the promotion
+				m.leaveForGuests(t, o, &r.Left)
+				m.leaveForSites(t, &r.Left)
+			}
 		case Planned:
 			o.Lost = t.expectedLoss()
 		case Skipped:

@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/redact"
@@ -384,7 +383,7 @@ func (t *task) record(taken bool, err error) (progress bool) {
 	case err == nil && taken:
 		progress, t.sent, t.attempts = t.sent != t.step, t.step, 0
 		if t.step == Switch || t.step == Promote || t.step == Force {
-			t.step, t.here.Role = Done, events.Master
+			t.step = Done
 		}
 	}
 	return progress
