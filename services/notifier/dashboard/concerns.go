@@ -38,7 +38,11 @@ type Remedy struct{ Text, Command string }
 func remedies(do string) (all []Remedy) {
 	for one := range strings.SplitSeq(do, overview.Or) {
 		if strings.HasPrefix(one, "tidemark ") {
-			all = append(all, Remedy{Command: one})
+			command, comment, _ := strings.Cut(one, " # ")
+			if strings.ContainsAny(command, `'"`) { // the sign may be part of a name
+				command, comment = one, ""
+			}
+			all = append(all, Remedy{strings.ReplaceAll(comment, " # ", "; "), command})
 		} else if i := strings.Index(one, ": tidemark "); i >= 0 {
 			all = append(all, Remedy{one[:i+1], one[i+2:]})
 		} else if one != "" {

@@ -221,6 +221,11 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 	if r.Role != events.Master && r.Primary != "" {
 		d.Role += " of " + r.Primary
 	}
+	if r.State == api.StateReplaced {
+		d.Role = "former primary"
+	} else if r.Replaces != nil {
+		d.Remark = r.Replaces.Site + " does not follow"
+	}
 	if r.contents != nil {
 		d.Images = count(r.contents.Images)
 	}

@@ -127,7 +127,7 @@ func (s *State) compareListings() {
 // compare sums up a peer's list, and finds where it does not mirror this site's.
 func (s *State) compare(pool string, l *listing) {
 	var both, idle, paused, onlyThere, onlyHere []string
-	there, primaries := make(map[string]bool, len(l.directories)), 0
+	there, primaries, replaced := make(map[string]bool, len(l.directories)), 0, 0
 	for _, d := range l.directories {
 		there[d.Name] = true
 		if d.Role == events.Master {
@@ -138,6 +138,8 @@ func (s *State) compare(pool string, l *listing) {
 			onlyThere = append(onlyThere, d.Name)
 		case d.Role == events.Master && r.Role == events.Master && r.State == overview.SplitBrain: // else the list may predate a fail-over
 			both = append(both, d.Name)
+		case d.Role == events.Master && r.Replaces != nil:
+			replaced++
 		case d.State == overview.Stalled:
 			idle = append(idle, d.Name)
 		case d.Paused && d.Role != events.Master:
@@ -149,7 +151,7 @@ func (s *State) compare(pool string, l *listing) {
 			onlyHere = append(onlyHere, d.Name)
 		}
 	}
-	l.holds, l.differences = holdings(primaries, 0, len(l.directories)), nil
+	l.holds, l.differences = holdings(primaries, replaced, len(l.directories)), nil
 	add := func(level Level, names []string, what string) {
 		if len(names) > 0 {
 			l.differences = append(l.differences, Cell{Mark: level, Text: count(len(names)) + " " + what, More: cut(overview.Some(names, 2), detailMax)})

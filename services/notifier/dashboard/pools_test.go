@@ -34,3 +34,15 @@ func TestPeersSideOfAPool(t *testing.T) {
 	s.ApplySnapshot(heard)
 	expect(4, "had 2 primaries|at 12:00:01; it does not answer")
 }
+
+// A replaced primary answers, although it does not follow.
+func TestReplacedPeer(t *testing.T) {
+	replaces := func(s *api.Status) { s.Replaces = &api.Replacement{Site: "west"} }
+	s, heard := NewState(noon()), snapshot(at(0), replica("vms/a", replicaAtWest(api.ReplicaSilent, 60), replaces))
+	heard.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Reachable}}}
+	s.ApplySnapshot(heard)
+	s.ApplyListings("vms", []api.PeerListing{{Directories: []api.PeerDirectory{{Name: "vms/a", Role: events.Master}}}}, nil, at(0))
+	if side := s.Page(Query{}, at(0)).PoolRows[0].Sides[1]; side.Holds != "1 replaced primary" || side.State.Text != "reachable" {
+		t.Errorf("%+v", side)
+	}
+}

@@ -84,8 +84,8 @@ func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
 		}
 		return r
 	}
-	if c.Have > 0 {
-		r.More += "; " + count(c.Have) + " would lose up to " + shortSeconds(c.OldestSeconds)
+	if c.Have > 0 && c.Unknown == 0 {
+		r.More = count(c.Have) + " would lose up to " + shortSeconds(c.OldestSeconds)
 	}
 	return r
 }

@@ -54,7 +54,9 @@ func (r *row) unprotected() bool {
 }
 
 // diverged reports whether another site has gone on with a history of its own, so that neither lags the other.
-func (r *row) diverged() bool { return r.State == overview.SplitBrain || r.State == api.StateReplaced }
+func (r *row) diverged() bool {
+	return r.State == overview.SplitBrain || r.State == api.StateReplaced || r.Replaces != nil && len(r.Replicas) < 2
+}
 
 // knowsBacklog reports whether the bytes of the lag are current. A replica cannot count what a silent primary writes.
 func (r *row) knowsBacklog() bool {
