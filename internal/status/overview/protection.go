@@ -100,7 +100,9 @@ func (row Row) Protection(now time.Time) api.Protection {
 			ages = append(ages, b.AgeSeconds)
 		}
 	}
-	p.Backup = row.coverage(ages...)
+	if len(ages) > 0 || row.Replaced == nil { // a replaced primary does not report its backups
+		p.Backup = row.coverage(ages...)
+	}
 	return p
 }
 

@@ -33,6 +33,14 @@ func TestWhatWouldBeLost(t *testing.T) {
 	expect(s.DirectoryPage("vms/a", at(2)).Risks, "unknown 1.0 s: ", "unknown 1 h: ", "unknown 2 h: ")
 }
 
+func TestReplacedPrimaryDoesNotDenyItsBackups(t *testing.T) {
+	s := NewState(noon())
+	s.ApplySnapshot(snapshot(at(0), replica("vms/a", owned, func(s *api.Status) { s.State, s.Replaced = api.StateReplaced, &api.Replacement{Site: "east"} })))
+	if r := s.Page(Query{}, at(0)).Risks; r[1].Loss != "Not covered" || r[3].Loss != "Not known" {
+		t.Errorf("%+v", r)
+	}
+}
+
 // One name is one figure, wherever the pages show it.
 func TestFiguresAgree(t *testing.T) {
 	s := NewState(noon())
