@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -37,9 +38,14 @@ type badDay struct {
 	guests     []*numberingGuest
 }
 
+// badDaySlots bounds the bad days that run at a time. Each keeps a processor busy, and starved sites exceed their timeouts.
+var badDaySlots = make(chan struct{}, runtime.GOMAXPROCS(0))
+
 // newBadDay makes sites that have not been started.
 func newBadDay(t *testing.T) *badDay {
 	t.Helper()
+	badDaySlots <- struct{}{}
+	t.Cleanup(func() { <-badDaySlots })
 	d := &badDay{t: t, cable: newCable(t), east: newSite(t, "east"), west: newSite(t, "west"), pace: badDayPace}
 	for i, s := range d.sites() {
 		space, address := d.cable.spaces[i], d.cable.address(i)
