@@ -56,9 +56,8 @@ func TestConditionsOfAGatewayThatLosesWrites(t *testing.T) {
 	o.expect(condition.ConflictImage, kept)
 	o.expectAlert(condition.GatewayLoss)
 
-	o.remedy(condition.WritesRefused, guestDirectory, pastingAfter("client clear", "stop them", r.stopGuest))
+	o.remedy(condition.WritesRefused, guestDirectory, pastingAfter("client clear", "stop them", r.stopGuest).then(r.startGuest))
 	o.remedy(condition.ConflictImage, kept, pasting("image rename"))
-	r.startGuest()
 	o.expectNoAlert(condition.GatewayLoss)
 }
 
@@ -69,8 +68,7 @@ func TestConditionsOfAGatewayWithoutWrites(t *testing.T) {
 	r.site.must("client", "evict", guestDirectory, "remote")
 	o.expect(condition.ClientEvicted, guestDirectory)
 	o.expectAlert(condition.GatewayLoss)
-	o.remedy(condition.ClientEvicted, guestDirectory, pastingAfter("client clear", "stop them", r.stopGuest))
-	r.startGuest()
+	o.remedy(condition.ClientEvicted, guestDirectory, pastingAfter("client clear", "stop them", r.stopGuest).then(r.startGuest))
 	r.site.must("client", "evict", guestDirectory, "remote")
 	o.expectAlert(condition.GatewayLoss)
 	o.remedy(condition.GatewayLoss, guestImage, pastingAfter("client clear", "Stop the guests", r.stopGuest).then(r.startGuest))

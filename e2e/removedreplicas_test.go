@@ -78,7 +78,7 @@ func TestAdviceForAHistoryGoesToThePrimary(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := startSite(t, "east"), startSite(t, "west")
-	east.createImage("vms/a/disk", "1MiB")
+	east.createImage("vms/a/a", "4MiB")
 	east.must("mirror", "enable", "vms")
 	west.ensurePool("dr")
 	west.must(west.importing("dr", east)...)

@@ -188,7 +188,7 @@ func (a absence) hint(directory string, clients []api.KnownClient) string {
 		}
 	}
 	if a.verb == "" && len(commands) > 0 {
-		return a.hintPrefix + Or + "stop them and accept the loss: " + inTurn(commands)
+		return a.hintPrefix + Or + "stop them, and accept the loss before they start again: " + inTurn(commands)
 	}
 	return a.hintPrefix + inTurn(commands)
 }

@@ -140,7 +140,7 @@ func TestRemovedNodeIsNotToBeStarted(t *testing.T) {
 
 // To clear the client itself would end no guest's errors, and it would send its refused writes again.
 func TestEvictedClientThatRunsHasItsImagesCleared(t *testing.T) {
-	const advice = "restart its guests, or stop them and accept the loss: tidemark client clear vms/a/x && tidemark client clear vms/a/y"
+	const advice = "restart its guests, or stop them, and accept the loss before they start again: tidemark client clear vms/a/x && tidemark client clear vms/a/y"
 	for want, c := range map[string]api.KnownClient{
 		"restart its guests": {},
 		advice:               {EvictedFrom: []string{"x", "y"}},

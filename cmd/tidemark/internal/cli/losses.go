@@ -84,6 +84,8 @@ func replicaLoss(ctx context.Context, in invocation, d api.Directory) (string, e
 	}
 	if s := status.Split; s != nil && s.Ours.Entries > 0 {
 		losses = append(losses, "the primary lacks "+overview.GivenUp(s.Ours))
+	} else if status.Demoted && primary != "" {
+		losses = append(losses, "it has not followed "+primary+" since the demotion, and may have changes of its own")
 	}
 	if len(status.Conflicts) > 0 {
 		losses = append(losses, "its conflict images have writes that exist nowhere else")
@@ -122,10 +124,10 @@ func resyncLoss(ctx context.Context, in invocation, d api.Directory) (string, er
 		return "", nil
 	}
 	status, err := in.status(ctx, d)
-	switch s := status.Sides(); {
-	case s != nil && s.Ours.Entries > 0:
+	switch s := status.Sides(); { // a primary may have written since the sides were compared
+	case s != nil && s.Ours.Entries > 0 && s.Ours.End == status.Position.Position:
 		return "gives up " + overview.GivenUp(s.Ours) + keep, nil
-	case s == nil && (d.Role == events.Master || in.has("from") || status.Demoted):
+	case s != nil, d.Role == events.Master, in.has("from"), status.Demoted:
 		return "gives up whatever only this site has" + keep, nil
 	}
 	return "", err
