@@ -265,21 +265,30 @@ func TestReplacedPrimaryIsNotAwaitedByFlushes(t *testing.T) {
 	west.awaitMirror("vms/a", "it is synchronous again", func(m overview.Mirror) bool { return m.Synchronous.State == api.Synchronous })
 }
 
-// The site that took over is lost before the fail-back.
-func TestReplacedPrimaryReplacesItsSuccessor(t *testing.T) {
+// The site that took over is lost too, when east follows only one of its directories again.
+func TestReplacedPrimaryInASecondDisaster(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := pair(t)
-	followAll(t, east, west, "vms/a")
+	followAll(t, east, west, "vms/a", "vms/b")
 	east.kill()
 	west.must("failover", "--force", "vms")
 	east.start()
 	east.awaitState("vms/a", "replaced")
+	east.awaitState("vms/b", "replaced")
+	east.must("mirror", "demote", "vms/a")
+	awaitLevel(t, west, east, "vms/a")
 	west.kill()
-	east.must("failover", "--force", "vms")
+	east.must("failover", "--force", "vms/a")
+	if r := east.run("failover", "--force", "vms/b"); r.code != 5 || !contains(r.stdout, "mirror promote --force") {
+		t.Errorf("%v", r)
+	}
+	east.must("mirror", "promote", "--force", "vms/b")
 	west.start()
 	west.expectReadOnly("vms/a/disk")
+	west.awaitState("vms/b", "split_brain")
 	east.terminate()
 	east.start()
 	east.put("vms/a/disk", 0, []byte("east"))
+	east.put("vms/b/disk", 0, []byte("east"))
 }

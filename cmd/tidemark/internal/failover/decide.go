@@ -155,6 +155,9 @@ func (g Goal) decideMissing(p *pair) decision {
 func (g Goal) decideForced(p *pair) decision {
 	here := &p.here
 	switch {
+	case replaced(here) && p.silent != "":
+		return because(Blocked, "site %s has replaced this site, and does not answer; if it is lost for good, `mirror promote --force` goes on without what it wrote", p.peer.Site).
+			as(fault.SplitBrain).try(hints.Command("failback", argument(g.Scope)))
 	case replaced(here), !here.primary() && here.status.Split != nil && p.there.primary():
 		return g.needsFailback(p)
 	case here.primary() && here.open():
