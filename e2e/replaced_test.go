@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -276,6 +277,7 @@ func TestReplacedPrimaryInASecondDisaster(t *testing.T) {
 	east.start()
 	east.awaitState("vms/a", "replaced")
 	east.awaitState("vms/b", "replaced")
+	east.must("image", "export", "vms/b/disk", filepath.Join(t.TempDir(), "disk"))
 	east.must("mirror", "demote", "vms/a")
 	awaitLevel(t, west, east, "vms/a")
 	west.kill()

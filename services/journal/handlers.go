@@ -18,6 +18,7 @@ import (
 // catalog returns the directory's read-only view, which answers queries.
 func (od *openDirectory) catalog() host.Catalog {
 	c := od.Catalog()
+	c.ReadOnly = od.res.replacement.latch.Err() != nil
 	c.Settled, c.Journal, c.Local = od.operations.AwaitSettled, od.journalView(), od.local.content
 	c.RecallLeases = func(ctx context.Context) (func(), error) {
 		if od.servesReplaced.Load() { // no client can deliver here

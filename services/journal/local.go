@@ -186,7 +186,7 @@ func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 		return j, nil
 	case isFenced(j.close()):
 		return nil, j.err
-	default:
+	case j.err != nil: // it also ends when the primary is replaced
 		s.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
 	}
 	j, err := s.res.openLocal(ctx, s.nameOf, func() { wait.Wake(s.needsRepair) })
