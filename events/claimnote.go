@@ -12,8 +12,6 @@ import (
 type ClaimNote struct {
 	// Replaces is set on a forced promotion that replaces the primary of the predecessor's tag.
 	Replaces bool
-	// Overrules is, on a forced promotion of a replaced primary, the promotion that had replaced it.
-	Overrules Tag
 	// Started is set on a mirrored primary's first claim after the start of its site.
 	Started bool
 
@@ -38,7 +36,7 @@ func (t *TagClaimed) Note() ClaimNote {
 		return n
 	}
 	return ClaimNote{
-		Replaces: v.Has("replaces"), Overrules: Tag(number("overrules")), Started: v.Has("started"), ReplacedBy: v.Get("replaced_by"),
+		Replaces: v.Has("replaces"), Started: v.Has("started"), ReplacedBy: v.Get("replaced_by"),
 		Promotion: Tag(number("promotion")), PromotedAt: Instant(number("promoted_at")), LastWrite: Instant(number("last_write")),
 	}
 }
@@ -53,7 +51,7 @@ func (t *TagClaimed) Process() string {
 func (t *TagClaimed) SetNote(n ClaimNote) {
 	v := url.Values{}
 	for key, number := range map[string]int64{
-		"overrules": int64(n.Overrules), "promotion": int64(n.Promotion), "promoted_at": int64(n.PromotedAt), "last_write": int64(n.LastWrite),
+		"promotion": int64(n.Promotion), "promoted_at": int64(n.PromotedAt), "last_write": int64(n.LastWrite),
 	} {
 		if number != 0 {
 			v.Set(key, strconv.FormatInt(number, 10))

@@ -202,13 +202,13 @@ func (od *openDirectory) replacedHandlers() []rpc.Handler {
 }
 
 // overrule answers [api.MirrorOverrule].
-func (r *replacement) overrule(_ context.Context, request api.Overrule) (api.Nothing, error) {
+func (r *replacement) overrule(context.Context, api.Nothing) (api.Nothing, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.replaced.ReplacedBy == "" {
 		return api.Nothing{}, fault.New(fault.Busy, "the directory is already primary")
 	}
-	r.forced = events.ClaimNote{Replaces: request.Replace, Overrules: r.replaced.Promotion}
+	r.forced = events.ClaimNote{}
 	r.reopen()
 	return api.Nothing{}, nil
 }

@@ -24,7 +24,7 @@ const (
 	startRetryInterval = 100 * time.Millisecond
 )
 
-// startQuery asks all rx-tx peers for their histories, once in the life of the service, and for at most
+// startQuery asks all rx-tx peers for their histories, once after the service has started, and for at most
 // Timeouts.PeerRequest. It does not wait for the directories here, so one that opens late finds its answer too.
 type startQuery struct {
 	deps    Deps

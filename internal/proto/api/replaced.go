@@ -10,14 +10,9 @@ const StateReplaced = "replaced"
 
 // MirrorOverrule makes a replaced primary take writes again, by a forced promotion. It is answered when the promotion
 // begins. The status shows its end.
-var MirrorOverrule = OfHost[Overrule, Nothing]("mirror.overrule", rpc.Taken, V04, PrimaryOnly)
+var MirrorOverrule = OfHost[Nothing, Nothing]("mirror.overrule", rpc.Taken, V04, PrimaryOnly)
 
-// Overrule is the body of [MirrorOverrule].
-type Overrule struct {
-	Replace bool `json:"replace,omitempty"` // as in [Promote]
-}
-
-// Replacement describes a primary that a forced fail-over has replaced. It refuses writes, and follows nobody.
+// Replacement describes a primary that a forced fail-over has replaced. It refuses writes, and follows no site.
 type Replacement struct {
 	Site string `json:"site"` // of the replaced primary
 	// URL is the address of that site, and Pool the pool's name there if it differs. Only the other site sets them.

@@ -292,7 +292,7 @@ func mirrorRows() []Condition {
 		Do:      "Run the first command that `tidemark status` prints. It keeps the side that was promoted last or that guests use, or else shows both.",
 	}, {
 		Name: PrimaryReplaced, Rank: Broken, From: Hosts, Alert: "PrimaryReplaced",
-		Summary: "a former primary is back after a forced fail-over, takes no writes, and follows nobody",
+		Summary: "a former primary is back after a forced fail-over, takes no writes, and follows no site",
 		Do:      "Run the fail-back that `tidemark status` prints. Until then, nothing is mirrored to that site.",
 	}, {
 		Name: ReplicaUnheard, Rank: Broken, From: Hosts, Alert: "ReplicaUnheard", For: time.Minute,

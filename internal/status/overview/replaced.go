@@ -24,5 +24,5 @@ func (row Row) replacementWarnings() []Warning {
 	}
 	pool, path, _ := strings.Cut(row.Directory, "/")
 	return []Warning{row.warning(condition.PrimaryReplaced, at.Command("failback", cmp.Or(r.Pool, pool)+"/"+path),
-		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows nobody", r.By, r.Site)}
+		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows no site", r.By, r.Site)}
 }

@@ -8,22 +8,19 @@ import (
 
 // Replacement returns the promotion in theirs that replaces the primary of ours, which is the site with the UUID self.
 // It returns nil if there is none, or if it is void: ours contains it, theirs has passed through self again, or ours has
-// overruled it. Any forced promotion in ours does that, unless theirs has overruled that one in turn.
+// overruled it by a forced promotion.
 func (r Relation) Replacement(self string) *events.TagClaimed {
 	if r.Kind != Lagging && r.Kind != Diverged {
 		return nil
 	}
-	var forced events.Tag
-	for _, t := range r.Ours.Tags {
-		if t.Reason == events.TagForced {
-			forced = t.Tag
-		}
+	if slices.ContainsFunc(r.Ours.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced }) {
+		return nil
 	}
 	for _, t := range slices.Backward(r.Theirs.Tags) {
 		if t.Site == self {
 			break
 		}
-		if note := t.Note(); t.Reason == events.TagForced && note.Replaces && (forced == 0 || note.Overrules == forced) {
+		if t.Reason == events.TagForced && t.Note().Replaces {
 			return &t
 		}
 	}

@@ -15,7 +15,7 @@ func TestReplacement(t *testing.T) {
 	type tags = []events.TagClaimed
 	var none events.ClaimNote
 	record, restart := claim(10, "west", events.TagForced, events.ClaimNote{Replaces: true}), claim(2, "east", events.TagOpened, none)
-	forced := claim(11, "east", events.TagForced, events.ClaimNote{Replaces: true, Overrules: 10})
+	forced := claim(11, "east", events.TagForced, none)
 	for name, c := range map[string]struct {
 		kind         Kind
 		ours, theirs tags
@@ -25,7 +25,6 @@ func TestReplacement(t *testing.T) {
 		"restarts at both sites": {Diverged, tags{restart}, tags{record, claim(12, "west", events.TagOpened, none)}, true},
 		"a plain promotion":      {Diverged, tags{restart}, tags{claim(10, "west", events.TagForced, none)}, false},
 		"overruled":              {Diverged, tags{restart, forced}, tags{record}, false},
-		"overruled in turn":      {Diverged, tags{forced}, tags{record, claim(20, "west", events.TagForced, events.ClaimNote{Replaces: true, Overrules: 11})}, true},
 		"continued by this site": {Lagging, nil, tags{record, claim(12, "east", events.TagPromoted, none)}, false},
 		"another directory":      {OtherDirectory, nil, tags{record}, false},
 	} {

@@ -35,11 +35,11 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 	switch replaced := c.Replacement(ctx, primary); {
 	case replaced == nil:
 		return d, err
-	case !r.Force:
-		return d, fault.New(fault.Busy, "site %s has replaced this site as the primary of %s: `tidemark failback %s` brings it back with what was written there, and --force goes on without that",
+	case !r.Force, r.Replace:
+		return d, fault.New(fault.Busy, "site %s has replaced this site as the primary of %s: `tidemark failback %s` brings it back with what was written there, and `mirror promote --force` goes on without that",
 			replaced.By, primary.Name, primary.Name)
 	}
-	return primary, c.overrule(ctx, primary, r.Replace)
+	return primary, c.overrule(ctx, primary)
 }
 
 // Replacement returns nil unless a directory is a replaced primary, and its owner says so.
@@ -54,8 +54,8 @@ func (c *Client) Replacement(ctx context.Context, d api.Directory) *api.Replacem
 }
 
 // overrule promotes a replaced primary, and waits until it is open again.
-func (c *Client) overrule(ctx context.Context, d api.Directory, replace bool) error {
-	if err := api.MirrorOverrule.Do(ctx, c.HostOnce(d), api.Overrule{Replace: replace}); err != nil {
+func (c *Client) overrule(ctx context.Context, d api.Directory) error {
+	if err := api.MirrorOverrule.Do(ctx, c.HostOnce(d), api.Nothing{}); err != nil {
 		return err
 	}
 	for {
