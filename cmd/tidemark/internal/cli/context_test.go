@@ -214,9 +214,8 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 	abandonClient(t, stored[0], "vms/c")
 	eastByFlags := flagsOf("at-east") + stored[0].URLs[0]
 	both.await(eastByFlags+" client list vms/c", "delayed")
-	evict := both.await(eastByFlags+" status --all", `(tidemark --nats-url tls://\S+ --creds '/.* --nats-ca '/.* client evict vms/c[ \w]*)$`)
-	both.must(evict)
-	both.must(both.await("tidemark --context at-east status --all", `(tidemark --context at-east client clear vms/c \w+)$`))
+	both.await("tidemark --context at-east status --all", `tidemark --context at-east client clear vms/c \w+$`)
+	both.must(both.await(eastByFlags+" status", `^ +(tidemark --nats-url tls://\S+ --creds '/.* --nats-ca '/.* client clear vms/c \w+)$`))
 
 	split := func(dir string) {
 		atWest.must("tidemark mirror promote --force " + dir + " && tidemark image meta set " + dir + "/disk by 'tidemark status'")
