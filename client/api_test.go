@@ -239,7 +239,7 @@ func TestProgramOutsideTheCheckout(t *testing.T) {
 		t.Errorf("it prints %q", got)
 	}
 
-	page, err := os.ReadFile("../docs/PROGRAMS.md")
+	page, err := os.ReadFile("../docs/guides/go-programs.md")
 	example := regexp.MustCompile("(?s)package main[^`]+").Find(page)
 	must(t, err, os.WriteFile(filepath.Join(folder, "main.go"), example, 0o600))
 	run("go", "build", "-mod=mod", "-buildvcs=false", "-o", os.DevNull) // the manual's example compiles

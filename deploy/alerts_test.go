@@ -116,6 +116,6 @@ func ruleOf(c condition.Condition, namesake alertRule) string {
         annotations:
           summary: %q
           description: %q
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
 `, severity, c.Name, "{{ $labels.subject }} at {{ $labels.site }}: "+c.Summary, c.Do)
 }

@@ -16,7 +16,7 @@ const (
 
 <!-- Generated from internal/status/condition: go test ./deploy -run TestAlertRules -update -->
 
-This page lists everything that can need your attention. [Monitoring](../MONITORING.md) explains where a condition
+This page lists everything that can need your attention. [Monitoring](../operate/monitoring.md) explains where a condition
 shows, and what its severity means. The column "Alert" names its Prometheus alert, and how long the condition must last
 before the alert fires. An alert has the severity of its condition, unless the column names another.
 

@@ -39,7 +39,7 @@ func documents(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"../README.md", "../docs/ARCHITECTURE.md", "../docs/GUARANTEES.md", "../docs/OPERATIONS.md"} {
+	for _, name := range []string{"../README.md", "../docs/internals/architecture.md", "../docs/internals/guarantees.md", "../docs/operate/sites.md"} {
 		if found[name] == "" {
 			t.Errorf("%s is missing", name)
 		}
@@ -172,11 +172,11 @@ func TestNoPathsOfAMachine(t *testing.T) {
 }
 
 func TestStreamsAreListed(t *testing.T) {
-	text := documents(t)["../docs/ARCHITECTURE.md"]
+	text := documents(t)["../docs/internals/architecture.md"]
 	for _, s := range events.SiteStreams() {
 		for _, subject := range s.Subjects {
 			if !strings.Contains(text, "| `"+s.Name+"` |") || !strings.Contains(text, "`"+subject+"`") {
-				t.Errorf("ARCHITECTURE.md does not list stream %s with subject %s", s.Name, subject)
+				t.Errorf("architecture.md does not list stream %s with subject %s", s.Name, subject)
 			}
 		}
 	}
@@ -337,7 +337,7 @@ func TestCommandsExist(t *testing.T) {
 		for _, m := range span.FindAllStringSubmatch(prose, -1) {
 			// Prose may leave out the program's name, except where it also quotes other programs.
 			first, _, _ := strings.Cut(m[1], " ")
-			if slices.Contains(line.at(t, nil).subs, first) && !strings.HasPrefix(name, "../docs/from/") {
+			if slices.Contains(line.at(t, nil).subs, first) && !strings.HasPrefix(name, "../docs/guides/from/") {
 				m[1] = "tidemark " + m[1]
 			}
 			lines = append(lines, m[1])

@@ -10,7 +10,7 @@ import (
 
 // TestTheTableOfVerbsIsThatOfTheCode: the manual says which state takes which verb as the jobs do.
 func TestTheTableOfVerbsIsThatOfTheCode(t *testing.T) {
-	page, err := os.ReadFile("JOBS.md")
+	page, err := os.ReadFile("reference/jobs.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -20,7 +20,7 @@ func TestTheTableOfVerbsIsThatOfTheCode(t *testing.T) {
 			want += cell(verb) + " |"
 		}
 		if !strings.Contains(string(page), want) {
-			t.Errorf("JOBS.md has no row that begins with%s", want)
+			t.Errorf("reference/jobs.md has no row that begins with%s", want)
 		}
 	}
 	row("State", func(verb events.JobVerb) string { return " `" + string(verb) + "`" })

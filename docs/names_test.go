@@ -10,7 +10,7 @@ import (
 )
 
 func TestPackagesAreListed(t *testing.T) {
-	text := documents(t)["../docs/ARCHITECTURE.md"]
+	text := documents(t)["../docs/internals/architecture.md"]
 	for _, folder := range []string{"internal", "services"} {
 		entries, err := os.ReadDir(filepath.Join(root, folder))
 		if err != nil {
@@ -18,14 +18,14 @@ func TestPackagesAreListed(t *testing.T) {
 		}
 		for _, e := range entries {
 			if path := folder + "/" + e.Name(); !regexp.MustCompile(`(?m)^` + path + ` +\S`).MatchString(text) {
-				t.Errorf("ARCHITECTURE.md does not say what %s is", path)
+				t.Errorf("architecture.md does not say what %s is", path)
 			}
 		}
 	}
 }
 
 func TestStatesAreListed(t *testing.T) {
-	text := documents(t)["../docs/ARCHITECTURE.md"]
+	text := documents(t)["../docs/internals/architecture.md"]
 	state := regexp.MustCompile(`(?m)^\t\w+ +State = "(\w+)"`)
 	for _, file := range []string{"services/journal/state.go", "services/replayer/internal/follow/state.go"} {
 		code, err := os.ReadFile(filepath.Join(root, file))
@@ -38,7 +38,7 @@ func TestStatesAreListed(t *testing.T) {
 		}
 		for _, m := range states {
 			if !strings.Contains(text, "`"+m[1]+"`") {
-				t.Errorf("ARCHITECTURE.md does not name the state %s of %s", m[1], file)
+				t.Errorf("architecture.md does not name the state %s of %s", m[1], file)
 			}
 		}
 	}
@@ -65,7 +65,7 @@ func TestReadmeLinksEveryPage(t *testing.T) {
 	all := documents(t)
 	for name := range all {
 		page := strings.TrimPrefix(name, root+"/")
-		inManual := strings.HasPrefix(page, "docs/") && !strings.HasPrefix(page, "docs/adr/")
+		inManual := strings.HasPrefix(page, "docs/") && !strings.HasPrefix(page, "docs/internals/adr/")
 		if inManual && !strings.Contains(all["../README.md"], "]("+page+")") {
 			t.Errorf("README.md does not link to %s", page)
 		}

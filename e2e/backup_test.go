@@ -15,16 +15,16 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// backupScript returns the script of docs/BACKUP.md, which takes snapshots at one site and reads them at another.
+// backupScript returns the script of docs/reference/backups.md, which takes snapshots at one site and reads them at another.
 func backupScript(t *testing.T, s, readAt *site) string {
 	t.Helper()
-	text, err := os.ReadFile("../docs/BACKUP.md")
+	text, err := os.ReadFile("../docs/reference/backups.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	script := regexp.MustCompile("(?s)```sh\n(# backup.sh .*?)```").FindSubmatch(text)
 	if script == nil {
-		t.Fatal("docs/BACKUP.md has no backup.sh")
+		t.Fatal("docs/reference/backups.md has no backup.sh")
 	}
 	return scriptAt(strings.ReplaceAll(string(script[1]), "nbd://127.0.0.1:10809/vms/db/$image@$snapshot", readAt.uri("vms/db/$image@$snapshot")), s)
 }
@@ -91,7 +91,7 @@ func (s *site) qemuIO(t *testing.T, image string, commands ...string) {
 	runTool(t, "", "qemu-io", args...)
 }
 
-// TestNightlyBackup runs the script of docs/BACKUP.md while a guest writes: the later nights read what has
+// TestNightlyBackup runs the script of docs/reference/backups.md while a guest writes: the later nights read what has
 // changed and not a byte more, and the file of each night restores that night's snapshot.
 func TestNightlyBackup(t *testing.T) {
 	sitetest.Medium(t)

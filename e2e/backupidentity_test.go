@@ -10,7 +10,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// backups runs the script of docs/BACKUP.md in one folder.
+// backups runs the script of docs/reference/backups.md in one folder.
 type backups struct {
 	t           *testing.T
 	primary     *site

@@ -309,7 +309,7 @@ func TestNextOwnerBacksUp(t *testing.T) {
 	next.must(inVault("verify")...)
 }
 
-// TestRestoreWithoutTidemark runs the commands of docs/BACKUP.md.
+// TestRestoreWithoutTidemark runs the commands of docs/reference/backups.md.
 func TestRestoreWithoutTidemark(t *testing.T) {
 	sitetest.Medium(t)
 	need(t, "age", "zstd", "jq", "script")
@@ -323,7 +323,7 @@ func TestRestoreWithoutTidemark(t *testing.T) {
 	s.writeNoise(random, "vms/db/disk0", 6<<20, 5000)
 	b := s.backUpToVault("vms/db")
 
-	page, err := os.ReadFile("../docs/BACKUP.md")
+	page, err := os.ReadFile("../docs/reference/backups.md")
 	if err != nil {
 		t.Fatal(err)
 	}

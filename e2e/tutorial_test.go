@@ -133,7 +133,7 @@ func textOf(file string) string {
 	return string(text)
 }
 
-// TestTutorial pastes the blocks of docs/TUTORIAL.md into a shell, with other ports, and compares what they print with
+// TestTutorial pastes the blocks of docs/start/tutorial.md into a shell, with other ports, and compares what they print with
 // the page. The program has its default timeouts, as it has for a reader.
 func TestTutorial(t *testing.T) {
 	sitetest.Medium(t)
@@ -142,9 +142,9 @@ func TestTutorial(t *testing.T) {
 		t.Skip("SKIPPED: only Linux has all of 127.0.0.0/8, and abstract sockets")
 	}
 	need(t, "qemu-io")
-	page, _, found := strings.Cut(textOf("../docs/TUTORIAL.md"), "\n## On real hosts\n")
+	page, _, found := strings.Cut(textOf("../docs/start/tutorial.md"), "\n## On real hosts\n")
 	if !found {
-		t.Fatal("docs/TUTORIAL.md lacks the heading at which the session ends")
+		t.Fatal("docs/start/tutorial.md lacks the heading at which the session ends")
 	}
 	var ports []string
 	for _, shown := range []string{":4322", ":4422", ":8180", ":8280"} {

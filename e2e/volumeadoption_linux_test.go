@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/volume"
 )
 
-// TestAnImageBecomesAVolume follows docs/DOCKER.md.
+// TestAnImageBecomesAVolume follows docs/guides/docker.md.
 func TestAnImageBecomesAVolume(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -84,7 +84,7 @@ func JobStates() []JobState {
 // JobVerbs returns all verbs.
 func JobVerbs() []JobVerb { return []JobVerb{JobPivot, JobCancel, JobPause, JobResume, JobLimit} }
 
-// Takes reports whether a job in this state accepts a verb. docs/JOBS.md has the same table.
+// Takes reports whether a job in this state accepts a verb. docs/reference/jobs.md has the same table.
 func (s JobState) Takes(verb JobVerb) bool {
 	return slices.Contains(map[JobState][]JobVerb{
 		JobIsCreated:    {JobCancel, JobPause, JobLimit},

@@ -58,7 +58,7 @@ is_empty() {
 manifests_are_accepted() {
 	kubectl apply -f deploy/kubernetes/namespace.yaml
 	kubectl apply --dry-run=server --warnings-as-errors -k deploy/kubernetes >/dev/null
-	awk '/^```/ { code = $0 == "```yaml"; print "---"; next } code' docs/KUBERNETES.md |
+	awk '/^```/ { code = $0 == "```yaml"; print "---"; next } code' docs/guides/kubernetes.md |
 		kubectl apply --dry-run=server --warnings-as-errors -f -
 }
 

@@ -1,5 +1,5 @@
 // Command tidemark-csi is the driver with which Kubernetes uses the volumes of a Tidemark site. It is a program of its
-// own, so that tidemark contains no gRPC. docs/KUBERNETES.md describes it, and deploy/kubernetes runs it.
+// own, so that tidemark contains no gRPC. docs/guides/kubernetes.md describes it, and deploy/kubernetes runs it.
 package main
 
 import (

@@ -447,7 +447,7 @@ func TestClientOutsideTheClusterKeepsItsVolume(t *testing.T) {
 	must(t, write(disk, "still there"))
 }
 
-// TestFailOverBetweenClusters follows docs/KUBERNETES-FAILOVER.md: as planned to west, and by force back to east.
+// TestFailOverBetweenClusters follows docs/guides/kubernetes-failover.md: as planned to west, and by force back to east.
 func TestFailOverBetweenClusters(t *testing.T) {
 	sitetest.Long(t)
 	east, a := installWithNode(t)

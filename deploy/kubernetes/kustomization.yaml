@@ -1,4 +1,4 @@
-# A site of three nodes, a gateway at each node of the cluster, and the CSI driver. See docs/KUBERNETES.md.
+# A site of three nodes, a gateway at each node of the cluster, and the CSI driver. See docs/guides/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: tidemark

@@ -1,4 +1,4 @@
-# Alert rules of Tidemark for Prometheus. What each means and what to do: docs/MONITORING.md, "Alerts".
+# Alert rules of Tidemark for Prometheus. What each means and what to do: docs/operate/monitoring.md, "Alerts".
 # They need no settings: a copy's target is a metric, set with `tidemark mirror set --target-rpo`.
 #
 # Each condition that `tidemark status` can show has a rule at the end. Where a rule before it reports the same cause
@@ -12,147 +12,147 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.directory }} is {{ $value | humanizeDuration }} behind its primary, more than its target"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaStalled
         expr: tidemark_replication_unheard_seconds > 30 or tidemark_directory_state{role="slave",state=~"stalled|disconnected|error"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.directory }} is not followed"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaUnheard
         expr: tidemark_replica_state{state="unheard"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "the replica of {{ $labels.directory }} at {{ $labels.replica }} is silent"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaDisconnected
         expr: tidemark_replica_state{state="disconnected"} == 1
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "the replica of {{ $labels.directory }} at {{ $labels.replica }} needs a resync"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaBehind
         expr: tidemark_replica_state{state="behind"} == 1
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "the replica of {{ $labels.directory }} at {{ $labels.replica }} is too far behind"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaMissing
         expr: tidemark_replica_missing == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.directory }} is in a mirrored pool and has no replica"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SplitBrain
         expr: tidemark_split_brain == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.directory }}: two sites hold different histories"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SynchronousWaiting
         expr: tidemark_synchronous_state{state="waiting"} == 1
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "flushes of {{ $labels.directory }} wait for another site"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SynchronousDegraded
         expr: tidemark_synchronous_state{state="degraded"} == 1
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "flushes of {{ $labels.directory }} are safe at one site only"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: QuorumLost
         expr: max by (job, outcome) (tidemark_policy_quorums{outcome=~"no_quorum|absent"}) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} directories take no writes: too few of their masters vote"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CopyFaulty
         expr: max by (job, state) (tidemark_policy_copies{state=~"faulty|gone"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} copies are {{ $labels.state }}"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DirectoryNotServed
         expr: tidemark_directory_ready == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.directory }} takes no requests at its primary"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DirectoryStalled
         expr: sum without (instance, job) (tidemark_policy_directories{state="stalled"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} directories have no live node that could host them"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: NodeSilent
         expr: max by (node, service) (tidemark_notifier_instance_silent) == 1
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "the {{ $labels.service }} service of node {{ $labels.node }} fell silent"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: JournalNearlyFull
         expr: tidemark_journal_bytes / (tidemark_journal_limit_bytes > 0) > 0.9
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "the journal of {{ $labels.directory }} is {{ $value | humanizePercentage }} full"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: HistoryShrinking
         expr: tidemark_history_seconds < 0.5 * max_over_time(tidemark_history_seconds[1d]) and max_over_time(tidemark_history_seconds[1d]) > 3600
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "the history of {{ $labels.directory }} reaches back {{ $value | humanizeDuration }}, less than half of what it did"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ImageSetAside
         expr: tidemark_images_aside > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} images of {{ $labels.directory }} are quarantined: they can take no more entries here"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReadErrors
         expr: increase(tidemark_read_errors_total[10m]) > 0
         labels: { severity: critical }
         annotations:
           summary: "files of {{ $labels.directory }} cannot be read"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: VerifyMismatch
         expr: tidemark_verify_mismatched_bytes > 0 or tidemark_verify_mismatches > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.directory }} differs from its source"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: WritesRefused
         expr: tidemark_clients_refused_requests > 0 unless tidemark_clients_refused_requests <= tidemark_clients_refused_requests offset 1h
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.directory }} has refused requests of a gateway: writes are kept in a conflict image"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DeadLetters
         expr: max by (job) (tidemark_webhook_dead_letters) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} events could not be delivered to a webhook"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CertificateExpires
         expr: (tidemark_certificate_expiry_timestamp_seconds - time()) and (tidemark_certificate_renewal_timestamp_seconds < time())
         labels: { severity: warning }
         annotations:
           summary: "the certificate of the {{ $labels.listener }} listener at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       # A target counts as Tidemark's if it has exported tidemark_build_info, or if the name of its job says so. One that
       # vanishes from Prometheus' targets is reported for an hour.
       - alert: ProcessDown
@@ -166,7 +166,7 @@ groups:
         annotations:
           summary: "the node or gateway at {{ $labels.instance }} does not answer"
           description: "Start the process, or remove it from Prometheus' targets."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       # A monitor that has stopped assessing, or no notifier at all. One that fails says so itself, as a condition.
       - alert: MonitoringBlind
         expr: |-
@@ -178,14 +178,14 @@ groups:
         annotations:
           summary: "no notifier assesses the site, so other problems go unreported"
           description: "Start the notifier service of a node, have Prometheus scrape it, and check its log."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: GatewayLoss
         expr: tidemark_gateway_losses > 0
         labels: { severity: critical, condition: gateway_loss }
         annotations:
           summary: "the gateway at {{ $labels.instance }} has lost writes of {{ $value }} images, whose guests get errors"
           description: "Stop the guests, run `tidemark client clear` for each image, and check their file systems when they start."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: GatewayRefused
         expr: tidemark_gateway_site_state{state=~"key_refused|certificate_refused"} == 1
         for: 1m
@@ -193,7 +193,7 @@ groups:
         annotations:
           summary: "the gateway at {{ $labels.instance }} cannot use the site at {{ $labels.url }}: {{ $labels.state }}"
           description: "Give the gateway a key that this site admits, and the site's certificate authority."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: GatewayCutOff
         expr: tidemark_gateway_site_state{state="unreachable"} == 1
         for: 1m
@@ -201,7 +201,7 @@ groups:
         annotations:
           summary: "the gateway at {{ $labels.instance }} cannot reach the site at {{ $labels.url }}"
           description: "Check that site, and the network between them."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       # The rest is generated from internal/status/condition: go test ./deploy -run TestAlertRules -update
       - alert: QuorumLost
         expr: |-
@@ -211,7 +211,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: too few nodes or masters vote, so nothing is written"
           description: "Start the missing nodes, or repair the network between them."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: MonitoringBlind
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="monitoring_blind"})
@@ -220,7 +220,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the site cannot be assessed, so other problems go unreported"
           description: "Start the policy service and the notifier of a node, and check that they reach NATS."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SiteRestored
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="site_restored"})
@@ -228,7 +228,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the site's data has gone back in time, as after a restore from a backup, so revoked keys and removed peers may have access again"
           description: "Run `tidemark access compare`, and undo or accept what it lists."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: StoreDamaged
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="store_damaged"})
@@ -236,7 +236,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: blocks of a NATS store were damaged"
           description: "Check that node's disk, then remove the folder that status names."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: LimitReached
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="limit_reached"})
@@ -245,7 +245,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a process is running out of open files or connections"
           description: "Raise its limit of open files, and start it again."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CertificateRefused
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="certificate_refused"})
@@ -253,7 +253,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: clients refuse a listener's certificate"
           description: "Replace the certificate's files."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: NodeSilent
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="node_silent"})
@@ -262,7 +262,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a service of a node does not answer"
           description: "Check the host and its log. The node rejoins by itself."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: LinkBroken
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="link_broken"})
@@ -271,7 +271,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: two nodes of a cluster do not reach each other, so one more fault can stop the site"
           description: "Repair the network between their --cluster-listen addresses. They reconnect by themselves."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ServerNotVoting
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_not_voting"})
@@ -280,7 +280,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a node's NATS server does not vote or does not catch up, so one more fault can stop the site"
           description: "Start all other nodes, and check this node's disk and log."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DiskFull
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="disk_full"})
@@ -292,7 +292,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a disk is full"
           description: "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ControlStreamFull
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="control_stream_full"})
@@ -301,7 +301,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a control stream fills up and cannot be compacted, and once it is full no directory is assigned to a node"
           description: "Run `tidemark status`, which names the cause: outdated users of an external NATS server, a process of an earlier release, or a notifier that does not run."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DiskFilling
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="disk_filling"})
@@ -310,7 +310,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a disk is nearly full, or will be soon at the present rate"
           description: "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: TimeoutsDiffer
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="timeouts_differ"})
@@ -319,7 +319,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the nodes have different failure timeouts"
           description: "Restart them one by one with the same --failure-timeout."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CertificateExpires
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="certificate_expires"})
@@ -333,7 +333,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a listener's certificate needs renewal"
           description: "Replace the certificate's files."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DeadLetters
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="dead_letters"})
@@ -341,7 +341,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: events could not be delivered to a webhook"
           description: "Fix the receiver, then run `tidemark webhook dead retry --all`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: OldStore
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="old_store"})
@@ -350,7 +350,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a node started from an outdated data folder, and has moved the outdated NATS store to another folder"
           description: "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ServerNotSyncing
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_not_syncing"})
@@ -358,7 +358,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: an external NATS server does not sync every message, or is not checked, so a power cut can lose flushed writes"
           description: "Restart it with `sync_interval: always`, and name every server in --nats-monitor."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: StreamUnsafe
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="stream_unsafe"})
@@ -366,7 +366,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a stream has too few replicas, or settings with which it drops messages"
           description: "Undo the change to the stream that status names."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ServerSilent
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_silent"})
@@ -375,7 +375,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: an external NATS server is down or cut off, so one more fault can stop the site"
           description: "Start that server, or repair the network to it and to its monitoring port."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DirectoryNotServed
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_not_served"})
@@ -390,7 +390,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory takes no writes at its primary"
           description: "Follow the advice of `tidemark status`, and check the disk and the log of its node."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ImageSetAside
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="image_quarantined"})
@@ -404,7 +404,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: an image is quarantined: this copy can apply no more entries to it"
           description: "Fix the cause that status names, then resync this copy."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReadErrors
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="image_unreadable"})
@@ -418,7 +418,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: blocks of an image are bad or unreadable, and are not repaired yet"
           description: "Check the disk. Bring back a copy that has the blocks, or overwrite the range that status names."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: VerifyMismatch
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="verify_mismatch"})
@@ -432,7 +432,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy differs from its source"
           description: "Check disks and memory, then run `tidemark mirror verify --repair`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: WritesStranded
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="writes_stranded"})
@@ -441,7 +441,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: acknowledged writes are missing from their directory, and only one node has them"
           description: "Copy what you need from the place that status names, then remove it."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DirectoryStalled
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_stalled"})
@@ -450,7 +450,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: no node hosts a directory"
           description: "Start a node that has its copy."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DirectoryError
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_error"})
@@ -459,7 +459,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory is in use but reports an error, such as two copies that follow under one name"
           description: "Follow the advice of `tidemark status`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CopyFaulty
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="copy_faulty"})
@@ -468,7 +468,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy inside the site is faulty or its node is gone, so one more fault may stop writes"
           description: "Bring the node or its disk back. `tidemark cluster status` says what is wrong."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: DirectoryMoving
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="directory_moving"})
@@ -477,7 +477,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory or one of its copies is not where it should be yet"
           description: "Wait. If it lasts, `tidemark mirror dirmap` says what it waits for."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: JobPaused
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="job_paused"})
@@ -486,7 +486,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: an error has paused a job"
           description: "Fix the cause, then resume or cancel the job."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: JournalNearlyFull
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="journal_nearly_full"})
@@ -501,7 +501,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a journal is nearly full"
           description: "Run `tidemark journal status` to see which copy it waits for."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: HistoryShrinking
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="history_nearly_full"})
@@ -516,7 +516,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a history is short of space, so its oldest part is dropped early"
           description: "Give it more space, or keep less, with `tidemark history set`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: StrayFiles
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="stray_files"})
@@ -525,7 +525,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy has data files that its meta.db does not list, as after an older meta.db was restored"
           description: "Put the newer meta.db back, or delete the files if all images are as they should be."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CopiesDiffer
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="copies_differ"})
@@ -533,7 +533,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a scrub has found copies that differ, and no majority tells which is right"
           description: "Check disks and memory. Write the ranges that status names again, then run `tidemark scrub`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: FilesLost
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="files_lost"})
@@ -542,7 +542,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: files of a copy were deleted or replaced while in use, so only the running process still has them"
           description: "Do not stop that node, which writes them again by itself. Remove the obstacle if `tidemark status` names one."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ChecksumsLost
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="checksums_lost"})
@@ -551,7 +551,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a file of checksums was missing, so the blocks of its layer are served unchecked"
           description: "Find out what has deleted it, then run `tidemark scrub`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ScrubOverdue
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="scrub_overdue"})
@@ -560,7 +560,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: no scrub of a directory has completed for much longer than its pool's interval"
           description: "Resume its scrub if that is paused, or run `tidemark scrub`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SnapshotOverdue
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="snapshot_overdue"})
@@ -569,7 +569,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule cannot take the snapshot that is due, so the last good one is older than it should be"
           description: "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SnapshotUnfrozen
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="snapshot_unfrozen"})
@@ -578,7 +578,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a schedule could not freeze the hosts for its last snapshot, which is therefore as a power cut would leave it"
           description: "Remove the cause that `tidemark status` names, and try it with `tidemark schedule run`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: BackupOverdue
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_overdue"})
@@ -587,7 +587,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the newest backup of a schedule that can be restored is too old, or the schedule cannot make, verify or remove its backups"
           description: "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: BackupIncomplete
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_incomplete"})
@@ -596,7 +596,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the backups of a schedule omit an image because of a quarantine, or because their snapshot lacks it"
           description: "End the quarantine as `tidemark status` says, and make a backup with `tidemark schedule run`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: BackupOmitsLocal
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_omits_local"})
@@ -605,7 +605,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the backups of a schedule omit a local image"
           description: "Nothing, for swap and scratch disks. Otherwise disable the image's feature `local`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: BackupDamaged
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_damaged"})
@@ -614,7 +614,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a verification or a restore has found backups in a repository that cannot be restored whole"
           description: "Make a new backup, which stores the lost data again if the images still have them. Remove the backups that `tidemark backup verify` still names then."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SplitBrain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="split_brain"})
@@ -628,7 +628,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: two sites hold different histories of a directory"
           description: "Choose a history. `tidemark status` prints the commands for each choice."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaUnheard
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_unheard"})
@@ -643,7 +643,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a site that holds replicas is silent"
           description: "See the status of that site, whose replica may be paused or need a resync. Otherwise start the site, or repair the link."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaStalled
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_stalled"})
@@ -658,7 +658,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica here does not follow its primary"
           description: "Check the link and each site up to the primary. If the primary's site is gone for good, promote this replica by force."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaDisconnected
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_disconnected"})
@@ -673,7 +673,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the journal no longer keeps what a replica needs"
           description: "Run `tidemark mirror resync` at the replica's site."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: RetentionStalled
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="retention_stalled"})
@@ -682,7 +682,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica retains no new points, or has stopped replicating to keep those that it has"
           description: "Add space, or retain less with `tidemark mirror set --retain`. First make sure that the primary is not under attack."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: PeerUnreachable
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="peer_unreachable"})
@@ -691,7 +691,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: this site and a peer cannot reach each other in both directions"
           description: "Check that the peer runs, the network, and the address that each site advertises."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SynchronousWaiting
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="synchronous_waiting"})
@@ -706,7 +706,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: flushes wait for another site"
           description: "Bring a replica back, or let the primary answer flushes alone with `tidemark mirror set --synchronous --when-away degrade`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: SynchronousDegraded
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="synchronous_degraded"})
@@ -721,7 +721,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: flushes of a synchronous directory are safe at one site only"
           description: "Bring a replica back."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CopySyncing
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="copy_syncing"})
@@ -730,7 +730,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a copy is still being made, so it cannot replace its source yet"
           description: "Wait. If it lasts, check the link, the disk and the bandwidth limit."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaBehind
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_lagging"})
@@ -745,7 +745,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica lags more than is allowed"
           description: "Check the link and the replica's disk."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaMissing
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_missing"})
@@ -760,7 +760,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory of a mirrored pool has no replica"
           description: "Run `tidemark mirror add` at the site that is to keep the replica."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: PrimaryMissing
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="primary_missing"})
@@ -769,7 +769,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory was demoted, and no site is its primary"
           description: "Run `tidemark mirror promote` at the site that is to take writes."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: MirroringEnded
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="mirroring_ended"})
@@ -777,7 +777,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a peer has ended the mirroring of a pool"
           description: "Import a new token, or remove the peer here too."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: WritesLost
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="writes_lost"})
@@ -785,7 +785,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: an image lacks writes that a gateway has answered, as after a forced fail-over, so its guest gets errors"
           description: "Stop the guest, run `tidemark client clear` for the image, and check its file system when it starts."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ClientAwaited
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_awaited"})
@@ -794,7 +794,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway is away, and may hold answered writes that the directory lacks"
           description: "Start the gateway, or evict it if it is gone for good."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ClientEvicted
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_evicted"})
@@ -803,7 +803,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a running gateway was evicted from an image, so its guest gets errors"
           description: "Restart the guest, or stop it and run `tidemark client clear` for the image."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: WritesRefused
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="writes_refused"})
@@ -817,7 +817,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: writes of a gateway, or of a node that wrote without a quorum (a soft master), were refused and kept in a conflict image"
           description: "Copy what you need from the conflict image, remove it, and follow the advice of `tidemark status`."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ConflictImage
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="conflict_image"})
@@ -829,7 +829,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a conflict image holds writes that its image lacks"
           description: "Copy what you need from it, then remove it."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ClientRefused
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_refused"})
@@ -838,7 +838,7 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway cannot use another of its sites, so its guests would not survive a fail-over"
           description: "Check the network to that site, and that the gateway has a key for it and its certificate authority. The gateway's log has the cause."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ClientAway
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="client_away"})
@@ -847,4 +847,4 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway is away, and holds no writes"
           description: "Start it, or evict and clear it if it is gone for good."
-          runbook: docs/MONITORING.md#alerts
+          runbook: docs/operate/monitoring.md#alerts

@@ -27,7 +27,7 @@ tests:
           - exp_labels: { severity: critical, pool: vms, directory: vms/a, role: slave }
             exp_annotations:
               summary: vms/a is 20s behind its primary, more than its target
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
   - name: an idle replica is no alarm, a silent primary is one after a minute
     interval: 15s
     input_series:
@@ -42,14 +42,14 @@ tests:
         alertname: ReplicaStalled
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/b, role: slave, state: disconnected }
-            exp_annotations: { summary: vms/b is not followed, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: vms/b is not followed, runbook: docs/operate/monitoring.md#alerts }
       - eval_time: 270s
         alertname: ReplicaStalled
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/a, role: slave }
-            exp_annotations: { summary: vms/a is not followed, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: vms/a is not followed, runbook: docs/operate/monitoring.md#alerts }
           - exp_labels: { severity: critical, pool: vms, directory: vms/b, role: slave, state: disconnected }
-            exp_annotations: { summary: vms/b is not followed, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: vms/b is not followed, runbook: docs/operate/monitoring.md#alerts }
   - name: journals, with a bound and without
     interval: 15s
     input_series:
@@ -66,7 +66,7 @@ tests:
         alertname: JournalNearlyFull
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/a, role: master }
-            exp_annotations: { summary: the journal of vms/a is 95% full, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: the journal of vms/a is 95% full, runbook: docs/operate/monitoring.md#alerts }
   - name: history that grows is fine, one that is cut to less than half is told
     interval: 1m
     input_series:
@@ -82,7 +82,7 @@ tests:
           - exp_labels: { severity: warning, pool: vms, directory: vms/a, role: master }
             exp_annotations:
               summary: the history of vms/a reaches back 10m 0s, less than half of what it did
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
   - name: what asks for a person at once
     interval: 15s
     input_series:
@@ -114,50 +114,50 @@ tests:
         alertname: SplitBrain
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/a, role: master }
-            exp_annotations: { summary: "vms/a: two sites hold different histories", runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: "vms/a: two sites hold different histories", runbook: docs/operate/monitoring.md#alerts }
       - eval_time: 2m
         alertname: ImageSetAside
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/d, role: slave }
             exp_annotations:
               summary: "1 images of vms/d are quarantined: they can take no more entries here"
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
       - eval_time: 2m
         alertname: ReadErrors
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/e, role: master }
-            exp_annotations: { summary: files of vms/e cannot be read, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: files of vms/e cannot be read, runbook: docs/operate/monitoring.md#alerts }
       - eval_time: 2m
         alertname: VerifyMismatch
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/b, role: slave }
-            exp_annotations: { summary: vms/b differs from its source, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: vms/b differs from its source, runbook: docs/operate/monitoring.md#alerts }
       - eval_time: 2m
         alertname: NodeSilent
         exp_alerts:
           - exp_labels: { severity: warning, node: n2, service: journal }
-            exp_annotations: { summary: the journal service of node n2 fell silent, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: the journal service of node n2 fell silent, runbook: docs/operate/monitoring.md#alerts }
       - eval_time: 2m
         alertname: DirectoryStalled
         exp_alerts:
           - exp_labels: { severity: critical, state: stalled }
-            exp_annotations: { summary: 3 directories have no live node that could host them, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: 3 directories have no live node that could host them, runbook: docs/operate/monitoring.md#alerts }
       - eval_time: 2m
         alertname: DirectoryNotServed
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/c, role: master }
-            exp_annotations: { summary: vms/c takes no requests at its primary, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: vms/c takes no requests at its primary, runbook: docs/operate/monitoring.md#alerts }
       - eval_time: 2m
         alertname: DeadLetters
         exp_alerts:
           - exp_labels: { severity: warning, job: tidemark }
-            exp_annotations: { summary: 2 events could not be delivered to a webhook, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: 2 events could not be delivered to a webhook, runbook: docs/operate/monitoring.md#alerts }
       - { eval_time: 30s, alertname: CertificateExpires, exp_alerts: [] }
       - eval_time: 2m
         alertname: CertificateExpires
         exp_alerts:
           - exp_labels: { severity: warning, listener: nats, instance: a }
-            exp_annotations: { summary: the certificate of the nats listener at a expires in 1d 0h 0m 0s, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: the certificate of the nats listener at a expires in 1d 0h 0m 0s, runbook: docs/operate/monitoring.md#alerts }
   - name: a primary reports replicas that are unheard, disconnected, behind or missing
     interval: 15s
     input_series:
@@ -180,28 +180,28 @@ tests:
           - exp_labels: { severity: critical, directory: vms/a, replica: west, state: unheard }
             exp_annotations:
               summary: the replica of vms/a at west is silent
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
       - eval_time: 6m
         alertname: ReplicaDisconnected
         exp_alerts:
           - exp_labels: { severity: critical, directory: vms/a, replica: north, state: disconnected }
             exp_annotations:
               summary: the replica of vms/a at north needs a resync
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
       - eval_time: 6m
         alertname: ReplicaBehind
         exp_alerts:
           - exp_labels: { severity: warning, directory: vms/a, replica: south, state: behind }
             exp_annotations:
               summary: the replica of vms/a at south is too far behind
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
       - eval_time: 6m
         alertname: ReplicaMissing
         exp_alerts:
           - exp_labels: { severity: warning, directory: vms/b }
             exp_annotations:
               summary: vms/b is in a mirrored pool and has no replica
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
   - name: a synchronous directory may wait for a moment, as it does when it is opened
     interval: 15s
     input_series:
@@ -221,14 +221,14 @@ tests:
           - exp_labels: { severity: critical, directory: vms/a, state: waiting }
             exp_annotations:
               summary: "flushes of vms/a wait for another site"
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
       - eval_time: 150s
         alertname: SynchronousDegraded
         exp_alerts:
           - exp_labels: { severity: critical, directory: vms/b, state: degraded }
             exp_annotations:
               summary: "flushes of vms/b are safe at one site only"
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
       - { eval_time: 3m, alertname: SynchronousDegraded, exp_alerts: [] }
   - name: a take-over is no lost quorum, and what all nodes tell is counted once
     interval: 15s
@@ -251,7 +251,7 @@ tests:
           - exp_labels: { severity: critical, job: east, outcome: no_quorum }
             exp_annotations:
               summary: "2 directories take no writes: too few of their masters vote"
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
   - name: a copy may be gone for a restart, and absent for its first sync
     interval: 15s
     input_series:
@@ -271,7 +271,7 @@ tests:
           - exp_labels: { severity: warning, job: east, state: faulty }
             exp_annotations:
               summary: "3 copies are faulty"
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
   - name: refused requests are told of for an hour
     interval: 1m
     input_series:
@@ -285,5 +285,5 @@ tests:
           - exp_labels: { severity: warning, directory: vms/a }
             exp_annotations:
               summary: "vms/a has refused requests of a gateway: writes are kept in a conflict image"
-              runbook: docs/MONITORING.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
       - { eval_time: 75m, alertname: WritesRefused, exp_alerts: [] }

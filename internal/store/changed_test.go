@@ -192,7 +192,7 @@ func TestChangedMissesNothing(t *testing.T) {
 	}
 }
 
-// TestAHundredNights backs up as docs/BACKUP.md says, while writes go on and layers merge: each night reads
+// TestAHundredNights backs up as docs/reference/backups.md says, while writes go on and layers merge: each night reads
 // what the day wrote, and leaves as many layers as the first, each with a file.
 func TestAHundredNights(t *testing.T) {
 	j, r, img := withBase(t)

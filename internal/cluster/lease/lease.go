@@ -22,7 +22,7 @@
 //   - A lease that is good again was never revoked: data read while it had lapsed was not stale.
 //   - Without the log a lease is extended only while it is good, and only by the proof that no other server runs.
 //
-// The notifier's package describes when it revokes a lease; the reasons are in docs/adr/0012-leases.md.
+// The notifier's package describes when it revokes a lease; the reasons are in docs/internals/adr/0012-leases.md.
 package lease
 
 import (

@@ -11,7 +11,7 @@
 //	[Keep]     does that for as long as the connection lasts
 //
 // All of them do nothing for a connection without [Allow], and for a server outside a cluster. The reasons are in
-// docs/adr/0033-detours.md.
+// docs/internals/adr/0033-detours.md.
 package detour
 
 import (

@@ -226,7 +226,7 @@ func checkRules(t *testing.T, all scrape) {
 	if err := yaml.Unmarshal(deployed(t, "prometheus", "alerts.yml"), &file); err != nil {
 		t.Fatal(err)
 	}
-	handbook := string(deployed(t, "..", "docs", "MONITORING.md")) + string(deployed(t, "..", "docs", "reference", "conditions.md"))
+	handbook := string(deployed(t, "..", "docs", "operate", "monitoring.md")) + string(deployed(t, "..", "docs", "reference", "conditions.md"))
 	found := map[string]bool{}
 	for _, g := range file.Groups {
 		for _, r := range g.Rules {
@@ -236,7 +236,7 @@ func checkRules(t *testing.T, all scrape) {
 				t.Errorf("%s: %v", r.Alert, err)
 			}
 			if !strings.Contains(handbook, "`"+r.Alert+"`") {
-				t.Errorf("docs/MONITORING.md does not say what to do about %s", r.Alert)
+				t.Errorf("docs/operate/monitoring.md does not say what to do about %s", r.Alert)
 			}
 		}
 	}
@@ -250,13 +250,13 @@ func checkRules(t *testing.T, all scrape) {
 	}
 	for _, m := range regexp.MustCompile("`(tidemark_[a-z_]+)`").FindAllStringSubmatch(handbook, -1) {
 		if !all.selects(&parser.VectorSelector{Name: m[1]}) && len(all[m[1]+"_count"]) == 0 {
-			t.Errorf("docs/MONITORING.md names %s, which is not exported", m[1])
+			t.Errorf("docs/operate/monitoring.md names %s, which is not exported", m[1])
 		}
 	}
 	histogramPart := regexp.MustCompile(`_(bucket|count|sum)$`)
 	for name := range all {
 		if name = histogramPart.ReplaceAllString(name, ""); strings.HasPrefix(name, "tidemark_") && !strings.Contains(handbook, "`"+name+"`") {
-			t.Errorf("docs/MONITORING.md does not explain %s", name)
+			t.Errorf("docs/operate/monitoring.md does not explain %s", name)
 		}
 	}
 }
