@@ -16,7 +16,7 @@ func GivenUp(side api.SplitSide) string {
 	switch {
 	case side.Entries == 0:
 		return "nothing at " + side.Site + ": 0s, 0B"
-	case side.Writes.Until == 0:
+	case side.Writes.Until == 0 && side.Objects == 0: // release 0.3.0 reports no times
 		return fmt.Sprintf("0s of writes and %s of other changes at %s", quantity.Size(side.Bytes), side.Site)
 	}
 	return fmt.Sprintf("%s of writes, %s, at %s", PeriodText(side.Writes), quantity.Size(side.Bytes), side.Site)
