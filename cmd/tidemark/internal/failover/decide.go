@@ -203,7 +203,7 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	case g.Keep != p.peer.Site && !promotedOver(p):
 		return because(Blocked, "site %s was not promoted over this site; fail back there, or choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) == api.WrittenUnknown:
-		return because(Blocked, "this site cannot tell whether guests wrote here after site %s was promoted (release 0.3.0 never can); choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
+		return because(inDoubt(p.here.status.Sides()), "this site cannot tell whether guests wrote here after site %s was promoted (release 0.3.0 never can); choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) != api.WrittenNo:
 		return because(Blocked, "guests wrote here after site %s was promoted; choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case !p.there.primary() || p.replacedThere():
@@ -230,6 +230,15 @@ func writtenAfter(s *api.Split) api.Written {
 		return api.WrittenNo
 	}
 	return api.WrittenUnknown
+}
+
+// inDoubt returns the step for a site that cannot tell whether guests wrote after the promotion. If its timestamps do not
+// say that they did, it may just have missed the other site's clock, which it asks for again.
+func inDoubt(s *api.Split) Step {
+	if s != nil && s.PromotedOver != nil && s.PromotedOver.LastWrite < s.PromotedOver.At {
+		return Unknown
+	}
+	return Blocked
 }
 
 func replaced(s *side) bool { return s.status.Replaced != nil }

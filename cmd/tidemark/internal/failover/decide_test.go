@@ -58,6 +58,7 @@ func TestDecide(t *testing.T) {
 	)
 	wasReplaced := func(s *side) { s.status.Replaced, s.status.Split = &api.Replacement{Sides: s.status.Split}, nil }
 	promotedLast := func(s *side) { s.status.Split.Ours.Promoted = 7 }
+	earlier := func(s *side) { s.status.Split.PromotedOver.LastWrite, s.status.Split.PromotedOver.At = 4, 5 }
 	demoted := func(s *side) { s.status.Demoted, s.status.Primary = true, "" }
 	emptied := func(s *side) { s.status.Contents.Images, s.status.Primary = 0, "" }
 	drill := func(s *side) { s.DrillSince = 1 }
@@ -128,6 +129,7 @@ func TestDecide(t *testing.T) {
 		{"other site down", back, primary(), none, silent, Blocked},
 		{"killed after yielding", back, replica(before), primary(), nil, Resync},
 		{"killed in the resync", back, replica(before, state(stateResync)), primary(), nil, Wait},
+		{"the other clock was not read", back, primary(split(api.WrittenUnknown), earlier), primary(), nil, Unknown},
 		{"release 0.3.0 here", back, primary(oldNode), primary(), nil, Blocked},
 		{"sent to the promoted site", back, primary(), primary(wasReplaced), nil, Blocked},
 		{"promoted last", back, primary(before, promotedLast), primary(), nil, Blocked},
