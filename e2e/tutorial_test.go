@@ -1,137 +1,16 @@
 package e2e_test
 
 import (
-	"errors"
-	"fmt"
-	"io"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
-	"syscall"
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
 )
-
-// pageStep is a block of commands in a page, and the output that the page shows for it.
-type pageStep struct{ commands, shown string }
-
-// pageSteps returns the sh blocks of a page, each with the text block that follows it.
-func pageSteps(page string) (steps []pageStep) {
-	for _, m := range regexp.MustCompile("(?s)```(sh|text)\n(.*?)```").FindAllStringSubmatch(page, -1) {
-		if m[1] == "sh" {
-			steps = append(steps, pageStep{commands: m[2]})
-		} else {
-			steps[len(steps)-1].shown += m[2]
-		}
-	}
-	return steps
-}
-
-// check demands each shown line in an output. "..." stands for any text, and a word with a digit for any word, unless
-// it names the image.
-func (s pageStep) check(output string) error {
-	for line := range strings.Lines(s.shown) {
-		words := strings.Fields(line)
-		for i, word := range words {
-			switch {
-			case word == "...":
-				words[i] = ".*"
-			case strings.ContainsAny(word, "0123456789") && !strings.Contains(word, "disk0"):
-				words[i] = `\S+`
-			default:
-				words[i] = regexp.QuoteMeta(word)
-			}
-		}
-		pattern := strings.ReplaceAll(strings.Join(words, " +"), ".* +", ".*")
-		if len(words) > 0 && !regexp.MustCompile("(?m)^"+pattern+" *$").MatchString(output) {
-			return fmt.Errorf("the page shows\n%sbut the output is\n%s", line, output)
-		}
-	}
-	return nil
-}
-
-// readerShell is the one bash into which a reader pastes the blocks of a page.
-type readerShell struct {
-	t      *testing.T
-	input  io.Writer
-	output string // the file with all that it has printed
-	pasted int
-}
-
-func startReaderShell(t *testing.T, dir, natsURL string) *readerShell {
-	t.Helper()
-	out, err := os.Create(filepath.Join(dir, "shell.log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.Command("bash")
-	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, out, out
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	// The URL keeps a command that lacks its context away from the default address.
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(tidemark)+":"+os.Getenv("PATH"), "TIDEMARK_NATS_URL="+natsURL)
-	input, err := cmd.StdinPipe()
-	if err := errors.Join(err, cmd.Start(), out.Close()); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // the shell and its jobs
-		_ = cmd.Wait()                                      // it was killed
-		keepLog(t, "shell", out.Name())
-	})
-	// If the test binary dies, the input ends, and the shell takes its jobs with it.
-	if _, err := io.WriteString(input, "trap 'kill -9 -$$' EXIT; trap 'failed=1' ERR\n"); err != nil {
-		t.Fatal(err)
-	}
-	return &readerShell{t: t, input: input, output: out.Name()}
-}
-
-// paste runs commands. It returns a function that reads what the shell has printed since, and an error if one failed.
-func (r *readerShell) paste(commands string) (printed func() string, err error) {
-	r.t.Helper()
-	r.pasted++
-	begin, end := fmt.Sprintf("[begin %d]\n", r.pasted), fmt.Sprintf("[end %d ", r.pasted)
-	if _, err := fmt.Fprintf(r.input, "failed=0; printf '%s'; {\n%s} < /dev/null; echo \"%s$failed]\"\n", begin, commands, end); err != nil {
-		r.t.Fatal(err)
-	}
-	printed = func() string {
-		_, since, _ := strings.Cut(textOf(r.output), begin)
-		return since
-	}
-	awaitEvery(r.t, fastPoll, waitTimeout, commands, func() error {
-		return unless(contains(printed(), end), "it has not ended:\n%s", printed())
-	})
-	return printed, unless(contains(printed(), end+"0]"), "a command has failed:\n%s", printed())
-}
-
-// follow does a step as the page says: it repeats a block whose comment asks for that, and waits for background jobs.
-func (r *readerShell) follow(step pageStep) {
-	r.t.Helper()
-	if contains(step.commands, "# repeat ") {
-		await(r.t, waitTimeout, step.commands, func() error {
-			printed, err := r.paste(step.commands)
-			return errors.Join(err, step.check(printed()))
-		})
-		return
-	}
-	printed, err := r.paste(step.commands)
-	if err == nil && contains(step.commands, " &\n") {
-		await(r.t, waitTimeout, step.commands, func() error { return step.check(printed()) })
-	}
-	if err := errors.Join(err, step.check(printed())); err != nil {
-		r.t.Fatalf("%s%v", step.commands, err)
-	}
-}
-
-// textOf returns the content of a file, or nothing if it does not exist yet.
-func textOf(file string) string {
-	text, _ := os.ReadFile(file)
-	return string(text)
-}
 
 // TestTutorial pastes the blocks of docs/start/tutorial.md into a shell, with other ports, and compares what they print with
 // the page. The program has its default timeouts, as it has for a reader.
@@ -142,10 +21,7 @@ func TestTutorial(t *testing.T) {
 		t.Skip("SKIPPED: only Linux has all of 127.0.0.0/8, and abstract sockets")
 	}
 	need(t, "qemu-io")
-	page, _, found := strings.Cut(textOf("../docs/start/tutorial.md"), "\n## On real hosts\n")
-	if !found {
-		t.Fatal("docs/start/tutorial.md lacks the heading at which the session ends")
-	}
+	page := pageBefore(t, "start/tutorial.md", "## On real hosts")
 	var ports []string
 	for _, shown := range []string{":4322", ":4422", ":8180", ":8280"} {
 		_, port, _ := net.SplitHostPort(sitetest.FreeAddress(t))
