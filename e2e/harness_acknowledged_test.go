@@ -6,11 +6,11 @@ import (
 	"testing"
 )
 
-// ledgers has a [*ledger] for each test that keeps one.
-var ledgers sync.Map
+// acknowledgedLogs has a [*acknowledgedLog] for each test that keeps one.
+var acknowledgedLogs sync.Map
 
-// ledger has the writes that a test's sites have acknowledged, and that were not overwritten there.
-type ledger struct {
+// acknowledgedLog has the writes that a test's sites have acknowledged, and that were not overwritten there.
+type acknowledgedLog struct {
 	mu     sync.Mutex
 	writes []acknowledgedWrite
 }
@@ -21,9 +21,9 @@ type acknowledgedWrite struct {
 	data        []byte
 }
 
-// noteWrite adds a write to the test's ledger, if it keeps one.
+// noteWrite adds a write to the test's log, if it keeps one.
 func (s *site) noteWrite(image string, offset uint64, data []byte) {
-	l := ledgerOf(s.t)
+	l := acknowledgedLogOf(s.t)
 	if l == nil {
 		return
 	}
@@ -35,8 +35,8 @@ func (s *site) noteWrite(image string, offset uint64, data []byte) {
 	l.writes = append(l.writes, acknowledgedWrite{s.name, image, offset, data})
 }
 
-func ledgerOf(t testing.TB) *ledger {
-	kept, _ := ledgers.Load(t)
-	l, _ := kept.(*ledger)
+func acknowledgedLogOf(t testing.TB) *acknowledgedLog {
+	kept, _ := acknowledgedLogs.Load(t)
+	l, _ := kept.(*acknowledgedLog)
 	return l
 }

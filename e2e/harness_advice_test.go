@@ -124,10 +124,10 @@ func (s *site) createWritten(image string) {
 	s.put(image, 512<<10, textBlock("acknowledged"))
 }
 
-// demandAcknowledged finds each write of the test's ledger at the observed site: in its image, or in what was kept of it.
+// demandAcknowledged finds each write of the test's log at the observed site: in its image, or in what was kept of it.
 func (o *observer) demandAcknowledged() {
 	o.t.Helper()
-	l := ledgerOf(o.t)
+	l := acknowledgedLogOf(o.t)
 	if l == nil || len(l.writes) == 0 {
 		o.t.Fatal("the test has written nothing that advice could lose: call monitorQuickly, and then put or createWritten")
 	}

@@ -20,10 +20,10 @@ import (
 )
 
 // monitorQuickly makes the monitors that a test starts afterwards assess often, and publish soon. It also begins the
-// ledger of acknowledged writes.
+// log of acknowledged writes.
 func monitorQuickly(t *testing.T) {
-	ledgers.LoadOrStore(t, &ledger{})
-	t.Cleanup(func() { ledgers.Delete(t) })
+	acknowledgedLogs.LoadOrStore(t, &acknowledgedLog{})
+	t.Cleanup(func() { acknowledgedLogs.Delete(t) })
 	sitetest.SetTimeouts(t, func(to *notifier.Timeouts) {
 		to.Monitor.Interval, to.Monitor.Settle = 200*time.Millisecond, 500*time.Millisecond
 	})
