@@ -403,7 +403,7 @@ groups:
         labels: { severity: critical, condition: image_quarantined }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: an image is quarantined: this copy can apply no more entries to it"
-          description: "Fix the cause that status names, then resync this copy."
+          description: "Fix the cause that status names, then resync this copy. At a primary, first fail over to a replica."
           runbook: docs/operate/monitoring.md#alerts
       - alert: ReadErrors
         expr: |-
@@ -515,7 +515,7 @@ groups:
         labels: { severity: warning, condition: history_nearly_full }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a history is short of space, so its oldest part is dropped early"
-          description: "Give it more space, or keep less, with `tidemark history set`."
+          description: "Give it more space, or keep less, with `tidemark history set` at the primary."
           runbook: docs/operate/monitoring.md#alerts
       - alert: StrayFiles
         expr: |-
@@ -627,7 +627,15 @@ groups:
         labels: { severity: critical, condition: split_brain }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: two sites hold different histories of a directory"
-          description: "Choose a history. `tidemark status` prints the commands for each choice."
+          description: "Run the first command that `tidemark status` prints. It keeps the side that was promoted last or that guests use, or else shows both."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: PrimaryReplaced
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="primary_replaced"})
+        labels: { severity: critical, condition: primary_replaced }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a former primary is back after a forced fail-over, takes no writes, and follows no site"
+          description: "Run the fail-back that `tidemark status` prints. Until then, nothing is mirrored to that site."
           runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaUnheard
         expr: |-
@@ -657,7 +665,7 @@ groups:
         labels: { severity: critical, condition: replica_stalled }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica here does not follow its primary"
-          description: "Check the link and each site up to the primary. If the primary's site is gone for good, promote this replica by force."
+          description: "Check the link and each site up to the primary. If the primary's site is gone for good, run `tidemark failover --force` here."
           runbook: docs/operate/monitoring.md#alerts
       - alert: ReplicaDisconnected
         expr: |-
@@ -672,7 +680,7 @@ groups:
         labels: { severity: critical, condition: replica_disconnected }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the journal no longer keeps what a replica needs"
-          description: "Run `tidemark mirror resync` at the replica's site."
+          description: "Run `tidemark mirror resync --keep-refused` at the replica's site."
           runbook: docs/operate/monitoring.md#alerts
       - alert: RetentionStalled
         expr: |-
@@ -681,7 +689,7 @@ groups:
         labels: { severity: warning, condition: retention_stalled }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a replica retains no new points, or has stopped replicating to keep those that it has"
-          description: "Add space, or retain less with `tidemark mirror set --retain`. First make sure that the primary is not under attack."
+          description: "Add space. Or make sure that the primary is not under attack, and retain less with `tidemark mirror set --retain`."
           runbook: docs/operate/monitoring.md#alerts
       - alert: PeerUnreachable
         expr: |-
@@ -846,5 +854,5 @@ groups:
         labels: { severity: info, condition: client_away }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway is away, and holds no writes"
-          description: "Start it, or evict and clear it if it is gone for good."
+          description: "Start it, or clear it if it is gone for good."
           runbook: docs/operate/monitoring.md#alerts
