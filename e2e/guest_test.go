@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// The images of the recipes in docs/guides/kvm.md.
+// The images of the recipes in docs/reference/hypervisors.md.
 const qemuImage, kernelImage = "vms/db/disk0", "vms/db/disk1"
 
 // TestGuest boots Linux with two disks on a gateway, one by qemu and one by nbd-client. Neither client reconnects, so

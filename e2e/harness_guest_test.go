@@ -29,13 +29,13 @@ const (
 // guestModules are in the order in which they can be loaded.
 var guestModules = strings.Fields("virtio_ring virtio virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk virtio_console nbd")
 
-// recipe returns the arguments that docs/guides/kvm.md gives a program, with another socket in place of the unit's.
+// recipe returns the arguments that docs/reference/hypervisors.md gives a program, with another socket in place of the unit's.
 func recipe(t *testing.T, program, socket string) []string {
 	t.Helper()
-	text := strings.NewReplacer("\\\n", " ", unitSocket, socket).Replace(string(fileOf(t, "../docs/guides/kvm.md")))
+	text := strings.NewReplacer("\\\n", " ", unitSocket, socket).Replace(string(fileOf(t, "../docs/reference/hypervisors.md")))
 	line := regexp.MustCompile("(?m)^" + program + " +(-.*)").FindStringSubmatch(text)
 	if line == nil {
-		t.Fatalf("docs/guides/kvm.md does not run %s", program)
+		t.Fatalf("docs/reference/hypervisors.md does not run %s", program)
 	}
 	return strings.Fields(line[1])
 }

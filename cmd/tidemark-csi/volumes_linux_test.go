@@ -456,7 +456,7 @@ func TestFailOverBetweenClusters(t *testing.T) {
 	token := filepath.Join(t.TempDir(), "token")
 	east.mustOperator("mirror peer create-token kubernetes --out " + token)
 	west.mustOperator("mirror peer import-token kubernetes --token-file " + token)
-	west.mustOperator("mirror add kubernetes --all")
+	west.mustOperator("mirror add kubernetes/...")
 	v := east.create(claim{name: "db", size: 32 * mib, use: fileSystem("ext4")})
 	must(t, write(a.startPod(v)+"/file", "east"))
 	snapshot := east.snapshot(v, "nightly")
@@ -494,7 +494,7 @@ func TestFailOverBetweenClusters(t *testing.T) {
 
 	west.site[0].kill()
 	defer west.site[0].restart() // its mount waits for it
-	east.mustOperator("mirror promote --force kubernetes")
+	east.mustOperator("failover kubernetes --force")
 	requireContent(t, a.startPod(v)+"/file", "west")
 	requireContent(t, a.startPod(east.create(claim{name: "restored", size: v.size, use: v.use, from: snapshot}))+"/file", "east")
 }
