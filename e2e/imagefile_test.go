@@ -104,14 +104,14 @@ func TestImportAndExportAtTheSecondRelease(t *testing.T) {
 	}
 }
 
-// TestEncryptedImage runs the recipe of docs/reference/images.md, with a small disk and a quick derivation of the key.
+// TestEncryptedImage runs the recipe of docs/guides/images.md, with a small disk and a quick derivation of the key.
 func TestEncryptedImage(t *testing.T) {
 	sitetest.Medium(t)
 	need(t, "qemu-img")
 	t.Parallel()
 	s := startSite(t, "east")
 	s.ensurePool("vms")
-	page, err := os.ReadFile("../docs/reference/images.md")
+	page, err := os.ReadFile("../docs/guides/images.md")
 	if err != nil {
 		t.Fatal(err)
 	}

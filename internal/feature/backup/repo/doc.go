@@ -1,5 +1,5 @@
 // Package repo is a repository of backups: encrypted, compressed and deduplicated objects in a folder or a bucket.
-// It reads images through [Content], and stores objects through [Storage]. docs/reference/backups.md describes the format.
+// It reads images through [Content], and stores objects through [Storage]. docs/reference/formats.md describes the format.
 //
 // # Objects
 //
