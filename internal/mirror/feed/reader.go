@@ -68,7 +68,7 @@ type idleTimer struct {
 	checks  atomic.Int64 // how many more times the timer may fire before it ends the reader
 }
 
-// newIdleTimer returns a timer that allows readIdleTimeout for the first message, whoever waits. That message exists: a
+// newIdleTimer returns a timer that allows readIdleTimeout for the first message, even if others wait. It exists: a
 // reader that gave up on a busy server would start again at once, and make the server busier.
 func (r readers) newIdleTimer(end func()) *idleTimer {
 	t := &idleTimer{waiting: r.waiting}

@@ -10,7 +10,7 @@ import (
 
 func TestOnlyAHandoverIsRetriedAtOnce(t *testing.T) {
 	t.Parallel()
-	nobody := follow.SiteError{Err: nats.ErrNoResponders}
+	noService := follow.SiteError{Err: nats.ErrNoResponders}
 	for name, c := range map[string]struct {
 		before []error
 		want   int
@@ -26,7 +26,7 @@ func TestOnlyAHandoverIsRetriedAtOnce(t *testing.T) {
 			}
 		}
 		got := 0
-		for got <= c.want && retries.take(nobody) {
+		for got <= c.want && retries.take(noService) {
 			got++
 		}
 		if got != c.want {
