@@ -94,7 +94,7 @@ func TestAbsentClientWarnsOnlyIfSomethingIsAtStake(t *testing.T) {
 		rank   condition.Rank
 		verb   string
 	}{
-		"away":               {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "write"}}}, condition.Noted, "evict"},
+		"away":               {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "write"}}}, condition.Noted, "clear"},
 		"away with a lease":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Open: []api.OpenImage{{Image: "a", Mode: "lease"}}}, condition.Busy, "evict"},
 		"with nothing open":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9}, condition.Noted, "clear"},
 		"missed a recovery":  {api.KnownClient{State: api.ClientDelayed, SecondsAway: 9, Gap: &api.Gap{}}, condition.Busy, "evict"},
