@@ -491,10 +491,10 @@ nodes. To grow again, start two empty nodes with new names, and restart this nod
 			return err
 		}
 		defer release()
-		return c.rescue(ctx, cfg, data, c.agreed())
+		return c.rescue(ctx, cfg, data, c.yes)
 	})
 	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the surviving node")
-	c.yesFlag(cmd)
+	c.planFlag(cmd)
 	return cmd
 }
 

@@ -15,6 +15,11 @@ func (c *cli) yesFlag(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.yes, "yes", false, "do not ask for confirmation (env TIDEMARK_YES)")
 }
 
+// planFlag defines --yes for a command that shows a script only its plan without it. TIDEMARK_YES does not stand for it.
+func (c *cli) planFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&c.yes, "yes", false, "do not ask for confirmation")
+}
+
 // agreed reports whether the user has answered every question in advance.
 func (c *cli) agreed() bool {
 	return c.yes || !slices.Contains([]string{"", "0", "false", "no", "n", "off"}, strings.ToLower(envOr("TIDEMARK_YES", "")))

@@ -51,10 +51,10 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 			return err
 		}
 		defer release()
-		return c.repairStreams(ctx, data, c.agreed())
+		return c.repairStreams(ctx, data, c.yes)
 	})
 	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the site")
-	c.yesFlag(cmd)
+	c.planFlag(cmd)
 	return cmd
 }
 

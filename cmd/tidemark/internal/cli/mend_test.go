@@ -216,3 +216,11 @@ func TestMendCopy(t *testing.T) {
 		t.Error("the old files are gone")
 	}
 }
+
+// A script that sets TIDEMARK_YES for all its commands can still look at a plan.
+func TestEnvironmentCarriesOutNoPlan(t *testing.T) {
+	t.Setenv("TIDEMARK_YES", "1")
+	if code, out, messages := tidemark(t, "", "mend", "--data", damagedSite(t, "POOLS")); code != 5 {
+		t.Errorf("exit code %d, %s%s", code, out, messages)
+	}
+}
