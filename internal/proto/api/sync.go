@@ -171,6 +171,8 @@ var (
 type VerifyRequest struct {
 	// Repair repairs the damaged side from the other. Where that is unknown, the replica takes the source's content.
 	Repair bool `json:"repair"`
+	// SilenceSeconds, if positive, shortens the wait for a source that does not answer. Releases up to 0.3.0 refuse it.
+	SilenceSeconds float64 `json:"silence_seconds,omitempty"`
 }
 
 // Verified is the result of a comparison. Everything was compared at Position or after it. An object that no later

@@ -475,13 +475,21 @@ checksums cannot tell, the replica takes the source's blocks.
 
 --timeout limits the time without a progress report, not the total time. A
 replica with 'mirror set --delay' takes at least that delay. 'mirror set
---limit' applies to the bytes that the replica reads.`,
+--limit' applies to the bytes that the replica reads. It waits a minute for a
+source that does not answer; a --timeout other than the default can shorten that.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			name, err := admin.ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
-			v, err := api.MirrorVerify.Call(ctx, c.withProgress(name, "verifying "+name.String()), api.VerifyRequest{Repair: repair})
+			host, request := c.withProgress(name, "verifying "+name.String()), api.VerifyRequest{Repair: repair}
+			if c.timeout != defaultTimeout { // by default, hours of work outlast a restart of the source
+				request.SilenceSeconds = c.timeout.Seconds()
+			}
+			v, err := api.MirrorVerify.Call(ctx, host, request)
+			if rpc.IsUnknownField(err) { // of a release up to 0.3.0
+				v, err = api.MirrorVerify.Call(ctx, host, api.VerifyRequest{Repair: repair})
+			}
 			if err != nil {
 				return err
 			}

@@ -67,7 +67,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
-// query calls send with the current source. It retries for up to Timeouts.Verify while the source is unreachable, and
+// query calls send with the current source. It retries for up to v.silence while the source is unreachable, and
 // indefinitely while the copy is paused.
 func (v *verification) query(ctx context.Context, send queryFunc) (at events.Position, err error) {
 	for started := time.Now(); ; {
@@ -84,8 +84,8 @@ func (v *verification) query(ctx context.Context, send queryFunc) (at events.Pos
 			started = time.Now()
 		case !isTransient(err):
 			return 0, err
-		case time.Since(started) > v.dir.Timeouts.Verify:
-			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.dir.Timeouts.Verify, err)
+		case time.Since(started) > v.silence:
+			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.silence, err)
 		}
 		wait.Sleep(ctx, 10*laggingRetryDelay)
 	}
@@ -106,7 +106,7 @@ func isTransient(err error) bool {
 }
 
 // await waits until done is closed, or this copy has applied everything up to upTo, after which done can no longer be
-// closed. It reports whether done was closed. It fails if the source is silent for Timeouts.Verify.
+// closed. It reports whether done was closed. It fails if the source is silent for v.silence.
 func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (closed bool, err error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -126,7 +126,7 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 			if v.status.IsHalted() {
 				silenceStart = time.Now()
 			}
-			if min(quiet, time.Since(silenceStart)) > v.dir.Timeouts.Verify {
+			if min(quiet, time.Since(silenceStart)) > v.silence {
 				return false, fault.New(fault.Timeout, "no message from the source for %s", quiet.Round(time.Second))
 			}
 		case <-ctx.Done():

@@ -80,7 +80,10 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 			cancel(nil)
 		}
 	}()
-	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress}
+	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress, silence: vr.dir.Timeouts.Verify}
+	if r.SilenceSeconds > 0 && r.SilenceSeconds < v.silence.Seconds() {
+		v.silence = time.Duration(r.SilenceSeconds * float64(time.Second))
+	}
 	v.name, v.digester = rand.Text(), own.Store.NewDigester()
 	v.pace = job.NewMeter(job.Rule{}, v.limit)
 	v.found.Mismatches = []api.Mismatch{}
@@ -114,6 +117,7 @@ type verification struct {
 	status   *follow.Status
 	own      *follow.Copy
 	repair   bool
+	silence  time.Duration // how long the source may fail to answer
 	progress func(rpc.Progress)
 	name     string // by which the source remembers what it has read for it
 	digester *store.Digester
