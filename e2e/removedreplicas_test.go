@@ -92,3 +92,34 @@ func TestAdviceForAHistoryGoesToThePrimary(t *testing.T) {
 		obey(t, parts[1])
 	}
 }
+
+// The primary's site answers, and cannot open its copy.
+func TestReplicaOfADamagedPrimaryIsKept(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := pair(t)
+	east.createImage("vms/a/disk", "1MiB")
+	west.must("mirror", "add", "vms/a")
+	awaitLevel(t, east, west, "vms/a")
+	metadata, err := filepath.Glob(filepath.Join(east.data(), "*", string(east.directoryID("vms/a")), "meta.db"))
+	if err != nil || len(metadata) != 1 {
+		t.Fatal(metadata, err)
+	}
+	east.terminate()
+	if r := west.run("mirror", "verify", "vms/a", "--timeout", "3s"); !contains(r.stderr, "the source did not answer for 3s") {
+		t.Error(r)
+	}
+	if err := os.WriteFile(metadata[0], incompressible(8192), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	east.start()
+	west.must("mirror", "pause", "vms/a") // so that it reports no outage
+	await(t, waitTimeout, "the replica is paused", func() error {
+		status := west.must("mirror", "status", "vms/a", "-o", "json")
+		return unless(!contains(status, `"outage"`), "%s", status)
+	})
+	west.must("mirror", "remove", "vms/a")
+	if kept := query[[]api.Directory](west, "mirror", "removed"); len(kept) != 1 {
+		t.Error("the only good copy is deleted")
+	}
+}

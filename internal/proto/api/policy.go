@@ -279,6 +279,8 @@ type PeerCopy struct {
 	Other bool `json:"other,omitempty"`
 	// Promoting is set while it is about to own the directory.
 	Promoting bool `json:"promoting"`
+	// Unserved is set if the site answers, but none of its nodes has the copy open.
+	Unserved bool `json:"unserved,omitempty"`
 	// Position is how far that site's journal of the directory reaches. It is set only for a replica.
 	Position events.Mark `json:"position"`
 	// Error is why the site is unreachable, or cannot report its position.

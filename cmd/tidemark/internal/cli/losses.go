@@ -24,10 +24,10 @@ func (in invocation) status(ctx context.Context, d api.Directory) (api.Status, e
 	return api.DirectoryStatus.Call(ctx, in.site.HostOnce(d), api.Nothing{})
 }
 
-// answeringPrimary returns the other site that answers as a directory's primary, or "".
-func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, status api.Status) (string, error) {
+// answeringPrimary returns the other site that answers as a directory's primary, or "". With serving, its copy must be open.
+func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, status api.Status, serving bool) (string, error) {
 	copies, err := api.MirrorPeers.Call(ctx, in.site, events.DirectoryName{Pool: d.Pool, Path: d.Path})
-	if primary, ok := lists.Find(copies, api.PeerCopy.IsPrimary); ok {
+	if primary, ok := lists.Find(copies, func(p api.PeerCopy) bool { return p.IsPrimary() && (!serving || !p.Unserved) }); ok {
 		return primary.Site, nil
 	}
 	isPeer := slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Site == status.Primary })
@@ -42,7 +42,7 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	if d.Role == events.Master && status.Replaced == nil {
 		return "", nil
 	}
-	primary, err := in.answeringPrimary(ctx, d, status)
+	primary, err := in.answeringPrimary(ctx, d, status, false)
 	if primary == "" {
 		return "", err
 	}
@@ -78,7 +78,7 @@ func replicaLoss(ctx context.Context, in invocation, d api.Directory) (string, e
 		return "", err
 	}
 	var losses []string
-	primary, err := in.answeringPrimary(ctx, d, status)
+	primary, err := in.answeringPrimary(ctx, d, status, true)
 	if (primary == "" || status.Outage != nil) && status.Contents != nil && status.Contents.Images > 0 {
 		losses = append(losses, "no primary answers, so this may be the last copy of "+contentsText(status.Contents))
 	}

@@ -108,6 +108,7 @@ func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 		if history != "" {
 			at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: c.self}
 			theirs, err := at.Identity(ctx)
+			result.Unserved = err != nil
 			if result.Other = err == nil && theirs != "" && theirs != history; result.Other {
 				return nil
 			}

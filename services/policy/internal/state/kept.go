@@ -49,8 +49,8 @@ func KeptText(name events.DirectoryName) string {
 	return fmt.Sprintf("the replica was removed here, and its copy is kept: %s", hints.Kept(name))
 }
 
-// PrimaryMayBeLost reports whether no peer answers as a directory's primary, and one that could be does not answer.
+// PrimaryMayBeLost reports whether no peer serves a directory as its primary, although one is or may be that.
 func PrimaryMayBeLost(copies []api.PeerCopy) bool {
-	return !slices.ContainsFunc(copies, api.PeerCopy.IsPrimary) &&
-		slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Error != "" && p.Role == "" })
+	return !slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.IsPrimary() && !p.Unserved }) &&
+		slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.IsPrimary() || p.Error != "" && p.Role == "" })
 }
