@@ -35,7 +35,7 @@ func TestPrimaryClassifiesAReplica(t *testing.T) {
 		"dead in its first sync":        {record{Mark: head, Copying: true}, replicaStats{lastSeen: ago(8)}, api.ReplicaSilent},
 		"disconnected":                  {record{Mark: old, State: events.ClientDisconnected}, replicaStats{lastSeen: ago(8)}, api.ReplicaDisconnected},
 	} {
-		if got := c.vitals.classify(c.record, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want {
+		if got := c.vitals.classify(c.record, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want || got.Copying != c.record.Copying {
 			t.Errorf("%s: %+v, want %s", name, got, c.want)
 		}
 	}

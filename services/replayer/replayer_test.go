@@ -284,6 +284,9 @@ func TestDamagedMessageStopsTheFollower(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "west says what is wrong", s.is(t, follow.Errored, "checksum is wrong"))
+	if s.followers.Get(westID).Status.Describe().Broken {
+		t.Error("the source's damage counts as the copy's")
+	}
 	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Errorf("west went on to %v", got.Position)
 	}

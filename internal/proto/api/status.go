@@ -136,6 +136,8 @@ type Replica struct {
 	SameSite bool `json:"same_site,omitempty"`
 	// NeverSeen is set if the replica has been silent since the primary opened the directory, and perhaps for longer.
 	NeverSeen bool `json:"never_heard,omitempty"`
+	// Copying is set until its first sync or resync has ended, whatever its state. Releases up to 0.3.0 do not send it.
+	Copying bool `json:"copying,omitempty"`
 	// Lag counts up to the replica's last checkpoint: it may have received more.
 	Lag
 }
@@ -191,6 +193,8 @@ type Status struct {
 	Outage *Outage `json:"outage,omitempty"`
 	// Unpromotable is set at a replica that is not complete, or is a second copy at its primary's site.
 	Unpromotable bool `json:"unpromotable,omitempty"`
+	// Broken is set at a replica whose copy has failed, so that only a resync helps. Releases up to 0.3.0 do not send it.
+	Broken bool `json:"broken,omitempty"`
 	// State is, at the owner, a state of services/journal, or full in place of ready while writers wait for space. At a
 	// follower it is a state of services/replayer, or stalled.
 	State string `json:"state"`

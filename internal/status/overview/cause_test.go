@@ -163,3 +163,29 @@ func TestProtectionGoesByWhatExists(t *testing.T) {
 	s.Reports.addProtection(api.Report{Protection: ProtectionOf(reported[:10], s.At)})
 	want("unknown" + whole)
 }
+
+func TestPartOfAReplicaIsNoProtection(t *testing.T) {
+	s := twenty(func(i int, s *api.Status) {
+		if s.Contents = (&api.Contents{Images: 1}); i < 10 {
+			s.Replicas = []api.Replica{{State: api.ReplicaSilent, Copying: true}}
+		} else {
+			s.Role, s.State, s.Quarantined = events.Slave, Replaying, []api.Quarantine{{Image: "disk"}}
+		}
+	})
+	if got := s.Protection()[0].Replica; got.None != 20 {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestResyncWidensOnlyIfTheTreeWouldDoIt(t *testing.T) {
+	two := func(state, flags string, broken bool) Survey {
+		return twenty(func(i int, s *api.Status) {
+			if i < 2 {
+				s.Role, s.State, s.Broken, s.Error = events.Slave, state, broken, "run `tidemark mirror resync "+flags+s.Name+"`"
+			}
+		})
+	}
+	wantCommands(t, two(Errored, "", true), "mirror resync vms/prod/...")
+	wantCommands(t, two(Errored, "", false), "mirror resync vms/prod/0 && tidemark mirror resync vms/prod/1")
+	wantCommands(t, two(Disconnected, "--from west ", false), "mirror resync --from west vms/prod/0 && tidemark mirror resync --from west vms/prod/1")
+}

@@ -135,13 +135,20 @@ func (g *grouping) widened(warnings []Warning, directories []string) string {
 	case step.Is("mirror status", "mirror retained", "mirror dirmap", "journal status", "cluster status", "schedule list", "client list", "image list",
 		"history "+anyDirectory):
 		return forScopes(step, enclosing(directories))
-	case step.Is("mirror resync"): // of a tree, it takes only the directories that need it
+	case step.Is("mirror resync") && !slices.Contains(step, "--from") && !slices.ContainsFunc(directories, g.treeResyncOmits):
+		// Of a tree, it takes only the directories that need it.
 		return forScopes(step, g.exactly(directories, func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }))
 	case step.Is("mirror add", "mirror set", "mirror resume", "mirror verify", "mirror promote "+anyDirectory,
 		"cluster set", "history set", "schedule run", "client clear", "scrub "+anyDirectory):
 		return forScopes(step, g.exactly(directories, func(api.Directory) bool { return false }))
 	}
 	return forScopes(step, lists.Map(directories, hints.Directory))
+}
+
+// treeResyncOmits reports whether a replica is resynced only if it is named alone.
+func (g *grouping) treeResyncOmits(directory string) bool {
+	row := g.rows[directory]
+	return row != nil && row.Role == events.Slave && !row.NeedsResync()
 }
 
 func (row Row) needsNoResync() bool {

@@ -51,10 +51,11 @@ type Mirror struct {
 	Replaces *api.Replacement `json:"replaces,omitempty"`
 	// Ahead is, at a replica, what a forced promotion would lose as far as it is known.
 	Ahead *api.Ahead `json:"ahead,omitempty"`
-	// Demoted, Outage and Unpromotable are as in [api.Status].
+	// Demoted, Outage, Unpromotable and Broken are as in [api.Status].
 	Demoted      bool        `json:"demoted,omitempty"`
 	Outage       *api.Outage `json:"outage,omitempty"`
 	Unpromotable bool        `json:"unpromotable,omitempty"`
+	Broken       bool        `json:"broken,omitempty"`
 	// Conflicts is as in [api.Status].
 	Conflicts []api.ConflictImage `json:"conflict_images,omitempty"`
 	api.Replication
@@ -129,6 +130,11 @@ func SettingsText(d api.Directory) string {
 // isPaused reports whether the copy is stopped because an operator paused it.
 func (m Mirror) isPaused() bool { return m.Role == events.Slave && m.Paused && m.State == Stopped }
 
+// NeedsResync reports whether a replica is known to need a resync.
+func (m Mirror) NeedsResync() bool {
+	return m.Broken || m.State == SplitBrain || m.State == Disconnected || m.State == Replaying && len(m.Quarantined) > 0
+}
+
 // primaryPrefix precedes a primary's own state in its description.
 const primaryPrefix = "local copy is primary: "
 
@@ -168,7 +174,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Followers)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
-		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces,
+		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces, Broken: s.Broken,
 	}
 	if s.Role == events.Master {
 		m.Description = primaryPrefix + s.State

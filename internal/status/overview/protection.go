@@ -111,11 +111,13 @@ func (row Row) replicaAges() (ages []float64) {
 	switch {
 	case row.State == SplitBrain || row.Unpromotable || row.Replaced != nil:
 		return nil
+	case row.Role != events.Master && len(row.Quarantined) > 0: // its lag does not count what such an image lacks
+		return nil
 	case row.Role != events.Master:
 		return []float64{row.Lag.Seconds}
 	}
 	for _, r := range row.Replicas {
-		if !r.SameSite && r.State != api.ReplicaSyncing && (row.Replaces == nil || row.Replaces.Site != r.Site) {
+		if !r.SameSite && !r.Copying && r.State != api.ReplicaSyncing && (row.Replaces == nil || row.Replaces.Site != r.Site) {
 			ages = append(ages, max(r.Seconds, r.SilentFor))
 		}
 	}

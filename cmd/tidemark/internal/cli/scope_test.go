@@ -97,7 +97,8 @@ func TestWhatTheResyncOfATreeTouches(t *testing.T) {
 	replica := func(state, err string) overview.Mirror {
 		return overview.Mirror{Role: events.Slave, State: state, Error: err}
 	}
-	damaged := replica(overview.Errored, "bad checksum; `tidemark mirror resync vms/a` rebuilds this copy")
+	damaged, quarantined := replica(overview.Errored, "bad checksum"), replica(overview.Replaying, "")
+	damaged.Broken, quarantined.Quarantined = true, []api.Quarantine{{Image: "disk"}}
 	for name, test := range map[string]struct {
 		choice  resyncChoice
 		state   overview.Mirror
@@ -110,6 +111,8 @@ func TestWhatTheResyncOfATreeTouches(t *testing.T) {
 		"resyncing":           {resyncChoice{}, replica(overview.Resync, ""), false},
 		"disconnected":        {resyncChoice{}, replica(overview.Disconnected, "trimmed"), true},
 		"split":               {resyncChoice{}, replica(overview.SplitBrain, "diverged"), true},
+		"quarantined":         {resyncChoice{}, quarantined, true},
+		"primary is damaged":  {resyncChoice{}, replica(overview.Errored, "site east: run `tidemark mirror resync vms/a`"), false},
 		"damaged":             {resyncChoice{}, damaged, true},
 		"damaged, to be kept": {resyncChoice{mustKeep: true}, damaged, false},
 		"primary":             {resyncChoice{}, overview.Mirror{Role: events.Master, State: overview.SplitBrain}, false},

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/admin"
@@ -54,13 +53,13 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 	for _, m := range r.members {
 		state := states[m.Name]
 		m.skipped, m.err = choice.skip(state)
-		if !r.flags.Changed("keep-refused") && !needsRebuild(state) {
+		if !r.flags.Changed("keep-refused") && !state.Broken {
 			m.implied = "keep-refused"
 		}
 		m.atStake = resyncStake(state, choice.mustKeep || m.implied != "")
 	}
 	inParallel(r.chosen(), admin.ConcurrentCallsMax, func(m *treeMember) {
-		if state := states[m.Name]; m.Role == events.Master || state.Demoted && !needsRebuild(state) {
+		if state := states[m.Name]; m.Role == events.Master || state.Demoted && !state.Broken {
 			ctx, cancel := context.WithTimeout(ctx, r.timeout)
 			defer cancel()
 			var copies []api.PeerCopy
@@ -101,11 +100,11 @@ func (c resyncChoice) skip(m overview.Mirror) (string, error) {
 	switch {
 	case m.Role == events.Master && !c.yields:
 		return resyncNeedsKeep, nil
-	case needsRebuild(m) && c.mustKeep:
+	case m.Broken && c.mustKeep:
 		return "", fault.New(fault.Busy, "its copy is damaged, and cannot be kept as conflict images: resync it without --keep-refused")
 	case m.State == overview.Resync:
 		return resyncRuns, nil
-	case m.Role == events.Master, m.Demoted, needsRebuild(m), m.State == overview.SplitBrain, m.State == overview.Disconnected:
+	case m.Role == events.Master, m.Demoted, m.NeedsResync():
 		return "", nil
 	case m.Error != "", isStarting(m):
 		return "", fault.New(fault.NotReady, "whether it needs a resync is not known: %s", cmp.Or(m.Error, "it has not heard its primary yet"))
@@ -140,11 +139,6 @@ func resyncStake(m overview.Mirror, kept bool) string {
 		return "gives up " + what + ", and keeps it as conflict images"
 	}
 	return "gives up " + what + " for good"
-}
-
-// needsRebuild reports whether a replica's copy is damaged. Only its advice tells that from an error that passes.
-func needsRebuild(m overview.Mirror) bool {
-	return m.Role == events.Slave && m.State == overview.Errored && strings.Contains(m.Error, " mirror resync ")
 }
 
 // promotedHereLast reports whether this site has the later promotion of a split brain.

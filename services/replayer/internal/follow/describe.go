@@ -73,6 +73,7 @@ func (st *Status) Describe() api.Status {
 		s.Error = st.err.Error()
 	}
 	st.describeHalt(&s)
+	s.Broken = s.State == string(Errored) && errors.As(st.err, new(BrokenError))
 	if s.FullDisk = diskspace.FullDisk(full); full != nil && s.Error == "" {
 		s.Error = cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed")
 	}

@@ -63,5 +63,13 @@ func IsBroken(err error) bool {
 		errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
 }
 
+// BrokenError marks an error for which [IsBroken] holds as one of this copy. A source can reply with such errors too.
+type BrokenError struct{ Err error }
+
+func (e BrokenError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the cause.
+func (e BrokenError) Unwrap() error { return e.Err }
+
 // ErrCaughtUp ends a replay that has reached its target.
 var ErrCaughtUp = errors.New("the copy has caught up with its source")

@@ -122,7 +122,7 @@ func (f *Follower) withHint(err error) error {
 	}
 	at := f.Dir.Here()
 	at.Broken = true
-	return fmt.Errorf("%w; `%s` rebuilds this copy", err, hints.Resync(f.Dir.Name, at, f.Status.Primary.LastSite()))
+	return fmt.Errorf("%w; `%s` rebuilds this copy", follow.BrokenError{Err: err}, hints.Resync(f.Dir.Name, at, f.Status.Primary.LastSite()))
 }
 
 // disconnect stops following, and blocks until the directory is released or an automatic resync has run. POSITIONS
