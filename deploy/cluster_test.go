@@ -16,7 +16,7 @@ import (
 )
 
 // TestNodeUnitsFormASite runs three times what the unit of a node runs, with its folders and ports moved.
-// With the README's variables, another host reaches each of them.
+// With the manual's variables, another host reaches each of them.
 func TestNodeUnitsFormASite(t *testing.T) {
 	sitetest.Medium(t)
 	m := newMachine(t)
@@ -60,7 +60,7 @@ func TestNodeUnitsFormASite(t *testing.T) {
 	nodes[0].stop(t)
 }
 
-// TestComposedClusterTakesOver starts the compose file as the README says, and kills the container that is written to.
+// TestComposedClusterTakesOver starts the compose file as the manual says, and kills the container that is written to.
 func TestComposedClusterTakesOver(t *testing.T) {
 	sitetest.Long(t)
 	if exec.Command("docker", "info").Run() != nil || os.Geteuid() != 0 {

@@ -12,12 +12,16 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// shellOf returns what the sh fences below a heading of README.md say, up to the next one.
+// shellOf returns what the sh fences below a heading of the pages on installing say, up to the next one.
 func shellOf(t *testing.T, heading string) string {
 	t.Helper()
-	text, err := os.ReadFile("README.md")
-	if err != nil {
-		t.Fatal(err)
+	var text []byte
+	for _, name := range []string{"../docs/start/install.md", "../docs/guides/own-nats.md"} {
+		page, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = append(text, page...)
 	}
 	var script strings.Builder
 	here, inside := false, false
@@ -32,12 +36,12 @@ func shellOf(t *testing.T, heading string) string {
 		}
 	}
 	if script.Len() == 0 {
-		t.Fatalf("README.md has no commands below %q", heading)
+		t.Fatalf("the manual has no commands below %q", heading)
 	}
 	return script.String()
 }
 
-// machine stands for one that the README's commands are said at.
+// machine stands for one that the manual's commands are said at.
 type machine struct {
 	t          *testing.T
 	repository string // a copy: the commands write there
@@ -110,7 +114,7 @@ func (m *machine) called(name string) (words []string) {
 	return words
 }
 
-// TestReadmeInstalls says the README's commands: what is enabled was installed, the NATS
+// TestReadmeInstalls says the manual's commands: what is enabled was installed, the NATS
 // server reads the configuration that comes of it, with a user for each key, and the seeds are
 // for their owner alone.
 func TestReadmeInstalls(t *testing.T) {

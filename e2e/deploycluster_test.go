@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// hosts are the three hosts of a site on an external NATS cluster, as deploy/README.md installs them.
+// hosts are the three hosts of a site on an external NATS cluster, as docs/guides/own-nats.md installs them.
 type hosts []*installation
 
 func installCluster(t *testing.T, name string) (all hosts) {

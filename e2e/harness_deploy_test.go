@@ -34,7 +34,7 @@ const deployFolder = "../deploy"
 // services are those that have a unit each.
 var services = []string{"policy", "notifier", "journal", "replayer"}
 
-// installation is a site as deploy/README.md installs it: a NATS server by the configuration
+// installation is a site as docs/guides/own-nats.md installs it: a NATS server by the configuration
 // there, and each service by its unit. Only folders, addresses and keys differ.
 type installation struct {
 	*site

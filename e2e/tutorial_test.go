@@ -36,7 +36,7 @@ func TestTutorial(t *testing.T) {
 		}
 	})
 	count := func(file, text string) int { return strings.Count(textOf(filepath.Join(folder, file)), text) }
-	turningPoint, turns := regexp.MustCompile(`mirror demote|kill -9|mirror resync|touch stop|rm -r`), 0
+	turningPoint, turns := regexp.MustCompile(`west failover|kill -9|failback|touch stop|rm -r`), 0
 	for _, step := range pageSteps(strings.NewReplacer(ports...).Replace(page)) {
 		switch turningPoint.FindString(step.commands) {
 		case "":

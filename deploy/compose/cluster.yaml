@@ -1,5 +1,5 @@
 # One site of three nodes on one host: to try a take-over, and as the pattern for three hosts.
-# README.md in the folder above says what must be next to this file, and how it is made:
+# docs/start/install.md says what must be next to this file, and how it is made:
 #
 #   keys/cluster.secret   the secret by which the nodes authenticate each other
 #   data/n1, n2, n3       each node's data folder

@@ -1,5 +1,5 @@
-# One site: a NATS server, and each service in a container of its own. README.md in the
-# folder above says what must be next to this file, and how it is made:
+# One site: a NATS server, and each service in a container of its own. docs/start/install.md
+# says what must be next to this file, and how it is made:
 #
 #   nats/       ../nats with this site's users.conf
 #   keys/       the seeds of the services, one file each; the token for metrics and dashboard
