@@ -70,9 +70,6 @@ func (w *splitBrainWatch) poll(ctx context.Context) {
 			continue
 		}
 		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
-			defer cancel()
-			detour.Settle(ctx, conn)
 			if err := w.queryPeer(ctx, conn, s); err != nil {
 				w.deps.Log.Debug("peer not watched", "site", s.peer.Site, "error", err)
 			}
@@ -168,9 +165,13 @@ func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 	}
 }
 
-// queryPeer checks a peer's copies of the survey's directories.
+// queryPeer checks a peer's copies of the survey's directories. Those that a round has no time for wait for a later one. A
+// comparison has a timeout of its own: if it were cut short, a fail-back could not tell whether guests have written.
 func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
-	list, err := sharedDirectories(ctx, conn, s.peer)
+	round, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
+	defer cancel()
+	detour.Settle(round, conn)
+	list, err := sharedDirectories(round, conn, s.peer)
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}
@@ -185,6 +186,11 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 		}
 		at := host.RemoteCopy{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.deps.Node.Site.UUID}
 		group.Go(func() error {
+			if err := round.Err(); err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
+			defer cancel()
 			if err := d.compareWithPeer(ctx, at, list[i].Role == events.Master); err != nil {
 				d.dir.Log.Debug("directory not watched", "site", s.peer.Site, "error", err)
 			}
