@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -138,7 +140,7 @@ func TestReplacedPrimaryDoesNotComeBack(t *testing.T) {
 			t.Errorf("site %s has reported a split brain: %v", s.name, found)
 		}
 	}
-	east.must("mirror", "promote", "--force", "vms/g2")
+	east.must("mirror", "promote", "--force", "vms/g2/...")
 	east.kill()
 	east.start()
 	east.expectPrefix("vms/g0/disk", "west")
@@ -293,4 +295,40 @@ func TestReplacedPrimaryInASecondDisaster(t *testing.T) {
 	east.start()
 	east.put("vms/a/disk", 0, []byte("east"))
 	east.put("vms/b/disk", 0, []byte("east"))
+}
+
+// During an upgrade, policy may accept a record that the journal service does not write.
+func TestForcedFailOverAtAnOlderJournalService(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := startSite(t, "east"), newSite(t, "west")
+	west.serve("log", "--services", "policy,notifier", "--nats-listen", west.nats, "--http", west.http).awaitReady(t)
+	present := west.binary
+	west.binary = thirdRelease.program(t)
+	west.process = west.serve("hosts", "--services", "journal,replayer", "--nats-url", west.url(), "--nbd", "unix:"+west.socket, "--http", "")
+	west.process.awaitReady(t)
+	west.binary = present
+	peers(t, "vms", east, west)
+	followAll(t, east, west, "vms/a")
+	west.must("mirror", "set", "vms/a", "--synchronous", "--when-away", "wait")
+	east.kill()
+	if r := west.run("failover", "--force", "vms", "-o", "json"); r.code != 0 || !contains(r.stdout, "cannot record") {
+		t.Fatal(r)
+	}
+	west.put("vms/a/disk", 0, []byte("west"))
+}
+
+// The round of the watch ends during the comparison, as it does for some of many directories on any link.
+func TestReplacedPrimariesAreComparedOverASlowLink(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west, wire := oneWayPair(t)
+	followAll(t, east, west, "vms/a")
+	west.must("mirror", "pause", "vms/a")
+	east.put("vms/a/disk", 0, []byte("east"))
+	east.kill()
+	west.replacePrimary("vms/a")
+	wire.SetSpeed(faultlink.Speed{RoundTrip: 1300 * time.Millisecond})
+	east.start()
+	east.expectWrittenAfter("vms/a", api.WrittenNo)
 }

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -12,14 +13,24 @@ import (
 )
 
 // PromoteReplacing is a forced [Client.Promote] that also records which primary it replaces, so that this does not come
-// back as one. recorded is false if policy runs a release up to 0.3.0, which promotes without the record.
-func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName) (d api.Directory, recorded bool, err error) {
-	d, err = c.promote(ctx, api.Promote{DirectoryName: name, Force: true, Replace: true})
+// back as one. site is this site's UUID. recorded is false if a service of a release up to 0.3.0 took part: its policy
+// refuses the request for the record, and its other services ignore it.
+func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName, site string) (recorded bool, err error) {
+	d, err := c.promote(ctx, api.Promote{DirectoryName: name, Force: true, Replace: true})
 	if rpc.IsUnknownField(err) {
-		d, err = c.Promote(ctx, name, true)
-		return d, false, err
+		_, err = c.Promote(ctx, name, true)
+		return false, err
 	}
-	return d, err == nil, err
+	if err != nil {
+		return false, err
+	}
+	history, err := api.HistoryRead.Call(ctx, c.HostOnce(d), api.HistoryRequest{Site: site})
+	for _, t := range history.Tags {
+		if t.Reason == events.TagForced || t.Reason == events.TagPromoted { // an orderly one was under way, and needs no record
+			recorded = t.Reason == events.TagPromoted || t.Note().Replaces
+		}
+	}
+	return recorded, err
 }
 
 // promote sends a promotion and waits for it. For policy a replaced primary is primary already, so its owner promotes it.
@@ -51,6 +62,18 @@ func (c *Client) Replacement(ctx context.Context, d api.Directory) *api.Replacem
 	defer cancel()
 	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 	return status.Replaced
+}
+
+// ReplacedAmong is [Client.Replacement] for many directories, with one timeout for all, because a node may hang.
+func (c *Client) ReplacedAmong(ctx context.Context, all []api.Directory) map[events.DirectoryID]bool {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
+	defer cancel()
+	replaced := map[events.DirectoryID]bool{}
+	primaries := slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return d.Role != events.Master })
+	for _, a := range CallHosts(ctx, c, primaries, api.DirectoryStatus) {
+		replaced[a.Directory.ID] = a.Reply.Replaced != nil
+	}
+	return replaced
 }
 
 // overrule promotes a replaced primary, and waits until it is open again.

@@ -5,10 +5,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/failover"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // storeContexts gives the test the contexts east and west.
@@ -81,4 +84,49 @@ func TestFailedPromotionIsRolledBack(t *testing.T) {
 	p.must(p.east, "", "mirror", "demote", "vms/a")
 	expectMove(t, "--context west failover vms --timeout 12s", 5, "rolled_back")
 	p.must(p.east, "", "snap", "create", "vms/a@writable")
+}
+
+// Without the consent of a third site, neither a promotion nor its roll-back succeeds.
+func TestFailoverDemotesNoMoreAfterAFailedSwitch(t *testing.T) {
+	sitetest.Long(t)
+	p := mirroredPair(t, "vms/a", "vms/b", "vms/c", "vms/d", "vms/e", "vms/f")
+	north := startServe(t, "--data", t.TempDir(), "--site", "north")
+	p.must(north, "", "pool", "create", "vms")
+	for _, s := range []*serving{p.east, p.west} {
+		p.must(north, p.must(s, "", "mirror", "peer", "create-token", "vms"), "mirror", "peer", "import-token", "vms")
+	}
+	here := admin.New(admin.Config{URL: p.west.values["nats"]})
+	defer here.Close()
+	scope, _ := admin.ParsePoolScope("vms")
+	loseNorth := sync.OnceFunc(func() { north.stop(t) })
+	m, err := failover.New(t.Context(), failover.Config{
+		Goal: failover.Goal{Scope: scope}, Here: here, From: admin.New(admin.Config{URL: p.east.values["nats"]}), Timeout: 12 * time.Second,
+		Find: func(api.Peer) []*admin.Client { return nil },
+		Progress: func(stage string, _, _ int) {
+			if stage == "promoting" {
+				loseNorth()
+			}
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	if plan, err := m.Check(t.Context()); err != nil || plan.Err != nil {
+		t.Fatal(err, plan.Err)
+	}
+	report, err := m.Run(t.Context())
+	if n := lists.Count(report.Directories, func(o failover.Outcome) bool { return o.Result == failover.NoPrimary }); err == nil || n == 0 || n == len(report.Directories) {
+		t.Fatalf("%d directories are primary nowhere: %v", n, err)
+	}
+}
+
+func TestFailoverOfATreeNeedsTheOtherSitesList(t *testing.T) {
+	sitetest.Long(t)
+	p := mirroredPair(t, "vms/a")
+	p.storeContexts()
+	p.must(p.west, "", "dir", "create", "vms/unknown")
+	p.west.stop(t)
+	expectMove(t, "--context east failover vms", 5, "already_primary")
+	expectMove(t, "--context east failover vms/a", 0, "already_primary")
 }

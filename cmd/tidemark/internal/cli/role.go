@@ -114,12 +114,11 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 	if len(all) == 0 && scope.Path != "/" { // scripts rely on success for an empty pool
 		return fault.New(fault.NotFound, "%s matches no directory at this site", scope)
 	}
-	var dirs []api.Directory
-	for _, d := range all {
-		if d.Role != v.role || v.role == events.Master && s.Replacement(ctx, d) != nil {
-			dirs = append(dirs, d)
-		}
+	var replaced map[events.DirectoryID]bool
+	if v.role == events.Master {
+		replaced = s.ReplacedAmong(ctx, all)
 	}
+	dirs := slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return d.Role == v.role && !replaced[d.ID] })
 	changes, errs := make([]roleChange, len(dirs)), make([]error, len(dirs))
 	slots := make(chan struct{}, roleChangesMax)
 	var changing sync.WaitGroup

@@ -194,6 +194,9 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	switch {
 	case !g.Back:
 		return g.needsFailback(p)
+	case replaced(&p.here) && p.there.status.Primary == g.site && p.there.status.State == stateReplaying:
+		return because(Blocked, "site %s has given up its promotion and follows this site, which is still replaced", p.peer.Site).
+			try(hints.Command("mirror", "promote", "--force", p.target()))
 	case replaced(&p.here) && p.here.status.Sides() == nil && p.there.exists():
 		return because(Unknown, "its histories here and at site %s have not been compared yet", p.peer.Site)
 	case g.Keep == g.site:

@@ -125,6 +125,7 @@ func TestDecide(t *testing.T) {
 		{"replaced, written after", back, primary(after, wasReplaced), primary(), nil, Blocked},
 		{"replaced, removed there", back, primary(before, wasReplaced), none, nil, Blocked},
 		{"replaced, demoted there", back, primary(before, wasReplaced), replica(demoted), nil, Blocked},
+		{"replaced, given up there", back, primary(wasReplaced), replica(), func(p *pair) { p.there.status.Primary = "east" }, Blocked},
 		{"read during a switch", back, primary(), primary(), nil, Unknown},
 		{"other site down", back, primary(), none, silent, Blocked},
 		{"killed after yielding", back, replica(before), primary(), nil, Resync},
@@ -214,5 +215,35 @@ func TestReportAfterThisSiteHasDied(t *testing.T) {
 	}
 	if slices.ContainsFunc(r.Left, func(r Remark) bool { return r.Commands != nil }) {
 		t.Errorf("advice from an outdated view: %v", r.Left)
+	}
+}
+
+func TestReportAfterTheOtherSiteHasDied(t *testing.T) {
+	for _, sawThePromotion := range []bool{true, false} {
+		one, back := &task{}, Goal{Back: true}
+		one.update(&pair{here: replica(), there: primary(), peer: peerNamed("west")}, decision{step: Switch})
+		one.demoted = true
+		one.record(sawThePromotion, nil)
+		for range 2 {
+			p := &pair{here: primary(), peer: one.peer, silent: "no answer"}
+			if one.update(p, back.decide(p)); one.result(false) != Promoted {
+				t.Errorf("a directory that has moved is %s", one.result(false))
+			}
+		}
+	}
+}
+
+// A replica applies its backlog before its role changes, and policy refuses further promotions until then.
+func TestForcedPromotionUnderWayIsNoFailure(t *testing.T) {
+	for _, underWay := range []bool{true, false} {
+		var one task
+		for range attemptsMax {
+			p := &pair{here: replica(func(s *side) { s.Promoting = underWay })}
+			one.update(p, Goal{Force: true}.decide(p))
+			one.record(true, fault.New(fault.Busy, "refused"))
+		}
+		if one.failed() == underWay {
+			t.Errorf("under way %t: failed %t", underWay, one.failed())
+		}
 	}
 }

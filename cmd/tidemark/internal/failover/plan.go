@@ -60,9 +60,12 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	for _, c := range m.carries {
 		plan.addChores(c)
 	}
-	if m.count((*task).blocked) > 0 {
+	switch {
+	case m.count((*task).blocked) > 0:
 		plan.Err = m.obstacle()
-	} else if len(m.at(Skip)) == len(m.tasks) {
+	case !m.Force && m.Scope.Tree && m.view.silent != "":
+		plan.Err = fault.New(fault.Busy, "%s may have directories that this site lacks: %s", m.Scope, m.view.silent)
+	case len(m.at(Skip)) == len(m.tasks):
 		plan.Err = fault.New(fault.Busy, "%s has nothing to move: %s", m.Scope, m.tasks[0].why)
 	}
 	return plan, nil

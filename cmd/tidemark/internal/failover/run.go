@@ -51,6 +51,7 @@ type Config struct {
 type Move struct {
 	Config
 
+	siteUUID  string
 	peers     []*peer
 	theirs    []listing // by peer
 	available api.Available
@@ -110,7 +111,7 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.site = site.Name
+	m.site, m.siteUUID = site.Name, site.UUID
 	for _, p := range all {
 		if p.URL != "" && !p.SameSite {
 			m.peers = append(m.peers, &peer{Peer: p})
@@ -126,7 +127,7 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 	case m.Keep != "" && m.Keep != m.site && !slices.ContainsFunc(m.peers, func(p *peer) bool { return p.Site == m.Keep }):
 		return nil, fault.New(fault.Usage, "--keep %.100q: that is neither this site (%s) nor a peer of pool %s", m.Keep, m.site, m.Scope.Pool)
 	}
-	return m, m.connect(ctx, site.UUID)
+	return m, m.connect(ctx)
 }
 
 // withPeerTimeout keeps a forced move from waiting for a dead site.
@@ -163,7 +164,7 @@ func identify(ctx context.Context, c *admin.Client) (api.Site, error) {
 }
 
 // connect gives each peer the first client that leads to it.
-func (m *Move) connect(ctx context.Context, self string) error {
+func (m *Move) connect(ctx context.Context) error {
 	ctx, cancel := m.withPeerTimeout(ctx)
 	defer cancel()
 	if m.From != nil {
@@ -197,7 +198,7 @@ func (m *Move) connect(ctx context.Context, self string) error {
 		}
 		theirs, _ := api.PeerList.Call(ctx, p.client, api.Pool{Pool: p.scopeOf(m.Scope).Pool}) // without it, more gateways count as refused
 		for _, other := range theirs {
-			if other.Peer != self {
+			if other.Peer != m.siteUUID {
 				p.others += other.URL + ","
 			}
 		}
@@ -239,6 +240,9 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 
 // update takes in a round's result, and reports whether that is progress.
 func (t *task) update(p *pair, d decision) (progress bool) {
+	if d.passing && p.here.primary() && (t.demoted || t.sent == Promote) { // the other site went silent after the switch
+		d = decision{step: Done}
+	}
 	t.pair, t.decision, t.demoted = p, d, t.demoted && !p.there.primary()
 	if t.blockedRounds++; d.step != Blocked {
 		t.blockedRounds = 0
@@ -321,7 +325,7 @@ func (m *Move) act(ctx context.Context) (acted bool) {
 	acted = m.perform(ctx, m.at(Promote, Force), admin.ConcurrentCallsMax)
 	acted = m.perform(ctx, m.at(Add, Yield, Resync, Overrule), admin.ConcurrentCallsMax) || acted
 	m.askOperator()
-	if m.switching {
+	if m.switching && len(m.at(Promote)) == 0 { // what keeps one from being promoted may hit the next too
 		direct := slices.DeleteFunc(m.at(Switch), func(t *task) bool { return t.peer.client == nil })
 		acted = m.perform(ctx, direct, switchesMax) || acted
 	}
@@ -344,7 +348,8 @@ func (m *Move) showProgress() {
 	}
 }
 
-// perform takes the next step of some directories. It begins no more once a site has stopped answering.
+// perform takes the next step of some directories. It begins no more once a site has stopped answering, or a switch has
+// failed after its demotion.
 func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acted bool) {
 	var mu sync.Mutex
 	group, begin := errgroup.WithContext(ctx)
@@ -358,7 +363,7 @@ func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acte
 			mu.Lock()
 			defer mu.Unlock()
 			acted = t.record(taken, err) || acted
-			if m.showProgress(); unanswered(err) && !m.Force {
+			if m.showProgress(); unanswered(err) && !m.Force || t.step == Switch && t.demoted {
 				return err
 			}
 			return nil
@@ -378,7 +383,7 @@ func (t *task) record(taken bool, err error) (progress bool) {
 	switch t.err = err; {
 	case t.rolledBack: // its guests have paused once in vain
 		t.attempts = attemptsMax
-	case err != nil && !unanswered(err) && t.step != Promote:
+	case err != nil && !unanswered(err) && t.step != Promote && !t.here.Promoting:
 		t.attempts++
 	case err == nil && taken:
 		progress, t.sent, t.attempts = t.sent != t.step, t.step, 0

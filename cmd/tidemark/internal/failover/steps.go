@@ -102,7 +102,7 @@ func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here
 // force promotes without the other site.
 func (m *Move) force(ctx context.Context, t *task) error {
 	lost := admin.LossOf(t.here.status.Ahead)
-	_, recorded, err := m.Here.PromoteReplacing(ctx, t.name)
+	recorded, err := m.Here.PromoteReplacing(ctx, t.name, m.siteUUID)
 	if t.lost == nil || lost.Known {
 		t.lost = lost
 	}
