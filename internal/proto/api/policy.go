@@ -388,6 +388,10 @@ type Available struct {
 	Trees       []Tree               `json:"trees"` // that are followed
 }
 
+// ReasonRemovedHere begins the [AvailableDirectory.Reason] of a directory that this site leaves out on purpose. Clients
+// recognise it in the replies of every release, so it must not change.
+const ReasonRemovedHere = "it was removed here"
+
 // AvailableDirectory is a directory of another site, or an unreachable site.
 type AvailableDirectory struct {
 	Directory string `json:"directory"` // POOL/DIR; if empty, Error is why the site's directories are not listed

@@ -202,7 +202,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 			continue
 		}
 		d := at(name.Path)
-		d.excluded = strings.HasPrefix(row.Reason, "it was removed here") || row.Tree == "" && covers(available.Trees, name)
+		d.excluded = strings.HasPrefix(row.Reason, api.ReasonRemovedHere) || row.Tree == "" && covers(available.Trees, name)
 		for _, p := range peers {
 			switch {
 			case p.client != nil:

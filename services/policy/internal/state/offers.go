@@ -58,9 +58,9 @@ func (s *State) ClassifyOffer(o Offer) OfferDecision {
 	case !tree.Followed:
 		return OfferDecision{Reason: "it was not requested"}
 	case s.Trees.Excluded[o.Name]:
-		return OfferDecision{Reason: "it was removed here: `" + hints.Command("mirror", "add", o.Name.String()) + "` follows it again"}
+		return OfferDecision{Reason: api.ReasonRemovedHere + ": `" + hints.Command("mirror", "add", o.Name.String()) + "` follows it again"}
 	case s.isOrphaned(o):
-		return OfferDecision{Reason: "it was removed here, where it came from, and is primary nowhere"}
+		return OfferDecision{Reason: api.ReasonRemovedHere + ", where it came from, and is primary nowhere"}
 	case pool == nil:
 		return OfferDecision{Reason: NoPoolError(o.Name.Pool).Error()}
 	case pool.CheckCanFollow(o.Name.Pool) != nil:
