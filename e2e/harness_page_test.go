@@ -44,7 +44,7 @@ func (s pageStep) check(output string) error {
 			}
 		}
 		pattern := strings.ReplaceAll(strings.Join(words, " +"), ".* +", ".*")
-		if len(words) > 0 && !regexp.MustCompile("(?m)^"+pattern+" *$").MatchString(output) {
+		if len(words) > 0 && !regexp.MustCompile("(?m)^ *"+pattern+" *$").MatchString(output) {
 			return fmt.Errorf("the page shows\n%sbut the output is\n%s", line, output)
 		}
 	}
