@@ -89,7 +89,7 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 		advice = "give it what was written here, and move the work back there:"
 	case c.Condition == condition.ReplicaStalled && isSite(c.Warnings[0]):
 		verb, flags, moved = "failover", []string{"--force", "--dry-run"}, only((*Row).canTakeOver)
-		advice = "check the site and the link; if it is gone, see what a take-over loses, then omit --dry-run:"
+		advice = "check the site and the link; if it is gone, see what a fail-over loses, then omit --dry-run:"
 	case c.Condition == condition.SplitBrain, c.Condition == condition.PrimaryReplaced:
 		moved = only((*Row).promotedOver)
 		advice = "fetch what was written at the other site, and move the work back here:"

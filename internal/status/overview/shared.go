@@ -162,7 +162,7 @@ func silenceWarning(site string, rows []Row, m Map, now time.Time) Warning {
 	}
 	a.Message += "; stalled here: " + directoryNames(stalled)
 	if commands := takeOverCommands(site, rows, m.Pools); commands != "" {
-		a.Do += Or + "take over if it is gone for good: " + commands
+		a.Do += Or + "fail over if it is gone for good: " + commands
 	}
 	return a
 }

@@ -41,7 +41,7 @@ func TestDeadSiteIsOneLine(t *testing.T) {
 	want := Warn(condition.ReplicaStalled,
 		"site east",
 		"has not been heard for 1m0s, since 2026-11-20T12:00:00Z; its replica does not follow vms/own; stalled here: vms/d0, vms/d1, vms/d2 and 2 more",
-		"check the site and the link to it, or take over if it is gone for good: tidemark failover --force vms")
+		"check the site and the link to it, or fail over if it is gone for good: tidemark failover --force vms")
 	if len(got) != 1 || got[0] != want {
 		t.Errorf("%+v", got)
 	}

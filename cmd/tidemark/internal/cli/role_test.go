@@ -165,7 +165,9 @@ func TestUnreachablePeerIsRemoved(t *testing.T) {
 	quick(0, "vms/b: forced: gives up ", "mirror", "promote", "--force", "vms/b")
 	quick(0, "", "image", "meta", "set", "vms/b/disk", "key", "value")
 	quick(0, "", "mirror", "disable", "vms")
-	quick(5, "mirror enable vms", "mirror", "add", "vms/a")
+	quick(5, "mirror enable vms", "mirror", "add", "vms/new")
+	// The copy that the removal has kept may be the last one, so it comes back without a peer.
+	quick(0, "", "mirror", "add", "vms/a")
 }
 
 // BenchmarkFailOver is the time from the demotion at one site to the first entry that the
