@@ -494,7 +494,7 @@ func TestFailOverBetweenClusters(t *testing.T) {
 
 	west.site[0].kill()
 	defer west.site[0].restart() // its mount waits for it
-	east.mustOperator("failover kubernetes --force")
+	east.mustOperator("mirror promote --force kubernetes")
 	requireContent(t, a.startPod(v)+"/file", "west")
 	requireContent(t, a.startPod(east.create(claim{name: "restored", size: v.size, use: v.use, from: snapshot}))+"/file", "east")
 }
