@@ -32,6 +32,8 @@
 //	harness_partition    a cluster and hosts of its clients, between which links are cut (Linux, root)
 //	harness_browser  a headless Chromium with one page
 //	harness_conditions   an observer that finds a condition in status, the dashboard, the metrics, an alert and LIFECYCLE
+//	harness_advice   follows a condition's first advice, and demands that the condition ends
+//	harness_acknowledged the writes that a test's sites have acknowledged, which no advice may lose
 //	harness_stores   what earlier versions stored, unpacked and served
 //	harness_released the releases, built from the repository's history
 //	harness_tool     programs that are not ours: qemu-img, nbdcopy, fio

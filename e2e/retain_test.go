@@ -61,7 +61,8 @@ func (s *site) demandPast(dir, at string, want catalogue) {
 
 func exactlyNow() string { return time.Now().UTC().Format(time.RFC3339Nano) }
 
-// TestAttackerAtThePrimary plays through what SECURITY.md says. The attacker has every key of east, and so also the one
+// TestAttackerAtThePrimary plays through what docs/operate/security.md says.
+// The attacker has every key of east, and so also the one
 // with which east is west's peer.
 func TestAttackerAtThePrimary(t *testing.T) {
 	sitetest.Medium(t)

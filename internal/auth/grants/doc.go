@@ -34,7 +34,7 @@
 //   - The server does not check reply subjects. A user that may send it any request can have the reply delivered to a
 //     stream, or to a command of the server. So a user must never be able to get a reply whose content it has chosen.
 //     And users outside the site, or with read-only access, may send no request that is answered with an empty message,
-//     because that is a command to delete. See restrictedRead, and SECURITY.md for the remaining risk.
+//     because that is a command to delete. See restrictedRead, and docs/operate/security.md for the remaining risk.
 //
 // A user that reads a stream is also notified when the stream has a new leader, and continues there.
 //

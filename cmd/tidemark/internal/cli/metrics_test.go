@@ -227,6 +227,7 @@ func checkRules(t *testing.T, all scrape) {
 		t.Fatal(err)
 	}
 	handbook := string(deployed(t, "..", "docs", "operate", "monitoring.md")) + string(deployed(t, "..", "docs", "reference", "conditions.md"))
+	handbook += string(deployed(t, "..", "docs", "reference", "metrics.md"))
 	found := map[string]bool{}
 	for _, g := range file.Groups {
 		for _, r := range g.Rules {
@@ -250,13 +251,13 @@ func checkRules(t *testing.T, all scrape) {
 	}
 	for _, m := range regexp.MustCompile("`(tidemark_[a-z_]+)`").FindAllStringSubmatch(handbook, -1) {
 		if !all.selects(&parser.VectorSelector{Name: m[1]}) && len(all[m[1]+"_count"]) == 0 {
-			t.Errorf("docs/operate/monitoring.md names %s, which is not exported", m[1])
+			t.Errorf("the manual names %s, which is not exported", m[1])
 		}
 	}
 	histogramPart := regexp.MustCompile(`_(bucket|count|sum)$`)
 	for name := range all {
 		if name = histogramPart.ReplaceAllString(name, ""); strings.HasPrefix(name, "tidemark_") && !strings.Contains(handbook, "`"+name+"`") {
-			t.Errorf("docs/operate/monitoring.md does not explain %s", name)
+			t.Errorf("docs/reference/metrics.md does not explain %s", name)
 		}
 	}
 }

@@ -1,6 +1,6 @@
-// Package docs_test keeps the documents true where a program can: links, files and
+// Package check_test keeps the documents true where a program can: links, files and
 // functions that they name exist, and so do the commands and flags that they show.
-package docs_test
+package check_test
 
 import (
 	"io/fs"
@@ -16,9 +16,9 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-const root = ".."
+const root = "../.."
 
-// documents returns the text of every Markdown file of the repository by its path.
+// documents returns the text of every Markdown file of the repository by its path from the root.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	found := map[string]string{}
@@ -33,13 +33,13 @@ func documents(t *testing.T) map[string]string {
 			return nil
 		}
 		text, err := os.ReadFile(path)
-		found[filepath.ToSlash(path)] = string(text)
+		found[strings.TrimPrefix(filepath.ToSlash(path), root+"/")] = string(text)
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"../README.md", "../docs/internals/architecture.md", "../docs/internals/guarantees.md", "../docs/operate/sites.md"} {
+	for _, name := range []string{"README.md", "docs/internals/architecture.md", "docs/internals/guarantees.md", "docs/operate/sites.md"} {
 		if found[name] == "" {
 			t.Errorf("%s is missing", name)
 		}
@@ -97,7 +97,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			if path != "" {
 				target = filepath.ToSlash(filepath.Join(filepath.Dir(name), path))
 			}
-			if _, err := os.Stat(target); err != nil {
+			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
 				t.Errorf("%s links to %s: %v", name, m[1], err)
 			} else if anchor != "" && !slices.Contains(anchors(all[target]), anchor) {
 				t.Errorf("%s links to %s: there is no such heading", name, m[1])
@@ -172,7 +172,7 @@ func TestNoPathsOfAMachine(t *testing.T) {
 }
 
 func TestStreamsAreListed(t *testing.T) {
-	text := documents(t)["../docs/internals/architecture.md"]
+	text := documents(t)["docs/internals/architecture.md"]
 	for _, s := range events.SiteStreams() {
 		for _, subject := range s.Subjects {
 			if !strings.Contains(text, "| `"+s.Name+"` |") || !strings.Contains(text, "`"+subject+"`") {
@@ -328,7 +328,7 @@ func TestCommandsExist(t *testing.T) {
 	line := build(t)
 	checked := 0
 	for name, text := range documents(t) {
-		if name == "../docs/reference/commands.md" { // TestEveryCommandHasExamplesThatParse gives these to the real parser
+		if name == "docs/reference/commands.md" { // TestEveryCommandHasExamplesThatParse gives these to the real parser
 			continue
 		}
 		prose, fences := splitFences(text)
@@ -337,7 +337,7 @@ func TestCommandsExist(t *testing.T) {
 		for _, m := range span.FindAllStringSubmatch(prose, -1) {
 			// Prose may leave out the program's name, except where it also quotes other programs.
 			first, _, _ := strings.Cut(m[1], " ")
-			if slices.Contains(line.at(t, nil).subs, first) && !strings.HasPrefix(name, "../docs/guides/from/") {
+			if slices.Contains(line.at(t, nil).subs, first) && !strings.HasPrefix(name, "docs/guides/from/") {
 				m[1] = "tidemark " + m[1]
 			}
 			lines = append(lines, m[1])

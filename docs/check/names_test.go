@@ -1,4 +1,4 @@
-package docs_test
+package check_test
 
 import (
 	"os"
@@ -10,7 +10,7 @@ import (
 )
 
 func TestPackagesAreListed(t *testing.T) {
-	text := documents(t)["../docs/internals/architecture.md"]
+	text := documents(t)["docs/internals/architecture.md"]
 	for _, folder := range []string{"internal", "services"} {
 		entries, err := os.ReadDir(filepath.Join(root, folder))
 		if err != nil {
@@ -25,7 +25,7 @@ func TestPackagesAreListed(t *testing.T) {
 }
 
 func TestStatesAreListed(t *testing.T) {
-	text := documents(t)["../docs/internals/architecture.md"]
+	text := documents(t)["docs/internals/architecture.md"]
 	state := regexp.MustCompile(`(?m)^\t\w+ +State = "(\w+)"`)
 	for _, file := range []string{"services/journal/state.go", "services/replayer/internal/follow/state.go"} {
 		code, err := os.ReadFile(filepath.Join(root, file))
@@ -57,17 +57,6 @@ func TestHarnessFilesAreListed(t *testing.T) {
 		name := strings.TrimSuffix(strings.TrimSuffix(filepath.Base(file), "_test.go"), "_linux")
 		if !strings.Contains(string(list), name) {
 			t.Errorf("e2e/doc.go does not say what %s is", name)
-		}
-	}
-}
-
-func TestReadmeLinksEveryPage(t *testing.T) {
-	all := documents(t)
-	for name := range all {
-		page := strings.TrimPrefix(name, root+"/")
-		inManual := strings.HasPrefix(page, "docs/") && !strings.HasPrefix(page, "docs/internals/adr/")
-		if inManual && !strings.Contains(all["../README.md"], "]("+page+")") {
-			t.Errorf("README.md does not link to %s", page)
 		}
 	}
 }

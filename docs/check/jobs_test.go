@@ -1,4 +1,4 @@
-package docs_test
+package check_test
 
 import (
 	"os"
@@ -10,7 +10,7 @@ import (
 
 // TestTheTableOfVerbsIsThatOfTheCode: the manual says which state takes which verb as the jobs do.
 func TestTheTableOfVerbsIsThatOfTheCode(t *testing.T) {
-	page, err := os.ReadFile("reference/jobs.md")
+	page, err := os.ReadFile("../reference/jobs.md")
 	if err != nil {
 		t.Fatal(err)
 	}
