@@ -234,7 +234,7 @@ func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) e
 // A peer that has not learned of its replacement yet counts too, so that no split brain is reported meanwhile.
 func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b host.SplitBrain) (*api.Replacement, error) {
 	if d.replacement.latch.Err() != nil {
-		return d.ownReplacement(), nil
+		return d.ownReplacement(), nil //nolint:nilerr // the error is the refusal that writers get
 	}
 	promotion := b.Relation.Reversed().Replacement(at.Peer.Peer)
 	if promotion == nil || len(b.Theirs.Tags) == 0 {

@@ -91,9 +91,9 @@ func TestSharedHintsAreWholeCommands(t *testing.T) {
 	}}
 	demoted := Row{Mirror: Mirror{Directory: "vms", State: Replaying, Demoted: true}}
 	for want, got := range map[string][]Warning{
-		"tidemark --nats-url nats://w:4222 mirror add dr/a":    SharedWarnings([]Row{primaryWith("vms/a")}, peered, api.Contacts{}, time.Now()),
-		"tidemark mirror peer create-token vms":                SharedWarnings([]Row{primaryWith("vms/a")}, Map{}, api.Contacts{}, time.Now()),
-		"tidemark mirror promote vms/":                         SharedWarnings([]Row{demoted}, peered, api.Contacts{}, time.Now()),
+		"tidemark --nats-url nats://w:4222 mirror add dr/a":                   SharedWarnings([]Row{primaryWith("vms/a")}, peered, api.Contacts{}, time.Now()),
+		"tidemark mirror peer create-token vms":                               SharedWarnings([]Row{primaryWith("vms/a")}, Map{}, api.Contacts{}, time.Now()),
+		"tidemark mirror promote vms/":                                        SharedWarnings([]Row{demoted}, peered, api.Contacts{}, time.Now()),
 		"tidemark --nats-url nats://w:4222 mirror resync --keep-refused dr/a": SharedWarnings([]Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaDisconnected})}, peered, api.Contacts{}, time.Now()),
 	} {
 		if len(got) != 1 || !strings.Contains(got[0].Do, want) {

@@ -68,7 +68,7 @@ func (c *Commands) mayBeLastCopy(ctx context.Context, name events.DirectoryName)
 	}
 	status, statusErr := c.remote.HostStatus(ctx, c.bus.Conn(), id, 0)
 	if !whole && (statusErr != nil || status.Unpromotable) {
-		return false, nil
+		return false, nil //nolint:nilerr // no node has reported a whole copy
 	}
 	// The host knows of a silent primary beyond the peers, but notices a silence only after a while.
 	return status.Outage != nil || state.PrimaryMayBeLost(c.remote.PeerCopies(ctx, id, name, 0)), nil
