@@ -266,5 +266,26 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 		s.Split, s.Synchronous = nil, nil
 	case seen != nil && seen.By == own.Site:
 		s.Replaces = seen
+	case refusal == nil:
+		s.Replaces = d.unansweredReplacement(od.Store.Tags())
 	}
+}
+
+// unansweredReplacement returns the last promotion, without sides, if it has replaced a site that has neither followed
+// since nor answered this process. Otherwise it returns nil.
+func (d *directory) unansweredReplacement(tags []events.TagClaimed) *api.Replacement {
+	for _, t := range slices.Backward(tags) {
+		if !isPromotion(t.Reason) {
+			continue
+		}
+		peer, _ := d.followers.Peers.Find(d.dir.Name.Pool, t.PredecessorSite)
+		followed := func(f events.PositionCommitted) bool {
+			return f.Site == peer.Peer && f.Mark.Position >= t.Mark.Position
+		}
+		if !t.Note().Replaces || peer.Direction != events.ReceiveAndSend || d.peerCopies.compared(peer.Peer) || slices.ContainsFunc(d.followers.Others(d.dir.ID), followed) {
+			break
+		}
+		return &api.Replacement{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool, By: d.deps.Node.Site.Name, Tag: t.Tag, At: t.Mark.Time}
+	}
+	return nil
 }

@@ -372,6 +372,14 @@ func (p *peerCopies) withNamesake() []string {
 	return slices.Sorted(maps.Values(p.namesakes))
 }
 
+// compared reports whether a site has answered a check.
+func (p *peerCopies) compared(site string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_, checked := p.splits[site]
+	return checked
+}
+
 // lacksCopy reports whether a site has replied, after its replica was last seen, that it has no copy.
 func (p *peerCopies) lacksCopy(site string, lastSeen time.Time) bool {
 	p.mu.Lock()

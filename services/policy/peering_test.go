@@ -117,9 +117,9 @@ func TestRingsOfPeers(t *testing.T) {
 		east, west, other := policySite(t, "east"), policySite(t, "west"), policySite(t, "west")
 		west.follows(east, events.ReceiveAndSend)
 		other.refused(fault.Exists, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token},
-			"another peer that is called", west.node.Site.UUID)
+			"another peer that is called", west.node.Site.UUID, "`mirror peer remove vms west` at site east")
 		east.refused(fault.Exists, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: other.token(0).Token},
-			"another peer that is called", west.node.Site.UUID)
+			"another peer that is called", west.node.Site.UUID, "`mirror peer remove vms west` at site east")
 		east.demandPeering(map[string]events.Direction{"west": events.ReceiveAndSend})
 	})
 }

@@ -90,7 +90,7 @@ func (s *series) trouble(now time.Time) (overdue bool, why string) {
 	switch {
 	case errors.Is(s.failure, job.ErrCancelled):
 		return true, "its job was cancelled"
-	case s.failure != nil:
+	case s.failure != nil && !errors.Is(s.failure, errUnknownRepository): // the caller has found it, so it was added since
 		return s.overdue, s.failure.Error()
 	case !s.late.IsZero() && now.After(s.late):
 		return true, "it is paused, is too slow, or waits for other backups: `tidemark job list`"

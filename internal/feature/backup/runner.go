@@ -215,13 +215,15 @@ func (r *Runner) repository(name string) (*Repository, error) {
 	return r.knownRepository(name)
 }
 
+var errUnknownRepository = errors.New("has no repository")
+
 // knownRepository is repository for a status, which must wait for no file.
 func (r *Runner) knownRepository(name string) (*Repository, error) {
 	if found := r.cfg.Repositories.get(name); found != nil {
 		return found, nil
 	}
-	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, has no repository %.80q: %s",
-		r.cfg.Node, r.cfg.Directory, name, cmp.Or(r.cfg.Repositories.problem(name), hints.AddRepository(name)))
+	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, %w %.80q: %s",
+		r.cfg.Node, r.cfg.Directory, errUnknownRepository, name, cmp.Or(r.cfg.Repositories.problem(name), hints.AddRepository(name)))
 }
 
 // start starts a job that yields while busy, which may be nil, reports true.

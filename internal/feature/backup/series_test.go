@@ -22,6 +22,7 @@ func TestWhenABackupIsOverdue(t *testing.T) {
 	fails := func(err error, overdue bool) func(*series) {
 		return func(s *series) { s.failure, s.overdue = err, overdue }
 	}
+	_, unknown := NewRunner(Config{Repositories: &Repositories{}}).knownRepository("r")
 	for name, c := range map[string]struct {
 		every           uint32
 		state           func(*series)
@@ -31,6 +32,7 @@ func TestWhenABackupIsOverdue(t *testing.T) {
 	}{
 		"it has failed":                 {often, fails(errors.New("gone"), true), 0, false, true, "gone"},
 		"only a removal has failed":     {often, fails(errRemoval, false), 0, false, false, "remove"},
+		"its repository was just added": {often, fails(unknown, true), 0, false, false, ""},
 		"it was cancelled":              {often, fails(jobError{job.ErrCancelled}, true), 0, false, true, "cancelled"},
 		"it runs past two times":        {often, runs, time.Hour, false, false, ""},
 		"and for over an hour":          {often, runs, time.Hour + 1, false, true, "too slow"},

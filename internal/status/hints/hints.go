@@ -78,6 +78,12 @@ func Resync(name events.DirectoryName, at Place, keep string) string {
 	return at.Command(append(words, at.NameOf(name))...)
 }
 
+// FollowNamesake returns the command with which a site follows another's unrelated directory of the same name, and
+// preserves its own images as conflict images.
+func FollowNamesake(name events.DirectoryName, site string) string {
+	return Command("mirror", "resync", "--from", site, "--keep", site, Place{}.NameOf(name))
+}
+
 // Kept says how to get back, and how to delete, the copy that is kept of a removed replica.
 func Kept(name events.DirectoryName) string {
 	directory := Place{}.NameOf(name)

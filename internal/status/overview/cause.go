@@ -227,7 +227,7 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 		}
 	}
 	for name := range reach {
-		if row := g.rows[name]; c.Condition == condition.PrimaryReplaced && row != nil && row.Replaces != nil {
+		if row := g.rows[name]; row != nil && (c.Condition == condition.PrimaryReplaced && row.Replaces != nil || c.Condition == condition.ReplicaUnheard && row.lostSite != "") {
 			cutOff[row.Pool()] = true // the fail-back adds their replicas
 		}
 	}

@@ -95,7 +95,7 @@ func TestBothSitesNameTheFailback(t *testing.T) {
 	}), "failback vms")
 	wantCommands(t, twenty(func(i int, s *api.Status) {
 		if s.Mirrored = true; i > 0 { // the first was created during the outage
-			s.Replaces = &api.Replacement{Site: "west", By: "east"}
+			s.Replaces = &api.Replacement{Site: "west", By: "east", Sides: &api.Split{}}
 		}
 	}), "--only-at west failback vms")
 }
@@ -105,7 +105,7 @@ func TestReplacedPrimaryIsNoReplica(t *testing.T) {
 		if s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaSilent}}; i < 10 {
 			s.Replaced = &api.Replacement{Site: "east", By: "west"}
 		} else {
-			s.Replaces = &api.Replacement{Site: "west", By: "east"}
+			s.Replaces = &api.Replacement{Site: "west", By: "east", Sides: &api.Split{}}
 		}
 	})
 	if got := s.Protection()[0].Replica; got.None != 20 {
@@ -188,4 +188,18 @@ func TestResyncWidensOnlyIfTheTreeWouldDoIt(t *testing.T) {
 	wantCommands(t, two(Errored, "", true), "mirror resync vms/prod/...")
 	wantCommands(t, two(Errored, "", false), "mirror resync vms/prod/0 && tidemark mirror resync vms/prod/1")
 	wantCommands(t, two(Disconnected, "--from west ", false), "mirror resync --from west vms/prod/0 && tidemark mirror resync --from west vms/prod/1")
+}
+
+func TestLostSiteIsNoReplicaUntilTheFailback(t *testing.T) {
+	for _, replicas := range [][]api.Replica{{{Site: "west", State: api.ReplicaAwaited}}, {{Site: "west", State: api.ReplicaSilent}}, nil} {
+		s := twenty(func(i int, s *api.Status) {
+			if s.Mirrored = true; i > 0 { // the first was created during the outage
+				s.Replicas, s.Replaces = replicas, &api.Replacement{Site: "west", By: "east"}
+			}
+		})
+		wantCommands(t, s, "--only-at west failback vms")
+		if got, all := s.Protection()[0].Replica, fmt.Sprint(s.Warnings()); got.Have > 0 || !strings.Contains(all, "until it is back") {
+			t.Errorf("%+v: %s", got, all)
+		}
+	}
 }

@@ -87,6 +87,9 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaces != nil:
 		site, moved = first.Replaces.Site, only(func(r *Row) bool { return r.Replaces != nil && r.Replaces.Site == first.Replaces.Site })
 		advice = "give it what was written here, and move the work back there:"
+	case c.Condition == condition.ReplicaUnheard:
+		site = strings.TrimPrefix(c.Warnings[0].What, "site ")
+		advice, moved = whenBack, only(func(r *Row) bool { return r.lostSite == site })
 	case c.Condition == condition.ReplicaStalled && isSite(c.Warnings[0]):
 		verb, flags, moved = "failover", []string{"--force", "--dry-run"}, only((*Row).canTakeOver)
 		advice = "check the site and the link; if it is gone, see what a fail-over loses, then omit --dry-run:"

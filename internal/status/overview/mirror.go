@@ -61,6 +61,9 @@ type Mirror struct {
 	api.Replication
 	api.Damage
 	api.ClientsStatus
+
+	// lostSite is the site that a forced fail-over has replaced, while it is away. It may still take writes, so Replaces is nil.
+	lostSite string
 }
 
 // Copy is one copy that the directory's host lists.
@@ -175,6 +178,9 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
 		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces, Broken: s.Broken,
+	}
+	if r := s.Replaces; r != nil && r.Sides == nil {
+		m.Replaces, m.lostSite = nil, r.Site
 	}
 	if s.Role == events.Master {
 		m.Description = primaryPrefix + s.State

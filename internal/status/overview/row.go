@@ -182,7 +182,7 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.Outage != nil: // SharedWarnings reports it once for all directories
 	case string(row.State) == string(events.OutcomeNoQuorum) && row.lacksMasters(): // clusterWarnings reports it
 	case row.State == SplitBrain:
-		return row.warning(condition.SplitBrain, row.splitHint(), "split_brain: %s", row.Error), true
+		return row.warning(condition.SplitBrain, row.splitHint(), "split_brain: %s", strings.TrimPrefix(row.Error, "split brain ")), true
 	case row.FullDisk != "" && (row.Role == events.Slave || row.State == Errored):
 		return row.warning(condition.DiskFull, freeSpaceReplicaHint, "%s", row.FullDisk), true
 	case row.FullDisk != "":

@@ -44,9 +44,12 @@ func BackupAgeText(b api.LastBackup) string {
 func (row Row) backupWarnings() []Warning {
 	var failing []string
 	for _, b := range row.Backups {
-		if b.Overdue {
+		switch {
+		case b.Overdue && b.ID == "": // a repository that cannot be read may have some
+			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (no good one is known): %s", b.Schedule, b.Error))
+		case b.Overdue:
 			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s", b.Schedule, BackupAgeText(b), b.Error))
-		} else if b.Error != "" {
+		case b.Error != "":
 			failing = append(failing, fmt.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
 		}
 	}

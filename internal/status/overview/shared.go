@@ -58,11 +58,13 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 	if m.Demoted && m.State == Replaying {
 		all = append(all, sharedCause{orphaned, m.Pool()})
 	}
-	if m.Missing() && m.Replaces == nil {
+	if m.lostSite != "" {
+		all = append(all, sharedCause{api.ReplicaSilent, m.lostSite})
+	} else if m.Missing() && m.Replaces == nil {
 		all = append(all, sharedCause{missing, m.Pool()})
 	}
 	for _, r := range m.Replicas {
-		if r.State != api.ReplicaFollowing && (m.Replaces == nil || m.Replaces.Site != r.Site) {
+		if r.State != api.ReplicaFollowing && !m.hasReplaced(r.Site) {
 			all = append(all, sharedCause{r.State, r.Site})
 		}
 	}
@@ -139,6 +141,9 @@ func silenceWarning(site string, rows []Row, m Map, now time.Time) Warning {
 		stalled = append(stalled, d)
 		outage.Since, outage.Cause = max(outage.Since, d.Outage.Since), cmp.Or(outage.Cause, d.Outage.Cause)
 		outage.Relay = cmp.Or(outage.Relay, d.Outage.Relay)
+	}
+	if len(stalled) == 0 && slices.ContainsFunc(rows, func(r Row) bool { return r.lostSite != "" && r.lostSite == site }) {
+		return lostSiteWarning(site, rows, m)
 	}
 	since, exact := lastContact(outage.Since, replicasAt(site, rows), now)
 	outage.Since = since
@@ -250,7 +255,8 @@ func (m Map) replicaHint(pool string, rows []Row) string {
 		namesakes = p.Site
 	}
 	if namesakes != "" {
-		return "site " + namesakes + " has an unrelated directory of that name; at one site, clone the images into another directory and remove the old one; see both: " +
+		return "site " + namesakes + " has an unrelated directory of that name; `" + hints.Words("mirror", "resync", "--from", namesakes, "--keep", namesakes, "POOL/DIR") +
+			"` follows it, and turns the images here into conflict images; to keep both, clone the images into another directory and remove the old one; see both: " +
 			hints.Command("mirror", "available", pool)
 	}
 	return "pair it with a site that is to keep the replica: " + hints.Command("mirror", "peer", "create-token", pool)

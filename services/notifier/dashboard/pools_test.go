@@ -37,7 +37,7 @@ func TestPeersSideOfAPool(t *testing.T) {
 
 // A replaced primary answers, although it does not follow.
 func TestReplacedPeer(t *testing.T) {
-	replaces := func(s *api.Status) { s.Replaces = &api.Replacement{Site: "west"} }
+	replaces := func(s *api.Status) { s.Replaces = &api.Replacement{Site: "west", Sides: &api.Split{}} }
 	s, heard := NewState(noon()), snapshot(at(0), replica("vms/a", replicaAtWest(api.ReplicaSilent, 60), replaces))
 	heard.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Reachable}}}
 	s.ApplySnapshot(heard)

@@ -226,8 +226,8 @@ func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, k
 }
 
 // YieldTo checks that the site keep is another site and is primary of a directory. If the directory is primary here
-// too, it demotes it.
-func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string) error {
+// too, it demotes it. With unrelated, the directory at keep need only have the same name.
+func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string, unrelated bool) error {
 	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
 		return err
@@ -242,6 +242,11 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 	copies, err := api.MirrorPeers.Call(ctx, c, name)
 	if err != nil {
 		return err
+	}
+	for i := range copies {
+		if unrelated && copies[i].Site == keep {
+			copies[i].Other = false
+		}
 	}
 	following, open := "", true
 	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
@@ -285,7 +290,7 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, follo
 	switch {
 	case i >= 0 && copies[i].Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
-			keep, name, hints.Command("mirror", "resync", "--from", keep, name.String()))
+			keep, name, hints.FollowNamesake(name, keep))
 	case following == keep, i >= 0 && owns(copies[i]):
 		return nil
 	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):

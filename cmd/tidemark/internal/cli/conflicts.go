@@ -99,6 +99,9 @@ func conflictRows(t *term.Table, all []admin.Conflict) {
 		if i.Size > 0 {
 			size, used = quantity.Size(i.Size), quantity.Size(i.UsedBytes)
 		}
+		if i.Snapshots > 0 { // their blocks are not counted, so the image would look empty
+			used += " + snapshots"
+		}
 		t.Row(i.Name, i.ConflictOf, size, used, i.Node)
 	}
 }

@@ -55,6 +55,7 @@ func dangers() map[string]danger {
 		"journal reset":       {question: "Reset the journal?", needs: []string{"discard", "local"}, losses: always("the old journal is not kept, so the entries that cannot be applied are lost")},
 		"mark":                {question: "Remove the mark?", needs: []string{"remove"}, losses: always(mark)},
 		"mark remove":         {question: "Remove the mark?", losses: always(mark)},
+		"mirror peer remove":  {question: "Remove the peer?", losses: peerLosses},
 		"mirror promote":      {question: "Promote by force?", needs: []string{"force"}, losses: inScope(admin.ParsePoolScope, promotionLoss)},
 		"mirror remove":       {question: "Remove?", losses: replicaLosses},
 		"mirror resync":       {question: "Discard these changes?", losses: inScope(admin.ParseScope, resyncLoss), notForTrees: true},
@@ -148,13 +149,15 @@ func inScope(parse func(string) (admin.Scope, error), loss func(context.Context,
 				if err != nil {
 					text = unknownLoss(err)
 				}
-				if text != "" {
-					losses[i] = d.Name + ": " + text
-				}
+				losses[i] = text
 				return nil
 			})
 		}
 		err = asking.Wait()
-		return slices.DeleteFunc(losses, func(loss string) bool { return loss == "" }), err
+		var alike alikeMessages
+		for i, d := range dirs {
+			alike.add(d.Name, losses[i])
+		}
+		return alike.lines(""), err
 	}
 }

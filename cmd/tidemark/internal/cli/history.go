@@ -230,7 +230,7 @@ func chosenText(chosen api.ResolvedPoint, asked api.PointInTime) string {
 		text += " (" + chosen.Time.Time().Local().Format(time.RFC3339Nano) + ")"
 	}
 	if asked.Time != 0 {
-		text += ", the last change up to " + asked.Time.Time().Local().Format(time.RFC3339Nano+" MST")
+		text += ", the last change up to " + asked.Time.Time().Local().Format(time.RFC3339Nano)
 	}
 	return text
 }

@@ -53,6 +53,21 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	return fmt.Sprintf("site %s answers and stays primary: a split brain, in which this site lacks %s; `failover` without --force loses nothing", primary, lacks), nil
 }
 
+func peerLosses(ctx context.Context, in invocation) ([]string, error) {
+	pool, err := admin.ParsePool(in.args[0])
+	if err != nil {
+		return nil, err
+	}
+	peers, err := api.PeerList.Call(ctx, in.site, pool)
+	for _, p := range peerStatuses(peers, in.site.Contacts(ctx)) {
+		if (p.Site == in.args[1] || p.Peer.Peer == in.args[1]) && p.State != api.Reachable && p.State != api.ReceivesOnly {
+			return []string{"site " + p.Site + " does not answer. Once removed, it cannot learn of a fail-over: if it returns, it takes writes " +
+				"wherever it was primary, and `failback` does not work. Remove it only if it is gone for good"}, nil
+		}
+	}
+	return nil, err
+}
+
 func replicaLosses(ctx context.Context, in invocation) ([]string, error) {
 	name, tree, err := parseTree(in.args[0], in.has("all"))
 	if err != nil {
@@ -183,7 +198,7 @@ func directoryLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	}
 	status, err := in.status(ctx, d)
 	switch hasImages := status.Contents != nil && status.Contents.Images > 0; {
-	case err != nil, hasImages && !in.has("force"):
+	case err != nil, hasImages && (!in.has("force") || d.ClonedFrom == nil): // the command is refused
 		return "", err
 	case hasImages:
 		return "deletes " + contentsText(status.Contents) + " with all snapshots", nil

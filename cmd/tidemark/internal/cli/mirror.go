@@ -76,7 +76,8 @@ may be added before its source exists: the command warns, and the replica waits.
 			}
 			var warnings []string
 			bare := !strings.Contains(args[0], "/")
-			if bare {
+			kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name}) // such a copy needs no source; the request reports errors
+			if bare && len(kept) == 0 {
 				if warnings, err = c.checkRootSource(ctx, s, name); err != nil {
 					return err
 				}
@@ -88,7 +89,7 @@ may be added before its source exists: the command warns, and the replica waits.
 			if err != nil {
 				return err
 			}
-			if !bare {
+			if !bare && len(kept) == 0 {
 				warnings = sourceWarnings(ctx, s, name)
 			}
 			c.Warn(warnings...)
@@ -109,8 +110,9 @@ func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal 
 	for _, peer := range copies {
 		if peer.Other && (r.From == "" || r.From == peer.Site) {
 			return fmt.Errorf("%w, and site %s has an unrelated directory of that name, so neither can follow the other. To keep both, free the name at one site: "+
-				"stop the guests there, clone a new snapshot of each image into another directory, and remove the old images and their directory. Then add the replica there",
-				refusal, peer.Site)
+				"stop the guests there, clone a new snapshot of each image into another directory, and remove the old images and their directory. Then add the replica there. "+
+				"To follow that one instead, which turns the images here into conflict images: `%s`",
+				refusal, peer.Site, hints.FollowNamesake(r.DirectoryName, peer.Site))
 		}
 	}
 	return refusal

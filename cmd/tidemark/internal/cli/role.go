@@ -283,10 +283,10 @@ cannot be opened, SITE may also be a demoted site.
 
 A replica belongs to the directory that it first followed. --from SITE switches
 it to SITE's directory of this name, even an unrelated one, and implies
---keep-refused.`,
+--keep-refused. If the directory is primary here, give --keep SITE too.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			if keep != "" {
-				if err := s.YieldTo(ctx, name, keep); err != nil {
+				if err := s.YieldTo(ctx, name, keep, from == keep); err != nil {
 					return err
 				}
 			}

@@ -94,13 +94,22 @@ func (g Goal) decide(p *pair) decision {
 	case p.silent != "" && (g.Back || !here.primary()):
 		return g.unreachable(p)
 	case unrelated(here, there) && !there.drill():
-		return because(Blocked, "site %s has an unrelated directory of the same name; remove one of them, or leave it out of the scope", p.peer.Site).try(p.details())
+		return decideNamesake(p)
 	case p.rival != "":
 		return because(Blocked, "sites %s and %s are both primary", p.peer.Site, p.rival).as(fault.SplitBrain).try(p.details())
 	case here.primary():
 		return g.decidePrimary(p)
 	}
 	return g.decideReplica(p)
+}
+
+// decideNamesake leaves the choice to the operator, because no promotion orders two unrelated directories.
+func decideNamesake(p *pair) decision {
+	const why = "site %s has an unrelated directory of the same name; remove one of them"
+	if !p.there.primary() {
+		return because(Blocked, why, p.peer.Site).try(p.details())
+	}
+	return because(Blocked, why+", or follow that one, which turns the images here into conflict images", p.peer.Site).try(hints.FollowNamesake(p.name, p.peer.Site))
 }
 
 func (p *pair) details() string { return hints.Command("mirror", "status", p.target()) }
@@ -247,7 +256,8 @@ func inDoubt(s *api.Split) Step {
 func replaced(s *side) bool { return s.status.Replaced != nil }
 
 func (p *pair) replacedThere() bool {
-	return replaced(&p.there) || p.there.primary() && p.here.status.Replaces != nil
+	r := p.here.status.Replaces
+	return replaced(&p.there) || p.there.primary() && r != nil && r.Sides != nil
 }
 
 // promotedAt returns when one side of a split brain was last promoted, or zero if that was before the split.

@@ -247,3 +247,26 @@ func TestForcedPromotionUnderWayIsNoFailure(t *testing.T) {
 		}
 	}
 }
+
+func TestPrimaryHereIsNeverPrimaryNowhere(t *testing.T) {
+	opening := func(s *side) { s.status = api.Status{} }
+	failed := func(s *side) { s.Error = "disk" }
+	for _, goal := range []Goal{{}, {Back: true}, {Force: true}} {
+		for i, here := range []side{primary(), primary(opening), primary(opening, failed)} {
+			for _, silent := range []string{"", "no answer"} {
+				one := &task{demoted: true, wasReady: true, moves: true}
+				p := &pair{here: here, peer: peerNamed("west"), silent: silent}
+				if one.update(p, goal.decide(p)); one.result(false) == NoPrimary {
+					t.Errorf("%+v, copy %d, silent %q: no primary", goal, i, silent)
+				}
+			}
+		}
+	}
+}
+
+func TestNamesakeHasAWayOn(t *testing.T) {
+	p := &pair{name: pool.DirectoryName, here: primary(), there: primary(func(s *side) { s.status.History = "other" }), peer: peerNamed("west")}
+	if d := (Goal{Back: true}).decide(p); d.step != Blocked || d.command != "tidemark mirror resync --from west --keep west vms/" {
+		t.Errorf("%+v", d)
+	}
+}

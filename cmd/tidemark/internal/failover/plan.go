@@ -35,11 +35,14 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if err := m.lookUntilKnown(ctx); err != nil {
 		return Plan{}, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
+	defer cancel()
+	if m.Force {
+		m.kept, _ = m.Here.RemovedReplicas(ctx, m.Scope) // only advice depends on it
+	}
 	if len(m.tasks) == 0 {
 		return Plan{}, m.nothingFound()
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
-	defer cancel()
 	m.checkSpace(m.inspect(ctx))
 	var steps, dangers remarks
 	for _, t := range m.tasks {
@@ -98,8 +101,15 @@ func (m *Move) lookUntilKnown(ctx context.Context) error {
 
 func (t *task) block(d decision) { t.decision, t.step, t.blockedRounds = d, Blocked, 2 }
 
+const keptText = "left out, because its replica was removed here; to use the copy that was kept, bring it back, and fail over again"
+
+func bringBack(d api.Directory) string { return hints.Command("mirror", "add", d.Pool+d.Path) }
+
 func (m *Move) nothingFound() error {
 	switch tree := (admin.Scope{DirectoryName: m.Scope.DirectoryName, Tree: true}); {
+	case len(m.kept) > 0:
+		names := lists.Map(m.kept, func(d api.Directory) string { return d.Name })
+		return fault.New(fault.NotFound, "%s: `%s`", Remark{Text: keptText, Names: names}, bringBack(m.kept[0]))
 	case m.view.silent != "":
 		return fault.New(fault.NotFound, "%s matches no directory here, and %s", m.Scope, m.view.silent)
 	case m.Scope.Tree:

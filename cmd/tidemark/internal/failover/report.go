@@ -170,6 +170,9 @@ func treesWithin(scope admin.Scope, followed []api.Tree) (trees []admin.Scope) {
 
 func (m *Move) report(planned bool) Report {
 	r := Report{Site: m.site, Scope: m.Scope.String(), Notes: m.notes, Left: remarks{}}
+	for _, d := range m.kept {
+		r.Left.add(d.Name, keptText, bringBack(d))
+	}
 	for _, t := range m.tasks {
 		o := Outcome{Directory: t.name.String(), Result: t.result(planned), Position: t.here.status.Position.Position}
 		switch o.Result {
@@ -226,7 +229,7 @@ func (t *task) result(planned bool) Result {
 		return Promoted
 	case t.rolledBack:
 		return RolledBack
-	case t.demoted, !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || t.here.status.Demoted && t.wasReady):
+	case t.demoted && !t.here.primary(), !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || t.here.status.Demoted && t.wasReady):
 		return NoPrimary
 	case t.step == Blocked:
 		return Refused

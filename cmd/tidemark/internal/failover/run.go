@@ -60,6 +60,7 @@ type Move struct {
 	byPath    map[string]*task
 	carries   []admin.Carry
 	notes     remarks
+	kept      []api.Directory // the removed replicas whose copies a forced move leaves out
 
 	switching bool // every directory has been ready
 	asked     map[string]bool
@@ -240,7 +241,7 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 
 // update takes in a round's result, and reports whether that is progress.
 func (t *task) update(p *pair, d decision) (progress bool) {
-	if d.passing && p.here.primary() && (t.demoted || t.sent == Promote) { // the other site went silent after the switch
+	if d.passing && p.here.primary() && !replaced(&p.here) && (t.demoted || t.sent == Promote || t.sent == Switch || t.step == Done) { // the other site went silent after the switch
 		d = decision{step: Done}
 	}
 	t.pair, t.decision, t.demoted = p, d, t.demoted && !p.there.primary()

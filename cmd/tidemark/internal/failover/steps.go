@@ -126,7 +126,7 @@ func (m *Move) overrule(ctx context.Context, p *pair) error {
 		return nil
 	}
 	name := p.peer.nameOf(p.name)
-	if err := p.peer.client.YieldTo(ctx, name, m.site); err != nil {
+	if err := p.peer.client.YieldTo(ctx, name, m.site, false); err != nil {
 		return err
 	}
 	return api.MirrorResync.Do(ctx, p.peer.client, api.Resync{DirectoryName: name, KeepRefused: true})

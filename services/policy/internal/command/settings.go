@@ -68,7 +68,7 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	var id events.DirectoryID
 	var number uint64
 	_, err = c.stateLog.Change(ctx, "resync "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		d, err := findResyncable(st, name)
+		d, err := findResyncable(st, name, r.From)
 		if err != nil {
 			return nil, err
 		}
@@ -82,8 +82,8 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	return c.describeIfKnown(id, name)
 }
 
-// findResyncable finds a directory that can be resynced.
-func findResyncable(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+// findResyncable finds a directory that can be resynced. from is as in [api.Resync].
+func findResyncable(st *state.State, name events.DirectoryName, from string) (*state.Directory, error) {
 	d, err := st.FindActive(name)
 	if err != nil {
 		return nil, err
@@ -92,6 +92,8 @@ func findResyncable(st *state.State, name events.DirectoryName) (*state.Director
 	switch {
 	case !p.Mirroring:
 		return nil, fault.New(fault.NotReady, "the directory %s is not mirrored: mirroring of the pool %q is off", name, name.Pool)
+	case d.Intent.Role == events.Master && from != "":
+		return nil, fault.New(fault.Busy, "the directory %s is primary here: `%s` demotes it first", name, hints.FollowNamesake(name, from))
 	case d.Intent.Role == events.Master:
 		return nil, fault.New(fault.Busy,
 			"the directory %s is primary here: a resync replaces its content with that of another site, which --keep names (%s)", name, hints.Resync(name, hints.Place{}, "SITE"))

@@ -455,13 +455,15 @@ func (c *Pairing) checkNewPeer(st *state.State, pool string, p *state.Pool, toke
 // nodes as SITE.NODE, and would confuse the followers of the two sites.
 func (c *Pairing) checkPeerName(st *state.State, pool string, p *state.Pool, uuid, name string) error {
 	const hint = "a site keeps the name that it was founded with, so recreate one of them under another"
-	if self := st.Identity(c.node.Site); self.UUID != uuid && self.Name == name {
+	self := st.Identity(c.node.Site)
+	if self.UUID != uuid && self.Name == name {
 		return fault.New(fault.Exists, "two sites are both called %q, and sites that share a pool are told apart by name: %s", name, hint)
 	}
 	for _, known := range p.Peers {
 		if known.Peer != uuid && known.Site == name {
-			return fault.New(fault.Exists, "the pool %q has another peer that is called %q already (%s), and peers are told apart by name: %s",
-				pool, name, known.Peer, hint)
+			return fault.New(fault.Exists, "the pool %q has another peer that is called %q already (%s), and peers are told apart by name: "+
+				"if that one is gone for good, run `%s` at site %s, and import the token again; otherwise, %s",
+				pool, name, known.Peer, hints.Words("mirror", "peer", "remove", pool, name), self.Name, hint)
 		}
 	}
 	return nil
