@@ -136,7 +136,7 @@ func TestMirrorCommandsAskOnATerminal(t *testing.T) {
 	for i := range 20 {
 		awaitLevel(t, east, west, fmt.Sprint("vms/d", i))
 	}
-	west.demandQuestion("mirror promote --force vms", "and 10 more", "n\n", exitRefused)
+	west.demandQuestion("mirror promote --force vms", "(likewise ", "n\n", exitRefused)
 	west.demandNoQuestion("mirror remove vms/d19")
 	west.demandNoQuestion("mirror resync vms/d18")
 	west.demandNoQuestion("mirror set vms/d17 --keep-removed 7d")
@@ -149,5 +149,6 @@ func TestMirrorCommandsAskOnATerminal(t *testing.T) {
 	west.demandNoQuestion("mirror promote --force vms/d2")
 	west.demandQuestion("mirror remove vms/d1", "may be the last copy of 1 image", "y\n", 0)
 	west.demandQuestion("mirror remove --force vms/d1", "may be the last one", "n\n", exitRefused)
+	west.demandQuestion("mirror peer remove vms east", "if it returns, it takes writes", "n\n", exitRefused)
 	west.demandQuestion("pool remove vms", "may be the last one", "n\n", exitRefused)
 }

@@ -59,13 +59,17 @@ func peerLosses(ctx context.Context, in invocation) ([]string, error) {
 		return nil, err
 	}
 	peers, err := api.PeerList.Call(ctx, in.site, pool)
-	for _, p := range peerStatuses(peers, in.site.Contacts(ctx)) {
-		if (p.Site == in.args[1] || p.Peer.Peer == in.args[1]) && p.State != api.Reachable && p.State != api.ReceivesOnly {
-			return []string{"site " + p.Site + " does not answer. Once removed, it cannot learn of a fail-over: if it returns, it takes writes " +
-				"wherever it was primary, and `failback` does not work. Remove it only if it is gone for good"}, nil
-		}
+	peer, found := lists.Find(peers, func(p api.Peer) bool { return p.Site == in.args[1] || p.Peer == in.args[1] })
+	if !found {
+		return nil, err
 	}
-	return nil, err
+	// This asks the peers now. The state of a contact changes only after a while.
+	offered, err := api.MirrorAvailable.Call(ctx, in.site, api.PoolFilter{Pool: pool.Pool})
+	if !slices.ContainsFunc(offered.Directories, func(d api.AvailableDirectory) bool { return d.Directory == "" && d.Site == peer.Site }) {
+		return nil, err
+	}
+	return []string{"site " + peer.Site + " does not answer. Once removed, it cannot learn of a fail-over: if it returns, it takes writes " +
+		"wherever it was primary, and `failback` does not work. Remove it only if it is gone for good"}, nil
 }
 
 func replicaLosses(ctx context.Context, in invocation) ([]string, error) {

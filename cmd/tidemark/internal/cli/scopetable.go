@@ -53,7 +53,7 @@ func treeRules() map[string]treeRule {
 		"cluster set":        {},
 		"cluster status":     {},
 		"dir info":           {},
-		"dir remove":         {role: primary, loss: directoryLoss, question: "Remove %s?"},
+		"dir remove":         {role: primary, plan: planTreeRemoval, loss: directoryLoss, question: "Remove %s?"},
 		"history":            {mayLack: true},
 		"history set":        {role: primary},
 		"job cancel":         openJob,
@@ -158,6 +158,16 @@ func (rule treeRule) checkFlags(flags *pflag.FlagSet) (err error) {
 		}
 	})
 	return err
+}
+
+// planTreeRemoval keeps the directories for which policy would refuse --force out of the question.
+func planTreeRemoval(_ context.Context, r *treeRun) error {
+	for _, m := range r.chosen() {
+		if r.flag("force") == "true" && m.ClonedFrom == nil {
+			m.err = fault.New(fault.Busy, "--force is for clones, and it is not a clone: remove its images, and then remove it without --force")
+		}
+	}
+	return nil
 }
 
 const skippedDrill = "it is a drill"
