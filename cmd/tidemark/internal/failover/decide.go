@@ -93,7 +93,7 @@ func (g Goal) decide(p *pair) decision {
 		return because(Blocked, "its copy here has failed: %s", here.problem()).as(fault.NotReady)
 	case p.silent != "" && (g.Back || !here.primary()):
 		return g.unreachable(p)
-	case unrelated(here, there) && !there.drill():
+	case unrelated(here, there) && !there.drill() && here.status.State != stateResync: // which may be replacing it
 		return decideNamesake(p)
 	case p.rival != "":
 		return because(Blocked, "sites %s and %s are both primary", p.peer.Site, p.rival).as(fault.SplitBrain).try(p.details())

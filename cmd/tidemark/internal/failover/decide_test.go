@@ -269,4 +269,8 @@ func TestNamesakeHasAWayOn(t *testing.T) {
 	if d := (Goal{Back: true}).decide(p); d.step != Blocked || d.command != "tidemark mirror resync --from west --keep west vms/" {
 		t.Errorf("%+v", d)
 	}
+	p.here = replica(func(s *side) { s.status.State = stateResync })
+	if d := (Goal{Back: true}).decide(p); d.step != Wait {
+		t.Errorf("during that resync: %+v", d)
+	}
 }
