@@ -307,14 +307,16 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 	group.Go(func() error { return od.writer.WatchSpace(inner) })
 	group.Go(func() error { return od.operations.RunCheckpoints(inner) })
 	defer od.Features.Start(inner, group, host.Opened)()
-	group.Go(func() error {
+	serve := func() error {
 		if d.replacement.latch.Err() == nil {
 			if err := d.serveWritable(writable, od, stopWriting); d.replacement.latch.Err() == nil || inner.Err() != nil || isFenced(err) {
 				return err
 			}
 		}
 		return d.serveReplaced(inner, od)
-	})
+	}
+	served := serve() // outside the group, which saves each idle directory a goroutine
+	group.Go(func() error { return served })
 	return group.Wait()
 }
 
