@@ -31,10 +31,15 @@ const (
 type Wire struct {
 	*bus.Bus
 	url     string
+	socket  net.Conn
 	traffic *traffic
 	// Ended is cancelled when the connection closes, which ends the requests that wait for a reply.
 	Ended context.Context //nolint:containedctx // see above
 }
+
+// abort closes the socket of a lost wire. A write that waits for space holds the lock of the NATS connection, so until
+// it fails, no request can end with its context, and the connection cannot be closed.
+func (w *Wire) abort() { _ = w.socket.Close() }
 
 // traffic counts the bytes received over a connection.
 type traffic struct {
@@ -162,13 +167,14 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 		}
 		return nil, err
 	}
-	return &Wire{b, url, d.traffic, ended}, nil
+	return &Wire{b, url, d.socket, d.traffic, ended}, nil
 }
 
 // dialer makes connections that end with ctx until they are kept.
 type dialer struct {
 	ctx       context.Context //nolint:containedctx // nats.go has none to give
 	traffic   *traffic
+	socket    net.Conn // of the last successful dial
 	stop      []func() bool
 	err       error                      // of the last dial: nats.go reports only that there is no server
 	inProcess nats.InProcessConnProvider // of a server in this process
@@ -196,6 +202,7 @@ func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
 		return nil, err
 	}
 	d.stop = append(d.stop, context.AfterFunc(d.ctx, func() { _ = conn.Close() }))
+	d.socket = conn
 	d.traffic.received(0)
 	return countedConn{detour.Strict(conn), d.traffic}, nil
 }

@@ -2,6 +2,7 @@ package link
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -257,7 +258,10 @@ func (k *Link) run() {
 	for _, w := range []*Wire{k.Talk, k.Bulk} {
 		group.Go(func() error { return w.probe(ctx, k.Window, w == k.Bulk) })
 	}
-	_ = group.Wait() // the link's users get their own errors
+	if err := group.Wait(); !errors.Is(err, context.Canceled) { // the link's users get their own errors
+		k.Talk.abort()
+		k.Bulk.abort()
+	}
 }
 
 // probe measures round trips until the wire ends, or is silent. With adapt it passes the samples to the window.
@@ -265,7 +269,7 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 	var least time.Duration
 	before, since := w.traffic.bytes.Load(), time.Now()
 	for {
-		trip, err := w.measureTrip(ctx, least)
+		trip, err := w.measureTrip(ctx, least, w.Conn().FlushWithContext)
 		if err != nil {
 			return err
 		}
@@ -323,7 +327,7 @@ func untilBusyProbe(elapsed, interval time.Duration) time.Duration {
 
 // measureTrip measures one round trip, whose reply queues after all that was sent before. It returns an error if the
 // wire has ended, or no byte has arrived for too long.
-func (w *Wire) measureTrip(ctx context.Context, least time.Duration) (time.Duration, error) {
+func (w *Wire) measureTrip(ctx context.Context, least time.Duration, ping func(context.Context) error) (time.Duration, error) {
 	var probing sync.WaitGroup
 	defer probing.Wait()
 	ctx, cancel := context.WithTimeout(ctx, time.Hour) // nats.go requires a deadline
@@ -332,13 +336,14 @@ func (w *Wire) measureTrip(ctx context.Context, least time.Duration) (time.Durat
 	tick := time.NewTicker(silenceTimeout / 12)
 	defer tick.Stop()
 	answered := make(chan error, 1)
-	probing.Go(func() { answered <- w.Conn().FlushWithContext(ctx) })
+	probing.Go(func() { answered <- ping(ctx) })
 	for {
 		select {
 		case err := <-answered:
 			return time.Since(began), err
 		case now := <-tick.C:
 			if quiet := min(now.Sub(began), w.traffic.silent(now)); quiet > silenceTimeout+2*least {
+				w.abort()
 				return 0, fmt.Errorf("no byte has come for %s: %w", quiet.Round(time.Second/10), feed.ErrLost)
 			}
 		}

@@ -3,6 +3,7 @@ package link
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -11,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/peers"
 )
 
@@ -58,6 +60,23 @@ func TestUnansweredQuestions(t *testing.T) {
 		done()
 		if waited := time.Since(asked); waited > 20*time.Second {
 			t.Errorf("it waited for %s", waited)
+		}
+	})
+}
+
+// A write to a site that has fallen silent blocks once the socket's buffer is full, and holds the lock of its NATS
+// connection. The link must end all the same, because a forced promotion waits for the link's users.
+func TestSilentLinkEndsDuringAWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		defer theirs.Close()
+		w := &Wire{socket: ours, traffic: newTraffic()}
+		blockedWrite := func(context.Context) error {
+			_, err := ours.Write([]byte("PING\r\n"))
+			return err
+		}
+		if _, err := w.measureTrip(t.Context(), 0, blockedWrite); !errors.Is(err, feed.ErrLost) {
+			t.Fatalf("want a lost link, got %v", err)
 		}
 	})
 }
