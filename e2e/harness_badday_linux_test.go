@@ -124,7 +124,8 @@ func (d *badDay) launch(at *site, args ...string) *process {
 // resultOf waits for the end of a command.
 func (d *badDay) resultOf(p *process) result {
 	d.t.Helper()
-	awaitEvery(d.t, fastPoll, 2*waitTimeout, "the end of "+p.name, func() error { return unless(wait.Fired(p.ended), "it runs") })
+	timeout := 2*waitTimeout + time.Duration(len(d.guests))*2*time.Second // directories switch a few at a time
+	awaitEvery(d.t, fastPoll, timeout, "the end of "+p.name, func() error { return unless(wait.Fired(p.ended), "it runs") })
 	checkLog(d.t, p.name, p.log)
 	return result{p.cmd.Args[len(d.admin)+1:], p.exitCode(d.t), p.out.String(), p.lastWords()}
 }
