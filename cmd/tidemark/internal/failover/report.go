@@ -310,7 +310,7 @@ func (m *Move) leaveForSites(t *task, left *remarks) {
 		}
 		left.add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", target))
 	case m.Force && t.silent != "":
-		left.add("", "when site "+site+" is back, fail back; it protects nothing until then", back)
+		left.add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
 		left.add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
 	case t.followed():
 	case t.replacedThere() || t.here.status.Split != nil && t.sent != Overrule:
