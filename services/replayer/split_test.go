@@ -82,7 +82,8 @@ func TestBothSidesWritten(t *testing.T) {
 	for _, p := range []*party{east, west} {
 		sitetest.Eventually(t, p.at.Node.Site.Name+" shows the split brain", func() bool {
 			s := p.status().Split
-			return s != nil && s.Theirs.Entries > 0 && s.Ours.Entries > 0
+			// A comparison can see entries whose objects it does not count yet. A later one has both.
+			return s != nil && s.Theirs.Entries > 0 && s.Ours.Entries > 0 && s.Theirs.Objects+s.Ours.Objects >= one.Objects+two.Objects
 		})
 	}
 	demandSplit(t, east.status().Split, common, one, two)
