@@ -238,7 +238,7 @@ func writtenAfter(s *api.Split) api.Written {
 	case s == nil:
 	case s.PromotedOver != nil:
 		return s.PromotedOver.WrittenAfter
-	case s.Ours.Objects == 0:
+	case s.Ours.Entries == 0 && s.Ours.Objects == 0: // the count of objects can lag
 		return api.WrittenNo
 	}
 	return api.WrittenUnknown

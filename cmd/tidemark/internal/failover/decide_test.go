@@ -274,3 +274,9 @@ func TestNamesakeHasAWayOn(t *testing.T) {
 		t.Errorf("during that resync: %+v", d)
 	}
 }
+
+func TestUncountedObjectsDoNotProveThatNothingWasWritten(t *testing.T) {
+	if got := writtenAfter(&api.Split{Ours: api.SplitSide{Entries: 32}}); got != api.WrittenUnknown {
+		t.Errorf("entries without counted objects: %s, want %s", got, api.WrittenUnknown)
+	}
+}
