@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	fileBytesMax = 64 << 10
-	noSections   = "the file has no sections or nested values: write each key like its flag, such as journal-max-bytes"
+	fileBytesMax    = 64 << 10
+	knownExtensions = "the name must end in .yaml, .yml or .toml"
+	noSections      = "the file has no sections or nested values: write each key like its flag, such as journal-max-bytes"
 )
 
 // File is a parsed configuration file. The zero value sets nothing.
@@ -70,9 +71,8 @@ func ParseSecrets(name, text string) (File, error) {
 
 func parse(name, extension, text string) (f File, err error) {
 	f = File{name: name}
-	// Text copied from a web page often has no-break spaces, and the parsers' errors do not mention them.
-	if at := regexp.MustCompile("(?m)^[^#\"'\n]*\u00a0").FindStringIndex(text); at != nil {
-		return f, fmt.Errorf("%s:%d: replace the no-break space (U+00A0) with a plain space", name, 1+strings.Count(text[:at[0]], "\n"))
+	if err := checkSpaces(name, text); err != nil {
+		return f, err
 	}
 	switch strings.ToLower(extension) {
 	case ".yaml", ".yml":
@@ -80,9 +80,17 @@ func parse(name, extension, text string) (f File, err error) {
 	case ".toml":
 		err = f.parseTOML([]byte(text))
 	default:
-		err = fmt.Errorf("%s: the name must end in .yaml, .yml or .toml", name)
+		err = fmt.Errorf("%s: %s", name, knownExtensions)
 	}
 	return f, err
+}
+
+// checkSpaces finds no-break spaces. Text copied from a web page often has them, and the parsers' errors do not mention them.
+func checkSpaces(name, text string) error {
+	if at := regexp.MustCompile("(?m)^[^#\"'\n]*\u00a0").FindStringIndex(text); at != nil {
+		return fmt.Errorf("%s:%d: replace the no-break space (U+00A0) with a plain space", name, 1+strings.Count(text[:at[0]], "\n"))
+	}
+	return nil
 }
 
 // Has reports whether the file sets a key.
@@ -107,8 +115,10 @@ func (f *File) errorAt(e entry, why string) error {
 	return fmt.Errorf("%s: %.80s: %s", f.location(e), e.key, why)
 }
 
+func normalKey(key string) string { return strings.ToLower(strings.ReplaceAll(key, "_", "-")) }
+
 func (f *File) add(e entry) error {
-	e.key = strings.ToLower(strings.ReplaceAll(e.key, "_", "-"))
+	e.key = normalKey(e.key)
 	if first, ok := f.find(e.key); ok {
 		return f.errorAt(e, fmt.Sprintf("line %d sets this key already", first.line))
 	}
@@ -184,7 +194,11 @@ func (f *File) parseTOML(text []byte) error {
 			return err
 		}
 	}
-	err := toml.Unmarshal(text, new(map[string]any)) // also finds what the parser lets pass, like malformed numbers
+	return f.decodeTOML(text, new(any)) // also finds what the parser lets pass, like malformed numbers
+}
+
+func (f *File) decodeTOML(text []byte, into *any) error {
+	err := toml.Unmarshal(text, into)
 	if wrong, ok := errors.AsType[*toml.DecodeError](err); ok {
 		line, _ := wrong.Position()
 		return fmt.Errorf(`%s:%d: %w: write lines like timeout = "30s", with the quotes`, f.name, line, err)

@@ -1,0 +1,54 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Demand is what a guest needs of a hypervisor.
+type Demand struct {
+	Guest string
+	// Memory is in bytes.
+	Memory uint64
+	// Hosts are the indexes of the hypervisors that could run it, if they had the memory.
+	Hosts []int
+}
+
+// Placement is the hypervisor of a guest.
+type Placement struct {
+	Host int
+	// Short is the memory that the hypervisor lacks. Guests rarely use all of theirs, so a start may still succeed.
+	Short uint64
+}
+
+// Place spreads guests over hypervisors that have the given free memory. It leaves out a guest without Hosts.
+func Place(guests []Demand, free []uint64) map[string]Placement {
+	guests = slices.DeleteFunc(slices.Clone(guests), func(d Demand) bool { return len(d.Hosts) == 0 })
+	slices.SortStableFunc(guests, func(a, b Demand) int { // the hardest first
+		return cmp.Or(cmp.Compare(len(a.Hosts), len(b.Hosts)), cmp.Compare(b.Memory, a.Memory))
+	})
+	spread, fits := place(guests, free, false)
+	if packed, fitsPacked := place(guests, free, true); !fits && fitsPacked {
+		return packed
+	}
+	return spread
+}
+
+// place gives each guest the emptiest hypervisor, or with pack the fullest one that has room.
+func place(guests []Demand, free []uint64, pack bool) (placed map[string]Placement, fits bool) {
+	placed, fits = map[string]Placement{}, true
+	used := make([]uint64, len(free))
+	left := func(host int) int64 { return int64(free[host]) - int64(used[host]) }
+	for _, g := range guests {
+		best := slices.MaxFunc(g.Hosts, func(a, b int) int { return cmp.Compare(left(a), left(b)) })
+		for _, host := range g.Hosts {
+			if pack && left(host) >= int64(g.Memory) && left(host) < left(best) {
+				best = host
+			}
+		}
+		used[best] += g.Memory
+		placed[g.Guest] = Placement{Host: best, Short: min(g.Memory, uint64(max(0, -left(best))))}
+		fits = fits && left(best) >= 0
+	}
+	return placed, fits
+}

@@ -1,0 +1,184 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+)
+
+// startsMax bounds the guests that are being defined and started at once: libvirtd takes five calls of one client at a
+// time. Any number of guests may be booting.
+const startsMax = 4
+
+// State is what has become of a guest.
+type State string
+
+// The states.
+const (
+	Up         State = "up"          // it has passed its check
+	Running    State = "running"     // its hypervisor runs it, and it has no check
+	NotUp      State = "not_up"      // it was started, and has not passed its check
+	NotStarted State = "not_started" // its start has failed, or was not tried
+)
+
+// OK reports whether the guest has done all that the plan asks of it.
+func (s State) OK() bool { return s == Up || s == Running }
+
+// Machine is a started guest.
+type Machine struct {
+	// Domain is its name at the hypervisor, and Hypervisor that one's URI.
+	Domain, Hypervisor string
+	Probe              Probe
+}
+
+// Result describes one guest of a run.
+type Result struct {
+	Guest      string `json:"guest"`
+	Group      string `json:"group"`
+	Domain     string `json:"domain,omitempty"`
+	Hypervisor string `json:"hypervisor,omitempty"`
+	State      State  `json:"state"`
+	// Detail is the evidence for the state, or the cause of a failure.
+	Detail string `json:"detail"`
+	// Seconds is the time from the guest's start until UpAt, when it passed its check.
+	Seconds float64   `json:"seconds,omitempty"`
+	UpAt    time.Time `json:"up_at,omitzero"`
+}
+
+// Starter starts guests in the order of a plan.
+type Starter struct {
+	Plan   *Plan
+	Action Action
+	Site   string
+	Log    *Log
+	// Start starts a guest, or finds it running. It is called concurrently.
+	Start func(ctx context.Context, guest string) (Machine, error)
+	// Checked, if set, is called as soon as a started guest has passed or failed its check, also concurrently.
+	Checked func(ctx context.Context, r Result)
+}
+
+// Run starts the groups one after the other, and returns a result for each guest, in that order. A guest or a hook that
+// fails does not keep the others down, but is in the error. Only a drill ends if its first hook fails, which may have
+// been meant to isolate it.
+func (s Starter) Run(ctx context.Context, guests []string) (results []Result, err error) {
+	hooks := s.Plan.hooksOf(s.Action)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if err = s.hook(ctx, "before-start", hooks.BeforeStart, guests); err != nil && s.Action == Drill {
+		cancel(err)
+	}
+	for _, g := range s.Plan.Order(guests) {
+		if s.Action == Drill {
+			g.Before, g.After = nil, nil
+		}
+		before := s.hook(ctx, "before "+g.Name, g.Before, g.Guests, "TIDEMARK_GROUP="+g.Name)
+		started := s.startGroup(ctx, g)
+		after := s.hook(ctx, "after "+g.Name, g.After, g.Guests, "TIDEMARK_GROUP="+g.Name, failedVariable(started))
+		results, err = append(results, started...), cmp.Or(err, before, after)
+	}
+	after := s.hook(ctx, "after-start", hooks.AfterStart, guests, failedVariable(results))
+	return results, cmp.Or(failureOf(results), err, after)
+}
+
+// BeforeStop runs the hook that comes before guests are stopped: the real ones in a move, their copies in a drill.
+func (s Starter) BeforeStop(ctx context.Context, guests []string) error {
+	return s.hook(ctx, "before-stop", s.Plan.hooksOf(s.Action).BeforeStop, guests)
+}
+
+func (s Starter) startGroup(ctx context.Context, g Group) []Result {
+	results, turns := make([]Result, len(g.Guests)), make(chan struct{}, startsMax)
+	var all sync.WaitGroup
+	for i, guest := range g.Guests {
+		turns <- struct{}{}
+		all.Go(func() {
+			began := time.Now()
+			m, err := s.start(ctx, guest)
+			<-turns
+			r := &results[i]
+			*r = Result{Guest: guest, Group: g.Name, Domain: m.Domain, Hypervisor: m.Hypervisor, State: NotStarted}
+			if err != nil {
+				r.Detail = err.Error()
+				return
+			}
+			if r.State, r.Detail = s.check(ctx, *r, m.Probe); r.State.OK() {
+				r.UpAt, r.Seconds = time.Now(), time.Since(began).Seconds()
+			}
+			if s.Checked != nil {
+				s.Checked(ctx, *r)
+			}
+		})
+	}
+	all.Wait()
+	return results
+}
+
+func (s Starter) start(ctx context.Context, guest string) (m Machine, err error) {
+	if err := context.Cause(ctx); err != nil {
+		return m, err
+	}
+	err = s.Log.Do("start", guest, func() error {
+		m, err = s.Start(ctx, guest)
+		return err
+	})
+	return m, err
+}
+
+func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, detail string) {
+	c := s.Plan.CheckOf(r.Guest, s.Action)
+	env := s.environment("TIDEMARK_GROUP="+r.Group, "TIDEMARK_GUEST="+r.Guest, "TIDEMARK_DOMAIN="+r.Domain, "TIDEMARK_HYPERVISOR="+r.Hypervisor)
+	err := s.Log.doWithOutput("check", r.Guest, func() (string, error) { return c.await(ctx, probe, filepath.Dir(s.Plan.File), env) })
+	switch {
+	case err != nil:
+		return NotUp, err.Error()
+	case c.Empty():
+		return Running, c.String()
+	}
+	return Up, c.String()
+}
+
+func (s Starter) hook(ctx context.Context, name string, c Command, guests []string, env ...string) error {
+	if len(c) == 0 || ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	timeout := s.Plan.hooksOf(s.Action).Timeout
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("killed after %s", timeout))
+	defer cancel()
+	env = s.environment(append(env, "TIDEMARK_GUESTS="+strings.Join(guests, "\n"))...)
+	err := s.Log.doWithOutput("hook "+name, "", func() (string, error) { return c.run(ctx, filepath.Dir(s.Plan.File), env) })
+	if err != nil {
+		return fmt.Errorf("hook %s: %w", name, err)
+	}
+	return nil
+}
+
+func (s Starter) environment(more ...string) []string {
+	return append(more, "TIDEMARK_PLAN_NAME="+s.Plan.Name, "TIDEMARK_ACTION="+string(s.Action), "TIDEMARK_TO_SITE="+s.Site)
+}
+
+func failed(results []Result) (all []Result) {
+	for _, r := range results {
+		if !r.State.OK() {
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+func failedVariable(results []Result) string {
+	return "TIDEMARK_FAILED=" + strings.Join(lists.Map(failed(results), func(r Result) string { return r.Guest }), "\n")
+}
+
+func failureOf(results []Result) error {
+	all := failed(results)
+	if len(all) == 0 {
+		return nil
+	}
+	return fault.New(fault.NotReady, "%d of %d guests did not come up here; %s: %s", len(all), len(results), all[0].Guest, all[0].Detail)
+}
