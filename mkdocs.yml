@@ -77,6 +77,7 @@ nav:
       - reference/integrity.md
       - reference/mirroring.md
       - reference/failover.md
+      - reference/plans.md
       - reference/clusters.md
       - reference/schedules.md
       - reference/freezing.md
