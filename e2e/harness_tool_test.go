@@ -27,6 +27,8 @@ func toolPackages() map[string]string {
 		"fsfreeze": "util-linux", "dumpe2fs": "e2fsprogs",
 		"docker": "docker.io", "dockerd": "docker.io", "sqlite3": "sqlite3", "busybox": "busybox-static",
 		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
+		"libvirtd": "libvirt-daemon", "swtpm_setup": "swtpm-tools", "dnsmasq": "dnsmasq-base", "qemu-ga": "qemu-guest-agent",
+		"syslinux": "syslinux", "mcopy": "mtools", "mkfs.vfat": "dosfstools",
 	}
 }
 
