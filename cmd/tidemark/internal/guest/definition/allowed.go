@@ -1,0 +1,186 @@
+package definition
+
+import (
+	_ "embed" // for allowed.txt
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+//go:embed allowed.txt
+var allowedText string
+
+const (
+	omissionsMax = 100
+	textBytesMax = 16 << 10
+	textField    = "TEXT" // stands for an element's content among its attributes
+)
+
+var (
+	// A word has no comma, equals sign, slash, quote or space, so it is neither a path nor a further option of qemu's.
+	wordPattern    = regexp.MustCompile(`^(-[0-9]{1,20}|\w[\w.:+-]{0,127})$`)
+	wordsPattern   = regexp.MustCompile(`^[\w.+ -]{1,128}$`)
+	zonePattern    = regexp.MustCompile(`^\w[\w/+-]{0,63}$`)
+	numbersPattern = regexp.MustCompile(`^[0-9][0-9,^-]{0,999}$`)
+)
+
+// rule is a line of allowed.txt, which explains the notation.
+type rule struct {
+	names    []string
+	ignored  bool
+	repeats  bool
+	fields   map[string]string // the allowed values, by attribute
+	children []*rule
+}
+
+// allowList returns the rule for <domain>.
+func allowList() *rule {
+	parents := []*rule{{}}
+	for line := range strings.Lines(strings.ReplaceAll(allowedText, "\\\n", "")) {
+		line, _, _ = strings.Cut(line, "#")
+		words := strings.Fields(line)
+		if len(words) == 0 {
+			continue
+		}
+		depth := strings.Index(line, words[0]) / 2
+		parent := parents[depth]
+		if group, ok := strings.CutPrefix(words[0], "@"); ok {
+			parent.children = append(parent.children, parents[0].find(newElement(group)).children...)
+			continue
+		}
+		r := parseRule(words[0], words[1:])
+		parent.children = append(parent.children, r)
+		parents = append(parents[:depth+1], r)
+	}
+	return parents[0].find(newElement("domain"))
+}
+
+func parseRule(names string, fields []string) *rule {
+	r := &rule{fields: map[string]string{}}
+	names, r.ignored = strings.CutPrefix(names, "-")
+	names, r.repeats = strings.CutSuffix(names, "*")
+	r.names = strings.Split(names, "|")
+	for _, field := range fields {
+		name, values, _ := strings.Cut(field, "=")
+		r.fields[name] = values
+	}
+	return r
+}
+
+// find returns the first rule for a child whose required attributes the child has.
+func (r *rule) find(child *element) *rule {
+	for _, c := range r.children {
+		if (slices.Contains(c.names, child.name) || c.names[0] == "ANY") && c.selects(child) {
+			return c
+		}
+	}
+	return nil
+}
+
+func (r *rule) selects(e *element) bool {
+	for field, values := range r.fields {
+		name, required := strings.CutSuffix(field, "!")
+		value := e.get(name)
+		if name == textField {
+			value = e.text
+		}
+		if required && !accepts(values, value) {
+			return false
+		}
+	}
+	return true
+}
+
+func accepts(values, value string) bool {
+	switch values {
+	case "":
+		return wordPattern.MatchString(value)
+	case "WORDS":
+		return wordsPattern.MatchString(value)
+	case "NUMBERS":
+		return numbersPattern.MatchString(value)
+	case "ZONE":
+		return zonePattern.MatchString(value)
+	case "LINES":
+		return accepts("LINE", strings.NewReplacer("\n", " ", "\r", " ", "\t", " ").Replace(value))
+	case "LINE":
+		return len(value) <= textBytesMax && !strings.ContainsFunc(value, unicode.IsControl)
+	default:
+		return slices.Contains(strings.Split(values, "|"), value)
+	}
+}
+
+// filter removes from e all that r does not allow. Path names e for the user.
+func (r *rule) filter(e *element, path string, omitted *omissions) {
+	keep := func(field, value string) string {
+		values, listed := r.fields[field]
+		_, required := r.fields[field+"!"]
+		if value == "" || required || listed && accepts(values, value) {
+			return value
+		}
+		if _, ignored := r.fields["-"+field]; !ignored {
+			omitted.add(fmt.Sprintf("%s %s=%.80q", strings.TrimSuffix(path, "/"), strings.ToLower(field), value))
+		}
+		return ""
+	}
+	delete(e.attrs, textField)
+	for _, name := range slices.Sorted(maps.Keys(e.attrs)) {
+		e.set(name, keep(name, e.attrs[name]))
+	}
+	e.text = keep(textField, e.text)
+	// Build replaces the first of an element, so a second one must not reach libvirt.
+	seen := map[string]bool{}
+	e.children = slices.DeleteFunc(e.children, func(child *element) bool {
+		c := r.find(child)
+		switch {
+		case c != nil && c.ignored:
+			return true
+		case c == nil || seen[child.name] && !c.repeats || !c.complete(child):
+			omitted.add(path + describe(child))
+			return true
+		}
+		seen[child.name] = true
+		c.filter(child, path+child.name+"/", omitted)
+		return false
+	})
+}
+
+// complete reports whether a device that needs a backend has an allowed one.
+func (r *rule) complete(e *element) bool {
+	if _, needs := r.fields["+backend"]; !needs {
+		return true
+	}
+	backend := e.child("backend")
+	return backend != nil && r.find(backend) != nil
+}
+
+func describe(e *element) string {
+	namespace, text := e.split()
+	if strings.HasPrefix(namespace, "http://libvirt.org/schemas/domain/qemu/") {
+		text = "qemu:" + text
+	}
+	if kind := e.get("type"); kind != "" {
+		text += fmt.Sprintf(" type=%.40q", kind)
+	}
+	return text
+}
+
+// omissions names what was left out, each thing once.
+type omissions []string
+
+func (o *omissions) add(what string) {
+	what = fmt.Sprintf("%.200s", strings.TrimSpace(what))
+	if strings.ContainsFunc(what, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		what = strconv.Quote(what)
+	}
+	if len(*o) >= omissionsMax {
+		what = "and more"
+	}
+	if !slices.Contains(*o, what) {
+		*o = append(*o, what)
+	}
+}

@@ -1,0 +1,212 @@
+// Package definition builds a libvirt domain from a stored definition. It has no effects.
+//
+// A definition arrives by mirroring or from a backup, so it is not trusted: libvirt would open any file and run any
+// program that it names, as root. [Parse] keeps only what allowed.txt lists, and [Definition.Build] then adds all that
+// refers to the host from its [Options].
+package definition
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+	"unicode"
+
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/internal/base/fault"
+)
+
+// nameBytesMax leaves room for what libvirt adds to a domain's name in the names of files.
+const nameBytesMax = 200
+
+var uuidPattern = regexp.MustCompile(`^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$`)
+
+// Definition is the allowed part of a stored definition. Its fields say what the guest needs of a host.
+type Definition struct {
+	Name, UUID          string
+	Type, Arch, Machine string // as libvirt asks for them in a request for domain capabilities
+	Memory              uint64 // in bytes
+	VCPUs               uint
+	CPU                 *libvirtxml.DomainCPU // nil if libvirt chooses
+	Disks               []Disk
+	Interfaces          []Interface
+	UEFI, TPM           bool
+	Agent               bool // it has the channel of qemu's guest agent
+	Screen              bool // it has a video device
+
+	root     *element
+	firmware firmware
+	omitted  omissions
+}
+
+// Disk is a drive of a stored definition. Export and Device say where it was, and are not trusted.
+type Disk struct {
+	Target    string // such as vda
+	Removable bool   // a drive for CDs or floppies
+	Export    string // if it was on an NBD server
+	Device    string // if it was a block device
+}
+
+// Interface is a network card of a stored definition.
+type Interface struct {
+	MAC     string
+	Network Network // what it was attached to
+}
+
+// Parse reads a stored definition.
+func Parse(stored string) (*Definition, error) {
+	root, err := parseXML(stored)
+	if err != nil {
+		return nil, invalid("cannot be read: %v", err)
+	}
+	if root.name != "domain" {
+		return nil, invalid("is not that of a libvirt domain")
+	}
+	d := &Definition{root: root, firmware: storedFirmware(root)}
+	if !d.firmware.uefi && d.firmware.loader != "" {
+		d.omitted.add("os/loader")
+	}
+	devices := root.ensure("devices")
+	for _, device := range devices.children {
+		detach(device, &d.omitted)
+	}
+	allowList().filter(root, "", &d.omitted)
+	if err := d.summarize(); err != nil {
+		return nil, err
+	}
+	return d, d.listDevices(devices)
+}
+
+func (d *Definition) summarize() error {
+	// Only these parts go through libvirtxml, which has its own demands on devices.
+	var domain libvirtxml.Domain
+	parts := newElement("domain").add(d.root.child("memory"), d.root.child("vcpu"), d.root.child("cpu"))
+	if err := domain.Unmarshal(parts.String()); err != nil {
+		return invalid("cannot be read: %v", err)
+	}
+	system := d.root.child("os").child("type")
+	if system == nil || domain.Memory == nil {
+		return invalid("lacks <memory>, or <os> with the type hvm")
+	}
+	d.Name, d.UUID = d.root.child("name").content(), d.root.child("uuid").content()
+	d.Type, d.Arch, d.Machine = cmp.Or(d.root.get("type"), "kvm"), system.get("arch"), system.get("machine")
+	d.CPU, d.UEFI, d.VCPUs = domain.CPU, d.firmware.uefi, 1
+	if domain.VCPU != nil {
+		d.VCPUs = domain.VCPU.Value
+	}
+	// libvirt itself always writes KiB.
+	shift, known := map[string]int{"b": 0, "bytes": 0, "": 10, "k": 10, "kib": 10, "m": 20, "mib": 20, "g": 30, "gib": 30}[strings.ToLower(domain.Memory.Unit)]
+	d.Memory = uint64(domain.Memory.Value) << shift
+	if !known || uint64(domain.Memory.Value) > memoryMax>>shift {
+		return invalid("asks for %d %s of memory", domain.Memory.Value, domain.Memory.Unit)
+	}
+	return nil
+}
+
+// memoryMax keeps sums of guests' memory from overflowing.
+const memoryMax uint64 = 1 << 48
+
+func (d *Definition) listDevices(devices *element) error {
+	targets := map[string]bool{}
+	for _, e := range devices.children {
+		switch e.name {
+		case "disk":
+			disk := storedDisk(e)
+			if disk.Target == "" || targets[disk.Target] {
+				return invalid("has a disk without a target of its own")
+			}
+			targets[disk.Target] = true
+			d.Disks = append(d.Disks, disk)
+		case "interface":
+			d.Interfaces = append(d.Interfaces, Interface{MAC: e.child("mac").get("address"), Network: storedNetwork(e)})
+		case "channel":
+			d.Agent = d.Agent || e.child("target").get("name") == "org.qemu.guest_agent.0"
+		case "video":
+			d.Screen = d.Screen || e.child("model").get("type") != "none"
+		case "tpm":
+			d.TPM = true
+		}
+	}
+	return nil
+}
+
+// Options is what a new domain takes from the host that will run it. It is trusted.
+type Options struct {
+	Name, UUID string // empty for the stored ones
+	Metadata   string // the XML inside <metadata>
+
+	// Capabilities are the host's for the definition's architecture and machine. They give the type of virtualization,
+	// the emulator and the firmware. If they are nil, the type stays and libvirt chooses the emulator.
+	Capabilities *libvirtxml.DomainCaps
+	Variables    []byte // the stored UEFI variables, if any: the firmware must match them
+	NVRAM        string // the file that the caller writes them to; empty for libvirt's default
+
+	Disks    map[string]Source  // by target; only images of the directory that is being started
+	Networks map[string]Network // by the stored network's name; each one needs an entry
+}
+
+// Domain is a definition that is safe to give to libvirt.
+type Domain struct {
+	Name, UUID   string
+	XML          string
+	Omitted      []string // what was left out, as printable text
+	MissingDisks []string // the targets of fixed disks that have no source in the options, and were left out
+}
+
+// Build makes the domain for one host.
+func (d *Definition) Build(o Options) (Domain, error) {
+	built := Domain{Name: cmp.Or(o.Name, d.Name), UUID: strings.ToLower(cmp.Or(o.UUID, d.UUID))}
+	if err := CheckName(built.Name); err != nil {
+		return Domain{}, err
+	}
+	if !uuidPattern.MatchString(built.UUID) {
+		return Domain{}, invalid("has no valid UUID")
+	}
+	root, omitted := d.root.clone(), append(omissions(nil), d.omitted...)
+	root.set("type", d.Type)
+	root.ensure("name").text, root.ensure("uuid").text = built.Name, built.UUID
+	root.ensure("metadata").trusted = o.Metadata
+	useEmulator(root, o.Capabilities, &omitted)
+	if err := d.firmware.install(root, o); err != nil {
+		return Domain{}, err
+	}
+	devices := root.child("devices")
+	if err := attachNetworks(devices, o.Networks); err != nil {
+		return Domain{}, err
+	}
+	built.MissingDisks = attachDisks(devices, o.Disks, &omitted)
+	for _, screen := range devices.all("graphics") {
+		listenOnLoopback(screen, &omitted)
+	}
+	built.XML, built.Omitted = root.String(), omitted
+	return built, nil
+}
+
+func useEmulator(root *element, host *libvirtxml.DomainCaps, omitted *omissions) {
+	if host == nil {
+		return
+	}
+	root.set("type", cmp.Or(host.Domain, root.get("type")))
+	if host.Path != "" {
+		root.child("devices").ensure("emulator").text = host.Path
+	}
+	if cpu := root.child("cpu"); host.Domain == "qemu" && cpu.get("mode") == "host-passthrough" {
+		cpu.set("mode", "maximum")
+		cpu.remove("cache")
+		omitted.add("cpu mode=\"host-passthrough\" (this host has no KVM)")
+	}
+}
+
+// CheckName refuses a domain's name that is not safe in a path, in a command or on a terminal.
+func CheckName(name string) error {
+	unsafe := func(r rune) bool { return r == '/' || !unicode.IsGraphic(r) }
+	if name == "" || len(name) > nameBytesMax || name[0] == '.' || name[0] == '-' || strings.ContainsFunc(name, unsafe) {
+		return fault.New(fault.Usage, "%.60q cannot be a guest's name: use 1 to %d bytes of printable text without '/' that begins with neither '.' nor '-'",
+			name, nameBytesMax)
+	}
+	return nil
+}
+
+func invalid(format string, args ...any) error {
+	return fault.New(fault.Corrupt, "the stored definition "+format, args...)
+}

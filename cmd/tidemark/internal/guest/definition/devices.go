@@ -1,0 +1,227 @@
+package definition
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/internal/base/fault"
+)
+
+// reconnectSeconds is how long qemu holds a guest's requests while its NBD server is away.
+const reconnectSeconds = 300
+
+// Source says how a host reaches an image: as a device, or as an export at a socket or a TCP address.
+type Source struct {
+	Device     string
+	Export     string
+	Socket     string
+	Host, Port string
+	Reconnect  bool // libvirt has <reconnect> for NBD from version 9.2
+}
+
+// Attach returns disk with s as its source. What the guest sees of the disk stays.
+func (s Source) Attach(disk libvirtxml.DomainDisk) (libvirtxml.DomainDisk, error) {
+	var attached libvirtxml.DomainDisk
+	text, err := disk.Marshal()
+	if err != nil {
+		return attached, err
+	}
+	e, err := parseXML(text)
+	if err != nil {
+		return attached, err
+	}
+	s.attach(e)
+	err = attached.Unmarshal(e.String())
+	return attached, err
+}
+
+func (s Source) attach(disk *element) {
+	disk.remove("source", "backingStore", "mirror", "auth", "encryption")
+	driver := disk.ensure("driver")
+	driver.remove("metadata_cache")
+	// Always raw: the header of any other format can name a file of the host.
+	for name, value := range map[string]string{"name": "qemu", "type": "raw", "cache": "none", "io": "", "copy_on_read": "", "discard_no_unref": ""} {
+		driver.set(name, value)
+	}
+	if disk.child("readonly") == nil {
+		driver.set("discard", cmp.Or(driver.get("discard"), "unmap"))
+	}
+	driver.set("error_policy", cmp.Or(driver.get("error_policy"), "report"))
+	if s.Device != "" {
+		disk.set("type", "block")
+		disk.add(newElement("source", "dev", s.Device))
+		return
+	}
+	server := newElement("host", "transport", "unix", "socket", s.Socket)
+	if s.Socket == "" {
+		server = newElement("host", "name", s.Host, "port", s.Port)
+	}
+	source := newElement("source", "protocol", "nbd", "name", s.Export).add(server)
+	if s.Reconnect {
+		source.add(newElement("reconnect", "delay", strconv.Itoa(reconnectSeconds)))
+	}
+	disk.set("type", "network")
+	disk.add(source)
+}
+
+// detach cuts a device off from its old host, so that the guest keeps hardware which the list would otherwise refuse.
+// It runs before the filter, and safety does not depend on it.
+func detach(e *element, omitted *omissions) {
+	source := e.child("source")
+	replace := func(harmless string, allowed ...string) {
+		if kind := e.get("type"); kind != harmless && !slices.Contains(allowed, kind) {
+			omitted.add("the host's side of devices/" + describe(e))
+			e.set("type", harmless)
+			e.remove("source", "protocol")
+		}
+	}
+	switch e.name {
+	case "disk":
+		origin := newElement("origin", "device", source.get("dev"))
+		if source.get("protocol") == "nbd" {
+			origin.set("export", source.get("name"))
+		}
+		if cmp.Or(source.get("file"), source.get("dev"), source.get("name"), source.get("volume"), source.get("dir")) != "" {
+			origin.set("medium", "yes")
+		}
+		e.remove("origin")
+		e.add(origin)
+	case "serial", "console", "parallel":
+		replace("pty", "null", "vc")
+	case "audio":
+		replace("none", "spice")
+	case "channel":
+		if e.child("target").get("type") != "virtio" { // it forwards a network port; the filter refuses this type
+			e.set("type", "guestfwd")
+			return
+		}
+		replace("unix", "pty", "spicevmc", "spiceport", "qemu-vdagent")
+		if kind := e.get("type"); kind == "unix" || kind == "pty" {
+			if path := source.get("path"); kind == "unix" && path != "" && !strings.Contains(path, "/qemu/channel/") {
+				omitted.add(fmt.Sprintf("devices/channel/source path=%.80q", path))
+			}
+			e.remove("source") // libvirt chooses one
+		}
+	}
+}
+
+func storedDisk(e *element) Disk {
+	origin, kind := e.child("origin"), e.get("device")
+	return Disk{
+		Target: e.child("target").get("dev"), Removable: kind == "cdrom" || kind == "floppy",
+		Export: origin.get("export"), Device: origin.get("device"),
+	}
+}
+
+func attachDisks(devices *element, sources map[string]Source, omitted *omissions) (missing []string) {
+	devices.children = slices.DeleteFunc(devices.children, func(e *element) bool {
+		if e.name != "disk" {
+			return false
+		}
+		disk, loaded := storedDisk(e), e.child("origin").get("medium") != ""
+		e.remove("origin")
+		source, found := sources[disk.Target]
+		switch {
+		case found:
+			source.attach(e)
+		case disk.Removable:
+			e.set("type", "file")
+			e.remove("driver")
+			e.add(newElement("driver", "name", "qemu", "type", "raw"))
+			if loaded {
+				omitted.add("the medium in drive " + disk.Target)
+			}
+		default:
+			omitted.add("disk " + disk.Target + " (not an image of this directory)")
+			missing = append(missing, disk.Target)
+			return true
+		}
+		return false
+	})
+	return missing
+}
+
+// NetworkKind is libvirt's type of an interface.
+type NetworkKind string
+
+// The kinds of networks that a guest can be attached to.
+const (
+	Virtual NetworkKind = "network" // a network of libvirt's; also the zero value's meaning
+	Bridge  NetworkKind = "bridge"  // a bridge of the host
+	Direct  NetworkKind = "direct"  // macvtap on a device of the host
+)
+
+// attribute returns the attribute of <source> that holds the name.
+func (k NetworkKind) attribute() string {
+	if k == Direct {
+		return "dev"
+	}
+	return string(k)
+}
+
+// Network is something on a host that an interface is attached to.
+type Network struct {
+	Kind NetworkKind
+	Name string
+	// Plain marks a simple bridge, such as a drill's, where the stored VLANs, port groups and filters do not apply.
+	Plain bool
+}
+
+func storedNetwork(e *element) Network {
+	kind, source := NetworkKind(e.get("type")), e.child("source")
+	if source.get("network") != "" { // a running domain shows the bridge that its network uses as the type
+		kind = Virtual
+	}
+	return Network{Kind: kind, Name: source.get(kind.attribute())}
+}
+
+func attachNetworks(devices *element, networks map[string]Network) error {
+	for _, e := range devices.all("interface") {
+		from, old := storedNetwork(e), e.child("source")
+		to, found := networks[from.Name]
+		if !found {
+			return fault.New(fault.NotFound, "the guest was attached to %.60q: map that to a network of this host", from.Name)
+		}
+		kind := cmp.Or(to.Kind, Virtual)
+		source := newElement("source", kind.attribute(), to.Name)
+		switch {
+		case to.Plain:
+			e.remove("vlan", "virtualport", "filterref", "port", "bandwidth")
+		case kind == Direct:
+			source.set("mode", cmp.Or(old.get("mode"), "bridge"))
+		case kind == Virtual:
+			source.set("portgroup", old.get("portgroup"))
+		}
+		if kind != from.Kind {
+			e.remove("virtualport")
+		}
+		e.set("type", string(kind))
+		e.remove("source")
+		e.add(source)
+	}
+	return nil
+}
+
+func listenOnLoopback(screen *element, omitted *omissions) {
+	old := screen.child("listen")
+	if address := cmp.Or(old.get("address"), screen.get("listen")); address != "" && address != "localhost" {
+		if ip, err := netip.ParseAddr(address); err != nil || !ip.IsLoopback() {
+			omitted.add(fmt.Sprintf("devices/graphics listen=%.60q (it listens on 127.0.0.1)", address))
+		}
+	}
+	screen.set("listen", "")
+	screen.remove("listen")
+	// A screen that had no port gets none: every user of the host could connect to it.
+	if kind := old.get("type"); kind == "none" || kind == "socket" {
+		screen.add(newElement("listen", "type", kind))
+		return
+	}
+	screen.set("autoport", "yes")
+	screen.add(newElement("listen", "type", "address", "address", "127.0.0.1"))
+}
