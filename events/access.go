@@ -3,7 +3,7 @@ package events
 // KeyInvited records that the site admits a key in a role, until the key is revoked.
 type KeyInvited struct {
 	Name string  `json:"name"`
-	Role string  `json:"role"` // gateway, driver, operator or monitor
+	Role string  `json:"role"` // gateway, driver, operator, monitor or drill
 	Key  string  `json:"key"`  // the public half
 	At   Instant `json:"at"`
 }

@@ -43,13 +43,15 @@ type Source struct {
 	Time      Instant     `json:"time"` // of the position
 	// Node hosted that directory at the time. The clone shares its files, so it is built there.
 	Node string `json:"node"`
-	// Drill is set when that directory was a replica: the clone rehearses a fail-over.
+	// Drill is set when that directory was a replica, and with Plan: the clone rehearses a fail-over.
 	Drill bool `json:"drill,omitempty"`
 	// Vault is set if the point in time is one that Node has retained. It is the number of the vault there.
 	Vault uint32 `json:"vault,omitempty"`
 	// Image is set if the clone starts with one image, made from a snapshot. Position is then zero, which no history
 	// reaches: a release that skips this field must fail, and not clone the whole directory.
 	Image *SourceImage `json:"image,omitempty"`
+	// Plan is set if the drill of that recovery plan has made the clone, and may remove it.
+	Plan string `json:"plan,omitempty"`
 }
 
 // SourceImage is the only image that a cloned directory starts with.

@@ -39,6 +39,7 @@ func AllFacts() []Fact {
 		&TurnDerived{}, &LetterDied{}, &LetterResent{}, &LetterDiscarded{},
 		&StreamSnapshotBegun{}, &StreamSnapshotPart{}, &StreamSnapshotEnded{},
 		&DirectoryRestated{}, &AssignmentsRestated{}, &PathExcluded{}, &FloorRaised{},
+		&DrillRecorded{}, &DrillForgotten{},
 	}
 }
 

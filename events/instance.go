@@ -62,6 +62,8 @@ type Traits struct {
 	Authority string `json:"authority,omitempty"`
 	// PairingKeys is set by a release that supports [PairingKeys].
 	PairingKeys bool `json:"pairing_keys,omitempty"`
+	// Drills is set by a release that supports [Source].Plan and [DrillRecorded].
+	Drills bool `json:"drills,omitempty"`
 }
 
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.

@@ -31,6 +31,7 @@ func (c Contents) Handlers() []rpc.Handler {
 		onSettled(c.Catalog, api.ContentInfo, c.describe),
 		api.ContentMap.Handle(id, c.mapData),
 		api.ContentRead.Handle(id, c.read),
+		api.GuestRead.Handle(id, c.readGuest),
 	}
 }
 
@@ -115,4 +116,17 @@ func (c Contents) read(ctx context.Context, r api.ContentRequest, send func([]by
 	default:
 		return err
 	}
+}
+
+// readGuest answers [api.GuestRead].
+func (c Contents) readGuest(ctx context.Context, r api.ByteRange) (api.GuestData, error) {
+	out := api.GuestData{Offset: r.Offset}
+	if r.Length > api.GuestBytesMax {
+		return out, fault.New(fault.Usage, "a read takes 1 to %d bytes, not %d", api.GuestBytesMax, r.Length)
+	}
+	err := c.read(ctx, api.ContentRequest{ContentName: api.ContentName{Image: api.GuestImage}, ByteRange: r}, func(data []byte) error {
+		out.Data = data
+		return nil
+	})
+	return out, err
 }

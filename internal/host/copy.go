@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -226,6 +227,9 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Damage, s.Contents = c.Damage(), &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	s.Contents.LastSnapshot, s.Contents.WithoutSnapshot = c.Store.LastSnapshots()
+	if record, ok := c.Store.Lookup(api.GuestImage); ok {
+		s.Contents.UnprotectedDisks = fmt.Sprintf("%.200s", record.Metadata()[api.KeyUnprotectedDisks])
+	}
 	AddConflicts(s, c.Conflicts.keptByResync())
 	for _, schedule := range c.Store.Schedules().Schedules {
 		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))

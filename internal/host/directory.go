@@ -32,7 +32,7 @@ type Directory struct {
 	Mark func() events.Mark
 	// Cancel stops the directory's [Runner]. [Directories.Start] sets it.
 	Cancel context.CancelFunc
-	// Drill is set if the directory is a clone of a replica.
+	// Drill is set if the directory is a clone of a replica, or of a plan's drill.
 	Drill bool
 	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
 	Wakeup *wait.Signal
@@ -60,6 +60,9 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 		clonedFrom: r.ClonedFrom, Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Followers.Positions.Signal(r.Directory),
 	}
 }
+
+// IsPlanClone reports whether the directory was made for the drill of a recovery plan.
+func (d *Directory) IsPlanClone() bool { return d.clonedFrom.DrillPlan() != "" }
 
 // Ended is closed when the directory's [Runner] has returned.
 func (d *Directory) Ended() <-chan struct{} { return d.ended }
@@ -101,7 +104,7 @@ func (d *Directory) Position(role events.Role, committed events.Mark) events.Pos
 func (d *Directory) Status(role events.Role) api.Status {
 	return api.Status{
 		ID: d.ID, Name: d.Name.String(), Node: d.Service.Node.Name, Role: role, Durability: d.Service.Durability, Followers: []api.Follower{},
-		Damage: api.Damage{BadBlocks: d.BadBlocks(nil)},
+		Damage: api.Damage{BadBlocks: d.BadBlocks(nil)}, DrillPlan: d.clonedFrom.DrillPlan(),
 	}
 }
 

@@ -117,7 +117,7 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 		if answer != nil && (r.OldCopy != nil || r.Usage != nil) {
 			return answer(ctx, r)
 		}
-		all := statuses()
+		all := slices.DeleteFunc(statuses(), func(d api.ReportedStatus) bool { return d.DrillPlan != "" })
 		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all, Protection: overview.ProtectionOf(all, time.Now())}
 		for _, d := range all {
 			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)

@@ -218,7 +218,7 @@ func (d *dirResources) writerConfig(c *host.Copy, subject string) writer.Config 
 	return writer.Config{
 		Store: c.Store, Log: c.Journal, Applier: c.Applier, Subject: subject, Settings: d.deps.Settings, Logger: c.Dir.Log,
 		Timeouts: writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: d.replicated(),
-		Disks: c.Dir.Service.Space, Load: d.shared.Load, Latch: &d.replacement.latch,
+		Disks: c.Dir.Service.Space, Load: d.shared.Load, Latch: &d.replacement.latch, Expendable: c.Dir.IsPlanClone(),
 	}
 }
 

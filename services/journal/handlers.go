@@ -78,6 +78,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.ImageClone, od.images.Clone, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
 		onChange(od, api.ImageFill, od.ranges.Fill, noReply),
 		onChange(od, api.ImageCompare, od.ranges.Compare, noReply),
+		onChange(od, api.GuestWrite, od.writeGuest, noReply),
 		onChange(od, api.MetadataSet, od.images.SetMetadata, noReply),
 		onChange(od, api.MetadataUnset, od.images.UnsetMetadata, noReply),
 		api.ImageRepair.HandleLong(od.Dir.ID,
@@ -88,6 +89,17 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		onLong(od, api.ImageFlatten, od.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onLong(od, api.ImageFeature, od.images.ChangeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
 	}
+}
+
+// writeGuest answers [api.GuestWrite], which a drill's key may send to every directory.
+func (od *openDirectory) writeGuest(ctx context.Context, r api.GuestData) error {
+	switch {
+	case !od.Dir.IsPlanClone():
+		return fault.New(fault.Denied, "it is not the clone of a plan's drill")
+	case len(r.Data) == 0 || len(r.Data) > api.GuestBytesMax:
+		return fault.New(fault.Usage, "a write takes 1 to %d bytes, not %d", api.GuestBytesMax, len(r.Data))
+	}
+	return od.ranges.Write(ctx, api.GuestImage, r.Offset, r.Data)
 }
 
 func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {

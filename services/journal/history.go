@@ -174,6 +174,9 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 		return fault.New(fault.Corrupt, "the files of this clone are not in %s at node %s, and it is not made from %s a second time; it goes on when they are put back",
 			d.dir.Folder(), d.deps.Node.Name, from.Name)
 	}
+	if full := d.dir.Service.Space.Check(diskspace.History); full != nil && d.dir.IsPlanClone() {
+		return fault.New(fault.NoSpace, "a drill does not take the space that mirroring needs: %s", full.Error())
+	}
 	what := fmt.Sprintf("%s as of %v", from.Name, from.Position)
 	switch {
 	case from.Image != nil:

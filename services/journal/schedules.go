@@ -15,7 +15,7 @@ func (od *openDirectory) newScheduler() *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
 		Copy: od.Copy, Ops: od.operations, Checks: od.checks, Snapshots: od.snapshots, Now: od.res.deps.now, Replaced: od.replaced,
 		Freezes: od.freezes, Backups: od.res.backups,
-		Trees: func() map[string]events.TreeScheduleSet { return od.res.overrides.treeSchedules(od.Dir.Name) },
+		Trees: od.treeSchedules,
 	})
 }
 
@@ -42,6 +42,14 @@ func (c *overrides) treeSchedules(name events.DirectoryName) map[string]events.T
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.trees.For(name)
+}
+
+// treeSchedules returns the directory's schedules from the site's trees. They skip the clone of a plan's drill.
+func (od *openDirectory) treeSchedules() map[string]events.TreeScheduleSet {
+	if od.Dir.IsPlanClone() {
+		return nil
+	}
+	return od.res.overrides.treeSchedules(od.Dir.Name)
 }
 
 // backupOnlySchedules returns the schedules that the directory has kept from its time as a replica, by name.

@@ -15,9 +15,10 @@ type Instance struct {
 	Alive       bool
 	Since       events.Instant
 	Lease       uint64 // see [events.InstanceAdded]
-	// FailureTimeout and PairingKeys are those of [events.Traits].
+	// FailureTimeout, PairingKeys and Drills are those of [events.Traits].
 	FailureTimeout events.FailureTimeout
 	PairingKeys    bool
+	Drills         bool
 	// Silent is when the instance was presumed dead for lack of heartbeats. It is zero if the instance is alive or has
 	// left.
 	Silent events.Instant
@@ -89,7 +90,7 @@ func (s *State) applyAdded(f *events.InstanceAdded) {
 		i.addFormer(i.Incarnation)
 	}
 	i.Incarnation, i.Alive, i.Since, i.Silent = f.Incarnation, true, f.At, 0
-	i.Lease, i.FailureTimeout, i.PairingKeys = f.Lease, f.FailureTimeout, f.PairingKeys
+	i.Lease, i.FailureTimeout, i.PairingKeys, i.Drills = f.Lease, f.FailureTimeout, f.PairingKeys, f.Drills
 	s.Instances[k] = i
 }
 

@@ -16,13 +16,14 @@
 //	monitor              send read-only requests to the services; read no stream
 //	gateway              find directories and images; connect to their owners
 //	driver               as a gateway; manage directories, images and snapshots; evict clients
+//	drill                as a monitor; read guests' records; make and remove the clones of drills; report results
 //	gate                 read POOLS and DIRECTORIES, which list the peers of each pool
 //	peer                 in the pools that it shares: look up directories, copy them, follow their
 //	                     journals. Nothing else, and it publishes into no stream
 //	former peer          find out that it is no longer a peer, and acknowledge that
 //	joining              join with its token, until that is used or expires
 //
-// Any number of further keys can be invited as a gateway, driver, operator or monitor, and revoked; see [Invited].
+// Any number of further keys can be invited as a gateway, driver, operator, monitor or drill, and revoked; see [Invited].
 //
 // # What a grant cannot express
 //

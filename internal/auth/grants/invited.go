@@ -21,10 +21,11 @@ const (
 	RoleDriver   = "driver"
 	RoleOperator = "operator"
 	RoleMonitor  = "monitor"
+	RoleDrill    = "drill"
 )
 
 // Roles names the roles in which a key can be invited.
-func Roles() []string { return []string{RoleGateway, RoleDriver, RoleOperator, RoleMonitor} }
+func Roles() []string { return []string{RoleGateway, RoleDriver, RoleOperator, RoleMonitor, RoleDrill} }
 
 // Role returns the grant of a role, and whether there is such a role.
 func Role(site, role string) (Grant, bool) {
@@ -37,6 +38,8 @@ func Role(site, role string) (Grant, bool) {
 		return Operator(site), true
 	case RoleMonitor:
 		return Monitor(site), true
+	case RoleDrill:
+		return Drill(site), true
 	}
 	return Grant{}, false
 }

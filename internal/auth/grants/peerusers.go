@@ -106,7 +106,9 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 			u.pools[f.Pool].removed = true
 		}
 	case *events.DirectoryCreated:
-		u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
+		if f.ClonedFrom.DrillPlan() == "" { // no peer may copy the clone of a plan's drill
+			u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
+		}
 	case *events.DirectoryTracked:
 		u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
 	case *events.DirectoryForgotten:

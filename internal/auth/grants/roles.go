@@ -212,6 +212,12 @@ func Driver(site string) Grant {
 	return Join(RoleDriver, Gateway(site), volumes)
 }
 
+// Drill returns the grant for the drills of recovery plans: that of a monitor, and the requests that their services
+// confine to a drill's clones and results. It connects to no owner: the guests use their host's gateway.
+func Drill(site string) Grant {
+	return Join(RoleDrill, Monitor(site), Grant{Publish: requestsOf(api.Drill)})
+}
+
 // Directory is a directory that a peer may follow.
 type Directory struct {
 	ID   events.DirectoryID

@@ -14,7 +14,7 @@ import (
 // Requests that read an image or a snapshot, served by the host of its directory. The host keeps no state for them, so
 // a caller may repeat each one at the next host, and leaves nothing if it dies.
 var (
-	ContentInfo = OfHost[ContentName, Content]("content.info", rpc.Plain, V03, Repeatable)
+	ContentInfo = OfHost[ContentName, Content]("content.info", rpc.Plain, V03, Repeatable|Driver)
 	ContentMap  = OfHost[ContentRequest, DataMap]("content.map", rpc.Plain, V03, Repeatable|Driver)
 	// ContentRead is answered with a series of one message, the data.
 	ContentRead = series[ContentRequest]("content.read", V03, Repeatable|Driver)

@@ -26,7 +26,7 @@ var (
 	ImageCompare  = OfHost[ImageCompareRequest, Nothing]("image.compare", rpc.Plain, V01, PrimaryOnly)
 	MetadataSet   = OfHost[MetadataRequest, Nothing]("meta.set", rpc.Plain, V01, PrimaryOnly|Driver)
 	MetadataList  = OfHost[ImageRequest, map[string]string]("meta.list", rpc.Plain, V01, Repeatable|Monitor|Driver)
-	MetadataUnset = OfHost[MetadataRequest, Nothing]("meta.remove", rpc.Plain, V01, PrimaryOnly)
+	MetadataUnset = OfHost[MetadataRequest, Nothing]("meta.remove", rpc.Plain, V01, PrimaryOnly|Driver)
 	SnapCreate    = OfHost[SnapCreateRequest, []Snapshot]("snap.create", rpc.Taken, V01, PrimaryOnly|Driver)
 	SnapList      = OfHost[ImageRequest, []Snapshot]("snap.list", rpc.Plain, V01, Repeatable|Monitor|Driver) // an empty name means all images
 	SnapRemove    = OfHost[SnapRequest, Nothing]("snap.remove", rpc.Taken, V01, Repeatable|PrimaryOnly|Driver)

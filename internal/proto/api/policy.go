@@ -88,6 +88,8 @@ type Site struct {
 	Endpoint Endpoint `json:"endpoint,omitzero"`
 	// FullStreams are the control streams that fill up, because policy cannot compact them.
 	FullStreams []FullStream `json:"full_streams,omitempty"`
+	// Drills are those of the recovery plans, by name. Releases up to 0.3.0 send none.
+	Drills []PlanDrills `json:"drills,omitempty"`
 }
 
 // FullStream is a control stream that is more than half full, with the error that keeps policy from compacting it.

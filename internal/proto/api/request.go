@@ -48,6 +48,8 @@ const (
 	Monitor
 	Gateway
 	Driver
+	// Drill is the role of a monitor that may also run drills. The service must confine such a request to their clones.
+	Drill
 )
 
 // Has reports whether the request has a trait.

@@ -138,6 +138,8 @@ type Replica struct {
 	NeverSeen bool `json:"never_heard,omitempty"`
 	// Copying is set until its first sync or resync has ended, whatever its state. Releases up to 0.3.0 do not send it.
 	Copying bool `json:"copying,omitempty"`
+	// Quarantined is set if an image of it was quarantined when the primary last asked. Releases up to 0.3.0 do not send it.
+	Quarantined bool `json:"quarantined,omitempty"`
 	// Lag counts up to the replica's last checkpoint: it may have received more.
 	Lag
 }
@@ -243,6 +245,8 @@ type Status struct {
 	Schedules []Schedule `json:"schedules,omitempty"`
 	// Backups are its last good backups, by repository and schedule.
 	Backups []LastBackup `json:"backups,omitempty"`
+	// DrillPlan is [events.Source].Plan. A [Report] leaves such a directory out.
+	DrillPlan string `json:"drill_plan,omitempty"`
 	// Conflicts are the first [ConflictImagesMax] conflict images that this host can remove.
 	Conflicts []ConflictImage `json:"conflict_images,omitempty"`
 	Replication
@@ -259,6 +263,8 @@ type Contents struct {
 	// counts the images that have none. Local images need none. Releases up to 0.3.0 send neither.
 	LastSnapshot    events.Instant `json:"last_snapshot_time,omitempty"`
 	WithoutSnapshot int            `json:"images_without_snapshot,omitempty"`
+	// UnprotectedDisks is the start of the value of [KeyUnprotectedDisks].
+	UnprotectedDisks string `json:"unprotected_disks,omitempty"`
 	// Gateways are the gateways and programs that a primary knows.
 	Gateways []ClientSummary `json:"gateways,omitempty"`
 }

@@ -6,16 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -110,86 +107,7 @@ func (c *cli) awaitRetention(ctx context.Context, s *admin.Client, d api.Directo
 	c.Infof("%s is protected once it has a point, which needs a whole copy: see `%s`", d.Name, hints.Command("mirror", "retained", d.Name))
 }
 
-// findMoment resolves at among the points that the site has retained, or else in the directory's history. The vault is
-// zero for the latter.
+// findMoment is [admin.Client.FindMoment] for a command.
 func findMoment(ctx context.Context, c *cli, s *admin.Client, d api.Directory, at api.PointInTime) (api.ResolvedPoint, api.VaultID, error) {
-	inHistory := func() (api.ResolvedPoint, api.VaultID, error) {
-		found, err := api.PastFind.Call(ctx, s.HostUnlessStalled(d), at)
-		return found, api.VaultID{}, err
-	}
-	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute {
-		return inHistory()
-	}
-	if d.Retain == 0 && d.Role == events.Master { // this site writes the history, so that is asked first
-		if found, none, err := inHistory(); fault.CodeOf(err) != fault.NotFound {
-			return found, none, err
-		}
-	}
-	points, incomplete := s.RetainedPoints(ctx, d) // vaults outlast a setting that was lost
-	if d.Retain == 0 && len(points) == 0 {
-		return inHistory()
-	}
-	if incomplete != nil {
-		c.Infof("some retained points may be missing: %v", incomplete)
-	}
-	brief, cancel := context.WithTimeout(ctx, c.timeout/4) // the copy may be beyond repair
-	defer cancel()
-	mirrored, _ := api.PastFind.Call(brief, s.HostOnce(d), at)
-	p, err := choosePoint(points, at, mirrored.Position, d.Role)
-	list := hints.Command("mirror", "retained", d.Name)
-	switch {
-	case err != nil:
-		return api.ResolvedPoint{}, api.VaultID{}, fmt.Errorf("%w; `%s` lists them", err, list)
-	case p == nil:
-		found, none, err := inHistory()
-		if fault.CodeOf(err) == fault.NotFound {
-			err = fmt.Errorf("%w; nor is it among the points that `%s` lists", err, list)
-		}
-		return found, none, err
-	case p.Restoring:
-		c.Infof("%v is from the middle of a restore: its images may be partly restored", p.Position)
-	case at.Time != 0 && mirrored.Position > p.Position:
-		c.Infof("this site has retained %v for that time; by the primary's clock it was at %v, which --at takes too", p.Position, mirrored.Position)
-	}
-	return api.ResolvedPoint{Time: cmp.Or(p.Time, p.PrimaryTime), Position: p.Position}, p.VaultID, nil
-}
-
-// choosePoint returns the retained point that at means, or nil if the directory's history is to decide. points are
-// ordered by time, and mirrored is the history's answer, or zero. Since the primary writes that history, its answer never
-// replaces a retained point.
-func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events.Position, role events.Role) (*api.RetainedPoint, error) {
-	if at.Time != 0 {
-		return pointAtTime(points, at.Time, mirrored, role), nil
-	}
-	var first *api.RetainedPoint
-	var positions []events.Position
-	for i, p := range points {
-		if p.Position == at.Position || at.Mark != "" && p.Mark == at.Mark {
-			first, positions = cmp.Or(first, &points[i]), append(positions, p.Position)
-		}
-	}
-	if mirrored != 0 {
-		positions = append(positions, mirrored)
-	}
-	if positions = slices.Compact(slices.Sorted(slices.Values(positions))); len(positions) > 1 {
-		return nil, fault.New(fault.Usage, "the mark %q was set more than once: give --at one of the positions %v", at.Mark, positions)
-	}
-	return first, nil
-}
-
-// pointAtTime is choosePoint for a time: the last point that this site had by then, outside a restore.
-func pointAtTime(points []api.RetainedPoint, at events.Instant, mirrored events.Position, role events.Role) *api.RetainedPoint {
-	timed := slices.DeleteFunc(slices.Clone(points), func(p api.RetainedPoint) bool { return p.Time == 0 || p.Restoring })
-	later := slices.IndexFunc(timed, func(p api.RetainedPoint) bool { return p.Time > at })
-	switch {
-	case len(timed) == 0, later < 0 && role == events.Master && mirrored != 0: // this site has written the history since
-		return nil
-	case later < 0:
-		return &timed[len(timed)-1]
-	case later > 0:
-		return &timed[later-1]
-	case timed[0].PrimaryTime <= at || mirrored > timed[0].Position: // nothing has changed between then and the first point
-		return &timed[0]
-	}
-	return nil
+	return s.FindMoment(ctx, d, at, c.timeout/4, c.Infof)
 }

@@ -249,7 +249,7 @@ func GrantOf(site, user string) (grants.Grant, error) {
 		return grants.UserSync(site), nil
 	}
 	if names := append(grants.Services(), grants.Node); !slices.Contains(names, user) {
-		names = append(names, userOperator, userMonitor, userGate, userGateway, grants.RoleDriver)
+		names = append(names, userOperator, userMonitor, userGate, userGateway, grants.RoleDriver, grants.RoleDrill)
 		return grants.Grant{}, fault.New(fault.Usage, "user %q: the users are %s", user, strings.Join(names, ", "))
 	}
 	return grants.Service(site, user), nil

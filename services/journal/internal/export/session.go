@@ -352,6 +352,18 @@ func (w *RangeWriter) Fill(ctx context.Context, r api.ImageFillRequest) error {
 	return <-done
 }
 
+// Write writes data into the named image. It returns when they are flushed.
+func (w *RangeWriter) Write(ctx context.Context, image string, offset uint64, data []byte) error {
+	s, err := w.openRange(ctx, image, offset, uint64(len(data)))
+	if err != nil {
+		return err
+	}
+	defer s.Release()
+	done := make(chan error, 1)
+	s.Write(ctx, data, offset, true, func(err error) { done <- err })
+	return <-done
+}
+
 // openRange opens a session with the right to write on the named image, which must contain the range.
 func (w *RangeWriter) openRange(ctx context.Context, name string, offset, length uint64) (*Session, error) {
 	if err := w.runner.AwaitSettled(ctx); err != nil {

@@ -95,25 +95,27 @@ func (b *background) admitted() {
 // reserveChange is [Writer.reserve] for a change, or for the run that it begins.
 func (w *Writer) reserveChange(ctx context.Context, c *Change, n, growth int, reserveMemory func(context.Context, int) error) error {
 	switch {
+	case w.expendable && c.spaceClass() == diskspace.Data:
+		return w.reserveBackground(ctx, diskspace.History, n, growth, reserveMemory)
 	case !w.background.has(c.Image.ID()):
 		w.load.GuestWrote(time.Now())
 	case c.spaceClass() == diskspace.Data:
 		w.background.yield(ctx, w.load, n, w.applier.Drain)
-		return w.reserveBackground(ctx, n, growth, reserveMemory)
+		return w.reserveBackground(ctx, diskspace.Background, n, growth, reserveMemory)
 	}
 	return w.reserve(ctx, c.spaceClass(), n, growth, reserveMemory)
 }
 
-// reserveBackground reserves as for a guest, and keeps that only if the disks still admit background work. It asks
+// reserveBackground reserves as for a guest, and keeps that only if the disks still admit the class u. It asks
 // before too: a reservation that cannot stay would refuse guests meanwhile, and report a shortage that they do not have.
-func (w *Writer) reserveBackground(ctx context.Context, n, growth int, reserveMemory func(context.Context, int) error) error {
+func (w *Writer) reserveBackground(ctx context.Context, u diskspace.Use, n, growth int, reserveMemory func(context.Context, int) error) error {
 	for arrived := w.now(); ; {
-		full := cmp.Or(w.disks.Check(diskspace.Background), w.disks.FitsBackground(uint64(n+growth)))
+		full := cmp.Or(w.disks.Check(u), w.disks.FitsBackground(uint64(n+growth)))
 		if full == nil {
 			if err := w.reserve(ctx, diskspace.Data, n, growth, reserveMemory); err != nil {
 				return err
 			}
-			if full = w.disks.Check(diskspace.Background); full == nil {
+			if full = w.disks.Check(u); full == nil {
 				w.background.admitted()
 				return nil
 			}

@@ -38,6 +38,7 @@ type Writer struct {
 	claim        func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
 	spaceGate    spaceGate
 	disks        bus.Space
+	expendable   bool
 	load         *job.Load
 	background   background
 	gate         quorumGate
@@ -120,6 +121,8 @@ type Config struct {
 	Timeouts Timeouts
 	Logger   *slog.Logger
 	Latch    *Latch // may be nil
+	// Expendable makes writes fail before any other work of the node lacks space.
+	Expendable bool
 	// Disks and Load are those of the node, for [Writer.BeginBackground].
 	Disks bus.Space
 	Load  *job.Load
@@ -147,7 +150,8 @@ func New(cfg Config, claim events.Mark) *Writer {
 	w := &Writer{
 		store: cfg.Store, log: cfg.Log, applier: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
 		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, onFull: cfg.OnFull, disks: cfg.Disks, load: cfg.Load,
-		tag: claim.Position.Tag(), end: endState{mark: claim}, next: 1, latch: cfg.Latch,
+		expendable: cfg.Expendable,
+		tag:        claim.Position.Tag(), end: endState{mark: claim}, next: 1, latch: cfg.Latch,
 		now:       time.Now,
 		spaceGate: spaceGate{blocked: make(chan struct{}, 1)},
 		gate:      quorumGate{timeouts: cfg.Timeouts, logger: cfg.Logger, replicated: cfg.Replicated},

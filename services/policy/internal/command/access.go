@@ -26,6 +26,11 @@ func (c *Commands) accessInvite(ctx context.Context, r api.InviteRequest) (api.I
 				return nil, err
 			}
 		}
+		if r.Role == grants.RoleDrill {
+			if err := st.CheckDrillSupport(); err != nil {
+				return nil, err
+			}
+		}
 		id := st.Identity(c.node.Site)
 		reply = api.InviteReply{AccessKey: grants.Describe(*f), Site: id.Name, UUID: id.UUID}
 		return f, nil

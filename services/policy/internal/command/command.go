@@ -95,6 +95,12 @@ func (c *Commands) Handlers() []rpc.Handler {
 		api.ClusterStatus.Handle(c.clusterStatus),
 		api.NodeRetire.Handle(c.nodeRetire),
 
+		api.DrillBegin.Handle(c.drillBegin),
+		api.DrillEnd.Handle(c.drillEnd),
+		api.DrillForget.Handle(c.drillForget),
+		api.DrillClone.Handle(c.drillClone),
+		api.DrillRemove.Handle(c.drillRemove),
+
 		api.AccessInvite.Handle(c.accessInvite),
 		api.AccessList.Handle(c.accessList),
 		api.AccessRevoke.Handle(c.accessRevoke),

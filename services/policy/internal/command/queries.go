@@ -16,7 +16,7 @@ func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error
 	endpoint := c.stateLog.Endpoint(c.node)
 	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) (api.Site, error) {
 		out := st.SiteInfo()
-		out.Endpoint, out.FullStreams = endpoint, c.fullStreams()
+		out.Endpoint, out.FullStreams, out.Drills = endpoint, c.fullStreams(), st.DrillList(statelog.Now())
 		id := st.Identity(c.node.Site)
 		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
 		return out, nil
@@ -90,6 +90,9 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 		return api.Directory{}, err
 	}
 	d, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (api.Directory, error) { return describeByName(st, name) })
+	if d.ClonedFrom.DrillPlan() != "" {
+		return api.Directory{}, fault.New(fault.NotFound, "the directory %s is the clone of a drill, which is never mirrored", name)
+	}
 	d.ClonedFrom, d.Cluster, d.SingleMaster = nil, nil, false
 	return d, err
 }

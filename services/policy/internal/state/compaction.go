@@ -97,6 +97,11 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 	case *events.TreeScheduleRemoved:
 		delete(c.kept, scheduleSlot(f.Pool, f.Path, f.Name, f.OfDirectory))
 		return slot{}, false
+	case *events.DrillRecorded:
+		return slot{kind: "drill", name: f.Plan}, true
+	case *events.DrillForgotten:
+		delete(c.kept, slot{kind: "drill", name: f.Plan})
+		return slot{}, false
 	case *events.InstanceAdded:
 		c.recordJoin(f)
 

@@ -36,7 +36,7 @@ func instanceList(instances map[Key]Instance) []api.Instance {
 func (s *State) PoolList() []api.Pool {
 	counts := map[string]int{}
 	for _, d := range s.Directories {
-		if !d.IsKept() {
+		if d.isListed() {
 			counts[d.Name.Pool]++
 		}
 	}
@@ -69,7 +69,7 @@ func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory,
 	}
 	out := []api.Directory{}
 	for id, d := range s.Directories {
-		if !d.IsKept() && (pool == "" || d.Name.Pool == pool) {
+		if d.isListed() && (pool == "" || d.Name.Pool == pool) {
 			out = append(out, s.Describe(id, now))
 		}
 	}
@@ -262,7 +262,7 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	out := api.Summary{Unusual: []api.Directory{}, Held: []api.Held{}, Copies: map[string]api.CopyCount{}}
 	held := map[Key]int{}
 	for id := range s.Directories {
-		if s.Directories[id].IsKept() {
+		if !s.Directories[id].isListed() {
 			continue
 		}
 		d := s.Describe(id, now)

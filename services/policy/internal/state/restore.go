@@ -49,7 +49,7 @@ func (s *State) clearStream(stream string) {
 			s.addAllLoads(d, -1)
 		}
 		s.Directories, s.Names, s.Mapped = empty.Directories, empty.Names, empty.Mapped
-		s.Forgotten, s.Epochs, s.Schedules = empty.Forgotten, empty.Epochs, empty.Schedules
+		s.Forgotten, s.Epochs, s.Schedules, s.Drills = empty.Forgotten, empty.Epochs, empty.Schedules, empty.Drills
 		s.Trees.Marks, s.Trees.Excluded, s.Trees.Local = empty.Trees.Marks, empty.Trees.Excluded, empty.Trees.Local
 	case events.StreamInstances:
 		for k := range s.Instances {

@@ -50,6 +50,8 @@ type State struct {
 	Trees Trees
 	// Schedules are the schedules of trees.
 	Schedules schedule.Trees
+	// Drills are the records of the recovery plans, by name.
+	Drills map[string]events.DrillRecorded
 	// POOLS
 	Placement Placement
 	// POSITIONS: the latest measurement of each directory by its owner
@@ -215,6 +217,7 @@ func NewState() *State {
 		Forgotten:    map[events.DirectoryID]*Directory{},
 		Epochs:       map[events.DirectoryName]uint64{},
 		Trees:        newTrees(),
+		Drills:       map[string]events.DrillRecorded{},
 		Instances:    map[Key]Instance{},
 		Silent:       map[Key]Instance{},
 		Gone:         map[Key]events.Instant{},
@@ -268,6 +271,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.Trees.evolve(fact)
 		s.Schedules.Evolve(fact)
 		s.evolveCluster(fact)
+		s.evolveDrills(fact)
 	}
 }
 

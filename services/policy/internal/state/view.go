@@ -301,7 +301,7 @@ func (s *State) isUnbuiltClone(d *Directory) bool {
 	return d.ClonedFrom != nil && (a == nil || !a.EverAcquired)
 }
 
-// IsDrill reports whether a directory is the clone of a replica.
+// IsDrill reports whether a directory is the clone of a replica, or of a plan's drill.
 func (d *Directory) IsDrill() bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill }
 
 // CheckNoPendingClones returns an error while a clone has yet to be built from the directory.

@@ -1,0 +1,203 @@
+package state
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// IsPlanClone reports whether a directory was made for the drill of a recovery plan.
+func (d *Directory) IsPlanClone() bool { return d.ClonedFrom.DrillPlan() != "" }
+
+// isListed reports whether lists and counts have a directory. Scopes, peers and the status rely on those, so even a
+// command of an earlier release leaves a plan's clones alone.
+func (d *Directory) isListed() bool { return !d.IsKept() && !d.IsPlanClone() }
+
+func (s *State) evolveDrills(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.DrillRecorded:
+		s.Drills[f.Plan] = *f
+	case *events.DrillForgotten:
+		delete(s.Drills, f.Plan)
+	}
+}
+
+// plans returns the clones of each plan that has a record or a clone.
+func (s *State) plans() map[string][]events.DirectoryID {
+	all := map[string][]events.DirectoryID{}
+	for plan := range s.Drills {
+		all[plan] = nil
+	}
+	for id, d := range s.Directories {
+		if plan := d.ClonedFrom.DrillPlan(); plan != "" {
+			all[plan] = append(all[plan], id)
+		}
+	}
+	return all
+}
+
+// DrillList describes the drills of each plan, sorted by name.
+func (s *State) DrillList(now events.Instant) (all []api.PlanDrills) {
+	plans := s.plans()
+	for _, plan := range slices.Sorted(maps.Keys(plans)) {
+		r := s.Drills[plan]
+		if now > r.Deadline {
+			r = giveUp(r, now)
+		}
+		p := api.PlanDrills{
+			Plan: plan, Last: r.Last, Ended: r.Ended, LastPassed: r.Passed, OverdueAfterSeconds: max(0, r.OverdueAfter.Seconds()), Clones: []api.Directory{},
+		}
+		if r.Last != nil {
+			p.AgeSeconds = max(0, now.Sub(r.Ended).Seconds())
+		}
+		if r.Deadline != 0 {
+			p.RunningSince = r.At
+		}
+		for _, id := range plans[plan] {
+			p.Clones = append(p.Clones, s.Describe(id, now))
+		}
+		slices.SortFunc(p.Clones, func(a, b api.Directory) int { return strings.Compare(a.Name, b.Name) })
+		all = append(all, p)
+	}
+	return all
+}
+
+// giveUp counts the running drill of a record as failed, if there is one.
+func giveUp(r events.DrillRecorded, now events.Instant) events.DrillRecorded {
+	if r.Deadline != 0 {
+		r.Last = &events.DrillResult{Detail: "it began at " + r.At.Time().UTC().Format(time.RFC3339) + " and never reported a result"}
+		r.Ended, r.Deadline = min(r.Deadline, now), 0
+	}
+	return r
+}
+
+// CheckDrillSupport returns an error while a node runs a release that knows no plans.
+func (s *State) CheckDrillSupport() error {
+	if node := s.nodeLacking(func(t events.Traits) bool { return t.Drills }); node != "" {
+		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that knows no drills of plans: upgrade all of this site's nodes first", node)
+	}
+	return nil
+}
+
+// checkPlan returns an error unless the site can keep something for a plan.
+func (s *State) checkPlan(plan string) error {
+	if err := events.CheckName(plan); err != nil {
+		return fault.New(fault.Usage, "plan: %w", err)
+	}
+	plans := s.plans()
+	if _, known := plans[plan]; !known && len(plans) >= api.DrillPlansMax {
+		return fault.New(fault.Busy, "the site knows the drills of %d plans, which is the limit: see `%s`, and forget a retired one", len(plans), hints.Command("drill", "list"))
+	}
+	return s.CheckDrillSupport()
+}
+
+// BeginDrill returns the fact that announces a drill.
+func (s *State) BeginDrill(r api.DrillBeginRequest, now events.Instant) (events.Fact, error) {
+	if err := s.checkPlan(r.Plan); err != nil {
+		return nil, err
+	}
+	if r.Limit < 0 || max(r.Limit, r.OverdueAfter) > api.SettingMax {
+		return nil, fault.New(fault.Usage, "a drill's time limit, and the age at which it is overdue, are between 0 and a year")
+	}
+	f := giveUp(s.Drills[r.Plan], now) // or else drills that are all killed would seem to run forever
+	f.Plan, f.At, f.OverdueAfter = r.Plan, now, cmp.Or(r.OverdueAfter, f.OverdueAfter, api.DefaultDrillOverdueAfter)
+	f.Deadline = events.InstantOf(now.Time().Add(cmp.Or(r.Limit, api.DefaultDrillLimit)))
+	return &f, nil
+}
+
+// EndDrill returns the fact that records a drill's result.
+func (s *State) EndDrill(r api.DrillEndRequest, now events.Instant) (events.Fact, error) {
+	switch err := s.checkPlan(r.Plan); {
+	case err != nil:
+		return nil, err
+	case r.Up < 0 || r.Up > r.Guests || r.Seconds < 0 || r.DataAgeSeconds < 0:
+		return nil, fault.New(fault.Usage, "a drill's result has no negative figures, and no more guests up than guests")
+	case r.Passed && (r.Up == 0 || r.Up < r.Guests):
+		return nil, fault.New(fault.Usage, "a drill in which %d of %d guests came up has not passed", r.Up, r.Guests)
+	}
+	r.Detail = plainLine(r.Detail)
+	f := s.Drills[r.Plan]
+	f.Plan, f.At, f.OverdueAfter = r.Plan, now, cmp.Or(f.OverdueAfter, api.DefaultDrillOverdueAfter)
+	f.Last, f.Ended, f.Deadline = &r.DrillResult, now, 0
+	if r.Passed {
+		f.Passed = now
+	}
+	return &f, nil
+}
+
+// plainLine makes a short line of a sender's text. It has no backquotes, in which messages offer commands to paste.
+func plainLine(text string) string {
+	words := strings.FieldsFunc(strings.ReplaceAll(text, "`", "'"), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
+	if text = strings.Join(words, " "); len(text) > api.DrillDetailBytesMax {
+		text = text[:api.DrillDetailBytesMax] + "…"
+	}
+	return strings.ToValidUTF8(text, "")
+}
+
+// ForgetDrills returns the fact that drops a plan's record, or nil if it has none.
+func (s *State) ForgetDrills(plan string, now events.Instant) events.Fact {
+	if _, known := s.Drills[plan]; !known {
+		return nil
+	}
+	return &events.DrillForgotten{Plan: plan, At: now}
+}
+
+// CloneForDrill returns the fact that creates a plan's clone with an id. Its name has a part of the id, because
+// gateways remember directories by name, also those of other sites. It gets no standbys, each of which would be a full copy.
+func (s *State) CloneForDrill(r api.DrillCloneRequest, id events.DirectoryID, now events.Instant) (*events.DirectoryCreated, error) {
+	source, err := s.drillSource(r)
+	if err != nil {
+		return nil, err
+	}
+	const digits = 8
+	of := s.Directories[r.Source].Name
+	name, err := CheckName(events.DirectoryName{Pool: of.Pool, Path: "/drill-" + string(id[:digits]) + of.Path})
+	if err == nil {
+		err = s.CheckNameFree(name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	source.Drill, source.Plan = true, r.Plan
+	return &events.DirectoryCreated{Directory: id, Pool: name.Pool, Path: name.Path, At: now, ClonedFrom: source}, nil
+}
+
+func (s *State) drillSource(r api.DrillCloneRequest) (*events.Source, error) {
+	clones := len(slices.Concat(slices.Collect(maps.Values(s.plans()))...))
+	switch d, err := s.Directories[r.Source], s.checkPlan(r.Plan); {
+	case err != nil:
+		return nil, err
+	case r.At.Position == 0:
+		return nil, fault.New(fault.Usage, "a clone needs a position")
+	case d == nil || !d.isListed():
+		return nil, fault.New(fault.NotFound, "the directory to be cloned no longer exists, or is itself a drill's clone")
+	case clones >= api.DrillClonesMax:
+		return nil, fault.New(fault.Busy, "the site has %d clones of drills, which is the limit: see `%s`", clones, hints.Command("drill", "list"))
+	case r.Vault.Number != 0:
+		return s.RetainedSource(r.Source, r.At, r.Vault)
+	}
+	return s.CloneSource(r.Source, r.At)
+}
+
+// RemoveDrillClone returns the fact that removes a plan's clone, or nil if that is done or under way.
+func (s *State) RemoveDrillClone(r api.DrillRemoveRequest, now events.Instant) (events.Fact, error) {
+	d := s.Directories[r.ID]
+	switch {
+	case d != nil && (!d.IsPlanClone() || d.ClonedFrom.Plan != r.Plan):
+		return nil, fault.New(fault.Denied, "the directory %s was not made by a drill of the plan %.100q", d.Name, r.Plan)
+	case d == nil || d.Removing:
+		return nil, nil
+	}
+	if err := s.CheckNoPendingClones(d); err != nil {
+		return nil, err
+	}
+	return &events.DirectoryRemoved{Directory: d.ID, Pool: d.Name.Pool, At: now}, nil
+}
