@@ -171,6 +171,8 @@ type Network struct {
 	Name string
 	// Plain marks a simple bridge, such as a drill's, where the stored VLANs, port groups and filters do not apply.
 	Plain bool
+	// Filter names a network filter of the host for interfaces on a plain network.
+	Filter string
 }
 
 func storedNetwork(e *element) Network {
@@ -193,6 +195,9 @@ func attachNetworks(devices *element, networks map[string]Network) error {
 		switch {
 		case to.Plain:
 			e.remove("vlan", "virtualport", "filterref", "port", "bandwidth")
+			if to.Filter != "" {
+				e.add(newElement("filterref", "filter", to.Filter))
+			}
 		case kind == Direct:
 			source.set("mode", cmp.Or(old.get("mode"), "bridge"))
 		case kind == Virtual:
