@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/status/overview"
 )
 
 // EventSources lists the streams from which lifecycle events are derived. Each event depends on only one stream, so
@@ -101,6 +102,8 @@ func (d *EventDeriver) onDirectoryFact(fact events.Fact) []events.LifecycleNoted
 			event.Node = f.Node
 			return one(event)
 		}
+	case *events.DrillRecorded:
+		return one(drillEvent(f))
 	case *events.QuorumChanged:
 		return d.onQuorumChanged(f)
 	case *events.DirectoryForgotten:
@@ -110,6 +113,18 @@ func (d *EventDeriver) onDirectoryFact(fact events.Fact) []events.LifecycleNoted
 		return one(event)
 	}
 	return nil
+}
+
+// drillEvent returns the event for the beginning or the result of a drill.
+func drillEvent(f *events.DrillRecorded) events.LifecycleNoted {
+	event := events.LifecycleNoted{What: events.DrillBegan, With: f.Plan, At: f.At}
+	if f.Deadline == 0 && f.Last != nil {
+		event.What, event.Detail = events.DrillFailed, overview.DrillOutcome(*f.Last)
+		if f.Last.Passed {
+			event.What = events.DrillPassed
+		}
+	}
+	return event
 }
 
 // onQuorumChanged returns one event when a quorum is lost, however the reason changes, and one when it returns.

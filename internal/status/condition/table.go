@@ -84,6 +84,14 @@ const (
 	ClientAway    Name = "client_away"
 )
 
+// The conditions of guests and recovery plans.
+const (
+	DrillFailed          Name = "drill_failed"
+	DrillOverdue         Name = "drill_overdue"
+	DrillLeftovers       Name = "drill_leftovers"
+	GuestDiskUnprotected Name = "guest_disk_unprotected"
+)
+
 // The conditions that a site cannot report. See [Condition.ShownAs] for what it reports instead.
 const (
 	ProcessDown    Name = "process_down"
@@ -94,7 +102,7 @@ const (
 
 // All returns the list.
 func All() []Condition {
-	return slices.Concat(siteRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), processRows())
+	return slices.Concat(siteRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), guestRows(), processRows())
 }
 
 func siteRows() []Condition {
@@ -374,6 +382,26 @@ func clientRows() []Condition {
 		Name: ClientAway, Rank: Noted, From: Hosts, Alert: "ClientAway", For: 24 * time.Hour,
 		Summary: "a gateway is away, and holds no writes",
 		Do:      "Start it, or clear it if it is gone for good.",
+	}}
+}
+
+func guestRows() []Condition {
+	return []Condition{{
+		Name: DrillFailed, Rank: Lagging, From: Map, Alert: "DrillFailed",
+		Summary: "the last drill of a recovery plan failed, or never reported a result",
+		Do:      "Read the drill's report, remove the cause, and run the drill again.",
+	}, {
+		Name: DrillOverdue, Rank: Lagging, From: Map, Alert: "DrillOverdue",
+		Summary: "the last drill of a recovery plan is too long ago",
+		Do:      "Run the drill, and check its timer. If the plan is retired, run `tidemark drill forget`.",
+	}, {
+		Name: GuestDiskUnprotected, Rank: Lagging, From: Hosts, Alert: "GuestDiskUnprotected", For: 5 * time.Minute,
+		Summary: "a protected guest has a disk outside its directory, which a fail-over would lack",
+		Do:      "Protect the guest again at its hypervisor, or detach the disk.",
+	}, {
+		Name: DrillLeftovers, Rank: Noted, From: Map, Alert: "DrillLeftovers", For: 24 * time.Hour,
+		Summary: "clones of a drill that is over still take space",
+		Do:      "Run the drill again, which removes them.",
 	}}
 }
 

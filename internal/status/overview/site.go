@@ -22,7 +22,7 @@ import (
 const SilenceRetention = 7 * 24 * time.Hour
 
 // Warnings reports a NATS cluster without a quorum, silent services, full control streams, unequal failure timeouts,
-// and dead letters.
+// drills, and dead letters.
 func (m Map) Warnings(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {
@@ -44,6 +44,9 @@ func (m Map) Warnings(now time.Time) []Warning {
 	}
 	for _, s := range m.Site.FullStreams {
 		found = append(found, fullStream(s))
+	}
+	for _, p := range m.Site.Drills {
+		found = append(found, DrillWarnings(p)...)
 	}
 	return slices.Concat(found, unequalTimeouts(m.Site.Instances), m.DeadLetters())
 }

@@ -113,6 +113,7 @@ type usageSum struct {
 
 // sumUsage combines the replies. items is as for [FetchUsage].
 func sumUsage(m Map, replies []usageReply, items string) Usage {
+	m.Directories = slices.Concat(m.Directories, m.Site.DrillClones())
 	u := Usage{Nodes: []NodeUsage{}, Pools: []PoolUsage{}, Directories: make([]DirectoryUsage, len(m.Directories))}
 	sum := usageSum{map[string]*NodeUsage{}, map[events.DirectoryID]*DirectoryUsage{}, map[events.DirectoryID]events.DirectoryID{}}
 	for i, d := range m.Directories {

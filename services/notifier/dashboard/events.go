@@ -189,7 +189,7 @@ func eventLevel(what events.Lifecycle) Level {
 		events.SynchronousWaiting, events.SynchronousDegraded, events.QuorumLost, events.BackupDamaged:
 		return Alarm
 	case events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JobHitError, events.Evicted, events.WritesKept, events.BlocksRepaired,
-		events.FilesRestored, events.ScheduleFailed, events.FreezeFailed, events.BackupFailed:
+		events.FilesRestored, events.ScheduleFailed, events.FreezeFailed, events.BackupFailed, events.DrillFailed:
 		return Warning
 	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady,
 		events.Recovering, events.TakenOver, events.ImageWasRemoved, events.ImageWasRestored, events.SnapshotWasRolledBack:

@@ -58,6 +58,7 @@ type Page struct {
 	PoolRows     []PoolRow
 	MorePools    int
 	Nodes        Table
+	Drills       Table
 }
 
 // Headline is the one-sentence summary of a page.
@@ -88,7 +89,7 @@ type DirectoryRow struct {
 // Page builds the overview for a query.
 func (s *State) Page(q Query, now time.Time) Page {
 	p := Page{
-		Frame: s.frame("", now), Query: q,
+		Frame: s.frame("", now), Query: q, Drills: s.drillTable(),
 		Nodes: newTable("nodes", "Nodes", "No node is known.", "Node", "State", "#Directories", "#Free space"),
 	}
 	p.Search = q.Search()

@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
@@ -58,14 +59,15 @@ type Monitor struct {
 
 	mu        sync.Mutex // protects the fields below; never held during I/O
 	tracker   *tracker
-	succeeded float64 // the Unix time of the last assessment that did not fail
+	succeeded float64          // the Unix time of the last assessment that did not fail
+	drills    []api.PlanDrills // as of then
 }
 
 // New returns a monitor that does nothing before Run.
 func New(d Deps) *Monitor {
 	m := &Monitor{deps: d, assessed: make(chan struct{}, 1), tracker: newTracker(d.Node.Name, d.Timeouts.Settle)}
 	if d.Metrics != nil {
-		d.Metrics.MustRegister(newCollector(d.Node.Site.Name, m.last))
+		d.Metrics.MustRegister(newCollector(d.Node.Site.Name, m.last), newDrillCollector(d.Node.Site.Name, m.lastDrills))
 	}
 	return m
 }
@@ -74,6 +76,12 @@ func (m *Monitor) last() ([]finding, float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.tracker.holding(), m.succeeded
+}
+
+func (m *Monitor) lastDrills() []api.PlanDrills {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.drills
 }
 
 // Run runs the monitor until ctx ends. Assessing does not wait for publishing, which blocks while there is no quorum.
@@ -112,6 +120,7 @@ func (m *Monitor) assess(ctx context.Context) {
 	defer m.mu.Unlock()
 	if err == nil {
 		m.succeeded, m.tracker.alive = float64(now.UnixMilli())/1000, survey.Map.Site.Instances
+		m.drills = survey.Map.Site.Drills
 	}
 	m.tracker.observe(now, warnings, covers)
 	wait.Wake(m.assessed)

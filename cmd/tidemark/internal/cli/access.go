@@ -83,8 +83,8 @@ func newAccessUsers(c *cli) *cobra.Command {
 their permissions for an account in the NATS server's configuration; see
 deploy/nats. USER is journal, replayer, policy, notifier, node (all four),
 operator (all commands), monitor (status and lists), gateway (reads and writes
-images), driver (also manages them) or gate (this command with --follow). A user
-may have several lines. KEY is a public key, U….
+images), driver (also manages them), drill (runs drills) or gate (this command with
+--follow). A user may have several lines. KEY is a public key, U….
 
 With --follow FILE the command also reads the peers, tokens and invited keys from the
 running site, and keeps FILE up to date until SIGTERM. After each change it reloads

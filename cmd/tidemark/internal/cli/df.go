@@ -69,7 +69,7 @@ func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, 
 	if only.Pool != "" && !slices.ContainsFunc(m.Pools, func(p api.Pool) bool { return p.Pool == only.Pool }) {
 		return overview.Usage{}, fault.New(fault.NotFound, "pool %s does not exist", only.Pool)
 	}
-	dirs, err := admin.Select(m.Directories, args)
+	dirs, err := admin.Select(slices.Concat(m.Directories, m.Site.DrillClones()), args)
 	if err != nil {
 		return overview.Usage{}, err
 	}

@@ -39,7 +39,7 @@ type invitation struct {
 func newAccessInvite(c *cli) *cobra.Command {
 	var name, out string
 	cmd := &cobra.Command{
-		Use: "invite ROLE", Short: "Create a secret token for a gateway, driver, operator or monitor", Args: takes(1, 1),
+		Use: "invite ROLE", Short: "Create a secret token for a gateway, driver, operator, monitor or drill", Args: takes(1, 1),
 		ValidArgs: grants.Roles(),
 		Long: `Creates a key that the site admits until it is revoked, and prints a token with that
 key, the site's addresses and its certificate authority. 'tidemark context add'
@@ -49,6 +49,7 @@ stores the token on the host that is to use it. ROLE is one of:
   driver    also creates and removes directories and images, and evicts clients
   operator  runs every command, and reads every stream
   monitor   shows status and lists, but not events or keys
+  drill     as a monitor; also runs drills, and changes only their clones and results
 
 The token is a secret, and cannot be shown again. --out writes it to a file that
 only you can read, and replaces an existing file.`,

@@ -46,6 +46,7 @@ type siteStatus struct {
 	// Causes groups the items of Attention.
 	Causes     []overview.Cause          `json:"causes"`
 	Protection []overview.PoolProtection `json:"protection"`
+	Drills     []api.PlanDrills          `json:"drills,omitempty"`
 
 	notes    []overview.Cause // what the plain status shows although it is no condition
 	critical int              // the number of critical items in Attention
@@ -109,7 +110,7 @@ func statusOf(survey admin.Survey) siteStatus {
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
 		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Rows), FromLog: survey.FromLog,
 		Certificates: survey.Details.Certificates, Jobs: []api.Job{}, worstLag: survey.Reports.WorstLag,
-		SingleMasters: survey.SingleMasters, Protection: survey.Protection(),
+		SingleMasters: survey.SingleMasters, Protection: survey.Protection(), Drills: m.Site.Drills,
 	}
 	for _, d := range survey.Rows {
 		status.Jobs = append(status.Jobs, d.Jobs...)
@@ -163,6 +164,10 @@ func (s siteStatus) table(t *term.Table) {
 	s.directoryRows(t)
 	s.repairRows(t)
 	s.jobRows(t)
+	if len(s.Drills) > 0 {
+		t.Gap()
+		planDrillRows(t, s.Drills)
+	}
 	if len(s.Peers) > 0 {
 		t.Gap()
 		t.Row("PEER", "POOL", "DIRECTION", "URL")

@@ -32,10 +32,17 @@ func (s siteStatus) screen(t *term.Table) {
 		rest.Pool = fmt.Sprintf("(%d more)", len(pools)-poolsShown+1)
 		pools = append(slices.Clone(pools[:poolsShown-1]), rest)
 	}
+	var drills []string
+	if each := lists.Map(s.Drills, func(p api.PlanDrills) string { return p.Plan + " " + overview.DrillVerdict(p) }); len(each) > 0 {
+		drills = []string{"drills: " + overview.Some(each, namesListed)}
+	}
 	t.Message(s.headline())
 	t.Gap()
-	causeLines(t, slices.Concat(s.Causes, s.notes), screenLines-frame-len(pools))
+	causeLines(t, slices.Concat(s.Causes, s.notes), screenLines-frame-len(pools)-t.Height(screenColumns, drills...))
 	protectionRows(t, pools)
+	for _, line := range drills {
+		t.Message(line)
+	}
 	t.Message(s.inventory())
 	t.Line("each directory, and all remedies: " + overview.ShowAll)
 }

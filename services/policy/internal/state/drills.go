@@ -44,6 +44,16 @@ func (s *State) plans() map[string][]events.DirectoryID {
 	return all
 }
 
+// PlanCloneIn names one of the clones that plans have in a pool, or returns "".
+func (s *State) PlanCloneIn(pool string) string {
+	for _, d := range s.Directories {
+		if d.IsPlanClone() && d.Name.Pool == pool {
+			return d.Name.String()
+		}
+	}
+	return ""
+}
+
 // DrillList describes the drills of each plan, sorted by name.
 func (s *State) DrillList(now events.Instant) (all []api.PlanDrills) {
 	plans := s.plans()

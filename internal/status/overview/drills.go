@@ -1,0 +1,63 @@
+package overview
+
+import (
+	"fmt"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// DrillWarnings reports a plan whose last drill has failed or is too old, and clones that no running drill explains.
+func DrillWarnings(p api.PlanDrills) (found []Warning) {
+	what, show := "plan "+p.Plan, "; see: "+hints.Command("drill", "list")
+	forget := hints.Command("drill", "forget", p.Plan)
+	if p.Last != nil && !p.Last.Passed {
+		found = append(found, Warn(condition.DrillFailed, what, "its last drill failed: "+DrillOutcome(*p.Last),
+			"read the drill's report, remove the cause, and run the drill again"+show))
+	}
+	if p.OverdueAfterSeconds > 0 && p.AgeSeconds > p.OverdueAfterSeconds {
+		found = append(found, Warn(condition.DrillOverdue, what, "its last drill ended more than "+AgeText(p.OverdueAfterSeconds)+" ago",
+			"run the drill, and check its timer"+show+Or+"if the plan is retired: "+forget))
+	}
+	if len(p.Clones) > 0 && p.RunningSince == 0 {
+		found = append(found, Warn(condition.DrillLeftovers, what, "a drill has left "+quantity.Count(len(p.Clones), "clone", "clones")+" on the disk",
+			"the next drill of the plan removes them"+show+Or+"if the plan is retired: "+forget))
+	}
+	return found
+}
+
+// DrillOutcome says in a line how a drill went.
+func DrillOutcome(r events.DrillResult) string {
+	if r.Guests == 0 && r.Detail != "" {
+		return r.Detail
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%d of %s came up; %s", r.Up, quantity.Count(r.Guests, "guest", "guests"), r.Detail), "; ")
+}
+
+// DrillVerdict sums up a plan, as "passed 3h ago", "failed 2d ago (running)" or "no result".
+func DrillVerdict(p api.PlanDrills) string {
+	verdict := "no result"
+	switch {
+	case p.Last != nil && p.Last.Passed:
+		verdict = "passed " + AgeText(p.AgeSeconds) + " ago"
+	case p.Last != nil:
+		verdict = "failed " + AgeText(p.AgeSeconds) + " ago"
+	}
+	if p.RunningSince != 0 {
+		verdict += " (running)"
+	}
+	return verdict
+}
+
+// guestWarnings reports the disks that a guest has outside its directory, at the site where it runs.
+func (row Row) guestWarnings() []Warning {
+	if row.Role != events.Master || row.contents == nil || row.contents.UnprotectedDisks == "" {
+		return nil
+	}
+	return []Warning{row.warning(condition.GuestDiskUnprotected, "run `guest protect` for the guest again at its hypervisor"+Or+"detach the disks",
+		"a fail-over would lack these disks of its guest: %q", strings.ReplaceAll(row.contents.UnprotectedDisks, "`", "'"))}
+}

@@ -1,0 +1,26 @@
+package dashboard
+
+import "tidemark/internal/status/overview"
+
+// drillTable lists the last drill of each recovery plan.
+func (s *State) drillTable() Table {
+	t := newTable("drills", "Drills", "No recovery plan was drilled here.", "Plan", "Last drill", "#Took", "#Data age")
+	if s.last == nil {
+		return t
+	}
+	for _, p := range s.last.Map.Site.Drills {
+		verdict, took, dataAge := Cell{Text: overview.DrillVerdict(p), Mark: Unknown}, none, none
+		if r := p.Last; r != nil {
+			verdict.Mark, verdict.More = Good, overview.DrillOutcome(*r)
+			if r.Guests > 0 {
+				took, dataAge = shortSeconds(r.Seconds), shortSeconds(r.DataAgeSeconds)
+			}
+		}
+		if found := overview.DrillWarnings(p); len(found) > 0 {
+			verdict.Mark = levelOf(found[0].Rank)
+		}
+		verdict.Mark = s.current(verdict.Mark)
+		t.add(text(p.Plan), verdict, text(took), text(dataAge))
+	}
+	return t
+}
