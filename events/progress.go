@@ -42,6 +42,8 @@ type PositionCommitted struct {
 	LagAllowed time.Duration `json:"lag_allowed,omitempty"` // nanoseconds
 	// Starts are the history starts of the client and all its followers. Releases up to 0.2.0 do not report them.
 	Starts HistoryStarts `json:"history_starts,omitempty"`
+	// Quarantined is set if an image of the client lacks entries before Mark. Releases up to 0.3.0 do not report it.
+	Quarantined bool `json:"quarantined,omitempty"`
 }
 
 // PositionsFenced records that the site accepts no more commit positions for a seat of a directory from assignments up

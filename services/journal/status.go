@@ -309,7 +309,7 @@ type replicaStats struct {
 
 // classify returns the status of a follower of a journal that ends at head.
 func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
-	r := api.Replica{State: api.ReplicaFollowing, NeverSeen: v.lastSeen.IsZero(), Copying: f.Copying}
+	r := api.Replica{State: api.ReplicaFollowing, NeverSeen: v.lastSeen.IsZero(), Copying: f.Copying, Quarantined: f.Quarantined}
 	var lag time.Duration
 	if f.Mark.Position < head.Position {
 		lag = v.lag(f, now)

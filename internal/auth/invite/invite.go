@@ -46,7 +46,7 @@ const (
 type Token struct {
 	Site string `json:"site"` // the site's name
 	UUID string `json:"uuid"` // the site's
-	Role string `json:"role"` // gateway, driver, operator or monitor
+	Role string `json:"role"` // gateway, driver, operator, monitor or drill
 	Name string `json:"name"` // of the key, in `access list`
 	// URLs are the NATS addresses of the site's nodes.
 	URLs []string `json:"urls"`

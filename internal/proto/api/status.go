@@ -138,7 +138,7 @@ type Replica struct {
 	NeverSeen bool `json:"never_heard,omitempty"`
 	// Copying is set until its first sync or resync has ended, whatever its state. Releases up to 0.3.0 do not send it.
 	Copying bool `json:"copying,omitempty"`
-	// Quarantined is set if an image of it was quarantined when the primary last asked. Releases up to 0.3.0 do not send it.
+	// Quarantined is set if it has reported a quarantined image. Releases up to 0.3.0 do not send it.
 	Quarantined bool `json:"quarantined,omitempty"`
 	// Lag counts up to the replica's last checkpoint: it may have received more.
 	Lag

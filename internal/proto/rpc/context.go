@@ -34,7 +34,7 @@ const readsHeader = "Tidemark-Reads"
 type readsKey struct{}
 
 // FollowerHeader returns the header of a follower's request: the revision that it can read, and the values of
-// [WithLagAllowed] and [WithHistoryStarts] in ctx.
+// [WithLagAllowed], [WithHistoryStarts] and [WithQuarantined] in ctx.
 func FollowerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	header := nats.Header{readsHeader: {strconv.Itoa(int(reads))}}
 	if lag := LagAllowed(ctx); lag > 0 {
@@ -42,6 +42,9 @@ func FollowerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	}
 	if starts := HistoryStarts(ctx); starts != "" {
 		header.Set(historyStartsHeader, string(starts))
+	}
+	if Quarantined(ctx) {
+		header.Set(quarantinedHeader, "true")
 	}
 	return header
 }
@@ -58,6 +61,9 @@ func withFollowerHeaders(ctx context.Context, header nats.Header) context.Contex
 	}
 	if starts := events.HistoryStarts(header.Get(historyStartsHeader)); starts != "" {
 		ctx = WithHistoryStarts(ctx, events.HistoryStartsOf(starts.Positions()))
+	}
+	if header.Get(quarantinedHeader) != "" {
+		ctx = WithQuarantined(ctx)
 	}
 	reads, err := strconv.ParseUint(header.Get(readsHeader), 10, 16)
 	if err != nil {
@@ -97,3 +103,16 @@ func HistoryStarts(ctx context.Context) events.HistoryStarts {
 	starts, _ := ctx.Value(historyStartsKey{}).(events.HistoryStarts)
 	return starts
 }
+
+// quarantinedHeader carries [events.PositionCommitted.Quarantined]. See readsHeader for why it is not a field.
+const quarantinedHeader = "Tidemark-Quarantined"
+
+type quarantinedKey struct{}
+
+// WithQuarantined makes [FollowerHeader] say that the sender has a quarantined image.
+func WithQuarantined(ctx context.Context) context.Context {
+	return context.WithValue(ctx, quarantinedKey{}, true)
+}
+
+// Quarantined reports whether the sender of a request has said that it has a quarantined image.
+func Quarantined(ctx context.Context) bool { return ctx.Value(quarantinedKey{}) != nil }

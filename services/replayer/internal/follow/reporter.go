@@ -21,6 +21,8 @@ type Reporter struct {
 	// starts holds the positions after which copies can replay their journals. It is sent with every report, so that
 	// two concurrent reports cannot undo each other.
 	starts atomic.Pointer[events.HistoryStarts]
+	// quarantined is set while the copy has a quarantined image. It is sent like starts.
+	quarantined atomic.Bool
 }
 
 // SetDisconnected makes all further reports show the copy as disconnected.
@@ -38,6 +40,9 @@ func (r *Reporter) Committed(ctx context.Context, mark events.Mark) error {
 	if src := r.status.Primary.snapshot().source; src != nil {
 		if starts := r.starts.Load(); starts != nil {
 			ctx = rpc.WithHistoryStarts(ctx, *starts)
+		}
+		if r.quarantined.Load() {
+			ctx = rpc.WithQuarantined(ctx)
 		}
 		err = errors.Join(err, r.Report(rpc.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
 	}
@@ -68,22 +73,24 @@ func (r *Reporter) readRevision(src *Source) events.Revision {
 	return r.dir.Service.Followers.Oldest(r.dir.ID, src.SiteID).Reads
 }
 
-// reportChanges reports the commit position to a new source, and again whenever the readable revision, the allowed lag
-// or the start of a history changes. The primary needs those changes even while nothing is written.
+// reportChanges reports the commit position to a new source, and again whenever the readable revision, the allowed lag,
+// a quarantine or the start of a history changes. The primary needs those changes even while nothing is written.
 func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) error {
 	type values struct {
-		reads  events.Revision
-		lag    time.Duration
-		starts events.HistoryStarts
+		reads       events.Revision
+		lag         time.Duration
+		starts      events.HistoryStarts
+		quarantined bool
 	}
 	var reported *values
 	for poller := r.dir.Wakeup.Poller(); ; {
 		changed, stop := own.History.StartedOr(r.dir.Config.Changed())
-		current := values{reads: r.readRevision(src), lag: r.dir.lagAllowed()}
+		current := values{reads: r.readRevision(src), lag: r.dir.lagAllowed(), quarantined: len(own.Damage().Quarantined) > 0}
 		current.starts, _ = own.History.Starts(ctx, src.SiteID) // empty after an error; the source then keeps the previous starts
 		var err error
 		if reported == nil || current != *reported && ctx.Err() == nil {
 			r.starts.Store(&current.starts)
+			r.quarantined.Store(current.quarantined)
 			reported, err = &current, r.Committed(ctx, own.Applier.Marks().Committed)
 		}
 		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
