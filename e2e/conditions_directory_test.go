@@ -65,7 +65,15 @@ func TestConditionOfAQuarantinedImage(t *testing.T) {
 	lift := west.limitFileSize(64 << 20)
 	east.put("vms/a/huge", 900<<30, incompressible(4096))
 	o.expect(condition.ImageQuarantined, "vms/a")
+	awaitUnprotected := func(want int) {
+		o.await("the primary knows whether the replica could take over", func() error {
+			got := query[drillStatus](east, "status").Protection[0].Replica
+			return unless(got.None == want, "%+v", got)
+		})
+	}
+	awaitUnprotected(1)
 	o.remedy(condition.ImageQuarantined, "vms/a", pastingAfter("mirror resync", "fix the cause", lift))
+	awaitUnprotected(0)
 }
 
 // A copy of a replica's data folder is started beside it.
