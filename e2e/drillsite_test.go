@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -156,7 +155,7 @@ func TestDrillClonesTouchNothingElse(t *testing.T) {
 		d.remove(clone)
 	}
 	await(t, waitTimeout, "the gateway has forgotten the clones", func() error {
-		links, err := os.ReadDir(filepath.Join(g.data(), "links"))
+		links, err := filepath.Glob(filepath.Join(g.data(), "*", "*")) // logs, refused ones, and histories
 		metrics, httpErr := httpText(address, "/metrics")
 		return errors.Join(err, httpErr, unless(len(links) == 0 && !contains(metrics, "drill-"), "%v\n%s", links, metrics))
 	})

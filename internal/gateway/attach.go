@@ -209,6 +209,9 @@ func (l *link) reconcile(reply api.AttachReply) error {
 	for image, last := range l.state.Written { // replays give them new positions
 		l.state.Written[image] = min(last, lastCommon)
 	}
+	if l.state.Drill = reply.Drill; reply.Drill { // no other site has it, and each night brings new names
+		return nil
+	}
 	err := l.storeHistory(l.state.Directory, reply.State, drop)
 	if err != nil && reply.State.Reign == l.state.Reign {
 		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
@@ -340,7 +343,9 @@ func (l *link) end(why error) {
 	if fault.CodeOf(why) == fault.SplitBrain {
 		err = errors.Join(err, l.abandonLog())
 	}
-	if isPermanent(why, true) {
+	if l.state.Drill && fault.CodeOf(why) == fault.NotFound {
+		err = errors.Join(err, l.log.remove())
+	} else if isPermanent(why, true) {
 		err = errors.Join(err, l.moveAway(l.log.dir, why))
 	}
 	if l.log = nil; err != nil {

@@ -30,6 +30,8 @@ type linkState struct {
 	Writing []clientproto.Description `json:"writing,omitempty"`
 	Written positions                 `json:"written,omitempty"`
 	Mapped  []*mapping                `json:"mapped,omitempty"`
+	// Drill is that of [api.AttachReply].
+	Drill bool `json:"drill,omitempty"`
 }
 
 // positions has the position of a gateway's last change to each image that is not shared.
@@ -157,6 +159,9 @@ func (env *clientEnv) readHistories(name events.DirectoryName) (histories, error
 
 // storeEnd durably stores a link's last positions, before its front log is deleted.
 func (l *link) storeEnd() error {
+	if l.state.Drill {
+		return nil
+	}
 	return l.storeHistory(l.state.Directory, l.state.AttachState, func(written positions) error {
 		for image, last := range l.state.Written {
 			written[image] = max(written[image], last)

@@ -75,6 +75,8 @@ type AttachReply struct {
 	State    AttachState           `json:"standing"` // without images
 	Last     uint64                `json:"last"`
 	Outcomes []clienttable.Outcome `json:"outcomes"`
+	// Drill is set for the clone of a plan's drill, of which a client need keep nothing once it is removed.
+	Drill bool `json:"drill,omitempty"`
 	// Common is the position up to which the history that the client has seen matches this one.
 	Common events.Position `json:"common"`
 	// Promotions are the values that State.Promotion has had in this history, oldest first. Only a probe gets them.

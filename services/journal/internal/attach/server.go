@@ -281,6 +281,7 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	cc.admitted = cfg.Applier.Marks().Logged.Position
 	reply.State = here.stateForClient(cc.admitted)
 	reply.State.Line, reply.State.Joined = c.Line, c.Joined
+	reply.Drill = cfg.Dir.IsPlanClone()
 	srv.start(ctx, cc, offered)
 	return reply, nil
 }
