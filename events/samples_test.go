@@ -25,6 +25,11 @@ func sampleFacts() []Fact {
 		&PoolRemoved{Pool: "vms", At: sampleInstant},
 		&KeyInvited{Name: "gateway-1", Role: "gateway", Key: "UABC", At: sampleInstant},
 		&KeyRevoked{Name: "gateway-1", Key: "UABC", At: sampleInstant},
+		&DrillRecorded{
+			Plan: "nightly", OverdueAfter: 36, Deadline: sampleInstant, Ended: sampleInstant, Passed: sampleInstant, At: sampleInstant,
+			Last: &DrillResult{Passed: true, Guests: 2, Up: 2, Seconds: 1.5, DataAgeSeconds: 0.5, Detail: "slow"},
+		},
+		&DrillForgotten{Plan: "nightly", At: sampleInstant},
 		&MirrorEnabled{Pool: "vms", At: sampleInstant},
 		&MirrorDisabled{Pool: "vms", At: sampleInstant},
 		&TokenCreated{Pool: "vms", Token: "t1", SecretHash: []byte{0, 1, 0xfe, 0xff}, Expires: sampleInstant + 1, At: sampleInstant},
