@@ -78,6 +78,7 @@ nav:
       - reference/mirroring.md
       - reference/failover.md
       - reference/plans.md
+      - reference/drills.md
       - reference/clusters.md
       - reference/schedules.md
       - reference/freezing.md
