@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -51,6 +52,7 @@ type Conn struct {
 	rpc      *libvirt.Libvirt
 	uri      *url.URL
 	timeouts Timeouts
+	pools    sync.Mutex // held while [Files] uses a storage pool
 }
 
 // Connect connects to a libvirt URI, such as qemu:///system, qemu+unix:///system?socket=PATH,

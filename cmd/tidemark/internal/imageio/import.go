@@ -151,7 +151,7 @@ func (i *importer) prepare(ctx context.Context) (err error) {
 
 // runAsClient attaches to the directory, imports, and leaves. If that fails, it removes what it has created.
 func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (err error) {
-	folder, removeFolder, err := newClientFolder()
+	folder, removeFolder, err := NewClientFolder()
 	if err != nil {
 		return err
 	}

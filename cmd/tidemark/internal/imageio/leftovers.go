@@ -136,9 +136,9 @@ func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
 	return err
 }
 
-// newClientFolder creates the temporary folder for a client's front log, and removes those of killed imports. An import
+// NewClientFolder creates the temporary folder for a client's front log, and removes those of killed imports. An import
 // locks its folder before it puts anything there.
-func newClientFolder() (folder string, remove func(), err error) {
+func NewClientFolder() (folder string, remove func(), err error) {
 	entries, _ := os.ReadDir(os.TempDir()) // creating the folder reports the error
 	for _, e := range entries {
 		if !e.IsDir() || !strings.HasPrefix(e.Name(), folderPrefix) {

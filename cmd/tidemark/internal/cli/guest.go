@@ -1,0 +1,240 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"path"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/guest"
+	"tidemark/cmd/tidemark/internal/guest/definition"
+	"tidemark/cmd/tidemark/internal/hypervisor"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/device"
+	"tidemark/internal/status/hints"
+)
+
+// hookInputBytesMax is the longest string of libvirt's protocol.
+const hookInputBytesMax = 4 << 20
+
+func newGuest(c *cli) *cobra.Command {
+	return group("guest", "Protect libvirt guests, and start them at any host",
+		newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestHook(c),
+	)
+}
+
+// guestFlags name a hypervisor.
+type guestFlags struct{ connect, gateway string }
+
+func (f *guestFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.connect, "connect", "", "libvirt's `URI` (env LIBVIRT_DEFAULT_URI; default: "+hypervisor.DefaultURI+")")
+	cmd.Flags().StringVar(&f.gateway, "gateway", "", "the gateway's NBD `socket` at that host (default: the guest's, or "+device.GatewayDefault+")")
+}
+
+func (f *guestFlags) open(ctx context.Context) (guest.Host, error) {
+	socket := strings.TrimPrefix(f.gateway, "unix:")
+	if socket != "" && !path.IsAbs(socket) {
+		return guest.Host{}, fault.New(fault.Usage, "--gateway %q: give the socket's absolute path at the hypervisor", f.gateway)
+	}
+	conn, err := hypervisor.Connect(ctx, f.connect)
+	return guest.Host{Conn: conn, Gateway: socket}, err
+}
+
+// atHypervisor gives a command the flags that name a hypervisor, and makes it run f there.
+func (c *cli) atHypervisor(cmd *cobra.Command, f func(context.Context, guest.Site, guest.Host, []string) error) *cobra.Command {
+	var flags guestFlags
+	flags.register(cmd)
+	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
+		host, err := flags.open(ctx)
+		if err != nil {
+			return err
+		}
+		defer host.Conn.Close()
+		return f(ctx, guest.Site{Client: s, Timeout: c.timeout}, host, args)
+	})
+	return cmd
+}
+
+func newGuestStart(c *cli) *cobra.Command {
+	var o guest.StartOptions
+	var networks []string
+	cmd := &cobra.Command{
+		Use: "start POOL/DIR", Short: "Define and start a directory's guest at this host", Args: takes(1, 1),
+		Long: `Defines the guest from its stored definition, and starts it. From then on, no
+other host may run it. Whatever would reach this host's files, devices or
+programs is left out, and named.
+
+It refuses a replica, and a guest whose disks another host has open.
+
+The guest of a clone, or of a backup that was restored under another name, gets
+its own name, UUID and MAC addresses, so it can run next to the original.`,
+	}
+	flags := cmd.Flags()
+	flags.StringArrayVar(&networks, "network", nil, "`OLD=NEW` replaces a network; NEW is a network, a bridge, or direct:DEVICE (repeatable)")
+	flags.StringVar(&o.Name, "name", "", "the domain's name at this host")
+	flags.BoolVar(&o.KeepIdentity, "keep-identity", false, "give a clone the original's name, UUID and MAC addresses")
+	flags.BoolVar(&o.Force, "force", false, "start although the guest may run elsewhere, or is not completely protected")
+	flags.BoolVar(&o.DryRun, "dry-run", false, "only check the definition against this host; also at a replica")
+	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, args []string) error {
+		name, err := admin.ParseDirectory(args[0])
+		if err != nil {
+			return err
+		}
+		if o.Networks, err = parseNetworkFlags(networks); err != nil {
+			return err
+		}
+		started, err := guest.Start(ctx, site, host, name, o)
+		c.Warn(lists.Map(started.Omitted, func(part string) string { return "left out: " + part })...)
+		if c.Warn(started.Warnings...); err != nil {
+			return err
+		}
+		result := "started"
+		if o.DryRun {
+			result = "checked"
+		} else if started.AlreadyRunning {
+			result = "already running"
+		}
+		return c.Show(started, func(t *term.Table) {
+			t.Row("DOMAIN", "DIRECTORY", "HOST", "RESULT")
+			t.Row(started.Name, started.Directory, started.Host, result)
+		})
+	})
+}
+
+func parseNetworkFlags(pairs []string) (map[string]definition.Network, error) {
+	networks := map[string]definition.Network{}
+	for _, pair := range pairs {
+		from, name, _ := strings.Cut(pair, "=")
+		from, to := strings.TrimSpace(from), definition.Network{Name: strings.TrimSpace(name)}
+		for _, kind := range []definition.NetworkKind{definition.Virtual, definition.Bridge, definition.Direct} {
+			if name, found := strings.CutPrefix(to.Name, string(kind)+":"); found {
+				to = definition.Network{Kind: kind, Name: name}
+			}
+		}
+		if _, twice := networks[from]; twice || from == "" || to.Name == "" {
+			return nil, fault.New(fault.Usage, "--network %q: write OLD=NEW, once for each OLD", pair)
+		}
+		networks[from] = to
+	}
+	return networks, nil
+}
+
+func newGuestSync(c *cli) *cobra.Command {
+	return c.atHypervisor(&cobra.Command{
+		Use: "sync [DOMAIN]", Short: "Store the definitions of this host's protected guests", Args: takes(0, 1),
+		Long: `Stores the definition, UEFI variables and TPM state of each protected guest that
+this host may run, if they have changed. tidemark-guest-sync.timer runs it.
+It fails if a guest has a disk that is not protected.
+
+Without DOMAIN, it defers a directory that has taken no write since its site
+started, because another site may have replaced it.`,
+	}, func(ctx context.Context, site guest.Site, host guest.Host, args []string) (err error) {
+		all := make([]guest.Synced, 1)
+		if len(args) == 0 {
+			all, err = guest.Sync(ctx, site, host)
+		} else {
+			all[0], err = guest.SyncDomain(ctx, site, host, args[0])
+		}
+		if err != nil {
+			return err
+		}
+		err = c.Show(term.List(all), func(t *term.Table) {
+			t.Row("DOMAIN", "DIRECTORY", "RESULT", "UNPROTECTED")
+			for _, g := range all {
+				t.Row(g.Domain, g.Directory, string(g.Outcome), cmp.Or(strings.Join(g.Unprotected, ","), "-"))
+			}
+		})
+		for _, g := range all {
+			c.warnOfGuest(g.Domain, g.Directory, g.Error, g.Unprotected)
+		}
+		if n := lists.Count(all, func(g guest.Synced) bool { return g.Error != "" || len(g.Unprotected) > 0 }); n > 0 {
+			return fmt.Errorf("%s not completely protected", quantity.Count(n, "guest is", "guests are"))
+		}
+		return err
+	})
+}
+
+func (c *cli) warnOfGuest(domain, directory, failure string, unprotected []string) {
+	if failure != "" {
+		c.Warn(directory + ": " + strings.TrimPrefix(failure, directory+": "))
+	}
+	if len(unprotected) > 0 {
+		c.Warn(fmt.Sprintf("%s would start elsewhere without %s: run `%s` at its host",
+			domain, strings.Join(unprotected, ", "), hints.Command("guest", "protect", domain, directory)))
+	}
+}
+
+func newGuestList(c *cli) *cobra.Command {
+	var flags guestFlags
+	cmd := &cobra.Command{
+		Use: "list", Short: "List the guests of a site", Args: takes(0, 0),
+		Long: `Lists the directories that hold a guest. HOST is the one host that may run it.
+HERE is its state at this machine's libvirt, if there is one, or at --connect.`,
+	}
+	flags.register(cmd)
+	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
+		all, err := guest.Site{Client: s, Timeout: c.timeout}.List(ctx)
+		if err != nil {
+			return err
+		}
+		if host, err := flags.open(ctx); err == nil {
+			defer host.Conn.Close()
+			if err := host.Annotate(ctx, all); err != nil {
+				return err
+			}
+		} else if flags != (guestFlags{}) {
+			return err
+		}
+		err = c.Show(term.List(all), func(t *term.Table) { guestRows(t, all) })
+		for _, g := range all {
+			c.warnOfGuest(g.Name, g.Directory, g.Error, g.Unprotected)
+		}
+		return err
+	})
+	return cmd
+}
+
+func guestRows(t *term.Table, all []guest.Summary) {
+	t.Row("DIRECTORY", "ROLE", "DOMAIN", "STATE", "HOST", "HERE", "UNPROTECTED", "STORED")
+	for _, g := range all {
+		role, stored := "replica", "-"
+		if g.Primary {
+			role = "primary"
+		}
+		if !g.Stored.IsZero() {
+			stored = g.Stored.Format(time.RFC3339)
+		}
+		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), cmp.Or(string(g.Phase), "unknown"), cmp.Or(g.Host, "-"),
+			cmp.Or(string(g.State), "-"), cmp.Or(strings.Join(g.Unprotected, ","), "-"), stored)
+	}
+}
+
+func newGuestHook(c *cli) *cobra.Command {
+	var call guest.HookCall
+	cmd := &cobra.Command{
+		Use: "hook DOMAIN OPERATION STEP REASON", Short: "Answer a call of libvirt's hook for qemu", Args: takes(4, 4),
+		Long: `libvirt runs this through ` + guest.HookFile + `, with the
+domain's XML as input. It refuses to start a protected guest that another host
+may run, and installs and stores UEFI variables and TPM state. It needs no key.`,
+		RunE: c.action(func(ctx context.Context, args []string) error {
+			input, err := io.ReadAll(io.LimitReader(c.In, hookInputBytesMax))
+			if err != nil {
+				return err
+			}
+			call.Operation, call.Reason, call.XML = args[1], args[3], string(input)
+			return guest.Hook(ctx, call)
+		}),
+	}
+	flagvalue.DurationVar(cmd.Flags(), &call.Timeout, "wait", guest.HookTimeoutDefault, "how long a start waits for the gateway and its site")
+	return cmd
+}

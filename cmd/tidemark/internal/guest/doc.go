@@ -1,0 +1,26 @@
+// Package guest starts and stops protected libvirt domains, keeps their records current, and is libvirt's hook.
+//
+// # Permits
+//
+// A guest's record names one permit, and the host with that permit's file may run the guest. Each move makes a new
+// permit: first its file, then the record, which commits the move.
+//
+//	event                          actor                  record                      files
+//	protect                        Enter                  first permit                created
+//	start at another host          Start                  new permit                  created there
+//	planned stop                   Stop                   no permit                   removed
+//	a migration begins             hook at destination    incoming permit             created there
+//	it succeeds                    hook at source, Sync   incoming becomes permit     removed at the source
+//	it fails                       hook at dest., Sync    no incoming permit          removed there
+//	a host sees a later permit     hook, Sync             unchanged                   removed
+//
+// A start at the permitted host writes nothing. Whether a guest runs is not recorded either: the site knows which
+// clients have its disks open. Start writes the record and then looks at those clients, while qemu opens its disks and
+// then the hook reads the record again. So in a race at least one of them sees the other.
+//
+// # Firmware
+//
+// Next to a permit, a host notes the digest of the stored NVRAM and TPM state from which its own files descend: their
+// base. While the record has that state, the host's files are the newer ones. Otherwise the hook replaces them before
+// the guest starts, and until then they are not stored. No clock takes part.
+package guest

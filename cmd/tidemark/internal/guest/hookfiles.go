@@ -1,0 +1,77 @@
+package guest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"tidemark/internal/base/vfs"
+)
+
+// localFiles are the files of this machine, below a root that only tests set.
+type localFiles string
+
+func (root localFiles) path(file string) string { return filepath.Join(string(root), file) }
+
+func (root localFiles) List(_ context.Context, folder string) ([]string, error) {
+	return vfs.OS().ReadDir(root.path(folder))
+}
+
+// Read follows no link, because the folders of firmware state belong to the users of qemu and swtpm.
+func (root localFiles) Read(_ context.Context, file string, most int64) ([]byte, error) {
+	f, err := os.OpenFile(root.path(file), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	data, err := io.ReadAll(io.LimitReader(f, most))
+	return data, errors.Join(err, f.Close())
+}
+
+func (root localFiles) Touch(_ context.Context, file string) error { return root.write(file, nil) }
+
+func (root localFiles) Remove(_ context.Context, file string) error {
+	if err := os.Remove(root.path(file)); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(filepath.Dir(root.path(file)))
+}
+
+// write replaces a file durably. libvirt hands firmware files to their users when it starts the guest.
+func (root localFiles) write(file string, data []byte) error {
+	folder := filepath.Dir(root.path(file))
+	if err := os.MkdirAll(folder, 0o711); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(folder, ".tidemark-")
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	if err := os.Rename(f.Name(), root.path(file)); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(folder)
+}
+
+func (root localFiles) exists(file string) bool {
+	_, err := os.Lstat(root.path(file))
+	return err == nil
+}
+
+// awaitsMigration reports whether a domain's qemu was started to receive a guest.
+func (root localFiles) awaitsMigration(d domain) (bool, error) {
+	pid, err := os.ReadFile(root.path("/run/libvirt/qemu/" + d.Name + ".pid"))
+	if err != nil {
+		return false, err
+	}
+	line, err := os.ReadFile(root.path("/proc/" + strings.TrimSpace(string(pid)) + "/cmdline"))
+	return bytes.Contains(line, []byte("\x00-incoming\x00")), err
+}

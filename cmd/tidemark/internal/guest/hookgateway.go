@@ -1,0 +1,102 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"os"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/guest/record"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/nbd/wire"
+	"tidemark/internal/status/hints"
+)
+
+const (
+	// HookTimeoutDefault is how long a start waits for a gateway and a site that boot with the host.
+	HookTimeoutDefault = 2 * time.Minute
+	// briefTimeout replaces it when a guest stops, and after another guest has just waited in vain: libvirt autostarts
+	// its domains one by one.
+	briefTimeout = 10 * time.Second
+	dialInterval = 250 * time.Millisecond
+	// gaveUpFile has the time at which a wait last ended in vain.
+	gaveUpFile = runFolder + "/gave-up"
+)
+
+// export is a record's image at a gateway.
+type export interface {
+	record.Device
+	ReadOnly() bool
+	Close(ctx context.Context) error
+}
+
+// dialGateway waits for a gateway and its site, until ctx ends.
+func dialGateway(ctx context.Context, l Label) (export, error) {
+	name, err := events.ParseDirectory(l.Directory)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, name.Join(record.ImageName).String())
+		if err == nil {
+			return conn, nil
+		}
+		if refusal, ok := errors.AsType[*nbdclient.RefusedError](err); ok && refusal.Reply != wire.RepErrShutdown || !wait.Sleep(ctx, dialInterval) {
+			return nil, err
+		}
+	}
+}
+
+// withRecord calls f with the guest's record at the primary that the guest's disks would use.
+func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.Device, record.Record) error) error {
+	timeout, l := h.timeout, h.domain.label()
+	if last, err := os.Stat(h.files.path(gaveUpFile)); err == nil && time.Since(last.ModTime()) < briefTimeout {
+		timeout = min(timeout, briefTimeout)
+	}
+	dialing, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	image, err := h.dial(dialing, l)
+	if err != nil {
+		if dialing.Err() != nil {
+			_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
+		}
+		return fault.New(fault.NotReady, "%s may run elsewhere: the gateway at %s serves no primary of %s (%v); see `%s` and the gateway's log, and then start the guest again",
+			h.domain.Name, l.Gateway, l.Directory, err, hints.Command("status"))
+	}
+	ctx, cancel = context.WithTimeout(ctx, max(h.timeout, writeTimeoutMin))
+	defer cancel()
+	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
+	if image.ReadOnly() {
+		return fault.New(fault.NotPrimary, "%s is not primary at the site of %s, and a guest runs only on a primary", l.Directory, l.Gateway)
+	}
+	r, err := record.Read(ctx, image)
+	if err != nil {
+		return err
+	}
+	if err := checkIdentity(h.domain, r); err != nil {
+		return err
+	}
+	return f(ctx, image, r)
+}
+
+// rewrite changes the record under its lock.
+func (h *hook) rewrite(ctx context.Context, image record.Device, change func(context.Context, record.Record) (record.Record, error)) error {
+	if err := record.Lock(ctx, image); err != nil {
+		return err
+	}
+	old, err := record.Read(ctx, image)
+	if err != nil {
+		return err
+	}
+	if h.permits, err = loadPermits(ctx, h.files, h.domain.UUID); err != nil {
+		return err
+	}
+	next, err := change(ctx, old)
+	if err != nil || !(update{old: old, next: next}).changes() {
+		return err
+	}
+	return h.permits.store(ctx, image, old, next)
+}

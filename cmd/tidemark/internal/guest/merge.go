@@ -1,0 +1,100 @@
+package guest
+
+import (
+	"cmp"
+	"encoding/xml"
+	"errors"
+	"slices"
+	"strings"
+)
+
+// merge applies the difference between base and changed to local. Its unit is a device, or another child of <domain> or
+// <metadata>. Each comes whole from one side, so that stored text never alters the meaning of a host's path. It also
+// returns the parts of local that it has replaced or removed.
+func merge(local, base, changed string) (_ string, replaced []string, _ error) {
+	ours, errOurs := split(local)
+	was, errWas := split(base)
+	theirs, errTheirs := split(changed)
+	if err := errors.Join(errOurs, errWas, errTheirs); err != nil {
+		return "", nil, err
+	}
+	added := slices.DeleteFunc(theirs.keys, func(key string) bool { return ours.parts[key] != "" })
+	texts := []string{ours.open}
+	for _, key := range slices.Concat(ours.keys, added) {
+		text := ours.parts[key]
+		switch {
+		case was.parts[key] == theirs.parts[key]:
+		case text == "":
+			text = theirs.parts[key]
+		case key == "devices" || key == "metadata":
+			inner, within, err := merge(text, was.parts[key], theirs.parts[key])
+			if err != nil {
+				return "", nil, err
+			}
+			text, replaced = inner, append(replaced, within...)
+		default:
+			text, replaced = theirs.parts[key], append(replaced, key)
+		}
+		texts = append(texts, text)
+	}
+	return strings.Join(append(texts, ours.end), "\n"), replaced, nil
+}
+
+// container is an element, with the text of its children by key.
+type container struct {
+	open, end string
+	keys      []string
+	parts     map[string]string
+}
+
+// child is what tells an element from its siblings.
+type child struct {
+	XMLName xml.Name
+	Type    string `xml:"type,attr"`
+	Index   string `xml:"index,attr"`
+	MAC     struct {
+		Address string `xml:"address,attr"`
+	} `xml:"mac"`
+	Target struct {
+		Dev  string `xml:"dev,attr"`
+		Name string `xml:"name,attr"`
+		Port string `xml:"port,attr"`
+	} `xml:"target"`
+}
+
+func (c child) key() string {
+	which := cmp.Or(c.MAC.Address, c.Target.Dev, c.Target.Name, c.Target.Port, c.XMLName.Space)
+	if c.XMLName.Local == "controller" {
+		which = c.Type + c.Index
+	}
+	return strings.TrimSpace(c.XMLName.Local + " " + which)
+}
+
+func split(text string) (container, error) {
+	c := container{parts: map[string]string{}}
+	for decoder := xml.NewDecoder(strings.NewReader(text)); ; {
+		begin := decoder.InputOffset()
+		token, err := decoder.Token()
+		if err != nil {
+			return c, err
+		}
+		switch token := token.(type) {
+		case xml.EndElement:
+			c.end = text[begin:]
+			return c, nil
+		case xml.StartElement:
+			if c.open == "" {
+				c.open = text[:decoder.InputOffset()]
+				continue
+			}
+			var part child
+			if err := decoder.DecodeElement(&part, &token); err != nil {
+				return c, err
+			}
+			if c.parts[part.key()] == "" {
+				c.keys = append(c.keys, part.key())
+			}
+			c.parts[part.key()] += text[begin:decoder.InputOffset()]
+		}
+	}
+}
