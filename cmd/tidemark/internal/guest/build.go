@@ -41,7 +41,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 		return "", err
 	}
 	o := definition.Options{
-		Name: s.result.Name, UUID: s.result.UUID, Metadata: s.label().XML(), Variables: s.stored.Firmware.NVRAM,
+		Name: s.result.Name, UUID: s.result.UUID, Metadata: s.label().XML() + s.options.Metadata, Variables: s.stored.Firmware.NVRAM,
 		Disks: s.sources(s.stored.Disks, s.label(), version),
 	}
 	if o.Capabilities, err = s.capabilities(ctx, stored); err != nil {
@@ -110,7 +110,7 @@ func (s *starter) sources(disks []record.Disk, l Label, version hypervisor.Versi
 	sources := map[string]definition.Source{}
 	for _, disk := range disks {
 		if disk.Image != "" {
-			sources[disk.Target] = definition.Source{Export: s.dir.name.Join(disk.Image).String(), Socket: l.Gateway, Reconnect: version.ReconnectsNBD()}
+			sources[disk.Target] = definition.Source{Export: s.dir.name.Join(disk.Image), Socket: l.Gateway, Reconnect: version.ReconnectsNBD()}
 		}
 	}
 	return sources

@@ -40,7 +40,7 @@ func dialGateway(ctx context.Context, l Label) (export, error) {
 		return nil, err
 	}
 	for {
-		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, name.Join(record.ImageName).String())
+		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, name.Join(record.ImageName))
 		if err == nil {
 			return conn, nil
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/admin"
@@ -85,6 +86,12 @@ func (d directory) read(ctx context.Context) (record.Record, error) {
 
 // ReadAt implements [record.Reader] with requests that leave no trace in the journal.
 func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	limited, cancel := context.WithTimeout(ctx, d.site.Timeout)
+	defer cancel()
+	if err := d.site.Client.GuestImage(d.Directory).ReadAt(limited, p, off); fault.CodeOf(err) != fault.Busy {
+		return err
+	}
+	// A host of release 0.3.0 lacks that request. A drill's key may not send this one.
 	for piece := range slices.Chunk(p, api.ContentReadMax) {
 		data, err := api.ReadContent(ctx, d, api.ContentRequest{
 			ContentName: api.ContentName{Image: record.ImageName}, ByteRange: api.ByteRange{Offset: off, Length: uint64(len(piece))},
@@ -112,8 +119,29 @@ func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error)
 	return status.Replaceable, err
 }
 
+func (d directory) isDrill() bool { return d.ClonedFrom.DrillPlan() != "" }
+
+// reportDisks tells the site which disks are not protected, so that it can raise a condition without reading records.
+func (d directory) reportDisks(ctx context.Context, r record.Record) error {
+	if d.isDrill() {
+		return nil
+	}
+	request := api.MetadataRequest{Image: record.ImageName, Key: api.KeyUnprotectedDisks}
+	if r.Phase != record.Released {
+		request.Value = strings.Join(r.Unprotected(), ", ")
+	}
+	known, err := api.MetadataList.Call(ctx, d, api.ImageRequest{Image: request.Image})
+	if err != nil || known[request.Key] == request.Value {
+		return err
+	}
+	return api.MetadataSet.Do(ctx, d, request)
+}
+
 // locked calls f while this process alone may write the record.
 func (d directory) locked(ctx context.Context, f func(record.Device) error) (err error) {
+	if d.isDrill() { // only its drill uses it, whose key cannot attach
+		return f(d.site.Client.GuestImage(d.Directory))
+	}
 	folder, remove, err := imageio.NewClientFolder()
 	if err != nil {
 		return err

@@ -33,10 +33,11 @@ type StartOptions struct {
 	// Networks maps stored networks to the host's. One that is not listed keeps its name. Without a kind, a name means
 	// a network of libvirt's, or else a bridge.
 	Networks     map[string]definition.Network
-	KeepMACs     bool // of a copy
-	KeepIdentity bool // the directory is no copy, whatever its name
-	Drill        bool // label the copy, so that [Sync] skips it and [Remove] accepts it
-	Force        bool // start although the guest may run elsewhere, or the directory may lack some of its writes
+	KeepMACs     bool   // of a copy
+	KeepIdentity bool   // the directory is no copy, whatever its name
+	Drill        bool   // label the copy, so that [Sync] skips it and [Remove] accepts it
+	Metadata     string // further XML for the domain's <metadata>
+	Force        bool   // start although the guest may run elsewhere, or the directory may lack some of its writes
 	// DryRun only checks that the host could define the guest. It works at a replica, and while the guest runs.
 	DryRun bool
 }

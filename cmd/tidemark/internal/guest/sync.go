@@ -84,7 +84,9 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	case err != nil:
 		return result, err
 	case !u.changes():
-		result.Outcome = Unchanged
+		if result.Outcome = Unchanged; !replaceable {
+			return result, dir.reportDisks(ctx, u.next)
+		}
 	case replaceable && mayDefer:
 		result.Outcome = Deferred
 	default:
@@ -110,10 +112,12 @@ func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Dom
 		if err != nil {
 			return err
 		}
-		if change(&u.next); !u.changes() {
-			return nil
+		if change(&u.next); u.changes() {
+			if err := u.permits.store(ctx, image, u.old, u.next); err != nil {
+				return err
+			}
 		}
-		return u.permits.store(ctx, image, u.old, u.next)
+		return d.reportDisks(ctx, u.next)
 	})
 }
 

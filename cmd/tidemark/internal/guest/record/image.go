@@ -13,11 +13,12 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 const (
 	// ImageName is the name of the record's image in a guest's directory.
-	ImageName = "tidemark-guest"
+	ImageName = api.GuestImage
 	// ImageBytes is its size. It is sparse.
 	ImageBytes = 8 << 20
 
