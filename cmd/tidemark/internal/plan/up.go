@@ -129,7 +129,7 @@ func tryPort(ctx context.Context, probe Probe, address string) error {
 	err = errors.New("its hypervisor knows no address of it: install the guest agent, or write the port as HOST:PORT")
 	for _, host := range hosts {
 		var conn net.Conn
-		if conn, err = (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, port)); err == nil {
+		if conn, err = dial(ctx, probe, net.JoinHostPort(host, port)); err == nil {
 			return conn.Close()
 		}
 	}

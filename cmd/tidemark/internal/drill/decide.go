@@ -1,0 +1,118 @@
+package drill
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/guest/definition"
+	"tidemark/cmd/tidemark/internal/guest/record"
+	"tidemark/cmd/tidemark/internal/hypervisor"
+	"tidemark/cmd/tidemark/internal/plan"
+	"tidemark/events"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// dataAgeDefault is how old a replica may be if the plan has no target.
+const dataAgeDefault = 15 * time.Minute
+
+// candidate is a guest on its way through a drill. Each step sets the next of its fields, or excludes it.
+type candidate struct {
+	Guest
+	excluded bool
+
+	source     api.Directory
+	clone      events.DirectoryName
+	definition *definition.Definition
+	host       *host
+	domain     *hypervisor.Domain
+}
+
+func newCandidate(source api.Directory) *candidate {
+	return &candidate{source: source, Guest: Guest{Result: plan.Result{Guest: source.Name, State: plan.NotStarted}}}
+}
+
+// exclude gives up on the guest, unless err is nil.
+func (g *candidate) exclude(err error) {
+	if err != nil {
+		g.excluded, g.Detail = true, err.Error()
+	}
+}
+
+func (g *candidate) problem(format string, args ...any) {
+	g.Problems = append(g.Problems, fmt.Sprintf(format, args...))
+}
+
+// assessReplica fails a guest whose copy at this site is not being kept current. It is started all the same.
+func (g *candidate) assessReplica(s api.Status, targets plan.Targets, now time.Time) {
+	see := hints.Command("mirror", "status", g.source.Name)
+	switch age, limit := admin.DataAge(s, now), cmp.Or(targets.DataAge, dataAgeDefault); {
+	case s.Split != nil, s.Replaced != nil:
+		g.problem("this site's copy no longer follows the primary: see `%s`", see)
+	case age > limit:
+		g.problem("its replica is %s old, and may be %s: see `%s`", quantity.Seconds(age.Seconds()), quantity.Seconds(limit.Seconds()), see)
+	case s.Role == events.Master:
+		g.Notes = append(g.Notes, "this site is its primary, so the drill shows nothing about a replica")
+	}
+}
+
+// assessRecord fails a guest that lacks a disk, and returns an error for one that cannot be started.
+func (g *candidate) assessRecord(stored record.Record) (err error) {
+	if stored.Phase != record.Protected {
+		return fmt.Errorf("its disks may lack writes, because its state is %q and not %q", stored.Phase, record.Protected)
+	}
+	if g.definition, err = definition.Parse(stored.Definition); err != nil {
+		return err
+	}
+	missing := stored.Unprotected()
+	for _, disk := range g.definition.Disks {
+		if !disk.Removable && !slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Target == disk.Target }) {
+			missing = append(missing, disk.Target)
+		}
+	}
+	if len(missing) > 0 {
+		g.problem("not all of its disks are protected: it lacks %s", strings.Join(missing, ", "))
+	}
+	return nil
+}
+
+// connected reports whether the plan gives the guest a real network.
+func (g *candidate) connected(p *plan.Plan) bool {
+	return slices.ContainsFunc(g.definition.Interfaces, func(i definition.Interface) bool { return p.Drill.Networks[i.Network.Name] != "" })
+}
+
+// chooseCheck finds evidence that the guest has booted: that its qemu runs is none.
+func (g *candidate) chooseCheck(p *plan.Plan) plan.Check {
+	c, port := p.CheckOf(g.source.Name, plan.Drill), p.CheckOf(g.source.Name, plan.Failover).Port
+	switch {
+	case !c.Empty(), c.Waived():
+	case g.definition.Agent && !c.WithoutAgent():
+		c.Agent = true
+	case port != "" && !g.connected(p):
+		c = plan.Check{Port: port[strings.LastIndexByte(port, ':'):], Timeout: c.Timeout}
+	default:
+		g.problem("nothing shows that it has booted: give it a guest agent, or a check under drill.guests in the plan")
+	}
+	return c
+}
+
+// placeTogether prefers one hypervisor for all guests, because an isolated network does not span two.
+func placeTogether(demands []plan.Demand, free []uint64) map[string]plan.Placement {
+	for host, left := range free {
+		placed := map[string]plan.Placement{}
+		for _, d := range demands {
+			if d.Memory <= left && slices.Contains(d.Hosts, host) {
+				placed[d.Guest], left = plan.Placement{Host: host}, left-d.Memory
+			}
+		}
+		if len(placed) == len(demands) {
+			return placed
+		}
+	}
+	return plan.Place(demands, free)
+}
