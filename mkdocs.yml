@@ -29,6 +29,7 @@ nav:
       - start/concepts.md
   - Guides:
       - guides/kvm.md
+      - guides/drills.md
       - guides/connect-sites.md
       - guides/planned-failover.md
       - guides/schedules.md

@@ -67,6 +67,7 @@ one has left.`,
 		}
 		return c.ShowRemoved("the drills of " + d.File)
 	})
+	cmd.AddCommand(newDrillList(c), newDrillForget(c))
 	return cmd
 }
 
