@@ -111,13 +111,19 @@ func (d domain) disks(l Label) (all []record.Disk) {
 	return all
 }
 
-func (s source) imageIn(l Label) string {
-	export, served := strings.CutPrefix(s.Dev, device.LinksDefault+"/")
+// export returns the image that a source would be, if a gateway serves it.
+func (s source) export() (_ events.ImageName, found bool) {
+	text, found := strings.CutPrefix(s.Dev, device.LinksDefault+"/")
 	if s.Protocol == "nbd" {
-		export, served = s.Name, s.Host.Socket == l.Gateway
+		text, found = s.Name, true
 	}
-	name, err := events.ParseImage(export)
-	if !served || err != nil || name.Snapshot != "" || name.DirectoryName.String() != l.Directory {
+	name, err := events.ParseImage(text)
+	return name, found && err == nil && name.Snapshot == ""
+}
+
+func (s source) imageIn(l Label) string {
+	name, found := s.export()
+	if !found || name.DirectoryName.String() != l.Directory || s.Protocol == "nbd" && s.Host.Socket != l.Gateway {
 		return ""
 	}
 	return name.Image

@@ -51,6 +51,13 @@ func stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 	if err != nil {
 		return err
 	}
+	r, err := dir.read(ctx)
+	if err != nil {
+		return err
+	}
+	if r.Phase != record.Protected { // Start would refuse it
+		return fault.New(fault.Busy, "%s is left alone, because its state is %q: finish `guest protect` or `guest release` first", d.Name, r.Phase)
+	}
 	if err := powerOff(ctx, d, o); err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"fmt"
 	"reflect"
 	"slices"
 
@@ -44,9 +45,24 @@ func Sync(ctx context.Context, site Site, host Host) (all []Synced, _ error) {
 				result.Outcome, result.Error = Failed, err.Error()
 			}
 			all = append(all, result)
+		} else if directory := host.lostLabel(ctx, d.domain); directory != "" {
+			all = append(all, Synced{Domain: d.Name, Directory: directory, Outcome: Failed, Error: fmt.Sprintf(
+				"%s has lost Tidemark's <metadata>, so the hook ignores it: run `%s`", d.Name, hints.Command("guest", "protect", d.Name, directory))})
 		}
 	}
 	return all, err
+}
+
+// lostLabel returns the directory of a guest that was defined again without its label, as by a configuration tool.
+func (h Host) lostLabel(ctx context.Context, d domain) string {
+	for _, disk := range d.Disks {
+		if name, found := disk.Source.export(); found && !d.protected() {
+			if p, err := h.permits(ctx, d.UUID); err == nil && len(p.names) > 0 {
+				return name.DirectoryName.String()
+			}
+		}
+	}
+	return ""
 }
 
 // SyncDomain updates the record of one domain. It never defers.
