@@ -88,6 +88,7 @@ nav:
       - reference/retention.md
       - reference/gateways.md
       - reference/hypervisors.md
+      - reference/guests.md
       - reference/devices.md
       - reference/volumes.md
   - Internals:
