@@ -45,6 +45,9 @@ func (hm *Manager) Find(ctx context.Context, c host.Catalog, m api.PointInTime) 
 	return api.ResolvedPoint{Time: path.time, Position: position}, err
 }
 
+// timeForms is for a time that was taken for a mark's name, as any text in an unknown form is.
+const timeForms = "14:03, 'yesterday 14:03', '2026-12-18 14:03' or '10m ago'"
+
 // positionOf resolves a mark's name, a position, a time or the present. It does not check that the result is reachable.
 func (hm *Manager) positionOf(ctx context.Context, c host.Catalog, m api.PointInTime) (events.Position, error) {
 	switch {
@@ -52,7 +55,7 @@ func (hm *Manager) positionOf(ctx context.Context, c host.Catalog, m api.PointIn
 		if mark := c.Store.RestorePoints().Mark(m.Mark); mark != nil {
 			return mark.Position, nil
 		}
-		return 0, fault.New(fault.NotFound, "%s has no mark %.100q", c.Name, m.Mark)
+		return 0, fault.New(fault.NotFound, "%s has no mark %.100q (a time is written like %s)", c.Name, m.Mark, timeForms)
 	case m.Position != 0:
 		return m.Position, nil
 	case time.Until(m.Time.Time()) > clockSkewMax:
