@@ -70,15 +70,17 @@ func (a *advice) redirectError(ctx context.Context, err error) error {
 	return fault.New(fault.CodeOf(err), "%s", message)
 }
 
-// note says where to run the commands that cannot be run here, or is empty.
+// note says where to run the commands that cannot be run here, or is empty. It covers those since its last call.
 func (a *advice) note() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.elsewhere) == 0 {
 		return ""
 	}
+	sites := strings.Join(a.elsewhere, ", ")
+	a.elsewhere = nil
 	return fmt.Sprintf("run each command with --only-at at the site that it names (%s), or first store a token from `access invite operator` there "+
-		"with `tidemark context add NAME --token-file FILE` here", strings.Join(a.elsewhere, ", "))
+		"with `tidemark context add NAME --token-file FILE` here", sites)
 }
 
 // flagsOf returns the flags with which another command reaches this command's site, quoted for a shell.

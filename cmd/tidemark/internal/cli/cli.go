@@ -58,6 +58,7 @@ func (c *cli) runLine(ctx context.Context, args []string) int {
 	root := newRoot(c)
 	advice := &advice{cli: c, root: root}
 	c.Redirect = func(text string) string { return advice.redirect(ctx, text) }
+	c.adviceNote = advice.note
 	err := c.execute(ctx, root, args)
 	if err == nil {
 		if note := advice.note(); note != "" {
@@ -110,6 +111,8 @@ type cli struct {
 	version bool
 	yes     bool // see [cli.yesFlag]
 	site    siteChoice
+	// adviceNote is [advice.note].
+	adviceNote func() string
 
 	natsOptions []nats.Option // for every connection; set by runUntilDenied
 	timeouts    server.Timeouts

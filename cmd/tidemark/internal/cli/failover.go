@@ -114,6 +114,7 @@ func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.
 			for _, command := range commands {
 				_, _ = fmt.Fprintln(c.Messages, "  "+c.Redirect(command)) // never wrapped, and best effort as all messages
 			}
+			c.adviceNote() // the first line has said where, and at the end the note would refer to nothing
 		},
 	}
 	if c.Interactive() && !c.site.changed("timeout") {
