@@ -74,13 +74,16 @@ type Goal struct {
 	// Keep names the site whose history is kept wherever there are two. It needs Back.
 	Keep string
 
-	site string // this site's name
+	site   string // this site's name
+	guests guests
 }
 
 // decide returns the next step of a directory.
 func (g Goal) decide(p *pair) decision {
 	here, there := &p.here, &p.there
 	switch {
+	case g.guests.staying[p.name] != "":
+		return because(Skip, "%s", g.guests.staying[p.name])
 	case here.drill() && (!there.exists() || there.drill()), !here.exists() && there.drill():
 		return because(Skip, "a drill stays at its site")
 	case !here.exists():
@@ -291,7 +294,7 @@ func (g Goal) decideReplica(p *pair) decision {
 	case s.State == stateDisconnected, len(s.Quarantined) > 0 && there.primary():
 		return because(Blocked, "its replica is disconnected or damaged, and needs a resync").as(fault.NotReady).try(hints.Resync(p.name, hints.Place{}, p.peer.Site))
 	case there.primary():
-		return decideSwitch(p)
+		return g.decideSwitch(p)
 	case s.Primary != "" && s.Primary != p.peer.Site && s.Primary != g.site && s.State == stateReplaying:
 		return because(Blocked, "its primary is site %s, which is no peer of this site; demote it there first", s.Primary)
 	}
@@ -299,7 +302,7 @@ func (g Goal) decideReplica(p *pair) decision {
 }
 
 // decideSwitch checks what must hold before the other site is demoted.
-func decideSwitch(p *pair) decision {
+func (g Goal) decideSwitch(p *pair) decision {
 	there, s := &p.there, &p.here.status
 	switch {
 	case p.peer.client != nil && (!there.open() || there.Promoting):
@@ -313,7 +316,7 @@ func decideSwitch(p *pair) decision {
 	case there.status.Recovery != nil:
 		return because(Wait, "site %s waits for the writes of its gateways", p.peer.Site)
 	}
-	if d := checkGateways(p); d.step != "" {
+	if d := g.guests.checkGateways(p); d.step != "" {
 		return d
 	}
 	missing, seconds := s.Lag.Bytes, s.Lag.Seconds

@@ -8,7 +8,8 @@
 //	primary at both ──yield──> diverged ──resync──> syncing ──> lags by little ──switch──> primary here
 //	primary nowhere ──promote──────────────────────────────────────────────────────────────────^
 //
-// No directory is switched before all of them have been ready for it.
+// No directory is switched before all of them have been ready for it. A recovery plan stops its guests at that point
+// (guests.go).
 //
 // # Failures
 //

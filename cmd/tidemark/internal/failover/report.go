@@ -103,6 +103,8 @@ func (t *task) followed() bool {
 
 // finish protects what has moved, and reports. failure is why the rounds have ended early, or nil.
 func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.Timeout)
+	defer cancel()
 	_, err := m.look(ctx)
 	if failure = cmp.Or(failure, err); failure == nil {
 		failure = m.obstacle()

@@ -275,17 +275,15 @@ func (m *Move) at(steps ...Step) []*task {
 // found obstacles, it only promotes what is demoted already, because guests wait for that. When ctx ends, it completes
 // the switches that have begun.
 func (m *Move) Run(ctx context.Context) (Report, error) {
-	err := m.rounds(ctx)
+	err := m.rounds(ctx, (*task).ended)
 	if err == nil {
 		m.settle(ctx)
 	}
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.Timeout)
-	defer cancel()
-	return m.finish(last, err)
+	return m.finish(ctx, err)
 }
 
-// rounds repeats until no directory has a step left, or none makes progress.
-func (m *Move) rounds(ctx context.Context) (err error) {
+// rounds repeats until every directory has reached a state, or none makes progress.
+func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error) {
 	if !m.Force && m.count((*task).blocked) > 0 {
 		m.perform(ctx, m.at(Promote), admin.ConcurrentCallsMax)
 		return m.obstacle()
@@ -293,7 +291,7 @@ func (m *Move) rounds(ctx context.Context) (err error) {
 	for lastProgress := time.Now(); ; {
 		acted := false
 		if err == nil {
-			if m.count((*task).ended) == len(m.tasks) {
+			if m.count(reached) == len(m.tasks) {
 				m.showProgress()
 				return nil
 			}
