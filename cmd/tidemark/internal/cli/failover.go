@@ -41,6 +41,7 @@ without progress. It exits with 0 only if all that it has not skipped is primary
 // moveFlags are the flags of failover and failback.
 type moveFlags struct {
 	failover.Goal
+	planFlags
 	from   string
 	dryRun bool
 }
@@ -66,11 +67,16 @@ that promotion, the command shows both sides and needs --keep.`)
 }
 
 func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command {
-	cmd := &cobra.Command{Use: name + " POOL[/DIR]", Short: short, Long: long + moveHelp, Args: takes(1, 1)}
+	cmd := &cobra.Command{Use: name + " POOL[/DIR]", Short: short, Long: long + moveHelp + planMoveHelp}
+	f.define(cmd)
 	cmd.Flags().StringVar(&f.from, "from-context", "", "`name` of the other site's context (default: the one with that site's identity)")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "check and show the plan, but change nothing")
 	c.yesFlag(cmd)
-	cmd.RunE = c.withClient(named(admin.ParsePoolScope, func(ctx context.Context, s *admin.Client, scope admin.Scope, _ []string) error {
+	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
+		scope, recovery, err := f.read(args)
+		if err != nil {
+			return err
+		}
 		f.Scope = scope
 		progress := c.Progress()
 		defer progress.End()
@@ -90,8 +96,11 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 			return err
 		}
 		defer m.Close()
+		if recovery != nil {
+			return c.moveGuests(ctx, m, recovery, f, progress)
+		}
 		return c.move(ctx, m, f.dryRun, progress)
-	}))
+	})
 	return cmd
 }
 
@@ -149,32 +158,44 @@ func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress 
 	if progress.End(); err != nil {
 		return err
 	}
-	dangers := lists.Map(plan.Dangers, failover.Remark.String)
-	if dryRun || plan.Err != nil && !plan.Urgent {
-		c.Warn(dangers...)
-		err := c.Show(plan, func(t *term.Table) {
-			for _, line := range planLines(plan) {
-				t.Message(line)
-			}
-			moveRows(t, plan.Report)
-		})
-		if plan.Err != nil {
-			return fmt.Errorf("nothing was changed: %w", plan.Err)
-		}
-		return err
+	if dryRun || plan.Refused() {
+		return c.showIntended(plan, plan, func(*term.Table) {})
 	}
-	for _, line := range planLines(plan) {
-		c.Infof("%s", line)
-	}
-	if len(dangers) == 0 || !c.asks() {
-		c.Warn(dangers...)
-	} else if err := c.confirm(ctx, "Go on?", dangers...); err != nil {
+	if err := c.confirmMove(ctx, plan); err != nil {
 		return err
 	}
 	report, failure := m.Run(ctx)
 	progress.End()
 	err = c.Show(report, func(t *term.Table) { moveRows(t, report) })
 	return cmp.Or(failure, err)
+}
+
+// showIntended shows a move that is not carried out. result is for JSON, and more adds to the table.
+func (c *cli) showIntended(plan failover.Plan, result any, more func(*term.Table)) error {
+	c.Warn(lists.Map(plan.Dangers, failover.Remark.String)...)
+	err := c.Show(result, func(t *term.Table) {
+		for _, line := range planLines(plan) {
+			t.Message(line)
+		}
+		moveRows(t, plan.Report)
+		more(t)
+	})
+	if plan.Err != nil {
+		return fmt.Errorf("nothing was changed: %w", plan.Err)
+	}
+	return err
+}
+
+func (c *cli) confirmMove(ctx context.Context, plan failover.Plan) error {
+	for _, line := range planLines(plan) {
+		c.Infof("%s", line)
+	}
+	dangers := lists.Map(plan.Dangers, failover.Remark.String)
+	if len(dangers) == 0 || !c.asks() {
+		c.Warn(dangers...)
+		return nil
+	}
+	return c.confirm(ctx, "Go on?", dangers...)
 }
 
 func planLines(p failover.Plan) (lines []string) {
@@ -191,6 +212,11 @@ func planLines(p failover.Plan) (lines []string) {
 }
 
 func moveRows(t *term.Table, r failover.Report) {
+	outcomeRows(t, r)
+	remarkRows(t, "left to do:", r.Left)
+}
+
+func outcomeRows(t *term.Table, r failover.Report) {
 	t.Row("DIRECTORY", "RESULT", "POSITION", "LOST", "GATEWAYS")
 	for _, d := range r.Directories {
 		t.Row(d.Directory, strings.ReplaceAll(string(d.Result), "_", " "), d.Position, moveLossText(d), followedText(d.Gateways))
@@ -208,11 +234,14 @@ func moveRows(t *term.Table, r failover.Report) {
 	for _, line := range (admin.Carry{Schedules: r.Schedules}).Lines() {
 		t.Line("added " + line)
 	}
-	if len(r.Left) > 0 {
+}
+
+func remarkRows(t *term.Table, title string, remarks failover.Remarks) {
+	if len(remarks) > 0 {
 		t.Line("")
-		t.Line("left to do:")
+		t.Line(title)
 	}
-	for _, left := range r.Left {
+	for _, left := range remarks {
 		t.Message("- " + left.String())
 		for _, command := range left.Commands[:min(len(left.Commands), remarkCommandsShown)] {
 			t.Line("    " + command)

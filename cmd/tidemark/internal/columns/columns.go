@@ -54,6 +54,9 @@ func (w *Writer) Flush() error {
 	return err
 }
 
+// Printable returns a text that a terminal only shows.
+func Printable(text string) string { return strings.Map(printable, text) }
+
 // printable replaces control characters, which a terminal would execute.
 func printable(r rune) rune {
 	if unicode.IsControl(r) && r != '\t' && r != '\n' {

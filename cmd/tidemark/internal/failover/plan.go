@@ -30,6 +30,9 @@ type Plan struct {
 	Err error `json:"-"`
 }
 
+// Refused reports whether the move is to change nothing.
+func (p Plan) Refused() bool { return p.Err != nil && !p.Urgent }
+
 // Check looks at the sites until it knows each directory's step. It changes nothing.
 func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if err := m.lookUntilKnown(ctx); err != nil {
@@ -44,19 +47,19 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 		return Plan{}, m.nothingFound()
 	}
 	m.checkSpace(m.inspect(ctx))
-	var steps, dangers remarks
+	var steps, dangers Remarks
 	for _, t := range m.tasks {
 		name := t.name.String()
-		steps.add(name, t.intention(), "")
-		dangers.add(name, t.danger(), "")
+		steps.Add(name, t.intention(), "")
+		dangers.Add(name, t.danger(), "")
 		m.noteSettings(t)
 	}
 	if m.Force && m.view.silent != "" {
-		m.notes.add("", "--force moves only what this site has heard of: a directory that it never mirrored is missing", "")
+		m.notes.Add("", "--force moves only what this site has heard of: a directory that it never mirrored is missing", "")
 	}
 	if !m.Force { // which must not wait for repositories
 		for _, line := range m.planCarries(ctx) {
-			steps.add("", line, "")
+			steps.Add("", line, "")
 		}
 	}
 	plan := Plan{Report: m.report(true), Steps: steps, Dangers: dangers, Urgent: len(m.at(Promote, Force)) > 0}
@@ -167,17 +170,17 @@ func (m *Move) noteSettings(t *task) {
 	}
 	name, site := t.name.String(), t.peer.Site
 	if t.here.Delay > 0 {
-		m.notes.add(name, "a delayed replica applies all that it holds back when it is promoted", "")
+		m.notes.Add(name, "a delayed replica applies all that it holds back when it is promoted", "")
 	}
 	switch {
 	case m.Force && t.here.WhenAway != "":
-		m.notes.add(name, "synchronous mirroring is degraded until a replica returns", "")
+		m.notes.Add(name, "synchronous mirroring is degraded until a replica returns", "")
 	case m.Force:
 	case t.peer.client == nil:
-		m.notes.add("", "no context reaches site "+site+" as its operator, so its gateways are not checked, and you have to run a command there", "")
+		m.notes.Add("", "no context reaches site "+site+" as its operator, so its gateways are not checked, and you have to run a command there", "")
 	}
 	if t.peer.Direction == events.ReceiveOnly {
-		m.notes.add("", "site "+site+" cannot follow this site (rx-only), so there will be no replica and no fail-back until you pair them as rx-tx", "")
+		m.notes.Add("", "site "+site+" cannot follow this site (rx-only), so there will be no replica and no fail-back until you pair them as rx-tx", "")
 	}
 }
 
@@ -199,7 +202,7 @@ func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
 			t := m.byPath[a.Directory.Path]
 			for _, image := range a.Reply {
 				if admin.IsLocal(image) {
-					m.notes.add(t.name.String()+"/"+image.Image, "local images begin empty here", "")
+					m.notes.Add(t.name.String()+"/"+image.Image, "local images begin empty here", "")
 				} else if t.needsCopy() {
 					sizes[t] += image.UsedBytes
 				}
@@ -208,7 +211,7 @@ func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
 		primaries := slices.DeleteFunc(directories, func(d api.Directory) bool { return d.Role != events.Master })
 		for _, a := range admin.CallHosts(ctx, site, primaries, api.SessionList) {
 			if slices.ContainsFunc(a.Reply, func(s api.Session) bool { return !s.Gateway }) {
-				m.notes.add(m.byPath[a.Directory.Path].name.String(), "NBD clients without a gateway are disconnected, and get I/O errors", "")
+				m.notes.Add(m.byPath[a.Directory.Path].name.String(), "NBD clients without a gateway are disconnected, and get I/O errors", "")
 			}
 		}
 	}
@@ -306,11 +309,11 @@ func (r Remark) String() string {
 	return fmt.Sprintf("%s: %s", overview.Some(r.Names, namesShown), r.Text)
 }
 
-// remarks has each text once.
-type remarks []Remark
+// Remarks has each text once.
+type Remarks []Remark
 
-// add ignores what is empty.
-func (all *remarks) add(name, text, command string) {
+// Add ignores what is empty.
+func (all *Remarks) Add(name, text, command string) {
 	if text == "" {
 		return
 	}

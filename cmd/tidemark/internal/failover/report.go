@@ -38,7 +38,7 @@ type Report struct {
 	Directories []Outcome `json:"directories"`
 	Notes       []Remark  `json:"notes,omitempty"`
 	// Left is what the operator has to do.
-	Left remarks `json:"left_to_do"`
+	Left Remarks `json:"left_to_do"`
 	// Schedules are those of trees that the move has created at this site.
 	Schedules []api.Schedule `json:"schedules,omitempty"`
 }
@@ -55,6 +55,11 @@ type Outcome struct {
 	Reason         string      `json:"reason,omitempty"`
 	// Sides is set if the operator has to choose between two histories.
 	Sides *api.Split `json:"sides,omitempty"`
+}
+
+// IsPrimary reports whether the directory is primary at this site.
+func (o Outcome) IsPrimary() bool {
+	return o.Result == Promoted || o.Result == Forced || o.Result == AlreadyPrimary
 }
 
 // Gateway is a client that had an image of a directory open.
@@ -111,7 +116,7 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 	}
 	r := m.report(false)
 	if failure != nil {
-		r.Left.add("", "remove the cause, and run the command again: it goes on where it has ended", "")
+		r.Left.Add("", "remove the cause, and run the command again: it goes on where it has ended", "")
 	}
 	if err != nil || len(m.at(Done)) == 0 {
 		return r, failure
@@ -134,17 +139,17 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 
 func (r *Report) addChores(c admin.Carry) {
 	for _, chore := range c.Left {
-		r.Left.add("", chore.Text, chore.Command)
+		r.Left.Add("", chore.Text, chore.Command)
 	}
 }
 
 // followTrees makes the other site follow the trees that this site follows within the scope, so that a directory which
 // is created here from now on gets a replica.
-func (m *Move) followTrees(ctx context.Context, p *peer, left *remarks) {
+func (m *Move) followTrees(ctx context.Context, p *peer, left *Remarks) {
 	for _, tree := range treesWithin(m.Scope, m.view.trees) {
 		there := p.scopeOf(tree)
 		if p.client == nil || follow(ctx, p.client, there.DirectoryName) != nil {
-			left.add("", "new directories get a replica only if site "+p.Site+" follows their tree", p.place().Command("mirror", "add", there.String()))
+			left.Add("", "new directories get a replica only if site "+p.Site+" follows their tree", p.place().Command("mirror", "add", there.String()))
 		}
 	}
 }
@@ -171,9 +176,9 @@ func treesWithin(scope admin.Scope, followed []api.Tree) (trees []admin.Scope) {
 }
 
 func (m *Move) report(planned bool) Report {
-	r := Report{Site: m.site, Scope: m.Scope.String(), Notes: m.notes, Left: remarks{}}
+	r := Report{Site: m.site, Scope: m.Scope.String(), Notes: m.notes, Left: Remarks{}}
 	for _, d := range m.kept {
-		r.Left.add(d.Name, keptText, bringBack(d))
+		r.Left.Add(d.Name, keptText, bringBack(d))
 	}
 	for _, t := range m.tasks {
 		o := Outcome{Directory: t.name.String(), Result: t.result(planned), Position: t.here.status.Position.Position}
@@ -194,10 +199,10 @@ func (m *Move) report(planned bool) Report {
 			o.Reason = t.why
 		case Refused, NotMoved, RolledBack, NoPrimary:
 			_, o.Reason = t.cause()
-			r.Left.add(o.Directory, o.Reason, t.command)
+			r.Left.Add(o.Directory, o.Reason, t.command)
 		}
 		if o.Result == NoPrimary {
-			r.Left.add(o.Directory, "PRIMARY NOWHERE, so guests wait; if one site is lost, run failover --force at the other", "")
+			r.Left.Add(o.Directory, "PRIMARY NOWHERE, so guests wait; if one site is lost, run failover --force at the other", "")
 		}
 		if o.Result == Refused && m.Back && t.code == fault.SplitBrain && t.rival == "" {
 			o.Sides = t.here.status.Sides()
@@ -243,13 +248,13 @@ func (t *task) result(planned bool) Result {
 
 // offerChoices offers first the side that the sites suggest, or else the one that was promoted last. Keeping this site is
 // offered for single directories: in the rest of the scope it would give up the only history that guests have written.
-func (m *Move) offerChoices(t *task, left *remarks) {
+func (m *Move) offerChoices(t *task, left *Remarks) {
 	if !promotedOver(t.pair) {
-		left.add("", "to move the work to site "+t.peer.Site+", fail back there", t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope))))
+		left.Add("", "to move the work to site "+t.peer.Site+", fail back there", t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope))))
 		return
 	}
 	offer := func(keep, giveUp, target string) {
-		left.add("", "to keep the history of "+keep+", with the writes of "+giveUp+" as conflict images", hints.Command("failback", target, "--keep", keep))
+		left.Add("", "to keep the history of "+keep+", with the writes of "+giveUp+" as conflict images", hints.Command("failback", target, "--keep", keep))
 	}
 	ours := func(t *task) bool {
 		s := t.here.status.Sides()
@@ -279,53 +284,53 @@ func (t *task) gateways() []Gateway {
 }
 
 // leaveForGuests lists what the guests of a directory that is primary here still need.
-func (m *Move) leaveForGuests(t *task, o Outcome, left *remarks) {
+func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 	clients := hints.Command("client", "list", m.Scope.String())
 	for _, g := range o.Gateways {
 		if g.LostWrites {
-			left.add(o.Directory, "guests of gateway "+g.Name+" have lost writes and get I/O errors; stop them, clear their images, and start them again", clients)
+			left.Add(o.Directory, "guests of gateway "+g.Name+" have lost writes and get I/O errors; stop them, clear their images, and start them again", clients)
 		} else if !g.Followed {
-			left.add(o.Directory, "gateway "+g.Name+" has not come to this site; if its machine is lost, start its guests elsewhere", clients)
+			left.Add(o.Directory, "gateway "+g.Name+" has not come to this site; if its machine is lost, start its guests elsewhere", clients)
 		}
 	}
 	if len(o.ConflictImages) > 0 {
-		left.add(o.Directory, "conflict images hold the writes that were given up; copy what you need, and remove them", hints.Command("image", "list", "--conflicts", argument(m.Scope)))
+		left.Add(o.Directory, "conflict images hold the writes that were given up; copy what you need, and remove them", hints.Command("image", "list", "--conflicts", argument(m.Scope)))
 	}
 	if t.sent == Overrule && (!t.lost.Known || t.lost.Entries > 0) {
-		left.add(o.Directory, "site "+t.peer.Site+" keeps the writes that it gives up as conflict images", t.peer.place().Command("image", "list", "--conflicts", argument(t.peer.scopeOf(m.Scope))))
+		left.Add(o.Directory, "site "+t.peer.Site+" keeps the writes that it gives up as conflict images", t.peer.place().Command("image", "list", "--conflicts", argument(t.peer.scopeOf(m.Scope))))
 	}
 }
 
 // leaveForSites lists what a directory that is primary here needs to be protected again.
-func (m *Move) leaveForSites(t *task, left *remarks) {
+func (m *Move) leaveForSites(t *task, left *Remarks) {
 	name, site := t.name.String(), t.peer.Site
 	back := t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope)))
 	switch {
 	case t.peer.Direction != events.ReceiveAndSend:
-		left.add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies", hints.Command("mirror", "peer", "list", m.Scope.Pool))
+		left.Add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies", hints.Command("mirror", "peer", "list", m.Scope.Pool))
 	case t.there.drill() || unrelated(&t.here, &t.there):
-		left.add(name, "site "+site+" cannot follow it, because it has an unrelated directory of the same name", "")
+		left.Add(name, "site "+site+" cannot follow it, because it has an unrelated directory of the same name", "")
 	case t.there.primary() && !t.replacedThere():
 		target := t.targetThere()
 		if m.count(func(t *task) bool { return t.step != Done || unrelated(&t.here, &t.there) }) == 0 {
 			target = argument(t.peer.scopeOf(m.Scope))
 		}
-		left.add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", target))
+		left.Add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", target))
 	case m.Force && t.silent != "":
-		left.add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
-		left.add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
+		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
+		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
 	case t.followed():
 	case t.replacedThere() || t.here.status.Split != nil && t.sent != Overrule:
-		left.add(name, "site "+site+" has another history, and does not follow this site", back)
+		left.Add(name, "site "+site+" has another history, and does not follow this site", back)
 	case t.peer.client != nil && !t.there.exists() && t.silent == "":
-		left.add(name, "site "+site+" has removed it, or never had it; remove it here too, or mirror it", t.peer.place().Command("mirror", "add", t.targetThere()))
+		left.Add(name, "site "+site+" has removed it, or never had it; remove it here too, or mirror it", t.peer.place().Command("mirror", "add", t.targetThere()))
 	default:
-		left.add(name, "site "+site+" does not follow it yet", hints.Command("mirror", "status", m.Scope.Pool))
+		left.Add(name, "site "+site+" does not follow it yet", hints.Command("mirror", "status", m.Scope.Pool))
 	}
 	if t.unrecorded {
-		left.add("", "this site runs release 0.3.0 or older, which cannot record a fail-over: site "+site+" returns as a primary, so keep guests away from it", "")
+		left.Add("", "this site runs release 0.3.0 or older, which cannot record a fail-over: site "+site+" returns as a primary, so keep guests away from it", "")
 		if t.degraded {
-			left.add(name, "flushes no longer wait for a replica; change that back when there is one", hints.Command("mirror", "set", name, "--synchronous", "--when-away", "wait"))
+			left.Add(name, "flushes no longer wait for a replica; change that back when there is one", hints.Command("mirror", "set", name, "--synchronous", "--when-away", "wait"))
 		}
 	}
 }

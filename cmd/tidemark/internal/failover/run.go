@@ -59,7 +59,7 @@ type Move struct {
 	tasks     []*task // of the view's pairs
 	byPath    map[string]*task
 	carries   []admin.Carry
-	notes     remarks
+	notes     Remarks
 	kept      []api.Directory // the removed replicas whose copies a forced move leaves out
 
 	switching bool // every directory has been ready
@@ -191,7 +191,7 @@ func (m *Move) connect(ctx context.Context) error {
 			case err == nil:
 				c.Close()
 			case !m.Force:
-				m.notes.add("", err.Error(), "")
+				m.notes.Add("", err.Error(), "")
 			}
 		}
 		if p.client == nil {

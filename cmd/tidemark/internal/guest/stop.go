@@ -20,6 +20,9 @@ const (
 	statePollInterval = 100 * time.Millisecond
 )
 
+// ErrStillRunning means that [Stop] has left a guest running.
+var ErrStillRunning = errors.New("has not shut down")
+
 // StopOptions say how a guest is stopped.
 type StopOptions struct {
 	// Timeout is how long the guest may take to shut down. After that it is left running. Zero: 5 minutes.
@@ -91,7 +94,7 @@ func powerOff(ctx context.Context, d defined, o StopOptions) error {
 		case state == hypervisor.Crashed:
 			return d.handle.Destroy(ctx)
 		case time.Now().After(deadline):
-			return fault.New(fault.Timeout, "%s has not shut down within %s, and is still %s: stop it, and repeat the command", d.Name, timeout, state)
+			return fault.New(fault.Timeout, "%s %w within %s, and is still %s: stop it, and repeat the command", d.Name, ErrStillRunning, timeout, state)
 		case state == hypervisor.Running && time.Since(asked) >= shutdownInterval:
 			asked = time.Now()
 			_ = d.handle.Shutdown(ctx) // an agent may end before it answers, so only the state counts

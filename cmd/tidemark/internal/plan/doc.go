@@ -1,2 +1,15 @@
 // Package plan reads recovery plans, checks them, and carries them out. It prints nothing.
+//
+// A survey (survey.go) looks at the guests' directories (site.go) and at the hypervisors (libvirt.go). From that alone,
+// assess.go places the guests and says what would fail. A [Move] (move.go) puts this around package failover:
+//
+//	assess ─> sync definitions ─> catch up ─> assess again ─> stop, last group first ─> switch ─> start in order
+//
+// Drills share the last step, the [Starter].
+//
+// # Failures
+//
+// A move stores nothing. Each step is skipped or harmless if it has been taken, so a second move continues a killed one.
+// A guest that does not stop keeps its directory. One that has stopped, and whose directory does not move, is started
+// again where it ran. Only package guest decides whether a start is safe, and no move overrules it.
 package plan

@@ -149,6 +149,15 @@ func (p *Plan) Resolve(guest string) (events.DirectoryName, error) {
 	return events.DirectoryName{}, fault.New(fault.Usage, "guest %.100q is no directory within the scope %s", guest, p.Scope)
 }
 
+// Part returns the scope of a guest, or of a tree within the plan.
+func (p *Plan) Part(text string) (admin.Scope, error) {
+	if s, err := admin.ParsePoolScope(text); err == nil && p.Scope.Has(s.DirectoryName) && (p.Scope.Tree || !s.Tree) {
+		return s, nil
+	}
+	name, err := p.Resolve(text)
+	return admin.Scope{DirectoryName: name}, err
+}
+
 // CheckOf returns how to tell that a guest is up.
 func (p *Plan) CheckOf(guest string, action Action) Check {
 	c := p.Checks[guest].or(p.Check)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 
 	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/internal/base/lists"
@@ -28,7 +29,16 @@ func (p domainProbe) Running(ctx context.Context) error {
 	}
 }
 
-func (p domainProbe) Ping(ctx context.Context) error { return p.domain.PingAgent(ctx) }
+func (p domainProbe) Ping(ctx context.Context) error {
+	failure := p.domain.PingAgent(ctx)
+	if failure == nil {
+		return nil
+	}
+	if text, err := p.domain.XML(ctx, hypervisor.Live); err == nil && !strings.Contains(text, "name='org.qemu.guest_agent.0'") {
+		return ErrNoAgent
+	}
+	return failure
+}
 
 func (p domainProbe) Addresses(ctx context.Context) ([]string, error) {
 	addresses, err := p.domain.Addresses(ctx)

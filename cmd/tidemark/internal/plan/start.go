@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -26,6 +27,8 @@ const (
 	Running    State = "running"     // its hypervisor runs it, and it has no check
 	NotUp      State = "not_up"      // it was started, and has not passed its check
 	NotStarted State = "not_started" // its start has failed, or was not tried
+	Stayed     State = "stayed"      // it has not moved, and runs where it did
+	Down       State = "down"        // it has not moved, and was not seen to run
 )
 
 // OK reports whether the guest has done all that the plan asks of it.
@@ -132,6 +135,9 @@ func (s Starter) start(ctx context.Context, guest string) (m Machine, err error)
 
 func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, detail string) {
 	c := s.Plan.CheckOf(r.Guest, s.Action)
+	if c.implicit() {
+		c = c.orAgent(!errors.Is(probe.Ping(ctx), ErrNoAgent))
+	}
 	env := s.environment("TIDEMARK_GROUP="+r.Group, "TIDEMARK_GUEST="+r.Guest, "TIDEMARK_DOMAIN="+r.Domain, "TIDEMARK_HYPERVISOR="+r.Hypervisor)
 	err := s.Log.doWithOutput("check", r.Guest, func() (string, error) { return c.await(ctx, probe, filepath.Dir(s.Plan.File), env) })
 	switch {

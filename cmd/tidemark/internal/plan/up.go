@@ -35,10 +35,19 @@ type Check struct {
 // Empty reports whether the check looks only at the hypervisor, which cannot tell whether a guest has booted.
 func (c Check) Empty() bool { return !c.Agent && c.Port == "" && len(c.Command) == 0 }
 
+// implicit reports whether the plan has not said how to check.
+func (c Check) implicit() bool { return c.Empty() && !c.agentSet }
+
+// orAgent makes an implicit check ask the agent of a domain that has a channel for one.
+func (c Check) orAgent(hasChannel bool) Check {
+	c.Agent = c.Agent || c.implicit() && hasChannel
+	return c
+}
+
 // or takes from a more general check what c does not say.
 func (c Check) or(general Check) Check {
 	timeout := cmp.Or(c.Timeout, general.Timeout)
-	if c.Empty() && !c.agentSet {
+	if c.implicit() {
 		c = general
 	}
 	c.Timeout = timeout
@@ -79,13 +88,16 @@ type Probe interface {
 // ErrStopped is what [Probe.Running] returns for a domain for which it is no use to wait.
 var ErrStopped = errors.New("it has stopped")
 
+// ErrNoAgent is what [Probe.Ping] returns for a domain whose agent can never answer.
+var ErrNoAgent = errors.New("its definition has no channel for an agent")
+
 // await repeats the check until it passes, and returns its command's last output.
 func (c Check) await(ctx context.Context, probe Probe, folder string, env []string) (output string, err error) {
 	limited, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	for {
 		printed, failure := c.try(limited, probe, folder, env)
-		if failure == nil || errors.Is(failure, ErrStopped) {
+		if failure == nil || errors.Is(failure, ErrStopped) || errors.Is(failure, ErrNoAgent) {
 			return printed, failure
 		}
 		if err == nil || limited.Err() == nil { // an attempt that was cut short says less than the one before
@@ -103,7 +115,7 @@ func (c Check) try(ctx context.Context, probe Probe, folder string, env []string
 	}
 	if c.Agent {
 		if err := probe.Ping(ctx); err != nil {
-			return "", fmt.Errorf("its agent does not answer: %w", err)
+			return "", fmt.Errorf("its agent does not answer (a guest without one needs another check, or agent = false): %w", err)
 		}
 	}
 	if c.Port != "" {

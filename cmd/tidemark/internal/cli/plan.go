@@ -1,0 +1,162 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/columns"
+	"tidemark/cmd/tidemark/internal/failover"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/guest"
+	"tidemark/cmd/tidemark/internal/plan"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+)
+
+const planMoveHelp = `
+
+With --plan it also stops the libvirt guests where they run, and starts them here in the
+plan's order. It then exits with 0 only if all of them came up. The argument may be left
+out, or selects a part of the plan, such as one guest.`
+
+func newPlan(c *cli) *cobra.Command {
+	return group("plan", "Check recovery plans", &cobra.Command{
+		Use: "check FILE", Short: "Find what would keep a plan's guests from starting at this site", Args: takes(1, 1),
+		Long: `Compares a recovery plan with this site's replicas and hypervisors. It finds missing
+networks, gateways and hooks, too little memory, CPU models, names that are taken, stale
+replicas, unprotected disks, and guests without a stored definition.
+
+Send it to the site that would take over. It changes nothing, needs no other site, and
+works with a key for drills. It exits with 0 only if it has found no problem.`,
+		RunE: c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
+			p, err := plan.Read(args[0])
+			if err != nil {
+				return err
+			}
+			r, err := p.Assess(ctx, guest.Site{Client: s, Timeout: c.timeout})
+			if err != nil {
+				return err
+			}
+			return cmp.Or(c.Show(r, func(t *term.Table) { readinessRows(t, r) }), r.Err())
+		}),
+	})
+}
+
+// planFlags are the flags of a move with guests.
+type planFlags struct {
+	file           string
+	at             *flagvalue.PointInTime
+	ignoreProblems bool
+}
+
+func (f *planFlags) define(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.file, "plan", "", "the `file` of a recovery plan: move its guests too")
+	cmd.Flags().BoolVar(&f.ignoreProblems, "ignore-problems", false, "with --plan: stop the guests although some may not start here")
+	f.at = atFlag(cmd, "with --plan: start the guests from this moment")
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if f.file != "" {
+			return takes(0, 1)(cmd, args)
+		}
+		for _, flag := range []string{"plan", "at", "ignore-problems", "report"} {
+			if cmd.Flags().Changed(flag) {
+				return fmt.Errorf("--%s needs a plan: write --plan FILE", flag)
+			}
+		}
+		return takes(1, 1)(cmd, args)
+	}
+}
+
+// read returns the scope of a move, and its plan if it has one.
+func (f *planFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err error) {
+	if f.file == "" {
+		scope, err = admin.ParsePoolScope(args[0])
+		return scope, nil, err
+	}
+	if p, err = plan.Read(f.file); err != nil {
+		return scope, nil, err
+	}
+	if scope = p.Scope; len(args) > 0 {
+		scope, err = p.Part(args[0])
+	}
+	if err == nil && scope.Tree && f.at.Position != 0 {
+		err = fault.New(fault.Usage, "a position belongs to one directory: name a guest, or give --at a time or a mark")
+	}
+	return scope, p, err
+}
+
+// moveGuests is [cli.move] with a recovery plan.
+func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *plan.Plan, f *moveFlags, progress *term.Progress) error {
+	cfg := plan.Config{
+		Plan: p, Scope: f.Scope, Here: guest.Site{Client: directories.Here, Timeout: c.timeout}, Action: plan.Failover,
+		Force: f.Force, IgnoreProblems: f.ignoreProblems, At: f.at.PointInTime, Log: new(plan.Log),
+	}
+	if f.Back {
+		cfg.Action = plan.Failback
+	}
+	m := plan.NewMove(cfg, directories)
+	defer m.Close()
+	intended, ready, err := m.Check(ctx)
+	if progress.End(); err != nil {
+		return err
+	}
+	if f.dryRun || intended.Refused() {
+		type ofDirectories = failover.Plan // a name that leaves the key "plan" to the recovery plan
+		return c.showIntended(intended, struct {
+			ofDirectories
+			plan.Readiness
+		}{intended, ready}, func(t *term.Table) { t.Gap(); readinessRows(t, ready) })
+	}
+	c.Warn(lists.Map(append(ready.Problems, ready.Warnings...), failover.Remark.String)...)
+	if err := c.confirmMove(ctx, intended); err != nil {
+		return err
+	}
+	cfg.Log.Ended = func(s plan.Step) { progress.End(); c.printStep(s) }
+	report, failure := m.Run(ctx)
+	err = c.Show(report, func(t *term.Table) { movedGuestRows(t, report) })
+	return cmp.Or(failure, err)
+}
+
+// printStep bypasses the completion of advice, because a program's output is only text.
+func (c *cli) printStep(s plan.Step) {
+	if c.JSON() {
+		return
+	}
+	text := fmt.Sprintf("%s: %s (%s)", strings.TrimSpace(s.Name+" "+s.Guest), cmp.Or(s.Error, "done"), quantity.Seconds(s.Seconds))
+	for line := range strings.Lines(s.Output) {
+		text += "\n  | " + strings.TrimRight(line, "\r\n")
+	}
+	c.Print(columns.Printable(text))
+}
+
+func readinessRows(t *term.Table, r plan.Readiness) {
+	t.Row("GUEST", "GROUP", "HYPERVISOR", "MEMORY", "DATA AGE", "CHECK")
+	for _, g := range r.Guests {
+		t.Row(g.Guest, g.Group, g.Hypervisor, quantity.Size(g.MemoryBytes), quantity.Seconds(g.DataAgeSeconds), g.Check)
+	}
+	remarkRows(t, "warnings:", r.Warnings)
+	if remarkRows(t, "problems:", r.Problems); len(r.Problems) == 0 {
+		t.Gap()
+		t.Line("the guests have no problems")
+	}
+}
+
+func movedGuestRows(t *term.Table, r plan.Report) {
+	outcomeRows(t, r.Report)
+	t.Gap()
+	t.Row("GUEST", "GROUP", "STATE", "AFTER", "HYPERVISOR", "DETAIL")
+	for _, g := range r.Guests {
+		after := ""
+		if g.State == plan.Up {
+			after = quantity.Seconds(g.Seconds)
+		}
+		t.Row(g.Guest, g.Group, strings.ReplaceAll(string(g.State), "_", " "), after, g.Hypervisor, g.Detail)
+	}
+	remarkRows(t, "left to do:", r.Left)
+}

@@ -1,0 +1,90 @@
+package plan
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/failover"
+	"tidemark/cmd/tidemark/internal/guest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// Readiness says whether a plan would work at a site.
+type Readiness struct {
+	Plan   string     `json:"plan"`
+	Guests []Prospect `json:"guests"`
+	// Problems would make the plan fail. Warnings would not.
+	Problems failover.Remarks `json:"problems"`
+	Warnings failover.Remarks `json:"warnings"`
+}
+
+// Prospect says how a guest would start.
+type Prospect struct {
+	Guest string `json:"guest"`
+	Group string `json:"group"`
+	// RunsOn is the hypervisor that has it now, if that was looked at.
+	RunsOn         string  `json:"runs_on,omitempty"`
+	Hypervisor     string  `json:"hypervisor"`
+	MemoryBytes    uint64  `json:"memory_bytes"`
+	DataAgeSeconds float64 `json:"data_age_seconds"`
+	Check          string  `json:"check"`
+}
+
+// Err sums up the problems.
+func (r Readiness) Err() error { return sumUp(r.Problems) }
+
+func sumUp(problems failover.Remarks) error {
+	if len(problems) == 0 {
+		return nil
+	}
+	more := ""
+	if len(problems) > 1 {
+		more = fmt.Sprintf(" (and %d more)", len(problems)-1)
+	}
+	return fault.New(fault.NotReady, "%s%s", problems[0], more)
+}
+
+// Assess finds what would fail if a site had to take over now. It changes nothing, and needs no other site.
+func (p *Plan) Assess(ctx context.Context, here guest.Site) (Readiness, error) {
+	s := newSurvey(Config{Plan: p, Scope: p.Scope, Here: here})
+	defer s.Close()
+	r, err := s.check(ctx)
+	if err != nil {
+		return r, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, here.Timeout)
+	defer cancel()
+	available, _ := api.MirrorAvailable.Call(ctx, here.Client, api.PoolFilter{Pool: p.Scope.Pool}) // a lost peer shows in the replicas' age
+	for _, row := range available.Directories {
+		if name, err := admin.ParseDirectory(row.Directory); err == nil && p.Scope.Has(name) && s.member(name.String()) == nil {
+			r.Warnings.Add(row.Directory, "this site has no replica, so a guest in it would not come back", hints.Command("mirror", "add", row.Directory))
+		}
+	}
+	return r, nil
+}
+
+func (s *survey) check(ctx context.Context) (Readiness, error) {
+	if err := s.lookAround(ctx); err != nil {
+		return Readiness{}, err
+	}
+	err := s.lookAt(ctx, lists.Map(slices.Collect(maps.Keys(s.copies)), s.newMember))
+	r := s.assess(true).Readiness
+	s.Plan.checkPrograms(&r, Failover)
+	s.Plan.checkPrograms(&r, Drill)
+	return r, err
+}
+
+func (p *Plan) checkPrograms(r *Readiness, action Action) {
+	for _, c := range p.commands(action) {
+		if _, err := c.find(filepath.Dir(p.File)); err != nil {
+			r.Problems.Add("", err.Error(), "")
+		}
+	}
+}
