@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -142,7 +141,7 @@ func TestDrillClonesTouchNothingElse(t *testing.T) {
 		if s, err := api.DirectoryStatus.Call(t.Context(), api.ToHost(d.nc, clone.ID), api.Nothing{}); err != nil || len(s.Schedules) > 0 || s.Mirrored {
 			t.Errorf("the clone: %+v, %v", s, err)
 		}
-		for _, out := range []string{at.must("snap", "create", "vms/...@"+at.name), other.must("mirror", "available"), west.must("failover", "vms", "--dry-run")} {
+		for _, out := range []string{east.must("snap", "create", "vms/...@"+at.name), other.must("mirror", "available", "vms"), west.must("failover", "vms", "--dry-run")} {
 			if contains(out, "drill") {
 				t.Error(out)
 			}
@@ -179,7 +178,7 @@ func TestDrillLeavesSpaceForMirroring(t *testing.T) {
 	for n := uint64(0); err == nil; n++ {
 		err = guest.WriteAt(t.Context(), incompressible(1<<20), n<<20, true)
 	}
-	if !errors.Is(err, syscall.ENOSPC) {
+	if !contains(err.Error(), "ENOSPC") {
 		t.Errorf("the drill's guest gets %v", err)
 	}
 	east.put("vms/a/disk", 0, incompressible(4<<20))
@@ -193,10 +192,12 @@ func TestDrillLeavesSpaceForMirroring(t *testing.T) {
 func TestDrillKeyIsConfined(t *testing.T) {
 	t.Parallel()
 	t.Run("built-in NATS", func(t *testing.T) {
+		t.Parallel()
 		cert, key := certify(t)
 		drillKeyIsConfined(t, guardedSite(t, "west", cert, key))
 	})
 	t.Run("external NATS", func(t *testing.T) {
+		t.Parallel()
 		west := installWithTLS(t, "west")
 		trustEachOther(west)
 		west.startAll()
@@ -232,6 +233,7 @@ func drillKeyIsConfined(t *testing.T, s *site) {
 			t.Error("a read beyond the record succeeds")
 		}
 	}
+	d.nc.SetErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the default prints each refusal
 	refusedAll(t, d.nc, forbiddenToDrills(s.name, source)...)
 	d.remove(clone)
 	d.end(2, "")
@@ -312,7 +314,6 @@ func TestConditionsOfDrills(t *testing.T) {
 	d = s.drillSender(t)
 	o.remedy(condition.DrillLeftovers, plan, looking("drill list", "the next drill", func() { d.remove(clone) }))
 	d.clone("vms/a")
-	t.Log(s.must("status"), s.must("drill", "list"))
 	o.remedy(condition.DrillOverdue, plan, looking("drill list", "if the plan is retired", func() { s.must("drill", "forget", "nightly") }))
 	s.refused(3, "not_found", "drill", "forget", "nightly")
 }

@@ -856,3 +856,37 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a gateway is away, and holds no writes"
           description: "Start it, or clear it if it is gone for good."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: DrillFailed
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="drill_failed"})
+        labels: { severity: warning, condition: drill_failed }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the last drill of a recovery plan failed, or never reported a result"
+          description: "Read the drill's report, remove the cause, and run the drill again."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: DrillOverdue
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="drill_overdue"})
+        labels: { severity: warning, condition: drill_overdue }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the last drill of a recovery plan is too long ago"
+          description: "Run the drill, and check its timer. If the plan is retired, run `tidemark drill forget`."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestDiskUnprotected
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_disk_unprotected"})
+        for: 5m
+        labels: { severity: warning, condition: guest_disk_unprotected }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a protected guest has a disk outside its directory, which a fail-over would lack"
+          description: "Run `guest protect` for it again at its hypervisor, or detach the disk."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: DrillLeftovers
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="drill_leftovers"})
+        for: 1d
+        labels: { severity: info, condition: drill_leftovers }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: clones of a drill that is over still take space"
+          description: "Run the drill again, which removes them."
+          runbook: docs/operate/monitoring.md#alerts

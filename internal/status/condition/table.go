@@ -397,7 +397,7 @@ func guestRows() []Condition {
 	}, {
 		Name: GuestDiskUnprotected, Rank: Lagging, From: Hosts, Alert: "GuestDiskUnprotected", For: 5 * time.Minute,
 		Summary: "a protected guest has a disk outside its directory, which a fail-over would lack",
-		Do:      "Protect the guest again at its hypervisor, or detach the disk.",
+		Do:      "Run `guest protect` for it again at its hypervisor, or detach the disk.",
 	}, {
 		Name: DrillLeftovers, Rank: Noted, From: Map, Alert: "DrillLeftovers", For: 24 * time.Hour,
 		Summary: "clones of a drill that is over still take space",

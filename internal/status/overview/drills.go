@@ -25,7 +25,7 @@ func DrillWarnings(p api.PlanDrills) (found []Warning) {
 	}
 	if len(p.Clones) > 0 && p.RunningSince == 0 {
 		found = append(found, Warn(condition.DrillLeftovers, what, "a drill has left "+quantity.Count(len(p.Clones), "clone", "clones")+" on the disk",
-			"the next drill of the plan removes them"+show+Or+"if the plan is retired: "+forget))
+			"the next drill of the plan removes them, as does `drill --clean`"+show+Or+"if the plan is retired: "+forget))
 	}
 	return found
 }

@@ -48,6 +48,7 @@ func dangers() map[string]danger {
 		"backup remove":       {question: "Remove from the repository?", losses: backupLosses},
 		"cluster remove":      {question: "Remove the node?", needs: []string{"force"}, losses: always("the directories and undelivered writes that only this node has are lost")},
 		"dir remove":          {question: "Remove the directory?", losses: inScope(admin.ParseScope, directoryLoss), notForTrees: true},
+		"drill forget":        {question: "Remove these clones?", losses: drillCloneLosses},
 		"history set":         {question: "Drop that history?", needs: []string{"keep", "keep-bytes"}, losses: inScope(admin.ParseScope, historyLoss)},
 		"image remove":        {question: "Remove the image?", losses: imageLoss},
 		"image resize":        {question: "Shrink the image?", needs: []string{"allow-shrink"}, losses: shrinkLoss},
