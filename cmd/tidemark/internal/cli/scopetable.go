@@ -107,6 +107,7 @@ func treeRefusals() map[string]string {
 		"clone":           "each clone needs a name of its own",
 		"dir create":      "a tree exists as soon as it has a directory",
 		"gateway forget":  "it reaches no site that could list the tree",
+		"guest protect":   "each guest has a directory of its own",
 		"guest start":     "a plan starts many guests, in order",
 		"journal discard": "the name of a former journal belongs to one directory",
 		"journal export":  "a file holds one journal",

@@ -1,0 +1,116 @@
+package cli
+
+import (
+	"context"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/guest"
+	"tidemark/cmd/tidemark/internal/guest/move"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+)
+
+const diskMoveHelp = `A running guest is paused for a moment at the end of each disk. After a kill or a
+reboot the guest has every write: run the same command again, and it goes on.
+
+--timeout limits the wait for each answer of the site, not the whole command.`
+
+func newGuestProtect(c *cli) *cobra.Command {
+	var attach string
+	history := flagvalue.Retention{Duration: flagvalue.Duration(move.HistoryDefault)}
+	cmd := &cobra.Command{
+		Use: "protect DOMAIN POOL/DIR", Short: "Move a libvirt domain's disks into a directory, while it runs", Args: takes(2, 2),
+		Long: `Copies each disk of a running or stopped domain to an image, switches the domain
+to it, and stores the definition, UEFI variables and TPM state in the directory.
+It creates the pool and the directory if they are missing. The old files stay.
+Run it again to take in a disk that was added later, or to change --attach.
+
+With --attach device, a disk can grow while the guest runs, and the guest survives
+a restart of its gateway, but cannot migrate live. With nbd it can migrate, and
+survives that restart only with libvirt 9.2 or later.
+
+` + diskMoveHelp,
+	}
+	cmd.Flags().StringVar(&attach, "attach", "", "how qemu reaches the images: nbd, or device for 'tidemark map' (default: as it does now, or nbd)")
+	cmd.Flags().Var(&history, "history", "the history to turn on if the directory keeps none; drills need one")
+	return c.movingDisks(cmd, "is protected in", func(ctx context.Context, o move.Options, args []string) (move.Result, error) {
+		name, err := admin.ParseDirectory(args[1])
+		if err != nil {
+			return move.Result{}, err
+		}
+		how := move.Protection{Directory: name, Attach: move.Attachment(strings.ToLower(attach)), History: time.Duration(history.Duration)}
+		if !slices.Contains([]move.Attachment{"", move.NBD, move.Device}, how.Attach) {
+			return move.Result{}, fault.New(fault.Usage, "--attach %q: it is nbd or device", attach)
+		}
+		return move.Protect(ctx, o, how)
+	})
+}
+
+func newGuestRelease(c *cli) *cobra.Command {
+	var to string
+	cmd := &cobra.Command{
+		Use: "release DOMAIN --to FOLDER", Short: "Move a guest's disks out to qcow2 files, while it runs", Args: takes(1, 1),
+		Long: `Copies each image of a protected guest to a new file DOMAIN-TARGET.qcow2, and
+switches the domain to it. It overwrites no file. The directory stays, marked as
+released, so that no other host starts the guest from it.
+
+` + diskMoveHelp,
+	}
+	cmd.Flags().StringVar(&to, "to", "", "an existing `folder` at the hypervisor")
+	return c.movingDisks(cmd, "is released from", func(ctx context.Context, o move.Options, _ []string) (move.Result, error) {
+		if to == "" || !filepath.IsAbs(to) && !o.Host.Conn.Local() {
+			return move.Result{}, fault.New(fault.Usage, "guest release needs --to with a folder of the hypervisor, such as /var/lib/libvirt/images")
+		}
+		folder, err := filepath.Abs(to)
+		if err != nil {
+			return move.Result{}, err
+		}
+		return move.Release(ctx, o, folder)
+	})
+}
+
+// movingDisks gives a command what protect and release share. done joins the domain and its directory in the last line.
+func (c *cli) movingDisks(cmd *cobra.Command, done string, f func(context.Context, move.Options, []string) (move.Result, error)) *cobra.Command {
+	var o move.Options
+	cmd.Flags().Var((*flagvalue.Rate)(&o.Bandwidth), "bandwidth", "bytes to copy per second, like 100MiB; 0: no bound")
+	cmd.Flags().BoolVar(&o.IgnoreSize, "ignore-size", false, "begin although the disks seem too large; the copy still stops when space runs out")
+	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, args []string) error {
+		if !signal.Ignored(syscall.SIGHUP) { // a closed terminal must not leave the guest paused
+			var stop func()
+			ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+			defer stop()
+		}
+		bar := c.Progress()
+		o.Site, o.Host, o.Domain, o.Progress = site, host, args[0], bar
+		result, err := f(ctx, o, args)
+		bar.End()
+		if c.Warn(result.Warnings...); err != nil {
+			return err
+		}
+		return c.ShowVerbatim(result, func(t *term.Table) { movedRows(t, result, done) })
+	})
+}
+
+func movedRows(t *term.Table, r move.Result, done string) {
+	if len(r.Moved) > 0 {
+		t.Row("DISK", "NOW", "BEFORE (KEPT)")
+		for _, disk := range r.Moved {
+			t.Row(disk.Target, disk.To, disk.From)
+		}
+		t.Gap()
+	}
+	if r.Directory == "" {
+		t.Line(r.Domain + " is not protected")
+		return
+	}
+	t.Line(r.Domain + " " + done + " " + r.Directory)
+}
