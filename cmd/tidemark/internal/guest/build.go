@@ -16,6 +16,7 @@ import (
 	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/device"
 )
 
 func (s *starter) label() Label {
@@ -42,7 +43,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	}
 	o := definition.Options{
 		Name: s.result.Name, UUID: s.result.UUID, Metadata: s.label().XML() + s.options.Metadata, Variables: s.stored.Firmware.NVRAM,
-		Disks: s.sources(s.stored.Disks, s.label(), version),
+		Disks: s.sources(s.stored.Disks, s.stored.Definition, s.label(), version),
 	}
 	if o.Capabilities, err = s.capabilities(ctx, stored); err != nil {
 		return "", err
@@ -60,7 +61,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if s.result.Omitted = built.Omitted; s.local.handle == nil {
 		return built.XML, nil
 	}
-	o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.label(), version)
+	o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.text, s.local.label(), version)
 	return s.keepLocalParts(ctx, built.XML, o)
 }
 
@@ -106,10 +107,17 @@ func (s *starter) checkFirmwareIsFree(ctx context.Context, stored *definition.De
 	return err
 }
 
-func (s *starter) sources(disks []record.Disk, l Label, version hypervisor.Version) map[string]definition.Source {
+// sources attaches disks in the way that a definition did. A drill is too short to need mapped devices.
+func (s *starter) sources(disks []record.Disk, like string, l Label, version hypervisor.Version) map[string]definition.Source {
 	sources := map[string]definition.Source{}
+	was, err := parseDomain(like)
+	mapped := err == nil && len(was.devices()) > 0 && !l.Drill
 	for _, disk := range disks {
-		if disk.Image != "" {
+		switch {
+		case disk.Image == "":
+		case mapped:
+			sources[disk.Target] = definition.Source{Device: device.LinksDefault + "/" + s.dir.name.Join(disk.Image)}
+		default:
 			sources[disk.Target] = definition.Source{Export: s.dir.name.Join(disk.Image), Socket: l.Gateway, Reconnect: version.ReconnectsNBD()}
 		}
 	}

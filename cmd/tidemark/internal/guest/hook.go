@@ -65,9 +65,9 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 	step := map[string]func(context.Context) error{
 		"migrate": func(context.Context) error { return h.enter(announced) },
 		"restore": h.restore,
-		"prepare": h.prepare,
+		"prepare": h.prepareWithDisks,
 		"started": h.started,
-		"release": func(ctx context.Context) error { return h.release(ctx, call.Reason) },
+		"release": func(ctx context.Context) error { return errors.Join(h.release(ctx, call.Reason), h.unmapDisks(ctx)) },
 	}[call.Operation]
 	if step == nil { // above all "reconnect", whose failure would kill a running guest
 		return nil

@@ -57,7 +57,7 @@ func (m *mover) move(ctx context.Context, target string, to destination) error {
 	if i.DiskXML, err = i.disk.Marshal(); err != nil {
 		return err
 	}
-	if err := m.save(ctx, i); err != nil {
+	if err := m.saveDurably(ctx, i); err != nil {
 		return err
 	}
 	if !v.state.Active() {
@@ -98,7 +98,7 @@ func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target str
 	if err != nil {
 		return err
 	}
-	if err := m.save(ctx, i); err != nil {
+	if err := m.saveDurably(ctx, i); err != nil {
 		return err
 	}
 	if by != m.domain { // the guest must stay off from here on, and the hook heeds only a domain with a label
@@ -117,8 +117,9 @@ func (m *mover) explainAccess(err error) error {
 	if err == nil || !strings.Contains(err.Error(), m.Host.Gateway+"': Permission denied") {
 		return err
 	}
-	return fault.New(fault.Denied, "%w; a running qemu gets no new groups, so admit its user, as with `%s`, and allow the socket in AppArmor or SELinux",
-		err, hints.Words("setfacl", "-m", "u:libvirt-qemu:rw", m.Host.Gateway))
+	return fault.New(fault.Denied, "%w; a running qemu gets no new groups, so admit its user: now as with `%s`, and for good with "+
+		"SocketUser= in tidemark-gateway.socket. AppArmor or SELinux must allow the socket too",
+		err, hints.Words("chown", "libvirt-qemu", m.Host.Gateway))
 }
 
 // awaitCopy returns when a job has flushed a whole copy, and has little left of the guest's later writes.

@@ -16,8 +16,6 @@ import (
 )
 
 const (
-	// helperPrefix and the guest's UUID are the name of its helper, which the hook looks for.
-	helperPrefix = "tidemark-move-"
 	// probePrefix begins the name of a domain that exists only to see whether it can start.
 	probePrefix     = "tidemark-probe-"
 	helperTarget    = "vda"
@@ -68,12 +66,12 @@ func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain,
 			return nil, err
 		}
 	}
-	return m.startBare(ctx, helperPrefix, guest.Label{}, d)
+	return m.startBare(ctx, guest.MoveHelperPrefix, guest.Label{}, d)
 }
 
 // stopHelper ends the guest's helper and probe. A libvirtd that was restarted has forgotten to do so.
 func (m *mover) stopHelper(ctx context.Context) error {
-	for _, prefix := range []string{helperPrefix, probePrefix} {
+	for _, prefix := range []string{guest.MoveHelperPrefix, probePrefix} {
 		d, err := m.Host.Conn.Domain(ctx, prefix+m.domain.UUID())
 		if err == nil {
 			err = d.Destroy(ctx)

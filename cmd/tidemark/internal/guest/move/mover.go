@@ -84,7 +84,7 @@ func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) 
 		return Result{}, err
 	}
 	if runtime.GOOS == "linux" { // an abstract socket is a lock that needs no folder, and ends with its process
-		lock, err := new(net.ListenConfig).Listen(ctx, "unix", "@"+helperPrefix+domain.UUID())
+		lock, err := new(net.ListenConfig).Listen(ctx, "unix", "@"+guest.MoveHelperPrefix+domain.UUID())
 		if errors.Is(err, syscall.EADDRINUSE) {
 			return Result{}, fault.New(fault.Busy, "another command is moving the disks of %s", o.Domain)
 		} else if err != nil {
@@ -137,6 +137,19 @@ func (m *mover) save(ctx context.Context, i *intent) error {
 		return err
 	}
 	return m.domain.SetMetadata(ctx, intentNamespace, "tidemark-move", string(text))
+}
+
+// saveDurably saves twice, because a power cut can undo libvirt's last change of a definition.
+func (m *mover) saveDurably(ctx context.Context, i *intent) error {
+	if err := m.save(ctx, i); err != nil {
+		return err
+	}
+	return m.save(ctx, i)
+}
+
+// forget saves the definition without an intent.
+func (m *mover) forget(ctx context.Context) error {
+	return m.domain.SetMetadata(ctx, intentNamespace, "", "")
 }
 
 // define gives a disk of the definition the source and the driver of another.

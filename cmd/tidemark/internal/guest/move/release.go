@@ -64,7 +64,10 @@ func (r *releaser) release(ctx context.Context) error {
 	if err := r.moveAll(ctx, v, targets, r); err != nil {
 		return err
 	}
-	return guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, record.Released)
+	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, record.Released); err != nil {
+		return err
+	}
+	return r.forget(ctx) // another save makes the removal of the label durable
 }
 
 // checkReleased lets a repeated command succeed, but not for a domain that still depends on an image.

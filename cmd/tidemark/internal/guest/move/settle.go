@@ -6,6 +6,7 @@ import (
 	"path"
 	"strings"
 
+	"tidemark/cmd/tidemark/internal/guest"
 	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
@@ -49,7 +50,7 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 			return result, err
 		}
 	}
-	return result, m.domain.SetMetadata(ctx, intentNamespace, "", "")
+	return result, m.forget(ctx)
 }
 
 // conclude ends the intent's job, and finds out which disk the guest has.
@@ -118,7 +119,7 @@ func (m *mover) unmap(ctx context.Context, location string) {
 	}
 	err := errors.New("it is at another host")
 	if m.Host.Conn.Local() {
-		err = device.Host{Gateway: m.Host.Gateway}.Unmap(ctx, image)
+		err = guest.Mapper(m.Host.Gateway).Unmap(ctx, image)
 	}
 	if fault.Ignore(fault.NotFound, err) != nil {
 		m.warnf("%s may still be mapped (%v): `unmap` removes its device", image, err)

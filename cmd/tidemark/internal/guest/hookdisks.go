@@ -1,0 +1,83 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/device"
+	"tidemark/internal/status/hints"
+)
+
+// MoveHelperPrefix and a stopped guest's UUID name the domain that is copying one of its disks.
+const MoveHelperPrefix = "tidemark-move-"
+
+// Mapper returns what maps a guest's devices at this machine. It prefers tidemark-devices.service, because systemd
+// ends the processes of a login session before it shuts guests down.
+func Mapper(gateway string) device.Mapper {
+	if _, err := os.Stat(device.SocketDefault); err == nil && gateway == device.GatewayDefault {
+		return device.Remote{Socket: device.SocketDefault}
+	}
+	return device.Host{Gateway: gateway}
+}
+
+// devices returns the images of its directory that a domain uses as mapped devices.
+func (d domain) devices() (images []string) {
+	for _, disk := range d.Disks {
+		if name, _ := disk.Source.export(); disk.Source.Dev != "" && disk.Source.imageIn(d.label()) != "" {
+			images = append(images, name.String())
+		}
+	}
+	return images
+}
+
+// prepareWithDisks is prepare, and then makes the disks ready for qemu.
+func (h *hook) prepareWithDisks(ctx context.Context) error {
+	if err := h.prepare(ctx); err != nil {
+		return err
+	}
+	if helper := MoveHelperPrefix + h.domain.UUID; h.files.exists("/run/libvirt/qemu/" + helper + ".pid") {
+		return fault.New(fault.Busy, "a disk of %s is being copied: wait for `guest protect` or `guest release`, or end the copy with `%s`",
+			h.domain.Name, hints.Words("virsh", "destroy", helper))
+	}
+	// A killed move may just have changed the definition. A power cut must not undo that once the guest has written.
+	if err := vfs.IgnoreMissing(vfs.OS().SyncDir(h.files.path("/etc/libvirt/qemu"))); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, h.timeout)
+	defer cancel()
+	for _, image := range h.domain.devices() {
+		if h.stage() == arriving {
+			return fault.New(fault.Busy, "%s uses mapped devices, and cannot migrate while it runs: see --attach of `guest protect`", h.domain.Name)
+		}
+		if err := mapWorking(ctx, Mapper(h.domain.label().Gateway), image); err != nil {
+			return fmt.Errorf("map %s: %w", image, err)
+		}
+	}
+	return nil
+}
+
+// mapWorking maps an image, and replaces a device that has failed.
+func mapWorking(ctx context.Context, m device.Mapper, image string) error {
+	d, err := m.Map(ctx, device.Request{Image: image})
+	if err != nil || d.State != device.Failed && d.State != device.Dead {
+		return err
+	}
+	if err = m.Unmap(ctx, image); err == nil {
+		_, err = m.Map(ctx, device.Request{Image: image})
+	}
+	return err
+}
+
+// unmapDisks gives up a stopped guest's right to write, which another host needs to start it.
+func (h *hook) unmapDisks(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, h.timeout)
+	defer cancel()
+	for _, image := range h.domain.devices() {
+		err = errors.Join(err, fault.Ignore(fault.NotFound, Mapper(h.domain.label().Gateway).Unmap(ctx, image)))
+	}
+	return err
+}
