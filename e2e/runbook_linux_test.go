@@ -4,7 +4,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -164,9 +163,7 @@ func TestRunbookWithOnlyBackups(t *testing.T) {
 install -D -m 600 offsite.toml /var/lib/tidemark/east/backup-repos/offsite.toml
 tidemark backup init --repo offsite
 tidemark backup create vms/web --repo offsite --wait
-tidemark backup create vms/db --repo offsite --wait > backup.txt`)
-	id := regexp.MustCompile(`\d+T\d+Z-\w+ +vms/db`)
-	r.examples = append(r.examples, "20261231T140921Z-27fe021cae592687 vms/db", id.FindString(textOf(filepath.Join(r.dir, "backup.txt"))))
+tidemark backup create vms/db --repo offsite --wait`)
 	r.burn("east", "admin")
 	r.read("site-lost.md", "Start an empty site", "The contexts", "Add the repository", "Restore each", "The hypervisors")
 	r.io("hv2", "db", "read -P 1 0 1M")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -140,6 +141,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 		return err
 	}
 	head.Frozen, head.OmittedWhy = of.Frozen, whyOmitted(head.Omitted, o.Store.Images())
+	head.Ancestry, head.Schedules = ancestryOf(o.Store, head.Position), o.recordedSchedules()
 	j.setBackup(j.repository.describe(head, repo.Unfinished))
 	close(j.prepared)
 	opened, err := j.repository.open(ctx)
@@ -175,6 +177,33 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 		r.cfg.Log.Warn("damaged backups were not checked again", "error", err, "see", hints.Command("backup", "verify", "--repo", j.repository.name))
 	}
 	return nil
+}
+
+func ancestryOf(st *store.Store, at events.Position) repo.Ancestry {
+	var claims []repo.Claim
+	for _, t := range st.Tags() {
+		if t.Tag <= at.Tag() {
+			claims = append(claims, repo.Claim{Tag: t.Tag, Chain: t.Mark.Chain, After: t.Predecessor.Position})
+		}
+	}
+	return repo.Ancestry{History: st.Identity().History, Claims: claims[max(0, len(claims)-repo.ClaimsMax):], RestoredFrom: restoredFrom(targetsIn(st))}
+}
+
+// recordedSchedules returns the schedules that protect a restored directory as this one is. That will be a primary, so
+// one that only backs up joins the schedule of its name, or else keeps a snapshot of its own.
+func (o *opening) recordedSchedules() (all []repo.Schedule) {
+	for _, s := range o.Store.Schedules().Schedules {
+		all = append(all, repo.Schedule{Name: s.Name, Tree: s.Tree, Settings: s.Settings})
+	}
+	for _, p := range o.plans() {
+		if i := slices.IndexFunc(all, func(s repo.Schedule) bool { return s.Name == p.Name }); i >= 0 {
+			all[i].Settings.Backup = p.Settings.Backup
+			continue
+		}
+		p.Settings.Last = max(p.Settings.Last, 1)
+		all = append(all, repo.Schedule{Name: p.Name, Tree: p.Tree, Settings: p.Settings})
+	}
+	return all
 }
 
 // whyOmitted returns the reason for each omitted image of a directory. A local one would be omitted in any state.

@@ -27,11 +27,13 @@
 //   - A restore fails: it removes its images, which have temporary names until all are whole. If it cannot, the next
 //     restore of that backup does.
 //   - A restore fails while it names the images: all of them stay, and at least one has its temporary name.
+//   - The process dies in a resumable restore: each image that was whole has a receipt in its metadata, and so in the
+//     journal. The next job, at any node, writes only the others, and then names all.
 //
 // # Files
 //
 //	hosts          feature.go
-//	jobs           runner.go create.go restore.go salvage.go schedules.go series.go plan.go retention.go assess.go verifications.go
-//	repositories   registry.go repositories.go watch.go damage.go space.go
+//	jobs           runner.go create.go restore.go resume.go salvage.go schedules.go series.go plan.go retention.go assess.go verifications.go
+//	repositories   registry.go repositories.go choose.go watch.go damage.go space.go
 //	parts          snapshot.go
 package backup

@@ -80,6 +80,7 @@ func (r *Runner) Feature(c *host.Copy, primary *Primary, site func() map[string]
 	handlers := []rpc.Handler{
 		api.BackupCreate.Handle(c.Dir.ID, r.Create),
 		api.BackupRestore.Handle(c.Dir.ID, r.Restore),
+		api.BackupResume.Handle(c.Dir.ID, r.Resume),
 	}
 	if primary == nil {
 		handlers = append(handlers, r.replicaHandlers(c.Dir)...)

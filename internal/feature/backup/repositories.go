@@ -31,6 +31,10 @@ import (
 // directories of a tree are all due at once.
 const scheduledMax = 4
 
+// resumingMax is how many directories of a scope a process restores at a time. More would share the same bandwidth, so
+// the first guest would start later, and a crash would waste more.
+const resumingMax = 4
+
 // Access is what it takes to open a repository.
 type Access struct {
 	Storage  repo.Storage
@@ -54,6 +58,7 @@ type Repository struct {
 	scheduled, listing *semaphore.Weighted // of [scheduledMax]
 	pruning            *semaphore.Weighted // of one; it guards prunedFor
 	verifying          *semaphore.Weighted // of one, for schedules
+	resuming           *semaphore.Weighted // of [resumingMax]
 	// pruneRequests counts the calls of pruneOnce, and prunedFor those that a prune has served.
 	pruneRequests atomic.Uint64
 	prunedFor     uint64
@@ -91,7 +96,7 @@ func NewRepository(name string, readAccess ReadAccess) *Repository {
 	return &Repository{
 		name: name, readAccess: readAccess, table: repo.NewDamageTable(),
 		scheduled: semaphore.NewWeighted(scheduledMax), listing: semaphore.NewWeighted(scheduledMax), pruning: semaphore.NewWeighted(1),
-		verifying: semaphore.NewWeighted(1),
+		verifying: semaphore.NewWeighted(1), resuming: semaphore.NewWeighted(resumingMax),
 	}
 }
 
@@ -159,7 +164,7 @@ func (r *Repository) handlers(emit func(with string, what events.Lifecycle, deta
 	return []rpc.Handler{
 		api.RepoVerify.At(r.name).HandleLong(verify),
 		onLong(r, api.RepoInit, r.create), onLong(r, api.RepoPassword, r.changePassword),
-		onLong(r, api.RepoList, r.List), onLong(r, api.RepoRemove, r.Remove),
+		onLong(r, api.RepoList, r.List), onLong(r, api.RepoRemove, r.Remove), onLong(r, api.RepoChoose, r.choose),
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/fill"
 	"tidemark/internal/job"
@@ -19,12 +20,16 @@ import (
 
 // Restore starts a restore, and returns its job.
 func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) (api.Job, error) {
+	return r.restore(ctx, request, false)
+}
+
+func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, resumable bool) (api.Job, error) {
 	if !repo.IsID(request.ID) {
 		return api.Job{}, fault.New(fault.NotFound, "there is no backup %.60q", request.ID)
 	}
 	described := api.Job{
-		ID: repo.NewID(r.cfg.Directory.String(), time.Now()), Type: events.JobBackupRestore, Backup: &api.Backup{ID: request.ID, Repo: request.Repo},
-		Bandwidth: request.Bandwidth,
+		ID: repo.NewID(r.cfg.Directory.String(), time.Now()), Type: events.JobBackupRestore,
+		Backup: &api.Backup{ID: request.ID, Repo: request.Repo, Resumable: resumable}, Bandwidth: request.Bandwidth,
 	}
 	j, err := r.start(described, nil, func(ctx context.Context, o *opening, j *task) error {
 		if o.Primary == nil {
@@ -40,13 +45,25 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 		if err != nil {
 			return j.repository.explain(err)
 		}
-		j.setBackup(j.repository.describe(b, repo.Complete))
-		work := restoration{Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.Meter}
+		found := j.repository.describe(b, repo.Complete)
+		found.Resumable = resumable
+		j.setBackup(found)
+		work := restoration{Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.Meter, resumable: resumable}
 		work.salvage, work.lost.log = request.Salvage, r.cfg.Log.With("backup", b.ID)
-		if err := work.plan(ctx, b.Images, request.Image); err != nil {
+		if err := work.plan(ctx, b, request.Image); err != nil {
 			return err
 		}
 		close(j.begun)
+		if resumable {
+			if err := j.repository.resuming.Acquire(ctx, 1); err != nil {
+				return err
+			}
+			defer j.repository.resuming.Release(1)
+			// A user may have changed the directory during the wait.
+			if err := work.findRemainder(ctx, b); err != nil {
+				return err
+			}
+		}
 		known := j.repository.causes()[b.ID] != ""
 		if err = r.runRestoration(ctx, o, &work); repo.IsLost(err) {
 			return r.reportLoss(ctx, j, &work, known, err)
@@ -61,18 +78,20 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 
 // runRestoration makes the images, in place of those that an interrupted restore of the backup has left.
 func (r *Runner) runRestoration(ctx context.Context, o *opening, work *restoration) error {
-	var images []fill.Image
-	for _, image := range work.images {
-		if err := work.Filler.Remove(ctx, work.temporaryName(image)); err != nil {
+	for _, draft := range work.obsolete {
+		if err := work.Filler.Remove(ctx, draft); err != nil {
 			return err
 		}
-		images = append(images, work.describe(image))
+	}
+	images := lists.Map(work.images, work.describe)
+	if work.resumable {
+		images = lists.Map(images, work.withReceipt)
 	}
 	failure, err := work.Filler.Run(ctx, o.ctx, images...)
 	switch {
 	case err == nil:
 		return work.lost.err()
-	case failure.Stage != fill.Building:
+	case failure.Stage != fill.Building && !work.resumable:
 		err = fmt.Errorf("%w; some images keep their temporary names: restore into a new directory", err)
 	case failure.Cleanup != nil:
 		r.cfg.Log.Warn("the images of a failed restore were not removed", "error", failure.Cleanup)
@@ -83,45 +102,47 @@ func (r *Runner) runRestoration(ctx context.Context, o *opening, work *restorati
 // restoration is the work of a restore.
 type restoration struct {
 	*Primary
-	store  *store.Store
-	from   *repo.Repository
-	id     string
-	meter  *job.Meter
-	images []repo.Image
+	store *store.Store
+	from  *repo.Repository
+	id    string
+	meter *job.Meter
+	remainder
 
-	salvage bool
-	lost    losses
+	resumable, salvage bool
+	lost               losses
 }
 
-// temporaryName returns the name that an image has until all are whole. The end of the backup's ID tells it from any
-// image of a user.
-func (r *restoration) temporaryName(image repo.Image) string {
-	return events.DeriveName(image.Names[0], ".restoring-"+r.id[len(r.id)-8:])
+// temporaryName returns the name that an image of a backup has until all are whole.
+func temporaryName(id string, image repo.Image) string {
+	return events.DeriveName(image.Names[0], repo.DraftSuffix(id))
 }
 
 // plan selects all images, or the one that has a name, and checks that the directory can take them.
-func (r *restoration) plan(ctx context.Context, images []repo.Image, only string) error {
-	r.images = images
+func (r *restoration) plan(ctx context.Context, b repo.Backup, only string) error {
+	if r.resumable {
+		return r.planRemainder(ctx, b)
+	}
+	r.images = b.Images
 	if only != "" {
-		i := slices.IndexFunc(images, func(image repo.Image) bool { return slices.Contains(image.Names, only) })
+		i := slices.IndexFunc(b.Images, func(image repo.Image) bool { return slices.Contains(image.Names, only) })
 		if i < 0 {
 			return fault.New(fault.NotFound, "backup %s has no image %.300q", r.id, only)
 		}
-		r.images = images[i : i+1]
+		r.images = b.Images[i : i+1]
 	}
 	if err := r.Settled(ctx); err != nil {
 		return err
 	}
-	temporary, final := map[string]bool{}, map[string]bool{}
+	final := map[string]bool{}
 	for _, image := range r.images {
-		temporary[r.temporaryName(image)] = true
+		r.obsolete = append(r.obsolete, temporaryName(r.id, image))
 		for _, name := range image.Names {
 			final[name] = true
 		}
 		r.meter.Expect(image.Bytes)
 	}
 	for _, present := range r.store.Images() {
-		replaced := temporary[present.Name] && len(present.Names) == 1 // with more names it would outlast its removal
+		replaced := slices.Contains(r.obsolete, present.Name) && len(present.Names) == 1 // with more names it would outlast its removal
 		if !replaced && (only == "" || slices.ContainsFunc(present.Names, func(name string) bool { return final[name] })) {
 			return fault.New(fault.Exists, "the directory has an image %s already: restore into a new directory", strings.Join(present.Names, " or "))
 		}
@@ -135,7 +156,7 @@ func (r *restoration) describe(image repo.Image) fill.Image {
 	return fill.Image{
 		Names: image.Names, Size: image.Size, ObjectSize: image.ObjectSize, Metadata: image.Metadata,
 		Features:  slices.DeleteFunc(slices.Clone(image.Features), ofLaterRelease),
-		Temporary: func(string) string { return r.temporaryName(image) },
+		Temporary: func(string) string { return temporaryName(r.id, image) },
 		Write: func(ctx context.Context, to nbd.Device) error {
 			return r.read(ctx, image, func(ctx context.Context, p []byte, offset uint64) error { return fill.WriteSparse(ctx, to, p, offset) })
 		},

@@ -30,6 +30,10 @@ type Image struct {
 	Features         []string
 	// Write writes the content to the empty image.
 	Write func(ctx context.Context, to nbd.Device) error
+	// Receipt returns metadata to set once the content is safe. It may be nil.
+	Receipt func(uuid string) (key, value string)
+	// Written is the UUID of an image that an earlier run has left with its whole content, or is empty.
+	Written string
 }
 
 // Images are the operations on images that a [Filler] needs.
@@ -113,6 +117,10 @@ func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, er
 // create creates the image with its metadata. A cancel does not end the wait for the creation, which might then be
 // logged after the cleanup.
 func (f *Filler) create(ctx, opening context.Context, d *draft) error {
+	if d.Written != "" {
+		d.uuid = d.Written // without d.temporary, so that a failure keeps it: its siblings may have their names
+		return nil
+	}
 	created := *d // a creation that fails passes its UUID on to the next image
 	err := f.Operate(ctx, func() error {
 		return f.Images.CreateAs(opening, api.ImageCreateRequest{Image: d.Names[0], Size: d.Size, ObjectSize: d.ObjectSize}, func(uuid string) string {
@@ -133,6 +141,9 @@ func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 }
 
 func (f *Filler) write(ctx context.Context, d *draft) error {
+	if d.Written != "" {
+		return nil
+	}
 	image, err := f.Find(ctx, d.uuid)
 	if err != nil {
 		return err
@@ -143,7 +154,11 @@ func (f *Filler) write(ctx context.Context, d *draft) error {
 	}
 	err = d.Write(ctx, device)
 	closeErr := device.Close(ctx)
-	return cmp.Or(err, closeErr, ctx.Err())
+	if err = cmp.Or(err, closeErr, ctx.Err()); err != nil || d.Receipt == nil {
+		return err
+	}
+	key, value := d.Receipt(d.uuid)
+	return operate(ctx, f.Operate, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value})
 }
 
 func (f *Filler) enableFeatures(ctx context.Context, d *draft) error {

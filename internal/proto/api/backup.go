@@ -61,6 +61,8 @@ type Backup struct {
 	Frozen bool `json:"frozen,omitempty"`
 	// Damage says, in a list, why it is known that the backup cannot be restored whole.
 	Damage string `json:"damage,omitempty"`
+	// Resumable is set in the [Job] of a [BackupResume].
+	Resumable bool `json:"resumable,omitempty"`
 	// LostBytes is what the [Job] of a salvage has left as zeroes. Lost has the first [LostRangesMax] ranges of that.
 	LostBytes uint64      `json:"lost_bytes,omitempty"`
 	Lost      []LostRange `json:"lost,omitempty"`

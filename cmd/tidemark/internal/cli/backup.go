@@ -210,9 +210,10 @@ is unreadable.`,
 
 func newBackupRestore(c *cli) *cobra.Command {
 	var request api.BackupRestoreRequest
+	var scope scopeRestore
 	var wait bool
 	cmd := repoCommand(c, &cobra.Command{
-		Use: "restore ID POOL/NEWDIR", Short: "Restore a backup into a new directory", Args: takes(2, 2),
+		Use: "restore ID POOL/NEWDIR", Short: "Restore a backup into a new directory, or with --at a whole pool", Args: takes(2, 2),
 		Long: `Starts a job that restores the images of a backup, with their names, metadata and
 features. It creates the pool and the directory if they are missing. The directory may
 have no other images, unless --image selects one whose names are free there.
@@ -224,6 +225,9 @@ A restore fails at data that are missing or damaged. With --salvage it leaves ze
 there, and keeps the images. The command then waits, lists the lost ranges, and exits
 with 1 if there are any.`,
 	}, func(ctx context.Context, r repoClient, args []string) error {
+		if scope.at != "" {
+			return scope.run(ctx, r, request.Bandwidth, wait)
+		}
 		name, err := admin.ParseDirectory(args[1])
 		if err != nil {
 			return err
@@ -246,6 +250,7 @@ with 1 if there are any.`,
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the images are restored")
 	cmd.Flags().BoolVar(&request.Salvage, "salvage", false, "restore what is readable of a damaged backup, and list the rest; implies --wait")
 	cmd.Flags().StringVar(&request.Image, "image", "", "restore only the image with this `name`")
+	scope.addTo(cmd)
 	bandwidthFlag(cmd, &request.Bandwidth)
 	return cmd
 }

@@ -95,7 +95,7 @@ func treeListings() []string {
 // treeAware returns the commands that give a tree a meaning of their own, which their help explains.
 func treeAware() []string {
 	return []string{
-		"backup list", "failback", "failover", "mirror add", "mirror demote", "mirror promote", "mirror remove",
+		"backup list", "backup restore", "failback", "failover", "mirror add", "mirror demote", "mirror promote", "mirror remove",
 		"mark create", "mark remove", "schedule create", "schedule list", "schedule remove", "schedule run",
 	}
 }
@@ -103,7 +103,6 @@ func treeAware() []string {
 // treeRefusals returns the commands that take a directory and no tree, with the reason.
 func treeRefusals() map[string]string {
 	return map[string]string{
-		"backup restore":  "a backup holds one directory",
 		"clone":           "each clone needs a name of its own",
 		"dir create":      "a tree exists as soon as it has a directory",
 		"gateway forget":  "it reaches no site that could list the tree",

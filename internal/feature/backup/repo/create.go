@@ -90,6 +90,10 @@ func (c *creation) storeAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.head.Sequence = 1
+	for _, l := range earlier {
+		c.head.Sequence = max(c.head.Sequence, l.Sequence+1)
+	}
 	if err := c.storePending(ctx, 0); err != nil {
 		return err
 	}

@@ -68,6 +68,6 @@
 //
 //	work      create.go reuse.go settle.go read.go verify.go prune.go measure.go
 //	damage    damage.go
-//	lists     list.go
+//	lists     list.go ancestry.go
 //	objects   repository.go key.go chunk.go damagetable.go
 package repo

@@ -30,6 +30,9 @@ type Backup struct {
 	Time     events.Instant  `json:"time"` // of the snapshot
 	Started  events.Instant  `json:"started"`
 	Images   []Image         `json:"images"`
+	Ancestry
+	// Schedules are those of the directory when the backup began. Release 0.3.0 has recorded none.
+	Schedules []Schedule `json:"schedules,omitempty"`
 	// Full is set if it was to read all data, and so has no base.
 	Full bool `json:"full,omitempty"`
 	// Scheduled is zero unless a schedule has made it.

@@ -1,0 +1,198 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/schedule"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+const (
+	restoreCallsMax     = 8
+	restorePollInterval = 500 * time.Millisecond
+)
+
+// RestoreState is how far the restore of a directory has come.
+type RestoreState string
+
+// The states of a [DirectoryRestore].
+const (
+	RestorePlanned RestoreState = "planned"
+	RestoreRunning RestoreState = "restoring"
+	RestoreDone    RestoreState = "restored"
+	RestoreSkipped RestoreState = "already_restored"
+	RestoreFailed  RestoreState = "failed"
+)
+
+// DirectoryRestore is the part of a [Restore] for one directory.
+type DirectoryRestore struct {
+	Directory string           `json:"directory"`
+	Backup    api.ChosenBackup `json:"backup"`
+	State     RestoreState     `json:"state"`
+	Error     string           `json:"error,omitempty"`
+	Code      fault.Code       `json:"code,omitempty"`
+
+	name events.DirectoryName
+	job  api.Job
+}
+
+// RestoreOptions say what a [Restore] is to do.
+type RestoreOptions struct {
+	api.BackupChooseRequest
+	Repo      string
+	Pool      string // to restore into
+	Bandwidth uint64 // of each directory
+	DryRun    bool
+	Timeout   time.Duration // of each request
+}
+
+// Restore restores the directories of a scope. It stores nothing: their hosts know what is left to do.
+type Restore struct {
+	Directories []*DirectoryRestore `json:"directories"`
+	// Schedules are the commands that create the schedules which the directories had.
+	Schedules []string `json:"schedules"`
+	Warnings  []string `json:"warnings,omitempty"`
+
+	site    *Client
+	options RestoreOptions
+}
+
+// PlanRestore chooses the backups, and changes nothing.
+func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, error) {
+	nodes := api.Watch(c.Repo(o.Repo), o.Timeout, nil)
+	chosen, err := api.RepoChoose.At(o.Repo).Call(ctx, nodes, o.BackupChooseRequest)
+	if errors.Is(err, errNoRepo) && api.RepoList.At(o.Repo).Do(ctx, nodes, api.BackupListRequest{Directory: o.Scope.String()}) == nil {
+		err = fault.New(fault.Busy, "the nodes with repository %s run a release without --at: upgrade them, or restore each backup by its ID", o.Repo)
+	}
+	if err != nil {
+		return nil, err
+	}
+	r := &Restore{Schedules: []string{}, Warnings: chosen.Warnings, site: c, options: o}
+	for _, b := range chosen.Backups {
+		name, err := ParseDirectory(b.Directory)
+		if err != nil {
+			return nil, err
+		}
+		name.Pool = o.Pool
+		r.Directories = append(r.Directories, &DirectoryRestore{Directory: name.String(), Backup: b, State: RestorePlanned, name: name})
+	}
+	for _, s := range chosen.Schedules {
+		of, err := ParseScope(cmp.Or(s.Tree, s.Directory))
+		if err != nil {
+			return nil, err
+		}
+		// A wider tree has other directories, whose snapshots and backups these counts might expire.
+		if restored := (Scope{o.Scope, o.Tree}); !restored.Tree || !restored.Has(of.DirectoryName) {
+			of = restored
+		}
+		of.Pool = o.Pool
+		r.Schedules = append(r.Schedules, hints.Command(slices.Concat([]string{"schedule", "create", of.String(), s.Name}, schedule.Flags(s.ScheduleSettings))...))
+	}
+	return r, nil
+}
+
+// Start creates what is missing of the pool and the directories, and starts or finds their jobs.
+func (r *Restore) Start(ctx context.Context) error {
+	if !r.options.DryRun {
+		ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
+		defer cancel()
+		if err := api.PoolCreate.Do(ctx, r.site, api.Pool{Pool: r.options.Pool}); fault.Ignore(fault.Exists, err) != nil {
+			return err
+		}
+	}
+	r.each(ctx, RestorePlanned, r.start)
+	return ctx.Err()
+}
+
+func (r *Restore) start(ctx context.Context, d *DirectoryRestore) error {
+	o, resolve := r.options, r.site.ResolveOrCreate
+	if o.DryRun {
+		resolve = r.site.Resolve
+	}
+	directory, err := resolve(ctx, d.name)
+	if o.DryRun && fault.CodeOf(err) == fault.NotFound {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	host := r.site.Retry().To(api.Probe(r.site.HostOnce(directory), func() error {
+		return fault.New(fault.Busy, "it is hosted by a release without --at: upgrade node %s", directory.Node)
+	}))
+	resumed, err := api.BackupResume.Call(ctx, host, api.BackupResumeRequest{
+		Repo: o.Repo, ID: d.Backup.ID, History: d.Backup.History, Bandwidth: o.Bandwidth, DryRun: o.DryRun,
+	})
+	switch {
+	case resumed.Done:
+		d.State = RestoreSkipped
+	case resumed.Job.ID != "":
+		return d.observe(resumed.Job)
+	}
+	return err
+}
+
+func (d *DirectoryRestore) observe(job api.Job) error {
+	d.job, d.State = job, RestoreRunning
+	switch {
+	case job.Ending == events.JobCompleted:
+		d.State = RestoreDone
+	case job.Error != "":
+		return fault.New(cmp.Or(job.Code, fault.Internal), "%s", job.Error)
+	case job.Ending != "":
+		return fmt.Errorf("its job was %s", job.Ending)
+	}
+	return nil
+}
+
+// Wait returns when no job runs any more, and reports their progress in bytes.
+func (r *Restore) Wait(ctx context.Context, progress func(done, total uint64)) error {
+	for len(r.In(RestoreRunning)) > 0 && wait.Sleep(ctx, restorePollInterval) {
+		r.each(ctx, RestoreRunning, func(ctx context.Context, d *DirectoryRestore) error {
+			job, err := api.JobInfo.Call(ctx, r.site.HostOf(d.name), api.JobRequest{ID: d.job.ID})
+			if err != nil {
+				return fmt.Errorf("its job cannot be followed: %w", err)
+			}
+			return d.observe(job)
+		})
+		var done, total uint64
+		for _, d := range r.Directories {
+			done, total = done+d.job.Cur, total+d.job.End
+		}
+		if total > 0 {
+			progress(done, total)
+		}
+	}
+	return ctx.Err()
+}
+
+// In returns the directories in a state.
+func (r *Restore) In(state RestoreState) []*DirectoryRestore {
+	return slices.DeleteFunc(slices.Clone(r.Directories), func(d *DirectoryRestore) bool { return d.State != state })
+}
+
+// each takes a step for the directories in a state. One that fails stops no other.
+func (r *Restore) each(ctx context.Context, state RestoreState, step func(context.Context, *DirectoryRestore) error) {
+	var group errgroup.Group
+	group.SetLimit(restoreCallsMax)
+	for _, d := range r.In(state) {
+		group.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
+			defer cancel()
+			if err := step(ctx, d); err != nil {
+				d.State, d.Error, d.Code = RestoreFailed, err.Error(), fault.CodeOf(err)
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // the directories have the errors
+}

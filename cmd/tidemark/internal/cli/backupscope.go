@@ -1,0 +1,120 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/feature/backup/repo"
+)
+
+const scopeRestoreHelp = `
+
+With --at the arguments are SCOPE [NEWPOOL], where SCOPE is POOL, POOL/TREE/... or
+POOL/DIR. Each directory in it is restored from its latest backup up to that time, under
+its old name or in NEWPOOL. Run the command again after any interruption: it skips what
+it has restored, and never changes a directory that has other images. It ends with the
+commands that create the directories' schedules again.`
+
+// scopeRestore is `backup restore --at`.
+type scopeRestore struct {
+	admin.RestoreOptions
+	at string
+}
+
+func (s *scopeRestore) addTo(cmd *cobra.Command) {
+	f, byID := cmd.Flags(), cmd.Args
+	f.StringVar(&s.at, "at", "", "restore all directories of a scope as of this `moment`: latest, or a time")
+	f.StringVar(&s.From, "from", "", "with --at: use only the backups that this `site` has made")
+	f.BoolVar(&s.SkipDamaged, "skip-damaged", false, "with --at: pass over the backups that are known to be damaged")
+	f.BoolVar(&s.DryRun, "dry-run", false, "with --at: show the backups that would be restored, and change nothing")
+	cmd.Long += scopeRestoreHelp
+	cmd.Args = func(cmd *cobra.Command, args []string) (err error) {
+		if !f.Changed("at") {
+			if flag, ok := lists.Find([]string{"from", "skip-damaged", "dry-run"}, f.Changed); ok {
+				return fmt.Errorf("--%s needs --at", flag)
+			}
+			if len(args) > 0 && isTree(args[len(args)-1]) {
+				return fault.New(fault.Usage, "a backup holds one directory: to restore a tree, give --at latest in place of an ID")
+			}
+			return byID(cmd, args)
+		}
+		if flag, ok := lists.Find([]string{"image", "salvage"}, f.Changed); ok {
+			return fmt.Errorf("--%s is about one backup: give its ID in place of --at", flag)
+		}
+		return s.parse(args)
+	}
+}
+
+func (s *scopeRestore) parse(args []string) (err error) {
+	if s.Until, err = flagvalue.ParseBackupMoment(s.at); err != nil {
+		return fmt.Errorf("--at %.80q: %w", s.at, err)
+	}
+	if len(args) < 1 || len(args) > 2 || repo.IsID(args[0]) {
+		return fault.New(fault.Usage, "with --at, name a pool, a tree or a directory, and perhaps a new pool, but no ID")
+	}
+	scope, err := admin.ParsePoolScope(args[0])
+	s.Scope, s.Tree, s.Pool, s.From = scope.DirectoryName, scope.Tree, scope.Pool, strings.TrimSpace(s.From)
+	if err != nil || len(args) == 1 {
+		return err
+	}
+	pool, err := admin.ParsePool(args[1])
+	s.Pool = pool.Pool
+	return err
+}
+
+func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, wait bool) error {
+	c := r.cli
+	s.Repo, s.Bandwidth, s.Timeout = r.name, bandwidth, c.timeout
+	restore, err := r.PlanRestore(ctx, s.RestoreOptions)
+	if err != nil {
+		return err
+	}
+	c.Warn(restore.Warnings...)
+	err = restore.Start(ctx)
+	if running := len(restore.In(admin.RestoreRunning)); err == nil && running > 0 && wait && !s.DryRun {
+		bar := c.Progress()
+		bar.Begin("restoring " + quantity.Count(running, "directory", "directories"))
+		err = restore.Wait(ctx, bar.Update)
+		bar.End()
+	}
+	if err == nil {
+		err = c.Show(restore, func(t *term.Table) { restoreRows(t, restore) })
+	}
+	if len(restore.In(admin.RestoreRunning)) > 0 {
+		c.Infof("the site goes on restoring: the same command with --wait follows that")
+	}
+	if failed := restore.In(admin.RestoreFailed); err == nil && len(failed) > 0 {
+		return fault.New(failed[0].Code, "not restored: %d of %d directories, such as %s; the same command tries only those again",
+			len(failed), len(restore.Directories), failed[0].Directory)
+	}
+	return err
+}
+
+func restoreRows(t *term.Table, r *admin.Restore) {
+	t.Row("DIRECTORY", "STATE", "BACKUP", "TIME", "DATA", "SITE", "NOTES")
+	for _, d := range r.Directories {
+		b := d.Backup.Backup
+		t.Row(d.Directory, strings.ReplaceAll(string(d.State), "_", " "), b.ID, b.Time.Time().Format(time.RFC3339), quantity.Size(b.Bytes), b.Site, backupNotes(b))
+	}
+	for _, d := range r.In(admin.RestoreFailed) {
+		t.Gap()
+		t.Message(d.Directory + ": " + term.OneLine(d.Error))
+	}
+	if len(r.Schedules) > 0 {
+		t.Gap()
+		t.Line("The directories had schedules. Once they are restored, create those again:")
+	}
+	for _, command := range r.Schedules {
+		t.Line("  " + command)
+	}
+}

@@ -1,0 +1,179 @@
+// Package choice decides which backup of a directory is the latest, or the latest up to a time. It does no I/O.
+//
+// A time only selects the candidates. Their order comes from what the heads record:
+//
+//  1. A site has one directory of a name at a time. So the backup that it has made last stands for the site, unless
+//     another of its backups has a later position of the same history.
+//  2. A site drops out if a backup of another site continues that one: after a fail-over, or after a restore.
+//  3. If several sites remain, the user must choose.
+package choice
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/store/lineage"
+)
+
+// Query says which backups are candidates. The zero value admits all.
+type Query struct {
+	// Until is the time of the last snapshot that counts. A whole second lasts to its end, as lists show no fractions.
+	Until events.Instant
+	// From is the name or the UUID of the site that has made them.
+	From string
+}
+
+func (q Query) reaches(at events.Instant) bool {
+	return q.Until == 0 || at <= q.Until || at.Time().Truncate(time.Second).Equal(q.Until.Time())
+}
+
+func (q Query) admits(b repo.Backup) bool {
+	return q.reaches(b.Time) && (q.From == "" || q.From == b.Site || q.From == b.SiteUUID())
+}
+
+// ErrCompeting is matched by the error for a directory whose backups at two sites do not continue each other.
+var ErrCompeting = errors.New("has backups of several sites, and none continues the others")
+
+// Latest returns the latest backup of a directory. It fails with [fault.NotFound] if there is none, and with
+// [fault.Corrupt] if an unreadable one may be later.
+func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
+	var candidates backups
+	for _, l := range all {
+		if l.State == repo.Complete && l.Directory == directory && q.admits(l.Backup) && !onlyDrafts(l.Backup) {
+			candidates = append(candidates, l.Backup)
+		}
+	}
+	ends := candidates.ends()
+	if len(ends) > 1 {
+		return repo.Backup{}, fault.New(fault.Usage, "%s %w: choose %s", directory, ErrCompeting, ends.options())
+	}
+	for _, l := range all {
+		// Its ID has all that is known of it, and begins with a time.
+		if l.State == repo.Unreadable && repo.MayBeOf(l.ID, directory) && q.reaches(l.Time) && (len(ends) == 0 || ends[0].Time.Sub(l.Time) < time.Second) {
+			return repo.Backup{}, fault.New(fault.Corrupt, "backup %s is unreadable, and may be the latest of %s", l.ID, directory)
+		}
+	}
+	if len(ends) == 0 {
+		return repo.Backup{}, fault.New(fault.NotFound, "%s has no backup%s", directory, q.Text())
+	}
+	return ends[0], nil
+}
+
+// Text returns the words that follow "no backup" in a message.
+func (q Query) Text() (text string) {
+	if q.From != "" {
+		text = fmt.Sprintf(" of site %.80q", q.From)
+	}
+	if q.Until != 0 {
+		text += " up to " + q.Until.Time().Format(time.RFC3339)
+	}
+	return text
+}
+
+// Directories returns the sorted names that have a complete backup.
+func Directories(all []repo.Listed) (names []string) {
+	for _, l := range all {
+		if l.State == repo.Complete {
+			names = append(names, l.Directory)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// onlyDrafts reports whether a schedule has backed up nothing but what an interrupted restore had left.
+func onlyDrafts(b repo.Backup) bool {
+	return !slices.ContainsFunc(b.Images, func(image repo.Image) bool { return !repo.IsDraft(image.Names[0]) })
+}
+
+// backups are complete, and of one name.
+type backups []repo.Backup
+
+// ends returns the last backup of each site that no other site has continued.
+func (all backups) ends() backups {
+	bySite := map[string]backups{}
+	for _, b := range all {
+		bySite[b.SiteUUID()] = append(bySite[b.SiteUUID()], b)
+	}
+	var last backups
+	for _, own := range bySite {
+		last = append(last, own.last())
+	}
+	slices.SortFunc(last, func(a, b repo.Backup) int { return cmp.Compare(a.ID, b.ID) })
+	if ends := slices.DeleteFunc(slices.Clone(last), all.continuedElsewhere); len(ends) > 0 {
+		return ends
+	}
+	return last // each has gone back to a history that another had continued
+}
+
+// last returns the backup that stands for a site, given all of that site.
+func (all backups) last() repo.Backup {
+	counted := !slices.ContainsFunc(all, func(b repo.Backup) bool { return b.Sequence == 0 })
+	slices.SortFunc(all, func(a, b repo.Backup) int {
+		if counted && a.Sequence != b.Sequence {
+			return cmp.Compare(b.Sequence, a.Sequence)
+		}
+		return cmp.Compare(b.Started, a.Started)
+	})
+	last := all[0]
+	for _, b := range all {
+		if b.Position > last.Position && all.continues(b, last) {
+			last = b
+		}
+	}
+	return last
+}
+
+func (all backups) continuedElsewhere(old repo.Backup) bool {
+	covering := map[string]bool{old.ID: true}
+	for _, b := range all {
+		if all.continues(b, old) {
+			covering[b.ID] = true
+		}
+	}
+	return slices.ContainsFunc(all, func(b repo.Backup) bool {
+		// Of two backups of one snapshot, either will do.
+		later := covering[b.ID] && (b.Position > old.Position || b.ID > old.ID)
+		return b.SiteUUID() != old.SiteUUID() && (later || covering[b.RestoredFrom])
+	})
+}
+
+// continues reports whether the history of b passes through the position of old.
+func (all backups) continues(b, old repo.Backup) bool {
+	switch {
+	case b.Position < old.Position || !SameDirectory(b, old):
+		return false
+	case len(b.Claims) == 0:
+		return all.continuesWithoutClaims(b, old)
+	}
+	ours, theirs := chainOf(b, old.Position.Tag()), chainOf(old, old.Position.Tag())
+	history := lineage.History{Tags: lists.Map(b.Claims, func(c repo.Claim) events.TagClaimed {
+		return events.TagClaimed{Tag: c.Tag, Predecessor: events.Mark{Position: c.After}}
+	})}
+	return !history.Lacks(old.Position) && (ours == theirs || ours == 0 || theirs == 0)
+}
+
+// chainOf returns zero if the backup has not recorded that tag.
+func chainOf(b repo.Backup, tag events.Tag) events.Chain {
+	claim, _ := lists.Find(b.Claims, func(c repo.Claim) bool { return c.Tag == tag })
+	return claim.Chain
+}
+
+// options lists the values of --from that select each. A site that was built again may have its old name.
+func (all backups) options() string {
+	return strings.Join(lists.Map(all, func(b repo.Backup) string {
+		site := b.Site
+		if lists.Count(all, func(other repo.Backup) bool { return other.Site == site }) > 1 {
+			site = b.SiteUUID()
+		}
+		return fmt.Sprintf("--from %s (backup %s, at position %s)", site, b.ID, b.Position)
+	}), " or ")
+}

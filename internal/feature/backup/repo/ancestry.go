@@ -1,0 +1,52 @@
+package repo
+
+import (
+	"regexp"
+	"strings"
+
+	"tidemark/events"
+)
+
+// ClaimsMax bounds [Ancestry].Claims.
+const ClaimsMax = 256
+
+// Ancestry orders the backups of a name without a clock. Release 0.3.0 has recorded none.
+type Ancestry struct {
+	// History identifies the directory, at every site.
+	History string `json:"history,omitempty"`
+	// Claims are the last tags up to the backup's position, the oldest first.
+	Claims []Claim `json:"claims,omitempty"`
+	// Sequence exceeds that of every backup of the name that the repository had when this one began.
+	Sequence uint64 `json:"sequence,omitempty"`
+	// RestoredFrom is the ID of the backup with which the directory began, if that is known.
+	RestoredFrom string `json:"restored_from,omitempty"`
+}
+
+// Claim is the beginning of a tag.
+type Claim struct {
+	Tag   events.Tag      `json:"tag"`
+	Chain events.Chain    `json:"chain"`
+	After events.Position `json:"after"` // the last entry that it continues
+}
+
+// Schedule is a schedule that a directory had at its backup.
+type Schedule struct {
+	Name     string                  `json:"name"`
+	Tree     string                  `json:"tree,omitempty"` // from which the directory had it
+	Settings events.ScheduleSettings `json:"settings"`
+}
+
+// SiteUUID identifies the site that has made the backup.
+func (b Backup) SiteUUID() string {
+	site, _, _ := strings.Cut(b.Writer, "/")
+	return site
+}
+
+// DraftSuffix ends the names that the images of a backup have while they are restored. The end of the backup's ID tells
+// them from any image of a user.
+func DraftSuffix(id string) string { return ".restoring-" + id[len(id)-8:] }
+
+var draftPattern = regexp.MustCompile(`\.restoring-[0-9a-f]{8}$`)
+
+// IsDraft reports whether a name ends like a [DraftSuffix].
+func IsDraft(name string) bool { return draftPattern.MatchString(name) }

@@ -1,0 +1,167 @@
+package backup
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/feature/fill"
+	"tidemark/internal/job"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+// receiptKey is the metadata that a resumable restore gives an image once its data are safe: the backup's ID, a space,
+// and the image's own UUID. The UUID voids it in clones and other copies of the metadata.
+const receiptKey = "tidemark.restored-from"
+
+// target is an image of the directory that a restore is to fill.
+type target struct {
+	uuid            string
+	names, features []string
+	restoredFrom    string // the backup in its receipt, or ""
+}
+
+func (t target) isDraft() bool { return slices.ContainsFunc(t.names, repo.IsDraft) }
+
+// draftOf returns the temporary name that the restore of a backup has given the image, or "".
+func (t target) draftOf(id string) string {
+	name, _ := lists.Find(t.names, func(name string) bool { return strings.HasSuffix(name, repo.DraftSuffix(id)) })
+	return name
+}
+
+// isFinished reports whether a restore has given the image a name under which a guest may have used it.
+func (t target) isFinished() bool { return t.restoredFrom != "" && (!t.isDraft() || len(t.names) > 1) }
+
+func targetsIn(st *store.Store) []target {
+	return lists.Map(st.Images(), func(info store.ImageInfo) target {
+		t := target{uuid: st.Identity().ImageUUID(info.ID), names: info.Names, features: info.Features}
+		if image, ok := st.Image(info.ID); ok {
+			if id, uuid, _ := strings.Cut(image.Metadata()[receiptKey], " "); uuid == t.uuid && repo.IsID(id) {
+				t.restoredFrom = id
+			}
+		}
+		return t
+	})
+}
+
+// restoredFrom returns the ID of the backup with which a directory began, or "".
+func restoredFrom(present []target) string {
+	t, _ := lists.Find(present, target.isFinished)
+	return t.restoredFrom
+}
+
+// checkTarget reports whether a directory is restored already, and fails if it must be left alone. ownBackup says that
+// the backup was made of this very directory, as by a schedule after an earlier run.
+func checkTarget(present []target, id string, ownBackup bool) (done bool, _ error) {
+	const remedy = "it is left as it is; name another pool to restore beside it"
+	from := restoredFrom(present)
+	unnamed := from != "" && slices.ContainsFunc(present, func(t target) bool { return t.draftOf(from) != "" })
+	switch {
+	case from == id, from != "" && ownBackup && !unnamed:
+		return !unnamed, nil
+	case from != "":
+		return false, fault.New(fault.Exists, "the directory was restored from another backup, %.60s: %s", from, remedy)
+	}
+	if own, ok := lists.Find(present, func(t target) bool { return !t.isDraft() || len(t.names) > 1 }); ok {
+		return false, fault.New(fault.Exists, "the directory has an image %s that this command has not restored: %s", own.names[0], remedy)
+	}
+	return false, nil
+}
+
+// Resume serves [api.BackupResume].
+func (r *Runner) Resume(ctx context.Context, request api.BackupResumeRequest) (out api.BackupResumed, err error) {
+	for _, j := range r.Jobs.Open() { // first, because it may end at any time
+		if j.Type == events.JobBackupRestore && j.Backup.ID == request.ID && j.Backup.Resumable {
+			return api.BackupResumed{Job: j}, nil
+		}
+	}
+	r.mu.Lock()
+	o := r.opening
+	r.mu.Unlock()
+	switch {
+	case o == nil:
+		return out, job.ClosedError(r.cfg.Directory)
+	case o.Primary == nil:
+		return out, fault.New(fault.Exists, "the directory is a replica at this site: promote it, or name another pool to restore beside it")
+	}
+	if err := o.Primary.Settled(ctx); err != nil {
+		return out, err
+	}
+	out.Done, err = checkTarget(targetsIn(o.Store), request.ID, request.History == o.Store.Identity().History)
+	if err == nil && !out.Done && !request.DryRun {
+		out.Job, err = r.restore(ctx, api.BackupRestoreRequest{Repo: request.Repo, ID: request.ID, Bandwidth: request.Bandwidth}, true)
+	}
+	return out, err
+}
+
+// remainder is what is left to do of a restore.
+type remainder struct {
+	images   []repo.Image
+	whole    map[string]target // by temporary name: those of images that lack only features and names
+	obsolete []string          // the names or UUIDs of the drafts to remove
+}
+
+// remainderOf compares a backup with a directory. known are the IDs of the backups whose drafts may be replaced.
+func remainderOf(b repo.Backup, present []target, known []string) (remainder, error) {
+	rest := remainder{whole: map[string]target{}}
+	if done, err := checkTarget(present, b.ID, false); done || err != nil {
+		return rest, err
+	}
+	naming, drafts := restoredFrom(present) != "", map[string]bool{}
+	for _, t := range present {
+		draft := t.draftOf(b.ID)
+		drafts[draft] = true
+		switch {
+		case naming && draft == "":
+		case t.restoredFrom == b.ID:
+			rest.whole[draft] = t
+		case len(t.names) == 1 && slices.ContainsFunc(known, func(id string) bool { return t.draftOf(id) != "" }):
+			rest.obsolete = append(rest.obsolete, t.uuid)
+		default:
+			return rest, fault.New(fault.Exists, "the directory has an image %s, of no backup in this repository: remove it, or name another pool", t.names[0])
+		}
+	}
+	// Once one has its name, an image without a draft has its name too, or a user has removed it.
+	rest.images = slices.DeleteFunc(slices.Clone(b.Images), func(image repo.Image) bool { return naming && !drafts[temporaryName(b.ID, image)] })
+	return rest, nil
+}
+
+func (r *restoration) findRemainder(ctx context.Context, b repo.Backup) error {
+	var known []string
+	err := r.Settled(ctx)
+	if err == nil && len(r.store.Images()) > 0 {
+		known, err = r.from.CommittedIDs(ctx)
+	}
+	if err == nil {
+		r.remainder, err = remainderOf(b, targetsIn(r.store), known)
+	}
+	return err
+}
+
+// planRemainder is [restoration.plan] for a resumable restore.
+func (r *restoration) planRemainder(ctx context.Context, b repo.Backup) error {
+	err := r.findRemainder(ctx, b)
+	for _, image := range r.images {
+		if r.whole[temporaryName(r.id, image)].uuid == "" {
+			r.meter.Expect(image.Bytes)
+		}
+	}
+	return err
+}
+
+// withReceipt makes an image get a receipt, and skip what an earlier job has done.
+func (r *restoration) withReceipt(image fill.Image) fill.Image {
+	without := func(all, some []string) []string {
+		return slices.DeleteFunc(slices.Clone(all), func(one string) bool { return slices.Contains(some, one) })
+	}
+	t := r.whole[image.Temporary("")]
+	image.Written, image.Features = t.uuid, without(image.Features, t.features)
+	image.Names = slices.Concat(image.Names[:1], without(image.Names[1:], t.names))
+	image.Receipt = func(uuid string) (key, value string) { return receiptKey, r.id + " " + uuid }
+	return image
+}
