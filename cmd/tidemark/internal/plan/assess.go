@@ -35,7 +35,7 @@ func (s *survey) assess(final bool) *assessment {
 	a := &assessment{survey: s, placed: map[*member]*host{}}
 	a.Readiness = Readiness{Plan: s.Plan.Name, Guests: []Prospect{}, Problems: failover.Remarks{}, Warnings: failover.Remarks{}}
 	a.checkSites()
-	a.checkNames(final)
+	a.checkNames()
 	a.place()
 	for _, g := range s.members {
 		outdated := !g.atPrimary && !g.arrived && (g.err != nil || s.Action == Failback) || g.source.name != g.name
@@ -87,7 +87,7 @@ func (a *assessment) checkSites() {
 	}
 }
 
-func (a *assessment) checkNames(final bool) {
+func (a *assessment) checkNames() {
 	s := a.survey
 	missing := s.Plan.Missing(s.names(func(*member) bool { return true }))
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
@@ -95,7 +95,7 @@ func (a *assessment) checkNames(final bool) {
 			a.Problems.Add(name, missing[name].Error(), "")
 		}
 	}
-	if final && !s.moves() && len(s.names((*member).isGuest)) == 0 {
+	if !s.moves() && len(s.names((*member).isGuest)) == 0 {
 		a.Problems.Add("", fmt.Sprintf("site %s has no guest in %s", s.site, s.Scope), "")
 	}
 }

@@ -76,7 +76,7 @@ type Move struct {
 
 // NewMove returns a move. directories must have the same scope.
 func NewMove(cfg Config, directories Directories) *Move {
-	return &Move{survey: newSurvey(cfg), directories: directories, stops: map[*member]error{}}
+	return &Move{survey: newSurvey(cfg), directories: directories, stops: map[*member]error{}, left: failover.Remarks{}}
 }
 
 // Check says what the move would do, and changes nothing. The plan's Err includes what the guests' problems forbid.
@@ -95,12 +95,14 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 		return failover.Plan{}, Readiness{}, err
 	}
 	p := m.intended
-	// An obstacle must not keep down the guests whose directories are here already.
-	p.Urgent = p.Urgent || p.Err != nil && slices.ContainsFunc(m.members, func(g *member) bool { return g.arrived && g.isGuest() && len(g.active()) == 0 })
 	if err := m.obstacle(); err != nil {
 		p.Err, p.Urgent = cmp.Or(p.Err, err), false
 	}
-	if running := m.names(m.mustStop); len(running) > 0 {
+	if waits := func(g *member) bool { return g.arrived && g.isGuest() && len(g.active()) == 0 }; !m.Force && slices.ContainsFunc(m.members, waits) {
+		p.Urgent = true // no obstacle keeps down a guest whose directory is here already
+	}
+	m.intended.Err = p.Err
+	if running := m.names(m.mustStop); len(running) > 0 && (p.Err == nil || m.Force) {
 		text := "these guests are shut down, and start again here"
 		if m.Force {
 			text = "these guests still run, and their power is cut"
@@ -189,9 +191,6 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 		}
 	}
 	r.Left, r.Timeline = append(m.left, r.Left...), m.Log.Steps()
-	if r.Left == nil {
-		r.Left = failover.Remarks{}
-	}
 	return r, err
 }
 
@@ -209,6 +208,9 @@ func (m *Move) unmoved() failover.Report {
 
 // prepare does all that can be done while the guests run. A resync may take hours, so it then looks again.
 func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
+	if m.intended.Err != nil && !m.intended.Urgent {
+		return m.intended.Err
+	}
 	if err := m.Log.Do("store the definitions", "", func() error { return m.syncAll(ctx) }); err != nil {
 		return err
 	}
@@ -275,6 +277,12 @@ func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 	r.Guests = []Result{}
 	if coming := m.names(comes); len(coming) > 0 {
 		r.Guests, err = m.starter().Run(ctx, coming)
+	}
+	for i, result := range r.Guests {
+		g := m.member(result.Guest)
+		if _, runs := g.activeHere(); runs && m.goesBack() && g.hasRunHere() && !g.moment.reached() {
+			r.Guests[i].State = NotRestored
+		}
 	}
 	returning.Wait()
 	r.Guests = append(r.Guests, stayed...)

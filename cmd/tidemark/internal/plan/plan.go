@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/cmd/tidemark/internal/spelling"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -14,7 +16,7 @@ import (
 )
 
 // LocalHypervisor is the hypervisor of a site for which a plan names none.
-const LocalHypervisor = "qemu:///system"
+const LocalHypervisor = hypervisor.DefaultURI
 
 // lastGroup has the guests that no group names.
 const lastGroup = "others"
@@ -144,6 +146,9 @@ func (p *Plan) Resolve(guest string) (events.DirectoryName, error) {
 		name, err := admin.ParseDirectory(prefix + guest)
 		if err == nil && p.Scope.Has(name) && name.Path != "/" {
 			return name, nil
+		}
+		if strings.HasPrefix(guest, p.Scope.Pool+"/") {
+			break
 		}
 	}
 	return events.DirectoryName{}, fault.New(fault.Usage, "guest %.100q is no directory within the scope %s", guest, p.Scope)

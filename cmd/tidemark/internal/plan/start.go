@@ -23,12 +23,13 @@ type State string
 
 // The states.
 const (
-	Up         State = "up"          // it has passed its check
-	Running    State = "running"     // its hypervisor runs it, and it has no check
-	NotUp      State = "not_up"      // it was started, and has not passed its check
-	NotStarted State = "not_started" // its start has failed, or was not tried
-	Stayed     State = "stayed"      // it has not moved, and runs where it did
-	Down       State = "down"        // it has not moved, and was not seen to run
+	Up          State = "up"           // it has passed its check
+	Running     State = "running"      // its hypervisor runs it, and it has no check
+	NotUp       State = "not_up"       // it was started, and has not passed its check
+	NotStarted  State = "not_started"  // its start has failed, or was not tried
+	NotRestored State = "not_restored" // it runs here already, but not from the moment that was asked for
+	Stayed      State = "stayed"       // it has not moved, and runs where it did
+	Down        State = "down"         // it has not moved, and was not seen to run
 )
 
 // OK reports whether the guest has done all that the plan asks of it.
