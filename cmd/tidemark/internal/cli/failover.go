@@ -68,9 +68,9 @@ that promotion, the command shows both sides and needs --keep.`)
 
 func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: name + " POOL[/DIR]", Short: short, Long: long + moveHelp + planMoveHelp}
-	f.define(cmd)
 	cmd.Flags().StringVar(&f.from, "from-context", "", "`name` of the other site's context (default: the one with that site's identity)")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "check and show the plan, but change nothing")
+	f.define(cmd)
 	c.yesFlag(cmd)
 	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 		scope, recovery, err := f.read(args)

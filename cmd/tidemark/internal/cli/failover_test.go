@@ -71,6 +71,16 @@ func TestDirectoryThatIsLeftOutIsNamedAndFetched(t *testing.T) {
 	expectMove(t, "--context west failover vms", 0, "already_primary promoted")
 }
 
+func TestAskedCommandNeedsNoNoteAtTheEnd(t *testing.T) {
+	a := &advice{}
+	c := &cli{adviceNote: a.note}
+	c.Messages, c.Redirect = new(strings.Builder), func(text string) string { a.elsewhere = []string{"west"}; return text }
+	c.moveConfig(failover.Goal{}, nil, c.Progress()).Ask("west", []string{"tidemark --only-at west mirror demote vms"})
+	if note := a.note(); note != "" {
+		t.Error(note)
+	}
+}
+
 func TestFailedPromotionIsRolledBack(t *testing.T) {
 	sitetest.Long(t)
 	p := &twoSites{

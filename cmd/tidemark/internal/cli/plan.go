@@ -10,10 +10,12 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/columns"
+	"tidemark/cmd/tidemark/internal/drill"
 	"tidemark/cmd/tidemark/internal/failover"
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/guest"
 	"tidemark/cmd/tidemark/internal/plan"
+	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
@@ -51,7 +53,7 @@ works with a key for drills. It exits with 0 only if it has found no problem.`,
 
 // planFlags are the flags of a move with guests.
 type planFlags struct {
-	file           string
+	file, report   string
 	at             *flagvalue.PointInTime
 	ignoreProblems bool
 }
@@ -59,7 +61,9 @@ type planFlags struct {
 func (f *planFlags) define(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.file, "plan", "", "the `file` of a recovery plan: move its guests too")
 	cmd.Flags().BoolVar(&f.ignoreProblems, "ignore-problems", false, "with --plan: stop the guests although some may not start here")
+	cmd.Flags().StringVar(&f.report, "report", "", "with --plan: write an HTML report to this `file`, or into this folder")
 	f.at = atFlag(cmd, "with --plan: start the guests from this moment")
+	cmd.MarkFlagsMutuallyExclusive("dry-run", "report")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if f.file != "" {
 			return takes(0, 1)(cmd, args)
@@ -120,6 +124,13 @@ func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *pla
 	cfg.Log.Ended = func(s plan.Step) { progress.End(); c.printStep(s) }
 	report, failure := m.Run(ctx)
 	err = c.Show(report, func(t *term.Table) { movedGuestRows(t, report) })
+	if f.report != "" {
+		page := drill.OfMove(cfg, report, failure)
+		page.Operator, page.Version, page.Moment = operatorName(), server.Version().Version, f.at.String()
+		if _, err := saveDrillReport(page, f.report); err != nil { // the exit code is about the guests
+			c.Warn("the report cannot be written: " + err.Error())
+		}
+	}
 	return cmp.Or(failure, err)
 }
 

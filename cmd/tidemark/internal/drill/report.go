@@ -13,6 +13,9 @@ import (
 
 // Report is the result of a drill.
 type Report struct {
+	// Move is set if it was no drill; see [OfMove].
+	Move plan.Action `json:"-"`
+
 	Passed bool `json:"passed"`
 	// Problems are the reasons why it has not passed. Notes limit what it shows, and do not fail it.
 	Problems []string `json:"problems"`

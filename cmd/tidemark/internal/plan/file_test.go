@@ -76,11 +76,11 @@ func TestYAMLAsPeopleSaveIt(t *testing.T) {
 func TestMistakesAreNamed(t *testing.T) {
 	const scope = "scope = 'vms'\n"
 	for text, want := range map[string]string{
-		"":                                       "scope is missing",
-		"scope = vms":                            "p.toml:1",
-		"scope\u00a0= 'vms'":                     "no-break space",
-		scope + "sites.west.hypervisor = 'x'":    "sites.west.hypervisor: unknown key (did you mean hypervisors?)",
-		scope + "sites.west.hypervisors = 'hv1'": "libvirt URI",
+		"name = 'x'":                                   "scope is missing",
+		"scope = vms":                                  "p.toml:1",
+		"scope\u00a0= 'vms'":                           "no-break space",
+		scope + "sites.west.hypervisor = 'x'":          "sites.west.hypervisor: unknown key (did you mean hypervisors?)",
+		scope + "sites.west.hypervisors = 'hv1'":       "libvirt URI",
 		scope + "sites.west.networks.br0.10 = 'x'":     "needs quotes",
 		scope + "groups = [{guests = ['a', 'vms/a']}]": "vms/a is in group 1, and again",
 		scope + "groups = [{name = 'empty'}]":          "groups[1]: a group needs guests",

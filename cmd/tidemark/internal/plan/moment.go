@@ -46,8 +46,26 @@ func (m *Move) putBack(ctx context.Context, g *member) error {
 		if mark != "" {
 			m.leave(g, "a mark keeps the newer state; remove it when you no longer need that", hints.Command("mark", "list", g.name.String()))
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		if now, err := m.storage.find(ctx, g.copy.Directory, m.At); err == nil { // a lagging replica had found an earlier position
+			g.moment = now
+		}
+		return nil
 	})
+}
+
+func (m *Move) reportMoments(r *Report) {
+	r.RestoredTo = map[string]api.ResolvedPoint{}
+	for i, result := range r.Guests {
+		g := m.member(result.Guest)
+		if result.State != NotStarted {
+			r.RestoredTo[result.Guest] = g.moment.ResolvedPoint
+		} else if _, runs := g.activeHere(); runs && g.hasRunHere() && !g.moment.reached() {
+			r.Guests[i].State = NotRestored
+		}
+	}
 }
 
 func (s liveStorage) find(ctx context.Context, d api.Directory, at api.PointInTime) (m moment, err error) {

@@ -55,8 +55,11 @@ type Report struct {
 	Plan   string   `json:"plan"`
 	Guests []Result `json:"guests"`
 	// PossiblyRunning are the guests that a forced move has not seen stopped at the other site.
-	PossiblyRunning []string  `json:"possibly_running,omitempty"`
-	Began           time.Time `json:"began"`
+	PossiblyRunning []string `json:"possibly_running,omitempty"`
+	// RestoredTo has the moment of each guest that was put back.
+	RestoredTo  map[string]api.ResolvedPoint `json:"restored_to,omitempty"`
+	Began       time.Time                    `json:"began"`
+	OutageBegan time.Time                    `json:"-"`
 	// RecoverySeconds is the time from the first stop until the last guest was up. It is zero unless all are.
 	RecoverySeconds float64 `json:"recovery_seconds,omitempty"`
 	Timeline        []Step  `json:"timeline"`
@@ -161,7 +164,7 @@ func (m *Move) obstacle() error {
 
 // Run carries the move out. It returns the state of each directory and guest, also with an error.
 func (m *Move) Run(ctx context.Context) (Report, error) {
-	r := Report{Report: m.unmoved(), Plan: m.Plan.Name, Began: time.Now()}
+	r := Report{Report: m.unmoved(), Plan: m.Plan.Name, Began: m.Log.Steps()[0].Began}
 	var err error
 	if !m.Force {
 		err = m.prepare(ctx, &r.Report)
@@ -169,7 +172,7 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	if running := m.names(m.mustStop); err == nil && (len(running) > 0 || m.Force) {
 		err = m.starter().BeforeStop(ctx, m.names((*member).isGuest))
 	}
-	outage := time.Now()
+	r.OutageBegan = time.Now()
 	if err == nil || m.Force {
 		r.PossiblyRunning = m.stopAll(ctx)
 		err = cmp.Or(m.Log.Do("move the directories", "", func() (err error) {
@@ -184,7 +187,7 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	}
 	err = cmp.Or(err, m.startAll(ctx, &r))
 	if len(r.Guests) > 0 && len(failed(r.Guests)) == 0 {
-		took := slices.MaxFunc(r.Guests, func(a, b Result) int { return a.UpAt.Compare(b.UpAt) }).UpAt.Sub(outage)
+		took := slices.MaxFunc(r.Guests, func(a, b Result) int { return a.UpAt.Compare(b.UpAt) }).UpAt.Sub(r.OutageBegan)
 		r.RecoverySeconds = took.Seconds()
 		if target := m.Plan.Targets.RecoveryTime; target > 0 && took > target {
 			m.left.Add("", fmt.Sprintf("the guests took %s to come up, and the target is %s", quantity.Seconds(took.Seconds()), target), "")
@@ -278,11 +281,8 @@ func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 	if coming := m.names(comes); len(coming) > 0 {
 		r.Guests, err = m.starter().Run(ctx, coming)
 	}
-	for i, result := range r.Guests {
-		g := m.member(result.Guest)
-		if _, runs := g.activeHere(); runs && m.goesBack() && g.hasRunHere() && !g.moment.reached() {
-			r.Guests[i].State = NotRestored
-		}
+	if m.goesBack() {
+		m.reportMoments(r)
 	}
 	returning.Wait()
 	r.Guests = append(r.Guests, stayed...)

@@ -1,0 +1,219 @@
+package e2e_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// plannedSites has guests without a system at east's hypervisor. Each gateway knows only its own site.
+type plannedSites struct {
+	t             *testing.T
+	east, west    *site
+	home, standby *libvirtHost
+	westHosts     []*libvirtHost
+	guests        []string
+}
+
+func startPlannedSites(t *testing.T, guests int) *plannedSites {
+	t.Helper()
+	needLibvirt(t)
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	p := &plannedSites{t: t}
+	p.east, p.west = pair(t)
+	p.east.must("context", "add", "east")
+	p.west.must("context", "add", "west")
+	p.home, p.standby = startLibvirtHost(t, "east1", p.east), startLibvirtHost(t, "west1", p.west)
+	p.westHosts = []*libvirtHost{p.standby}
+	p.east.createImage("vms/iso/disk", "1MiB")
+	p.west.must("mirror", "add", "vms/...")
+	for i := range guests {
+		name := fmt.Sprintf("g%02d", i)
+		p.guests = append(p.guests, name)
+		p.home.define(libvirtDomain{name: name})
+		p.home.virsh("start", "--paused", name)
+		p.home.must(p.east, "guest", "protect", name, "vms/"+name)
+		p.home.qemuIO(name, 0, "write -f -P 1 1M 4k")
+	}
+	p.awaitMirrored()
+	return p
+}
+
+func (p *plannedSites) awaitMirrored() {
+	for _, name := range p.guests {
+		awaitMirrored(p.t, p.west, "vms/"+name)
+		awaitLevel(p.t, p.east, p.west, "vms/"+name)
+	}
+}
+
+// plan writes a plan with further lines.
+func (p *plannedSites) plan(lines ...string) string {
+	uris := ""
+	for _, h := range p.westHosts {
+		uris += fmt.Sprintf("%q,", h.uri())
+	}
+	return p.standby.write("plan.toml", fmt.Sprintf(`scope = "vms"
+		sites.east.hypervisors = %q
+		sites.west.hypervisors = [%s]
+		groups = [{guests = "g01"}, {guests = "g00"}]
+		check.agent = false
+		stop.timeout = "100ms"
+		%s`, p.home.uri(), uris, strings.Join(lines, "\n")))
+}
+
+// powerOff lets a plan stop guests without a system.
+const powerOff = "stop.power-off = true"
+
+// says checks a command's exit code, and parts of its output.
+func (p *plannedSites) says(r result, code int, parts ...string) {
+	p.t.Helper()
+	p.t.Log(r)
+	if r.code != code || slices.ContainsFunc(parts, func(part string) bool { return !contains(r.stdout+r.stderr, part) }) {
+		p.t.Fatalf("want exit code %d and %q", code, parts)
+	}
+}
+
+// runAt checks which guests run at a host, and that their disks have a pattern.
+func (p *plannedSites) runAt(h *libvirtHost, pattern int, guests ...string) {
+	p.t.Helper()
+	h.check(unless(slices.Equal(h.running(), guests), "%q run, want %q", h.running(), guests))
+	for _, name := range guests {
+		h.qemuIO(name, 0, fmt.Sprintf("read -P %d 1M 4k", pattern))
+	}
+}
+
+func TestLibvirtPlanCheck(t *testing.T) {
+	p := startPlannedSites(t, 2)
+	check := func(lines ...string) result { return p.west.run("plan", "check", p.plan(lines...)) }
+	p.says(check(), 0, "vms/iso: only the disks move", "no problems")
+	p.says(p.standby.run(p.west, "plan", "check", p.standby.write("smallest.yaml", "scope: vms")), 0, "its agent answers")
+	p.says(p.standby.run(p.west, "failover", "--plan", p.standby.path("smallest.yaml")), 5, "east1 has its disks open")
+	p.says(p.west.run("failover", "--plan", p.plan(), "--dry-run", "-o", "json"), 0, `"runs_on"`, `"steps"`, `"plan": "plan"`)
+	p.says(p.west.run("failover", "--plan", p.plan(), "--at", "tuesday 14:00"), 5, "a time is written like")
+	p.says(check(`sites.west.networks.default = "lan"`, "guests.g0 = {}"), 5, `no network "lan"`, "did you mean vms/g00")
+	p.says(check(`sites.west.gateway = "/run/tidemark-gateway/other"`), 5, "has no gateway")
+
+	p.standby.define(libvirtDomain{name: "g00"})
+	p.standby.shell("rm /etc/libvirt/hooks/qemu.d/tidemark")
+	p.says(check(), 5, "another domain named g00", "lacks the hook")
+
+	p.home.shell(`virsh dumpxml --inactive g01 | sed "s/qemu64/Icelake-Server/; s/check='none'/check='partial'/" | virsh define /dev/stdin
+		virsh setmaxmem g00 8T --config
+		truncate -s 1M /var/extra; virsh attach-disk g01 /var/extra vdb --config`)
+	p.home.run(p.east, "guest", "sync")
+	p.awaitMirrored()
+	problems := []string{"cannot provide its CPU", "too little memory", "not protected"}
+	p.says(p.west.run("failover", "--plan", p.plan(powerOff)), 5, problems...)
+	p.runAt(p.home, 1, p.guests...)
+	p.runAt(p.standby, 0)
+
+	p.home.kill()
+	p.east.kill()
+	await(t, waitTimeout, "the replicas are stale", func() error {
+		r := check(`targets.data-age = "1s"`)
+		return unless(contains(r.stdout, "stale") && contains(r.stdout, problems[0]), "%s", r)
+	})
+}
+
+func TestLibvirtPlanMovesSingleGuests(t *testing.T) {
+	p := startPlannedSites(t, 2)
+	p.home.virsh("destroy", "g01")
+	p.says(p.west.run("failover", "--plan", p.plan()), 5, "g00 has not shut down", "stayed")
+	p.runAt(p.home, 1, "g00")
+	p.runAt(p.standby, 1, "g01")
+	p.home.qemuIO("g00", 0, "write -f -P 2 1M 4k")
+	p.standby.qemuIO("g01", 0, "write -f -P 2 1M 4k")
+	p.says(p.east.run("failover", "--plan", p.plan(powerOff), "g01"), 0)
+	p.runAt(p.home, 2, p.guests...)
+	p.runAt(p.standby, 0)
+
+	awaitMirrored(t, p.west, "vms/g01")
+	sabotage := fmt.Sprintf(`hooks.before-stop = [%q, "--nats-url", %q, "mirror", "pause", "vms/g00"]`, tidemark, p.west.url())
+	p.says(p.west.run("failover", "--plan", p.plan(powerOff, sabotage)), 5, "start again where it ran vms/g00: done")
+	p.runAt(p.home, 2, "g00")
+	p.runAt(p.standby, 2, "g01")
+
+	p.west.must("mirror", "resume", "vms/g00")
+	p.east.must("context", "remove", "east")
+	move := p.standby.launch(p.west, "failover", "--plan", p.plan(powerOff))
+	await(t, waitTimeout, "the move asks for the demotion", func() error { return unless(contains(move.lastWords(), "mirror demote"), "%s", move.lastWords()) })
+	p.runAt(p.home, 0)
+	p.east.must("mirror", "demote", "vms/g00")
+	p.standby.check(unless(move.exitCode(t) == 0, "%s", move.lastWords()))
+	p.runAt(p.standby, 2, p.guests...)
+}
+
+func TestLibvirtPlanFromAnEarlierMoment(t *testing.T) {
+	p := startPlannedSites(t, 2)
+	write := func(h *libvirtHost, pattern int) {
+		for _, name := range p.guests {
+			h.qemuIO(name, 0, fmt.Sprintf("write -f -P %d 1M 4k", pattern))
+		}
+	}
+	p.east.must("mark", "vms/...", "good")
+	write(p.home, 2)
+	p.awaitMirrored()
+	p.home.kill()
+	p.east.kill()
+	forced := []string{"failover", "--force", "--plan", p.plan(powerOff), "--report", p.standby.path("report.html"), "--at"}
+	p.says(p.west.run(append(forced, "good")...), 0, "POSSIBLY RUNNING")
+	p.standby.check(unless(contains(textOf(p.standby.path("report.html")), "Recovery by failover"), "there is no report"))
+	p.runAt(p.standby, 1, p.guests...)
+	newer := query[struct{ Marks []struct{ Name string } }](p.west, "history", "vms/g00").Marks[1].Name
+	p.west.must("clone", "vms/g00", "--at", newer, "vms/newer")
+	runTool(t, "", "qemu-io", "-f", "raw", "-c", "read -P 2 1M 4k", p.west.uri("vms/newer/vda"))
+
+	write(p.standby, 3)
+	p.standby.virsh("destroy", "g00")
+	p.says(p.west.run(append(forced, "good")...), 0)
+	p.says(p.west.run(append(forced, "1ms ago")...), 5, "not restored")
+	p.runAt(p.standby, 3, p.guests...)
+
+	p.east.start()
+	p.home.boot()
+	p.says(p.east.run("failback", "--plan", p.plan(powerOff)), 0)
+	p.runAt(p.home, 3, p.guests...)
+	p.runAt(p.standby, 0)
+
+	p.awaitMirrored()
+	p.east.must("mark", "vms/...", "later")
+	write(p.home, 4)
+	p.awaitMirrored()
+	p.says(p.west.run("failover", "--plan", p.plan(powerOff), "--at", "later"), 0)
+	p.runAt(p.standby, 3, p.guests...)
+}
+
+func TestLibvirtPlanWithTwentyGuests(t *testing.T) {
+	p := startPlannedSites(t, 20)
+	second := startLibvirtHost(t, "west2", p.west)
+	p.westHosts = append(p.westHosts, second)
+	for _, h := range p.westHosts {
+		h.define(libvirtDomain{name: "g01"}) // the first group cannot start
+	}
+	p.east.kill() // its hypervisor survives
+	p.says(p.west.run("failover", "--force", "--plan", p.plan()), 5, "1 of 20 guests")
+	p.runAt(p.home, 0)
+	if a, b := len(p.standby.running()), len(second.running()); a+b != 19 || min(a, b) == 0 {
+		t.Fatalf("%d and %d guests run", a, b)
+	}
+	second.virsh("undefine", "g01")
+	p.says(p.west.run("failover", "--force", "--plan", p.plan()), 0)
+
+	p.east.start()
+	r := p.east.run("failback", "--plan", p.plan(powerOff), "-o", "json")
+	var report struct {
+		Seconds  float64 `json:"recovery_seconds"`
+		Timeline []struct{ Name, Guest string }
+	}
+	p.home.check(unless(json.Unmarshal([]byte(r.stdout), &report) == nil && r.code == 0, "%s", r))
+	if want := "{stop vms/g00} {stop vms/g01} {move the directories } {start vms/g01} {check vms/g01} {start vms/g00}"; !contains(fmt.Sprint(report.Timeline), want) {
+		t.Errorf("the steps %v lack %s", report.Timeline, want)
+	}
+	t.Log("the guests were down for", time.Duration(report.Seconds)*time.Second)
+	p.runAt(p.home, 1, p.guests...)
+	p.runAt(p.standby, 0)
+	p.runAt(second, 0)
+}
