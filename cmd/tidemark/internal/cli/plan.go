@@ -147,7 +147,7 @@ func (c *cli) printStep(s plan.Step) {
 }
 
 func readinessRows(t *term.Table, r plan.Readiness) {
-	t.Row("GUEST", "GROUP", "HYPERVISOR", "MEMORY", "DATA AGE", "CHECK")
+	t.Row("GUEST", "GROUP", "HYPERVISOR", "MEMORY", "DATA AGE", "UP WHEN")
 	for _, g := range r.Guests {
 		t.Row(g.Guest, g.Group, g.Hypervisor, quantity.Size(g.MemoryBytes), quantity.Seconds(g.DataAgeSeconds), g.Check)
 	}

@@ -44,7 +44,7 @@ func (m *Move) CatchUp(ctx context.Context) (Report, error) {
 // Leave keeps a directory at the other site.
 func (m *Move) Leave(name events.DirectoryName, why string) {
 	t := m.byPath[name.Path]
-	if t == nil || t.step == Done {
+	if t == nil || t.step == Done || t.step == Skip {
 		return
 	}
 	if m.guests.staying == nil {
@@ -65,4 +65,24 @@ func (m *Move) Primary(name events.DirectoryName) (*admin.Client, events.Directo
 		return t.peer.client, t.peer.nameOf(name)
 	}
 	return nil, name
+}
+
+// GuestStarted drops what the report says of the gateways that a directory's guest has left. To follow that advice now
+// would start the guest a second time.
+func (r *Report) GuestStarted(directory string) {
+	for i, d := range r.Directories {
+		if d.Directory == directory {
+			r.Directories[i].Gateways = nil
+		}
+	}
+	left := Remarks{}
+	for _, remark := range r.Left {
+		if slices.Contains(remark.Commands, listClients(r.Scope)) {
+			if remark.Names = slices.DeleteFunc(remark.Names, func(name string) bool { return name == directory }); len(remark.Names) == 0 {
+				continue
+			}
+		}
+		left = append(left, remark)
+	}
+	r.Left = left
 }

@@ -22,3 +22,15 @@ func TestGatewayOfAStoppingGuestNeedNotFollow(t *testing.T) {
 		}
 	}
 }
+
+func TestStartedGuestIsNotToBeStartedElsewhere(t *testing.T) {
+	m, r := &Move{Config: Config{Goal: Goal{Scope: pool}}}, Report{Scope: pool.String()}
+	for _, name := range []string{"vms/a", "vms/b"} {
+		m.leaveForGuests(&task{}, Outcome{Directory: name, Gateways: []Gateway{{Name: "lost"}}, ConflictImages: []string{"c"}}, &r.Left)
+	}
+	for i, name := range []string{"vms/a", "vms/b"} {
+		if r.GuestStarted(name); len(r.Left) != 2-i {
+			t.Errorf("after %s: %v", name, r.Left)
+		}
+	}
+}

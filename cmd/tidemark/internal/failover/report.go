@@ -283,9 +283,11 @@ func (t *task) gateways() []Gateway {
 	})
 }
 
+func listClients(scope string) string { return hints.Command("client", "list", scope) }
+
 // leaveForGuests lists what the guests of a directory that is primary here still need.
 func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
-	clients := hints.Command("client", "list", m.Scope.String())
+	clients := listClients(m.Scope.String())
 	for _, g := range o.Gateways {
 		if g.LostWrites {
 			left.Add(o.Directory, "guests of gateway "+g.Name+" have lost writes and get I/O errors; stop them, clear their images, and start them again", clients)

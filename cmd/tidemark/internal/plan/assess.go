@@ -26,7 +26,7 @@ type assessment struct {
 	survey *survey
 	// placed lacks a guest only if no hypervisor of this site answers.
 	placed map[*member]*host
-	// unsafe are the problems with which a guest could run twice. A planned move never ignores them.
+	// unsafe are the problems with which a guest could run twice, or could never start. A planned move never ignores them.
 	unsafe failover.Remarks
 }
 
@@ -46,7 +46,7 @@ func (s *survey) assess(final bool) *assessment {
 			a.checkStoppable(g)
 		}
 		if g.momentErr != nil && (final || s.Action != Failback) {
-			a.problem(g, "it cannot go back to that moment: %v", g.momentErr)
+			a.unsafe.Add(g.name.String(), "it cannot go back to that moment: "+g.momentErr.Error(), "")
 		}
 	}
 	a.Problems = append(a.Problems, a.unsafe...)
@@ -234,7 +234,10 @@ func (g *member) demands(hosts []*host) (anywhere, atHome Demand) {
 func (a *assessment) prospect(g *member, group string) Prospect {
 	p := Prospect{Guest: g.name.String(), Group: group, DataAgeSeconds: g.copy.age.Seconds()}
 	if g.needs != nil {
-		p.MemoryBytes, p.Check = g.needs.Memory, a.survey.Plan.CheckOf(p.Guest, Failover).orAgent(g.needs.Agent).String()
+		p.MemoryBytes = g.needs.Memory
+		if c := a.survey.Plan.CheckOf(p.Guest, Failover).orAgent(g.needs.Agent); !c.Empty() {
+			p.Check = c.String()
+		}
 	}
 	if h := a.placed[g]; h != nil {
 		p.Hypervisor = h.uri

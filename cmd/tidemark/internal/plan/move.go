@@ -112,7 +112,7 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 		}
 		p.Dangers = append(p.Dangers, failover.Remark{Text: text, Names: running})
 	}
-	if m.goesBack() {
+	if m.goesBack() && !p.Refused() {
 		p.Dangers = append(p.Dangers, failover.Remark{Text: "the guests' disks go back to that moment, and a mark keeps their newer state"})
 	}
 	return p, m.found.Readiness, nil
@@ -149,11 +149,14 @@ func (m *Move) primaryOf(g *member) (_ location, reached bool) {
 // not keep the others down.
 func (m *Move) obstacle() error {
 	guests := lists.Map(m.names((*member).isGuest), m.member)
-	if len(guests) > 0 && !slices.ContainsFunc(guests, func(g *member) bool { return g.momentErr == nil }) && m.Force {
+	if m.Force && len(guests) > 0 && !slices.ContainsFunc(guests, func(g *member) bool { return g.momentErr == nil }) {
 		return guests[0].momentErr // a mistyped moment, with which no guest would start
 	}
+	if m.Force {
+		return nil
+	}
 	begun := m.intended.Urgent || slices.ContainsFunc(guests, func(g *member) bool { return g.arrived })
-	if m.Force || m.IgnoreProblems || len(m.found.unsafe) > 0 || begun && len(m.names(m.mustStop)) == 0 {
+	if m.IgnoreProblems || len(m.found.unsafe) > 0 || begun && len(m.names(m.mustStop)) == 0 {
 		return sumUp(m.found.unsafe)
 	}
 	if err := m.found.Err(); err != nil {
@@ -285,6 +288,12 @@ func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 		m.reportMoments(r)
 	}
 	returning.Wait()
+	for _, result := range r.Guests {
+		g := m.member(result.Guest)
+		if _, ranOn := g.activeHere(); result.State != NotStarted && (!ranOn || g.arrived || m.mustStop(g)) {
+			r.GuestStarted(result.Guest)
+		}
+	}
 	r.Guests = append(r.Guests, stayed...)
 	r.Guests = append(r.Guests, m.missing()...)
 	if slices.ContainsFunc(r.Guests, func(g Result) bool { return g.State == NotStarted }) {

@@ -164,6 +164,7 @@ func TestAnotherMomentDoesNotUndoWhatHasRunHere(t *testing.T) {
 	w := newWorld(t, "")
 	w.errors["find"] = errInjected
 	w.expectMove(Config{Force: true, At: api.PointInTime{Mark: "misspelt"}}, "", "injected")
+	w.expectMove(Config{IgnoreProblems: true, At: api.PointInTime{Mark: "misspelt"}}, "", "injected")
 	clear(w.errors)
 	w.expectMove(Config{At: api.PointInTime{Position: 7}}, allRunning, "")
 	w.dirs["db"].domains["west2"] = false
