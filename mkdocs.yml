@@ -35,6 +35,7 @@ nav:
       - guides/schedules.md
       - guides/freeze.md
       - guides/backup.md
+      - guides/open-a-backup.md
       - guides/go-back-in-time.md
       - guides/images.md
       - guides/cluster.md
@@ -84,6 +85,7 @@ nav:
       - reference/schedules.md
       - reference/freezing.md
       - reference/backups.md
+      - reference/served-backups.md
       - reference/history.md
       - reference/retention.md
       - reference/gateways.md

@@ -24,7 +24,7 @@ func toolPackages() map[string]string {
 		"qemu-storage-daemon": "qemu-system-common", "qemu-system-x86_64": "qemu-system-x86",
 		"age": "age", "zstd": "zstd", "jq": "jq", "script": "bsdutils",
 		"mkfs.xfs": "xfsprogs", "xfs_repair": "xfsprogs", "nbdfuse": "libnbd-bin", "blkdiscard": "util-linux", "losetup": "mount",
-		"fsfreeze": "util-linux", "dumpe2fs": "e2fsprogs",
+		"fsfreeze": "util-linux", "dumpe2fs": "e2fsprogs", "partx": "util-linux", "fusermount3": "fuse3",
 		"docker": "docker.io", "dockerd": "docker.io", "sqlite3": "sqlite3", "busybox": "busybox-static",
 		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
 		"libvirtd": "libvirt-daemon", "swtpm_setup": "swtpm-tools", "dnsmasq": "dnsmasq-base", "qemu-ga": "qemu-guest-agent",

@@ -24,7 +24,7 @@ import (
 func newBackup(c *cli) *cobra.Command {
 	cmd := group("backup", "Back up directories to a folder or an S3 bucket, and restore them",
 		newBackupInit(c), newBackupCreate(c), newBackupList(c), newBackupRestore(c), newBackupVerify(c),
-		newBackupRemove(c), newBackupPrune(c), newBackupPassword(c), newBackupReload(c))
+		newBackupRemove(c), newBackupPrune(c), newBackupPassword(c), newBackupReload(c), newBackupServe(c))
 	cmd.Long = `A repository holds encrypted, compressed and deduplicated backups. Each can be restored
 and removed by itself. 'serve --backup-repo NAME=FILE' names a repository, and the nodes
 do all the work: no secret passes through a command. 'tidemark help backup reload' says

@@ -66,7 +66,7 @@
 //
 // # Files
 //
-//	work      create.go reuse.go settle.go read.go verify.go prune.go measure.go
+//	work      create.go reuse.go settle.go read.go reader.go verify.go prune.go measure.go
 //	damage    damage.go
 //	lists     list.go ancestry.go
 //	objects   repository.go key.go chunk.go damagetable.go

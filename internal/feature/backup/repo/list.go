@@ -196,6 +196,10 @@ func (r *Repository) getHead(ctx context.Context, name, id string) (b Backup, er
 
 // List returns the backups of a directory, or all if that is empty, the oldest first.
 func (r *Repository) List(ctx context.Context, directory string) ([]Listed, error) {
+	return r.list(ctx, directory, requestsMax)
+}
+
+func (r *Repository) list(ctx context.Context, directory string, requests int) ([]Listed, error) {
 	h, err := r.listHeads(ctx, "")
 	if err != nil {
 		return nil, err
@@ -204,7 +208,7 @@ func (r *Repository) List(ctx context.Context, directory string) ([]Listed, erro
 		return directory != "" && !MayBeOf(id, directory)
 	})
 	all := make([]Listed, len(ids))
-	err = inParallel(ctx, ids, func(ctx context.Context, i int, id string) error {
+	err = inParallelUpTo(ctx, requests, ids, func(ctx context.Context, i int, id string) error {
 		b, err := r.getHead(ctx, h.of(id)[0], id)
 		switch {
 		case errors.Is(err, errMissing): // it was removed, or has committed

@@ -215,8 +215,12 @@ func names(ctx context.Context, s Storage, prefix string) (all []string, err err
 
 // inParallel calls f for each item, for at most [requestsMax] at a time, until one fails.
 func inParallel[T any](ctx context.Context, items []T, f func(ctx context.Context, i int, item T) error) error {
+	return inParallelUpTo(ctx, requestsMax, items, f)
+}
+
+func inParallelUpTo[T any](ctx context.Context, most int, items []T, f func(ctx context.Context, i int, item T) error) error {
 	group, inner := errgroup.WithContext(ctx)
-	group.SetLimit(requestsMax)
+	group.SetLimit(most)
 	for i, item := range items {
 		if inner.Err() != nil {
 			break

@@ -1,0 +1,54 @@
+package repo
+
+import (
+	"context"
+
+	"tidemark/internal/base/lists"
+)
+
+// readerHeadsMax is how many heads a [Reader] requests at a time. They are small, and a user waits for all of a directory.
+const readerHeadsMax = 32
+
+// Reader reads single objects of a repository. It never writes, not even a record of damage, and its caller bounds the
+// chunks in flight. Its methods may be called concurrently.
+type Reader struct{ r *Repository }
+
+// OpenReader is [Open] for a [Reader].
+func OpenReader(ctx context.Context, s Storage, password string) (*Reader, error) {
+	r, err := Open(ctx, s, password)
+	return &Reader{r}, err
+}
+
+// Fingerprint is the same for all copies of a repository, under any password, and for no other.
+func (r *Reader) Fingerprint() string { return r.r.hash([]byte("fingerprint"))[:32] }
+
+// ChunkBytes returns the size of the repository's chunks.
+func (r *Reader) ChunkBytes() uint64 { return r.r.ChunkBytes() }
+
+// List is [Repository.List].
+func (r *Reader) List(ctx context.Context, directory string) ([]Listed, error) {
+	return r.r.list(ctx, directory, readerHeadsMax)
+}
+
+// Get is [Repository.Get].
+func (r *Reader) Get(ctx context.Context, id string) (Backup, error) { return r.r.Get(ctx, id) }
+
+// Chunk is a line of an image's list.
+type Chunk struct {
+	Offset uint64 `json:"offset"`
+	Name   string `json:"name"`
+}
+
+// ReadList returns one of [Image].Lists, which is never empty.
+func (r *Reader) ReadList(ctx context.Context, name string) ([]Chunk, error) {
+	entries, err := r.r.getPart(ctx, name)
+	if err == nil && len(entries) == 0 {
+		err = damaged(name, "it is empty")
+	}
+	return lists.Map(entries, func(e entry) Chunk { return Chunk{e.offset, string(e.chunk)} }), err
+}
+
+// ReadChunk returns the checked content of a chunk that [Reader.ReadList] has named.
+func (r *Reader) ReadChunk(ctx context.Context, name string) ([]byte, error) {
+	return r.r.getChunk(ctx, chunkName(name), nil, func(chunkName) {})
+}

@@ -1,0 +1,81 @@
+package serve
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
+
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// fetchesMax is how many objects the background fetches at a time. The rest of the link is for guests.
+	fetchesMax = 2
+	// The background leaves a tenth of the scratch folder's disk to guests' writes, or guestBytesMax.
+	guestShare, guestBytesMax = 10, 64 << 30
+	fetchRetryInterval        = time.Minute
+)
+
+var errNoRoom = errors.New("the rest of the scratch folder's disk is left to guests")
+
+// fetcher copies pinned backups into the scratch folder, because nothing keeps a prune from removing them.
+type fetcher struct {
+	objects *objects
+	free    func(folder string) (free, total uint64, err error)
+	log     *slog.Logger
+	turn    *semaphore.Weighted // of one
+}
+
+// run returns when the scratch folder has all of a moment, or when ctx ends.
+func (f fetcher) run(ctx context.Context, m *moment) {
+	log := f.log.With("directory", m.backup.Directory, "backup", m.backup.ID)
+	log.Info("the scratch folder is pinned to a backup: no schedule or command may remove that until it is fetched",
+		"folder", m.scratch.folderOf(m.backup.Directory))
+	for f.turn.Acquire(ctx, 1) == nil {
+		err := f.fetch(ctx, m)
+		if f.turn.Release(1); err == nil {
+			log.Info("the backup is fetched, and no longer needs the repository")
+			return
+		} else if ctx.Err() == nil {
+			log.Warn("a part of the backup is not fetched", "error", err)
+		}
+		wait.Sleep(ctx, fetchRetryInterval)
+	}
+}
+
+// fetch goes on after a lost object, so that all others are saved.
+func (f fetcher) fetch(ctx context.Context, m *moment) (failed error) {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	var group errgroup.Group
+	group.SetLimit(fetchesMax)
+	for _, image := range m.images {
+		failed = cmp.Or(failed, image.eachObject(ctx, func(ref reference) {
+			if ctx.Err() != nil || m.scratch.has(ref.name) {
+				return
+			}
+			group.Go(func() error {
+				err := f.keep(ctx, ref)
+				if err != nil && !isLost(err) {
+					stop(err)
+				}
+				return err
+			})
+		}))
+	}
+	lost := group.Wait()
+	return cmp.Or(context.Cause(ctx), failed, lost)
+}
+
+func (f fetcher) keep(ctx context.Context, ref reference) error {
+	free, total, err := f.free(f.objects.scratch.folder)
+	if err != nil || free < min(total/guestShare, guestBytesMax)+inFlightBytes {
+		return cmp.Or(err, errNoRoom)
+	}
+	return f.objects.keep(ctx, ref)
+}

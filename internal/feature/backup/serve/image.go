@@ -1,0 +1,167 @@
+package serve
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/nbd"
+)
+
+// extentsMax bounds one answer about block status.
+const extentsMax = 1024
+
+// image reads an image as it was at a moment. Nothing else in this package knows how that is stored.
+type image struct {
+	repo.Image
+	chunkBytes uint64
+	objects    *objects
+	// bounds has what each list covers, once it was read. A head does not say.
+	bounds []atomic.Pointer[span]
+}
+
+// span is a range of an image: a chunk, or else zeroes.
+type span struct {
+	from, to uint64
+	chunk    string
+}
+
+func newImage(of repo.Image, chunkBytes uint64, from *objects) *image {
+	return &image{of, chunkBytes, from, make([]atomic.Pointer[span], len(of.Lists))}
+}
+
+func (m *image) list(ctx context.Context, i int) ([]repo.Chunk, error) {
+	o, err := m.objects.get(ctx, reference{m.Lists[i], true})
+	if err != nil {
+		return nil, err
+	}
+	return o.list, nil
+}
+
+func (m *image) boundsOf(ctx context.Context, i int) (span, error) {
+	if m.bounds[i].Load() == nil {
+		chunks, err := m.list(ctx, i)
+		if err != nil {
+			return span{}, err
+		}
+		m.bounds[i].Store(&span{from: chunks[0].Offset, to: chunks[len(chunks)-1].Offset + m.chunkBytes})
+	}
+	return *m.bounds[i].Load(), nil
+}
+
+// locate returns the span at an offset, by bisecting the lists. With a lost list, all between its neighbours is lost.
+func (m *image) locate(ctx context.Context, offset uint64) (span, error) {
+	hole := span{from: offset, to: m.Size}
+	for low, high := 0, len(m.Lists); low < high; {
+		i, covered, err := m.middle(ctx, low, high)
+		switch {
+		case err != nil:
+			return span{}, err
+		case offset < covered.from:
+			high, hole.to = i, min(covered.from, m.Size)
+		case offset >= covered.to:
+			low = i + 1
+		default:
+			return m.locateIn(ctx, i, offset)
+		}
+	}
+	return hole, nil
+}
+
+// middle returns the middle one of some lists, or another if that is lost.
+func (m *image) middle(ctx context.Context, low, high int) (i int, covered span, err error) {
+	count := high - low
+	for tried := range count {
+		i = low + (count/2+tried)%count
+		if covered, err = m.boundsOf(ctx, i); !isLost(err) {
+			break
+		}
+	}
+	return i, covered, err
+}
+
+func (m *image) locateIn(ctx context.Context, list int, offset uint64) (span, error) {
+	chunks, err := m.list(ctx, list)
+	if err != nil {
+		return span{}, err
+	}
+	from := offset - offset%m.chunkBytes
+	i, found := slices.BinarySearchFunc(chunks, from, func(c repo.Chunk, at uint64) int { return cmp.Compare(c.Offset, at) })
+	switch {
+	case found:
+		return span{from, min(from+m.chunkBytes, m.Size), chunks[i].Name}, nil
+	case i == len(chunks) || chunks[i].Offset%m.chunkBytes != 0:
+		return span{}, fault.New(fault.Corrupt, "%s has a wrong offset", m.Lists[list])
+	}
+	return span{from: offset, to: min(chunks[i].Offset, m.Size)}, nil
+}
+
+// ReadAt fetches the chunks of a large read side by side.
+func (m *image) ReadAt(ctx context.Context, p []byte, offset uint64) error {
+	var others errgroup.Group
+	others.SetLimit(requestsMax)
+	for {
+		s, err := m.locate(ctx, offset)
+		if err != nil {
+			return cmp.Or(others.Wait(), err)
+		}
+		if s.to-offset >= uint64(len(p)) {
+			return cmp.Or(m.readIn(ctx, s, p, offset), others.Wait())
+		}
+		piece, at := p[:s.to-offset], offset
+		others.Go(func() error { return m.readIn(ctx, s, piece, at) })
+		p, offset = p[len(piece):], s.to
+	}
+}
+
+func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) error {
+	if s.chunk == "" {
+		clear(p)
+		return nil
+	}
+	o, err := m.objects.get(ctx, reference{name: s.chunk})
+	if err != nil {
+		return err
+	}
+	if uint64(len(o.data)) != s.to-s.from {
+		return fault.New(fault.Corrupt, "%s has %d bytes, and not %d", s.chunk, len(o.data), s.to-s.from)
+	}
+	copy(p, o.data[offset-s.from:])
+	return nil
+}
+
+// Extents is that of [nbd.Device]. It reads no chunk.
+func (m *image) Extents(ctx context.Context, offset, length uint64) (all []nbd.Extent, _ error) {
+	for end := offset + length; offset < end && len(all) < extentsMax; {
+		s, err := m.locate(ctx, offset)
+		if err != nil && len(all) == 0 {
+			return nil, err
+		} else if err != nil {
+			break // the client asks for the rest
+		}
+		if hole := s.chunk == ""; len(all) == 0 || all[len(all)-1].Hole != hole {
+			all = append(all, nbd.Extent{Hole: hole, Zero: hole})
+		}
+		all[len(all)-1].Length += min(s.to, end) - offset
+		offset = s.to
+	}
+	return all, nil
+}
+
+// eachObject calls each with all that the image consists of, as far as its lists can be read.
+func (m *image) eachObject(ctx context.Context, each func(reference)) (failed error) {
+	for i := 0; i < len(m.Lists) && ctx.Err() == nil; i++ {
+		chunks, err := m.list(ctx, i)
+		failed = cmp.Or(failed, err)
+		each(reference{m.Lists[i], true})
+		for _, c := range chunks {
+			each(reference{name: c.Name})
+		}
+	}
+	return cmp.Or(ctx.Err(), failed)
+}

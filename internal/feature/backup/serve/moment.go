@@ -1,0 +1,116 @@
+package serve
+
+import (
+	"errors"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/feature/backup/repo"
+)
+
+// selectorsMax bounds [pin].Selectors.
+const selectorsMax = 256
+
+// moment is a backup that sessions have open, or that the scratch folder has pinned.
+type moment struct {
+	backup   repo.Backup
+	images   []*image
+	scratch  *scratch      // nil: it is read-only
+	onPinned func(*moment) // must not block
+
+	mu       sync.Mutex
+	pin      pin
+	overlays []*overlay // by image; nil until it is pinned
+}
+
+func newMoment(p pin, from *objects, onPinned func(*moment)) *moment {
+	return &moment{
+		backup: p.Backup, pin: p, scratch: from.scratch, onPinned: onPinned,
+		images: lists.Map(p.Backup.Images, func(of repo.Image) *image { return newImage(of, p.ChunkBytes, from) }),
+	}
+}
+
+func (m *moment) isPinned() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.overlays != nil
+}
+
+func (m *moment) answersTo(selector string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return selector == m.backup.ID || slices.Contains(m.pin.Selectors, selector)
+}
+
+// addSelector makes a text mean this moment from now on.
+func (m *moment) addSelector(selector string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	next := m.pin
+	if next.Selectors = append(next.Selectors, selector); len(next.Selectors) > selectorsMax {
+		return fault.New(fault.Usage, "that backup has been opened under too many times: write @%s", m.backup.ID)
+	}
+	if m.overlays != nil {
+		if err := m.scratch.store(next); err != nil {
+			return err
+		}
+	}
+	m.pin = next
+	return nil
+}
+
+func (m *moment) overlayName(i int) string {
+	return filepath.Join(m.scratch.folderOf(m.backup.Directory), strconv.Itoa(i))
+}
+
+// overlay returns that of an image. The first call pins the moment. Opening does not, because listing exports opens all.
+func (m *moment) overlay(i int) (*overlay, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.overlays == nil {
+		if err := m.create(); err != nil {
+			return nil, err
+		}
+	}
+	return m.overlays[i], nil
+}
+
+func (m *moment) create() error {
+	if err := m.scratch.fs.MkdirAll(m.scratch.folderOf(m.backup.Directory)); err != nil {
+		return err
+	}
+	for i, image := range m.images {
+		if err := createOverlay(m.scratch.fs, m.overlayName(i), image.Size); err != nil {
+			return err
+		}
+	}
+	if err := m.scratch.store(m.pin); err != nil {
+		return err
+	}
+	return m.open()
+}
+
+// open opens the overlays of a moment whose pin is stored.
+func (m *moment) open() error {
+	for i, image := range m.images {
+		o, err := openOverlay(m.scratch.fs, m.overlayName(i), image, image.Size)
+		if err != nil {
+			return errors.Join(err, m.close())
+		}
+		m.overlays = append(m.overlays, o)
+	}
+	m.onPinned(m)
+	return nil
+}
+
+func (m *moment) close() (err error) {
+	for _, o := range m.overlays {
+		err = errors.Join(err, o.close())
+	}
+	m.overlays = nil
+	return err
+}

@@ -1,0 +1,126 @@
+package serve
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"path/filepath"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/record"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/feature/backup/repo"
+)
+
+const (
+	pinFile       = "pin.json"
+	pinFormat     = 1
+	fetchedFolder = "fetched"
+)
+
+// pin has all that it takes to serve a backup, even after its head was removed.
+type pin struct {
+	Format     int         `json:"format"`
+	Repository string      `json:"repository"` // its fingerprint
+	ChunkBytes uint64      `json:"chunk_bytes"`
+	Backup     repo.Backup `json:"backup"`
+	// Selectors are the texts after @ that have meant this backup. They go on doing so, because guests are defined by them.
+	Selectors []string `json:"selectors"`
+}
+
+// scratch is a scratch folder that this process has locked.
+type scratch struct {
+	fs     vfs.FS
+	folder string
+	lock   io.Closer
+}
+
+func openScratch(fsys vfs.FS, folder string) (*scratch, error) {
+	if err := fsys.MkdirAll(folder); err != nil {
+		return nil, err
+	}
+	if err := fsys.SyncDir(filepath.Dir(filepath.Clean(folder))); err != nil && !errors.Is(err, fs.ErrPermission) {
+		return nil, err
+	}
+	lock, err := fsys.Lock(filepath.Join(folder, "lock"))
+	if errors.Is(err, vfs.ErrLocked) {
+		err = fault.New(fault.Busy, "another process uses the scratch folder %s", folder)
+	}
+	return &scratch{fsys, folder, lock}, err
+}
+
+// fileName keeps the names in a repository from choosing paths.
+func fileName(name string) string {
+	sum := sha256.Sum256([]byte(name))
+	return hex.EncodeToString(sum[:16])
+}
+
+func (s *scratch) folderOf(directory string) string {
+	return filepath.Join(s.folder, fileName(directory))
+}
+
+func (s *scratch) pins() (all []pin, _ error) {
+	names, err := s.fs.ReadDir(s.folder)
+	for _, name := range names {
+		if _, other := hex.DecodeString(name); other != nil || len(name) != len(fileName("")) {
+			continue
+		}
+		var p pin
+		file := filepath.Join(s.folder, name, pinFile)
+		switch text, err := vfs.ReadWhole(s.fs, file); {
+		case errors.Is(err, fs.ErrNotExist):
+		case err != nil:
+			return nil, err
+		case json.Unmarshal(text, &p) != nil || p.Format != pinFormat || p.ChunkBytes == 0 || fileName(p.Backup.Directory) != name:
+			return nil, fault.New(fault.Corrupt, "%s is damaged, or of a later release", file)
+		default:
+			all = append(all, p)
+		}
+	}
+	return all, err
+}
+
+func (s *scratch) store(p pin) error {
+	text, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	folder := s.folderOf(p.Backup.Directory)
+	if err := errors.Join(s.fs.SyncDir(folder), s.fs.SyncDir(s.folder)); err != nil { // a pin never lacks its overlays
+		return err
+	}
+	return vfs.WriteWhole(s.fs, filepath.Join(folder, pinFile), text)
+}
+
+func (s *scratch) fetched(name string) string {
+	return filepath.Join(s.folder, fetchedFolder, fileName(name))
+}
+
+func (s *scratch) has(name string) bool {
+	found, _ := s.fs.Exists(s.fetched(name)) // storing it reports the cause
+	return found
+}
+
+func (s *scratch) put(name string, content []byte) error {
+	if err := s.fs.MkdirAll(filepath.Dir(s.fetched(name))); err != nil {
+		return err
+	}
+	return vfs.WriteWhole(s.fs, s.fetched(name), record.AppendTrailer(content[:len(content):len(content)], 0, record.Checksum(0, []byte(name))))
+}
+
+// get reports false for a copy that is missing or damaged.
+func (s *scratch) get(name string) ([]byte, bool) {
+	stored, err := vfs.ReadWhole(s.fs, s.fetched(name))
+	if err != nil {
+		return nil, false
+	}
+	if n := len(stored) - crc32.Size; n >= 0 && record.HasTrailer(stored, uint64(n), record.Checksum(0, []byte(name))) {
+		return stored[:n], true
+	}
+	_ = s.fs.Remove(s.fetched(name)) // so that the next start fetches it again
+	return nil, false
+}
