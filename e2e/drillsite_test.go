@@ -146,7 +146,9 @@ func TestDrillClonesTouchNothingElse(t *testing.T) {
 				t.Error(out)
 			}
 		}
-		other.refused(3, "not_found", "mirror", "add", clone.Name)
+		if err := api.SharedResolve.At("vms").Do(t.Context(), d, events.DirectoryName{Pool: "vms", Path: clone.Path}); fault.CodeOf(err) != fault.NotFound {
+			t.Errorf("a peer that asks for it by name: %v", err)
+		}
 		if out := at.must("df", "vms"); !contains(out, clone.Name) {
 			t.Errorf("its space is not shown:\n%s", out)
 		}

@@ -122,7 +122,7 @@ var areas = map[string][]string{
 }
 
 // stateImports are the packages whose types and pure functions policy's state uses.
-var stateImports = strings.Fields(`cmp crypto/sha256 crypto/subtle errors fmt iter maps net/url path slices strings time
+var stateImports = strings.Fields(`cmp crypto/sha256 crypto/subtle errors fmt iter maps net/url path slices strconv strings time
 	tidemark/events tidemark/internal/base/fault tidemark/internal/base/quorum tidemark/internal/base/redact
 	tidemark/internal/base/wait tidemark/internal/cluster/site tidemark/internal/mirror/peers tidemark/internal/proto/api
 	tidemark/internal/auth/grants tidemark/internal/status/hints tidemark/internal/base/schedule`)

@@ -38,19 +38,19 @@ func DrillOutcome(r events.DrillResult) string {
 	return strings.TrimSuffix(fmt.Sprintf("%d of %s came up; %s", r.Up, quantity.Count(r.Guests, "guest", "guests"), r.Detail), "; ")
 }
 
-// DrillVerdict sums up a plan, as "passed 3h ago", "failed 2d ago (running)" or "no result".
-func DrillVerdict(p api.PlanDrills) string {
-	verdict := "no result"
+// DrillSummary sums up a plan, as "passed 3h ago", "failed 2d ago (running)" or "no result".
+func DrillSummary(p api.PlanDrills) string {
+	result := "no result"
 	switch {
 	case p.Last != nil && p.Last.Passed:
-		verdict = "passed " + AgeText(p.AgeSeconds) + " ago"
+		result = "passed " + AgeText(p.AgeSeconds) + " ago"
 	case p.Last != nil:
-		verdict = "failed " + AgeText(p.AgeSeconds) + " ago"
+		result = "failed " + AgeText(p.AgeSeconds) + " ago"
 	}
 	if p.RunningSince != 0 {
-		verdict += " (running)"
+		result += " (running)"
 	}
-	return verdict
+	return result
 }
 
 // guestWarnings reports the disks that a guest has outside its directory, at the site where it runs.

@@ -9,18 +9,18 @@ func (s *State) drillTable() Table {
 		return t
 	}
 	for _, p := range s.last.Map.Site.Drills {
-		verdict, took, dataAge := Cell{Text: overview.DrillVerdict(p), Mark: Unknown}, none, none
+		result, took, dataAge := Cell{Text: overview.DrillSummary(p), Mark: Unknown}, none, none
 		if r := p.Last; r != nil {
-			verdict.Mark, verdict.More = Good, overview.DrillOutcome(*r)
+			result.Mark, result.More = Good, overview.DrillOutcome(*r)
 			if r.Guests > 0 {
 				took, dataAge = shortSeconds(r.Seconds), shortSeconds(r.DataAgeSeconds)
 			}
 		}
 		if found := overview.DrillWarnings(p); len(found) > 0 {
-			verdict.Mark = levelOf(found[0].Rank)
+			result.Mark = levelOf(found[0].Rank)
 		}
-		verdict.Mark = s.current(verdict.Mark)
-		t.add(text(p.Plan), verdict, text(took), text(dataAge))
+		result.Mark = s.current(result.Mark)
+		t.add(text(p.Plan), result, text(took), text(dataAge))
 	}
 	return t
 }

@@ -80,8 +80,8 @@ func sortByTime(points []api.RetainedPoint) {
 
 // FindMoment resolves at among the points that the site has retained, or else in the directory's history. The vault is
 // zero for the latter.
-// patience bounds the wait for a copy that may be beyond repair, and notef gets what the user should know of the choice.
-func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointInTime, patience time.Duration, notef func(string, ...any)) (api.ResolvedPoint, api.VaultID, error) {
+// timeout bounds the wait for a copy that may be beyond repair, and notef gets what the user should know of the choice.
+func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointInTime, timeout time.Duration, notef func(string, ...any)) (api.ResolvedPoint, api.VaultID, error) {
 	inHistory := func() (api.ResolvedPoint, api.VaultID, error) {
 		found, err := api.PastFind.Call(ctx, c.HostUnlessStalled(d), at)
 		return found, api.VaultID{}, err
@@ -101,7 +101,7 @@ func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointIn
 	if incomplete != nil {
 		notef("some retained points may be missing: %v", incomplete)
 	}
-	brief, cancel := context.WithTimeout(ctx, patience)
+	brief, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	mirrored, _ := api.PastFind.Call(brief, c.HostOnce(d), at)
 	p, err := choosePoint(points, at, mirrored.Position, d.Role)

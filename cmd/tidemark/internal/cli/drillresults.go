@@ -77,7 +77,7 @@ func planDrillRows(t *term.Table, plans []api.PlanDrills) {
 		if p.Last != nil {
 			outcome = overview.DrillOutcome(*p.Last)
 		}
-		t.Row(p.Plan, overview.DrillVerdict(p), passed, outcome)
+		t.Row(p.Plan, overview.DrillSummary(p), passed, outcome)
 	}
 	if clones := (api.Site{Drills: plans}).DrillClones(); len(clones) > 0 {
 		t.Gap()

@@ -33,7 +33,7 @@ func (s siteStatus) screen(t *term.Table) {
 		pools = append(slices.Clone(pools[:poolsShown-1]), rest)
 	}
 	var drills []string
-	if each := lists.Map(s.Drills, func(p api.PlanDrills) string { return p.Plan + " " + overview.DrillVerdict(p) }); len(each) > 0 {
+	if each := lists.Map(s.Drills, func(p api.PlanDrills) string { return p.Plan + " " + overview.DrillSummary(p) }); len(each) > 0 {
 		drills = []string{"drills: " + overview.Some(each, namesListed)}
 	}
 	t.Message(s.headline())

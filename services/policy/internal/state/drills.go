@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -145,7 +145,7 @@ func (s *State) EndDrill(r api.DrillEndRequest, now events.Instant) (events.Fact
 
 // plainLine makes a short line of a sender's text. It has no backquotes, in which messages offer commands to paste.
 func plainLine(text string) string {
-	words := strings.FieldsFunc(strings.ReplaceAll(text, "`", "'"), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
+	words := strings.FieldsFunc(strings.ReplaceAll(text, "`", "'"), func(r rune) bool { return r == ' ' || !strconv.IsPrint(r) })
 	if text = strings.Join(words, " "); len(text) > api.DrillDetailBytesMax {
 		text = text[:api.DrillDetailBytesMax] + "…"
 	}
