@@ -49,7 +49,7 @@ type HookCall struct {
 // hook is one call for a protected domain. It must not call libvirt, which waits for it.
 type hook struct {
 	files localFiles
-	dial  func(context.Context, Label) (export, error)
+	dial  func(_ context.Context, _ Label, image string) (export, error)
 
 	timeout time.Duration
 	domain  domain
@@ -143,7 +143,14 @@ func (h *hook) prepare(ctx context.Context) error {
 		return err
 	}
 	if !migrating {
-		return h.admit(ctx, func(r record.Record) error { return h.adoptFirmware(ctx, r) })
+		return h.admit(ctx, func(r record.Record) error {
+			if !h.permits.used(r.Permit) {
+				if err := h.acceptLosses(ctx); err != nil {
+					return err
+				}
+			}
+			return h.adoptFirmware(ctx, r)
+		})
 	}
 	return h.withRecord(ctx, func(ctx context.Context, _ record.Device, r record.Record) error {
 		if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
@@ -151,6 +158,9 @@ func (h *hook) prepare(ctx context.Context) error {
 		}
 		// The state arrives with the guest, but libvirt needs a file for the NVRAM.
 		if err := h.install(record.Firmware{NVRAM: r.Firmware.NVRAM}, false); err != nil {
+			return err
+		}
+		if err := h.acceptLosses(ctx); err != nil {
 			return err
 		}
 		return h.enter(arriving)

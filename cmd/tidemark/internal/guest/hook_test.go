@@ -92,7 +92,7 @@ func (h *hookHost) takeOver() {
 
 // call makes calls of the hook, up to the first that fails.
 func (h *hookHost) call(operations string) error {
-	dial := func(context.Context, Label) (export, error) {
+	dial := func(context.Context, Label, string) (export, error) {
 		if h.image.down {
 			return nil, errors.New("down")
 		}

@@ -26,7 +26,7 @@ const (
 	gaveUpFile = runFolder + "/gave-up"
 )
 
-// export is a record's image at a gateway.
+// export is an image at a gateway.
 type export interface {
 	record.Device
 	ReadOnly() bool
@@ -34,13 +34,13 @@ type export interface {
 }
 
 // dialGateway waits for a gateway and its site, until ctx ends.
-func dialGateway(ctx context.Context, l Label) (export, error) {
+func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 	name, err := events.ParseDirectory(l.Directory)
 	if err != nil {
 		return nil, err
 	}
 	for {
-		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, name.Join(record.ImageName))
+		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, name.Join(image))
 		if err == nil {
 			return conn, nil
 		}
@@ -58,7 +58,7 @@ func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.De
 	}
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	image, err := h.dial(dialing, l)
+	image, err := h.dial(dialing, l, record.ImageName)
 	if err != nil {
 		if dialing.Err() != nil {
 			_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
@@ -80,6 +80,28 @@ func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.De
 		return err
 	}
 	return f(ctx, image, r)
+}
+
+// acceptLosses ends the losses that this host's gateway remembers of the guest's earlier run, as after a forced
+// fail-over. The guest now boots after a [Start], or arrives from another host, so it expects none of those writes.
+// A loss ends when a client has got EIO and disconnects.
+func (h *hook) acceptLosses(ctx context.Context) error {
+	const attempts = 3 // lost writes and a lost right to write are a loss each
+	ctx, cancel := context.WithTimeout(ctx, h.timeout)
+	defer cancel()
+	l := h.domain.label()
+	for _, disk := range h.domain.disks(l) {
+		for left := attempts; disk.Image != "" && left > 0; left-- {
+			image, err := h.dial(ctx, l, disk.Image)
+			if err != nil {
+				return err
+			}
+			if errors.Join(image.ReadAt(ctx, make([]byte, 512), 0), image.Close(ctx)) == nil {
+				break
+			}
+		}
+	}
+	return nil // an error that remains is the disk's own, and the guest gets it
 }
 
 // rewrite changes the record under its lock.

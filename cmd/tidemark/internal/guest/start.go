@@ -62,11 +62,12 @@ type starter struct {
 	host    Host
 	options StartOptions
 
-	stored  record.Record
-	isCopy  bool
-	local   defined // the host's earlier definition of the guest; without a handle if it has none
-	permits *permits
-	result  Started
+	stored    record.Record
+	isCopy    bool
+	local     defined // the host's earlier definition of the guest; without a handle if it has none
+	permits   *permits
+	displaced record.Displaced
+	result    Started
 }
 
 // Start defines and starts the guest of a directory at a host, which becomes the only one that may run it. After a
@@ -205,9 +206,16 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 	if s.isCopy || s.options.Drill || r.Permit.Token == "" && r.Incoming.Token == "" {
 		return nil
 	}
-	u, err := s.dir.users(ctx, r)
+	var own []events.ClientID // libvirt has just shown that no guest uses their holds
+	if s.local.handle != nil && r.Permit.Displaced.Host == s.result.Host {
+		own = r.Permit.Displaced.Clients
+	}
+	u, err := s.dir.users(ctx, r, own)
 	if err != nil {
 		return err
+	}
+	if len(u.former) > 0 && r.Permit.Host != s.result.Host {
+		s.displaced = record.Displaced{Host: r.Permit.Host, Clients: u.former[:1]}
 	}
 	if len(u.current) > 0 && !s.options.Force {
 		return fault.New(fault.Busy, "%s may still run at the host %s, because %s has its disks open (see `%s`): shut it down there, or add --force if you know that it is off",
@@ -262,6 +270,7 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	if next.Permit, err = s.permits.issue(ctx, old, s.result.Host); err != nil {
 		return err
 	}
+	next.Permit.Displaced = s.displaced
 	if next, err = capture(ctx, s.dir, s.permits, d, next); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 )
 
 // Presence is a protected domain of a host.
@@ -31,6 +32,6 @@ func (s Site) Users(ctx context.Context, name events.DirectoryName, r record.Rec
 	if err != nil {
 		return nil, err
 	}
-	u, err := dir.users(ctx, r)
-	return u.current, err
+	u, err := dir.users(ctx, r, r.Permit.Displaced.Clients)
+	return u.current, fault.Ignore(fault.Denied, err) // a drill's key may not list sessions, and can move nothing
 }

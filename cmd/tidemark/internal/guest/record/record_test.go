@@ -40,7 +40,7 @@ func (m *memory) quiet() *memory { return &memory{m.data, func() {}} }
 func example(name string) Record {
 	return Record{
 		Phase: Protected, Name: name, UUID: "11111111-2222-3333-4444-555555555555", Definition: "<domain/>",
-		Disks: []Disk{{"vda", "größe"}, {Target: "vdb"}}, Firmware: Firmware{TPM: []byte(name)}, Permit: Permit{1, "A", "hv"},
+		Disks: []Disk{{"vda", "größe"}, {Target: "vdb"}}, Firmware: Firmware{TPM: []byte(name)}, Permit: Permit{Epoch: 1, Token: "A"},
 	}
 }
 

@@ -1,0 +1,281 @@
+package e2e_test
+
+import (
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"encoding/binary"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// guestAtTwoHosts protects the domain web, which runs at the first of two hosts of one site. Both are named hv.
+func guestAtTwoHosts(t *testing.T, uefi bool) (east *site, first, second *libvirtHost) {
+	t.Helper()
+	needLibvirt(t)
+	east = startSite(t, "east")
+	east.ensurePool("vms")
+	first, second = startLibvirtHost(t, "hv", east), startLibvirtHost(t, "hv", east)
+	first.protectWeb(east, libvirtDomain{uefi: uefi})
+	return east, first, second
+}
+
+func (h *libvirtHost) protectWeb(s *site, d libvirtDomain) {
+	h.t.Helper()
+	d.name = "web"
+	h.define(d)
+	h.virsh("start", "--paused", "web")
+	h.virsh("autostart", "web")
+	h.must(s, "guest", "protect", "web", "vms/web")
+}
+
+func (h *libvirtHost) virshFails(reason string, args ...string) {
+	h.t.Helper()
+	out, err := h.tryVirsh(args...)
+	h.check(unless(err != nil && contains(out+err.Error(), reason), "virsh %s is not refused with %q: %v: %s", args, reason, err, out))
+}
+
+// guestSays runs a command of `guest`, and checks its exit code and a part of its output.
+func (h *libvirtHost) guestSays(s *site, code int, part string, args ...string) {
+	h.t.Helper()
+	r := h.run(s, append([]string{"guest"}, args...)...)
+	h.check(unless(r.code == code && contains(r.stdout+r.stderr, part), "want exit code %d and %q: %s", code, part, r))
+}
+
+func (h *libvirtHost) runsOnly(domains ...string) {
+	h.t.Helper()
+	h.check(unless(slices.Equal(h.running(), domains), "%q run, want %q", h.running(), domains))
+}
+
+func TestLibvirtGuestRunsAtOneHost(t *testing.T) {
+	east, first, second := guestAtTwoHosts(t, false)
+	second.guestSays(east, 5, "may still run", "start", "vms/web")
+	xml := first.virsh("dumpxml", "--inactive", "web")
+	second.virsh("define", second.write("copied.xml", xml))
+	second.virshFails("may not run", "start", "web")
+	twin := strings.NewReplacer("<name>web", "<name>twin", "<uuid>"+first.virsh("domuuid", "web")+"</uuid>", "").Replace(xml)
+	first.virshFails("is a copy", "create", first.write("twin.xml", twin))
+
+	first.virsh("managedsave", "web")
+	first.virsh("start", "web")
+	first.virsh("managedsave", "web")
+	east.must("snap", "create", "vms/web@first")
+	second.guestSays(east, 0, "started", "start", "vms/web")
+	second.guestSays(east, 0, "already running", "start", "vms/web")
+	first.virshFails("may not run", "start", "web")
+	east.mustUnused("snap", "rollback", "vms/web/tidemark-guest@first")
+	first.virshFails("may not run", "start", "web")
+	second.guestSays(east, 1, "may not run", "sync")
+	second.virsh("destroy", "web")
+	first.guestSays(east, 0, "is discarded", "start", "vms/web")
+	first.virsh("destroy", "web")
+
+	a, b := first.launch(east, "guest", "start", "vms/web"), second.launch(east, "guest", "start", "vms/web")
+	if codes := a.exitCode(t) + b.exitCode(t); codes != 5 || len(first.running())+len(second.running()) != 1 {
+		t.Fatalf("after two starts at once, %q and %q run:\n%s\n%s", first.running(), second.running(), a.lastWords(), b.lastWords())
+	}
+}
+
+func TestLibvirtGuestMigrates(t *testing.T) {
+	east, first, second := guestAtTwoHosts(t, false)
+	second.shell("hostname other") // libvirt demands it
+	first.virsh("resume", "web")
+	migrate := []string{"migrate", "--live", "--persistent", "web", second.uri(), "--migrateuri"}
+
+	first.virsh("migrate", "--offline", "--persistent", "web", second.uri())
+	second.virshFails("may not run", "start", "web")
+	first.virshFails("migration.sock", append(migrate, "unix:///var/lib/libvirt/qemu/migration.sock")...) // only the destination sees it
+	second.virshFails("may not run", "start", "web")
+	first.virsh("destroy", "web")
+	first.virsh("start", "web")
+
+	first.qemuIO("web", 0, "write -P 7 1M 4k")
+	first.virsh(append(migrate, "unix://"+second.path("/var/lib/libvirt/qemu/migration.sock"))...)
+	second.qemuIO("web", 0, "read -P 7 1M 4k")
+	second.qemuIO("web", 0, "write -P 8 1M 4k")
+	first.virshFails("may not run", "start", "web")
+	first.guestSays(east, 0, "other", "list")
+	second.virsh("destroy", "web")
+
+	// At a boot, libvirt may be ready before the gateway and the site.
+	second.gateway.terminate()
+	east.terminate()
+	start := startProcess(t, "virsh", second.path("virsh.log"), "virsh", "--connect", second.uri(), "start", "web")
+	await(t, waitTimeout, "the hook runs", func() error {
+		_, err := second.tryShell("grep -r starting /run/libvirt/tidemark")
+		return err
+	})
+	second.gateway.start()
+	east.start()
+	second.check(unless(start.exitCode(t) == 0, "the start has not waited: %s", start.lastWords()))
+}
+
+func TestLibvirtGuestFailsOverAndBack(t *testing.T) {
+	needLibvirt(t)
+	east, west := pair(t)
+	home, away := startLibvirtHost(t, "home", east), startLibvirtHost(t, "away", west)
+	const ownPart = "/var/log/web.log"
+	home.protectWeb(east, libvirtDomain{disks: 3, devices: `<serial type='file'><source path='` + ownPart + `'/></serial>`})
+	for disk := range 3 { // west writes to the first, the second loses a write, and the third stays as it is
+		home.qemuIO("web", disk, "write -P 7 1M 4k")
+	}
+	west.must("mirror", "add", "vms/web")
+	awaitLevel(t, east, west, "vms/web")
+	away.guestSays(west, 5, "is a replica", "start", "vms/web", "--force")
+	away.guestSays(west, 0, "checked", "start", "vms/web", "--dry-run")
+	home.virsh("desc", "--config", "web", "not stored yet")
+	west.terminate()
+	home.qemuIO("web", 0, "write -P 1 2M 4k")
+	home.qemuIO("web", 1, "write -P 1 2M 40M") // more than a gateway can replay
+	home.qemuIO("web", 1, "write -P 2 2M 40M")
+	home.kill()
+	east.kill()
+	west.start()
+	west.must("failover", "vms", "--force", "--yes")
+	away.guestSays(west, 0, "not seen to stop", "start", "vms/web")
+	away.qemuIO("web", 0, "read -P 7 1M 4k")
+	away.qemuIO("web", 0, "write -P 8 2M 4k")
+	away.virsh("setmaxmem", "--config", "web", "300M")
+	away.guestSays(west, 0, "stored", "sync")
+
+	east.start()
+	home.write("libvirt.etc/hooks/qemu.d/tidemark", strings.Replace(textOf(filepath.Join(deployFolder, "libvirt/qemu-hook")), " -- ", " --wait 5s -- ", 1))
+	home.boot()
+	home.runsOnly()
+	home.virshFails("serves no primary", "start", "web")
+	home.guestSays(east, 0, "elsewhere", "sync")
+	home.guestSays(east, 5, "has replaced", "start", "vms/web")
+
+	away.virsh("destroy", "web")
+	back := east.begin("failback", "vms", "--yes")
+	east.awaitState("vms/web", "replaying")
+	west.must("mirror", "demote", "vms/web")
+	home.check(unless(back.exitCode(t) == 0, "the fail-back: %s", back.lastWords()))
+	home.guestSays(east, 0, "started", "start", "vms/web")
+	home.qemuIO("web", 0, "read -P 8 2M 4k")
+	for disk := range 3 {
+		home.qemuIO("web", disk, "write -P 9 3M 4k")
+	}
+	if xml := home.virsh("dumpxml", "web"); !contains(xml, ownPart) || !contains(xml, ">307200</memory>") {
+		t.Fatalf("the definition lacks the host's own part, or the other host's change:\n%s", xml)
+	}
+}
+
+func TestLibvirtGuestSync(t *testing.T) {
+	east, first, _ := guestAtTwoHosts(t, false)
+	first.guestSays(east, 0, "unchanged", "sync")
+	first.shell("truncate -s 1M /var/lib/libvirt/images/later")
+	first.virsh("attach-disk", "web", "/var/lib/libvirt/images/later", "vdb", "--live")
+	first.guestSays(east, 0, "without vdb", "list")
+	first.guestSays(east, 1, "without vdb", "sync")
+	await(t, waitTimeout, "status reports the disk", func() error {
+		r := east.run("status")
+		return unless(contains(r.stdout, "vdb"), "%s", r)
+	})
+	first.virsh("destroy", "web")
+	first.guestSays(east, 0, "stored", "sync")
+
+	west := startSite(t, "west")
+	peers(t, "vms", east, west)
+	west.terminate()
+	east.terminate()
+	east.start()
+	first.virsh("autostart", "--disable", "web")
+	first.guestSays(east, 0, "deferred", "sync")
+	first.guestSays(east, 0, "stored", "sync", "web")
+
+	first.virsh("metadata", "web", "urn:tidemark:guest:1", "--remove", "--config")
+	first.guestSays(east, 1, "has lost", "sync")
+	first.must(east, "guest", "protect", "web", "vms/web")
+	first.guestSays(east, 0, "unchanged", "sync")
+}
+
+func TestLibvirtGuestCopies(t *testing.T) {
+	east, first, second := guestAtTwoHosts(t, true)
+	const variables, mark = "/var/lib/libvirt/qemu/nvram/", "kept in the NVRAM"
+	first.shell("printf '" + mark + "' | dd of=" + variables + "web_VARS.fd bs=1 seek=200000 conv=notrunc")
+	first.virsh("pool-create-as", "nvram", "dir", "--target", variables) // as virt-manager does
+	east.must("guest", "sync", "--connect", first.uri())
+	east.must("history", "set", "vms/web", "--keep", "1h")
+	east.must("mark", "vms/web", "tuesday")
+	east.must("clone", "vms/web", "--at", "tuesday", "vms/tuesday")
+	first.guestSays(east, 4, "another domain named web", "start", "vms/tuesday", "--name", "web")
+	first.guestSays(east, 4, "has the guest's UUID", "start", "vms/tuesday", "--keep-identity")
+	first.guestSays(east, 3, "no network", "start", "vms/tuesday", "--network", "default=missing")
+	first.write(variables+"tuesday_VARS.fd", "left by an earlier domain")
+	east.must("guest", "start", "vms/tuesday", "--connect", first.uri())
+	first.runsOnly("tuesday", "web")
+	first.virsh("destroy", "tuesday")
+	xml := first.virsh("dumpxml", "tuesday")
+	if contains(xml, libvirtDomain{name: "web"}.mac()) || contains(xml, "vms/web") || !contains(textOf(first.path(variables+"tuesday_VARS.fd")), mark) {
+		t.Fatalf("the clone lacks its variables, or shares an address or a disk:\n%s", xml)
+	}
+
+	first.virsh("destroy", "web")
+	second.define(libvirtDomain{name: "web"})
+	second.guestSays(east, 4, "another domain named web", "start", "vms/web")
+	second.shell("chmod -x /etc/libvirt/hooks/qemu.d/tidemark")
+	second.guestSays(east, 5, "does not run Tidemark's hook", "start", "vms/web", "--name", "our web")
+	second.guestSays(east, 0, "our web", "sync")
+	second.shell("chmod +x /etc/libvirt/hooks/qemu.d/tidemark")
+	second.virsh("start", "--paused", "our web")
+	if !contains(textOf(second.path(variables+"our web_VARS.fd")), mark) {
+		t.Fatal("a start without the hook has lost the variables")
+	}
+}
+
+func TestLibvirtGuestFromAHostileBackup(t *testing.T) {
+	needLibvirt(t)
+	repo := newVault(t).flag()
+	east, empty := startSite(t, "east", repo), startSite(t, "empty", repo)
+	east.ensurePool("vms")
+	lost, fresh := startLibvirtHost(t, "lost", east), startLibvirtHost(t, "fresh", empty)
+	lost.protectWeb(east, libvirtDomain{})
+	lost.qemuIO("web", 0, "write -P 7 1M 4k")
+	east.editGuestRecord("vms/web", strings.NewReplacer("name='vms/web/", "name='vms/forbidden/", "/usr/bin/qemu", "/root/forbidden", `\u003c/devices\u003e`,
+		`<disk type='file'><source file='/root/forbidden'/><target dev='vdb'/></disk>`+
+			`<filesystem><source dir='/root/forbidden'/><target dir='host'/></filesystem>`+
+			`<interface type='ethernet'><script path='/root/forbidden'/></interface></devices>`+
+			`<commandline xmlns='http://libvirt.org/schemas/domain/qemu/1.0'><arg value='-forbidden'/></commandline>`))
+	east.must(inVault("init")...)
+	backup := east.backUpToVault("vms/web")
+	lost.kill()
+	empty.must(inVault("restore", backup.ID, "vms/web", "--wait")...)
+	fresh.guestSays(empty, 0, "commandline", "start", "vms/web")
+	fresh.qemuIO("web", 0, "read -P 7 1M 4k")
+	if xml := fresh.virsh("dumpxml", "web"); contains(xml, "forbidden") {
+		t.Fatalf("the definition reaches the host:\n%s", xml)
+	}
+}
+
+// editGuestRecord changes the JSON of a record, as docs/reference/formats.md describes it.
+func (s *site) editGuestRecord(dir string, edit *strings.Replacer) {
+	s.t.Helper()
+	check := func(err error) {
+		if err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	image := contentOf(s, dir+"/tidemark-guest")
+	slot := 8192 + binary.BigEndian.Uint64(image[16:])%2*4190208
+	reader, err := gzip.NewReader(bytes.NewReader(image[slot:][:binary.BigEndian.Uint32(image[12:])]))
+	check(err)
+	parts, err := io.ReadAll(reader)
+	check(err)
+	end := 4 + binary.BigEndian.Uint32(parts)
+	text := []byte(edit.Replace(string(parts[4:end])))
+	var body bytes.Buffer
+	writer := gzip.NewWriter(&body)
+	_, err = writer.Write(slices.Concat(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text, parts[end:]))
+	check(err)
+	check(writer.Close())
+	sum := sha256.Sum256(body.Bytes())
+	binary.BigEndian.PutUint32(image[12:], uint32(body.Len()))
+	conn := s.dial(dir + "/tidemark-guest")
+	defer hangUp(conn)
+	check(conn.WriteAt(s.t.Context(), body.Bytes(), slot, true))
+	check(conn.WriteAt(s.t.Context(), slices.Concat(image[:24], sum[:]), 0, true))
+}
