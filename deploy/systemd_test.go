@@ -351,3 +351,12 @@ func startUnit(t *testing.T, u deploy.Unit, dir string, words []string, activate
 	}
 	return r
 }
+
+// A node of a cluster is left out: it waits for the others, and would keep all of its host's guests from starting.
+func TestAutostartFindsGatewayAndSite(t *testing.T) {
+	for _, name := range []string{"tidemark-gateway.service", "tidemark-site@.service"} {
+		if !slices.Contains(units(t)[name].All("Unit", "Before"), "libvirtd.service virtqemud.service") {
+			t.Errorf("%s may start after libvirt", name)
+		}
+	}
+}

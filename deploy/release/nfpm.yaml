@@ -27,6 +27,9 @@ contents:
   - {expand: true, src: "${STAGE}/units", dst: /usr/lib/systemd/system, type: tree}
   - {expand: true, src: "${STAGE}/doc/deploy/systemd/tidemark.sysusers", dst: /usr/lib/sysusers.d/tidemark.conf}
   - {expand: true, src: "${STAGE}/doc/deploy/udev/59-tidemark.rules", dst: /usr/lib/udev/rules.d/}
+  - {expand: true, src: "${STAGE}/doc/deploy/libvirt/tidemark-kvm-setup", dst: /usr/bin/, file_info: {mode: 0755}}
+  # No configuration file: it must leave with the program, and libvirt would also run a saved copy beside it.
+  - {expand: true, src: "${STAGE}/doc/deploy/libvirt/qemu-hook", dst: /etc/libvirt/hooks/qemu.d/tidemark, file_info: {mode: 0755}}
 
   # The example users stay out of /etc: each site creates its own keys.
   - {expand: true, src: "${STAGE}/doc/deploy/systemd/tidemark.env", dst: /etc/tidemark/, type: config|noreplace}
