@@ -29,6 +29,7 @@ nav:
       - start/concepts.md
   - Guides:
       - guides/kvm.md
+      - guides/separate-hosts.md
       - guides/drills.md
       - guides/connect-sites.md
       - guides/planned-failover.md

@@ -14,6 +14,7 @@
 //	harness_gateway  a gateway to one or several sites, and a supervisor that holds its socket
 //	harness_guest    a virtual machine that writes to a gateway's disks, and the recipes of docs/reference/hypervisors.md
 //	harness_libvirt  a hypervisor with a real libvirtd, which can be killed, and guests that number their writes (Linux, root)
+//	harness_libvirtpair  two of them that are sites too, set up as the manual says, and an observer of their guests
 //	harness_page     a shell that runs the blocks of a page of the manual, and compares their output
 //	harness_machines its nodes with a network, a disk and a clock each, which fail (Linux, root)
 //	harness_load     writers over several NBD connections, and the verification of the images

@@ -52,11 +52,7 @@ func newLibvirtHost(t *testing.T, name string, sites ...*site) *libvirtHost {
 	needLibvirt(t)
 	h := &libvirtHost{t: t, name: name, dir: shortDir(t), network: []string{"unshare", "--net"}}
 	h.check(errors.Join(os.Mkdir(h.path("bin"), 0o755), os.Mkdir(h.path("gateway"), 0o755), os.Link(tidemark, h.path("bin/tidemark"))))
-	for _, hook := range []string{"libvirt/qemu-hook", "libvirt/tidemark", "libvirt/hook"} {
-		if text := textOf(filepath.Join(deployFolder, hook)); text != "" {
-			h.write("libvirt.etc/hooks/qemu.d/tidemark", text)
-		}
-	}
+	h.write("libvirt.etc/hooks/qemu.d/tidemark", string(fileOf(t, filepath.Join(deployFolder, "libvirt/qemu-hook"))))
 	var urls []string
 	for _, s := range sites {
 		urls = append(urls, s.url())
@@ -134,16 +130,21 @@ func (h *libvirtHost) enter(command ...string) []string {
 	return append([]string{"--target", strconv.Itoa(h.first), "--mount", "--uts", "--pid", "--wdns=/root"}, command...)
 }
 
+// login is enter for a command in the host's network, with root's environment there.
+func (h *libvirtHost) login(command ...string) []string {
+	return append(h.enter("--net", "env", "-i", "HOME=/root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin"), command...)
+}
+
 // tryShell runs a script at the host, in its network.
 func (h *libvirtHost) tryShell(script string) (string, error) {
 	h.t.Helper()
-	return tryTool(h.t, "", "nsenter", h.enter("--net", "bash", "-ec", script)...)
+	return tryTool(h.t, "", "nsenter", h.login("bash", "-ec", script)...)
 }
 
 // shell runs a script that is to succeed.
 func (h *libvirtHost) shell(script string) string {
 	h.t.Helper()
-	return runTool(h.t, "", "nsenter", h.enter("--net", "bash", "-ec", script)...)
+	return runTool(h.t, "", "nsenter", h.login("bash", "-ec", script)...)
 }
 
 // run runs a command of Tidemark at the host, against a site.
@@ -160,11 +161,17 @@ func (h *libvirtHost) must(s *site, args ...string) string {
 	return r.stdout
 }
 
-// launch begins a command at the host. It stays among the test's processes, so that killing it ends the command itself.
+// launch is run that does not wait.
 func (h *libvirtHost) launch(s *site, args ...string) *process {
 	h.t.Helper()
-	enter := slices.DeleteFunc(h.enter(tidemark, "--nats-url", s.url(), "--timeout", "60s"), func(a string) bool { return a == "--pid" })
-	return startProcess(h.t, h.name+"-commands", h.path("commands.log"), slices.Concat([]string{"nsenter"}, enter, args)...)
+	return h.begin(append([]string{tidemark, "--nats-url", s.url(), "--timeout", "60s"}, args...)...)
+}
+
+// begin starts a program at the host. It stays among the test's processes, so that a kill ends the program itself.
+func (h *libvirtHost) begin(command ...string) *process {
+	h.t.Helper()
+	enter := slices.DeleteFunc(h.enter(), func(a string) bool { return a == "--pid" })
+	return startProcess(h.t, h.name+"-commands", h.path("commands.log"), slices.Concat([]string{"nsenter"}, enter, command)...)
 }
 
 func (h *libvirtHost) tryVirsh(args ...string) (string, error) {

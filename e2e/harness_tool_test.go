@@ -28,7 +28,7 @@ func toolPackages() map[string]string {
 		"docker": "docker.io", "dockerd": "docker.io", "sqlite3": "sqlite3", "busybox": "busybox-static",
 		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
 		"libvirtd": "libvirt-daemon", "swtpm_setup": "swtpm-tools", "dnsmasq": "dnsmasq-base", "qemu-ga": "qemu-guest-agent",
-		"syslinux": "syslinux", "mcopy": "mtools", "mkfs.vfat": "dosfstools",
+		"syslinux": "syslinux", "mcopy": "mtools", "mkfs.vfat": "dosfstools", "ssh": "openssh-client", "dropbear": "dropbear-bin",
 	}
 }
 

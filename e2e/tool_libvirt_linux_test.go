@@ -20,8 +20,8 @@ func TestLibvirtDisk(t *testing.T) {
 	t.Parallel()
 	need(t, "virsh", "virt-qemu-run", "qemu-system-x86_64") // the second comes with the driver
 	disk := string(fileOf(t, filepath.Join(deployFolder, "libvirt/disk.xml")))
-	if _, element, _ := strings.Cut(disk, "\n"); !contains(string(fileOf(t, "../docs/guides/kvm.md")), element) {
-		t.Error("docs/guides/kvm.md shows another disk")
+	if _, element, _ := strings.Cut(disk, "\n"); !contains(string(fileOf(t, "../docs/guides/separate-hosts.md")), element) {
+		t.Error("docs/guides/separate-hosts.md shows another disk")
 	}
 	socket, err := deploy.ReadUnit(filepath.Join(deployFolder, "systemd"), "tidemark-gateway.socket")
 	if got := socket.Get("Socket", "ListenStream"); err != nil || got != unitSocket {

@@ -94,14 +94,14 @@ func (h kvmHosts) awaitWrites(count int) {
 	}
 }
 
-// TestKVMGuide pastes each block of docs/guides/kvm.md at the host that it names, and compares what it prints with the
+// TestSeparateHostsGuide pastes each block of docs/guides/separate-hosts.md at the host that it names, and compares what it prints with the
 // page. The guests must then survive a fail-over. TestLibvirtDisk checks the page's XML.
-func TestKVMGuide(t *testing.T) {
+func TestSeparateHostsGuide(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	need(t, "qemu-io", "qemu-img")
 	h := kvmHosts{t: t, dir: shortDir(t), shells: map[string]*readerShell{}}
-	page := pageBefore(t, "guides/kvm.md", "## Next steps")
+	page := pageBefore(t, "guides/separate-hosts.md", "## Next steps")
 	for name, ip := range map[string]string{"east": "127.0.0.2", "west": "127.0.0.3"} {
 		nats := sitetest.FreeAddress(t)
 		_, port, _ := net.SplitHostPort(nats)

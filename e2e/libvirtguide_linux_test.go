@@ -1,0 +1,86 @@
+package e2e_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const (
+	kvmGuide         = "guides/kvm.md"
+	kvmGuideDisaster = "## If east is lost"
+)
+
+// TestKVMGuideIsShort counts each command up to the nightly drill, also those that share a line.
+func TestKVMGuideIsShort(t *testing.T) {
+	page, count := pageBefore(t, kvmGuide, kvmGuideDisaster), 0
+	for _, step := range pageSteps(page) {
+		for _, command := range strings.FieldsFunc(step.commands, func(r rune) bool { return strings.ContainsRune("\n;|&", r) }) {
+			if !strings.HasPrefix(command, "#") {
+				count++
+			}
+		}
+	}
+	if claim := fmt.Sprint(count, " commands"); count > 12 || !contains(page, claim) || !contains(textOf("../README.md"), claim) {
+		t.Errorf("the guide takes %s: it and the README must say so, and 12 are the limit", claim)
+	}
+}
+
+// TestLibvirtGuide follows docs/guides/kvm.md, and runs the units of the timers that it enables.
+func TestLibvirtGuide(t *testing.T) {
+	p := bootLibvirtPair(t)
+	guests := []libvirtDomain{{name: "web", linux: true}, {name: "db", linux: true}}
+	for _, d := range guests {
+		p.east.define(d)
+		p.east.virsh("start", d.name)
+	}
+	for _, d := range guests {
+		p.east.awaitRecord(d)
+	}
+	untilDrill, disaster, _ := strings.Cut(pageBefore(t, kvmGuide, "## Next steps"), kvmGuideDisaster)
+	p.follow(untilDrill)
+
+	p.east.shell("virsh desc web --config edited; systemctl start tidemark-guest-sync.service")
+	p.west.shell("systemctl start tidemark-drill@vms.service")
+	if reports, err := filepath.Glob(p.west.path("/var/lib/tidemark-drill/*.html")); len(reports) != 1 {
+		t.Errorf("the nightly drill has left the reports %v (%v)", reports, err)
+	}
+
+	p.east.kill()
+	p.follow(disaster)
+	for _, d := range guests {
+		p.west.awaitRecord(d)
+	}
+	if got := p.west.virsh("desc", "web"); got != "edited" {
+		t.Errorf("west lacks the edit of web's definition: %s", got)
+	}
+}
+
+// TestLibvirtSetup: neither a mistake nor a repetition changes what tidemark-kvm-setup has set up.
+func TestLibvirtSetup(t *testing.T) {
+	t.Parallel()
+	p := bootLibvirtPair(t)
+	p.follow(pageBefore(t, kvmGuide, "## Protect the guests"))
+	const show = "tidemark access list; cat /etc/tidemark/*.env"
+	before := p.east.shell(show) + p.west.shell(show)
+	for args, want := range map[string]string{
+		"site west":                      "NAME ADDRESS",
+		"site ../west west.example.org":  "the site's name",
+		"site west 'west example'":       "not a host's name",
+		"site north west.example.org":    "runs the site west already",
+		"site west 127.0.0.2":            "has another TIDEMARK_LISTEN",
+		"pair vms root@127.0.0.1":        "must log in as root",
+		"pair a/b root@east.example.org": "a/b",
+	} {
+		if out, err := p.west.tryShell("tidemark-kvm-setup " + args); err == nil || !contains(out, want) {
+			t.Errorf("%s: want a failure with %q, got %v: %s", args, want, err, out)
+		}
+	}
+	p.west.shell(`tidemark-kvm-setup site west west.example.org
+		tidemark-kvm-setup pair vms root@east.example.org
+		tidemark-kvm-setup pair 'more; vms' root@east.example.org`)
+	if after := p.east.shell(show) + p.west.shell(show); after != before {
+		t.Errorf("keys and settings were\n%s\nand are\n%s", before, after)
+	}
+}
