@@ -168,7 +168,7 @@ func (r *run) photograph(ctx context.Context, checked plan.Result) {
 	err := r.Log.Do("screenshot", checked.Guest, func() error {
 		picture, err := g.domain.Screenshot(ctx)
 		if err == nil {
-			g.Screenshot, err = asPNG(picture.Data)
+			g.Screenshot, err = asPNG(picture)
 		}
 		return err
 	})

@@ -279,17 +279,16 @@ func routable(interfaces []libvirt.DomainInterface) []netip.Addr {
 	return found
 }
 
-// Screenshot is a picture of a guest's screen.
-type Screenshot struct {
-	MIME string // image/png, or image/x-portable-pixmap before libvirt 9.0 and qemu 7.1
-	Data []byte
-}
-
-// Screenshot takes a picture of the first screen. The domain needs a video device.
-func (d *Domain) Screenshot(ctx context.Context) (Screenshot, error) {
-	return call(ctx, d.conn, func() (Screenshot, error) {
+// Screenshot takes a picture of the first screen: a PNG, or a PPM before libvirt 9.0 and qemu 7.1. The domain needs a
+// video device.
+func (d *Domain) Screenshot(ctx context.Context) ([]byte, error) {
+	return call(ctx, d.conn, func() ([]byte, error) {
 		var data bytes.Buffer
-		mime, err := d.conn.rpc.DomainScreenshot(d.ref, &data, 0, 0)
-		return Screenshot{MIME: strings.Join(mime, ""), Data: data.Bytes()}, err
+		_, err := d.conn.rpc.DomainScreenshot(d.ref, &data, 0, 0)
+		// After a whole picture, go-libvirt looks for the reply in the stream's empty last packet. Its error type is internal.
+		if err != nil && data.Len() > 0 && strings.HasPrefix(err.Error(), "xdr:") {
+			err = nil
+		}
+		return data.Bytes(), err
 	})
 }
