@@ -77,11 +77,15 @@ programs is left out, and named.
 It refuses a replica, and a guest whose disks another host has open.
 
 The guest of a clone, or of a backup that was restored under another name, gets
-its own name, UUID and MAC addresses, so it can run next to the original.`,
+its own name, UUID and MAC addresses, so it can run next to the original.
+
+With --backup it needs no site: the disks are those of 'backup serve --scratch',
+whose socket is --gateway. 'guest protect' later moves the guest into a site.`,
 	}
 	flags := cmd.Flags()
 	flags.StringArrayVar(&networks, "network", nil, "`OLD=NEW` replaces a network; NEW is a network, a bridge, or direct:DEVICE (repeatable)")
 	flags.StringVar(&o.Name, "name", "", "the domain's name at this host")
+	flags.StringVar(&o.Backup, "backup", "", "start from this `moment` of 'backup serve': latest, a backup's ID, or a time")
 	flags.BoolVar(&o.KeepIdentity, "keep-identity", false, "give a clone the original's name, UUID and MAC addresses")
 	flags.BoolVar(&o.Force, "force", false, "start although the guest may run elsewhere, or is not completely protected")
 	flags.BoolVar(&o.DryRun, "dry-run", false, "only check the definition against this host; also at a replica")

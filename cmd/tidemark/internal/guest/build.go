@@ -20,7 +20,7 @@ import (
 )
 
 func (s *starter) label() Label {
-	return Label{Directory: s.dir.name.String(), Gateway: s.host.gateway(s.local.label()), UUID: s.result.UUID, Drill: s.options.Drill}
+	return Label{Directory: s.dir.name.String(), Gateway: s.host.gateway(s.local.label()), UUID: s.result.UUID, Drill: s.options.Drill, Backup: s.options.Backup}
 }
 
 // build returns the guest's definition for this host, and changes nothing.
@@ -111,14 +111,14 @@ func (s *starter) checkFirmwareIsFree(ctx context.Context, stored *definition.De
 func (s *starter) sources(disks []record.Disk, like string, l Label, version hypervisor.Version) map[string]definition.Source {
 	sources := map[string]definition.Source{}
 	was, err := parseDomain(like)
-	mapped := err == nil && len(was.devices()) > 0 && !l.Drill
+	mapped := err == nil && len(was.devices()) > 0 && !l.Drill && l.Backup == ""
 	for _, disk := range disks {
 		switch {
 		case disk.Image == "":
 		case mapped:
 			sources[disk.Target] = definition.Source{Device: device.LinksDefault + "/" + s.dir.name.Join(disk.Image)}
 		default:
-			sources[disk.Target] = definition.Source{Export: s.dir.name.Join(disk.Image), Socket: l.Gateway, Reconnect: version.ReconnectsNBD()}
+			sources[disk.Target] = definition.Source{Export: l.export(s.dir.name, disk.Image), Socket: l.Gateway, Reconnect: version.ReconnectsNBD()}
 		}
 	}
 	return sources

@@ -23,11 +23,22 @@ type Label struct {
 	Gateway   string `xml:"gateway,attr"` // the NBD socket at the domain's host
 	UUID      string `xml:"uuid,attr"`    // the domain's; virt-clone copies the label to a domain with another
 	Drill     bool   `xml:"drill,attr"`
+	// Backup is set if Gateway is the socket of `backup serve`. It follows the @ in the names of the exports.
+	Backup string `xml:"backup,attr"`
+}
+
+// export returns the name of an image at the label's socket.
+func (l Label) export(dir events.DirectoryName, image string) string {
+	return strings.TrimSuffix(dir.Join(image)+"@"+l.Backup, "@")
 }
 
 func (l Label) attributes() string {
-	return fmt.Sprintf(`directory="%s" gateway="%s" uuid="%s" drill="%t"`,
+	text := fmt.Sprintf(`directory="%s" gateway="%s" uuid="%s" drill="%t"`,
 		html.EscapeString(l.Directory), html.EscapeString(l.Gateway), html.EscapeString(l.UUID), l.Drill)
+	if l.Backup != "" {
+		text += ` backup="` + html.EscapeString(l.Backup) + `"`
+	}
+	return text
 }
 
 // XML returns the element for a domain's <metadata>.
@@ -35,10 +46,10 @@ func (l Label) XML() string {
 	return fmt.Sprintf(`<tidemark:guest xmlns:tidemark="%s" %s/>`, Namespace, l.attributes())
 }
 
-// LabelOf returns the label in a domain's XML, if the domain is protected.
+// LabelOf returns the label in a domain's XML, if the domain is protected at a site.
 func LabelOf(text string) (_ Label, protected bool) {
 	d, err := parseDomain(text)
-	return d.label(), err == nil && d.protected()
+	return d.label(), err == nil && d.protected() && d.label().Backup == ""
 }
 
 // domain is what this package needs of a domain's XML. That comes from the host's libvirt, and is trusted.
@@ -122,6 +133,9 @@ func (s source) export() (_ events.ImageName, found bool) {
 }
 
 func (s source) imageIn(l Label) string {
+	if l.Backup != "" {
+		s.Name = strings.TrimSuffix(s.Name, "@"+l.Backup)
+	}
 	name, found := s.export()
 	if !found || name.DirectoryName.String() != l.Directory || s.Protocol == "nbd" && s.Host.Socket != l.Gateway {
 		return ""

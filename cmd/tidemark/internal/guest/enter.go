@@ -16,7 +16,7 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 	if err != nil {
 		return err
 	}
-	if d.protected() && !d.belongsTo(name) {
+	if d.protected() && !d.belongsTo(name) && d.label().Backup == "" {
 		return fault.New(fault.Exists, "domain %s is already protected in %s", d.Name, d.label().Directory)
 	}
 	dir, err := site.find(ctx, name)

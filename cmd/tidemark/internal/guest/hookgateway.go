@@ -40,7 +40,7 @@ func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 		return nil, err
 	}
 	for {
-		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, name.Join(image))
+		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, l.export(name, image))
 		if err == nil {
 			return conn, nil
 		}
@@ -62,6 +62,9 @@ func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.De
 	if err != nil {
 		if dialing.Err() != nil {
 			_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
+		}
+		if l.Backup != "" {
+			return fault.New(fault.NotReady, "%s uses a backup: first run `backup serve` at %s, with its scratch folder (%v)", h.domain.Name, l.Gateway, err)
 		}
 		return fault.New(fault.NotReady, "%s may run elsewhere: the gateway at %s serves no primary of %s (%v); see `%s` and the gateway's log, and then start the guest again",
 			h.domain.Name, l.Gateway, l.Directory, err, hints.Command("status"))

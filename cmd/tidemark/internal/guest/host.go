@@ -17,7 +17,12 @@ type Host struct {
 	Gateway string
 }
 
-func (h Host) gateway(had Label) string { return cmp.Or(h.Gateway, had.Gateway, device.GatewayDefault) }
+func (h Host) gateway(had Label) string {
+	if had.Backup != "" {
+		had.Gateway = "" // that socket is no gateway's
+	}
+	return cmp.Or(h.Gateway, had.Gateway, device.GatewayDefault)
+}
 
 func (h Host) permits(ctx context.Context, uuid string) (*permits, error) {
 	return loadPermits(ctx, h.Conn.Files(), uuid)

@@ -69,7 +69,7 @@ func (h Host) Annotate(ctx context.Context, guests []Summary) error {
 	domains, err := h.domains(ctx)
 	for _, d := range domains {
 		i := slices.IndexFunc(guests, func(g Summary) bool { return g.UUID == d.UUID && g.Directory == d.label().Directory })
-		if i < 0 {
+		if i < 0 || d.label().Backup != "" {
 			continue
 		}
 		if guests[i].State = d.state; !d.state.Active() { // its definition may be outdated

@@ -63,6 +63,11 @@ func (p *permits) used(permit record.Permit) bool {
 	return slices.ContainsFunc(p.names, func(name string) bool { return strings.HasPrefix(name, p.name(permit)+".") })
 }
 
+// anyUsed is [permits.used] for any permit.
+func (p *permits) anyUsed() bool {
+	return slices.ContainsFunc(p.names, func(name string) bool { return strings.Count(name, ".") > 2 })
+}
+
 // issue creates a permit that is later than all known ones. It counts once the record names it.
 func (p *permits) issue(ctx context.Context, r record.Record, host string) (record.Permit, error) {
 	last := max(r.Permit.Epoch, r.Incoming.Epoch)

@@ -40,6 +40,8 @@ type StartOptions struct {
 	Force        bool   // start although the guest may run elsewhere, or the directory may lack some of its writes
 	// DryRun only checks that the host could define the guest. It works at a replica, and while the guest runs.
 	DryRun bool
+	// Backup starts the guest with no site, from `backup serve` at the host's socket. It is "latest", an ID or a time.
+	Backup string
 }
 
 // Started is the result of [Start].
@@ -73,6 +75,9 @@ type starter struct {
 // Start defines and starts the guest of a directory at a host, which becomes the only one that may run it. After a
 // failure or a kill it may be repeated.
 func Start(ctx context.Context, site Site, host Host, name events.DirectoryName, o StartOptions) (Started, error) {
+	if o.Backup != "" {
+		return startFromBackup(ctx, site.Timeout, host, name, o)
+	}
 	dir, err := site.find(ctx, name)
 	if err != nil {
 		return Started{}, err
@@ -115,8 +120,11 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 	if err := s.identify(ctx); err != nil {
 		return err
 	}
-	permitted := !s.isCopy && s.permits.holds(s.stored.Permit) && s.stored.Incoming.Token == ""
+	permitted := !s.isCopy && s.permits.holds(s.stored.Permit) && s.stored.Incoming.Token == "" && !s.untouchedBackup(s.stored)
 	if !permitted {
+		if err := s.checkScratch(s.stored); err != nil {
+			return err
+		}
 		if err := s.checkUnused(ctx, s.stored); err != nil {
 			return err
 		}
@@ -145,7 +153,7 @@ func (s *starter) identify(ctx context.Context) (err error) {
 	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, r.Name), r.UUID, r.Unprotected()
 	if s.isCopy {
 		result.Name = cmp.Or(o.Name, path.Base(s.dir.Name))
-		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+string(s.dir.ID))).String())
+		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+cmp.Or(string(s.dir.ID), s.dir.Name))).String())
 	}
 	domains, err := s.host.domains(ctx)
 	if err != nil {
@@ -203,7 +211,7 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 	if s.active() {
 		return fault.New(fault.Busy, "%s is migrating, or runs at this host without a permit and perhaps on outdated disks: shut it down, and repeat the command", s.local.Name)
 	}
-	if s.isCopy || s.options.Drill || r.Permit.Token == "" && r.Incoming.Token == "" {
+	if s.isCopy || s.options.Drill || s.options.Backup != "" || r.Permit.Token == "" && r.Incoming.Token == "" {
 		return nil
 	}
 	var own []events.ClientID // libvirt has just shown that no guest uses their holds

@@ -79,6 +79,9 @@ func SyncDomain(ctx context.Context, site Site, host Host, name string) (Synced,
 
 func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
 	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Elsewhere}
+	if d.label().Backup != "" {
+		return result, fault.New(fault.Busy, "%s", onBackup(d.Name, d.label()))
+	}
 	name, err := admin.ParseDirectory(result.Directory)
 	if err != nil {
 		return result, err
