@@ -1,0 +1,250 @@
+package e2e_test
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+const libvirtImages = "/var/lib/libvirt/images"
+
+// movingGuest is a domain without an operating system. The test writes numbered blocks to its disks.
+type movingGuest struct {
+	*libvirtHost
+	site    *site
+	domain  libvirtDomain
+	written int
+}
+
+func newMovingGuest(h *libvirtHost, s *site, d libvirtDomain) *movingGuest {
+	h.t.Helper()
+	h.define(d)
+	h.virsh("start", d.name)
+	g := &movingGuest{libvirtHost: h, site: s, domain: d}
+	g.writeNext()
+	return g
+}
+
+func (g *movingGuest) protect(flags ...string) []string {
+	return append([]string{"guest", "protect", g.domain.name, "vms/" + g.domain.name}, flags...)
+}
+
+func (g *movingGuest) release(flags ...string) []string {
+	return append([]string{"guest", "release", g.domain.name, "--to", libvirtImages}, flags...)
+}
+
+func (g *movingGuest) state() string { return g.virsh("domstate", g.domain.name) }
+
+func (g *movingGuest) writeNext() {
+	g.t.Helper()
+	for disk := range g.domain.disks {
+		g.qemuIO(g.domain.name, disk, fmt.Sprintf("write -f -P %d %d 4k", 1+disk, g.written<<12))
+	}
+	g.written++
+}
+
+// wantEveryWrite reads what the running domain sees, and then writes more.
+func (g *movingGuest) wantEveryWrite() {
+	g.t.Helper()
+	for disk := range g.domain.disks {
+		g.qemuIO(g.domain.name, disk, fmt.Sprintf("read -P %d 0 %d", 1+disk, g.written<<12))
+	}
+	g.check(unless(g.state() == "running", "the guest does not run"))
+	g.writeNext()
+}
+
+// restart shows that the definition names the disks with every write.
+func (g *movingGuest) restart() {
+	g.t.Helper()
+	if g.state() != "shut off" {
+		g.virsh("destroy", g.domain.name)
+	}
+	g.virsh("start", g.domain.name)
+	g.wantEveryWrite()
+}
+
+func (g *movingGuest) wantDisksIn(place string) {
+	g.t.Helper()
+	list := g.virsh("domblklist", g.domain.name)
+	g.check(unless(strings.Count(list, " "+place) == g.domain.disks, "not all disks are in %s:\n%s", place, list))
+}
+
+func (g *movingGuest) wantRefusal(text string, args ...string) {
+	g.t.Helper()
+	r := g.run(g.site, args...)
+	g.check(unless(r.code != 0 && contains(r.stderr, text), "want a refusal with %q: %s", text, r))
+}
+
+// launchSlowly returns once a command has begun a copy that takes hours.
+func (g *movingGuest) launchSlowly(args []string) *process {
+	g.t.Helper()
+	before := len(textOf(g.path("commands.log")))
+	p := g.launch(g.site, append(args, "--bandwidth", "1KiB")...)
+	await(g.t, waitTimeout, "the copy begins", func() error { return unless(contains(textOf(p.log)[before:], "copying vd"), "%s", p.lastWords()) })
+	return p
+}
+
+func TestLibvirtMovesDisksInAndOut(t *testing.T) {
+	needLibvirt(t)
+	east, west := pair(t)
+	h := startLibvirtHost(t, "hv1", east)
+	g := newMovingGuest(h, east, libvirtDomain{name: "wéb", disks: 1})
+	g.virsh("snapshot-create-as", "wéb", "top", "--disk-only", "--no-metadata") // a backing chain
+	g.writeNext()
+	t.Log(g.run(east, g.protect()...))
+	g.wantDisksIn("vms/wéb/")
+	old := fileOf(t, h.path(libvirtImages+"/wéb-0.top"))
+	g.wantEveryWrite()
+	g.check(unless(east.allocated("vms/wéb/vda") <= 8<<20, "the image is not sparse"))
+	west.must("mirror", "add", "vms/wéb")
+	awaitLevel(t, east, west, "vms/wéb")
+	g.must(west, "guest", "start", "vms/wéb", "--dry-run")
+	g.check(unless(query[map[string]any](west, "history", "vms/wéb")["keep_seconds"] == 3600.0, "the replica keeps no history"))
+
+	added := libvirtImages + "/a <b> & 'c'.raw"
+	runTool(t, "", "qemu-img", "create", h.path(added), "10486272")
+	g.virsh("attach-disk", "wéb", added, "vdb", "--cache", "none", "--io", "native")
+	g.qemuIO("wéb", 1, fmt.Sprintf("write -P 2 0 %d", g.written<<12))
+	g.domain.disks++
+	g.wantRefusal("vdb is not in the definition", g.protect()...)
+	g.virsh("attach-disk", "wéb", added, "vdb", "--config")
+	g.must(east, g.protect()...)
+	g.wantDisksIn("vms/wéb/")
+	g.wantEveryWrite()
+
+	taken := h.write(libvirtImages+"/wéb-vda.qcow2", "the user's")
+	released := g.run(east, g.release()...)
+	g.check(unless(released.code == 0 && !contains(released.stderr, "replica"), "%s", released))
+	g.wantDisksIn(libvirtImages)
+	g.restart()
+	stale := g.run(west, "guest", "start", "vms/wéb", "--dry-run")
+	g.check(unless(stale.code != 0 && contains(stale.stderr, "releas"), "the replica would start a released guest: %s", stale))
+	g.check(unless(textOf(taken) == "the user's" && bytes.Equal(old, fileOf(t, h.path(libvirtImages+"/wéb-0.top"))), "an old file has changed"))
+	g.check(unless(len(fileOf(t, h.path(libvirtImages+"/wéb-vda-2.qcow2"))) < 8<<20, "the file is not sparse"))
+
+	for _, command := range [][]string{g.protect(), g.release()} { // next to the stale images and files
+		g.virsh("destroy", "wéb")
+		t.Log(g.must(east, command...))
+		g.restart()
+	}
+	g.wantDisksIn(libvirtImages)
+	g.check(unless(!contains(g.virsh("dumpxml", "wéb"), "tidemark"), "the definition still refers to Tidemark"))
+}
+
+func TestLibvirtMoveChecksFirst(t *testing.T) {
+	needLibvirt(t)
+	east, other := startSite(t, "east"), startSite(t, "other")
+	h := newLibvirtHost(t, "hv1", east)
+	h.check(os.Rename(h.path("libvirt.etc/hooks"), h.path("hooks")))
+	h.boot()
+	g := newMovingGuest(h, east, libvirtDomain{name: "web", disks: 1})
+	h.check(os.Rename(h.path("hooks"), h.path("libvirt.etc/hooks")))
+	g.wantRefusal("does not call Tidemark's hook", g.protect()...)
+	g.killLibvirtd()
+
+	g.wantRefusal("has no domain", "guest", "protect", "db", "vms/db")
+	for _, kind := range []string{"snapshot", "checkpoint"} {
+		g.virsh(kind+"-create-as", "web", "first")
+		g.wantRefusal(kind+"-list", g.protect()...)
+		g.virsh(kind+"-delete", "web", "first")
+	}
+	g.virsh("managedsave", "web")
+	g.wantRefusal("saved memory", g.protect()...)
+	g.virsh("start", "web")
+	g.wantRefusal("needs a gateway", g.protect("--gateway", "/run/tidemark-gateway/missing")...)
+
+	east.createImage("vms/db/vda", "64MiB")
+	g.wantRefusal("a directory of its own", "guest", "protect", "web", "vms/db")
+	r := g.run(other, "guest", "protect", "web", "vms/db")
+	g.check(unless(contains(r.stderr, "serves this site") && east.allocated("vms/db/vda") == 0, "the gateway of another site was used: %s", r))
+	dump := g.virsh("dumpxml", "web", "--inactive")
+	g.check(unless(!contains(dump, "tidemark"), "a refusal has changed the domain:\n%s", dump))
+
+	g.must(east, g.protect()...)
+	g.wantRefusal("belongs to vms/web", "guest", "protect", "web", "vms/second")
+	g.wantRefusal("no folder", "guest", "release", "web", "--to", "/root/small")
+	g.shell("mkdir small && mount -t tmpfs -o size=1m tmpfs small")
+	g.wantRefusal("has room for", "guest", "release", "web", "--to", "/root/small")
+	g.wantEveryWrite()
+	g.virsh("destroy", "web")
+	g.virsh("define", h.write("old.xml", dump))
+	g.wantRefusal("may be older", g.protect()...)
+}
+
+func TestLibvirtMoveIsInterruptedInMidCopy(t *testing.T) {
+	needLibvirt(t)
+	east := startSite(t, "east")
+	g := newMovingGuest(startLibvirtHost(t, "hv1", east), east, libvirtDomain{name: "web", disks: 1})
+	for _, command := range [][]string{g.protect(), g.release()} {
+		g.qemuIO("web", 0, "write -f -P 9 8M 40M")
+		g.virsh("destroy", "web")
+		p := g.launchSlowly(command)
+		out, err := g.tryVirsh("start", "web")
+		g.check(unless(err != nil && contains(out, "is being copied"), "a start in mid-copy: %v: %s", err, out))
+		g.wantRefusal("another command", command...)
+		p.kill()
+		await(t, waitTimeout, "the helper ends", func() error { return unless(len(g.running()) == 0, "it runs") })
+		g.restart()
+		g.qemuIO("web", 0, "write -z -u 8M 1M") // the half-filled copy has data there
+
+		p = g.launchSlowly(command)
+		p.signal(t, syscall.SIGINT)
+		g.check(unless(p.exitCode(t) != 0 && !contains(g.virsh("dumpxml", "web"), "<mirror"), "an interrupt has left the job"))
+
+		g.launchSlowly(command).kill()
+		g.writeNext()
+		g.must(east, command...)
+		g.restart()
+		g.qemuIO("web", 0, "read -P 0 8M 1M")
+		g.qemuIO("web", 0, "read -P 9 9M 39M")
+	}
+	files, err := filepath.Glob(g.path(libvirtImages + "/web-vd*"))
+	images := east.must("image", "list", "vms/web")
+	g.check(unless(err == nil && len(files) == 1 && !contains(images, "vda-2"), "incomplete copies remain: %v\n%s", files, images))
+}
+
+func TestLibvirtGuestOnDevices(t *testing.T) {
+	needLibvirt(t)
+	newDeviceHost(t) // skips the test where there are no devices
+	east := startSite(t, "east")
+	h, second := startLibvirtHost(t, "hv1", east), startLibvirtHost(t, "hv2", east)
+	d := libvirtDomain{name: "db", disks: 1, linux: true}
+	for _, host := range []*libvirtHost{h, second} {
+		host.shell("mkdir -p /dev/tidemark && mount -t tmpfs tmpfs /dev/tidemark")
+		t.Cleanup(func() { _, _ = host.tryShell("virsh destroy db; tidemark map shutdown") }) // loop devices outlast a host
+	}
+	h.define(d)
+	h.virsh("start", "db")
+	h.awaitRecord(d)
+	h.must(east, "guest", "protect", "db", "vms/db", "--attach", "device")
+	h.awaitRecord(d)
+	h.check(unless(east.allocated("vms/db/vda") < 60<<20, "the image is not sparse"))
+
+	h.gateway.kill()
+	h.gateway.start()
+	h.awaitRecord(d)
+
+	east.must("image", "resize", "vms/db/vda", "128MiB")
+	await(t, waitTimeout, "the guest sees its larger disk", func() error {
+		out, err := h.tryShell(`virsh blockresize db vda 128MiB; busybox nc $(virsh domifaddr db | grep -o '192[0-9.]*') 80`)
+		return unless(contains(out, "262144"), "%v: %s", err, out)
+	})
+
+	h.virsh("destroy", "db")
+	second.must(east, "guest", "start", "vms/db")
+	second.awaitRecord(d)
+	second.check(unless(contains(second.virsh("domblklist", "db"), "/dev/tidemark/vms/db/vda"), "the guest has lost its attachment"))
+	second.must(east, "guest", "release", "db", "--to", libvirtImages)
+	second.awaitRecord(d)
+	second.check(unless(!contains(second.shell("tidemark map list"), "vms/db"), "the device remains"))
+	second.virsh("destroy", "db")
+	kept := d.recordsOn(t, second.path(libvirtImages+"/db-vda.qcow2"))
+	for _, record := range slices.Concat(h.heard(d), second.heard(d)) {
+		h.check(unless(slices.Contains(kept, record), "the record %v is missing", record))
+	}
+}
