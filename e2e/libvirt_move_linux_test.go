@@ -212,11 +212,12 @@ func TestLibvirtGuestOnDevices(t *testing.T) {
 	needLibvirt(t)
 	newDeviceHost(t) // skips the test where there are no devices
 	east := startSite(t, "east")
-	h, second := startLibvirtHost(t, "hv1", east), startLibvirtHost(t, "hv2", east)
+	h, second := newLibvirtHost(t, "hv1", east), newLibvirtHost(t, "hv2", east)
 	d := libvirtDomain{name: "db", disks: 1, linux: true}
 	for _, host := range []*libvirtHost{h, second} {
-		host.shell("mkdir -p /dev/tidemark && mount -t tmpfs tmpfs /dev/tidemark")
-		t.Cleanup(func() { _, _ = host.tryShell("virsh destroy db; tidemark map shutdown") }) // loop devices outlast a host
+		host.write("etc/rc.local", "mkdir -p /dev/tidemark && mount -t tmpfs tmpfs /dev/tidemark")
+		host.boot()
+		defer func() { _, _ = host.tryShell("virsh destroy db || true; tidemark map shutdown") }() // loop devices outlast a host
 	}
 	h.define(d)
 	h.virsh("start", "db")
@@ -229,11 +230,19 @@ func TestLibvirtGuestOnDevices(t *testing.T) {
 	h.gateway.start()
 	h.awaitRecord(d)
 
-	east.must("image", "resize", "vms/db/vda", "128MiB")
+	east.must("image", "resize", "vms/db/vda", "--size", "128MiB")
 	await(t, waitTimeout, "the guest sees its larger disk", func() error {
 		out, err := h.tryShell(`virsh blockresize db vda 128MiB; busybox nc $(virsh domifaddr db | grep -o '192[0-9.]*') 80`)
 		return unless(contains(out, "262144"), "%v: %s", err, out)
 	})
+
+	h.virsh("autostart", "db")
+	loop := strings.TrimSpace(h.shell("readlink -f /dev/tidemark/vms/db/vda"))
+	h.virsh("suspend", "db") // so that it cannot see its device end first
+	h.kill()
+	runTool(t, "", "busybox", "losetup", "-d", loop)
+	h.boot()
+	h.awaitRecord(d)
 
 	h.virsh("destroy", "db")
 	second.must(east, "guest", "start", "vms/db")
@@ -247,4 +256,39 @@ func TestLibvirtGuestOnDevices(t *testing.T) {
 	for _, record := range slices.Concat(h.heard(d), second.heard(d)) {
 		h.check(unless(slices.Contains(kept, record), "the record %v is missing", record))
 	}
+}
+
+func TestLibvirtMoveWithAnUnprivilegedQemu(t *testing.T) {
+	needLibvirt(t)
+	t.Setenv("QEMU_USER", "libvirt-qemu")
+	east := startSite(t, "east")
+	h := startLibvirtHost(t, "hv1", east)
+	h.virsh("pool-create-as", "default", "dir", "--target", libvirtImages)
+	h.virsh("vol-create-as", "default", "thin", "100G", "--format", "qcow2")
+	h.virsh("vol-create-as", "default", "fixed", "1M")
+	g := newMovingGuest(h, east, libvirtDomain{name: "web", disks: 1, devices: `<controller type='scsi' model='virtio-scsi'/>
+<disk type='volume'><driver type='qcow2' copy_on_read='on'/><source pool='default' volume='thin'/><target dev='sda' bus='scsi'/></disk>
+<disk type='volume'><source pool='default' volume='fixed'/><target dev='vdz'/><readonly/></disk>
+<disk type='volume' device='cdrom'><source pool='default' volume='fixed'/><target dev='hdc'/></disk>`})
+	const admit = "chown libvirt-qemu /run/tidemark-gateway/nbd"
+	g.wantRefusal(admit, g.protect()...)
+	g.shell(admit)
+
+	g.qemuIO("web", 0, "write -f 8M 40M")
+	r := g.run(east, g.protect()...)
+	g.check(unless(r.code == 0 && contains(r.stderr, "the medium in hdc") && east.allocated("vms/web/sda") == 0, "%s", r))
+	g.restart()
+	g.must(east, g.release()...)
+	g.restart()
+
+	p := g.launchSlowly(g.protect())
+	g.gateway.kill()
+	g.shell("for disk in sda vda; do virsh blockjob web $disk --bandwidth 0 || true; done")
+	g.check(unless(p.exitCode(t) != 0 && contains(p.lastWords(), "stays on"), "the gateway's end: %s", p.lastWords()))
+	g.wantEveryWrite()
+	g.gateway.start()
+	g.shell(admit)
+	g.virsh("destroy", "web")
+	g.must(east, g.protect()...)
+	g.restart()
 }

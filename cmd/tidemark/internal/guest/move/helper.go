@@ -61,6 +61,9 @@ func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain,
 	d := bareDisk()
 	d.Source, d.BackingStore, d.Auth, d.ReadOnly = of.Source, of.BackingStore, of.Auth, of.ReadOnly
 	d.Driver = &libvirtxml.DomainDiskDriver{Name: "qemu", Type: of.Driver.Type, Cache: of.Driver.Cache, Discard: "unmap", DetectZeros: "unmap"}
+	if d.Driver.Cache == "unsafe" { // qemu would not flush the copy
+		d.Driver.Cache = ""
+	}
 	if image, attachment := imageOf(of, m.Host.Gateway); attachment == Device { // a stopped guest's devices are not mapped
 		if d, err = (definition.Source{Export: image.String(), Socket: m.Host.Gateway}).Attach(d); err != nil {
 			return nil, err

@@ -64,7 +64,7 @@ func (p *protector) protect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	targets, err := v.pending(func(d disk) bool { return !removable(d) && !p.holds(d) })
+	targets, err := v.pending(p.lacks)
 	if err != nil {
 		return err
 	}
@@ -96,6 +96,8 @@ func (p *protector) holds(d disk) bool {
 	image, _ := imageOf(d, p.Host.Gateway)
 	return image.DirectoryName == p.Directory && image.Snapshot == ""
 }
+
+func (p *protector) lacks(d disk) bool { return !removable(d) && !p.holds(d) }
 
 // checkHost checks what needs no site, and chooses the attachment.
 func (p *protector) checkHost(ctx context.Context, v view) (err error) {
@@ -255,6 +257,9 @@ func (p *protector) reattach(ctx context.Context) error {
 	v, err := p.look(ctx)
 	if err != nil {
 		return err
+	}
+	if slices.ContainsFunc(slices.Concat(v.live.Devices.Disks, v.next.Devices.Disks), p.lacks) {
+		return fault.New(fault.Busy, "%s has got another disk meanwhile: run the command again", p.Domain)
 	}
 	for _, d := range v.next.Devices.Disks {
 		image, has := imageOf(d, p.Host.Gateway)
