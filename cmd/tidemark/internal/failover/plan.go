@@ -322,7 +322,7 @@ func (all *Remarks) Add(name, text, command string) {
 		i, *all = len(*all), append(*all, Remark{Text: text})
 	}
 	r := &(*all)[i]
-	if name != "" {
+	if name != "" && !slices.Contains(r.Names, name) {
 		r.Names = append(r.Names, name)
 	}
 	if command != "" && !slices.Contains(r.Commands, command) {

@@ -23,6 +23,9 @@ import (
 // HookFile is where a host has Tidemark's hook.
 const HookFile = "/etc/libvirt/hooks/qemu.d/tidemark"
 
+// NotSeenToStop is in the warning of a start about the guest's former host.
+const NotSeenToStop = "was not seen to stop"
+
 // StartOptions say how a guest is started.
 //
 // A directory that has another name than its record says is a copy: a clone, or a backup that was restored next to the
@@ -230,7 +233,7 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 			r.Name, r.Permit.Host, strings.Join(u.current, ", "), hints.Command("client", "list", s.dir.Name))
 	}
 	if len(u.current)+len(u.former) > 0 {
-		s.warn("%s was not seen to stop at the host %s: make sure that it is off there", r.Name, r.Permit.Host)
+		s.warn("%s %s at the host %s: make sure that it is off there", r.Name, NotSeenToStop, r.Permit.Host)
 		s.result.Warnings = slices.Compact(s.result.Warnings)
 	}
 	return nil

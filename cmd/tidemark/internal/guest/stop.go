@@ -41,7 +41,7 @@ func Stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 		switch {
 		case !d.belongsTo(name):
 		case o.Abandon: // without its permit the hook stores nothing
-			err = errors.Join(err, host.dropPermits(ctx, d.UUID), d.handle.Destroy(ctx))
+			err = errors.Join(err, host.dropPermits(ctx, d.UUID), d.handle.DestroyHung(ctx))
 		default:
 			err = errors.Join(err, stop(ctx, site, host, name, d, o))
 		}

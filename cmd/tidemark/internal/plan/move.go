@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -333,7 +334,9 @@ func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 	}
 	machine, warnings, err := h.start(ctx, g.here)
 	for _, warning := range warnings {
-		m.leave(g, warning, "")
+		if !m.Force || !strings.Contains(warning, guest.NotSeenToStop) { // stopAll knows better
+			m.leave(g, warning, "")
+		}
 	}
 	if len(g.record.Unprotected()) > 0 && err == nil {
 		m.leave(g, "it has disks that were not protected, and have not come with it", "")

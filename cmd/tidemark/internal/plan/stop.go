@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// forcedStopTimeout limits all stops of a forced move. libvirt takes up to 15 s for a qemu that waits for its disks.
-	forcedStopTimeout = 30 * time.Second
+	// forcedStopTimeout limits the stop of one guest by force, at a host that still answers pings.
+	forcedStopTimeout = 2 * time.Minute
 	// stopsMax bounds the guests that shut down at once.
 	stopsMax = 32
 )
@@ -38,9 +38,6 @@ func (m *Move) stopAll(ctx context.Context) (possiblyRunning []string) {
 	guests := m.names(func(g *member) bool { return len(m.toStop(g)) > 0 })
 	groups := m.Plan.Order(guests)
 	if m.Force {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, forcedStopTimeout)
-		defer cancel()
 		groups = []Group{{Guests: guests}}
 	}
 	for _, group := range slices.Backward(groups) {
@@ -63,6 +60,11 @@ func (m *Move) stopAll(ctx context.Context) (possiblyRunning []string) {
 }
 
 func (m *Move) stop(ctx context.Context, g *member) {
+	if m.Force {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, forcedStopTimeout)
+		defer cancel()
+	}
 	err := m.Log.Do("stop", g.name.String(), func() (err error) {
 		for _, i := range m.toStop(g) {
 			err = errors.Join(err, m.stopAt(ctx, g, i))
