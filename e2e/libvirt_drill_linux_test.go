@@ -113,15 +113,17 @@ func TestLibvirtDrillIsIsolated(t *testing.T) {
 	}
 
 	copies := slices.DeleteFunc(l.running(), func(name string) bool { return !strings.HasPrefix(name, "drill-") })
-	const toHost = "echo from a drill | nc -w 2 $(cat /router) 7000"
+	card := strings.Fields(l.virsh("domiflist", copies[1])) // its device, type and network
+	bridge := regexp.MustCompile(`ip address='(.*?)'`).FindStringSubmatch(l.virsh("net-dumpxml", card[2]))[1]
+	toHost := "echo " + bridge + " >/router; nc -w 2 " + bridge + " 7000 </last"
 	if !l.succeedsIn(copies[0], "ip addr add 192.168.122.8/24 dev eth0") ||
 		!l.succeedsIn(copies[1], "ip addr add 192.168.122.9/24 dev eth0 && ping -c 1 -W 60 192.168.122.8") {
 		t.Error("the copies do not reach each other at static addresses")
 	}
-	if l.succeedsIn(copies[1], toHost+" || nc -w 2 192.168.122.1 7000") || textOf(l.path("heard")) != "" {
+	if l.succeedsIn(copies[1], toHost) || textOf(l.path("heard")) != "" {
 		t.Errorf("a copy has reached its host: %s", textOf(l.path("heard")))
 	}
-	l.virsh("nwfilter-binding-delete", strings.Fields(l.virsh("domiflist", copies[1]))[0])
+	l.virsh("nwfilter-binding-delete", card[0])
 	l.awaitRecord(web) // so the filter was what kept it away
 
 	l.drill(0, "removed", plan, "--clean")
@@ -196,8 +198,9 @@ func TestLibvirtDrillFails(t *testing.T) {
 	l.drill(0, "passed", l.path("a.toml"), "--at", "whole")
 
 	l.west.must("mirror", "pause", "vms/web")
-	l.east.put("vms/web/vda", 0, textBlock("newer"))
-	fails(1, "its replica is", up+"targets.data-age = '1ms'", "--at", "whole")
+	fails(1, "its replica is paused", up, "--at", "whole")
+	l.east.createImage("vms/mail/vda", "1M")
+	fails(1, "vms/mail: this site has no replica", up)
 }
 
 // What libvirt adds to a definition, and the secure boot that it chooses, must pass the allow-list.

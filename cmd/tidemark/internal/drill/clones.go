@@ -2,16 +2,20 @@ package drill
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // clonesMax bounds the clones that are being built at once, while the site also replays.
@@ -30,7 +34,7 @@ func (r *run) find(ctx context.Context) error {
 		return err
 	}
 	for _, d := range directories {
-		if d.ClonedFrom != nil && d.ClonedFrom.Drill {
+		if d.DrillSince != 0 { // made with `clone`
 			continue
 		}
 		g := newCandidate(d)
@@ -40,11 +44,34 @@ func (r *run) find(ctx context.Context) error {
 			r.guests[d.Name] = g
 		}
 	}
+	r.findUnmirrored(ctx, directories)
 	for name, err := range r.plan.Missing(slices.Collect(maps.Keys(r.guests))) {
-		r.guests[name] = newCandidate(api.Directory{Name: name})
-		r.guests[name].exclude(err)
+		r.addMissing(name, err)
 	}
 	return nil
+}
+
+// findUnmirrored fails the directories of the scope that only other sites have.
+func (r *run) findUnmirrored(ctx context.Context, here []api.Directory) {
+	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
+	defer cancel()
+	available, _ := api.MirrorAvailable.Call(ctx, r.Site.Client, api.PoolFilter{Pool: r.plan.Scope.Pool}) // a drill needs no other site
+	for _, row := range available.Directories {
+		switch name, err := admin.ParseDirectory(row.Directory); {
+		case row.Directory == "":
+			r.report.Notes = append(r.report.Notes, "another site could not be asked for guests that have no replica here: "+row.Error)
+		case err != nil, !r.plan.Scope.Has(name), slices.ContainsFunc(here, func(d api.Directory) bool { return d.Name == row.Directory }):
+		case strings.HasPrefix(row.Reason, api.ReasonRemovedHere):
+			r.report.Notes = append(r.report.Notes, row.Directory+" was left out: "+row.Reason)
+		default:
+			r.addMissing(row.Directory, fmt.Errorf("this site has no replica of it: see `%s`", hints.Command("mirror", "available")))
+		}
+	}
+}
+
+func (r *run) addMissing(name string, why error) {
+	r.guests[name] = newCandidate(api.Directory{Name: name})
+	r.guests[name].exclude(why)
 }
 
 // inspect looks at a directory as it is now. It returns a reason if the directory has no guest to try.

@@ -1,25 +1,19 @@
 package drill
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/guest/definition"
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/cmd/tidemark/internal/plan"
 	"tidemark/events"
-	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 )
-
-// dataAgeDefault is how old a replica may be if the plan has no target.
-const dataAgeDefault = 15 * time.Minute
 
 // candidate is a guest on its way through a drill. Each step sets the next of its fields, or excludes it.
 type candidate struct {
@@ -50,13 +44,9 @@ func (g *candidate) problem(format string, args ...any) {
 
 // assessReplica fails a guest whose copy at this site is not being kept current. It is started all the same.
 func (g *candidate) assessReplica(s api.Status, targets plan.Targets, now time.Time) {
-	see := hints.Command("mirror", "status", g.source.Name)
-	switch age, limit := admin.DataAge(s, now), cmp.Or(targets.DataAge, dataAgeDefault); {
-	case s.Split != nil, s.Replaced != nil:
-		g.problem("this site's copy no longer follows the primary: see `%s`", see)
-	case age > limit:
-		g.problem("its replica is %s old, and may be %s: see `%s`", quantity.Seconds(age.Seconds()), quantity.Seconds(limit.Seconds()), see)
-	case s.Role == events.Master:
+	if flaw := targets.ReplicaFlaw(g.source, s, now); flaw != "" {
+		g.problem("%s: see `%s`", flaw, hints.Command("mirror", "status", g.source.Name))
+	} else if s.Role == events.Master {
 		g.Notes = append(g.Notes, "this site is its primary, so the drill shows nothing about a replica")
 	}
 }

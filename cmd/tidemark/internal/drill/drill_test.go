@@ -60,7 +60,7 @@ func TestStaleReplicaFails(t *testing.T) {
 		{idle, time.Second, ""},
 		{cutOff, 0, "old"},
 		{cutOff, 2 * time.Hour, ""},
-		{api.Status{Role: events.Master, Replaced: &api.Replacement{}}, 0, "no longer follows"},
+		{api.Status{Role: events.Master, Replaced: &api.Replacement{}}, 0, "another history"},
 	} {
 		g := newCandidate(api.Directory{Name: "vms/a"})
 		g.assessReplica(c.status, plan.Targets{DataAge: c.target}, cutOff.Applied.Time.Time().Add(time.Hour))

@@ -140,8 +140,16 @@ func (a *assessment) checkGuest(g *member) {
 }
 
 func (a *assessment) checkReplica(g *member) {
-	c, why := g.copy, ""
-	switch limit := cmp.Or(a.survey.Plan.Targets.DataAge, dataAgeDefault+time.Duration(c.Delay)*time.Second); {
+	a.Problems.Add(g.name.String(), g.copy.flaw(a.survey.Plan.Targets), hints.Command("mirror", "status", g.name.Pool))
+}
+
+// ReplicaFlaw says why a site's copy of a directory is not fit for a recovery, or returns "".
+func (t Targets) ReplicaFlaw(d api.Directory, s api.Status, now time.Time) string {
+	return localCopy{Directory: d, status: s, age: admin.DataAge(s, now)}.flaw(t)
+}
+
+func (c localCopy) flaw(t Targets) (why string) {
+	switch limit := cmp.Or(t.DataAge, dataAgeDefault+time.Duration(c.Delay)*time.Second); {
 	case c.primary():
 	case c.status.Role == "":
 		why = "its copy here does not answer"
@@ -154,7 +162,7 @@ func (a *assessment) checkReplica(g *member) {
 	case c.age > limit:
 		why = "its replica is stale: the data is older than " + quantity.Seconds(limit.Seconds())
 	}
-	a.Problems.Add(g.name.String(), why, hints.Command("mirror", "status", g.name.Pool))
+	return why
 }
 
 // checkStoppable makes sure that a planned move knows where a guest runs.
