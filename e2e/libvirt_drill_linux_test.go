@@ -209,8 +209,7 @@ func TestLibvirtDrillKeepsTheHardware(t *testing.T) {
 	d := libvirtDomain{name: "desk", devices: `<graphics type='vnc' autoport='yes'/><sound model='ich9'/><input type='tablet' bus='usb'/>
 		<disk device='cdrom'><target dev='sdb' bus='sata'/></disk><rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>
 		<watchdog model='i6300esb'/><tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>`}
-	l.define(d)
-	l.virsh("undefine", d.name)
+	l.shell("qemu-img create -f qcow2 " + d.file(0) + " 64M")
 	l.virsh("define", l.write("desk.xml", strings.NewReplacer("<os>", "<genid/><clock offset='localtime'/><os firmware='efi'>", "'pc'", "'q35'",
 		"<controller type='usb' model='none'/><memballoon model='none'/>", "").Replace(d.xml())))
 	l.protectAndMirror(d.name)
