@@ -39,12 +39,10 @@ type Definition struct {
 	omitted  omissions
 }
 
-// Disk is a drive of a stored definition. Export and Device say where it was, and are not trusted.
+// Disk is a drive of a stored definition.
 type Disk struct {
 	Target    string // such as vda
 	Removable bool   // a drive for CDs or floppies
-	Export    string // if it was on an NBD server
-	Device    string // if it was a block device
 }
 
 // Interface is a network card of a stored definition.
@@ -139,7 +137,6 @@ type Options struct {
 	// the emulator and the firmware. If they are nil, the type stays and libvirt chooses the emulator.
 	Capabilities *libvirtxml.DomainCaps
 	Variables    []byte // the stored UEFI variables, if any: the firmware must match them
-	NVRAM        string // the file that the caller writes them to; empty for libvirt's default
 
 	Disks    map[string]Source  // by target; only images of the directory that is being started
 	Networks map[string]Network // by the stored network's name; each one needs an entry
@@ -147,10 +144,9 @@ type Options struct {
 
 // Domain is a definition that is safe to give to libvirt.
 type Domain struct {
-	Name, UUID   string
-	XML          string
-	Omitted      []string // what was left out, as printable text
-	MissingDisks []string // the targets of fixed disks that have no source in the options, and were left out
+	Name, UUID string
+	XML        string
+	Omitted    []string // what was left out, as printable text
 }
 
 // Build makes the domain for one host.
@@ -174,7 +170,7 @@ func (d *Definition) Build(o Options) (Domain, error) {
 	if err := attachNetworks(devices, o.Networks); err != nil {
 		return Domain{}, err
 	}
-	built.MissingDisks = attachDisks(devices, o.Disks, &omitted)
+	attachDisks(devices, o.Disks, &omitted)
 	for _, screen := range devices.all("graphics") {
 		listenOnLoopback(screen, &omitted)
 	}

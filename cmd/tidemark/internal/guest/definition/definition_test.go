@@ -18,9 +18,9 @@ func thisHost() Options {
 		Capabilities: &libvirtxml.DomainCaps{
 			Domain: "kvm", Path: "/new/qemu", OS: &libvirtxml.DomainCapsOS{Loader: &libvirtxml.DomainCapsOSLoader{Values: debian}},
 		},
-		Variables: make([]byte, variables4M), NVRAM: "/new/win_VARS.fd",
-		Disks:    map[string]Source{"vda": {Export: "vms/web/vda", Socket: "/new/nbd"}, "sda": {Device: "/new/sda"}},
-		Networks: map[string]Network{"default": {Name: "default"}, "br0": {Kind: Bridge, Name: "br0"}},
+		Variables: make([]byte, variables4M),
+		Disks:     map[string]Source{"vda": {Export: "vms/web/vda", Socket: "/new/nbd"}, "sda": {Device: "/new/sda"}},
+		Networks:  map[string]Network{"default": {Name: "default"}, "br0": {Kind: Bridge, Name: "br0"}},
 	}
 }
 
@@ -63,7 +63,7 @@ func TestOrdinaryGuestStaysTheSameMachine(t *testing.T) {
 		if name == "windows" && !strings.Contains(got.Metadata.XML, "microsoft.com/win/11") {
 			t.Errorf("virt-manager no longer knows the system: %s", got.Metadata.XML)
 		}
-		got.Metadata = want.Metadata
+		got.Metadata, want.OS.NVRam = want.Metadata, nil // libvirt chooses that file
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("%s: %s", name, diff)
 		}
@@ -76,7 +76,7 @@ func TestNeedsOfAGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d.Memory != 4<<30 || d.VCPUs != 4 || !d.UEFI || !d.TPM || d.Agent || !d.Screen ||
-		!slices.Equal(d.Disks, []Disk{{Target: "sda", Device: "/old/sda"}, {Target: "sdb", Removable: true}}) ||
+		!slices.Equal(d.Disks, []Disk{{Target: "sda"}, {Target: "sdb", Removable: true}}) ||
 		!slices.Equal(d.Interfaces, []Interface{{"52:54:00:aa:bb:cc", Network{Kind: Virtual, Name: "default"}}}) {
 		t.Errorf("%+v", d)
 	}
@@ -183,7 +183,7 @@ func TestFirmwareMatchesTheVariables(t *testing.T) {
 		{secure, large, debian, "<smm state='on'/>"},
 		{secure, nil, debian, "enabled='yes' name='secure-boot'"},
 		{plain, large, rhel, "/r/OVMF_CODE.fd<"},
-		{plain, qcow2(0, 0), fedora, "<nvram format='qcow2'>"},
+		{plain, qcow2(0, 0), fedora, "<nvram format='qcow2'/>"},
 		{plain, qcow2(120, 0), fedora, "refers to another file"},
 		{plain, qcow2(0, 4), fedora, "refers to another file"},
 		{plain, large, fedora, "no UEFI firmware"},
@@ -218,7 +218,7 @@ func FuzzBuild(f *testing.F) {
 		f.Add(minimal(c.parent, c.xml))
 	}
 	o := thisHost()
-	ours := append([]string{"/new/qemu", "/new/nbd", "/new/sda", o.NVRAM, "vms/web/vda", "/dev/urandom", "/dev/random"}, debian...)
+	ours := append([]string{"/new/qemu", "/new/nbd", "/new/sda", "vms/web/vda", "/dev/urandom", "/dev/random"}, debian...)
 	free := []string{"name.", "title.", "description.", "entry.", "os.id", "graphics.passwd", "clock.timezone", "cell.cpus"}
 	f.Fuzz(func(t *testing.T, stored string) {
 		built, err := build(stored, o)

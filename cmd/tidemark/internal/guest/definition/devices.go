@@ -16,13 +16,12 @@ import (
 // reconnectSeconds is how long qemu holds a guest's requests while its NBD server is away.
 const reconnectSeconds = 300
 
-// Source says how a host reaches an image: as a device, or as an export at a socket or a TCP address.
+// Source says how a host reaches an image: as a device, or as an export at a socket.
 type Source struct {
-	Device     string
-	Export     string
-	Socket     string
-	Host, Port string
-	Reconnect  bool // libvirt has <reconnect> for NBD from version 9.2
+	Device    string
+	Export    string
+	Socket    string
+	Reconnect bool // libvirt has <reconnect> for NBD from version 9.2
 }
 
 // Attach returns disk with s as its source. What the guest sees of the disk stays.
@@ -59,9 +58,6 @@ func (s Source) attach(disk *element) {
 		return
 	}
 	server := newElement("host", "transport", "unix", "socket", s.Socket)
-	if s.Socket == "" {
-		server = newElement("host", "name", s.Host, "port", s.Port)
-	}
 	source := newElement("source", "protocol", "nbd", "name", s.Export).add(server)
 	if s.Reconnect {
 		source.add(newElement("reconnect", "delay", strconv.Itoa(reconnectSeconds)))
@@ -83,15 +79,9 @@ func detach(e *element, omitted *omissions) {
 	}
 	switch e.name {
 	case "disk":
-		origin := newElement("origin", "device", source.get("dev"))
-		if source.get("protocol") == "nbd" {
-			origin.set("export", source.get("name"))
-		}
 		if cmp.Or(source.get("file"), source.get("dev"), source.get("name"), source.get("volume"), source.get("dir")) != "" {
-			origin.set("medium", "yes")
+			e.ensure("medium")
 		}
-		e.remove("origin")
-		e.add(origin)
 	case "serial", "console", "parallel":
 		replace("pty", "null", "vc")
 	case "audio":
@@ -112,20 +102,17 @@ func detach(e *element, omitted *omissions) {
 }
 
 func storedDisk(e *element) Disk {
-	origin, kind := e.child("origin"), e.get("device")
-	return Disk{
-		Target: e.child("target").get("dev"), Removable: kind == "cdrom" || kind == "floppy",
-		Export: origin.get("export"), Device: origin.get("device"),
-	}
+	kind := e.get("device")
+	return Disk{Target: e.child("target").get("dev"), Removable: kind == "cdrom" || kind == "floppy"}
 }
 
-func attachDisks(devices *element, sources map[string]Source, omitted *omissions) (missing []string) {
+func attachDisks(devices *element, sources map[string]Source, omitted *omissions) {
 	devices.children = slices.DeleteFunc(devices.children, func(e *element) bool {
 		if e.name != "disk" {
 			return false
 		}
-		disk, loaded := storedDisk(e), e.child("origin").get("medium") != ""
-		e.remove("origin")
+		disk, loaded := storedDisk(e), e.child("medium") != nil
+		e.remove("medium")
 		source, found := sources[disk.Target]
 		switch {
 		case found:
@@ -139,12 +126,10 @@ func attachDisks(devices *element, sources map[string]Source, omitted *omissions
 			}
 		default:
 			omitted.add("disk " + disk.Target + " (not an image of this directory)")
-			missing = append(missing, disk.Target)
 			return true
 		}
 		return false
 	})
-	return missing
 }
 
 // NetworkKind is libvirt's type of an interface.

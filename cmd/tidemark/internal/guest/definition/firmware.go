@@ -55,9 +55,6 @@ func (f firmware) install(root *element, o Options) error {
 	if f.secure {
 		root.ensure("features").ensure("smm").set("state", "on")
 	}
-	if o.NVRAM != "" {
-		system.ensure("nvram").text = o.NVRAM
-	}
 	if len(o.Variables) == 0 { // any layout will do, so libvirt chooses
 		system.set("firmware", "efi")
 		features := system.ensure("firmware").add(newElement("feature", "name", "secure-boot", "enabled", yesNo(f.secure)))
@@ -79,6 +76,12 @@ func (f firmware) install(root *element, o Options) error {
 	}
 	system.add(loader)
 	return nil
+}
+
+// CheckVariables refuses stored UEFI variables that would make qemu open another file.
+func CheckVariables(file []byte) error {
+	_, _, err := inspectVariables(file)
+	return err
 }
 
 // inspectVariables returns the size that the guest sees, and the file's format unless that is raw.
