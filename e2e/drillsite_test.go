@@ -162,6 +162,64 @@ func TestDrillClonesTouchNothingElse(t *testing.T) {
 	})
 }
 
+func TestDrillAtAClusterThatLosesTheClonesNode(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "west")
+	c.start(c.nodes...)
+	c.nodes[0].createDrillable()
+	c.keepThrice("vms/a")
+	owner := c.owner("vms/a/disk", c.nodes...)
+	others := c.but(owner)
+	d := others[0].drillSender(t)
+	d.begin(0, 0)
+	clone := d.clone("vms/a")
+	if out := others[0].run("status"); contains(out.stdout+out.stderr, "drill-") {
+		t.Error(out)
+	}
+	owner.kill()
+	owner = c.owner("vms/a/disk", others...)
+	d.remove(clone)
+	clone = d.clone("vms/a")
+	d.must(owner.hasWrite(clone.Name+"/disk", acknowledgedWrite{data: textBlock("real")}))
+	d.remove(clone)
+}
+
+func TestDrillAfterARestoreOfTheSitesArchive(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, "west")
+	s.createDrillable()
+	d := s.drillSender(t)
+	clone := d.clone("vms/a")
+	d.end(2, "")
+	s.terminate()
+	restore := s.backUp(t)
+	s.start()
+	s.drillSender(t).remove(clone)
+	s.terminate()
+	restore()
+	s.start()
+	if got := query[drillStatus](s, "status").Drills; len(got) != 1 || !got[0].Last.Passed || len(got[0].Clones) != 1 {
+		t.Errorf("%+v", got)
+	}
+	d = s.drillSender(t)
+	d.remove(clone)
+	d.must(s.hasWrite(d.clone("vms/a").Name+"/disk", acknowledgedWrite{data: textBlock("real")}))
+}
+
+// No hook can vouch for a record, and none needs to.
+func TestGuestsRecordDoesNotPreventAFreeze(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, "east")
+	s.createImage("vms/a/disk", "1MiB")
+	s.createImage("vms/a/"+api.GuestImage, "1MiB")
+	writer := s.dial("vms/a/" + api.GuestImage)
+	defer hangUp(writer)
+	if err := writer.WriteAt(t.Context(), textBlock("record"), 0, true); err != nil {
+		t.Fatal(err)
+	}
+	s.must("snap", "create", "vms/a@frozen", "--freeze")
+}
+
 func TestDrillLeavesSpaceForMirroring(t *testing.T) {
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.Full = 3 * time.Second })

@@ -100,14 +100,21 @@ func (f *Freeze) plan(ctx context.Context, r api.SnapRequest) ([]Host, error) {
 	if err = cmp.Or(f.cfg.Checks.Allow(intent), err); err != nil {
 		return nil, err
 	}
-	for _, image := range intent.Images {
+	disks := f.withoutRecord(intent.Images)
+	for _, image := range disks {
 		f.writers[image] = f.cfg.Sessions.Writers(image)
 	}
-	hosts, err := f.cfg.Hosts(intent.Images)
+	hosts, err := f.cfg.Hosts(disks)
 	if err != nil {
 		return nil, errCannotFreeze(err)
 	}
 	return hosts, nil
+}
+
+// withoutRecord leaves out a guest's record, which is whole after each write, and for which no hook could vouch.
+func (c *Coordinator) withoutRecord(images []events.ImageID) []events.ImageID {
+	record, found := c.cfg.Copy.Store.Lookup(api.GuestImage)
+	return slices.DeleteFunc(slices.Clone(images), func(id events.ImageID) bool { return found && id == record.ID() })
 }
 
 func (c *Coordinator) checkRevision() error {
@@ -122,7 +129,7 @@ func (f *Freeze) Cancel() {
 
 // End thaws the hosts, and records that the snapshots that were taken meanwhile are frozen, or returns why they are not.
 func (f *Freeze) End(ctx context.Context, taken events.SnapshotsCreated) error {
-	writers := f.checkWriters(taken.Images) // before the thaw, after which any may come
+	writers := f.checkWriters(f.withoutRecord(taken.Images)) // before the thaw, after which any may come
 	err := f.hosts.end()
 	<-f.turn
 	if err = cmp.Or(err, writers); err != nil {
