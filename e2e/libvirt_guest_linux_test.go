@@ -79,6 +79,31 @@ func TestLibvirtGuestRunsAtOneHost(t *testing.T) {
 	}
 }
 
+func TestLibvirtGuestWhoseDirectoryChanges(t *testing.T) {
+	needLibvirt(t)
+	east, west := pair(t)
+	h := startLibvirtHost(t, "hv", east)
+	h.protectWeb(east, libvirtDomain{})
+	east.must("snap", "create", "vms/web@before")
+	h.qemuIO("web", 0, "write -P 7 1M 4k")
+	h.virsh("managedsave", "web")
+	east.must("snap", "create", "vms/web@saved")
+	east.terminate()
+	east.start()
+	h.virsh("start", "web")
+	h.virsh("managedsave", "web")
+	east.mustUnused("snap", "rollback", "vms/web/vda@before")
+	h.virshFails("since its memory was saved", "start", "web")
+	h.virsh("start", "--paused", "--force-boot", "web")
+	h.virsh("destroy", "web")
+
+	west.must("mirror", "add", "vms/web")
+	awaitLevel(t, east, west, "vms/web")
+	h.guestSays(west, 1, "TIDEMARK_CONTEXT", "sync")
+	east.mustUnused("image", "rename", "vms/web/vda", "other")
+	h.guestSays(east, 1, "is missing", "sync")
+}
+
 func TestLibvirtGuestMigrates(t *testing.T) {
 	east, first, second := guestAtTwoHosts(t, false)
 	second.shell("hostname other") // libvirt demands it
@@ -154,7 +179,7 @@ func TestLibvirtGuestFailsOverAndBack(t *testing.T) {
 	east.awaitState("vms/web", "replaying")
 	west.must("mirror", "demote", "vms/web")
 	home.check(unless(back.exitCode(t) == 0, "the fail-back: %s", back.lastWords()))
-	home.guestSays(east, 0, "started", "start", "vms/web")
+	home.guestSays(east, 0, "may lack the last writes", "start", "vms/web")
 	home.qemuIO("web", 0, "read -P 8 2M 4k")
 	for disk := range 3 {
 		home.qemuIO("web", disk, "write -P 9 3M 4k")

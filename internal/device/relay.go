@@ -53,11 +53,17 @@ func ask(ctx context.Context, socket string, req deviceproto.Request) (reply dev
 		err = fault.New(fault.Busy, "%w", &HeldError{Message: reply.Message, Client: reply.Writer.Client, Name: reply.Writer.Name})
 	case reply.Code != "":
 		err = fault.New(reply.Code, "%s", reply.Message)
-	case err == nil && req.Verb != deviceproto.Unmap:
+	case err == nil && (req.Verb == deviceproto.Map || req.Verb == deviceproto.Resume):
 		return reply, conn, nil
 	}
 	_ = conn.Close() // it carries nothing more
 	return reply, nil, err
+}
+
+// ContentVersion asks a gateway for a text that stays the same while a name means the same image with the same content.
+func ContentVersion(ctx context.Context, socket, image string) (string, error) {
+	reply, _, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Inspect, Image: image})
+	return reply.Identity.UUID() + " " + reply.Content.String(), err
 }
 
 // request is a request of the kernel.

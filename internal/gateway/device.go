@@ -28,11 +28,11 @@ var errNotMapped = fault.New(deviceproto.Ended, "the gateway no longer has the i
 
 // ServeHelper answers a request of package deviceproto. It implements [nbd.Config].Private, and needs [Config.Gateway].
 func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.Device) {
-	s, err := c.serveHelper(ctx, request)
+	var reply deviceproto.Reply
+	s, err := c.serveHelper(ctx, request, &reply)
 	if s != nil {
 		return asJSON(s.reply)(nil), s
 	}
-	var reply deviceproto.Reply
 	if err != nil {
 		reply.Code, reply.Message = fault.CodeOf(err), err.Error()
 	}
@@ -45,9 +45,10 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 	return asJSON(reply)(nil), nil
 }
 
-func (c *Client) serveHelper(ctx context.Context, request []byte) (*deviceSession, error) {
+// serveHelper returns a session, which has its own reply, or else may fill reply.
+func (c *Client) serveHelper(ctx context.Context, request []byte, reply *deviceproto.Reply) (*deviceSession, error) {
 	var req deviceproto.Request
-	if err := json.Unmarshal(request, &req); err != nil || req.ID == "" || len(req.ID) > deviceproto.IDMax {
+	if err := json.Unmarshal(request, &req); err != nil || req.ID == "" && req.Verb != deviceproto.Inspect || len(req.ID) > deviceproto.IDMax {
 		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
 	}
 	name, err := events.ParseImage(req.Image)
@@ -63,6 +64,9 @@ func (c *Client) serveHelper(ctx context.Context, request []byte) (*deviceSessio
 			return nil, err
 		}
 		return l.resumeMapping(ctx, m, req.Image)
+	case deviceproto.Inspect:
+		*reply, err = c.inspect(ctx, name)
+		return nil, err
 	case deviceproto.Unmap:
 		if f := req.Failed; f != nil {
 			c.losses.Reported(loss.Image{History: f.History, ID: f.Image})
@@ -70,6 +74,28 @@ func (c *Client) serveHelper(ctx context.Context, request []byte) (*deviceSessio
 		return nil, c.unmap(ctx, name.DirectoryName, req.ID)
 	}
 	return nil, fault.New(fault.Usage, "this gateway has no request %.20q for devices: upgrade it", req.Verb)
+}
+
+// inspect is [deviceproto.Inspect].
+func (c *Client) inspect(ctx context.Context, name events.ImageName) (reply deviceproto.Reply, _ error) {
+	d, err := c.Directory(ctx, name.DirectoryName)
+	if err != nil {
+		return reply, err
+	}
+	defer d.Close()
+	image, err := d.Open(ctx, name.Image, name.Snapshot, true)
+	if err != nil {
+		return reply, err
+	}
+	defer func() { _ = image.Close(ctx) }() // it has not written
+	opened, err := d.link.describe(ctx, image.hold, clientproto.LookupRequest{Content: true})
+	if opened.Content != nil {
+		reply.Content = *opened.Content
+	}
+	d.link.mu.Lock()
+	defer d.link.unlock()
+	reply.Identity = d.link.identityOf(image.hold)
+	return reply, err
 }
 
 // findMapping returns a mapping with its link. It starts no link, because one with a mapping never leaves.

@@ -24,6 +24,8 @@ const (
 	Resume Verb = "resume"
 	// Unmap flushes and ends a mapping. It succeeds if there is none. [Ended] means that only the flush has failed.
 	Unmap Verb = "unmap"
+	// Inspect returns an image's identity and content, and needs no mapping. A gateway of release 0.3.0 refuses it.
+	Inspect Verb = "inspect"
 )
 
 // Ended is the code of the error that says that a mapping has ended for good.
@@ -84,6 +86,8 @@ type Reply struct {
 	Identity Identity `json:"identity,omitzero"`
 	Size     uint64   `json:"size,omitempty"`     // bytes
 	NewName  string   `json:"new_name,omitempty"` // set if the image was renamed while it was mapped
+	// Content answers [Inspect]. It changes with each write, rollback or restore.
+	Content events.Position `json:"content,omitzero"`
 
 	Code    fault.Code `json:"code,omitempty"` // set if the request has failed
 	Message string     `json:"message,omitempty"`

@@ -29,10 +29,8 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	for _, disk := range s.stored.Disks {
-		if _, found := s.dir.image(disk.Image); disk.Image != "" && !found {
-			return "", fault.New(fault.NotFound, "the image %s, which is the guest's disk %s, is missing", s.dir.name.Join(disk.Image), disk.Target)
-		}
+	if err := s.dir.checkDisks(s.stored); err != nil {
+		return "", err
 	}
 	if err := s.checkFirmwareIsFree(ctx, stored); err != nil {
 		return "", err

@@ -28,6 +28,9 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 	}
 	setPhase := func(r *record.Record) { r.Phase = phase }
 	if phase != record.Released {
+		if err := dir.checkLasting(); err != nil {
+			return err
+		}
 		if err := enroll(ctx, dir, host, d); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/device"
 	"tidemark/internal/status/hints"
 )
 
@@ -48,8 +49,9 @@ type HookCall struct {
 
 // hook is one call for a protected domain. It must not call libvirt, which waits for it.
 type hook struct {
-	files localFiles
-	dial  func(_ context.Context, _ Label, image string) (export, error)
+	files   localFiles
+	dial    func(_ context.Context, _ Label, image string) (export, error)
+	version func(_ context.Context, gateway, image string) (string, error)
 
 	timeout time.Duration
 	domain  domain
@@ -58,7 +60,7 @@ type hook struct {
 
 // Hook returns an error if the domain must not start at this host.
 func Hook(ctx context.Context, call HookCall) error {
-	return (&hook{dial: dialGateway}).run(ctx, call)
+	return (&hook{dial: dialGateway, version: device.ContentVersion}).run(ctx, call)
 }
 
 func (h *hook) run(ctx context.Context, call HookCall) (err error) {
@@ -112,7 +114,7 @@ func (h *hook) enter(s stage) error {
 }
 
 // admit calls f if this host may run the guest.
-func (h *hook) admit(ctx context.Context, f func(record.Record) error) error {
+func (h *hook) admit(ctx context.Context, f func(context.Context, record.Record) error) error {
 	if len(h.permits.names) == 0 {
 		return notPermitted(h.domain, record.Record{})
 	}
@@ -120,7 +122,7 @@ func (h *hook) admit(ctx context.Context, f func(record.Record) error) error {
 		if !h.permits.holds(r.Permit) || r.Incoming.Token != "" {
 			return errors.Join(notPermitted(h.domain, r), h.permits.dropEarlier(ctx, r))
 		}
-		return f(r)
+		return f(ctx, r)
 	})
 }
 
@@ -128,13 +130,7 @@ func (h *hook) restore(ctx context.Context) error {
 	if err := h.enter(starting); err != nil {
 		return err
 	}
-	return h.admit(ctx, func(r record.Record) error {
-		if !h.permits.basedOn(r) {
-			return fault.New(fault.Busy, "the disks of %s have changed since its memory was saved: `%s` boots it without that memory",
-				h.domain.Name, hints.Words("virsh", "start", "--force-boot", h.domain.Name))
-		}
-		return nil
-	})
+	return h.admit(ctx, h.checkMemory)
 }
 
 func (h *hook) prepare(ctx context.Context) error {
@@ -143,7 +139,7 @@ func (h *hook) prepare(ctx context.Context) error {
 		return err
 	}
 	if !migrating {
-		return h.admit(ctx, func(r record.Record) error {
+		return h.admit(ctx, func(ctx context.Context, r record.Record) error {
 			if !h.permits.used(r.Permit) {
 				if err := h.acceptLosses(ctx); err != nil {
 					return err
@@ -204,17 +200,20 @@ func (h *hook) started(ctx context.Context) error {
 			return err
 		case live:
 			return h.withRecord(ctx, func(ctx context.Context, image record.Device, _ record.Record) error {
-				return errors.Join(h.rewrite(ctx, image, h.beginMigration), h.enter(settled))
+				return errors.Join(h.rewrite(ctx, image, h.beginMigration), h.settle(ctx))
 			})
 		}
 	}
-	return h.admit(ctx, func(record.Record) error { return h.enter(settled) })
+	return h.admit(ctx, func(ctx context.Context, _ record.Record) error { return h.settle(ctx) })
 }
 
 func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Record, error) {
 	hostname, err := os.Hostname()
 	if err != nil {
 		return r, err
+	}
+	if r.Permit.Token == "" { // the source runs it without a permit
+		return r, notPermitted(h.domain, r)
 	}
 	if r.Incoming.Token != "" && !h.permits.holds(r.Incoming) { // it is not known which of two hosts is the source
 		return r, fault.New(fault.Busy, "the record of %s has an unfinished migration to the host %s: first run `%s` where the guest runs",
@@ -244,9 +243,13 @@ func (h *hook) release(ctx context.Context, reason string) error {
 	}
 	h.timeout = min(h.timeout, briefTimeout)
 	return h.withRecord(ctx, func(ctx context.Context, image record.Device, r record.Record) error {
-		if next, err := stopped(ctx, r); err != nil || !(update{old: r, next: next}).changes() { // even the lock is a write
+		next, err := stopped(ctx, r)
+		if err == nil && (update{old: r, next: next}).changes() { // even the lock is a write
+			err = h.rewrite(ctx, image, stopped)
+		}
+		if !h.permits.holds(next.Permit) {
 			return err
 		}
-		return h.rewrite(ctx, image, stopped)
+		return errors.Join(err, h.noteDisks(ctx, reason))
 	})
 }

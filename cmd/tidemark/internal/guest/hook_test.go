@@ -29,7 +29,14 @@ type fakeExport struct {
 	data           []byte
 	writes, failAt int
 	readOnly, down bool
+	losses         map[string]int // by image
+	version        string         // of every disk
 }
+
+// lostExport is a session of an image with a loss.
+type lostExport struct{ export }
+
+func (lostExport) ReadAt(context.Context, []byte, uint64) error { return errors.New("EIO") }
 
 func (e *fakeExport) ReadOnly() bool            { return e.readOnly }
 func (*fakeExport) Close(context.Context) error { return nil }
@@ -92,14 +99,19 @@ func (h *hookHost) takeOver() {
 
 // call makes calls of the hook, up to the first that fails.
 func (h *hookHost) call(operations string) error {
-	dial := func(context.Context, Label, string) (export, error) {
+	dial := func(_ context.Context, _ Label, image string) (export, error) {
 		if h.image.down {
 			return nil, errors.New("down")
 		}
+		if h.image.losses[image] > 0 {
+			h.image.losses[image]--
+			return lostExport{h.image}, nil
+		}
 		return h.image, nil
 	}
+	version := func(context.Context, string, string) (string, error) { return h.image.version, nil }
 	for operation := range strings.FieldsSeq(operations) {
-		if err := (&hook{files: h.files, dial: dial}).run(h.t.Context(), HookCall{operation, "-", h.xml, time.Hour}); err != nil {
+		if err := (&hook{files: h.files, dial: dial, version: version}).run(h.t.Context(), HookCall{operation, "-", h.xml, time.Hour}); err != nil {
 			return err
 		}
 	}
@@ -229,4 +241,38 @@ func TestHookRefusesVariablesThatNameAFile(t *testing.T) {
 	if err := a.call("prepare"); err == nil || !strings.Contains(err.Error(), "another file") {
 		t.Fatal(err)
 	}
+}
+
+func TestSavedMemoryNeedsTheDisksThatItLeft(t *testing.T) {
+	a, _ := twoHookHosts(t)
+	a.must(a.call("prepare started release restore prepare started"))
+	a.image.version = "written by the guest"
+	a.must(a.call("release restore prepare started release"))
+	a.image.version = "rolled back"
+	a.refuses(fault.Busy, "restore")
+	a.refuses(fault.Busy, "release restore") // libvirt also releases a domain that it could not prepare
+	a.must(a.call("prepare started release restore"))
+}
+
+func TestHookEndsLossesOnlyForAnUnusedPermitAndNotesThem(t *testing.T) {
+	a, _ := twoHookHosts(t)
+	note := permitFolder + "/" + webUUID + "-" + lossNote
+	a.must(a.call("prepare started release"))
+	a.image.losses = map[string]int{"vda": 2, record.ImageName: 1}
+	if a.must(a.call("prepare started release")); a.image.losses["vda"] != 2 || a.files.exists(note) {
+		t.Fatal("a plain start has hidden a loss from the guest")
+	}
+	a.takeOver()
+	if a.must(a.call("prepare")); a.image.losses["vda"] != 0 || !a.files.exists(note) {
+		t.Fatalf("the losses %v remain, or were not noted", a.image.losses)
+	}
+}
+
+func TestGuestThatNoHostMayRunCannotMigrate(t *testing.T) {
+	_, b := twoHookHosts(t)
+	r := b.record()
+	r.Permit.Token = ""
+	b.store(r)
+	b.qemuHas("-incoming")
+	b.refuses(fault.Fenced, "migrate prepare started")
 }

@@ -58,7 +58,7 @@ func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.De
 	}
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	image, err := h.dial(dialing, l, record.ImageName)
+	image, _, err := h.open(dialing, record.ImageName) // a lost write leaves an earlier record, which is whole
 	if err != nil {
 		if dialing.Err() != nil {
 			_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
@@ -87,24 +87,39 @@ func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.De
 
 // acceptLosses ends the losses that this host's gateway remembers of the guest's earlier run, as after a forced
 // fail-over. The guest now boots after a [Start], or arrives from another host, so it expects none of those writes.
-// A loss ends when a client has got EIO and disconnects.
+// The error that it takes was meant for a person, so it leaves a note, which [Start] reports.
 func (h *hook) acceptLosses(ctx context.Context) error {
-	const attempts = 3 // lost writes and a lost right to write are a loss each
-	ctx, cancel := context.WithTimeout(ctx, h.timeout)
-	defer cancel()
-	l := h.domain.label()
-	for _, disk := range h.domain.disks(l) {
-		for left := attempts; disk.Image != "" && left > 0; left-- {
-			image, err := h.dial(ctx, l, disk.Image)
-			if err != nil {
+	for _, disk := range h.domain.disks(h.domain.label()) {
+		if disk.Image == "" {
+			continue
+		}
+		image, hadLoss, err := h.open(ctx, disk.Image)
+		if err != nil {
+			return err
+		}
+		if _ = image.Close(ctx); hadLoss { // it has not written
+			if err := h.files.Touch(ctx, h.permits.noteFile(lossNote)); err != nil {
 				return err
-			}
-			if errors.Join(image.ReadAt(ctx, make([]byte, 512), 0), image.Close(ctx)) == nil {
-				break
 			}
 		}
 	}
-	return nil // an error that remains is the disk's own, and the guest gets it
+	return nil
+}
+
+// open connects to an image, and ends its losses: a loss ends when a client has got EIO and disconnects. An error that
+// remains is the image's own, and its next reader gets it.
+func (h *hook) open(ctx context.Context, name string) (_ export, hadLoss bool, _ error) {
+	const lossesMax = 3 // lost writes and a lost right to write are a loss each
+	for losses := 0; ; losses++ {
+		image, err := h.dial(ctx, h.domain.label(), name)
+		if err != nil {
+			return nil, false, err
+		}
+		if err := image.ReadAt(ctx, make([]byte, 512), 0); err == nil || losses == lossesMax {
+			return image, err == nil && losses > 0, nil
+		}
+		_ = image.Close(ctx) // it has not written
+	}
 }
 
 // rewrite changes the record under its lock.

@@ -33,7 +33,11 @@ func (h Host) dropPermits(ctx context.Context, uuid string) error {
 	if err != nil {
 		return err
 	}
-	return p.drop(ctx, func(string) bool { return true })
+	err = p.drop(ctx, func(string) bool { return true })
+	for _, note := range p.notes {
+		err = errors.Join(err, p.dropNote(ctx, note))
+	}
+	return err
 }
 
 // defined is a domain of a host, with the definition for its next start.

@@ -17,6 +17,12 @@ import (
 // and UUID.EPOCH.TOKEN.DIGEST for a base.
 const permitFolder = "/var/lib/libvirt/tidemark"
 
+// The hook also leaves notes there, named UUID-NOTE.
+const (
+	disksNote = "disks" // see [hook.noteDisks]
+	lossNote  = "loss"  // see [hook.acceptLosses]
+)
+
 // files are those of a hypervisor. Commands reach them through libvirt, and the hook directly.
 type files interface {
 	List(ctx context.Context, folder string) ([]string, error)
@@ -30,12 +36,26 @@ type permits struct {
 	files files
 	uuid  string
 	names []string
+	notes []string
 }
 
 func loadPermits(ctx context.Context, f files, uuid string) (*permits, error) {
 	names, err := f.List(ctx, permitFolder)
-	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, uuid+".") })
-	return &permits{f, uuid, names}, vfs.IgnoreMissing(err)
+	p := &permits{files: f, uuid: uuid}
+	for _, name := range names {
+		if note, found := strings.CutPrefix(name, uuid+"-"); found {
+			p.notes = append(p.notes, note)
+		} else if strings.HasPrefix(name, uuid+".") {
+			p.names = append(p.names, name)
+		}
+	}
+	return p, vfs.IgnoreMissing(err)
+}
+
+func (p *permits) noteFile(note string) string { return path.Join(permitFolder, p.uuid+"-"+note) }
+
+func (p *permits) dropNote(ctx context.Context, note string) error {
+	return vfs.IgnoreMissing(p.files.Remove(ctx, p.noteFile(note)))
 }
 
 func (p *permits) name(of record.Permit) string {

@@ -121,6 +121,24 @@ func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error)
 
 func (d directory) isDrill() bool { return d.ClonedFrom.DrillPlan() != "" }
 
+// checkLasting keeps real guests out of a drill's clone.
+func (d directory) checkLasting() error {
+	if d.isDrill() {
+		return fault.New(fault.Busy, "%s belongs to a drill, and the next one removes it with all that a guest has written: use a `clone` of %s", d.name, d.ClonedFrom.Name)
+	}
+	return nil
+}
+
+// checkDisks fails if an image that a record names was renamed or removed.
+func (d directory) checkDisks(r record.Record) error {
+	for _, disk := range r.Disks {
+		if _, found := d.image(disk.Image); disk.Image != "" && !found {
+			return fault.New(fault.NotFound, "the image %s, which is the guest's disk %s, is missing", d.name.Join(disk.Image), disk.Target)
+		}
+	}
+	return nil
+}
+
 // reportDisks tells the site which disks are not protected, so that it can raise a condition without reading records.
 func (d directory) reportDisks(ctx context.Context, r record.Record) error {
 	if d.isDrill() {

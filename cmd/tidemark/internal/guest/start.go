@@ -85,6 +85,9 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 	if err != nil {
 		return Started{}, err
 	}
+	if err := dir.checkLasting(); err != nil && !o.Drill {
+		return Started{}, err
+	}
 	s := &starter{dir: dir, host: host, options: o, result: Started{Directory: name.String()}}
 	if s.stored, err = dir.read(ctx); err != nil {
 		return s.result, err
@@ -152,7 +155,7 @@ func (s *starter) identify(ctx context.Context) (err error) {
 		}
 		s.warn("%s is %s, so its disks may lack some of the guest's writes", s.dir.name, r.Phase)
 	}
-	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill && r.DirectoryID != s.dir.ID
+	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill
 	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, r.Name), r.UUID, r.Unprotected()
 	if s.isCopy {
 		result.Name = cmp.Or(o.Name, path.Base(s.dir.Name))
@@ -214,7 +217,7 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 	if s.active() {
 		return fault.New(fault.Busy, "%s is migrating, or runs at this host without a permit and perhaps on outdated disks: shut it down, and repeat the command", s.local.Name)
 	}
-	if s.isCopy || s.options.Drill || s.options.Backup != "" || r.Permit.Token == "" && r.Incoming.Token == "" {
+	if s.isCopy || s.options.Backup != "" || r.Permit.Token == "" && r.Incoming.Token == "" {
 		return nil
 	}
 	var own []events.ClientID // libvirt has just shown that no guest uses their holds
@@ -315,7 +318,12 @@ func (s *starter) boot(ctx context.Context) error {
 			return errors.Join(err, d.Destroy(ctx))
 		}
 	}
-	return d.Resume(ctx)
+	if err := d.Resume(ctx); err != nil || !slices.Contains(p.notes, lossNote) {
+		return err
+	}
+	s.warn("the disks may lack the last writes of an earlier run of %s at this host: its gateway's log says why, and `%s` shows any that were kept as conflict images",
+		d.Name(), hints.Command("image", "list", s.dir.Name))
+	return p.dropNote(ctx, lossNote)
 }
 
 func (s *starter) withoutHook() error {

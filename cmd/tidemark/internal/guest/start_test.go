@@ -15,7 +15,7 @@ func TestOnlyAFailOverExcusesAnAbsentUser(t *testing.T) {
 	client := func(name, state, image string, site events.Position) api.KnownClient {
 		return api.KnownClient{Name: name, State: state, LastCommitted: site << 32, Open: []api.OpenImage{{Image: image}}}
 	}
-	got := usersOf(record.Record{Disks: []record.Disk{{Target: "vda", Image: "vda"}}}, true, here, []api.KnownClient{
+	got := directory{}.usersOf(record.Record{Disks: []record.Disk{{Target: "vda", Image: "vda"}}}, here, []api.KnownClient{
 		client("followed", api.ClientConnected, "vda", there),
 		client("cut off", api.ClientDelayed, "vda", here),
 		client("burnt", api.ClientDelayed, "vda", there),
@@ -23,6 +23,14 @@ func TestOnlyAFailOverExcusesAnAbsentUser(t *testing.T) {
 	}, []api.Session{{Image: "vda", Client: "direct"}, {Image: "vda", Client: "burnt", Gateway: true}})
 	if !slices.Equal(got.current, []string{"followed", "cut off", "direct"}) || len(got.former) != 1 {
 		t.Fatalf("%v", got)
+	}
+}
+
+func TestUserIsFoundUnderAnyNameOfADisk(t *testing.T) {
+	d := directory{images: []api.Image{{Image: "alias", Names: []string{"alias", "vda"}}}}
+	user := api.KnownClient{Name: "hv", State: api.ClientConnected, Open: []api.OpenImage{{Image: "alias"}}}
+	if got := d.usersOf(record.Record{Disks: []record.Disk{{Image: "vda"}}}, 1, []api.KnownClient{user}, nil); len(got.current) != 1 {
+		t.Fatal(got)
 	}
 }
 

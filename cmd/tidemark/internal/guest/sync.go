@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"reflect"
@@ -9,6 +10,7 @@ import (
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/cmd/tidemark/internal/hypervisor"
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/status/hints"
 )
@@ -92,27 +94,43 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	}
 	var u update
 	replaceable, err := dir.checkPrimary(ctx)
+	if fault.CodeOf(err) == fault.NotPrimary {
+		return result, checkElsewhere(ctx, dir, host, d)
+	}
 	if err == nil {
 		u, err = prepareUpdate(ctx, dir, dir, host, d.handle)
 	}
 	result.Unprotected = u.next.Unprotected()
-	switch code := fault.CodeOf(err); {
-	case code == fault.Fenced && u.permits != nil && !d.state.Active():
+	switch {
+	case fault.CodeOf(err) == fault.Fenced && u.permits != nil && !d.state.Active():
 		return result, u.permits.dropEarlier(ctx, u.old)
-	case code == fault.NotPrimary && !d.state.Active():
 	case err != nil:
 		return result, err
 	case !u.changes():
 		if result.Outcome = Unchanged; !replaceable {
-			return result, dir.reportDisks(ctx, u.next)
+			err = dir.reportDisks(ctx, u.next)
 		}
 	case replaceable && mayDefer:
 		result.Outcome = Deferred
 	default:
 		result.Outcome = Stored
-		return result, dir.update(ctx, host, d.handle, func(*record.Record) {})
+		err = dir.update(ctx, host, d.handle, func(*record.Record) {})
 	}
-	return result, nil
+	return result, cmp.Or(err, dir.checkDisks(u.next))
+}
+
+// checkElsewhere fails if a guest has stayed at its host while the primary has left the site that the host syncs to.
+func checkElsewhere(ctx context.Context, dir directory, host Host, d defined) error {
+	stayed := d.state.Active()
+	if !stayed && dir.Role != events.Master { // the record of a replaced primary is outdated
+		_, err := prepareUpdate(ctx, dir, dir, host, d.handle)
+		stayed = err == nil
+	}
+	if !stayed {
+		return nil
+	}
+	return fault.New(fault.NotPrimary, "the definition and firmware state of %s are not stored, because this site does not have the primary of %s: "+
+		"use a context of the primary's site, for the timer with TIDEMARK_CONTEXT in /etc/tidemark/guest.env", d.Name, dir.name)
 }
 
 // update is a change of a record by the permitted host.

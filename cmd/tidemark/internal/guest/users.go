@@ -31,17 +31,18 @@ func (d directory) users(ctx context.Context, r record.Record, except []events.C
 	}
 	clients = slices.DeleteFunc(clients, func(c api.KnownClient) bool { return slices.Contains(except, c.ID) })
 	sessions, err := api.SessionList.Call(ctx, d, api.Nothing{})
-	return usersOf(r, r.DirectoryID != d.ID, site.Number, clients, sessions), err
+	return d.usersOf(r, site.Number, clients, sessions), err
 }
 
-// usersOf sorts the clients of a directory. moved is set if the record was stored at another site.
-func usersOf(r record.Record, moved bool, site uint16, clients []api.KnownClient, sessions []api.Session) (u users) {
-	isDisk := func(image string) bool {
-		return slices.ContainsFunc(r.Disks, func(d record.Disk) bool { return d.Image == image })
+// usersOf sorts the clients of a directory.
+func (d directory) usersOf(r record.Record, site uint16, clients []api.KnownClient, sessions []api.Session) (u users) {
+	isDisk := func(name string) bool {
+		image, _ := d.image(name) // the site may show it under another of its names
+		return slices.ContainsFunc(r.Disks, func(k record.Disk) bool { return k.Image == name || slices.Contains(image.Names, k.Image) })
 	}
 	slices.SortStableFunc(clients, func(a, b api.KnownClient) int { return cmp.Compare(b.LastCommitted, a.LastCommitted) })
 	for _, c := range clients {
-		elsewhere := moved
+		elsewhere := r.DirectoryID != d.ID
 		if c.LastCommitted != 0 {
 			elsewhere = c.LastCommitted.Tag().Site() != site
 		}
