@@ -383,6 +383,9 @@ func (st *Store) planChange(c *change, at stamp, before []events.Position) error
 	if err != nil {
 		return err
 	}
+	for _, t := range st.catalogue.tracked {
+		t.beforeWrite(img, c)
+	}
 	first, _ := Objects(c.offset, c.length, img.objectSize)
 	for i, d := range st.decisions {
 		st.plan.add(d.object, plannedSpan{change: *c, span: c.span(first+uint64(i), img.objectSize), action: d.action, stamp: at})

@@ -33,6 +33,8 @@ type catalogue struct {
 	nextSnapshot  events.SnapshotID
 	goneImages    []events.ImageID    // to be deleted by the next checkpoint
 	goneSnapshots []events.SnapshotID // likewise
+
+	tracked []*changes // of each [Tracker]; guarded by core.applying
 }
 
 // View names content that can be read: that of an image, or of one of its snapshots.

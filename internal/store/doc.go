@@ -242,6 +242,12 @@
 // [Store.CloneSnapshot] shares the layers of one snapshot in the same way.
 // A copy that has dropped a restore point locally cannot follow a restore to it: [ErrNoRestorePoint].
 //
+// # Cuts
+//
+// A [Tracker] records in memory which blocks the entries change. A [Cut] takes that record between two steps, and shows
+// those blocks as they were then: the applier copies each to a spool before it overwrites it. Unlike a snapshot, a cut
+// needs no entry and no layer, so any copy can take one every few seconds.
+//
 // # Vaults
 //
 // A vault is a second store next to a replica, DIR.vault-N. It is filled from the replica ([Store.FillFrom]), applies the
@@ -354,12 +360,12 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
-//	                recovery.go watch.go forkimage.go vault.go heldfiles.go
+//	                recovery.go watch.go forkimage.go vault.go heldfiles.go cut.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go parentproofs.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
-//	                extents.go trash.go quarantine.go schedules.go
+//	                extents.go trash.go quarantine.go schedules.go changes.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
 //	                fragments.go checksumcache.go labels.go lostchecksums.go shortfiles.go
 //	positions       progress.go markers.go

@@ -335,6 +335,9 @@ func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 // allocated can be read after a crash. All stripes are held.
 func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	l := img.active
+	for _, t := range cat.tracked {
+		t.beforeShrink(img, to)
+	}
 	count := objectCount(to, img.objectSize)
 	cat.layers.missing -= l.drop(count)
 	punchFrom := count * img.objectSize
@@ -357,6 +360,9 @@ func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 func (cat *catalogue) removeImage(img *Image, at stamp, toTrash bool) {
 	img.lockAll()
 	defer img.unlockAll()
+	for _, t := range cat.tracked {
+		t.beforeRemoval(img)
+	}
 	img.removed.Store(true)
 	for i := range img.stripes {
 		img.stripes[i].staged = nil
@@ -469,6 +475,9 @@ func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at 
 	old := img.active
 	l := cat.layers.create(img.id, img.objectSize, size, below)
 	l.overlap, l.floor, l.floorEnd = overlap, at.version, blockEnd(size)
+	for _, t := range cat.tracked {
+		t.beforeRebase(img, l)
+	}
 	img.activate(l)
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()

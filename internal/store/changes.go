@@ -1,0 +1,165 @@
+package store
+
+import (
+	"errors"
+	"io"
+	"math"
+	"sync"
+
+	"tidemark/events"
+)
+
+// ErrCutSpoiled is the error of a [Cut] whose content an operation has dropped. The next cut has the result of that.
+var ErrCutSpoiled = errors.New("an image was shrunk, replaced or removed while it was being read")
+
+// Spool is a sparse, temporary file.
+type Spool interface {
+	io.ReaderAt
+	io.WriterAt
+}
+
+// changes is what a [Tracker] has recorded. It is guarded by core.applying.
+type changes struct {
+	images map[events.ImageID]*imageChanges // an image without an entry is all new
+	saved  *savedBlocks                     // of the open cut, or nil
+}
+
+// imageChanges turns an earlier content into the present one: cut that off after kept bytes, and replace these blocks.
+type imageChanges struct {
+	kept    uint64
+	objects map[uint64]*bitmap
+}
+
+func newImageChanges() *imageChanges {
+	return &imageChanges{kept: math.MaxUint64, objects: map[uint64]*bitmap{}}
+}
+
+func newObjectBitmap(objectSize uint64) *bitmap {
+	return &bitmap{words: make([]uint64, wordsFor(objectSize/BlockSize))}
+}
+
+// add takes ownership of blocks.
+func (c *imageChanges) add(index uint64, blocks *bitmap) {
+	if have := c.objects[index]; have != nil {
+		for i, w := range have.words {
+			blocks.words[i] |= w
+		}
+	}
+	if blocks.recount(); blocks.count > 0 {
+		c.objects[index] = blocks
+	}
+}
+
+// beforeWrite records a change of data that is not executed yet.
+func (t *changes) beforeWrite(img *Image, c *change) {
+	of := t.images[img.id]
+	if of == nil {
+		return
+	}
+	first, count := Objects(c.offset, c.length, img.objectSize)
+	for index := first; index < first+count; index++ {
+		if c.kind == discarding && !img.active.everChanged(index) { // mkfs discards whole disks
+			continue
+		}
+		if of.objects[index] == nil {
+			of.objects[index] = newObjectBitmap(img.objectSize)
+		}
+		s := c.span(index, img.objectSize)
+		of.objects[index].set(s.from/BlockSize, blockEnd(s.to)/BlockSize)
+		t.saved.save(img, index, s.from/BlockSize, blockEnd(s.to)/BlockSize)
+	}
+}
+
+// beforeShrink records that an image loses all after some bytes.
+func (t *changes) beforeShrink(img *Image, size uint64) {
+	t.saved.spoil(img.id)
+	if of := t.images[img.id]; of != nil {
+		of.kept = min(of.kept, size)
+	}
+}
+
+// beforeRebase records that an image gets another active layer, with another content.
+func (t *changes) beforeRebase(img *Image, next *layer) {
+	t.beforeShrink(img, next.size)
+	of, old := t.images[img.id], img.active
+	for index := uint64(0); of != nil && index < next.objects.count; {
+		differing := newObjectBitmap(img.objectSize)
+		markDifferences(differing, next, old, index)
+		of.add(index, differing)
+		if index+1 < old.objects.count {
+			index = min(next.nextIndex(index), old.nextIndex(index))
+		} else {
+			index = next.nextIndex(index)
+		}
+	}
+}
+
+// beforeRemoval forgets an image, which a restore may bring back.
+func (t *changes) beforeRemoval(img *Image) {
+	t.saved.spoil(img.id)
+	delete(t.images, img.id)
+}
+
+// savedBlocks copies the blocks of a cut to a spool before entries overwrite them. A failure spoils the cut, and never
+// the entry. Nil saves nothing.
+type savedBlocks struct {
+	spool Spool
+
+	mu      sync.Mutex                               // after core.applying
+	objects map[events.ImageID]map[uint64]*cutObject // those that are still to be read
+	end     uint64                                   // of the spool
+	buffer  []byte
+	err     error
+}
+
+// cutObject is an object in a cut.
+type cutObject struct {
+	index       uint64
+	version     events.Position
+	data, holes BlockSet // the changed blocks
+
+	// Guarded by savedBlocks.mu.
+	saved BlockSet
+	place uint64 // in the spool, if any block is saved
+}
+
+func (s *savedBlocks) spoil(image events.ImageID) {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.err == nil && len(s.objects[image]) > 0 {
+		s.err = ErrCutSpoiled
+	}
+}
+
+// save saves those of the blocks [from, to) that the cut needs. No entry has touched an unsaved one since the cut, so the
+// layer has it whatever is planned. core.applying is held.
+func (s *savedBlocks) save(img *Image, index, from, to uint64) {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	o := s.objects[img.id][index]
+	if o == nil || s.err != nil {
+		return
+	}
+	wanted := BlockRange(from, to).Intersect(o.data).Except(o.saved)
+	if wanted != nil && o.saved == nil {
+		o.place, s.end = s.end, s.end+img.objectSize
+	}
+	for first, end := range wanted.Runs() {
+		if s.buffer == nil {
+			s.buffer = make([]byte, checkedBlocks*BlockSize)
+		}
+		for ; first < end && s.err == nil; first += checkedBlocks {
+			p := s.buffer[:min(end-first, checkedBlocks)*BlockSize]
+			if s.err = img.active.read(index, first*BlockSize, p); s.err == nil {
+				_, s.err = s.spool.WriteAt(p, int64(o.place+first*BlockSize))
+			}
+		}
+	}
+	o.saved = o.saved.Union(wanted)
+}

@@ -1,0 +1,274 @@
+package store
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+
+	"tidemark/events"
+)
+
+// Tracker records which blocks the entries change from one [Cut] to the next. It takes a bit for each block of a changed
+// object, and stores nothing.
+type Tracker struct {
+	store *Store
+	changes
+}
+
+// Track begins to record changes. The caller has the content of the known images; the first cut has all of any other.
+func (st *Store) Track(known ...events.ImageID) *Tracker {
+	t := &Tracker{st, changes{images: map[events.ImageID]*imageChanges{}}}
+	for _, id := range known {
+		t.images[id] = newImageChanges()
+	}
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	st.catalogue.tracked = append(st.catalogue.tracked, &t.changes)
+	return t
+}
+
+// Stop ends the recording.
+func (t *Tracker) Stop() {
+	cat := t.store.catalogue
+	cat.core.applying.Lock()
+	defer cat.core.applying.Unlock()
+	cat.tracked = slices.DeleteFunc(cat.tracked, func(c *changes) bool { return c == &t.changes })
+}
+
+// Recall adds a message that may have been applied before the tracker began. Call it before the first cut, with all
+// messages after the position since. It reports false if the message does not tell which blocks it has changed.
+func (t *Tracker) Recall(m events.JournalMessage, since events.Position) bool {
+	t.store.core.applying.Lock()
+	defer t.store.core.applying.Unlock()
+	switch m := m.(type) {
+	case *events.TagClaimed:
+		return m.Reason != events.TagLost
+	case *events.Batch:
+		for _, e := range m.Entries {
+			c, ok := changeOf(e.Event)
+			if !ok && !leavesContent(e.Event, since) {
+				return false
+			}
+			if img := t.store.catalogue.images[c.image]; ok && img != nil && c.valid() {
+				t.beforeWrite(img, &c)
+			}
+		}
+	}
+	return true
+}
+
+// leavesContent reports whether an event is known to change no block of an image that exists before and after it.
+func leavesContent(e events.Event, since events.Position) bool {
+	switch e := e.(type) {
+	case events.OperationStarted:
+		return leavesContent(e.Intent, since)
+	case events.OperationFinished:
+		return e.Started > since // then its start was judged
+	case events.Flushed, events.ImageCreated, events.ImageCloned, events.ImageRemoved, events.ImageRenamed, events.ImageLinked,
+		events.ImageUnlinked, events.MetadataSet, events.MetadataRemoved, events.SnapshotsCreated, events.SnapshotsFrozen,
+		events.SnapshotRemoved, events.SnapshotRenamed, events.SnapshotProtected, events.SnapshotUnprotected,
+		events.ScheduleSet, events.ScheduleRemoved, events.ScheduleRan:
+		return true
+	}
+	return false
+}
+
+// Cut is the changed blocks of all images as they were at one applied, and therefore safe, position. Entries go on being
+// applied while it is read.
+type Cut struct {
+	Mark    events.Mark
+	Images  []*CutImage // by name
+	Omitted []ImageInfo // local or quarantined; by name
+	// Blocks counts the changed blocks that have data.
+	Blocks uint64
+
+	tracker *Tracker
+	taken   map[events.ImageID]*imageChanges
+}
+
+// CutImage is an image in a [Cut].
+type CutImage struct {
+	Info     ImageInfo
+	Metadata map[string]string
+	// Kept is how many bytes of the earlier content still count, at most its size. The rest is zeroes, unless changed.
+	Kept uint64
+
+	reader   *Reader
+	saved    *savedBlocks
+	objects  []*cutObject // ascending
+	released int          // of objects
+	replayed events.Position
+}
+
+// Cut takes the recorded changes, without reading data. The caller closes it before the next.
+func (t *Tracker) Cut(spool Spool) (*Cut, error) {
+	st := t.store
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if err := st.core.usable(); err != nil {
+		return nil, err
+	}
+	if st.progress.syncing || st.progress.catchingUp() || st.Recovering() {
+		return nil, ErrSyncing
+	}
+	c := &Cut{Mark: st.progress.applied, tracker: t, taken: t.images}
+	t.images = map[events.ImageID]*imageChanges{}
+	t.saved = &savedBlocks{spool: spool, objects: map[events.ImageID]map[uint64]*cutObject{}}
+	replayed := st.clients.All().Replayed
+	for _, img := range slices.SortedFunc(maps.Values(st.catalogue.images), func(a, b *Image) int { return cmp.Compare(a.Name(), b.Name()) }) {
+		info := img.info()
+		if info.Local() || info.Quarantine != nil {
+			c.Omitted = append(c.Omitted, info)
+			continue
+		}
+		one := &CutImage{Info: info, Metadata: img.Metadata(), reader: st.reader, saved: t.saved, replayed: replayed[img.id]}
+		one.gather(img.active, c.taken[img.id])
+		c.Images, t.images[img.id], t.saved.objects[img.id] = append(c.Images, one), newImageChanges(), map[uint64]*cutObject{}
+		for _, o := range one.objects {
+			t.saved.objects[img.id][o.index] = o
+			c.Blocks += uint64(o.data.Count())
+		}
+	}
+	return c, nil
+}
+
+// gather finds the changed objects, or all with data if changed is nil.
+func (m *CutImage) gather(l *layer, changed *imageChanges) {
+	shown := func(index uint64) BlockSet { return l.visible(index, newObjectBitmap(l.objectSize).words).words }
+	if changed == nil {
+		for index := uint64(0); index < l.objects.count; index = l.nextIndex(index) {
+			if l.everChanged(index) {
+				m.objects = append(m.objects, &cutObject{index: index, version: l.version(index), data: shown(index)})
+			}
+		}
+		return
+	}
+	m.Kept = min(changed.kept, m.Info.Size)
+	for _, index := range slices.Sorted(maps.Keys(changed.objects)) {
+		if index < l.objects.count {
+			blocks, data := BlockSet(changed.objects[index].words), shown(index)
+			m.objects = append(m.objects, &cutObject{index: index, version: l.version(index), data: blocks.Intersect(data), holes: blocks.Except(data)})
+		}
+	}
+}
+
+// Close ends the cut. Unless the caller has stored its changes, the next cut has them again.
+func (c *Cut) Close(stored bool) {
+	t := c.tracker
+	t.store.core.applying.Lock()
+	defer t.store.core.applying.Unlock()
+	if t.saved = nil; stored {
+		return
+	}
+	for id, later := range t.images {
+		earlier := c.taken[id]
+		if earlier == nil {
+			delete(t.images, id)
+			continue
+		}
+		t.images[id], earlier.kept = earlier, min(earlier.kept, later.kept)
+		for index, blocks := range later.objects {
+			earlier.add(index, blocks)
+		}
+	}
+}
+
+// Data yields the offset and the length of each changed range that has data, in ascending order.
+func (m *CutImage) Data() iter.Seq2[uint64, uint64] {
+	return m.ranges(0, func(o *cutObject) BlockSet { return o.data })
+}
+
+// Holes is like Data, for the ranges that were discarded.
+func (m *CutImage) Holes() iter.Seq2[uint64, uint64] {
+	return m.ranges(0, func(o *cutObject) BlockSet { return o.holes })
+}
+
+// NextData returns the first offset of [CutImage.Data] from the given one on, or else the image's size.
+func (m *CutImage) NextData(offset uint64) uint64 {
+	first, _ := m.find(offset)
+	for from, length := range m.ranges(first, func(o *cutObject) BlockSet { return o.data }) {
+		if from+length > offset {
+			return max(from, offset)
+		}
+	}
+	return m.Info.Size
+}
+
+func (m *CutImage) ranges(first int, of func(*cutObject) BlockSet) iter.Seq2[uint64, uint64] {
+	return func(yield func(offset, length uint64) bool) {
+		for _, o := range m.objects[first:] {
+			for from, to := range of(o).Runs() {
+				offset := o.index*m.Info.ObjectSize + from*BlockSize
+				if offset >= m.Info.Size || !yield(offset, min((to-from)*BlockSize, m.Info.Size-offset)) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (m *CutImage) find(offset uint64) (int, bool) {
+	return slices.BinarySearchFunc(m.objects, offset/m.Info.ObjectSize, func(o *cutObject, index uint64) int { return cmp.Compare(o.index, index) })
+}
+
+// ChangedSince reports whether a range may differ from what it was at an earlier position of this history.
+func (m *CutImage) ChangedSince(p events.Position, offset, length uint64) bool {
+	for at := offset - offset%m.Info.ObjectSize; at < offset+length; at += m.Info.ObjectSize {
+		if i, found := m.find(at); !found || m.objects[i].version > p { // a shrink leaves no version
+			return true
+		}
+	}
+	return m.replayed > p // a replayed write keeps its first version
+}
+
+// ReadAt fills p from the beginning of a block. All outside [CutImage.Data] reads as zeroes. It may be called concurrently.
+func (m *CutImage) ReadAt(p []byte, offset uint64) error {
+	clear(p)
+	for len(p) > 0 {
+		from := offset % m.Info.ObjectSize
+		n := min(uint64(len(p)), m.Info.ObjectSize-from, checkedBlocks*BlockSize) // the applier waits for one piece at most
+		if i, found := m.find(offset); found {
+			if err := m.readObject(m.objects[i], from, p[:n]); err != nil {
+				return err
+			}
+		}
+		p, offset = p[n:], offset+n
+	}
+	return nil
+}
+
+// readObject reads the image first, and the spool second: a block that had changed by then was saved before.
+func (m *CutImage) readObject(o *cutObject, from uint64, p []byte) error {
+	wanted := BlockRange(from/BlockSize, blockEnd(from+uint64(len(p)))/BlockSize).Intersect(o.data)
+	each := func(blocks BlockSet, read func(at uint64, p []byte) error) error {
+		for first, end := range blocks.Runs() {
+			if err := read(first*BlockSize, p[first*BlockSize-from:min(end*BlockSize-from, uint64(len(p)))]); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	err := m.reader.withView(View{Image: m.Info.ID}, o.index, func(l *layer) error {
+		return each(wanted, func(at uint64, p []byte) error { return l.read(o.index, at, p) })
+	})
+	m.saved.mu.Lock()
+	saved, place, err := o.saved, o.place, cmp.Or(m.saved.err, err)
+	m.saved.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return each(wanted.Intersect(saved), func(at uint64, p []byte) error {
+		_, err := m.saved.spool.ReadAt(p, int64(place+at))
+		return err
+	})
+}
+
+// Release promises that nothing before an offset is read any more, so that it need not be saved.
+func (m *CutImage) Release(offset uint64) {
+	m.saved.mu.Lock()
+	defer m.saved.mu.Unlock()
+	for ; m.released < len(m.objects) && min((m.objects[m.released].index+1)*m.Info.ObjectSize, m.Info.Size) <= offset; m.released++ {
+		delete(m.saved.objects[m.Info.ID], m.objects[m.released].index)
+	}
+}
