@@ -239,13 +239,14 @@ type Revision uint16
 
 // The revisions.
 const (
-	RevisionLocal     Revision = 1 // [FeatureLocal]
-	RevisionJobs      Revision = 2 // jobs and restore points: job.go, history.go
-	RevisionShared    Revision = 3 // [FeatureShared]
-	RevisionSchedules Revision = 4 // schedule.go, freeze.go
+	RevisionLocal      Revision = 1 // [FeatureLocal]
+	RevisionJobs       Revision = 2 // jobs and restore points: job.go, history.go
+	RevisionShared     Revision = 3 // [FeatureShared]
+	RevisionSchedules  Revision = 4 // schedule.go, freeze.go
+	RevisionContinuous Revision = 5 // [BackupSettings].ContinuousSeconds
 
 	// RevisionNewest is the newest revision that this program reads.
-	RevisionNewest = RevisionSchedules
+	RevisionNewest = RevisionContinuous
 )
 
 // RevisionOf returns the revision that introduced a kind of event.

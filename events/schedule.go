@@ -39,6 +39,18 @@ type BackupSettings struct {
 	KeepCounts
 	// VerifySeconds is how often the schedule verifies its backups; 0: never. Release 0.3.0 skips it.
 	VerifySeconds uint32 `json:"verify_every_seconds,omitempty"`
+	// ContinuousSeconds is how often the schedule also ships the changed blocks; 0: never. Each of those moments can be
+	// restored for ContinuousKeepSeconds.
+	ContinuousSeconds     uint32 `json:"continuous_seconds,omitempty"`
+	ContinuousKeepSeconds uint32 `json:"continuous_keep_seconds,omitempty"`
+}
+
+// Revision returns the revision that a copy must read to keep these settings.
+func (s ScheduleSettings) Revision() Revision {
+	if s.Backup.ContinuousSeconds != 0 {
+		return RevisionContinuous
+	}
+	return RevisionSchedules
 }
 
 // SameTimes reports whether two schedules are due at the same times.
@@ -93,14 +105,14 @@ func (ScheduleSet) kind() eventKind     { return kindScheduleSet }
 func (ScheduleRemoved) kind() eventKind { return kindScheduleRemoved }
 func (ScheduleRan) kind() eventKind     { return kindScheduleRan }
 
-// scheduleSettingsFields is how many fields of [ScheduleSettings] every entry has. VerifySeconds follows if it is set.
+// scheduleSettingsFields is how many fields of [ScheduleSettings] every entry has. Later ones follow as far as they are set.
 const scheduleSettingsFields = 16
 
 func (e ScheduleSet) append(b []byte) []byte {
 	s := e.Settings
-	var optional []uint64
-	if s.Backup.VerifySeconds != 0 {
-		optional = append(optional, uint64(s.Backup.VerifySeconds))
+	optional := []uint64{uint64(s.Backup.VerifySeconds), uint64(s.Backup.ContinuousSeconds), uint64(s.Backup.ContinuousKeepSeconds)}
+	for len(optional) > 0 && optional[len(optional)-1] == 0 {
+		optional = optional[:len(optional)-1]
 	}
 	b = appendArray(appendString(b, e.Name), scheduleSettingsFields+len(optional))
 	b = appendString(appendString(appendUint(b, uint64(s.EverySeconds)), s.Cron), s.TimeZone)
@@ -140,10 +152,12 @@ func (r *reader) scheduleSettings() ScheduleSettings {
 	if r.err == nil && fields < scheduleSettingsFields {
 		r.fail("a schedule has too few settings")
 	}
-	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), r.keepCounts(), r.bool(), BackupSettings{r.string(), r.uint(), r.keepCounts(), 0}}
-	if fields > scheduleSettingsFields {
-		s.Backup.VerifySeconds = r.uint32("an interval")
-		fields--
+	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), r.keepCounts(), r.bool(), BackupSettings{r.string(), r.uint(), r.keepCounts(), 0, 0, 0}}
+	for _, optional := range []*uint32{&s.Backup.VerifySeconds, &s.Backup.ContinuousSeconds, &s.Backup.ContinuousKeepSeconds} {
+		if fields > scheduleSettingsFields {
+			*optional = r.uint32("an interval")
+			fields--
+		}
 	}
 	for range fields - scheduleSettingsFields {
 		r.skip()

@@ -32,8 +32,9 @@ type Copy struct {
 	// Heads is set only by [Open], because other copies have no followers. Compaction is nil for a staging copy.
 	Heads      *Heads
 	Compaction *Compaction
-	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
-	Features   Features   // set by the role, before anything describes the copy
+	Holds      *JournalHolds // set only by [Open]
+	Conflicts  *Conflicts    // nil before [Copy.OpenConflicts]
+	Features   Features      // set by the role, before anything describes the copy
 
 	admit    func() error // see [OpenOptions]; it may be nil
 	borrowed bool
@@ -78,6 +79,7 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 		return nil, errors.Join(err, st.Close())
 	}
 	primary, compactable := o.Primary, o.Compactable
+	holds := &JournalHolds{}
 	o.Applier.TrimBelow = func() events.Position {
 		needed, except := applier.Everything, ""
 		if o.Needed != nil {
@@ -86,12 +88,14 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 		if primary != nil {
 			except = primary()
 		}
-		return min(needed, s.Followers.Needed(d.ID, d.Name.Pool, except))
+		bytes, limit := journal.Size()
+		held := holds.needed(bytes, limit, func() bool { return s.Space.Check(diskspace.Background) != nil })
+		return min(needed, held, s.Followers.Needed(d.ID, d.Name.Pool, except))
 	}
 	o.Applier.Mirrored = func() bool { return primary != nil || s.Followers.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
 	c := newListedCopy(d, st, journal, o.Applier, true)
-	c.admit = o.Admit
+	c.admit, c.Holds = o.Admit, holds
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool {
 		return (compactable == nil || compactable()) && s.Space.Check(diskspace.Recovery) == nil

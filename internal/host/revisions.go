@@ -37,10 +37,18 @@ func UsesJobEntries(st *store.Store) bool {
 	return working || len(points) > 0 || keep.Keep > 0
 }
 
+// SchedulesRevision returns the revision that the store's schedules need, or zero if it has none.
+func SchedulesRevision(st *store.Store) (revision events.Revision) {
+	for _, s := range st.Schedules().Schedules {
+		revision = max(revision, s.Settings.Revision())
+	}
+	return revision
+}
+
 // AppliedRevision returns a revision that the last owner of a store's history is known to support.
 func AppliedRevision(st *store.Store) events.Revision {
-	if len(st.Schedules().Schedules) > 0 { // their snapshots prove nothing: without a schedule, an older site may be primary
-		return events.RevisionSchedules
+	if revision := SchedulesRevision(st); revision > 0 { // their snapshots prove nothing: without a schedule, an older site may be primary
+		return revision
 	}
 	if slices.ContainsFunc(st.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared

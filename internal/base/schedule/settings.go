@@ -26,9 +26,25 @@ func Check(name string, s events.ScheduleSettings) error {
 	if err := CheckInterval(time.Duration(s.Backup.VerifySeconds) * time.Second); err != nil && s.Backup.VerifySeconds != 0 {
 		return fault.New(fault.Usage, "--verify-every: %w", err)
 	}
+	if err := checkContinuous(s.Backup); err != nil {
+		return err
+	}
 	// An image needs a place for the next snapshot before the oldest goes.
 	if sum := uint64(s.Last) + uint64(s.Hourly) + uint64(s.Daily) + uint64(s.Weekly) + uint64(s.Monthly); sum >= events.SnapshotsMax {
 		return fault.New(fault.Usage, "the counts to keep add up to %d: the most is %d", sum, events.SnapshotsMax-1)
+	}
+	return nil
+}
+
+func checkContinuous(b events.BackupSettings) error {
+	switch err := CheckInterval(time.Duration(b.ContinuousSeconds) * time.Second); {
+	case b.ContinuousSeconds == 0 && b.ContinuousKeepSeconds == 0:
+	case b.ContinuousSeconds == 0:
+		return fault.New(fault.Usage, "--continuous-keep needs --continuous")
+	case err != nil:
+		return fault.New(fault.Usage, "--continuous: %w", err)
+	case b.ContinuousKeepSeconds < b.ContinuousSeconds:
+		return fault.New(fault.Usage, "--continuous-keep must be at least the interval of --continuous, %s", intervalText(b.ContinuousSeconds))
 	}
 	return nil
 }
@@ -91,8 +107,12 @@ func BackupText(b events.BackupSettings) string {
 	if b.Repo == "" {
 		return ""
 	}
-	if b.VerifySeconds != 0 {
-		return b.Repo + ": " + KeepText(b.KeepCounts) + ", verified " + timesText(events.ScheduleSettings{EverySeconds: b.VerifySeconds})
+	text := b.Repo + ": " + KeepText(b.KeepCounts)
+	if b.ContinuousSeconds != 0 {
+		text += ", changes every " + intervalText(b.ContinuousSeconds) + " for " + intervalText(b.ContinuousKeepSeconds)
 	}
-	return b.Repo + ": " + KeepText(b.KeepCounts)
+	if b.VerifySeconds != 0 {
+		text += ", verified " + timesText(events.ScheduleSettings{EverySeconds: b.VerifySeconds})
+	}
+	return text
 }

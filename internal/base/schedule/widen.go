@@ -16,6 +16,8 @@ func Widen(s, other events.ScheduleSettings) events.ScheduleSettings {
 	} else if other.Backup.Repo != "" {
 		s.Backup.KeepCounts = widenCounts(s.Backup.KeepCounts, other.Backup.KeepCounts)
 		s.Backup.VerifySeconds = cmp.Or(s.Backup.VerifySeconds, other.Backup.VerifySeconds)
+		s.Backup.ContinuousSeconds = cmp.Or(s.Backup.ContinuousSeconds, other.Backup.ContinuousSeconds)
+		s.Backup.ContinuousKeepSeconds = max(s.Backup.ContinuousKeepSeconds, other.Backup.ContinuousKeepSeconds)
 	}
 	return s
 }
@@ -55,5 +57,7 @@ func Flags(s events.ScheduleSettings) (words []string) {
 	counts("--backup-keep-", s.Backup.KeepCounts)
 	add("--backup-bandwidth", s.Backup.Bandwidth)
 	add("--verify-every", intervalText(s.Backup.VerifySeconds))
+	add("--continuous", intervalText(s.Backup.ContinuousSeconds))
+	add("--continuous-keep", intervalText(s.Backup.ContinuousKeepSeconds))
 	return words
 }

@@ -401,7 +401,7 @@ func (s Server) checkRevision(reads events.Revision) error {
 	if reads < events.RevisionJobs && host.UsesJobEntries(s.Store) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
 	}
-	if reads < events.RevisionSchedules && len(s.Store.Schedules().Schedules) > 0 {
+	if reads < host.SchedulesRevision(s.Store) {
 		return fault.New(fault.NotReady, "%s has a schedule, which this site's version of Tidemark does not understand: update it", s.Name)
 	}
 	if reads >= events.RevisionNewest {

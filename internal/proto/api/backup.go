@@ -61,6 +61,10 @@ type Backup struct {
 	Frozen bool `json:"frozen,omitempty"`
 	// Damage says, in a list, why it is known that the backup cannot be restored whole.
 	Damage string `json:"damage,omitempty"`
+	// Base is set for a moment of a continuous backup: the ID of the backup that it builds on, which may be its own.
+	Base string `json:"base,omitempty"`
+	// Gap says why the moments after this one cannot be restored.
+	Gap string `json:"gap,omitempty"`
 	// Resumable is set in the [Job] of a [BackupResume].
 	Resumable bool `json:"resumable,omitempty"`
 	// LostBytes is what the [Job] of a salvage has left as zeroes. Lost has the first [LostRangesMax] ranges of that.
@@ -98,6 +102,20 @@ type LastBackup struct {
 	Overdue bool   `json:"overdue,omitempty"`
 	Error   string `json:"error,omitempty"`
 	BackupCoverage
+	// Continuous is set for a schedule that also ships changes.
+	Continuous *ContinuousBackup `json:"continuous,omitempty"`
+}
+
+// ContinuousBackup describes the newest moment of a continuous backup that can be restored.
+type ContinuousBackup struct {
+	// ID is empty if none is known.
+	ID       string          `json:"id,omitempty"`
+	Position events.Position `json:"position,omitempty"`
+	// AgeSeconds is how long ago this copy was last known to equal that moment. It is zero while it does.
+	AgeSeconds float64 `json:"age_seconds"`
+	// Late is set while the interval is not kept. Error says why, or else what else fails.
+	Late  bool   `json:"late,omitempty"`
+	Error string `json:"error,omitempty"`
 }
 
 // BackupImage is an image in a backup.
@@ -146,6 +164,8 @@ type Repo struct {
 
 // BackupListRequest selects backups. An empty field selects all. With an ID, the backup must be complete.
 type BackupListRequest struct {
+	// Moments adds the moments of continuous backups, each with only its ID, base, directory, position and time.
+	Moments   bool   `json:"moments,omitempty"`
 	Directory string `json:"directory,omitempty"`
 	Label     string `json:"label,omitempty"`
 	ID        string `json:"id,omitempty"`

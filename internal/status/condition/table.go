@@ -50,6 +50,7 @@ const (
 	SnapshotOverdue    Name = "snapshot_overdue"
 	SnapshotUnfrozen   Name = "snapshot_unfrozen"
 	BackupOverdue      Name = "backup_overdue"
+	BackupLagging      Name = "backup_lagging"
 	BackupIncomplete   Name = "backup_incomplete"
 	BackupOmitsLocal   Name = "backup_omits_local"
 	BackupDamaged      Name = "backup_damaged"
@@ -222,6 +223,10 @@ func scheduleRows() []Condition {
 		Name: BackupOverdue, Rank: Lagging, From: Hosts, Alert: "BackupOverdue", For: 15 * time.Minute,
 		Summary: "the newest backup of a schedule that can be restored is too old, or the schedule cannot make, verify or remove its backups",
 		Do:      "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself.",
+	}, {
+		Name: BackupLagging, Rank: Lagging, From: Hosts, Alert: "BackupLagging", For: 5 * time.Minute,
+		Summary: "the newest moment of a continuous backup that can be restored is too old, or its expired moments cannot be removed",
+		Do:      "Remove the cause that `tidemark status` names. The schedule catches up by itself.",
 	}, {
 		Name: BackupIncomplete, Rank: Lagging, From: Hosts, Alert: "BackupIncomplete", For: 15 * time.Minute,
 		Summary: "the backups of a schedule omit an image because of a quarantine, or because their snapshot lacks it",

@@ -1,0 +1,53 @@
+package host
+
+import (
+	"cmp"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/store/applier"
+)
+
+// A journal is held only while it has less than holdBytesMax, and less than one part in holdShare of its limit.
+const (
+	holdBytesMax = 256 << 20
+	holdShare    = 4
+)
+
+// JournalHolds delay the trimming of a journal for features that would like to read it again, but can do without. They
+// end long before a writer would wait. The zero value holds nothing.
+type JournalHolds struct {
+	mu    sync.Mutex
+	after map[string]events.Position
+}
+
+// Hold keeps the entries after a position, in place of what was held under that name.
+func (h *JournalHolds) Hold(name string, after events.Position) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.after == nil {
+		h.after = map[string]events.Position{}
+	}
+	h.after[name] = after
+}
+
+// Release ends a hold.
+func (h *JournalHolds) Release(name string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.after, name)
+}
+
+// needed returns the position after which a journal of some bytes is held. A limit of zero is none.
+func (h *JournalHolds) needed(bytes, limit uint64, diskIsFull func() bool) events.Position {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.after) > 0 && (bytes >= min(cmp.Or(limit/holdShare, holdBytesMax), holdBytesMax) || diskIsFull()) {
+		clear(h.after)
+	}
+	needed := applier.Everything
+	for _, after := range h.after {
+		needed = min(needed, after)
+	}
+	return needed
+}
