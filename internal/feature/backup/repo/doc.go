@@ -12,6 +12,8 @@
 //	pruning/NAME            an announcement: the chunks that a prune is about to delete
 //	damaged/NAME            the chunks that a reader has found damaged or archived
 //	findings/ID.NAME        says that the backup cannot be restored whole
+//	segments/RUN-NUMBER-... the index of a segment; RUN is that of its base
+//	blocks/RUN-TOKEN-...    a pack: data of a segment
 //
 // RUN is the end of the ID of the backup that stored the object, and N counts its objects. So no name is used twice,
 // no object changes, and a request that arrives late, such as a delete, cannot hit a successor.
@@ -36,6 +38,13 @@
 //
 // A prune also spares the chunks that a pending backup has stored itself. Without that, a long backup would lose its
 // uploads to every prune, and might never end.
+//
+// # Segments
+//
+// A continuous backup is a base, which is a committed backup, and a [Tree] of segments. Each has the blocks that have changed
+// since its parent, and so describes a moment. [Repository.Get] returns that as a backup whose images have an [Overlay].
+// Segments share no object, and last exactly as long as their base, so they need no announcement. Their damage is a
+// finding about the base: see [LostSegment].
 //
 // # When a step fails
 //
@@ -68,6 +77,7 @@
 //
 //	work      create.go reuse.go settle.go read.go reader.go verify.go prune.go measure.go
 //	damage    damage.go
-//	lists     list.go ancestry.go
+//	moments   moment.go append.go tree.go
+//	lists     list.go segment.go overlay.go ancestry.go
 //	objects   repository.go key.go chunk.go damagetable.go
 package repo

@@ -37,6 +37,10 @@ type Backup struct {
 	Full bool `json:"full,omitempty"`
 	// Scheduled is zero unless a schedule has made it.
 	Scheduled Scheduled `json:"scheduled,omitzero"`
+	// Continuous is zero unless it is a base or a moment of a continuous backup.
+	Continuous Continuous `json:"continuous,omitzero"`
+	// Gap says why later moments cannot be restored; see [Repository.WithMoments].
+	Gap string `json:"-"`
 	// Omitted names the images of the directory that did not have the snapshot.
 	Omitted []string `json:"omitted,omitempty"`
 	// OmittedWhy has the reason for each of them. Release 0.3.0 has recorded none.
@@ -78,6 +82,8 @@ type Image struct {
 	Bytes uint64 `json:"bytes"`
 	// Lists are the parts of its list of chunks, by offset.
 	Lists []string `json:"lists"`
+	// Overlay is set at a moment of a continuous backup. No head in a repository has one.
+	Overlay *Overlay `json:"overlay,omitempty"`
 }
 
 // Bytes returns how much data a restore reads.
@@ -93,10 +99,12 @@ func NewID(directory string, now time.Time) string {
 	return now.UTC().Format(timeLayout) + "-" + directoryTag(directory) + randomHex(6)
 }
 
+const directoryTagDigits = 4
+
 // directoryTag spares reading the heads of most other directories' backups.
 func directoryTag(directory string) string {
 	sum := sha256.Sum256([]byte(directory))
-	return fmt.Sprintf("%x", sum[:2])
+	return fmt.Sprintf("%x", sum[:directoryTagDigits/2])
 }
 
 // MayBeOf reports whether an ID has the short hash of a directory's name.
@@ -252,8 +260,8 @@ var errNoBackup = errors.New("there is no backup")
 
 func noBackup(id string) error { return fault.New(fault.NotFound, "%w %.60q", errNoBackup, id) }
 
-// Get returns a complete backup.
-func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
+// getWhole returns a complete backup.
+func (r *Repository) getWhole(ctx context.Context, id string) (Backup, error) {
 	h, err := r.headsOf(ctx, id)
 	if err != nil {
 		return Backup{}, err

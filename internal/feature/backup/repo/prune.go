@@ -13,6 +13,11 @@ import (
 // made fails.
 func (r *Repository) Remove(ctx context.Context, id string) error {
 	h, err := r.headsOf(ctx, id)
+	if errors.Is(err, errNoBackup) {
+		if moment, _ := r.Get(ctx, id); moment.Continuous.Base != "" {
+			return fault.New(fault.Usage, "%s is a moment of a continuous backup: all of those go together, with their base %s", id, moment.Continuous.Base)
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -69,6 +74,9 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool
 // Prune deletes the objects that no backup needs, and returns how many chunks those were.
 func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
 	if err := r.pruneLists(ctx); err != nil { // first, because full storage needs their space for the announcements
+		return 0, err
+	}
+	if err := r.pruneSegments(ctx); err != nil {
 		return 0, err
 	}
 	passes, err := r.passesOverAll(ctx)
@@ -258,6 +266,37 @@ func (r *Repository) pruneRecords(ctx context.Context) error {
 		})
 		if err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// pruneSegments deletes the indexes and packs whose base has no head. A base is committed before its first segment, and
+// never returns, so it is enough to list the heads last.
+func (r *Repository) pruneSegments(ctx context.Context) error {
+	for _, folder := range []string{segmentsFolder, blocksFolder, TempFolder} {
+		runs := map[string]bool{}
+		if err := r.storage.List(ctx, folder, func(name string) { runs[baseRunOf(name)] = true }); err != nil {
+			return err
+		}
+		if delete(runs, ""); len(runs) == 0 {
+			continue
+		}
+		h, err := r.listHeads(ctx, "")
+		if err != nil {
+			return err
+		}
+		for _, id := range h.ids() {
+			delete(runs, runOf(id))
+		}
+		for run := range runs {
+			unused, err := names(ctx, r.storage, folder+run)
+			if err == nil {
+				err = r.deleteAll(ctx, slices.DeleteFunc(unused, func(name string) bool { return baseRunOf(name) != run }))
+			}
+			if err != nil {
+				return err
+			}
 		}
 	}
 	return nil

@@ -6,7 +6,8 @@ import (
 	"fmt"
 )
 
-// WriteFunc takes the chunks of an image, concurrently and in any order. It must not keep p.
+// WriteFunc takes the chunks of an image, concurrently and in any order. It must not keep p. At a moment of a
+// continuous backup, it may get a range as zeroes first, and later with its data.
 type WriteFunc func(ctx context.Context, p []byte, offset uint64) error
 
 // Read calls write with the chunks of an image of a backup. All other ranges are zeroes. The caller tells the meter what
@@ -15,11 +16,16 @@ func (r *Repository) Read(ctx context.Context, id string, image Image, meter Met
 	return r.Salvage(ctx, id, image, meter, write, nil)
 }
 
-// Salvage is like [Repository.Read], but goes on after a loss, and calls lose with the lost ranges in ascending order.
+// Salvage is like [Repository.Read], but goes on after a loss, and calls lose with the lost ranges in ascending order
+// (at a moment, first those of its base).
 // If [IsLost] matches its error, it has written all else.
 func (r *Repository) Salvage(ctx context.Context, id string, image Image, meter Meter, write WriteFunc, lose func(offset, length uint64)) error {
 	in, _ := r.inspect(ctx) // a restore must not depend on the records
-	err := r.unlessRemoved(ctx, id, reading{in, image, meter, write, lose}.run(ctx))
+	run := reading.run
+	if image.Overlay != nil {
+		id, run = image.Overlay.Base, reading.runOverlaid
+	}
+	err := r.unlessRemoved(ctx, id, run(reading{in, image, meter, write, lose}, ctx))
 	if IsLost(err) {
 		b, _ := r.getHead(ctx, backupsFolder+id, id) // a finding needs only the ID
 		b.ID = id
@@ -104,5 +110,69 @@ func (in *inspection) useEntry(ctx context.Context, e entry, use func([]byte) er
 			return fmt.Errorf("at byte %d: %w", e.offset, err)
 		}
 		return use(content)
+	})
+}
+
+// runOverlaid is run for an image at a moment. It writes the base with zeroes where that has changed, and then the
+// changes. So it fetches each pack once, and a writer may skip zeroes.
+func (r reading) runOverlaid(ctx context.Context) error {
+	o, base := r.image.Overlay, r
+	base.image.Size = o.BaseSize
+	base.write = func(ctx context.Context, p []byte, offset uint64) error {
+		if offset >= r.image.Size {
+			return nil
+		}
+		end := min(offset+uint64(len(p)), r.image.Size)
+		for rest := o.Extents.From(offset); len(rest) > 0 && rest[0].From < end; rest = rest[1:] {
+			e := rest[0].clip(offset, end)
+			clear(p[e.From-offset : e.To-offset])
+		}
+		return r.write(ctx, p[:end-offset], offset)
+	}
+	loss := base.run(ctx)
+	if r.endsWith(loss) {
+		return loss
+	}
+	byPack, losses := make([]Extents, len(o.Packs)+1), make([]error, len(o.Packs)+1)
+	for _, e := range o.Extents {
+		byPack[e.Pack] = append(byPack[e.Pack], e)
+	}
+	err := inParallel(ctx, o.Packs, func(ctx context.Context, i int, name string) error {
+		if losses[i+1] = r.readPack(ctx, name, byPack[i+1]); r.endsWith(losses[i+1]) {
+			return losses[i+1]
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, e := range o.Extents {
+		if losses[e.Pack] != nil {
+			r.lose(e.From, e.To-e.From)
+		}
+	}
+	return cmp.Or(loss, cmp.Or(losses...))
+}
+
+func (r reading) readPack(ctx context.Context, name string, extents Extents) error {
+	length := uint64(0)
+	for _, e := range extents {
+		length += e.To - e.From
+	}
+	if err := r.meter.Admit(ctx, length); err != nil {
+		return err
+	}
+	defer r.meter.Done(length)
+	return r.withChunk(ctx, func(buffer []byte) error {
+		content, err := r.getPack(ctx, name, buffer)
+		if err != nil {
+			return err
+		}
+		return inParallel(ctx, extents, func(ctx context.Context, _ int, e Extent) error {
+			if uint64(e.At)+e.To-e.From > uint64(len(content)) {
+				return damaged(name, "it is too short")
+			}
+			return r.write(ctx, content[e.At:][:e.To-e.From], e.From)
+		})
 	})
 }

@@ -59,6 +59,8 @@ const (
 	discardedFolder = "discarded/"
 	pruningFolder   = "pruning/"
 	damagedFolder   = "damaged/"
+	segmentsFolder  = "segments/"
+	blocksFolder    = "blocks/"
 	findingsFolder  = "findings/"
 	// TempFolder is where a [Storage] may keep an object until it is whole, under the last element of its name, a dot and
 	// a number. A prune deletes the chunks and parts that a killed backup has left there.
@@ -145,7 +147,7 @@ func (r *Repository) put(ctx context.Context, name string, content []byte) (int,
 // get appends the content of an object to buffer. [IsLost] matches its error if the object is missing or damaged.
 func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byte, error) {
 	limit := objectBytesMax
-	if strings.HasPrefix(name, chunksFolder) { // or the storage would decide how much memory those in flight take
+	if strings.HasPrefix(name, chunksFolder) || strings.HasPrefix(name, blocksFolder) || strings.HasPrefix(name, segmentsFolder) { // or the storage would decide how much memory those in flight take
 		limit = r.key.ChunkBytes
 	}
 	sealed, err := r.storage.Get(ctx, name, limit+objectOverhead)

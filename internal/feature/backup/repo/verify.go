@@ -42,10 +42,13 @@ type verification struct {
 // Verify reads the given backups, or else all complete ones. It records the damaged chunks, so that later backups store
 // them again, and a [Finding] for each damaged backup. Damage is part of the result, and no error.
 func (r *Repository) Verify(ctx context.Context, ids []string, meter Meter) (Verified, error) {
-	for _, id := range ids {
-		if _, err := r.Get(ctx, id); err != nil && !IsLost(err) {
+	ids = slices.Clone(ids)
+	for i, id := range ids {
+		b, err := r.Get(ctx, id)
+		if err != nil && !IsLost(err) {
 			return Verified{}, err
 		}
+		ids[i] = cmp.Or(b.Continuous.Base, id) // a base is verified with all its segments
 	}
 	v := &verification{meter: meter}
 	err := v.run(ctx, r, ids)
@@ -86,6 +89,14 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 	}
 	for _, p := range passes {
 		if err := v.runPass(ctx, backups, p); err != nil {
+			return err
+		}
+	}
+	for _, b := range backups {
+		if !b.IsBase() {
+			continue
+		}
+		if err := v.classify(ctx, b, v.checkSegments(ctx, b)); err != nil {
 			return err
 		}
 	}
@@ -240,4 +251,52 @@ func (v *verification) checkEntry(ctx context.Context, image Image, e entry) err
 	}
 	v.lost[e.chunk.nameKey()] = errors.Is(err, ErrArchived)
 	return nil
+}
+
+// checkSegments returns the first loss among the segments of a base. A survey reads only those that were found lost.
+func (v *verification) checkSegments(ctx context.Context, base Backup) error {
+	t, err := v.listTree(ctx, base)
+	if err != nil {
+		return err
+	}
+	unread, _ := t.split()
+	if unread = unread[1:]; v.meter == nil {
+		unread = nil
+		for _, e := range v.earlier.Findings {
+			if s, ok := t.mentionedIn(e.Cause); ok {
+				unread = append(unread, s)
+			}
+		}
+	}
+	var packs []string
+	lostIndex := v.eachIndex(ctx, unread, func(s segment, x index) error {
+		packs = append(packs, lists.Map(x.Packs, func(end string) string { return s.packPrefix() + end })...)
+		return nil
+	})
+	losses := make([]error, len(packs))
+	err = inParallel(ctx, packs, func(ctx context.Context, i int, name string) error {
+		if losses[i] = v.checkPack(ctx, name); IsLost(losses[i]) {
+			return nil
+		}
+		return losses[i]
+	})
+	return cmp.Or(err, cmp.Or(losses...), lostIndex, t.Gap())
+}
+
+func (v *verification) checkPack(ctx context.Context, name string) error {
+	var length uint64
+	err := v.withChunk(ctx, func(buffer []byte) error {
+		content, err := v.getPack(ctx, name, buffer)
+		length = uint64(len(content))
+		return err
+	})
+	if err != nil || v.meter == nil {
+		return err
+	}
+	v.mu.Lock()
+	v.result.CheckedBytes += length
+	v.mu.Unlock()
+	v.meter.Expect(length)
+	defer v.meter.Done(length)
+	return v.meter.Admit(ctx, length)
 }

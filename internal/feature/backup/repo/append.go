@@ -1,0 +1,169 @@
+package repo
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"iter"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/internal/base/lists"
+)
+
+// Change is how an image differs from what it was at a [Tip].
+type Change struct {
+	// Kept is how many bytes of the earlier content still count: none of a new image, and at most its size.
+	Kept uint64
+	// Data and Holes yield offsets and lengths, ascending. Holes read as zeroes.
+	Data, Holes iter.Seq2[uint64, uint64]
+	// Read fills p with a part of Data. Calls ascend, and begin at multiples of 4 KiB if the ranges do.
+	Read func(ctx context.Context, p []byte, offset uint64) error
+}
+
+// description returns a head without what each moment has of its own, and without what only its base has.
+func description(b Backup) Backup {
+	return Backup{
+		Directory: b.Directory, Site: b.Site, Writer: b.Writer, Label: b.Label, Ancestry: b.Ancestry, Schedules: b.Schedules,
+		Omitted: b.Omitted, OmittedWhy: b.OmittedWhy,
+		Images: lists.Map(b.Images, func(i Image) Image {
+			return Image{Names: i.Names, Size: i.Size, ObjectSize: i.ObjectSize, Features: i.Features, Metadata: i.Metadata, UUID: i.UUID}
+		}),
+	}
+}
+
+func sameDescription(a, b Backup) bool {
+	textA, _ := json.Marshal(description(a)) // texts and numbers always encode
+	textB, _ := json.Marshal(description(b))
+	return bytes.Equal(textA, textB)
+}
+
+// Shows reports whether a segment would restore as the tip does. A new tag alone is no change: a replaced primary that
+// only starts again must not make a branch.
+func (t Tip) Shows(head Backup, changes []Change) bool {
+	for i, c := range changes {
+		if c.Kept < head.Images[i].Size || !isEmpty(c.Data) || !isEmpty(c.Holes) {
+			return false
+		}
+	}
+	head.Ancestry, head.Site, head.Writer = t.Ancestry, t.Site, t.Writer
+	return sameDescription(head, t.Backup)
+}
+
+func isEmpty(all iter.Seq2[uint64, uint64]) bool {
+	for range all {
+		return false
+	}
+	return true
+}
+
+// rangesOf joins the ranges that touch.
+func rangesOf(all iter.Seq2[uint64, uint64]) (out ranges) {
+	end := uint64(0)
+	for offset, length := range all {
+		if len(out) == 0 || offset > end {
+			out = append(out, [2]uint64{offset - end})
+		}
+		out[len(out)-1][1] += length
+		end = offset + length
+	}
+	return out
+}
+
+// Append stores a segment after a tip, with a change for each image of head, and returns the new tip. It only puts: one
+// pack for each chunk's worth of data, and then the index, which commits. After an error the index may still arrive. The
+// caller appends to the same tip again, and both segments are then valid moments.
+func (r *Repository) Append(ctx context.Context, tip Tip, head Backup, changes []Change, meter Meter) (Tip, error) {
+	s := segment{run: tip.at.run, number: tip.at.number + 1, position: head.Position, time: head.Time, parent: tip.at.hash, token: randomHex(6)}
+	x := index{Chain: head.Continuous.Chain, HeadIn: tip.headIn, Ranges: tip.Ranges}
+	if !sameDescription(head, tip.Backup) {
+		x.Head, x.HeadIn = new(description(head)), s.number
+	}
+	p := &packer{Repository: r, prefix: s.packPrefix(), meter: meter}
+	for i, c := range changes {
+		one := imageIndex{Cleared: head.Images[i].Size - c.Kept, Holes: rangesOf(c.Holes), Data: rangesOf(c.Data)}
+		x.Images, x.Ranges = append(x.Images, one), x.Ranges+1+len(one.Holes)+len(one.Data)
+	}
+	var err error
+	if x.Packs, err = p.store(ctx, x.pieces(r.ChunkBytes()), func(ctx context.Context, q piece, into []byte) error {
+		return changes[q.image].Read(ctx, into, q.offset)
+	}); err != nil {
+		return tip, err
+	}
+	text, err := p.fit(ctx, x)
+	if err != nil {
+		return tip, err
+	}
+	s.packs = p.count
+	s.hash = r.shortHash(append([]byte(s.stem()), text...))
+	if _, err := r.put(ctx, s.name(), text); err != nil {
+		return tip, err
+	}
+	return newTip(tip.Base, s, x, description(head)), nil
+}
+
+// packer stores the packs of a segment.
+type packer struct {
+	*Repository
+	prefix string
+	meter  Meter
+	count  int
+}
+
+// fit returns the text of an index, which it moves into packs if it is larger than a chunk.
+func (p *packer) fit(ctx context.Context, x index) ([]byte, error) {
+	text, err := json.Marshal(x)
+	if err != nil || len(text) <= p.key.ChunkBytes {
+		return text, err
+	}
+	whole := index{Images: []imageIndex{{Data: ranges{{0, uint64(len(text))}}}}}
+	moved, err := p.store(ctx, whole.pieces(p.ChunkBytes()), func(_ context.Context, q piece, into []byte) error {
+		copy(into, text[q.offset:])
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return p.fit(ctx, index{Moved: moved})
+}
+
+// store reads packs one after the other, and uploads them side by side. It returns the ends of their names.
+func (p *packer) store(ctx context.Context, packs iter.Seq[[]piece], read func(context.Context, piece, []byte) error) ([]string, error) {
+	var names []string
+	var err error
+	uploads, ctx := errgroup.WithContext(ctx)
+	for pieces := range packs {
+		last := pieces[len(pieces)-1]
+		length := last.at + last.length
+		if err = p.meter.Admit(ctx, length); err != nil {
+			break
+		}
+		p.count++
+		named := make(chan string, 1)
+		uploads.Go(func() error {
+			defer close(named)
+			defer p.meter.Done(length)
+			return p.withChunk(ctx, func(buffer []byte) error {
+				content := buffer[:length]
+				clear(content)
+				for _, q := range pieces {
+					if err := read(ctx, q, content[q.at:][:q.length]); err != nil {
+						return err
+					}
+				}
+				name := fmt.Sprintf("%d-%s", p.count, p.shortHash(content))
+				named <- name
+				_, err := p.put(ctx, p.prefix+name, content)
+				return err
+			})
+		})
+		name, ok := <-named
+		if !ok {
+			break
+		}
+		names = append(names, name)
+	}
+	return names, cmp.Or(uploads.Wait(), err)
+}

@@ -1,0 +1,178 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+)
+
+// indexesMax is how many indexes a reader requests at a time. They are small, and a day has thousands.
+const indexesMax = 32
+
+// eachIndex calls each with the indexes of some segments, in order, up to the first error.
+func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(segment, index) error) error {
+	for batch := range slices.Chunk(all, indexesMax) {
+		indexes, failures := make([]index, len(batch)), make([]error, len(batch))
+		var group sync.WaitGroup
+		for i, s := range batch {
+			group.Go(func() { indexes[i], failures[i] = r.getIndex(ctx, s) })
+		}
+		group.Wait()
+		for i, s := range batch {
+			if failures[i] != nil {
+				return failures[i]
+			}
+			if err := each(s, indexes[i]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// open reads all indexes up to a segment, and returns its moment as a backup that can be read.
+func (t *Tree) open(ctx context.Context, last segment) (Backup, error) {
+	path, err := t.pathTo(last)
+	if err != nil {
+		return Backup{}, err
+	}
+	head, stacks := description(t.base), map[string]*stack{} // by UUID
+	for _, image := range t.base.Images {
+		stacks[image.UUID] = &stack{base: image, size: image.Size}
+	}
+	var packs []string
+	err = t.r.eachIndex(ctx, path, func(s segment, x index) error {
+		head = newTip(t.base, s, x, *cmp.Or(x.Head, &head)).Backup
+		data, number := make([]Extents, len(x.Images)), len(packs)
+		for pieces := range x.pieces(t.r.ChunkBytes()) {
+			number++
+			for _, q := range pieces {
+				data[q.image] = append(data[q.image], Extent{q.offset, q.offset + q.length, uint32(number), uint32(q.at)})
+			}
+		}
+		packs = append(packs, lists.Map(x.Packs, func(end string) string { return s.packPrefix() + end })...)
+		if len(packs) != number || len(x.Images) != len(head.Images) {
+			return damaged(s.name(), "it does not match its images or its packs")
+		}
+		for i, image := range head.Images {
+			stacks[image.UUID] = cmp.Or(stacks[image.UUID], &stack{})
+			stacks[image.UUID].add(image.Size, x.Images[i])
+			stacks[image.UUID].push(data[i])
+		}
+		return nil
+	})
+	if err != nil {
+		return Backup{}, err
+	}
+	for i, image := range head.Images {
+		stacks[image.UUID].fill(&head.Images[i], t.base.ID, packs)
+	}
+	return head, nil
+}
+
+// Get returns a complete backup, or a moment of a continuous backup. A moment may lack data, like a damaged backup.
+func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
+	b, err := r.getWhole(ctx, id)
+	if !errors.Is(err, errNoBackup) || !IsID(id) {
+		return b, err
+	}
+	var found segment
+	err = r.storage.List(ctx, segmentsFolder+runOf(id)[:directoryTagDigits], func(name string) {
+		if s, ok := parseSegment(name); ok && s.number > 0 && s.id() == id {
+			found = s
+		}
+	})
+	if err != nil || found.number == 0 {
+		return b, cmp.Or(err, noBackup(id))
+	}
+	ids, err := r.CommittedIDs(ctx)
+	base, ok := lists.Find(ids, func(id string) bool { return runOf(id) == found.run })
+	if err != nil || !ok {
+		return b, cmp.Or(err, noBackup(id))
+	}
+	b, err = r.openMoment(ctx, base, found)
+	b.Continuous.Base = base // also with an error, for a verification
+	return b, err
+}
+
+func (r *Repository) openMoment(ctx context.Context, base string, s segment) (Backup, error) {
+	b, err := r.getHead(ctx, backupsFolder+base, base)
+	if err != nil {
+		return b, err
+	}
+	t, err := r.listTree(ctx, b)
+	if err != nil {
+		return Backup{}, err
+	}
+	return t.open(ctx, s)
+}
+
+// Chooser chooses among the backups and moments of a directory.
+type Chooser struct {
+	// Reaches reports whether a moment of that time counts.
+	Reaches func(events.Instant) bool
+	// Choose returns the ID of one, or "".
+	Choose func([]Listed) string
+}
+
+// WithMoments adds to the backups of a directory those moments that may be the latest. Only the one that is then chosen
+// can be read: all its indexes are sound. The chosen one also has [Backup].Gap.
+func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
+	bases := slices.DeleteFunc(slices.Clone(whole), func(l Listed) bool { return l.State != Complete || !l.IsBase() || !c.Reaches(l.Time) })
+	trees := make([]*Tree, len(bases))
+	err := inParallel(ctx, bases, func(ctx context.Context, i int, base Listed) (err error) {
+		trees[i], err = r.ListTree(ctx, base.Backup)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	for {
+		all, err := withEnds(ctx, whole, trees, c)
+		if !slices.ContainsFunc(trees, func(t *Tree) bool { return t.lose(err) }) {
+			return all, err
+		}
+	}
+}
+
+func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) (_ []Listed, err error) {
+	all, openers := slices.Clone(whole), map[string]func() (Backup, error){}
+	for _, t := range trees {
+		ends, err := t.Ends(ctx, func(_ events.Position, at events.Instant) bool { return c.Reaches(at) })
+		if err != nil {
+			return nil, err
+		}
+		for _, tip := range ends {
+			if !tip.IsBase() {
+				all, openers[tip.ID] = append(all, Listed{tip.Backup, Complete}), func() (Backup, error) { return t.open(ctx, tip.at) }
+			}
+		}
+	}
+	id := c.Choose(all)
+	i := slices.IndexFunc(all, func(l Listed) bool { return l.ID == id })
+	if i < 0 {
+		return all, nil
+	}
+	if open := openers[id]; open != nil {
+		all[i].Backup, err = open()
+	}
+	for _, t := range trees {
+		if t.hidesLater(all[i].Backup, c.Reaches) {
+			all[i].Gap = t.Gap().Error()
+		}
+	}
+	return all, err
+}
+
+// hidesLater reports whether a gap may cut off a moment that counts, and is later than b. A missing one has no known time.
+func (t *Tree) hidesLater(b Backup, reaches func(events.Instant) bool) bool {
+	sound, cutOff := t.split()
+	return t.base.History == b.History && slices.ContainsFunc(cutOff, func(s segment) bool {
+		return s.position > b.Position && (reaches(s.time) || reaches(sound[len(sound)-1].time))
+	})
+}

@@ -1,0 +1,129 @@
+package repo
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"math"
+	"sort"
+)
+
+// Overlay is how an image at a moment differs from the one in its base, whose lists it has.
+type Overlay struct {
+	Base     string   `json:"base"`      // an ID
+	BaseSize uint64   `json:"base_size"` // of the image there; all after that is zeroes, unless an extent has it
+	Packs    []string `json:"packs"`
+	Extents  Extents  `json:"extents"`
+}
+
+// Extent is a range of an image that a pack has, or that is zeroes.
+type Extent struct {
+	From, To uint64
+	Pack     uint32 // one more than its index in [Overlay].Packs; 0: zeroes
+	At       uint32 // in the pack
+}
+
+func (e Extent) clip(from, to uint64) Extent {
+	if from > e.From {
+		e.From, e.At = from, e.At+uint32(from-e.From)
+	}
+	e.To = min(e.To, to)
+	return e
+}
+
+// Extents ascend, and do not overlap.
+type Extents []Extent
+
+// From returns the extents that end after an offset.
+func (all Extents) From(offset uint64) Extents {
+	return all[sort.Search(len(all), func(i int) bool { return all[i].To > offset }):]
+}
+
+// MarshalText is compact, because there may be millions.
+func (all Extents) MarshalText() ([]byte, error) {
+	raw, err := binary.Append(nil, binary.LittleEndian, all)
+	return base64.StdEncoding.AppendEncode(nil, raw), err
+}
+
+// UnmarshalText reads what MarshalText writes.
+func (all *Extents) UnmarshalText(text []byte) error {
+	raw, err := base64.StdEncoding.AppendDecode(nil, text)
+	if err == nil {
+		*all = make(Extents, len(raw)/binary.Size(Extent{}))
+		_, err = binary.Decode(raw, binary.LittleEndian, *all)
+	}
+	return err
+}
+
+// flatten returns what shows of some layers, of which the last is on top.
+func flatten(layers []Extents) Extents {
+	switch len(layers) {
+	case 0:
+		return nil
+	case 1:
+		return layers[0]
+	}
+	below, above := flatten(layers[:len(layers)/2]), flatten(layers[len(layers)/2:])
+	out := make(Extents, 0, len(below)+len(above))
+	showBelow := func(from, to uint64) {
+		for ; len(below) > 0 && below[0].From < to; below = below[1:] {
+			if e := below[0].clip(from, to); e.From < e.To {
+				out = append(out, e)
+			}
+			if below[0].To > to {
+				return
+			}
+		}
+	}
+	end := uint64(0)
+	for _, e := range above {
+		showBelow(end, e.From)
+		out, end = append(out, e), e.To
+	}
+	showBelow(end, math.MaxUint64)
+	return out
+}
+
+// stack is the layers of an image, from its base on.
+type stack struct {
+	base   Image // zero if nothing of it is left
+	size   uint64
+	layers []Extents // their packs are numbered across all images
+}
+
+// add adds a change of the image, but for its data.
+func (s *stack) add(size uint64, x imageIndex) {
+	if kept := size - min(size, x.Cleared); kept == 0 {
+		*s = stack{}
+	} else if kept < s.size {
+		s.layers = append(s.layers, Extents{{From: kept, To: s.size}})
+	}
+	s.size = size
+	var holes Extents
+	for offset, length := range x.Holes.all {
+		holes = append(holes, Extent{From: offset, To: offset + length})
+	}
+	s.push(holes)
+}
+
+func (s *stack) push(layer Extents) {
+	if len(layer) > 0 {
+		s.layers = append(s.layers, layer)
+	}
+}
+
+// fill makes a described image readable.
+func (s *stack) fill(image *Image, base string, packs []string) {
+	o := &Overlay{Base: base, BaseSize: s.base.Size, Extents: flatten(s.layers)}
+	image.Overlay, image.Lists, image.Bytes = o, append([]string{}, s.base.Lists...), s.base.Bytes
+	numbers := map[uint32]uint32{}
+	for i, e := range o.Extents {
+		if e.Pack == 0 {
+			continue
+		}
+		if numbers[e.Pack] == 0 {
+			o.Packs = append(o.Packs, packs[e.Pack-1])
+			numbers[e.Pack] = uint32(len(o.Packs))
+		}
+		o.Extents[i].Pack, image.Bytes = numbers[e.Pack], image.Bytes+e.To-e.From
+	}
+}

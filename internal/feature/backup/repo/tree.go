@@ -1,0 +1,216 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Tip is a moment to which a segment can be appended. Its images cannot be read.
+type Tip struct {
+	Backup
+	Base Backup
+	// Ranges bounds what a reader of the moment keeps in memory.
+	Ranges int
+
+	at     segment
+	headIn uint64
+}
+
+// TipOf returns the tip that is a base itself.
+func (r *Repository) TipOf(base Backup) Tip { return Tip{Backup: base, Base: base, at: r.rootOf(base)} }
+
+func newTip(base Backup, s segment, x index, head Backup) Tip {
+	head.ID, head.Position, head.Time, head.Started, head.Continuous = s.id(), s.position, s.time, s.time, base.Continuous
+	head.Continuous.Chain = x.Chain
+	return Tip{Backup: head, Base: base, Ranges: x.Ranges, at: s, headIn: x.HeadIn}
+}
+
+// Segments returns how many lead from the base to the tip.
+func (t Tip) Segments() uint64 { return t.at.number }
+
+// Tree is a base with its segments, as a listing has shown them. It branches where two writers have appended to one
+// tip, or one writer twice.
+type Tree struct {
+	r        *Repository
+	base     Backup
+	segments []segment          // by number, so the root is first
+	byHash   map[string]segment // the same
+	lost     map[string]error   // by hash: why a segment's own objects cannot be read
+}
+
+// ListTree lists the segments of a base. It reads no object, but knows the damage that was found.
+func (r *Repository) ListTree(ctx context.Context, base Backup) (*Tree, error) {
+	t, err := r.listTree(ctx, base)
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range r.table.Findings() {
+		if name := LostSegment(f.Cause); f.ID == base.ID && name != "" {
+			t.lose(fault.New(fault.Corrupt, "%s was found missing or %w", name, errDamaged))
+		}
+	}
+	return t, nil
+}
+
+// listTree confirms a gap by a second listing, because one may miss a new segment and still show its successor.
+func (r *Repository) listTree(ctx context.Context, base Backup) (*Tree, error) {
+	t, err := r.listTreeOnce(ctx, base)
+	if err == nil && t.Gap() != nil {
+		return r.listTreeOnce(ctx, base)
+	}
+	return t, err
+}
+
+func (r *Repository) listTreeOnce(ctx context.Context, base Backup) (*Tree, error) {
+	root := r.rootOf(base)
+	t := &Tree{r: r, base: base, segments: []segment{root}, byHash: map[string]segment{root.hash: root}, lost: map[string]error{}}
+	all, err := names(ctx, r.storage, segmentsFolder+root.run) // before the packs, which are stored first
+	if err != nil || len(all) == 0 {
+		return t, err
+	}
+	packs := map[string]int{} // by token
+	err = r.storage.List(ctx, blocksFolder+root.run, func(name string) {
+		if f := packPattern.FindStringSubmatch(name); f != nil {
+			packs[f[2]]++
+		}
+	})
+	for _, name := range all {
+		s, ok := parseSegment(name)
+		if !ok || s.number == 0 {
+			continue
+		}
+		if _, ok := t.parentOf(s); !ok {
+			t.lost[s.hash] = missingParent(s)
+		} else if packs[s.token] < s.packs {
+			t.lost[s.hash] = fault.New(fault.Corrupt, "data of %s are %w", name, errMissing)
+		}
+		t.segments, t.byHash[s.hash] = append(t.segments, s), s
+	}
+	return t, err
+}
+
+func missingParent(s segment) error {
+	return fault.New(fault.Corrupt, "the segment before %s is %w", s.name(), errMissing)
+}
+
+func (t *Tree) parentOf(s segment) (segment, bool) {
+	parent, ok := t.byHash[s.parent]
+	return parent, ok && parent.number+1 == s.number
+}
+
+// mentionedIn returns the segment whose index or pack a text names.
+func (t *Tree) mentionedIn(text string) (segment, bool) {
+	if name := LostSegment(text); name != "" {
+		for _, s := range t.segments[1:] {
+			if name == s.name() || strings.HasPrefix(name, s.packPrefix()) {
+				return s, true
+			}
+		}
+	}
+	return segment{}, false
+}
+
+// lose records the loss of a segment's object. It reports whether err is one, and was not known.
+func (t *Tree) lose(err error) bool {
+	if !IsLost(err) {
+		return false
+	}
+	s, ok := t.mentionedIn(err.Error())
+	if ok = ok && t.lost[s.hash] == nil; ok {
+		t.lost[s.hash] = err
+	}
+	return ok
+}
+
+// Gap returns the first known reason why a moment cannot be restored, or nil.
+func (t *Tree) Gap() error {
+	for _, s := range t.segments {
+		if err := t.lost[s.hash]; err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// split returns the root and the segments before any gap, and the others.
+func (t *Tree) split() (sound, cutOff []segment) {
+	reached := map[string]bool{"": true}
+	for _, s := range t.segments {
+		if reached[s.hash] = reached[s.parent] && t.lost[s.hash] == nil; reached[s.hash] {
+			sound = append(sound, s)
+		} else {
+			cutOff = append(cutOff, s)
+		}
+	}
+	return sound, cutOff
+}
+
+// Moment is what a listing tells of a segment.
+type Moment struct {
+	ID       string
+	Position events.Position
+	Time     events.Instant
+}
+
+// Moments returns those that no known gap cuts off, without the base.
+func (t *Tree) Moments() (all []Moment) {
+	sound, _ := t.split()
+	for _, s := range sound[1:] {
+		all = append(all, Moment{s.id(), s.position, s.time})
+	}
+	return all
+}
+
+// Ends returns the last admitted moment of each branch and of each tag, by position. One may be the base. Any other
+// admitted moment is continued by one of these, of the same site.
+func (t *Tree) Ends(ctx context.Context, admits func(events.Position, events.Instant) bool) ([]Tip, error) {
+	sound, _ := t.split()
+	sound = slices.DeleteFunc(sound, func(s segment) bool { return !admits(s.position, s.time) })
+	continued := map[string]bool{}
+	for _, s := range sound {
+		continued[s.parent] = continued[s.parent] || t.byHash[s.parent].position.Tag() == s.position.Tag()
+	}
+	ends := slices.DeleteFunc(sound, func(s segment) bool { return continued[s.hash] })
+	slices.SortStableFunc(ends, func(a, b segment) int { return cmp.Compare(a.position, b.position) })
+	tips := make([]Tip, len(ends))
+	err := inParallel(ctx, ends, func(ctx context.Context, i int, s segment) (err error) {
+		tips[i], err = t.tipAt(ctx, s)
+		return err
+	})
+	if t.lose(err) {
+		return t.Ends(ctx, admits)
+	}
+	return tips, err
+}
+
+// tipAt reads at most two indexes.
+func (t *Tree) tipAt(ctx context.Context, s segment) (Tip, error) {
+	path, err := t.pathTo(s)
+	if err != nil || len(path) == 0 {
+		return t.r.TipOf(t.base), err
+	}
+	x, err := t.r.getIndex(ctx, s)
+	withHead := x
+	if err == nil && x.Head == nil && x.HeadIn > 0 {
+		withHead, err = t.r.getIndex(ctx, path[x.HeadIn-1])
+	}
+	return newTip(t.base, s, x, description(*cmp.Or(withHead.Head, &t.base))), err
+}
+
+// pathTo returns the segments from the first up to s.
+func (t *Tree) pathTo(s segment) (path []segment, _ error) {
+	for s.number > 0 {
+		parent, ok := t.parentOf(s)
+		if !ok {
+			return nil, missingParent(s)
+		}
+		path, s = append(path, s), parent
+	}
+	slices.Reverse(path)
+	return path, nil
+}
