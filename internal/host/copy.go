@@ -79,7 +79,7 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 		return nil, errors.Join(err, st.Close())
 	}
 	primary, compactable := o.Primary, o.Compactable
-	holds := &JournalHolds{}
+	holds := &JournalHolds{journal: journal}
 	o.Applier.TrimBelow = func() events.Position {
 		needed, except := applier.Everything, ""
 		if o.Needed != nil {

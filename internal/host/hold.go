@@ -2,10 +2,12 @@ package host
 
 import (
 	"cmp"
+	"context"
 	"sync"
 
 	"tidemark/events"
 	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // A journal is held only while it has less than holdBytesMax, and less than one part in holdShare of its limit.
@@ -15,8 +17,10 @@ const (
 )
 
 // JournalHolds delay the trimming of a journal for features that would like to read it again, but can do without. They
-// end long before a writer would wait. The zero value holds nothing.
+// end long before a writer would wait.
 type JournalHolds struct {
+	journal *bus.Log
+
 	mu    sync.Mutex
 	after map[string]events.Position
 }
@@ -36,6 +40,34 @@ func (h *JournalHolds) Release(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.after, name)
+}
+
+// ReadAfter calls each with the messages from a mark to the journal's present end, which must not be before the
+// position applied. Errors are those of [applier.Find].
+func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied events.Position, each func(events.JournalMessage) error) error {
+	first, err := applier.Find(ctx, h.journal, mark)
+	if err != nil {
+		return err
+	}
+	state, err := h.journal.State(ctx)
+	if err != nil {
+		return err
+	}
+	err = h.journal.ReadTo(ctx, first, state.Last, func(stored bus.Message) error {
+		m, err := events.DecodeJournal(stored.Data)
+		if err != nil {
+			return err
+		}
+		if !m.Follows(mark) {
+			return applier.ErrDiverged
+		}
+		mark = m.Ends()
+		return each(m)
+	})
+	if err == nil && mark.Position < applied { // it was emptied, or the state was stale
+		err = applier.ErrTrimmed
+	}
+	return err
 }
 
 // needed returns the position after which a journal of some bytes is held. A limit of zero is none.

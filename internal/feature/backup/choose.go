@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/feature/backup/choice"
@@ -32,6 +34,9 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 		return out, err
 	}
 	s := selection{BackupChooseRequest: request, all: all, damage: r.causes()}
+	if s.all, err = withLatestMoments(ctx, opened, &s); err != nil {
+		return out, err
+	}
 	if err := s.decide(); err != nil {
 		return out, fmt.Errorf("%w; `%s` shows the backups", err, hints.Command("backup", "list", "--repo", r.name))
 	}
@@ -60,11 +65,21 @@ func (s *selection) covers(directory string) bool {
 	return directory == s.Scope.String() || s.Tree && strings.HasPrefix(directory, strings.TrimSuffix(s.Scope.String(), "/")+"/")
 }
 
+// damageOf returns why a backup or a moment cannot be restored whole. A lost segment only ends the moments of its base.
+func (s *selection) damageOf(b repo.Backup) string {
+	if cause := s.damage[cmp.Or(b.Continuous.Base, b.ID)]; repo.LostSegment(cause) == "" {
+		return cause
+	}
+	return ""
+}
+
+func (s *selection) skips(l repo.Listed) bool {
+	return s.SkipDamaged && (l.State == repo.Unreadable || s.damageOf(l.Backup) != "")
+}
+
 func (s *selection) decide() error {
 	q, directories := choice.Query{Until: s.Until, From: s.From}, choice.Directories(s.all)
-	usable := slices.DeleteFunc(slices.Clone(s.all), func(l repo.Listed) bool {
-		return s.SkipDamaged && (l.State == repo.Unreadable || s.damage[l.ID] != "")
-	})
+	usable := slices.DeleteFunc(slices.Clone(s.all), s.skips)
 	for _, directory := range directories {
 		if !s.covers(directory) {
 			continue
@@ -114,7 +129,10 @@ func (s *selection) review(b repo.Backup) {
 	if slices.ContainsFunc(s.chosen, func(other repo.Backup) bool { return other.Time.Sub(b.Time) > staleInterval }) {
 		s.warnf("%s was last backed up on %s, days before others: it may have been removed since", b.Directory, b.Time.Time().Format(time.DateOnly))
 	}
-	if cause := s.damage[b.ID]; cause != "" {
+	if b.Gap != "" {
+		s.warnf("%s is restored only up to %s, position %s, because its continuous backup has a gap: %s", b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, b.Gap)
+	}
+	if cause := s.damageOf(b); cause != "" {
 		s.warnf("backup %s of %s was found damaged: %s", b.ID, b.Directory, cause)
 	}
 	if b.History == "" && b.Scheduled.Name != "" {
@@ -137,4 +155,58 @@ func schedulesOf(backups []repo.Backup) (all []api.Schedule) {
 	}
 	slices.SortStableFunc(all, order)
 	return slices.CompactFunc(all, func(a, b api.Schedule) bool { return order(a, b) == 0 })
+}
+
+// withLatestMoments returns the backups of a selection, and the moments of continuous backups that it may choose.
+func withLatestMoments(ctx context.Context, opened *repo.Repository, s *selection) ([]repo.Listed, error) {
+	var groups [][]repo.Listed
+	places := map[string]int{}
+	for _, l := range s.all {
+		if places[l.Directory] == 0 {
+			groups = append(groups, nil)
+			places[l.Directory] = len(groups)
+		}
+		groups[places[l.Directory]-1] = append(groups[places[l.Directory]-1], l)
+	}
+	work, ctx := errgroup.WithContext(ctx)
+	work.SetLimit(scheduledMax)
+	for i, own := range groups {
+		if directory := own[0].Directory; s.covers(directory) {
+			work.Go(func() (err error) {
+				groups[i], err = opened.WithMoments(ctx, own, choice.Query{Until: s.Until, From: s.From}.Chooser(directory, s.skips))
+				for _, l := range groups[i] {
+					for j := range l.Images {
+						l.Images[j].Overlay = nil // it is large, and the directory's host reads it again
+					}
+				}
+				return err
+			})
+		}
+	}
+	err := work.Wait()
+	return byTime(slices.Concat(groups...)), err
+}
+
+// withAllMoments adds to some backups what a listing tells of their moments.
+func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.Listed) ([]repo.Listed, error) {
+	all := slices.Clone(whole)
+	for _, l := range whole {
+		if l.State != repo.Complete || !l.IsBase() {
+			continue
+		}
+		tree, err := opened.ListTree(ctx, l.Backup)
+		if err != nil {
+			return nil, err
+		}
+		for _, m := range tree.Moments() {
+			b := repo.Backup{ID: m.ID, Directory: l.Directory, Label: l.Label, Position: m.Position, Time: m.Time, Continuous: l.Continuous}
+			all = append(all, repo.Listed{Backup: b, State: repo.Complete})
+		}
+	}
+	return byTime(all), nil
+}
+
+func byTime(all []repo.Listed) []repo.Listed {
+	slices.SortStableFunc(all, func(a, b repo.Listed) int { return cmp.Compare(a.Time, b.Time) })
+	return all
 }

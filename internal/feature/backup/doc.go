@@ -15,6 +15,18 @@
 // A status does not trust that rule: it compares the clock with the newest backup that is neither damaged nor gone
 // (assess.go). It reads only memory, which watch.go keeps current.
 //
+// # Continuous backups
+//
+// A continuous plan also has a shipper (docs/internals/adr/0043-continuous-backup.md). Its decisions are in continuous.go.
+//
+//	state          it                                       and then
+//	not connected  reads the repository, and the journal    has a branch, if both reach back to the newest moment
+//	no branch      makes a base of a cut                    has a branch
+//	a branch       appends a segment each interval          has none if too much has changed, or its tip is lost
+//	               makes the next base beside that          changes to the branch of that base
+//
+// A failed segment changes nothing: the next has its blocks too.
+//
 // # When a step fails
 //
 // A job is recorded only in the file "backups" of the copy's folder, and does not outlast the opening of the copy.
@@ -34,6 +46,7 @@
 //
 //	hosts          feature.go
 //	jobs           runner.go create.go restore.go resume.go salvage.go schedules.go series.go plan.go retention.go assess.go verifications.go
+//	               shipper.go bases.go continuous.go cut.go
 //	repositories   registry.go repositories.go choose.go watch.go damage.go space.go
 //	parts          snapshot.go
 package backup

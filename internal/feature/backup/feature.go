@@ -86,7 +86,7 @@ func (r *Runner) Feature(c *host.Copy, primary *Primary, site func() map[string]
 		handlers = append(handlers, r.replicaHandlers(c.Dir)...)
 	}
 	return host.Feature{Stage: host.Recovered, Handlers: handlers, Describe: r.addStatus, Start: func(ctx context.Context) func() {
-		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Primary: primary, SiteSchedules: site})
+		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Primary: primary, SiteSchedules: site})
 	}}
 }
 
@@ -123,9 +123,13 @@ func (r *Runner) replicaHandlers(d *host.Directory) []rpc.Handler {
 func Gauges(role events.Role) host.Gauges {
 	taken := host.Desc("tidemark_last_backup_timestamp_seconds", "When the snapshot of the last good backup was taken; 0: none is known.", role, "repo", "schedule")
 	age := host.Desc("tidemark_last_backup_age_seconds", "Age of the snapshot of the last good backup; absent while none is known.", role, "repo", "schedule")
-	return host.Gauges{Descs: []*prometheus.Desc{taken, age}, Collect: func(s *api.Status, gauge host.SetGauge) {
+	moment := host.Desc("tidemark_continuous_backup_age_seconds", "Age of the newest moment that can be restored; 0: nothing has changed since; absent while none is known.", role, "repo", "schedule")
+	return host.Gauges{Descs: []*prometheus.Desc{taken, age, moment}, Collect: func(s *api.Status, gauge host.SetGauge) {
 		for _, b := range s.Backups {
 			gauge(taken, float64(b.Time)/float64(time.Second), b.Repo, b.Schedule)
+			if c := b.Continuous; c != nil && c.ID != "" {
+				gauge(moment, c.AgeSeconds, b.Repo, b.Schedule)
+			}
 			if b.ID != "" {
 				gauge(age, b.AgeSeconds, b.Repo, b.Schedule)
 			}

@@ -126,6 +126,14 @@ func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
 	}
 }
 
+// isOpenAs reports, without a request, whether an opening is the newest, and the repository's file is unchanged since.
+func (r *Repository) isOpenAs(opened *repo.Repository) bool {
+	access, err := r.readAccess()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return err == nil && opened != nil && r.opened == opened && r.access == access
+}
+
 func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Repository, error) {
 	opened, err := repo.Open(ctx, access.Storage, access.Password)
 	if fault.CodeOf(err) == fault.Denied && access.OldPassword != "" { // the change is yet to be made
@@ -221,6 +229,9 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 	if err == nil && request.Measure {
 		err = opened.Measure(ctx, listed)
 	}
+	if err == nil && request.Moments {
+		listed, err = withAllMoments(ctx, opened, listed)
+	}
 	all := []api.Backup{}
 	for _, l := range listed {
 		if request.Label == "" || l.Label == request.Label {
@@ -293,7 +304,7 @@ func (r *Repository) describe(b repo.Backup, state repo.State) *api.Backup {
 	return &api.Backup{
 		ID: b.ID, Repo: r.name, State: string(state), Directory: b.Directory, Site: b.Site, Label: b.Label, Snapshot: b.Snapshot,
 		Position: b.Position, Time: b.Time, Bytes: b.Bytes(), ReadBytes: b.ReadBytes, StoredBytes: b.StoredBytes, Omitted: b.Omitted,
-		Schedule: b.Scheduled.Name, OmittedWhy: b.OmittedWhy, Frozen: b.Frozen,
+		Schedule: b.Scheduled.Name, OmittedWhy: b.OmittedWhy, Frozen: b.Frozen, Base: b.Continuous.Base, Gap: b.Gap,
 	}
 }
 

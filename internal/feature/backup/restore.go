@@ -45,6 +45,7 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		if err != nil {
 			return j.repository.explain(err)
 		}
+		defer j.repository.pin(b.Continuous.Base)()
 		found := j.repository.describe(b, repo.Complete)
 		found.Resumable = resumable
 		j.setBackup(found)

@@ -135,7 +135,7 @@ func (r *restoration) findRemainder(ctx context.Context, b repo.Backup) error {
 	var known []string
 	err := r.Settled(ctx)
 	if err == nil && len(r.store.Images()) > 0 {
-		known, err = r.from.CommittedIDs(ctx)
+		known, err = r.from.RestorableIDs(ctx, b.Directory)
 	}
 	if err == nil {
 		r.remainder, err = remainderOf(b, targetsIn(r.store), known)

@@ -15,8 +15,7 @@ type inventory struct{ included, local, quarantined []repo.Image }
 // inventory waits for the applier, so a status must not call it.
 func (c Copy) inventory() (v inventory) {
 	for _, info := range c.Store.Images() {
-		others := slices.DeleteFunc(slices.Clone(info.Names), func(name string) bool { return name == info.Name })
-		image := repo.Image{UUID: c.Store.Identity().ImageUUID(info.ID), Names: append([]string{info.Name}, others...)}
+		image := repo.Image{UUID: c.Store.Identity().ImageUUID(info.ID), Names: namesOf(info)}
 		switch {
 		case info.Local():
 			v.local = append(v.local, image)

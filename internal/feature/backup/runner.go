@@ -57,9 +57,17 @@ type Config struct {
 type Copy struct {
 	Store   *store.Store
 	Repairs *repair.Repairer
+	Journal Journal
 	Primary *Primary // nil at a replica
 	// SiteSchedules returns the schedules of the site that only back up the directory, by name.
 	SiteSchedules func() map[string]events.TreeScheduleSet
+}
+
+// Journal is what a shipper needs of the copy's journal; see [host.JournalHolds].
+type Journal interface {
+	Hold(name string, after events.Position)
+	Release(name string)
+	ReadAfter(ctx context.Context, mark events.Mark, applied events.Position, each func(events.JournalMessage) error) error
 }
 
 // released tells a primary that a backup may no longer need a snapshot.
@@ -124,7 +132,8 @@ type opening struct {
 	ctx          context.Context //nolint:containedctx // a job outlives the request that starts it
 	running      sync.WaitGroup
 	repositories *Repositories
-	series       map[string]*series // by the name of the plan; guarded by Runner.mu
+	series       map[string]*series  // by the name of the plan; guarded by Runner.mu
+	shippers     map[string]*shipper // likewise
 }
 
 // task is a running backup or restore.

@@ -84,6 +84,8 @@ func (r *Runner) reportLoss(ctx context.Context, j *task, work *restoration, kno
 	switch {
 	case work.salvage:
 		return loss
+	case work.resumable && repo.LostSegment(loss.Error()) != "":
+		return fmt.Errorf("%w; run the command again: it then stops before that segment", loss)
 	case work.resumable:
 		return fmt.Errorf("%w; add --skip-damaged for the backup before, or restore all that is readable with `%s`", loss,
 			hints.Command("backup", "restore", work.id, r.cfg.Directory.String(), "--salvage", "--repo", name))

@@ -69,6 +69,9 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 		last.Overdue, last.Error = true, missing.Error()
 	} else {
 		last = s.assess(p, r.lastOf(p), repository.lost(), time.Now())
+		if shipper := o.shippers[p.Name]; shipper != nil {
+			last.Continuous = shipper.progress.assess(p.interval(), o.Store.Applied().Position, repository.lost(), time.Now())
+		}
 	}
 	last.Repo, last.Schedule = p.repo(), p.Name
 	return api.Schedule{

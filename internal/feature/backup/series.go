@@ -78,6 +78,7 @@ func (r *Runner) Wake() {
 	if o == nil {
 		return
 	}
+	r.wakeShippers(o)
 	for _, p := range o.plans() {
 		if o.series[p.Name] == nil {
 			newest, _ := o.newest(p)

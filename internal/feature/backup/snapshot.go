@@ -66,9 +66,8 @@ func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name 
 		if err := c.snapshot.CheckContent(); err != nil {
 			return nil, err
 		}
-		others := slices.DeleteFunc(slices.Clone(info.Names), func(name string) bool { return name == info.Name })
 		head.Images = append(head.Images, repo.Image{
-			Names: append([]string{info.Name}, others...), Size: c.snapshot.Size(), ObjectSize: info.ObjectSize,
+			Names: namesOf(info), Size: c.snapshot.Size(), ObjectSize: info.ObjectSize,
 			Features: info.Features, Metadata: image.Metadata(), Snapshot: c.snapshot.UUID(), UUID: st.Identity().ImageUUID(info.ID),
 		})
 		contents = append(contents, c)
@@ -77,6 +76,12 @@ func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name 
 		return nil, snapshotRemoved(of.Name)
 	}
 	return contents, nil
+}
+
+// namesOf returns the names of an image, the oldest first.
+func namesOf(info store.ImageInfo) []string {
+	others := slices.DeleteFunc(slices.Clone(info.Names), func(name string) bool { return name == info.Name })
+	return append([]string{info.Name}, others...)
 }
 
 func snapshotRemoved(name string) error {

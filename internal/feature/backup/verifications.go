@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -68,7 +69,7 @@ func (s *series) runVerifications(ctx context.Context) {
 		relisted := s.relisted.Watch() // also after each change of the plan
 		p, _ := s.opened.plan(s.name)
 		s.mu.Lock()
-		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && len(s.listed.backups) > 0
+		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || p.interval() > 0)
 		s.mu.Unlock()
 		readable := s.cfg.Repositories.watchReadable(p.repo())
 		var tick <-chan time.Time
@@ -138,7 +139,7 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	all, err := opened.List(ctx, s.cfg.Directory.String())
 	var ids []string
 	for _, l := range all {
-		if l.State == repo.Unreadable && !repository.present.lacks(l.ID) || l.State == repo.Complete && l.Scheduled.Series == s.seriesOf(s.opened, p) {
+		if l.State == repo.Unreadable && !repository.present.lacks(l.ID) || l.State == repo.Complete && cmp.Or(l.Scheduled.Series, l.Continuous.Series) == s.seriesOf(s.opened, p) {
 			ids = append(ids, l.ID)
 		}
 	}

@@ -17,6 +17,8 @@ const (
 	// for listings. While there is damage it asks each damageInterval, so that the condition ends soon after its cause.
 	watchInterval  = 5 * time.Minute
 	damageInterval = 10 * time.Second
+	// idleInterval takes the place of watchInterval while the process has continuous backups there, and all are idle.
+	idleInterval = 6 * time.Hour
 )
 
 // watch keeps current what the process knows of the repository, until ctx ends. Each service of a process calls it.
@@ -71,6 +73,21 @@ type presence struct {
 	asked  time.Time            // by [Repository.watch]
 	listed time.Time            // of the last listing of all; zero before the first
 	seen   map[string]time.Time // by ID
+
+	shippers int
+	shipped  time.Time // when one of them has last stored a segment
+}
+
+func (p *presence) countShippers(more int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.shippers += more
+}
+
+func (p *presence) noteShipped(at time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.shipped = at
 }
 
 // claimRefresh reports whether a refresh is due, to one caller only.
@@ -78,6 +95,9 @@ func (p *presence) claimRefresh(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	due := now.Sub(p.asked) >= watchInterval
+	if p.shippers > 0 {
+		due = p.shipped.Sub(p.asked) >= watchInterval || now.Sub(p.asked) >= idleInterval
+	}
 	if due {
 		p.asked = now
 	}

@@ -52,7 +52,7 @@ type effect struct {
 // effects returns the table of consequences. A condition comes before all that follow from it. One that needs a
 // decision of its own while the cause lasts, such as flushes that wait or a journal that fills up, follows from none.
 func effects() []effect {
-	overdue := []condition.Name{condition.SnapshotOverdue, condition.BackupOverdue}
+	overdue := []condition.Name{condition.SnapshotOverdue, condition.BackupOverdue, condition.BackupLagging}
 	and := func(list []condition.Name, more ...condition.Name) []condition.Name { return slices.Concat(list, more) }
 	unhosted := and(overdue, condition.DirectoryStalled, condition.DirectoryMoving, condition.CopyFaulty)
 	unfollowed := and(nil, condition.ReplicaMissing, condition.SynchronousDegraded, condition.CopySyncing)

@@ -96,6 +96,9 @@ func (row Row) Protection(now time.Time) api.Protection {
 	}
 	var ages []float64
 	for _, b := range row.Backups {
+		if c := b.Continuous; c != nil && c.ID != "" {
+			ages = append(ages, c.AgeSeconds)
+		}
 		if b.ID != "" {
 			ages = append(ages, b.AgeSeconds)
 		}

@@ -53,7 +53,30 @@ func (row Row) backupWarnings() []Warning {
 			failing = append(failing, fmt.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
 		}
 	}
-	return append(row.warnOfSchedules(condition.BackupOverdue, failing), row.omissionWarnings()...)
+	return slices.Concat(row.warnOfSchedules(condition.BackupOverdue, failing), row.continuousWarnings(), row.omissionWarnings())
+}
+
+// MomentAgeText formats the age of the newest moment of a continuous backup.
+func MomentAgeText(c api.ContinuousBackup) string {
+	if c.ID != "" && c.AgeSeconds == 0 {
+		return "up to date"
+	}
+	return BackupAgeText(api.LastBackup{ID: c.ID, AgeSeconds: c.AgeSeconds})
+}
+
+// continuousWarnings reports the continuous backups that lag or fail, all in one warning.
+func (row Row) continuousWarnings() []Warning {
+	var failing []string
+	for _, b := range row.Backups {
+		switch c := b.Continuous; {
+		case c == nil:
+		case c.Late:
+			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s lags (newest known moment: %s): %s", b.Schedule, MomentAgeText(*c), c.Error))
+		case c.Error != "":
+			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s cannot %s", b.Schedule, c.Error))
+		}
+	}
+	return row.warnOfSchedules(condition.BackupLagging, failing)
 }
 
 // omittedNamed bounds how many omitted images a warning names.

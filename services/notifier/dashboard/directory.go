@@ -140,9 +140,19 @@ func backupFigures(all []api.LastBackup) (figures []Figure) {
 		if b.Overdue {
 			f.More, f.Level = "overdue; "+f.More, Warning
 		}
-		figures = append(figures, f)
+		if figures = append(figures, f); b.Continuous != nil {
+			figures = append(figures, momentFigure(b))
+		}
 	}
 	return figures
+}
+
+func momentFigure(b api.LastBackup) Figure {
+	f := Figure{Name: "Continuous backup to " + b.Repo, Value: overview.MomentAgeText(*b.Continuous), More: "schedule " + b.Schedule}
+	if b.Continuous.Late {
+		f.More, f.Level = "lags; "+f.More, Warning
+	}
+	return f
 }
 
 // proofFigure says how much of a directory is proven, and how its last scrub has ended.

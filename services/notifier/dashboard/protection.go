@@ -36,7 +36,7 @@ func (s *State) risks(p overview.PoolProtection, histories int, concerns []conce
 	if p.Primaries == 0 && p.Backup.Have == 0 {
 		backup.Level, backup.Loss, backup.More = Unknown, "Not known", "none by this site; see the primary"
 	}
-	backup.raise(concerns, condition.BackupOverdue, condition.BackupDamaged)
+	backup.raise(concerns, condition.BackupOverdue, condition.BackupLagging, condition.BackupDamaged)
 	all := []Risk{copiesRisk(p), replica, snapshot, backup}
 	for i := range all {
 		all[i].Level = s.current(all[i].Level)

@@ -186,6 +186,9 @@ A backup is unfinished while it is being made, and after a failure. Its data the
 the repository for the next attempt, which removes it. One whose description is damaged
 is unreadable.`,
 	}, func(ctx context.Context, r repoClient, args []string) error {
+		if request.Moments && (len(args) == 0 || isTree(args[0])) {
+			return fault.New(fault.Usage, "--moments needs one directory, as POOL/DIR: each has thousands a day")
+		}
 		request.Measure = all
 		backups, err := admin.ListBackups(ctx, r.Client, c.timeout, r.name, strings.Join(args, ""), request)
 		if err != nil {
@@ -204,6 +207,7 @@ is unreadable.`,
 		return c.Show(term.List(backups), func(t *term.Table) { backupRows(t, all, backups...) })
 	})
 	cmd.Flags().StringVar(&request.Label, "label", "", "list only the backups with this `label`")
+	cmd.Flags().BoolVar(&request.Moments, "moments", false, "also list each moment of the continuous backups of one directory")
 	cmd.Flags().BoolVar(&all, "all", false, "also list unfinished and unreadable backups")
 	return cmd
 }

@@ -25,11 +25,14 @@ func backupRows(t *term.Table, states bool, backups ...api.Backup) {
 	}
 	row("ID", "DIRECTORY", "TIME", "POSITION", "DATA", "ADDED", "LABEL", "STATE", "SITE", "NOTES")
 	for _, b := range backups {
-		data := quantity.Size(b.Bytes)
+		data, added := quantity.Size(b.Bytes), quantity.Size(b.StoredBytes)
+		if b.Base != "" && b.Base != b.ID { // a listing does not tell
+			data, added = "", ""
+		}
 		if b.State != string(repo.Complete) && b.Bytes == 0 { // it is not known
 			data = ""
 		}
-		row(b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, data, quantity.Size(b.StoredBytes), b.Label, b.State, b.Site, backupNotes(b))
+		row(b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, data, added, b.Label, b.State, b.Site, backupNotes(b))
 	}
 }
 
@@ -37,6 +40,11 @@ func backupNotes(b api.Backup) string {
 	var notes []string
 	if b.Damage != "" {
 		notes = append(notes, "damaged")
+	}
+	if b.Base == b.ID {
+		notes = append(notes, "continuous base")
+	} else if b.Base != "" {
+		notes = append(notes, "moment")
 	}
 	if b.Frozen {
 		notes = append(notes, "frozen")

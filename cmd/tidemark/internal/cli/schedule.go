@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -84,7 +85,10 @@ schedule of its name has taken, and none that is renamed, protected or open.
 
 --backup REPO also backs up each snapshot, in the background, and the flags
 --backup-keep-... say which of those backups stay. At a replica such a schedule
-takes no snapshots: it backs up the newest one, and is a setting of that site.`,
+takes no snapshots: it backs up the newest one, and is a setting of that site.
+
+--continuous also ships the changed blocks at that interval, from now on and
+without snapshots. backup restore --at and backup serve open each such moment.`,
 	}
 	flagvalue.DurationVar(cmd.Flags(), &every, "every", 0, "the interval, like 15m or 1d; at least 5s")
 	cmd.Flags().StringVar(&r.Settings.Cron, "cron", "", "the times, as the five fields of a crontab line, like '30 2 * * *', or like @daily")
@@ -94,6 +98,7 @@ takes no snapshots: it backs up the newest one, and is a setting of that site.`,
 	keepFlags(cmd, "backup-keep-", "backup", &r.Settings.Backup.KeepCounts)
 	cmd.Flags().Var((*flagvalue.Rate)(&r.Settings.Backup.Bandwidth), "backup-bandwidth", "bytes that the backup of a directory reads per second, like 10MiB; 0: no bound")
 	flagvalue.DurationVar(cmd.Flags(), &verifyEvery, "verify-every", 0, "read the schedule's backups back this often, like 7d, as backup verify does")
+	setContinuous := continuousFlags(cmd)
 	cmd.Flags().BoolVar(&r.Settings.Freeze, "freeze", false, "run the freeze and thaw hooks around each snapshot; if that fails, take it unfrozen and warn")
 	cmd.Flags().BoolVar(&r.Replace, "replace", false, "replace all settings of the schedule of that name, if there is one")
 	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the next time, and the snapshots and backups that these settings would remove now")
@@ -108,6 +113,9 @@ takes no snapshots: it backs up the newest one, and is a setting of that site.`,
 			return fault.New(fault.Usage, "--verify-every: %w", err)
 		}
 		r.Name, r.Settings = name, typedSettings(r.Settings, every, verifyEvery)
+		if err := setContinuous(&r.Settings.Backup); err != nil {
+			return err
+		}
 		if err := schedule.Check(name, r.Settings); err != nil {
 			return err
 		}
@@ -117,6 +125,28 @@ takes no snapshots: it backs up the newest one, and is a setting of that site.`,
 		return createSchedule(ctx, c, s, scope, r)
 	})
 	return cmd
+}
+
+// continuousFlags gives a command the flags of a continuous backup. set checks them, and adds them to some settings.
+func continuousFlags(cmd *cobra.Command) (set func(*events.BackupSettings) error) {
+	const keepDefault = 24 * time.Hour
+	var every, keep time.Duration
+	f := cmd.Flags()
+	flagvalue.DurationVar(f, &every, "continuous", 0, "also ship the changed blocks to the repository this often, like 10s; at least 5s")
+	flagvalue.DurationVar(f, &keep, "continuous-keep", 0, "how long each moment of --continuous can be restored, like 7d (default 1d)")
+	return func(b *events.BackupSettings) error {
+		if err := schedule.CheckInterval(every); err != nil && f.Changed("continuous") {
+			return fault.New(fault.Usage, "--continuous: %w", err)
+		}
+		if err := schedule.CheckInterval(keep); err != nil && f.Changed("continuous-keep") {
+			return fault.New(fault.Usage, "--continuous-keep: %w", err)
+		}
+		if every != 0 && keep == 0 {
+			keep = max(every, keepDefault)
+		}
+		b.ContinuousSeconds, b.ContinuousKeepSeconds = uint32(every/time.Second), uint32(keep/time.Second)
+		return nil
+	}
 }
 
 // createSchedule creates a schedule of any kind, and warns of the protection that ends with the one that it replaces.
@@ -139,7 +169,9 @@ func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Sc
 	default:
 		err = callSchedule(ctx, c, s, scope, api.ScheduleCreate, r)
 	}
-	if err != nil {
+	if rpc.IsUnknownField(err) && r.Settings.Backup.ContinuousSeconds != 0 {
+		return fault.New(fault.Busy, "a node of this site has a release without --continuous: upgrade it")
+	} else if err != nil {
 		return err
 	}
 	c.Warn(endedProtection(was, r)...)
@@ -196,6 +228,11 @@ func endedProtection(was api.Schedule, r api.ScheduleCreateRequest) (warnings []
 		ends("make backups to "+before.Repo+", where the existing ones stay", "--backup "+before.Repo)
 	case before.VerifySeconds != 0 && after.VerifySeconds == 0:
 		ends("verify its backups", "--verify-every")
+	}
+	if before, after := was.Backup, r.Settings.Backup; before.ContinuousSeconds != 0 && after.ContinuousSeconds == 0 {
+		ends("ship its changes, and the existing moments stay", "--continuous")
+	} else if after.ContinuousKeepSeconds < before.ContinuousKeepSeconds {
+		ends("keep its moments as long", "the earlier --continuous-keep")
 	}
 	if was.Freeze && !was.BackupOnly && !r.Settings.Freeze {
 		ends("freeze its snapshots", "--freeze")
@@ -419,6 +456,9 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 		if s.LastBackup != nil && s.LastBackup.Error != "" {
 			t.Message(fmt.Sprintf("the backups of schedule %s of %s fail: %s", s.Name, s.Directory, term.OneLine(s.LastBackup.Error)))
 		}
+		if b := s.LastBackup; b != nil && b.Continuous != nil && b.Continuous.Error != "" {
+			t.Message(fmt.Sprintf("the continuous backup of schedule %s of %s lags or fails: %s", s.Name, s.Directory, term.OneLine(b.Continuous.Error)))
+		}
 		if b := s.LastBackup; b != nil {
 			coverageLines(t, fmt.Sprintf("the backups of schedule %s of %s ", s.Name, s.Directory), b.BackupCoverage)
 		}
@@ -441,10 +481,14 @@ func coverageLines(t *term.Table, subject string, c api.BackupCoverage) {
 }
 
 func lastBackupText(b api.LastBackup) string {
+	text := overview.BackupAgeText(b)
 	if b.Overdue {
-		return overview.BackupAgeText(b) + ", overdue"
+		text += ", overdue"
 	}
-	return overview.BackupAgeText(b)
+	if b.Continuous != nil {
+		text += "; continuous: " + overview.MomentAgeText(*b.Continuous)
+	}
+	return text
 }
 
 func nextText(s api.Schedule) string {

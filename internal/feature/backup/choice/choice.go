@@ -67,6 +67,17 @@ func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
 	return ends[0], nil
 }
 
+// Chooser returns [Latest] for [repo.Repository.WithMoments]. skips may be nil.
+func (q Query) Chooser(directory string, skips func(repo.Listed) bool) repo.Chooser {
+	return repo.Chooser{Reaches: q.reaches, Choose: func(all []repo.Listed) string {
+		if skips != nil {
+			all = slices.DeleteFunc(slices.Clone(all), skips)
+		}
+		b, _ := Latest(all, directory, q) // the caller asks again
+		return b.ID
+	}}
+}
+
 // Text returns the words that follow "no backup" in a message.
 func (q Query) Text() (text string) {
 	if q.From != "" {

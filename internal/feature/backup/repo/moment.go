@@ -176,3 +176,16 @@ func (t *Tree) hidesLater(b Backup, reaches func(events.Instant) bool) bool {
 		return s.position > b.Position && (reaches(s.time) || reaches(sound[len(sound)-1].time))
 	})
 }
+
+// RestorableIDs is [Repository.CommittedIDs] with the moments that may be of a directory. It reads no object.
+func (r *Repository) RestorableIDs(ctx context.Context, directory string) ([]string, error) {
+	ids, err := r.CommittedIDs(ctx)
+	if err == nil {
+		err = r.storage.List(ctx, segmentsFolder+directoryTag(directory), func(name string) {
+			if s, ok := parseSegment(name); ok {
+				ids = append(ids, s.id())
+			}
+		})
+	}
+	return ids, err
+}

@@ -19,7 +19,7 @@ import (
 // Create serves [api.ScheduleCreate]. The schedule takes over the snapshots of earlier ones of its name, and prunes them
 // at once.
 func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
-	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Backups.CheckPlan(r.Settings)); err != nil {
+	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Backups.CheckPlan(r.Settings), s.checkContinuous(r.Settings)); err != nil {
 		return api.ScheduleResult{}, err
 	}
 	defer s.Wake()

@@ -50,6 +50,14 @@ func (s *Scheduler) checkRevision() error {
 	return s.cfg.Copy.Dir.RequireRevision(events.RevisionSchedules, "schedules")
 }
 
+// checkContinuous fails if a copy would drop the settings of a continuous backup, which would then end at a take-over.
+func (s *Scheduler) checkContinuous(settings events.ScheduleSettings) error {
+	if settings.Revision() < events.RevisionContinuous {
+		return nil
+	}
+	return s.cfg.Copy.Dir.RequireRevision(events.RevisionContinuous, "continuous backups")
+}
+
 // setting returns the intent that gives the directory a schedule. One that it replaces passes on the time that is done,
 // unless the times change.
 func (s *Scheduler) setting(one store.Schedule) events.ScheduleSet {
@@ -82,7 +90,7 @@ func (s *Scheduler) followTree(ctx context.Context, name string) error {
 		}
 		switch want.Done = has.Done; {
 		case wanted && (!found || has.Tree != "" && has != want):
-			return s.setting(want), nil
+			return s.setting(want), s.checkContinuous(want.Settings)
 		case !wanted && found && has.Site == s.site():
 			return events.ScheduleRemoved{Name: name}, nil
 		}

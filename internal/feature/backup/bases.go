@@ -1,0 +1,298 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+)
+
+func (s *shipper) history() lineage.History {
+	id, tags, end := s.opened.Store.History()
+	return lineage.History{ID: id, Tags: tags, End: end}
+}
+
+// owns reports whether the shipper may continue and remove a base. A primary also owns what its site made as a replica.
+func (s *shipper) owns(base repo.Backup) bool {
+	series := base.Continuous.Series
+	return series == s.seriesOf(s.opened, s.plan) || series == s.seriesOf(s.opened, Plan{Name: s.plan.Name, BackupOnly: true})
+}
+
+// source returns what [repo.Continuous].Source would be now.
+func (s *shipper) source() string {
+	st := s.opened.Store
+	return fmt.Sprintf("%s/%s/%d/%d", s.cfg.Writer, s.cfg.Node, st.Resynced(), int64(st.Integrity().Corrected()))
+}
+
+// repairedSince reports whether a base or its segments may have bytes that a repair has since replaced.
+func (s *shipper) repairedSince(base repo.Backup) bool {
+	return s.opened.Store.Integrity().Corrected() > base.Started && base.Continuous.Source != s.source()
+}
+
+// listBases returns the bases that the history passes through, oldest first, and a sequence above all of the directory.
+func (s *shipper) listBases(ctx context.Context, to destination) (bases []repo.Backup, sequence uint64, _ error) {
+	if err := to.listing.Acquire(ctx, 1); err != nil {
+		return nil, 0, err
+	}
+	defer to.listing.Release(1)
+	began := time.Now()
+	all, err := to.repo.List(ctx, s.cfg.Directory.String())
+	if err != nil {
+		return nil, 0, err
+	}
+	history := s.history()
+	for _, l := range all {
+		if sequence = max(sequence, l.Sequence+1); l.State == repo.Complete && l.IsBase() && passesThrough(history, l.Backup) {
+			bases = append(bases, l.Backup)
+		}
+	}
+	slices.SortFunc(bases, func(a, b repo.Backup) int {
+		return cmp.Or(cmp.Compare(a.Position, b.Position), cmp.Compare(a.Sequence, b.Sequence))
+	})
+	to.present.add(began, bases...)
+	return bases, sequence, to.repo.ReadFindings(ctx)
+}
+
+// resume continues from the newest moment of this history, if the journal tells what has changed since.
+func (s *shipper) resume(ctx context.Context, to destination) error {
+	s.previous = repo.Backup{}
+	s.update(func(p *progress) { p.moment, p.base, p.current = repo.Moment{}, "", time.Time{} })
+	bases, sequence, err := s.listBases(ctx, to)
+	if err != nil || len(bases) == 0 {
+		return err
+	}
+	s.previous = bases[len(bases)-1]
+	slices.Reverse(bases)
+	base, ok := lists.Find(bases, s.owns)
+	if !ok || to.lost()(base.ID) {
+		return nil
+	}
+	tree, err := to.repo.ListTree(ctx, base)
+	if err != nil {
+		return err
+	}
+	history := s.history()
+	ends, err := tree.Ends(ctx, func(at events.Position, _ events.Instant) bool { return reaches(history, at) })
+	ends = slices.DeleteFunc(ends, func(t repo.Tip) bool { return !passesThrough(history, t.Backup) })
+	if err != nil || len(ends) == 0 {
+		return err
+	}
+	tip := ends[len(ends)-1]
+	b := &branch{tip: tip, to: to, sequence: sequence, current: tip.Time.Time()}
+	s.previous = base
+	s.reached(b, tip.Position)
+	why := tree.Gap()
+	if why == nil {
+		b.tracker, why = s.trackSince(ctx, tip.Backup)
+	}
+	if why == nil {
+		s.follow(b)
+	} else {
+		s.cfg.Log.Info("a continuous backup starts from a new base", "schedule", s.plan.Name, "reason", why)
+	}
+	return nil
+}
+
+// trackSince returns a tracker that has all changes since a moment.
+func (s *shipper) trackSince(ctx context.Context, moment repo.Backup) (*store.Tracker, error) {
+	st := s.opened.Store
+	var known []events.ImageID
+	for _, info := range st.Images() {
+		if holds(moment, repo.Image{UUID: st.Identity().ImageUUID(info.ID)}) {
+			known = append(known, info.ID)
+		}
+	}
+	tracker := st.Track(known...) // first, so that it has what the reading misses
+	mark := events.Mark{Position: moment.Position, Chain: moment.Continuous.Chain}
+	err := s.opened.Journal.ReadAfter(ctx, mark, st.Applied().Position, func(m events.JournalMessage) error {
+		if !tracker.Recall(m, moment.Position) {
+			return fmt.Errorf("an operation up to position %v was not shipped", m.Ends().Position)
+		}
+		return nil
+	})
+	if err != nil {
+		tracker.Stop()
+	}
+	return tracker, err
+}
+
+// startBase starts a base, unless one is under way or has just failed.
+func (s *shipper) startBase(ctx context.Context, now time.Time) {
+	if s.basing != nil || now.Before(s.nextBase) {
+		return
+	}
+	// Another copy may have had wrong bytes. Its base is trusted only while nothing can be shipped, and passes on its source.
+	to, previous := s.to, s.previous
+	if s.repairedSince(previous) || s.branch != nil && previous.Continuous.Source != s.source() {
+		previous = repo.Backup{}
+	}
+	s.update(func(p *progress) { p.makesBase = true })
+	s.basing = inBackground(func() (*branch, error) {
+		if err := to.scheduled.Acquire(ctx, 1); err != nil {
+			return nil, err
+		}
+		defer to.scheduled.Release(1)
+		b := &branch{tracker: s.opened.Store.Track(), to: to, current: time.Now()}
+		base, err := s.storeBase(ctx, b, previous)
+		if err != nil {
+			b.tracker.Stop()
+			return nil, to.explain(err)
+		}
+		b.tip, b.sequence = to.repo.TipOf(base), base.Sequence
+		return b, nil
+	})
+}
+
+// storeBase backs up the first cut of a new branch. previous may be zero.
+func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup) (repo.Backup, error) {
+	source, spool := cmp.Or(previous.Continuous.Source, s.source()), s.newSpool()
+	defer spool.close()
+	cut, err := b.tracker.Cut(spool)
+	if err != nil {
+		return repo.Backup{}, err
+	}
+	defer cut.Close(true)
+	head := s.headOf(cut)
+	head.ID, head.Started = repo.NewID(head.Directory, b.current), events.InstantOf(b.current)
+	head.Continuous = repo.Continuous{Series: s.seriesOf(s.opened, s.plan), Base: head.ID, Source: source, Chain: cut.Mark.Chain}
+	var contents []repo.Content
+	for i, image := range cut.Images {
+		uuid := head.Images[i].UUID
+		head.Images[i].Snapshot = head.ID + "/" + uuid
+		contents = append(contents, cutContent{image, s.opened.Repairs, previous.ID + "/" + uuid, previous.Position})
+	}
+	meter, release := s.meter(ctx, b.to)
+	defer release()
+	if head, err = b.to.repo.Create(ctx, head, contents, meter); fault.CodeOf(err) == fault.NoSpace {
+		err = errors.Join(err, b.to.giveBack(ctx, b.to.repo, head))
+	} else if err == nil {
+		b.to.present.add(time.Now(), head)
+	}
+	return head, err
+}
+
+// finishBase changes to the branch of a new base, and reports whether there is one.
+func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
+	b := made.value
+	s.basing = nil
+	s.update(func(p *progress) { p.makesBase = false })
+	switch s.report(ctx, &s.progress.basing, made.err); {
+	case made.err != nil:
+		s.nextBase = time.Now().Add(s.baseWait.Next())
+		return false
+	case b.to != s.to: // the repository's file has changed meanwhile
+		b.tracker.Stop()
+		return false
+	case s.branch == nil: // or that has a newer moment
+		s.reached(b, b.tip.Position)
+	default:
+		b.inDoubt = s.branch.inDoubt || s.branch.tip.Position > b.tip.Position
+	}
+	s.follow(b)
+	s.baseWait.Reset()
+	s.previous, s.audited = b.tip.Base, time.Time{}
+	return true
+}
+
+// audit is what a listing has shown of a branch.
+type audit struct {
+	of   *branch
+	loss error // why its tip cannot be restored
+}
+
+// startAudit checks that the repository still has the branch, and then removes what has expired.
+func (s *shipper) startAudit(ctx context.Context, now time.Time) {
+	to, found, tip, unpruned := s.to, audit{of: s.branch}, repo.Tip{}, s.progress.removing != nil
+	if s.branch != nil {
+		tip = s.branch.tip
+	}
+	s.audited, s.auditing = now, inBackground(func() (audit, error) {
+		bases, _, err := s.listBases(ctx, to)
+		if err == nil && found.of != nil {
+			found.loss, err = checkTip(ctx, to, bases, tip)
+		}
+		if err == nil && found.loss == nil {
+			err = s.tidy(ctx, to, slices.DeleteFunc(bases, func(b repo.Backup) bool { return !s.owns(b) }), unpruned)
+		}
+		return found, to.explain(err)
+	})
+}
+
+func (s *shipper) finishAudit(ctx context.Context, found outcome[audit]) {
+	s.auditing = nil
+	if s.report(ctx, &s.progress.removing, found.err); found.err != nil {
+		s.auditRetry = time.Now().Add(s.auditWait.Next())
+	} else {
+		s.auditRetry = time.Time{}
+		s.auditWait.Reset()
+	}
+	if a := found.value; a.loss != nil && a.of == s.branch {
+		s.abandon(ctx, a.loss)
+	}
+}
+
+func checkTip(ctx context.Context, to destination, bases []repo.Backup, tip repo.Tip) (loss, _ error) {
+	if !slices.ContainsFunc(bases, func(b repo.Backup) bool { return b.ID == tip.Base.ID }) {
+		return baseLost(tip.Base.ID), nil
+	}
+	tree, err := to.repo.ListTree(ctx, tip.Base)
+	if err != nil || tip.IsBase() || slices.ContainsFunc(tree.Moments(), func(m repo.Moment) bool { return m.ID == tip.ID }) {
+		return nil, err
+	}
+	return cmp.Or(tree.Gap(), fmt.Errorf("the segment of moment %s is missing", tip.ID)), nil
+}
+
+// tidy removes the failed tries and the expired ones of some bases, and prunes if it has.
+func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup, unpruned bool) error {
+	if len(bases) == 0 {
+		return nil
+	}
+	removed, err := to.repo.DiscardEarlier(ctx, bases[len(bases)-1])
+	if err == nil {
+		err = to.repo.Reconsider(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	before := time.Now().Add(-s.plan.keep() - s.plan.interval())
+	for _, base := range superseded(bases, before, to.lost()) {
+		gone, err := s.removeIfExpired(ctx, to, base, before)
+		if err != nil {
+			return err
+		}
+		removed = removed || gone
+	}
+	if !removed && !unpruned {
+		return nil
+	}
+	return to.pruneOnce(ctx, to.repo)
+}
+
+// removeIfExpired spares a base with a moment that is recent, or that this history lacks: that is another primary's, or has
+// the only copy of writes which a fail-over has lost.
+func (s *shipper) removeIfExpired(ctx context.Context, to destination, base repo.Backup, before time.Time) (bool, error) {
+	tree, err := to.repo.ListTree(ctx, base)
+	if err != nil {
+		return false, err
+	}
+	ends, err := tree.Ends(ctx, func(events.Position, events.Instant) bool { return true })
+	history := s.history()
+	needed := func(t repo.Tip) bool { return t.Time.Time().After(before) || !passesThrough(history, t.Backup) }
+	if err != nil || slices.ContainsFunc(ends, needed) || to.pinned(base.ID) {
+		return false, err
+	}
+	if err := to.repo.Remove(ctx, base.ID); err != nil && fault.CodeOf(err) != fault.NotFound {
+		return false, err
+	}
+	s.cfg.Emit(s.plan.repo(), events.BackupExpired, fmt.Sprintf("%s of schedule %s, with its segments", base.ID, s.plan.Name))
+	return true, nil
+}

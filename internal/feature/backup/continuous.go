@@ -1,0 +1,109 @@
+package backup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/lineage"
+)
+
+const (
+	// A base is followed by a new one after this time, or so many segments or ranges. They bound the time and the memory
+	// that it takes to open a moment.
+	baseInterval    = 24 * time.Hour
+	baseSegmentsMax = 10_000
+	baseRangesMax   = 1 << 20
+	// auditInterval is how often a shipper lists what it has stored, while it ships.
+	auditInterval = time.Hour
+	// uploadTimeout is what the newest moment's age may exceed two intervals by, before it counts as late.
+	uploadTimeout = 10 * time.Second
+)
+
+func (p Plan) interval() time.Duration {
+	return time.Duration(p.Settings.Backup.ContinuousSeconds) * time.Second
+}
+
+func (p Plan) keep() time.Duration {
+	return time.Duration(p.Settings.Backup.ContinuousKeepSeconds) * time.Second
+}
+
+// outgrown reports whether a new base should follow a tip. Segments expire only together with their base.
+func (p Plan) outgrown(t repo.Tip, now time.Time) bool {
+	return t.Segments() >= baseSegmentsMax || t.Ranges >= baseRangesMax || now.Sub(t.Base.Started.Time()) >= min(p.keep(), baseInterval)
+}
+
+func (p Plan) auditDue(last, now time.Time, active bool) bool {
+	return now.Sub(last) >= idleInterval || active && now.Sub(last) >= min(p.keep(), auditInterval)
+}
+
+// superseded returns those of some bases, oldest first, that a sound one had followed before a time.
+func superseded(bases []repo.Backup, before time.Time, lost func(id string) bool) []repo.Backup {
+	for i, b := range slices.Backward(bases) {
+		if b.Started.Time().Before(before) && !lost(b.ID) {
+			return bases[:i]
+		}
+	}
+	return nil
+}
+
+func reaches(h lineage.History, at events.Position) bool { return at <= h.End.Position && !h.Lacks(at) }
+
+// passesThrough reports whether a copy's history has the moment of a backup. Two histories may have used one tag.
+func passesThrough(h lineage.History, b repo.Backup) bool {
+	return b.History == h.ID && reaches(h, b.Position) && len(b.Claims) > 0 && b.Claims[len(b.Claims)-1].Chain == claimOf(h.Tags, b.Position).Chain
+}
+
+func baseLost(id string) error {
+	return fmt.Errorf("its base %s, or a segment of that, is damaged or was removed", id)
+}
+
+// progress is what a shipper has achieved.
+type progress struct {
+	began time.Time
+	// moment is the newest that the repository has confirmed, or zero. It shows the copy as that was at the position covered,
+	// and at the time current. Those two also advance while there is no image to back up.
+	moment  repo.Moment
+	base    string
+	covered events.Position
+	current time.Time
+
+	makesBase                        bool
+	loss, shipping, basing, removing error
+}
+
+// assess compares the newest moment with the copy and the clock. Failures only explain an age: a shipper that hangs has none.
+func (p progress) assess(interval time.Duration, applied events.Position, lost func(id string) bool, now time.Time) *api.ContinuousBackup {
+	if p.base != "" && lost(p.base) {
+		p.loss = baseLost(p.base)
+	}
+	if p.loss != nil {
+		return &api.ContinuousBackup{Late: true, Error: cmp.Or(p.shipping, p.basing, p.loss).Error()}
+	}
+	out := &api.ContinuousBackup{ID: p.moment.ID, Position: p.moment.Position}
+	age := max(0, now.Sub(p.current))
+	if !p.current.IsZero() && p.covered == applied {
+		age = 0
+	}
+	if out.ID != "" {
+		out.AgeSeconds = age.Seconds()
+	}
+	slow := errors.New("the uploads do not keep up with the changes, or the repository does not answer")
+	if p.makesBase {
+		slow = errors.New("it is making a base, which is a whole backup")
+	}
+	switch out.Late = min(age, now.Sub(p.began)) > 2*interval+uploadTimeout; {
+	case out.Late:
+		out.Error = cmp.Or(p.shipping, p.basing, slow).Error()
+	case p.basing != nil:
+		out.Error = "make a new base: " + p.basing.Error()
+	case p.removing != nil:
+		out.Error = "check its segments, or remove the expired ones: " + p.removing.Error()
+	}
+	return out
+}

@@ -1,0 +1,97 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/store"
+)
+
+// headOf describes a cut. A shipper is a writer of its own, or other backups would discard its unfinished base.
+func (s *shipper) headOf(cut *store.Cut) repo.Backup {
+	st := s.opened.Store
+	head := repo.Backup{
+		Directory: s.cfg.Directory.String(), Site: s.cfg.Site, Writer: s.cfg.Writer + "/" + s.plan.Name, Label: s.plan.Name,
+		Position: cut.Mark.Position, Time: cut.Mark.Time, Continuous: repo.Continuous{Chain: cut.Mark.Chain},
+		Ancestry: ancestryOf(st, cut.Mark.Position), Schedules: s.opened.recordedSchedules(),
+		Omitted: lists.Map(cut.Omitted, func(info store.ImageInfo) string { return info.Name }),
+	}
+	head.OmittedWhy = whyOmitted(head.Omitted, cut.Omitted)
+	for _, image := range cut.Images {
+		info := image.Info
+		head.Images = append(head.Images, repo.Image{
+			Names: namesOf(info), Size: info.Size, ObjectSize: info.ObjectSize, Features: info.Features, Metadata: image.Metadata,
+			UUID: st.Identity().ImageUUID(info.ID),
+		})
+	}
+	return head
+}
+
+func (s *shipper) changesOf(cut *store.Cut) []repo.Change {
+	return lists.Map(cut.Images, func(image *store.CutImage) repo.Change {
+		content := cutContent{image: image, repairs: s.opened.Repairs}
+		return repo.Change{Kept: image.Kept, Data: image.Data(), Holes: image.Holes(), Read: func(ctx context.Context, p []byte, offset uint64) error {
+			defer image.Release(offset + uint64(len(p)))
+			return content.ReadAt(ctx, p, offset)
+		}}
+	})
+}
+
+// cutContent implements [repo.Content] for a base.
+type cutContent struct {
+	image    *store.CutImage
+	repairs  *repair.Repairer
+	previous string // what stands for a snapshot in the previous base
+	since    events.Position
+}
+
+func (c cutContent) NextData(offset uint64) (uint64, error) { return c.image.NextData(offset), nil }
+
+func (c cutContent) Knows(snapshot string) bool { return snapshot == c.previous }
+
+func (c cutContent) Changed(snapshot string, offset, length uint64) bool {
+	return !c.Knows(snapshot) || c.image.ChangedSince(c.since, offset, length)
+}
+
+// Checksums is constant, because a shipper names no previous base after a repair.
+func (cutContent) Checksums(context.Context, string) string { return "cut" }
+
+func (c cutContent) ReadAt(ctx context.Context, p []byte, offset uint64) error {
+	return c.repairs.Read(ctx, func() error { return c.image.ReadAt(p, offset) })
+}
+
+// spool implements [store.Spool] by a file without a name, which the first write creates. It stops where background work does.
+type spool struct {
+	*os.File // not of package vfs, which may close a file, and open it again by name
+	folder   string
+	disks    *diskspace.Disks
+}
+
+func (r *Runner) newSpool() *spool { return &spool{folder: r.cfg.Folder, disks: r.cfg.Disks} }
+
+func (s *spool) WriteAt(p []byte, offset int64) (int, error) {
+	err := s.disks.FitsBackground(uint64(len(p)))
+	if err == nil && s.File == nil {
+		if s.File, err = os.CreateTemp(s.folder, "spool-"); err == nil {
+			err = os.Remove(s.Name())
+		}
+	}
+	if err != nil {
+		return 0, fmt.Errorf("keep the blocks that guests overwrite during an upload: %w", err)
+	}
+	defer s.disks.Wrote(len(p))
+	return s.File.WriteAt(p, offset)
+}
+
+func (s *spool) close() {
+	if s.File != nil {
+		_ = s.Close() // its content is no longer needed
+		s.disks.Freed()
+	}
+}
