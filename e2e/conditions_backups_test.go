@@ -88,3 +88,31 @@ func TestConditionOfAnOmittedQuarantinedImage(t *testing.T) {
 		s.runAndAwaitBackup("vms/a")
 	}))
 }
+
+func TestConditionOfALaggingContinuousBackup(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	v := newVault(t)
+	s := startSite(t, "east", v.flag(), "--journal-max-bytes=128MiB")
+	o := observe(t, s)
+	s.must(inVault("init")...)
+	s.createImage("vms/a/disk", "4MiB")
+	s.shipContinuously("vms/a")
+	s.awaitShipped("vms/a")
+	move := func(from, to string) {
+		if err := os.Rename(from, to); err != nil {
+			t.Fatal(err)
+		}
+	}
+	move(v.folder, v.folder+".away")
+	data := incompressible(4 << 20)
+	for range 48 { // more than the journal holds
+		s.put("vms/a/disk", 0, data)
+	}
+	o.expect(condition.BackupLagging, "vms/a")
+	if metrics, err := httpText(s.http, "/metrics"); !contains(metrics, "tidemark_continuous_backup_age_seconds{") {
+		t.Error("the age is no metric", err)
+	}
+	o.remedy(condition.BackupLagging, "vms/a", looking("schedule list", "remove the cause", func() { move(v.folder+".away", v.folder) }))
+	s.demandMoment(s.awaitShipped("vms/a"), data)
+}

@@ -310,22 +310,8 @@ func (v vault) moveToBucket() {
 func TestBackupsEqualTheModel(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	v := newVault(t)
-	if versitygw.Available() {
-		v.moveToBucket()
-	}
-	east, west := startSite(t, "east", v.flag()), startSite(t, "west", v.flag())
-	peers(t, "vms", east, west)
-	east.must(inVault("init", "--chunk-size", "32KiB")...)
-	m := &backupModel{t: t, random: seeded.Rand(t), primary: east, replica: west, now: disks{}, backups: map[string]disks{}, scheduled: map[*site]string{}}
-	for _, objectSize := range []string{"8KiB", "256KiB"} {
-		name := m.newName()
-		east.createImage(modelDir+"/"+name, "1MiB", "--object-size", objectSize)
-		m.now[name] = east.writeNoise(m.random, modelDir+"/"+name, 0, 1<<20)
-	}
-	west.must("mirror", "add", modelDir)
-	awaitLevel(t, east, west, modelDir)
-	m.namesake = startSite(t, "south", v.flag())
+	m, v := newBackupModel(t)
+	east, west := m.primary, m.replica
 	east.must("schedule", "create", modelDir, "s", leapDay, "--keep-last=2", "--backup=vault")
 	m.backUp()
 	steps := []func(){
@@ -353,5 +339,64 @@ func TestBackupsEqualTheModel(t *testing.T) {
 	}
 	for _, b := range listed {
 		m.demandRestore(north, b.ID)
+	}
+}
+
+func newBackupModel(t *testing.T) (*backupModel, vault) {
+	v := newVault(t)
+	if versitygw.Available() {
+		v.moveToBucket()
+	}
+	east, west := startSite(t, "east", v.flag()), startSite(t, "west", v.flag())
+	peers(t, "vms", east, west)
+	east.must(inVault("init", "--chunk-size", "32KiB")...)
+	m := &backupModel{t: t, random: seeded.Rand(t), primary: east, replica: west, now: disks{}, backups: map[string]disks{}, scheduled: map[*site]string{}}
+	for _, objectSize := range []string{"8KiB", "256KiB"} {
+		name := m.newName()
+		east.createImage(modelDir+"/"+name, "1MiB", "--object-size", objectSize)
+		m.now[name] = east.writeNoise(m.random, modelDir+"/"+name, 0, 1<<20)
+	}
+	west.must("mirror", "add", modelDir)
+	awaitLevel(t, east, west, modelDir)
+	m.namesake = startSite(t, "south", v.flag())
+	return m, v
+}
+
+// TestBackupsEqualTheModelWhenContinuous is the same for moments. The schedule of a tree ships at the primary and at the
+// replica. After each step, the moments that both call current are restored, and at the end all of those again.
+func TestBackupsEqualTheModelWhenContinuous(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	m, v := newBackupModel(t)
+	for _, s := range []*site{m.primary, m.replica} {
+		s.shipContinuously("vms/...")
+	}
+	steps := []func(){m.rename, m.resize, m.rollBack, m.commit, m.kill, m.failOver, m.loseThePrimary, m.swapNames, m.reuseName}
+	var moments []string
+	for _, i := range m.random.Perm(len(steps)) {
+		t.Log("step", i)
+		steps[i]()
+		m.write()
+		m.namesake.must(inVault("prune")...)
+		awaitLevel(t, m.primary, m.replica, modelDir)
+		for _, s := range []*site{m.primary, m.replica} {
+			id := s.awaitShipped(modelDir)
+			m.backups[id], moments = maps.Clone(m.now), append(moments, id)
+			m.demandRestore(m.namesake, id)
+		}
+	}
+	m.primary.kill()
+	m.replica.kill()
+
+	north := startSite(t, "north", v.flag())
+	north.must(inVault("verify")...)
+	north.must(restoreLatest("vms", "--wait")...)
+	for name, want := range m.now {
+		if !bytes.Equal(north.readAll(modelDir+"/"+name), want) {
+			t.Errorf("%s differs at the latest moment", name)
+		}
+	}
+	for _, id := range moments {
+		m.demandRestore(north, id)
 	}
 }

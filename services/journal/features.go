@@ -57,7 +57,7 @@ func featureGauges() []host.Gauges {
 func (od *openDirectory) backupPrimary() *backup.Primary {
 	return &backup.Primary{
 		Snapshots: od.snapshots, Filler: od.filler, Settled: od.operations.AwaitSettled, Released: od.schedules.Wake,
-		CreateSnapshot: od.createSnapshot,
+		CreateSnapshot: od.createSnapshot, Drain: od.Applier.Drain, Logged: func() events.Position { return od.Applier.Marks().Logged.Position },
 	}
 }
 

@@ -78,7 +78,7 @@ type progress struct {
 }
 
 // assess compares the newest moment with the copy and the clock. Failures only explain an age: a shipper that hangs has none.
-func (p progress) assess(interval time.Duration, applied events.Position, lost func(id string) bool, now time.Time) *api.ContinuousBackup {
+func (p progress) assess(interval time.Duration, end events.Position, lost func(id string) bool, now time.Time) *api.ContinuousBackup {
 	if p.base != "" && lost(p.base) {
 		p.loss = baseLost(p.base)
 	}
@@ -87,7 +87,7 @@ func (p progress) assess(interval time.Duration, applied events.Position, lost f
 	}
 	out := &api.ContinuousBackup{ID: p.moment.ID, Position: p.moment.Position}
 	age := max(0, now.Sub(p.current))
-	if !p.current.IsZero() && p.covered == applied {
+	if !p.current.IsZero() && p.covered == end {
 		age = 0
 	}
 	if out.ID != "" {

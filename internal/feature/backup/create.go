@@ -28,6 +28,9 @@ type Primary struct {
 	CreateSnapshot func(context.Context, api.SnapCreateRequest) ([]api.Snapshot, error)
 	// Settled blocks until the store shows every change that was acknowledged before.
 	Settled func(context.Context) error
+	// Logged returns the journal's end, and Drain blocks until the store has applied that.
+	Logged func() events.Position
+	Drain  func(context.Context) error
 	// Released is called when a schedule's backups may need fewer snapshots; see [Runner.Needs].
 	Released func()
 }

@@ -70,6 +70,14 @@ type Journal interface {
 	ReadAfter(ctx context.Context, mark events.Mark, applied events.Position, each func(events.JournalMessage) error) error
 }
 
+// end returns the position up to which a continuous backup should reach.
+func (c Copy) end() events.Position {
+	if c.Primary != nil {
+		return c.Primary.Logged()
+	}
+	return c.Store.Applied().Position
+}
+
 // released tells a primary that a backup may no longer need a snapshot.
 func (c Copy) released() {
 	if c.Primary != nil {

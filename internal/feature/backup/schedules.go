@@ -70,7 +70,7 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 	} else {
 		last = s.assess(p, r.lastOf(p), repository.lost(), time.Now())
 		if shipper := o.shippers[p.Name]; shipper != nil {
-			last.Continuous = shipper.progress.assess(p.interval(), o.Store.Applied().Position, repository.lost(), time.Now())
+			last.Continuous = shipper.progress.assess(p.interval(), o.end(), repository.lost(), time.Now())
 		}
 	}
 	last.Repo, last.Schedule = p.repo(), p.Name

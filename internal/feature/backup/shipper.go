@@ -175,8 +175,8 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 		return err
 	}
 	now := time.Now()
-	if s.opened.Primary != nil {
-		if err := s.opened.Primary.Settled(ctx); err != nil {
+	if s.opened.Primary != nil && s.opened.end() != s.opened.Store.Applied().Position {
+		if err := s.opened.Primary.Drain(ctx); err != nil {
 			return err
 		}
 	}
@@ -249,6 +249,9 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 func (s *shipper) reached(b *branch, covered events.Position) {
 	s.opened.Journal.Hold(s.plan.Name, b.tip.Position)
 	s.update(func(p *progress) {
+		if series := s.opened.series[s.plan.Name]; series != nil && p.base == "" {
+			series.relisted.Notify() // it has something to verify
+		}
 		p.moment, p.base = repo.Moment{ID: b.tip.ID, Position: b.tip.Position}, b.tip.Base.ID
 		p.current, p.covered, p.loss = b.current, covered, nil
 	})

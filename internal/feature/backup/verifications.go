@@ -69,7 +69,8 @@ func (s *series) runVerifications(ctx context.Context) {
 		relisted := s.relisted.Watch() // also after each change of the plan
 		p, _ := s.opened.plan(s.name)
 		s.mu.Lock()
-		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || p.interval() > 0)
+		shipper := s.opened.shippers[s.name]
+		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || shipper != nil && shipper.progress.base != "")
 		s.mu.Unlock()
 		readable := s.cfg.Repositories.watchReadable(p.repo())
 		var tick <-chan time.Time

@@ -76,7 +76,12 @@ func (row Row) continuousWarnings() []Warning {
 			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s cannot %s", b.Schedule, c.Error))
 		}
 	}
-	return row.warnOfSchedules(condition.BackupLagging, failing)
+	if len(failing) == 0 {
+		return nil
+	}
+	// Not a command of the cause: `backup init` on a volume that is only unmounted would hide the real repository.
+	do := "remove the cause; it catches up by itself: " + hints.Command("schedule", "list", row.Directory)
+	return []Warning{row.warning(condition.BackupLagging, do, "%s", strings.Join(failing, "; "))}
 }
 
 // omittedNamed bounds how many omitted images a warning names.
