@@ -86,6 +86,7 @@ nav:
       - reference/schedules.md
       - reference/freezing.md
       - reference/backups.md
+      - reference/continuous-backup.md
       - reference/served-backups.md
       - reference/history.md
       - reference/retention.md

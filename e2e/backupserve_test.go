@@ -28,6 +28,7 @@ const bucketDelay = 30 * time.Millisecond
 // distantBucket is a proxy in front of versitygw that delays, cuts and counts requests.
 type distantBucket struct {
 	file                 string // describes the repository by way of the proxy
+	direct               string // the URL of versitygw
 	cut                  atomic.Bool
 	reads, writes, drops atomic.Int64
 }
@@ -42,6 +43,7 @@ func newDistantBucket(t *testing.T) (vault, *distantBucket) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	b.direct = target.String()
 	pass := httputil.NewSingleHostReverseProxy(target)
 	pass.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

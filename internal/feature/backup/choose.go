@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/feature/backup/choice"
@@ -33,8 +31,10 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 	if err != nil {
 		return out, err
 	}
-	s := selection{BackupChooseRequest: request, all: all, damage: r.causes()}
-	if s.all, err = withLatestMoments(ctx, opened, &s); err != nil {
+	s := selection{BackupChooseRequest: request, damage: r.causes()}
+	chooser := choice.Query{Until: s.Until, From: s.From}.Chooser(s.skips)
+	chooser.Covers = s.covers
+	if s.all, err = opened.WithMoments(ctx, all, chooser); err != nil {
 		return out, err
 	}
 	if err := s.decide(); err != nil {
@@ -157,36 +157,6 @@ func schedulesOf(backups []repo.Backup) (all []api.Schedule) {
 	return slices.CompactFunc(all, func(a, b api.Schedule) bool { return order(a, b) == 0 })
 }
 
-// withLatestMoments returns the backups of a selection, and the moments of continuous backups that it may choose.
-func withLatestMoments(ctx context.Context, opened *repo.Repository, s *selection) ([]repo.Listed, error) {
-	var groups [][]repo.Listed
-	places := map[string]int{}
-	for _, l := range s.all {
-		if places[l.Directory] == 0 {
-			groups = append(groups, nil)
-			places[l.Directory] = len(groups)
-		}
-		groups[places[l.Directory]-1] = append(groups[places[l.Directory]-1], l)
-	}
-	work, ctx := errgroup.WithContext(ctx)
-	work.SetLimit(scheduledMax)
-	for i, own := range groups {
-		if directory := own[0].Directory; s.covers(directory) {
-			work.Go(func() (err error) {
-				groups[i], err = opened.WithMoments(ctx, own, choice.Query{Until: s.Until, From: s.From}.Chooser(directory, s.skips))
-				for _, l := range groups[i] {
-					for j := range l.Images {
-						l.Images[j].Overlay = nil // it is large, and the directory's host reads it again
-					}
-				}
-				return err
-			})
-		}
-	}
-	err := work.Wait()
-	return byTime(slices.Concat(groups...)), err
-}
-
 // withAllMoments adds to some backups what a listing tells of their moments.
 func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.Listed) ([]repo.Listed, error) {
 	all := slices.Clone(whole)
@@ -203,10 +173,5 @@ func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.L
 			all = append(all, repo.Listed{Backup: b, State: repo.Complete})
 		}
 	}
-	return byTime(all), nil
-}
-
-func byTime(all []repo.Listed) []repo.Listed {
-	slices.SortStableFunc(all, func(a, b repo.Listed) int { return cmp.Compare(a.Time, b.Time) })
-	return all
+	return repo.ByTime(all), nil
 }

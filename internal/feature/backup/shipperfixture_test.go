@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -17,7 +18,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/job"
@@ -216,7 +217,7 @@ type shippingSite struct {
 // newSite returns a running site that continues some messages, or else begins with a schedule and an image.
 func (w *shipping) newSite(history ...events.JournalMessage) *shippingSite {
 	w.sites++
-	st, err := store.Create(vfstest.New(), "/copy", store.Identity{Directory: "0123456789abcdef", Name: testDirectory(), History: "h"})
+	st, err := store.Create(vfs.OS(), filepath.Join(w.TempDir(), "copy"), store.Identity{Directory: "0123456789abcdef", Name: testDirectory(), History: "h"})
 	w.must(err)
 	s := &shippingSite{shipping: w, number: w.sites, name: fmt.Sprint("site", w.sites), store: st}
 	for _, m := range history {
@@ -239,10 +240,9 @@ func (w *shipping) newSite(history ...events.JournalMessage) *shippingSite {
 
 func (s *shippingSite) start() {
 	s.claim()
-	repository, files, folder := s.newRepository(), vfstest.New(), s.TempDir()
-	s.must(files.MkdirAll(folder))
+	repository := s.newRepository()
 	s.runner = NewRunner(Config{
-		Directory: testDirectory(), Site: s.name, SiteUUID: s.name, Writer: s.name + "/d", Repositories: NewRepositories(repository), FS: files, Folder: folder,
+		Directory: testDirectory(), Site: s.name, SiteUUID: s.name, Writer: s.name + "/d", Repositories: NewRepositories(repository), FS: vfs.OS(), Folder: s.store.Folder(),
 		Log: slog.New(slog.DiscardHandler), Emit: func(string, events.Lifecycle, string) {}, Load: &job.Load{}, Wakeup: &wait.Signal{},
 	})
 	ctx, cancel := context.WithCancel(s.Context())

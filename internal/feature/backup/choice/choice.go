@@ -68,8 +68,9 @@ func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
 }
 
 // Chooser returns [Latest] for [repo.Repository.WithMoments]. skips may be nil.
-func (q Query) Chooser(directory string, skips func(repo.Listed) bool) repo.Chooser {
+func (q Query) Chooser(skips func(repo.Listed) bool) repo.Chooser {
 	return repo.Chooser{Reaches: q.reaches, Choose: func(all []repo.Listed) string {
+		directory := all[0].Directory
 		if skips != nil {
 			all = slices.DeleteFunc(slices.Clone(all), skips)
 		}

@@ -234,8 +234,13 @@ func (r *Repository) list(ctx context.Context, directory string, requests int) (
 		return nil
 	})
 	all = slices.DeleteFunc(all, func(l Listed) bool { return l.State == "" })
+	return ByTime(all), err
+}
+
+// ByTime sorts some backups, the oldest first, and returns them.
+func ByTime(all []Listed) []Listed {
 	slices.SortStableFunc(all, func(a, b Listed) int { return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(a.Started, b.Started)) })
-	return all, err
+	return all
 }
 
 // CommittedIDs returns the IDs of all backups that are not unfinished. It reads no head.

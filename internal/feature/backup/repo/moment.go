@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 
@@ -112,17 +113,39 @@ func (r *Repository) openMoment(ctx context.Context, base string, s segment) (Ba
 	return t.open(ctx, s)
 }
 
-// Chooser chooses among the backups and moments of a directory.
+// Chooser says what a caller of [Repository.WithMoments] is going to choose.
 type Chooser struct {
-	// Reaches reports whether a moment of that time counts.
+	// Reaches reports whether a moment of that time counts, and Covers whether a directory does. Nil covers all.
 	Reaches func(events.Instant) bool
-	// Choose returns the ID of one, or "".
+	Covers  func(directory string) bool
+	// Choose returns the ID of one of a directory's backups and moments, or "".
 	Choose func([]Listed) string
+	// Reads keeps the overlays of the chosen moments, which are large. Without one, an image cannot be read.
+	Reads bool
 }
 
-// WithMoments adds to the backups of a directory those moments that may be the latest. Only the one that is then chosen
-// can be read: all its indexes are sound. The chosen one also has [Backup].Gap.
+// WithMoments adds to some backups those moments that may be the latest, and sorts all by time. Of the chosen ones it has
+// read all indexes, and sets [Backup].Gap.
 func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
+	byDirectory := map[string][]Listed{}
+	for _, l := range whole {
+		byDirectory[l.Directory] = append(byDirectory[l.Directory], l)
+	}
+	var all []Listed
+	for _, directory := range slices.Sorted(maps.Keys(byDirectory)) { // one at a time, which bounds the memory
+		own := byDirectory[directory]
+		if c.Covers == nil || c.Covers(directory) {
+			var err error
+			if own, err = r.withMomentsOfOne(ctx, own, c); err != nil {
+				return nil, err
+			}
+		}
+		all = append(all, own...)
+	}
+	return ByTime(all), nil
+}
+
+func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
 	bases := slices.DeleteFunc(slices.Clone(whole), func(l Listed) bool { return l.State != Complete || !l.IsBase() || !c.Reaches(l.Time) })
 	trees := make([]*Tree, len(bases))
 	err := inParallel(ctx, bases, func(ctx context.Context, i int, base Listed) (err error) {
@@ -140,7 +163,7 @@ func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser)
 	}
 }
 
-func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) (_ []Listed, err error) {
+func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]Listed, error) {
 	all, openers := slices.Clone(whole), map[string]func() (Backup, error){}
 	for _, t := range trees {
 		ends, err := t.Ends(ctx, func(_ events.Position, at events.Instant) bool { return c.Reaches(at) })
@@ -159,14 +182,23 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) (_ 
 		return all, nil
 	}
 	if open := openers[id]; open != nil {
-		all[i].Backup, err = open()
+		opened, err := open()
+		if err != nil {
+			return nil, err
+		}
+		for j := range opened.Images {
+			if !c.Reads {
+				opened.Images[j].Lists, opened.Images[j].Overlay = nil, nil
+			}
+		}
+		all[i].Backup = opened
 	}
 	for _, t := range trees {
 		if t.hidesLater(all[i].Backup, c.Reaches) {
 			all[i].Gap = t.Gap().Error()
 		}
 	}
-	return all, err
+	return all, nil
 }
 
 // hidesLater reports whether a gap may cut off a moment that counts, and is later than b. A missing one has no known time.

@@ -2,6 +2,7 @@ package repo
 
 import (
 	"context"
+	"slices"
 
 	"tidemark/internal/base/lists"
 )
@@ -25,9 +26,14 @@ func (r *Reader) Fingerprint() string { return r.r.hash([]byte("fingerprint"))[:
 // ChunkBytes returns the size of the repository's chunks.
 func (r *Reader) ChunkBytes() uint64 { return r.r.ChunkBytes() }
 
-// List is [Repository.List].
-func (r *Reader) List(ctx context.Context, directory string) ([]Listed, error) {
-	return r.r.list(ctx, directory, readerHeadsMax)
+// List is [Repository.List] and [Repository.WithMoments].
+func (r *Reader) List(ctx context.Context, directory string, c Chooser) ([]Listed, error) {
+	whole, err := r.r.list(ctx, directory, readerHeadsMax)
+	if err != nil || !slices.ContainsFunc(whole, Listed.IsBase) {
+		return whole, err
+	}
+	_ = r.r.ReadFindings(ctx) // they only add gaps
+	return r.r.WithMoments(ctx, whole, c)
 }
 
 // Get is [Repository.Get].
@@ -48,7 +54,10 @@ func (r *Reader) ReadList(ctx context.Context, name string) ([]Chunk, error) {
 	return lists.Map(entries, func(e entry) Chunk { return Chunk{e.offset, string(e.chunk)} }), err
 }
 
-// ReadChunk returns the checked content of a chunk that [Reader.ReadList] has named.
+// ReadChunk returns the checked content of a chunk that [Reader.ReadList] has named, or of a pack of an [Overlay].
 func (r *Reader) ReadChunk(ctx context.Context, name string) ([]byte, error) {
+	if packPattern.MatchString(name) {
+		return r.r.getPack(ctx, name, nil)
+	}
 	return r.r.getChunk(ctx, chunkName(name), nil, func(chunkName) {})
 }

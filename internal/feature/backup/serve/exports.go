@@ -139,7 +139,7 @@ func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := from.List(ctx, "")
+	all, err := from.List(ctx, "", choice.Query{}.Chooser(func(repo.Listed) bool { return true })) // so none is opened
 	byDirectory := map[string][]string{}
 	for _, directory := range choice.Directories(all) {
 		if b, err := choice.Latest(all, directory, choice.Query{From: e.cfg.From}); err == nil {
@@ -270,9 +270,15 @@ func (e *Exports) resolve(ctx context.Context, directory, selector string) (pin,
 	if err != nil {
 		return p, fault.New(fault.NotFound, "%.80q is neither a backup's ID nor a moment: %w", selector, err)
 	}
-	all, err := from.List(ctx, directory)
+	q := choice.Query{Until: until, From: e.cfg.From}
+	chooser := q.Chooser(nil)
+	chooser.Reads = true
+	all, err := from.List(ctx, directory, chooser)
 	if err == nil {
-		p.Backup, err = choice.Latest(all, directory, choice.Query{Until: until, From: e.cfg.From})
+		p.Backup, err = choice.Latest(all, directory, q)
+	}
+	if b := p.Backup; b.Gap != "" {
+		e.cfg.Log.Warn("a continuous backup has a gap, so an earlier moment is served", "directory", directory, "time", b.Time.Time(), "backup", b.ID, "gap", b.Gap)
 	}
 	return p, err
 }

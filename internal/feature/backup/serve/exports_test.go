@@ -90,9 +90,11 @@ func (f *fake) add(letters string) repo.Backup {
 	return b
 }
 
-func (f *fake) Fingerprint() string                                 { return "of " + f.name }
-func (f *fake) ChunkBytes() uint64                                  { return chunk }
-func (f *fake) List(context.Context, string) ([]repo.Listed, error) { return f.backups, nil }
+func (f *fake) Fingerprint() string { return "of " + f.name }
+func (f *fake) ChunkBytes() uint64  { return chunk }
+func (f *fake) List(context.Context, string, repo.Chooser) ([]repo.Listed, error) {
+	return f.backups, nil
+}
 
 func (f *fake) Get(_ context.Context, id string) (repo.Backup, error) {
 	return f.backups[slices.IndexFunc(f.backups, func(l repo.Listed) bool { return l.ID == id })].Backup, nil

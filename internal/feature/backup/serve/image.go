@@ -29,6 +29,9 @@ type image struct {
 type span struct {
 	from, to uint64
 	chunk    string
+	// partial is set if the chunk, or a pack in its place, may have more than the range. That begins there at the offset at.
+	partial bool
+	at      uint64
 }
 
 func newImage(of repo.Image, chunkBytes uint64, from *objects) *image {
@@ -54,8 +57,32 @@ func (m *image) boundsOf(ctx context.Context, i int) (span, error) {
 	return *m.bounds[i].Load(), nil
 }
 
-// locate returns the span at an offset, by bisecting the lists. With a lost list, all between its neighbours is lost.
-func (m *image) locate(ctx context.Context, offset uint64) (span, error) {
+// locate returns the span at an offset.
+func (m *image) locate(ctx context.Context, offset uint64) (s span, err error) {
+	o := m.Overlay
+	if o == nil {
+		return m.locateInLists(ctx, offset)
+	}
+	end := m.Size
+	switch next := o.Extents.From(offset); {
+	case len(next) == 0:
+	case next[0].From > offset:
+		end = min(end, next[0].From)
+	case next[0].Pack == 0:
+		return span{from: offset, to: min(end, next[0].To)}, nil
+	default:
+		return span{next[0].From, next[0].To, o.Packs[next[0].Pack-1], true, uint64(next[0].At)}, nil
+	}
+	if offset >= o.BaseSize {
+		return span{from: offset, to: end}, nil
+	}
+	s, err = m.locateInLists(ctx, offset)
+	s.to, s.partial = min(s.to, end, o.BaseSize), true
+	return s, err
+}
+
+// locateInLists returns the span at an offset, by bisecting the lists. With a lost list, all between its neighbours is lost.
+func (m *image) locateInLists(ctx context.Context, offset uint64) (span, error) {
 	hole := span{from: offset, to: m.Size}
 	for low, high := 0, len(m.Lists); low < high; {
 		i, covered, err := m.middle(ctx, low, high)
@@ -94,7 +121,7 @@ func (m *image) locateIn(ctx context.Context, list int, offset uint64) (span, er
 	i, found := slices.BinarySearchFunc(chunks, from, func(c repo.Chunk, at uint64) int { return cmp.Compare(c.Offset, at) })
 	switch {
 	case found:
-		return span{from, min(from+m.chunkBytes, m.Size), chunks[i].Name}, nil
+		return span{from: from, to: min(from+m.chunkBytes, m.Size), chunk: chunks[i].Name}, nil
 	case i == len(chunks) || chunks[i].Offset%m.chunkBytes != 0:
 		return span{}, fault.New(fault.Corrupt, "%s has a wrong offset", m.Lists[list])
 	}
@@ -128,10 +155,10 @@ func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) err
 	if err != nil {
 		return err
 	}
-	if uint64(len(o.data)) != s.to-s.from {
-		return fault.New(fault.Corrupt, "%s has %d bytes, and not %d", s.chunk, len(o.data), s.to-s.from)
+	if has, needs := uint64(len(o.data)), s.at+s.to-s.from; has < needs || has > needs && !s.partial {
+		return fault.New(fault.Corrupt, "%s has %d bytes, and not %d", s.chunk, has, needs)
 	}
-	copy(p, o.data[offset-s.from:])
+	copy(p, o.data[s.at+offset-s.from:])
 	return nil
 }
 
@@ -161,6 +188,11 @@ func (m *image) eachObject(ctx context.Context, each func(reference)) (failed er
 		each(reference{m.Lists[i], true})
 		for _, c := range chunks {
 			each(reference{name: c.Name})
+		}
+	}
+	if m.Overlay != nil {
+		for _, name := range m.Overlay.Packs {
+			each(reference{name: name})
 		}
 	}
 	return cmp.Or(ctx.Err(), failed)

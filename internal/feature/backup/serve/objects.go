@@ -28,7 +28,7 @@ const (
 type Repository interface {
 	Fingerprint() string
 	ChunkBytes() uint64
-	List(ctx context.Context, directory string) ([]repo.Listed, error)
+	List(ctx context.Context, directory string, c repo.Chooser) ([]repo.Listed, error)
 	Get(ctx context.Context, id string) (repo.Backup, error)
 	ReadList(ctx context.Context, name string) ([]repo.Chunk, error)
 	ReadChunk(ctx context.Context, name string) ([]byte, error)
