@@ -51,7 +51,7 @@ func (d *database) command(program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(filepath.Join(d.programs, program), args...)
 	cmd.Dir, cmd.Env = d.home, []string{"PGHOST=" + d.mounts[0], "PGDATA=" + d.data(), "PGDATABASE=postgres"}
 	cmd.SysProcAttr = childAttributes()
-	cmd.SysProcAttr.Credential = &d.owner
+	cmd.SysProcAttr.Credential, cmd.SysProcAttr.Pdeathsig = &d.owner, syscall.SIGQUIT
 	return cmd
 }
 
@@ -64,11 +64,11 @@ func (d *database) do(program string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// begin starts a program. Its children end with it, once their disks fail.
+// begin starts a program. SIGQUIT makes a server end its children too, which would keep the disks busy.
 func (d *database) begin(program string, args ...string) *exec.Cmd {
 	cmd := d.command(program, args...)
 	d.must(cmd.Start())
-	d.t.Cleanup(func() { _ = cmd.Process.Kill() }) // it may have ended
+	d.t.Cleanup(func() { _ = cmd.Process.Signal(syscall.SIGQUIT) }) // it may have ended
 	return cmd
 }
 

@@ -185,8 +185,12 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	b := made.value
 	s.basing = nil
 	s.update(func(p *progress) { p.makesBase = false })
-	switch s.report(ctx, &s.progress.basing, made.err); {
+	if s.baseFailures > 0 || !errors.Is(made.err, store.ErrCutSpoiled) { // one such operation needs no operator
+		s.report(ctx, &s.progress.basing, made.err)
+	}
+	switch {
 	case made.err != nil:
+		s.baseFailures++
 		s.nextBase = time.Now().Add(s.baseWait.Next())
 		return false
 	case b.to != s.to: // the repository's file has changed meanwhile
@@ -199,7 +203,7 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	}
 	s.follow(b)
 	s.baseWait.Reset()
-	s.previous, s.audited = b.tip.Base, time.Time{}
+	s.previous, s.baseFailures, s.audited = b.tip.Base, 0, time.Time{}
 	return true
 }
 

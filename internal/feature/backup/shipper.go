@@ -32,17 +32,18 @@ type shipper struct {
 	progress progress // guarded by Runner.mu
 
 	// Used only by its goroutine.
-	to         destination // zero until the repository was read
-	branch     *branch     // nil while a base is needed
-	previous   repo.Backup // the newest base of this history, which spares the next one reading
-	failed     bool        // the last round has
-	basing     <-chan outcome[*branch]
-	baseWait   wait.Backoff
-	nextBase   time.Time // the earliest
-	auditing   <-chan outcome[audit]
-	audited    time.Time
-	auditWait  wait.Backoff
-	auditRetry time.Time // zero unless the last has failed
+	to           destination // zero until the repository was read
+	branch       *branch     // nil while a base is needed
+	previous     repo.Backup // the newest base of this history, which spares the next one reading
+	failed       bool        // the last round has
+	basing       <-chan outcome[*branch]
+	baseWait     wait.Backoff
+	baseFailures int       // in a row
+	nextBase     time.Time // the earliest
+	auditing     <-chan outcome[audit]
+	audited      time.Time
+	auditWait    wait.Backoff
+	auditRetry   time.Time // zero unless the last has failed
 }
 
 // destination is a repository as it was opened.
@@ -191,7 +192,7 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 	if s.branch != nil {
 		active, err = s.ship(ctx, s.branch, now)
 	}
-	if b := s.branch; b == nil || s.repairedSince(b.tip.Base) || active && err == nil && s.plan.outgrown(b.tip, now) {
+	if b := s.branch; b == nil || s.baseFailures > 0 || s.repairedSince(b.tip.Base) || active && err == nil && s.plan.outgrown(b.tip, now) {
 		s.startBase(ctx, now)
 	}
 	if s.auditing == nil && (s.plan.auditDue(s.audited, now, active) || !s.auditRetry.IsZero() && now.After(s.auditRetry)) {

@@ -130,10 +130,10 @@ func (p *packer) fit(ctx context.Context, x index) ([]byte, error) {
 }
 
 // store reads packs one after the other, and uploads them side by side. It returns the ends of their names.
-func (p *packer) store(ctx context.Context, packs iter.Seq[[]piece], read func(context.Context, piece, []byte) error) ([]string, error) {
+func (p *packer) store(outer context.Context, packs iter.Seq[[]piece], read func(context.Context, piece, []byte) error) ([]string, error) {
 	var names []string
 	var err error
-	uploads, ctx := errgroup.WithContext(ctx)
+	uploads, ctx := errgroup.WithContext(outer)
 	for pieces := range packs {
 		last := pieces[len(pieces)-1]
 		length := last.at + last.length
@@ -165,5 +165,9 @@ func (p *packer) store(ctx context.Context, packs iter.Seq[[]piece], read func(c
 		}
 		names = append(names, name)
 	}
-	return names, cmp.Or(uploads.Wait(), err)
+	// No index will name them, and each attempt at a large segment would leave as many. What stays goes with the base.
+	if err = cmp.Or(uploads.Wait(), err); err != nil && len(names) > 1 {
+		_ = p.deleteAll(outer, lists.Map(names, func(name string) string { return p.prefix + name }))
+	}
+	return names, err
 }
