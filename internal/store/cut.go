@@ -64,7 +64,7 @@ func leavesContent(e events.Event, since events.Position) bool {
 	case events.OperationStarted:
 		return leavesContent(e.Intent, since)
 	case events.OperationFinished:
-		return e.Started > since // then its start was judged
+		return e.Started > since // then its start was checked
 	case events.Flushed, events.ImageCreated, events.ImageCloned, events.ImageRemoved, events.ImageRenamed, events.ImageLinked,
 		events.ImageUnlinked, events.MetadataSet, events.MetadataRemoved, events.SnapshotsCreated, events.SnapshotsFrozen,
 		events.SnapshotRemoved, events.SnapshotRenamed, events.SnapshotProtected, events.SnapshotUnprotected,
