@@ -588,6 +588,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the newest backup of a schedule that can be restored is too old, or the schedule cannot make, verify or remove its backups"
           description: "Remove the cause that `tidemark schedule list` names. The schedule tries again by itself."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: BackupLagging
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_lagging"})
+        for: 5m
+        labels: { severity: warning, condition: backup_lagging }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the newest moment of a continuous backup that can be restored is too old, or its expired moments cannot be removed"
+          description: "Remove the cause that `tidemark status` names. The schedule catches up by itself."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: BackupIncomplete
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="backup_incomplete"})
