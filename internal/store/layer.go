@@ -320,3 +320,14 @@ func (l *layer) nextIndex(index uint64) uint64 {
 	}
 	return next
 }
+
+// everChanged reports whether an object was changed in a layer or in one below that it shows.
+func (l *layer) everChanged(index uint64) bool {
+	for l.objects.version(index) == 0 {
+		if l.overlapBlocks(index) == 0 {
+			return false
+		}
+		l = l.parent
+	}
+	return true
+}

@@ -165,17 +165,6 @@ func (r *Reader) NextObject(v View, index uint64) (next uint64, ok bool, err err
 	return next, ok, err
 }
 
-// everChanged reports whether an object was changed in a layer or in one below that it shows.
-func (l *layer) everChanged(index uint64) bool {
-	for l.objects.version(index) == 0 {
-		if l.overlapBlocks(index) == 0 {
-			return false
-		}
-		l = l.parent
-	}
-	return true
-}
-
 // Fingerprint shows whether two copies have the same content in one object of a layer.
 type Fingerprint struct {
 	// Version determines the entries that the object includes. Tags are unique, so one version never has two contents.
