@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -18,6 +19,9 @@ import (
 
 // libvirtVariable is set by the step that installs what these tests need, and gives them the machine.
 const libvirtVariable = "TIDEMARK_LIBVIRT"
+
+// libvirtTimeout bounds a command that may boot several emulated guests in turn.
+const libvirtTimeout = 6 * waitTimeout
 
 // needLibvirt skips a test unless the tests with a libvirtd were asked for.
 func needLibvirt(t *testing.T) {
@@ -138,13 +142,17 @@ func (h *libvirtHost) login(command ...string) []string {
 // tryShell runs a script at the host, in its network.
 func (h *libvirtHost) tryShell(script string) (string, error) {
 	h.t.Helper()
-	return tryTool(h.t, "", "nsenter", h.login("bash", "-ec", script)...)
+	command := h.login("timeout", "--verbose", "--kill-after=10", fmt.Sprint(libvirtTimeout.Seconds()), "bash", "-ec", script)
+	out, err := exec.Command("nsenter", command...).CombinedOutput()
+	return string(out), err
 }
 
 // shell runs a script that is to succeed.
 func (h *libvirtHost) shell(script string) string {
 	h.t.Helper()
-	return runTool(h.t, "", "nsenter", h.login("bash", "-ec", script)...)
+	out, err := h.tryShell(script)
+	h.check(unless(err == nil, "%s: %v\n%s", script, err, out))
+	return out
 }
 
 // run runs a command of Tidemark at the host, against a site.

@@ -120,7 +120,7 @@ func (k *killedCommands) run(steps int64, command string) (taken int64) {
 		if p.err != nil {
 			k.t.Fatalf("%s: %v\n%s%s", command, p.err, &p.out, p.lastWords())
 		}
-	case <-time.After(2 * waitTimeout):
+	case <-time.After(libvirtTimeout):
 		k.t.Fatalf("%s hangs\n%s", command, p.lastWords())
 	}
 	return steps - k.left.Load()
