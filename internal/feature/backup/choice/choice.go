@@ -116,8 +116,9 @@ func (all backups) ends() backups {
 		bySite[b.SiteUUID()] = append(bySite[b.SiteUUID()], b)
 	}
 	var last backups
+	rank := all.ranking()
 	for _, own := range bySite {
-		last = append(last, own.last())
+		last = append(last, own.last(rank))
 	}
 	slices.SortFunc(last, func(a, b repo.Backup) int { return cmp.Compare(a.ID, b.ID) })
 	if ends := slices.DeleteFunc(slices.Clone(last), all.continuedElsewhere); len(ends) > 0 {
@@ -126,14 +127,32 @@ func (all backups) ends() backups {
 	return last // each has gone back to a history that another had continued
 }
 
-// last returns the backup that stands for a site, given all of that site.
-func (all backups) last() repo.Backup {
+// ranking returns the order of their making. A backup takes its sequence without reading segments, so a moment's counts
+// only up to just after the last whole backup of its own directory.
+func (all backups) ranking() func(repo.Backup) uint64 {
+	lastWhole := map[string]uint64{}
+	for _, b := range all {
+		if !b.IsMoment() {
+			lastWhole[b.History] = max(lastWhole[b.History], b.Sequence)
+		}
+	}
+	return func(b repo.Backup) uint64 {
+		if last, ok := lastWhole[b.History]; ok && b.Sequence > last {
+			return 2*last + 1
+		}
+		return 2 * b.Sequence
+	}
+}
+
+// last returns the backup that stands for a site, given all of that site in any order.
+func (all backups) last(rank func(repo.Backup) uint64) repo.Backup {
 	counted := !slices.ContainsFunc(all, func(b repo.Backup) bool { return b.Sequence == 0 })
 	slices.SortFunc(all, func(a, b repo.Backup) int {
-		if counted && a.Sequence != b.Sequence {
-			return cmp.Compare(b.Sequence, a.Sequence)
+		if counted && rank(a) != rank(b) {
+			return cmp.Compare(rank(b), rank(a))
 		}
-		return cmp.Compare(b.Started, a.Started)
+		// Two bases may have a moment at one position, and only the later has what a repair has replaced.
+		return cmp.Or(cmp.Compare(b.Started, a.Started), cmp.Compare(b.Continuous.Base, a.Continuous.Base), cmp.Compare(b.ID, a.ID))
 	})
 	last := all[0]
 	for _, b := range all {

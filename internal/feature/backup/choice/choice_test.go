@@ -110,3 +110,31 @@ func TestUnreadableBackupIsNotPassedOver(t *testing.T) {
 		}
 	}
 }
+
+func momentOf(l repo.Listed, id string, sequence uint64) repo.Listed {
+	l.ID, l.Sequence, l.Continuous.Base = id, sequence, "base"
+	return l
+}
+
+// A segment whose answer was lost is stored twice. Only the moment that is chosen first is opened.
+func TestChoiceIgnoresTheOrderOfTheListing(t *testing.T) {
+	a, b := momentOf(made("east", "h", "1.5"), "a", 1), momentOf(made("east", "h", "1.5"), "b", 1)
+	choose := Query{}.Chooser(nil).Choose
+	if one, other := choose([]repo.Listed{a, b}), choose([]repo.Listed{b, a}); one != other || one == "" {
+		t.Errorf("%q, and then %q", one, other)
+	}
+	if a.Continuous.Base = "later"; choose([]repo.Listed{b, a}) != "a" {
+		t.Error("the base from before a repair is preferred")
+	}
+}
+
+// A backup numbers itself after the whole backups that are left, and does not read segments.
+func TestSequenceOfAMomentCountsOnlyInItsDirectory(t *testing.T) {
+	base, moment := momentOf(made("east", "h", "1.5"), "base", 1), momentOf(made("east", "h", "1.7", "2.3"), "moment", 4)
+	for want, whole := range map[string]repo.Listed{"whole": made("east", "new", "1.2"), "moment": made("east", "h", "1.9")} {
+		whole.ID, whole.Sequence, whole.Started = "whole", 2, second
+		if b, err := Latest([]repo.Listed{base, moment, whole}, "vms/db", Query{}); b.ID != want {
+			t.Errorf("%q, %v; want %s", b.ID, err, want)
+		}
+	}
+}

@@ -27,6 +27,9 @@ type Continuous struct {
 // IsBase reports whether segments may build on the backup.
 func (b Backup) IsBase() bool { return b.ID != "" && b.Continuous.Base == b.ID }
 
+// IsMoment reports whether the backup consists of a base and segments.
+func (b Backup) IsMoment() bool { return b.Continuous.Base != "" && !b.IsBase() }
+
 // A name has shortDigits of a keyed hash. Encryption authenticates every object, so the hash only tells them apart.
 const shortDigits = 16
 

@@ -277,6 +277,9 @@ func (e *Exports) resolve(ctx context.Context, directory, selector string) (pin,
 	if err == nil {
 		p.Backup, err = choice.Latest(all, directory, q)
 	}
+	if b := p.Backup; b.IsMoment() && b.Images[0].Overlay == nil { // it would read as zeroes
+		return p, fault.New(fault.Internal, "the segments of the chosen moment were not read: open it as @%s", b.ID)
+	}
 	if b := p.Backup; b.Gap != "" {
 		e.cfg.Log.Warn("a continuous backup has a gap, so an earlier moment is served", "directory", directory, "time", b.Time.Time(), "backup", b.ID, "gap", b.Gap)
 	}

@@ -297,3 +297,15 @@ func TestFetchedBackupNeedsNoRepository(t *testing.T) {
 		f.serve(t, folder, latest, func(_ *Exports, d *device) { expect(t, d, "  bcc") })
 	})
 }
+
+func TestMomentWithoutItsSegmentsIsRefused(t *testing.T) {
+	var f fake
+	f.add("  ")
+	f.backups[0].Continuous.Base = "another"
+	e, err := Open(t.Context(), f.config(""))
+	must(t, err)
+	if _, err := e.Open(t.Context(), "vms/db/disk@latest"); err == nil {
+		t.Error("it is served as zeroes")
+	}
+	must(t, e.Close())
+}
