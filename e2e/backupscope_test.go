@@ -78,6 +78,10 @@ func TestOneCommandRestoresASite(t *testing.T) {
 	if again := query[scopeRestored](north, restoreLatest("vms", "--wait")...); again.count("already_restored") != directories || !slices.Equal(again.Schedules, result.Schedules) {
 		t.Errorf("%+v", again)
 	}
+	want["vms/db/a"] = north.writeNoise(random, "vms/db/a", 0, 4096)
+	if r := north.run(restoreLatest("vms/db", "--at", own.Time.Time().Format(time.RFC3339Nano))...); r.code != 4 {
+		t.Errorf("it claims to have gone back in time: %s", r)
+	}
 	for image, content := range want {
 		if !bytes.Equal(north.readAll(image), content) {
 			t.Errorf("%s differs", image)

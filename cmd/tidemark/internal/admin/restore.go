@@ -129,9 +129,11 @@ func (r *Restore) start(ctx context.Context, d *DirectoryRestore) error {
 	host := r.site.Retry().To(api.Probe(r.site.HostOnce(directory), func() error {
 		return fault.New(fault.Busy, "it is hosted by a release without --at: upgrade node %s", directory.Node)
 	}))
-	resumed, err := api.BackupResume.Call(ctx, host, api.BackupResumeRequest{
-		Repo: o.Repo, ID: d.Backup.ID, History: d.Backup.History, Bandwidth: o.Bandwidth, DryRun: o.DryRun,
-	})
+	request := api.BackupResumeRequest{Repo: o.Repo, ID: d.Backup.ID, Bandwidth: o.Bandwidth, DryRun: o.DryRun}
+	if o.Until == 0 { // a directory stands for its own latest backup, but not for an earlier time
+		request.History = d.Backup.History
+	}
+	resumed, err := api.BackupResume.Call(ctx, host, request)
 	switch {
 	case resumed.Done:
 		d.State = RestoreSkipped
