@@ -203,3 +203,11 @@ func TestLostSiteIsNoReplicaUntilTheFailback(t *testing.T) {
 		}
 	}
 }
+
+func TestContinuousBackupIsNoNewerThanItsReplica(t *testing.T) {
+	row := Row{contents: &api.Contents{Images: 1}, Backups: []api.LastBackup{{Continuous: &api.ContinuousBackup{ID: "moment", AgeSeconds: 5}}}}
+	row.Lag.Seconds = 3600
+	if got := row.Protection(time.Now()).Backup; got.OldestSeconds != 3605 {
+		t.Errorf("%+v", got)
+	}
+}

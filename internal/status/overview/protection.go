@@ -97,7 +97,7 @@ func (row Row) Protection(now time.Time) api.Protection {
 	var ages []float64
 	for _, b := range row.Backups {
 		if c := b.Continuous; c != nil && c.ID != "" {
-			ages = append(ages, c.AgeSeconds)
+			ages = append(ages, c.AgeSeconds+row.Lag.Seconds) // a replica ships only what it has
 		}
 		if b.ID != "" {
 			ages = append(ages, b.AgeSeconds)
