@@ -268,7 +268,7 @@ func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup,
 		return err
 	}
 	before := time.Now().Add(-s.plan.keep() - s.plan.interval())
-	for _, base := range superseded(bases, before, to.lost()) {
+	for _, base := range superseded(bases, before, to.lost(), s.opened.inventory().quarantined) {
 		gone, err := s.removeIfExpired(ctx, to, base, before)
 		if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/lineage"
@@ -42,11 +43,15 @@ func (p Plan) auditDue(last, now time.Time, active bool) bool {
 	return now.Sub(last) >= idleInterval || active && now.Sub(last) >= min(p.keep(), auditInterval)
 }
 
-// superseded returns those of some bases, oldest first, that a sound one had followed before a time.
-func superseded(bases []repo.Backup, before time.Time, lost func(id string) bool) []repo.Backup {
+// superseded returns those of some bases, oldest first, that a sound one had followed before a time. Nothing replaces
+// those from before a quarantine, because later ones omit that image.
+func superseded(bases []repo.Backup, before time.Time, lost func(id string) bool, quarantined []repo.Image) []repo.Backup {
+	precedesQuarantine := func(b repo.Backup) bool {
+		return slices.ContainsFunc(quarantined, func(image repo.Image) bool { return !slices.Contains(b.Omitted, image.Names[0]) })
+	}
 	for i, b := range slices.Backward(bases) {
 		if b.Started.Time().Before(before) && !lost(b.ID) {
-			return bases[:i]
+			return slices.DeleteFunc(slices.Clone(bases[:i]), precedesQuarantine)
 		}
 	}
 	return nil
@@ -97,7 +102,8 @@ func (p progress) assess(interval time.Duration, end events.Position, lost func(
 	if p.makesBase {
 		slow = errors.New("it is making a base, which is a whole backup")
 	}
-	switch out.Late = min(age, now.Sub(p.began)) > 2*interval+uploadTimeout; {
+	gone := fault.CodeOf(p.shipping) == fault.NotFound // the repository, and so also the moment of an idle directory
+	switch out.Late = min(age, now.Sub(p.began)) > 2*interval+uploadTimeout || gone; {
 	case out.Late:
 		out.Error = cmp.Or(p.shipping, p.basing, slow).Error()
 	case p.basing != nil:

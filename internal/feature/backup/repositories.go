@@ -63,6 +63,8 @@ type Repository struct {
 	pruneRequests atomic.Uint64
 	prunedFor     uint64
 	present       presence
+	// gone is set if the last opening has found no repository. Shippers only put, which an emptied bucket still takes.
+	gone atomic.Bool
 	// readable is notified when a command has verified backups, as an operator does after a repair.
 	readable wait.Signal
 
@@ -100,7 +102,8 @@ func NewRepository(name string, readAccess ReadAccess) *Repository {
 	}
 }
 
-func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
+func (r *Repository) open(ctx context.Context) (_ *repo.Repository, failure error) {
+	defer func() { r.gone.Store(fault.CodeOf(failure) == fault.NotFound) }()
 	access, err := r.readAccess()
 	if err != nil {
 		return nil, err
@@ -131,7 +134,7 @@ func (r *Repository) isOpenAs(opened *repo.Repository) bool {
 	access, err := r.readAccess()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return err == nil && opened != nil && r.opened == opened && r.access == access
+	return err == nil && opened != nil && r.opened == opened && r.access == access && !r.gone.Load()
 }
 
 func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Repository, error) {

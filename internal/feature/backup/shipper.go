@@ -181,7 +181,11 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if at := s.opened.Store.Applied(); len(s.opened.inventory().included) == 0 {
+	switch at, images := s.opened.Store.Applied(), s.opened.inventory(); {
+	case len(images.included) > 0:
+	case images.needsBackup():
+		return errors.New("all of its images are quarantined")
+	default:
 		s.update(func(p *progress) { p.current, p.covered, p.loss = now, at.Position, nil })
 		return nil
 	}

@@ -129,6 +129,11 @@ type Chooser struct {
 func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
 	byDirectory := map[string][]Listed{}
 	for _, l := range whole {
+		if l.State == Unreadable {
+			if err := r.dateByLastMoment(ctx, &l, c.Reaches); err != nil {
+				return nil, err
+			}
+		}
 		byDirectory[l.Directory] = append(byDirectory[l.Directory], l)
 	}
 	var all []Listed
@@ -143,6 +148,15 @@ func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser)
 		all = append(all, own...)
 	}
 	return ByTime(all), nil
+}
+
+// dateByLastMoment gives an unreadable backup, which may be a base, the time of the last moment that is lost with it.
+func (r *Repository) dateByLastMoment(ctx context.Context, l *Listed, reaches func(events.Instant) bool) error {
+	return r.storage.List(ctx, segmentsFolder+runOf(l.ID), func(name string) {
+		if s, ok := parseSegment(name); ok && reaches(s.time) {
+			l.Time = max(l.Time, s.time)
+		}
+	})
 }
 
 func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {

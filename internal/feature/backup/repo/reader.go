@@ -29,10 +29,12 @@ func (r *Reader) ChunkBytes() uint64 { return r.r.ChunkBytes() }
 // List is [Repository.List] and [Repository.WithMoments].
 func (r *Reader) List(ctx context.Context, directory string, c Chooser) ([]Listed, error) {
 	whole, err := r.r.list(ctx, directory, readerHeadsMax)
-	if err != nil || !slices.ContainsFunc(whole, Listed.IsBase) {
-		return whole, err
+	if err != nil {
+		return nil, err
 	}
-	_ = r.r.ReadFindings(ctx) // they only add gaps
+	if slices.ContainsFunc(whole, Listed.IsBase) {
+		_ = r.r.ReadFindings(ctx) // they only add gaps
+	}
 	return r.r.WithMoments(ctx, whole, c)
 }
 
