@@ -58,7 +58,7 @@ func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied 
 		if err != nil {
 			return err
 		}
-		if !m.Follows(mark) {
+		if position, chain := m.Continues(); !mark.Same(events.Mark{Position: position, Chain: chain}) { // the caller has no counts
 			return applier.ErrDiverged
 		}
 		mark = m.Ends()
