@@ -163,7 +163,8 @@ func (s guestStory) failBack() {
 	for i, d := range s.guests {
 		for _, image := range report.Directories[i].Conflicts {
 			if name := strings.TrimPrefix(image, "vms/"+d.name+"/"); strings.HasPrefix(name, "vd") {
-				s.reported[[2]string{d.name, name[:len("vda")]}] = s.recordsOf(s.east, d, "vms/"+d.name+"/"+name)
+				disk := [2]string{d.name, name[:len("vda")]}
+				s.reported[disk] = append(s.reported[disk], s.recordsOf(s.east, d, "vms/"+d.name+"/"+name)...)
 			}
 		}
 	}
