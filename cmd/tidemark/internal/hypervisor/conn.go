@@ -52,6 +52,7 @@ type Conn struct {
 	rpc      *libvirt.Libvirt
 	uri      *url.URL
 	timeouts Timeouts
+	hangUp   func()     // ends ssh, if the connection has one
 	pools    sync.Mutex // held while [Files] uses a storage pool
 }
 
@@ -67,12 +68,14 @@ func (t Timeouts) Connect(ctx context.Context, uri string) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{uri: parsed, timeouts: t}
-	dialed := begin(func() (*libvirt.Libvirt, error) { return libvirt.ConnectToURI(withSocket(*parsed)) })
+	open, hangUp := context.WithCancel(context.WithoutCancel(ctx))
+	c := &Conn{uri: parsed, timeouts: t, hangUp: hangUp}
+	dialed := begin(func() (*libvirt.Libvirt, error) { return dial(open, parsed) })
 	select {
 	case r := <-dialed:
 		if r.err != nil {
-			return nil, c.unreachable(cmp.Or(errors.Unwrap(r.err), r.err))
+			hangUp()
+			return nil, c.unreachable(r.err)
 		}
 		c.rpc = r.value
 		return c, nil
@@ -81,12 +84,21 @@ func (t Timeouts) Connect(ctx context.Context, uri string) (*Conn, error) {
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
+	hangUp()
 	go func() {
 		if r := <-dialed; r.err == nil {
 			_ = r.value.Disconnect() // the connection came too late to be used
 		}
 	}()
 	return nil, err
+}
+
+func dial(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
+	if strings.HasSuffix(u.Scheme, "+ssh") {
+		return dialSSH(ctx, u)
+	}
+	rpc, err := libvirt.ConnectToURI(withSocket(*u))
+	return rpc, cmp.Or(errors.Unwrap(err), err)
 }
 
 // ParseURI checks the form of a libvirt URI.
@@ -125,6 +137,7 @@ func (c *Conn) Local() bool { return c.uri.Host == "" }
 
 // Close ends the connection. It does not wait for a dead host.
 func (c *Conn) Close() {
+	defer c.hangUp()
 	select {
 	case <-begin(func() (struct{}, error) { return struct{}{}, c.rpc.Disconnect() }):
 	case <-time.After(closeWait):
@@ -189,15 +202,19 @@ func (c *Conn) silent(wait time.Duration) error {
 }
 
 func (c *Conn) classify(err error) error {
-	_, network := errors.AsType[*net.OpError](err)
 	switch {
 	case hasCode(err, libvirt.ErrNoDomain), hasCode(err, libvirt.ErrNoNetwork):
 		return notFoundError{err}
-	case network, errors.Is(err, io.EOF), errors.Is(err, libvirt.ErrInterrupted),
-		errors.Is(err, syscall.EINVAL): // go-libvirt's error for a closed connection
+	case isLost(err):
 		return c.unreachable(errors.New("the connection was lost"))
 	}
 	return err
+}
+
+func isLost(err error) bool {
+	_, network := errors.AsType[*net.OpError](err)
+	return network || errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || errors.Is(err, libvirt.ErrInterrupted) ||
+		errors.Is(err, syscall.EINVAL) // go-libvirt's error for a closed connection
 }
 
 // notFoundError is an [ErrNotFound] in libvirt's words.

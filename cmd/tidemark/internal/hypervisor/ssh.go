@@ -1,0 +1,69 @@
+package hypervisor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/url"
+	"os/exec"
+	"strings"
+	"syscall"
+
+	"github.com/digitalocean/go-libvirt"
+	"github.com/digitalocean/go-libvirt/socket/dialers"
+
+	"tidemark/internal/status/hints"
+)
+
+// dialSSH connects through the ssh program, as virsh does, and kills that when ctx ends. go-libvirt's own client reads
+// no ssh_config, refuses a host of which it knows only some keys, and does not find the modular daemons.
+func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
+	ctx, kill := context.WithCancel(ctx)
+	ours, theirs := net.Pipe()
+	var messages strings.Builder
+	cmd := exec.CommandContext(ctx, cmp.Or(u.Query().Get("command"), "ssh"), sshArguments(u)...)
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = theirs, &messages, closeWait
+	// After Ctrl-C or a hang-up, a command still needs the connection to resume a guest.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	input, err := cmd.StdinPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		kill()
+		return nil, err
+	}
+	go func() {
+		defer kill()
+		_, _ = io.Copy(input, theirs) // either side has ended the connection
+	}()
+	ended := begin(func() (struct{}, error) { return struct{}{}, errors.Join(cmd.Wait(), theirs.Close()) })
+	rpc := libvirt.NewWithDialer(dialers.NewAlreadyConnected(ours))
+	if err = rpc.ConnectToURI(libvirt.RemoteURI(u)); !isLost(err) {
+		return rpc, err
+	}
+	<-ended
+	return nil, errors.New(cmp.Or(strings.Join(strings.Fields(messages.String()), " "), "ssh has ended") +
+		" (ssh must log in there without a question)")
+}
+
+// sshArguments never lets ssh ask, because a plan connects to many hosts at once, and also at night.
+func sshArguments(u *url.URL) []string {
+	args := []string{"-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no", "-oClearAllForwardings=yes", "-oServerAliveInterval=30"}
+	query := u.Query()
+	for _, option := range [][]string{{"-l", u.User.Username()}, {"-p", u.Port()}, {"-i", query.Get("keyfile")}} {
+		if option[1] != "" {
+			args = append(args, option...)
+		}
+	}
+	if query.Get("no_verify") == "1" {
+		args = append(args, "-oStrictHostKeyChecking=no")
+	}
+	relay := hints.Words("virt-ssh-helper", string(libvirt.RemoteURI(u)))
+	if query.Has("socket") {
+		relay = hints.Words("nc", "-U", query.Get("socket"))
+	}
+	return append(args, "--", u.Hostname(), relay)
+}
