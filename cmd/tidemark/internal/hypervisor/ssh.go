@@ -45,8 +45,7 @@ func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 		return rpc, err
 	}
 	<-ended
-	return nil, errors.New(cmp.Or(strings.Join(strings.Fields(messages.String()), " "), "ssh has ended") +
-		" (ssh must log in there without a question)")
+	return nil, errors.New(cmp.Or(strings.Join(strings.Fields(messages.String()), " "), "ssh has ended"))
 }
 
 // sshArguments never lets ssh ask, because a plan connects to many hosts at once, and also at night.
