@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 
+	"tidemark/cmd/tidemark/internal/columns"
 	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/textfile"
@@ -125,7 +126,7 @@ func (c *Console) Warn(warnings ...string) {
 func (c *Console) Print(message string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, _ = fmt.Fprintln(c.Messages, wrapMessage(message, terminalWidth(c.Messages))) // messages are best effort
+	_, _ = fmt.Fprintln(c.Messages, wrapMessage(columns.Printable(message), terminalWidth(c.Messages))) // messages are best effort
 }
 
 // PrintHelp prints a help text, wrapped if it goes to a terminal.
