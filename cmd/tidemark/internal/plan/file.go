@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -13,6 +12,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
@@ -76,7 +76,7 @@ func readSite(s *Site) reader {
 		"hypervisors": func(v config.Value) {
 			for _, item := range v.List() {
 				uri := item.Text()
-				if u, err := url.Parse(uri); uri != "" && (err != nil || !strings.HasPrefix(u.Scheme, "qemu")) {
+				if u, err := hypervisor.ParseURI(uri); uri != "" && (err != nil || !strings.HasPrefix(u.Scheme, "qemu")) {
 					item.Refuse("write a libvirt URI, such as qemu+ssh://root@HOST/system")
 				} else if slices.Contains(s.Hypervisors, uri) {
 					item.Refuse("it is in the list twice")

@@ -81,6 +81,7 @@ func TestMistakesAreNamed(t *testing.T) {
 		"scope\u00a0= 'vms'":                           "no-break space",
 		scope + "sites.west.hypervisor = 'x'":          "sites.west.hypervisor: unknown key (did you mean hypervisors?)",
 		scope + "sites.west.hypervisors = 'hv1'":       "libvirt URI",
+		scope + "sites.a.hypervisors = 'qemu+ssh://h'": "libvirt URI",
 		scope + "sites.west.networks.br0.10 = 'x'":     "needs quotes",
 		scope + "groups = [{guests = ['a', 'vms/a']}]": "vms/a is in group 1, and again",
 		scope + "groups = [{name = 'empty'}]":          "groups[1]: a group needs guests",
