@@ -126,7 +126,8 @@ func TestLibvirtPlanMovesSingleGuests(t *testing.T) {
 	p.runAt(p.standby, 1, "g01")
 	p.home.qemuIO("g00", 0, "write -f -P 2 1M 4k")
 	p.standby.qemuIO("g01", 0, "write -f -P 2 1M 4k")
-	p.says(p.east.run("failover", "--plan", p.plan(powerOff), "g01"), 0)
+	const hangUp = "hooks.before-start = ['sh', '-c', 'kill -HUP $PPID']"
+	p.says(p.east.run("failover", "--plan", p.plan(powerOff, hangUp), "g01"), 0)
 	p.runAt(p.home, 2, p.guests...)
 	p.runAt(p.standby, 0)
 

@@ -223,7 +223,7 @@ func (c *cli) newCompare() *cobra.Command {
 	return cmd
 }
 
-// untilHangUp keeps a closed terminal or pipe from killing the process before it has removed its images. SIGHUP cancels
+// untilHangUp keeps a closed terminal or pipe from killing the process before it has cleaned up. SIGHUP cancels
 // the context, and SIGPIPE is discarded.
 func untilHangUp(ctx context.Context) (context.Context, func()) {
 	stop := func() {}

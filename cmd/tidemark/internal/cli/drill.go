@@ -72,6 +72,8 @@ one has left.`,
 }
 
 func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
+	ctx, stop := untilHangUp(ctx)
+	defer stop()
 	d.Operator, d.Version = operatorName(), server.Version().Version
 	d.Log = &plan.Log{Began: func(s plan.Step) { c.Infof("%s", strings.TrimSpace(s.Name+" "+s.Guest)) }}
 	d.Save = func(r drill.Report) error {

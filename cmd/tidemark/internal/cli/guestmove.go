@@ -2,11 +2,9 @@ package cli
 
 import (
 	"context"
-	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -84,11 +82,8 @@ func (c *cli) movingDisks(cmd *cobra.Command, done string, f func(context.Contex
 	cmd.Flags().Var((*flagvalue.Rate)(&o.Bandwidth), "bandwidth", "bytes to copy per second, like 100MiB; 0: no bound")
 	cmd.Flags().BoolVar(&o.IgnoreSize, "ignore-size", false, "begin although the disks seem too large; the copy still stops when space runs out")
 	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, args []string) error {
-		if !signal.Ignored(syscall.SIGHUP) { // a closed terminal must not leave the guest paused
-			var stop func()
-			ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
-			defer stop()
-		}
+		ctx, stop := untilHangUp(ctx) // the guest must not stay paused
+		defer stop()
 		bar := c.Progress()
 		o.Site, o.Host, o.Domain, o.Progress = site, host, args[0], bar
 		result, err := f(ctx, o, args)

@@ -2,9 +2,6 @@ package cli
 
 import (
 	"context"
-	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -99,14 +96,8 @@ With "-", standard output has the disk and nothing else.
 // closed pipe nor a closed terminal may end the process.
 func (c *cli) transfer(f func(context.Context, imageio.Session, []string) error) func(*cobra.Command, []string) error {
 	return c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
-		brokenPipe := make(chan os.Signal, 1) // the write fails instead
-		signal.Notify(brokenPipe, syscall.SIGPIPE)
-		defer signal.Stop(brokenPipe)
-		if !signal.Ignored(syscall.SIGHUP) { // as under nohup
-			var stop func()
-			ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
-			defer stop()
-		}
+		ctx, stop := untilHangUp(ctx)
+		defer stop()
 		timeout := transferTimeout
 		if c.site.changed("timeout") {
 			timeout = c.timeout

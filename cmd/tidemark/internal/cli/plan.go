@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/columns"
 	"tidemark/cmd/tidemark/internal/drill"
 	"tidemark/cmd/tidemark/internal/failover"
 	"tidemark/cmd/tidemark/internal/flagvalue"
@@ -121,6 +123,10 @@ func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *pla
 	if err := c.confirmMove(ctx, intended); err != nil {
 		return err
 	}
+	// The operator's session may lead through a guest that is about to stop, and its end must not leave all of them down.
+	discarded := make(chan os.Signal, 1)
+	signal.Notify(discarded, syscall.SIGHUP, syscall.SIGPIPE)
+	defer signal.Stop(discarded)
 	cfg.Log.Ended = func(s plan.Step) { progress.End(); c.printStep(s) }
 	report, failure := m.Run(ctx)
 	err = c.Show(report, func(t *term.Table) { movedGuestRows(t, report) })
@@ -143,7 +149,7 @@ func (c *cli) printStep(s plan.Step) {
 	for line := range strings.Lines(s.Output) {
 		text += "\n  | " + strings.TrimRight(line, "\r\n")
 	}
-	c.Print(columns.Printable(text))
+	c.Print(text)
 }
 
 func readinessRows(t *term.Table, r plan.Readiness) {
