@@ -19,6 +19,9 @@ type drillLab struct {
 	east, west *site
 }
 
+// checkOfCopy is a line of a plan with which a guest without a system passes a drill.
+const checkOfCopy = "check.command = ['sh', '-c', 'printenv TIDEMARK_DOMAIN | grep ^drill-']\n"
+
 func newDrillLab(t *testing.T) drillLab {
 	needLibvirt(t)
 	east, west := pair(t)
@@ -138,7 +141,7 @@ func TestLibvirtDrillRemovesOnlyItsOwn(t *testing.T) {
 	l.define(libvirtDomain{name: "web"})
 	l.define(libvirtDomain{name: "drill-web-abcdef"})
 	l.protectAndMirror("web")
-	const passing = "scope = 'vms'\ncheck.command = 'true'"
+	const passing = "scope = 'vms'\n" + checkOfCopy
 	l.drill(0, "runs as drill-web-", l.write("other.toml", passing), "--keep")
 	before := l.inventory()
 
@@ -170,7 +173,7 @@ func TestLibvirtDrillFails(t *testing.T) {
 	l.protectAndMirror("web")
 	l.east.must("mark", "create", "vms/web", "whole")
 	before := l.inventory()
-	const up = "check.command = 'true'\n"
+	const up = checkOfCopy
 	fails := func(code int, why, settings string, flags ...string) (page string) {
 		t.Helper()
 		os.Remove(l.path("page"))
@@ -183,6 +186,8 @@ func TestLibvirtDrillFails(t *testing.T) {
 	l.check(unless(contains(page, "FAILED") && contains(page, "data:image/png"), "the report is %s", page))
 	page = fails(2, "colour", "colour = 1")
 	l.check(unless(contains(page, "FAILED"), "the report is %s", page))
+	fails(1, "without the drill's copy", "check.command = 'true'")
+	fails(1, "interrupted", "check.command = ['sh', '-c', 'kill -HUP $PPID; false']")
 	fails(1, "no such guest", up+"groups = [{guests = ['mail']}]")
 	fails(1, "cannot reach libvirt", "sites.west.hypervisors = ['qemu+unix:///system?socket="+l.path("absent")+"']")
 	fails(1, "hook before-start", up+"drill.hooks.before-start = 'false'")
@@ -213,7 +218,7 @@ func TestLibvirtDrillKeepsTheHardware(t *testing.T) {
 	l.virsh("define", l.write("desk.xml", strings.NewReplacer("<os>", "<genid/><clock offset='localtime'/><os firmware='efi'>", "'pc'", "'q35'",
 		"<controller type='usb' model='none'/><memballoon model='none'/>", "").Replace(d.xml())))
 	l.protectAndMirror(d.name)
-	plan := l.write("a.toml", "scope = 'vms'\ncheck.command = 'true'")
+	plan := l.write("a.toml", "scope = 'vms'\n"+checkOfCopy)
 	l.drill(0, "passed", plan) // it has no UEFI variables yet
 	l.virsh("start", "--paused", d.name)
 	l.must(l.east, "guest", "sync")

@@ -28,7 +28,7 @@ func TestLibvirtCommandsWorkWithInvitedKeys(t *testing.T) {
 	as("driver", "guest protect web vms/web", "guest list")
 	h.virsh("desc", "web", "--config", "changed")
 	h.virsh("destroy", "web")
-	plan := h.write("vms.toml", "scope = 'vms'\ncheck.command = 'true'")
+	plan := h.write("vms.toml", "scope = 'vms'\n"+checkOfCopy)
 	as("drill", "drill --plan "+plan, "drill list")
 	as("driver", "guest sync", "guest start vms/web")
 	as("drill", "plan check "+plan)

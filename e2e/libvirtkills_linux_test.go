@@ -82,7 +82,8 @@ func newKilledCommands(t *testing.T) *killedCommands {
 	}
 	k.east, k.west = pair(t)
 	k.west.must("mirror", "add", "vms/...")
-	plan := "scope = 'vms'\ngroups = [{ guests = ['db'] }]\ncheck.command = ['true']\nstop = { timeout = '100ms', power-off = true }\n"
+	plan := "scope = 'vms'\ngroups = [{ guests = ['db'] }]\ncheck.command = ['true']\nstop = { timeout = '100ms', power-off = true }\n" +
+		"drill.guests = { db.command = 'true', web.command = 'true' }\n"
 	for _, s := range []*site{k.west, k.east} {
 		k.hosts[s] = startLibvirtHost(t, s.name, k.east, k.west)
 		k.uris[s] = "qemu+unix:///system?socket=" + k.proxy("unix", k.hosts[s].path("libvirt/libvirt-sock"))

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/guest"
@@ -181,9 +182,24 @@ func (r *run) boot(ctx context.Context) {
 		return
 	}
 	r.report.fail(err)
+	r.crossCheck(ctx, starter, results)
 	if !r.Keep {
 		r.report.fail(starter.BeforeStop(ctx, names))
 	}
+}
+
+// crossCheck comes after all groups, so that it adds nothing to the recovery time.
+func (r *run) crossCheck(ctx context.Context, starter plan.Starter, results []plan.Result) {
+	starter.Plan = r.plan // which tells the checks that were written for drills
+	var all sync.WaitGroup
+	for _, result := range results {
+		all.Go(func() {
+			if err := starter.CrossCheck(ctx, result); err != nil {
+				r.guests[result.Guest].problem("%v", err)
+			}
+		})
+	}
+	all.Wait()
 }
 
 // remove removes all that drills of the plan have made. It goes on after a failure.

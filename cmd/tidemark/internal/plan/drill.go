@@ -2,8 +2,31 @@ package plan
 
 import (
 	"context"
+	"fmt"
 	"net"
+	"path/filepath"
+	"time"
 )
+
+// crossCheckTimeout ends a command that waits for a domain which does not exist.
+const crossCheckTimeout = 30 * time.Second
+
+// CrossCheck returns an error if a drill's guest has passed a command of the fail-over that also succeeds for a domain
+// that does not exist. Such a command may have asked the real guest.
+func (s Starter) CrossCheck(ctx context.Context, r Result) error {
+	c := s.Plan.CheckOf(r.Guest, Drill)
+	if r.State != Up || len(c.Command) == 0 || !s.Plan.Drill.Checks[r.Guest].implicit() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, crossCheckTimeout)
+	defer cancel()
+	r.Domain = "no-such-domain"
+	if _, err := c.Command.run(ctx, filepath.Dir(s.Plan.File), s.environmentOf(r)); err == nil {
+		return fmt.Errorf("its check %q also succeeds without the drill's copy, so the real guest may have answered: "+
+			"let it find the guest by $TIDEMARK_DOMAIN, or give the guest a check under drill.guests", c.Command[0])
+	}
+	return nil
+}
 
 // Dialer is a [Probe] that has its own way to its guest's ports, as in a drill's isolated network.
 type Dialer interface {

@@ -139,7 +139,7 @@ func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, det
 	if c.implicit() {
 		c = c.orAgent(!errors.Is(probe.Ping(ctx), ErrNoAgent))
 	}
-	env := s.environment("TIDEMARK_GROUP="+r.Group, "TIDEMARK_GUEST="+r.Guest, "TIDEMARK_DOMAIN="+r.Domain, "TIDEMARK_HYPERVISOR="+r.Hypervisor)
+	env := s.environmentOf(r)
 	err := s.Log.doWithOutput("check", r.Guest, func() (string, error) { return c.await(ctx, probe, filepath.Dir(s.Plan.File), env) })
 	switch {
 	case err != nil:
@@ -167,6 +167,10 @@ func (s Starter) hook(ctx context.Context, name string, c Command, guests []stri
 
 func (s Starter) environment(more ...string) []string {
 	return append(more, "TIDEMARK_PLAN_NAME="+s.Plan.Name, "TIDEMARK_ACTION="+string(s.Action), "TIDEMARK_TO_SITE="+s.Site)
+}
+
+func (s Starter) environmentOf(r Result) []string {
+	return s.environment("TIDEMARK_GROUP="+r.Group, "TIDEMARK_GUEST="+r.Guest, "TIDEMARK_DOMAIN="+r.Domain, "TIDEMARK_HYPERVISOR="+r.Hypervisor)
 }
 
 func failed(results []Result) (all []Result) {
