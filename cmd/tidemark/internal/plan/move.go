@@ -327,6 +327,7 @@ func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 	if h == nil || h.err != nil {
 		return Machine{}, errors.New("no hypervisor of this site answers")
 	}
+	m.closeDisks(ctx, g)
 	if m.goesBack() {
 		if err := m.putBack(ctx, g); err != nil {
 			return Machine{}, err

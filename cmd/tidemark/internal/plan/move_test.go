@@ -131,6 +131,15 @@ func TestForcedMoveStartsAllThatItCan(t *testing.T) {
 	expect(t, r.PossiblyRunning, []string{"vms/app", "vms/db", "vms/web"})
 }
 
+func TestForcedMoveClosesOnlyTheDisksOfGuestsThatItHasPoweredOff(t *testing.T) {
+	w := newWorld(t, "")
+	clear(w.dirs["web"].domains)
+	w.errors["destroy app@east"] = errInjected
+	w.breakGuest("app")
+	w.expectMove(Config{Force: true}, "db:running app:not_started web:running", "injected")
+	expect(t, w.did("clear"), "clear db")
+}
+
 func TestGuestReturnsToItsFormerHostAndClonesStayOff(t *testing.T) {
 	w := newWorld(t, "")
 	w.dirs["app"].domains["west2"], w.dirs["iso"].record = false, w.dirs["db"].record

@@ -24,6 +24,8 @@ type storage interface {
 	outline(ctx context.Context, scope admin.Scope) (outline, error)
 	read(ctx context.Context, at location) (record.Record, error)
 	users(ctx context.Context, at location, r record.Record) ([]string, error)
+	// clear ends the gateways' wait for a guest.
+	clear(ctx context.Context, name events.DirectoryName, r record.Record) error
 	find(ctx context.Context, d api.Directory, at api.PointInTime) (moment, error)
 	// restore returns the mark that keeps the newer state.
 	restore(ctx context.Context, d api.Directory, at api.PointInTime, evict bool) (mark string, err error)
@@ -92,4 +94,15 @@ func (liveStorage) read(ctx context.Context, at location) (record.Record, error)
 
 func (liveStorage) users(ctx context.Context, at location, r record.Record) ([]string, error) {
 	return at.site.Users(ctx, at.name, r)
+}
+
+func (s liveStorage) clear(ctx context.Context, name events.DirectoryName, r record.Record) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	for _, disk := range r.Disks {
+		if disk.Image != "" {
+			err = cmp.Or(err, api.ClientClearImage.Do(ctx, s.Client.HostOf(name), api.ImageRequest{Image: disk.Image}))
+		}
+	}
+	return err
 }

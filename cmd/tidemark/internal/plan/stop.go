@@ -90,6 +90,15 @@ func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 	return i.host.stop(ctx, at, guest.StopOptions{Destroy: true})
 }
 
+// closeDisks tells gateways that a guest whose power was cut will not reconnect. A qemu without its site has to be
+// killed, and its gateway would then keep the disks open for minutes, also at this site.
+func (m *Move) closeDisks(ctx context.Context, g *member) {
+	if err, told := m.stops[g]; m.Force && told && err == nil && m.mustStop(g) && !g.hasRunHere() {
+		// The start finds out whether a failure matters.
+		_ = m.Log.Do("close the disks", g.name.String(), func() error { return m.storage.clear(ctx, g.name, g.record) })
+	}
+}
+
 // returnAll starts the guests that have been stopped in vain where they ran, in the plan's order.
 func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report) (results []Result) {
 	for _, group := range m.Plan.Order(guests) {

@@ -168,6 +168,10 @@ func (w *world) users(_ context.Context, at location, _ record.Record) (hosts []
 	return hosts, nil
 }
 
+func (w *world) clear(ctx context.Context, name events.DirectoryName, _ record.Record) error {
+	return w.do(ctx, "clear "+name.Path[1:], func() {})
+}
+
 func (w *world) find(_ context.Context, d api.Directory, at api.PointInTime) (moment, error) {
 	return moment{api.ResolvedPoint{Position: at.Position}, w.dir(nameOf(d)).restored}, w.errors["find"]
 }
