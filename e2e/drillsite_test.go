@@ -384,8 +384,13 @@ func TestConditionOfAnUnprotectedDisk(t *testing.T) {
 	s := startSite(t, "east")
 	s.createDrillable()
 	o := observe(t, s)
-	s.must("image", "meta", "set", "vms/a/"+api.GuestImage, api.KeyUnprotectedDisks, "vdb") // as `guest sync` does
+	s.must("image", "meta", "set", "vms/a/"+api.GuestImage, api.KeyUnprotectedDisks, "vms/a: vdb") // as `guest sync` does
 	o.expect(condition.GuestDiskUnprotected, "vms/a")
+	s.must("mark", "vms/a", "lacking")
+	s.must("clone", "vms/a", "--at", "lacking", "vms/copy")
+	if r := s.run("status", "-o", "json"); strings.Count(r.stdout, "would lack these disks") != 1 {
+		t.Errorf("want the condition for the original alone: %s", r)
+	}
 	o.remedy(condition.GuestDiskUnprotected, "vms/a", byHand("guest protect", func() {
 		s.must("image", "meta", "remove", "vms/a/"+api.GuestImage, api.KeyUnprotectedDisks)
 	}))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -232,7 +233,10 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	s.Contents.LastSnapshot, s.Contents.WithoutSnapshot = c.Store.LastSnapshots()
 	if record, ok := c.Store.Lookup(api.GuestImage); ok {
-		s.Contents.UnprotectedDisks = fmt.Sprintf("%.200s", record.Metadata()[api.KeyUnprotectedDisks])
+		// The value begins with the directory's name, because a clone inherits it, but not the guest.
+		if disks, own := strings.CutPrefix(record.Metadata()[api.KeyUnprotectedDisks], c.Dir.Name.String()+": "); own {
+			s.Contents.UnprotectedDisks = fmt.Sprintf("%.200s", disks)
+		}
 	}
 	AddConflicts(s, c.Conflicts.keptByResync())
 	for _, schedule := range c.Store.Schedules().Schedules {

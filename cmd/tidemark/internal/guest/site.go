@@ -145,8 +145,8 @@ func (d directory) reportDisks(ctx context.Context, r record.Record) error {
 		return nil
 	}
 	request := api.MetadataRequest{Image: record.ImageName, Key: api.KeyUnprotectedDisks}
-	if r.Phase != record.Released {
-		request.Value = strings.Join(r.Unprotected(), ", ")
+	if disks := r.Unprotected(); r.Phase != record.Released && len(disks) > 0 {
+		request.Value = d.name.String() + ": " + strings.Join(disks, ", ")
 	}
 	known, err := api.MetadataList.Call(ctx, d, api.ImageRequest{Image: request.Image})
 	if err != nil || known[request.Key] == request.Value {
