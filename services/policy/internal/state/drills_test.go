@@ -80,3 +80,20 @@ func TestSnapshotsKeepTheNewestDrillOfEachPlan(t *testing.T) {
 		t.Errorf("%+v, %v", kept, err)
 	}
 }
+
+func TestUnbuiltCloneOfADrillNamesTheWayOut(t *testing.T) {
+	s := NewState()
+	s.Evolve(1, &events.DirectoryCreated{Directory: "real", Pool: "vms", Path: "/real"})
+	s.Evolve(2, &events.DirectoryCreated{Directory: "clone", Pool: "vms", Path: "/clone", ClonedFrom: &events.Source{Directory: "real", Plan: "nightly"}})
+	if err := s.CheckNoPendingClones(s.Directories["real"]); err == nil || !strings.Contains(err.Error(), "drill forget nightly") {
+		t.Fatal(err)
+	}
+	removed, err := s.RemoveDrillClone(api.DrillRemoveRequest{Plan: "nightly", ID: "clone"}, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Evolve(3, removed)
+	if err := s.CheckNoPendingClones(s.Directories["real"]); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -308,6 +308,10 @@ func (d *Directory) IsDrill() bool { return d.ClonedFrom != nil && d.ClonedFrom.
 func (s *State) CheckNoPendingClones(source *Directory) error {
 	for _, d := range s.Directories {
 		if s.isUnbuiltClone(d) && !d.Removing && d.ClonedFrom.Directory == source.ID {
+			if d.IsPlanClone() {
+				return fault.New(fault.Busy, "the directory %s is being cloned for a drill of the plan %q: wait for that, or give it up with `drill --clean` and that plan; "+
+					"`%s` needs no file, and also drops the plan's results", source.Name, d.ClonedFrom.Plan, hints.Command("drill", "forget", d.ClonedFrom.Plan))
+			}
 			return fault.New(fault.Busy, "the directory %s is being cloned to %s: wait for that, or give it up with `%s`",
 				source.Name, d.Name, hints.Command("dir", "remove", d.Name.String()))
 		}
