@@ -160,12 +160,14 @@ func TestLibvirtMoveChecksFirst(t *testing.T) {
 
 	east.createImage("vms/db/vda", "64MiB")
 	g.wantRefusal("a directory of its own", "guest", "protect", "web", "vms/db")
+	g.wantRefusal("no pool vsm, but vms", "guest", "protect", "web", "vsm/web")
+	g.wantRefusal("write vms/web", "guest", "protect", "web", "vms")
 	r := g.run(other, "guest", "protect", "web", "vms/db")
 	g.check(unless(contains(r.stderr, "serves this site") && east.allocated("vms/db/vda") == 0, "the gateway of another site was used: %s", r))
 	dump := g.virsh("dumpxml", "web", "--inactive")
 	g.check(unless(!contains(dump, "tidemark"), "a refusal has changed the domain:\n%s", dump))
 
-	g.must(east, g.protect()...)
+	g.guestSays(east, 0, "no other site has a replica", "protect", "web", "vms/web")
 	g.wantRefusal("belongs to vms/web", "guest", "protect", "web", "vms/second")
 	g.wantRefusal("no folder", "guest", "release", "web", "--to", "/root/small")
 	g.shell("mkdir small && mount -t tmpfs -o size=1m tmpfs small")

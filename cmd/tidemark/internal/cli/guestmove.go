@@ -29,7 +29,7 @@ func newGuestProtect(c *cli) *cobra.Command {
 		Use: "protect DOMAIN POOL/DIR", Short: "Move a libvirt domain's disks into a directory, while it runs", Args: takes(2, 2),
 		Long: `Copies each disk of a running or stopped domain to an image, switches the domain
 to it, and stores the definition, UEFI variables and TPM state in the directory.
-It creates the pool and the directory if they are missing. The old files stay.
+It creates the directory, and the pool if the site has none. The old files stay.
 Run it again to take in a disk that was added later, or to change --attach.
 
 With --attach device, a disk can grow while the guest runs, and the guest survives

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/admin"
@@ -11,8 +12,10 @@ import (
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // closeWait is how long a gateway may take to close an image after its qemu has.
@@ -45,14 +48,14 @@ func (d directory) images(ctx context.Context) ([]api.Image, error) {
 	return api.ImageList.Call(ctx, d.host(), api.Nothing{})
 }
 
-// ensure creates the directory and its pool, if they are missing, and refuses a replica.
+// ensure creates the directory, if it is missing, and refuses a replica.
 func (d directory) ensure(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, d.site.Timeout)
 	defer cancel()
 	_, err := d.site.Client.ResolveOrCreate(ctx, d.name)
 	if fault.CodeOf(err) == fault.NotFound {
-		if err := fault.Ignore(fault.Exists, api.PoolCreate.Do(ctx, d.policy(), api.Pool{Pool: d.name.Pool})); err != nil {
-			return fault.New(fault.CodeOf(err), "create the pool %s: %w", d.name.Pool, err)
+		if err := createFirstPool(ctx, d.policy(), d.name.Pool); err != nil {
+			return err
 		}
 		_, err = d.site.Client.ResolveOrCreate(ctx, d.name)
 	}
@@ -64,6 +67,27 @@ func (d directory) ensure(ctx context.Context) error {
 		return fault.New(fault.NotPrimary, "%s is not primary at this site: use the primary's site, or another directory", d.name)
 	}
 	return err
+}
+
+// createFirstPool creates no second pool: that name is more likely mistyped, and nothing would mirror it.
+func createFirstPool(ctx context.Context, site api.Target, pool string) error {
+	pools, err := api.PoolList.Call(ctx, site, api.Nothing{})
+	if names := lists.Map(pools, func(p api.Pool) string { return p.Pool }); len(names) > 0 && !slices.Contains(names, pool) {
+		return fault.New(fault.NotFound, "this site has no pool %s, but %s: correct the name, or run `%s`", pool, strings.Join(names, ", "), hints.Command("pool", "create", pool))
+	}
+	if err == nil {
+		err = fault.Ignore(fault.Exists, api.PoolCreate.Do(ctx, site, api.Pool{Pool: pool}))
+	}
+	if err != nil {
+		return fault.New(fault.CodeOf(err), "create the pool %s: %w", pool, err)
+	}
+	return nil
+}
+
+// lacksReplica reports whether it is known that no other site follows the directory.
+func (d directory) lacksReplica(ctx context.Context) bool {
+	status, err := api.DirectoryStatus.Call(ctx, d.host(), api.Nothing{})
+	return err == nil && !slices.ContainsFunc(status.Followers, func(f api.Follower) bool { return f.Role == events.Slave })
 }
 
 // room returns what a copy may take of the owner's disk. It leaves a second reserve to the guests that already run.

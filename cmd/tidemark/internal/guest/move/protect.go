@@ -50,6 +50,9 @@ type protector struct {
 
 // Protect moves those disks of a domain into a directory that are not there yet, and stores its definition with them.
 func Protect(ctx context.Context, o Options, how Protection) (Result, error) {
+	if how.Directory.Path == "/" { // a plan could not name it
+		return Result{}, fault.New(fault.Usage, "a guest needs a directory of its own in the pool: write %s/%s", how.Directory.Pool, o.Domain)
+	}
 	return o.run(ctx, func(m *mover) error {
 		m.result.Directory = how.Directory.String()
 		return (&protector{mover: m, Protection: how, dir: directory{o.Site, how.Directory}}).protect(ctx)
@@ -86,6 +89,9 @@ func (p *protector) protect(ctx context.Context) error {
 	// Only now, because the bulk copy would double the space, and has no moment at which the guest could start.
 	if err := p.dir.keepHistory(ctx, p.History); err != nil {
 		return err
+	}
+	if p.dir.lacksReplica(ctx) {
+		p.warnf("no other site has a replica of %s yet: `plan check` at that site shows when it could take over", p)
 	}
 	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, record.Protected)
 }
