@@ -99,7 +99,15 @@ func TestLibvirtGuestWhoseDirectoryChanges(t *testing.T) {
 
 	west.must("mirror", "add", "vms/web")
 	awaitLevel(t, east, west, "vms/web")
-	h.guestSays(west, 1, "TIDEMARK_CONTEXT", "sync")
+	h.virsh("autostart", "--disable", "web")
+	h.guestSays(west, 0, "stored", "sync") // the gateway knows the primary
+	h.guestSays(east, 0, "unchanged", "sync")
+	west.terminate()
+	h.virsh("autostart", "web")
+	h.guestSays(west, 1, "failed", "sync", "--timeout", "1s")
+	h.virsh("start", "--paused", "web")
+	h.guestSays(west, 0, "stored", "sync", "--timeout", "1s")
+	h.virsh("destroy", "web")
 	east.mustUnused("image", "rename", "vms/web/vda", "other")
 	h.guestSays(east, 1, "is missing", "sync")
 }
@@ -231,6 +239,8 @@ func TestLibvirtGuestCopies(t *testing.T) {
 	first.guestSays(east, 4, "has the guest's UUID", "start", "vms/tuesday", "--keep-identity")
 	first.guestSays(east, 3, "no network", "start", "vms/tuesday", "--network", "default=missing")
 	first.write(variables+"tuesday_VARS.fd", "left by an earlier domain")
+	first.guestSays(east, 4, "an earlier domain has left", "start", "vms/tuesday")
+	first.shell("mv " + variables + "tuesday_VARS.fd /var/tmp")
 	east.must("guest", "start", "vms/tuesday", "--connect", first.uri())
 	first.runsOnly("tuesday", "web")
 	first.virsh("destroy", "tuesday")

@@ -35,6 +35,9 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if err := s.checkFirmwareIsFree(ctx, stored); err != nil {
 		return "", err
 	}
+	if err := checkLeftovers(ctx, s.host.Conn.Files(), stored, s.result, s.local.domain); err != nil {
+		return "", err
+	}
 	version, err := s.host.Conn.Version(ctx)
 	if err != nil {
 		return "", err

@@ -149,19 +149,18 @@ func (d domain) nvramFile() string {
 	if d.OS.Firmware != "efi" && d.OS.Loader.Type != "pflash" {
 		return ""
 	}
-	return cmp.Or(d.OS.NVRAM.Source.File, strings.TrimSpace(d.OS.NVRAM.Path), "/var/lib/libvirt/qemu/nvram/"+d.Name+"_VARS.fd")
+	return cmp.Or(d.OS.NVRAM.Source.File, strings.TrimSpace(d.OS.NVRAM.Path), nvramStem(d.Name)+"fd")
 }
 
 // tpmFile returns the file in which swtpm keeps its permanent state, or "".
 func (d domain) tpmFile() string {
-	const folder = "/var/lib/libvirt/swtpm"
 	for _, tpm := range d.TPMs {
 		switch {
 		case tpm.Type != "emulator":
 		case tpm.Version == "1.2":
-			return path.Join(folder, d.UUID, "tpm1.2/tpm-00.permall")
+			return path.Join(tpmFolder, d.UUID, tpm1File)
 		default:
-			return path.Join(folder, d.UUID, "tpm2/tpm2-00.permall")
+			return path.Join(tpmFolder, d.UUID, tpm2File)
 		}
 	}
 	return ""

@@ -6,13 +6,51 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"path"
+	"strings"
 
+	"tidemark/cmd/tidemark/internal/guest/definition"
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 )
 
 // steadyAttempts bounds the reads of a file that a guest keeps changing.
 const steadyAttempts = 6
+
+// swtpm's permanent state is in one of these files, below the folder and the domain's UUID.
+const (
+	tpmFolder = "/var/lib/libvirt/swtpm"
+	tpm1File  = "tpm1.2/tpm-00.permall"
+	tpm2File  = "tpm2/tpm2-00.permall"
+)
+
+// nvramStem returns the file that libvirt chooses for a domain's UEFI variables, without the ending of its format.
+func nvramStem(domain string) string { return "/var/lib/libvirt/qemu/nvram/" + domain + "_VARS." }
+
+// checkLeftovers keeps a stored name or UUID from selecting the firmware files of a domain that was undefined, which the
+// guest would read, or the hook replace. Only the files of the guest's earlier definition at the host are its own.
+func checkLeftovers(ctx context.Context, at files, stored *definition.Definition, as Started, earlier domain) error {
+	var stems []string
+	if stem := nvramStem(as.Name); stored.UEFI && !strings.HasPrefix(earlier.nvramFile(), stem) {
+		stems = append(stems, stem)
+	}
+	if stored.TPM && earlier.tpmFile() == "" {
+		stems = append(stems, path.Join(tpmFolder, as.UUID, tpm1File), path.Join(tpmFolder, as.UUID, tpm2File))
+	}
+	for _, stem := range stems {
+		names, err := at.List(ctx, path.Dir(stem))
+		if vfs.IgnoreMissing(err) != nil {
+			return err
+		}
+		for _, name := range names {
+			if file := path.Join(path.Dir(stem), name); strings.HasPrefix(file, stem) {
+				return fault.New(fault.Exists, "an earlier domain has left %s at the host %s, and the guest would take that file over: move it to another folder", file, as.Host)
+			}
+		}
+	}
+	return nil
+}
 
 // newestFirmware returns the state that the record should have: the host's, unless that is stale. ran is set if the
 // guest runs at the host, or has until now.

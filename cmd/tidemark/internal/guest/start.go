@@ -85,9 +85,6 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 	if err != nil {
 		return Started{}, err
 	}
-	if err := dir.checkLasting(); err != nil && !o.Drill {
-		return Started{}, err
-	}
 	s := &starter{dir: dir, host: host, options: o, result: Started{Directory: name.String()}}
 	if s.stored, err = dir.read(ctx); err != nil {
 		return s.result, err
@@ -148,19 +145,10 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 
 // identify chooses the domain's name and UUID, and finds what the host has under them.
 func (s *starter) identify(ctx context.Context) (err error) {
-	r, o, result := s.stored, s.options, &s.result
-	if err := checkPhase(r, s.dir.name); err != nil {
-		if !o.Force {
-			return err
-		}
-		s.warn("%s is %s, so its disks may lack some of the guest's writes", s.dir.name, r.Phase)
+	if err := s.chooseIdentity(); err != nil {
+		return err
 	}
-	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill
-	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, r.Name), r.UUID, r.Unprotected()
-	if s.isCopy {
-		result.Name = cmp.Or(o.Name, path.Base(s.dir.Name))
-		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+cmp.Or(string(s.dir.ID), s.dir.Name))).String())
-	}
+	result := &s.result
 	domains, err := s.host.domains(ctx)
 	if err != nil {
 		return err
@@ -177,6 +165,26 @@ func (s *starter) identify(ctx context.Context) (err error) {
 	}
 	s.permits, err = s.host.permits(ctx, result.UUID)
 	return err
+}
+
+func (s *starter) chooseIdentity() error {
+	r, o, result := s.stored, s.options, &s.result
+	if err := s.dir.checkLasting(); err != nil && !o.Drill {
+		return err
+	}
+	if err := checkPhase(r, s.dir.name); err != nil {
+		if !o.Force {
+			return err
+		}
+		s.warn("%s is %s, so its disks may lack some of the guest's writes", s.dir.name, r.Phase)
+	}
+	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill
+	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, r.Name), r.UUID, r.Unprotected()
+	if s.isCopy {
+		result.Name = cmp.Or(o.Name, path.Base(s.dir.Name))
+		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+cmp.Or(string(s.dir.ID), s.dir.Name))).String())
+	}
+	return nil
 }
 
 func checkPhase(r record.Record, name events.DirectoryName) error {

@@ -5,8 +5,10 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/cmd/tidemark/internal/guest/definition"
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 )
 
@@ -60,5 +62,48 @@ func TestMergeKeepsTheHostsOwnParts(t *testing.T) {
 	want := `<domain xmlns:q='urn:q'><vcpu>2</vcpu><devices>` + own + added + `</devices><q:commandline/></domain>`
 	if err != nil || strings.ReplaceAll(got, "\n", "") != want || !slices.Equal(replaced, []string{"vcpu", "disk vdb"}) {
 		t.Fatalf("%s\nreplaced %q: %v", got, replaced, err)
+	}
+}
+
+func TestGuestGetsNoFilesOfAnUndefinedDomain(t *testing.T) {
+	web, err := parseDomain(webXML())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range []string{web.nvramFile(), nvramStem("web") + "qcow2", webTPM, tpmFolder + "/" + webUUID + "/" + tpm1File} {
+		host := localFiles(t.TempDir())
+		if err := host.write(file, []byte("secret")); err != nil {
+			t.Fatal(err)
+		}
+		same := Started{Name: "web", UUID: webUUID}
+		for what, c := range map[string]struct {
+			as                Started
+			earlier           domain
+			firmware, refused bool
+		}{
+			"a new guest":                 {same, domain{}, true, true},
+			"a guest that gains firmware": {same, domain{Name: "web", UUID: webUUID}, true, true},
+			"the guest of the file":       {same, web, true, false},
+			"a guest without firmware":    {same, domain{}, false, false},
+			"another guest":               {Started{Name: "we", UUID: "other"}, domain{}, true, false},
+		} {
+			err := checkLeftovers(t.Context(), host, &definition.Definition{UEFI: c.firmware, TPM: c.firmware}, c.as, c.earlier)
+			if (err != nil) != c.refused || c.refused && !strings.Contains(err.Error(), file) {
+				t.Errorf("%s, and %s: %v", what, file, err)
+			}
+		}
+	}
+}
+
+func TestCloneOfADrillRunsOnlyACopyForThatDrill(t *testing.T) {
+	s := starter{dir: directory{name: events.DirectoryName{Pool: "vms", Path: "/drill-1/web"}}, options: StartOptions{Force: true}}
+	s.dir.ClonedFrom = &events.Source{Plan: "nightly"}
+	s.stored = record.Record{Phase: record.Protected, Directory: s.dir.name.String(), UUID: webUUID} // it claims to be no clone
+	if err := s.chooseIdentity(); fault.CodeOf(err) != fault.Busy {
+		t.Errorf("a real guest: %v", err)
+	}
+	s.options = StartOptions{Drill: true, UUID: "of the drill"}
+	if err := s.chooseIdentity(); err != nil || s.result.UUID != s.options.UUID {
+		t.Errorf("the drill's guest has the UUID %s: %v", s.result.UUID, err)
 	}
 }

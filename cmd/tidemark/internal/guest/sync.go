@@ -3,6 +3,7 @@ package guest
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -88,15 +89,21 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	if err != nil {
 		return result, err
 	}
+	var replaceable bool
 	dir, err := site.find(ctx, name)
-	if err != nil {
-		return result, err
+	if err == nil {
+		replaceable, err = dir.checkPrimary(ctx)
+	}
+	switch code := fault.CodeOf(err); {
+	case code == fault.NotPrimary && !hasStayed(ctx, dir, host, d):
+		return result, nil
+	case code == fault.NotPrimary:
+		return syncAtGateway(ctx, dir, host, d, fault.New(code, "this site does not have the primary of %s", name))
+	case err != nil && code != fault.NotFound && code != fault.Denied && d.state.Active():
+		// No site says whether to defer, but a guest that runs writes to the same primary anyway.
+		return syncAtGateway(ctx, dir, host, d, err)
 	}
 	var u update
-	replaceable, err := dir.checkPrimary(ctx)
-	if fault.CodeOf(err) == fault.NotPrimary {
-		return result, checkElsewhere(ctx, dir, host, d)
-	}
 	if err == nil {
 		u, err = prepareUpdate(ctx, dir, dir, host, d.handle)
 	}
@@ -119,18 +126,60 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	return result, cmp.Or(err, dir.checkDisks(u.next))
 }
 
-// checkElsewhere fails if a guest has stayed at its host while the primary has left the site that the host syncs to.
-func checkElsewhere(ctx context.Context, dir directory, host Host, d defined) error {
-	stayed := d.state.Active()
-	if !stayed && dir.Role != events.Master { // the record of a replaced primary is outdated
-		_, err := prepareUpdate(ctx, dir, dir, host, d.handle)
-		stayed = err == nil
+// hasStayed reports whether a guest has stayed at its host while the primary has left the site that the host syncs to.
+func hasStayed(ctx context.Context, dir directory, host Host, d defined) bool {
+	if d.state.Active() || dir.Role == events.Master { // the record of a replaced primary is outdated
+		return d.state.Active()
 	}
-	if !stayed {
-		return nil
+	_, err := prepareUpdate(ctx, dir, dir, host, d.handle)
+	return err == nil
+}
+
+// syncAtGateway stores a guest as the hook does: its gateway follows the primary. atSite is why the site cannot.
+func syncAtGateway(ctx context.Context, dir directory, host Host, d defined, atSite error) (Synced, error) {
+	u, err := updateAtGateway(ctx, dir, host, d)
+	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Unchanged, Unprotected: u.next.Unprotected()}
+	if err != nil && fault.CodeOf(err) != fault.Fenced {
+		return result, fault.New(fault.CodeOf(atSite), "the definition and firmware state of %s are not stored: %w (through its gateway: %v); "+
+			"use a context of the primary's site, for the timer with TIDEMARK_CONTEXT in /etc/tidemark/guest.env", d.Name, atSite, err)
 	}
-	return fault.New(fault.NotPrimary, "the definition and firmware state of %s are not stored, because this site does not have the primary of %s: "+
-		"use a context of the primary's site, for the timer with TIDEMARK_CONTEXT in /etc/tidemark/guest.env", d.Name, dir.name)
+	if u.changes() {
+		result.Outcome = Stored
+	}
+	return result, err
+}
+
+func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (u update, _ error) {
+	if !host.Conn.Local() {
+		return u, errors.New("it is at another machine")
+	}
+	dialing, cancel := context.WithTimeout(ctx, briefTimeout)
+	defer cancel()
+	image, _, err := (&hook{dial: dialGateway, domain: d.domain}).open(dialing, record.ImageName)
+	if err != nil {
+		return u, err
+	}
+	ctx, cancel = context.WithTimeout(ctx, writeTimeoutMin)
+	defer cancel()
+	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
+	if image.ReadOnly() {
+		return u, errors.New("it serves no primary")
+	}
+	prepare := func() (update, error) {
+		u, err := prepareUpdate(ctx, dir, image, host, d.handle)
+		u.next.DirectoryID = u.old.DirectoryID // a gateway does not tell the primary's
+		return u, err
+	}
+	if u, err = prepare(); err != nil || !u.changes() { // even the lock is a write
+		return u, err
+	}
+	if err := record.Lock(ctx, image); err != nil {
+		return u, err
+	}
+	if u, err = prepare(); err != nil {
+		return u, err
+	}
+	return u, u.permits.store(ctx, image, u.old, u.next)
 }
 
 // update is a change of a record by the permitted host.
