@@ -157,5 +157,5 @@ func drillReportRows(t *term.Table, r drill.Report) {
 	for _, note := range r.Notes {
 		t.Message(note)
 	}
-	t.Message(fmt.Sprintf("drill %s %s: %d of %s passed", r.Plan, result[r.Passed], r.GuestsPassed(), quantity.Count(len(r.Guests), "guest", "guests")))
+	t.Message(fmt.Sprintf("drill %s %s: %d of %s passed", r.Plan, result[r.Passed], r.GuestsPassed(), quantity.Count(len(r.Guests), "guest", "guests")) + r.Caveat())
 }

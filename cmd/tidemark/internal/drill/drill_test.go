@@ -47,6 +47,15 @@ func TestOnlyAFlawlessDrillPasses(t *testing.T) {
 	}
 }
 
+func TestUncheckedGuestShowsInTheVerdictAndMeetsNoTarget(t *testing.T) {
+	r := Report{Guests: []Guest{{Result: plan.Result{State: plan.Running}}}, Recovery: Measure{TargetSeconds: 60}}
+	r.conclude(time.Now())
+	page, err := r.HTML()
+	if text := string(page); err != nil || !r.Passed || !says(text, "1 of 1 (1 without a check") || says(text, ">met<") || says(text, "Boot and check") {
+		t.Fatalf("%v: %s", err, page)
+	}
+}
+
 func TestStaleReplicaFails(t *testing.T) {
 	cutOff := api.Status{Role: events.Slave}
 	cutOff.Applied.Time = 1

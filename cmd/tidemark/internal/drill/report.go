@@ -2,6 +2,7 @@ package drill
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -87,6 +88,14 @@ func (g Guest) Summary() string {
 // GuestsPassed counts the guests that have passed.
 func (r Report) GuestsPassed() int { return lists.Count(r.Guests, Guest.Passed) }
 
+// Caveat qualifies [Report.GuestsPassed] if some of them had no check, and is otherwise empty.
+func (r Report) Caveat() string {
+	if n := lists.Count(r.Guests, func(g Guest) bool { return g.Passed() && g.State != plan.Up }); n > 0 {
+		return fmt.Sprintf(" (%d without a check: started, but not shown to have booted)", n)
+	}
+	return ""
+}
+
 // conclude takes the measures and decides whether the drill has passed. The recovery began at from.
 func (r *Report) conclude(from time.Time) {
 	var oldest, slowest float64
@@ -110,6 +119,8 @@ func (r *Report) conclude(from time.Time) {
 	if r.Recovery.Missed() {
 		r.Problems = append(r.Problems, fmt.Sprintf("the guests took %s to come up, and the target is %s",
 			quantity.Seconds(slowest), quantity.Seconds(r.Recovery.TargetSeconds)))
+	} else if slices.ContainsFunc(r.Guests, func(g Guest) bool { return g.State != plan.Up }) {
+		r.Recovery.Seconds = nil // without a check, a target can be missed, but not met
 	}
 	if r.DataAge.Missed() && len(r.Problems) == 0 { // a replica has aged since it was inspected
 		r.Problems = append(r.Problems, fmt.Sprintf("the data was %s old, and the target is %s",
