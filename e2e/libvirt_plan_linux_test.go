@@ -88,8 +88,10 @@ func (p *plannedSites) runAt(h *libvirtHost, pattern int, guests ...string) {
 func TestLibvirtPlanCheck(t *testing.T) {
 	p := startPlannedSites(t, 2)
 	check := func(lines ...string) result { return p.west.run("plan", "check", p.plan(lines...)) }
-	p.says(check(), 0, "vms/iso: only the disks move", "no problems")
-	p.says(p.standby.run(p.west, "plan", "check", p.standby.write("smallest.yaml", "scope: vms")), 0, "its agent answers")
+	p.says(check(), 5, "vms/iso: no stored definition")
+	p.says(check("volumes = 'iso'", "drill.networks.default = 'lab'"), 0, `no started network "lab"`, "no problems")
+	p.says(p.standby.run(p.west, "drill", "--plan", p.plan("volumes = 'iso'")), 0, "passed")
+	p.says(p.standby.run(p.west, "plan", "check", p.standby.write("smallest.yaml", "scope: vms\nvolumes: iso")), 0, "its agent answers")
 	p.says(p.standby.run(p.west, "failover", "--plan", p.standby.path("smallest.yaml")), 5, "east1 has its disks open")
 	p.says(p.west.run("failover", "--plan", p.plan(), "--dry-run", "-o", "json"), 0, `"runs_on"`, `"steps"`, `"plan": "plan"`)
 	p.says(p.west.run("failover", "--plan", p.plan(), "--at", "tuesday 14:00"), 5, "a time is written like")

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/guest/record"
+	"tidemark/cmd/tidemark/internal/plan"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
@@ -63,6 +64,8 @@ func (r *run) findUnmirrored(ctx context.Context, here []api.Directory) {
 		case err != nil, !r.plan.Scope.Has(name), slices.ContainsFunc(here, func(d api.Directory) bool { return d.Name == row.Directory }):
 		case strings.HasPrefix(row.Reason, api.ReasonRemovedHere):
 			r.report.Notes = append(r.report.Notes, row.Directory+" was left out: "+row.Reason)
+		case r.plan.IsVolume(name):
+			r.report.Notes = append(r.report.Notes, row.Directory+" has no replica here, and was left out: the plan lists it under volumes")
 		default:
 			r.addMissing(row.Directory, fmt.Errorf("this site has no replica of it: see `%s`", hints.Command("mirror", "available")))
 		}
@@ -90,10 +93,13 @@ func (r *run) inspect(ctx context.Context, g *candidate) (exemption string) {
 	case len(g.Problems) > 0: // what a stale replica lacks proves nothing
 	case err == nil && stored.Phase == record.Released:
 		return "its guest was released"
+	case fault.CodeOf(err) == fault.NotFound && r.plan.IsVolume(nameOfDirectory(g.source)):
+		return "the plan lists it under volumes"
 	case fault.CodeOf(err) == fault.NotFound:
 		if images, err := api.ImageList.Call(ctx, owner, api.Nothing{}); err == nil && len(images) == 0 {
 			return "it has no images"
 		}
+		err = plan.ErrNoDefinition
 	}
 	if r.Moment == "" { // an earlier record may be sound
 		g.exclude(err)

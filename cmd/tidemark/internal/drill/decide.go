@@ -71,22 +71,11 @@ func (g *candidate) assessRecord(stored record.Record) (err error) {
 	return nil
 }
 
-// connected reports whether the plan gives the guest a real network.
-func (g *candidate) connected(p *plan.Plan) bool {
-	return slices.ContainsFunc(g.definition.Interfaces, func(i definition.Interface) bool { return p.Drill.Networks[i.Network.Name] != "" })
-}
-
-// chooseCheck finds evidence that the guest has booted: that its qemu runs is none.
+// chooseCheck fails a guest of which no check could show that it has booted. It is started all the same.
 func (g *candidate) chooseCheck(p *plan.Plan) plan.Check {
-	c, port := p.CheckOf(g.source.Name, plan.Drill), p.CheckOf(g.source.Name, plan.Failover).Port
-	switch {
-	case !c.Empty(), c.Waived():
-	case g.definition.Agent && !c.WithoutAgent():
-		c.Agent = true
-	case port != "" && !g.connected(p):
-		c = plan.Check{Port: port[strings.LastIndexByte(port, ':'):], Timeout: c.Timeout}
-	default:
-		g.problem("nothing shows that it has booted: give it a guest agent, or a check under drill.guests in the plan")
+	c, err := p.DrillCheck(g.source.Name, g.definition)
+	if err != nil {
+		g.problem("%v", err)
 	}
 	return c
 }

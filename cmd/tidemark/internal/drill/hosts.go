@@ -133,7 +133,7 @@ func (r *run) start(ctx context.Context, name string) (plan.Machine, error) {
 		}
 		return card.Network.Name + ": isolated"
 	})
-	probe := probe{Probe: plan.ProbeOf(g.domain), networks: g.host.networks, connected: g.connected(r.plan)}
+	probe := probe{Probe: plan.ProbeOf(g.domain), networks: g.host.networks, connected: r.plan.Drill.Connects(g.definition)}
 	return plan.Machine{Domain: started.Name, Hypervisor: g.host.Conn.URI(), Probe: probe}, nil
 }
 

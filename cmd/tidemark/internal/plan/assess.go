@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -110,10 +111,13 @@ func (a *assessment) checkGuest(g *member) {
 	case g.isGuest() || slices.Contains(s.Plan.Named(), name):
 		a.problem(g, "%v", g.err)
 		return
-	case contents == nil || contents.Images > 0:
-		a.Warnings.Add(name, fmt.Sprintf("only the disks move: %v", g.err), "")
+	case s.Plan.IsVolume(g.name), contents != nil && contents.Images == 0:
+		return
+	case !s.moves() && errors.Is(g.err, ErrNoDefinition): // it fails a drill, but is no reason to keep the other guests down
+		a.problem(g, "%v", g.err)
 		return
 	default:
+		a.Warnings.Add(name, fmt.Sprintf("only the disks move: %v", g.err), "")
 		return
 	}
 	if disks := g.record.Unprotected(); len(disks) > 0 {

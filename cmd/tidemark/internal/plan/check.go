@@ -6,6 +6,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/failover"
@@ -64,7 +65,11 @@ func (p *Plan) Assess(ctx context.Context, here guest.Site) (Readiness, error) {
 	available, _ := api.MirrorAvailable.Call(ctx, here.Client, api.PoolFilter{Pool: p.Scope.Pool}) // a lost peer shows in the replicas' age
 	for _, row := range available.Directories {
 		if name, err := admin.ParseDirectory(row.Directory); err == nil && p.Scope.Has(name) && s.member(name.String()) == nil {
-			r.Warnings.Add(row.Directory, "this site has no replica, so a guest in it would not come back", hints.Command("mirror", "add", row.Directory))
+			remarks := &r.Problems
+			if strings.HasPrefix(row.Reason, api.ReasonRemovedHere) || p.IsVolume(name) {
+				remarks = &r.Warnings
+			}
+			remarks.Add(row.Directory, "this site has no replica, so it would not come back", hints.Command("mirror", "add", row.Directory))
 		}
 	}
 	return r, nil
@@ -75,15 +80,37 @@ func (s *survey) check(ctx context.Context) (Readiness, error) {
 		return Readiness{}, err
 	}
 	err := s.lookAt(ctx, lists.Map(slices.Collect(maps.Keys(s.copies)), s.newMember))
-	r := s.assess(true).Readiness
+	a := s.assess(true)
+	a.checkNetworkNames()
+	a.forecastDrill(ctx)
+	r := a.Readiness
 	s.Plan.checkPrograms(&r, Failover)
 	s.Plan.checkPrograms(&r, Drill)
 	return r, err
 }
 
+// checkNetworkNames warns of a mapping that applies to no guest, which may be misspelt.
+func (a *assessment) checkNetworkNames() {
+	s, used := a.survey, map[string]bool{}
+	for _, g := range s.members {
+		if g.err == nil {
+			for _, card := range g.needs.Interfaces {
+				used[card.Network.Name] = true
+			}
+		}
+	}
+	for _, mapping := range []map[string]string{s.Plan.At(s.site).Networks, s.Plan.Drill.Networks} {
+		for _, from := range slices.Sorted(maps.Keys(mapping)) {
+			if !used[from] && !used[mapping[from]] { // guests that have moved here have the new name
+				a.Warnings.Add("", fmt.Sprintf("the plan maps the network %q, which no guest has", from), "")
+			}
+		}
+	}
+}
+
 func (p *Plan) checkPrograms(r *Readiness, action Action) {
 	for _, c := range p.commands(action) {
-		if _, err := c.find(filepath.Dir(p.File)); err != nil {
+		if err := c.check(filepath.Dir(p.File)); err != nil {
 			r.Problems.Add("", err.Error(), "")
 		}
 	}

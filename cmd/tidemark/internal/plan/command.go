@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,6 +42,42 @@ func (c Command) find(folder string) (string, error) {
 	return "", fmt.Errorf("program %s cannot be run: %w", c[0], errors.Unwrap(err))
 }
 
+// errInterpreter is why the kernel refuses a script.
+var errInterpreter = errors.New("its first line must name an interpreter, like #!/bin/sh, without a BOM or a Windows line end")
+
+// check finds what would keep the program from starting, and does not run it.
+func (c Command) check(folder string) error {
+	path, err := c.find(folder)
+	if err != nil {
+		return err
+	}
+	head := headOf(path)
+	if head == "" || strings.Contains(head, "\x00") && !strings.HasPrefix(head, "\xff\xfe") { // no text, not even UTF-16
+		return nil
+	}
+	line, _, _ := strings.Cut(head, "\n")
+	line, found := strings.CutPrefix(line, "#!")
+	interpreter := Command(strings.Fields(line))
+	if !found || len(interpreter) == 0 || strings.HasSuffix(line, "\r") {
+		return fmt.Errorf("%s: %w", c[0], errInterpreter)
+	}
+	if _, err := interpreter.find(folder); err != nil {
+		return fmt.Errorf("%s: %w", c[0], err)
+	}
+	return nil
+}
+
+// headOf returns as much of a program as the kernel looks at, or "": a program need not be readable.
+func headOf(path string) string {
+	f, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	head, _ := io.ReadAll(io.LimitReader(f, 256))
+	return string(head)
+}
+
 // run runs the command, and kills it with its children when ctx ends.
 func (c Command) run(ctx context.Context, folder string, env []string) (output string, err error) {
 	path, err := c.find(folder)
@@ -58,7 +95,7 @@ func (c Command) run(ctx context.Context, folder string, env []string) (output s
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
 	case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ENOEXEC):
-		err = errors.New("its first line must name an interpreter, like #!/bin/sh, without a BOM or a Windows line end")
+		err = errInterpreter
 	}
 	return end.String(), fmt.Errorf("%s: %w", c[0], err)
 }

@@ -44,6 +44,11 @@ func Read(file string) (*Plan, error) {
 	if err := p.resolveGuests(); err != nil {
 		return nil, fault.New(fault.Usage, "%s: %w", file, err)
 	}
+	for _, volume := range p.Volumes {
+		if _, err := p.Part(volume); err != nil {
+			return nil, fault.New(fault.Usage, "%s: volumes: %.100q is no directory or tree within the scope %s", file, volume, p.Scope)
+		}
+	}
 	return p, nil
 }
 
@@ -53,6 +58,7 @@ func (p *Plan) fields() config.Fields {
 		"scope":   config.Parsed(&p.Scope, admin.ParsePoolScope),
 		"sites":   byName(&p.Sites, readSite),
 		"groups":  p.readGroups,
+		"volumes": texts(&p.Volumes),
 		"check":   readCheck(&p.Check),
 		"guests":  byName(&p.Checks, readCheck),
 		"stop":    section(config.Fields{"timeout": duration(&p.StopTimeout), "power-off": config.Parsed(&p.PowerOff, parseBool)}),

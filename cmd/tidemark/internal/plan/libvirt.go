@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,6 +24,8 @@ type driver interface {
 	look(ctx context.Context) (inventory, error)
 	// try finds what would keep a guest from starting, and changes nothing.
 	try(ctx context.Context, g *member) (warnings []string, err error)
+	// tryDrill does the same for the networks of a drill. It gets the real ones that the drill uses.
+	tryDrill(ctx context.Context, networks []string) error
 	sync(ctx context.Context, at location, domain string) error
 	stop(ctx context.Context, at location, o guest.StopOptions) error
 	start(ctx context.Context, at location) (_ Machine, warnings []string, err error)
@@ -95,6 +98,25 @@ func (d *libvirtDriver) try(ctx context.Context, g *member) ([]string, error) {
 		return nil, fmt.Errorf("the host %s cannot provide its CPU: %w", started.Host, err)
 	}
 	return warningsOf(started), nil
+}
+
+func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
+	conn := d.host.Conn
+	if _, err := conn.Filters(ctx); err != nil {
+		return fmt.Errorf("%s lacks libvirt's network filters: %w", conn.URI(), err)
+	}
+	virtual, err := conn.Networks(ctx)
+	if err != nil {
+		return err
+	}
+	bridges, unlisted := conn.Interfaces(ctx) // not every libvirt has that driver
+	for _, name := range networks {
+		i := slices.IndexFunc(virtual, func(n hypervisor.Network) bool { return n.Name == name })
+		if i >= 0 && !virtual[i].Active || i < 0 && unlisted == nil && !slices.Contains(bridges, name) {
+			return fmt.Errorf("%s has no started network %q, which drill.networks names", conn.URI(), name)
+		}
+	}
+	return nil
 }
 
 func (d *libvirtDriver) checkCPU(ctx context.Context, needs *definition.Definition) error {

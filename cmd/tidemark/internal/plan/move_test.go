@@ -47,7 +47,7 @@ func TestProblemsAreFoundBeforeAnythingStops(t *testing.T) {
 		"./gone cannot be run":  func(w *world) { w.plan.Groups[0].After = Command{"./gone"} },
 		`names the site "wets"`: func(w *world) { w.plan.Sites["wets"] = Site{}; delete(w.plan.Sites, "west") },
 	} {
-		w := newWorld(t, "")
+		w := newWorld(t, "volumes = 'iso'")
 		cause(w)
 		r, _ := w.attach(new(survey)).check(t.Context())
 		expectError(t, r.Err(), want)
@@ -56,13 +56,12 @@ func TestProblemsAreFoundBeforeAnythingStops(t *testing.T) {
 }
 
 func TestCheckNeedsNoOtherSiteAndFindsStaleReplicas(t *testing.T) {
-	w := newWorld(t, `targets.data-age = "1m"`)
+	w := newWorld(t, "targets.data-age = '1m'\nvolumes = 'iso'\ncheck.agent = false")
 	w.errors["look east"], w.dirs["db"].age, w.dirs["app"].age = errInjected, time.Hour, time.Second
 	r, _ := w.attach(new(survey)).check(t.Context())
 	expect(t, len(r.Problems), 1)
 	expect(t, r.Problems[0].Names, []string{"vms/db"})
-	expect(t, len(r.Warnings), 1)
-	expect(t, r.Warnings[0].Names, []string{"vms/iso"})
+	expect(t, len(r.Warnings), 0)
 }
 
 func TestGuestThatCannotBeStoppedIsNeverIgnored(t *testing.T) {

@@ -40,6 +40,8 @@ type Plan struct {
 	Scope  admin.Scope
 	Sites  map[string]Site
 	Groups []Group
+	// Volumes are the parts of the scope that need not hold a guest, as [Plan.Part] reads them.
+	Volumes []string
 	// Check is for the guests that Checks lacks.
 	Check  Check
 	Checks map[string]Check
@@ -159,8 +161,17 @@ func (p *Plan) Part(text string) (admin.Scope, error) {
 	if s, err := admin.ParsePoolScope(text); err == nil && p.Scope.Has(s.DirectoryName) && (p.Scope.Tree || !s.Tree) {
 		return s, nil
 	}
+	text, tree := strings.CutSuffix(text, "/...")
 	name, err := p.Resolve(text)
-	return admin.Scope{DirectoryName: name}, err
+	return admin.Scope{DirectoryName: name, Tree: tree && p.Scope.Tree}, err
+}
+
+// IsVolume reports whether a directory need not hold a guest.
+func (p *Plan) IsVolume(name events.DirectoryName) bool {
+	return slices.ContainsFunc(p.Volumes, func(text string) bool {
+		part, err := p.Part(text)
+		return err == nil && part.Has(name)
+	})
 }
 
 // CheckOf returns how to tell that a guest is up.

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -23,6 +24,9 @@ import (
 
 // forcedLookTimeout is how long a forced move waits for a hypervisor of another site.
 const forcedLookTimeout = 5 * time.Second
+
+// ErrNoDefinition is the flaw of a directory that has images, but no guest.
+var ErrNoDefinition = errors.New("no stored definition: run `guest protect`, or list a directory without a guest under volumes in the plan")
 
 // host is a hypervisor of a plan.
 type host struct {
@@ -201,7 +205,7 @@ func (s *survey) lookAt(ctx context.Context, members []*member) error {
 func (s *survey) read(ctx context.Context, g *member) (err error) {
 	switch g.record, err = s.storage.read(ctx, g.source); {
 	case fault.CodeOf(err) == fault.NotFound:
-		return fault.New(fault.NotFound, "no stored definition, which `guest protect` makes")
+		return fault.New(fault.NotFound, "%w", ErrNoDefinition)
 	case err != nil:
 		return err
 	case g.record.Phase == record.Released:
