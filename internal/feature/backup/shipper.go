@@ -252,7 +252,7 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 
 // reached records that the tip of a branch shows the copy as it was at a position.
 func (s *shipper) reached(b *branch, covered events.Position) {
-	s.opened.Journal.Hold(s.plan.Name, b.tip.Position)
+	s.opened.Journal.Hold(s.plan.Name, b.tip.Position-1) // with the message that ends there, which proves the chain
 	s.update(func(p *progress) {
 		if series := s.opened.series[s.plan.Name]; series != nil && p.base == "" {
 			series.relisted.Notify() // it has something to verify
