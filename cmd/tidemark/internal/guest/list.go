@@ -49,7 +49,10 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 			r, err := s.Read(ctx, name)
 			all[i] = Summary{
 				Directory: name.String(), Primary: d.Role == events.Master,
-				Name: r.Name, UUID: r.UUID, Phase: r.Phase, Stored: r.Stored, Unprotected: r.Unprotected(),
+				Name: r.Name, UUID: r.UUID, Phase: r.Phase, Stored: r.Stored,
+			}
+			if r.Phase != record.Released {
+				all[i].Unprotected = r.Unprotected()
 			}
 			if r.Permit.Token != "" && r.Directory == name.String() {
 				all[i].Host = r.Permit.Host
