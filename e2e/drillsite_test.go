@@ -395,3 +395,16 @@ func TestConditionOfAnUnprotectedDisk(t *testing.T) {
 		s.must("image", "meta", "remove", "vms/a/"+api.GuestImage, api.KeyUnprotectedDisks)
 	}))
 }
+
+func TestMoveWithoutAPlanSaysThatGuestsStay(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := pair(t)
+	east.createImage("vms/a/"+api.GuestImage, "1MiB")
+	west.must("mirror", "add", "vms/a")
+	awaitLevel(t, east, west, "vms/a")
+	east.kill()
+	if r := west.run("failover", "vms", "--force", "--yes"); !contains(r.stdout, "only the disks have moved") {
+		t.Fatal(r)
+	}
+}

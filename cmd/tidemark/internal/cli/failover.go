@@ -166,6 +166,7 @@ func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress 
 	}
 	report, failure := m.Run(ctx)
 	progress.End()
+	noteGuests(ctx, m.Here, &report)
 	err = c.Show(report, func(t *term.Table) { moveRows(t, report) })
 	return cmp.Or(failure, err)
 }

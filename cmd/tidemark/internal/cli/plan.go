@@ -8,6 +8,7 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -22,6 +23,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
 )
 
 const planMoveHelp = `
@@ -95,6 +97,21 @@ func (f *planFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err er
 		err = fault.New(fault.Usage, "a position belongs to one directory: name a guest, or give --at a time or a mark")
 	}
 	return scope, p, err
+}
+
+// noteGuests says so if a move without a plan has taken guests' disks. A note is not worth a long wait.
+func noteGuests(ctx context.Context, here *admin.Client, r *failover.Report) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	for _, d := range r.Directories {
+		name, err := admin.ParseDirectory(d.Directory)
+		if err != nil || !d.IsPrimary() || d.Result == failover.AlreadyPrimary || ctx.Err() != nil {
+			continue
+		}
+		if _, err := api.ImageInfo.Call(ctx, here.HostOf(name), api.ImageRequest{Image: api.GuestImage}); err == nil {
+			r.Left.Add(d.Directory, "only the disks have moved; to bring the guest too, repeat the command with --plan FILE", "")
+		}
+	}
 }
 
 // moveGuests is [cli.move] with a recovery plan.
