@@ -56,6 +56,23 @@ func TestUncheckedGuestShowsInTheVerdictAndMeetsNoTarget(t *testing.T) {
 	}
 }
 
+func TestRepeatedMoveMeetsNoTarget(t *testing.T) {
+	cfg := plan.Config{Plan: &plan.Plan{Targets: plan.Targets{RecoveryTime: time.Minute}}}
+	if r := OfMove(cfg, plan.Report{Guests: []plan.Result{{State: plan.Up, UpAt: time.Now()}}}, nil); !r.Passed || r.Recovery.Seconds != nil {
+		t.Fatalf("%+v", r)
+	}
+}
+
+func TestMoveToAChosenMomentCountsFromItAndHasNoTarget(t *testing.T) {
+	cfg := plan.Config{Plan: &plan.Plan{Targets: plan.Targets{DataAge: time.Second}}, At: api.PointInTime{Time: events.Instant(time.Hour)}}
+	r := OfMove(cfg, plan.Report{
+		Began: cfg.At.Time.Time().Add(time.Minute), Guests: []plan.Result{{Guest: "a", State: plan.Up}}, RestoredTo: map[string]api.ResolvedPoint{"a": {Time: 1}},
+	}, nil)
+	if !r.Passed || *r.DataAge.Seconds != 60 || !says(r.Notes[0], "does not apply") {
+		t.Fatalf("%+v", r)
+	}
+}
+
 func TestStaleReplicaFails(t *testing.T) {
 	cutOff := api.Status{Role: events.Slave}
 	cutOff.Applied.Time = 1

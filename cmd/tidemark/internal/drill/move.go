@@ -20,11 +20,18 @@ func OfMove(cfg plan.Config, moved plan.Report, failure error) Report {
 		g := Guest{Result: result}
 		d, _ := lists.Find(moved.Directories, func(d failover.Outcome) bool { return d.Directory == result.Guest })
 		if point, restored := moved.RestoredTo[result.Guest]; restored {
-			g.Data = &Data{Position: point.Position, LastWrite: point.Time.Time(), AgeSeconds: moved.Began.Sub(point.Time.Time()).Seconds()}
+			moment := max(point.Time, cfg.At.Time) // an idle guest's last write is earlier
+			g.Data = &Data{Position: point.Position, LastWrite: point.Time.Time(), AgeSeconds: moved.Began.Sub(moment.Time()).Seconds()}
 		} else if d.Lost != nil && d.Lost.Known {
 			g.Data = &Data{Position: d.Position, AgeSeconds: max(d.Lost.AtRisk, d.Lost.Seconds)}
 		}
 		r.Guests = append(r.Guests, g)
+	}
+	if len(moved.RestoredTo) > 0 {
+		r.waiveDataAge()
+	}
+	if moved.OutageBegan.IsZero() {
+		r.Notes = append(r.Notes, "an earlier command began this recovery, so its time is not known")
 	}
 	r.conclude(moved.OutageBegan)
 	r.fail(failure)

@@ -96,7 +96,15 @@ func (r Report) Caveat() string {
 	return ""
 }
 
-// conclude takes the measures and decides whether the drill has passed. The recovery began at from.
+// waiveDataAge drops the target for data that is old on purpose.
+func (r *Report) waiveDataAge() {
+	if target := r.DataAge.TargetSeconds; target > 0 {
+		r.Notes = append(r.Notes, "the plan's target of "+quantity.Seconds(target)+" for the data age does not apply to a chosen moment")
+	}
+	r.DataAge.TargetSeconds = 0
+}
+
+// conclude takes the measures and decides whether the drill has passed. The recovery began at from, unless that is zero.
 func (r *Report) conclude(from time.Time) {
 	var oldest, slowest float64
 	cloned, up := len(r.Guests) > 0, len(r.Guests) > 0
@@ -113,7 +121,7 @@ func (r *Report) conclude(from time.Time) {
 	if cloned {
 		r.DataAge.Seconds = &oldest
 	}
-	if up {
+	if up && !from.IsZero() {
 		r.Recovery.Seconds = &slowest
 	}
 	if r.Recovery.Missed() {

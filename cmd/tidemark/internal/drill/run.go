@@ -107,8 +107,8 @@ func (r *run) open(ctx context.Context) error {
 	r.plan, r.owner = p, ownerOf(site.UUID, p.Name)
 	r.report.Plan, r.report.File, r.report.Scope = p.Name, p.File, p.Scope.String()
 	r.report.DataAge.TargetSeconds, r.report.Recovery.TargetSeconds = p.Targets.DataAge.Seconds(), p.Targets.RecoveryTime.Seconds()
-	if r.Moment != "" { // such data is old on purpose; the replicas must still be current
-		r.report.DataAge.TargetSeconds = 0
+	if r.Moment != "" { // the replicas must still be current
+		r.report.waiveDataAge()
 	}
 	return unreachable
 }

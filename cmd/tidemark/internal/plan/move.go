@@ -58,10 +58,11 @@ type Report struct {
 	// PossiblyRunning are the guests that a forced move has not seen stopped at the other site.
 	PossiblyRunning []string `json:"possibly_running,omitempty"`
 	// RestoredTo has the moment of each guest that was put back.
-	RestoredTo  map[string]api.ResolvedPoint `json:"restored_to,omitempty"`
-	Began       time.Time                    `json:"began"`
-	OutageBegan time.Time                    `json:"-"`
-	// RecoverySeconds is the time from the first stop until the last guest was up. It is zero unless all are.
+	RestoredTo map[string]api.ResolvedPoint `json:"restored_to,omitempty"`
+	Began      time.Time                    `json:"began"`
+	// OutageBegan is zero if an earlier command has moved some of the guests.
+	OutageBegan time.Time `json:"-"`
+	// RecoverySeconds is the time from the first stop until the last guest was up. It is zero unless both are known.
 	RecoverySeconds float64 `json:"recovery_seconds,omitempty"`
 	Timeline        []Step  `json:"timeline"`
 }
@@ -99,6 +100,7 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 		return failover.Plan{}, Readiness{}, err
 	}
 	p := m.intended
+	p.Left = m.withPlan(p.Left)
 	if err := m.obstacle(); err != nil {
 		p.Err, p.Urgent = cmp.Or(p.Err, err), false
 	}
@@ -176,7 +178,9 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	if running := m.names(m.mustStop); err == nil && (len(running) > 0 || m.Force) {
 		err = m.starter().BeforeStop(ctx, m.names((*member).isGuest))
 	}
-	r.OutageBegan = time.Now()
+	if !slices.ContainsFunc(m.members, func(g *member) bool { return g.arrived && g.isGuest() }) {
+		r.OutageBegan = time.Now()
+	}
 	if err == nil || m.Force {
 		r.PossiblyRunning = m.stopAll(ctx)
 		err = cmp.Or(m.Log.Do("move the directories", "", func() (err error) {
@@ -190,15 +194,34 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 		err = fmt.Errorf("no guest was stopped: %w", err)
 	}
 	err = cmp.Or(err, m.startAll(ctx, &r))
-	if len(r.Guests) > 0 && len(failed(r.Guests)) == 0 {
+	if len(r.Guests) > 0 && len(failed(r.Guests)) == 0 && !r.OutageBegan.IsZero() {
 		took := slices.MaxFunc(r.Guests, func(a, b Result) int { return a.UpAt.Compare(b.UpAt) }).UpAt.Sub(r.OutageBegan)
 		r.RecoverySeconds = took.Seconds()
 		if target := m.Plan.Targets.RecoveryTime; target > 0 && took > target {
 			m.left.Add("", fmt.Sprintf("the guests took %s to come up, and the target is %s", quantity.Seconds(took.Seconds()), target), "")
 		}
 	}
-	r.Left, r.Timeline = append(m.left, r.Left...), m.Log.Steps()
+	r.Left, r.Timeline = append(m.left, m.withPlan(r.Left)...), m.Log.Steps()
 	return r, err
+}
+
+// withPlan adds the plan to the advice of further moves, which would otherwise leave the guests where they are.
+func (m *Move) withPlan(advice failover.Remarks) failover.Remarks {
+	advice = slices.Clone(advice)
+	for i, remark := range advice {
+		advice[i].Commands = lists.Map(remark.Commands, func(command string) string {
+			for _, verb := range []string{" failover ", " failback "} {
+				if before, after, found := strings.Cut(command, verb); found {
+					return before + verb + hints.Words("--plan", m.Plan.File) + " " + after
+				}
+			}
+			return command
+		})
+		if !slices.Equal(advice[i].Commands, remark.Commands) {
+			advice[i].Text += " (run it on a machine of the site that takes over)" // where the plan's local URIs and hooks belong
+		}
+	}
+	return advice
 }
 
 // unmoved is the report on the directories before any has moved.

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/cmd/tidemark/internal/failover"
 	"tidemark/cmd/tidemark/internal/guest"
 	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -178,4 +179,17 @@ func TestAnotherMomentDoesNotUndoWhatHasRunHere(t *testing.T) {
 	w.dirs["db"].domains["west2"] = false
 	w.expectMove(Config{At: api.PointInTime{Position: 8}}, "db:not_started app:not_restored web:not_restored", "not put back")
 	expect(t, w.did("restore", "stop"), "")
+}
+
+func TestRepeatedMoveClaimsNoRecoveryTime(t *testing.T) {
+	w := newWorld(t, "")
+	expect(t, w.expectMove(Config{Force: true}, allRunning, "").OutageBegan.IsZero(), false)
+	again := w.expectMove(Config{Force: true}, allRunning, "")
+	expect(t, again.OutageBegan.IsZero() && again.RecoverySeconds == 0, true)
+}
+
+func TestAdviceKeepsThePlan(t *testing.T) {
+	m := NewMove(Config{Plan: &Plan{File: "/our plan.toml"}}, nil)
+	got := m.withPlan(failover.Remarks{{Commands: []string{"tidemark --site east failback vms", "tidemark status"}}})
+	expect(t, got[0].Commands, []string{"tidemark --site east failback --plan '/our plan.toml' vms", "tidemark status"})
 }
