@@ -33,7 +33,7 @@ func TestLibvirtCommandsWorkWithInvitedKeys(t *testing.T) {
 	as("driver", "guest sync", "guest start vms/web")
 	as("drill", "plan check "+plan)
 	as("driver", "guest release web --to /var/lib/libvirt/images")
-	if r := h.run(s, "guest", "list"); !contains(r.stdout, "released") || contains(r.stderr, "guest protect") {
+	if r := h.run(s, "guest", "list", "--creds", s.creds); !contains(r.stdout, "released") || contains(r.stderr, "guest protect") {
 		t.Errorf("want a released guest, and no warning: %s", r)
 	}
 }
