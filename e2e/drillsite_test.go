@@ -388,7 +388,7 @@ func TestConditionOfAnUnprotectedDisk(t *testing.T) {
 	o.expect(condition.GuestDiskUnprotected, "vms/a")
 	s.must("mark", "vms/a", "lacking")
 	s.must("clone", "vms/a", "--at", "lacking", "vms/copy")
-	if r := s.run("status", "-o", "json"); strings.Count(r.stdout, "would lack these disks") != 1 {
+	if r := s.run("status", "-o", "json"); !contains(r.stdout, `"what": "vms/a"`) || contains(r.stdout, `"what": "vms/copy"`) {
 		t.Errorf("want the condition for the original alone: %s", r)
 	}
 	o.remedy(condition.GuestDiskUnprotected, "vms/a", byHand("guest protect", func() {
