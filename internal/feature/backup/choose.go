@@ -27,7 +27,7 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 		return out, err
 	}
 	_ = opened.ReadFindings(ctx) // as in List
-	all, err := opened.List(ctx, "")
+	all, err := opened.ListWithLost(ctx, "")
 	if err != nil {
 		return out, err
 	}
@@ -95,11 +95,19 @@ func (s *selection) decide() error {
 			s.warnf("%s is left out: it has no usable backup%s", directory, q.Text())
 		}
 	}
+	scope := strings.TrimSuffix(s.Scope.String(), "/")
+	for _, l := range choice.Unnamed(usable, q) {
+		if s.Tree || repo.MayBeOf(l.ID, s.Scope.String()) {
+			return fault.New(fault.Corrupt, "backup %s is all that is left of a directory, perhaps in %s: %s: --skip-damaged leaves that out", l.ID, scope, l.Gap)
+		}
+	}
 	if len(s.chosen) == 0 {
-		return fault.New(fault.NotFound, "%s has no usable backup%s", s.Scope, q.Text())
+		return fault.New(fault.NotFound, "%s has no usable backup%s", scope, q.Text())
 	}
 	for _, l := range s.all {
-		if l.State == repo.Unreadable {
+		if l.IsLostBase() {
+			s.warnf("backup %s and its moments cannot be restored: %s", l.ID, l.Gap)
+		} else if l.State == repo.Unreadable {
 			s.warnf("backup %s is unreadable: if a directory has no other, that is left out", l.ID)
 		}
 	}

@@ -228,7 +228,7 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 		b, err := opened.Get(ctx, request.ID)
 		return []api.Backup{r.describeWithImages(repo.Listed{Backup: b, State: repo.Complete}, damage)}, err
 	}
-	listed, err := opened.List(ctx, request.Directory)
+	listed, err := opened.ListWithLost(ctx, request.Directory)
 	if err == nil && request.Measure {
 		err = opened.Measure(ctx, listed)
 	}
@@ -313,7 +313,9 @@ func (r *Repository) describe(b repo.Backup, state repo.State) *api.Backup {
 
 func (r *Repository) describeWithImages(l repo.Listed, damage map[string]string) api.Backup {
 	b := r.describe(l.Backup, l.State)
-	b.Damage = damage[l.ID]
+	if b.Damage = damage[l.ID]; l.IsLostBase() {
+		b.Damage, b.Gap = l.Gap, ""
+	}
 	for _, image := range l.Images {
 		b.Images = append(b.Images, api.BackupImage{Names: image.Names, Size: image.Size, Bytes: image.Bytes})
 	}

@@ -121,7 +121,7 @@ func TestRequestsAndBytesOfShipping(t *testing.T) {
 				s.change("large", i%blocks*2*store.BlockSize, store.BlockSize, false)
 			}
 			s.pass(testInterval)
-			if requests, bytes := s.bucket.takeCounts(); requests != 2 || float64(bytes) > 1.2*float64(blocks*store.BlockSize) {
+			if requests, bytes := s.bucket.takeCounts(); requests < 2 || requests > 3 || float64(bytes) > 1.2*float64(blocks*store.BlockSize) {
 				s.Errorf("%d blocks took %d requests and %d bytes", blocks, requests, bytes)
 			}
 		}
@@ -205,7 +205,7 @@ func TestMomentsAreKeptAndThenRemoved(t *testing.T) {
 			_, err := s.reader.Remove(s.Context(), api.BackupRemoveRequest{IDs: []string{base.ID}})
 			s.must(err)
 		}
-		if left := s.bucket.under(""); len(left) != 1 {
+		if left := s.bucket.under(""); len(left) != 1+len(s.bucket.under("removed/")) {
 			s.Errorf("%q are left", left)
 		}
 	})

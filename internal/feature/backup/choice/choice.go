@@ -56,8 +56,13 @@ func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
 		return repo.Backup{}, fault.New(fault.Usage, "%s %w: choose %s", directory, ErrCompeting, ends.options())
 	}
 	for _, l := range all {
-		// Its ID has all that is known of it, and begins with a time.
-		if l.State == repo.Unreadable && repo.MayBeOf(l.ID, directory) && q.reaches(l.Time) && (len(ends) == 0 || ends[0].Time.Sub(l.Time) < time.Second) {
+		switch {
+		case l.State != repo.Unreadable || !repo.MayBeOf(l.ID, directory) || !q.reaches(l.Time):
+		case l.IsLostBase():
+			if len(ends) == 0 || ends[0].Time < l.Time { // the base that replaces it may have the same time
+				return repo.Backup{}, fault.New(fault.Corrupt, "backup %s may be the latest of %s: %s", l.ID, directory, l.Gap)
+			}
+		case len(ends) == 0 || ends[0].Time.Sub(l.Time) < time.Second: // its ID has all that is known of it, and begins with a time
 			return repo.Backup{}, fault.New(fault.Corrupt, "backup %s is unreadable, and may be the latest of %s", l.ID, directory)
 		}
 	}
@@ -99,6 +104,14 @@ func Directories(all []repo.Listed) (names []string) {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// Unnamed returns the lost bases of the directories that have no complete backup, so that their names are unknown.
+func Unnamed(all []repo.Listed, q Query) []repo.Listed {
+	named := Directories(all)
+	return slices.DeleteFunc(slices.Clone(all), func(l repo.Listed) bool {
+		return !l.IsLostBase() || !q.reaches(l.Time) || slices.ContainsFunc(named, func(name string) bool { return repo.MayBeOf(l.ID, name) })
+	})
 }
 
 // onlyDrafts reports whether a schedule has backed up nothing but what an interrupted restore had left.

@@ -9,6 +9,7 @@
 //	pending/ID.ROUND        the head of a backup that is being made; round 0 has no parts yet
 //	backups/ID              the head of a committed backup: its images, and the parts of their lists
 //	discarded/ID            says that the backup's heads no longer count; never deleted
+//	removed/RUN             says that a base was removed, so its segments may be deleted; never deleted
 //	pruning/NAME            an announcement: the chunks that a prune is about to delete
 //	damaged/NAME            the chunks that a reader has found damaged or archived
 //	findings/ID.NAME        says that the backup cannot be restored whole

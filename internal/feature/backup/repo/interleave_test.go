@@ -61,7 +61,7 @@ func TestPruneAndBackupStalledAtEveryStep(t *testing.T) {
 		n := newNode(t)
 		writer, pruner := openNode(n.memory), openNode(n.memory)
 		n.must(n.Remove(t.Context(), n.backUp(newSnapshot("a")).ID))
-		n.must(n.pruneLists(t.Context()))
+		n.must(n.pruneLists(t.Context(), nil))
 		contested := chunkName(n.under(chunksFolder)[0])
 		stalls, reset, s := meets(contested), n.save(), newSnapshot("a")
 		orders, reused := 0, 0
@@ -77,7 +77,7 @@ func TestPruneAndBackupStalledAtEveryStep(t *testing.T) {
 				return err
 			})
 			prune := startActor(pruner, stalls, func() error {
-				_, err := pruner.prunePass(t.Context(), pass{contested.shard(), shards})
+				_, err := pruner.prunePass(t.Context(), pass{contested.shard(), shards}, nil)
 				return err
 			})
 			moreI, moreJ, moreK = prune.step(i), backup.step(j), prune.step(k)

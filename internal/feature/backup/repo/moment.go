@@ -88,13 +88,17 @@ func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
 			found = s
 		}
 	})
-	if err != nil || found.number == 0 {
-		return b, cmp.Or(err, noBackup(id))
+	if err != nil {
+		return b, err
+	} else if found.number == 0 {
+		return r.withoutBase(ctx, id, runOf(id))
 	}
 	ids, err := r.CommittedIDs(ctx)
 	base, ok := lists.Find(ids, func(id string) bool { return runOf(id) == found.run })
-	if err != nil || !ok {
-		return b, cmp.Or(err, noBackup(id))
+	if err != nil {
+		return b, err
+	} else if !ok {
+		return r.withoutBase(ctx, id, found.run)
 	}
 	b, err = r.openMoment(ctx, base, found)
 	b.Continuous.Base = base // also with an error, for a verification

@@ -14,20 +14,23 @@ import (
 func (r *Repository) Remove(ctx context.Context, id string) error {
 	h, err := r.headsOf(ctx, id)
 	if errors.Is(err, errNoBackup) {
-		if moment, _ := r.Get(ctx, id); moment.Continuous.Base != "" {
+		switch moment, _ := r.Get(ctx, id); {
+		case moment.Continuous.Base == "":
+		case runOf(moment.Continuous.Base) == runOf(id): // a lost base
+			return r.recordRemoval(ctx, id)
+		default:
 			return fault.New(fault.Usage, "%s is a moment of a continuous backup: all of those go together, with their base %s", id, moment.Continuous.Base)
 		}
+	}
+	if err == nil && h.committed[id] {
+		err = r.recordRemoval(ctx, id)
 	}
 	if err != nil {
 		return err
 	}
 	if len(h.pending[id]) > 0 { // its commit may still arrive, even a second time
-		_, err := r.put(ctx, discardedFolder+id, nil)
-		if fault.CodeOf(err) == fault.NoSpace { // only the name is ever read, and an object without bytes may still fit
-			err = r.storage.Put(ctx, discardedFolder+id, nil)
-		}
-		if err != nil {
-			return explainFull(err)
+		if err := r.putEmpty(ctx, discardedFolder+id); err != nil {
+			return err
 		}
 	}
 	if err := r.deleteAll(ctx, h.of(id)); err != nil {
@@ -35,6 +38,15 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 	}
 	r.table.forget(id)
 	return nil
+}
+
+// putEmpty stores an object of which only the name is ever read.
+func (r *Repository) putEmpty(ctx context.Context, name string) error {
+	_, err := r.put(ctx, name, nil)
+	if fault.CodeOf(err) == fault.NoSpace { // an object without bytes may still fit
+		err = r.storage.Put(ctx, name, nil)
+	}
+	return explainFull(err)
 }
 
 // explainFull says what to do about storage that has no room for the small objects which must precede deletes.
@@ -71,12 +83,16 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool
 	return removed, nil
 }
 
-// Prune deletes the objects that no backup needs, and returns how many chunks those were.
+// Prune deletes the objects that no backup needs, and returns how many chunks those were. It keeps all of a lost base.
 func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
-	if err := r.pruneLists(ctx); err != nil { // first, because full storage needs their space for the announcements
+	lost, err := r.findLostBases(ctx, "")
+	if err != nil {
 		return 0, err
 	}
-	if err := r.pruneSegments(ctx); err != nil {
+	if err := r.pruneLists(ctx, lost); err != nil { // first, because full storage needs their space for the announcements
+		return 0, err
+	}
+	if err := r.pruneSegments(ctx, lost); err != nil {
 		return 0, err
 	}
 	passes, err := r.passesOverAll(ctx)
@@ -84,7 +100,7 @@ func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
 		return 0, err
 	}
 	for _, p := range passes {
-		n, err := r.prunePass(ctx, p)
+		n, err := r.prunePass(ctx, p, lost)
 		if deleted += n; err != nil {
 			return deleted, err
 		}
@@ -102,6 +118,14 @@ type needed struct {
 
 func (n *needed) has(c chunkName) bool {
 	return n.hashes.has(c.hashKey()) || n.pending[ownerOf(string(c))]
+}
+
+func (n *needed) add(entries []entry) {
+	for _, e := range entries {
+		if n.pass.covers(e.chunk.shard()) {
+			n.hashes[e.chunk.hashKey()] = struct{}{}
+		}
+	}
 }
 
 // readNeeded adds the lists that are new since its last call.
@@ -149,18 +173,17 @@ func (r *Repository) readList(ctx context.Context, n *needed, name, id string) e
 	}
 	n.read[name] = true
 	return r.eachPart(ctx, b.Images, func(_ Image, entries []entry) error {
-		for _, e := range entries {
-			if n.pass.covers(e.chunk.shard()) {
-				n.hashes[e.chunk.hashKey()] = struct{}{}
-			}
-		}
+		n.add(entries)
 		return nil
 	})
 }
 
-func (r *Repository) prunePass(ctx context.Context, p pass) (deleted int, err error) {
+func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (deleted int, err error) {
 	n := &needed{pass: p, hashes: keys{}, pending: map[string]bool{}, read: map[string]bool{}}
 	if err := r.readNeeded(ctx, n); err != nil {
+		return 0, err
+	}
+	if err := r.needLost(ctx, n, lost); err != nil {
 		return 0, err
 	}
 	var unused []chunkName
@@ -220,7 +243,7 @@ func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunk
 
 // pruneLists deletes the parts, findings and temporary files of backups that have no head, and discarded heads. A backup
 // stores a head before anything else, so it lists the heads last.
-func (r *Repository) pruneLists(ctx context.Context) error {
+func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
 	parts, err := names(ctx, r.storage, listsFolder)
 	if err != nil {
 		return err
@@ -241,7 +264,7 @@ func (r *Repository) pruneLists(ctx context.Context) error {
 	for _, id := range h.ids() {
 		spared[runOf(id)] = true
 	}
-	unused := slices.DeleteFunc(append(parts, temporary...), func(name string) bool { return spared[ownerOf(name)] })
+	unused := slices.DeleteFunc(append(parts, temporary...), func(name string) bool { return spared[ownerOf(name)] || lost.has(ownerOf(name)) })
 	findings = slices.DeleteFunc(findings, func(name string) bool { return findingID(name) == "" || h.committed[findingID(name)] })
 	return r.deleteAll(ctx, slices.Concat(unused, findings, h.discarded))
 }
@@ -271,9 +294,9 @@ func (r *Repository) pruneRecords(ctx context.Context) error {
 	return nil
 }
 
-// pruneSegments deletes the indexes and packs whose base has no head. A base is committed before its first segment, and
-// never returns, so it is enough to list the heads last.
-func (r *Repository) pruneSegments(ctx context.Context) error {
+// pruneSegments deletes the indexes and packs whose base has no head, unless that is lost. A base is committed before its
+// first segment, so it is enough to list the heads last.
+func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 	for _, folder := range []string{segmentsFolder, blocksFolder, TempFolder} {
 		runs := map[string]bool{}
 		if err := r.storage.List(ctx, folder, func(name string) { runs[baseRunOf(name)] = true }); err != nil {
@@ -290,6 +313,9 @@ func (r *Repository) pruneSegments(ctx context.Context) error {
 			delete(runs, runOf(id))
 		}
 		for run := range runs {
+			if lost.has(run) {
+				continue
+			}
 			unused, err := names(ctx, r.storage, folder+run)
 			if err == nil {
 				err = r.deleteAll(ctx, slices.DeleteFunc(unused, func(name string) bool { return baseRunOf(name) != run }))

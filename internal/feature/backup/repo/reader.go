@@ -26,9 +26,9 @@ func (r *Reader) Fingerprint() string { return r.r.hash([]byte("fingerprint"))[:
 // ChunkBytes returns the size of the repository's chunks.
 func (r *Reader) ChunkBytes() uint64 { return r.r.ChunkBytes() }
 
-// List is [Repository.List] and [Repository.WithMoments].
+// List is [Repository.ListWithLost] and [Repository.WithMoments].
 func (r *Reader) List(ctx context.Context, directory string, c Chooser) ([]Listed, error) {
-	whole, err := r.r.list(ctx, directory, readerHeadsMax)
+	whole, err := r.r.listWithLost(ctx, directory, readerHeadsMax)
 	if err != nil {
 		return nil, err
 	}

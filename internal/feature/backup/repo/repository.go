@@ -57,6 +57,7 @@ const (
 	pendingFolder   = "pending/"
 	backupsFolder   = "backups/"
 	discardedFolder = "discarded/"
+	removedFolder   = "removed/"
 	pruningFolder   = "pruning/"
 	damagedFolder   = "damaged/"
 	segmentsFolder  = "segments/"

@@ -43,15 +43,20 @@ type verification struct {
 // them again, and a [Finding] for each damaged backup. Damage is part of the result, and no error.
 func (r *Repository) Verify(ctx context.Context, ids []string, meter Meter) (Verified, error) {
 	ids = slices.Clone(ids)
+	mayLackHeads := len(ids) == 0
 	for i, id := range ids {
 		b, err := r.Get(ctx, id)
 		if err != nil && !IsLost(err) {
 			return Verified{}, err
 		}
+		mayLackHeads = mayLackHeads || err != nil
 		ids[i] = cmp.Or(b.Continuous.Base, id) // a base is verified with all its segments
 	}
 	v := &verification{meter: meter}
 	err := v.run(ctx, r, ids)
+	if err == nil && mayLackHeads {
+		err = v.addLostBases(ctx, ids)
+	}
 	if err == nil && len(ids) > 0 && v.result.LostChunks > 0 {
 		err = r.Survey(ctx)
 	}

@@ -1,0 +1,139 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// lostBases are those that have segments but no head, and were not removed. It has the time of each one's first segment,
+// by run.
+type lostBases map[string]events.Instant
+
+// id returns what stands for the ID of one. Only its end is that of the true ID.
+func (l lostBases) id(run string) string { return l[run].Time().UTC().Format(timeLayout) + "-" + run }
+
+func (l lostBases) has(run string) bool {
+	_, ok := l[run]
+	return ok
+}
+
+func lostHead(run string) error {
+	return fault.New(fault.Corrupt, "a continuous backup has segments, but the head of their base, %s*-%s, is %w", backupsFolder, run, errMissing)
+}
+
+// findLostBases returns those whose runs begin with prefix. A head is stored before its segments, and the record of a
+// removal before the head is deleted. So it lists segments, heads and records in that order.
+func (r *Repository) findLostBases(ctx context.Context, prefix string) (lostBases, error) {
+	lost := lostBases{}
+	err := r.storage.List(ctx, segmentsFolder+prefix, func(name string) {
+		if s, ok := parseSegment(name); ok {
+			lost[s.run] = min(cmp.Or(lost[s.run], s.time), s.time)
+		}
+	})
+	if err != nil || len(lost) == 0 {
+		return nil, err
+	}
+	ids, err := r.CommittedIDs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range ids {
+		delete(lost, runOf(id))
+	}
+	for run := range lost {
+		if err := r.storage.List(ctx, removedFolder+run, func(string) { delete(lost, run) }); err != nil {
+			return nil, err
+		}
+	}
+	return lost, nil
+}
+
+// IsLostBase reports whether only segments show that the backup has existed. Its Gap says so, and its time is a segment's.
+func (l Listed) IsLostBase() bool { return l.State == Unreadable && l.Gap != "" }
+
+// ListWithLost is [Repository.List] with the lost bases that may be of the directory. It lists all their segments.
+func (r *Repository) ListWithLost(ctx context.Context, directory string) ([]Listed, error) {
+	return r.listWithLost(ctx, directory, requestsMax)
+}
+
+func (r *Repository) listWithLost(ctx context.Context, directory string, requests int) ([]Listed, error) {
+	all, err := r.list(ctx, directory, requests)
+	if err != nil {
+		return nil, err
+	}
+	prefix := ""
+	if directory != "" {
+		prefix = directoryTag(directory)
+	}
+	lost, err := r.findLostBases(ctx, prefix)
+	for _, run := range slices.Sorted(maps.Keys(lost)) {
+		all = append(all, Listed{Backup{ID: lost.id(run), Time: lost[run], Gap: lostHead(run).Error()}, Unreadable})
+	}
+	return ByTime(all), err
+}
+
+// withoutBase is the result of [Repository.Get] for an ID whose base has that run, and no head.
+func (r *Repository) withoutBase(ctx context.Context, id, run string) (Backup, error) {
+	lost, err := r.findLostBases(ctx, run)
+	if !lost.has(run) {
+		return Backup{}, cmp.Or(err, noBackup(id))
+	}
+	return Backup{Continuous: Continuous{Base: lost.id(run)}}, lostHead(run)
+}
+
+// CheckHead reads the head of a complete backup, with one request. [IsLost] matches its error if that is missing or damaged.
+func (r *Repository) CheckHead(ctx context.Context, id string) error {
+	_, err := r.getHead(ctx, backupsFolder+id, id)
+	return err
+}
+
+// recordRemoval tells a base that is about to be removed from a lost one. The record stays, as a segment may still arrive.
+func (r *Repository) recordRemoval(ctx context.Context, id string) error {
+	b, err := r.getHead(ctx, backupsFolder+id, id)
+	isBase := b.IsBase()
+	if err != nil {
+		err = r.storage.List(ctx, segmentsFolder+runOf(id), func(string) { isBase = true })
+	}
+	if err != nil || !isBase {
+		return err
+	}
+	return r.putEmpty(ctx, removedFolder+runOf(id))
+}
+
+// needLost adds the chunks of lost bases, so that one is whole again if its head is put back.
+func (r *Repository) needLost(ctx context.Context, n *needed, lost lostBases) error {
+	if len(lost) == 0 {
+		return nil
+	}
+	parts, err := names(ctx, r.storage, listsFolder)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.DeleteFunc(parts, func(name string) bool { return !lost.has(ownerOf(name)) }) {
+		entries, err := r.getPart(ctx, name)
+		if err != nil && !IsLost(err) {
+			return err
+		}
+		n.add(entries)
+	}
+	return nil
+}
+
+// addLostBases adds to the result those among some IDs, or else all. They need no finding, because a listing shows them.
+func (v *verification) addLostBases(ctx context.Context, ids []string) error {
+	lost, err := v.findLostBases(ctx, "")
+	for run := range lost {
+		if len(ids) == 0 {
+			v.result.Backups++
+		} else if !slices.Contains(ids, lost.id(run)) {
+			continue
+		}
+		v.result.Damaged[lost.id(run)] = lostHead(run).Error()
+	}
+	return err
+}
