@@ -22,6 +22,10 @@ const (
 	baseRangesMax   = 1 << 20
 	// auditInterval is how often a shipper lists what it has stored, while it ships.
 	auditInterval = time.Hour
+	// headIntervals is how many intervals pass before a segment is followed by a read of its base's head. With intervals
+	// above headIntervalMax only [Repository.watch] looks, or the two would exceed three requests for each.
+	headIntervals   = 3
+	headIntervalMax = 30 * time.Second
 	// uploadTimeout is what the newest moment's age may exceed two intervals by, before it counts as late.
 	uploadTimeout = 10 * time.Second
 )
@@ -41,6 +45,10 @@ func (p Plan) outgrown(t repo.Tip, now time.Time) bool {
 
 func (p Plan) auditDue(last, now time.Time, active bool) bool {
 	return now.Sub(last) >= idleInterval || active && now.Sub(last) >= min(p.keep(), auditInterval)
+}
+
+func (p Plan) headCheckDue(last, now time.Time) bool {
+	return p.interval() <= headIntervalMax && now.Sub(last).Round(p.interval()) >= headIntervals*p.interval()
 }
 
 // superseded returns those of some bases, oldest first, that a sound one had followed before a time. Nothing replaces

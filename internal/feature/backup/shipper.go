@@ -40,6 +40,7 @@ type shipper struct {
 	baseWait     wait.Backoff
 	baseFailures int       // in a row
 	nextBase     time.Time // the earliest
+	headChecked  time.Time
 	auditing     <-chan outcome[audit]
 	audited      time.Time
 	auditWait    wait.Backoff
@@ -196,6 +197,11 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 	if s.branch != nil {
 		active, err = s.ship(ctx, s.branch, now)
 	}
+	if s.branch != nil && active && err == nil && s.plan.headCheckDue(s.headChecked, now) {
+		if err := s.checkHead(ctx, now); err != nil {
+			return s.to.explain(err)
+		}
+	}
 	if b := s.branch; b == nil || s.baseFailures > 0 || s.repairedSince(b.tip.Base) || active && err == nil && s.plan.outgrown(b.tip, now) {
 		s.startBase(ctx, now)
 	}
@@ -203,6 +209,21 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 		s.startAudit(ctx, now)
 	}
 	return s.to.explain(err)
+}
+
+// checkHead drops the branch if its base has lost its head. The storage would go on taking its segments.
+func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
+	s.headChecked = now
+	base := s.branch.tip.Base.ID
+	err := s.to.repo.CheckHead(ctx, base)
+	if repo.IsLost(err) {
+		s.abandon(ctx, baseLost(base))
+		var opened *repo.Repository
+		if opened, err = s.to.open(ctx); err == nil && opened != s.to.repo { // a new base is useless if the key has gone too
+			err = errors.New("it was created again, or its file has changed")
+		}
+	}
+	return err
 }
 
 // connect opens the repository. It asks the storage only at first, after a failure, and when the repository's file changes.

@@ -1,12 +1,16 @@
 package backup
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/backup/choice"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
 )
 
 func TestUnreadableBaseCountsUpToItsLastMoment(t *testing.T) {
@@ -58,4 +62,89 @@ func TestMomentsOfAQuarantinedImageDoNotExpire(t *testing.T) {
 	if got := superseded(bases, time.Now(), func(string) bool { return false }, []repo.Image{{Names: disk}}); len(got) != 1 || got[0].ID != "after" {
 		t.Errorf("%+v", got)
 	}
+}
+
+// loseHead deletes the head of the newest base, and returns the end of its ID.
+func (s *shippingSite) loseHead() (run string, putBack func()) {
+	heads := s.bucket.under("backups/")
+	name := heads[len(heads)-1]
+	head, err := s.bucket.Get(s.Context(), name, 0)
+	s.must(err)
+	s.must(s.bucket.Delete(s.Context(), name))
+	_, run, _ = strings.Cut(name, "-")
+	return run, func() { s.must(s.bucket.Put(s.Context(), name, head)) }
+}
+
+func (s *shippingSite) damagedOf(ids ...string) []api.DamagedBackup {
+	v, err := s.reader.verify(s.Context(), api.BackupVerifyRequest{IDs: ids}, nil)
+	s.must(err)
+	return v.Damaged
+}
+
+func TestLostBaseIsNamedAndKept(t *testing.T) {
+	for _, segments := range []uint64{1, 9} { // without and with an earlier base
+		withBase(t, time.Minute, func(s *shippingSite) {
+			for i := range segments {
+				s.shipBlock(i)
+			}
+			moment, ctx := s.status().ID, s.Context()
+			s.kill()
+			run, putBack := s.loseHead()
+			pool := api.BackupChooseRequest{Scope: events.DirectoryName{Pool: "vms", Path: "/"}, Tree: true}
+			_, ofPool := s.reader.choose(ctx, pool)
+			_, ofDirectory := s.choose("", 0)
+			_, ofMoment := s.opened.Get(ctx, moment)
+			server, err := repo.OpenReader(ctx, s.bucket, "secret")
+			s.must(err)
+			all, err := server.List(ctx, "vms/db", choice.Query{}.Chooser(nil))
+			s.must(err)
+			_, ofServer := choice.Latest(all, "vms/db", choice.Query{})
+			for i, err := range []error{ofPool, ofDirectory, ofMoment, ofServer} {
+				if fault.CodeOf(err) != fault.Corrupt || !strings.Contains(err.Error(), run) {
+					s.Errorf("reader %d: %v", i, err)
+				}
+			}
+			pool.SkipDamaged = true
+			out, err := s.reader.choose(ctx, pool)
+			if want := map[uint64]string{1: "vms has no usable backup", 9: run}[segments]; !strings.Contains(fmt.Sprint(out.Warnings, err), want) || (err == nil) != (segments > 1) {
+				s.Errorf("skipped: %q, %v", out.Warnings, err)
+			}
+			if len(s.damagedOf()) != 1 || len(s.damagedOf(moment)) != 1 {
+				s.Error("a verification misses it")
+			}
+			_, err = s.opened.Prune(ctx)
+			s.must(err)
+			putBack()
+			s.demandMoment(moment, s.at())
+
+			s.loseHead()
+			_, err = s.reader.Remove(ctx, api.BackupRemoveRequest{IDs: []string{s.damagedOf()[0].ID}})
+			if left := strings.Join(s.bucket.under(""), " "); err != nil || strings.Count(left, run) != 1 || len(s.damagedOf()) > 0 {
+				s.Errorf("after its removal: %s, %v", left, err)
+			}
+		})
+	}
+}
+
+func TestLateSegmentOfARemovedBaseIsNoDamage(t *testing.T) {
+	withBase(t, baseInterval, func(s *shippingSite) {
+		s.must(s.opened.Remove(s.Context(), s.status().ID))
+		if s.shipBlock(0); len(s.bucket.under("segments/")) != 1 || len(s.damagedOf()) > 0 {
+			s.Error(s.bucket.under(""))
+		}
+	})
+}
+
+func TestActiveShipperSoonReplacesALostBase(t *testing.T) {
+	withBase(t, baseInterval, func(s *shippingSite) {
+		s.shipBlock(0)
+		s.loseHead()
+		for range headIntervals {
+			s.shipBlock(1)
+		}
+		s.demandCurrent()
+		latest, err := s.choose("", 0)
+		s.must(err)
+		s.demandMoment(latest.ID, s.at())
+	})
 }
