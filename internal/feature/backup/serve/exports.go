@@ -26,6 +26,8 @@ const (
 	latest = "latest"
 	// aheadShare is the part of the cache that one stream may read ahead.
 	aheadShare = 4
+	// pinnedStartTimeout is how long a start waits for the repository while guests may be waiting for the scratch folder.
+	pinnedStartTimeout = 3 * time.Second
 )
 
 // Config configures [Exports].
@@ -92,6 +94,9 @@ func (e *Exports) start(ctx context.Context) (err error) {
 	}
 	if len(pins) > 0 {
 		e.fingerprint = pins[0].Repository
+		var cancel func()
+		ctx, cancel = context.WithTimeout(ctx, pinnedStartTimeout)
+		defer cancel()
 	}
 	switch from, err := e.connect(ctx); {
 	case err == nil:
@@ -140,6 +145,9 @@ func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 		return nil, err
 	}
 	all, err := from.List(ctx, "", choice.Query{}.Chooser(func(repo.Listed) bool { return true })) // so none is opened
+	for _, l := range choice.Unnamed(all, choice.Query{}) {
+		e.cfg.Log.Warn("a directory is not listed", "backup", l.ID, "error", l.Gap)
+	}
 	byDirectory := map[string][]string{}
 	for _, directory := range choice.Directories(all) {
 		if b, err := choice.Latest(all, directory, choice.Query{From: e.cfg.From}); err == nil {

@@ -309,3 +309,32 @@ func TestMomentWithoutItsSegmentsIsRefused(t *testing.T) {
 	}
 	must(t, e.Close())
 }
+
+func TestRestartDoesNotAwaitAStalledRepository(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fake{}
+		f.add("a")
+		cfg := f.config(t.TempDir())
+		e, err := Open(t.Context(), cfg)
+		must(t, err)
+		m, release, err := e.acquire(t.Context(), "vms/db", latest)
+		must(t, err)
+		_, err = m.overlay(0)
+		release()
+		must(t, errors.Join(err, e.Close()))
+
+		cfg.Connect = func(ctx context.Context) (Repository, error) {
+			wait.Sleep(ctx, time.Minute)
+			return nil, fault.New(fault.Timeout, "stalled")
+		}
+		began := time.Now()
+		e, err = Open(t.Context(), cfg)
+		must(t, err)
+		_, release, err = e.acquire(t.Context(), "vms/db", latest)
+		must(t, err)
+		if release(); time.Since(began) > pinnedStartTimeout {
+			t.Errorf("it took %v", time.Since(began))
+		}
+		must(t, e.Close())
+	})
+}

@@ -166,10 +166,11 @@ func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) err
 func (m *image) Extents(ctx context.Context, offset, length uint64) (all []nbd.Extent, _ error) {
 	for end := offset + length; offset < end && len(all) < extentsMax; {
 		s, err := m.locate(ctx, offset)
-		if err != nil && len(all) == 0 {
-			return nil, err
-		} else if err != nil {
-			break // the client asks for the rest
+		if err != nil {
+			if len(all) > 0 {
+				err = nil // the client asks for the rest, and gets the error then
+			}
+			return all, err
 		}
 		if hole := s.chunk == ""; len(all) == 0 || all[len(all)-1].Hole != hole {
 			all = append(all, nbd.Extent{Hole: hole, Zero: hole})
