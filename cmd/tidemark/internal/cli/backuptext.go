@@ -46,6 +46,9 @@ func backupNotes(b api.Backup) string {
 	} else if b.Base != "" {
 		notes = append(notes, "moment")
 	}
+	if b.Gap != "" {
+		notes = append(notes, "stops at a gap")
+	}
 	if b.Frozen {
 		notes = append(notes, "frozen")
 	}
