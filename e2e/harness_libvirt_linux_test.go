@@ -205,12 +205,17 @@ func (h *libvirtHost) running() []string {
 // qemuIO has a running domain use its disk of that number, as in "write -P 1 0 4k".
 func (h *libvirtHost) qemuIO(domain string, disk int, command string) {
 	h.t.Helper()
+	h.check(h.tryQemuIO(domain, disk, command))
+}
+
+func (h *libvirtHost) tryQemuIO(domain string, disk int, command string) error {
+	h.t.Helper()
 	// qemu prints the result to its log.
 	log := h.path("/var/log/libvirt/qemu/" + domain + ".log")
 	before := len(textOf(log))
 	out := h.virsh("qemu-monitor-command", "--hmp", domain, fmt.Sprintf("qemu-io -d /machine/peripheral/virtio-disk%d/virtio-backend %q", disk, command))
 	logged := textOf(log)[before:]
-	h.check(unless(out == "" && !contains(logged, "failed"), "%s of %s: %s%s", command, domain, out, logged))
+	return unless(out == "" && !contains(logged, "failed"), "%s of %s: %s%s", command, domain, out, logged)
 }
 
 // libvirtDomain describes a domain with qcow2 disks of 64 MiB.

@@ -18,6 +18,8 @@
 // clients have its disks open. Start writes the record and then looks at those clients, while qemu opens its disks and
 // then the hook reads the record again. So in a race at least one of them sees the other.
 //
+// Before Start makes a permit, it fences the disks against the clients of earlier runs; see fence.go.
+//
 // # Firmware
 //
 // Next to a permit, a host notes the digest of the stored NVRAM and TPM state from which its own files descend: their

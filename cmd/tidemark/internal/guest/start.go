@@ -67,12 +67,11 @@ type starter struct {
 	host    Host
 	options StartOptions
 
-	stored    record.Record
-	isCopy    bool
-	local     defined // the host's earlier definition of the guest; without a handle if it has none
-	permits   *permits
-	displaced record.Displaced
-	result    Started
+	stored  record.Record
+	isCopy  bool
+	local   defined // the host's earlier definition of the guest; without a handle if it has none
+	permits *permits
+	result  Started
 }
 
 // Start defines and starts the guest of a directory at a host, which becomes the only one that may run it. After a
@@ -225,19 +224,22 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 	if s.active() {
 		return fault.New(fault.Busy, "%s is migrating, or runs at this host without a permit and perhaps on outdated disks: shut it down, and repeat the command", s.local.Name)
 	}
-	if s.isCopy || s.options.Backup != "" || r.Permit.Token == "" && r.Incoming.Token == "" {
+	if s.hasOwnDisks() {
 		return nil
 	}
-	var own []events.ClientID // libvirt has just shown that no guest uses their holds
-	if s.local.handle != nil && r.Permit.Displaced.Host == s.result.Host {
-		own = r.Permit.Displaced.Clients
-	}
-	u, err := s.dir.users(ctx, r, own)
+	u, err := s.dir.users(ctx, r)
 	if err != nil {
 		return err
 	}
-	if len(u.former) > 0 && r.Permit.Host != s.result.Host {
-		s.displaced = record.Displaced{Host: r.Permit.Host, Clients: u.former[:1]}
+	return s.checkUsers(r, u)
+}
+
+// hasOwnDisks reports whether the disks are other images than those of the guest's earlier runs.
+func (s *starter) hasOwnDisks() bool { return s.isCopy || s.options.Backup != "" }
+
+func (s *starter) checkUsers(r record.Record, u users) error {
+	if r.Permit.Token == "" && r.Incoming.Token == "" {
+		return nil
 	}
 	if len(u.current) > 0 && !s.options.Force {
 		return fault.New(fault.Busy, "%s may still run at the host %s, because %s has its disks open (see `%s`): shut it down there, or add --force if you know that it is off",
@@ -281,8 +283,12 @@ func (s *starter) define(ctx context.Context, permitted bool) error {
 	return d.RemoveManagedSave(ctx)
 }
 
-// takeOver gives the host a permit without a base, so that the hook installs the stored firmware state.
+// takeOver gives the host a permit without a base, so that the hook installs the stored firmware state. The fence
+// comes first, because with the permit anything may start the guest.
 func (s *starter) takeOver(ctx context.Context, image record.Device) error {
+	if err := s.fence(ctx); err != nil {
+		return err
+	}
 	d, err := inspect(ctx, s.result.Domain)
 	if err != nil {
 		return err
@@ -292,7 +298,6 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	if next.Permit, err = s.permits.issue(ctx, old, s.result.Host); err != nil {
 		return err
 	}
-	next.Permit.Displaced = s.displaced
 	if next, err = capture(ctx, s.dir, s.permits, d, next); err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -14,11 +13,13 @@ import (
 type users struct {
 	// current may be running the guest on this copy, even if they are away now.
 	current []string
-	// former are away, and last used a primary that a fail-over has replaced. The one that did so last is first.
+	// former are away, and last used a primary that a fail-over has replaced.
 	former []events.ClientID
+	// writers are the clients of both kinds that write to a disk, or may begin to.
+	writers []events.ClientID
 }
 
-func (d directory) users(ctx context.Context, r record.Record, except []events.ClientID) (users, error) {
+func (d directory) users(ctx context.Context, r record.Record) (users, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.site.Timeout)
 	defer cancel()
 	site, err := api.SiteInfo.Call(ctx, d.site.Client, api.Nothing{})
@@ -29,7 +30,6 @@ func (d directory) users(ctx context.Context, r record.Record, except []events.C
 	if err != nil {
 		return users{}, err
 	}
-	clients = slices.DeleteFunc(clients, func(c api.KnownClient) bool { return slices.Contains(except, c.ID) })
 	sessions, err := api.SessionList.Call(ctx, d, api.Nothing{})
 	return d.usersOf(r, site.Number, clients, sessions), err
 }
@@ -40,8 +40,11 @@ func (d directory) usersOf(r record.Record, site uint16, clients []api.KnownClie
 		image, _ := d.image(name) // the site may show it under another of its names
 		return slices.ContainsFunc(r.Disks, func(k record.Disk) bool { return k.Image == name || slices.Contains(image.Names, k.Image) })
 	}
-	slices.SortStableFunc(clients, func(a, b api.KnownClient) int { return cmp.Compare(b.LastCommitted, a.LastCommitted) })
+	mayWrite := func(o api.OpenImage) bool { return isDisk(o.Image) && o.Mode != events.Reading.String() }
 	for _, c := range clients {
+		if slices.ContainsFunc(c.Open, mayWrite) {
+			u.writers = append(u.writers, c.ID)
+		}
 		elsewhere := r.DirectoryID != d.ID
 		if c.LastCommitted != 0 {
 			elsewhere = c.LastCommitted.Tag().Site() != site

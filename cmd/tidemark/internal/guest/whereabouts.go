@@ -32,6 +32,6 @@ func (s Site) Users(ctx context.Context, name events.DirectoryName, r record.Rec
 	if err != nil {
 		return nil, err
 	}
-	u, err := dir.users(ctx, r, r.Permit.Displaced.Clients)
+	u, err := dir.users(ctx, r)
 	return u.current, fault.Ignore(fault.Denied, err) // a drill's key may not list sessions, and can move nothing
 }

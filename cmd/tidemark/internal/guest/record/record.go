@@ -82,15 +82,6 @@ type Permit struct {
 	Epoch uint32 `json:"epoch"`           // grows with each new permit
 	Token string `json:"token,omitempty"` // random, and no secret
 	Host  string `json:"host"`            // it grants nothing, because two hosts may have one name
-	// Displaced is the former host, if a fail-over has taken the guest from it.
-	Displaced Displaced `json:"displaced,omitzero"`
-}
-
-// Displaced is a host that was lost while its gateway had the guest's disks open. When that gateway returns, it keeps
-// them open for a while, although no guest runs.
-type Displaced struct {
-	Host    string            `json:"host"`
-	Clients []events.ClientID `json:"clients"`
 }
 
 // Unprotected returns the targets of the disks that are not in the directory.

@@ -1,0 +1,45 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// keyStartedAt is the key, in a disk's metadata, that names the host for which the disk was last fenced.
+const keyStartedAt = "tidemark.guest.started-at"
+
+// fence keeps the clients of the guest's earlier runs from its disks. The site saves what they deliver later in conflict
+// images.
+//
+// A client needs a hold to write. If a fail-over has lost the hold, the client replays it, which the site refuses once
+// the image has a later version. Setting metadata gives it one, whatever the value. From then on the site knows all
+// earlier holds that count, and evictions end them.
+func (s *starter) fence(ctx context.Context) error {
+	if s.hasOwnDisks() {
+		return nil
+	}
+	for _, disk := range s.stored.Disks {
+		if image, found := s.dir.image(disk.Image); !found || image.ReadOnly {
+			continue
+		}
+		if err := api.MetadataSet.Do(ctx, s.dir, api.MetadataRequest{Image: disk.Image, Key: keyStartedAt, Value: s.result.Host}); err != nil {
+			return fmt.Errorf("fence %s: %w", s.dir.name.Join(disk.Image), err)
+		}
+	}
+	u, err := s.dir.users(ctx, s.stored)
+	if err != nil {
+		return err
+	}
+	if err := s.checkUsers(s.stored, u); err != nil { // one may have come since the last check
+		return err
+	}
+	for _, id := range u.writers {
+		if err := fault.Ignore(fault.NotFound, api.ClientEvict.Do(ctx, s.dir, api.ClientRequest{Client: id.String()})); err != nil {
+			return fmt.Errorf("evict client %v from %s: %w", id, s.dir.name, err)
+		}
+	}
+	return nil
+}
