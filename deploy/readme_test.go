@@ -54,7 +54,7 @@ func newMachine(t *testing.T) *machine {
 	t.Helper()
 	dir := t.TempDir()
 	m := &machine{t, filepath.Join(dir, "src"), filepath.Join(dir, "root"), filepath.Join(dir, "bin"), filepath.Join(dir, "calls")}
-	for _, folder := range []string{"systemd", "udev", "freeze.d", "nats", "container", "compose"} {
+	for _, folder := range []string{"systemd", "udev", "freeze.d", "libvirt", "nats", "container", "compose"} {
 		if err := os.CopyFS(filepath.Join(m.repository, "deploy", folder), os.DirFS(folder)); err != nil {
 			t.Fatal(err)
 		}
