@@ -47,7 +47,7 @@ func TestOnlyAFlawlessDrillPasses(t *testing.T) {
 	}
 }
 
-func TestUncheckedGuestShowsInTheVerdictAndMeetsNoTarget(t *testing.T) {
+func TestUncheckedGuestShowsInTheResultAndMeetsNoTarget(t *testing.T) {
 	r := Report{Guests: []Guest{{Result: plan.Result{State: plan.Running}}}, Recovery: Measure{TargetSeconds: 60}}
 	r.conclude(time.Now())
 	page, err := r.HTML()
