@@ -120,10 +120,11 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	if at.Peer.SameSite {
 		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
-	s.Ours.Objects = b.Store.ChangedSince(common.Position)
-	s.Ours.Writes = WritesSince(ctx, b.Store, b.Journal, common.Position)
+	// The peer is asked first: searching our journal can use up the timeout, and only that search has a fallback.
 	changed, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1, Changed: true, Since: common.Position})
 	s.Theirs.Objects, s.Theirs.Writes = changed.Objects, changed.Writes
+	s.Ours.Objects = b.Store.ChangedSince(common.Position)
+	s.Ours.Writes = WritesSince(ctx, b.Store, b.Journal, common.Position)
 	if changed.Writes.Until == 0 && s.Theirs.Entries > 0 && (err != nil || changed.Objects > 0) {
 		common.Time = s.CommonTime
 		s.Theirs.Writes = entriesPeriod(b.Theirs, common)

@@ -79,15 +79,16 @@ func TestBothSidesWritten(t *testing.T) {
 	entries := east.status().Position.Entries - before
 	one := api.SplitSide{Site: "east", Primary: true, Entries: entries, Objects: 2}
 	two := api.SplitSide{Site: "west", Primary: true, Entries: 1, Objects: 1, Tags: make([]api.SplitTag, 1)}
+	shown := map[*party]*api.Split{}
 	for _, p := range []*party{east, west} {
 		sitetest.Eventually(t, p.at.Node.Site.Name+" shows the split brain", func() bool {
 			s := p.status().Split
-			// A comparison can see entries whose objects it does not count yet. A later one has both.
+			shown[p] = s // any comparison lacks the peer's objects if the request for them times out
 			return s != nil && s.Theirs.Entries > 0 && s.Ours.Entries > 0 && s.Theirs.Objects+s.Ours.Objects >= one.Objects+two.Objects
 		})
 	}
-	demandSplit(t, east.status().Split, common, one, two)
-	demandSplit(t, west.status().Split, common, two, one)
+	demandSplit(t, shown[east], common, one, two)
+	demandSplit(t, shown[west], common, two, one)
 	east.write("disk0", []byte("served"), 0) // it goes on serving
 
 	was := east.inventory()
