@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
@@ -108,6 +109,7 @@ func TestDecide(t *testing.T) {
 
 		{"gateway of one site", planned, replica(), primary(gateway(api.ClientSummary{Images: 1, OneSite: true})), nil, Blocked},
 		{"idle gateway of one site", planned, replica(), primary(gateway(api.ClientSummary{OneSite: true})), nil, Switch},
+		{"killed writer of a guest's record", planned, replica(), primary(gateway(api.ClientSummary{Name: record.ClientName, Images: 1, OneSite: true})), nil, Switch},
 		{"gateway, other pool", planned, replica(), primary(gateway(api.ClientSummary{Images: 1})), func(p *pair) { p.peer.RemotePool = "x" }, Blocked},
 		{"gateway refused here", planned, replica(), primary(refused(api.RefusedSite{URL: "nats://east:4222"})), nil, Blocked},
 		{"gateway refused elsewhere", planned, replica(), primary(refused(api.RefusedSite{URL: "nats://north:4222"})), nil, Switch},

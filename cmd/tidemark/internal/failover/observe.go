@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/guest/record"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
@@ -56,13 +57,14 @@ func (s *side) open() bool {
 
 func (s *side) empty() bool { return s.status.Contents != nil && s.status.Contents.Images == 0 }
 
-// gateways returns the clients that have an image open.
+// gateways returns the clients that have an image open. A command that writes a guest's record is none: it serves no
+// guest, and still seems connected just after it was killed.
 func (s *side) gateways() []api.ClientSummary {
 	if s.status.Contents == nil {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(s.status.Contents.Gateways), func(c api.ClientSummary) bool {
-		return c.Images == 0 && c.State != api.ClientEvicted
+		return c.Images == 0 && c.State != api.ClientEvicted || c.Name == record.ClientName
 	})
 }
 

@@ -20,12 +20,8 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-const (
-	// clientName is what `client list` shows for a command that writes a record.
-	clientName = "guest record"
-	// writeTimeoutMin lets a writer outlast the recovery that follows a forced promotion.
-	writeTimeoutMin = time.Minute
-)
+// writeTimeoutMin lets a writer outlast the recovery that follows a forced promotion.
+const writeTimeoutMin = time.Minute
 
 // Site is where a command finds guests' directories.
 type Site struct {
@@ -166,7 +162,7 @@ func (d directory) locked(ctx context.Context, f func(record.Device) error) (err
 	}
 	defer remove()
 	timeout := max(d.site.Timeout, writeTimeoutMin)
-	client, err := gateway.Open(gateway.Config{Data: folder, Name: clientName, Sites: []gateway.Site{d.site.Client.GatewaySite()}, Timeout: timeout})
+	client, err := gateway.Open(gateway.Config{Data: folder, Name: record.ClientName, Sites: []gateway.Site{d.site.Client.GatewaySite()}, Timeout: timeout})
 	if err != nil {
 		return err
 	}
@@ -204,7 +200,7 @@ func (d directory) close(ctx context.Context, end func(context.Context) error) {
 func (d directory) dismissKilled(ctx context.Context) {
 	clients, _ := api.ClientList.Call(ctx, d, api.Nothing{})
 	for _, c := range clients {
-		if c.Name == clientName && !isConnected(c) {
+		if c.Name == record.ClientName && !isConnected(c) {
 			_ = api.ClientEvict.Do(ctx, d, api.ClientRequest{Client: c.ID.String()})
 			_ = api.ClientClear.Do(ctx, d, api.ClientRequest{Client: c.ID.String()})
 		}

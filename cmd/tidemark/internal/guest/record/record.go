@@ -17,6 +17,9 @@ import (
 	"tidemark/events"
 )
 
+// ClientName is what `client list` shows for a command that writes a record.
+const ClientName = "guest record"
+
 // Bounds of a record's parts.
 const (
 	DefinitionBytesMax = 1 << 20
