@@ -19,13 +19,18 @@ import (
 // closeTimeout is how long a site may take to learn that a stopped guest's disks are closed.
 const closeTimeout = 5 * time.Second
 
-// driver is what a plan does at one hypervisor.
-type driver interface {
+// inspector examines one hypervisor, and changes nothing.
+type inspector interface {
 	look(ctx context.Context) (inventory, error)
-	// try finds what would keep a guest from starting, and changes nothing.
+	// try finds what would keep a guest from starting.
 	try(ctx context.Context, g *member) (warnings []string, err error)
 	// tryDrill does the same for the networks of a drill. It gets the real ones that the drill uses.
 	tryDrill(ctx context.Context, networks []string) error
+}
+
+// driver is what a plan does at one hypervisor.
+type driver interface {
+	inspector
 	sync(ctx context.Context, at location, domain string) error
 	stop(ctx context.Context, at location, o guest.StopOptions) error
 	start(ctx context.Context, at location) (_ Machine, warnings []string, err error)

@@ -43,7 +43,7 @@ type instance struct {
 	host *host
 }
 
-// trial is the result of [driver.try].
+// trial is the result of [inspector.try].
 type trial struct {
 	warnings []string
 	err      error
