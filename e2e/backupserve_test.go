@@ -99,7 +99,7 @@ func TestBucketIsServedThroughAnOutage(t *testing.T) {
 	conn := server.dial(latest)
 	defer hangUp(conn)
 	hangUp(server.dial("vms/db/huge@latest"))
-	if n := bucket.reads.Load(); n > 6 {
+	if n := bucket.reads.Load(); n > 7 { // one of them lists the segments, to find lost bases
 		t.Errorf("starting and opening took %d requests", n)
 	}
 	bucket.cut.Store(true)
