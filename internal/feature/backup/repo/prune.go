@@ -327,3 +327,35 @@ func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 	}
 	return nil
 }
+
+// recordRemoval tells a base that is about to be removed from a lost one. The record stays, as a segment may still arrive.
+func (r *Repository) recordRemoval(ctx context.Context, id string) error {
+	b, err := r.getHead(ctx, backupsFolder+id, id)
+	isBase := b.IsBase()
+	if err != nil {
+		err = r.storage.List(ctx, segmentsFolder+runOf(id), func(string) { isBase = true })
+	}
+	if err != nil || !isBase {
+		return err
+	}
+	return r.putEmpty(ctx, removedFolder+runOf(id))
+}
+
+// needLost adds the chunks of lost bases, so that one is whole again if its head is put back.
+func (r *Repository) needLost(ctx context.Context, n *needed, lost lostBases) error {
+	if len(lost) == 0 {
+		return nil
+	}
+	parts, err := names(ctx, r.storage, listsFolder)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.DeleteFunc(parts, func(name string) bool { return !lost.has(ownerOf(name)) }) {
+		entries, err := r.getPart(ctx, name)
+		if err != nil && !IsLost(err) {
+			return err
+		}
+		n.add(entries)
+	}
+	return nil
+}

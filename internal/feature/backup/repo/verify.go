@@ -305,3 +305,17 @@ func (v *verification) checkPack(ctx context.Context, name string) error {
 	defer v.meter.Done(length)
 	return v.meter.Admit(ctx, length)
 }
+
+// addLostBases adds to the result those among some IDs, or else all. They need no finding, because a listing shows them.
+func (v *verification) addLostBases(ctx context.Context, ids []string) error {
+	lost, err := v.findLostBases(ctx, "")
+	for run := range lost {
+		if len(ids) == 0 {
+			v.result.Backups++
+		} else if !slices.Contains(ids, lost.id(run)) {
+			continue
+		}
+		v.result.Damaged[lost.id(run)] = lostHead(run).Error()
+	}
+	return err
+}
