@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// A guest that was started anew has not written yet, so nothing but its start keeps the earlier run from its disks.
+// A guest that was started again has not written yet, so nothing but its start keeps the earlier run from its disks.
 func TestLibvirtStartFencesEarlierClients(t *testing.T) {
 	needLibvirt(t)
 	t.Run("rebooted", func(t *testing.T) { testFence(t, (*libvirtHost).kill, (*libvirtHost).boot) })
