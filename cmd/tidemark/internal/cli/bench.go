@@ -169,6 +169,14 @@ masters are compared with a baseline: the same Tidemark with one flat image at o
 node. In "replica" a probe writes to the directory every 10 ms, and notes when the
 replica shows each write: that is the lag. Its runs last 2.5 times --duration.
 
+The rows "gateway-*" and "ceph-*" drive an image at its owner, and another through a
+gateway with the default cache. "ceph-*" compare three masters with Ceph, if
+ceph-mon, ceph-osd, ceph, rbd and fio's rbd engine are installed. The command starts
+a cluster of its own in its folder: three OSDs on files, on loopback, without
+authentication or a client cache. It ignores /etc/ceph and the CEPH_ variables.
+"ceph-import" times 'image import' into a new directory and 'rbd import', with --size
+of random bytes. It has no gateway, and its processor time includes those commands.
+
 All images are filled first, so no run reads holes. Each state and request size gets
 fresh servers, because the size affects the page cache. The servers take turns to go
 first in a round. After each run the server settles, before the next one is measured:
@@ -194,7 +202,7 @@ type compareConfig struct {
 
 func (c *cli) newCompare() *cobra.Command {
 	cfg := compareConfig{benchConfig: benchConfig{size: 1 << 30, duration: applier.CheckpointInterval + time.Second}}
-	cmd := &cobra.Command{Use: "compare", Short: "Measure NBD rates beside qemu-nbd and nbdkit", Long: compareHelp, Args: takes(0, 0)}
+	cmd := &cobra.Command{Use: "compare", Short: "Measure rates beside qemu-nbd, nbdkit and Ceph", Long: compareHelp, Args: takes(0, 0)}
 	for _, l := range compare.Loads() {
 		cmd.Long += fmt.Sprintf("\n  %-20s%s", l.Name, l.What)
 	}

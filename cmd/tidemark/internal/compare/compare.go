@@ -1,5 +1,5 @@
-// Package compare drives several NBD servers alternately with fio and summarizes the results, for `tidemark bench
-// compare`. The caller starts and stops the servers.
+// Package compare drives several NBD servers and Ceph alternately with fio and summarizes the results, for `tidemark
+// bench compare`. The caller starts and stops the servers.
 //
 // Every image is filled before the first round, so that no server reads holes or pays for allocation because it
 // happened to be slower before. Each [State] and request size has its own images, filled with writes of that size:
@@ -13,6 +13,7 @@ package compare
 import (
 	"context"
 	"fmt"
+	"os/exec"
 	"slices"
 	"syscall"
 	"time"
@@ -45,7 +46,10 @@ func (e Export) Dial(ctx context.Context) (*nbdclient.Conn, error) {
 type Server struct {
 	Name   string
 	Images []Export // their sockets are in one folder
-	PIDs   []int
+	// CephFolder is set in place of Images for Ceph. It has the cluster's configuration.
+	CephFolder string
+	// PIDs are all its processes, and GatewayPIDs the gateways among them.
+	PIDs, GatewayPIDs []int
 	// Against names the servers with which this one is compared.
 	Against []string
 	// Baseline is set for a server that runs only to be compared with: see [State.HasBaseline].
@@ -55,6 +59,10 @@ type Server struct {
 	// Complete finishes the set-up once the images are filled, and Restore returns to that after a run of writes. Both
 	// may be nil.
 	Complete, Restore func(context.Context) error
+	// Import returns the command that makes a new image of a raw file, and RemoveImport removes that image. Only a state
+	// with [State.Import] needs them.
+	Import       func(ctx context.Context, file string) *exec.Cmd
+	RemoveImport func(context.Context) error
 	// Settle waits until all writes are durable and the server has no work left for them.
 	Settle func(context.Context) error
 	// Explain adds details about the server to the error of a run.
@@ -106,11 +114,14 @@ func (p Plan) Run(ctx context.Context, restart func(context.Context, State) ([]S
 	return rows, nil
 }
 
-// fill fills the servers' images for a load, and completes their set-up.
+// fill fills the servers' images for a load, and completes their set-up. An import needs only its file.
 func (p Plan) fill(ctx context.Context, servers []Server, load Load) error {
+	if load.State.Import {
+		return writeRandomFile(ctx, p.importFile(), p.Size)
+	}
 	for i, s := range servers {
 		err := p.step(ctx, s, func(ctx context.Context) error {
-			if _, err := p.Fio.run(ctx, s.Images, load.fillSwitches(p.Size)); err != nil || s.Complete == nil {
+			if _, err := p.Fio.run(ctx, s, load.fillSwitches(p.Size)); err != nil || s.Complete == nil {
 				return err
 			}
 			return s.Complete(ctx)
@@ -137,6 +148,9 @@ func (p Plan) measureRounds(ctx context.Context, stage string, servers []Server,
 				if err == nil && s.Restore != nil && load.writes() {
 					err = p.step(ctx, s, s.Restore)
 				}
+				if err == nil && load.State.Import {
+					err = p.step(ctx, s, s.RemoveImport)
+				}
 				if err != nil {
 					return nil, fmt.Errorf("%s on %s: %w", load.Name, s.Name, err)
 				}
@@ -161,23 +175,28 @@ func rotated(servers []Server, round int) []Server {
 
 // measure runs a load on a server, and then lets the server settle.
 func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err error) {
-	processor, written := processorTime(s.PIDs), bytesWritten(p.Folder)
+	processor, gateway, written := processorTime(s.PIDs), processorTime(s.GatewayPIDs), bytesWritten(p.Folder)
 	err = p.step(ctx, s, func(ctx context.Context) (err error) {
 		got, err = p.drive(ctx, s, load)
-		got.processor = processorTime(s.PIDs) - processor
+		got.processor += processorTime(s.PIDs) - processor
+		got.gatewayProcessor = processorTime(s.GatewayPIDs) - gateway
 		return err
 	})
-	got.settledProcessor, got.written = processorTime(s.PIDs)-processor, bytesWritten(p.Folder)-written
+	got.settledProcessor += processorTime(s.PIDs) - processor
+	got.written = bytesWritten(p.Folder) - written
 	return got, err
 }
 
-// drive runs fio on a server, and meanwhile measures the lag of its replica.
+// drive runs a load on a server, and meanwhile measures the lag of its replica.
 func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err error) {
+	if load.State.Import {
+		return p.timeImport(ctx, s, load)
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	ended := make(chan struct{})
 	group.Go(func() (err error) {
 		defer close(ended)
-		got, err = p.Fio.run(ctx, s.Images, load.switches(p.Size, p.Duration))
+		got, err = p.Fio.run(ctx, s, load.switches(p.Size, p.Duration))
 		return err
 	})
 	var lags []time.Duration

@@ -11,7 +11,7 @@ type Row struct {
 	Name    string    `json:"name"`
 	What    string    `json:"what"`
 	Unit    string    `json:"unit"`
-	Fio     []string  `json:"fio"`    // all switches but --uri and --output-format
+	Fio     []string  `json:"fio"`    // all switches but --uri and --output-format; none for an import
 	Images  int       `json:"images"` // if there are several, each has a --name and a --uri
 	Servers []Figures `json:"servers"`
 	// Baselines has one element for each of Servers, if the row's state has a baseline.
@@ -30,9 +30,12 @@ type Figures struct {
 	P999 Spread `json:"p999_milliseconds"`
 	// Longest is the time of a round's slowest request. A stall delays only the requests in flight, too few for P999.
 	Longest Spread `json:"longest_milliseconds"`
-	// Processor is what the server's processes used while fio ran; SettledProcessor includes settling.
+	// Processor is what the server's processes used while fio ran; SettledProcessor includes settling. For an
+	// import both include its command.
 	Processor        float64 `json:"cpu_microseconds_per_request"`
 	SettledProcessor float64 `json:"settled_cpu_microseconds_per_request"`
+	// GatewayProcessor is the gateway's part of Processor.
+	GatewayProcessor float64 `json:"gateway_cpu_microseconds_per_request,omitzero"`
 	// Flushes is what fio really sent: with several requests in flight it repeats a flush until one is answered.
 	Flushes float64 `json:"flushes_per_request"`
 	// Disk is what the disk wrote, including settling, for each byte that fio wrote.
@@ -60,6 +63,7 @@ type sample struct {
 	requests, flushes, perSecond float64
 	p99, p999, longest           time.Duration
 	processor, settledProcessor  time.Duration
+	gatewayProcessor             time.Duration
 	written                      uint64          // by the disk, in bytes
 	lags                         []time.Duration // in ascending order
 }
@@ -108,6 +112,7 @@ func figuresOf(load Load, rounds []sample) Figures {
 		Longest:          milliseconds(func(s sample) time.Duration { return s.longest }),
 		Processor:        perRequest(func(s sample) float64 { return float64(s.processor.Microseconds()) }),
 		SettledProcessor: perRequest(func(s sample) float64 { return float64(s.settledProcessor.Microseconds()) }),
+		GatewayProcessor: perRequest(func(s sample) float64 { return float64(s.gatewayProcessor.Microseconds()) }),
 		Flushes:          perRequest(func(s sample) float64 { return s.flushes }),
 		Lag:              milliseconds(func(s sample) time.Duration { return quantile(s.lags, 0.5) }),
 		LagP99:           milliseconds(func(s sample) time.Duration { return quantile(s.lags, 0.99) }),

@@ -15,6 +15,7 @@ import (
 const (
 	smallBlock = 4 << 10
 	LargeBlock = 128 << 10
+	hugeBlock  = 1 << 20
 )
 
 // State is the set-up in which a load is measured. The zero State is one flat image at one node with its defaults.
@@ -25,6 +26,9 @@ type State struct {
 	Replica      bool   // a second site follows
 	Masters      int    // the nodes of a cluster, each with a copy; 0: a single node
 	Gateway      bool   // fio writes through a gateway with --cache writeback
+	BothPaths    bool   // fio drives the owner and a gateway with the default cache, in turn
+	Ceph         bool   // Ceph is measured too
+	Import       bool   // a command imports a file, and fio does not run
 }
 
 // Images returns the number of images that fio drives.
@@ -39,10 +43,10 @@ func (s State) ImageBytes(size uint64) uint64 {
 func (s State) HasPeers() bool { return s == State{Directories: s.Directories} }
 
 // HasBaseline reports whether each Tidemark in this state is compared with itself in the zero State. With a replica the
-// rate is fixed, so there is nothing to compare.
-func (s State) HasBaseline() bool { return !s.HasPeers() && !s.Replica }
+// rate is fixed, so there is nothing to compare. Ceph or a second path take the baseline's place.
+func (s State) HasBaseline() bool { return !s.HasPeers() && !s.Replica && !s.Ceph && !s.BothPaths }
 
-// Load is a job of fio in a state: one row of the comparison.
+// Load is a job of fio, or an import, in a state: one row of the comparison.
 type Load struct {
 	Name, What   string
 	State        State
@@ -57,6 +61,7 @@ func Loads() []Load {
 	small := func(name, what string, state State, depth int) Load {
 		return Load{Name: name, What: what, State: state, pattern: "randwrite", block: smallBlock, depth: depth}
 	}
+	gateway, ceph := State{BothPaths: true}, State{Masters: CephOSDs, BothPaths: true, Ceph: true}
 	return []Load{
 		small("randwrite-1", "4 KiB random write, depth 1", State{}, 1),
 		{Name: "randwrite-1-flush", What: "4 KiB random write, depth 1, a flush after each", pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
@@ -72,6 +77,14 @@ func Loads() []Load {
 		{Name: "replica", What: "randwrite-32 at 9,000 a second, which a replica follows", State: State{Replica: true}, pattern: "randwrite", block: smallBlock, depth: 32, perSecond: 9000},
 		small("masters-direct", "randwrite-32 with three masters", State{Masters: 3}, 32),
 		small("masters-gateway", "the same through a gateway with --cache writeback", State{Masters: 3, Gateway: true}, 32),
+		small("gateway-write-1", "randwrite-1 at one node, directly and through a gateway", gateway, 1),
+		small("gateway-write-32", "randwrite-32 at one node, directly and through a gateway", gateway, 32),
+		{Name: "gateway-read-32", What: "randread-32 at one node, directly and through a gateway", State: gateway, pattern: "randread", block: smallBlock, depth: 32},
+		small("ceph-write-1", "randwrite-1 with three copies", ceph, 1),
+		small("ceph-write-32", "randwrite-32 with three copies", ceph, 32),
+		{Name: "ceph-read-32", What: "randread-32 with three copies", State: ceph, pattern: "randread", block: smallBlock, depth: 32},
+		{Name: "ceph-seqwrite-4", What: "1 MiB sequential write, depth 4, with three copies", State: ceph, pattern: "write", block: hugeBlock, depth: 4},
+		{Name: "ceph-import", What: "import of a raw file with three copies; 1 MiB is a request", State: State{Masters: CephOSDs, Ceph: true, Import: true}, pattern: "write", block: hugeBlock},
 	}
 }
 
@@ -118,6 +131,9 @@ func runtimeOf(duration time.Duration, replica bool) time.Duration {
 
 // switches returns fio's command line, without the server's address and the report's format.
 func (l Load) switches(size uint64, duration time.Duration) []string {
+	if l.State.Import {
+		return []string{}
+	}
 	duration = runtimeOf(duration, l.State.Replica)
 	job := append(l.job(size), "--time_based", fmt.Sprintf("--runtime=%dms", duration.Milliseconds()), "--norandommap", "--randrepeat=0")
 	if l.State.Gateway { // or the rate would include the writes that are only in its cache
@@ -129,7 +145,7 @@ func (l Load) switches(size uint64, duration time.Duration) []string {
 // fillSwitches returns the job that writes the load's images once.
 func (l Load) fillSwitches(size uint64) []string {
 	fill := Load{Name: "fill", State: l.State, pattern: "write", block: l.block, depth: 32}
-	if l.State.Masters > 0 { // small writes would take a minute, and there is no peer for which their size matters
+	if l.State.Masters > 0 { // small writes would take a minute, and Ceph bypasses the page cache, for which their size matters
 		fill.block = LargeBlock
 	}
 	return fill.job(size)
@@ -148,7 +164,7 @@ func (l Load) job(size uint64) []string {
 		job = append(job, fmt.Sprintf("--rate_iops=%d", l.perSecond))
 	}
 	// With --thread the job ends when fio does. As a process it would have its own session, and outlive fio.
-	return append(job, "--ioengine=nbd", "--thread", fmt.Sprintf("--size=%d", l.State.ImageBytes(size)))
+	return append(job, nbdEngine, "--thread", fmt.Sprintf("--size=%d", l.State.ImageBytes(size)))
 }
 
 func (l Load) writes() bool { return strings.HasSuffix(l.pattern, "write") }
@@ -160,7 +176,7 @@ const (
 )
 
 func (l Load) unit() string {
-	if l.block == LargeBlock {
+	if l.block >= LargeBlock {
 		return Megabytes
 	}
 	return Requests

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -35,18 +36,36 @@ func FindFio(ctx context.Context) (Fio, error) {
 	return Fio{Path: path, Version: version}, nil
 }
 
-// run runs a job on each image. fio works in the sockets' folder, whose path then needs no escaping in a URI.
-func (f Fio) run(ctx context.Context, images []Export, switches []string) (sample, error) {
-	args := slices.Clone(switches)
-	for i, image := range images {
-		if len(images) > 1 {
+const (
+	nbdEngine = "--ioengine=nbd"
+	// RBDSwitches replace fio's engine and URI for Ceph.
+	RBDSwitches = "--ioengine=rbd --clientname=admin --pool=" + CephPool + " --rbdname=" + CephImage
+)
+
+// aim adds a server's images to a job, and returns the folder in which fio must work. That has the sockets or Ceph's
+// configuration, so its path needs no escaping.
+func aim(s Server, switches []string) (args []string, folder string) {
+	args = slices.Clone(switches)
+	if s.CephFolder != "" {
+		engine := slices.Index(args, nbdEngine)
+		return slices.Replace(args, engine, engine+1, strings.Fields(RBDSwitches)...), s.CephFolder
+	}
+	for i, image := range s.Images {
+		if len(s.Images) > 1 {
 			args = append(args, fmt.Sprint("--name=", i))
 		}
 		args = append(args, fmt.Sprintf("--uri=nbd+unix:///%s?socket=%s", image.Name, filepath.Base(image.Socket)))
 	}
+	return args, filepath.Dir(s.Images[0].Socket)
+}
+
+// run runs a job on each image of a server.
+func (f Fio) run(ctx context.Context, s Server, switches []string) (sample, error) {
+	args, folder := aim(s, switches)
 	cmd := exec.CommandContext(ctx, f.Path, append(args, "--output-format=json")...)
 	var messages bytes.Buffer
-	cmd.Dir, cmd.SysProcAttr, cmd.Stderr, cmd.WaitDelay = filepath.Dir(images[0].Socket), f.Attributes, &messages, time.Second
+	cmd.Dir, cmd.Env = folder, IsolateCeph(os.Environ())
+	cmd.SysProcAttr, cmd.Stderr, cmd.WaitDelay = f.Attributes, &messages, time.Second
 	out, err := cmd.Output()
 	if err != nil {
 		return sample{}, fmt.Errorf("fio ended with %w: %s", err, firstLine(messages.String()+string(out)))
@@ -99,7 +118,7 @@ type Peer struct {
 	Args func(socket, file string) []string
 }
 
-// Missing describes a [Peer] that is not installed or does not run.
+// Missing describes a server that is not installed or does not run.
 type Missing struct {
 	Name    string `json:"name"`
 	Reason  string `json:"reason"`
@@ -161,7 +180,7 @@ func findTool(ctx context.Context, name string, args ...string) (path, output st
 		}
 	}
 	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.WaitDelay = time.Second
+	cmd.Env, cmd.WaitDelay = IsolateCeph(os.Environ()), time.Second
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return "", "", fmt.Errorf("does not run (%w: %s)", err, firstLine(string(out)))

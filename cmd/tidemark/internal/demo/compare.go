@@ -46,7 +46,13 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 		return result, err
 	}
 	peers, missing := compare.FindPeers(findCtx)
-	bed, err := newTestbed(dir, plan, products, peers)
+	var ceph *compare.Ceph
+	if slices.ContainsFunc(plan.Loads, func(l compare.Load) bool { return l.State.Ceph }) {
+		var lacking []compare.Missing
+		ceph, lacking = compare.FindCeph(findCtx)
+		missing = append(missing, lacking...)
+	}
+	bed, err := newTestbed(dir, plan, products, peers, ceph)
 	if err != nil {
 		return result, err
 	}
@@ -66,10 +72,7 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 	})
 	result = Comparison{
 		Platform: server.Version().Platform, CPUs: runtime.NumCPU(), Dir: dir, Size: plan.Size, Rounds: plan.Rounds,
-		Seconds: plan.Duration.Seconds(), Fio: plan.Fio.Version, Servers: products, Missing: term.List(missing),
-	}
-	for _, p := range peers {
-		result.Servers = append(result.Servers, Column{Name: p.Name, Version: p.Version, Flags: []string{}})
+		Seconds: plan.Duration.Seconds(), Fio: plan.Fio.Version, Servers: bed.columns(plan.Loads), Missing: term.List(missing),
 	}
 	plan.Fio.Attributes, plan.Progress = childAttributes(), compare.Progress{Begin: progress.Begin, At: progress.Update}
 	plan.Folder = bed.folder
@@ -77,6 +80,24 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 	result.Rows, err = plan.Run(ctx, bed.start)
 	result.Missing = append(result.Missing, bed.leftOut...)
 	return result, err
+}
+
+// columns returns the products, the peers, and the further servers that the loads need.
+func (b *testbed) columns(loads []compare.Load) []Column {
+	columns := slices.Clone(b.products)
+	if slices.ContainsFunc(loads, func(l compare.Load) bool { return l.State.BothPaths }) {
+		for _, p := range b.products {
+			p.Name = gatewayName(p.Name)
+			columns = append(columns, p)
+		}
+	}
+	for _, p := range b.peers {
+		columns = append(columns, Column{Name: p.Name, Version: p.Version, Flags: []string{}})
+	}
+	if b.ceph != nil {
+		columns = append(columns, Column{Name: compare.CephName, Version: b.ceph.Version, Flags: []string{}})
+	}
+	return columns
 }
 
 func leftOutText(m compare.Missing) string {
@@ -103,6 +124,9 @@ func (r Comparison) Table(t *term.Table) {
 	r.byServer(t, "CPU PER REQUEST", func(_ compare.Row, f compare.Figures) string {
 		return unlessZero(f.SettledProcessor, "%.1f (%.1f) us", f.Processor, f.SettledProcessor)
 	})
+	r.byServer(t, "OF THAT, THE GATEWAY", func(_ compare.Row, f compare.Figures) string {
+		return unlessZero(f.GatewayProcessor, "%.1f us", f.GatewayProcessor)
+	})
 	r.byServer(t, "DISK BYTES PER BYTE", func(_ compare.Row, f compare.Figures) string { return unlessZero(f.Disk, "%.1f", f.Disk) })
 	r.describe(t)
 }
@@ -122,6 +146,9 @@ func (r Comparison) describe(t *term.Table) {
 		if len(s.Flags) > 0 {
 			s.Version += ", with " + strings.Join(s.Flags, " ")
 		}
+		if s.Name == compare.CephName {
+			s.Version += ", for which fio has " + compare.RBDSwitches
+		}
 		t.Line(s.Name + ": " + s.Version)
 	}
 	for _, m := range r.Missing {
@@ -134,7 +161,9 @@ func (r Comparison) describe(t *term.Table) {
 			images = fmt.Sprintf(", and %d times --name=N --uri=URI", row.Images)
 		}
 		t.Line(row.Name + ": " + row.What)
-		t.Line("  fio " + strings.Join(row.Fio, " ") + images)
+		if len(row.Fio) > 0 {
+			t.Line("  fio " + strings.Join(row.Fio, " ") + images)
+		}
 	}
 }
 

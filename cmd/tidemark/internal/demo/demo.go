@@ -1,5 +1,5 @@
 // Package demo runs scenarios that need child processes: `tidemark demo` ([Run]), which kills sites or nodes under load
-// and checks their data, and `tidemark bench compare` ([Compare]), which measures Tidemark against other NBD servers.
+// and checks their data, and `tidemark bench compare` ([Compare]), which measures Tidemark against other servers.
 package demo
 
 import (

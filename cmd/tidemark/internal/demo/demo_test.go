@@ -92,7 +92,7 @@ func TestCompareNeedsRoom(t *testing.T) {
 		}
 	}
 	dir := t.TempDir()
-	_, err := newTestbed(dir, compare.Plan{Size: 1 << 60, Loads: compare.Loads()}, []Column{{}}, nil)
+	_, err := newTestbed(dir, compare.Plan{Size: 1 << 60, Loads: compare.Loads()}, []Column{{}}, nil, nil)
 	if left, _ := os.ReadDir(dir); fault.CodeOf(err) != fault.NoSpace || len(left) > 0 {
 		t.Errorf("%v, and %v is left", err, left)
 	}

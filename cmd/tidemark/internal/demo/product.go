@@ -37,13 +37,15 @@ var errFlagsRefused = errors.New("serve refuses its flags")
 
 // product is the Tidemark of one column in one state: a site, and perhaps a replica or a gateway.
 type product struct {
-	bed    *testbed
-	column Column
-	state  compare.State
-	server compare.Server
-	nodes  []node        // of the site that fio writes to
-	site   *admin.Client // of that site
-	images []events.ImageName
+	bed      *testbed
+	column   Column
+	state    compare.State
+	server   compare.Server
+	nodes    []node        // of the site that fio writes to
+	site     *admin.Client // of that site
+	images   []events.ImageName
+	imports  int               // how many have begun
+	imported *events.ImageName // the image of the last one, until it is removed
 }
 
 // node is a process of `tidemark serve`.
@@ -52,50 +54,85 @@ type node struct {
 	process            *child
 }
 
-// startProduct starts a column's Tidemark in a state, with empty images.
-func (b *testbed) startProduct(ctx context.Context, column Column, state compare.State) (_ compare.Server, err error) {
+// startProduct starts a column's Tidemark in a state, with empty images. With both paths, a second server is the
+// same site through a gateway.
+func (b *testbed) startProduct(ctx context.Context, column Column, state compare.State) (_ []compare.Server, err error) {
 	if column.Build == "" {
 		if column.Build, err = os.Executable(); err != nil {
-			return compare.Server{}, fmt.Errorf("find this program: %w", err)
+			return nil, fmt.Errorf("find this program: %w", err)
 		}
 	}
 	p, first := &product{bed: b, column: column, state: state, server: compare.Server{Name: column.Name}}, len(b.children)
 	ctx, cancel := context.WithTimeout(ctx, 2*b.timeout)
 	defer cancel()
-	err = p.start(ctx)
-	processes := b.children[first:]
-	p.server.Settle, p.server.Explain = p.settle, func(err error) error { return explainByChildren(processes, err) }
+	if err := p.start(ctx); err != nil {
+		return nil, err
+	}
+	p.server.Settle, p.server.Explain = p.settle, b.explainSince(first)
+	p.server.Import, p.server.RemoveImport = p.importCommand, p.removeImport
 	if state.Snapshots > 0 {
 		p.server.Complete, p.server.Restore = p.takeSnapshots, p.rollBack
 	}
-	return p.server, err
+	if !state.BothPaths {
+		return []compare.Server{p.server}, nil
+	}
+	second, err := p.startSecondPath(ctx)
+	second.Explain = b.explainSince(first)
+	return []compare.Server{p.server, second}, err
+}
+
+// startSecondPath starts a gateway with the default cache. Its image is in the same directory, and so has the same owner
+// and journal. It cannot be the same image: fio hangs up without closing it, and the gateway then remains its writer.
+func (p *product) startSecondPath(ctx context.Context) (compare.Server, error) {
+	second := *p
+	second.images = nil
+	second.server = compare.Server{Name: gatewayName(p.column.Name), PIDs: slices.Clone(p.server.PIDs), Settle: second.settle}
+	if err := second.createImages(ctx, demoImage(1)); err != nil {
+		return compare.Server{}, err
+	}
+	socket, err := second.startGateway(ctx)
+	second.export(socket)
+	return second.server, err
 }
 
 func (p *product) start(ctx context.Context) (err error) {
 	if p.nodes, p.site, err = p.startSite(ctx, "bench", max(p.state.Masters, 1)); err != nil {
 		return err
 	}
-	for i := range p.state.Images() {
-		image := events.ImageName{DirectoryName: events.DirectoryName{Pool: comparePool, Path: "/d" + strconv.Itoa(i)}, Image: demoImage(0)}
-		if _, err := p.site.CreateImage(ctx, image, p.state.ImageBytes(p.bed.size), 0); err != nil {
-			return fmt.Errorf("create image %s: %w", image, err)
-		}
-		p.images = append(p.images, image)
+	if err := p.createImages(ctx, demoImage(0)); err != nil {
+		return err
 	}
 	socket := p.nodes[0].socket
 	if p.state.Masters > 0 {
 		socket, err = p.addMasters(ctx)
 	}
 	if err == nil && p.state.Gateway {
-		socket, err = p.startGateway(ctx)
+		socket, err = p.startGateway(ctx, "--cache", "writeback")
 	}
 	if err == nil && p.state.Replica {
 		err = p.startReplica(ctx)
 	}
+	p.export(socket)
+	return err
+}
+
+// createImages creates an image in each directory of the state.
+func (p *product) createImages(ctx context.Context, name string) error {
+	for i := range p.state.Images() {
+		image := events.ImageName{DirectoryName: events.DirectoryName{Pool: comparePool, Path: "/d" + strconv.Itoa(i)}, Image: name}
+		if _, err := p.site.CreateImage(ctx, image, p.state.ImageBytes(p.bed.size), 0); err != nil {
+			return fmt.Errorf("create image %s: %w", image, err)
+		}
+		p.images = append(p.images, image)
+	}
+	return nil
+}
+
+// export chooses the socket at which fio finds the images.
+func (p *product) export(socket string) {
 	for _, image := range p.images {
 		p.server.Images = append(p.server.Images, compare.Export{Socket: socket, Name: image.String()})
 	}
-	return err
 }
 
 // startSite starts a site with an empty pool, and returns its nodes and a client.
@@ -171,13 +208,12 @@ func (p *product) addMasters(ctx context.Context) (string, error) {
 }
 
 // startGateway starts a gateway to the site, and returns its socket.
-func (p *product) startGateway(ctx context.Context) (string, error) {
+func (p *product) startGateway(ctx context.Context, flags ...string) (string, error) {
 	urls := lists.Map(p.nodes, func(n node) string { return n.nats })
 	process, socket, err := p.bed.launch(&p.server, p.column.Build, func(socket, data string) []string {
-		return []string{
-			"gateway", "--data", data, "--nats-url", strings.Join(urls, ","), "--nbd", server.UnixPrefix + socket,
-			"--cache", "writeback", "--log-level", "warn",
-		}
+		return append([]string{
+			"gateway", "--data", data, "--nats-url", strings.Join(urls, ","), "--nbd", server.UnixPrefix + socket, "--log-level", "warn",
+		}, flags...)
 	})
 	if err == nil {
 		_, err = process.awaitReady(ctx)
@@ -185,6 +221,7 @@ func (p *product) startGateway(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("gateway: %w", err)
 	}
+	p.server.GatewayPIDs = []int{process.process.Pid}
 	return socket, nil
 }
 
@@ -255,8 +292,34 @@ func (p *product) snapshot(n int) api.SnapRequest {
 	return api.SnapRequest{Image: p.images[0].Image, Snapshot: "s" + strconv.Itoa(n)}
 }
 
+// importCommand returns the command that imports a file into a new directory, which gets its masters from the pool.
+func (p *product) importCommand(ctx context.Context, file string) *exec.Cmd {
+	p.imports++
+	p.imported = &events.ImageName{DirectoryName: events.DirectoryName{Pool: comparePool, Path: "/import" + strconv.Itoa(p.imports)}, Image: demoImage(0)}
+	return childCommand(ctx, p.column.Build, "image", "import", "--nats-url", p.nodes[0].nats, file, p.imported.String())
+}
+
+func (p *product) removeImport(ctx context.Context) error {
+	image := *p.imported
+	p.imported = nil
+	err := p.site.RemoveImage(ctx, image)
+	if err == nil {
+		err = api.DirectoryRemove.Do(ctx, p.site, api.Removal{DirectoryName: image.DirectoryName})
+	}
+	if err != nil {
+		return fmt.Errorf("remove %s: %w", image, err)
+	}
+	return nil
+}
+
 // settle flushes the images, and waits for a checkpoint at every copy.
 func (p *product) settle(ctx context.Context) error {
+	if p.imported != nil { // the command does not wait for the last copy
+		if _, err := awaitMasters(ctx, p.site, p.imported.DirectoryName, p.state.Masters); err != nil {
+			return err
+		}
+		return awaitCheckpoint(ctx, p.site, *p.imported)
+	}
 	if err := flushExports(ctx, p.server.Images...); err != nil {
 		return err
 	}

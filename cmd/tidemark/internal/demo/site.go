@@ -109,18 +109,28 @@ type child struct {
 	err     error
 }
 
+// childCommand returns a command whose process dies with this one.
+func childCommand(ctx context.Context, executable string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, executable, args...)
+	// The user's TIDEMARK_ variables are meant for a real site.
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, config.Variable("")) })
+	cmd.SysProcAttr = childAttributes()
+	return cmd
+}
+
 // startChild starts a process and appends its stderr to the file log.
 func startChild(executable string, args []string, log string) (*child, error) {
+	return startCommand(childCommand(context.Background(), executable, args...), log) // stop and kill end it
+}
+
+// startCommand is like [startChild], for a command from [childCommand].
+func startCommand(cmd *exec.Cmd, log string) (*child, error) {
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	c := &child{log: log, ready: make(chan string, 1), ended: make(chan struct{})}
-	cmd := exec.Command(executable, args...) //nolint:noctx // stop and kill end it explicitly
 	cmd.Stdout, cmd.Stderr = &readyLine{found: c.ready}, out
-	// The user's TIDEMARK_ variables are meant for a real site.
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, config.Variable("")) })
-	cmd.SysProcAttr = childAttributes()
 	started := make(chan error)
 	go func() {
 		// The kernel kills the child when the thread that started it exits, so this goroutine keeps its thread until the
@@ -137,7 +147,7 @@ func startChild(executable string, args []string, log string) (*child, error) {
 		close(c.ended)
 	}()
 	if err := <-started; err != nil {
-		return nil, fmt.Errorf("start %s: %w", executable, err)
+		return nil, fmt.Errorf("start %s: %w", cmd.Path, err)
 	}
 	return c, nil
 }

@@ -37,6 +37,7 @@ type testbed struct {
 	timeout  time.Duration // for the start of one process
 	products []Column
 	peers    []compare.Peer
+	ceph     *compare.Ceph // nil if it is missing, or no load needs it
 
 	children []*child
 	clients  []*admin.Client
@@ -44,19 +45,19 @@ type testbed struct {
 }
 
 // newTestbed creates the folders for the servers, if the disk has enough space for every load.
-func newTestbed(dir string, plan compare.Plan, products []Column, peers []compare.Peer) (*testbed, error) {
+func newTestbed(dir string, plan compare.Plan, products []Column, peers []compare.Peer, ceph *compare.Ceph) (*testbed, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, fmt.Errorf("--dir: %w", err)
 	}
-	b := &testbed{size: plan.Size, timeout: plan.Timeout, products: products, peers: peers}
+	b := &testbed{size: plan.Size, timeout: plan.Timeout, products: products, peers: peers, ceph: ceph}
 	if b.folder, err = os.MkdirTemp(dir, comparePrefix); err != nil {
 		return nil, fmt.Errorf("make a folder to measure in: %w", err)
 	}
 	b.sockets = b.folder
 	free, total, err := diskspace.Free(dir)
 	for _, load := range plan.Loads {
-		images, journals := filesOf(load.State, len(products), len(peers))
+		images, journals := b.filesOf(load.State)
 		err = cmp.Or(err, checkSpace(dir, free-min(free, diskspace.DiskReserve(total)), plan.Size, images, journals))
 	}
 	if err == nil {
@@ -69,17 +70,27 @@ func newTestbed(dir string, plan compare.Plan, products []Column, peers []compar
 }
 
 // filesOf returns the space that the servers take in a state, in images of the full size and in journals.
-func filesOf(state compare.State, products, peers int) (images, journals int) {
-	nodes := max(state.Masters, 1)
+func (b *testbed) filesOf(state compare.State) (images, journals int) {
+	products, nodes := len(b.products), max(state.Masters, 1)
 	if state.Replica || state.HasBaseline() {
 		nodes++
 	}
 	images, journals = products*nodes, products*nodes
+	if state.BothPaths {
+		images *= 2
+	}
 	if state.Snapshots > 0 { // their layers, and the one above them
 		images += 2 * products
 	}
 	if state.HasPeers() {
-		images += peers
+		images += len(b.peers)
+	}
+	if state.Ceph && b.ceph != nil {
+		images += compare.CephOSDs * compare.CephImagesPerOSD
+		journals += compare.CephOSDs * compare.CephDatabaseBytes / compareJournalBytes
+	}
+	if state.Import { // its file
+		images++
 	}
 	return images, journals
 }
@@ -119,7 +130,7 @@ func (b *testbed) socket(process int) string {
 }
 
 // start replaces the running servers with new ones in a state, which have empty images. Each product is compared with
-// every peer or with its baseline, and the further products also with the first.
+// every peer, with Ceph or with its baseline, and the further products also with the first.
 func (b *testbed) start(ctx context.Context, state compare.State) (servers []compare.Server, err error) {
 	b.kill()
 	if err := os.RemoveAll(b.data()); err != nil {
@@ -139,6 +150,13 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 			peers, against = append(peers, s), append(against, p.Name)
 		}
 	}
+	if state.Ceph && b.ceph != nil {
+		s, err := b.startCeph(ctx)
+		if err != nil {
+			return nil, fmt.Errorf("start Ceph: %w", err)
+		}
+		peers, against = append(peers, s), append(against, s.Name)
+	}
 	for i, p := range b.products {
 		if i == 1 {
 			against = append(against, b.products[0].Name)
@@ -156,23 +174,32 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 
 // startColumn starts a product in a state, and its baseline if the state has one.
 func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State, against []string) ([]compare.Server, error) {
-	s, err := b.startProduct(ctx, p, state)
+	servers, err := b.startProduct(ctx, p, state)
 	if err != nil {
 		return nil, err
 	}
-	if s.Against = against; !state.HasBaseline() {
-		return []compare.Server{s}, nil
+	servers[0].Against = against
+	if state.BothPaths { // a gateway is compared with its own site, and with the first product's gateway
+		servers[1].Against = append(slices.Clone(against), p.Name)
+		if i := slices.Index(against, b.products[0].Name); i >= 0 {
+			servers[1].Against[i] = gatewayName(against[i])
+		}
+	}
+	if !state.HasBaseline() {
+		return servers, nil
 	}
 	p.Name = baselineName(p.Name)
 	baseline, err := b.startProduct(ctx, p, compare.State{})
 	if err != nil { // not wrapped: the column runs already, so it cannot be left out
 		return nil, fault.New(fault.CodeOf(err), "its baseline, a single node: %s", err.Error())
 	}
-	s.Against, baseline.Baseline = append(against, p.Name), true
-	return []compare.Server{s, baseline}, nil
+	servers[0].Against, baseline[0].Baseline = append(against, p.Name), true
+	return append(servers, baseline...), nil
 }
 
 func baselineName(product string) string { return product + "-baseline" }
+
+func gatewayName(product string) string { return product + "-gateway" }
 
 func (b *testbed) leaveOut(p Column, reason string) {
 	if !slices.ContainsFunc(b.leftOut, func(m compare.Missing) bool { return m.Name == p.Name }) {
@@ -211,7 +238,7 @@ func (b *testbed) startPeer(ctx context.Context, p compare.Peer, state compare.S
 	}
 	processes := b.children[first:]
 	s.Settle = func(ctx context.Context) error { return flushExports(ctx, s.Images...) }
-	s.Explain = func(err error) error { return explainByChildren(processes, err) }
+	s.Explain = b.explainSince(first)
 	ctx, cancel := context.WithTimeout(ctx, b.timeout)
 	defer cancel()
 	for i, process := range processes {
@@ -247,6 +274,12 @@ func (b *testbed) close() error {
 		return fmt.Errorf("remove the folder of the measurement: %w", err)
 	}
 	return nil
+}
+
+// explainSince returns a [compare.Server.Explain] for the children from the given one to the newest.
+func (b *testbed) explainSince(first int) func(error) error {
+	processes := b.children[first:]
+	return func(err error) error { return explainByChildren(processes, err) }
 }
 
 // explainByChildren adds the exit status and the end of the log of each child to an error, because the logs are about

@@ -1,0 +1,54 @@
+package compare
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// importFile returns the path of the raw file that the servers import.
+func (p Plan) importFile() string { return filepath.Join(p.Folder, "import.raw") }
+
+// writeRandomFile writes a file of which nothing can be compressed or skipped. It syncs it, or the first import's disk
+// bytes would include it.
+func writeRandomFile(ctx context.Context, path string, size uint64) error {
+	f, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { _ = f.Close() })() // which ends the copying
+	_, err = io.CopyN(f, rand.NewChaCha8([32]byte{}), int64(size))
+	return cmp.Or(ctx.Err(), err, f.Sync(), f.Close())
+}
+
+// timeImport runs a server's import command. Each block of the load counts as a request.
+func (p Plan) timeImport(ctx context.Context, s Server, load Load) (sample, error) {
+	cmd, began := s.Import(ctx, p.importFile()), time.Now()
+	if _, err := Output(cmd); err != nil {
+		return sample{}, err
+	}
+	requests := float64(p.Size) / float64(load.block)
+	used := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	return sample{requests: requests, perSecond: requests / time.Since(began).Seconds(), processor: used, settledProcessor: used}, nil
+}
+
+// Output runs a command and returns its output. An error has the end of the command's messages.
+func Output(cmd *exec.Cmd) ([]byte, error) {
+	const enough = 600
+	var messages bytes.Buffer
+	cmd.Stderr, cmd.WaitDelay = &messages, time.Second
+	out, err := cmd.Output()
+	if err != nil {
+		end := strings.Fields(messages.String()[max(0, messages.Len()-enough):])
+		return nil, fmt.Errorf("%s ended with %w: %s", cmd, err, strings.Join(end, " "))
+	}
+	return out, nil
+}
