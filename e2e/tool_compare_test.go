@@ -11,16 +11,23 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// The folder's name is nothing that a URI or the address of a socket could hold.
+// cephVariable is set by the step that installs Ceph.
+const cephVariable = "TIDEMARK_TEST_CEPH"
+
+// awkwardFolder returns a folder whose name no URI, address of a socket or option of Ceph could hold.
+func awkwardFolder(t *testing.T) string {
+	dir := filepath.Join(t.TempDir(), "größe, a=b: 5% & $id #"+strings.Repeat("long", 30))
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
 func TestBenchCompare(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	need(t, "fio", "qemu-nbd", "nbdkit")
-	dir := filepath.Join(t.TempDir(), "größe, a=b: 5% & "+strings.Repeat("long", 30))
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	got := compareColumns(t, dir, "--rows", "randwrite-1-flush", "--with", "--durability relaxed")
+	got := compareColumns(t, awkwardFolder(t), "--rows", "randwrite-1-flush", "--with", "--durability relaxed")
 	if want := "tidemark/qemu-nbd/nbdkit tidemark-2/qemu-nbd/nbdkit/tidemark qemu-nbd nbdkit"; got != want {
 		t.Errorf("the columns are %s, want %s", got, want)
 	}
@@ -36,9 +43,32 @@ func TestBenchCompareInEveryState(t *testing.T) {
 		{"snapshots-write", "--rounds=2", "tidemark/tidemark-baseline tidemark-baseline"},
 		{"replica", "", "tidemark+lag"},
 		{"masters-gateway", "--with=--durability=relaxed", "tidemark/tidemark-baseline tidemark-baseline -tidemark-2"},
+		{"gateway-write-32", "--rounds=2", "tidemark tidemark-gateway/tidemark"}, // the owner writes after the gateway too
+		{"gateway-read-32", "--build=" + tidemark, "tidemark tidemark-gateway/tidemark tidemark-2/tidemark tidemark-2-gateway/tidemark-gateway/tidemark-2"},
 	} {
 		t.Run(c.row, func(t *testing.T) {
 			if got := compareColumns(t, t.TempDir(), "--rows="+c.row, cmp.Or(c.flag, "--rounds=1")); got != c.want {
+				t.Errorf("the columns are %s, want %s", got, c.want)
+			}
+		})
+	}
+}
+
+func TestBenchCompareBesideCeph(t *testing.T) {
+	sitetest.Long(t)
+	if os.Getenv(cephVariable) == "" {
+		t.Skipf("SKIPPED: it needs Ceph: run .ci/run ceph, or set %s=1", cephVariable)
+	}
+	need(t, "fio", "qemu-nbd", "nbdkit")
+	// Any of Ceph's programs that saw these would fail.
+	t.Setenv("CEPH_CONF", filepath.Join(t.TempDir(), "missing.conf"))
+	t.Setenv("CEPH_ARGS", "--conf "+os.Getenv("CEPH_CONF"))
+	for _, c := range []struct{ row, rounds, want string }{
+		{"ceph-seqwrite-4", "1", "tidemark/ceph tidemark-gateway/ceph/tidemark ceph"},
+		{"ceph-import", "2", "tidemark/ceph ceph"},
+	} {
+		t.Run(c.row, func(t *testing.T) {
+			if got := compareColumns(t, awkwardFolder(t), "--rows", c.row, "--rounds", c.rounds); got != c.want {
 				t.Errorf("the columns are %s, want %s", got, c.want)
 			}
 		})
@@ -69,7 +99,10 @@ func compareColumns(t *testing.T, dir string, flags ...string) string {
 		Lag    *struct{ Median float64 } `json:"lag_p99_milliseconds"`
 	}
 	var got struct {
-		Rows    []struct{ Servers, Baselines []figures }
+		Rows []struct {
+			Fio                []string
+			Servers, Baselines []figures
+		}
 		Missing []struct{ Name string }
 	}
 	if err := json.Unmarshal([]byte(r.stdout), &got); err != nil || r.code != 0 || r.stderr != "" || len(got.Rows) != 1 {
@@ -84,7 +117,7 @@ func compareColumns(t *testing.T, dir string, flags ...string) string {
 		if s.Lag != nil {
 			column += "+lag"
 		}
-		if columns = append(columns, column); s.Rate <= 0 || s.P999.Median <= 0 {
+		if columns = append(columns, column); s.Rate <= 0 || s.P999.Median <= 0 && len(got.Rows[0].Fio) > 0 {
 			t.Errorf("%s has no rate or no latency: %+v", s.Server, s)
 		}
 	}
