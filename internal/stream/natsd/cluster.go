@@ -141,6 +141,8 @@ func shortenElections() bool {
 		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
 		return false
 	}
+	// Heartbeats are most of an idle cluster's work. But a leader skips the one after a write, so two intervals and any
+	// delay must fit into the shortest election timeout.
 	leaderHeartbeat, lostQuorumCheck = 500*time.Millisecond, time.Second
 	setElections(0)
 	return true

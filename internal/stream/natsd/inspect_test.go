@@ -141,7 +141,7 @@ func TestGroupInMemoryHasLostNoFiles(t *testing.T) {
 		}
 		return err
 	})
-	if deleted := m.deletedFolders(); len(deleted) > 0 {
+	if deleted := jsfile.WatchFolders(m.cfg.Dir).Deleted(m.logLengths()); len(deleted) > 0 {
 		t.Error(deleted)
 	}
 	m.server.Stop()

@@ -132,8 +132,9 @@ func (m *Member) recordLogEnds() {
 // their descriptors, and acknowledge writes that its next start lacks.
 func (m *Member) watchFolders(ctx context.Context) {
 	var before []string
+	watch := jsfile.WatchFolders(m.cfg.Dir)
 	for wait.Sleep(ctx, storeCheckInterval) {
-		deleted := m.deletedFolders()
+		deleted := watch.Deleted(m.logLengths())
 		for _, folder := range deleted {
 			if slices.Contains(before, folder) { // a purge or a deletion takes one away for a moment
 				isLog := filepath.Dir(folder) == jsfile.RaftFolder(m.cfg.Dir)
@@ -147,12 +148,13 @@ func (m *Member) watchFolders(ctx context.Context) {
 	}
 }
 
-func (m *Member) deletedFolders() []string {
+// logLengths returns the number of entries in the log of each group.
+func (m *Member) logLengths() map[string]uint64 {
 	entries := map[string]uint64{}
 	for name, group := range m.groups() {
 		entries[name] = group.WAL.Msgs
 	}
-	return jsfile.DeletedFolders(m.cfg.Dir, entries)
+	return entries
 }
 
 func hasLog(dir, group string) bool {

@@ -35,10 +35,32 @@ func TestDeletedFoldersAreNoticed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	deleted := DeletedFolders(dir, map[string]uint64{"reset": 0, "emptied": 1, "gone": 0})
+	deleted := WatchFolders(dir).Deleted(map[string]uint64{"reset": 0, "emptied": 1, "gone": 0})
 	if slices.Sort(deleted); !slices.Equal(deleted, []string{filepath.Join(RaftFolder(dir), "emptied"), filepath.Join(RaftFolder(dir), "gone")}) {
 		t.Error(deleted)
 	}
+}
+
+func TestFolderWatchNoticesChangesToWhatItRemembers(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	log, stream := GroupFolder(dir, "group"), StreamFolder(dir, testJournal)
+	blocks, watch := blocksOf(log), WatchFolders(dir)
+	after := func(change string, err error, want ...string) {
+		t.Helper()
+		if got := watch.Deleted(map[string]uint64{"group": 1}); err != nil || !slices.Equal(got, want) {
+			t.Fatalf("after %s (%v): %q are deleted, want %q", change, err, got, want)
+		}
+	}
+	config := []byte(`{"metadata":{"type":"stream","stream":"` + testJournal + `"}}`)
+	after("a new log", errors.Join(os.MkdirAll(blocks.dir, 0o700), os.WriteFile(blocks.path(1), nil, 0o600)))
+	after("a new stream", errors.Join(os.MkdirAll(blocksOf(stream).dir, 0o700), os.WriteFile(filepath.Join(log, configFile), config, 0o600)))
+	after("a compaction", os.Rename(blocks.path(1), blocks.path(2)))
+	after("the loss of the block", os.Remove(blocks.path(2)), log)
+	after("no change", nil, log)
+	after("a new block", os.WriteFile(blocks.path(3), nil, 0o600))
+	after("the loss of the stream", os.RemoveAll(stream), stream)
+	after("the loss of the log", os.RemoveAll(log), log, stream)
 }
 
 func TestRaftLogIsCopiedFromItsDamageOn(t *testing.T) {

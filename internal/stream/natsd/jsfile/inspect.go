@@ -319,21 +319,60 @@ func (all streamSpans) add(b checkedBlock) {
 	}
 }
 
-// DeletedFolders returns the folders of running groups, and of their streams, that have lost their blocks. entries
-// is the length of each group's log.
-func DeletedFolders(dir string, entries map[string]uint64) (deleted []string) {
-	check := func(folder string, hasMessages bool) { // without messages there may be no block
-		blocks, err := blocksOf(folder).list()
-		if errors.Is(err, fs.ErrNotExist) || err == nil && hasMessages && len(blocks) == 0 {
-			deleted = append(deleted, folder)
-		}
-	}
+// FolderWatch finds the folders of running groups, and of their streams, that have lost their blocks. It remembers what
+// it has read, so that an idle group costs two lookups of a name.
+type FolderWatch struct {
+	dir    string
+	groups map[string]watchedGroup
+}
+
+// watchedGroup holds the paths of one group. block and stream are empty until they are known.
+type watchedGroup struct{ log, block, stream string }
+
+// WatchFolders returns a watch of the store in dir.
+func WatchFolders(dir string) *FolderWatch { return &FolderWatch{dir: dir} }
+
+// Deleted returns the folders that lack their blocks now. entries is the length of each running group's log. A system
+// error proves no deletion.
+func (w *FolderWatch) Deleted(entries map[string]uint64) (deleted []string) {
+	groups := make(map[string]watchedGroup, len(entries))
 	for name, count := range entries {
-		log := GroupFolder(dir, name)
-		check(log, count > 0)
-		if stream, _, _ := StreamOfLog(log); stream != "" { // a system error proves no deletion
-			check(StreamFolder(dir, stream), false)
+		g, known := w.groups[name]
+		if !known {
+			g.log = GroupFolder(w.dir, name)
 		}
+		if g.stream == "" {
+			if stream, _, _ := StreamOfLog(g.log); stream != "" {
+				g.stream = StreamFolder(w.dir, stream)
+			}
+		}
+		if g.lostLog(count) {
+			deleted = append(deleted, g.log)
+		}
+		if g.stream != "" && isMissing(blocksOf(g.stream).dir) {
+			deleted = append(deleted, g.stream)
+		}
+		groups[name] = g
 	}
+	w.groups = groups
 	return deleted
+}
+
+// lostLog reports whether a log of so many entries has lost its blocks. It lists them only if g.block is gone.
+func (g *watchedGroup) lostLog(entries uint64) bool {
+	if g.block != "" && !isMissing(g.block) {
+		return false
+	}
+	files := blocksOf(g.log)
+	blocks, err := files.list()
+	if len(blocks) > 0 {
+		g.block = files.path(blocks[len(blocks)-1])
+		return false
+	}
+	return errors.Is(err, fs.ErrNotExist) || err == nil && entries > 0 // without entries there may be no block
+}
+
+func isMissing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, fs.ErrNotExist)
 }
