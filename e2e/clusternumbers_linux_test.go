@@ -63,25 +63,63 @@ func (c *cluster) writeAt(node *site, image string) {
 	}
 }
 
+func crowdDirectory(i int) events.DirectoryName {
+	return events.DirectoryName{Pool: "vms", Path: fmt.Sprintf("/d%05d", i)}
+}
+
+// startCrowdedCluster starts a cluster with clusterDirectory and so many more, which all get three masters.
+func startCrowdedCluster(t *testing.T, directories int) *cluster {
+	t.Helper()
+	c := newCluster(t, "east")
+	c.start(c.nodes...)
+	c.nodes[0].createImage(clusterImage, "1MiB")
+	c.keepThrice(clusterDirectory)
+	atAll(t, c.nodes[0], directories, func(nc *nats.Conn, i int) error {
+		if err := api.DirectoryCreate.Do(t.Context(), api.ToSite(nc), crowdDirectory(i)); err != nil {
+			return err
+		}
+		return api.ClusterSet.Do(t.Context(), api.ToSite(nc), api.ClusterSettings{DirectoryName: crowdDirectory(i), Masters: new(3)})
+	})
+	return c
+}
+
+// awaitCrowd waits until the directories of startCrowdedCluster are healthy.
+func (c *cluster) awaitCrowd(directories int) {
+	c.t.Helper()
+	nc := c.nodes[0].jetStream().Conn()
+	for i := range directories {
+		await(c.t, 20*time.Minute, "three masters", func() error {
+			status, err := api.ClusterStatus.Call(c.t.Context(), api.ToSite(nc), crowdDirectory(i))
+			return unless(err == nil && status.Healthy(), "%+v, %v", status, err)
+		})
+	}
+}
+
+// TestIdleClusterNumbers measures the CPU time of each node with so many idle directories of three masters.
+func TestIdleClusterNumbers(t *testing.T) {
+	const settling, period = 15 * time.Second, 15 * time.Second
+	directories := numbersRounds(t)
+	c := startCrowdedCluster(t, directories)
+	c.awaitCrowd(directories)
+	t.Logf("idle from now on: processes %d,%d,%d", c.nodes[0].pid(), c.nodes[1].pid(), c.nodes[2].pid())
+	<-time.After(settling)
+	before := map[*site]time.Duration{}
+	for _, node := range c.nodes {
+		before[node] = processorTime(t, node.pid())
+	}
+	<-time.After(period)
+	for _, node := range c.nodes {
+		used := processorTime(t, node.pid()) - before[node]
+		t.Logf("%s idles at %.1f %% of a processor", node.node(), 100*used.Seconds()/period.Seconds())
+	}
+}
+
 // TestCrowdTakeOverNumbers measures from the death of a node until all of so many directories with three masters
 // are ready at the others.
 func TestCrowdTakeOverNumbers(t *testing.T) {
-	directories := numbersRounds(t)
-	c := newCluster(t, "east")
-	c.start(c.nodes...)
+	directories, began := numbersRounds(t), time.Now()
+	c := startCrowdedCluster(t, directories)
 	asked := c.nodes[0]
-	asked.createImage(clusterImage, "1MiB")
-	c.keepThrice(clusterDirectory)
-	name := func(i int) events.DirectoryName {
-		return events.DirectoryName{Pool: "vms", Path: fmt.Sprintf("/d%05d", i)}
-	}
-	began := time.Now()
-	atAll(t, asked, directories, func(nc *nats.Conn, i int) error {
-		if err := api.DirectoryCreate.Do(t.Context(), api.ToSite(nc), name(i)); err != nil {
-			return err
-		}
-		return api.ClusterSet.Do(t.Context(), api.ToSite(nc), api.ClusterSettings{DirectoryName: name(i), Masters: new(3)})
-	})
 	nc := asked.jetStream().Conn()
 	ready := func(nodes ...*site) (n int) {
 		for _, node := range nodes {
@@ -91,12 +129,7 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 		return n
 	}
 	for _, victim := range c.but(asked) {
-		for i := range directories {
-			await(t, 20*time.Minute, "three masters", func() error {
-				status, err := api.ClusterStatus.Call(t.Context(), api.ToSite(nc), name(i))
-				return unless(err == nil && status.Healthy(), "%+v, %v", status, err)
-			})
-		}
+		c.awaitCrowd(directories)
 		t.Logf("%d directories had three masters after %s", directories, seconds(began))
 		used := processorTime(t, victim.pid())
 		<-time.After(20 * time.Second)
