@@ -67,6 +67,7 @@ const (
 	kindFeatureChanged       eventKind = 24
 	kindMetadataSet          eventKind = 25
 	kindMetadataRemoved      eventKind = 26
+	kindImageFilled          eventKind = 27
 	kindSnapshotsCreated     eventKind = 32
 	kindSnapshotRemoved      eventKind = 33
 	kindSnapshotRenamed      eventKind = 34
@@ -118,7 +119,7 @@ func fieldCount(k eventKind) (fields int, known bool) {
 		kindOperationFinished, kindJobConcluded, kindHistoryConfigured:
 		return 2, true
 	case kindWritten, kindDiscarded, kindZeroed, kindImageRenamed, kindFeatureChanged, kindMetadataSet,
-		kindSnapshotRenamed, kindJobBecameReady:
+		kindSnapshotRenamed, kindJobBecameReady, kindImageFilled:
 		return 3, true
 	case kindPatternWritten, kindCompareWritten, kindImageCreated, kindImageCloned, kindSnapshotsCreated:
 		return 4, true
@@ -244,14 +245,17 @@ const (
 	RevisionShared     Revision = 3 // [FeatureShared]
 	RevisionSchedules  Revision = 4 // schedule.go, freeze.go
 	RevisionContinuous Revision = 5 // [BackupSettings].ContinuousSeconds
+	RevisionParcels    Revision = 6 // [ImageFilled]
 
 	// RevisionNewest is the newest revision that this program reads.
-	RevisionNewest = RevisionContinuous
+	RevisionNewest = RevisionParcels
 )
 
 // RevisionOf returns the revision that introduced a kind of event.
 func RevisionOf(e Event) Revision {
 	switch k := e.kind(); {
+	case k == kindImageFilled:
+		return RevisionParcels
 	case k >= kindScheduleSet:
 		return RevisionSchedules
 	case k >= kindJobCreated:

@@ -67,6 +67,14 @@ type ImageResized struct {
 	Size  uint64 // bytes
 }
 
+// ImageFilled records that an empty image got the content of a parcel: files that each copy has received past the
+// journal. Every object gets the entry's version. A copy without that parcel cannot apply it.
+type ImageFilled struct {
+	Image  ImageID
+	Size   uint64 // bytes, of the image
+	Parcel uint64 // a random number that identifies it
+}
+
 // ImageRemoved records that an image was deleted with all its names and data. It had no snapshots.
 type ImageRemoved struct {
 	Image ImageID
@@ -176,6 +184,7 @@ func (OperationStarted) kind() eventKind     { return kindOperationStarted }
 func (OperationFinished) kind() eventKind    { return kindOperationFinished }
 func (ImageCreated) kind() eventKind         { return kindImageCreated }
 func (ImageResized) kind() eventKind         { return kindImageResized }
+func (ImageFilled) kind() eventKind          { return kindImageFilled }
 func (ImageRemoved) kind() eventKind         { return kindImageRemoved }
 func (ImageCloned) kind() eventKind          { return kindImageCloned }
 func (ImageRenamed) kind() eventKind         { return kindImageRenamed }
@@ -208,6 +217,10 @@ func (e ImageCreated) append(b []byte) []byte {
 	b = appendString(b, e.Name)
 	b = appendUint(b, e.Size)
 	return appendUint(b, e.ObjectSize)
+}
+
+func (e ImageFilled) append(b []byte) []byte {
+	return appendUint(appendUint(appendUint(b, uint64(e.Image)), e.Size), e.Parcel)
 }
 
 func (e ImageResized) append(b []byte) []byte {
@@ -345,6 +358,8 @@ func (r *reader) intentFields(k eventKind) Event {
 		return ImageCreated{r.image(), r.string(), r.uint(), r.uint()}
 	case kindImageResized:
 		return ImageResized{r.image(), r.uint()}
+	case kindImageFilled:
+		return ImageFilled{r.image(), r.uint(), r.uint()}
 	case kindImageRemoved:
 		return ImageRemoved{r.image()}
 	case kindImageCloned:

@@ -173,6 +173,7 @@ func sampleEvents() map[string]Event {
 		"snapshot_renamed":       SnapshotRenamed{Image: 3, Snapshot: 5, Name: "high noon"},
 		"snapshot_protected":     SnapshotProtected{Image: 3, Snapshot: 5},
 		"snapshot_unprotected":   SnapshotUnprotected{Image: 3, Snapshot: 5},
+		"image_filled":           ImageFilled{Image: 3, Size: 1 << 30, Parcel: 1<<63 + 5},
 		"snapshot_rolled_back":   SnapshotRolledBack{Image: 3, Snapshot: 1<<32 - 1},
 		"snapshot_limit_changed": SnapshotLimitChanged{Image: 3, Limit: 12},
 		"job_created":            JobCreated{JobCommit, 3, 4, 5, true, 1 << 20, OnErrorStop, 1 << 30, At(0x2007, 9)},

@@ -19,6 +19,7 @@ type catalogue struct {
 	core          *core
 	progress      *progress
 	layers        *layerStore
+	parcels       parcels
 	trash         *Trash
 	restorePoints *RestorePoints
 	schedules     schedules

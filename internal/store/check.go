@@ -51,6 +51,8 @@ func imageOfIntent(intent events.Event) (image events.ImageID, ok bool) {
 	switch e := intent.(type) {
 	case events.ImageResized:
 		return e.Image, true
+	case events.ImageFilled:
+		return e.Image, true
 	case events.ImageRemoved:
 		return e.Image, true
 	case events.ImageRenamed:

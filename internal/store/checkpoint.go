@@ -63,6 +63,7 @@ func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
 	}
 	st.files.removeFiles(snap.dropped)
+	st.catalogue.parcels.remove(snap.parcels)
 	return snap.commit.state.commit.mark, nil
 }
 
@@ -104,6 +105,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 		return nil, nil
 	}
 	snap := st.layers.gather() // first, because it may set metaDirty
+	snap.parcels = st.catalogue.takeSpentParcels()
 	c := &snap.commit
 	c.lostChecksums = st.lost.gather(st.integrity.lacksChecksums)
 	c.damage = st.integrity.gather()

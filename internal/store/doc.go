@@ -31,6 +31,7 @@
 //	DIR/layers/N.img.1  and so on: data beyond the filesystem's largest file size;
 //	                    see vfs.Large
 //	DIR/layers/N.sum    the layer's checksums, sparse: four bytes for each block
+//	DIR/parcel-…        the content of an image that is being filled past the journal
 //
 // A layer's record names its parent, its file, and how much of the parent shows through. The record of an image or
 // snapshot names its layer. Objects are keyed by the layer's file, so that one layer can replace another without
@@ -242,6 +243,12 @@
 // [Store.CloneSnapshot] shares the layers of one snapshot in the same way.
 // A copy that has dropped a restore point locally cannot follow a restore to it: [ErrNoRestorePoint].
 //
+// # Parcels
+//
+// A [Parcel] is a store of one layer, inside the store's folder. [events.ImageFilled] links its files as a closed layer,
+// and puts the image on top, like a rollback. A sealed parcel stays until a checkpoint shows that its image has content
+// or is gone, so replay always finds it. Open deletes the others. A copy without it fails at the entry: [ErrNoParcel].
+//
 // # Cuts
 //
 // A [Tracker] records in memory which blocks the entries change. A [Cut] takes that record between two steps, and shows
@@ -360,7 +367,7 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
-//	                recovery.go watch.go forkimage.go vault.go heldfiles.go cut.go
+//	                recovery.go watch.go forkimage.go vault.go heldfiles.go cut.go parcel.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go parentproofs.go

@@ -109,9 +109,14 @@ func (ls *layerStore) share(from *layer) (parent LayerID, err error) {
 	l := newLayerOf(record)
 	l.parent, ls.next = &layer{id: record.Parent}, max(ls.next, from.id+1)
 	ls.add(l)
+	return record.Parent, ls.shareContent(l, from)
+}
+
+// shareContent gives a new layer the files and the objects of another store's layer.
+func (ls *layerStore) shareContent(l, from *layer) error {
 	if from.used > 0 {
 		if err := ls.link(l, from); err != nil {
-			return 0, err
+			return err
 		}
 	}
 	from.objects.each(0, func(index uint64, o *object) bool {
@@ -124,7 +129,7 @@ func (ls *layerStore) share(from *layer) (parent LayerID, err error) {
 		}
 		return true
 	})
-	return record.Parent, nil
+	return nil
 }
 
 // link gives a new layer the files of another store's layer, by hard links.

@@ -249,6 +249,10 @@ func (cat *catalogue) changeImage(img *Image, intent events.Event, at stamp) err
 			return nil // a quarantined image keeps its size
 		}
 		return cat.resizeImage(img, e.Size, at)
+	case events.ImageFilled:
+		if err := cat.fillImage(img, e, at); err != nil {
+			return cat.core.fail(err) // or the image's new version would pass for the entry's effect
+		}
 	case events.ImageRemoved:
 		cat.removeImage(img, at, cat.trash.mayRetain(img) && !cat.trash.stopped)
 	case events.ImageRenamed:

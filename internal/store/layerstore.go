@@ -110,6 +110,8 @@ type checkpointData struct {
 	fresh   []string // markers of new files, to remove
 	dropped []*layer // to remove once committed
 	freed   []hole   // to punch once committed
+
+	parcels []events.ImageFilled // to remove once committed
 }
 
 // gather starts a checkpoint's data with the changed files and objects, and marks them as clean. applying is held.
@@ -441,18 +443,26 @@ func (f *layerFiles) addStray(name string) {
 	}
 }
 
-// Create implements [vfs.FS].
-func (f *layerFiles) Create(name string) (vfs.File, error) {
+// markFresh creates the marker of a file that is about to be created.
+func (f *layerFiles) markFresh(name string) error {
 	marker, err := f.FS.Create(name + freshSuffix)
 	if err == nil {
 		err = marker.Close()
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.fresh = append(f.fresh, name+freshSuffix)
-	f.mu.Unlock()
+	return nil
+}
+
+// Create implements [vfs.FS].
+func (f *layerFiles) Create(name string) (vfs.File, error) {
+	if err := f.markFresh(name); err != nil {
+		return nil, err
+	}
 	file, err := f.FS.Create(name)
 	if err == nil {
 		f.label(name)

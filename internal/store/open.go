@@ -165,6 +165,9 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 		err = st.files.cleanUp(st.layers.byID)
 	}
 	if err == nil {
+		err = st.catalogue.loadParcels()
+	}
+	if err == nil {
 		err = st.beginRecovery()
 	}
 	if err == nil {

@@ -66,7 +66,7 @@ func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	st.progress = &progress{core: st.core}
 	st.layers = &layerStore{core: st.core, files: st.files, bad: &damageRecord{}, byID: make(map[LayerID]*layer)}
 	st.catalogue = &catalogue{
-		core: st.core, progress: st.progress, layers: st.layers,
+		core: st.core, progress: st.progress, layers: st.layers, parcels: parcels{fs: fsys, dir: dir},
 		images: make(map[events.ImageID]*Image), names: make(map[string]*Image), snapshots: make(map[events.SnapshotID]*Snapshot),
 	}
 	st.trash = &Trash{core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, checkpoint: st.checkpoint}
@@ -441,6 +441,8 @@ func (st *Store) Check(intent events.Event) (before []events.Position, err error
 		err = st.files.checkLargest(e.Size)
 	case events.ImageResized:
 		err = st.files.checkLargest(e.Size)
+	case events.ImageFilled:
+		err = st.catalogue.checkParcel(e)
 	}
 	if err != nil {
 		return nil, err

@@ -37,6 +37,7 @@ func (od *openDirectory) features() host.Features {
 	return host.Features{
 		{Stage: host.Opened, Run: od.serveTrash},
 		od.res.scrubs.Lead(od.Copy, true),
+		od.parcels.Feature(),
 		{Stage: host.Recovered, Start: od.exports.start, Handlers: []rpc.Handler{api.SnapKeep.Handle(od.Dir.ID, od.exports.keep)}},
 		od.res.backups.Feature(od.Copy, od.backupPrimary(), od.backupOnlySchedules),
 		{Stage: host.Ready, Start: od.schedules.Start, Handlers: od.scheduleHandlers(), Describe: od.describeSchedules},

@@ -6,8 +6,11 @@ import (
 	"strings"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/fill"
+	"tidemark/internal/feature/parcel"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -20,8 +23,11 @@ const fillOperationsMax = ops.QueueMax / 8
 
 // newFiller connects a filler to the directory's operations, which must exist.
 func (od *openDirectory) newFiller() *fill.Filler {
+	parcels := parcel.Sender{Conn: od.res.deps.Bus.Conn(), Directory: od.Dir.ID, GaveUp: func(cause error) {
+		od.Dir.Log.Warn("an image is restored again, through the journal", "error", cause)
+	}}
 	return &fill.Filler{
-		Images: od.images, RemoveSnapshot: od.snapshots.Remove,
+		Images: od.images, RemoveSnapshot: od.snapshots.Remove, Bypass: parcels.Fill,
 		Operate: make(queueShare, fillOperationsMax).operate, Free: make(queueShare, 1).operate,
 		Find: func(ctx context.Context, image string) (*store.Image, error) {
 			if err := od.operations.AwaitSettled(ctx); err != nil {
@@ -33,6 +39,22 @@ func (od *openDirectory) newFiller() *fill.Filler {
 			return od.openToFill(ctx, image, image.Name(), false)
 		},
 	}
+}
+
+// newParcels connects the owner's part of parcels to the directory. It uses the operations only for requests.
+func (od *openDirectory) newParcels() *parcel.Owner {
+	return parcel.NewOwner(parcel.Config{
+		Copy: od.Copy, Synchronous: od.syncMirror.Enabled,
+		Masters: func() int {
+			now, _ := od.res.copies.cluster()
+			return now.masters
+		},
+		IsTemporary: func(name string) bool { return strings.HasSuffix(name, api.ImportSuffix) || repo.IsDraft(name) },
+		Operate: func(ctx context.Context, intend func() (events.Event, error), ended func()) error {
+			_, err := od.operations.Run(ctx, ops.Operation{Isolation: ops.Exclusive, Intend: intend, OnEnd: ended})
+			return err
+		},
+	})
 }
 
 // queueShare is a part of the queue of operations. It has an element for each operation under way.

@@ -584,6 +584,8 @@ func (s *localImages) Allow(intent events.Event) error {
 		needed = e.Images
 	case events.SnapshotRolledBack:
 		changed, needed = e.Image, []events.ImageID{e.Image}
+	case events.ImageFilled:
+		changed = e.Image
 	case events.ImageResized:
 		changed = e.Image
 	case events.ImageRemoved:

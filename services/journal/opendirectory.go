@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/fill"
 	"tidemark/internal/feature/history"
+	"tidemark/internal/feature/parcel"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -47,6 +48,7 @@ type openDirectory struct {
 	checks            *ops.Checks
 	syncMirror        *syncmirror.Tracker
 	history           *history.Manager
+	parcels           *parcel.Owner
 	roster            roster
 	claim             atomic.Pointer[events.TagClaimed] // this opening's latest claim; nil before the first
 	lastCommitRequest commitRequest                     // see takeCommitRequest
@@ -132,6 +134,7 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	})
 	od.end, od.front, od.limit = sync.OnceFunc(od.End), newFrontLog(od), newSizeLimit(od.Copy)
 	od.history = history.NewManager(od.Copy)
+	od.parcels = od.newParcels()
 	od.local = newLocalImages(od.Copy, od.res)
 	od.checks = ops.NewChecks(od.Copy, od.local, d.sessions)
 	return od, nil

@@ -501,3 +501,27 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 		t.Errorf("an image gets its own name in other characters: %v", err)
 	}
 }
+
+// The next opening admits followers before it finishes operations, and those lack the parcel.
+func TestUnfinishedFillFails(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	s, stop := start(t, at)
+	od, intent := acquire(t, s).opened, events.ImageFilled{Image: 1, Size: 4096, Parcel: 1}
+	parcel, err := od.Store.NewParcel(intent, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(od.images.Create(t.Context(), api.ImageCreateRequest{Image: "a", Size: 4096, ObjectSize: 1 << 20}), parcel.Seal()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := od.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: intent}}); err != nil {
+		t.Fatal(err)
+	}
+	stop()
+	s, _ = start(t, at)
+	begun, ended := lastOf(t, journalOf(t, at, acquire(t, s)))
+	if ended.Event != (events.OperationFinished{Started: begun.position, Failure: string(fault.Busy)}) {
+		t.Errorf("%+v ended by %+v", begun, ended)
+	}
+}

@@ -92,10 +92,10 @@ func hosting(site, service string) Grant {
 	}
 }
 
-// cloning returns the grant that the journal service needs to open a clone for the first time, and to copy a snapshot
-// of another directory.
+// cloning returns the grant that the journal service needs to open a clone for the first time, to copy a snapshot of
+// another directory, and to send parcels.
 func cloning() Grant {
-	return Grant{Publish: []string{api.PastClone.Subject(), api.ContentMap.Subject(), api.ContentRead.Subject()}}
+	return Grant{Publish: []string{api.PastClone.Subject(), api.ContentMap.Subject(), api.ContentRead.Subject(), api.HostSubject("*", api.ParcelRequests)}}
 }
 
 // copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
@@ -205,11 +205,11 @@ func Gateway(string) Grant {
 	}
 }
 
-// Driver returns the grant of a volume driver: that of a gateway, and the requests that package volume sends. It reads no
-// stream, and changes no pool, peer, key or role.
+// Driver returns the grant of a volume driver: that of a gateway, and the requests that package volume and an import
+// send. It reads no stream, and changes no pool, peer, key or role.
 func Driver(site string) Grant {
 	volumes := Grant{Publish: append(requestsOf(api.Driver), api.ReportSubjects(events.ServiceJournal))} // reports tell the free space
-	return Join(RoleDriver, Gateway(site), volumes)
+	return Join(RoleDriver, Gateway(site), volumes, Grant{Publish: []string{api.HostSubject("*", api.ParcelData)}})
 }
 
 // Drill returns the grant for the drills of recovery plans: that of a monitor, and the requests that their services

@@ -2,7 +2,7 @@
 // serves the requests about repositories, and a [Runner] runs the backups and restores of one directory as jobs.
 //
 // A backup reads a snapshot of the whole directory from the node's copy. It holds no lock while it waits for a
-// repository, so a slow one delays nothing else. A restore writes as a client would, so it is logged and mirrored.
+// repository, so a slow one delays nothing else. A restore writes as a client would, or sends parcels: see package fill.
 // The record of jobs also has those that copy a snapshot into a clone: see [Runner.Jobs].
 //
 // # Schedules

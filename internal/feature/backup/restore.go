@@ -154,11 +154,19 @@ func (r *restoration) plan(ctx context.Context, b repo.Backup, only string) erro
 // describe returns how to make an image of the backup.
 func (r *restoration) describe(image repo.Image) fill.Image {
 	ofLaterRelease := func(feature string) bool { return !slices.Contains(events.Features(), feature) }
+	var counted uint64 // by an attempt that has failed
 	return fill.Image{
 		Names: image.Names, Size: image.Size, ObjectSize: image.ObjectSize, Metadata: image.Metadata,
-		Features:  slices.DeleteFunc(slices.Clone(image.Features), ofLaterRelease),
-		Temporary: func(string) string { return temporaryName(r.id, image) },
+		Features:   slices.DeleteFunc(slices.Clone(image.Features), ofLaterRelease),
+		Temporary:  func(string) string { return temporaryName(r.id, image) },
+		Repeatable: !r.salvage, // which would list its losses twice
 		Write: func(ctx context.Context, to nbd.Device) error {
+			r.meter.Expect(counted)
+			before, _ := r.meter.Progress()
+			defer func() {
+				after, _ := r.meter.Progress()
+				counted = after - before
+			}()
 			return r.read(ctx, image, func(ctx context.Context, p []byte, offset uint64) error { return fill.WriteSparse(ctx, to, p, offset) })
 		},
 	}

@@ -1,5 +1,5 @@
 // Package fill makes new images from content that is kept elsewhere: in a snapshot, a backup or a trash. It writes as a
-// client would, so the images are logged and mirrored.
+// client would, so the images are logged and mirrored. Only in a new directory may their content bypass the journal.
 //
 //	create under a temporary name ──► set the metadata ──► write, make safe ──► enable the features ──► name
 //
@@ -30,6 +30,8 @@ type Image struct {
 	Features         []string
 	// Write writes the content to the empty image.
 	Write func(ctx context.Context, to nbd.Device) error
+	// Repeatable is set if Write may be called again after a failure, so that [Filler].Bypass can be tried.
+	Repeatable bool
 	// Receipt returns metadata to set once the content is safe. It may be nil.
 	Receipt func(uuid string) (key, value string)
 	// Written is the UUID of an image that an earlier run has left with its whole content, or is empty.
@@ -54,6 +56,8 @@ type Filler struct {
 	Find func(ctx context.Context, image string) (*store.Image, error)
 	// Open opens an image for writing. Closing it makes the writes safe.
 	Open func(context.Context, *store.Image) (nbd.Device, error)
+	// Bypass tries to fill an image past the journal, and reports whether it has. It may be nil.
+	Bypass func(ctx context.Context, image string, write func(context.Context, nbd.Device) error) (done bool, _ error)
 	// Free admits removals, and Operate all other operations, which may be waiting for the space that a removal frees.
 	Operate, Free Gate
 }
@@ -144,6 +148,20 @@ func (f *Filler) write(ctx context.Context, d *draft) error {
 	if d.Written != "" {
 		return nil
 	}
+	if err := cmp.Or(f.writeContent(ctx, d), ctx.Err()); err != nil || d.Receipt == nil {
+		return err
+	}
+	key, value := d.Receipt(d.uuid)
+	return operate(ctx, f.Operate, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value})
+}
+
+// writeContent returns when the content is safe.
+func (f *Filler) writeContent(ctx context.Context, d *draft) error {
+	if d.Repeatable && f.Bypass != nil {
+		if done, err := f.Bypass(ctx, d.uuid, d.Write); done || err != nil {
+			return err
+		}
+	}
 	image, err := f.Find(ctx, d.uuid)
 	if err != nil {
 		return err
@@ -154,11 +172,7 @@ func (f *Filler) write(ctx context.Context, d *draft) error {
 	}
 	err = d.Write(ctx, device)
 	closeErr := device.Close(ctx)
-	if err = cmp.Or(err, closeErr, ctx.Err()); err != nil || d.Receipt == nil {
-		return err
-	}
-	key, value := d.Receipt(d.uuid)
-	return operate(ctx, f.Operate, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value})
+	return cmp.Or(err, closeErr)
 }
 
 func (f *Filler) enableFeatures(ctx context.Context, d *draft) error {

@@ -10,7 +10,9 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/feature/parcel"
 	"tidemark/internal/gateway"
+	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/services/journal"
@@ -202,6 +204,7 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	if err != nil {
 		return err
 	}
+	i.bar.Update(length, length)
 	if i.format == "" {
 		if err := i.source.CheckRaw(i.name.String()); err != nil { // only now is the end of a pipe known
 			return err
@@ -232,6 +235,29 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 
 // fill writes the disk to the image, and returns its length when all of it is safe.
 func (i *importer) fill(ctx context.Context) (length uint64, err error) {
+	if i.source.Size() == 0 { // a pipe could not be read again
+		return i.fillThroughJournal(ctx)
+	}
+	site, err := i.Site.Connect()
+	if err != nil {
+		return 0, err
+	}
+	sender := parcel.Sender{Conn: site.Conn(), Directory: i.directory.ID, GaveUp: func(cause error) {
+		i.bar.End()
+		i.Console.Warn(fmt.Sprintf("the import begins again, through the journal: %v", cause))
+		i.bar.Begin("importing " + i.name.String())
+	}}
+	done, err := sender.Fill(ctx, reference(i.image), func(ctx context.Context, to nbd.Device) (err error) {
+		length, err = i.copy(ctx, to)
+		return err
+	})
+	if done || err != nil {
+		return length, err
+	}
+	return i.fillThroughJournal(ctx)
+}
+
+func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err error) {
 	image, err := i.link.Open(ctx, reference(i.image), "", false)
 	if err != nil {
 		return 0, err
@@ -255,15 +281,14 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 		image.Abandon()
 		return 0, err
 	}
-	i.bar.Update(length, length)
 	return length, nil
 }
 
 // copy starts the writes of the whole disk, and returns its length.
-func (i *importer) copy(ctx context.Context, u *upload) (uint64, error) {
+func (i *importer) copy(ctx context.Context, to nbd.Device) (uint64, error) {
 	if i.conversion != nil {
-		u.advanced = func(at uint64) { i.bar.Update(at, i.conversion.Size()) }
-		return i.conversion.Size(), i.conversion.Copy(ctx, u)
+		advanced := func(at uint64) { i.bar.Update(at, i.conversion.Size()) }
+		return i.conversion.Size(), i.conversion.Copy(ctx, &watched{Device: to, advanced: advanced})
 	}
 	advanced := i.bar.Count
 	if size := i.source.Size(); size > 0 {
@@ -275,7 +300,7 @@ func (i *importer) copy(ctx context.Context, u *upload) (uint64, error) {
 				return err
 			}
 		}
-		u.Write(ctx, p, off, false, func(error) {})
+		to.Write(ctx, p, off, false, func(error) {})
 		return ctx.Err()
 	}, advanced)
 }

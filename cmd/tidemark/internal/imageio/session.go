@@ -11,6 +11,8 @@
 // image, both stay. An absent client of that name is what entitles the next import of NAME to remove NAME.importing.
 // If only a snapshot prevents the rename, the complete image stays without the client.
 //
+// Before it writes a file through the journal, it tries to send it as a parcel, which a new directory accepts.
+//
 // # Export
 //
 // An export sends requests for which the host keeps no state. It reads a snapshot, which it takes if the image can be

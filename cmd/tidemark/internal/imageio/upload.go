@@ -6,6 +6,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"tidemark/internal/gateway"
+	"tidemark/internal/nbd"
 )
 
 const (
@@ -21,9 +22,6 @@ type upload struct {
 	*gateway.Image
 	budget *semaphore.Weighted
 	fail   context.CancelCauseFunc
-	// advanced, if set, is told the end of each write that reaches further than all before it.
-	advanced func(uint64)
-	furthest uint64
 }
 
 func newUpload(image *gateway.Image, fail context.CancelCauseFunc) *upload {
@@ -45,10 +43,6 @@ func (u *upload) Write(ctx context.Context, p []byte, off uint64, fua bool, done
 		u.budget.Release(weight)
 		done(err)
 	})
-	if end := off + uint64(len(p)); end > u.furthest && u.advanced != nil {
-		u.furthest = end
-		u.advanced(end)
-	}
 }
 
 // finish waits until all writes are answered, and then until they are safe.
@@ -57,4 +51,20 @@ func (u *upload) finish(ctx context.Context) error {
 		return err
 	}
 	return u.Await(ctx, u.Flush)
+}
+
+// watched is a device that tells advanced the end of each write that reaches further than all before it.
+type watched struct {
+	nbd.Device
+	advanced func(uint64)
+	furthest uint64
+}
+
+// Write implements [nbd.Device].
+func (w *watched) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	w.Device.Write(ctx, p, off, fua, done)
+	if end := off + uint64(len(p)); end > w.furthest {
+		w.furthest = end
+		w.advanced(end)
+	}
 }

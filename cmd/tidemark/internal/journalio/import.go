@@ -320,6 +320,8 @@ func importsOf(number int, l journaltext.Line, event events.Event) ([]importLine
 		return nil, nil
 	case events.JobBecameReady:
 		return nil, notImportable("an active commit became ready")
+	case events.ImageFilled:
+		return nil, notImportable("an image was filled past the journal")
 	case events.ImageRestored:
 		return nil, notImportable("an image was restored")
 	case events.JobDecided:

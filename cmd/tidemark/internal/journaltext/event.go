@@ -31,6 +31,7 @@ func intents() []events.Event {
 	return []events.Event{
 		events.ImageCreated{},
 		events.ImageResized{},
+		events.ImageFilled{},
 		events.ImageRemoved{},
 		events.ImageCloned{},
 		events.ImageRenamed{},

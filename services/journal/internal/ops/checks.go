@@ -113,7 +113,7 @@ func (c *Checks) checkClonable(e events.ImageCloned) error {
 }
 
 // NotInUse refuses an operation that would take data away from a client: the removal of an open image or snapshot, the
-// rollback of an image that is open for writing, or the shrinking of an image that a gateway has open.
+// rollback or filling of an image that is open for writing, or the shrinking of one that a gateway has open.
 func (c *Checks) NotInUse(intent events.Event) error {
 	uses := func(k SessionKey) bool {
 		switch e := intent.(type) {
@@ -121,6 +121,8 @@ func (c *Checks) NotInUse(intent events.Event) error {
 			return k.Image == e.Image && k.Snapshot == 0
 		case events.SnapshotRemoved:
 			return k.Snapshot == e.Snapshot // a pivot may have moved it to another image
+		case events.ImageFilled:
+			return k.Writes(e.Image)
 		case events.SnapshotRolledBack:
 			return k.Writes(e.Image)
 		}

@@ -447,6 +447,10 @@ func (r *Runner) Recover(ctx context.Context) error {
 
 // recoverOne journals an unfinished operation's finish, or else its failure. It retries while the log is full.
 func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
+	if _, fills := intent.(events.ImageFilled); fills {
+		r.logFailure(started, fault.New(fault.Busy, "a follower without the parcel may have joined"))
+		return ctx.Err()
+	}
 	var version events.Position
 	for _, c := range r.copy.Store.Clients().All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {

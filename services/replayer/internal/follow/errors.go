@@ -52,7 +52,8 @@ func MustStartOver(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
 	return errors.Is(err, ErrStartOver) || errors.Is(err, store.ErrSyncDiverged) || errors.Is(err, ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
-		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, applier.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
+		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, store.ErrNoParcel) || errors.Is(err, applier.ErrDiverged) ||
+		errors.As(err, &diverged) || errors.As(err, &mismatch)
 }
 
 // IsBroken reports whether a copy has failed in a way that reopening does not fix.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/feature/parcel"
 	"tidemark/internal/host"
 )
 
@@ -12,6 +13,7 @@ import (
 func (sb *Standby) features(own *host.Copy) host.Features {
 	return host.Features{
 		sb.Dir.Scrubs.Follow(own),
+		parcel.NewReceiver(own).Feature(),
 		{Stage: host.Recovered, Run: host.Task(func(ctx context.Context) { sb.runTrash(ctx, own) })},
 	}
 }

@@ -1,0 +1,145 @@
+package parcel
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
+	"tidemark/internal/host/source"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+// peerDelay is how long after a parcel's last step other sites still wait. It spans the gap between two images.
+const peerDelay = 5 * keepInterval
+
+// Config connects an [Owner] to one opening of a primary.
+type Config struct {
+	Copy *host.Copy
+	// Masters returns how many the directory is to have, and Synchronous whether its flushes wait for another site.
+	Masters     func() int
+	Synchronous func() bool
+	// IsTemporary reports whether a name is that of an image which is being imported or restored.
+	IsTemporary func(name string) bool
+	// Operate runs an operation that excludes writes. It calls ended when that is applied or has failed.
+	Operate func(ctx context.Context, intend func() (events.Event, error), ended func()) error
+}
+
+// Owner decides whether an image may be filled by a parcel, and commits it. It ensures that each follower of the journal
+// either has the parcel, or begins its first sync after the entry.
+type Owner struct {
+	cfg      Config
+	receiver *Receiver
+
+	mu         sync.Mutex // held while a follower registers
+	committing bool
+}
+
+// NewOwner returns the owner's part for a copy.
+func NewOwner(cfg Config) *Owner { return &Owner{cfg: cfg, receiver: NewReceiver(cfg.Copy)} }
+
+// Feature returns the owner's part, with its receiver, as a feature of its copy.
+func (o *Owner) Feature() host.Feature {
+	f, id := o.receiver.Feature(), o.cfg.Copy.Dir.ID
+	f.Handlers = append(f.Handlers, api.ParcelBegin.Handle(id, o.begin), api.ParcelCommit.Handle(id, o.commit))
+	return f
+}
+
+// isUnused reports whether all images have only temporary names.
+func (o *Owner) isUnused() bool {
+	return !slices.ContainsFunc(o.cfg.Copy.Store.Images(), func(i store.ImageInfo) bool { return len(i.Names) > 1 || !o.cfg.IsTemporary(i.Name) })
+}
+
+func errJournal(why string) error {
+	return fault.New(fault.Busy, "the directory needs its journal: %s", why)
+}
+
+// standbys returns the nodes of all other copies, or an error if anything else would need the content in the journal.
+func (o *Owner) standbys() (nodes []string, _ error) {
+	dir := o.cfg.Copy.Dir
+	site := dir.Service.Node.Site
+	for _, f := range dir.Service.Followers.Others(dir.ID) {
+		if f.Site != site.UUID {
+			return nil, errJournal("another site follows it")
+		}
+		nodes = append(nodes, strings.TrimPrefix(f.Client, followers.Name(site.Name, "")))
+	}
+	switch masters := o.cfg.Masters(); {
+	case masters < 2 || 1+len(nodes) < masters:
+		return nil, errJournal("it has too few copies")
+	case o.cfg.Synchronous():
+		return nil, errJournal("it is mirrored synchronously")
+	case host.UsesJobEntries(o.cfg.Copy.Store):
+		return nil, errJournal("it keeps a history or has a job")
+	}
+	return nodes, dir.RequireRevision(events.RevisionParcels, "parcels")
+}
+
+// begin answers [api.ParcelBegin]. It changes nothing.
+func (o *Owner) begin(_ context.Context, r api.ImageRequest) (plan api.ParcelPlan, err error) {
+	image, ok := o.cfg.Copy.Store.Lookup(r.Image)
+	switch {
+	case !ok:
+		return plan, fault.New(fault.NotFound, "there is no image %.300q", r.Image)
+	case !o.isUnused():
+		return plan, errJournal("it has finished images")
+	}
+	plan.Parcel = api.Parcel{ID: rand.Uint64(), Image: image.ID(), Size: image.Size(), ObjectSize: image.ObjectSize()}
+	plan.Standbys, err = o.standbys()
+	return plan, err
+}
+
+// commit answers [api.ParcelCommit]. It relies on what the copies answer, and not on the sender.
+func (o *Owner) commit(ctx context.Context, p api.Parcel) (none api.Nothing, _ error) {
+	if image, ok := o.cfg.Copy.Store.Image(p.Image); !ok || image.ObjectSize() != p.ObjectSize {
+		return none, fault.New(fault.NotFound, "there is no image for the parcel")
+	}
+	dir := o.cfg.Copy.Dir
+	sealed, err := o.standbys()
+	if err != nil {
+		return none, err
+	}
+	if err := stepAll(ctx, dir.Service.Bus.Conn(), dir.ID, api.ParcelPlan{Parcel: p, Standbys: sealed}, api.ParcelSeal); err != nil {
+		return none, err
+	}
+	return none, o.cfg.Operate(ctx, func() (events.Event, error) {
+		o.setCommitting(true)
+		if now, err := o.standbys(); err != nil || !slices.Equal(now, sealed) {
+			return nil, cmp.Or(err, errJournal("its copies have changed"))
+		}
+		return p.Entry(), nil
+	}, func() { o.setCommitting(false) })
+}
+
+func (o *Owner) setCommitting(to bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.committing = to
+}
+
+// Guard returns f with a Register that refuses all followers during a commit. It also refuses other sites while parcels
+// arrive, as long as the directory has nothing else to protect.
+func (o *Owner) Guard(f source.Followers) source.Followers { return guard{f, o} }
+
+type guard struct {
+	source.Followers
+	owner *Owner
+}
+
+// Register implements [source.Followers].
+func (g guard) Register(ctx context.Context, f events.PositionCommitted) error {
+	o, dir := g.owner, g.owner.cfg.Copy.Dir
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.committing || f.Site != dir.Service.Node.Site.UUID && o.receiver.silence() < peerDelay && o.isUnused() {
+		return fault.New(fault.NotReady, "the first images of %s are being imported or restored: it can be copied when one is whole", dir.Name)
+	}
+	return g.Followers.Register(ctx, f)
+}

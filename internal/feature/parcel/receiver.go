@@ -1,0 +1,173 @@
+package parcel
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+// openMax bounds the parcels that a copy receives at a time, and so its memory.
+const openMax = 16
+
+// Receiver receives parcels during one opening of a copy. It has a goroutine for each.
+type Receiver struct {
+	copy    *host.Copy
+	closed  chan struct{}
+	running sync.WaitGroup
+
+	mu    sync.Mutex
+	open  map[uint64]*delivery // by the parcel's ID; nil once it is closed
+	heard time.Time            // when the last step arrived
+}
+
+// NewReceiver returns the receiver of a copy.
+func NewReceiver(c *host.Copy) *Receiver {
+	return &Receiver{copy: c, closed: make(chan struct{}), open: map[uint64]*delivery{}}
+}
+
+// Feature returns the receiver as a feature of its copy.
+func (r *Receiver) Feature() host.Feature {
+	return host.Feature{
+		Stage: host.Recovered, Start: func(context.Context) func() { return r.close },
+		Handlers: []rpc.Handler{api.ParcelStep.Handle(r.copy.Dir.ID, r.step)},
+	}
+}
+
+// close drops the parcels that are not sealed.
+func (r *Receiver) close() {
+	r.mu.Lock()
+	r.open = nil
+	r.mu.Unlock()
+	close(r.closed)
+	r.running.Wait()
+}
+
+// silence returns the time since the last step of any parcel.
+func (r *Receiver) silence() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return time.Since(r.heard)
+}
+
+// delivery is the receiving of one parcel.
+type delivery struct {
+	steps chan api.ParcelStepRequest
+	ended chan struct{}
+	// Valid once it has ended.
+	sealed bool
+	err    error
+}
+
+func errGone() error {
+	return fault.New(fault.NotFound, "a copy was closed, or has given up what it had received")
+}
+
+// step answers [api.ParcelStep].
+func (r *Receiver) step(_ context.Context, request api.ParcelStepRequest) (none api.Nothing, _ error) {
+	d := r.find(request)
+	if d == nil {
+		return none, errGone()
+	}
+	select {
+	case d.steps <- request:
+		if request.Step == api.ParcelOpen || request.Step == api.ParcelKeep {
+			return none, nil
+		}
+		<-d.ended
+	case <-d.ended:
+	}
+	if d.err == nil && !d.sealed && request.Step != api.ParcelDrop {
+		return none, errGone()
+	}
+	return none, d.err
+}
+
+// find returns the delivery that a request is about or opens, or nil.
+func (r *Receiver) find(request api.ParcelStepRequest) *delivery {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.heard = time.Now()
+	if d := r.open[request.ID]; d != nil || request.Step != api.ParcelOpen {
+		return d
+	}
+	if r.open == nil || len(r.open) >= openMax || request.Messages > 0 {
+		return nil
+	}
+	d := &delivery{steps: make(chan api.ParcelStepRequest), ended: make(chan struct{})}
+	r.open[request.ID] = d
+	r.running.Go(func() {
+		d.sealed, d.err = r.receive(request.Parcel, d.steps)
+		close(d.ended)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.open, request.ID)
+	})
+	return d
+}
+
+// receive stores a parcel, until a step or the first error ends that. It takes no step before it has subscribed.
+func (r *Receiver) receive(p api.Parcel, steps <-chan api.ParcelStepRequest) (sealed bool, err error) {
+	parcel, err := r.copy.Store.NewParcel(p.Entry(), p.ObjectSize)
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, parcel.Close()) }()
+	messages := make(chan *nats.Msg, owedMax+1)
+	sub, err := r.copy.Dir.Service.Bus.Conn().ChanSubscribe(p.Subject(r.copy.Dir.ID), messages)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
+	check := time.NewTicker(keepInterval)
+	defer check.Stop()
+	for heard := time.Now(); err == nil && time.Since(heard) < senderTimeout; {
+		select {
+		case m := <-messages:
+			err = r.write(parcel, m, p.Messages)
+			p.Messages++
+		case request := <-steps:
+			switch heard = time.Now(); {
+			case request.Step == api.ParcelOpen, request.Step == api.ParcelKeep:
+			case request.Step != api.ParcelSeal:
+				return false, nil
+			case request.Parcel != p:
+				return false, errMessage(p.Messages)
+			default:
+				return true, parcel.Seal()
+			}
+		case <-check.C:
+			err = parcel.CheckWanted()
+		case <-r.closed:
+			return false, nil
+		}
+	}
+	return false, err
+}
+
+// write stores and answers a message, as background work.
+func (r *Receiver) write(parcel *store.Parcel, m *nats.Msg, number uint64) error {
+	s := r.copy.Dir.Service
+	err := s.Space.FitsBackground(uint64(len(m.Data)))
+	if err == nil {
+		s.Space.Wrote(len(m.Data))
+		err = eachWrite(m.Data, number, parcel.Write)
+	}
+	var answer []byte
+	if err != nil {
+		answer = fmt.Appendf(nil, "node %s: %v", s.Node.Name, err)
+	}
+	if rpc.Answerable(m.Reply) {
+		_ = m.Respond(answer) // the sender gives up without it
+	}
+	return err
+}

@@ -1,0 +1,173 @@
+package parcel
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// A message is sent once it has messageBytes, and a write is cut into pieces of pieceBytes. Their sum fits the limit of
+	// any NATS server.
+	messageBytes, pieceBytes = 256 << 10, 256 << 10
+	// owedMax bounds the answers that all copies together owe, and so the messages that wait at the slowest.
+	owedMax = 24
+	// beginTimeout bounds the requests before the first data. Little is lost by giving up then.
+	beginTimeout = 5 * time.Second
+	// dropTimeout bounds the cleanup, which the copies also do by themselves.
+	dropTimeout = time.Second
+)
+
+// Sender sends parcels to the copies of a directory.
+type Sender struct {
+	Conn      *nats.Conn
+	Directory events.DirectoryID
+	// GaveUp is told why a parcel has failed after it had begun.
+	GaveUp func(cause error)
+}
+
+// Fill tries to give an empty image the content that write writes. Without done and without an error, the caller has to
+// write the same content through the journal. An error is that of ctx, or one of write's own.
+func (s Sender) Fill(ctx context.Context, image string, write func(context.Context, nbd.Device) error) (done bool, err error) {
+	beginning, cancel := context.WithTimeout(ctx, beginTimeout)
+	defer cancel()
+	plan, err := api.ParcelBegin.Call(beginning, api.ToHost(s.Conn, s.Directory), api.ImageRequest{Image: image})
+	if err != nil {
+		return false, ctx.Err()
+	}
+	if s.step(beginning, plan, api.ParcelOpen) == nil {
+		if done, err = s.send(ctx, plan, write); done {
+			return true, nil
+		}
+	}
+	dropping, cancel := context.WithTimeout(context.WithoutCancel(ctx), dropTimeout)
+	defer cancel()
+	_ = s.step(dropping, plan, api.ParcelDrop) // see dropTimeout
+	if ctx.Err() != nil {
+		return false, ctx.Err()
+	}
+	return false, err
+}
+
+func (s Sender) step(ctx context.Context, plan api.ParcelPlan, step api.ParcelVerb) error {
+	return stepAll(ctx, s.Conn, s.Directory, plan, step)
+}
+
+// send is [Sender.Fill] for a parcel that all copies have opened.
+func (s Sender) send(ctx context.Context, plan api.ParcelPlan, write func(context.Context, nbd.Device) error) (done bool, _ error) {
+	answers, err := s.Conn.SubscribeSync(s.Conn.NewInbox())
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = answers.Unsubscribe() }() // fails only with the connection
+	var keeping sync.WaitGroup
+	defer keeping.Wait()
+	sending, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	keeping.Go(func() {
+		for range wait.Every(sending, keepInterval) {
+			if err := s.step(sending, plan, api.ParcelKeep); err != nil {
+				fail(err)
+			}
+		}
+	})
+	d := &device{Sender: s, ctx: sending, fail: fail, plan: plan, answers: answers, message: make([]byte, messageHeadBytes)}
+	switch err = write(sending, d); {
+	case sending.Err() != nil:
+		err = context.Cause(sending)
+	case err != nil:
+		return false, err
+	default:
+		err = d.commit(ctx)
+	}
+	if err != nil && ctx.Err() == nil {
+		s.GaveUp(err)
+	}
+	return err == nil, nil
+}
+
+// device is a parcel as an [nbd.Device] that can only be written. It answers at once, and only the commit makes anything
+// durable.
+type device struct {
+	Sender
+	ctx     context.Context //nolint:containedctx // ends with the parcel's first failure, in whichever write
+	fail    context.CancelCauseFunc
+	answers *nats.Subscription
+
+	mu      sync.Mutex
+	plan    api.ParcelPlan
+	message []byte // the next
+	owed    int    // answers
+}
+
+// Write implements [nbd.Device]. It blocks while the copies are behind.
+func (d *device) Write(_ context.Context, p []byte, off uint64, _ bool, done func(error)) {
+	d.mu.Lock()
+	for len(p) > 0 && d.ctx.Err() == nil {
+		n := min(len(p), pieceBytes)
+		d.message = appendWrite(d.message, p[:n], off)
+		if p, off = p[n:], off+uint64(n); len(d.message) >= messageBytes {
+			d.publish(owedMax)
+		}
+	}
+	d.mu.Unlock()
+	done(context.Cause(d.ctx))
+}
+
+// publish sends the next message, and waits until at most owed answers are missing. An error fails the parcel.
+func (d *device) publish(owed int) {
+	finishMessage(d.message, d.plan.Messages)
+	err := d.Conn.PublishRequest(d.plan.Subject(d.Directory), d.answers.Subject, d.message)
+	d.message, d.owed = d.message[:messageHeadBytes], d.owed+1+len(d.plan.Standbys)
+	d.plan.Messages++
+	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout)
+	defer cancel()
+	for ; err == nil && d.owed > owed; d.owed-- {
+		var answer *nats.Msg
+		if answer, err = d.answers.NextMsgWithContext(ctx); err == nil && len(answer.Data) > 0 {
+			err = fmt.Errorf("%.500s", answer.Data)
+		}
+	}
+	if err != nil {
+		d.fail(err)
+	}
+}
+
+// commit sends the rest, and has the owner commit the parcel. No write may be under way.
+func (d *device) commit(ctx context.Context) error {
+	if d.publish(0); d.ctx.Err() != nil {
+		return context.Cause(d.ctx)
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	return api.ParcelCommit.Do(ctx, api.ToHost(d.Conn, d.Directory), d.plan.Parcel)
+}
+
+// unsupported fails the parcel, so that a writer which needs more than writes gets the journal.
+func (d *device) unsupported() error {
+	d.fail(errors.ErrUnsupported)
+	return errors.ErrUnsupported
+}
+
+// The rest of [nbd.Device].
+
+func (d *device) Info() nbd.Info                                              { return nbd.Info{Size: d.plan.Size} }
+func (d *device) Flush(_ context.Context, done func(error))                   { done(nil) }
+func (d *device) Zero(_ context.Context, _ nbd.ZeroRequest, done func(error)) { done(d.unsupported()) }
+func (d *device) ReadAt(context.Context, []byte, uint64) error                { return d.unsupported() }
+func (d *device) Bitmaps(context.Context) []nbd.Bitmap                        { return nil }
+func (d *device) Ended() <-chan struct{}                                      { return d.ctx.Done() }
+func (d *device) Close(context.Context) error                                 { return nil }
+
+func (d *device) Extents(context.Context, uint64, uint64) ([]nbd.Extent, error) {
+	return nil, d.unsupported()
+}
