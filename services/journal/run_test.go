@@ -205,6 +205,20 @@ func TestRunStandsByItself(t *testing.T) {
 	}
 }
 
+// Each message costs a replicated journal two syncs in a row.
+func TestLargeWriteFillsItsMessages(t *testing.T) {
+	t.Parallel()
+	s, _ := start(t, sitetest.Start(t, "east"))
+	d := acquire(t, s)
+	create(t, d, "disk0", 8<<20)
+	dev := open(t, s, "vms/prod/disk0")
+	before := d.opened.Applier.LastSequence()
+	write(t, dev, pattern(1, 4*events.BatchBytesMax), 0, false)
+	if n := d.opened.Applier.LastSequence() - before; n != 4 {
+		t.Errorf("the data of 4 batches took %d messages", n)
+	}
+}
+
 // The largest request that a client may send fits, however it is divided: what its
 // messages take in memory is bounded too.
 func TestLargestWrite(t *testing.T) {
@@ -249,7 +263,7 @@ func TestLargeWriteAfterABrokenOne(t *testing.T) {
 	d.opened.writer.SetFullTimeout(0)
 	dev := open(t, s, "vms/prod/disk0")
 	large := pattern(1, largestRequest)
-	cut.arm(int64(len(large) / events.PayloadMax))
+	cut.arm(int64(len(large) / events.BatchBytesMax))
 	if err := <-later(t, dev, large, 0, false); fault.CodeOf(err) != fault.NoSpace {
 		t.Fatalf("write to a full log: %v", err)
 	}

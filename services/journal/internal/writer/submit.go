@@ -207,13 +207,17 @@ func (w *Writer) Removed(image *store.Image) bool {
 	return !ok || now != image
 }
 
+// messageBytesMax bounds a message of several entries. The entry that fills a batch may exceed Settings.FlushBytes, or
+// else two full entries would never share a message. The rest of [events.MessageBytesMax] is left for NATS' headers.
+const messageBytesMax = events.MessageBytesMax - 64<<10
+
 // place appends an entry to the open batch, and returns the batch. The caller holds w.mu, and has called prepareTag.
 func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
 	var open *openBatch
 	if n := len(w.queue); n > 0 && !w.cut {
 		open = w.queue[n-1]
 	}
-	if open == nil || open.builder.Size()+size > events.BatchBytesMax || open.builder.Size() >= w.settings.FlushBytes {
+	if open == nil || open.builder.Size()+size > messageBytesMax || open.builder.Size() >= w.settings.FlushBytes {
 		open = &openBatch{tag: w.tag, builder: events.NewBatchBuilder(w.buffers.get(batchOverhead + size))}
 		if w.settings.FlushAge > 0 {
 			open.opened = w.now()
