@@ -22,6 +22,7 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 const (
@@ -67,6 +68,8 @@ func (s *syncer) Trimmed(ctx context.Context, stream string) error {
 	}
 	return s.server.Trimmed(ctx, stream)
 }
+
+func (s *syncer) Reader(stream string) *jsfile.Reader { return s.server.Reader(stream) }
 
 func (s *syncer) fail(err error) { s.err.Store(&err) }
 

@@ -19,7 +19,7 @@ const trimStep = 16 << 20
 const trimStepUrgent = 1 << 20
 
 // trimmer drops the oldest messages of the log. The messages themselves are the only index, so it finds the cut by
-// bisection between the nearest landmarks.
+// bisection between the nearest landmarks. Where it can, it cuts at the start of a block file, which needs no search.
 type trimmer struct {
 	log     *bus.Log
 	below   func() events.Position
@@ -71,14 +71,24 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	if hasHistory {
 		return t.trimHistory(ctx, state, unneeded)
 	}
+	if step == trimStep && first > state.First { // a landmark is near the cut, and no writer needs the last megabytes
+		if seq, ends, ok := t.log.FirstOfBlock(first); ok && seq > state.First && unneeded(seq, ends) {
+			return t.cut(ctx, seq, ends.Bytes)
+		}
+	}
 	cut, err := t.search(ctx, first, end, nearEnd, unneeded)
 	if err != nil || cut.previous.Bytes < t.bytes+step {
 		return err
 	}
-	if err := t.log.Trim(ctx, cut.seq); err != nil {
+	return t.cut(ctx, cut.seq, cut.previous.Bytes)
+}
+
+// cut trims a log without history below a sequence, at which the history has about the given bytes.
+func (t *trimmer) cut(ctx context.Context, below, bytes uint64) error {
+	if err := t.log.Trim(ctx, below); err != nil {
 		return err
 	}
-	t.bytes = cut.previous.Bytes
+	t.bytes = bytes
 	return t.log.Keep(ctx, 0, 0) // release any space still granted for history
 }
 

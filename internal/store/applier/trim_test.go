@@ -47,9 +47,13 @@ func TestTrim(t *testing.T) {
 		t.Fatalf("the client that holds the log is not heeded: %+v", st)
 	}
 	half := marks[end/2]
+	block, _, _ := r.log.FirstOfBlock(end / 2)
 	follower(half.Position, events.ClientConnected)
 	sitetest.Eventually(t, "trimmed", func() bool { return r.state().First > 1 })
 	st := r.state()
+	if st.First != block {
+		t.Errorf("cut at message %d, and not at %d, where a block begins", st.First, block)
+	}
 	if cut := marks[st.First-1]; cut.Position > half.Position {
 		t.Errorf("cut at %v, the client stands at %v", cut.Position, half.Position)
 	}

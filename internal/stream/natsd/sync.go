@@ -33,6 +33,11 @@ func (s *Server) Trimmed(ctx context.Context, stream string) error {
 // PinOldest is meant to surround a purge, so that appends do not wait for it: see [jsfile.Syncer.PinOldest].
 func (s *Server) PinOldest(stream string) (release func()) { return s.files.PinOldest(stream) }
 
+// Reader returns a reader of a stream's files.
+func (s *Server) Reader(stream string) *jsfile.Reader {
+	return jsfile.NewReader(jsfile.StreamFolder(s.cfg.Dir, stream))
+}
+
 const probeTimeout = 10 * time.Second
 
 // probe verifies the contract of SyncFiles: an acknowledged message is, byte for byte, in a block file where Sync

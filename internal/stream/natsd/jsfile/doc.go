@@ -10,6 +10,7 @@
 //
 //   - syncer.go, marker.go: Is an acknowledged message in its block file? Does only the newest block grow, and only the
 //     oldest change in a purge? Does a stream need another file to be opened? A mistake here loses flushed writes.
+//   - reader.go: Does a stream's block get a message only once a majority has it? A standby applies what it finds.
 //   - storecheck.go, protect.go: What does a start read, truncate or delete, and when does it trust an index?
 //   - layout.go, copy.go: Is there a new folder that is removed in the background, or a file that changes in place?
 //   - storeformat.go, raft.go: Is there a new flag in a record, or a new operation that carries messages?

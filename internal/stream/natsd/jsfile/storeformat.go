@@ -186,13 +186,8 @@ func ReadStream(folder string, from uint64, f func(sequence uint64, data []byte)
 // readRecords calls f with the messages in a series of valid records.
 func readRecords(valid []byte, from uint64, f func(sequence uint64, data []byte) error) error {
 	for record := range records(valid) {
-		sequence := recordSequence(record)
-		data := record[recordHeader+int(binary.LittleEndian.Uint16(record[20:])) : len(record)-checksumBytes]
-		if binary.LittleEndian.Uint32(record)&headersFlag != 0 {
-			data = data[min(len(data), 4+int(binary.LittleEndian.Uint32(data))):]
-		}
-		if sequence >= from && sequence&recordUnused == 0 {
-			if err := f(sequence, data); err != nil {
+		if sequence := recordSequence(record); sequence >= from && sequence&recordUnused == 0 {
+			if err := f(sequence, recordData(record)); err != nil {
 				return err
 			}
 		}

@@ -1,0 +1,63 @@
+package bus
+
+import (
+	"tidemark/events"
+	"tidemark/internal/stream/natsd/jsfile"
+)
+
+// fileServer is a [Syncer] that can read the files of its server.
+type fileServer interface {
+	Reader(stream string) *jsfile.Reader
+}
+
+// Files reads a log from the files of the server in this process. That costs one copy of a message, and no network.
+//
+// In a cluster those files lag, and may be missing, or be left from a deleted stream of the same name. So a message is
+// known to be intact, but not to be in the log, and a missing one proves nothing.
+type Files struct {
+	reader *jsfile.Reader
+	first  uint64 // the sequence that begins the block in which reading began
+}
+
+// Files returns a reader from a sequence on, which the caller must close. It returns nil if this process has no server,
+// or that has no message up to the sequence.
+func (l *Log) Files(from uint64) *Files {
+	server, ok := l.bus.syncer.(fileServer)
+	if !ok {
+		return nil
+	}
+	f := &Files{reader: server.Reader(l.name)}
+	if f.first, ok = f.reader.SeekBlock(from); !ok {
+		return nil
+	}
+	return f
+}
+
+// Close releases the file that is open.
+func (f *Files) Close() { f.reader.Close() }
+
+// Read returns a message, decoded and encoded, or false if the files do not have it intact.
+func (f *Files) Read(sequence uint64) (events.JournalMessage, []byte, bool) {
+	data, ok := f.reader.Read(sequence)
+	if !ok {
+		return nil, nil, false
+	}
+	m, err := events.DecodeJournal(data)
+	return m, data, err == nil
+}
+
+// FirstOfBlock returns the sequence and the end of the first message in the block file that holds a sequence. A trim
+// below that message only deletes files, while any other makes the server read a block, and often rewrite it. ok is
+// false unless the log is stored by a single server in this process.
+func (l *Log) FirstOfBlock(sequence uint64) (first uint64, ends events.Mark, ok bool) {
+	if l.bus.clustered() {
+		return 0, ends, false
+	}
+	if files := l.Files(sequence); files != nil {
+		defer files.Close()
+		if m, _, ok := files.Read(files.first); ok {
+			return files.first, m.Ends(), true
+		}
+	}
+	return 0, ends, false
+}

@@ -1,0 +1,112 @@
+package jsfile
+
+import (
+	"encoding/binary"
+	"os"
+	"sort"
+)
+
+// Reader reads single messages from the blocks of a running server, which would load a whole block for each. It is
+// fastest with ascending sequences. The server may change the files at any time, and a Reader verifies no checksum. So
+// the caller must verify each message, and ask the server for those that the Reader does not find.
+type Reader struct {
+	blocks blockFolder
+	file   *os.File // nil: no block is open
+	number uint64   // of the open block
+	offset int64    // of its next record
+}
+
+// NewReader returns a reader of a stream's folder, which need not exist. The caller must close it.
+func NewReader(folder string) *Reader { return &Reader{blocks: blocksOf(folder)} }
+
+// Close closes the open block. The reader stays usable.
+func (r *Reader) Close() {
+	if r.file != nil {
+		_ = r.file.Close() // it was opened read-only
+		r.file = nil
+	}
+}
+
+// SeekBlock moves to the start of the newest block that begins at or before a sequence, and returns its first sequence.
+func (r *Reader) SeekBlock(sequence uint64) (first uint64, ok bool) {
+	numbers, _ := r.blocks.list() // then there is no such block
+	later := sort.Search(len(numbers), func(i int) bool {
+		first, ok := r.open(numbers[i])
+		return !ok || first > sequence
+	})
+	if later > 0 {
+		if first, ok = r.open(numbers[later-1]); ok && first <= sequence {
+			return first, true
+		}
+	}
+	r.Close()
+	return 0, false
+}
+
+// Read returns the data of a message, or false if it does not find all of them.
+func (r *Reader) Read(sequence uint64) (data []byte, ok bool) {
+	if r.file == nil {
+		if _, ok := r.SeekBlock(sequence); !ok {
+			return nil, false
+		}
+	}
+	for {
+		found, length, ok := r.peek()
+		switch {
+		case !ok:
+			if _, ok := r.open(r.number + 1); !ok {
+				return nil, false
+			}
+		case found < sequence:
+			r.offset += int64(length)
+		case found > sequence: // for example, the last block grew just before this one began
+			r.Close()
+			return nil, false
+		default:
+			record := make([]byte, length)
+			if _, err := r.file.ReadAt(record, r.offset); err != nil {
+				return nil, false
+			}
+			r.offset += int64(length)
+			return recordData(record), true
+		}
+	}
+}
+
+// open moves to a block's first message, and returns its sequence. It does not move if there is no such block.
+func (r *Reader) open(number uint64) (first uint64, ok bool) {
+	file, err := os.Open(r.blocks.path(number))
+	if err != nil {
+		return 0, false
+	}
+	r.Close()
+	r.file, r.number, r.offset = file, number, 0
+	first, _, ok = r.peek()
+	return first, ok
+}
+
+// peek moves past the records that hold no message, and describes the next one of the open block.
+func (r *Reader) peek() (sequence uint64, length int, ok bool) {
+	for header := make([]byte, recordHeader); ; r.offset += int64(length) {
+		if _, err := r.file.ReadAt(header, r.offset); err != nil {
+			return 0, 0, false
+		}
+		sequence, length = recordSequence(header), recordLength(header)
+		if length < recordHeader+checksumBytes || length > recordMax {
+			return 0, 0, false
+		}
+		if sequence&recordUnused == 0 {
+			return sequence, length, true
+		}
+	}
+}
+
+// recordData returns the message in a record, without its headers. That is empty if the lengths in the record are wrong.
+func recordData(record []byte) []byte {
+	end := len(record) - checksumBytes
+	start := uint64(recordHeader) + uint64(binary.LittleEndian.Uint16(record[20:]))
+	if binary.LittleEndian.Uint32(record)&headersFlag != 0 && start < uint64(end) {
+		start += 4 + uint64(binary.LittleEndian.Uint32(record[start:]))
+	}
+	return record[min(start, uint64(end)):end]
+}
