@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -249,6 +250,26 @@ func TestCopiesTakeOverInTurn(t *testing.T) {
 	t.Parallel()
 	n1 := newParty(t, "east", eastID)
 	takeTurns(t, n1, n1.neighbour("n2"), n1.neighbour("n3"))
+}
+
+// A consumer would carry each message to the standby's node a second time.
+func TestBusyCopyNeedsNoConsumer(t *testing.T) {
+	t.Parallel()
+	n1, rng := ownerWithImage(t, newParty(t, "east", eastID))
+	n2 := n1.neighbour("n2")
+	n2.seat(events.Master)
+	n2.copyOf(n1)
+	consumers, err := n1.at.Bus.Conn().SubscribeSync("$JS.API.CONSUMER.CREATE.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n1.scribble(rng, "disk0", seatedImageSize, 200)
+	n2.copyOf(n1)
+	for waiting, _, _ := consumers.Pending(); waiting > 0; waiting-- {
+		if m, err := consumers.NextMsgWithContext(t.Context()); err != nil || strings.Contains(m.Subject, "JOURNAL") {
+			t.Fatalf("a consumer was created: %+v, %v", m, err)
+		}
+	}
 }
 
 func TestCopiesTakeOverOnAReplicatedJournal(t *testing.T) {

@@ -11,6 +11,8 @@
 //
 //   - Heads arrive on the directory's subject, and only when they change. So an idle standby sends nothing, and follows
 //     a new owner without searching for it. A lost head shows in the commit positions of the other copies.
+//   - A busy standby reads the journal from the files of its own node's NATS server, as far as a head proves the
+//     messages (files.go). It gets all other messages from the server.
 //   - On opening, a copy finds its mark in the journal, which may have been recreated, and replays to the end. That
 //     needs no owner.
 //   - Files that the journal does not continue are rebuilt, in the same way as a first copy is made: a staging copy is

@@ -43,12 +43,8 @@ type reader struct {
 // fails on errJournalLost or a corrupt message. It retries after other errors.
 func (r *reader) run(ctx context.Context) error {
 	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
-		head, _ := r.heads.newest()
-		logged := r.own.Applier.Marks().Logged
+		head, logged := r.newestHead(), r.own.Applier.Marks().Logged
 		r.own.Applier.SetSourceHead(head.Safe)
-		if head.Pressed {
-			r.own.Applier.RequestCheckpoint()
-		}
 		var again <-chan time.Time
 		var err error
 		switch {
@@ -75,6 +71,15 @@ func (r *reader) run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// newestHead returns the owner's newest head, and takes a checkpoint if that asks for one.
+func (r *reader) newestHead() events.HeadAdvanced {
+	head, _ := r.heads.newest()
+	if head.Pressed {
+		r.own.Applier.RequestCheckpoint()
+	}
+	return head
 }
 
 // checkContinues returns [follow.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends
@@ -104,29 +109,40 @@ func (r *reader) read(ctx context.Context, safe events.Mark) error {
 	if time.Since(r.since) > readIdleTimeout {
 		r.singleReads, r.since = 0, time.Now()
 	}
-	next := r.own.Applier.LastSequence() + 1
-	if r.singleReads++; r.singleReads > singleReadsMax || safe.Bytes > r.own.Applier.Marks().Logged.Bytes+singleReadBytesMax {
-		return r.consume(ctx, next, safe.Position)
+	if r.singleReads++; r.singleReads <= singleReadsMax && safe.Bytes <= r.own.Applier.Marks().Logged.Bytes+singleReadBytesMax {
+		return r.readOne(ctx, safe.Position)
 	}
+	if files := r.own.Journal.Files(r.own.Applier.LastSequence() + 1); files != nil {
+		if idle, err := r.followFiles(ctx, files); idle || err != nil {
+			return err
+		}
+	}
+	return r.consume(ctx, r.own.Applier.LastSequence()+1, safe.Position)
+}
+
+// readOne requests the next message of a journal that is safe up to safe.
+func (r *reader) readOne(ctx context.Context, safe events.Position) error {
 	reqCtx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
 	defer cancel()
-	m, err := r.own.Journal.Get(reqCtx, next)
+	m, err := r.own.Journal.Get(reqCtx, r.own.Applier.LastSequence()+1)
 	if err != nil {
 		return err
 	}
-	message, err := r.admit(reqCtx, m, safe.Position)
+	message, err := r.admit(reqCtx, m, safe)
 	if err != nil {
 		return err
 	}
 	return r.own.Accept(ctx, message, r.whileFull)
 }
 
-// consume reads messages from a sequence on, until none has arrived or become safe for a while.
+// consume reads messages from a sequence on, until none has arrived or become safe for a while, or it is time to try
+// the files again.
 func (r *reader) consume(ctx context.Context, from uint64, safe events.Position) error {
 	reading, cancel := context.WithCancel(ctx)
 	defer cancel()
 	idle := time.AfterFunc(r.heads.dir.Timeouts.Request, cancel)
 	defer idle.Stop()
+	bytes := 0
 	return r.own.Journal.FollowBy(reading, from, readAheadBytes, func(m bus.Message) error {
 		message, err := r.admit(reading, m, safe)
 		if err != nil {
@@ -134,6 +150,9 @@ func (r *reader) consume(ctx context.Context, from uint64, safe events.Position)
 		}
 		idle.Stop()
 		defer idle.Reset(readIdleTimeout)
+		if bytes += len(m.Data); bytes > consumerBytesMax {
+			return follow.ErrReconnect
+		}
 		return r.own.Accept(ctx, message, r.whileFull)
 	})
 }
@@ -150,10 +169,7 @@ func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position)
 		return host.Message{}, follow.ErrJournalChanged
 	}
 	for end := message.Ends().Position; end > safe; {
-		head, _ := r.heads.newest()
-		if head.Pressed {
-			r.own.Applier.RequestCheckpoint()
-		}
+		head := r.newestHead()
 		if head.Safe.Position.Tag() > end.Tag() {
 			return host.Message{}, follow.ErrReconnect
 		}
