@@ -91,7 +91,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	m := message{subject, data, last + 1}
 	route := l.chooseRoute(len(data), entries)
 	if route == frameFirst {
-		if err := l.awaitQueue(ctx, func() bool { return len(l.queue) < queueMax }); err != nil {
+		if err := l.awaitQueue(ctx, func() bool { return l.queueTakes(len(data)) }); err != nil {
 			return 0, err
 		}
 		if l.frameAndQueue(m) {
@@ -121,7 +121,7 @@ func (l *Log) AnswersAtOnce(bytes int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	demand := l.demand
-	return l.state == open && len(l.queue) < queueMax && demand.advance(l.cfg.Site.mode, bytes, 1) == frameFirst
+	return l.state == open && l.queueTakes(bytes) && demand.advance(l.cfg.Site.mode, bytes, 1) == frameFirst
 }
 
 // Answer is Append without waiting for the journal. If that is not possible, it stores nothing and returns false.
@@ -133,7 +133,7 @@ func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (sto
 // frameAndQueue puts a message into the ring and the queue, if the journal is certain to have space for it, and reports
 // whether it did.
 func (l *Log) frameAndQueue(m message) bool {
-	return l.cfg.Journal.CheckSpace(diskspace.Data, (queueMax+1)*frameMax) == nil && l.writeFrame(m, true)
+	return l.cfg.Journal.CheckSpace(diskspace.Data, queueBytesMax+frameMax) == nil && l.writeFrame(m, true)
 }
 
 // chooseRoute returns the route of a message, and starts to create a ring when enough messages would have used one.
@@ -238,9 +238,10 @@ func (l *Log) broadcast() {
 }
 
 const (
-	// queueMax is how many answered messages may wait for the journal. Beyond that the writer waits, and entries
-	// accumulate.
-	queueMax = 4
+	// queueMax and queueBytesMax bound the answered messages that wait for the journal. Beyond that the writer waits, and
+	// entries accumulate. The queue bridges the milliseconds in which the NATS server gets no processor.
+	queueMax      = 64
+	queueBytesMax = 4 * frameMax
 	// retryDelay is the pause after the journal did not accept an answered message.
 	retryDelay = 200 * time.Millisecond
 	// stuckTimeout is how long a sync waits for such a message: as long as a write waits for a full journal.
@@ -252,6 +253,14 @@ type message struct {
 	subject  string
 	data     []byte
 	sequence uint64
+}
+
+// queueTakes reports whether the queue has room for a message of some bytes. It is called under the lock.
+func (l *Log) queueTakes(bytes int) bool {
+	for _, m := range l.queue {
+		bytes += len(m.data)
+	}
+	return len(l.queue) < queueMax && bytes <= queueBytesMax
 }
 
 // awaitLogged returns when no message up to a sequence is queued. It has a timeout, because clients' requests wait for

@@ -283,6 +283,21 @@ func TestAnswersRunAheadByALine(t *testing.T) {
 	})
 }
 
+func TestQueueIsBoundedInMessagesAndBytes(t *testing.T) {
+	inRig(t, Answers, func(r *rig) {
+		r.warm()
+		for bytes, want := range map[int]int{512: queueMax, frameMax: 4} {
+			release := r.hold()
+			for range want {
+				r.must(r.try(bytes))
+			}
+			r.demand(!r.AnswersAtOnce(bytes) && r.try(bytes) != nil, "a message passes a full queue")
+			release()
+			r.must(r.Sync(r.t.Context(), r.next))
+		}
+	})
+}
+
 func TestAnswerNeverWaits(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.demand(!r.AnswersAtOnce(4096), "it would answer without a ring")
