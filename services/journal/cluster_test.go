@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -207,6 +208,47 @@ func TestMasterWithoutFilesCreatesNothing(t *testing.T) {
 	}
 	if _, err := store.Open(vfs.OS(), next.s.deps.Node.ReplicaDir(r.d.dir.ID)); !errors.Is(err, store.ErrNotFound) {
 		t.Errorf("something was created: %v", err)
+	}
+}
+
+// Before its first checkpoint a copy looks empty. It opens only if the journal can restore all of it.
+func TestOwnerKilledBeforeItsFirstCheckpoint(t *testing.T) {
+	t.Parallel()
+	for _, journal := range []string{"whole", "trimmed", "missing", "empty"} {
+		t.Run(journal, func(t *testing.T) {
+			ctx, r := t.Context(), &jobRig{t: t, at: sitetest.Start(t, "east")}
+			r.decide(&events.ClusterConfigured{Directory: asMaster().Directory, Pool: "vms", Masters: 3})
+			r.s, r.stop = with(t, r.at, func(d *Deps) {
+				d.Settings = DefaultSettings()
+				d.Settings.CheckpointAge = 10 * time.Minute
+			})
+			r.d = acquire(t, r.s)
+			folder, killed, log, data := r.d.dir.Folder(), t.TempDir(), r.d.opened.Journal, pattern(1, 4096)
+			wantNil(t, os.CopyFS(killed, os.DirFS(folder)))
+			create(t, r.d, "disk0", 1<<20)
+			write(t, open(t, r.s, "vms/prod/disk0"), data, 0, true)
+			r.stop()
+			wantNil(t, os.RemoveAll(folder), os.CopyFS(folder, os.DirFS(killed)))
+			switch journal {
+			case "trimmed":
+				wantNil(t, log.Trim(ctx, 2))
+			case "missing":
+				wantNil(t, r.at.Bus.RemoveLog(ctx, log.Name()))
+			case "empty":
+				wantNil(t, r.at.Bus.RemoveLog(ctx, log.Name()), second(r.at.Bus.OpenLog(ctx, r.d.dir.Stream(r.s.deps.JournalBytesMax))))
+			}
+
+			r.s, r.stop = start(t, r.at)
+			if journal != "whole" {
+				demandCode(t, fault.NotReady, second(r.s.Acquire(ctx, asMaster())))
+				r.reported(events.CopyAbsent)
+				return
+			}
+			r.d = acquire(t, r.s)
+			if !bytes.Equal(r.content("disk0")[:4096], data) {
+				t.Error("the owner lacks what was acknowledged")
+			}
+		})
 	}
 }
 

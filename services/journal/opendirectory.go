@@ -203,7 +203,7 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (
 	case r.Syncing() || empty:
 		err = errIncomplete()
 	case r.Applied() == (events.Mark{}):
-		if err = d.copies.checkEmptyStart(ctx); err == nil {
+		if err = d.copies.checkEmptyStart(ctx); err == nil || d.journalRestores(ctx, r) {
 			err = store.DropStaging(fsys, dir)
 		}
 	default:
@@ -213,6 +213,27 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (
 		return nil, errors.Join(err, r.Close())
 	}
 	return r, nil
+}
+
+// journalRestores reports whether a copy only looks empty, because its owner died before the first checkpoint. The
+// journal must still have the start of the history, and the message that this copy recorded as safe. That is checked
+// before the replay, whose failure would offer to reset the journal and go on with the empty copy.
+func (d *dirResources) journalRestores(ctx context.Context, st *store.Store) bool {
+	safe, safeSequence := st.Markers().RecordedSafe()
+	if safeSequence == 0 || st.NewJournal() {
+		return false
+	}
+	ctx, cancel := d.withAnnounceTimeout(ctx)
+	defer cancel()
+	log, err := d.deps.Bus.ExistingLog(ctx, d.dir.Stream(0).Name)
+	if err != nil {
+		return false
+	}
+	continuesAt := func(mark events.Mark, sequence uint64) bool {
+		next, err := applier.Find(ctx, log, mark)
+		return err == nil && next == sequence
+	}
+	return continuesAt(events.Mark{}, 1) && continuesAt(safe, safeSequence+1)
 }
 
 // runOpened runs the applier for the whole opening, and the writer while requests are served. The applier outlasts the
