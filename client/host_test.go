@@ -110,8 +110,14 @@ func (c session) put(cell uint64, letter byte) session {
 }
 
 func (c session) read() (cells [2 * objects]byte, err error) {
+	start, done := nbd.AsyncReads(c.site.ctx, c.device), make(chan error, 1)
 	for i := 0; i < len(cells) && err == nil; i++ {
-		err = c.device.ReadAt(c.site.ctx, cells[i:i+1], offsetOf(uint64(i)))
+		if start == nil {
+			err = c.device.ReadAt(c.site.ctx, cells[i:i+1], offsetOf(uint64(i)))
+			continue
+		}
+		start(cells[i:i+1], offsetOf(uint64(i)), func(err error) { done <- err })
+		err = <-done
 	}
 	return cells, err
 }
@@ -128,6 +134,10 @@ func (c session) wantEIO() session {
 	c.site.t.Helper()
 	if cells, err := c.read(); !client.Evicted(err) || nbd.Errno(err) != wire.EIO {
 		c.site.t.Fatalf("the guest reads %q (%v), want EIO", letters(cells[:]), err)
+	}
+	_, async := c.device.(nbd.AsyncReader) // then only its large reads take ReadAt
+	if err := c.device.ReadAt(c.site.ctx, make([]byte, 1), 0); async && !client.Evicted(err) {
+		c.site.t.Fatalf("ReadAt returns %v, want EIO", err)
 	}
 	return c
 }

@@ -325,26 +325,51 @@ func (i *Image) Flush(ctx context.Context, done func(error)) {
 
 // ReadAt implements [nbd.Device].
 func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
-	l := i.link
 	for piece := range slices.Chunk(p, clientproto.ReadMax) {
-		c := &call{Call: clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(piece))}, hold: i.hold, waiter: waiter{session: &i.session}}
-		c.onAnswer = func(a clientproto.Answer) error {
-			if copy(piece, a.Body) != len(piece) {
-				return clientproto.ErrMalformed
-			}
-			l.recordRead(i.hold, c.Offset, a.Versions)
-			return cmp.Or(i.hold.err, l.checkRead(i.mapping, a.Versions))
-		}
-		err := l.await(ctx, &c.waiter, i.hold, func() {
-			c.after = l.overlapping(i.hold, c.Offset, c.Length)
-			l.dispatch(c)
-		})
-		if err != nil {
+		c := i.readCall(piece, off)
+		if err := i.link.await(ctx, &c.waiter, i.hold, func() { i.link.dispatchRead(c) }); err != nil {
 			return err
 		}
 		off += c.Length
 	}
 	return nil
+}
+
+// AsyncReads implements [nbd.AsyncReader].
+func (i *Image) AsyncReads(ctx context.Context) nbd.StartRead {
+	l, group := i.link, new(token)
+	context.AfterFunc(ctx, func() { l.interrupt(ctx.Err(), func(w *waiter) bool { return w.group == group }) })
+	return func(p []byte, off uint64, done func(error)) {
+		c := i.readCall(p, off)
+		c.group = group
+		i.start(&c.waiter, done, func() {
+			if err := ctx.Err(); err != nil { // checked under the lock, or the read might miss the interruption
+				l.answer(&c.waiter, err)
+				return
+			}
+			l.dispatchRead(c)
+		})
+	}
+}
+
+// readCall returns a call that fills p, of at most [clientproto.ReadMax] bytes.
+func (i *Image) readCall(p []byte, off uint64) *call {
+	return &call{
+		Call: clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(p))}, hold: i.hold, waiter: waiter{session: &i.session},
+		onAnswer: func(a clientproto.Answer) error {
+			if copy(p, a.Body) != len(p) {
+				return clientproto.ErrMalformed
+			}
+			i.link.recordRead(i.hold, off, a.Versions)
+			return cmp.Or(i.hold.err, i.link.checkRead(i.mapping, a.Versions))
+		},
+	}
+}
+
+// dispatchRead queues a read behind the cached writes that it must see.
+func (l *link) dispatchRead(c *call) {
+	c.after = l.overlapping(c.hold, c.Offset, c.Length)
+	l.dispatch(c)
 }
 
 // Extents implements [nbd.Device].

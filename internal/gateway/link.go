@@ -150,8 +150,8 @@ func (e eviction) unreported() bool { return e.reason != "" && !e.reported }
 type waiter struct {
 	done  func(error) // nil once it has been answered
 	since time.Time
-	// session and group select the waiter for cancellation: its session, and the [Image.Await] that it is part of. Both
-	// may be nil.
+	// session and group select the waiter for cancellation: its session, and the [Image.Await] or [Image.AsyncReads]
+	// that it is part of. Both may be nil.
 	session, group *token
 }
 
@@ -361,14 +361,18 @@ func (l *link) wait(ctx context.Context, answered <-chan error, match func(*wait
 		return err
 	case <-ctx.Done():
 	}
+	l.interrupt(ctx.Err(), match)
+	return <-answered
+}
+
+// interrupt cancels the waiters that match, with a context's error and the cause of an outage.
+func (l *link) interrupt(err error, match func(*waiter) bool) {
 	l.mu.Lock()
-	err := ctx.Err()
+	defer l.unlock()
 	if l.outage.why != nil {
 		err = fault.New(fault.CodeOf(l.outage.why), "%w: %w", err, l.outage.why)
 	}
 	l.cancel(err, match)
-	l.unlock()
-	return <-answered
 }
 
 // start is the asynchronous form of await.

@@ -235,6 +235,17 @@ func (s *session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	return s.result(s.Device.ReadAt(ctx, p, off))
 }
 
+// AsyncReads implements [nbd.AsyncReader].
+func (s *session) AsyncReads(ctx context.Context) nbd.StartRead {
+	read := nbd.AsyncReads(ctx, s.Device)
+	if read == nil {
+		return nil
+	}
+	return func(p []byte, off uint64, done func(error)) {
+		s.start(done, func(done func(error)) { read(p, off, done) })
+	}
+}
+
 // Extents implements [nbd.Device].
 func (s *session) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
 	extents, err := s.Device.Extents(ctx, off, length)

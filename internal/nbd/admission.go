@@ -33,8 +33,8 @@ type Limits struct {
 	// 256 KiB of each connection do not count, so that other connections cannot block its small requests. So the data in
 	// flight takes at most BytesTotal plus 256 KiB times Connections. It is at least twice BytesPerConn. Default 512 MiB.
 	BytesTotal int
-	// ReadsPerConn limits the READ and BLOCK_STATUS requests of a connection that the device serves concurrently. Default
-	// 32.
+	// ReadsPerConn limits the READ and BLOCK_STATUS requests of a connection that the device serves concurrently, besides
+	// the small reads of an [AsyncReader]. Default 32.
 	ReadsPerConn int
 	// PayloadMax is the largest READ and WRITE, in bytes: 1 MiB to 1 GiB. Default 32 MiB.
 	PayloadMax int

@@ -67,6 +67,29 @@ type Borrower interface {
 	WriteBorrowed(ctx context.Context, p []byte, off uint64, fua bool, done func(error))
 }
 
+// AsyncReader is a [Device] whose reads wait for another process. The server starts its small reads without a goroutine
+// for each. So those that arrive together are passed on together, and so are their replies.
+type AsyncReader interface {
+	// AsyncReads returns the function that starts a session's reads, or nil if the device has only ReadAt. The reads fail
+	// once ctx has ended.
+	AsyncReads(ctx context.Context) StartRead
+}
+
+// StartRead begins to fill p, of at most [AsyncReadMax] bytes, from off. It does not block. It calls done as a [Device]
+// does for a change, and does not use p after that.
+type StartRead func(p []byte, off uint64, done func(error))
+
+// AsyncReadMax is the largest read of an [AsyncReader], in bytes.
+const AsyncReadMax = 32 << 10
+
+// AsyncReads calls that method of an [AsyncReader]. For any other device it returns nil.
+func AsyncReads(ctx context.Context, dev Device) StartRead {
+	if async, ok := dev.(AsyncReader); ok {
+		return async.AsyncReads(ctx)
+	}
+	return nil
+}
+
 // Info describes an export.
 type Info struct {
 	Name        string // canonical name, at most 4096 bytes

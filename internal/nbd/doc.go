@@ -6,12 +6,14 @@
 //	accept ─► handshake ─► session ─► Device.Close ─► close
 //
 //	            ┌── WRITE, TRIM, WRITE_ZEROES, FLUSH, in order of arrival ──┐
-//	conn ─► reader ── READ, BLOCK_STATUS ─► readQueue (up to ReadsPerConn) ─┼─► outbox ─► writer ─► conn
+//	conn ─► reader ── READ, BLOCK_STATUS ─► workqueue (up to ReadsPerConn) ─┼─► outbox ─► writer ─► conn
 //	            └── refusals, CACHE ────────────────────────────────────────┘
 //
 // The reader is the only goroutine that submits changes, so the device sees them in the order in which the client sent
 // them. They complete in any order. The writer sends all replies that are ready in one system call. If a connection has
 // only one request in flight, the goroutine that completes it sends the reply itself (package sockwrite).
+//
+// The reader also starts the small reads of an [AsyncReader], which bypass the work queue.
 //
 // The reader fetches many small requests at a time (inbox.go). The data of a large WRITE bypasses the inbox: it is read
 // into a buffer of its own, in one system call with the next header. A unix socket that carries large replies gets a

@@ -24,13 +24,26 @@ type request struct {
 	head     [64]byte
 }
 
-// complete builds a reply without data, such as that of a change, and hands it to the writer.
+// allocate gives a READ its buffer, and returns the place for the data.
+func (r *request) allocate() []byte {
+	r.buf = r.session.server.buffers.get(int(r.Length))
+	return r.buf.data(int(r.Length))
+}
+
+// complete builds the reply for the device's result, and hands it to the writer. The reply to a READ begins only when
+// all data is there, because a simple reply cannot report a failure after its header.
 func (r *request) complete(err error) {
 	if err != nil {
 		r.fail(err)
 		return
 	}
-	r.reply = wire.AppendSimple(r.head[:0], 0, r.Cookie)
+	if r.Command == wire.CmdRead {
+		header := r.dataHeader(r.head[:0])
+		r.reply = r.buf.b[headroom-len(header) : headroom+int(r.Length)]
+		copy(r.reply, header)
+	} else {
+		r.reply = wire.AppendSimple(r.head[:0], 0, r.Cookie)
+	}
 	r.session.sendReply(r, 0)
 }
 

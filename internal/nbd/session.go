@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"tidemark/internal/base/workqueue"
 	"tidemark/internal/nbd/wire"
 )
 
@@ -34,8 +35,9 @@ type session struct {
 	// ending is set when the export or the server ends. New requests are then refused.
 	ending atomic.Bool
 
-	reads       *readQueue // READ and BLOCK_STATUS
-	largeSocket bool       // its socket has a large buffer
+	reads       *workqueue.Queue[*request] // READ and BLOCK_STATUS
+	startRead   StartRead                  // nil unless dev is an [AsyncReader]
+	largeSocket bool                       // its socket has a large buffer
 }
 
 func newSession(server *Server, result *negotiated) *session {
@@ -68,7 +70,8 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	readerDone := make(chan struct{})
 	helpers.Go(func() { s.watchShutdown(ctx, readerDone, cancel) })
 
-	s.reads = newReadQueue(s.server.limits.ReadsPerConn, func(r *request) { s.serveQueued(work, r) })
+	s.reads = workqueue.New(s.server.limits.ReadsPerConn, func(r *request) { s.serveQueued(work, r) })
+	s.startRead = AsyncReads(work, s.dev)
 	reason := s.serve(work)
 	disconnected := errors.Is(reason, errDisconnect) && !s.ending.Load()
 	if s.abandoner != nil && !errors.Is(reason, errDisconnect) {
@@ -76,10 +79,10 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	}
 	s.out.uncork()
 	close(readerDone)
-	s.reads.close()
+	s.reads.Close()
 	drained := s.drain(cancel)
 	if drained {
-		s.reads.wait()
+		s.reads.Wait()
 	}
 	s.out.finish()
 	// A client that does not read the last replies must not delay closing the device.
@@ -205,11 +208,13 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 		s.sendReply(r, 0)
 	case r.Length == 0, r.Command == wire.CmdCache: // CACHE is a hint: there is nothing to do
 		r.complete(nil)
+	case r.Command == wire.CmdRead && r.Length <= AsyncReadMax && s.startRead != nil:
+		s.startRead(r.allocate(), r.Offset, r.done)
 	case r.Command == wire.CmdRead:
 		s.growSocketBuffer(r.Length)
-		s.reads.push(r)
+		s.reads.Push(r)
 	case r.Command == wire.CmdBlockStatus:
-		s.reads.push(r)
+		s.reads.Push(r)
 	case r.Command == wire.CmdWrite:
 		return s.write(ctx, r)
 	default:
@@ -387,24 +392,8 @@ func (s *session) serveQueued(ctx context.Context, r *request) {
 	if r.Command == wire.CmdBlockStatus {
 		s.blockStatus(ctx, r)
 	} else {
-		s.read(ctx, r)
+		r.complete(s.dev.ReadAt(ctx, r.allocate(), r.Offset))
 	}
-}
-
-// read answers a READ. It begins the reply only when it has all data, because a simple reply cannot report a failure
-// after its header.
-func (s *session) read(ctx context.Context, r *request) {
-	n := int(r.Length)
-	r.buf = s.server.buffers.get(n)
-	if err := s.dev.ReadAt(ctx, r.buf.data(n), r.Offset); err != nil {
-		r.fail(err)
-		return
-	}
-	var scratch [headroom]byte
-	header := r.dataHeader(scratch[:0])
-	r.reply = r.buf.b[headroom-len(header) : headroom+n]
-	copy(r.reply, header)
-	s.sendReply(r, 0)
 }
 
 // blockStatus answers a BLOCK_STATUS with a chunk for each context, or only with the first error.

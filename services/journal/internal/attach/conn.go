@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/base/workqueue"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
@@ -25,7 +26,7 @@ import (
 )
 
 // clientConn is one connection of a client, from the offer to its end. One goroutine reads it and submits changes of
-// data. Barriers and calls run in goroutines of their own, so that they do not block reads.
+// data. Reads go to a work queue. Barriers and other calls run in goroutines of their own.
 type clientConn struct {
 	server      *Server
 	id          events.ClientID
@@ -37,6 +38,7 @@ type clientConn struct {
 	conn        *transport.Conn
 	cancel      context.CancelFunc
 	working     sync.WaitGroup
+	reads       *workqueue.Queue[readCall]
 	largeRead   sync.Mutex // see answerRead
 	ended       chan struct{}
 	endedAt     time.Time
@@ -80,6 +82,7 @@ func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *c
 
 // serve accepts the offered connection, reads it until it ends, and then closes the client's handles.
 func (cc *clientConn) serve(ctx context.Context, offered *transport.Offered) {
+	cc.reads = workqueue.New(clientproto.CallsMax, func(r readCall) { cc.answerRead(ctx, r.handle, r.call) })
 	accepting, cancel := context.WithTimeout(ctx, cc.server.cfg.AcceptTimeout)
 	conn, err := offered.Accept(accepting)
 	cancel()
@@ -89,6 +92,8 @@ func (cc *clientConn) serve(ctx context.Context, offered *transport.Offered) {
 		err = cc.read(ctx)
 	}
 	cc.cancel()
+	cc.reads.Close()
+	cc.reads.Wait()
 	cc.working.Wait()
 	cc.closeHandles()
 	cc.server.window.leave(cc.id)
@@ -219,7 +224,7 @@ func (cc *clientConn) call(ctx context.Context, body []byte) error {
 		h.activity.recordFlush()
 		h.device.Flush(ctx, func(err error) { cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: toClientError(err)}) })
 	case c.Verb == clientproto.Read:
-		cc.working.Go(func() { cc.answerRead(ctx, h, c) })
+		cc.reads.Push(readCall{h, c})
 	default:
 		c.Body = bytes.Clone(c.Body)
 		cc.working.Go(func() {
@@ -239,6 +244,12 @@ func (cc *clientConn) answer(ctx context.Context, answer clientproto.Answer) {
 		answer.Err = writer.ErrClosed
 	}
 	cc.conn.Send(cc.calls.Add(-1) == 0, answer.Append)
+}
+
+// readCall is a read that waits in the work queue.
+type readCall struct {
+	handle *handle
+	call   clientproto.Call
 }
 
 // answerRead answers a read, with the versions of the objects read. It takes the versions after the data: they may be

@@ -1,22 +1,23 @@
-package nbd
+// Package workqueue serves requests that usually take microseconds but may block, such as reads of an image.
+package workqueue
 
 import "sync"
 
-// readQueue hands requests to a pool of goroutines that grows on demand.
+// Queue hands requests to a pool of goroutines that grows on demand.
 //
 // Waking a goroutine costs more than a read from memory. So at most one is being woken at a time, and a goroutine that
 // takes a request wakes the next if more are queued. Fast reads are thus served in sequence by one or two goroutines.
 // Reads that block start as many goroutines as the limit allows, within microseconds of each other.
 //
 // Invariant: while requests are queued, a goroutine is being woken or all are busy.
-type readQueue struct {
-	limit   int            // the most goroutines
-	serve   func(*request) // serves one request
+type Queue[R any] struct {
+	limit   int     // the most goroutines
+	serve   func(R) // serves one request
 	running sync.WaitGroup
 
 	mu      sync.Mutex // guards what follows
 	work    sync.Cond  // of mu: a goroutine was woken, or closed was set
-	queue   []*request // queue[next:] are the waiting requests
+	queue   []R        // queue[next:] are the waiting requests
 	next    int
 	started int
 	idle    int  // how many of the started goroutines wait for work
@@ -24,14 +25,16 @@ type readQueue struct {
 	closed  bool
 }
 
-func newReadQueue(limit int, serve func(*request)) *readQueue {
-	q := &readQueue{limit: limit, serve: serve}
+// New returns a queue that calls serve in at most limit goroutines. They last until [Queue.Close], so their stacks
+// need not grow again for each request.
+func New[R any](limit int, serve func(R)) *Queue[R] {
+	q := &Queue[R]{limit: limit, serve: serve}
 	q.work.L = &q.mu
 	return q
 }
 
-// push queues a request. It never blocks.
-func (q *readQueue) push(r *request) {
+// Push queues a request. It never blocks.
+func (q *Queue[R]) Push(r R) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.next > 0 && len(q.queue) == cap(q.queue) {
@@ -45,7 +48,7 @@ func (q *readQueue) push(r *request) {
 }
 
 // wake wakes or starts one more goroutine, unless one is already being woken. The caller holds mu.
-func (q *readQueue) wake() {
+func (q *Queue[R]) wake() {
 	switch {
 	case q.waking:
 	case q.idle > 0:
@@ -58,8 +61,8 @@ func (q *readQueue) wake() {
 	}
 }
 
-// loop serves requests until close.
-func (q *readQueue) loop() {
+// loop serves requests until Close.
+func (q *Queue[R]) loop() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.waking = false
@@ -74,7 +77,7 @@ func (q *readQueue) loop() {
 			q.waking = false
 		}
 		r := q.queue[q.next]
-		q.queue[q.next] = nil
+		clear(q.queue[q.next:][:1])
 		if q.next++; q.next == len(q.queue) {
 			q.queue, q.next = q.queue[:0], 0
 		} else {
@@ -86,13 +89,13 @@ func (q *readQueue) loop() {
 	}
 }
 
-// close lets the goroutines end once the queue is empty.
-func (q *readQueue) close() {
+// Close lets the goroutines end once the queue is empty.
+func (q *Queue[R]) Close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
 	q.work.Broadcast()
 }
 
-// wait waits for the goroutines to end.
-func (q *readQueue) wait() { q.running.Wait() }
+// Wait waits for the goroutines to end.
+func (q *Queue[R]) Wait() { q.running.Wait() }

@@ -1,4 +1,4 @@
-package nbd
+package workqueue
 
 import (
 	"sync"
@@ -6,14 +6,16 @@ import (
 	"time"
 )
 
-// TestReadQueueReachesItsLimit checks that requests that block do not hold up others,
+type request int
+
+// TestQueueReachesItsLimit checks that requests that block do not hold up others,
 // up to the limit, and that nothing is lost.
-func TestReadQueueReachesItsLimit(t *testing.T) {
+func TestQueueReachesItsLimit(t *testing.T) {
 	const limit, requests = 8, 500
 	entered, gate := make(chan struct{}, requests), make(chan struct{})
 	var mu sync.Mutex
 	seen := make(map[*request]int)
-	q := newReadQueue(limit, func(r *request) {
+	q := New(limit, func(r *request) {
 		entered <- struct{}{}
 		<-gate
 		mu.Lock()
@@ -21,7 +23,7 @@ func TestReadQueueReachesItsLimit(t *testing.T) {
 		seen[r]++
 	})
 	for range requests {
-		q.push(new(request))
+		q.Push(new(request))
 	}
 	for i := range limit {
 		select {
@@ -34,8 +36,8 @@ func TestReadQueueReachesItsLimit(t *testing.T) {
 		t.Errorf("%d more than the limit are being served", n)
 	}
 	close(gate)
-	q.close()
-	q.wait()
+	q.Close()
+	q.Wait()
 	if len(seen) != requests {
 		t.Errorf("%d of %d requests were served", len(seen), requests)
 	}
@@ -46,14 +48,14 @@ func TestReadQueueReachesItsLimit(t *testing.T) {
 	}
 }
 
-// TestReadQueueServesWhatComesOneByOne checks that no wake-up is lost between a
+// TestQueueServesWhatComesOneByOne checks that no wake-up is lost between a
 // goroutine's going idle and the next request.
-func TestReadQueueServesWhatComesOneByOne(t *testing.T) {
+func TestQueueServesWhatComesOneByOne(t *testing.T) {
 	served := make(chan *request)
-	q := newReadQueue(3, func(r *request) { served <- r })
+	q := New(3, func(r *request) { served <- r })
 	for range 5000 {
 		r := new(request)
-		q.push(r)
+		q.Push(r)
 		select {
 		case got := <-served:
 			if got != r {
@@ -63,17 +65,17 @@ func TestReadQueueServesWhatComesOneByOne(t *testing.T) {
 			t.Fatal("a request is left in the queue")
 		}
 	}
-	q.close()
-	q.wait()
+	q.Close()
+	q.Wait()
 }
 
-// TestReadQueueDoesNotGrowUnderSteadyLoad keeps the queue from ever being empty.
-func TestReadQueueDoesNotGrowUnderSteadyLoad(t *testing.T) {
+// TestQueueDoesNotGrowUnderSteadyLoad keeps the queue from ever being empty.
+func TestQueueDoesNotGrowUnderSteadyLoad(t *testing.T) {
 	tickets := make(chan struct{})
-	q := newReadQueue(1, func(*request) { <-tickets })
-	q.push(new(request))
+	q := New(1, func(*request) { <-tickets })
+	q.Push(new(request))
 	for range 10_000 {
-		q.push(new(request))
+		q.Push(new(request))
 		tickets <- struct{}{}
 	}
 	q.mu.Lock()
@@ -82,6 +84,6 @@ func TestReadQueueDoesNotGrowUnderSteadyLoad(t *testing.T) {
 	}
 	q.mu.Unlock()
 	close(tickets)
-	q.close()
-	q.wait()
+	q.Close()
+	q.Wait()
 }
