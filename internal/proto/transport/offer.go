@@ -88,6 +88,10 @@ func Dial(ctx context.Context, nc *nats.Conn, request func(inbox string) (Offer,
 // handshakeTimeout bounds the exchange of secrets.
 const handshakeTimeout = time.Second
 
+// sendBufferBytes is the kernel's buffer for a client's requests. The usual 208 KiB do not hold one large write, so the
+// two ends would wake each other several times for each. The client's flow control bounds how much of it is used.
+const sendBufferBytes = 1 << 20
+
 // Socket is an abstract unix socket for one connection. Any process on the machine can find it, so each end presents a
 // secret that was passed through NATS.
 type Socket struct {
@@ -155,6 +159,9 @@ func (s *Socket) dial(ctx context.Context, server string) net.Conn {
 	if !sendSecret(conn, s.Knock) || !receiveSecret(conn, s.Answer) {
 		_ = conn.Close()
 		return nil
+	}
+	if socket, ok := conn.(*net.UnixConn); ok {
+		_ = socket.SetWriteBuffer(sendBufferBytes) // the usual buffer is only slower
 	}
 	return conn
 }
