@@ -11,7 +11,7 @@
 //
 // The reader is the only goroutine that submits changes, so the device sees them in the order in which the client sent
 // them. They complete in any order. The writer sends all replies that are ready in one system call. If a connection has
-// only one request in flight, the goroutine that completes it sends the reply itself (package sockwrite).
+// only one request in flight, the goroutine that completes it sends the reply itself (package sockio).
 //
 // The reader also starts the small reads of an [AsyncReader], which bypass the work queue.
 //

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"tidemark/internal/base/sockio"
 	"tidemark/internal/nbd/wire"
 )
 
@@ -26,6 +27,7 @@ const (
 // interrupt.
 type inbox struct {
 	conn       net.Conn
+	from       io.Reader // reads conn
 	stall      time.Duration
 	buf        []byte
 	r, w       int    // buf[r:w] has arrived and was not taken yet
@@ -38,7 +40,7 @@ type inbox struct {
 }
 
 func newInbox(conn net.Conn, stall time.Duration) *inbox {
-	return &inbox{conn: conn, stall: stall, buf: make([]byte, inboxBytes), beforeWait: func() {}}
+	return &inbox{conn: conn, from: sockio.From(conn), stall: stall, buf: make([]byte, inboxBytes), beforeWait: func() {}}
 }
 
 // buffered reports whether n bytes can be taken without waiting.
@@ -88,7 +90,7 @@ func (in *inbox) read(p []byte) error {
 			in.arm()
 			in.beforeWait()
 			rest := part[n:min(cap(part), len(part)+wire.RequestSize)]
-			got, err := io.ReadAtLeast(in.conn, rest, len(part)-n)
+			got, err := io.ReadAtLeast(in.from, rest, len(part)-n)
 			if err != nil {
 				return err
 			}
@@ -121,7 +123,7 @@ func (in *inbox) fill() error {
 		space, in.large = space[:min(len(space), wire.RequestSize)], false
 	}
 	in.beforeWait()
-	n, err := in.conn.Read(space)
+	n, err := in.from.Read(space)
 	in.w += n
 	if n > 0 {
 		return nil

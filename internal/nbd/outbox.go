@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"tidemark/internal/base/sockwrite"
+	"tidemark/internal/base/sockio"
 )
 
 // exemptBytes is how much memory each connection's requests may use outside the server's budget, so that small requests
@@ -30,7 +30,7 @@ const (
 
 // outbox accounts for the requests of a connection from their admission until their reply is written, and writes the
 // replies. The reader admits a request, and the goroutine that completes it pushes it. One writer goroutine sends the
-// replies, except for those that take the fast path (package sockwrite).
+// replies, except for those that take the fast path (package sockio).
 type outbox struct {
 	conn        net.Conn
 	stall       time.Duration
@@ -58,12 +58,13 @@ type outbox struct {
 	waitErr      error      // if set, no request waits for the budget any more
 
 	// For the reply to a connection's only request; guarded by mu too.
-	fastPath *sockwrite.Writer
+	fastPath *sockio.Writer
 	single   [1]*request
 
 	uncorkTimer *time.Timer // ends a cork if the reader is blocked; used only by the reader
 
 	// Used only by the writer.
+	to     *sockio.Writer
 	taken  []*request
 	small  []byte // copies of small replies
 	pieces net.Buffers
@@ -78,7 +79,8 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 		exemptMax:   l.exemptBytes,
 		release:     release,
 		budget:      budget,
-		fastPath:    sockwrite.To(conn),
+		fastPath:    sockio.To(conn),
+		to:          sockio.To(conn),
 		wake:        make(chan struct{}, 1),
 		small:       make([]byte, 0, 64<<10),
 	}
@@ -375,13 +377,7 @@ func (o *outbox) send() error {
 	if err := o.conn.SetWriteDeadline(time.Now().Add(o.stall)); err != nil {
 		return err
 	}
-	var err error
-	if len(o.pieces) == 1 {
-		_, err = o.conn.Write(o.pieces[0])
-	} else {
-		rest := o.pieces // WriteTo consumes the slice that it is called on
-		_, err = rest.WriteTo(o.conn)
-	}
+	err := o.to.WriteAll(o.pieces...)
 	clear(o.pieces)
 	o.pieces, o.small = o.pieces[:0], o.small[:0]
 	return err

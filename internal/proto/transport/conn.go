@@ -19,7 +19,7 @@ import (
 	"syscall"
 	"time"
 
-	"tidemark/internal/base/sockwrite"
+	"tidemark/internal/base/sockio"
 	"tidemark/internal/base/wait"
 )
 
@@ -51,7 +51,8 @@ var (
 // end.
 type Conn struct {
 	stream io.ReadWriteCloser
-	direct *sockwrite.Writer
+	reader io.Reader
+	writer *sockio.Writer // belongs to writeLoop while writing is set, and is else guarded by mu
 
 	in               []byte // in[from:to] is received and not yet consumed
 	from, to         int
@@ -69,7 +70,10 @@ type Conn struct {
 }
 
 func newConn(stream io.ReadWriteCloser) *Conn {
-	c := &Conn{stream: stream, direct: sockwrite.To(stream), in: make([]byte, readMin), kick: make(chan struct{}, 1), done: make(chan struct{})}
+	c := &Conn{
+		stream: stream, reader: sockio.From(stream), writer: sockio.To(stream),
+		in: make([]byte, readMin), kick: make(chan struct{}, 1), done: make(chan struct{}),
+	}
 	go c.writeLoop()
 	go c.heartbeatLoop()
 	return c
@@ -96,7 +100,7 @@ func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if alone && !c.writing && len(c.out) > 0 {
-		c.out, c.sent = c.out[:copy(c.out, c.direct.Send(c.out))], true
+		c.out, c.sent = c.out[:copy(c.out, c.writer.Send(c.out))], true
 	}
 	if len(c.out) > 0 {
 		c.wake()
@@ -151,7 +155,7 @@ func (c *Conn) writeLoop() {
 		c.taken.Notify()
 		var err error
 		if len(out) > 0 {
-			_, err = c.stream.Write(out)
+			err = c.writer.WriteAll(out)
 		}
 		c.mu.Lock()
 		// Data that the other end sent before it closed its socket must still be read.
@@ -235,7 +239,7 @@ func (c *Conn) fill(need int) error {
 	}
 	c.from, c.to = 0, copy(c.in, rest)
 	c.reading.Store(true)
-	n, err := c.stream.Read(c.in[c.to:])
+	n, err := c.reader.Read(c.in[c.to:])
 	c.reading.Store(false)
 	c.missedHeartbeats.Store(0)
 	c.to += n

@@ -22,6 +22,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/ioflusher"
 	"tidemark/internal/base/memory"
+	"tidemark/internal/base/sockio"
 	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
@@ -139,6 +140,7 @@ func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) 
 // Run serves until ctx ends, after [Gateway.Validate]. It prints the ready line to out.
 func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, out io.Writer) error {
 	limitProcessors()
+	sockio.BypassScheduler()
 	guard, err := memorylimit.Adopt("a gateway", memory.GatewayMin, log)
 	if err != nil {
 		return err
