@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// trimStep is how many bytes of entries must have become superfluous before the log is trimmed again. A purge unlinks
+// trimStep is how many bytes of entries must have become superfluous before a trim searches for its cut. A purge unlinks
 // whole blocks of the stream, so smaller steps free nothing.
 const trimStep = 16 << 20
 
@@ -47,7 +47,7 @@ func (t *trimmer) settled(committed events.Mark) bool {
 
 // trim drops the messages that are below every follower's commit position, are at least [bus.TrimSlack] before this
 // store's checkpoint, and are not retained as history. Without history, it trims only if that frees at least step
-// bytes.
+// bytes, or a whole block file.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
 	if t.below == nil {
 		return nil

@@ -116,8 +116,8 @@ func (r *rig) mib(n uint64) map[uint64]events.Mark {
 	return marks
 }
 
-// A trim that dies after the purge, or before the steps that must follow it, is completed by the next. Nothing more is
-// trimmed, and the rest is replayed.
+// A trim that dies after the purge, or before the steps that must follow it, is completed by the next. That leaves
+// the slack, from which the store replays.
 func TestTrimIsCutShort(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -140,14 +140,14 @@ func TestTrimIsCutShort(t *testing.T) {
 	}
 	first := r.state().First
 	r.syncer.trimmed.Store(nil)
-	r.open(func(cfg *Config) { cfg.TrimBelow = r.cfg.TrimBelow })
+	r.open(func(cfg *Config) { cfg.TrimBelow = func() events.Position { return Everything } })
 	for range 2 {
 		if err := r.applier.trimmer.trim(r.ctx(), r.mark, trimStep); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got := r.state().First; got != first {
-		t.Errorf("the same checkpoint trims up to %d, and again up to %d", first, got)
+	if left := r.state(); left.First < first || left.Bytes < bus.TrimSlack || left.Bytes > bus.TrimSlack+events.MessageBytesMax {
+		t.Errorf("the same checkpoint trims up to %d, and then leaves %+v", first, left)
 	}
 	if err := r.store.Close(); err != nil {
 		t.Fatal(err)

@@ -37,12 +37,14 @@ type reader struct {
 
 	singleReads int       // messages fetched one by one
 	since       time.Time // when that count began
+	pressed     time.Time // when the last head arrived that has caused a checkpoint
 }
 
 // run reads until ctx ends. It returns [follow.ErrJournalChanged] if the journal no longer continues the copy, and also
 // fails on errJournalLost or a corrupt message. It retries after other errors.
 func (r *reader) run(ctx context.Context) error {
 	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
+		r.pressed = time.Time{} // the copy may have advanced since that checkpoint
 		head, logged := r.newestHead(), r.own.Applier.Marks().Logged
 		r.own.Applier.SetSourceHead(head.Safe)
 		var again <-chan time.Time
@@ -75,8 +77,9 @@ func (r *reader) run(ctx context.Context) error {
 
 // newestHead returns the owner's newest head, and takes a checkpoint if that asks for one.
 func (r *reader) newestHead() events.HeadAdvanced {
-	head, _ := r.heads.newest()
-	if head.Pressed {
+	head, arrived := r.heads.newest()
+	if head.Pressed && !arrived.Equal(r.pressed) {
+		r.pressed = arrived
 		r.own.Applier.RequestCheckpoint()
 	}
 	return head
