@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/processors"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/job"
@@ -377,5 +377,5 @@ func yieldingWhile(busy func() bool) job.Rule {
 	// yieldBandwidth is how many bytes a backup reads per second and core while guests use the node. Hashing, compressing
 	// and encrypting that takes about a tenth of a core.
 	const yieldBandwidth = 32 << 20
-	return job.Rule{Busy: busy, BusyBandwidth: yieldBandwidth * uint64(runtime.GOMAXPROCS(0)), Credit: job.TimerSlack}
+	return job.Rule{Busy: busy, BusyBandwidth: yieldBandwidth * uint64(processors.Count()), Credit: job.TimerSlack}
 }

@@ -24,6 +24,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"
+	"tidemark/internal/base/processors"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/earlier"
@@ -205,6 +206,7 @@ func (p *process) startNATS(ctx context.Context) error {
 		Dir:    p.natsDir(),
 		Listen: addresses.bound,
 		Sync:   p.cfg.syncMode(),
+		Fsync:  processors.Fsync(),
 		Auth:   p.cfg.requiresAuth(),
 		TLS:    p.creds.natsTLS.Config(),
 		Log:    p.log.With("part", "nats"),

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/processors"
 )
 
 // Storage stores objects by name. A name is a path with slashes. Its methods may be called concurrently.
@@ -99,7 +99,7 @@ type Repository struct {
 
 func newRepository(s Storage, k key) (*Repository, error) {
 	slots := min(max(inFlightBytes/k.ChunkBytes, 1), requestsMax)
-	coders := min(slots, runtime.GOMAXPROCS(0))
+	coders := min(slots, processors.Count())
 	// Encryption authenticates the content, so a checksum would add nothing.
 	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),
 		zstd.WithEncoderConcurrency(coders), zstd.WithWindowSize(1<<20), zstd.WithZeroFrames(true))
