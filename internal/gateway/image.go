@@ -366,7 +366,7 @@ func (i *Image) readCall(p []byte, off uint64) *call {
 	}
 }
 
-// dispatchRead queues a read behind the cached writes that it must see.
+// dispatchRead queues a read after the cached writes that it must see.
 func (l *link) dispatchRead(c *call) {
 	c.after = l.overlapping(c.hold, c.Offset, c.Length)
 	l.dispatch(c)
