@@ -283,7 +283,8 @@ func TestParcelsOnExternalNATS(t *testing.T) {
 		p.nodes = append(p.nodes, i.site)
 	}
 	s := p.nodes[2]
-	s.awaitKnown()
+	s.createImage("other/a/disk", "1MiB")
+	p.keepThrice("other/a") // all nodes have joined
 	s.must("pool", "create", "vms")
 	s.must("image", "import", p.file, parcelImage)
 	s.must(inVault("init")...)
@@ -296,9 +297,7 @@ func TestParcelsOnExternalNATS(t *testing.T) {
 // Release 0.3.0 denies that key the requests about parcels.
 func TestParcelWithADriversKey(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte("a secret that the three nodes of this cluster share"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	runCommand(t, nil, "access", "key", secret)
 	p := newParcelSite(t, "--auth", "--cluster-secret-file", secret)
 	for _, n := range p.nodes {
 		n.creds, n.revoked = filepath.Join(n.data(), "operator.nk"), []string{"parcel.begin"}
@@ -328,6 +327,12 @@ func TestParcelOnFullDisks(t *testing.T) {
 	p.awaitNoParcels()
 	if left := query[[]any](s, "image", "list", "vms/large"); len(left) > 0 {
 		t.Errorf("%v is left", left)
+	}
+	for _, n := range p.nodes {
+		await(t, waitTimeout, "the image's files are deleted", func() error {
+			left, err := filepath.Glob(filepath.Join(n.data(), "replicas", "*", "layers", "*"))
+			return unless(len(left) == 0, "%q, %v", left, err)
+		})
 	}
 	s.must("image", "import", p.file, parcelImage)
 	p.demandWhole(parcelImage, false)

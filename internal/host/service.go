@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -39,8 +40,9 @@ type Service struct {
 	Followers *followers.Tracker
 	Events    *eventlog.Outbox
 	Feeds     *feed.Server
-	Links     *link.Links // to peers
-	Load      *job.Load   // of the whole process
+	Links     *link.Links   // to peers
+	Load      *job.Load     // of the whole process
+	Parcels   *atomic.Int32 // how many the service is receiving
 	// Requests serves the requests about the directories.
 	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
@@ -72,7 +74,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Followers: followers.NewTracker(node),
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, open: &openCopies{byFolder: map[string]CopyInfo{}},
+		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Parcels: new(atomic.Int32), open: &openCopies{byFolder: map[string]CopyInfo{}},
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 	}
 	s.Feeds.Admissions, s.Feeds.Memory = &s.Followers.Admissions, s.Memory

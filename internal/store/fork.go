@@ -112,39 +112,6 @@ func (ls *layerStore) share(from *layer) (parent LayerID, err error) {
 	return record.Parent, ls.shareContent(l, from)
 }
 
-// shareContent gives a new layer the files and the objects of another store's layer.
-func (ls *layerStore) shareContent(l, from *layer) error {
-	if from.used > 0 {
-		if err := ls.link(l, from); err != nil {
-			return err
-		}
-	}
-	from.objects.each(0, func(index uint64, o *object) bool {
-		if o.version != 0 {
-			mine := l.objects.ensure(index)
-			l.replace(mine, index, l.objects.copyOf(o.blocks), l.objects.copyOf(o.hidden))
-			mine.version = o.version
-			l.adopt(mine, index, nil, copied{o.unproven, o.provisional, from.bad.known(from, index)})
-			l.touchWritten(mine, index, 0)
-		}
-		return true
-	})
-	return nil
-}
-
-// link gives a new layer the files of another store's layer, by hard links.
-func (ls *layerStore) link(l, from *layer) error {
-	if err := from.file.Link(layerPath(ls.files.dir, l.number)); err != nil {
-		return err
-	}
-	if err := from.sums.file.Link(checksumPath(ls.files.dir, l.number)); err != nil {
-		return err
-	}
-	l.layouts = from.currentLayouts()
-	l.unsynced = true // blocks may have been proven since the source's checkpoint
-	return ls.open(l)
-}
-
 // arrange links the shared layers to their parents, and puts the restore point's images on top.
 func (f *Fork) arrange(point *RestorePoint) error {
 	st := f.store

@@ -9,6 +9,9 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
+// parcelDirectory is the identity of a parcel's own store. Its file gets no label, because it is to become another layer's.
+const parcelDirectory = "parcel"
+
 // labelOf returns the label of a data file: DIRECTORY/N.img.
 func (f *layerFiles) labelOf(path string) string {
 	return string(f.directory) + "/" + filepath.Base(path)
@@ -16,7 +19,7 @@ func (f *layerFiles) labelOf(path string) string {
 
 // label records in a layer's data file which one it is. It ignores other files, whose checksums tie them to that one.
 func (f *layerFiles) label(path string) {
-	if strings.HasSuffix(path, layerSuffix) && f.directory != parcelDirectory { // a parcel's file is to become another layer's
+	if strings.HasSuffix(path, layerSuffix) && f.directory != parcelDirectory {
 		vfs.SetLabel(path, f.labelOf(path))
 	}
 }

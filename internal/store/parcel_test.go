@@ -69,7 +69,7 @@ func (f *filling) deliver(st *Store) error {
 	}
 	defer p.Close()
 	const first, second = fillingObjectSize + 100, 5*BlockSize + 7
-	if err := errors.Join(p.Write(f.content[second:], second), p.Write(f.content[first:second], first)); err != nil {
+	if err := errors.Join(p.Write(f.content[second:], second), p.Drain(), p.Write(f.content[first:second], first)); err != nil {
 		return err
 	}
 	return p.Seal()

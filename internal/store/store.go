@@ -66,7 +66,7 @@ func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	st.progress = &progress{core: st.core}
 	st.layers = &layerStore{core: st.core, files: st.files, bad: &damageRecord{}, byID: make(map[LayerID]*layer)}
 	st.catalogue = &catalogue{
-		core: st.core, progress: st.progress, layers: st.layers, parcels: parcels{fs: fsys, dir: dir},
+		core: st.core, progress: st.progress, layers: st.layers, parcels: parcels{fs: fsys, dir: dir, open: openParcel},
 		images: make(map[events.ImageID]*Image), names: make(map[string]*Image), snapshots: make(map[events.SnapshotID]*Snapshot),
 	}
 	st.trash = &Trash{core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, checkpoint: st.checkpoint}

@@ -27,7 +27,13 @@ func (od *openDirectory) newFiller() *fill.Filler {
 		od.Dir.Log.Warn("an image is restored again, through the journal", "error", cause)
 	}}
 	return &fill.Filler{
-		Images: od.images, RemoveSnapshot: od.snapshots.Remove, Bypass: parcels.Fill,
+		Images: od.images, RemoveSnapshot: od.snapshots.Remove,
+		Bypass: func(ctx context.Context, image string, write func(context.Context, nbd.Device) error) (bool, error) {
+			if !od.res.copies.severalMasters() { // the users of an external server may not allow the request yet
+				return false, nil
+			}
+			return parcels.Fill(ctx, image, write)
+		},
 		Operate: make(queueShare, fillOperationsMax).operate, Free: make(queueShare, 1).operate,
 		Find: func(ctx context.Context, image string) (*store.Image, error) {
 			if err := od.operations.AwaitSettled(ctx); err != nil {

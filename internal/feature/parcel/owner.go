@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/host/followers"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -48,7 +49,7 @@ func NewOwner(cfg Config) *Owner { return &Owner{cfg: cfg, receiver: NewReceiver
 // Feature returns the owner's part, with its receiver, as a feature of its copy.
 func (o *Owner) Feature() host.Feature {
 	f, id := o.receiver.Feature(), o.cfg.Copy.Dir.ID
-	f.Handlers = append(f.Handlers, api.ParcelBegin.Handle(id, o.begin), api.ParcelCommit.Handle(id, o.commit))
+	f.Handlers = []rpc.Handler{api.ParcelBegin.Handle(id, o.begin), api.ParcelStep.Handle(id, o.step), api.ParcelCommit.Handle(id, o.commit)}
 	return f
 }
 
@@ -94,6 +95,14 @@ func (o *Owner) begin(_ context.Context, r api.ImageRequest) (plan api.ParcelPla
 	plan.Parcel = api.Parcel{ID: rand.Uint64(), Image: image.ID(), Size: image.Size(), ObjectSize: image.ObjectSize()}
 	plan.Standbys, err = o.standbys()
 	return plan, err
+}
+
+// step answers [api.ParcelStep], and tells the sender early if the commit would be refused.
+func (o *Owner) step(ctx context.Context, r api.ParcelStepRequest) (none api.Nothing, _ error) {
+	if _, err := o.standbys(); err != nil && r.Step == api.ParcelKeep {
+		return none, err
+	}
+	return o.receiver.step(ctx, r)
 }
 
 // commit answers [api.ParcelCommit]. It relies on what the copies answer, and not on the sender.

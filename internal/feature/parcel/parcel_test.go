@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
+
+	"tidemark/internal/job"
 )
 
 func TestOnlyTheNextIntactMessageIsTaken(t *testing.T) {
@@ -36,5 +39,22 @@ func TestOnlyTheNextIntactMessageIsTaken(t *testing.T) {
 	for _, missing := range []int{1, 5} { // in the data, and in the head of a write
 		finishMessage(message[:len(message)-missing], 7)
 		refused(message[:len(message)-missing], 7)
+	}
+}
+
+func TestParcelYieldsWhileGuestsWrite(t *testing.T) {
+	var paused time.Duration
+	p := pacer{load: &job.Load{}, drain: func() error { return nil }, sleep: func(d time.Duration) { paused += d }}
+	then := time.Now().Add(-pauseMax) // so the disk seems slow
+	for _, want := range []time.Duration{0, 2 * pauseMax} {
+		for range 4 {
+			if err := p.wrote(stepBytes/2, then); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if paused != want {
+			t.Errorf("it has paused for %v, want %v", paused, want)
+		}
+		p.load.GuestWrote(then)
 	}
 }

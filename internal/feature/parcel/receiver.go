@@ -10,14 +10,21 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/memory"
 	"tidemark/internal/host"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
-// openMax bounds the parcels that a copy receives at a time, and so its memory.
-const openMax = 16
+const (
+	// openMax bounds the parcels that a service receives at a time, and so their memory.
+	openMax = 32
+	// While guests write, a copy pauses after stepBytes, for pauseFactor times as long as those took to reach the disk.
+	// pauseMax keeps the pauses of all pending messages far below answerTimeout.
+	stepBytes, pauseFactor, pauseMax = 1 << 20, 4, time.Second
+)
 
 // Receiver receives parcels during one opening of a copy. It has a goroutine for each.
 type Receiver struct {
@@ -100,7 +107,7 @@ func (r *Receiver) find(request api.ParcelStepRequest) *delivery {
 	if d := r.open[request.ID]; d != nil || request.Step != api.ParcelOpen {
 		return d
 	}
-	if r.open == nil || len(r.open) >= openMax || request.Messages > 0 {
+	if r.open == nil || request.Messages > 0 {
 		return nil
 	}
 	d := &delivery{steps: make(chan api.ParcelStepRequest), ended: make(chan struct{})}
@@ -117,23 +124,31 @@ func (r *Receiver) find(request api.ParcelStepRequest) *delivery {
 
 // receive stores a parcel, until a step or the first error ends that. It takes no step before it has subscribed.
 func (r *Receiver) receive(p api.Parcel, steps <-chan api.ParcelStepRequest) (sealed bool, err error) {
+	s := r.copy.Dir.Service
+	defer s.Parcels.Add(-1)
+	if int(s.Parcels.Add(1)) > memory.Cap(openMax, s.Memory.Budget().Objects) {
+		return false, fault.New(fault.Busy, "too many images are being filled")
+	}
 	parcel, err := r.copy.Store.NewParcel(p.Entry(), p.ObjectSize)
 	if err != nil {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, parcel.Close()) }()
-	messages := make(chan *nats.Msg, owedMax+1)
-	sub, err := r.copy.Dir.Service.Bus.Conn().ChanSubscribe(p.Subject(r.copy.Dir.ID), messages)
+	messages := make(chan *nats.Msg, pendingMax+1)
+	sub, err := s.Bus.Conn().ChanSubscribe(p.Subject(r.copy.Dir.ID), messages)
 	if err != nil {
 		return false, err
 	}
 	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
 	check := time.NewTicker(keepInterval)
 	defer check.Stop()
+	pace := pacer{load: s.Load, drain: parcel.Drain, sleep: time.Sleep}
 	for heard := time.Now(); err == nil && time.Since(heard) < senderTimeout; {
 		select {
 		case m := <-messages:
-			err = r.write(parcel, m, p.Messages)
+			if err = r.write(parcel, m, p.Messages); err == nil {
+				err = pace.wrote(len(m.Data), time.Now())
+			}
 			p.Messages++
 		case request := <-steps:
 			switch heard = time.Now(); {
@@ -169,5 +184,25 @@ func (r *Receiver) write(parcel *store.Parcel, m *nats.Msg, number uint64) error
 	if rpc.Answerable(m.Reply) {
 		_ = m.Respond(answer) // the sender gives up without it
 	}
+	return err
+}
+
+// pacer makes a parcel yield to the guests of its node, as background work in a journal does.
+type pacer struct {
+	load    *job.Load
+	drain   func() error
+	sleep   func(time.Duration)
+	stepped int // bytes
+}
+
+func (p *pacer) wrote(bytes int, now time.Time) error {
+	if p.stepped += bytes; p.stepped < stepBytes {
+		return nil
+	}
+	if p.stepped = 0; !p.load.GuestsWrite(now) {
+		return nil
+	}
+	err := p.drain()
+	p.sleep(p.load.SharedPause(job.Rule{PauseFactor: pauseFactor, PauseMax: pauseMax}, time.Since(now), time.Now()))
 	return err
 }

@@ -19,8 +19,8 @@ const (
 	// A message is sent once it has messageBytes, and a write is cut into pieces of pieceBytes. Their sum fits the limit of
 	// any NATS server.
 	messageBytes, pieceBytes = 256 << 10, 256 << 10
-	// owedMax bounds the answers that all copies together owe, and so the messages that wait at the slowest.
-	owedMax = 24
+	// pendingMax bounds the missing answers of all copies together, and so the messages that wait at the slowest.
+	pendingMax = 24
 	// beginTimeout bounds the requests before the first data. Little is lost by giving up then.
 	beginTimeout = 5 * time.Second
 	// dropTimeout bounds the cleanup, which the copies also do by themselves.
@@ -106,32 +106,32 @@ type device struct {
 	mu      sync.Mutex
 	plan    api.ParcelPlan
 	message []byte // the next
-	owed    int    // answers
+	pending int    // answers
 }
 
-// Write implements [nbd.Device]. It blocks while the copies are behind.
+// Write implements [nbd.Device]. It blocks while the copies lag.
 func (d *device) Write(_ context.Context, p []byte, off uint64, _ bool, done func(error)) {
 	d.mu.Lock()
 	for len(p) > 0 && d.ctx.Err() == nil {
 		n := min(len(p), pieceBytes)
 		d.message = appendWrite(d.message, p[:n], off)
 		if p, off = p[n:], off+uint64(n); len(d.message) >= messageBytes {
-			d.publish(owedMax)
+			d.publish(pendingMax)
 		}
 	}
 	d.mu.Unlock()
 	done(context.Cause(d.ctx))
 }
 
-// publish sends the next message, and waits until at most owed answers are missing. An error fails the parcel.
-func (d *device) publish(owed int) {
+// publish sends the next message, and waits until at most pending answers are missing. An error fails the parcel.
+func (d *device) publish(pending int) {
 	finishMessage(d.message, d.plan.Messages)
 	err := d.Conn.PublishRequest(d.plan.Subject(d.Directory), d.answers.Subject, d.message)
-	d.message, d.owed = d.message[:messageHeadBytes], d.owed+1+len(d.plan.Standbys)
+	d.message, d.pending = d.message[:messageHeadBytes], d.pending+1+len(d.plan.Standbys)
 	d.plan.Messages++
 	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout)
 	defer cancel()
-	for ; err == nil && d.owed > owed; d.owed-- {
+	for ; err == nil && d.pending > pending; d.pending-- {
 		var answer *nats.Msg
 		if answer, err = d.answers.NextMsgWithContext(ctx); err == nil && len(answer.Data) > 0 {
 			err = fmt.Errorf("%.500s", answer.Data)

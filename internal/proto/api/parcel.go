@@ -54,7 +54,7 @@ type ParcelStepRequest struct {
 	Step ParcelVerb `json:"step"`
 }
 
-// ParcelVerb is a step in the life of a parcel.
+// ParcelVerb names a step.
 type ParcelVerb string
 
 // The steps.

@@ -297,6 +297,9 @@ type startedLine struct {
 func (i *importer) finishStarted(ctx context.Context) error {
 	for _, at := range slices.Sorted(maps.Keys(i.started)) {
 		o := i.started[at]
+		if _, fills := o.intent.(events.ImageFilled); fills { // an owner records it as failed
+			continue
+		}
 		lines, err := importsOf(o.number, o.line, o.intent)
 		if err == nil {
 			i.add(lines...)

@@ -93,7 +93,7 @@ func TestKindsAreComplete(t *testing.T) {
 	for _, k := range kinds() {
 		names = append(names, Kind(k))
 	}
-	const want = "image_created image_resized image_removed image_cloned image_renamed image_linked image_unlinked image_flattened " +
+	const want = "image_created image_resized image_filled image_removed image_cloned image_renamed image_linked image_unlinked image_flattened " +
 		"feature_changed metadata_set metadata_removed snapshots_created snapshot_removed snapshot_renamed snapshot_protected " +
 		"snapshot_unprotected snapshot_rolled_back snapshot_limit_changed " +
 		"job_created job_changed job_became_ready job_decided job_concluded " +
