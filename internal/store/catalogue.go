@@ -158,10 +158,10 @@ func (cat *catalogue) snapshotted() map[*layer]bool {
 }
 
 // layerGroup returns l and the image's layers below it that would be merged into l if no restore point retained them.
-// Users see the group as one layer.
+// That of a parcel counts too, until it is merged. Users see the group as one layer.
 func (cat *catalogue) layerGroup(img *Image, l *layer) []*layer {
 	all := []*layer{l}
-	for l = l.parent; l != nil && l.owner == img.id && cat.restorePoints.layerRefs[l.id] > 0; l = l.parent {
+	for l = l.parent; l != nil && l.owner == img.id && (cat.restorePoints.layerRefs[l.id] > 0 || all[len(all)-1].isOnParcel()); l = l.parent {
 		if slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer == l }) {
 			break
 		}

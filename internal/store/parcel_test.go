@@ -193,6 +193,9 @@ func TestCutHasTheParcel(t *testing.T) {
 	f.must(errors.Join(f.replay(st, f.created), f.deliver(st)))
 	tracker := st.Track(1)
 	f.must(f.replay(st, f.filled))
+	if used := st.Images()[0].UsedBytes; used != 6*BlockSize {
+		t.Errorf("the image uses %d bytes", used)
+	}
 	cut, err := tracker.Cut(nil)
 	if f.must(err); cut.Blocks != 6 || tracker.Recall(f.filled, 0) {
 		t.Errorf("the cut has %d blocks, or the journal seems to tell them", cut.Blocks)

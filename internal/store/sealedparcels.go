@@ -137,6 +137,9 @@ func (cat *catalogue) fillImage(img *Image, e events.ImageFilled, at stamp) (err
 	return nil
 }
 
+// isOnParcel reports whether fillImage has made a layer and its parent. After a rollback their numbers are further apart.
+func (l *layer) isOnParcel() bool { return l.floor != 0 && l.parent.id+1 == l.id }
+
 // markLinks durably marks as new the names that the files of from are about to get as those of l.
 func (f *layerFiles) markLinks(l, from *layer) error {
 	for _, name := range from.names() {

@@ -161,7 +161,9 @@ func (r *restoration) describe(image repo.Image) fill.Image {
 		Temporary:  func(string) string { return temporaryName(r.id, image) },
 		Repeatable: !r.salvage, // which would list its losses twice
 		Write: func(ctx context.Context, to nbd.Device) error {
-			r.meter.Expect(counted)
+			if done, left := r.meter.Progress(); counted > 0 {
+				r.meter.Reset(done-counted, left+counted)
+			}
 			before, _ := r.meter.Progress()
 			defer func() {
 				after, _ := r.meter.Progress()

@@ -26,6 +26,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/record"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -89,10 +90,17 @@ func stepAll(ctx context.Context, nc *nats.Conn, id events.DirectoryID, plan api
 	for _, node := range append([]string{""}, plan.Standbys...) {
 		group.Go(func() error {
 			err := api.ParcelStep.Do(ctx, api.ToSeat(nc, events.SeatID{Directory: id, Node: node}), api.ParcelStepRequest{Parcel: plan.Parcel, Step: step})
-			if err != nil && node != "" {
-				return fmt.Errorf("node %s: %w", node, err)
+			who := "node " + node
+			if node == "" {
+				who = "the directory's owner"
 			}
-			return err
+			switch {
+			case err == nil:
+				return nil
+			case rpc.IsNoResponder(err), ctx.Err() != nil:
+				return fault.New(fault.Timeout, "%s does not answer", who)
+			}
+			return fmt.Errorf("%s: %w", who, err)
 		})
 	}
 	return group.Wait()

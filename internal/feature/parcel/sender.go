@@ -129,13 +129,16 @@ func (d *device) publish(pending int) {
 	err := d.Conn.PublishRequest(d.plan.Subject(d.Directory), d.answers.Subject, d.message)
 	d.message, d.pending = d.message[:messageHeadBytes], d.pending+1+len(d.plan.Standbys)
 	d.plan.Messages++
-	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout)
+	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout+2*keepInterval) // a step fails first, and names the node
 	defer cancel()
 	for ; err == nil && d.pending > pending; d.pending-- {
 		var answer *nats.Msg
 		if answer, err = d.answers.NextMsgWithContext(ctx); err == nil && len(answer.Data) > 0 {
 			err = fmt.Errorf("%.500s", answer.Data)
 		}
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = errors.New("a copy has not confirmed its data")
 	}
 	if err != nil {
 		d.fail(err)

@@ -79,7 +79,7 @@ func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
 	}
 	defer func() { _ = old.Close() }() // it was only read
-	due, lacksPoint := f.Dir.ResyncDue(old), errors.Is(cause, store.ErrNoRestorePoint)
+	due, lacksPoint := f.Dir.ResyncDue(old), errors.Is(cause, store.ErrNoRestorePoint) || errors.Is(cause, store.ErrNoParcel)
 	if !due && !outdated && !lacksPoint {
 		return false
 	}
