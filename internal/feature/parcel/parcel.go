@@ -90,17 +90,17 @@ func stepAll(ctx context.Context, nc *nats.Conn, id events.DirectoryID, plan api
 	for _, node := range append([]string{""}, plan.Standbys...) {
 		group.Go(func() error {
 			err := api.ParcelStep.Do(ctx, api.ToSeat(nc, events.SeatID{Directory: id, Node: node}), api.ParcelStepRequest{Parcel: plan.Parcel, Step: step})
-			who := "node " + node
+			seat := "node " + node
 			if node == "" {
-				who = "the directory's owner"
+				seat = "the directory's owner"
 			}
 			switch {
 			case err == nil:
 				return nil
 			case rpc.IsNoResponder(err), ctx.Err() != nil:
-				return fault.New(fault.Timeout, "%s does not answer", who)
+				return fault.New(fault.Timeout, "%s does not answer", seat)
 			}
-			return fmt.Errorf("%s: %w", who, err)
+			return fmt.Errorf("%s: %w", seat, err)
 		})
 	}
 	return group.Wait()
