@@ -163,13 +163,19 @@ func (d *device) unsupported() error {
 
 // The rest of [nbd.Device].
 
-func (d *device) Info() nbd.Info                                              { return nbd.Info{Size: d.plan.Size} }
-func (d *device) Flush(_ context.Context, done func(error))                   { done(nil) }
+func (d *device) Info() nbd.Info { return nbd.Info{Size: d.plan.Size} }
+
+func (d *device) Flush(_ context.Context, done func(error)) { done(nil) }
+
 func (d *device) Zero(_ context.Context, _ nbd.ZeroRequest, done func(error)) { done(d.unsupported()) }
-func (d *device) ReadAt(context.Context, []byte, uint64) error                { return d.unsupported() }
-func (d *device) Bitmaps(context.Context) []nbd.Bitmap                        { return nil }
-func (d *device) Ended() <-chan struct{}                                      { return d.ctx.Done() }
-func (d *device) Close(context.Context) error                                 { return nil }
+
+func (d *device) ReadAt(context.Context, []byte, uint64) error { return d.unsupported() }
+
+func (d *device) Bitmaps(context.Context) []nbd.Bitmap { return nil }
+
+func (d *device) Ended() <-chan struct{} { return d.ctx.Done() }
+
+func (d *device) Close(context.Context) error { return nil }
 
 func (d *device) Extents(context.Context, uint64, uint64) ([]nbd.Extent, error) {
 	return nil, d.unsupported()

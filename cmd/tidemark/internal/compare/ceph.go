@@ -16,7 +16,7 @@ const (
 	CephImage      = "disk0"
 	CephOSDs       = 3  // each has a copy of everything
 	CephGroups     = 32 // the pool's placement groups, as many as Ceph gives it by default
-	// An OSD's file has room for CephImagesPerOSD images, because BlueStore writes before it frees, and for its database.
+	// CephImagesPerOSD is how many images fit into an OSD's file beside its database: BlueStore writes before it frees.
 	CephImagesPerOSD  = 2
 	CephDatabaseBytes = 2 << 30
 )
