@@ -263,7 +263,9 @@ func TestBusyCopyNeedsNoConsumer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n1.scribble(rng, "disk0", seatedImageSize, 200)
+	for range 60 { // far more messages than a standby requests one by one
+		n1.scribble(rng, "disk0", seatedImageSize, 1)
+	}
 	n2.copyOf(n1)
 	for waiting, _, _ := consumers.Pending(); waiting > 0; waiting-- {
 		if m, err := consumers.NextMsgWithContext(t.Context()); err != nil || strings.Contains(m.Subject, "JOURNAL") {
