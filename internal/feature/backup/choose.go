@@ -98,7 +98,7 @@ func (s *selection) decide() error {
 	scope := strings.TrimSuffix(s.Scope.String(), "/")
 	for _, l := range choice.Unnamed(usable, q) {
 		if s.Tree || repo.MayBeOf(l.ID, s.Scope.String()) {
-			return fault.New(fault.Corrupt, "backup %s is all that is left of a directory, perhaps in %s: %s: --skip-damaged leaves that out", l.ID, scope, l.Gap)
+			return fault.New(fault.Corrupt, "backup %s is all that is left of a directory, perhaps in %s: %s: --skip-damaged leaves that out", l.ID, scope, l.WhyUnreadable())
 		}
 	}
 	if len(s.chosen) == 0 {

@@ -148,3 +148,21 @@ func TestActiveShipperSoonReplacesALostBase(t *testing.T) {
 		s.demandMoment(latest.ID, s.at())
 	})
 }
+
+func TestPoolIsNotRestoredWithoutAnUnreadableDirectory(t *testing.T) {
+	withBase(t, baseInterval, func(s *shippingSite) {
+		id := repo.NewID("vms/web", time.Now())
+		s.must(s.bucket.Put(s.Context(), "backups/"+id, []byte("damaged")))
+		pool := api.BackupChooseRequest{Scope: events.DirectoryName{Pool: "vms", Path: "/"}, Tree: true}
+		if _, err := s.reader.choose(s.Context(), pool); fault.CodeOf(err) != fault.Corrupt || !strings.Contains(err.Error(), id) {
+			s.Errorf("the pool: %v", err)
+		}
+		pool.SkipDamaged = true
+		if out, err := s.reader.choose(s.Context(), pool); len(out.Backups) != 1 || !strings.Contains(fmt.Sprint(out.Warnings), id) {
+			s.Errorf("skipped: %+v, %v", out, err)
+		}
+		if _, err := s.choose("", 0); err != nil {
+			s.Errorf("the other directory: %v", err)
+		}
+	})
+}

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store/lineage"
 )
 
@@ -106,17 +107,19 @@ func Directories(all []repo.Listed) (names []string) {
 	return slices.Compact(names)
 }
 
-// Unnamed returns the lost bases of the directories that have no complete backup, so that their names are unknown.
+// Unnamed returns the unreadable backups of the directories that have no complete backup, so that their names are unknown.
 func Unnamed(all []repo.Listed, q Query) []repo.Listed {
 	named := Directories(all)
 	return slices.DeleteFunc(slices.Clone(all), func(l repo.Listed) bool {
-		return !l.IsLostBase() || !q.reaches(l.Time) || slices.ContainsFunc(named, func(name string) bool { return repo.MayBeOf(l.ID, name) })
+		return l.State != repo.Unreadable || !q.reaches(l.Time) || slices.ContainsFunc(named, func(name string) bool { return repo.MayBeOf(l.ID, name) })
 	})
 }
 
-// onlyDrafts reports whether a schedule has backed up nothing but what an interrupted restore had left.
+// onlyDrafts reports whether a schedule has backed up nothing but the images of an unfinished restore or import.
 func onlyDrafts(b repo.Backup) bool {
-	return !slices.ContainsFunc(b.Images, func(image repo.Image) bool { return !repo.IsDraft(image.Names[0]) })
+	return !slices.ContainsFunc(b.Images, func(image repo.Image) bool {
+		return !repo.IsDraft(image.Names[0]) && !strings.HasSuffix(image.Names[0], api.ImportSuffix)
+	})
 }
 
 // backups are complete, and of one name.

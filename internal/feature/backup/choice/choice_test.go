@@ -43,6 +43,8 @@ func TestLatest(t *testing.T) {
 	}
 	drafts := made("north", "new", "1.2")
 	drafts.Images[0].Names[0] = "disk.restoring-0123abcd"
+	importing := made("east", "new", "1.2")
+	importing.Images[0].Names[0] = "disk.importing"
 	type all = []repo.Listed
 	east5, east9, west := made("east", "h", "1.5"), made("east", "h", "1.9"), made("west", "h", "1.7", "2.3")
 	for name, c := range map[string]struct {
@@ -66,6 +68,7 @@ func TestLatest(t *testing.T) {
 		"from an earlier one":   {all: all{east5, east9, restored("east2", "#1")}, want: "--from uuid-east2"},
 		"chosen by UUID":        {all{east5, east9, restored("east2", "#1")}, Query{From: "uuid-east"}, "#2"},
 		"half a restore":        {all: all{east5, drafts}, want: "#1"},
+		"half an import":        {all: all{east5, importing}, want: "#1"},
 		"a time from a list":    {all{east5, east9}, Query{Until: 101 * second}, "#1"},
 		"too early":             {all{east5}, Query{Until: 100 * second}, "has no backup up to"},
 		"0.3.0":                 {all: all{released("east", "1.5", 0), released("east", "2.1", 0)}, want: "#2"},

@@ -56,6 +56,18 @@ func (r *Repository) findLostBases(ctx context.Context, prefix string) (lostBase
 // IsLostBase reports whether only segments show that the backup has existed. Its Gap says so, and its time is a segment's.
 func (l Listed) IsLostBase() bool { return l.State == Unreadable && l.Gap != "" }
 
+// WhyUnreadable returns the cause of the state [Unreadable].
+func (l Listed) WhyUnreadable() string { return cmp.Or(l.Gap, "its head is unreadable") }
+
+// IsStillLost reports whether a lost base has been neither put back nor removed. It lists its segments.
+func (r *Repository) IsStillLost(ctx context.Context, id string) (bool, error) {
+	if !IsID(id) {
+		return false, nil
+	}
+	lost, err := r.findLostBases(ctx, runOf(id))
+	return lost.has(runOf(id)), err
+}
+
 // ListWithLost is [Repository.List] with the lost bases that may be of the directory. It lists all their segments.
 func (r *Repository) ListWithLost(ctx context.Context, directory string) ([]Listed, error) {
 	return r.listWithLost(ctx, directory, requestsMax)

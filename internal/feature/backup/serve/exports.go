@@ -146,7 +146,7 @@ func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 	}
 	all, err := from.List(ctx, "", choice.Query{}.Chooser(func(repo.Listed) bool { return true })) // so none is opened
 	for _, l := range choice.Unnamed(all, choice.Query{}) {
-		e.cfg.Log.Warn("a directory is not listed", "backup", l.ID, "error", l.Gap)
+		e.cfg.Log.Warn("a directory is not listed", "backup", l.ID, "error", l.WhyUnreadable())
 	}
 	byDirectory := map[string][]string{}
 	for _, directory := range choice.Directories(all) {
