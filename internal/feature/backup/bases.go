@@ -21,11 +21,13 @@ func (s *shipper) history() lineage.History {
 	return lineage.History{ID: id, Tags: tags, End: end}
 }
 
-// owns reports whether the shipper may continue and remove a base. A primary also owns what its site made as a replica.
-func (s *shipper) owns(base repo.Backup) bool {
+// ownsBase reports whether a plan continues, verifies and removes a base. A primary also owns what its site made as a replica.
+func (r *Runner) ownsBase(o *opening, p Plan, base repo.Backup) bool {
 	series := base.Continuous.Series
-	return series == s.seriesOf(s.opened, s.plan) || series == s.seriesOf(s.opened, Plan{Name: s.plan.Name, BackupOnly: true})
+	return series == r.seriesOf(o, p) || series == r.seriesOf(o, Plan{Name: p.Name, BackupOnly: true})
 }
+
+func (s *shipper) owns(base repo.Backup) bool { return s.ownsBase(s.opened, s.plan, base) }
 
 // source returns what [repo.Continuous].Source would be now.
 func (s *shipper) source() string {

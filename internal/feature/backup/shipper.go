@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
@@ -29,7 +30,8 @@ type shipper struct {
 	stop   func()
 	ended  chan struct{}
 
-	progress progress // guarded by Runner.mu
+	progress    progress    // guarded by Runner.mu
+	auditWanted atomic.Bool // after a verification, which cannot know of a newest segment that is gone
 
 	// Used only by its goroutine.
 	to           destination // zero until the repository was read
@@ -123,8 +125,9 @@ func (s *shipper) run(ctx context.Context) {
 			}
 		case found := <-s.auditing:
 			s.finishAudit(ctx, found)
-		case <-verified: // that cannot know of a newest segment which is gone
-			verified, s.audited = s.cfg.Repositories.watchReadable(s.plan.repo()), time.Time{}
+		case <-verified:
+			verified = s.cfg.Repositories.watchReadable(s.plan.repo())
+			s.auditWanted.Store(true)
 		case <-ctx.Done():
 		}
 	}
@@ -205,7 +208,7 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 	if b := s.branch; b == nil || s.baseFailures > 0 || s.repairedSince(b.tip.Base) || active && err == nil && s.plan.outgrown(b.tip, now) {
 		s.startBase(ctx, now)
 	}
-	if s.auditing == nil && (s.plan.auditDue(s.audited, now, active) || !s.auditRetry.IsZero() && now.After(s.auditRetry)) {
+	if s.auditing == nil && (s.auditWanted.Swap(false) || s.plan.auditDue(s.audited, now, active) || !s.auditRetry.IsZero() && now.After(s.auditRetry)) {
 		s.startAudit(ctx, now)
 	}
 	return s.to.explain(err)

@@ -225,9 +225,7 @@ func (w *shipping) newSite(history ...events.JournalMessage) *shippingSite {
 	}
 	if len(history) == 0 {
 		s.claim()
-		backup := events.BackupSettings{Repo: "vault", ContinuousSeconds: uint32(testInterval.Seconds()), ContinuousKeepSeconds: uint32(w.keep.Seconds())}
-		s.log(events.OperationStarted{Intent: events.ScheduleSet{Name: "s", Settings: events.ScheduleSettings{EverySeconds: 1 << 24, Backup: backup}}}, nil, s.now())
-		s.log(events.OperationFinished{Started: s.at()}, nil, s.now())
+		s.setSchedule(0)
 		s.create("disk", 64<<10)
 	}
 	s.start()
@@ -236,6 +234,15 @@ func (w *shipping) newSite(history ...events.JournalMessage) *shippingSite {
 		w.must(st.Close())
 	})
 	return s
+}
+
+func (s *shippingSite) setSchedule(verifyInterval time.Duration) {
+	backup := events.BackupSettings{
+		Repo: "vault", VerifySeconds: uint32(verifyInterval.Seconds()),
+		ContinuousSeconds: uint32(testInterval.Seconds()), ContinuousKeepSeconds: uint32(s.keep.Seconds()),
+	}
+	s.log(events.OperationStarted{Intent: events.ScheduleSet{Name: "s", Settings: events.ScheduleSettings{EverySeconds: 1 << 24, Backup: backup}}}, nil, s.now())
+	s.log(events.OperationFinished{Started: s.at()}, nil, s.now())
 }
 
 func (s *shippingSite) start() {

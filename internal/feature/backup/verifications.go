@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -26,6 +25,9 @@ const verifiedName = "backups-verified"
 type verification struct {
 	Repo  string         `json:"repo"`
 	Ended events.Instant `json:"ended"` // the last that has read everything; zero: none
+	// LostBases are kept here, because the repository records only other damage.
+	LostBases []string  `json:"lost_bases,omitempty"`
+	rechecked time.Time // whether they are still lost
 	// began is set while one runs or waits for its turn.
 	began   time.Time
 	failure error
@@ -53,6 +55,8 @@ func (v verification) trouble(p Plan, now time.Time) string {
 	case p.verifyInterval() == 0:
 	case v.failure != nil:
 		return "verify its backups: " + v.failure.Error()
+	case len(v.LostBases) > 0 && v.Repo == p.repo():
+		return fmt.Sprintf("verify backup %s, which has segments but no head: put the head back, or remove that backup", v.LostBases[0])
 	case !from.IsZero() && now.Sub(from) > max(2*p.verifyInterval(), lateTimeout):
 		return "verify its backups as often as it should"
 	}
@@ -77,9 +81,13 @@ func (s *series) runVerifications(ctx context.Context) {
 		switch left := v.left(p, time.Now()); {
 		case !wanted:
 		case left > 0:
+			v = s.recheckLostBases(ctx, v)
 			tick = time.After(min(left, clockInterval))
 		default:
 			if v = s.verifyOnce(ctx, p, v); v.failure == nil {
+				if shipper != nil {
+					shipper.auditWanted.Store(true)
+				}
 				backoff.Reset()
 				continue
 			}
@@ -112,12 +120,34 @@ func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verific
 		s.cfg.Emit(p.repo(), events.BackupDamaged, fmt.Sprintf("%d of %d backups; %s: %s", len(ids), result.Backups, ids[0], result.Damaged[ids[0]]))
 	}
 	if err == nil {
-		v = verification{Repo: p.repo(), Ended: events.InstantOf(time.Now())}
+		v = verification{Repo: p.repo(), Ended: events.InstantOf(time.Now()), LostBases: result.LostBases}
 		s.saveVerified(v)
 	} else if v.failure == nil && ctx.Err() == nil {
 		s.cfg.Emit(p.repo(), events.BackupFailed, fmt.Sprintf("schedule %s: verify its backups: %v", p.Name, err))
 	}
 	v.began, v.failure = time.Time{}, err
+	s.setVerified(v)
+	return v
+}
+
+// recheckLostBases drops those that are no longer lost, so that their warning ends before the next verification.
+func (s *series) recheckLostBases(ctx context.Context, v verification) verification {
+	if len(v.LostBases) == 0 || time.Since(v.rechecked) < watchInterval {
+		return v
+	}
+	repository, err := s.repository(v.Repo)
+	if err != nil {
+		return v
+	}
+	opened, err := repository.open(ctx)
+	if err != nil {
+		return v
+	}
+	v.rechecked, v.LostBases = time.Now(), slices.DeleteFunc(slices.Clone(v.LostBases), func(id string) bool {
+		lost, err := opened.IsStillLost(ctx, id)
+		return !lost && err == nil
+	})
+	s.saveVerified(v)
 	s.setVerified(v)
 	return v
 }
@@ -137,10 +167,11 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	if err != nil {
 		return none, repository.explain(err)
 	}
-	all, err := opened.List(ctx, s.cfg.Directory.String())
+	all, err := opened.ListWithLost(ctx, s.cfg.Directory.String())
 	var ids []string
 	for _, l := range all {
-		if l.State == repo.Unreadable && !repository.present.lacks(l.ID) || l.State == repo.Complete && cmp.Or(l.Scheduled.Series, l.Continuous.Series) == s.seriesOf(s.opened, p) {
+		own := l.Scheduled.Series == s.seriesOf(s.opened, p) || s.ownsBase(s.opened, p, l.Backup)
+		if l.State == repo.Complete && own || l.State == repo.Unreadable && !repository.present.lacks(l.ID) || l.IsLostBase() {
 			ids = append(ids, l.ID)
 		}
 	}

@@ -19,6 +19,8 @@ type Verified struct {
 	LostChunks int
 	// Damaged has the first cause for each backup that cannot be restored whole, by ID.
 	Damaged map[string]string
+	// LostBases are those of them that have segments, but no head. They get no [Finding].
+	LostBases []string
 	// Archived is set if one of those causes is an object in an archive.
 	Archived bool
 	// Unrecorded says why only the [DamageTable] has the result, and not the repository.
@@ -316,6 +318,7 @@ func (v *verification) addLostBases(ctx context.Context, ids []string) error {
 			continue
 		}
 		v.result.Damaged[lost.id(run)] = lostHead(run).Error()
+		v.result.LostBases = append(v.result.LostBases, lost.id(run))
 	}
 	return err
 }
