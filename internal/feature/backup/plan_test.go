@@ -137,3 +137,15 @@ func TestReplicaAwaitsTheSnapshotOfItsTime(t *testing.T) {
 		}
 	}
 }
+
+func TestBackupOfAnUnfinishedImportDisplacesNone(t *testing.T) {
+	var series []repo.Backup
+	for day, name := range []string{"old", "disk", "disk.importing"} {
+		due := events.InstantOf(time.Date(2026, 5, 1+day, 0, 0, 0, 0, time.UTC))
+		series = append(series, repo.Backup{ID: name, Scheduled: repo.Scheduled{Due: due}, Images: []repo.Image{{Names: []string{name}}}})
+	}
+	keepOne := events.ScheduleSettings{Cron: "@daily", Backup: events.BackupSettings{KeepCounts: events.KeepCounts{Last: 1}}}
+	if ids, err := expired(series, keepOne, nil, func(string) bool { return false }); !slices.Equal(ids, []string{"old"}) {
+		t.Errorf("%q, %v", ids, err)
+	}
+}

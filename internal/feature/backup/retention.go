@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/schedule"
+	"tidemark/internal/feature/backup/choice"
 	"tidemark/internal/feature/backup/repo"
 )
 
@@ -43,8 +44,8 @@ func holds(b repo.Backup, image repo.Image) bool {
 }
 
 // expired returns the IDs of the backups of a series that a schedule does not keep. The counts also apply to the sound
-// backups alone, so that a damaged one displaces none. So they do to the backups of each image that is present, and that
-// the newest backup lacks.
+// backups alone, so that one that is damaged or has only drafts displaces none. So they do to the backups of each image
+// that is present, and that the newest backup lacks.
 func expired(series []repo.Backup, s events.ScheduleSettings, present []repo.Image, damaged func(id string) bool) (ids []string, err error) {
 	calendar, err := schedule.NewCalendar(s)
 	if err != nil || len(series) == 0 {
@@ -70,7 +71,7 @@ func expired(series []repo.Backup, s events.ScheduleSettings, present []repo.Ima
 	}
 	for _, group := range groups {
 		count(group)
-		count(without(group, func(b repo.Backup) bool { return damaged(b.ID) }))
+		count(without(group, func(b repo.Backup) bool { return damaged(b.ID) || choice.OnlyDrafts(b) }))
 	}
 	for _, b := range series {
 		if keptBy[b.ID] == 0 {

@@ -48,7 +48,7 @@ var ErrCompeting = errors.New("has backups of several sites, and none continues 
 func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
 	var candidates backups
 	for _, l := range all {
-		if l.State == repo.Complete && l.Directory == directory && q.admits(l.Backup) && !onlyDrafts(l.Backup) {
+		if l.State == repo.Complete && l.Directory == directory && q.admits(l.Backup) && !OnlyDrafts(l.Backup) {
 			candidates = append(candidates, l.Backup)
 		}
 	}
@@ -115,8 +115,8 @@ func Unnamed(all []repo.Listed, q Query) []repo.Listed {
 	})
 }
 
-// onlyDrafts reports whether a schedule has backed up nothing but the images of an unfinished restore or import.
-func onlyDrafts(b repo.Backup) bool {
+// OnlyDrafts reports whether a schedule has backed up nothing but the images of an unfinished restore or import.
+func OnlyDrafts(b repo.Backup) bool {
 	return !slices.ContainsFunc(b.Images, func(image repo.Image) bool {
 		return !repo.IsDraft(image.Names[0]) && !strings.HasSuffix(image.Names[0], api.ImportSuffix)
 	})
