@@ -56,7 +56,7 @@ func (v verification) trouble(p Plan, now time.Time) string {
 	case v.failure != nil:
 		return "verify its backups: " + v.failure.Error()
 	case len(v.LostBases) > 0 && v.Repo == p.repo():
-		return fmt.Sprintf("verify backup %s, which has segments but no head: put the head back, or remove that backup", v.LostBases[0])
+		return fmt.Sprintf("verify backup %s, which may be of this directory, and has segments but no head: put the head back, or remove that backup", v.LostBases[0])
 	case !from.IsZero() && now.Sub(from) > max(2*p.verifyInterval(), lateTimeout):
 		return "verify its backups as often as it should"
 	}
@@ -78,10 +78,12 @@ func (s *series) runVerifications(ctx context.Context) {
 		s.mu.Unlock()
 		readable := s.cfg.Repositories.watchReadable(p.repo())
 		var tick <-chan time.Time
+		if v = s.recheckLostBases(ctx, v); len(v.LostBases) > 0 {
+			tick = time.After(watchInterval)
+		}
 		switch left := v.left(p, time.Now()); {
 		case !wanted:
 		case left > 0:
-			v = s.recheckLostBases(ctx, v)
 			tick = time.After(min(left, clockInterval))
 		default:
 			if v = s.verifyOnce(ctx, p, v); v.failure == nil {
@@ -167,7 +169,11 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	if err != nil {
 		return none, repository.explain(err)
 	}
-	all, err := opened.ListWithLost(ctx, s.cfg.Directory.String())
+	list := opened.List
+	if p.interval() > 0 {
+		list = opened.ListWithLost
+	}
+	all, err := list(ctx, s.cfg.Directory.String())
 	var ids []string
 	for _, l := range all {
 		own := l.Scheduled.Series == s.seriesOf(s.opened, p) || s.ownsBase(s.opened, p, l.Backup)
