@@ -125,6 +125,8 @@ func TestDashboardScreenshot(t *testing.T) {
 		{"#peers", "1 primary, 3 replicas"},
 		{`#rows tr:last-child [data-label="Space"]`, "MiB"},
 		{"#space", "snapshots"},
+		{"#rows tr:has(.chart)", "vms/"}, // the charts appear after some samples, and widen the table
+		{"#trends:has(svg path)", "/s"},
 		{".title", "Nothing needs attention"},
 	} {
 		b.awaitText(want[0], want[1])
@@ -159,7 +161,7 @@ func TestDashboardScreenshot(t *testing.T) {
 	b.awaitText(`[data-condition="replica_unheard"]`, "vms/prod/db")
 	b.check("directory-alone")
 	run(b, chromedp.Navigate("http://"+east.http+"/"))
-	b.awaitText("#peers .alarm:last-child", "had 1 primary, 3 replicas")
+	b.awaitText("#peers .side.alarm:last-child", "had 1 primary, 3 replicas")
 	b.awaitText("#verdict", "stalled here: vms/office/mail")
 	b.check("overview-alone")
 	b.calm("with both sites, and with one")
