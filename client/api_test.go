@@ -218,10 +218,13 @@ func TestProgramOutsideTheCheckout(t *testing.T) {
 	t.Parallel()
 	checkout, err := filepath.Abs("..")
 	source, sourceErr := os.ReadFile("client.go")
-	sums, sumsErr := os.ReadFile("../go.sum")
 	folder := filepath.Join(t.TempDir(), "program")
-	must(t, err, sourceErr, sumsErr, os.CopyFS(folder, os.DirFS("testdata/outside")))
-	must(t, os.WriteFile(filepath.Join(folder, "go.sum"), sums, 0o600), os.Symlink(checkout, filepath.Join(folder, "../tidemark")))
+	must(t, err, sourceErr, os.CopyFS(folder, os.DirFS("testdata/outside")), os.Symlink(checkout, filepath.Join(folder, "../tidemark")))
+	// These stand in for `go mod tidy`, which reads the go.mod of versions that building the checkout never downloads.
+	for _, name := range []string{"go.mod", "go.sum"} {
+		content, err := os.ReadFile(filepath.Join(checkout, name))
+		must(t, err, os.WriteFile(filepath.Join(folder, name), content, 0o600))
+	}
 	run := func(words ...string) string {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), words[0], words[1:]...)
@@ -232,9 +235,9 @@ func TestProgramOutsideTheCheckout(t *testing.T) {
 		}
 		return string(out)
 	}
-	run("go", "mod", "init", "example.com/program")
+	run("go", "mod", "edit", "-module", "example.com/program")
 	run(strings.Fields(string(regexp.MustCompile(`go mod edit .*`).Find(source)))...)
-	run("go", "build", "-mod=mod", "-buildvcs=false", "-o", "program")
+	run("go", "build", "-buildvcs=false", "-o", "program")
 	if got := run("./program", newSite(t, endless).Server.URL()); got != "from outside" {
 		t.Errorf("it prints %q", got)
 	}
@@ -242,7 +245,7 @@ func TestProgramOutsideTheCheckout(t *testing.T) {
 	page, err := os.ReadFile("../docs/guides/go-programs.md")
 	example := regexp.MustCompile("(?s)package main[^`]+").Find(page)
 	must(t, err, os.WriteFile(filepath.Join(folder, "main.go"), example, 0o600))
-	run("go", "build", "-mod=mod", "-buildvcs=false", "-o", os.DevNull) // the manual's example compiles
+	run("go", "build", "-buildvcs=false", "-o", os.DevNull) // the manual's example compiles
 }
 
 func TestOwnerLearnsOfASiteThatRefusesAClient(t *testing.T) {
