@@ -61,6 +61,11 @@ func (c *Client) CloneForDrill(ctx context.Context, plan string, source api.Dire
 // a replica does just after its first sync.
 func (c *Client) cloneableStatus(ctx context.Context, d api.Directory) (api.Status, error) {
 	_ = c.Retry().Do(ctx, func(ctx context.Context) error { // the search for the point explains what is missing
+		if status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{}); err != nil {
+			return err
+		} else if status.Applied.Position == 0 { // so the copy cannot know whether it is to keep a history
+			return fault.New(fault.NotReady, "the first sync has not ended")
+		}
 		past, err := api.PastInfo.Call(ctx, c.HostOnce(d), api.Nothing{})
 		if err == nil && past.KeepSeconds > 0 && past.Reaches == nil {
 			return fault.New(fault.NotReady, "the history has not begun")
