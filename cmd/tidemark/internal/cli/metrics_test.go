@@ -27,7 +27,10 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
 
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
 )
 
 // scrape is what a process exports, by the names of series.
@@ -176,6 +179,7 @@ func TestMetricsOfAPair(t *testing.T) {
 	}
 	defer func() { _ = guest.Close(t.Context()) }()
 	all.take(t, gateway["http"][0])
+	all.takeDrillAndContinuousBackup(t, p)
 	t.Run("rules", func(t *testing.T) { checkRules(t, all) })
 	t.Run("grafana", func(t *testing.T) { checkGrafana(t, all) })
 
@@ -216,6 +220,18 @@ func deployed(t *testing.T, path ...string) []byte {
 
 // checkRules checks every alert rule, that the handbook says what to do about it, and that the handbook names
 // exactly the metrics that are exported.
+// takeDrillAndContinuousBackup gives east one of each, and waits for their series.
+func (s scrape) takeDrillAndContinuousBackup(t *testing.T, p *twoSites) {
+	east := admin.New(admin.Config{URL: p.east.values["nats"]})
+	defer east.Close()
+	mustSucceed(t, api.DrillEnd.Do(t.Context(), east, api.DrillEndRequest{Plan: "nightly"}))
+	p.must(p.east, "", "schedule", "create", "vms/prod", "c", "--cron", "0 0 29 2 *", "--keep-last", "1", "--backup", "vault", "--continuous", "5s")
+	sitetest.Eventually(t, "east exports both", func() bool {
+		s.take(t, p.east.values["http"])
+		return len(s["tidemark_drill_passed"]) > 0 && len(s["tidemark_continuous_backup_age_seconds"]) > 0
+	})
+}
+
 func checkRules(t *testing.T, all scrape) {
 	t.Helper()
 	var file struct {
