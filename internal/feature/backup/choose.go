@@ -98,11 +98,14 @@ func (s *selection) decide() error {
 	scope := strings.TrimSuffix(s.Scope.String(), "/")
 	for _, l := range choice.Unnamed(usable, q) {
 		if s.Tree || repo.MayBeOf(l.ID, s.Scope.String()) {
-			return fault.New(fault.Corrupt, "backup %s is all that is left of a directory, perhaps in %s: %s: --skip-damaged leaves that out", l.ID, scope, l.WhyUnreadable())
+			return fault.New(fault.Corrupt, "the directory of backup %s, perhaps in %s, has no readable backup: %s: --skip-damaged leaves it out", l.ID, scope, l.WhyUnreadable())
 		}
 	}
 	if len(s.chosen) == 0 {
 		return fault.New(fault.NotFound, "%s has no usable backup%s", scope, q.Text())
+	}
+	if unnamed := choice.Unnamed(s.all, q); s.Tree && len(unnamed) > 0 {
+		s.warnf("at least one directory is left out, that of backup %s: it has no readable backup, so its name and pool are unknown", unnamed[0].ID)
 	}
 	for _, l := range s.all {
 		if l.IsLostBase() {

@@ -56,7 +56,8 @@ func (v verification) trouble(p Plan, now time.Time) string {
 	case v.failure != nil:
 		return "verify its backups: " + v.failure.Error()
 	case len(v.LostBases) > 0 && v.Repo == p.repo():
-		return fmt.Sprintf("verify backup %s, which may be of this directory, and has segments but no head: put the head back, or remove that backup", v.LostBases[0])
+		id := v.LostBases[0]
+		return fmt.Sprintf("verify backup %s, which may be of this directory: put the missing object %s back, or remove that backup", id, repo.HeadPattern(id))
 	case !from.IsZero() && now.Sub(from) > max(2*p.verifyInterval(), lateTimeout):
 		return "verify its backups as often as it should"
 	}

@@ -139,8 +139,8 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 // unexpected about the outcome.
 func followsTree(all []api.Schedule, tree Scope, name string, want *events.ScheduleSettings) (done bool, warning string) {
 	has := findSchedule(all, name, false)
-	if has.LastBackup != nil {
-		has.Error = cmp.Or(has.Error, has.LastBackup.Error)
+	if has.LastBackup != nil && has.LastBackup.Error != "" {
+		has.Error = cmp.Or(has.Error, "its backups fail: "+has.LastBackup.Error)
 	}
 	switch {
 	case has.Name == "":

@@ -334,7 +334,8 @@ The node goes on if this command is interrupted, and reports damage as an event.
 		if result.Archived {
 			return fault.New(fault.Corrupt, "repository %s has backups whose objects are %w", r.name, repo.ErrArchived)
 		}
-		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: make a new backup, and verify again; `backup restore --salvage` restores what is left of those that stay damaged", r.name, result.Damaged[0].ID)
+		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: make a new backup, and verify again; `backup restore --salvage` restores what is left of those that stay damaged; "+
+			"if the damaged or missing object is in backups/, put that back, or use `backup remove`", r.name, result.Damaged[0].ID)
 	})
 	bandwidthFlag(cmd, &request.Bandwidth)
 	return cmd

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -22,8 +23,11 @@ func (l lostBases) has(run string) bool {
 	return ok
 }
 
+// HeadPattern matches the name of a lost base's head, given its ID or its run.
+func HeadPattern(id string) string { return backupsFolder + "*-" + id[strings.IndexByte(id, '-')+1:] }
+
 func lostHead(run string) error {
-	return fault.New(fault.Corrupt, "a continuous backup has segments, but the head of their base, %s*-%s, is %w", backupsFolder, run, errMissing)
+	return fault.New(fault.Corrupt, "a continuous backup has segments, but the head of their base, %s, is %w", HeadPattern(run), errMissing)
 }
 
 // findLostBases returns those whose runs begin with prefix. A head is stored before its segments, and the record of a
