@@ -13,6 +13,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"strings"
@@ -47,10 +48,15 @@ func Main(timeouts server.Timeouts) {
 	}
 	ctx, stop := untilSignal(context.Background())
 	go gctuner.Run(ctx, store.Freed())
-	c := &cli{Console: term.Console{In: os.Stdin, Out: os.Stdout, Messages: os.Stderr}, timeouts: timeouts}
-	code := c.runLine(ctx, os.Args[1:])
+	code := Run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr, timeouts)
 	stop()
 	os.Exit(code)
+}
+
+// Run runs a command line until it is done or ctx ends, and returns its exit code.
+func Run(ctx context.Context, args []string, in io.Reader, out, messages io.Writer, timeouts server.Timeouts) int {
+	c := &cli{Console: term.Console{In: in, Out: out, Messages: messages}, timeouts: timeouts}
+	return c.runLine(ctx, args)
 }
 
 // runLine runs a command line, reports its error and returns the exit code.
