@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/geometry"
 )
 
 // Limits of an image's attributes.
@@ -116,7 +117,7 @@ func snapshotOfIntent(intent events.Event) (image events.ImageID, snapshot event
 func (cat *catalogue) check(intent events.Event) error {
 	switch e := intent.(type) {
 	case events.ImageCreated:
-		if err := CheckImage(e.Size, e.ObjectSize); err != nil {
+		if err := geometry.Check(e.Size, e.ObjectSize); err != nil {
 			return err
 		}
 		return cat.checkNew(e.Image, e.Name)
@@ -180,7 +181,7 @@ func (img *Image) check(intent events.Event) error {
 		if a.has(events.FeatureReadOnly) {
 			return img.errReadOnly()
 		}
-		return CheckImage(e.Size, img.objectSize)
+		return geometry.Check(e.Size, img.objectSize)
 	case events.ImageRemoved:
 		if n := len(a.snapshots); n > 0 {
 			return fault.New(fault.Busy, "image %q has %s", a.names[0], quantity.Count(n, "snapshot", "snapshots"))
@@ -364,7 +365,7 @@ func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 		if l.ID == 0 || l.ID >= rs.next.layer || layers[l.ID] != nil {
 			return nil, corrupt("layer %d contradicts others", l.ID)
 		}
-		if err := CheckImage(l.Size, l.ObjectSize); err != nil {
+		if err := geometry.Check(l.Size, l.ObjectSize); err != nil {
 			return nil, corrupt("layer %d: %w", l.ID, err)
 		}
 		if l.Overlap%BlockSize != 0 || l.Overlap > blockEnd(l.Size) || l.FloorEnd > blockEnd(l.Size) {

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/geometry"
 )
 
 // operations tracks the operations that have started and not finished. A finish applies the intent to the catalogue.
@@ -490,7 +491,7 @@ func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at 
 
 // checkRestored checks that an image can be restored as an entry describes.
 func (cat *catalogue) checkRestored(e events.ImageRestored) error {
-	if err := CheckImage(e.Size, e.ObjectSize); err != nil {
+	if err := geometry.Check(e.Size, e.ObjectSize); err != nil {
 		return err
 	}
 	img, parent := cat.images[e.Image], cat.snapshots[e.Parent]

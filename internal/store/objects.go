@@ -7,31 +7,16 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/geometry"
 )
 
 // Limits of images. A block is the unit of allocation and of atomic reads.
 const (
 	BlockSize         = 4 << 10 // bytes
-	ObjectSizeDefault = 4 << 20 // bytes
-	ObjectSizeMin     = BlockSize
-	ObjectSizeMax     = 32 << 20 // bytes
-	// ObjectsMax is the most objects that an image can have: 256 TiB of the default size.
-	ObjectsMax = 1 << 26
+	ObjectSizeDefault = geometry.ObjectSizeDefault
+	ObjectSizeMax     = geometry.ObjectSizeMax
+	ObjectsMax        = geometry.ObjectsMax
 )
-
-// CheckImage returns an error with the code [fault.Usage] unless an image can have this size and object size, in bytes.
-func CheckImage(size, objectSize uint64) error {
-	if objectSize < ObjectSizeMin || objectSize > ObjectSizeMax || bits.OnesCount64(objectSize) != 1 {
-		return fault.New(fault.Usage, "an object size of %d bytes: it is a power of two from %d to %d",
-			objectSize, ObjectSizeMin, ObjectSizeMax)
-	}
-	if size == 0 || size > ObjectsMax*objectSize {
-		return fault.New(fault.Usage, "an image of %d bytes: with objects of %d bytes it has 1 to %d bytes",
-			size, objectSize, ObjectsMax*objectSize)
-	}
-	return nil
-}
 
 // Objects returns the index of the first object that a range touches, and how many it touches. An entry lists the
 // versions of these objects in this order. length must be at least 1, and offset+length must not overflow.

@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/proto/geometry"
 )
 
 // parcelLayer is the only layer of a parcel's own store.
@@ -26,7 +27,7 @@ type Parcel struct {
 
 // NewParcel begins the parcel of an entry.
 func (st *Store) NewParcel(e events.ImageFilled, objectSize uint64) (*Parcel, error) {
-	if err := CheckImage(e.Size, objectSize); err != nil {
+	if err := geometry.Check(e.Size, objectSize); err != nil {
 		return nil, err
 	}
 	ps, id := &st.catalogue.parcels, st.Identity()

@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/services/journal/internal/ops"
 )
 
 // Scenarios 2, 31, 34, 35, 38, 44, 47. The clone's name is gone afterwards, so no old top can be started.
@@ -79,13 +78,13 @@ func TestCancelWhenReadyLeavesACopy(t *testing.T) {
 // Scenario 18, with the nearest there is to an image of no length.
 func TestCommitOfNothingStillWaitsForItsDecision(t *testing.T) {
 	r := newJobRig(t)
-	create(t, r.d, "parent", ops.SectorBytes)
+	create(t, r.d, "parent", api.SectorBytes)
 	r.snap("parent", "origin")
 	r.clone("parent", "origin", "clone")
 	job := r.ready(api.CommitRequest{Delete: true})
 	r.restart()
 	r.ends(r.say(r.reaches(job, events.JobIsReady), events.JobPivot), events.JobPivoted)
-	r.shows(contents{"parent": make([]byte, ops.SectorBytes)})
+	r.shows(contents{"parent": make([]byte, api.SectorBytes)})
 }
 
 // Scenario 53. Ours is better: another child of the base need not refuse an active commit, for it stays what it is,

@@ -27,12 +27,10 @@ import (
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/services/journal/internal/attach"
-	"tidemark/services/journal/internal/ops"
 	"tidemark/services/journal/internal/syncmirror"
 	"tidemark/services/journal/internal/writer"
 )
@@ -301,11 +299,6 @@ func (s *Service) Servers() lease.Servers { return s.deps.Servers }
 
 // Leased implements [agent.Leasing].
 func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
-
-// CheckCreation validates a request to create an image, in any directory. The error has the code [fault.Usage].
-func CheckCreation(r api.ImageCreateRequest) error {
-	return ops.CheckImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
-}
 
 // handOver stops a directory that another master can open, in bounded time and without an error: all acknowledged
 // changes are in the log, whatever happens to this copy. A copy that hangs in disk I/O is abandoned.

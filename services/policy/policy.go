@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy/internal/command"
@@ -26,9 +27,6 @@ import (
 	"tidemark/services/policy/internal/statelog"
 	"tidemark/services/policy/internal/timeouts"
 )
-
-// State is the state of a site, as folded from its streams.
-type State = state.State
 
 // NewCompaction returns what reduces a control stream's messages to a snapshot, for the tests of the stream's readers.
 func NewCompaction(stream string) *state.Compaction { return state.NewCompaction(stream) }
@@ -190,6 +188,15 @@ func Read(ctx context.Context, b *bus.Bus) (*state.State, error) {
 		if err := b.ReadFacts(ctx, stream, st.Evolve); err != nil {
 			return nil, fmt.Errorf("read the state of the site: %w", err)
 		}
+	}
+	return st, nil
+}
+
+// ReadSiteState is [Read] for a client that does not import this package.
+func ReadSiteState(ctx context.Context, b *bus.Bus) (api.SiteState, error) {
+	st, err := Read(ctx, b)
+	if err != nil {
+		return nil, err
 	}
 	return st, nil
 }

@@ -424,3 +424,11 @@ type SharedDirectory struct {
 	// Followers are the sites that follow it there. It is nil if it was not requested or not sent.
 	Followers []string `json:"followers,omitempty"`
 }
+
+// SiteState answers the policy service's queries of the same names, from a state that the caller has read itself.
+type SiteState interface {
+	SiteInfo() Site
+	PoolList() []Pool
+	PeerList(pool string) ([]Peer, error)
+	DirectoryList(pool string, now events.Instant) ([]Directory, error)
+}

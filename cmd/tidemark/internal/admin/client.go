@@ -23,6 +23,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
@@ -30,7 +31,6 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
-	"tidemark/internal/stream/natsd"
 )
 
 const (
@@ -53,6 +53,8 @@ type Config struct {
 	CA       string // the file with trusted CA certificates; empty: the system's
 	Options  []nats.Option
 	Timeouts program.Timeouts
+	// ReadState folds the control streams as policy does. If it is nil, queries fail while no policy service runs.
+	ReadState func(context.Context, *bus.Bus) (api.SiteState, error)
 
 	// Context names the stored context that URL, Creds and CA come from, or is empty.
 	Context string
@@ -248,5 +250,5 @@ func ExpandURL(given string) (string, error) {
 
 // InEmbeddedCluster reports whether the client is connected to the embedded server of a cluster node.
 func (c *Client) InEmbeddedCluster() bool {
-	return c.bus != nil && natsd.IsEmbeddedCluster(c.bus.Conn().ConnectedClusterName())
+	return c.bus != nil && strings.HasPrefix(c.bus.Conn().ConnectedClusterName(), events.EmbeddedCluster)
 }

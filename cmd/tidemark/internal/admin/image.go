@@ -10,7 +10,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
-	"tidemark/services/journal"
 )
 
 // CreatedImage is a new image.
@@ -24,7 +23,7 @@ type CreatedImage struct {
 // but not for a directory that its node cannot open.
 func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, objectBytes uint64) (CreatedImage, error) {
 	request := api.ImageCreateRequest{Image: name.Image, Size: bytes, ObjectSize: objectBytes}
-	if err := journal.CheckCreation(request); err != nil { // before a directory is created for it
+	if err := api.CheckCreation(request); err != nil { // before a directory is created for it
 		return CreatedImage{}, err
 	}
 	d, err := c.ResolveOrCreate(ctx, name.DirectoryName)

@@ -13,7 +13,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
-	"tidemark/services/policy"
 )
 
 // SiteMap returns policy's map of the site. If no policy service runs, it reads the control streams instead.
@@ -56,7 +55,7 @@ func (c *Client) readMap(ctx context.Context, policyErr error) (overview.Map, er
 }
 
 // readState folds the control streams as policy does, and sets fromLog. If that fails, it returns policyErr.
-func (c *Client) readState(ctx context.Context, policyErr error) (*policy.State, error) {
+func (c *Client) readState(ctx context.Context, policyErr error) (api.SiteState, error) {
 	b, err := c.Connect()
 	if err != nil {
 		return nil, err
@@ -64,7 +63,10 @@ func (c *Client) readState(ctx context.Context, policyErr error) (*policy.State,
 	if err := c.withheldVote(ctx, b.Conn()); err != nil {
 		return nil, fault.New(fault.CodeOf(policyErr), "the site has no quorum: %w", err)
 	}
-	state, err := policy.Read(ctx, b)
+	if c.cfg.ReadState == nil {
+		return nil, policyErr
+	}
+	state, err := c.cfg.ReadState(ctx, b)
 	if err != nil {
 		return nil, policyErr
 	}

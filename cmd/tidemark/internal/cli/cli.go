@@ -39,6 +39,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/natsd/jsfile"
+	"tidemark/services/policy"
 )
 
 // Main runs the command line of this process and exits.
@@ -310,7 +311,7 @@ func (c *cli) clientConfig() admin.Config {
 	to, err := c.target()
 	return admin.Config{
 		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name, OnlyAt: c.site.onlyAt, Err: err, Unselected: c.unselected(),
-		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts,
+		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts, ReadState: policy.ReadSiteState,
 	}
 }
 

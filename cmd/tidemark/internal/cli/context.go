@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/status/hints"
+	"tidemark/services/policy"
 )
 
 func newContext(c *cli) *cobra.Command {
@@ -168,7 +169,10 @@ func (c *cli) draftFromFlags(ctx context.Context, name string) (d contexts.Draft
 	if err != nil {
 		return d, fault.New(fault.Usage, "%w", err)
 	}
-	s := admin.New(admin.Config{URL: d.URL(), Creds: d.Creds, CA: d.CA, Context: name, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts})
+	s := admin.New(admin.Config{
+		URL: d.URL(), Creds: d.Creds, CA: d.CA, Context: name,
+		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts, ReadState: policy.ReadSiteState,
+	})
 	defer s.Close()
 	site, err := s.Identity(ctx)
 	if err != nil {

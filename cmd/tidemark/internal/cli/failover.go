@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
+	"tidemark/services/policy"
 )
 
 const (
@@ -135,7 +136,10 @@ func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.
 func isOperator(to contexts.Context) bool { return to.Role == "" || to.Role == grants.RoleOperator }
 
 func (c *cli) clientOf(to contexts.Context) *admin.Client {
-	return admin.New(admin.Config{URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts})
+	return admin.New(admin.Config{
+		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name,
+		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts, ReadState: policy.ReadSiteState,
+	})
 }
 
 // clientsOfPeer returns a client for each stored context that may be an operator's at a peer.

@@ -21,7 +21,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/proto/api"
 )
@@ -160,7 +159,7 @@ func (p *product) startSite(ctx context.Context, name string, size int) ([]node,
 			return nil, nil, err
 		}
 	}
-	site := admin.New(admin.Config{URL: nodes[0].nats, Timeouts: program.DefaultTimeouts()})
+	site := newClient(nodes[0].nats)
 	p.bed.clients = append(p.bed.clients, site)
 	if err := api.PoolCreate.Do(ctx, site, api.Pool{Pool: comparePool}); err != nil {
 		return nil, nil, fmt.Errorf("create the pool: %w", err)

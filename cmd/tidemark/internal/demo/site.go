@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/freeport"
+	"tidemark/services/policy"
 )
 
 // site is a `tidemark serve` process of the demo, with its folder and a client. In the cluster demo it is one node.
@@ -66,7 +67,7 @@ func (s *site) awaitReady(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
-	s.client = admin.New(admin.Config{URL: values["nats"], Timeouts: program.DefaultTimeouts()})
+	s.client = newClient(values["nats"])
 	return nil
 }
 
@@ -224,4 +225,8 @@ func (c *child) stop() error {
 		c.kill()
 		return fmt.Errorf("it did not stop within %s", childStopTimeout)
 	}
+}
+
+func newClient(url string) *admin.Client {
+	return admin.New(admin.Config{URL: url, Timeouts: program.DefaultTimeouts(), ReadState: policy.ReadSiteState})
 }

@@ -15,7 +15,6 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
-	"tidemark/services/journal"
 )
 
 const (
@@ -76,7 +75,7 @@ func (s Session) Import(ctx context.Context, file string, name events.ImageName,
 		return admin.CreatedImage{}, err
 	}
 	request := api.ImageCreateRequest{Image: temporaryName(name.Image), Size: roundToSectors(size), ObjectSize: o.ObjectSize}
-	if err := journal.CheckCreation(request); err != nil { // before a directory is created for it
+	if err := api.CheckCreation(request); err != nil { // before a directory is created for it
 		return admin.CreatedImage{}, err
 	}
 	if err := i.prepare(ctx); err != nil {

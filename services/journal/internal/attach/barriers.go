@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/ops"
@@ -153,9 +154,9 @@ func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
 			f.Image = next
 		}
 		f.ObjectSize = cmp.Or(f.ObjectSize, store.ObjectSizeDefault)
-		return f, cmp.Or(ops.CheckImage(f.Name, f.Size, f.ObjectSize), ops.CheckNewName(st, f.Name))
+		return f, cmp.Or(api.CheckImage(f.Name, f.Size, f.ObjectSize), ops.CheckNewName(st, f.Name))
 	case events.ImageResized:
-		return f, ops.CheckSize(f.Size)
+		return f, api.CheckImageSize(f.Size)
 	case events.ImageRenamed:
 		return f, ops.CheckDistinctName(st, f.To, f.Image)
 	case events.ImageLinked:

@@ -375,7 +375,7 @@ func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) 
 }
 
 func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap string) ([]nbd.Extent, error) {
-	if err := checkCallRange(h, c, ops.ImageBytesMax); err != nil {
+	if err := checkCallRange(h, c, api.ImageBytesMax); err != nil {
 		return nil, err
 	}
 	if bitmap == "" {

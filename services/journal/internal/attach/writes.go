@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/store"
@@ -123,7 +124,7 @@ func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.E
 }
 
 func checkRange(c *writer.Change) error {
-	if c.Length > 0 && c.Bytes <= events.PayloadMax && c.Offset < ops.ImageBytesMax && c.Length <= ops.ImageBytesMax {
+	if c.Length > 0 && c.Bytes <= events.PayloadMax && c.Offset < api.ImageBytesMax && c.Length <= api.ImageBytesMax {
 		if _, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize()); count <= events.ObjectsPerEntryMax {
 			return nil
 		}
@@ -299,7 +300,7 @@ func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error
 	// The last refusal spoiled only the hold of that time, and the client may have reopened the image since.
 	if h := cc.handle(clienttable.Subject{Image: id}); create || h != nil && !h.Spoiled {
 		target := cc.describeAsKnown(id)
-		target.Size = max(target.Size, (offset+length+ops.SectorBytes-1)/ops.SectorBytes*ops.SectorBytes)
+		target.Size = max(target.Size, (offset+length+api.SectorBytes-1)/api.SectorBytes*api.SectorBytes)
 		if create {
 			var err error
 			if conflict, err = cc.prepareConflictImage(ctx, id, target); err != nil {
@@ -337,7 +338,7 @@ func (cc *clientConn) logRefusal(subject clienttable.Subject, text string, reque
 func (cc *clientConn) describeAsKnown(id events.ImageID) clientproto.Description {
 	subject := clienttable.Subject{Image: id}
 	i := slices.IndexFunc(cc.known, func(d clientproto.Description) bool { return d.Subject == subject })
-	if i >= 0 && ops.CheckImage(cc.known[i].Name, cc.known[i].Size, cc.known[i].ObjectSize) == nil {
+	if i >= 0 && api.CheckImage(cc.known[i].Name, cc.known[i].Size, cc.known[i].ObjectSize) == nil {
 		return cc.known[i]
 	}
 	d, _ := cc.describe(subject)
@@ -368,7 +369,7 @@ func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageI
 			name := host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
 			created = events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
 			cc.begun[id] = created
-			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(cfg.Store))
+			return created, cmp.Or(api.CheckImageSize(target.Size), ops.CheckImageLimit(cfg.Store))
 		}); err != nil {
 			return nil, err
 		}

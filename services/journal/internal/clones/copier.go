@@ -107,7 +107,7 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 		return api.Job{}, fault.New(fault.Busy, "%d images are being cloned into it, which is the maximum: wait for one", runningMax)
 	}
 	id, err := site.NewID()
-	err = cmp.Or(err, ops.CheckImage(r.Image, r.From.Content.Size, r.From.Content.ObjectSize), store.CheckMetadata(r.Metadata), ops.CheckNewName(c.cfg.Copy.Store, r.Image))
+	err = cmp.Or(err, api.CheckImage(r.Image, r.From.Content.Size, r.From.Content.ObjectSize), store.CheckMetadata(r.Metadata), ops.CheckNewName(c.cfg.Copy.Store, r.Image))
 	if err != nil {
 		return api.Job{}, err
 	}

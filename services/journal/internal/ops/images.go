@@ -18,36 +18,13 @@ import (
 	"tidemark/internal/store"
 )
 
-// Limits of images.
-const (
-	ImageBytesMax = 1 << 50
-	SectorBytes   = 512
-	ImagesMax     = 4096
-)
-
-// CheckImage validates the name and the sizes of a new image.
-func CheckImage(name string, size, objectSize uint64) error {
-	if err := CheckName(name); err != nil {
-		return err
-	}
-	if err := store.CheckImage(size, objectSize); err != nil {
-		return err
-	}
-	return CheckSize(size)
-}
+// ImagesMax is the most images that a directory can have.
+const ImagesMax = 4096
 
 // CheckName validates the name of an image, a snapshot or a mark.
 func CheckName(name string) error {
 	if err := events.CheckName(name); err != nil {
 		return fault.New(fault.Usage, "%w", err)
-	}
-	return nil
-}
-
-// CheckSize validates the size of an image.
-func CheckSize(size uint64) error {
-	if size == 0 || size > ImageBytesMax || size%SectorBytes != 0 {
-		return fault.New(fault.Usage, "an image's size is a multiple of %d bytes up to 1 PiB, not %d", SectorBytes, size)
 	}
 	return nil
 }
@@ -134,7 +111,7 @@ func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
 // CreateAs is [Images.Create] under another name, which may depend on the new image's UUID.
 func (o *Images) CreateAs(ctx context.Context, r api.ImageCreateRequest, nameFor func(uuid string) string) error {
 	r.ObjectSize = cmp.Or(r.ObjectSize, store.ObjectSizeDefault)
-	if err := CheckImage(r.Image, r.Size, r.ObjectSize); err != nil {
+	if err := api.CheckImage(r.Image, r.Size, r.ObjectSize); err != nil {
 		return err
 	}
 	_, err := o.runner.Run(ctx, Operation{Isolation: Shared, Intend: func() (events.Event, error) {
@@ -161,7 +138,7 @@ func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
 
 // Resize changes the size of an image. It shrinks one only if the request allows that.
 func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
-	if err := CheckSize(r.Size); err != nil {
+	if err := api.CheckImageSize(r.Size); err != nil {
 		return err
 	}
 	op := Operation{Isolation: Exclusive, Destroys: r.AllowShrink, Frees: r.AllowShrink}

@@ -221,7 +221,7 @@ func (t translator) translate(e api.ImportEntry, intent events.Event) (events.Ev
 	switch f := intent.(type) {
 	case events.ImageCreated:
 		f.Image = t.store.NextImageID()
-		return f, errors.Join(CheckImage(f.Name, f.Size, f.ObjectSize), CheckImageLimit(t.store))
+		return f, errors.Join(api.CheckImage(f.Name, f.Size, f.ObjectSize), CheckImageLimit(t.store))
 	case events.SnapshotsCreated:
 		return t.translateSnapshotsCreated(e, f)
 	}
@@ -230,7 +230,7 @@ func (t translator) translate(e api.ImportEntry, intent events.Event) (events.Ev
 		return nil, t.orAlreadyRenamed(err, intent)
 	}
 	if resized, ok := intent.(events.ImageResized); ok {
-		if err := CheckSize(resized.Size); err != nil {
+		if err := api.CheckImageSize(resized.Size); err != nil {
 			return nil, err
 		}
 	}
