@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/cmd/tidemark/internal/journalio"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/stream/bus"
@@ -209,7 +209,7 @@ func (p *streamPrinter) printLine(line streamLine, data []byte) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return term.WriteJSONLine(p.cli.Out, line)
+	return fileio.WriteJSONLine(p.cli.Out, line)
 }
 
 func newDecode(c *cli) *cobra.Command {

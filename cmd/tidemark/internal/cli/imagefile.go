@@ -102,6 +102,6 @@ func (c *cli) transfer(f func(context.Context, imageio.Session, []string) error)
 		if c.site.changed("timeout") {
 			timeout = c.timeout
 		}
-		return f(ctx, imageio.Session{Site: s, Console: &c.Console, Timeout: timeout}, args)
+		return f(ctx, imageio.Session{Site: s, Console: &c.Console, Progress: c.Progress(), In: c.In, Out: c.Out, Timeout: timeout}, args)
 	})
 }

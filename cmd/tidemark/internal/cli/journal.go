@@ -156,7 +156,11 @@ func describeFrontLog(f *api.FrontLog) string {
 }
 
 func (c *cli) journalSession(s *admin.Client) *journalio.Session {
-	return journalio.NewSession(&c.Console, s, c.timeout)
+	details := c.Out
+	if c.JSON() { // the output is one JSON document
+		details = c.Messages
+	}
+	return journalio.NewSession(&c.Console, c.Out, details, s, c.timeout)
 }
 
 // journalSetting is the flag for a setting of one journal. The word "default" sets the zero value, which resets the

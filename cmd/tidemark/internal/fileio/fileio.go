@@ -1,7 +1,8 @@
-// Package fileio reads bounded input and secret files.
+// Package fileio reads bounded input and secret files, and writes lines of JSON.
 package fileio
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -60,4 +61,16 @@ func IsPublic(stream io.Writer) bool {
 	}
 	info, err := f.Stat()
 	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
+}
+
+// WriteJSONLine prints v as one line of JSON.
+func WriteJSONLine(w io.Writer, v any) error {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return fmt.Errorf("encode the result: %w", err)
+	}
+	if _, err := w.Write(append(text, '\n')); err != nil {
+		return fmt.Errorf("print the result: %w", err)
+	}
+	return nil
 }

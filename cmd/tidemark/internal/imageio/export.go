@@ -54,10 +54,10 @@ func (s Session) Export(ctx context.Context, name events.ImageName, file string,
 	if err := e.find(ctx); err != nil {
 		return Exported{}, err
 	}
-	bar := s.Console.Progress()
+	bar := s.Progress
 	defer bar.End()
 	target, err := diskfile.Create(ctx, file, diskfile.TargetConfig{
-		Stdout: s.Console.Out, Size: e.content.Size, Replace: replace, Advanced: func(at uint64) { bar.Update(at, e.content.Size) },
+		Stdout: s.Out, Size: e.content.Size, Replace: replace, Advanced: func(at uint64) { bar.Update(at, e.content.Size) },
 	})
 	if err != nil {
 		return Exported{}, err

@@ -7,7 +7,6 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/diskfile"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/parcel"
@@ -52,7 +51,6 @@ type importer struct {
 	source     *diskfile.Source
 	format     diskfile.Format      // as the user has named it
 	conversion *diskfile.Conversion // nil for a raw source
-	bar        *term.Progress
 	directory  api.Directory
 	link       *gateway.Directory
 	stage      stage
@@ -63,13 +61,13 @@ type importer struct {
 // Import creates an image with the content of a disk, and its directory if that is missing. See [diskfile.Open] for
 // file.
 func (s Session) Import(ctx context.Context, file string, name events.ImageName, o ImportOptions) (admin.CreatedImage, error) {
-	source, err := diskfile.Open(ctx, file, s.Console.In)
+	source, err := diskfile.Open(ctx, file, s.In)
 	if err != nil {
 		return admin.CreatedImage{}, err
 	}
 	defer source.Close()
-	i := &importer{Session: s, name: name, source: source, format: o.Format, bar: s.Console.Progress(), stage: starting}
-	defer i.bar.End()
+	i := &importer{Session: s, name: name, source: source, format: o.Format, stage: starting}
+	defer i.Progress.End()
 	size, err := i.inspect(ctx, o)
 	if err != nil {
 		return admin.CreatedImage{}, err
@@ -102,16 +100,16 @@ func (i *importer) inspect(ctx context.Context, o ImportOptions) (size uint64, e
 			if err := i.checkNameIsFree(ctx); err != nil { // before a whole download is stored
 				return 0, err
 			}
-			i.bar.Begin("reading " + i.source.String())
+			i.Progress.Begin("reading " + i.source.String())
 		}
 		i.conversion, err = diskfile.NewConversion(ctx, i.source, diskfile.ConversionConfig{
-			Format: o.Format, AllowOtherFiles: o.AllowOtherFiles, Image: i.name.String(), Stored: i.bar.Count,
+			Format: o.Format, AllowOtherFiles: o.AllowOtherFiles, Image: i.name.String(), Stored: i.Progress.Count,
 		})
 		if err != nil {
 			return 0, err
 		}
 		for _, warning := range i.conversion.Warnings() {
-			i.bar.End()
+			i.Progress.End()
 			i.Console.Warn(warning)
 		}
 		return i.conversion.Size(), nil
@@ -165,7 +163,7 @@ func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (e
 	}
 	if i.link, err = client.Directory(ctx, i.name.DirectoryName); err == nil {
 		err = i.run(ctx, r)
-		i.bar.End()
+		i.Progress.End()
 	}
 	ctx, cancel := i.cleanupContext(ctx, err)
 	defer cancel()
@@ -198,12 +196,12 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 		return err
 	}
 	i.stage = created
-	i.bar.Begin("importing " + i.name.String())
+	i.Progress.Begin("importing " + i.name.String())
 	length, err := i.fill(ctx)
 	if err != nil {
 		return err
 	}
-	i.bar.Update(length, length)
+	i.Progress.Update(length, length)
 	if i.format == "" {
 		if err := i.source.CheckRaw(i.name.String()); err != nil { // only now is the end of a pipe known
 			return err
@@ -226,7 +224,7 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	if fault.CodeOf(err) == fault.Exists {
 		return fmt.Errorf("the name %s is not free any more: %w", i.name, err)
 	}
-	if i.bar.End(); err == nil && length != i.image.Size {
+	if i.Progress.End(); err == nil && length != i.image.Size {
 		i.Console.Infof("%s has %d bytes; the image ends with %d zeroes, which fill its last sector", i.source, length, i.image.Size-length)
 	}
 	return err
@@ -242,9 +240,9 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 		return 0, err
 	}
 	sender := parcel.Sender{Conn: site.Conn(), Directory: i.directory.ID, GaveUp: func(cause error) {
-		i.bar.End()
+		i.Progress.End()
 		i.Console.Warn(fmt.Sprintf("the import begins again, through the journal: %v", cause))
-		i.bar.Begin("importing " + i.name.String())
+		i.Progress.Begin("importing " + i.name.String())
 	}}
 	done, err := sender.Fill(ctx, reference(i.image), func(ctx context.Context, to nbd.Device) (err error) {
 		length, err = i.copy(ctx, to)
@@ -286,12 +284,12 @@ func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err e
 // copy starts the writes of the whole disk, and returns its length.
 func (i *importer) copy(ctx context.Context, to nbd.Device) (uint64, error) {
 	if i.conversion != nil {
-		advanced := func(at uint64) { i.bar.Update(at, i.conversion.Size()) }
+		advanced := func(at uint64) { i.Progress.Update(at, i.conversion.Size()) }
 		return i.conversion.Size(), i.conversion.Copy(ctx, &watched{Device: to, advanced: advanced})
 	}
-	advanced := i.bar.Count
+	advanced := i.Progress.Count
 	if size := i.source.Size(); size > 0 {
-		advanced = func(at uint64) { i.bar.Update(at, size) }
+		advanced = func(at uint64) { i.Progress.Update(at, size) }
 	}
 	return i.source.Copy(ctx, func(p []byte, off uint64) error {
 		if end := roundToSectors(off + uint64(len(p))); end > i.image.Size {

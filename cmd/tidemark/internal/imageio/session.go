@@ -23,12 +23,12 @@ package imageio
 import (
 	"context"
 	"errors"
+	"io"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
@@ -43,10 +43,32 @@ const (
 	lostSiteTimeout = 2 * time.Second
 )
 
+// Console shows messages to the user.
+type Console interface {
+	Infof(format string, args ...any)
+	Warn(warnings ...string)
+}
+
+// Progress shows how far a transfer has come, in bytes.
+type Progress interface {
+	// Begin starts a stage of the work.
+	Begin(stage string)
+	// Update reports how much of the stage is done.
+	Update(done, total uint64)
+	// Count is Update for a stage whose total is unknown.
+	Count(done uint64)
+	// End finishes the display, so that a message can follow. It may be called repeatedly.
+	End()
+}
+
 // Session is one command's access to a site and to its user.
 type Session struct {
-	Site    *admin.Client
-	Console *term.Console
+	Site     *admin.Client
+	Console  Console
+	Progress Progress
+	// In and Out stand for the file "-".
+	In  io.Reader
+	Out io.Writer
 	// Timeout is how long the site may leave a request unanswered.
 	Timeout time.Duration
 }

@@ -11,7 +11,6 @@ import (
 
 	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/cmd/tidemark/internal/journaltext"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/textfile"
@@ -45,7 +44,7 @@ func Decode(r io.Reader, out io.Writer) error {
 	if err != nil {
 		return fault.New(fault.Corrupt, "%w", err)
 	}
-	return term.WriteJSONLine(out, m)
+	return fileio.WriteJSONLine(out, m)
 }
 
 // decodeRing prints the header of a front log and its frames. For a damaged log it prints the readable frames.
@@ -56,12 +55,12 @@ func decodeRing(in io.Reader, out io.Writer) error {
 	}
 	header, frames, damage := ring.Decode(file)
 	if header.Stream != "" {
-		err = term.WriteJSONLine(out, Message{"front_log", map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}})
+		err = fileio.WriteJSONLine(out, Message{"front_log", map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}})
 	}
 	for _, f := range frames {
 		m, decodeErr := DecodeMessage(f.Message)
 		if damage = cmp.Or(damage, decodeErr); decodeErr == nil && err == nil {
-			err = term.WriteJSONLine(out, struct {
+			err = fileio.WriteJSONLine(out, struct {
 				Sequence uint64 `json:"sequence"`
 				Message
 			}{f.Sequence, m})
@@ -81,10 +80,10 @@ func decodeClientLog(in io.Reader, out io.Writer) error {
 	}
 	header, requests, damage := gateway.DecodeLog(file)
 	if header.Generation != 0 {
-		err = term.WriteJSONLine(out, Message{"client_log", header})
+		err = fileio.WriteJSONLine(out, Message{"client_log", header})
 	}
 	for i := 0; i < len(requests) && err == nil; i++ {
-		err = term.WriteJSONLine(out, Message{"request", journaltext.Shown{Entry: requests[i]}})
+		err = fileio.WriteJSONLine(out, Message{"request", journaltext.Shown{Entry: requests[i]}})
 	}
 	if err == nil && damage != nil {
 		return fault.New(fault.Corrupt, "%w", damage)

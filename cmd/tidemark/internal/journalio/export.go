@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"tidemark/cmd/tidemark/internal/journaltext"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
@@ -27,7 +26,7 @@ type ExportOptions struct {
 	Kept           string // the former journal to export; empty: the current journal
 }
 
-// Export writes a journal to a new file, or to the console's output if file is "-".
+// Export writes a journal to a new file, or to the session's output if file is "-".
 func (s *Session) Export(ctx context.Context, name events.DirectoryName, file string, o ExportOptions) error {
 	if _, err := os.Lstat(file); file != "-" && err == nil {
 		return fault.New(fault.Exists, "file %s exists: export to another name", file)
@@ -150,7 +149,7 @@ func (e *exporter) intents(ctx context.Context) ([]events.Event, error) {
 func (e *exporter) writeTo(ctx context.Context, file string) error {
 	e.count.Directory, e.count.File = e.journal.directory.Name, file
 	if file == "-" {
-		err := e.write(ctx, e.console.Out)
+		err := e.write(ctx, e.out)
 		if err == nil {
 			err = e.reportOmissions()
 		}
@@ -159,9 +158,8 @@ func (e *exporter) writeTo(ctx context.Context, file string) error {
 	if err := createAtomically(file, func(w io.Writer) error { return e.write(ctx, w) }); err != nil {
 		return err
 	}
-	err := e.console.Show(e.count, func(t *term.Table) {
-		t.Row(fmt.Sprintf("%s exported to %s", quantity.Count(e.count.Entries, "entry", "entries"), file))
-	})
+	summary := fmt.Sprintf("%s exported to %s", quantity.Count(e.count.Entries, "entry", "entries"), file)
+	err := e.console.ShowSummary(e.count, summary)
 	if err == nil {
 		err = e.reportOmissions()
 	}

@@ -10,7 +10,6 @@ import (
 	"slices"
 
 	"tidemark/cmd/tidemark/internal/journaltext"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
@@ -41,7 +40,7 @@ func (s *Session) Import(ctx context.Context, name events.DirectoryName, in io.R
 	i := &importer{send: send, skipBad: o.SkipBad, verbose: o.Verbose, infof: s.console.Infof, started: map[events.Position]startedLine{}}
 	err := i.importAll(ctx, in)
 	if err == nil || i.count.Skipped > 0 {
-		err = errors.Join(s.console.Show(i.count, i.count.rows), err)
+		err = errors.Join(s.console.ShowSummary(i.count, i.count.summary()), err)
 	}
 	return err
 }
@@ -54,8 +53,8 @@ type importResult struct {
 	Skipped  uint64 `json:"skipped"`  // bad lines
 }
 
-func (n importResult) rows(t *term.Table) {
-	t.Row(fmt.Sprintf("%s executed, %d had no effect, %s skipped", quantity.Count(n.Executed, "entry", "entries"), n.Ignored, quantity.Count(n.Skipped, "line", "lines")))
+func (n importResult) summary() string {
+	return fmt.Sprintf("%s executed, %d had no effect, %s skipped", quantity.Count(n.Executed, "entry", "entries"), n.Ignored, quantity.Count(n.Skipped, "line", "lines"))
 }
 
 // importer turns the lines of an export into requests.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/cmd/tidemark/internal/journaltext"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
@@ -20,11 +20,7 @@ func (s *Session) Inspect(ctx context.Context, name events.DirectoryName, verbos
 	}
 	found := &inspection{}
 	if verbose {
-		out := s.console.Out
-		if s.console.JSON() {
-			out = s.console.Messages
-		}
-		found.show = func(e journaltext.Shown) error { return term.WriteJSONLine(out, e) }
+		found.show = func(e journaltext.Shown) error { return fileio.WriteJSONLine(s.details, e) }
 	}
 	if err := found.inspectAll(ctx, j); err != nil {
 		return err
@@ -37,10 +33,11 @@ func (s *Session) showInspection(name events.DirectoryName, found *inspectResult
 	for _, p := range found.Problems {
 		s.console.Infof("message %d: %s", p.Sequence, p.Error)
 	}
-	found.Problems = term.List(found.Problems)
-	err := s.console.Show(found, func(t *term.Table) {
-		t.Row(fmt.Sprintf("%d entries inspected, %d errors", found.Entries, found.Errors))
-	})
+	if found.Problems == nil {
+		found.Problems = []problem{} // JSON shows [] instead of null
+	}
+	summary := fmt.Sprintf("%d entries inspected, %d errors", found.Entries, found.Errors)
+	err := s.console.ShowSummary(found, summary)
 	if err == nil && found.Errors > 0 {
 		err = fault.New(fault.Corrupt, "journal of %s: %s", name, quantity.Count(found.Errors, "error", "errors"))
 	}

@@ -5,12 +5,12 @@ package journalio
 import (
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
@@ -127,16 +127,26 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 	return err
 }
 
+// Console shows messages and results to the user.
+type Console interface {
+	Infof(format string, args ...any)
+	// ShowSummary prints a result in full, or its summary of one line.
+	ShowSummary(result any, summary string) error
+}
+
 // Session works on the journals of one site, and prints to a console.
 type Session struct {
-	console *term.Console
+	console Console
+	out     io.Writer
+	details io.Writer
 	client  *admin.Client
 	timeout time.Duration
 }
 
-// NewSession returns a session. timeout bounds each request, and the wait for each message of a stream.
-func NewSession(console *term.Console, client *admin.Client, timeout time.Duration) *Session {
-	return &Session{console, client, timeout}
+// NewSession returns a session. out takes an export to "-", and details the entries of a verbose inspection.
+// timeout bounds each request, and the wait for each message of a stream.
+func NewSession(console Console, out, details io.Writer, client *admin.Client, timeout time.Duration) *Session {
+	return &Session{console, out, details, client, timeout}
 }
 
 // resolve returns the directory and the name of a journal's stream, without its state.

@@ -83,6 +83,11 @@ func (c *Console) show(result any, fill func(t *Table), redirect func(string) st
 	return nil
 }
 
+// ShowSummary prints a result as JSON, or as a summary of one line.
+func (c *Console) ShowSummary(result any, summary string) error {
+	return c.Show(result, func(t *Table) { t.Row(summary) })
+}
+
 // ShowRemoved prints that something was removed.
 func (c *Console) ShowRemoved(name string) error { return c.ShowDone("removed", name) }
 
@@ -152,18 +157,6 @@ func (c *Console) Logger(level slog.Level) *slog.Logger {
 		format = telemetry.LogText
 	}
 	return telemetry.NewLogger(c.Messages, format, level)
-}
-
-// WriteJSONLine prints v as one line of JSON.
-func WriteJSONLine(w io.Writer, v any) error {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return fmt.Errorf("encode the result: %w", err)
-	}
-	if _, err := w.Write(append(text, '\n')); err != nil {
-		return fmt.Errorf("print the result: %w", err)
-	}
-	return nil
 }
 
 // ReadText reads a text file of at most limit bytes. "-" is standard input.
