@@ -11,6 +11,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
@@ -64,7 +65,7 @@ func (s *settings) backupRepos() ([]string, error) {
 		return fixed, nil
 	}
 	flags := settable(scratchServe())
-	file, err := config.Read(s.file)
+	file, err := configfile.Read(s.file)
 	if err == nil {
 		_, err = config.Apply(flags, nil, file)
 	}

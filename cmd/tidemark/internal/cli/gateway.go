@@ -12,6 +12,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
@@ -142,7 +143,7 @@ func loadAsGateway(cmd *cobra.Command, args []string) (_ *gatewaySettings, err e
 // isGatewayFile reports whether a file has more signs of a gateway than of serve: keys that only one of them has, several
 // sites, or the name gateway.
 func isGatewayFile(name string) bool {
-	file, err := config.Read(name)
+	file, err := configfile.Read(name)
 	if err != nil {
 		return false // loading it reports that
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
@@ -119,7 +120,7 @@ func (s *settings) load(cmd *cobra.Command, args []string) error {
 // Four variables apply only if the file sets their key, because shells and deployments set them for other programs:
 // TIDEMARK_NATS_URL for the client commands, the others for nats-server and the systemd units. Alone they must not
 // change a site's NATS server or node name. TIDEMARK_SITE, which the units also set, applies only if there is a file.
-func (s *settings) variableFor(key string, file config.File) string {
+func (s *settings) variableFor(key string, file configfile.File) string {
 	if slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key) && !file.Has(key) || key == "site" && s.file == "" {
 		return ""
 	}

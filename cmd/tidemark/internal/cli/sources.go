@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/internal/base/fault"
 )
 
@@ -20,7 +21,7 @@ type sources struct {
 
 // read reads the file that the argument, --config or a variable names, if there is one. It applies the file to the flags
 // of scratch, so that a malformed value is an error even if a flag overrides it.
-func (s *sources) read(cmd *cobra.Command, args []string, variable string, scratch *cobra.Command) (file config.File, err error) {
+func (s *sources) read(cmd *cobra.Command, args []string, variable string, scratch *cobra.Command) (file configfile.File, err error) {
 	named := cmd.Flags().Changed("config")
 	switch {
 	case len(args) > 0 && named:
@@ -33,7 +34,7 @@ func (s *sources) read(cmd *cobra.Command, args []string, variable string, scrat
 	if s.file == "" && len(args) == 0 {
 		return file, nil
 	}
-	if file, err = config.Read(s.file); err == nil {
+	if file, err = configfile.Read(s.file); err == nil {
 		_, err = config.Apply(settable(scratch), nil, file)
 	}
 	if err != nil {
@@ -43,7 +44,7 @@ func (s *sources) read(cmd *cobra.Command, args []string, variable string, scrat
 }
 
 // apply sets the command's flags from the environment and the file.
-func (s *sources) apply(cmd *cobra.Command, file config.File, env func(key string) (name, value string)) (err error) {
+func (s *sources) apply(cmd *cobra.Command, file configfile.File, env func(key string) (name, value string)) (err error) {
 	s.flags = settable(cmd)
 	if s.origins, err = config.Apply(s.flags, env, file); err != nil {
 		return fault.New(fault.Usage, "%w", err)

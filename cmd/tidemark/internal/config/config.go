@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/cmd/tidemark/internal/spelling"
 )
 
@@ -36,7 +37,7 @@ type Origin struct {
 	Overrides string `json:"overrides,omitempty"`
 
 	written []string // the values as the variable or the file has them
-	tag     string   // see [entry]
+	tag     string   // see [configfile.Entry]
 }
 
 // Origins has the origin of each setting, by key.
@@ -49,17 +50,17 @@ func Variable(key string) string {
 
 // Apply sets the flags that the command line has not set. env returns the name of a key's variable, and its value
 // or "". It may be nil.
-func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file File) (Origins, error) {
+func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file configfile.File) (Origins, error) {
 	var keys []string
 	flags.VisitAll(func(f *pflag.Flag) { keys = append(keys, f.Name) })
-	for _, e := range file.entries {
-		if flags.Lookup(e.key) != nil {
+	for _, e := range file.Entries() {
+		if flags.Lookup(e.Key) != nil {
 			continue
 		}
-		if near := spelling.Nearest(e.key, keys); near != "" {
-			return nil, fmt.Errorf("%s: unknown key %.80q (did you mean %q?)", file.location(e), e.key, near)
+		if near := spelling.Nearest(e.Key, keys); near != "" {
+			return nil, fmt.Errorf("%s: unknown key %.80q (did you mean %q?)", file.Location(e), e.Key, near)
 		}
-		return nil, fmt.Errorf("%s: unknown key %.80q: `tidemark config show` lists the keys", file.location(e), e.key)
+		return nil, fmt.Errorf("%s: unknown key %.80q: `tidemark config show` lists the keys", file.Location(e), e.Key)
 	}
 	origins := Origins{}
 	for _, key := range keys {
@@ -77,8 +78,8 @@ func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file
 }
 
 // applyOne sets one flag from the source with the highest precedence, and returns that source.
-func applyOne(f *pflag.Flag, name, variable string, file File) (Origin, error) {
-	e, inFile := file.find(f.Name)
+func applyOne(f *pflag.Flag, name, variable string, file configfile.File) (Origin, error) {
+	e, inFile := file.Find(f.Name)
 	switch {
 	case f.Changed:
 		return Origin{Source: FromFlag}, nil
@@ -88,16 +89,16 @@ func applyOne(f *pflag.Flag, name, variable string, file File) (Origin, error) {
 			values = regexp.MustCompile(`\s*,\s*`).Split(variable, -1)
 		}
 		origin := Origin{Source: FromEnvironment, Where: name, written: values}
-		if inFile && !slices.Equal(values, e.values) {
-			origin.Overrides = file.location(e)
+		if inFile && !slices.Equal(values, e.Values) {
+			origin.Overrides = file.Location(e)
 		}
 		return origin, set(f, values)
 	case inFile:
-		origin := Origin{Source: FromFile, Where: file.location(e), written: e.values, tag: e.tag}
-		values := make([]string, len(e.values))
-		for i, value := range e.values {
+		origin := Origin{Source: FromFile, Where: file.Location(e), written: e.Values, tag: e.Tag}
+		values := make([]string, len(e.Values))
+		for i, value := range e.Values {
 			var err error
-			if values[i], err = resolvePath(f, value, filepath.Dir(file.name)); err != nil {
+			if values[i], err = resolvePath(f, value, filepath.Dir(file.Name())); err != nil {
 				return origin, err
 			}
 		}

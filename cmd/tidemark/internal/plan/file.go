@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
@@ -35,7 +35,7 @@ func Read(file string) (*Plan, error) {
 		Name: strings.TrimSuffix(filepath.Base(file), filepath.Ext(file)), File: path,
 		Check: Check{Timeout: defaultCheckTimeout}, StopTimeout: defaultStopTimeout, Hooks: Hooks{Timeout: defaultHookTimeout},
 	}
-	if err := config.ReadNested(file, p.fields()); err != nil {
+	if err := configfile.ReadNested(file, p.fields()); err != nil {
 		return nil, fault.New(fault.Usage, "%w", err)
 	}
 	if p.Scope == (admin.Scope{}) {
@@ -52,19 +52,19 @@ func Read(file string) (*Plan, error) {
 	return p, nil
 }
 
-func (p *Plan) fields() config.Fields {
-	return config.Fields{
+func (p *Plan) fields() configfile.Fields {
+	return configfile.Fields{
 		"name":    text(&p.Name),
-		"scope":   config.Parsed(&p.Scope, admin.ParsePoolScope),
+		"scope":   configfile.Parsed(&p.Scope, admin.ParsePoolScope),
 		"sites":   byName(&p.Sites, readSite),
 		"groups":  p.readGroups,
 		"volumes": texts(&p.Volumes),
 		"check":   readCheck(&p.Check),
 		"guests":  byName(&p.Checks, readCheck),
-		"stop":    section(config.Fields{"timeout": duration(&p.StopTimeout), "power-off": config.Parsed(&p.PowerOff, parseBool)}),
+		"stop":    section(configfile.Fields{"timeout": duration(&p.StopTimeout), "power-off": configfile.Parsed(&p.PowerOff, parseBool)}),
 		"hooks":   readHooks(&p.Hooks),
-		"targets": section(config.Fields{"data-age": duration(&p.Targets.DataAge), "recovery-time": duration(&p.Targets.RecoveryTime)}),
-		"drill": section(config.Fields{
+		"targets": section(configfile.Fields{"data-age": duration(&p.Targets.DataAge), "recovery-time": duration(&p.Targets.RecoveryTime)}),
+		"drill": section(configfile.Fields{
 			"every":    duration(&p.Drill.Every),
 			"networks": byName(&p.Drill.Networks, text),
 			"guests":   byName(&p.Drill.Checks, readCheck),
@@ -73,13 +73,13 @@ func (p *Plan) fields() config.Fields {
 	}
 }
 
-type reader = func(config.Value)
+type reader = func(configfile.Value)
 
 func readSite(s *Site) reader {
-	return section(config.Fields{
+	return section(configfile.Fields{
 		"gateway":  text(&s.Gateway),
 		"networks": byName(&s.Networks, text),
-		"hypervisors": func(v config.Value) {
+		"hypervisors": func(v configfile.Value) {
 			for _, item := range v.List() {
 				uri := item.Text()
 				if u, err := hypervisor.ParseURI(uri); uri != "" && (err != nil || !strings.HasPrefix(u.Scheme, "qemu")) {
@@ -93,10 +93,10 @@ func readSite(s *Site) reader {
 	})
 }
 
-func (p *Plan) readGroups(v config.Value) {
+func (p *Plan) readGroups(v configfile.Value) {
 	for i, item := range v.List() {
 		g := Group{Name: "group " + strconv.Itoa(i+1)}
-		item.Section(config.Fields{"name": text(&g.Name), "guests": texts(&g.Guests), "before": texts(&g.Before), "after": texts(&g.After)})
+		item.Section(configfile.Fields{"name": text(&g.Name), "guests": texts(&g.Guests), "before": texts(&g.Before), "after": texts(&g.After)})
 		if len(g.Guests) == 0 {
 			item.Refuse("a group needs guests")
 		}
@@ -105,36 +105,36 @@ func (p *Plan) readGroups(v config.Value) {
 }
 
 func readCheck(c *Check) reader {
-	return section(config.Fields{
-		"agent": func(v config.Value) {
-			config.Parsed(&c.Agent, parseBool)(v)
+	return section(configfile.Fields{
+		"agent": func(v configfile.Value) {
+			configfile.Parsed(&c.Agent, parseBool)(v)
 			c.agentSet = true
 		},
-		"port":    config.Parsed(&c.Port, parsePort),
+		"port":    configfile.Parsed(&c.Port, parsePort),
 		"command": texts(&c.Command),
 		"timeout": duration(&c.Timeout),
 	})
 }
 
 func readHooks(h *Hooks) reader {
-	return section(config.Fields{
+	return section(configfile.Fields{
 		"before-stop": texts(&h.BeforeStop), "before-start": texts(&h.BeforeStart), "after-start": texts(&h.AfterStart),
 		"timeout": duration(&h.Timeout),
 	})
 }
 
-func section(fields config.Fields) reader { return func(v config.Value) { v.Section(fields) } }
+func section(fields configfile.Fields) reader { return func(v configfile.Value) { v.Section(fields) } }
 
-func text(into *string) reader { return func(v config.Value) { *into = v.Text() } }
+func text(into *string) reader { return func(v configfile.Value) { *into = v.Text() } }
 
 func texts[List ~[]string](into *List) reader {
-	return func(v config.Value) { *into = lists.Map(v.List(), config.Value.Text) }
+	return func(v configfile.Value) { *into = lists.Map(v.List(), configfile.Value.Text) }
 }
 
 func byName[T any](into *map[string]T, read func(*T) reader) reader {
-	return func(v config.Value) {
+	return func(v configfile.Value) {
 		*into = map[string]T{}
-		v.Each(func(name string, value config.Value) {
+		v.Each(func(name string, value configfile.Value) {
 			var item T
 			read(&item)(value)
 			(*into)[name] = item
@@ -143,7 +143,7 @@ func byName[T any](into *map[string]T, read func(*T) reader) reader {
 }
 
 func duration(into *time.Duration) reader {
-	return config.Parsed(into, func(text string) (time.Duration, error) {
+	return configfile.Parsed(into, func(text string) (time.Duration, error) {
 		d, err := quantity.ParseDuration(text)
 		if err == nil && d <= 0 {
 			return 0, errors.New("it must be longer than 0")

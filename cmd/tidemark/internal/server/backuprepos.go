@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/textfile"
@@ -123,7 +124,7 @@ func readRepoFile(path string) (s repoSettings, err error) {
 	} {
 		keys.StringVar(value, key, "", "")
 	}
-	file, err := config.ParseSecrets(path, text)
+	file, err := configfile.ParseSecrets(path, text)
 	if err != nil {
 		return s, err
 	}

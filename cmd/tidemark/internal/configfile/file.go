@@ -1,4 +1,6 @@
-package config
+// Package configfile parses YAML and TOML files: flat ones with settings ([Read]), and those with sections
+// ([ReadNested]). Its errors say where the mistake is.
+package configfile
 
 import (
 	"errors"
@@ -26,15 +28,15 @@ const (
 // File is a parsed configuration file. The zero value sets nothing.
 type File struct {
 	name    string
-	entries []entry
+	entries []Entry
 }
 
-// entry is one key of a file. Its values stay as written, so that a name like 007 or no remains text.
-type entry struct {
-	key    string
-	line   int
-	values []string
-	tag    string // a YAML tag of another program, such as !env, which has no effect here
+// Entry is one key of a file. Its values stay as written, so that a name like 007 or no remains text.
+type Entry struct {
+	Key    string
+	Line   int
+	Values []string
+	Tag    string // a YAML tag of another program, such as !env, which has no effect here
 }
 
 // Read parses a file in the format that its extension names.
@@ -62,7 +64,7 @@ func ParseSecrets(name, text string) (File, error) {
 		return f, fmt.Errorf("%s%s: write each key once, like %s, with the quotes, plain spaces and no sections", name, strings.Replace(line, "line ", ":", 1), like)
 	}
 	for _, e := range f.entries {
-		if e.tag != "" { // YAML would drop the first word of the secret
+		if e.Tag != "" { // YAML would drop the first word of the secret
 			return f, f.errorAt(e, "put the value in quotes, because YAML reserves its first character")
 		}
 	}
@@ -95,32 +97,40 @@ func checkSpaces(name, text string) error {
 
 // Has reports whether the file sets a key.
 func (f *File) Has(key string) bool {
-	_, ok := f.find(key)
+	_, ok := f.Find(key)
 	return ok
 }
 
 // Count returns how many values the file has for a key.
 func (f *File) Count(key string) int {
-	e, _ := f.find(key)
-	return len(e.values)
+	e, _ := f.Find(key)
+	return len(e.Values)
 }
 
-func (f *File) find(key string) (entry, bool) {
-	return lists.Find(f.entries, func(e entry) bool { return e.key == key })
+// Name returns the path of the file.
+func (f *File) Name() string { return f.name }
+
+// Entries returns the keys in the order of the file.
+func (f *File) Entries() []Entry { return f.entries }
+
+// Find returns the entry of a key, if the file sets it.
+func (f *File) Find(key string) (Entry, bool) {
+	return lists.Find(f.entries, func(e Entry) bool { return e.Key == key })
 }
 
-func (f *File) location(e entry) string { return fmt.Sprintf("%s:%d", f.name, e.line) }
+// Location returns the FILE:LINE of an entry.
+func (f *File) Location(e Entry) string { return fmt.Sprintf("%s:%d", f.name, e.Line) }
 
-func (f *File) errorAt(e entry, why string) error {
-	return fmt.Errorf("%s: %.80s: %s", f.location(e), e.key, why)
+func (f *File) errorAt(e Entry, why string) error {
+	return fmt.Errorf("%s: %.80s: %s", f.Location(e), e.Key, why)
 }
 
 func normalKey(key string) string { return strings.ToLower(strings.ReplaceAll(key, "_", "-")) }
 
-func (f *File) add(e entry) error {
-	e.key = normalKey(e.key)
-	if first, ok := f.find(e.key); ok {
-		return f.errorAt(e, fmt.Sprintf("line %d sets this key already", first.line))
+func (f *File) add(e Entry) error {
+	e.Key = normalKey(e.Key)
+	if first, ok := f.Find(e.Key); ok {
+		return f.errorAt(e, fmt.Sprintf("line %d sets this key already", first.Line))
 	}
 	f.entries = append(f.entries, e)
 	return nil
@@ -156,7 +166,7 @@ func (f *File) yamlError(text string, err error) error {
 }
 
 func (f *File) addYAML(key, value *yaml.Node) error {
-	e := entry{key: key.Value, line: key.Line}
+	e := Entry{Key: key.Value, Line: key.Line}
 	items := []*yaml.Node{value}
 	if value.Kind == yaml.SequenceNode {
 		items = value.Content
@@ -172,9 +182,9 @@ func (f *File) addYAML(key, value *yaml.Node) error {
 			return f.errorAt(e, `the value is missing: write "" for an empty one, or remove the line`)
 		}
 		if !strings.HasPrefix(item.Tag, "!!") {
-			e.tag = item.Tag
+			e.Tag = item.Tag
 		}
-		e.values = append(e.values, item.Value)
+		e.Values = append(e.Values, item.Value)
 	}
 	return f.add(e)
 }
@@ -186,7 +196,7 @@ func (f *File) parseTOML(text []byte) error {
 		expression := p.Expression()
 		key := expression.Key()
 		key.Next()
-		e := entry{key: string(key.Node().Data), line: p.Shape(key.Node().Raw).Start.Line}
+		e := Entry{Key: string(key.Node().Data), Line: p.Shape(key.Node().Raw).Start.Line}
 		if expression.Kind != unstable.KeyValue || !key.IsLast() {
 			return f.errorAt(e, noSections)
 		}
@@ -208,7 +218,7 @@ func (f *File) decodeTOML(text []byte, into *any) error {
 	return nil
 }
 
-func (f *File) addTOML(e entry, value *unstable.Node) error {
+func (f *File) addTOML(e Entry, value *unstable.Node) error {
 	items := []*unstable.Node{value}
 	if value.Kind == unstable.Array {
 		items = nil
@@ -221,9 +231,9 @@ func (f *File) addTOML(e entry, value *unstable.Node) error {
 		case unstable.Array, unstable.InlineTable:
 			return f.errorAt(e, noSections)
 		case unstable.Integer:
-			e.values = append(e.values, strings.ReplaceAll(string(item.Data), "_", ""))
+			e.Values = append(e.Values, strings.ReplaceAll(string(item.Data), "_", ""))
 		default:
-			e.values = append(e.values, string(item.Data))
+			e.Values = append(e.Values, string(item.Data))
 		}
 	}
 	return f.add(e)
