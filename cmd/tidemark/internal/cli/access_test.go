@@ -14,9 +14,9 @@ import (
 
 	"golang.org/x/text/encoding/unicode"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"

@@ -6,10 +6,10 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"

@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/contexts"
-	"tidemark/cmd/tidemark/internal/diskfile"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/transfer/diskfile"
 )
 
 // addCompletion prepares the commands for a shell's completion request. The placeholder in the help text determines the

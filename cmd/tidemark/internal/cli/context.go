@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/contexts"
-	"tidemark/cmd/tidemark/internal/localsite"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/admin"
+	"tidemark/internal/admin/localsite"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"

@@ -8,12 +8,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/dockerplugin"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/volume"
+	"tidemark/internal/volume/dockerplugin"
 )
 
 func newDockerPlugin(c *cli) *cobra.Command {

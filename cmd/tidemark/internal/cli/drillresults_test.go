@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"

@@ -9,12 +9,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/fileio"
-	"tidemark/cmd/tidemark/internal/journalio"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 	"tidemark/internal/stream/bus"
+	"tidemark/internal/transfer/journalio"
 )
 
 // streamLine is one message as `events` prints it.

@@ -10,15 +10,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/contexts"
-	"tidemark/cmd/tidemark/internal/failover"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
 	"tidemark/internal/status/overview"
 	"tidemark/services/policy"
 )

@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/failover"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
 )
 
 // storeContexts gives the test the contexts east and west.

@@ -11,16 +11,16 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/flagvalue"
-	"tidemark/cmd/tidemark/internal/guest"
-	"tidemark/cmd/tidemark/internal/guest/definition"
-	"tidemark/cmd/tidemark/internal/hypervisor"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/device"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/status/hints"
 )
 

@@ -9,12 +9,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/flagvalue"
-	"tidemark/cmd/tidemark/internal/guest"
-	"tidemark/cmd/tidemark/internal/guest/move"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/move"
 )
 
 const diskMoveHelp = `A running guest is paused for a moment at the end of each disk. After a kill or a

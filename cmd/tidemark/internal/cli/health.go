@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 )
 
 // healthBytesMax bounds a health response, which has one line for each part of the process.

@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/cobra/doc"
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/spelling"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/spelling"
 )
 
 // examplesText has one paragraph for each command: its path in brackets, then its examples.

@@ -6,15 +6,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/diskfile"
 	"tidemark/cmd/tidemark/internal/flagvalue"
-	"tidemark/cmd/tidemark/internal/imageio"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/status/overview"
+	"tidemark/internal/transfer/diskfile"
+	"tidemark/internal/transfer/imageio"
 )
 
 // transferTimeout is the default of --timeout for an import or an export. It outlasts the 30 s for which an owner lets

@@ -12,12 +12,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/contexts"
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 	"tidemark/internal/base/privatefile"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"

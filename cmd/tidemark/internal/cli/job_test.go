@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"

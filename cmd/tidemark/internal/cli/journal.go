@@ -12,17 +12,17 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/flagvalue"
-	"tidemark/cmd/tidemark/internal/journalio"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
+	"tidemark/internal/transfer/journalio"
 )
 
 func newJournal(c *cli) *cobra.Command {

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/cmd/tidemark/internal/journalio"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/transfer/journalio"
 )
 
 // What is set for one directory's journal is in force when the command ends, and after a restart.

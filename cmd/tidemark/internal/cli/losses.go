@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"

@@ -13,8 +13,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/largesite"

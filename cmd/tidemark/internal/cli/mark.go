@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 )

@@ -27,7 +27,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
 
-	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/internal/admin"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"

@@ -11,13 +11,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"

@@ -12,18 +12,18 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
-	"tidemark/cmd/tidemark/internal/drill"
-	"tidemark/cmd/tidemark/internal/failover"
 	"tidemark/cmd/tidemark/internal/flagvalue"
-	"tidemark/cmd/tidemark/internal/guest"
-	"tidemark/cmd/tidemark/internal/plan"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
+	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/drill"
+	"tidemark/internal/recovery/failover"
+	"tidemark/internal/recovery/plan"
 )
 
 const planMoveHelp = `

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"

@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
-	"tidemark/cmd/tidemark/internal/configfile"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/configfile"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/daemon/telemetry"

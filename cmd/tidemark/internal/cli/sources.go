@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
-	"tidemark/cmd/tidemark/internal/configfile"
+	"tidemark/internal/base/configfile"
 	"tidemark/internal/base/fault"
 )
 

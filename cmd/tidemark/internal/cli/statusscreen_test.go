@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )

@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"

@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/configfile"
-	"tidemark/cmd/tidemark/internal/spelling"
+	"tidemark/internal/base/configfile"
+	"tidemark/internal/base/spelling"
 )
 
 // Source is the kind of place that a value comes from.

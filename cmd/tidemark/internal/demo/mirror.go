@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"

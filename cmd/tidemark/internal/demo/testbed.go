@@ -11,9 +11,9 @@ import (
 	"strconv"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/compare"
 	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"

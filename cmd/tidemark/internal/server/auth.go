@@ -18,8 +18,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"

@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
-	"tidemark/cmd/tidemark/internal/configfile"
-	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/internal/base/configfile"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/feature/backup/repo/bucket"

@@ -13,9 +13,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"

@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"

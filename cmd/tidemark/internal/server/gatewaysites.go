@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/admin"
 	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"

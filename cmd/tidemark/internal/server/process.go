@@ -19,7 +19,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/internal/admin"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"

@@ -16,7 +16,7 @@ import (
 	"strings"
 	"syscall"
 
-	"tidemark/cmd/tidemark/internal/localsite"
+	"tidemark/internal/admin/localsite"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"

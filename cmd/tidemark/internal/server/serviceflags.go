@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/services/journal"
 	"tidemark/services/notifier/webhook"

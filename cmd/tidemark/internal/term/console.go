@@ -13,8 +13,8 @@ import (
 	"sync"
 
 	"tidemark/cmd/tidemark/internal/columns"
-	"tidemark/cmd/tidemark/internal/fileio"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/daemon/telemetry"
 )

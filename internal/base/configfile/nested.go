@@ -1,0 +1,159 @@
+package configfile
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"tidemark/internal/base/spelling"
+	"tidemark/internal/base/textfile"
+)
+
+// Value is a part of a file with sections. Its methods note what is wrong with it, and then return zero values.
+type Value struct {
+	path     string
+	content  any
+	mistakes *[]string
+}
+
+// Fields has the reader of each key that a section may have.
+type Fields map[string]func(Value)
+
+// ReadNested reads a TOML or YAML file with sections. Its error names every mistake that the readers have found.
+func ReadNested(name string, top Fields) error {
+	text, err := textfile.File(name, fileBytesMax)
+	if err != nil {
+		return err
+	}
+	if err := checkSpaces(name, text); err != nil {
+		return err
+	}
+	f, v := File{name: name}, Value{mistakes: new([]string)}
+	switch strings.ToLower(filepath.Ext(name)) {
+	case ".yaml", ".yml":
+		if v.content, err = decodeYAML(text); err != nil {
+			return f.yamlError(text, err)
+		}
+	case ".toml":
+		if err := f.decodeTOML([]byte(text), &v.content); err != nil {
+			return err
+		}
+	default:
+		return fmt.Errorf("%s: %s", name, knownExtensions)
+	}
+	if v.Section(top); len(*v.mistakes) > 0 {
+		return fmt.Errorf("%s: %s", name, strings.Join(*v.mistakes, "; "))
+	}
+	return nil
+}
+
+func decodeYAML(text string) (content any, err error) {
+	for decoder := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var document yaml.Node
+		switch err := decoder.Decode(&document); {
+		case errors.Is(err, io.EOF):
+			return content, nil
+		case err != nil:
+			return nil, err
+		case document.Content[0].Tag == "!!null":
+			continue
+		case content != nil:
+			return nil, fmt.Errorf("line %d begins a second document", document.Line)
+		}
+		keepText(&document)
+		if err := document.Decode(&content); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// keepText keeps a name like 007 from becoming a number.
+func keepText(n *yaml.Node) {
+	if n.Kind == yaml.ScalarNode && n.Tag != "!!null" && n.Tag != "!!merge" {
+		n.Tag = "!!str"
+	}
+	for _, child := range n.Content {
+		keepText(child)
+	}
+}
+
+// Refuse notes a mistake in the value.
+func (v Value) Refuse(format string, args ...any) {
+	*v.mistakes = append(*v.mistakes, strings.TrimPrefix(v.path+": ", ": ")+fmt.Sprintf(format, args...))
+}
+
+// Section gives each key to its reader.
+func (v Value) Section(fields Fields) {
+	known, seen := slices.Sorted(maps.Keys(fields)), map[string]bool{}
+	v.Each(func(key string, value Value) {
+		key = normalKey(key)
+		switch nearest := spelling.Nearest(key, known); {
+		case seen[key]:
+			value.Refuse("the key is set twice")
+		case fields[key] != nil:
+			fields[key](value)
+		case nearest != "":
+			value.Refuse("unknown key (did you mean %s?)", nearest)
+		default:
+			value.Refuse("unknown key (known here: %s)", strings.Join(known, ", "))
+		}
+		seen[key] = true
+	})
+}
+
+// Each reads a section whose keys are names, in their alphabetical order.
+func (v Value) Each(read func(name string, value Value)) {
+	section, ok := v.content.(map[string]any)
+	if !ok && v.content != nil {
+		v.Refuse("expected keys with values")
+	}
+	for _, key := range slices.Sorted(maps.Keys(section)) {
+		read(key, Value{strings.TrimPrefix(fmt.Sprintf("%s.%.80s", v.path, key), "."), section[key], v.mistakes})
+	}
+}
+
+// List returns the items of a list. Any other value is a list of one.
+func (v Value) List() (items []Value) {
+	list, ok := v.content.([]any)
+	if !ok {
+		return []Value{v}
+	}
+	for i, item := range list {
+		items = append(items, Value{fmt.Sprintf("%s[%d]", v.path, i+1), item, v.mistakes})
+	}
+	return items
+}
+
+// Text returns a single value that is not empty.
+func (v Value) Text() string {
+	switch v.content.(type) {
+	case []any, map[string]any, map[any]any:
+		v.Refuse("expected a single value (a name with a dot needs quotes in TOML)")
+		return ""
+	}
+	if v.content == nil || v.content == "" {
+		v.Refuse("the value is missing")
+		return ""
+	}
+	return fmt.Sprint(v.content)
+}
+
+// Parsed returns a reader that parses a single value into a variable.
+func Parsed[T any](into *T, parse func(string) (T, error)) func(Value) {
+	return func(v Value) {
+		text := v.Text()
+		if text == "" {
+			return
+		}
+		var err error
+		if *into, err = parse(strings.TrimSpace(text)); err != nil {
+			v.Refuse("%v", err)
+		}
+	}
+}

@@ -1,0 +1,176 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/device"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+)
+
+func (s *starter) label() Label {
+	return Label{Directory: s.dir.name.String(), Gateway: s.host.gateway(s.local.label()), UUID: s.result.UUID, Drill: s.options.Drill, Backup: s.options.Backup}
+}
+
+// build returns the guest's definition for this host, and changes nothing.
+func (s *starter) build(ctx context.Context) (string, error) {
+	stored, err := definition.Parse(s.stored.Definition)
+	if err != nil {
+		return "", err
+	}
+	if err := s.dir.checkDisks(s.stored); err != nil {
+		return "", err
+	}
+	if err := s.checkFirmwareIsFree(ctx, stored); err != nil {
+		return "", err
+	}
+	if err := checkLeftovers(ctx, s.host.Conn.Files(), stored, s.result, s.local.domain); err != nil {
+		return "", err
+	}
+	version, err := s.host.Conn.Version(ctx)
+	if err != nil {
+		return "", err
+	}
+	o := definition.Options{
+		Name: s.result.Name, UUID: s.result.UUID, Metadata: s.label().XML() + s.options.Metadata, Variables: s.stored.Firmware.NVRAM,
+		Disks: s.sources(s.stored.Disks, s.stored.Definition, s.label(), version),
+	}
+	if o.Capabilities, err = s.capabilities(ctx, stored); err != nil {
+		return "", err
+	}
+	if o.Networks, err = s.networks(ctx, stored); err != nil {
+		return "", err
+	}
+	built, err := stored.Build(o)
+	if err != nil {
+		return "", err
+	}
+	if s.isCopy && !s.options.KeepMACs {
+		built.XML = withOwnMACs(built, stored.Interfaces)
+	}
+	if s.result.Omitted = built.Omitted; s.local.handle == nil {
+		return built.XML, nil
+	}
+	o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.text, s.local.label(), version)
+	return s.keepLocalParts(ctx, built.XML, o)
+}
+
+// keepLocalParts applies to the host's earlier definition only what has changed elsewhere. The rest, with all that the
+// allow-list would strip, is the work of this host's administrator.
+func (s *starter) keepLocalParts(ctx context.Context, built string, o definition.Options) (string, error) {
+	text, err := s.local.handle.XML(ctx, hypervisor.Inactive|hypervisor.Secure)
+	if err != nil {
+		return "", err
+	}
+	local, err := definition.Parse(s.local.text)
+	if err != nil {
+		return "", err
+	}
+	o.Networks = map[string]definition.Network{}
+	for _, card := range local.Interfaces {
+		o.Networks[card.Network.Name] = card.Network
+	}
+	base, err := local.Build(o)
+	if err != nil {
+		return "", err
+	}
+	merged, replaced, err := merge(text, base.XML, built)
+	if len(replaced) > 0 && len(base.Omitted) > 0 {
+		s.warn("these parts of this host's earlier definition are replaced as a whole: %s", strings.Join(replaced, ", "))
+	}
+	s.result.Omitted = slices.DeleteFunc(s.result.Omitted, func(part string) bool { return slices.Contains(base.Omitted, part) })
+	return merged, err
+}
+
+// checkFirmwareIsFree keeps a stored name from selecting the NVRAM of another domain, which keeps its file when it is
+// renamed.
+func (s *starter) checkFirmwareIsFree(ctx context.Context, stored *definition.Definition) error {
+	if !stored.UEFI {
+		return nil
+	}
+	domains, err := s.host.domains(ctx)
+	for _, d := range domains {
+		if d.UUID != s.result.UUID && strings.Contains(d.nvramFile(), "/"+s.result.Name+"_VARS.") {
+			return fault.New(fault.Exists, "the domain %s uses the file %s: choose another name for the guest with --name", d.Name, d.nvramFile())
+		}
+	}
+	return err
+}
+
+// sources attaches disks in the way that a definition did. A drill is too short to need mapped devices.
+func (s *starter) sources(disks []record.Disk, like string, l Label, version hypervisor.Version) map[string]definition.Source {
+	sources := map[string]definition.Source{}
+	was, err := parseDomain(like)
+	mapped := err == nil && len(was.devices()) > 0 && !l.Drill && l.Backup == ""
+	for _, disk := range disks {
+		switch {
+		case disk.Image == "":
+		case mapped:
+			sources[disk.Target] = definition.Source{Device: device.LinksDefault + "/" + s.dir.name.Join(disk.Image)}
+		default:
+			sources[disk.Target] = definition.Source{Export: l.export(s.dir.name, disk.Image), Socket: l.Gateway, Reconnect: version.ReconnectsNBD()}
+		}
+	}
+	return sources
+}
+
+func (s *starter) capabilities(ctx context.Context, d *definition.Definition) (*libvirtxml.DomainCaps, error) {
+	caps, err := s.host.Conn.DomainCapabilities(ctx, hypervisor.Platform{Type: d.Type, Arch: d.Arch, Machine: d.Machine})
+	if err != nil {
+		return nil, fmt.Errorf("the host %s cannot run a %s guest of the machine type %s: %w", s.result.Host, d.Type, d.Machine, err)
+	}
+	return caps, nil
+}
+
+func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[string]definition.Network, error) {
+	virtual, err := s.host.Conn.Networks(ctx)
+	if err != nil {
+		return nil, err
+	}
+	devices, err := s.host.Conn.Interfaces(ctx)
+	listed := err == nil // not every libvirt has that driver; a missing bridge then fails the start
+	chosen := map[string]definition.Network{}
+	for _, card := range d.Interfaces {
+		from := card.Network
+		to, mapped := s.options.Networks[from.Name]
+		to.Name = cmp.Or(to.Name, from.Name)
+		network, isVirtual := lists.Find(virtual, func(n hypervisor.Network) bool { return n.Name == to.Name })
+		switch {
+		case to.Kind != "":
+		case isVirtual && !network.Active:
+			return nil, fault.New(fault.NotReady, "the network %q of the host %s is not started", to.Name, s.result.Host)
+		case isVirtual:
+			to.Kind = definition.Virtual
+		case (mapped || from.Kind == definition.Bridge) && (!listed || slices.Contains(devices, to.Name)):
+			to.Kind = definition.Bridge
+		default: // also for macvtap, because a stored definition may not choose a device of the host
+			return nil, fault.New(fault.NotFound, "the host %s has no network %q: map the guest's network %q to one that it has, with --network OLD=NEW or in the plan",
+				s.result.Host, to.Name, from.Name)
+		}
+		chosen[from.Name] = to
+	}
+	return chosen, nil
+}
+
+// withOwnMACs derives the addresses from the UUID, so that a repeated start chooses the same.
+func withOwnMACs(built definition.Domain, cards []definition.Interface) string {
+	var pairs []string
+	for _, card := range cards {
+		if card.MAC != "" {
+			sum := sha256.Sum256([]byte(built.UUID + card.MAC))
+			pairs = append(pairs, "address='"+card.MAC+"'", "address='"+net.HardwareAddr{0x52, 0x54, 0, sum[0], sum[1], sum[2]}.String()+"'")
+		}
+	}
+	return strings.NewReplacer(pairs...).Replace(built.XML)
+}

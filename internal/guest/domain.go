@@ -1,0 +1,167 @@
+package guest
+
+import (
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"html"
+	"path"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/device"
+	"tidemark/internal/guest/record"
+)
+
+// Namespace is that of a [Label] in a domain's <metadata>.
+const Namespace = "urn:tidemark:guest:1"
+
+// Label marks a domain as protected.
+type Label struct {
+	Directory string `xml:"directory,attr"`
+	Gateway   string `xml:"gateway,attr"` // the NBD socket at the domain's host
+	UUID      string `xml:"uuid,attr"`    // the domain's; virt-clone copies the label to a domain with another
+	Drill     bool   `xml:"drill,attr"`
+	// Backup is set if Gateway is the socket of `backup serve`. It follows the @ in the names of the exports.
+	Backup string `xml:"backup,attr"`
+}
+
+// export returns the name of an image at the label's socket.
+func (l Label) export(dir events.DirectoryName, image string) string {
+	return strings.TrimSuffix(dir.Join(image)+"@"+l.Backup, "@")
+}
+
+func (l Label) attributes() string {
+	text := fmt.Sprintf(`directory="%s" gateway="%s" uuid="%s" drill="%t"`,
+		html.EscapeString(l.Directory), html.EscapeString(l.Gateway), html.EscapeString(l.UUID), l.Drill)
+	if l.Backup != "" {
+		text += ` backup="` + html.EscapeString(l.Backup) + `"`
+	}
+	return text
+}
+
+// XML returns the element for a domain's <metadata>.
+func (l Label) XML() string {
+	return fmt.Sprintf(`<tidemark:guest xmlns:tidemark="%s" %s/>`, Namespace, l.attributes())
+}
+
+// LabelOf returns the label in a domain's XML, if the domain is protected at a site.
+func LabelOf(text string) (_ Label, protected bool) {
+	d, err := parseDomain(text)
+	return d.label(), err == nil && d.protected() && d.label().Backup == ""
+}
+
+// domain is what this package needs of a domain's XML. That comes from the host's libvirt, and is trusted.
+type domain struct {
+	Name     string `xml:"name"`
+	UUID     string `xml:"uuid"`
+	Metadata struct {
+		Label Label `xml:"urn:tidemark:guest:1 guest"`
+	} `xml:"metadata"`
+	OS struct {
+		Firmware string `xml:"firmware,attr"`
+		Loader   struct {
+			Type string `xml:"type,attr"`
+		} `xml:"loader"`
+		NVRAM struct {
+			Path   string `xml:",chardata"`
+			Source source `xml:"source"`
+		} `xml:"nvram"`
+	} `xml:"os"`
+	TPMs []struct {
+		Type    string `xml:"type,attr"`
+		Version string `xml:"version,attr"`
+	} `xml:"devices>tpm>backend"`
+	Disks []struct {
+		Device string `xml:"device,attr"`
+		Source source `xml:"source"`
+		Target struct {
+			Dev string `xml:"dev,attr"`
+		} `xml:"target"`
+	} `xml:"devices>disk"`
+
+	text string
+}
+
+type source struct {
+	File     string `xml:"file,attr"`
+	Dev      string `xml:"dev,attr"`
+	Protocol string `xml:"protocol,attr"`
+	Name     string `xml:"name,attr"`
+	Host     struct {
+		Socket string `xml:"socket,attr"`
+	} `xml:"host"`
+}
+
+func parseDomain(text string) (domain, error) {
+	d := domain{text: text}
+	if err := xml.Unmarshal([]byte(text), &d); err != nil {
+		return domain{}, fmt.Errorf("read the domain's XML: %w", err)
+	}
+	return d, nil
+}
+
+func (d domain) label() Label { return d.Metadata.Label }
+
+func (d domain) protected() bool { return d.label().Directory != "" && d.label().UUID == d.UUID }
+
+// sharesDisks reports whether the domain is a copy of a protected one, and still names that one's disks.
+func (d domain) sharesDisks() bool {
+	return !d.protected() && slices.ContainsFunc(d.disks(d.label()), func(k record.Disk) bool { return k.Image != "" })
+}
+
+// disks lists the domain's disks, with the images of those that are in the label's directory. A CD from elsewhere has
+// none of the guest's data, and is left out.
+func (d domain) disks(l Label) (all []record.Disk) {
+	for _, disk := range d.Disks {
+		if image := disk.Source.imageIn(l); image != "" || disk.Device != "cdrom" && disk.Device != "floppy" {
+			all = append(all, record.Disk{Target: disk.Target.Dev, Image: image})
+		}
+	}
+	return all
+}
+
+// export returns the image that a source would be, if a gateway serves it.
+func (s source) export() (_ events.ImageName, found bool) {
+	text, found := strings.CutPrefix(s.Dev, device.LinksDefault+"/")
+	if s.Protocol == "nbd" {
+		text, found = s.Name, true
+	}
+	name, err := events.ParseImage(text)
+	return name, found && err == nil && name.Snapshot == ""
+}
+
+func (s source) imageIn(l Label) string {
+	if l.Backup != "" {
+		s.Name = strings.TrimSuffix(s.Name, "@"+l.Backup)
+	}
+	name, found := s.export()
+	if !found || name.DirectoryName.String() != l.Directory || s.Protocol == "nbd" && s.Host.Socket != l.Gateway {
+		return ""
+	}
+	return name.Image
+}
+
+// nvramFile returns the file of the UEFI variables, or "". If libvirt chooses the firmware, it may name the file only
+// after the hook has run.
+func (d domain) nvramFile() string {
+	if d.OS.Firmware != "efi" && d.OS.Loader.Type != "pflash" {
+		return ""
+	}
+	return cmp.Or(d.OS.NVRAM.Source.File, strings.TrimSpace(d.OS.NVRAM.Path), nvramStem(d.Name)+"fd")
+}
+
+// tpmFile returns the file in which swtpm keeps its permanent state, or "".
+func (d domain) tpmFile() string {
+	for _, tpm := range d.TPMs {
+		switch {
+		case tpm.Type != "emulator":
+		case tpm.Version == "1.2":
+			return path.Join(tpmFolder, d.UUID, tpm1File)
+		default:
+			return path.Join(tpmFolder, d.UUID, tpm2File)
+		}
+	}
+	return ""
+}

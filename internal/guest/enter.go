@@ -1,0 +1,95 @@
+package guest
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+)
+
+// Enter stores a domain in a directory that exists, with a phase. The first call also gives the host a permit and the
+// domain a label, and [record.Released] takes both away. After a failure it may be repeated.
+func Enter(ctx context.Context, site Site, host Host, domainName string, name events.DirectoryName, phase record.Phase) error {
+	d, err := host.domain(ctx, domainName)
+	if err != nil {
+		return err
+	}
+	if d.protected() && !d.belongsTo(name) && d.label().Backup == "" {
+		return fault.New(fault.Exists, "domain %s is already protected in %s", d.Name, d.label().Directory)
+	}
+	dir, err := site.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	if _, err := dir.checkPrimary(ctx); err != nil {
+		return err
+	}
+	setPhase := func(r *record.Record) { r.Phase = phase }
+	if phase != record.Released {
+		if err := dir.checkLasting(); err != nil {
+			return err
+		}
+		if err := enroll(ctx, dir, host, d); err != nil {
+			return err
+		}
+		return dir.update(ctx, host, d.handle, setPhase)
+	}
+	if d.protected() {
+		if err := dir.update(ctx, host, d.handle, setPhase); err != nil {
+			return err
+		}
+		if err := d.handle.SetMetadata(ctx, Namespace, "", ""); err != nil {
+			return err
+		}
+	}
+	return host.dropPermits(ctx, d.UUID)
+}
+
+// enroll gives a domain its first record, and only then its label, with which the hook demands that record.
+func enroll(ctx context.Context, dir directory, host Host, d defined) error {
+	d.Metadata.Label = Label{Directory: dir.name.String(), Gateway: host.gateway(d.label()), UUID: d.UUID}
+	err := api.ImageCreate.Do(ctx, dir, api.ImageCreateRequest{Image: record.ImageName, Size: record.ImageBytes})
+	if fault.Ignore(fault.Exists, err) != nil {
+		return err
+	}
+	if err := dir.locked(ctx, func(image record.Device) error { return storeFirst(ctx, dir, image, host, d) }); err != nil {
+		return err
+	}
+	return d.handle.SetMetadata(ctx, Namespace, "tidemark", "<guest "+d.label().attributes()+"/>")
+}
+
+// storeFirst writes a record, unless the directory has one of this domain at this host.
+func storeFirst(ctx context.Context, dir directory, image record.Device, host Host, d defined) error {
+	old, err := record.Read(ctx, image)
+	if fault.Ignore(fault.NotFound, err) != nil {
+		return err
+	}
+	taken := err == nil && old.Phase != record.Released
+	p, err := host.permits(ctx, d.UUID)
+	switch {
+	case err != nil:
+		return err
+	case taken && old.UUID == d.UUID && !p.holds(old.Permit):
+		return notPermitted(d.domain, old)
+	case taken:
+		return checkIdentity(d.domain, old)
+	}
+	hostname, err := host.Conn.Hostname(ctx)
+	if err != nil {
+		return err
+	}
+	first := record.Record{Phase: record.Protecting}
+	if first.Permit, err = p.issue(ctx, old, hostname); err != nil {
+		return err
+	}
+	if err := p.addBase(ctx, first.Permit, first.Firmware); err != nil {
+		return err
+	}
+	next, err := capture(ctx, dir, p, d, first)
+	if err != nil {
+		return err
+	}
+	return p.store(ctx, image, first, next)
+}

@@ -1,0 +1,88 @@
+package guest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/record"
+)
+
+// steadyAttempts bounds the reads of a file that a guest keeps changing.
+const steadyAttempts = 6
+
+// swtpm's permanent state is in one of these files, below the folder and the domain's UUID.
+const (
+	tpmFolder = "/var/lib/libvirt/swtpm"
+	tpm1File  = "tpm1.2/tpm-00.permall"
+	tpm2File  = "tpm2/tpm2-00.permall"
+)
+
+// nvramStem returns the file that libvirt chooses for a domain's UEFI variables, without the ending of its format.
+func nvramStem(domain string) string { return "/var/lib/libvirt/qemu/nvram/" + domain + "_VARS." }
+
+// checkLeftovers keeps a stored name or UUID from selecting the firmware files of a domain that was undefined, which the
+// guest would read, or the hook replace. Only the files of the guest's earlier definition at the host are its own.
+func checkLeftovers(ctx context.Context, at files, stored *definition.Definition, as Started, earlier domain) error {
+	var stems []string
+	if stem := nvramStem(as.Name); stored.UEFI && !strings.HasPrefix(earlier.nvramFile(), stem) {
+		stems = append(stems, stem)
+	}
+	if stored.TPM && earlier.tpmFile() == "" {
+		stems = append(stems, path.Join(tpmFolder, as.UUID, tpm1File), path.Join(tpmFolder, as.UUID, tpm2File))
+	}
+	for _, stem := range stems {
+		names, err := at.List(ctx, path.Dir(stem))
+		if vfs.IgnoreMissing(err) != nil {
+			return err
+		}
+		for _, name := range names {
+			if file := path.Join(path.Dir(stem), name); strings.HasPrefix(file, stem) {
+				return fault.New(fault.Exists, "an earlier domain has left %s at the host %s, and the guest would take that file over: move it to another folder", file, as.Host)
+			}
+		}
+	}
+	return nil
+}
+
+// newestFirmware returns the state that the record should have: the host's, unless that is stale. ran is set if the
+// guest runs at the host, or has until now.
+func newestFirmware(ctx context.Context, p *permits, d domain, r record.Record, ran bool) (f record.Firmware, err error) {
+	if current := p.basedOn(r) || ran && p.used(r.Permit); !current {
+		return r.Firmware, nil
+	}
+	if f.NVRAM, err = readSteady(ctx, p.files, d.nvramFile(), r.Firmware.NVRAM); err != nil {
+		return f, err
+	}
+	f.TPM, err = readSteady(ctx, p.files, d.tpmFile(), r.Firmware.TPM)
+	return f, err
+}
+
+// readSteady returns a content that a file has had twice in a row, because qemu writes in place. A file that is
+// missing or empty never replaces what is stored.
+func readSteady(ctx context.Context, from files, file string, stored []byte) ([]byte, error) {
+	if file == "" {
+		return stored, nil
+	}
+	previous := stored
+	for range steadyAttempts {
+		data, err := from.Read(ctx, file, record.FirmwareBytesMax+1)
+		switch {
+		case errors.Is(err, fs.ErrNotExist), err == nil && len(data) == 0:
+			return stored, nil
+		case err != nil:
+			return nil, fmt.Errorf("read %s: %w", file, err)
+		case bytes.Equal(data, previous):
+			return data, nil
+		}
+		previous = data
+	}
+	return nil, fault.New(fault.Busy, "%s keeps changing: try again when the guest has booted", file)
+}

@@ -1,0 +1,255 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/device"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
+)
+
+// runFolder has the stage of each domain that is starting. A reboot empties it.
+const runFolder = "/run/libvirt/tidemark"
+
+// stage is what one call of the hook tells the next about a domain.
+//
+//	call      from        to
+//	migrate   any         announced
+//	restore   any         starting
+//	prepare   announced   arriving, unless the host has the permit
+//	prepare   any other   starting
+//	started   any         settled, if the guest may run
+//	release   any         settled; only a guest that was settled has run, and is stored
+type stage string
+
+const (
+	settled   stage = ""
+	announced stage = "announced"
+	arriving  stage = "arriving"
+	starting  stage = "starting"
+)
+
+// announcementTimeout ends an announcement that no start has followed, as in an offline migration.
+const announcementTimeout = time.Minute
+
+// HookCall is one call of libvirt's hook for qemu.
+type HookCall struct {
+	Operation string
+	Reason    string // why the domain has stopped; "-" before libvirt 10.5
+	XML       string
+	Timeout   time.Duration
+}
+
+// hook is one call for a protected domain. It must not call libvirt, which waits for it.
+type hook struct {
+	files   localFiles
+	dial    func(_ context.Context, _ Label, image string) (export, error)
+	version func(_ context.Context, gateway, image string) (string, error)
+
+	timeout time.Duration
+	domain  domain
+	permits *permits
+}
+
+// Hook returns an error if the domain must not start at this host.
+func Hook(ctx context.Context, call HookCall) error {
+	return (&hook{dial: dialGateway, version: device.ContentVersion}).run(ctx, call)
+}
+
+func (h *hook) run(ctx context.Context, call HookCall) (err error) {
+	step := map[string]func(context.Context) error{
+		"migrate": func(context.Context) error { return h.enter(announced) },
+		"restore": h.restore,
+		"prepare": h.prepareWithDisks,
+		"started": h.started,
+		"release": func(ctx context.Context) error { return errors.Join(h.release(ctx, call.Reason), h.unmapDisks(ctx)) },
+	}[call.Operation]
+	if step == nil { // above all "reconnect", whose failure would kill a running guest
+		return nil
+	}
+	if h.domain, err = parseDomain(call.XML); err != nil {
+		return err
+	}
+	if call.Operation == "prepare" && h.domain.sharesDisks() {
+		return fault.New(fault.Busy, "%s is a copy of the guest in %s, and would write to that guest's disks: make a copy with `clone` and `guest start`",
+			h.domain.Name, h.domain.label().Directory)
+	}
+	if !h.domain.protected() {
+		return nil
+	}
+	h.timeout = call.Timeout
+	if h.permits, err = loadPermits(ctx, h.files, h.domain.UUID); err != nil {
+		return err
+	}
+	return step(ctx)
+}
+
+func (h *hook) stageFile() string { return path.Join(runFolder, h.domain.UUID) }
+
+func (h *hook) stage() stage {
+	file := h.files.path(h.stageFile())
+	info, err := os.Stat(file)
+	if err != nil {
+		return settled
+	}
+	text, err := os.ReadFile(file)
+	if err != nil || stage(text) == announced && time.Since(info.ModTime()) > announcementTimeout {
+		return starting
+	}
+	return stage(text)
+}
+
+func (h *hook) enter(s stage) error {
+	if s == settled {
+		return vfs.IgnoreMissing(os.Remove(h.files.path(h.stageFile())))
+	}
+	return h.files.write(h.stageFile(), []byte(s))
+}
+
+// admit calls f if this host may run the guest.
+func (h *hook) admit(ctx context.Context, f func(context.Context, record.Record) error) error {
+	if len(h.permits.names) == 0 {
+		return notPermitted(h.domain, record.Record{})
+	}
+	return h.withRecord(ctx, func(ctx context.Context, _ record.Device, r record.Record) error {
+		if !h.permits.holds(r.Permit) || r.Incoming.Token != "" {
+			return errors.Join(notPermitted(h.domain, r), h.permits.dropEarlier(ctx, r))
+		}
+		return f(ctx, r)
+	})
+}
+
+func (h *hook) restore(ctx context.Context) error {
+	if err := h.enter(starting); err != nil {
+		return err
+	}
+	return h.admit(ctx, h.checkMemory)
+}
+
+func (h *hook) prepare(ctx context.Context) error {
+	migrating := h.stage() == announced
+	if err := h.enter(starting); err != nil {
+		return err
+	}
+	if !migrating {
+		return h.admit(ctx, func(ctx context.Context, r record.Record) error {
+			if !h.permits.used(r.Permit) {
+				if err := h.acceptLosses(ctx); err != nil {
+					return err
+				}
+			}
+			return h.adoptFirmware(ctx, r)
+		})
+	}
+	return h.withRecord(ctx, func(ctx context.Context, _ record.Device, r record.Record) error {
+		if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
+			return h.adoptFirmware(ctx, r)
+		}
+		// The state arrives with the guest, but libvirt needs a file for the NVRAM.
+		if err := h.install(record.Firmware{NVRAM: r.Firmware.NVRAM}, false); err != nil {
+			return err
+		}
+		if err := h.acceptLosses(ctx); err != nil {
+			return err
+		}
+		return h.enter(arriving)
+	})
+}
+
+// adoptFirmware makes the stored state the base of the host's files.
+func (h *hook) adoptFirmware(ctx context.Context, r record.Record) error {
+	if h.permits.basedOn(r) {
+		return h.install(r.Firmware, false)
+	}
+	if err := h.permits.dropBases(ctx, r.Permit); err != nil {
+		return err
+	}
+	if err := h.install(r.Firmware, true); err != nil {
+		return err
+	}
+	return h.permits.addBase(ctx, r.Permit, r.Firmware)
+}
+
+func (h *hook) install(f record.Firmware, replace bool) error {
+	if err := definition.CheckVariables(f.NVRAM); err != nil {
+		return err
+	}
+	for file, data := range map[string][]byte{h.domain.nvramFile(): f.NVRAM, h.domain.tpmFile(): f.TPM} {
+		if file == "" || len(data) == 0 || !replace && h.files.exists(file) {
+			continue
+		}
+		if err := h.files.write(file, data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// started runs once qemu has the disks open. If it fails, libvirt ends that qemu.
+func (h *hook) started(ctx context.Context) error {
+	if h.stage() == arriving {
+		switch live, err := h.files.awaitsMigration(h.domain); {
+		case err != nil:
+			return err
+		case live:
+			return h.withRecord(ctx, func(ctx context.Context, image record.Device, _ record.Record) error {
+				return errors.Join(h.rewrite(ctx, image, h.beginMigration), h.settle(ctx))
+			})
+		}
+	}
+	return h.admit(ctx, func(ctx context.Context, _ record.Record) error { return h.settle(ctx) })
+}
+
+func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Record, error) {
+	hostname, err := os.Hostname()
+	if err != nil {
+		return r, err
+	}
+	if r.Permit.Token == "" { // the source runs it without a permit
+		return r, notPermitted(h.domain, r)
+	}
+	if r.Incoming.Token != "" && !h.permits.holds(r.Incoming) { // it is not known which of two hosts is the source
+		return r, fault.New(fault.Busy, "the record of %s has an unfinished migration to the host %s: first run `%s` where the guest runs",
+			h.domain.Name, r.Incoming.Host, hints.Command("guest", "sync", h.domain.Name))
+	}
+	if r.Incoming, err = h.permits.issue(ctx, r, hostname); err != nil {
+		return r, err
+	}
+	return r, h.permits.addBase(ctx, r.Incoming, r.Firmware)
+}
+
+// release stores the firmware state of a guest that has stopped, and ends a migration.
+func (h *hook) release(ctx context.Context, reason string) error {
+	ran := h.stage() == settled
+	if err := h.enter(settled); err != nil || !ran || len(h.permits.names) == 0 {
+		return err
+	}
+	stopped := func(ctx context.Context, r record.Record) (_ record.Record, err error) {
+		switch {
+		case h.permits.holds(r.Incoming):
+			return endMigration(r, reason == "shutdown" || reason == "saved"), nil
+		case h.permits.holds(r.Permit):
+			r.Firmware, err = newestFirmware(ctx, h.permits, h.domain, r, true)
+			return endMigration(r, r.Incoming.Token != "" && (reason == "-" || reason == "migrated")), err
+		}
+		return r, h.permits.dropEarlier(ctx, r)
+	}
+	h.timeout = min(h.timeout, briefTimeout)
+	return h.withRecord(ctx, func(ctx context.Context, image record.Device, r record.Record) error {
+		next, err := stopped(ctx, r)
+		if err == nil && (update{old: r, next: next}).changes() { // even the lock is a write
+			err = h.rewrite(ctx, image, stopped)
+		}
+		if !h.permits.holds(next.Permit) {
+			return err
+		}
+		return errors.Join(err, h.noteDisks(ctx, reason))
+	})
+}

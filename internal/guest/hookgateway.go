@@ -1,0 +1,142 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"os"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/nbd/wire"
+	"tidemark/internal/status/hints"
+)
+
+const (
+	// HookTimeoutDefault is how long a start waits for a gateway and a site that boot with the host.
+	HookTimeoutDefault = 2 * time.Minute
+	// briefTimeout replaces it when a guest stops, and after another guest has just waited in vain: libvirt autostarts
+	// its domains one by one.
+	briefTimeout = 10 * time.Second
+	dialInterval = 250 * time.Millisecond
+	// gaveUpFile has the time at which a wait last ended in vain.
+	gaveUpFile = runFolder + "/gave-up"
+)
+
+// export is an image at a gateway.
+type export interface {
+	record.Device
+	ReadOnly() bool
+	Close(ctx context.Context) error
+}
+
+// dialGateway waits for a gateway and its site, until ctx ends.
+func dialGateway(ctx context.Context, l Label, image string) (export, error) {
+	name, err := events.ParseDirectory(l.Directory)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		conn, err := nbdclient.Dial(ctx, "unix", l.Gateway, l.export(name, image))
+		if err == nil {
+			return conn, nil
+		}
+		if refusal, ok := errors.AsType[*nbdclient.RefusedError](err); ok && refusal.Reply != wire.RepErrShutdown || !wait.Sleep(ctx, dialInterval) {
+			return nil, err
+		}
+	}
+}
+
+// withRecord calls f with the guest's record at the primary that the guest's disks would use.
+func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.Device, record.Record) error) error {
+	timeout, l := h.timeout, h.domain.label()
+	if last, err := os.Stat(h.files.path(gaveUpFile)); err == nil && time.Since(last.ModTime()) < briefTimeout {
+		timeout = min(timeout, briefTimeout)
+	}
+	dialing, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	image, _, err := h.open(dialing, record.ImageName) // a lost write leaves an earlier record, which is whole
+	if err != nil {
+		if dialing.Err() != nil {
+			_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
+		}
+		if l.Backup != "" {
+			return fault.New(fault.NotReady, "%s uses a backup: first run `backup serve` at %s, with its scratch folder (%v)", h.domain.Name, l.Gateway, err)
+		}
+		return fault.New(fault.NotReady, "%s may run elsewhere: the gateway at %s serves no primary of %s (%v); see `%s` and the gateway's log, and then start the guest again",
+			h.domain.Name, l.Gateway, l.Directory, err, hints.Command("status"))
+	}
+	ctx, cancel = context.WithTimeout(ctx, max(h.timeout, writeTimeoutMin))
+	defer cancel()
+	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
+	if image.ReadOnly() {
+		return fault.New(fault.NotPrimary, "%s is not primary at the site of %s, and a guest runs only on a primary", l.Directory, l.Gateway)
+	}
+	r, err := record.Read(ctx, image)
+	if err != nil {
+		return err
+	}
+	if err := checkIdentity(h.domain, r); err != nil {
+		return err
+	}
+	return f(ctx, image, r)
+}
+
+// acceptLosses ends the losses that this host's gateway remembers of the guest's earlier run, as after a forced
+// fail-over. The guest now boots after a [Start], or arrives from another host, so it expects none of those writes.
+// The error that it takes was meant for a person, so it leaves a note, which [Start] reports.
+func (h *hook) acceptLosses(ctx context.Context) error {
+	for _, disk := range h.domain.disks(h.domain.label()) {
+		if disk.Image == "" {
+			continue
+		}
+		image, hadLoss, err := h.open(ctx, disk.Image)
+		if err != nil {
+			return err
+		}
+		if _ = image.Close(ctx); hadLoss { // it has not written
+			if err := h.files.Touch(ctx, h.permits.noteFile(lossNote)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// open connects to an image, and ends its losses: a loss ends when a client has got EIO and disconnects. An error that
+// remains is the image's own, and its next reader gets it.
+func (h *hook) open(ctx context.Context, name string) (_ export, hadLoss bool, _ error) {
+	const lossesMax = 3 // lost writes and a lost right to write are a loss each
+	for losses := 0; ; losses++ {
+		image, err := h.dial(ctx, h.domain.label(), name)
+		if err != nil {
+			return nil, false, err
+		}
+		if err := image.ReadAt(ctx, make([]byte, 512), 0); err == nil || losses == lossesMax {
+			return image, err == nil && losses > 0, nil
+		}
+		_ = image.Close(ctx) // it has not written
+	}
+}
+
+// rewrite changes the record under its lock.
+func (h *hook) rewrite(ctx context.Context, image record.Device, change func(context.Context, record.Record) (record.Record, error)) error {
+	if err := record.Lock(ctx, image); err != nil {
+		return err
+	}
+	old, err := record.Read(ctx, image)
+	if err != nil {
+		return err
+	}
+	if h.permits, err = loadPermits(ctx, h.files, h.domain.UUID); err != nil {
+		return err
+	}
+	next, err := change(ctx, old)
+	if err != nil || !(update{old: old, next: next}).changes() {
+		return err
+	}
+	return h.permits.store(ctx, image, old, next)
+}

@@ -1,0 +1,69 @@
+package guest
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
+)
+
+// noteDisks notes the versions of the disks of a guest that may have been saved. Its memory has their file systems'
+// caches, and would corrupt any other content.
+func (h *hook) noteDisks(ctx context.Context, reason string) error {
+	l, file := h.domain.label(), h.permits.noteFile(disksNote)
+	if reason != "saved" && reason != "-" || l.Backup != "" || h.files.exists(file) {
+		return nil
+	}
+	versions := map[string]string{}
+	for _, disk := range h.domain.Disks {
+		if name, _ := disk.Source.export(); disk.Source.imageIn(l) != "" {
+			version, err := h.version(ctx, l.Gateway, name.String())
+			if err != nil {
+				return fault.Ignore(fault.Usage, err) // of a gateway of release 0.3.0
+			}
+			versions[name.String()] = version
+		}
+	}
+	text, _ := json.Marshal(versions) // plain data always encode
+	return h.files.write(file, text)
+}
+
+// checkMemory fails if the guest's firmware state or one of its disks is known to have changed since it stopped.
+func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
+	outdated := fault.New(fault.Busy, "the disks of %s have changed since its memory was saved: `%s` boots it without that memory",
+		h.domain.Name, hints.Words("virsh", "start", "--force-boot", h.domain.Name))
+	if !h.permits.basedOn(r) {
+		return outdated
+	}
+	file := h.files.path(h.permits.noteFile(disksNote))
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return vfs.IgnoreMissing(err)
+	}
+	var versions map[string]string
+	if err := json.Unmarshal(text, &versions); err != nil {
+		return fmt.Errorf("read %s: %w", file, err)
+	}
+	for image, noted := range versions {
+		switch version, err := h.version(ctx, h.domain.label().Gateway, image); {
+		case err != nil:
+			return err
+		case version != noted:
+			return outdated
+		}
+	}
+	return nil
+}
+
+// settle lets the guest run, which outdates the note of its disks.
+func (h *hook) settle(ctx context.Context) error {
+	if err := h.permits.dropNote(ctx, disksNote); err != nil {
+		return err
+	}
+	return h.enter(settled)
+}

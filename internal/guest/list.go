@@ -1,0 +1,88 @@
+package guest
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+)
+
+// listConcurrency bounds the directories that [Site.List] reads at once.
+const listConcurrency = 8
+
+// Summary describes a guest.
+type Summary struct {
+	Directory   string       `json:"directory"`
+	Primary     bool         `json:"primary"`
+	Name        string       `json:"domain"`
+	UUID        string       `json:"uuid"`
+	Phase       record.Phase `json:"phase"`
+	Host        string       `json:"host"` // that may run it; empty if none may
+	Stored      time.Time    `json:"stored,omitzero"`
+	Unprotected []string     `json:"unprotected_disks,omitempty"`
+	// State is that at the host of [Host.Annotate]. It is empty if that host does not have the guest.
+	State hypervisor.State `json:"state,omitempty"`
+	Error string           `json:"error,omitempty"`
+}
+
+// List returns the site's guests, and the directories that it could not search for one.
+func (s Site) List(ctx context.Context) ([]Summary, error) {
+	limited, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	dirs, err := s.Client.ListDirectories(limited, api.PoolFilter{})
+	if err != nil {
+		return nil, err
+	}
+	all := make([]Summary, len(dirs))
+	var group errgroup.Group
+	group.SetLimit(listConcurrency)
+	for i, d := range dirs {
+		group.Go(func() error {
+			name := events.DirectoryName{Pool: d.Pool, Path: d.Path}
+			r, err := s.Read(ctx, name)
+			all[i] = Summary{
+				Directory: name.String(), Primary: d.Role == events.Master,
+				Name: r.Name, UUID: r.UUID, Phase: r.Phase, Stored: r.Stored,
+			}
+			if r.Phase != record.Released {
+				all[i].Unprotected = r.Unprotected()
+			}
+			if r.Permit.Token != "" && r.Directory == name.String() {
+				all[i].Host = r.Permit.Host
+			}
+			if fault.Ignore(fault.NotFound, err) != nil {
+				all[i].Error = err.Error()
+			}
+			return ctx.Err()
+		})
+	}
+	err = group.Wait()
+	return slices.DeleteFunc(all, func(g Summary) bool { return g.Name == "" && g.Error == "" }), err
+}
+
+// Annotate adds what the host knows of guests: their state, and unprotected disks that no sync has recorded yet.
+func (h Host) Annotate(ctx context.Context, guests []Summary) error {
+	domains, err := h.domains(ctx)
+	for _, d := range domains {
+		i := slices.IndexFunc(guests, func(g Summary) bool { return g.UUID == d.UUID && g.Directory == d.label().Directory })
+		if i < 0 || d.label().Backup != "" {
+			continue
+		}
+		if guests[i].State = d.state; !d.state.Active() { // its definition may be outdated
+			continue
+		}
+		live, err := describe(ctx, d.handle, hypervisor.Live)
+		if err != nil {
+			return err
+		}
+		guests[i].Unprotected = record.Record{Disks: protectedDisks(d.disks(d.label()), live.disks(d.label()))}.Unprotected()
+	}
+	return err
+}

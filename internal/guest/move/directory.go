@@ -1,0 +1,164 @@
+package move
+
+import (
+	"context"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// closeWait is how long a gateway may take to close an image after its qemu has.
+const closeWait = 5 * time.Second
+
+// limited is a target that must answer each request in time.
+type limited struct {
+	to      api.Target
+	timeout time.Duration
+}
+
+// Send implements [api.Target].
+func (l limited) Send(ctx context.Context, call api.Call) error {
+	ctx, cancel := context.WithTimeout(ctx, l.timeout)
+	defer cancel()
+	return l.to.Send(ctx, call)
+}
+
+// directory is a guest's directory. It need not exist yet.
+type directory struct {
+	site guest.Site
+	name events.DirectoryName
+}
+
+func (d directory) host() api.Target { return limited{d.site.Client.HostOf(d.name), d.site.Timeout} }
+
+func (d directory) policy() api.Target { return limited{d.site.Client, d.site.Timeout} }
+
+func (d directory) images(ctx context.Context) ([]api.Image, error) {
+	return api.ImageList.Call(ctx, d.host(), api.Nothing{})
+}
+
+// ensure creates the directory, if it is missing, and refuses a replica.
+func (d directory) ensure(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, d.site.Timeout)
+	defer cancel()
+	_, err := d.site.Client.ResolveOrCreate(ctx, d.name)
+	if fault.CodeOf(err) == fault.NotFound {
+		if err := createFirstPool(ctx, d.policy(), d.name.Pool); err != nil {
+			return err
+		}
+		_, err = d.site.Client.ResolveOrCreate(ctx, d.name)
+	}
+	if err != nil {
+		return err
+	}
+	status, err := api.DirectoryStatus.Call(ctx, d.host(), api.Nothing{})
+	if err == nil && (status.Role != events.Master || status.Replaced != nil) {
+		return fault.New(fault.NotPrimary, "%s is not primary at this site: use the primary's site, or another directory", d.name)
+	}
+	return err
+}
+
+// createFirstPool creates no second pool: that name is more likely mistyped, and nothing would mirror it.
+func createFirstPool(ctx context.Context, site api.Target, pool string) error {
+	pools, err := api.PoolList.Call(ctx, site, api.Nothing{})
+	if names := lists.Map(pools, func(p api.Pool) string { return p.Pool }); len(names) > 0 && !slices.Contains(names, pool) {
+		return fault.New(fault.NotFound, "this site has no pool %s, but %s: correct the name, or run `%s`", pool, strings.Join(names, ", "), hints.Command("pool", "create", pool))
+	}
+	if err == nil {
+		err = fault.Ignore(fault.Exists, api.PoolCreate.Do(ctx, site, api.Pool{Pool: pool}))
+	}
+	if err != nil {
+		return fault.New(fault.CodeOf(err), "create the pool %s: %w", pool, err)
+	}
+	return nil
+}
+
+// lacksReplica reports whether it is known that no other site follows the directory.
+func (d directory) lacksReplica(ctx context.Context) bool {
+	status, err := api.DirectoryStatus.Call(ctx, d.host(), api.Nothing{})
+	return err == nil && !slices.ContainsFunc(status.Followers, func(f api.Follower) bool { return f.Role == events.Slave })
+}
+
+// room returns what a copy may take of the owner's disk. It leaves a second reserve to the guests that already run.
+func (d directory) room(ctx context.Context) (uint64, error) {
+	status, err := api.DirectoryStatus.Call(ctx, d.host(), api.Nothing{})
+	if err != nil || status.FullDisk != "" {
+		return 0, err
+	}
+	report, err := api.HostReport.At(status.Node, events.ServiceJournal).Call(ctx, d.policy(), api.ReportRequest{Unusual: true})
+	if err != nil || report.Disk == nil {
+		return math.MaxUint64, err
+	}
+	return report.Disk.FreeBytes - min(report.Disk.FreeBytes, 2*report.Disk.ReserveBytes), nil
+}
+
+// keepHistory turns on a history, unless there is one.
+func (d directory) keepHistory(ctx context.Context, keep time.Duration) error {
+	history, err := api.PastInfo.Call(ctx, d.host(), api.Nothing{})
+	if err != nil || history.KeepSeconds > 0 || keep == 0 {
+		return err
+	}
+	return api.PastSet.Do(ctx, d.host(), api.PastSetRequest{Keep: &keep})
+}
+
+// awaitFollowers waits a while for the other copies to have all that is written now, and returns how many lack it.
+func (d directory) awaitFollowers(ctx context.Context) (lagging int, _ error) {
+	var end events.Position
+	for deadline := time.Now().Add(d.site.Timeout); ; {
+		status, err := api.DirectoryStatus.Call(ctx, d.host(), api.Nothing{})
+		if end == 0 {
+			end = status.Safe.Position
+		}
+		lagging := slices.DeleteFunc(status.Followers, func(f api.Follower) bool { return f.Role != events.Slave || f.Position >= end })
+		if err != nil || len(lagging) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, admin.RetryDelay) {
+			return len(lagging), err
+		}
+	}
+}
+
+// discardImage removes the intent's image, if the name still means that one and no guest was stored with it.
+func (m *mover) discardImage(ctx context.Context, i *intent) error {
+	name, err := events.ParseImage(i.Copy)
+	if err != nil {
+		return err
+	}
+	dir := directory{m.Site, name.DirectoryName}
+	image, err := api.ImageInfo.Call(ctx, dir.host(), api.ImageRequest{Image: name.Image})
+	if err != nil {
+		return fault.Ignore(fault.NotFound, err)
+	}
+	stored, err := m.Site.Read(ctx, dir.name)
+	if fault.Ignore(fault.NotFound, err) != nil {
+		return err
+	}
+	if !i.made(image, stored) {
+		return nil
+	}
+	for deadline := time.Now().Add(closeWait); ; {
+		err := api.ImageRemove.Do(ctx, dir.host(), api.ImageRequest{Image: image.UUID})
+		if fault.CodeOf(err) != fault.Busy {
+			return err
+		}
+		if time.Now().After(deadline) || !wait.Sleep(ctx, admin.RetryDelay) {
+			m.warnf("the incomplete copy %s remains, and you can remove it: %v", name, err)
+			return nil
+		}
+	}
+}
+
+// made reports whether an image is the intent's unused copy. An intent can return with an old dump of the definition.
+func (i *intent) made(image api.Image, stored record.Record) bool {
+	inUse := slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Image == image.Image })
+	return !inUse && (image.UUID == i.UUID || i.UUID == "" && image.Objects == 0)
+}

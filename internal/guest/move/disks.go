@@ -1,0 +1,169 @@
+package move
+
+import (
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"strings"
+
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/device"
+	"tidemark/internal/guest/hypervisor"
+)
+
+type disk = libvirtxml.DomainDisk
+
+// view is a domain at one moment.
+type view struct {
+	state hypervisor.State
+	text  string             // of next
+	next  *libvirtxml.Domain // the definition for the next start
+	live  *libvirtxml.Domain // the same while the domain is stopped
+}
+
+// diskOf returns the disk with a target, or one without a source.
+func diskOf(d *libvirtxml.Domain, target string) disk {
+	found, _ := lists.Find(d.Devices.Disks, func(k disk) bool { return k.Target.Dev == target })
+	return found
+}
+
+func removable(d disk) bool { return d.Device == "cdrom" || d.Device == "floppy" }
+
+// location says where a source's data is. It is empty for no source, and for one that qemu does not copy.
+func location(s *libvirtxml.DomainDiskSource) string {
+	switch {
+	case s == nil:
+	case s.File != nil:
+		return s.File.File
+	case s.Block != nil:
+		return s.Block.Dev
+	case s.Volume != nil:
+		return "volume " + s.Volume.Pool + "/" + s.Volume.Volume
+	case s.Network != nil:
+		hosts := lists.Map(s.Network.Hosts, func(h libvirtxml.DomainDiskSourceHost) string { return cmp.Or(h.Socket, h.Name+":"+h.Port) })
+		return fmt.Sprintf("%s (%s at %s)", s.Network.Name, s.Network.Protocol, strings.Join(hosts, ","))
+	}
+	return ""
+}
+
+// imageOf returns the image that a disk reaches through a gateway's socket or a mapped device, and which of these.
+// For any other disk the attachment is empty.
+func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
+	export, mapped := strings.CutPrefix(location(d.Source), device.LinksDefault+"/")
+	attachment := Device
+	if !mapped {
+		if d.Source == nil || d.Source.Network == nil || len(d.Source.Network.Hosts) != 1 || d.Source.Network.Hosts[0].Socket != gateway {
+			return events.ImageName{}, ""
+		}
+		export, attachment = d.Source.Network.Name, NBD
+	}
+	name, err := events.ParseImage(export)
+	if err != nil {
+		return events.ImageName{}, ""
+	}
+	return name, attachment
+}
+
+// pending returns the targets of the disks that are to move, or an error that names each one that cannot.
+func (v view) pending(moves func(disk) bool) (targets []string, _ error) {
+	var problems []string
+	for _, live := range v.live.Devices.Disks {
+		if next := diskOf(v.next, live.Target.Dev); moves(live) || next.Target != nil && moves(next) {
+			targets = append(targets, live.Target.Dev)
+			if reason := cmp.Or(obstacle(live), mismatch(live, next)); reason != "" {
+				problems = append(problems, live.Target.Dev+" "+reason)
+			}
+		}
+	}
+	for _, next := range v.next.Devices.Disks {
+		if moves(next) && diskOf(v.live, next.Target.Dev).Target == nil {
+			problems = append(problems, next.Target.Dev+" is only in the definition: attach it to the running guest too, or shut that down")
+		}
+	}
+	if len(problems) > 0 {
+		return nil, fault.New(fault.Busy, "cannot move the disks of %s: %s", v.next.Name, strings.Join(problems, "; "))
+	}
+	return targets, nil
+}
+
+// obstacle says why a disk cannot move.
+func obstacle(d disk) string {
+	switch {
+	case removable(d):
+		return "is a removable medium: eject it"
+	case d.Device == "lun":
+		return "passes SCSI commands to a device: make it device='disk', or detach it"
+	case location(d.Source) == "":
+		return "is no file, block device, volume or network disk: detach it"
+	case d.Shareable != nil:
+		return "is shareable, and other guests would stay on the old disk: detach it"
+	case d.Transient != nil:
+		return "is transient: remove <transient/>, or detach it"
+	case d.Encryption != nil || d.Source.Encryption != nil:
+		return "is encrypted by qemu, and its copy would not be: encrypt it inside the guest instead"
+	}
+	return ""
+}
+
+// mismatch says how the definition differs from the disk that the guest has now.
+func mismatch(live, next disk) string {
+	switch now, then := location(live.Source), location(next.Source); {
+	case next.Target == nil:
+		return "is not in the definition: add it there with `virsh attach-disk --config`, or detach it"
+	case now != then:
+		return fmt.Sprintf("is %s now, but %s at the next start: correct the definition, or shut the guest down", now, then)
+	}
+	return ""
+}
+
+// leftOut names the storage of a domain that is no disk, and stays at its host.
+func leftOut(d *libvirtxml.Domain, inside func(disk) bool) (notes []string) {
+	for _, k := range d.Devices.Disks {
+		if removable(k) && location(k.Source) != "" && !inside(k) {
+			notes = append(notes, fmt.Sprintf("the medium in %s, %s, is not copied: at another host that drive is empty", k.Target.Dev, location(k.Source)))
+		}
+	}
+	if len(d.Devices.Filesystems)+len(d.Devices.Hostdevs) > 0 {
+		notes = append(notes, "the guest uses folders or devices of this host: their data is not protected")
+	}
+	return notes
+}
+
+// withDisk returns a domain's XML with one disk replaced. All else stays byte for byte, because libvirtxml would drop
+// what it does not know.
+func withDisk(domain string, replacement disk) (string, error) {
+	text, err := replacement.Marshal()
+	if err != nil {
+		return "", err
+	}
+	decoder := xml.NewDecoder(strings.NewReader(domain))
+	for err == nil {
+		var token xml.Token
+		begin := decoder.InputOffset()
+		token, err = decoder.Token()
+		switch element, _ := token.(xml.StartElement); element.Name {
+		case xml.Name{}, xml.Name{Local: "domain"}, xml.Name{Local: "devices"}:
+		case xml.Name{Local: "disk"}:
+			var d disk
+			if err = decoder.DecodeElement(&d, &element); err == nil && d.Target.Dev == replacement.Target.Dev {
+				return domain[:begin] + text + domain[decoder.InputOffset():], nil
+			}
+		default:
+			err = decoder.Skip()
+		}
+	}
+	return "", fmt.Errorf("find the disk %s in the definition: %w", replacement.Target.Dev, err)
+}
+
+// freeName returns the first of stem, stem-2, stem-3 and so on that is not taken, with its suffix.
+func freeName(stem, suffix string, taken func(string) bool) string {
+	name := stem + suffix
+	for n := 2; taken(name); n++ {
+		name = fmt.Sprintf("%s-%d%s", stem, n, suffix)
+	}
+	return name
+}

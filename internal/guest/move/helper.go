@@ -1,0 +1,117 @@
+package move
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/google/uuid"
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+)
+
+const (
+	// probePrefix begins the name of a domain that exists only to see whether it can start.
+	probePrefix     = "tidemark-probe-"
+	helperTarget    = "vda"
+	helperMemoryMiB = 32
+)
+
+// startBare starts a paused domain like the guest, with nothing but some disks. It ends with the connection.
+func (m *mover) startBare(ctx context.Context, prefix string, label guest.Label, disks ...disk) (*hypervisor.Domain, error) {
+	like, err := m.domain.Describe(ctx, hypervisor.Inactive)
+	if err != nil {
+		return nil, err
+	}
+	bare := libvirtxml.Domain{
+		Type: like.Type, Name: prefix + like.UUID, UUID: label.UUID, SecLabel: like.SecLabel,
+		Memory: &libvirtxml.DomainMemory{Value: helperMemoryMiB, Unit: "MiB"},
+		OS:     &libvirtxml.DomainOS{Type: like.OS.Type},
+		Devices: &libvirtxml.DomainDeviceList{
+			Emulator: like.Devices.Emulator, Disks: disks,
+			Controllers: []libvirtxml.DomainController{{Type: "usb", Model: "none"}},
+			MemBalloon:  &libvirtxml.DomainMemBalloon{Model: "none"},
+		},
+	}
+	if like.Type == "kvm" { // on Arm, KVM cannot provide qemu's default CPU
+		bare.CPU = &libvirtxml.DomainCPU{Mode: "host-passthrough"}
+	}
+	if label.UUID != "" {
+		bare.Metadata = &libvirtxml.DomainMetadata{XML: label.XML()}
+	}
+	text, err := bare.Marshal()
+	if err != nil {
+		return nil, err
+	}
+	started, err := m.Host.Conn.Create(ctx, text, hypervisor.StartPaused|hypervisor.AutoDestroy)
+	return started, m.explainAccess(err)
+}
+
+func bareDisk() disk {
+	return disk{Device: "disk", Target: &libvirtxml.DomainDiskTarget{Dev: helperTarget, Bus: "virtio"}}
+}
+
+// startHelper opens a stopped guest's disk as the guest would, so that qemu's locks keep other writers out.
+func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain, err error) {
+	d := bareDisk()
+	d.Source, d.BackingStore, d.Auth, d.ReadOnly = of.Source, of.BackingStore, of.Auth, of.ReadOnly
+	d.Driver = &libvirtxml.DomainDiskDriver{Name: "qemu", Type: of.Driver.Type, Cache: of.Driver.Cache, Discard: "unmap", DetectZeros: "unmap"}
+	if d.Driver.Cache == "unsafe" { // qemu would not flush the copy
+		d.Driver.Cache = ""
+	}
+	if image, attachment := imageOf(of, m.Host.Gateway); attachment == Device { // a stopped guest's devices are not mapped
+		if d, err = (definition.Source{Export: image.String(), Socket: m.Host.Gateway}).Attach(d); err != nil {
+			return nil, err
+		}
+	}
+	return m.startBare(ctx, guest.MoveHelperPrefix, guest.Label{}, d)
+}
+
+// stopHelper ends the guest's helper and probe. A libvirtd that was restarted has forgotten to do so.
+func (m *mover) stopHelper(ctx context.Context) error {
+	for _, prefix := range []string{guest.MoveHelperPrefix, probePrefix} {
+		d, err := m.Host.Conn.Domain(ctx, prefix+m.domain.UUID())
+		if err == nil {
+			err = d.Destroy(ctx)
+		}
+		if err != nil && !errors.Is(err, hypervisor.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkHook starts a domain that the hook must refuse. The hook's file proves nothing, because libvirt looks for hooks
+// only when it starts.
+func (m *mover) checkHook(ctx context.Context) error {
+	label := guest.Label{Directory: "probe/of-the-hook", Gateway: m.Host.Gateway, UUID: uuid.NewString()}
+	probe, err := m.startBare(ctx, probePrefix, label)
+	switch {
+	case err == nil:
+		return errors.Join(fault.New(fault.NotReady, "libvirt does not call Tidemark's hook, which keeps a guest from running at two hosts: "+
+			"install /etc/libvirt/hooks/qemu.d/tidemark if it is missing, and restart libvirtd or virtqemud, which leaves guests running"), probe.Destroy(ctx))
+	case !strings.Contains(err.Error(), label.Directory):
+		return fmt.Errorf("try Tidemark's hook: %w", err)
+	}
+	return nil
+}
+
+// checkExport has a qemu at the guest's host open an export of the gateway.
+func (m *mover) checkExport(ctx context.Context, export string) error {
+	d := bareDisk()
+	d.ReadOnly = new(libvirtxml.DomainDiskReadOnly)
+	d, err := definition.Source{Export: export, Socket: m.Host.Gateway}.Attach(d)
+	if err != nil {
+		return err
+	}
+	probe, err := m.startBare(ctx, probePrefix, guest.Label{}, d)
+	if err != nil {
+		return fmt.Errorf("qemu needs a gateway at %s that serves this site: %w", m.Host.Gateway, err)
+	}
+	return probe.Destroy(ctx)
+}

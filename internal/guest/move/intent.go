@@ -1,0 +1,85 @@
+package move
+
+import (
+	"encoding/xml"
+	"fmt"
+
+	"tidemark/internal/guest/hypervisor"
+)
+
+const intentNamespace = "urn:tidemark:move:1"
+
+// stage says how far a move may have come.
+type stage string
+
+const (
+	copying   stage = "copying"   // the guest has never used the copy
+	switching stage = "switching" // a pivot may have been requested
+)
+
+// intent is the unfinished move of one disk.
+type intent struct {
+	XMLName xml.Name `xml:"move"`
+	Domain  string   `xml:"domain,attr"` // its UUID; virt-clone copies the intent to a domain with another
+	Stage   stage    `xml:"stage,attr"`
+	Resume  bool     `xml:"resume,attr"`         // the command may have paused the guest
+	From    string   `xml:"from,attr"`           // the old disk's location
+	Copy    string   `xml:"copy,attr"`           // POOL/DIR/IMAGE, or a file's absolute path
+	UUID    string   `xml:"uuid,attr,omitempty"` // the image's, once it is known
+	DiskXML string   `xml:",chardata"`           // the <disk> on the copy
+
+	disk disk // DiskXML, parsed
+}
+
+func (i *intent) target() string { return i.disk.Target.Dev }
+
+// isCopy reports whether a disk is on the intent's copy.
+func (i *intent) isCopy(d disk) bool { return location(d.Source) == location(i.disk.Source) }
+
+// hasJob reports whether qemu is still copying for the intent.
+func (i *intent) hasJob(v view) bool {
+	mirror := diskOf(v.live, i.target()).Mirror
+	return mirror != nil && i.isCopy(disk{Source: mirror.Source})
+}
+
+// intent returns the domain's unfinished move, if it has one.
+func (v view) intent() (_ *intent, found bool, _ error) {
+	var d struct {
+		Metadata struct {
+			Intent intent `xml:"urn:tidemark:move:1 move"`
+		} `xml:"metadata"`
+	}
+	i := &d.Metadata.Intent
+	if err := xml.Unmarshal([]byte(v.text), &d); err != nil || i.Domain != v.next.UUID {
+		return nil, false, err
+	}
+	if err := i.disk.Unmarshal(i.DiskXML); err != nil || i.disk.Target == nil || i.Stage != copying && i.Stage != switching {
+		return nil, false, fmt.Errorf("cannot read the element %s in the metadata of %s: finish that move with the release that began it", intentNamespace, v.next.Name)
+	}
+	return i, true, nil
+}
+
+// outcome is what has become of an intent. The package's comment has the table.
+type outcome string
+
+const (
+	abandoned outcome = "abandoned"
+	doubtful  outcome = "doubtful"
+	switched  outcome = "switched"
+	unnoticed outcome = "unnoticed"
+)
+
+// outcome decides once the job has ended. qemuHasLeft is set if qemu does not use the source that libvirt names.
+func (i *intent) outcome(v view, qemuHasLeft bool) outcome {
+	switch live := diskOf(v.live, i.target()); {
+	case i.isCopy(live):
+		return switched
+	case qemuHasLeft:
+		return unnoticed
+	case location(live.Source) != i.From, i.isCopy(diskOf(v.next, i.target())): // the domain was changed by hand
+		return doubtful
+	case i.Stage == switching && v.state != hypervisor.Paused:
+		return doubtful
+	}
+	return abandoned
+}

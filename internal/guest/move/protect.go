@@ -1,0 +1,299 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/device"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// Attachment is how qemu reaches an image.
+type Attachment string
+
+// The attachments.
+const (
+	NBD    Attachment = "nbd"    // qemu connects to the gateway
+	Device Attachment = "device" // qemu opens a device of `tidemark map`
+)
+
+// HistoryDefault is long enough for a drill to find a moment, and costs little space.
+const HistoryDefault = time.Hour
+
+// Protection says where and how a guest is protected.
+type Protection struct {
+	Directory events.DirectoryName
+	Attach    Attachment    // empty: as the guest's other disks, or else NBD
+	History   time.Duration // for a directory that keeps none
+}
+
+// protector is the [destination] of [Protect].
+type protector struct {
+	*mover
+	Protection
+	dir     directory
+	version hypervisor.Version
+	entered bool // the domain has its label and a record
+}
+
+// Protect moves those disks of a domain into a directory that are not there yet, and stores its definition with them.
+func Protect(ctx context.Context, o Options, how Protection) (Result, error) {
+	if how.Directory.Path == "/" { // a plan could not name it
+		return Result{}, fault.New(fault.Usage, "a guest needs a directory of its own in the pool: write %s/%s", how.Directory.Pool, o.Domain)
+	}
+	return o.run(ctx, func(m *mover) error {
+		m.result.Directory = how.Directory.String()
+		return (&protector{mover: m, Protection: how, dir: directory{o.Site, how.Directory}}).protect(ctx)
+	})
+}
+
+func (p *protector) protect(ctx context.Context) error {
+	if had := p.label.Directory; had != "" && had != p.String() {
+		return fault.New(fault.Exists, "%s belongs to %s: name that directory, or first run `guest release`", p.Domain, had)
+	}
+	v, err := p.recoverEarlier(ctx, p)
+	if err != nil {
+		return err
+	}
+	targets, err := v.pending(p.lacks)
+	if err != nil {
+		return err
+	}
+	if err := p.checkHost(ctx, v); err != nil {
+		return err
+	}
+	if err := p.checkDirectory(ctx, v); err != nil {
+		return err
+	}
+	if err := p.checkSpace(ctx, v, targets); err != nil {
+		return err
+	}
+	if err := p.moveAll(ctx, v, targets, p); err != nil {
+		return err
+	}
+	if err := p.reattach(ctx); err != nil {
+		return err
+	}
+	// Only now, because the bulk copy would double the space, and has no moment at which the guest could start.
+	if err := p.dir.keepHistory(ctx, p.History); err != nil {
+		return err
+	}
+	if p.dir.lacksReplica(ctx) {
+		p.warnf("no other site has a replica of %s yet: `plan check` at that site shows when it could take over", p)
+	}
+	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, record.Protected)
+}
+
+func (p *protector) String() string { return p.Directory.String() }
+
+func (p *protector) holds(d disk) bool {
+	image, _ := imageOf(d, p.Host.Gateway)
+	return image.DirectoryName == p.Directory && image.Snapshot == ""
+}
+
+func (p *protector) lacks(d disk) bool { return !removable(d) && !p.holds(d) }
+
+// checkHost checks what needs no site, and chooses the attachment.
+func (p *protector) checkHost(ctx context.Context, v view) (err error) {
+	if !slices.ContainsFunc(v.next.Devices.Disks, func(d disk) bool { return !removable(d) }) {
+		return fault.New(fault.Usage, "%s has no disk", p.Domain)
+	}
+	if _, err := definition.Parse(v.text); err != nil {
+		return fmt.Errorf("no other host could start %s: %w", p.Domain, err)
+	}
+	if err := p.checkDomain(ctx); err != nil {
+		return err
+	}
+	for _, d := range v.next.Devices.Disks {
+		if _, attachment := imageOf(d, p.Host.Gateway); p.holds(d) {
+			p.Attach = cmp.Or(p.Attach, attachment)
+			if d.Driver.Type != "raw" {
+				return fault.New(fault.Usage, "%s has the format %s inside its image, and other hosts attach images as raw: choose a new directory", d.Target.Dev, d.Driver.Type)
+			}
+		}
+	}
+	if p.Attach = cmp.Or(p.Attach, NBD); p.Attach == Device && !p.Host.Conn.Local() {
+		return fault.New(fault.Usage, "devices are mapped at the hypervisor: run this command there")
+	}
+	if p.version, err = p.Host.Conn.Version(ctx); err != nil {
+		return err
+	}
+	return p.checkHook(ctx)
+}
+
+// checkDirectory makes sure that there is a directory for this guest alone.
+func (p *protector) checkDirectory(ctx context.Context, v view) error {
+	if p.label.Directory == "" {
+		if err := p.dir.ensure(ctx); err != nil {
+			return err
+		}
+	}
+	stored, err := p.Site.Read(ctx, p.Directory)
+	switch {
+	case fault.CodeOf(err) == fault.NotFound:
+		return p.checkImages(ctx, v)
+	case err != nil:
+		return err
+	case stored.UUID != p.domain.UUID():
+		return fault.New(fault.Exists, "%s holds the guest %s (%s): choose another directory for %s (%s)", p, stored.Name, stored.UUID, p.Domain, p.domain.UUID())
+	case stored.Phase == record.Released:
+		return nil
+	case p.label.Directory == "" && stored.Phase == record.Protected && !slices.ContainsFunc(v.live.Devices.Disks, p.holds):
+		return fault.New(fault.Exists, "%s already has the disks of %s, and this definition names others, which may be older: compare `%s` and `%s`, or choose another directory",
+			p, p.Domain, hints.Words("virsh", "domblklist", p.Domain), hints.Command("image", "list", p.String()))
+	}
+	p.entered = true
+	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, stored.Phase) // only the permitted host gets further
+}
+
+// checkImages accepts a directory without a record if the domain uses all its images, as one does that was set up by hand.
+func (p *protector) checkImages(ctx context.Context, v view) error {
+	images, err := p.dir.images(ctx)
+	if err != nil {
+		return err
+	}
+	var foreign []string
+	for _, image := range images {
+		uses := func(d disk) bool {
+			if d.Mirror != nil {
+				d.Source = d.Mirror.Source
+			}
+			name, _ := imageOf(d, p.Host.Gateway)
+			return p.holds(d) && slices.Contains(image.Names, name.Image)
+		}
+		if image.Image != record.ImageName && !slices.ContainsFunc(v.live.Devices.Disks, uses) {
+			foreign = append(foreign, image.Image)
+		}
+	}
+	switch {
+	case len(foreign) > 0:
+		return fault.New(fault.Exists, "%s has images that are no disks of %s (%s): give the guest a directory of its own", p, p.Domain, strings.Join(foreign, ", "))
+	case len(images) > 0:
+		return p.checkExport(ctx, p.Directory.Join(images[0].UUID))
+	}
+	return nil
+}
+
+func (p *protector) checkSpace(ctx context.Context, v view, targets []string) error {
+	var need hypervisor.DiskSize
+	for _, target := range targets {
+		if d := diskOf(v.live, target); d.Mirror != nil || !v.state.Active() && d.Source.File == nil && d.Source.Volume == nil {
+			continue // it is partly there already, or its data cannot be measured yet
+		}
+		size, err := p.domain.DiskSize(ctx, target)
+		if err != nil {
+			return fmt.Errorf("measure the disk %s: %w", target, err)
+		}
+		need.Capacity += size.Capacity
+		need.Allocated += min(size.Allocated, size.Capacity)
+	}
+	err := p.checkRoom(ctx, p, need)
+	if fault.CodeOf(err) == fault.Denied {
+		p.warnf("this key may not ask for the site's free space: see `df` there")
+		return nil
+	}
+	return err
+}
+
+func (p *protector) room(ctx context.Context) (uint64, error) { return p.dir.room(ctx) }
+
+func (p *protector) source(image string, attachment Attachment) definition.Source {
+	if attachment == Device {
+		return definition.Source{Device: path.Join(device.LinksDefault, image)}
+	}
+	return definition.Source{Export: image, Socket: p.Host.Gateway, Reconnect: p.version.ReconnectsNBD()}
+}
+
+func (p *protector) choose(ctx context.Context, d disk, running bool) (string, disk, error) {
+	images, err := p.dir.images(ctx)
+	if err != nil {
+		return "", d, err
+	}
+	image := p.Directory.Join(freeName(d.Target.Dev, "", func(name string) bool {
+		return slices.ContainsFunc(images, func(i api.Image) bool { return slices.Contains(i.Names, name) })
+	}))
+	attachment := NBD // a helper needs no device
+	if running {
+		attachment = p.Attach
+	}
+	d, err = p.source(image, attachment).Attach(d)
+	return image, d, err
+}
+
+func (p *protector) create(ctx context.Context, i *intent, size uint64) (bool, error) {
+	image, err := api.ImageCreate.Call(ctx, p.dir.host(), api.ImageCreateRequest{Image: path.Base(i.Copy), Size: size})
+	if err != nil {
+		return false, err
+	}
+	// By its UUID, because a gateway of another site may have an image of this name, which the copy would overwrite.
+	i.UUID = image.UUID
+	if err = p.checkExport(ctx, p.Directory.Join(image.UUID)); err == nil && i.disk.Source.Block != nil {
+		ctx, cancel := context.WithTimeout(ctx, p.Site.Timeout)
+		defer cancel()
+		_, err = guest.Mapper(p.Host.Gateway).Map(ctx, device.Request{Image: i.Copy})
+	}
+	return true, err
+}
+
+func (p *protector) announce(ctx context.Context, _ stage) error {
+	if p.entered {
+		return nil
+	}
+	p.entered = true
+	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, record.Protecting)
+}
+
+// reattach gives the definition's disks the chosen attachment, and says what the guest cannot do.
+func (p *protector) reattach(ctx context.Context) error {
+	if err := p.announce(ctx, switching); err != nil { // the hook maps devices only for a domain with a label
+		return err
+	}
+	v, err := p.look(ctx)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(slices.Concat(v.live.Devices.Disks, v.next.Devices.Disks), p.lacks) {
+		return fault.New(fault.Busy, "%s has got another disk meanwhile: run the command again", p.Domain)
+	}
+	for _, d := range v.next.Devices.Disks {
+		image, has := imageOf(d, p.Host.Gateway)
+		want := p.source(image.String(), p.Attach)
+		if p.holds(d) && (has != p.Attach || want.Reconnect && d.Source.Network.Reconnect == nil) {
+			if d, err = want.Attach(d); err != nil {
+				return err
+			}
+			if err := p.define(ctx, d); err != nil {
+				return err
+			}
+			if v.state.Active() {
+				p.warnf("%s gets its new attachment when the guest is next shut down and started", d.Target.Dev)
+			}
+		}
+	}
+	p.result.Warnings = slices.Concat(p.result.Warnings, leftOut(v.live, p.holds), p.Attach.limits(p.version))
+	return nil
+}
+
+// limits says what a guest with this attachment cannot do.
+func (a Attachment) limits(libvirt hypervisor.Version) []string {
+	switch {
+	case a == Device:
+		return []string{"a guest on mapped devices cannot migrate while it runs"}
+	case libvirt.ReconnectsNBD():
+		return []string{"the guest sees a grown disk only after it is shut down and started; --attach device avoids that"}
+	}
+	return []string{fmt.Sprintf("with libvirt %s, a restart of the gateway gives the guest I/O errors, and a disk cannot grow while it runs; "+
+		"--attach device avoids both", libvirt)}
+}

@@ -1,0 +1,160 @@
+package move
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"path"
+	"slices"
+
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+)
+
+// folderReserve is what a release leaves free for the host and its other guests.
+const folderReserve = 256 << 20
+
+// releaser is the [destination] of [Release].
+type releaser struct {
+	*mover
+	folder    string
+	dir       directory
+	announced bool
+}
+
+// Release moves a guest's disks to new qcow2 files in a folder of its host, given as an absolute path, and ends its
+// protection. The images stay.
+func Release(ctx context.Context, o Options, folder string) (Result, error) {
+	return o.run(ctx, func(m *mover) error {
+		m.result.Directory = m.label.Directory
+		return (&releaser{mover: m, folder: path.Clean(folder), dir: directory{site: o.Site}}).release(ctx)
+	})
+}
+
+func (r *releaser) release(ctx context.Context) error {
+	v, err := r.recoverEarlier(ctx, r)
+	if err != nil {
+		return err
+	}
+	if r.label.Directory == "" {
+		return r.checkReleased(v)
+	}
+	if r.dir.name, err = events.ParseDirectory(r.label.Directory); err != nil {
+		return err
+	}
+	targets, err := v.pending(func(d disk) bool {
+		image, _ := imageOf(d, r.Host.Gateway)
+		return image.DirectoryName == r.dir.name
+	})
+	if err != nil {
+		return err
+	}
+	if len(targets) > 0 {
+		if err := r.check(ctx, v, targets); err != nil {
+			return err
+		}
+	}
+	if err := r.moveAll(ctx, v, targets, r); err != nil {
+		return err
+	}
+	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, record.Released); err != nil {
+		return err
+	}
+	return r.forget(ctx) // another save makes the removal of the label durable
+}
+
+// checkReleased lets a repeated command succeed, but not for a domain that still depends on an image.
+func (r *releaser) checkReleased(v view) error {
+	for _, d := range v.live.Devices.Disks {
+		if image, attachment := imageOf(d, r.Host.Gateway); attachment != "" {
+			return fault.New(fault.NotFound, "%s uses %s, but is not a protected guest: first run `guest protect` with that directory", r.Domain, image)
+		}
+	}
+	return nil
+}
+
+func (r *releaser) check(ctx context.Context, v view, targets []string) error {
+	if err := r.checkDomain(ctx); err != nil {
+		return err
+	}
+	stored, err := r.Site.Read(ctx, r.dir.name)
+	if err != nil {
+		return err
+	}
+	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, stored.Phase); err != nil { // only the permitted host gets further
+		return err
+	}
+	var need hypervisor.DiskSize
+	for _, target := range targets {
+		d := diskOf(v.live, target)
+		name, _ := imageOf(d, r.Host.Gateway)
+		image, err := api.ImageInfo.Call(ctx, r.dir.host(), api.ImageRequest{Image: name.Image})
+		if err != nil {
+			return err
+		}
+		if d.Mirror == nil { // otherwise it is partly there already
+			need.Capacity += image.Size
+			need.Allocated += min(image.UsedBytes, image.Size)
+		}
+	}
+	return r.checkRoom(ctx, r, need)
+}
+
+func (r *releaser) String() string { return r.folder }
+
+func (r *releaser) room(ctx context.Context) (uint64, error) {
+	free, err := r.Host.Conn.Files().Free(ctx, r.folder)
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, fault.New(fault.NotFound, "the hypervisor has no folder %s", r.folder)
+	}
+	return free - min(free, folderReserve), err
+}
+
+func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, error) {
+	names, err := r.Host.Conn.Files().List(ctx, r.folder)
+	file := path.Join(r.folder, freeName(r.Domain+"-"+d.Target.Dev, ".qcow2", func(name string) bool { return slices.Contains(names, name) }))
+	driver := *d.Driver
+	driver.Type = "qcow2"
+	d.Driver, d.Source, d.BackingStore = &driver, &libvirtxml.DomainDiskSource{File: &libvirtxml.DomainDiskSourceFile{File: file}}, nil
+	return file, d, err
+}
+
+// create leaves the file to libvirt, which gives it the owner and the label that qemu needs.
+func (*releaser) create(context.Context, *intent, uint64) (bool, error) { return false, nil }
+
+// announce leaves the guest protected during the first copy. Then it tells the replicas, before their images go stale.
+func (r *releaser) announce(ctx context.Context, s stage) error {
+	if s != switching || r.announced {
+		return nil
+	}
+	r.announced = true
+	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, record.Releasing); err != nil {
+		return err
+	}
+	lagging, err := r.dir.awaitFollowers(ctx)
+	if lagging > 0 {
+		r.warnf("a replica of %s has not yet learned of the release: until it has, a forced fail-over would start the guest from old data", r.dir.name)
+	}
+	return err
+}
+
+// discardFile removes the intent's file, unless the record says that the disk has moved out. An intent can return
+// with an old dump of the definition.
+func (m *mover) discardFile(ctx context.Context, i *intent) error {
+	name, err := events.ParseDirectory(m.label.Directory)
+	if err != nil {
+		return err
+	}
+	stored, err := m.Site.Read(ctx, name)
+	if err != nil || stored.Phase == record.Released || slices.Contains(stored.Unprotected(), i.target()) {
+		return err
+	}
+	return vfs.IgnoreMissing(m.Host.Conn.Files().Remove(ctx, i.Copy))
+}

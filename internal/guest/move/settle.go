@@ -1,0 +1,127 @@
+package move
+
+import (
+	"context"
+	"errors"
+	"path"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/device"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/hypervisor"
+)
+
+// settle ends a move wherever it has stopped, and may be repeated. The package's comment has the table.
+func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
+	result, err := m.conclude(ctx, i)
+	if err != nil {
+		return result, err
+	}
+	switch result {
+	case switched, unnoticed:
+		err = m.define(ctx, i.disk)
+	case abandoned:
+		i.Stage = copying
+	case doubtful:
+	}
+	if err != nil {
+		return result, err
+	}
+	if err := m.save(ctx, i); err != nil { // this makes the definition durable, and so commits a switch
+		return result, err
+	}
+	if err := m.unblock(ctx, i); err != nil {
+		return result, err
+	}
+	switch result {
+	case unnoticed:
+		return result, fault.New(fault.Busy, "libvirt was interrupted, and has missed that %s has moved to %s. The guest has all its writes, "+
+			"and its definition is corrected. Do not save or migrate it: shut it down when convenient, and run this command again", i.target(), i.Copy)
+	case switched:
+		m.result.Moved = append(m.result.Moved, Moved{Target: i.target(), From: i.From, To: i.Copy})
+		m.unmap(ctx, i.From)
+	case doubtful:
+		m.unmap(ctx, location(i.disk.Source))
+		m.warnf("an interrupted move has left %s. It has no writes that the guest lacks, unless you resumed the guest or changed its disks by hand: otherwise remove it", i.Copy)
+	case abandoned:
+		if err := m.discard(ctx, i); err != nil {
+			return result, err
+		}
+	}
+	return result, m.forget(ctx)
+}
+
+// conclude ends the intent's job, and finds out which disk the guest has.
+func (m *mover) conclude(ctx context.Context, i *intent) (outcome, error) {
+	ctx, cancel := context.WithTimeout(ctx, switchTimeout)
+	defer cancel()
+	v, err := m.look(ctx)
+	if err == nil && i.hasJob(v) {
+		if err = m.endJob(ctx, i.target()); err == nil {
+			v, err = m.look(ctx)
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	uses := true
+	if live := diskOf(v.live, i.target()); v.state.Active() && i.Stage == switching && location(live.Source) == i.From {
+		uses, err = m.domain.UsesSource(ctx, live.Source.Index)
+	}
+	return i.outcome(v, !uses), err
+}
+
+// endJob aborts a job, or waits for it if it is already pivoting.
+func (m *mover) endJob(ctx context.Context, target string) error {
+	for {
+		refusal := m.domain.AbortJob(ctx, target)
+		if job, err := m.domain.BlockJob(ctx, target); err != nil || !job.Exists {
+			return err
+		}
+		if !wait.Sleep(ctx, pollInterval) {
+			return errors.Join(context.Cause(ctx), refusal)
+		}
+	}
+}
+
+// unblock lets the guest run or start again.
+func (m *mover) unblock(ctx context.Context, i *intent) error {
+	if !i.Resume {
+		return m.stopHelper(ctx)
+	}
+	state, err := m.domain.State(ctx)
+	if state == hypervisor.Paused {
+		err = m.domain.Resume(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	i.Resume = false
+	return m.save(ctx, i)
+}
+
+// discard removes a copy that the guest has never used.
+func (m *mover) discard(ctx context.Context, i *intent) error {
+	if path.IsAbs(i.Copy) {
+		return m.discardFile(ctx, i)
+	}
+	m.unmap(ctx, location(i.disk.Source))
+	return m.discardImage(ctx, i)
+}
+
+// unmap removes the device at a location, if that is one of `tidemark map`.
+func (m *mover) unmap(ctx context.Context, location string) {
+	image, mapped := strings.CutPrefix(location, device.LinksDefault+"/")
+	if !mapped {
+		return
+	}
+	err := errors.New("it is at another host")
+	if m.Host.Conn.Local() {
+		err = guest.Mapper(m.Host.Gateway).Unmap(ctx, image)
+	}
+	if fault.Ignore(fault.NotFound, err) != nil {
+		m.warnf("%s may still be mapped (%v): `unmap` removes its device", image, err)
+	}
+}

@@ -1,0 +1,153 @@
+package guest
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/record"
+)
+
+// permitFolder has empty files, because creating one is atomic also through libvirt: UUID.EPOCH.TOKEN for a permit,
+// and UUID.EPOCH.TOKEN.DIGEST for a base.
+const permitFolder = "/var/lib/libvirt/tidemark"
+
+// The hook also leaves notes there, named UUID-NOTE.
+const (
+	disksNote = "disks" // see [hook.noteDisks]
+	lossNote  = "loss"  // see [hook.acceptLosses]
+)
+
+// files are those of a hypervisor. Commands reach them through libvirt, and the hook directly.
+type files interface {
+	List(ctx context.Context, folder string) ([]string, error)
+	Read(ctx context.Context, file string, most int64) ([]byte, error)
+	Touch(ctx context.Context, file string) error
+	Remove(ctx context.Context, file string) error
+}
+
+// permits are the permits and bases that one host has for one domain.
+type permits struct {
+	files files
+	uuid  string
+	names []string
+	notes []string
+}
+
+func loadPermits(ctx context.Context, f files, uuid string) (*permits, error) {
+	names, err := f.List(ctx, permitFolder)
+	p := &permits{files: f, uuid: uuid}
+	for _, name := range names {
+		if note, found := strings.CutPrefix(name, uuid+"-"); found {
+			p.notes = append(p.notes, note)
+		} else if strings.HasPrefix(name, uuid+".") {
+			p.names = append(p.names, name)
+		}
+	}
+	return p, vfs.IgnoreMissing(err)
+}
+
+func (p *permits) noteFile(note string) string { return path.Join(permitFolder, p.uuid+"-"+note) }
+
+func (p *permits) dropNote(ctx context.Context, note string) error {
+	return vfs.IgnoreMissing(p.files.Remove(ctx, p.noteFile(note)))
+}
+
+func (p *permits) name(of record.Permit) string {
+	return fmt.Sprintf("%s.%d.%s", p.uuid, of.Epoch, of.Token)
+}
+
+func (p *permits) baseName(of record.Permit, f record.Firmware) string {
+	return p.name(of) + "." + f.Digest()
+}
+
+func epochOf(name string) uint32 {
+	epoch, _ := strconv.ParseUint(strings.Split(name, ".")[1], 10, 32) // any other file counts as the oldest
+	return uint32(epoch)
+}
+
+func (p *permits) holds(permit record.Permit) bool { return slices.Contains(p.names, p.name(permit)) }
+
+// basedOn reports whether the host's firmware files descend from the record's.
+func (p *permits) basedOn(r record.Record) bool {
+	return slices.Contains(p.names, p.baseName(r.Permit, r.Firmware))
+}
+
+// used reports whether the host has had the guest's true firmware files at any time under a permit.
+func (p *permits) used(permit record.Permit) bool {
+	return slices.ContainsFunc(p.names, func(name string) bool { return strings.HasPrefix(name, p.name(permit)+".") })
+}
+
+// anyUsed is [permits.used] for any permit.
+func (p *permits) anyUsed() bool {
+	return slices.ContainsFunc(p.names, func(name string) bool { return strings.Count(name, ".") > 2 })
+}
+
+// issue creates a permit that is later than all known ones. It counts once the record names it.
+func (p *permits) issue(ctx context.Context, r record.Record, host string) (record.Permit, error) {
+	last := max(r.Permit.Epoch, r.Incoming.Epoch)
+	for _, name := range p.names {
+		last = max(last, epochOf(name))
+	}
+	permit := record.Permit{Epoch: last + 1, Token: rand.Text(), Host: host}
+	return permit, p.add(ctx, p.name(permit))
+}
+
+func (p *permits) addBase(ctx context.Context, permit record.Permit, f record.Firmware) error {
+	return p.add(ctx, p.baseName(permit, f))
+}
+
+func (p *permits) add(ctx context.Context, name string) error {
+	if slices.Contains(p.names, name) {
+		return nil
+	}
+	p.names = append(p.names, name)
+	return p.files.Touch(ctx, path.Join(permitFolder, name))
+}
+
+// dropEarlier removes the permits that the record has replaced, so that a rollback of the record cannot revive them.
+func (p *permits) dropEarlier(ctx context.Context, r record.Record) error {
+	return p.drop(ctx, func(name string) bool { return epochOf(name) < r.Permit.Epoch })
+}
+
+func (p *permits) dropBases(ctx context.Context, of record.Permit) error {
+	return p.drop(ctx, func(name string) bool { return strings.HasPrefix(name, p.name(of)+".") })
+}
+
+// dropOthers removes all that the record does not name. The caller has just written it.
+func (p *permits) dropOthers(ctx context.Context, r record.Record) error {
+	named := []string{p.name(r.Permit), p.baseName(r.Permit, r.Firmware), p.name(r.Incoming), p.baseName(r.Incoming, r.Firmware)}
+	return p.drop(ctx, func(name string) bool { return !slices.Contains(named, name) })
+}
+
+func (p *permits) drop(ctx context.Context, match func(name string) bool) error {
+	for _, name := range p.names {
+		if !match(name) {
+			continue
+		}
+		if err := vfs.IgnoreMissing(p.files.Remove(ctx, path.Join(permitFolder, name))); err != nil {
+			return err
+		}
+	}
+	p.names = slices.DeleteFunc(p.names, match)
+	return nil
+}
+
+// store replaces the record old. Until that is certain, the host's firmware files have both states as their base.
+func (p *permits) store(ctx context.Context, to record.Device, old, next record.Record) error {
+	if p.holds(next.Permit) && old.Firmware.Digest() != next.Firmware.Digest() {
+		if err := p.addBase(ctx, next.Permit, next.Firmware); err != nil {
+			return err
+		}
+	}
+	used := p.used(next.Permit)
+	if err := record.Write(ctx, to, next); err != nil || used && !p.basedOn(next) { // the last base must stay
+		return err
+	}
+	return p.dropOthers(ctx, next)
+}

@@ -1,0 +1,101 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// startFromBackup is [Start] with the socket of `backup serve` in place of a gateway's, and no site. The record and its
+// new permit are in the scratch folder, so the hook works as ever.
+func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name events.DirectoryName, o StartOptions) (Started, error) {
+	s := &starter{dir: directory{name: name}, host: host, options: o, result: Started{Directory: name.String()}}
+	s.dir.Name = name.String()
+	if host.Gateway == "" || !host.Conn.Local() {
+		return s.result, fault.New(fault.Usage, "with --backup, run this command at the hypervisor, and give the socket of `backup serve` as --gateway")
+	}
+	opening, cancel := context.WithTimeout(ctx, max(timeout, writeTimeoutMin))
+	defer cancel()
+	image, err := s.openServed(opening, record.ImageName)
+	if err != nil {
+		return s.result, err
+	}
+	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
+	if image.ReadOnly() != o.DryRun {
+		return s.result, fault.New(fault.Usage, "a start needs `backup serve` with --scratch, and a dry run needs it without, because a read would pin the backup")
+	}
+	if s.stored, err = record.Read(opening, image); err != nil {
+		return s.result, fmt.Errorf("read the guest's record from %s, whose log may say more: %w", host.Gateway, err)
+	}
+	if err := s.findServedDisks(opening); err != nil {
+		return s.result, err
+	}
+	if s.untouchedBackup(s.stored) {
+		s.warn("a backup cannot tell whether %s still runs, as at the host %s: make sure that it is off there", s.stored.Name, s.stored.Permit.Host)
+	}
+	if o.DryRun {
+		err = s.check(ctx)
+	} else if err = s.run(ctx, image); err == nil {
+		s.warn("%s", onBackup(s.result.Name, s.label()))
+	}
+	return s.result, err
+}
+
+func (s *starter) openServed(ctx context.Context, image string) (*nbdclient.Conn, error) {
+	export := s.label().export(s.dir.name, image)
+	conn, err := nbdclient.Dial(ctx, "unix", s.host.Gateway, export)
+	if err != nil {
+		return nil, fault.New(fault.NotFound, "open %s at %s: %w", export, s.host.Gateway, err)
+	}
+	return conn, nil
+}
+
+// findServedDisks opens each disk, because a list of exports would need the repository, which may be away.
+func (s *starter) findServedDisks(ctx context.Context) error {
+	for _, disk := range s.stored.Disks {
+		if disk.Image == "" {
+			continue
+		}
+		conn, err := s.openServed(ctx, disk.Image)
+		if err != nil {
+			return err
+		}
+		if err := conn.Close(ctx); err != nil {
+			return err
+		}
+		s.dir.images = append(s.dir.images, api.Image{Image: disk.Image})
+	}
+	return nil
+}
+
+// untouchedBackup reports whether a record is a backup's, as its site had stored it. Its permit is for that site's disks,
+// even if this host has it. A start from the backup stores no directory's id.
+func (s *starter) untouchedBackup(r record.Record) bool {
+	return s.options.Backup != "" && r.DirectoryID != ""
+}
+
+// checkScratch keeps a host without a permit from leaving the writes in a scratch folder, or going back to one.
+func (s *starter) checkScratch(r record.Record) error {
+	had := s.local.label()
+	switch {
+	case s.options.Force:
+	case s.options.Backup != "" && !s.untouchedBackup(r):
+		return fault.New(fault.Busy, "%s has left this scratch folder, which lacks its later writes: start it without --backup, or add --force", r.Name)
+	case had == s.label() && (s.permits.holds(r.Permit) || !s.permits.anyUsed()): // a start was killed before its permit
+	case had.Backup != "":
+		return fault.New(fault.Busy, "this host has %s on a backup at %s, and would now give it other disks: `%s` keeps what it has written there, and --force gives that up",
+			s.local.Name, had.Gateway, hints.Words("virsh", "start", s.local.Name))
+	}
+	return nil
+}
+
+func onBackup(domain string, l Label) string {
+	return fmt.Sprintf("%s uses a backup, and only the scratch folder has its writes: `%s` moves it into a site", domain, hints.Command("guest", "protect", domain, l.Directory))
+}

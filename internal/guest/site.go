@@ -1,0 +1,219 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/gateway"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/transfer/imageio"
+)
+
+// writeTimeoutMin lets a writer outlast the recovery that follows a forced promotion.
+const writeTimeoutMin = time.Minute
+
+// Site is where a command finds guests' directories.
+type Site struct {
+	Client *admin.Client
+	// Timeout is how long the site may leave a request unanswered.
+	Timeout time.Duration
+}
+
+// directory is a guest's directory at a site.
+type directory struct {
+	api.Directory
+	site   Site
+	name   events.DirectoryName
+	images []api.Image
+}
+
+// Read returns a guest's record, also at a replica, and changes nothing. A directory without one gives
+// [fault.NotFound].
+func (s Site) Read(ctx context.Context, name events.DirectoryName) (record.Record, error) {
+	dir, err := s.find(ctx, name)
+	if err != nil {
+		return record.Record{}, err
+	}
+	return dir.read(ctx)
+}
+
+func (s Site) find(ctx context.Context, name events.DirectoryName) (dir directory, err error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	dir = directory{site: s, name: name}
+	if dir.Directory, err = s.Client.Resolve(ctx, name); err == nil {
+		dir.images, err = api.ImageList.Call(ctx, dir, api.Nothing{})
+	}
+	return dir, err
+}
+
+// Send implements [api.Target] for the directory's host.
+func (d directory) Send(ctx context.Context, call api.Call) error {
+	ctx, cancel := context.WithTimeout(ctx, d.site.Timeout)
+	defer cancel()
+	return d.site.Client.Host(d.Directory).Send(ctx, call)
+}
+
+func (d directory) image(name string) (api.Image, bool) {
+	return lists.Find(d.images, func(i api.Image) bool { return i.Image == name || slices.Contains(i.Names, name) })
+}
+
+func (d directory) read(ctx context.Context) (record.Record, error) {
+	if _, found := d.image(record.ImageName); !found {
+		return record.Record{}, fault.New(fault.NotFound, "%s has no stored definition: `guest protect` stores one", d.name)
+	}
+	r, err := record.Read(ctx, d)
+	if err != nil {
+		return r, fmt.Errorf("%s: %w", d.name, err)
+	}
+	return r, nil
+}
+
+// ReadAt implements [record.Reader] with requests that leave no trace in the journal.
+func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	limited, cancel := context.WithTimeout(ctx, d.site.Timeout)
+	defer cancel()
+	if err := d.site.Client.GuestImage(d.Directory).ReadAt(limited, p, off); fault.CodeOf(err) != fault.Busy {
+		return err
+	}
+	// A host of release 0.3.0 lacks that request. A drill's key may not send this one.
+	for piece := range slices.Chunk(p, api.ContentReadMax) {
+		data, err := api.ReadContent(ctx, d, api.ContentRequest{
+			ContentName: api.ContentName{Image: record.ImageName}, ByteRange: api.ByteRange{Offset: off, Length: uint64(len(piece))},
+		})
+		if err != nil {
+			return err
+		}
+		off += uint64(copy(piece, data))
+	}
+	return nil
+}
+
+// checkPrimary fails unless the directory takes writes. replaceable is set if it has taken none since its site started,
+// so that it may yet learn of a fail-over.
+func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error) {
+	if d.Role != events.Master {
+		return false, fault.New(fault.NotPrimary, "%s is a replica at this site, and a guest runs only on a primary: use the primary's site, or see `%s`",
+			d.name, hints.Command("failover", d.Name, "--dry-run"))
+	}
+	status, err := api.DirectoryStatus.Call(ctx, d, api.Nothing{})
+	if status.Replaced != nil {
+		return false, fault.New(fault.NotPrimary, "site %s has replaced this site as the primary of %s: use that site, or see `%s`",
+			status.Replaced.By, d.name, hints.Command("failback", d.Name, "--dry-run"))
+	}
+	return status.Replaceable, err
+}
+
+func (d directory) isDrill() bool { return d.ClonedFrom.DrillPlan() != "" }
+
+// checkLasting keeps real guests out of a drill's clone.
+func (d directory) checkLasting() error {
+	if d.isDrill() {
+		return fault.New(fault.Busy, "%s belongs to a drill, and the next one removes it with all that a guest has written: use a `clone` of %s", d.name, d.ClonedFrom.Name)
+	}
+	return nil
+}
+
+// checkDisks fails if an image that a record names was renamed or removed.
+func (d directory) checkDisks(r record.Record) error {
+	for _, disk := range r.Disks {
+		if _, found := d.image(disk.Image); disk.Image != "" && !found {
+			return fault.New(fault.NotFound, "the image %s, which is the guest's disk %s, is missing", d.name.Join(disk.Image), disk.Target)
+		}
+	}
+	return nil
+}
+
+// reportDisks tells the site which disks are not protected, so that it can raise a condition without reading records.
+func (d directory) reportDisks(ctx context.Context, r record.Record) error {
+	if d.isDrill() {
+		return nil
+	}
+	request := api.MetadataRequest{Image: record.ImageName, Key: api.KeyUnprotectedDisks}
+	if disks := r.Unprotected(); r.Phase != record.Released && len(disks) > 0 {
+		request.Value = d.name.String() + ": " + strings.Join(disks, ", ")
+	}
+	known, err := api.MetadataList.Call(ctx, d, api.ImageRequest{Image: request.Image})
+	if err != nil || known[request.Key] == request.Value {
+		return err
+	}
+	return api.MetadataSet.Do(ctx, d, request)
+}
+
+// locked calls f while this process alone may write the record.
+func (d directory) locked(ctx context.Context, f func(record.Device) error) (err error) {
+	if d.isDrill() { // only its drill uses it, whose key cannot attach
+		return f(d.site.Client.GuestImage(d.Directory))
+	}
+	folder, remove, err := imageio.NewClientFolder()
+	if err != nil {
+		return err
+	}
+	defer remove()
+	timeout := max(d.site.Timeout, writeTimeoutMin)
+	client, err := gateway.Open(gateway.Config{Data: folder, Name: record.ClientName, Sites: []gateway.Site{d.site.Client.GatewaySite()}, Timeout: timeout})
+	if err != nil {
+		return err
+	}
+	defer d.close(ctx, client.Close)
+	link, err := client.Directory(ctx, d.name)
+	if err != nil {
+		return err
+	}
+	defer link.Close()
+	found, _ := d.image(record.ImageName) // it may be newer than the list
+	image, err := link.Open(ctx, cmp.Or(found.UUID, record.ImageName), "", false)
+	if err != nil {
+		return err
+	}
+	defer d.close(ctx, image.Close)
+	deadline := time.Now().Add(timeout)
+	for err = image.Take(ctx); fault.CodeOf(err) == fault.Busy && time.Now().Before(deadline) && wait.Sleep(ctx, admin.RetryDelay); {
+		err = image.Take(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("lock the record of %s: %w", d.name, err)
+	}
+	d.dismissKilled(ctx)
+	return f(clientImage{image})
+}
+
+func (d directory) close(ctx context.Context, end func(context.Context) error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.site.Timeout)
+	defer cancel()
+	_ = end(ctx) // each write was durable when it returned
+}
+
+// dismissKilled removes the clients of killed commands, whose holds would prevent a restore. The next writer tries
+// again, and not every key may clear a client, so failures do not count.
+func (d directory) dismissKilled(ctx context.Context) {
+	clients, _ := api.ClientList.Call(ctx, d, api.Nothing{})
+	for _, c := range clients {
+		if c.Name == record.ClientName && !isConnected(c) {
+			_ = api.ClientEvict.Do(ctx, d, api.ClientRequest{Client: c.ID.String()})
+			_ = api.ClientClear.Do(ctx, d, api.ClientRequest{Client: c.ID.String()})
+		}
+	}
+}
+
+func isConnected(c api.KnownClient) bool {
+	return c.State == api.ClientConnected || c.State == api.ClientRecovering
+}
+
+// clientImage is a [record.Device].
+type clientImage struct{ *gateway.Image }
+
+func (i clientImage) WriteAt(ctx context.Context, p []byte, off uint64, fua bool) error {
+	return i.Await(ctx, func(ctx context.Context, done func(error)) { i.Write(ctx, p, off, fua, done) })
+}

@@ -1,0 +1,349 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/google/uuid"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
+)
+
+// HookFile is where a host has Tidemark's hook.
+const HookFile = "/etc/libvirt/hooks/qemu.d/tidemark"
+
+// NotSeenToStop is in the warning of a start about the guest's former host.
+const NotSeenToStop = "was not seen to stop"
+
+// StartOptions say how a guest is started.
+//
+// A directory that has another name than its record says is a copy: a clone, or a backup that was restored next to the
+// original. Its guest gets a name, a UUID and MAC addresses of its own, and no autostart.
+type StartOptions struct {
+	Name string // of the domain; empty: the stored one, or for a copy the last part of the directory's name
+	UUID string // of a copy; empty: derived from the directory's id
+	// Networks maps stored networks to the host's. One that is not listed keeps its name. Without a kind, a name means
+	// a network of libvirt's, or else a bridge.
+	Networks     map[string]definition.Network
+	KeepMACs     bool   // of a copy
+	KeepIdentity bool   // the directory is no copy, whatever its name
+	Drill        bool   // label the copy, so that [Sync] skips it and [Remove] accepts it
+	Metadata     string // further XML for the domain's <metadata>
+	Force        bool   // start although the guest may run elsewhere, or the directory may lack some of its writes
+	// DryRun only checks that the host could define the guest. It works at a replica, and while the guest runs.
+	DryRun bool
+	// Backup starts the guest with no site, from `backup serve` at the host's socket. It is "latest", an ID or a time.
+	Backup string
+}
+
+// Started is the result of [Start].
+type Started struct {
+	Name           string   `json:"domain"`
+	UUID           string   `json:"uuid"`
+	Directory      string   `json:"directory"`
+	Host           string   `json:"host"`
+	AlreadyRunning bool     `json:"already_running"`
+	Omitted        []string `json:"left_out,omitempty"`
+	Unprotected    []string `json:"unprotected_disks,omitempty"`
+	Warnings       []string `json:"warnings,omitempty"`
+
+	Domain *hypervisor.Domain `json:"-"` // nil after a dry run
+}
+
+// starter is one call of [Start].
+type starter struct {
+	dir     directory
+	host    Host
+	options StartOptions
+
+	stored  record.Record
+	isCopy  bool
+	local   defined // the host's earlier definition of the guest; without a handle if it has none
+	permits *permits
+	result  Started
+}
+
+// Start defines and starts the guest of a directory at a host, which becomes the only one that may run it. After a
+// failure or a kill it may be repeated.
+func Start(ctx context.Context, site Site, host Host, name events.DirectoryName, o StartOptions) (Started, error) {
+	if o.Backup != "" {
+		return startFromBackup(ctx, site.Timeout, host, name, o)
+	}
+	dir, err := site.find(ctx, name)
+	if err != nil {
+		return Started{}, err
+	}
+	s := &starter{dir: dir, host: host, options: o, result: Started{Directory: name.String()}}
+	if s.stored, err = dir.read(ctx); err != nil {
+		return s.result, err
+	}
+	if o.DryRun {
+		err = s.check(ctx)
+	} else if _, err = dir.checkPrimary(ctx); err == nil {
+		// The lock lasts until qemu has the disks open, which is how the next start learns of this one.
+		err = dir.locked(ctx, func(image record.Device) error { return s.run(ctx, image) })
+	}
+	return s.result, err
+}
+
+func (s *starter) warn(format string, args ...any) {
+	s.result.Warnings = append(s.result.Warnings, fmt.Sprintf(format, args...))
+}
+
+func (s *starter) check(ctx context.Context) error {
+	if err := s.identify(ctx); err != nil {
+		return err
+	}
+	if _, err := s.build(ctx); err != nil {
+		return err
+	}
+	hooks, err := s.host.Conn.Files().List(ctx, path.Dir(HookFile))
+	if vfs.IgnoreMissing(err) != nil || slices.Contains(hooks, path.Base(HookFile)) {
+		return err
+	}
+	return s.withoutHook()
+}
+
+func (s *starter) run(ctx context.Context, image record.Device) (err error) {
+	if s.stored, err = record.Read(ctx, image); err != nil {
+		return err
+	}
+	if err := s.identify(ctx); err != nil {
+		return err
+	}
+	permitted := !s.isCopy && s.permits.holds(s.stored.Permit) && s.stored.Incoming.Token == "" && !s.untouchedBackup(s.stored)
+	if !permitted {
+		if err := s.checkScratch(s.stored); err != nil {
+			return err
+		}
+		if err := s.checkUnused(ctx, s.stored); err != nil {
+			return err
+		}
+	}
+	if err := s.define(ctx, permitted); err != nil {
+		return err
+	}
+	if !permitted {
+		if err := s.takeOver(ctx, image); err != nil {
+			return err
+		}
+	}
+	return s.boot(ctx)
+}
+
+// identify chooses the domain's name and UUID, and finds what the host has under them.
+func (s *starter) identify(ctx context.Context) (err error) {
+	if err := s.chooseIdentity(); err != nil {
+		return err
+	}
+	result := &s.result
+	domains, err := s.host.domains(ctx)
+	if err != nil {
+		return err
+	}
+	if s.local, err = earlierDefinition(domains, s.dir.name, result.Name, result.UUID); err != nil {
+		return err
+	}
+	if s.local.handle != nil && s.local.Name != result.Name {
+		s.warn("this host has the guest under the name %s, which it keeps", s.local.Name)
+		result.Name = s.local.Name
+	}
+	if result.Host, err = s.host.Conn.Hostname(ctx); err != nil {
+		return err
+	}
+	s.permits, err = s.host.permits(ctx, result.UUID)
+	return err
+}
+
+func (s *starter) chooseIdentity() error {
+	r, o, result := s.stored, s.options, &s.result
+	if err := s.dir.checkLasting(); err != nil && !o.Drill {
+		return err
+	}
+	if err := checkPhase(r, s.dir.name); err != nil {
+		if !o.Force {
+			return err
+		}
+		s.warn("%s is %s, so its disks may lack some of the guest's writes", s.dir.name, r.Phase)
+	}
+	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill
+	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, r.Name), r.UUID, r.Unprotected()
+	if s.isCopy {
+		result.Name = cmp.Or(o.Name, path.Base(s.dir.Name))
+		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+cmp.Or(string(s.dir.ID), s.dir.Name))).String())
+	}
+	return nil
+}
+
+func checkPhase(r record.Record, name events.DirectoryName) error {
+	var reason string
+	switch r.Phase {
+	case record.Protected:
+		return nil
+	case record.Protecting:
+		reason = "`guest protect` has not finished"
+	case record.Releasing:
+		reason = "`guest release` has begun"
+	case record.Released:
+		reason = "it was released"
+	}
+	return fault.New(fault.Busy, "%s may lack writes of the guest %s, because %s at the host %s: --force starts what it has", name, r.Name, reason, r.Permit.Host)
+}
+
+// earlierDefinition finds the guest among a host's domains. The name and the UUID come from a record, so they must
+// never select another domain.
+func earlierDefinition(domains []defined, dir events.DirectoryName, name, id string) (defined, error) {
+	if i := slices.IndexFunc(domains, func(d defined) bool { return d.UUID == id }); i >= 0 {
+		if !domains[i].belongsTo(dir) {
+			return defined{}, fault.New(fault.Exists, "this host's domain %s has the guest's UUID %s, and is not protected in %s: use another host, or start a clone of the directory",
+				domains[i].Name, id, dir)
+		}
+		return domains[i], nil
+	}
+	if slices.ContainsFunc(domains, func(d defined) bool { return d.Name == name }) {
+		return defined{}, fault.New(fault.Exists, "this host has another domain named %s: rename that, or choose a name with `guest start --name`", name)
+	}
+	return defined{}, nil
+}
+
+func (s *starter) active() bool { return s.local.handle != nil && s.local.state.Active() }
+
+// checkUnused fails if the host that r permits may be running the guest.
+func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
+	if s.active() {
+		return fault.New(fault.Busy, "%s is migrating, or runs at this host without a permit and perhaps on outdated disks: shut it down, and repeat the command", s.local.Name)
+	}
+	if s.hasOwnDisks() {
+		return nil
+	}
+	u, err := s.dir.users(ctx, r)
+	if err != nil {
+		return err
+	}
+	return s.checkUsers(r, u)
+}
+
+// hasOwnDisks reports whether the disks are other images than those of the guest's earlier runs.
+func (s *starter) hasOwnDisks() bool { return s.isCopy || s.options.Backup != "" }
+
+func (s *starter) checkUsers(r record.Record, u users) error {
+	if r.Permit.Token == "" && r.Incoming.Token == "" {
+		return nil
+	}
+	if len(u.current) > 0 && !s.options.Force {
+		return fault.New(fault.Busy, "%s may still run at the host %s, because %s has its disks open (see `%s`): shut it down there, or add --force if you know that it is off",
+			r.Name, r.Permit.Host, strings.Join(u.current, ", "), hints.Command("client", "list", s.dir.Name))
+	}
+	if len(u.current)+len(u.former) > 0 {
+		s.warn("%s %s at the host %s: make sure that it is off there", r.Name, NotSeenToStop, r.Permit.Host)
+		s.result.Warnings = slices.Compact(s.result.Warnings)
+	}
+	return nil
+}
+
+// define precedes the permit, so a permitted host never has an outdated definition or outdated saved memory.
+func (s *starter) define(ctx context.Context, permitted bool) error {
+	s.result.Domain = s.local.handle
+	current := permitted && s.local.handle != nil
+	if current {
+		if s.active() || len(s.options.Networks) == 0 && s.label() == s.local.label() {
+			return nil
+		}
+		s.stored.Definition, s.stored.Disks = s.local.text, s.local.disks(s.local.label())
+	}
+	text, err := s.build(ctx)
+	if err != nil {
+		return err
+	}
+	d, err := s.host.Conn.Define(ctx, text)
+	if err != nil {
+		return fmt.Errorf("define %s: %w", s.result.Name, err)
+	}
+	if s.result.Domain = d; current {
+		return nil
+	}
+	if err := d.SetAutostart(ctx, s.stored.Autostart && !s.isCopy); err != nil {
+		return err
+	}
+	if saved, err := d.HasManagedSave(ctx); err != nil || !saved {
+		return err
+	}
+	s.warn("the memory that this host had saved of %s is discarded, because the disks may have changed since", s.result.Name)
+	return d.RemoveManagedSave(ctx)
+}
+
+// takeOver gives the host a permit without a base, so that the hook installs the stored firmware state. The fence
+// comes first, because with the permit anything may start the guest.
+func (s *starter) takeOver(ctx context.Context, image record.Device) error {
+	if err := s.fence(ctx); err != nil {
+		return err
+	}
+	d, err := inspect(ctx, s.result.Domain)
+	if err != nil {
+		return err
+	}
+	old, next := s.stored, s.stored
+	next.Phase, next.Incoming = record.Protected, record.Permit{}
+	if next.Permit, err = s.permits.issue(ctx, old, s.result.Host); err != nil {
+		return err
+	}
+	if next, err = capture(ctx, s.dir, s.permits, d, next); err != nil {
+		return err
+	}
+	if err := s.permits.store(ctx, image, old, next); err != nil {
+		return err
+	}
+	if err := s.checkUnused(ctx, old); err != nil { // the former host has started it meanwhile
+		return errors.Join(err, record.Write(context.WithoutCancel(ctx), image, old))
+	}
+	s.stored = next
+	return nil
+}
+
+// boot lets the guest's CPUs run only after the hook has left its trace.
+func (s *starter) boot(ctx context.Context) error {
+	d := s.result.Domain
+	if s.result.AlreadyRunning = s.local.state == hypervisor.Running; s.result.AlreadyRunning {
+		return nil
+	}
+	if !s.active() {
+		if err := d.StartPaused(ctx); err != nil {
+			return fmt.Errorf("start %s: %w", d.Name(), err)
+		}
+	}
+	p, err := s.host.permits(ctx, d.UUID())
+	if err != nil {
+		return err
+	}
+	if !p.used(s.stored.Permit) {
+		if err := s.withoutHook(); err != nil {
+			return errors.Join(err, d.Destroy(ctx))
+		}
+	}
+	if err := d.Resume(ctx); err != nil || !slices.Contains(p.notes, lossNote) {
+		return err
+	}
+	s.warn("the disks may lack the last writes of an earlier run of %s at this host: its gateway's log says why, and `%s` shows any that were kept as conflict images",
+		d.Name(), hints.Command("image", "list", s.dir.Name))
+	return p.dropNote(ctx, lossNote)
+}
+
+func (s *starter) withoutHook() error {
+	const remedy = "install it as " + HookFile + ", and restart libvirt's daemon"
+	if f := s.stored.Firmware; len(f.NVRAM)+len(f.TPM) > 0 {
+		return fault.New(fault.NotReady, "the host %s does not run Tidemark's hook, which gives %s its UEFI variables and TPM state: %s", s.result.Host, s.result.Name, remedy)
+	}
+	s.warn("the host %s does not run Tidemark's hook, so it could start %s while that runs elsewhere: %s", s.result.Host, s.result.Name, remedy)
+	return nil
+}

@@ -1,0 +1,127 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+)
+
+const (
+	shutdownTimeoutDefault = 5 * time.Minute
+	// shutdownInterval is the pause between requests to shut down, which a guest misses while it boots.
+	shutdownInterval  = 5 * time.Second
+	statePollInterval = 100 * time.Millisecond
+)
+
+// ErrStillRunning means that [Stop] has left a guest running.
+var ErrStillRunning = errors.New("has not shut down")
+
+// StopOptions say how a guest is stopped.
+type StopOptions struct {
+	// Timeout is how long the guest may take to shut down. After that it is left running. Zero: 5 minutes.
+	Timeout time.Duration
+	// Destroy cuts the power instead.
+	Destroy bool
+	// Abandon is for a forced fail-over. It cuts the power, needs no site, and writes to none.
+	Abandon bool
+}
+
+// Stop stops the guest of a directory at a host, stores it, and gives up the host's permit. Only [Start] starts it
+// again. It succeeds if the host does not have the guest, and may be repeated.
+func Stop(ctx context.Context, site Site, host Host, name events.DirectoryName, o StopOptions) error {
+	domains, err := host.domains(ctx)
+	for _, d := range domains {
+		switch {
+		case !d.belongsTo(name):
+		case o.Abandon: // without its permit the hook stores nothing
+			err = errors.Join(err, host.dropPermits(ctx, d.UUID), d.handle.DestroyHung(ctx))
+		default:
+			err = errors.Join(err, stop(ctx, site, host, name, d, o))
+		}
+	}
+	return err
+}
+
+func stop(ctx context.Context, site Site, host Host, name events.DirectoryName, d defined, o StopOptions) error {
+	dir, err := site.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	r, err := dir.read(ctx)
+	if err != nil {
+		return err
+	}
+	if r.Phase != record.Protected { // Start would refuse it
+		return fault.New(fault.Busy, "%s is left alone, because its state is %q: finish `guest protect` or `guest release` first", d.Name, r.Phase)
+	}
+	if err := powerOff(ctx, d, o); err != nil {
+		return err
+	}
+	if _, err = dir.checkPrimary(ctx); err == nil {
+		err = dir.update(ctx, host, d.handle, func(r *record.Record) {
+			r.Permit = record.Permit{Epoch: r.Permit.Epoch + 1, Host: r.Permit.Host}
+		})
+	}
+	// The guest may belong elsewhere already, or the domain was transient.
+	if code := fault.CodeOf(err); err != nil && code != fault.NotPrimary && code != fault.Fenced && !errors.Is(err, hypervisor.ErrNotFound) {
+		return err
+	}
+	if err := host.dropPermits(ctx, d.UUID); err != nil {
+		return err
+	}
+	return powerOff(ctx, d, o) // it may have been started while it still had its permit
+}
+
+func powerOff(ctx context.Context, d defined, o StopOptions) error {
+	if o.Destroy {
+		return d.handle.Destroy(ctx)
+	}
+	timeout := cmp.Or(o.Timeout, shutdownTimeoutDefault)
+	var asked time.Time
+	for deadline := time.Now().Add(timeout); ; {
+		switch state, err := d.handle.State(ctx); {
+		case errors.Is(err, hypervisor.ErrNotFound), state == hypervisor.Stopped:
+			return nil
+		case err != nil:
+			return err
+		case state == hypervisor.Crashed:
+			return d.handle.Destroy(ctx)
+		case time.Now().After(deadline):
+			return fault.New(fault.Timeout, "%s %w within %s, and is still %s: stop it, and repeat the command", d.Name, ErrStillRunning, timeout, state)
+		case state == hypervisor.Running && time.Since(asked) >= shutdownInterval:
+			asked = time.Now()
+			_ = d.handle.Shutdown(ctx) // an agent may end before it answers, so only the state counts
+		}
+		if !wait.Sleep(ctx, statePollInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+// Remove removes all that a host has of a drill's guest: its domain, firmware state and permit.
+func Remove(ctx context.Context, host Host, uuid string) error {
+	handle, err := host.Conn.DomainByUUID(ctx, uuid)
+	if errors.Is(err, hypervisor.ErrNotFound) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	d, err := inspect(ctx, handle)
+	if err != nil {
+		return err
+	}
+	if !d.protected() || !d.label().Drill {
+		return fault.New(fault.Busy, "domain %s does not belong to a drill", d.Name)
+	}
+	if err := errors.Join(host.dropPermits(ctx, d.UUID), handle.Destroy(ctx)); err != nil {
+		return err
+	}
+	return handle.Undefine(ctx)
+}

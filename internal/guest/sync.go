@@ -1,0 +1,297 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
+)
+
+// Outcome is what [Sync] has done for a domain.
+type Outcome string
+
+// The outcomes.
+const (
+	Stored    Outcome = "stored"
+	Unchanged Outcome = "unchanged"
+	// Deferred leaves a primary alone that may have been replaced: its first write would make a split brain.
+	Deferred  Outcome = "deferred"
+	Elsewhere Outcome = "elsewhere" // the domain is off, and another host or site has the guest
+	Failed    Outcome = "failed"
+)
+
+// Synced is the result of [Sync] for one domain.
+type Synced struct {
+	Domain      string   `json:"domain"`
+	Directory   string   `json:"directory"`
+	Outcome     Outcome  `json:"result"`
+	Unprotected []string `json:"unprotected_disks,omitempty"`
+	Error       string   `json:"error,omitempty"`
+}
+
+// Sync updates the records of all protected domains of a host, and goes on after a failure.
+func Sync(ctx context.Context, site Site, host Host) (all []Synced, _ error) {
+	domains, err := host.domains(ctx)
+	for _, d := range domains {
+		if d.protected() && !d.label().Drill {
+			result, err := syncDomain(ctx, site, host, d, true)
+			if err != nil {
+				result.Outcome, result.Error = Failed, err.Error()
+			}
+			all = append(all, result)
+		} else if directory := host.lostLabel(ctx, d.domain); directory != "" {
+			all = append(all, Synced{Domain: d.Name, Directory: directory, Outcome: Failed, Error: fmt.Sprintf(
+				"%s has lost Tidemark's <metadata>, so the hook ignores it: run `%s`", d.Name, hints.Command("guest", "protect", d.Name, directory))})
+		}
+	}
+	return all, err
+}
+
+// lostLabel returns the directory of a guest that was defined again without its label, as by a configuration tool.
+func (h Host) lostLabel(ctx context.Context, d domain) string {
+	for _, disk := range d.Disks {
+		if name, found := disk.Source.export(); found && !d.protected() {
+			if p, err := h.permits(ctx, d.UUID); err == nil && len(p.names) > 0 {
+				return name.DirectoryName.String()
+			}
+		}
+	}
+	return ""
+}
+
+// SyncDomain updates the record of one domain. It never defers.
+func SyncDomain(ctx context.Context, site Site, host Host, name string) (Synced, error) {
+	d, err := host.domain(ctx, name)
+	if err != nil {
+		return Synced{}, err
+	}
+	if !d.protected() {
+		return Synced{}, fault.New(fault.NotFound, "domain %s is not protected: `guest protect` moves it into a directory", d.Name)
+	}
+	return syncDomain(ctx, site, host, d, false)
+}
+
+func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
+	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Elsewhere}
+	if d.label().Backup != "" {
+		return result, fault.New(fault.Busy, "%s", onBackup(d.Name, d.label()))
+	}
+	name, err := admin.ParseDirectory(result.Directory)
+	if err != nil {
+		return result, err
+	}
+	var replaceable bool
+	dir, err := site.find(ctx, name)
+	if err == nil {
+		replaceable, err = dir.checkPrimary(ctx)
+	}
+	switch code := fault.CodeOf(err); {
+	case code == fault.NotPrimary && !hasStayed(ctx, dir, host, d):
+		return result, nil
+	case code == fault.NotPrimary:
+		return syncAtGateway(ctx, dir, host, d, fault.New(code, "this site does not have the primary of %s", name))
+	case err != nil && code != fault.NotFound && code != fault.Denied && d.state.Active():
+		// No site says whether to defer, but a guest that runs writes to the same primary anyway.
+		return syncAtGateway(ctx, dir, host, d, err)
+	}
+	var u update
+	if err == nil {
+		u, err = prepareUpdate(ctx, dir, dir, host, d.handle)
+	}
+	result.Unprotected = u.next.Unprotected()
+	switch {
+	case fault.CodeOf(err) == fault.Fenced && u.permits != nil && !d.state.Active():
+		return result, u.permits.dropEarlier(ctx, u.old)
+	case err != nil:
+		return result, err
+	case !u.changes():
+		if result.Outcome = Unchanged; !replaceable {
+			err = dir.reportDisks(ctx, u.next)
+		}
+	case replaceable && mayDefer:
+		result.Outcome = Deferred
+	default:
+		result.Outcome = Stored
+		err = dir.update(ctx, host, d.handle, func(*record.Record) {})
+	}
+	return result, cmp.Or(err, dir.checkDisks(u.next))
+}
+
+// hasStayed reports whether a guest has stayed at its host while the primary has left the site that the host syncs to.
+func hasStayed(ctx context.Context, dir directory, host Host, d defined) bool {
+	if d.state.Active() || dir.Role == events.Master { // the record of a replaced primary is outdated
+		return d.state.Active()
+	}
+	_, err := prepareUpdate(ctx, dir, dir, host, d.handle)
+	return err == nil
+}
+
+// syncAtGateway stores a guest as the hook does: its gateway follows the primary. atSite is why the site cannot.
+func syncAtGateway(ctx context.Context, dir directory, host Host, d defined, atSite error) (Synced, error) {
+	u, err := updateAtGateway(ctx, dir, host, d)
+	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Unchanged, Unprotected: u.next.Unprotected()}
+	if err != nil && fault.CodeOf(err) != fault.Fenced {
+		return result, fault.New(fault.CodeOf(atSite), "the definition and firmware state of %s are not stored: %w (through its gateway: %v); "+
+			"use a context of the primary's site, for the timer with TIDEMARK_CONTEXT in /etc/tidemark/guest.env", d.Name, atSite, err)
+	}
+	if u.changes() {
+		result.Outcome = Stored
+	}
+	return result, err
+}
+
+func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (u update, _ error) {
+	if !host.Conn.Local() {
+		return u, errors.New("it is at another machine")
+	}
+	dialing, cancel := context.WithTimeout(ctx, briefTimeout)
+	defer cancel()
+	image, _, err := (&hook{dial: dialGateway, domain: d.domain}).open(dialing, record.ImageName)
+	if err != nil {
+		return u, err
+	}
+	ctx, cancel = context.WithTimeout(ctx, writeTimeoutMin)
+	defer cancel()
+	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
+	if image.ReadOnly() {
+		return u, errors.New("it serves no primary")
+	}
+	prepare := func() (update, error) {
+		u, err := prepareUpdate(ctx, dir, image, host, d.handle)
+		u.next.DirectoryID = u.old.DirectoryID // a gateway does not tell the primary's
+		return u, err
+	}
+	if u, err = prepare(); err != nil || !u.changes() { // even the lock is a write
+		return u, err
+	}
+	if err := record.Lock(ctx, image); err != nil {
+		return u, err
+	}
+	if u, err = prepare(); err != nil {
+		return u, err
+	}
+	return u, u.permits.store(ctx, image, u.old, u.next)
+}
+
+// update is a change of a record by the permitted host.
+type update struct {
+	permits   *permits
+	old, next record.Record
+}
+
+func (u update) changes() bool { return !reflect.DeepEqual(u.old, u.next) }
+
+// update stores a domain, with a further change. It looks at the host under the lock, because the hook may have stored
+// a newer state since any earlier look.
+func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Domain, change func(*record.Record)) error {
+	return d.locked(ctx, func(image record.Device) error {
+		u, err := prepareUpdate(ctx, d, image, host, handle)
+		if err != nil {
+			return err
+		}
+		if change(&u.next); u.changes() {
+			if err := u.permits.store(ctx, image, u.old, u.next); err != nil {
+				return err
+			}
+		}
+		return d.reportDisks(ctx, u.next)
+	})
+}
+
+// prepareUpdate changes nothing. It fails with [fault.Fenced] if the host has no permit.
+func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host Host, handle *hypervisor.Domain) (u update, err error) {
+	if u.old, err = record.Read(ctx, from); err != nil {
+		return u, err
+	}
+	d, err := inspect(ctx, handle)
+	if err != nil {
+		return u, err
+	}
+	if err := checkIdentity(d.domain, u.old); err != nil {
+		return u, err
+	}
+	if u.permits, err = host.permits(ctx, d.UUID); err != nil {
+		return u, err
+	}
+	next := u.old
+	if next.Incoming.Token != "" && d.state == hypervisor.Running {
+		// The hook at the other end has not ended the migration. Without a job, it has ended here.
+		if busy, err := handle.HasJob(ctx); err == nil && !busy {
+			next = endMigration(next, u.permits.holds(next.Incoming))
+		}
+	}
+	switch {
+	case u.permits.holds(next.Incoming):
+		u.next = u.old
+	case u.permits.holds(next.Permit):
+		u.next, err = capture(ctx, dir, u.permits, d, next)
+	default:
+		err = notPermitted(d.domain, u.old)
+	}
+	return u, err
+}
+
+func endMigration(r record.Record, arrived bool) record.Record {
+	if arrived {
+		r.Permit = r.Incoming
+	}
+	r.Incoming = record.Permit{}
+	return r
+}
+
+// capture returns r with the domain as it is now.
+func capture(ctx context.Context, dir directory, p *permits, d defined, r record.Record) (record.Record, error) {
+	live, err := describe(ctx, d.handle, hypervisor.Live)
+	if err != nil {
+		return r, err
+	}
+	r.Directory, r.DirectoryID = dir.name.String(), dir.ID
+	r.Name, r.UUID, r.Definition, r.Disks = d.Name, d.UUID, d.text, protectedDisks(d.disks(d.label()), live.disks(d.label()))
+	if r.Autostart, err = d.handle.Autostart(ctx); err != nil {
+		return r, err
+	}
+	r.Firmware, err = newestFirmware(ctx, p, live, r, d.state.Active())
+	return r, err
+}
+
+// protectedDisks joins the disks of a definition with those of the running domain. A disk is protected only if the
+// guest writes to its image now, and would get it at its next start.
+func protectedDisks(next, live []record.Disk) []record.Disk {
+	for _, disk := range live {
+		switch i := slices.IndexFunc(next, func(d record.Disk) bool { return d.Target == disk.Target }); {
+		case i < 0:
+			next = append(next, record.Disk{Target: disk.Target})
+		case next[i] != disk:
+			next[i].Image = ""
+		}
+	}
+	return next
+}
+
+func checkIdentity(d domain, r record.Record) error {
+	if r.UUID != d.UUID {
+		return fault.New(fault.Exists, "%s holds the guest %s (%s), and not the domain %s (%s)", d.label().Directory, r.Name, r.UUID, d.Name, d.UUID)
+	}
+	return nil
+}
+
+func notPermitted(d domain, r record.Record) error {
+	reason := "its record permits the host " + r.Permit.Host
+	switch {
+	case r.Incoming.Token != "":
+		reason = "it may have migrated to the host " + r.Incoming.Host
+	case r.Permit.Token == "":
+		reason = "it was moved away, or stopped for a move"
+	}
+	return fault.New(fault.Fenced, "this host may not run %s: %s; `%s` brings it here, unless it runs elsewhere",
+		d.Name, reason, hints.Command("guest", "start", d.label().Directory))
+}

@@ -1,0 +1,66 @@
+package guest
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+)
+
+// users are the clients that have a guest's disks open, as the gateway of a running guest has.
+type users struct {
+	// current may be running the guest on this copy, even if they are away now.
+	current []string
+	// former are away, and last used a primary that a fail-over has replaced.
+	former []events.ClientID
+	// writers are the clients of both kinds that write to a disk, or may begin to.
+	writers []events.ClientID
+}
+
+func (d directory) users(ctx context.Context, r record.Record) (users, error) {
+	ctx, cancel := context.WithTimeout(ctx, d.site.Timeout)
+	defer cancel()
+	site, err := api.SiteInfo.Call(ctx, d.site.Client, api.Nothing{})
+	if err != nil {
+		return users{}, err
+	}
+	clients, err := api.ClientList.Call(ctx, d, api.Nothing{})
+	if err != nil {
+		return users{}, err
+	}
+	sessions, err := api.SessionList.Call(ctx, d, api.Nothing{})
+	return d.usersOf(r, site.Number, clients, sessions), err
+}
+
+// usersOf sorts the clients of a directory.
+func (d directory) usersOf(r record.Record, site uint16, clients []api.KnownClient, sessions []api.Session) (u users) {
+	isDisk := func(name string) bool {
+		image, _ := d.image(name) // the site may show it under another of its names
+		return slices.ContainsFunc(r.Disks, func(k record.Disk) bool { return k.Image == name || slices.Contains(image.Names, k.Image) })
+	}
+	mayWrite := func(o api.OpenImage) bool { return isDisk(o.Image) && o.Mode != events.Reading.String() }
+	for _, c := range clients {
+		if slices.ContainsFunc(c.Open, mayWrite) {
+			u.writers = append(u.writers, c.ID)
+		}
+		elsewhere := r.DirectoryID != d.ID
+		if c.LastCommitted != 0 {
+			elsewhere = c.LastCommitted.Tag().Site() != site
+		}
+		switch {
+		case !slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return isDisk(o.Image) }):
+		case elsewhere && !isConnected(c):
+			u.former = append(u.former, c.ID)
+		default:
+			u.current = append(u.current, c.Name)
+		}
+	}
+	for _, s := range sessions {
+		if !s.Gateway && isDisk(s.Image) && !slices.Contains(u.current, s.Client) {
+			u.current = append(u.current, s.Client)
+		}
+	}
+	return u
+}

@@ -1,0 +1,37 @@
+package guest
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/record"
+)
+
+// Presence is a protected domain of a host.
+type Presence struct {
+	Label
+	Domain string
+	Active bool
+}
+
+// Guests returns the host's protected domains, except those of drills. It needs no site.
+func (h Host) Guests(ctx context.Context) (all []Presence, _ error) {
+	domains, err := h.domains(ctx)
+	for _, d := range domains {
+		if d.protected() && !d.label().Drill {
+			all = append(all, Presence{d.label(), d.Name, d.state.Active()})
+		}
+	}
+	return all, err
+}
+
+// Users names the clients that have a guest's disks open at their primary, and so may be running it.
+func (s Site) Users(ctx context.Context, name events.DirectoryName, r record.Record) ([]string, error) {
+	dir, err := s.find(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	u, err := dir.users(ctx, r)
+	return u.current, fault.Ignore(fault.Denied, err) // a drill's key may not list sessions, and can move nothing
+}

@@ -1,0 +1,211 @@
+package drill
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/recovery/plan"
+)
+
+// host is a hypervisor of a drill.
+//
+// libvirt cannot cancel a call. So an interrupt waits for those that create something, which could otherwise appear after
+// the removal.
+type host struct {
+	guest.Host
+	uri      string
+	macs     map[string][]string        // of its guests, by the stored network that is to be isolated
+	networks map[string]isolatedNetwork // by the stored network
+}
+
+func (r *run) connect(ctx context.Context) (failures error) {
+	site := r.plan.At(r.site.Name)
+	for _, uri := range site.Hypervisors {
+		conn, err := hypervisor.Connect(ctx, uri)
+		if failures = errors.Join(failures, err); err == nil {
+			r.hosts = append(r.hosts, &host{
+				Host: guest.Host{Conn: conn, Gateway: site.Gateway}, uri: uri, macs: map[string][]string{}, networks: map[string]isolatedNetwork{},
+			})
+		}
+	}
+	return failures
+}
+
+func (r *run) disconnect() {
+	for _, h := range r.hosts {
+		h.Conn.Close()
+	}
+}
+
+// place gives each guest a hypervisor, and makes the networks there.
+func (r *run) place(ctx context.Context) (err error) {
+	free := make([]uint64, len(r.hosts))
+	for i, h := range r.hosts {
+		if free[i], err = h.Conn.FreeMemory(ctx); err != nil {
+			return err
+		}
+	}
+	var demands []plan.Demand
+	for _, g := range r.remaining() {
+		if d := r.demand(ctx, g); !g.excluded {
+			demands = append(demands, d)
+		}
+	}
+	for name, placed := range placeTogether(demands, free) {
+		g, h := r.guests[name], r.hosts[placed.Host]
+		if placed.Short > 0 { // unlike a fail-over, a drill is no reason to risk the host's real guests
+			g.exclude(fmt.Errorf("%s lacks %s of free memory for it", h.Conn.URI(), quantity.Size(placed.Short)))
+			continue
+		}
+		g.host = h
+		for _, card := range g.definition.Interfaces {
+			if stored := card.Network.Name; r.plan.Drill.Networks[stored] == "" {
+				h.macs[stored] = append(h.macs[stored], card.MAC)
+			}
+		}
+	}
+	if lists.Count(r.hosts, func(h *host) bool { return len(h.macs) > 0 }) > 1 {
+		r.report.Notes = append(r.report.Notes, "no hypervisor could take all guests, and those on different ones did not reach each other")
+	}
+	for _, h := range r.hosts {
+		for stored, macs := range h.macs {
+			if h.networks[stored], err = createNetwork(context.WithoutCancel(ctx), h.Conn, r.owner, macs); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// demand finds the hypervisors that could run a guest, and excludes it if there are none.
+func (r *run) demand(ctx context.Context, g *candidate) plan.Demand {
+	d := plan.Demand{Guest: g.source.Name, Memory: g.definition.Memory}
+	var refusals error
+	for i, h := range r.hosts {
+		o := r.startOptions(g, h)
+		o.DryRun = true
+		_, err := guest.Start(ctx, r.Site, h.Host, g.clone, o)
+		if refusals = errors.Join(refusals, err); err == nil {
+			d.Hosts = append(d.Hosts, i)
+		}
+	}
+	if len(d.Hosts) == 0 {
+		g.exclude(refusals)
+	}
+	return d
+}
+
+// startOptions maps every network of the guest, so that none falls back on the real one. The MAC addresses stay, because
+// guests find their network settings by them.
+func (r *run) startOptions(g *candidate, h *host) guest.StartOptions {
+	id := r.owner.newUUID()
+	o := guest.StartOptions{
+		Name: nameOf(id, g.definition.Name), UUID: id.String(), Drill: true, KeepMACs: true, Networks: map[string]definition.Network{},
+	}
+	for _, card := range g.definition.Interfaces {
+		stored := card.Network.Name
+		o.Networks[stored] = h.networks[stored].attachment()
+		if name := r.plan.Drill.Networks[stored]; name != "" {
+			o.Networks[stored] = definition.Network{Name: name, Plain: true} // a stored VLAN would lead back to production
+		}
+	}
+	return o
+}
+
+func (r *run) start(ctx context.Context, name string) (plan.Machine, error) {
+	g := r.guests[name]
+	started, err := guest.Start(context.WithoutCancel(ctx), r.Site, g.host.Host, g.clone, r.startOptions(g, g.host))
+	if err != nil {
+		return plan.Machine{}, err
+	}
+	g.domain, g.Omitted, g.Notes = started.Domain, started.Omitted, append(g.Notes, started.Warnings...)
+	g.Networks = lists.Map(g.definition.Interfaces, func(card definition.Interface) string {
+		if to := r.plan.Drill.Networks[card.Network.Name]; to != "" {
+			return card.Network.Name + ": connected to " + to + ", as the plan says"
+		}
+		return card.Network.Name + ": isolated"
+	})
+	probe := probe{Probe: plan.ProbeOf(g.domain), networks: g.host.networks, connected: r.plan.Drill.Connects(g.definition)}
+	return plan.Machine{Domain: started.Name, Hypervisor: g.host.Conn.URI(), Probe: probe}, nil
+}
+
+// probe keeps a port check from reaching the real guest, which would answer for its copy.
+type probe struct {
+	plan.Probe
+	networks  map[string]isolatedNetwork
+	connected bool
+}
+
+// DialContext implements [plan.Dialer].
+func (p probe) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(address)
+	for _, n := range p.networks {
+		if err == nil && n.hasGuestAt(to.Addr()) {
+			return n.dial(ctx, to)
+		}
+	}
+	if !p.connected {
+		return nil, fmt.Errorf("%s is outside the drill's isolated network: a port check needs a guest that uses DHCP, or drill.networks", address)
+	}
+	return new(net.Dialer).DialContext(ctx, network, address)
+}
+
+// photograph takes a screenshot. That of a guest which has not come up often shows why.
+func (r *run) photograph(ctx context.Context, checked plan.Result) {
+	g := r.guests[checked.Guest]
+	if !g.definition.Screen {
+		g.Notes = append(g.Notes, "no screenshot: it has no video device")
+		return
+	}
+	err := r.Log.Do("screenshot", checked.Guest, func() error {
+		picture, err := g.domain.Screenshot(ctx)
+		if err == nil {
+			g.Screenshot, err = asPNG(picture)
+		}
+		return err
+	})
+	if err != nil {
+		g.Notes = append(g.Notes, "no screenshot: "+err.Error())
+	}
+}
+
+// removeAllOf removes an owner's domains, and only then what isolates them.
+func (h *host) removeAllOf(ctx context.Context, o owner) error {
+	ctx, cancel := context.WithTimeout(ctx, removalTimeout)
+	defer cancel()
+	conn, err := hypervisor.Connect(ctx, h.uri) // libvirt may have restarted during the drill
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	domains, err := conn.Domains(ctx)
+	for _, d := range domains {
+		if o.owns(d.UUID()) {
+			err = errors.Join(err, guest.Remove(ctx, guest.Host{Conn: conn}, d.UUID()))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	networks, err := conn.Networks(ctx)
+	for _, n := range networks {
+		if o.owns(n.UUID) {
+			err = errors.Join(err, conn.DestroyNetwork(ctx, n.Name))
+		}
+	}
+	filters, unlisted := conn.Filters(ctx)
+	for _, f := range filters {
+		if o.owns(f.UUID.String()) {
+			err = errors.Join(err, conn.UndefineFilter(ctx, f))
+		}
+	}
+	return errors.Join(err, unlisted)
+}

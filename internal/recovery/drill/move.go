@@ -1,0 +1,39 @@
+package drill
+
+import (
+	"time"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/recovery/failover"
+	"tidemark/internal/recovery/plan"
+)
+
+// OfMove describes a real fail-over or fail-back for the page of a drill. failure is that of the move.
+func OfMove(cfg plan.Config, moved plan.Report, failure error) Report {
+	p := cfg.Plan
+	r := Report{
+		Move: cfg.Action, Plan: p.Name, File: p.File, Scope: moved.Scope, Site: moved.Site, Began: moved.Began, Ended: time.Now(),
+		Notes: lists.Map(moved.Left, failover.Remark.String), Steps: moved.Timeline,
+		DataAge: Measure{TargetSeconds: p.Targets.DataAge.Seconds()}, Recovery: Measure{TargetSeconds: p.Targets.RecoveryTime.Seconds()},
+	}
+	for _, result := range moved.Guests {
+		g := Guest{Result: result}
+		d, _ := lists.Find(moved.Directories, func(d failover.Outcome) bool { return d.Directory == result.Guest })
+		if point, restored := moved.RestoredTo[result.Guest]; restored {
+			moment := max(point.Time, cfg.At.Time) // an idle guest's last write is earlier
+			g.Data = &Data{Position: point.Position, LastWrite: point.Time.Time(), AgeSeconds: moved.Began.Sub(moment.Time()).Seconds()}
+		} else if d.Lost != nil && d.Lost.Known {
+			g.Data = &Data{Position: d.Position, AgeSeconds: max(d.Lost.AtRisk, d.Lost.Seconds)}
+		}
+		r.Guests = append(r.Guests, g)
+	}
+	if len(moved.RestoredTo) > 0 {
+		r.waiveDataAge()
+	}
+	if moved.OutageBegan.IsZero() {
+		r.Notes = append(r.Notes, "an earlier command began this recovery, so its time is not known")
+	}
+	r.conclude(moved.OutageBegan)
+	r.fail(failure)
+	return r
+}

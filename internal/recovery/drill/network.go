@@ -1,0 +1,115 @@
+package drill
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/google/uuid"
+
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+)
+
+const (
+	// subnetAttemptsMax bounds the search for a subnet that the host does not use.
+	subnetAttemptsMax = 5
+	// Port checks connect from these ports, the only ones of the host that guests can send TCP to. They are above those
+	// that Linux hands out, and are assigned to no service.
+	checkPortFirst, checkPortLast = 64900, 64963
+)
+
+// isolatedNetwork stands in for one real network on one hypervisor.
+//
+// What libvirt calls an isolated network forwards nothing, but still reaches every service of the host, even if the
+// bridge has no address. So each interface also gets a filter.
+type isolatedNetwork struct {
+	id   uuid.UUID
+	macs []string // of its guests
+}
+
+func (n isolatedNetwork) name() string { return nameOf(n.id, "net") }
+
+func (n isolatedNetwork) attachment() definition.Network {
+	return definition.Network{Kind: definition.Virtual, Name: n.name(), Plain: true, Filter: n.name()}
+}
+
+// address returns one in a random /24 of 198.18.0.0/15, which is reserved for tests. With the real network's subnet,
+// the host would route production's packets into the drill.
+func (n isolatedNetwork) address(host byte) netip.Addr {
+	return netip.AddrFrom4([4]byte{198, 18 + n.id[10]&1, n.id[11], host})
+}
+
+func (n isolatedNetwork) hasGuestAt(address netip.Addr) bool {
+	return netip.PrefixFrom(n.address(0), 24).Contains(address) && address != n.address(1)
+}
+
+// xml has DHCP, because many guests wait for it while they boot. It has no DNS, which would be a way out.
+func (n isolatedNetwork) xml() string {
+	return fmt.Sprintf(`<network ipv6='yes'><name>%s</name><uuid>%s</uuid><bridge name='drill%x' stp='off'/><dns enable='no'/>
+<ip address='%s' prefix='24'><dhcp><range start='%s' end='%s'/></dhcp></ip></network>`,
+		n.name(), n.id, n.id[12:], n.address(1), n.address(2), n.address(254))
+}
+
+// filterXML lists what a guest may send. The host receives broadcasts too, so only those that a network needs pass.
+func (n isolatedNetwork) filterXML() string {
+	allowed := []string{
+		`<mac protocolid='arp'/>`,
+		`<ipv6 protocol='icmpv6' dstipaddr='ff02::1:ff00:0' dstipmask='104'/>`,
+		`<ip protocol='udp' dstipaddr='255.255.255.255' dstportstart='67'/>`,
+		fmt.Sprintf(`<ip protocol='udp' dstipaddr='%s' dstportstart='67'/>`, n.address(1)),
+		fmt.Sprintf(`<ip protocol='tcp' dstipaddr='%s' dstportstart='%d' dstportend='%d'/>`, n.address(1), checkPortFirst, checkPortLast),
+	}
+	for _, text := range n.macs {
+		// A stored address is not trusted. libvirt gives the host's end of an interface one that begins with fe or fa.
+		if mac, err := net.ParseMAC(text); err == nil && len(mac) == 6 && mac[0]&1 == 0 && mac[0] != 0xfe && !n.isTapOf(mac) {
+			allowed = append(allowed, fmt.Sprintf(`<mac dstmacaddr='%s'/>`, mac))
+		}
+	}
+	var rules strings.Builder
+	for _, match := range allowed {
+		fmt.Fprintf(&rules, "<rule action='accept' direction='out' priority='100'>%s</rule>\n", match)
+	}
+	return fmt.Sprintf("<filter name='%s' chain='root'><uuid>%s</uuid>\n%s<rule action='drop' direction='out' priority='200'><mac/></rule></filter>",
+		n.name(), n.id, rules.String())
+}
+
+// isTapOf reports whether mac is the host's end of an interface whose own address begins with fe.
+func (n isolatedNetwork) isTapOf(mac net.HardwareAddr) bool {
+	return mac[0] == 0xfa && slices.ContainsFunc(n.macs, func(other string) bool { return strings.HasPrefix(strings.ToLower(other), "fe") })
+}
+
+func createNetwork(ctx context.Context, conn *hypervisor.Conn, o owner, macs []string) (n isolatedNetwork, err error) {
+	for range subnetAttemptsMax { // libvirt refuses a subnet that is in use
+		n = isolatedNetwork{id: o.newUUID(), macs: macs}
+		if err = conn.CreateNetwork(ctx, n.xml()); err == nil || errors.Is(err, hypervisor.ErrUnreachable) {
+			break
+		}
+	}
+	if err == nil {
+		err = conn.DefineFilter(ctx, n.filterXML())
+	}
+	if err != nil {
+		return n, fmt.Errorf("%s cannot make an isolated network, which needs dnsmasq and libvirt's network filters: %w", conn.URI(), err)
+	}
+	return n, nil
+}
+
+// dial connects to a guest from the bridge's own address, which only its hypervisor has.
+func (n isolatedNetwork) dial(ctx context.Context, to netip.AddrPort) (conn net.Conn, err error) {
+	for port := uint16(checkPortFirst); port <= checkPortLast; port++ {
+		dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(n.address(1), port))}
+		if conn, err = dialer.DialContext(ctx, "tcp", to.String()); !errors.Is(err, syscall.EADDRINUSE) {
+			break
+		}
+	}
+	if errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return nil, errors.New("only its hypervisor reaches a port in an isolated network: run the drill there, or check the guest's agent")
+	}
+	return conn, err
+}

@@ -1,0 +1,170 @@
+package drill
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/recovery/plan"
+)
+
+// Report is the result of a drill.
+type Report struct {
+	// Move is set if it was no drill; see [OfMove].
+	Move plan.Action `json:"-"`
+
+	Passed bool `json:"passed"`
+	// Problems are the reasons why it has not passed. Notes limit what it shows, and do not fail it.
+	Problems []string `json:"problems"`
+	Notes    []string `json:"notes,omitempty"`
+
+	Plan     string    `json:"plan"`
+	File     string    `json:"file"`
+	Scope    string    `json:"scope"`
+	Site     string    `json:"site"`
+	Operator string    `json:"operator"`
+	Version  string    `json:"version"`
+	Moment   string    `json:"moment,omitempty"` // as it was asked for; empty for the newest
+	Began    time.Time `json:"began"`
+	Ended    time.Time `json:"ended"`
+	Kept     bool      `json:"kept"` // the copies were left running
+
+	// DataAge is that of the oldest clone. Recovery is the time from the first look at the replicas until all guests
+	// were up.
+	DataAge  Measure `json:"data_age"`
+	Recovery Measure `json:"recovery_time"`
+
+	Guests []Guest     `json:"guests"`
+	Steps  []plan.Step `json:"steps"`
+}
+
+// Measure is a time with its target.
+type Measure struct {
+	Seconds       *float64 `json:"seconds"` // nil if the drill did not get far enough
+	TargetSeconds float64  `json:"target_seconds,omitempty"`
+}
+
+// Missed reports whether the time is longer than its target.
+func (m Measure) Missed() bool {
+	return m.Seconds != nil && m.TargetSeconds > 0 && *m.Seconds > m.TargetSeconds
+}
+
+// Guest is the result for one guest.
+type Guest struct {
+	plan.Result
+	Data *Data `json:"data"` // nil if it was not cloned
+	// Problems fail the drill even if the guest came up.
+	Problems   []string `json:"problems,omitempty"`
+	Notes      []string `json:"notes,omitempty"`
+	Networks   []string `json:"networks,omitempty"`
+	Omitted    []string `json:"omitted,omitempty"` // from its stored definition
+	Screenshot []byte   `json:"-"`                 // a PNG
+}
+
+// Data says what a guest was started from.
+type Data struct {
+	Clone     string          `json:"clone"`
+	Position  events.Position `json:"position"`
+	LastWrite time.Time       `json:"last_write"`
+	// AgeSeconds is the time before the cloning whose writes the clone may lack.
+	AgeSeconds float64 `json:"age_seconds"`
+}
+
+// Passed reports whether the guest came up, with all of its disks and with current data.
+func (g Guest) Passed() bool { return g.State.OK() && len(g.Problems) == 0 }
+
+// Summary gives the evidence if the guest has passed, and else the reasons why not.
+func (g Guest) Summary() string {
+	if g.State.OK() && !g.Passed() {
+		return strings.Join(g.Problems, "; ")
+	}
+	return strings.Join(append([]string{g.Detail}, g.Problems...), "; ")
+}
+
+// GuestsPassed counts the guests that have passed.
+func (r Report) GuestsPassed() int { return lists.Count(r.Guests, Guest.Passed) }
+
+// Caveat qualifies [Report.GuestsPassed] if some of them had no check, and is otherwise empty.
+func (r Report) Caveat() string {
+	if n := lists.Count(r.Guests, func(g Guest) bool { return g.Passed() && g.State != plan.Up }); n > 0 {
+		return fmt.Sprintf(" (%d without a check: started, but not shown to have booted)", n)
+	}
+	return ""
+}
+
+// waiveDataAge drops the target for data that is old on purpose.
+func (r *Report) waiveDataAge() {
+	if target := r.DataAge.TargetSeconds; target > 0 {
+		r.Notes = append(r.Notes, "the plan's target of "+quantity.Seconds(target)+" for the data age does not apply to a chosen moment")
+	}
+	r.DataAge.TargetSeconds = 0
+}
+
+// conclude takes the measures and decides whether the drill has passed. The recovery began at from, unless that is zero.
+func (r *Report) conclude(from time.Time) {
+	var oldest, slowest float64
+	cloned, up := len(r.Guests) > 0, len(r.Guests) > 0
+	for _, g := range r.Guests {
+		if !g.Passed() {
+			r.Problems = append(r.Problems, g.Guest+": "+g.Summary())
+		}
+		if g.Data != nil {
+			oldest = max(oldest, g.Data.AgeSeconds)
+		}
+		slowest = max(slowest, g.UpAt.Sub(from).Seconds())
+		cloned, up = cloned && g.Data != nil, up && g.State.OK()
+	}
+	if cloned {
+		r.DataAge.Seconds = &oldest
+	}
+	if up && !from.IsZero() {
+		r.Recovery.Seconds = &slowest
+	}
+	if r.Recovery.Missed() {
+		r.Problems = append(r.Problems, fmt.Sprintf("the guests took %s to come up, and the target is %s",
+			quantity.Seconds(slowest), quantity.Seconds(r.Recovery.TargetSeconds)))
+	} else if slices.ContainsFunc(r.Guests, func(g Guest) bool { return g.State != plan.Up }) {
+		r.Recovery.Seconds = nil // without a check, a target can be missed, but not met
+	}
+	if r.DataAge.Missed() && len(r.Problems) == 0 { // a replica has aged since it was inspected
+		r.Problems = append(r.Problems, fmt.Sprintf("the data was %s old, and the target is %s",
+			quantity.Seconds(oldest), quantity.Seconds(r.DataAge.TargetSeconds)))
+	}
+	if len(r.Guests) == 0 && len(r.Problems) == 0 {
+		r.Problems = append(r.Problems, "this site has no guest in "+r.Scope)
+	}
+	r.Passed = len(r.Problems) == 0
+}
+
+// fail adds a problem, unless err is nil.
+func (r *Report) fail(err error) {
+	if err != nil {
+		r.Passed, r.Problems = false, append(r.Problems, err.Error())
+	}
+}
+
+// Failure names the first problem, or returns "".
+func (r Report) Failure() string {
+	if len(r.Problems) > 1 {
+		return fmt.Sprintf("%s (and %d more)", r.Problems[0], len(r.Problems)-1)
+	}
+	return strings.Join(r.Problems, "")
+}
+
+// result is what the site keeps.
+func (r Report) result() events.DrillResult {
+	result := events.DrillResult{Passed: r.Passed, Guests: len(r.Guests), Seconds: r.Ended.Sub(r.Began).Seconds(), Detail: r.Failure()}
+	for _, g := range r.Guests {
+		if g.State.OK() {
+			result.Up++
+		}
+		if g.Data != nil {
+			result.DataAgeSeconds = max(result.DataAgeSeconds, g.Data.AgeSeconds)
+		}
+	}
+	return result
+}

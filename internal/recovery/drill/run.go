@@ -1,0 +1,237 @@
+package drill
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/plan"
+)
+
+// removalTimeout limits the removal at each hypervisor and at the site, which an interrupt does not end.
+const removalTimeout = 2 * time.Minute
+
+// Drill is a request to try a plan.
+type Drill struct {
+	File string // of the plan
+	Site guest.Site
+	// At is the moment to clone, or zero for the newest. Moment is how the user wrote it.
+	At     api.PointInTime
+	Moment string
+	// Keep leaves the guests running until the plan's next drill, or [Drill.Clean].
+	Keep bool
+	// Limit bounds all but the removal.
+	Limit time.Duration
+
+	Operator, Version string
+	Log               *plan.Log
+	// Save stores the report. A drill whose report cannot be stored fails. It may be called twice.
+	Save func(Report) error
+}
+
+// run is the state of one drill.
+type run struct {
+	Drill
+	plan   *plan.Plan
+	site   api.Site
+	owner  owner
+	hosts  []*host
+	guests map[string]*candidate // by directory; only one goroutine at a time works on each
+	report Report
+}
+
+// Run runs the drill, and records its result at the site. The error is nil only if it has passed. The report is nil only
+// if another drill of the plan is running, whose result will count.
+func (d Drill) Run(ctx context.Context) (*Report, error) {
+	r := &run{Drill: d, guests: map[string]*candidate{}, report: Report{
+		Plan: strings.TrimSuffix(filepath.Base(d.File), filepath.Ext(d.File)), File: d.File, Moment: d.Moment,
+		Operator: d.Operator, Version: d.Version, Began: time.Now(), Problems: []string{}, Guests: []Guest{},
+	}}
+	if err := r.Log.Do("read the plan and reach the site", "", func() error { return r.open(ctx) }); err != nil {
+		r.report.fail(err)
+		r.publish(ctx)
+		return &r.report, err
+	}
+	lock, err := r.owner.lock()
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+	defer r.disconnect()
+	if err = r.announce(ctx); err == nil {
+		r.perform(ctx)
+	}
+	r.report.fail(err)
+	r.publish(ctx)
+	if err == nil && !r.report.Passed {
+		err = fmt.Errorf("the drill has failed: %s", r.report.Failure())
+	}
+	return &r.report, err
+}
+
+// Clean removes what earlier drills of the plan have left, and records no result.
+func (d Drill) Clean(ctx context.Context) error {
+	r := &run{Drill: d}
+	if err := r.open(ctx); err != nil {
+		return err
+	}
+	lock, err := r.owner.lock()
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	defer r.disconnect()
+	return errors.Join(r.connect(ctx), r.remove(ctx))
+}
+
+// open reaches the site even if the plan cannot be read, so that the site can be told.
+func (r *run) open(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
+	defer cancel()
+	site, unreachable := api.SiteInfo.Call(ctx, r.Site.Client, api.Nothing{})
+	r.site, r.report.Site = site, site.Name
+	p, err := plan.Read(r.File)
+	if err != nil {
+		return err
+	}
+	r.plan, r.owner = p, ownerOf(site.UUID, p.Name)
+	r.report.Plan, r.report.File, r.report.Scope = p.Name, p.File, p.Scope.String()
+	r.report.DataAge.TargetSeconds, r.report.Recovery.TargetSeconds = p.Targets.DataAge.Seconds(), p.Targets.RecoveryTime.Seconds()
+	if r.Moment != "" { // the replicas must still be current
+		r.report.waiveDataAge()
+	}
+	return unreachable
+}
+
+func (r *run) announce(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
+	defer cancel()
+	begin := api.DrillBeginRequest{Plan: r.plan.Name, Limit: r.Limit + 2*removalTimeout, OverdueAfter: r.plan.Drill.Every * 3 / 2}
+	return api.DrillBegin.Do(ctx, r.Site.Client, begin)
+}
+
+func (r *run) perform(parent context.Context) {
+	ctx, cancel := context.WithTimeout(parent, r.Limit)
+	defer cancel()
+	// Without one hypervisor the drill fails, but still shows what the others can do.
+	r.report.fail(r.Log.Do("connect to the hypervisors", "", func() error { return r.connect(ctx) }))
+	err := r.Log.Do("remove earlier drills", "", func() error { return r.remove(ctx) })
+	from := time.Now()
+	if err == nil && len(r.hosts) > 0 {
+		err = r.Log.Do("find the guests", "", func() error { return r.find(ctx) })
+	}
+	if err == nil && len(r.guests) > 0 {
+		r.cloneAll(ctx)
+		err = r.Log.Do("place the guests and make networks", "", func() error { return r.place(ctx) })
+	}
+	if err == nil {
+		r.boot(ctx)
+	}
+	switch {
+	case parent.Err() != nil:
+		err = errors.New("it was interrupted")
+	case ctx.Err() != nil:
+		err = fault.New(fault.Timeout, "it did not end within %s: see --limit", r.Limit)
+	}
+	r.report.fail(err)
+	for _, group := range r.plan.Order(slices.Collect(maps.Keys(r.guests))) {
+		for _, name := range group.Guests {
+			g := r.guests[name].Guest
+			g.Group, g.Detail = group.Name, cmp.Or(g.Detail, "the drill ended before its start")
+			r.report.Guests = append(r.report.Guests, g)
+		}
+	}
+	r.report.conclude(from)
+	if r.report.Kept = r.Keep && ctx.Err() == nil; !r.report.Kept {
+		r.report.fail(r.Log.Do("remove the drill", "", func() error { return r.remove(ctx) }))
+	}
+}
+
+// boot starts and checks the guests that have a hypervisor, and runs the drill's hooks.
+func (r *run) boot(ctx context.Context) {
+	p := *r.plan
+	p.Drill.Checks = map[string]plan.Check{}
+	for name, g := range r.guests {
+		if g.host != nil {
+			p.Drill.Checks[name] = g.chooseCheck(r.plan)
+		}
+	}
+	names := slices.Sorted(maps.Keys(p.Drill.Checks))
+	if len(names) == 0 {
+		return
+	}
+	starter := plan.Starter{Plan: &p, Action: plan.Drill, Site: r.site.Name, Log: r.Log, Start: r.start, Checked: r.photograph}
+	results, err := starter.Run(ctx, names)
+	for _, result := range results {
+		r.guests[result.Guest].Result = result
+		if !result.State.OK() {
+			err = nil // it would repeat this result
+		}
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	r.report.fail(err)
+	r.crossCheck(ctx, starter, results)
+	if !r.Keep {
+		r.report.fail(starter.BeforeStop(ctx, names))
+	}
+}
+
+// crossCheck comes after all groups, so that it adds nothing to the recovery time.
+func (r *run) crossCheck(ctx context.Context, starter plan.Starter, results []plan.Result) {
+	starter.Plan = r.plan // which tells the checks that were written for drills
+	var all sync.WaitGroup
+	for _, result := range results {
+		all.Go(func() {
+			if err := starter.CrossCheck(ctx, result); err != nil {
+				r.guests[result.Guest].problem("%v", err)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// remove removes all that drills of the plan have made. It goes on after a failure.
+func (r *run) remove(ctx context.Context) (err error) {
+	ctx = context.WithoutCancel(ctx)
+	for _, h := range r.hosts {
+		err = errors.Join(err, h.removeAllOf(ctx, r.owner))
+	}
+	ctx, cancel := context.WithTimeout(ctx, removalTimeout)
+	defer cancel()
+	_, atSite := r.Site.Client.RemoveDrillClones(ctx, r.plan.Name)
+	if err = errors.Join(err, atSite); err != nil {
+		return fmt.Errorf("parts of a drill remain until the next one, or `drill --clean`: %w", err)
+	}
+	return nil
+}
+
+// publish saves the report and tells the site. Each of the two learns if the other has failed.
+func (r *run) publish(ctx context.Context) {
+	r.report.Ended, r.report.Steps = time.Now(), r.Log.Steps()
+	unsaved := r.Save(r.report)
+	r.report.fail(unsaved)
+	known := slices.ContainsFunc(r.site.Drills, func(p api.PlanDrills) bool { return p.Plan == r.report.Plan })
+	if r.site.UUID == "" || r.plan == nil && !known { // a mistyped file name must not become a plan that has failed
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.Site.Timeout)
+	defer cancel()
+	if err := api.DrillEnd.Do(ctx, r.Site.Client, api.DrillEndRequest{Plan: r.report.Plan, DrillResult: r.report.result()}); err != nil {
+		r.report.fail(fmt.Errorf("the site has not recorded the result: %w", err))
+		if unsaved == nil {
+			r.report.fail(r.Save(r.report))
+		}
+	}
+}

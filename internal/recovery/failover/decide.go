@@ -1,0 +1,355 @@
+package failover
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// Step is what a directory needs next.
+type Step string
+
+// The steps.
+const (
+	Done     Step = "done"     // it is primary here
+	Skip     Step = "skip"     // it is not to be moved
+	Blocked  Step = "blocked"  // it needs an operator
+	Unknown  Step = "unknown"  // a site is changing it: look again
+	Wait     Step = "wait"     // it is catching up
+	Add      Step = "add"      // create its replica here
+	Yield    Step = "yield"    // demote it here, because the other site was promoted over it
+	Resync   Step = "resync"   // replace this site's history, and keep that as conflict images
+	Overrule Step = "overrule" // the same at the other site
+	Switch   Step = "switch"   // demote it there, and promote it here
+	Promote  Step = "promote"  // it is demoted already
+	Force    Step = "force"    // promote it without the other site
+)
+
+// A replica lags by little if it is within one of these bounds. Guests wait while it fetches the rest.
+const (
+	lagBytesMax   = 16 << 20
+	lagSecondsMax = 0.5
+)
+
+// The states of copies that a move tells apart.
+const (
+	stateReplaying    = "replaying"
+	stateSyncing      = "syncing"
+	stateResync       = "resync"
+	stateDisconnected = "disconnected"
+)
+
+// decision is a step with its reason, which does not name the directory, so that equal reasons can be grouped.
+type decision struct {
+	step    Step
+	why     string
+	command string     // that helps
+	code    fault.Code // of an obstacle
+	// passing is set for an obstacle that may go away by itself. A move that has begun waits for that.
+	passing bool
+}
+
+func because(step Step, format string, args ...any) decision {
+	return decision{step: step, why: fmt.Sprintf(format, args...), code: fault.Busy}
+}
+
+func (d decision) try(command string) decision { d.command = command; return d }
+
+func (d decision) as(code fault.Code) decision { d.code = code; return d }
+
+// Goal is what the operator has asked for.
+type Goal struct {
+	Scope admin.Scope
+	// Force promotes without the other site.
+	Force bool
+	// Back allows giving up the history of this site, if another was promoted over it.
+	Back bool
+	// Keep names the site whose history is kept wherever there are two. It needs Back.
+	Keep string
+
+	site   string // this site's name
+	guests guests
+}
+
+// decide returns the next step of a directory.
+func (g Goal) decide(p *pair) decision {
+	here, there := &p.here, &p.there
+	switch {
+	case g.guests.staying[p.name] != "":
+		return because(Skip, "%s", g.guests.staying[p.name])
+	case here.drill() && (!there.exists() || there.drill()), !here.exists() && there.drill():
+		return because(Skip, "a drill stays at its site")
+	case !here.exists():
+		return g.decideMissing(p)
+	case g.Force:
+		return g.decideForced(p)
+	case here.Promoting || !here.open() && (here.Error == "" || !here.primary()) && here.status.State != stateResync:
+		return because(Unknown, "its copy here is not ready: %s", here.problem())
+	case !here.open() && here.primary():
+		return because(Blocked, "its copy here has failed: %s", here.problem()).as(fault.NotReady)
+	case p.silent != "" && (g.Back || !here.primary()):
+		return g.unreachable(p)
+	case unrelated(here, there) && !there.drill() && here.status.State != stateResync: // which may be replacing it
+		return decideNamesake(p)
+	case p.rival != "":
+		return because(Blocked, "sites %s and %s are both primary", p.peer.Site, p.rival).as(fault.SplitBrain).try(p.details())
+	case here.primary():
+		return g.decidePrimary(p)
+	}
+	return g.decideReplica(p)
+}
+
+// decideNamesake leaves the choice to the operator, because no promotion orders two unrelated directories.
+func decideNamesake(p *pair) decision {
+	const why = "site %s has an unrelated directory of the same name; remove one of them"
+	if !p.there.primary() {
+		return because(Blocked, why, p.peer.Site).try(p.details())
+	}
+	return because(Blocked, why+", or follow that one, which turns the images here into conflict images", p.peer.Site).try(hints.FollowNamesake(p.name, p.peer.Site))
+}
+
+func (p *pair) details() string { return hints.Command("mirror", "status", p.target()) }
+
+// target is the directory's name for a command that takes a bare pool as all of it.
+func (p *pair) target() string { return p.name.Pool + p.name.Path }
+
+func (p *pair) targetThere() string { return p.peer.nameOf(p.name).Pool + p.name.Path }
+
+// argument returns a scope as failover, failback and `mirror demote` of every release take it.
+func argument(s admin.Scope) string {
+	switch {
+	case !s.Tree:
+		return s.Pool + s.Path
+	case s.Path == "/":
+		return s.Pool
+	}
+	return s.String()
+}
+
+func (g Goal) unreachable(p *pair) decision {
+	d := because(Blocked, "%s", p.silent)
+	if d.passing = true; !g.Back {
+		d.why += "; if it is lost, see what --force would give up"
+		d.command = hints.Command("failover", argument(g.Scope), "--force", "--dry-run")
+	}
+	return d
+}
+
+// decideMissing is for a directory that only the other site has.
+func (g Goal) decideMissing(p *pair) decision {
+	there := &p.there
+	switch {
+	case p.excluded:
+		return because(Skip, "excluded from mirroring here, so it stays at site %s", p.peer.Site)
+	case !there.exists():
+		return because(Unknown, "it is being created or removed")
+	case g.Force:
+		return because(Blocked, "it exists only at site %s, and --force copies nothing", p.peer.Site).try(hints.Command("failover", p.target()))
+	case p.silent != "":
+		return g.unreachable(p)
+	case there.primary() || there.status.Demoted || there.status.Primary != "" || p.peer.client == nil:
+		return decision{step: Add}
+	case !there.open():
+		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
+	case there.empty():
+		return because(Skip, "only an empty replica is left of it, at site %s", p.peer.Site)
+	}
+	return because(Blocked, "it is primary nowhere, and only site %s has a replica", p.peer.Site).try(p.peer.place().Command("failover", p.targetThere(), "--force"))
+}
+
+func (g Goal) decideForced(p *pair) decision {
+	here := &p.here
+	switch {
+	case replaced(here) && p.silent != "":
+		return because(Blocked, "site %s has replaced this site, and does not answer; if it is lost for good, `mirror promote --force` goes on without what it wrote", p.peer.Site).
+			as(fault.SplitBrain).try(hints.Command("failback", argument(g.Scope)))
+	case replaced(here), !here.primary() && here.status.Split != nil && p.there.primary():
+		return g.needsFailback(p)
+	case here.primary() && here.open():
+		return decision{step: Done}
+	case here.primary():
+		return because(Wait, "its copy here is not ready: %s", here.problem())
+	}
+	return decision{step: Force} // even if the copy is not whole: another node may have one that is
+}
+
+func (g Goal) needsFailback(p *pair) decision {
+	return because(Blocked, "site %s has another history of it, and a fail-over gives up none", p.peer.Site).
+		as(fault.SplitBrain).try(hints.Command("failback", argument(g.Scope)))
+}
+
+// decidePrimary is for a directory that is primary here.
+func (g Goal) decidePrimary(p *pair) decision {
+	here, there := &p.here, &p.there
+	diverged := there.status.Split != nil && there.status.State != stateResync || p.peer.client == nil && here.status.Split != nil
+	switch {
+	case replaced(here):
+	case there.drill(), !there.primary() && !diverged:
+		return decision{step: Done}
+	case !g.Back && (!there.primary() || p.replacedThere()):
+		return decision{step: Done}
+	case here.status.Split == nil && !p.replacedThere():
+		return because(Unknown, "site %s has a directory of this name that does not follow this one", p.peer.Site)
+	}
+	return g.decideConflict(p, Yield)
+}
+
+// decideConflict chooses between two histories. giveUp is the step that gives up this site's.
+func (g Goal) decideConflict(p *pair, giveUp Step) decision {
+	switch {
+	case !g.Back:
+		return g.needsFailback(p)
+	case replaced(&p.here) && p.there.status.Primary == g.site && p.there.status.State == stateReplaying:
+		return because(Blocked, "site %s has given up its promotion and follows this site, which is still replaced", p.peer.Site).
+			try(hints.Command("mirror", "promote", "--force", p.target()))
+	case replaced(&p.here) && p.here.status.Sides() == nil && p.there.exists():
+		return because(Unknown, "its histories here and at site %s have not been compared yet", p.peer.Site)
+	case g.Keep == g.site:
+		return decision{step: Overrule}
+	case !p.there.exists() && p.peer.client != nil:
+		return because(Blocked, "site %s was promoted over it, and has removed it since", p.peer.Site).try(hints.Command("failback", p.target(), "--keep", g.site))
+	case g.Keep != p.peer.Site && !promotedOver(p):
+		return because(Blocked, "site %s was not promoted over this site; fail back there, or choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
+	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) == api.WrittenUnknown:
+		return because(inDoubt(p.here.status.Sides()), "this site cannot tell whether guests wrote here after site %s was promoted (release 0.3.0 never can); choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
+	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) != api.WrittenNo:
+		return because(Blocked, "guests wrote here after site %s was promoted; choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
+	case !p.there.primary() || p.replacedThere():
+		return because(Blocked, "site %s must be primary before this site can take its history", p.peer.Site).
+			try(p.peer.place().Command("mirror", "promote", "--force", p.targetThere()))
+	}
+	return decision{step: giveUp}
+}
+
+// promotedOver reports whether the other site was promoted after this one.
+func promotedOver(p *pair) bool {
+	s := p.here.status.Sides()
+	return replaced(&p.here) || s != nil && !p.replacedThere() && promotedAt(s.Theirs) > promotedAt(s.Ours)
+}
+
+// writtenAfter says whether guests wrote here after the other site's promotion. Release 0.3.0 knows only whether this
+// site has writes that the other lacks.
+func writtenAfter(s *api.Split) api.Written {
+	switch {
+	case s == nil:
+	case s.PromotedOver != nil:
+		return s.PromotedOver.WrittenAfter
+	case s.Ours.Entries == 0 && s.Ours.Objects == 0: // the count of objects can lag
+		return api.WrittenNo
+	}
+	return api.WrittenUnknown
+}
+
+// inDoubt returns the step for a site that cannot tell whether guests wrote after the promotion. If its timestamps do not
+// say that they did, it may just have missed the other site's clock, which it asks for again.
+func inDoubt(s *api.Split) Step {
+	if s != nil && s.PromotedOver != nil && s.PromotedOver.LastWrite < s.PromotedOver.At {
+		return Unknown
+	}
+	return Blocked
+}
+
+func replaced(s *side) bool { return s.status.Replaced != nil }
+
+func (p *pair) replacedThere() bool {
+	r := p.here.status.Replaces
+	return replaced(&p.there) || p.there.primary() && r != nil && r.Sides != nil
+}
+
+// promotedAt returns when one side of a split brain was last promoted, or zero if that was before the split.
+func promotedAt(s api.SplitSide) (at events.Instant) {
+	for _, t := range s.Tags {
+		if t.Reason == events.TagForced || t.Reason == events.TagPromoted {
+			at = t.At
+		}
+	}
+	return cmp.Or(s.Promoted, at) // release 0.3.0 sends only the tags
+}
+
+// decideReplica is for a directory that is a replica here.
+func (g Goal) decideReplica(p *pair) decision {
+	here, there, s := &p.here, &p.there, &p.here.status
+	switch {
+	case here.Paused && !s.Demoted:
+		return because(Blocked, "its replica is paused").try(hints.Command("mirror", "resume", p.name.String()))
+	case s.FullDisk != "":
+		return because(Blocked, "%s", s.FullDisk).as(fault.NoSpace).try(hints.Command("df"))
+	case !there.exists() && !s.Demoted && here.empty():
+		return because(Skip, "an empty replica of a directory that no other site has")
+	case !there.exists() && !s.Demoted:
+		return because(Blocked, "no other site has it any more; remove this replica, or promote it by force").try(hints.Command("failover", p.target(), "--force"))
+	case s.State == stateResync, s.State == stateSyncing, s.Unpromotable:
+		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"))
+	case s.Split != nil:
+		return g.decideConflict(p, Resync)
+	case s.State == stateDisconnected && g.Back && there.primary() && (g.Keep == p.peer.Site || g.Keep == "" && s.Demoted):
+		return decision{step: Resync}
+	case s.State == stateDisconnected, len(s.Quarantined) > 0 && there.primary():
+		return because(Blocked, "its replica is disconnected or damaged, and needs a resync").as(fault.NotReady).try(hints.Resync(p.name, hints.Place{}, p.peer.Site))
+	case there.primary():
+		return g.decideSwitch(p)
+	case s.Primary != "" && s.Primary != p.peer.Site && s.Primary != g.site && s.State == stateReplaying:
+		return because(Blocked, "its primary is site %s, which is no peer of this site; demote it there first", s.Primary)
+	}
+	return decision{step: Promote}
+}
+
+// decideSwitch checks what must hold before the other site is demoted.
+func (g Goal) decideSwitch(p *pair) decision {
+	there, s := &p.there, &p.here.status
+	switch {
+	case p.peer.client != nil && (!there.open() || there.Promoting):
+		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
+	case p.here.noJournalService:
+		return because(Blocked, "its replica is at node %s, which runs no journal service; start one there", p.here.Node).as(fault.NotReady)
+	case s.State != stateReplaying:
+		return because(Wait, "its replica does not follow: %s", p.here.problem())
+	case s.Primary == "" || s.Ahead == nil || !s.Ahead.Known:
+		return because(Wait, "its replica has not heard the primary yet")
+	case there.status.Recovery != nil:
+		return because(Wait, "site %s waits for the writes of its gateways", p.peer.Site)
+	}
+	if d := g.guests.checkGateways(p); d.step != "" {
+		return d
+	}
+	missing, seconds := s.Lag.Bytes, s.Lag.Seconds
+	if p.here.Delay > 0 { // what it holds back on purpose is here already
+		missing, seconds = s.Ahead.Bytes, s.Ahead.Seconds
+	}
+	if missing > lagBytesMax && seconds > lagSecondsMax {
+		return because(Wait, "its replica lags")
+	}
+	return decision{step: Switch}
+}
+
+// checkGateways returns the zero decision if the gateways that use the directory can come to this site.
+func checkGateways(p *pair) decision {
+	for _, c := range p.there.gateways() {
+		switch {
+		case c.State != api.ClientConnected:
+		case p.peer.RemotePool != "":
+			return because(Blocked, "gateway %s cannot follow into a pool of another name; stop its guests first", c.Name)
+		case c.OneSite:
+			return because(Blocked, "gateway %s knows only site %s; give it a context of this site too, or stop its guests first", c.Name, p.peer.Site)
+		}
+	}
+	for _, c := range p.there.status.RefusedClients {
+		i := slices.IndexFunc(c.RefusedSites, func(s api.RefusedSite) bool { return !overview.ShareAddress(s.URL, p.peer.others) })
+		switch {
+		case i < 0 || len(c.Open) == 0:
+		case c.RefusedSites[i].Unreachable: // this site may just have started
+			return because(Unknown, "gateway %s cannot reach %s", c.Name, c.RefusedSites[i].URL)
+		default:
+			return because(Blocked, "gateway %s is not admitted at %s; give it a new token", c.Name, c.RefusedSites[i].URL).
+				as(fault.Denied).try(hints.Command("access", "invite", "gateway"))
+		}
+	}
+	return decision{}
+}

@@ -1,0 +1,88 @@
+package failover
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+)
+
+// guests is what a move knows of a caller that stops guests between [Move.CatchUp] and [Move.Run].
+type guests struct {
+	toStop   []events.DirectoryName
+	caughtUp bool
+	staying  map[events.DirectoryName]string // with the reason
+}
+
+// checkGateways does not ask a gateway to follow for a guest that is going to stop. Once that has stopped, the other
+// site needs a moment to learn that its images are closed.
+func (g guests) checkGateways(p *pair) decision {
+	d := checkGateways(p)
+	switch {
+	case d.step == "" || !slices.Contains(g.toStop, p.name):
+		return d
+	case g.caughtUp:
+		return because(Wait, "%s", d.why)
+	}
+	return decision{}
+}
+
+// WillStop names the directories whose guests the caller is going to stop. Call it before [Move.Check].
+func (m *Move) WillStop(names []events.DirectoryName) { m.guests.toStop = names }
+
+// CatchUp does all that comes before the first switch, so that guests which stop now are down only briefly. It reports
+// only after an error, which ends the move.
+func (m *Move) CatchUp(ctx context.Context) (Report, error) {
+	if err := m.rounds(ctx, (*task).prepared); err != nil {
+		return m.finish(ctx, err)
+	}
+	m.guests.caughtUp, m.switching = true, true
+	return Report{}, nil
+}
+
+// Leave keeps a directory at the other site.
+func (m *Move) Leave(name events.DirectoryName, why string) {
+	t := m.byPath[name.Path]
+	if t == nil || t.step == Done || t.step == Skip {
+		return
+	}
+	if m.guests.staying == nil {
+		m.guests.staying = map[events.DirectoryName]string{}
+	}
+	m.guests.staying[name] = why
+	t.decision, t.wasReady, t.moves = m.decide(t.pair), false, false
+}
+
+// Primary returns the site at which the move last saw a directory as primary, and its name there. The client is nil if
+// there is no such site, or no access to it.
+func (m *Move) Primary(name events.DirectoryName) (*admin.Client, events.DirectoryName) {
+	switch t := m.byPath[name.Path]; {
+	case t == nil:
+	case t.step == Done || t.step == Overrule:
+		return m.Here, name
+	case t.there.primary():
+		return t.peer.client, t.peer.nameOf(name)
+	}
+	return nil, name
+}
+
+// GuestStarted drops what the report says of the gateways that a directory's guest has left. To follow that advice now
+// would start the guest a second time.
+func (r *Report) GuestStarted(directory string) {
+	for i, d := range r.Directories {
+		if d.Directory == directory {
+			r.Directories[i].Gateways = nil
+		}
+	}
+	left := Remarks{}
+	for _, remark := range r.Left {
+		if slices.Contains(remark.Commands, listClients(r.Scope)) {
+			if remark.Names = slices.DeleteFunc(remark.Names, func(name string) bool { return name == directory }); len(remark.Names) == 0 {
+				continue
+			}
+		}
+		left = append(left, remark)
+	}
+	r.Left = left
+}

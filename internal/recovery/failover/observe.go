@@ -1,0 +1,260 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// peer is a site that this one can follow.
+type peer struct {
+	api.Peer
+	client *admin.Client // nil without an operator's access
+	// others are the addresses of its other peers.
+	others string
+}
+
+func (p *peer) place() hints.Place { return hints.Place{Site: p.Site, URL: p.URL, Pool: p.RemotePool} }
+
+// nameOf returns a directory's name at the peer.
+func (p *peer) nameOf(name events.DirectoryName) events.DirectoryName {
+	return events.DirectoryName{Pool: cmp.Or(p.RemotePool, name.Pool), Path: name.Path}
+}
+
+func (p *peer) scopeOf(s admin.Scope) admin.Scope {
+	return admin.Scope{DirectoryName: p.nameOf(s.DirectoryName), Tree: s.Tree}
+}
+
+// side is one site's copy of a directory, or zero if the site has none. Without a client only the role is known.
+type side struct {
+	api.Directory
+	status api.Status // zero unless its host has answered
+	// noJournalService is set if the only copy is at a node that cannot host a primary.
+	noJournalService bool
+}
+
+func (s *side) exists() bool  { return s.Role != "" }
+func (s *side) primary() bool { return s.Role == events.Master }
+func (s *side) drill() bool   { return s.DrillSince != 0 }
+
+// open reports whether a host has the copy open in the role that policy has given it.
+func (s *side) open() bool {
+	return s.State == overview.Mapped && s.status.Role == s.Role && (s.status.Stream != "" || replaced(s))
+}
+
+func (s *side) empty() bool { return s.status.Contents != nil && s.status.Contents.Images == 0 }
+
+// gateways returns the clients that have an image open. A command that writes a guest's record is none: it serves no
+// guest, and still seems connected just after it was killed.
+func (s *side) gateways() []api.ClientSummary {
+	if s.status.Contents == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(s.status.Contents.Gateways), func(c api.ClientSummary) bool {
+		return c.Images == 0 && c.State != api.ClientEvicted || c.Name == record.ClientName
+	})
+}
+
+// problem says why a copy is not as it should be.
+func (s *side) problem() string {
+	return cmp.Or(s.status.Error, s.Error, s.Reason, "it is "+cmp.Or(s.status.State, "being opened"))
+}
+
+// pair is a directory at this site, and at the peer that matters for it: its primary, if there is one.
+type pair struct {
+	name        events.DirectoryName
+	here, there side
+	peer        *peer
+	// rival is a second peer at which the directory is primary.
+	rival string
+	// excluded is set if an operator has said that this site is not to follow it.
+	excluded bool
+	// silent names a peer that gives no answer, with the cause. It could be primary.
+	silent string
+}
+
+// view is what one round sees.
+type view struct {
+	pairs  []*pair // by name
+	trees  []api.Tree
+	silent string              // as in each pair
+	disks  map[string]api.Disk // of this site, by node
+}
+
+// listing is the part of a scope that one site has.
+type listing struct {
+	sides map[string]side // by path
+	disks map[string]api.Disk
+	err   error
+}
+
+// list reads a scope with one request for each host.
+func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
+	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
+	if err != nil {
+		return listing{err: err}
+	}
+	directories, err := api.DirectoryList.Call(ctx, c, api.PoolFilter{Pool: scope.Pool})
+	if err != nil {
+		return listing{err: err}
+	}
+	b, err := c.Connect()
+	if err != nil {
+		return listing{err: err}
+	}
+	reports := overview.FetchReports(ctx, b.Conn(), site.Instances, false)
+	l := listing{sides: map[string]side{}, disks: reports.Disks}
+	for _, d := range directories {
+		if scope.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) {
+			journal := func(i api.Instance) bool {
+				return i.Service == events.ServiceJournal && (i.Node == d.Node || d.Cluster != nil)
+			}
+			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status, !slices.ContainsFunc(site.Instances, journal)}
+		}
+	}
+	return l
+}
+
+// read reads one directory.
+func read(ctx context.Context, c *admin.Client, name events.DirectoryName) (side, error) {
+	d, err := c.Resolve(ctx, name)
+	if err != nil {
+		return side{}, fault.Ignore(fault.NotFound, err)
+	}
+	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{}) // without it the copy is not open
+	return side{Directory: d, status: status}, nil
+}
+
+// observe looks at all sites. It fails only if this one does not answer.
+func (m *Move) observe(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
+	defer cancel()
+	var asking sync.WaitGroup
+	var err error
+	if !m.Force || m.theirs == nil { // a forced move waits for a dead site only once
+		ctx, cancel := m.withPeerTimeout(ctx)
+		defer cancel()
+		m.theirs = make([]listing, len(m.peers))
+		asking.Go(func() { m.available, err = m.fetchAvailable(ctx) })
+		for i, p := range m.peers {
+			if p.client != nil {
+				asking.Go(func() { m.theirs[i] = list(ctx, p.client, p.scopeOf(m.Scope)) })
+			}
+		}
+	}
+	ours := list(ctx, m.Here, m.Scope)
+	asking.Wait()
+	if err := cmp.Or(ours.err, err); err != nil {
+		return fmt.Errorf("site %s cannot be read: %w", m.site, err)
+	}
+	m.view = combine(m.Scope, ours, m.peers, m.theirs, m.available)
+	return nil
+}
+
+// fetchAvailable returns what this site sees of its peers. A forced move can do without that.
+func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
+	available, err := api.MirrorAvailable.Call(ctx, m.Here, api.PoolFilter{Pool: m.Scope.Pool})
+	if err == nil || !m.Force {
+		return available, err
+	}
+	silent := func(p *peer) api.AvailableDirectory { return api.AvailableDirectory{Site: p.Site, Error: err.Error()} }
+	return api.Available{Directories: lists.Map(m.peers, silent)}, nil
+}
+
+// combine pairs the directories of the sites. theirs has the listing of each peer that has a client.
+func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, available api.Available) view {
+	pairs, silent := map[string]*pair{}, ""
+	at := func(path string) *pair {
+		if pairs[path] == nil {
+			pairs[path] = &pair{name: events.DirectoryName{Pool: scope.Pool, Path: path}, here: ours.sides[path], peer: peers[0]}
+		}
+		return pairs[path]
+	}
+	for path, s := range ours.sides {
+		last, _ := lists.Find(peers, func(p *peer) bool { return p.Site == cmp.Or(s.status.Primary, s.status.LastPrimary) })
+		at(path).peer = cmp.Or(last, peers[0])
+	}
+	for i, p := range peers {
+		if err := theirs[i].err; err != nil {
+			silent = "site " + p.Site + " does not answer (" + err.Error() + ")"
+		}
+		for path, s := range theirs[i].sides {
+			at(path).consider(p, s)
+		}
+	}
+	for _, row := range available.Directories {
+		if row.Directory == "" {
+			silent = "this site cannot reach site " + row.Site + " (" + row.Error + ")"
+		}
+		name, err := admin.ParseDirectory(row.Directory)
+		if err != nil || !scope.Has(name) {
+			continue
+		}
+		d := at(name.Path)
+		d.excluded = strings.HasPrefix(row.Reason, api.ReasonRemovedHere) || row.Tree == "" && covers(available.Trees, name)
+		for _, p := range peers {
+			switch {
+			case p.client != nil:
+			case p.Site == row.Site:
+				d.consider(p, side{Directory: api.Directory{Role: events.Master}})
+			case slices.Contains(row.Followers, p.Site):
+				d.consider(p, side{Directory: api.Directory{Role: events.Slave}})
+			}
+		}
+	}
+	v := view{silent: silent, trees: available.Trees, disks: ours.disks}
+	for _, path := range slices.Sorted(maps.Keys(pairs)) {
+		pairs[path].silent = silent
+		v.pairs = append(v.pairs, pairs[path])
+	}
+	return v
+}
+
+// consider makes a peer's copy the other side, unless the pair has one that matters more.
+func (p *pair) consider(at *peer, s side) {
+	rank := func(s *side) int {
+		switch {
+		case !s.exists():
+			return 0
+		case s.drill() || unrelated(&p.here, s):
+			return 1
+		case s.primary() && !replaced(s):
+			return 4
+		case s.primary() || s.status.Demoted:
+			return 3
+		}
+		return 2
+	}
+	if rank(&s) > rank(&p.there) {
+		p.peer, p.there, at, s = at, s, p.peer, p.there
+	}
+	if s.primary() && rank(&s) > 1 {
+		p.rival = at.Site
+	}
+}
+
+// unrelated reports whether two copies are known to share only their name.
+func unrelated(a, b *side) bool {
+	return a.status.History != "" && b.status.History != "" && a.status.History != b.status.History
+}
+
+// covers reports whether one of the trees contains a name.
+func covers(trees []api.Tree, name events.DirectoryName) bool {
+	return slices.ContainsFunc(trees, func(t api.Tree) bool {
+		tree, err := admin.ParseScope(t.Tree)
+		return err == nil && tree.Has(name)
+	})
+}

@@ -1,0 +1,331 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// Plan is what a move is going to do. The results of its report are predictions.
+type Plan struct {
+	Report
+	Steps []Remark `json:"steps"`
+	// Dangers are what the operator should confirm.
+	Dangers []Remark `json:"dangers,omitempty"`
+	// Urgent is set if the move has something to do in spite of its obstacles.
+	Urgent bool `json:"-"`
+	// Err sums up the obstacles.
+	Err error `json:"-"`
+}
+
+// Refused reports whether the move is to change nothing.
+func (p Plan) Refused() bool { return p.Err != nil && !p.Urgent }
+
+// Check looks at the sites until it knows each directory's step. It changes nothing.
+func (m *Move) Check(ctx context.Context) (Plan, error) {
+	if err := m.lookUntilKnown(ctx); err != nil {
+		return Plan{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
+	defer cancel()
+	if m.Force {
+		m.kept, _ = m.Here.RemovedReplicas(ctx, m.Scope) // only advice depends on it
+	}
+	if len(m.tasks) == 0 {
+		return Plan{}, m.nothingFound()
+	}
+	m.checkSpace(m.inspect(ctx))
+	var steps, dangers Remarks
+	for _, t := range m.tasks {
+		name := t.name.String()
+		steps.Add(name, t.intention(), "")
+		dangers.Add(name, t.danger(), "")
+		m.noteSettings(t)
+	}
+	if m.Force && m.view.silent != "" {
+		m.notes.Add("", "--force moves only what this site has heard of: a directory that it never mirrored is missing", "")
+	}
+	if !m.Force { // which must not wait for repositories
+		for _, line := range m.planCarries(ctx) {
+			steps.Add("", line, "")
+		}
+	}
+	plan := Plan{Report: m.report(true), Steps: steps, Dangers: dangers, Urgent: len(m.at(Promote, Force)) > 0}
+	for _, c := range m.carries {
+		plan.addChores(c)
+	}
+	switch {
+	case m.count((*task).blocked) > 0:
+		plan.Err = m.obstacle()
+	case !m.Force && m.Scope.Tree && m.view.silent != "":
+		plan.Err = fault.New(fault.Busy, "%s may have directories that this site lacks: %s", m.Scope, m.view.silent)
+	case len(m.at(Skip)) == len(m.tasks):
+		plan.Err = fault.New(fault.Busy, "%s has nothing to move: %s", m.Scope, m.tasks[0].why)
+	}
+	return plan, nil
+}
+
+// lookUntilKnown turns what stays unknown into obstacles. It does not keep the guests of a demoted directory waiting:
+// the rounds check the rest before they demote anything.
+func (m *Move) lookUntilKnown(ctx context.Context) error {
+	unsure := func(t *task) bool { return t.step == Unknown || t.step == Blocked && !t.blocked() }
+	for since := time.Now(); time.Since(since) < m.Timeout; {
+		progress, err := m.look(ctx)
+		if err != nil || m.count(unsure) == 0 || len(m.at(Promote)) > 0 && !m.Back && len(m.at(Blocked)) == 0 {
+			return err
+		}
+		if progress {
+			since = time.Now()
+		}
+		m.Progress("checking", len(m.tasks)-m.count(unsure), len(m.tasks))
+		if !wait.Sleep(ctx, roundInterval) {
+			return ctx.Err()
+		}
+	}
+	for _, t := range m.tasks {
+		if unsure(t) {
+			t.block(t.decision)
+		}
+	}
+	return nil
+}
+
+func (t *task) block(d decision) { t.decision, t.step, t.blockedRounds = d, Blocked, 2 }
+
+const keptText = "left out, because its replica was removed here; to use the copy that was kept, bring it back, and fail over again"
+
+func bringBack(d api.Directory) string { return hints.Command("mirror", "add", d.Pool+d.Path) }
+
+func (m *Move) nothingFound() error {
+	switch tree := (admin.Scope{DirectoryName: m.Scope.DirectoryName, Tree: true}); {
+	case len(m.kept) > 0:
+		names := lists.Map(m.kept, func(d api.Directory) string { return d.Name })
+		return fault.New(fault.NotFound, "%s: `%s`", Remark{Text: keptText, Names: names}, bringBack(m.kept[0]))
+	case m.view.silent != "":
+		return fault.New(fault.NotFound, "%s matches no directory here, and %s", m.Scope, m.view.silent)
+	case m.Scope.Tree:
+		return fault.New(fault.NotFound, "%s matches no directory at any site", m.Scope)
+	default:
+		return fault.New(fault.NotFound, "no site has a directory %s; write %s for those below it", m.Scope, tree)
+	}
+}
+
+// intention describes all that is going to happen to a directory.
+func (t *task) intention() string {
+	from := t.peer.Site
+	change := "demote at " + from + ", promote here"
+	switch t.step {
+	case Add:
+		return "copy from " + from + ", then switch"
+	case Yield, Resync:
+		return "follow " + from + " again, keep what only this site has as conflict images, then switch"
+	case Overrule:
+		return "keep this site's history, and resync " + from
+	case Wait, Unknown:
+		return "wait (" + t.why + "), then switch"
+	case Switch:
+		return change
+	case Promote:
+		return "promote here what is primary nowhere"
+	case Force:
+		return "promote here by force"
+	case Done:
+		return "already primary here"
+	case Skip:
+		return "skip (" + t.why + ")"
+	default:
+		return ""
+	}
+}
+
+// danger says what a step gives up that guests may be using.
+func (t *task) danger() string {
+	sides := t.here.status.Sides()
+	switch {
+	case t.step == Force && t.there.primary():
+		return "site " + t.peer.Site + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
+	case t.step == Overrule:
+		return "what guests wrote at site " + t.peer.Site + " leaves their disks, and stays only in conflict images there"
+	case (t.step == Yield || t.step == Resync) && sides != nil && writtenAfter(sides) != api.WrittenNo:
+		return "what guests wrote at this site leaves their disks, and stays only in conflict images here"
+	}
+	return ""
+}
+
+func (m *Move) noteSettings(t *task) {
+	if !t.moves || t.step == Blocked {
+		return
+	}
+	name, site := t.name.String(), t.peer.Site
+	if t.here.Delay > 0 {
+		m.notes.Add(name, "a delayed replica applies all that it holds back when it is promoted", "")
+	}
+	switch {
+	case m.Force && t.here.WhenAway != "":
+		m.notes.Add(name, "synchronous mirroring is degraded until a replica returns", "")
+	case m.Force:
+	case t.peer.client == nil:
+		m.notes.Add("", "no context reaches site "+site+" as its operator, so its gateways are not checked, and you have to run a command there", "")
+	}
+	if t.peer.Direction == events.ReceiveOnly {
+		m.notes.Add("", "site "+site+" cannot follow this site (rx-only), so there will be no replica and no fail-back until you pair them as rx-tx", "")
+	}
+}
+
+// inspect notes the local images and the direct NBD clients, which no report has. It returns the bytes of each directory
+// that has to be copied.
+func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
+	sizes, bySite := map[*task]uint64{}, map[*admin.Client][]api.Directory{}
+	ctx, cancel := m.withPeerTimeout(ctx)
+	defer cancel()
+	for _, t := range m.at(Add, Yield, Resync, Wait, Switch, Promote, Force) {
+		if t.there.open() {
+			bySite[t.peer.client] = append(bySite[t.peer.client], t.there.Directory)
+		} else if t.here.open() {
+			bySite[m.Here] = append(bySite[m.Here], t.here.Directory)
+		}
+	}
+	for site, directories := range bySite {
+		for _, a := range admin.CallHosts(ctx, site, directories, api.ImageList) {
+			t := m.byPath[a.Directory.Path]
+			for _, image := range a.Reply {
+				if admin.IsLocal(image) {
+					m.notes.Add(t.name.String()+"/"+image.Image, "local images begin empty here", "")
+				} else if t.needsCopy() {
+					sizes[t] += image.UsedBytes
+				}
+			}
+		}
+		primaries := slices.DeleteFunc(directories, func(d api.Directory) bool { return d.Role != events.Master })
+		for _, a := range admin.CallHosts(ctx, site, primaries, api.SessionList) {
+			if slices.ContainsFunc(a.Reply, func(s api.Session) bool { return !s.Gateway }) {
+				m.notes.Add(m.byPath[a.Directory.Path].name.String(), "NBD clients without a gateway are disconnected, and get I/O errors", "")
+			}
+		}
+	}
+	return sizes
+}
+
+// needsCopy reports whether the directory needs space for a whole new copy. A resync keeps the old one for its conflict
+// images.
+func (t *task) needsCopy() bool {
+	lost := givenUp(t.pair, Resync)
+	return t.step == Add || t.step == Resync || t.step == Yield && (!lost.Known || lost.Entries > 0)
+}
+
+// checkSpace blocks the directories that have to be copied, unless all of them fit.
+func (m *Move) checkSpace(sizes map[*task]uint64) {
+	var needed, free uint64
+	for _, size := range sizes {
+		needed += size
+	}
+	for _, d := range m.view.disks {
+		free += d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
+	}
+	if needed <= free || len(m.view.disks) == 0 {
+		return
+	}
+	for t := range sizes {
+		t.block(because(Blocked, "the copies need %s, and this site has room for %s", quantity.Size(needed), quantity.Size(free)).
+			as(fault.NoSpace).try(hints.Command("df")))
+	}
+}
+
+// sources returns the peers that have, or had, a part of the scope.
+func (m *Move) sources() []*peer {
+	return slices.DeleteFunc(slices.Clone(m.peers), func(p *peer) bool {
+		return m.count(func(t *task) bool { return t.peer == p && t.step != Skip }) == 0
+	})
+}
+
+func (m *Move) planCarries(ctx context.Context) (lines []string) {
+	for _, p := range m.sources() {
+		carry := m.Here.PlanCarry(ctx, m.Scope, admin.CarrySource{Client: p.client, Site: p.Site, Pool: p.RemotePool})
+		m.carries, lines = append(m.carries, carry), append(lines, carry.Lines()...)
+	}
+	return lines
+}
+
+// obstacle returns an error about the directories that hold the move up, or nil if all are done.
+func (m *Move) obstacle() error {
+	for _, holdsUp := range []func(*task) bool{
+		func(t *task) bool { return t.failed() || t.blocked() },
+		func(t *task) bool { return !t.prepared() },
+		func(t *task) bool { return !t.ended() },
+	} {
+		if first, found := lists.Find(m.tasks, holdsUp); found {
+			code, why := first.cause()
+			if first.command != "" {
+				why += ": `" + first.command + "`"
+			}
+			if n := m.count(holdsUp); n > 1 {
+				return fault.New(code, "%s and %d more: %s", first.name, n-1, why)
+			}
+			return fault.New(code, "%s: %s", first.name, why)
+		}
+	}
+	return nil
+}
+
+// cause says why a directory is not primary here.
+func (t *task) cause() (fault.Code, string) {
+	switch {
+	case t.err != nil && t.step != Blocked:
+		return fault.CodeOf(t.err), t.err.Error()
+	case t.step == Switch:
+		return fault.Busy, "site " + t.peer.Site + " is still its primary"
+	}
+	return cmp.Or(t.code, fault.Busy), cmp.Or(t.why, "the move has ended before its turn")
+}
+
+// Remark is a sentence about some directories or images, or about the whole move.
+type Remark struct {
+	Text  string   `json:"text"`
+	Names []string `json:"names,omitempty"`
+	// Commands help, if there are any.
+	Commands []string `json:"commands,omitempty"`
+}
+
+// namesShown bounds the names in the text of a remark.
+const namesShown = 3
+
+// String returns the remark without its commands.
+func (r Remark) String() string {
+	if len(r.Names) == 0 {
+		return r.Text
+	}
+	return fmt.Sprintf("%s: %s", overview.Some(r.Names, namesShown), r.Text)
+}
+
+// Remarks has each text once.
+type Remarks []Remark
+
+// Add ignores what is empty.
+func (all *Remarks) Add(name, text, command string) {
+	if text == "" {
+		return
+	}
+	i := slices.IndexFunc(*all, func(r Remark) bool { return r.Text == text })
+	if i < 0 {
+		i, *all = len(*all), append(*all, Remark{Text: text})
+	}
+	r := &(*all)[i]
+	if name != "" && !slices.Contains(r.Names, name) {
+		r.Names = append(r.Names, name)
+	}
+	if command != "" && !slices.Contains(r.Commands, command) {
+		r.Commands = append(r.Commands, command)
+	}
+}

@@ -1,0 +1,338 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// Result is what has become of a directory.
+type Result string
+
+// The results.
+const (
+	Promoted       Result = "promoted"
+	Forced         Result = "forced"
+	AlreadyPrimary Result = "already_primary"
+	Skipped        Result = "skipped"
+	Planned        Result = "planned" // only in a plan
+	Refused        Result = "blocked"
+	NotMoved       Result = "not_moved"
+	RolledBack     Result = "rolled_back" // its promotion failed, and the other site is primary again
+	NoPrimary      Result = "no_primary"  // as far as known, so that its guests wait
+)
+
+// Report describes the directories of a move.
+type Report struct {
+	Site        string    `json:"site"`
+	Scope       string    `json:"scope"`
+	Directories []Outcome `json:"directories"`
+	Notes       []Remark  `json:"notes,omitempty"`
+	// Left is what the operator has to do.
+	Left Remarks `json:"left_to_do"`
+	// Schedules are those of trees that the move has created at this site.
+	Schedules []api.Schedule `json:"schedules,omitempty"`
+}
+
+// Outcome describes one directory.
+type Outcome struct {
+	Directory string          `json:"directory"`
+	Result    Result          `json:"result"`
+	Position  events.Position `json:"position"`
+	// Lost is what the move has given up. It is nil for a directory that it has not moved.
+	Lost           *admin.Loss `json:"lost"`
+	ConflictImages []string    `json:"conflict_images,omitempty"`
+	Gateways       []Gateway   `json:"gateways,omitempty"`
+	Reason         string      `json:"reason,omitempty"`
+	// Sides is set if the operator has to choose between two histories.
+	Sides *api.Split `json:"sides,omitempty"`
+}
+
+// IsPrimary reports whether the directory is primary at this site.
+func (o Outcome) IsPrimary() bool {
+	return o.Result == Promoted || o.Result == Forced || o.Result == AlreadyPrimary
+}
+
+// Gateway is a client that had an image of a directory open.
+type Gateway struct {
+	Name     string `json:"name"`
+	Followed bool   `json:"followed"`
+	// LostWrites is set if its guests get errors, because this site lacks writes that they have made.
+	LostWrites bool `json:"lost_writes,omitempty"`
+}
+
+// settle waits for the gateways and for the other site to follow, so that the report can tell whether they have.
+func (m *Move) settle(ctx context.Context) {
+	recovers := func(t *task) bool { return t.step == Done && t.here.status.Recovery != nil }
+	pending := func(t *task) bool {
+		away := slices.ContainsFunc(t.expected, func(c api.ClientSummary) bool { return c.State == api.ClientConnected && !t.connected(c) })
+		unchecked := t.peer.client == nil && slices.ContainsFunc(t.here.gateways(), func(c api.ClientSummary) bool { return !t.connected(c) })
+		return recovers(t) || !m.Force && t.step == Done && t.moves && (away || unchecked || t.peer.Direction == events.ReceiveAndSend && !t.followed())
+	}
+	for began := time.Now(); m.count(pending) > 0; {
+		if waited := time.Since(began); waited > m.Timeout || waited > m.Timeout/3 && m.count(recovers) == 0 {
+			return
+		}
+		m.Progress("waiting for gateways and replicas", len(m.tasks)-m.count(pending), len(m.tasks))
+		if !wait.Sleep(ctx, roundInterval) {
+			return
+		}
+		_, _ = m.look(ctx) // finish looks again, and reports a failure
+	}
+}
+
+func (t *task) connected(c api.ClientSummary) bool {
+	now, open := lists.Find(t.here.gateways(), func(now api.ClientSummary) bool { return now.ID == c.ID })
+	return !open || now.State == api.ClientConnected
+}
+
+// followed reports whether the other site has a replica of what is primary here.
+func (t *task) followed() bool {
+	// A new primary assumes that the old one follows.
+	if s := &t.there.status; t.there.open() && s.State != stateResync && s.Position.Position.Tag() != t.here.status.Tag {
+		return false
+	}
+	return slices.ContainsFunc(t.here.status.Replicas, func(r api.Replica) bool {
+		return r.Site == t.peer.Site && (r.State == api.ReplicaFollowing || r.State == api.ReplicaLagging || r.State == api.ReplicaSyncing)
+	})
+}
+
+// finish protects what has moved, and reports. failure is why the rounds have ended early, or nil.
+func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.Timeout)
+	defer cancel()
+	_, err := m.look(ctx)
+	if failure = cmp.Or(failure, err); failure == nil {
+		failure = m.obstacle()
+	}
+	r := m.report(false)
+	if failure != nil {
+		r.Left.Add("", "remove the cause, and run the command again: it goes on where it has ended", "")
+	}
+	if err != nil || len(m.at(Done)) == 0 {
+		return r, failure
+	}
+	if m.Force {
+		m.planCarries(ctx)
+	}
+	for _, c := range m.carries {
+		done := c.Apply(ctx)
+		r.Schedules = append(r.Schedules, done.Schedules...)
+		r.addChores(done)
+	}
+	for _, p := range m.sources() {
+		if !m.Force && failure == nil && p.Direction == events.ReceiveAndSend {
+			m.followTrees(ctx, p, &r.Left)
+		}
+	}
+	return r, failure
+}
+
+func (r *Report) addChores(c admin.Carry) {
+	for _, chore := range c.Left {
+		r.Left.Add("", chore.Text, chore.Command)
+	}
+}
+
+// followTrees makes the other site follow the trees that this site follows within the scope, so that a directory which
+// is created here from now on gets a replica.
+func (m *Move) followTrees(ctx context.Context, p *peer, left *Remarks) {
+	for _, tree := range treesWithin(m.Scope, m.view.trees) {
+		there := p.scopeOf(tree)
+		if p.client == nil || follow(ctx, p.client, there.DirectoryName) != nil {
+			left.Add("", "new directories get a replica only if site "+p.Site+" follows their tree", p.place().Command("mirror", "add", there.String()))
+		}
+	}
+}
+
+func follow(ctx context.Context, at *admin.Client, root events.DirectoryName) error {
+	available, err := api.MirrorAvailable.Call(ctx, at, api.PoolFilter{Pool: root.Pool})
+	if err != nil || covers(available.Trees, root) { // following it again would end its exclusions
+		return err
+	}
+	return api.MirrorFollow.Do(ctx, at, api.Track{DirectoryName: root})
+}
+
+// treesWithin returns the parts of a scope that are followed as trees.
+func treesWithin(scope admin.Scope, followed []api.Tree) (trees []admin.Scope) {
+	if scope.Tree && covers(followed, scope.DirectoryName) {
+		return []admin.Scope{scope}
+	}
+	for _, t := range followed {
+		if tree, err := admin.ParseScope(t.Tree); err == nil && scope.Tree && scope.Has(tree.DirectoryName) {
+			trees = append(trees, tree)
+		}
+	}
+	return trees
+}
+
+func (m *Move) report(planned bool) Report {
+	r := Report{Site: m.site, Scope: m.Scope.String(), Notes: m.notes, Left: Remarks{}}
+	for _, d := range m.kept {
+		r.Left.Add(d.Name, keptText, bringBack(d))
+	}
+	for _, t := range m.tasks {
+		o := Outcome{Directory: t.name.String(), Result: t.result(planned), Position: t.here.status.Position.Position}
+		switch o.Result {
+		case Promoted, Forced, AlreadyPrimary:
+			o.Gateways = t.gateways()
+			o.ConflictImages = lists.Map(t.here.status.Conflicts, func(c api.ConflictImage) string { return c.Image })
+			if t.moves {
+				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: !m.Force && (!m.Back || len(o.ConflictImages) == 0)})
+			}
+			if t.here.primary() { // else this site has not answered since the promotion
+				m.leaveForGuests(t, o, &r.Left)
+				m.leaveForSites(t, &r.Left)
+			}
+		case Planned:
+			o.Lost = t.expectedLoss()
+		case Skipped:
+			o.Reason = t.why
+		case Refused, NotMoved, RolledBack, NoPrimary:
+			_, o.Reason = t.cause()
+			r.Left.Add(o.Directory, o.Reason, t.command)
+		}
+		if o.Result == NoPrimary {
+			r.Left.Add(o.Directory, "PRIMARY NOWHERE, so guests wait; if one site is lost, run failover --force at the other", "")
+		}
+		if o.Result == Refused && m.Back && t.code == fault.SplitBrain && t.rival == "" {
+			o.Sides = t.here.status.Sides()
+			m.offerChoices(t, &r.Left)
+		}
+		r.Directories = append(r.Directories, o)
+	}
+	return r
+}
+
+func (t *task) expectedLoss() *admin.Loss {
+	switch t.step {
+	case Force:
+		return admin.LossOf(t.here.status.Ahead)
+	case Yield, Resync, Overrule:
+		return givenUp(t.pair, t.step)
+	default:
+		return &admin.Loss{Known: true}
+	}
+}
+
+func (t *task) result(planned bool) Result {
+	switch {
+	case t.step == Skip:
+		return Skipped
+	case t.step == Done && !t.moves:
+		return AlreadyPrimary
+	case t.step == Done && slices.Contains(t.steps, Force):
+		return Forced
+	case t.step == Done:
+		return Promoted
+	case t.rolledBack:
+		return RolledBack
+	case t.demoted && !t.here.primary(), !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || t.here.status.Demoted && t.wasReady):
+		return NoPrimary
+	case t.step == Blocked:
+		return Refused
+	case planned:
+		return Planned
+	}
+	return NotMoved
+}
+
+// offerChoices offers first the side that the sites suggest, or else the one that was promoted last. Keeping this site is
+// offered for single directories: in the rest of the scope it would give up the only history that guests have written.
+func (m *Move) offerChoices(t *task, left *Remarks) {
+	if !promotedOver(t.pair) {
+		left.Add("", "to move the work to site "+t.peer.Site+", fail back there", t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope))))
+		return
+	}
+	offer := func(keep, giveUp, target string) {
+		left.Add("", "to keep the history of "+keep+", with the writes of "+giveUp+" as conflict images", hints.Command("failback", target, "--keep", keep))
+	}
+	ours := func(t *task) bool {
+		s := t.here.status.Sides()
+		return t.step == Blocked && s != nil && s.Keep == m.site
+	}
+	switch {
+	case m.count(ours) == 0:
+		offer(t.peer.Site, m.site, argument(m.Scope))
+		offer(m.site, t.peer.Site, t.target())
+	case m.count(ours) == len(m.tasks):
+		offer(m.site, t.peer.Site, argument(m.Scope))
+		offer(t.peer.Site, m.site, argument(m.Scope))
+	case ours(t):
+		offer(m.site, t.peer.Site, t.target())
+	default:
+		offer(t.peer.Site, m.site, t.target())
+	}
+}
+
+func (t *task) gateways() []Gateway {
+	s := &t.here.status
+	return lists.Map(t.here.gateways(), func(c api.ClientSummary) Gateway {
+		lost := c.State == api.ClientEvicted || slices.ContainsFunc(s.Losses, func(l api.Loss) bool { return l.Client == c.ID }) ||
+			slices.ContainsFunc(s.Evictions, func(e api.Eviction) bool { return e.Client == c.ID })
+		return Gateway{Name: c.Name, Followed: c.State == api.ClientConnected && !lost, LostWrites: lost}
+	})
+}
+
+func listClients(scope string) string { return hints.Command("client", "list", scope) }
+
+// leaveForGuests lists what the guests of a directory that is primary here still need.
+func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
+	clients := listClients(m.Scope.String())
+	for _, g := range o.Gateways {
+		if g.LostWrites {
+			left.Add(o.Directory, "guests of gateway "+g.Name+" have lost writes and get I/O errors; stop them, clear their images, and start them again", clients)
+		} else if !g.Followed {
+			left.Add(o.Directory, "gateway "+g.Name+" has not come to this site; if its machine is lost, start its guests elsewhere", clients)
+		}
+	}
+	if len(o.ConflictImages) > 0 {
+		left.Add(o.Directory, "conflict images hold the writes that were given up; copy what you need, and remove them", hints.Command("image", "list", "--conflicts", argument(m.Scope)))
+	}
+	if t.sent == Overrule && (!t.lost.Known || t.lost.Entries > 0) {
+		left.Add(o.Directory, "site "+t.peer.Site+" keeps the writes that it gives up as conflict images", t.peer.place().Command("image", "list", "--conflicts", argument(t.peer.scopeOf(m.Scope))))
+	}
+}
+
+// leaveForSites lists what a directory that is primary here needs to be protected again.
+func (m *Move) leaveForSites(t *task, left *Remarks) {
+	name, site := t.name.String(), t.peer.Site
+	back := t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope)))
+	switch {
+	case t.peer.Direction != events.ReceiveAndSend:
+		left.Add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies", hints.Command("mirror", "peer", "list", m.Scope.Pool))
+	case t.there.drill() || unrelated(&t.here, &t.there):
+		left.Add(name, "site "+site+" cannot follow it, because it has an unrelated directory of the same name", "")
+	case t.there.primary() && !t.replacedThere():
+		target := t.targetThere()
+		if m.count(func(t *task) bool { return t.step != Done || unrelated(&t.here, &t.there) }) == 0 {
+			target = argument(t.peer.scopeOf(m.Scope))
+		}
+		left.Add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", target))
+	case m.Force && t.silent != "":
+		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
+		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
+	case t.followed():
+	case t.replacedThere() || t.here.status.Split != nil && t.sent != Overrule:
+		left.Add(name, "site "+site+" has another history, and does not follow this site", back)
+	case t.peer.client != nil && !t.there.exists() && t.silent == "":
+		left.Add(name, "site "+site+" has removed it, or never had it; remove it here too, or mirror it", t.peer.place().Command("mirror", "add", t.targetThere()))
+	default:
+		left.Add(name, "site "+site+" does not follow it yet", hints.Command("mirror", "status", m.Scope.Pool))
+	}
+	if t.unrecorded {
+		left.Add("", "this site runs release 0.3.0 or older, which cannot record a fail-over: site "+site+" returns as a primary, so keep guests away from it", "")
+		if t.degraded {
+			left.Add(name, "flushes no longer wait for a replica; change that back when there is one", hints.Command("mirror", "set", name, "--synchronous", "--when-away", "wait"))
+		}
+	}
+}

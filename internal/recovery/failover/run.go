@@ -1,0 +1,425 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+const (
+	// switchesMax bounds the directories between their demotion and their promotion. They share the sites' disks and
+	// policy services, so each further one lengthens the pause of all.
+	switchesMax = 4
+	// roundInterval is the pause after a round that had nothing to do.
+	roundInterval = 200 * time.Millisecond
+	// forcedPeerTimeout is how long a forced move waits for a sign of the other sites.
+	forcedPeerTimeout = time.Second
+	// attemptsMax is how often a directory's request may be refused. Another move may have been faster.
+	attemptsMax = 3
+)
+
+// Config describes a move.
+type Config struct {
+	Goal
+	// Here is the site that is to become primary.
+	Here *admin.Client
+	// From, if set, must be a peer of the pool. The move closes it.
+	From *admin.Client
+	// Find returns unconnected clients that may lead to a peer with an operator's key. The move closes them.
+	Find func(api.Peer) []*admin.Client
+	// Timeout is how long the move goes on without progress. OperatorTimeout replaces it after a call of Ask.
+	Timeout, OperatorTimeout time.Duration
+	// Progress is told how many directories have passed a stage. Ask passes on commands for a site without a client.
+	// They are never called concurrently.
+	Progress func(stage string, done, total int)
+	Ask      func(site string, commands []string)
+}
+
+// Move makes a site the primary of a scope. Call [Move.Check], and then [Move.Run].
+type Move struct {
+	Config
+
+	siteUUID  string
+	peers     []*peer
+	theirs    []listing // by peer
+	available api.Available
+	view      view
+	tasks     []*task // of the view's pairs
+	byPath    map[string]*task
+	carries   []admin.Carry
+	notes     Remarks
+	kept      []api.Directory // the removed replicas whose copies a forced move leaves out
+
+	switching bool // every directory has been ready
+	asked     map[string]bool
+}
+
+// task is what a move has seen of one directory, and done to it.
+type task struct {
+	*pair
+	decision
+
+	blockedRounds int
+	wasReady      bool
+	moves         bool // it has not been primary here all along
+	sent          Step // the last step whose requests have succeeded
+	attempts      int
+	err           error // of the last attempt
+	demoted       bool  // perhaps, and the other site has not been seen as primary since
+	rolledBack    bool
+	unrecorded    bool // promoted by force, by a release that does not record it
+	degraded      bool // by a change of its setting
+	lost          *admin.Loss
+	expected      []api.ClientSummary // the gateways that used it at the other site
+
+	// The most that it has reached: only more than that is progress.
+	steps    []Step
+	copied   uint64
+	leastLag uint64
+}
+
+func (t *task) failed() bool { return t.step != Done && t.attempts >= attemptsMax }
+
+func (t *task) blocked() bool { return t.step == Blocked && t.blockedRounds > 1 }
+
+// ended reports whether the move has nothing more to do or to wait for.
+func (t *task) ended() bool {
+	return t.step == Done || t.step == Skip || t.failed() || t.blocked() && !t.passing
+}
+
+// New finds the sites of a move. The caller must close it.
+func New(ctx context.Context, cfg Config) (*Move, error) {
+	m := &Move{Config: cfg, byPath: map[string]*task{}, asked: map[string]bool{}}
+	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
+	defer cancel()
+	site, err := api.SiteInfo.Call(ctx, m.Here, api.Nothing{})
+	if err != nil {
+		return nil, err
+	}
+	all, err := api.PeerList.Call(ctx, m.Here, api.Pool{Pool: m.Scope.Pool})
+	if err != nil {
+		return nil, err
+	}
+	m.site, m.siteUUID = site.Name, site.UUID
+	for _, p := range all {
+		if p.URL != "" && !p.SameSite {
+			m.peers = append(m.peers, &peer{Peer: p})
+		}
+	}
+	switch {
+	case m.peers == nil && m.Force: // the lost site may have been removed as a peer
+		m.peers = []*peer{{Peer: api.Peer{Site: "?"}}}
+		return m, nil
+	case m.peers == nil:
+		return nil, fault.New(fault.NotReady, "site %s follows no other site in pool %s (`%s`): a site that is to become primary needs a token of the present one",
+			m.site, m.Scope.Pool, hints.Command("mirror", "peer", "list", m.Scope.Pool))
+	case m.Keep != "" && m.Keep != m.site && !slices.ContainsFunc(m.peers, func(p *peer) bool { return p.Site == m.Keep }):
+		return nil, fault.New(fault.Usage, "--keep %.100q: that is neither this site (%s) nor a peer of pool %s", m.Keep, m.site, m.Scope.Pool)
+	}
+	return m, m.connect(ctx)
+}
+
+// withPeerTimeout keeps a forced move from waiting for a dead site.
+func (m *Move) withPeerTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if m.Force {
+		return context.WithTimeout(ctx, forcedPeerTimeout)
+	}
+	return context.WithCancel(ctx)
+}
+
+// identify returns the site that a client leads to, or closes the client. Connecting cannot be cancelled, so that may
+// outlast the call.
+func identify(ctx context.Context, c *admin.Client) (api.Site, error) {
+	var site api.Site
+	answered := make(chan error)
+	go func() {
+		var err error
+		site, err = api.SiteInfo.Call(ctx, c, api.Nothing{})
+		select {
+		case answered <- err:
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+		if err != nil {
+			c.Close()
+		}
+	}()
+	select {
+	case err := <-answered:
+		return site, err
+	case <-ctx.Done():
+		return api.Site{}, fault.New(fault.Timeout, "no answer from %s", redact.URL(c.URL()))
+	}
+}
+
+// connect gives each peer the first client that leads to it.
+func (m *Move) connect(ctx context.Context) error {
+	ctx, cancel := m.withPeerTimeout(ctx)
+	defer cancel()
+	if m.From != nil {
+		site, err := identify(ctx, m.From)
+		switch p, found := lists.Find(m.peers, func(p *peer) bool { return p.Peer.Peer == site.UUID }); {
+		case found:
+			p.client = m.From
+		case err == nil:
+			m.From.Close()
+			return fault.New(fault.Usage, "--from-context leads to site %s (%s), which site %s does not follow in pool %s", site.Name, site.UUID, m.site, m.Scope.Pool)
+		case !m.Force:
+			return err
+		}
+	}
+	for _, p := range m.peers {
+		for _, c := range m.Find(p.Peer) {
+			if p.client != nil {
+				break
+			}
+			switch site, err := identify(ctx, c); {
+			case site.UUID == p.Peer.Peer:
+				p.client = c
+			case err == nil:
+				c.Close()
+			case !m.Force:
+				m.notes.Add("", err.Error(), "")
+			}
+		}
+		if p.client == nil {
+			continue
+		}
+		theirs, _ := api.PeerList.Call(ctx, p.client, api.Pool{Pool: p.scopeOf(m.Scope).Pool}) // without it, more gateways count as refused
+		for _, other := range theirs {
+			if other.Peer != m.siteUUID {
+				p.others += other.URL + ","
+			}
+		}
+	}
+	return nil
+}
+
+// Close closes the connections to the other sites.
+func (m *Move) Close() {
+	for _, p := range m.peers {
+		if p.client != nil {
+			p.client.Close()
+		}
+	}
+}
+
+// requestTimeout leaves time to repeat a request whose site has died.
+func (m *Move) requestTimeout() time.Duration { return m.Timeout / 2 }
+
+// look observes the sites and decides each directory's step. It reports whether any has made progress.
+func (m *Move) look(ctx context.Context) (progress bool, err error) {
+	if err := m.observe(ctx); err != nil {
+		return false, err
+	}
+	var tasks []*task
+	for _, p := range m.view.pairs {
+		t := cmp.Or(m.byPath[p.name.Path], &task{})
+		m.byPath[p.name.Path], tasks = t, append(tasks, t)
+		progress = t.update(p, m.decide(p)) || progress
+	}
+	for _, t := range m.tasks { // what only a silent site has is still to be moved
+		if m.view.silent != "" && !t.here.exists() && !slices.Contains(tasks, t) {
+			tasks = append(tasks, t)
+		}
+	}
+	m.tasks = tasks
+	return progress, nil
+}
+
+// update takes in a round's result, and reports whether that is progress.
+func (t *task) update(p *pair, d decision) (progress bool) {
+	if d.passing && p.here.primary() && !replaced(&p.here) && (t.demoted || t.sent == Promote || t.sent == Switch || t.step == Done) { // the other site went silent after the switch
+		d = decision{step: Done}
+	}
+	t.pair, t.decision, t.demoted = p, d, t.demoted && !p.there.primary()
+	if t.blockedRounds++; d.step != Blocked {
+		t.blockedRounds = 0
+	}
+	t.moves = t.moves || d.step != Skip && (!p.here.primary() || replaced(&p.here) || d.step == Yield || d.step == Overrule)
+	if d.step == Switch {
+		t.wasReady, t.expected = true, p.there.gateways()
+	}
+	if !slices.Contains(t.steps, d.step) {
+		t.steps, progress = append(t.steps, d.step), true
+	}
+	s := &p.here.status
+	if s.Progress != nil && s.Progress.Bytes+s.Progress.Objects != t.copied {
+		t.copied, t.leastLag, progress = s.Progress.Bytes+s.Progress.Objects, 0, true
+	}
+	if lag := s.Lag.Bytes; (d.step == Wait || d.step == Promote) && lag > 0 && (t.leastLag == 0 || lag < t.leastLag) {
+		t.leastLag, progress = lag, true
+	}
+	return progress
+}
+
+func (m *Move) count(match func(*task) bool) int { return lists.Count(m.tasks, match) }
+
+func (m *Move) at(steps ...Step) []*task {
+	return slices.DeleteFunc(slices.Clone(m.tasks), func(t *task) bool { return t.failed() || !slices.Contains(steps, t.step) })
+}
+
+// Run carries the move out, and returns the state in which it has left each directory, also with an error. If Check has
+// found obstacles, it only promotes what is demoted already, because guests wait for that. When ctx ends, it completes
+// the switches that have begun.
+func (m *Move) Run(ctx context.Context) (Report, error) {
+	err := m.rounds(ctx, (*task).ended)
+	if err == nil {
+		m.settle(ctx)
+	}
+	return m.finish(ctx, err)
+}
+
+// rounds repeats until every directory has reached a state, or none makes progress.
+func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error) {
+	if !m.Force && m.count((*task).blocked) > 0 {
+		m.perform(ctx, m.at(Promote), admin.ConcurrentCallsMax)
+		return m.obstacle()
+	}
+	for lastProgress := time.Now(); ; {
+		acted := false
+		if err == nil {
+			if m.count(reached) == len(m.tasks) {
+				m.showProgress()
+				return nil
+			}
+			if !m.Force && !m.switching && m.count(func(t *task) bool { return t.ended() && t.step != Done && t.step != Skip }) > 0 {
+				return m.obstacle()
+			}
+			acted = m.act(ctx)
+		}
+		if ctx.Err() != nil || !acted && !wait.Sleep(ctx, roundInterval) {
+			return ctx.Err()
+		}
+		var progress bool
+		if progress, err = m.look(ctx); progress || acted {
+			lastProgress = time.Now()
+		}
+		timeout := m.Timeout
+		if len(m.asked) > 0 {
+			timeout = max(timeout, m.OperatorTimeout)
+		}
+		if time.Since(lastProgress) > timeout {
+			return fault.New(fault.Timeout, "no progress for %s: %w", timeout, cmp.Or(err, m.obstacle(), context.DeadlineExceeded))
+		}
+	}
+}
+
+// act sends the requests of one round, the most urgent first. It reports whether a directory has got further.
+func (m *Move) act(ctx context.Context) (acted bool) {
+	m.switching = m.switching || m.Force || m.count((*task).prepared) == len(m.tasks)
+	m.showProgress()
+	acted = m.perform(ctx, m.at(Promote, Force), admin.ConcurrentCallsMax)
+	acted = m.perform(ctx, m.at(Add, Yield, Resync, Overrule), admin.ConcurrentCallsMax) || acted
+	m.askOperator()
+	if m.switching && len(m.at(Promote)) == 0 { // what keeps one from being promoted may hit the next too
+		direct := slices.DeleteFunc(m.at(Switch), func(t *task) bool { return t.peer.client == nil })
+		acted = m.perform(ctx, direct, switchesMax) || acted
+	}
+	return acted
+}
+
+// prepared reports whether the other directories need not wait for this one. Busy replicas may never lag by little at
+// the same moment, so it is enough that each has done so once.
+func (t *task) prepared() bool {
+	return t.step == Done || t.step == Skip || t.step == Switch || t.step == Wait && t.wasReady
+}
+
+func (m *Move) showProgress() {
+	stage, passed := "catching up", (*task).prepared
+	if m.switching {
+		stage, passed = "promoting", func(t *task) bool { return t.step == Done }
+	}
+	if total := m.count(func(t *task) bool { return t.moves }); total > 0 {
+		m.Progress(stage, m.count(func(t *task) bool { return t.moves && passed(t) }), total)
+	}
+}
+
+// perform takes the next step of some directories. It begins no more once a site has stopped answering, or a switch has
+// failed after its demotion.
+func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acted bool) {
+	var mu sync.Mutex
+	group, begin := errgroup.WithContext(ctx)
+	group.SetLimit(concurrent)
+	for _, t := range tasks {
+		group.Go(func() error {
+			if err := begin.Err(); err != nil {
+				return err
+			}
+			taken, err := m.take(context.WithoutCancel(ctx), t)
+			mu.Lock()
+			defer mu.Unlock()
+			acted = t.record(taken, err) || acted
+			if m.showProgress(); unanswered(err) && !m.Force || t.step == Switch && t.demoted {
+				return err
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // each task has its error
+	return acted
+}
+
+// unanswered reports whether an error says nothing about the directory.
+func unanswered(err error) bool {
+	return slices.Contains([]fault.Code{fault.Timeout, fault.NoQuorum, fault.Internal}, fault.CodeOf(err))
+}
+
+// record notes the outcome of the task's step, and reports whether it is new.
+func (t *task) record(taken bool, err error) (progress bool) {
+	switch t.err = err; {
+	case t.rolledBack: // its guests have paused once in vain
+		t.attempts = attemptsMax
+	case err != nil && !unanswered(err) && t.step != Promote && !t.here.Promoting:
+		t.attempts++
+	case err == nil && taken:
+		progress, t.sent, t.attempts = t.sent != t.step, t.step, 0
+		if t.step == Switch || t.step == Promote || t.step == Force {
+			t.step = Done
+		}
+	}
+	return progress
+}
+
+// askOperator passes on, once, what has to be done at the sites without a client.
+func (m *Move) askOperator() {
+	for _, p := range m.peers {
+		if p.client != nil {
+			continue
+		}
+		var commands []string
+		// One command for the scope would also demote what is to stay, or is not ready.
+		whole := len(m.asked) == 0 && m.count(func(t *task) bool { return t.there.primary() && !t.wasReady }) == 0
+		for _, t := range m.tasks {
+			command := ""
+			switch {
+			case t.peer != p || m.asked[t.name.Path]:
+				continue
+			case t.step == Overrule && t.sent == Overrule:
+				command = hints.Resync(t.name, p.place(), m.site)
+			case !m.switching || t.step != Switch:
+				continue
+			case whole:
+				command = p.place().Command("mirror", "demote", argument(p.scopeOf(m.Scope)))
+			default:
+				command = p.place().Command("mirror", "demote", t.targetThere())
+			}
+			m.asked[t.name.Path], commands = true, append(commands, command)
+		}
+		if commands != nil {
+			m.Ask(p.Site, slices.Compact(commands))
+		}
+	}
+}

@@ -1,0 +1,154 @@
+package failover
+
+import (
+	"context"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+// take sends the requests of a directory's step. taken is false if the directory turns out to need another.
+func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
+	request, cancel := context.WithTimeout(ctx, m.requestTimeout())
+	defer cancel()
+	switch t.step {
+	case Add:
+		return true, fault.Ignore(fault.Exists, api.MirrorAdd.Do(request, m.Here, api.Track{DirectoryName: t.name, From: t.peer.Site}))
+	case Force:
+		return true, m.force(request, t)
+	case Promote:
+		return true, m.promote(ctx, t)
+	default:
+	}
+	if t.sent == t.step && (t.step == Resync || t.step == Overrule) { // a second request would start it over
+		return false, nil
+	}
+	now, err := m.reread(request, *t.pair)
+	if err != nil || m.decide(now).step != t.step {
+		return false, err
+	}
+	switch t.step {
+	case Yield:
+		return true, demote(request, m.Here, t.name)
+	case Resync:
+		t.lost = givenUp(now, Resync)
+		return true, api.MirrorResync.Do(request, m.Here, api.Resync{DirectoryName: t.name, KeepRefused: true})
+	case Overrule:
+		t.lost = givenUp(now, Overrule)
+		return true, m.overrule(request, now)
+	default:
+	}
+	if err := demote(request, t.peer.client, t.peer.nameOf(t.name)); err != nil && !unanswered(err) {
+		return false, err
+	}
+	t.demoted = true
+	return true, m.promote(ctx, t)
+}
+
+// reread returns the present state of a directory. That of a round may be minutes old when its turn comes.
+func (m *Move) reread(ctx context.Context, p pair) (_ *pair, err error) {
+	if p.peer.client != nil {
+		if p.there, err = read(ctx, p.peer.client, p.peer.nameOf(p.name)); err != nil {
+			return nil, err
+		}
+	}
+	p.here, err = read(ctx, m.Here, p.name)
+	return &p, err
+}
+
+func demote(ctx context.Context, at *admin.Client, name events.DirectoryName) error {
+	return fault.Ignore(fault.NotPrimary, api.MirrorDemote.Do(ctx, at, name))
+}
+
+// promote repeats an orderly promotion while the replica gets further. After that it gives the directory back.
+func (m *Move) promote(ctx context.Context, t *task) (err error) {
+	reached := t.here.status.Position.Position
+	for since := time.Now(); time.Since(since) < m.Timeout/3; wait.Sleep(ctx, admin.RetryDelay) {
+		var here side
+		if here, err = m.promoteOnce(ctx, t.name); err == nil {
+			return nil
+		}
+		if at := here.status.Position.Position; at > reached && here.status.Primary == "" { // with a primary it would never end
+			reached, since = at, time.Now()
+		}
+	}
+	// The other site does not ask a peer that only receives, so it could become a second primary.
+	if t.peer.client != nil && t.peer.Direction == events.ReceiveAndSend && (t.step == Switch || t.there.status.Demoted) {
+		ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
+		defer cancel()
+		_, refused := t.peer.client.Promote(ctx, t.peer.nameOf(t.name), false)
+		t.rolledBack = refused == nil
+	}
+	return err
+}
+
+// promoteOnce also succeeds if another move has promoted the directory. After a failure it returns the copy's state.
+func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here side, err error) {
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
+	defer cancel()
+	if _, err = m.Here.Promote(ctx, name, false); err != nil {
+		here, _ = read(ctx, m.Here, name) // the refusal says more
+	}
+	if here.primary() && here.open() {
+		return here, nil
+	}
+	return here, err
+}
+
+// force promotes without the other site.
+func (m *Move) force(ctx context.Context, t *task) error {
+	lost := admin.LossOf(t.here.status.Ahead)
+	recorded, err := m.Here.PromoteReplacing(ctx, t.name, m.siteUUID)
+	if t.lost == nil || lost.Known {
+		t.lost = lost
+	}
+	t.unrecorded = err == nil && !recorded
+	if t.degraded = t.unrecorded && t.here.WhenAway == events.AwayWait; t.degraded {
+		// Only the record makes a primary degrade by itself.
+		return api.JournalSet.Do(ctx, m.Here, api.JournalSetRequest{DirectoryName: t.name, WhenAway: events.AwayDegrade})
+	}
+	return err
+}
+
+// overrule makes the other site take this site's history. The promotion comes first, so that a killed move leaves a
+// primary.
+func (m *Move) overrule(ctx context.Context, p *pair) error {
+	if !p.here.primary() || replaced(&p.here) {
+		if _, err := m.Here.Promote(ctx, p.name, true); err != nil {
+			return err
+		}
+	}
+	if p.peer.client == nil || !p.there.exists() {
+		return nil
+	}
+	name := p.peer.nameOf(p.name)
+	if err := p.peer.client.YieldTo(ctx, name, m.site, false); err != nil {
+		return err
+	}
+	return api.MirrorResync.Do(ctx, p.peer.client, api.Resync{DirectoryName: name, KeepRefused: true})
+}
+
+// givenUp returns what the site that a step resyncs has written since the histories diverged.
+func givenUp(p *pair, step Step) *admin.Loss {
+	sides := p.here.status.Sides()
+	if sides == nil && p.there.status.Sides() != nil {
+		theirs := p.there.status.Sides()
+		sides = &api.Split{Ours: theirs.Theirs, Theirs: theirs.Ours}
+	}
+	if sides == nil {
+		return &admin.Loss{}
+	}
+	s := sides.Ours
+	if step == Overrule {
+		s = sides.Theirs
+	}
+	lost := &admin.Loss{Entries: s.Entries, Bytes: s.Bytes, Site: s.Site, Known: true}
+	if s.Writes.From != 0 {
+		lost.Seconds = s.Writes.Until.Sub(s.Writes.From).Seconds()
+	}
+	return lost
+}

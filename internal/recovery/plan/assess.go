@@ -1,0 +1,261 @@
+package plan
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/admin"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/guest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
+	"tidemark/internal/status/hints"
+)
+
+// dataAgeDefault is the age at which a replica is stale if the plan has no target.
+const dataAgeDefault = 15 * time.Minute
+
+// assessment is what follows from a survey.
+type assessment struct {
+	Readiness
+	survey *survey
+	// placed lacks a guest only if no hypervisor of this site answers.
+	placed map[*member]*host
+	// unsafe are the problems with which a guest could run twice, or could never start. A planned move never ignores them.
+	unsafe failover.Remarks
+}
+
+// assess has no effects. Unless final is set, it passes over what this site has yet to copy.
+func (s *survey) assess(final bool) *assessment {
+	a := &assessment{survey: s, placed: map[*member]*host{}}
+	a.Readiness = Readiness{Plan: s.Plan.Name, Guests: []Prospect{}, Problems: failover.Remarks{}, Warnings: failover.Remarks{}}
+	a.checkSites()
+	a.checkNames()
+	a.place()
+	for _, g := range s.members {
+		outdated := !g.atPrimary && !g.arrived && (g.err != nil || s.Action == Failback) || g.source.name != g.name
+		if final || !outdated {
+			a.checkGuest(g)
+		}
+		if g.isGuest() && s.moves() && !s.Force {
+			a.checkStoppable(g)
+		}
+		if g.momentErr != nil && (final || s.Action != Failback) {
+			a.unsafe.Add(g.name.String(), "it cannot go back to that moment: "+g.momentErr.Error(), "")
+		}
+	}
+	a.Problems = append(a.Problems, a.unsafe...)
+	for _, group := range s.Plan.Order(s.names((*member).isGuest)) {
+		for _, name := range group.Guests {
+			a.Guests = append(a.Guests, a.prospect(s.member(name), group.Name))
+		}
+	}
+	return a
+}
+
+func (a *assessment) problem(g *member, format string, args ...any) {
+	a.Problems.Add(g.name.String(), fmt.Sprintf(format, args...), "")
+}
+
+func (a *assessment) checkSites() {
+	s := a.survey
+	known := append(lists.Map(s.peers, func(p api.Peer) string { return p.Site }), s.site)
+	_, described := s.Plan.Sites[s.site]
+	for _, site := range slices.Sorted(maps.Keys(s.Plan.Sites)) {
+		text := fmt.Sprintf("the plan names the site %q, which is neither this one (%s) nor its peer", site, s.site)
+		switch {
+		case slices.Contains(known, site):
+		case described:
+			a.Warnings.Add("", text, "")
+		default: // it may be this site, misspelt
+			a.Problems.Add("", text, "")
+		}
+	}
+	for _, h := range s.hosts {
+		switch {
+		case h.err == nil:
+		case h.here:
+			a.Problems.Add("", h.err.Error(), "")
+		default:
+			a.Warnings.Add("", h.err.Error(), "")
+		}
+	}
+}
+
+func (a *assessment) checkNames() {
+	s := a.survey
+	missing := s.Plan.Missing(s.names(func(*member) bool { return true }))
+	for _, name := range slices.Sorted(maps.Keys(missing)) {
+		if parsed, err := admin.ParseDirectory(name); err == nil && s.Scope.Has(parsed) {
+			a.Problems.Add(name, missing[name].Error(), "")
+		}
+	}
+	if !s.moves() && len(s.names((*member).isGuest)) == 0 {
+		a.Problems.Add("", fmt.Sprintf("site %s has no guest in %s", s.site, s.Scope), "")
+	}
+}
+
+func (a *assessment) checkGuest(g *member) {
+	s, name := a.survey, g.name.String()
+	if !s.moves() { // a move catches up, or says what is lost
+		a.checkReplica(g)
+	}
+	switch contents := g.copy.status.Contents; {
+	case g.err == nil:
+	case g.isGuest() || slices.Contains(s.Plan.Named(), name):
+		a.problem(g, "%v", g.err)
+		return
+	case s.Plan.IsVolume(g.name), contents != nil && contents.Images == 0:
+		return
+	case !s.moves() && errors.Is(g.err, ErrNoDefinition): // it fails a drill, but is no reason to keep the other guests down
+		a.problem(g, "%v", g.err)
+		return
+	default:
+		a.Warnings.Add(name, fmt.Sprintf("only the disks move: %v", g.err), "")
+		return
+	}
+	if disks := g.record.Unprotected(); len(disks) > 0 {
+		a.problem(g, "these disks are not protected, and stay at its host: %s; repeat `guest protect` there", strings.Join(disks, ", "))
+	}
+	if s.Plan.CheckOf(name, Failover).Agent && !g.needs.Agent {
+		a.problem(g, "its check asks the guest agent, but %v", ErrNoAgent)
+	}
+	chosen := g.trials[a.placed[g]]
+	for _, h := range s.hosts {
+		if err := g.trials[h].err; err != nil && chosen.err != nil {
+			a.problem(g, "%v", err)
+		} else if err != nil {
+			a.Warnings.Add(name, err.Error(), "")
+		}
+	}
+	for _, warning := range chosen.warnings {
+		if strings.Contains(warning, guest.HookFile) {
+			a.problem(g, "%s lacks the hook that keeps a guest from running twice: install %s, and restart libvirt's daemon", a.placed[g].uri, guest.HookFile)
+		} else {
+			a.Warnings.Add(name, warning, "")
+		}
+	}
+}
+
+func (a *assessment) checkReplica(g *member) {
+	a.Problems.Add(g.name.String(), g.copy.flaw(a.survey.Plan.Targets), hints.Command("mirror", "status", g.name.Pool))
+}
+
+// ReplicaFlaw says why a site's copy of a directory is not fit for a recovery, or returns "".
+func (t Targets) ReplicaFlaw(d api.Directory, s api.Status, now time.Time) string {
+	return localCopy{Directory: d, status: s, age: admin.DataAge(s, now)}.flaw(t)
+}
+
+func (c localCopy) flaw(t Targets) (why string) {
+	switch limit := cmp.Or(t.DataAge, dataAgeDefault+time.Duration(c.Delay)*time.Second); {
+	case c.primary():
+	case c.status.Role == "":
+		why = "its copy here does not answer"
+	case c.status.Replaced != nil || c.status.Split != nil:
+		why = "its copy here has another history than the primary"
+	case c.status.Unpromotable || c.status.Broken:
+		why = "its replica is not complete"
+	case c.Paused:
+		why = "its replica is paused"
+	case c.age > limit:
+		why = "its replica is stale: the data is older than " + quantity.Seconds(limit.Seconds())
+	}
+	return why
+}
+
+// checkStoppable makes sure that a planned move knows where a guest runs.
+func (a *assessment) checkStoppable(g *member) {
+	const remedy = "name its hypervisor in the plan, by a URI that works from this machine"
+	why := ""
+	switch active := g.active(); {
+	case len(active) > 1:
+		why = fmt.Sprintf("it runs both on %s and on %s: power off the one whose writes you give up", active[0].host.uri, active[1].host.uri)
+	case len(active) == 1 || g.arrived:
+	case len(g.users) > 0:
+		why = fmt.Sprintf("it seems to run where the plan cannot stop it, because %s has its disks open: shut it down, or %s", strings.Join(g.users, ", "), remedy)
+	case !g.atPrimary && g.record.Permit.Token != "" && !g.seenAway():
+		why = "it may be running at the other site: store a context of that site, or " + remedy
+	}
+	a.unsafe.Add(g.name.String(), why, "")
+}
+
+func (g *member) seenAway() bool {
+	return slices.ContainsFunc(g.instances, func(i instance) bool { return !i.host.here })
+}
+
+// place prefers the hypervisors that have had a guest before, which keep what a stored definition cannot bring.
+func (a *assessment) place() {
+	s := a.survey
+	hosts := slices.DeleteFunc(slices.Clone(s.hosts), func(h *host) bool { return !h.here || h.err != nil })
+	var anywhere, atHome []Demand
+	for _, g := range s.members {
+		if i, runs := g.activeHere(); runs {
+			a.placed[g] = i.host
+		} else if g.isGuest() {
+			wide, narrow := g.demands(hosts)
+			anywhere, atHome = append(anywhere, wide), append(atHome, narrow)
+		}
+	}
+	free := lists.Map(hosts, func(h *host) uint64 { return h.has.free })
+	placed := Place(atHome, free)
+	if shortage(placed) > 0 && shortage(Place(anywhere, free)) == 0 {
+		placed = Place(anywhere, free)
+	}
+	for _, name := range slices.Sorted(maps.Keys(placed)) {
+		a.placed[s.member(name)] = hosts[placed[name].Host]
+		if placed[name].Short > 0 {
+			a.problem(s.member(name), "too little memory: the hypervisors lack %s", quantity.Size(shortage(placed)))
+		}
+	}
+}
+
+func shortage(placed map[string]Placement) (bytes uint64) {
+	for _, p := range placed {
+		bytes += p.Short
+	}
+	return bytes
+}
+
+// demands offers all hosts to a guest that fits none: a hook may yet create what it lacks.
+func (g *member) demands(hosts []*host) (anywhere, atHome Demand) {
+	narrow := func(d Demand, keep func(*host) bool) Demand {
+		if kept := slices.DeleteFunc(slices.Clone(d.Hosts), func(i int) bool { return !keep(hosts[i]) }); len(kept) > 0 {
+			d.Hosts = kept
+		}
+		return d
+	}
+	anywhere.Guest = g.name.String()
+	if g.needs != nil {
+		anywhere.Memory = g.needs.Memory
+	}
+	for i := range hosts {
+		anywhere.Hosts = append(anywhere.Hosts, i)
+	}
+	anywhere = narrow(anywhere, func(h *host) bool { return g.trials[h].err == nil })
+	return anywhere, narrow(anywhere, func(h *host) bool {
+		return slices.ContainsFunc(g.instances, func(i instance) bool { return i.host == h })
+	})
+}
+
+func (a *assessment) prospect(g *member, group string) Prospect {
+	p := Prospect{Guest: g.name.String(), Group: group, DataAgeSeconds: g.copy.age.Seconds()}
+	if g.needs != nil {
+		p.MemoryBytes = g.needs.Memory
+		if c := a.survey.Plan.CheckOf(p.Guest, Failover).orAgent(g.needs.Agent); !c.Empty() {
+			p.Check = c.String()
+		}
+	}
+	if h := a.placed[g]; h != nil {
+		p.Hypervisor = h.uri
+	}
+	if active := g.active(); len(active) > 0 {
+		p.RunsOn = active[0].host.uri
+	}
+	return p
+}

@@ -1,0 +1,117 @@
+package plan
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/guest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
+	"tidemark/internal/status/hints"
+)
+
+// Readiness says whether a plan would work at a site.
+type Readiness struct {
+	Plan   string     `json:"plan"`
+	Guests []Prospect `json:"guests"`
+	// Problems would make the plan fail. Warnings would not.
+	Problems failover.Remarks `json:"problems"`
+	Warnings failover.Remarks `json:"warnings"`
+}
+
+// Prospect says how a guest would start.
+type Prospect struct {
+	Guest string `json:"guest"`
+	Group string `json:"group"`
+	// RunsOn is the hypervisor that has it now, if that was looked at.
+	RunsOn         string  `json:"runs_on,omitempty"`
+	Hypervisor     string  `json:"hypervisor"`
+	MemoryBytes    uint64  `json:"memory_bytes"`
+	DataAgeSeconds float64 `json:"data_age_seconds"`
+	Check          string  `json:"check"`
+}
+
+// Err sums up the problems.
+func (r Readiness) Err() error { return sumUp(r.Problems) }
+
+func sumUp(problems failover.Remarks) error {
+	if len(problems) == 0 {
+		return nil
+	}
+	more := ""
+	if len(problems) > 1 {
+		more = fmt.Sprintf(" (and %d more)", len(problems)-1)
+	}
+	return fault.New(fault.NotReady, "%s%s", problems[0], more)
+}
+
+// Assess finds what would fail if a site had to take over now. It changes nothing, and needs no other site.
+func (p *Plan) Assess(ctx context.Context, here guest.Site) (Readiness, error) {
+	s := newSurvey(Config{Plan: p, Scope: p.Scope, Here: here})
+	defer s.Close()
+	r, err := s.check(ctx)
+	if err != nil {
+		return r, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, here.Timeout)
+	defer cancel()
+	available, _ := api.MirrorAvailable.Call(ctx, here.Client, api.PoolFilter{Pool: p.Scope.Pool}) // a lost peer shows in the replicas' age
+	for _, row := range available.Directories {
+		if name, err := admin.ParseDirectory(row.Directory); err == nil && p.Scope.Has(name) && s.member(name.String()) == nil {
+			remarks := &r.Problems
+			if strings.HasPrefix(row.Reason, api.ReasonRemovedHere) || p.IsVolume(name) {
+				remarks = &r.Warnings
+			}
+			remarks.Add(row.Directory, "this site has no replica, so it would not come back", hints.Command("mirror", "add", row.Directory))
+		}
+	}
+	return r, nil
+}
+
+func (s *survey) check(ctx context.Context) (Readiness, error) {
+	if err := s.lookAround(ctx); err != nil {
+		return Readiness{}, err
+	}
+	err := s.lookAt(ctx, lists.Map(slices.Collect(maps.Keys(s.copies)), s.newMember))
+	a := s.assess(true)
+	a.checkNetworkNames()
+	a.forecastDrill(ctx)
+	r := a.Readiness
+	s.Plan.checkPrograms(&r, Failover)
+	s.Plan.checkPrograms(&r, Drill)
+	return r, err
+}
+
+// checkNetworkNames warns of a mapping that applies to no guest, which may be misspelt.
+func (a *assessment) checkNetworkNames() {
+	s, used := a.survey, map[string]bool{}
+	for _, g := range s.members {
+		if g.err == nil {
+			for _, card := range g.needs.Interfaces {
+				used[card.Network.Name] = true
+			}
+		}
+	}
+	for _, mapping := range []map[string]string{s.Plan.At(s.site).Networks, s.Plan.Drill.Networks} {
+		for _, from := range slices.Sorted(maps.Keys(mapping)) {
+			if !used[from] && !used[mapping[from]] { // guests that have moved here have the new name
+				a.Warnings.Add("", fmt.Sprintf("the plan maps the network %q, which no guest has", from), "")
+			}
+		}
+	}
+}
+
+func (p *Plan) checkPrograms(r *Readiness, action Action) {
+	for _, c := range p.commands(action) {
+		if err := c.check(filepath.Dir(p.File)); err != nil {
+			r.Problems.Add("", err.Error(), "")
+		}
+	}
+}

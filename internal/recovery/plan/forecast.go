@@ -1,0 +1,86 @@
+package plan
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+)
+
+// drillFails begins a warning of what a fail-over would survive.
+const drillFails = "a drill would fail: "
+
+// Connects reports whether a drill gives a guest a real network.
+func (s DrillSettings) Connects(d *definition.Definition) bool {
+	return slices.ContainsFunc(d.Interfaces, func(i definition.Interface) bool { return s.Networks[i.Network.Name] != "" })
+}
+
+// DrillCheck finds evidence that a drill's guest has booted: that its qemu runs is none.
+func (p *Plan) DrillCheck(guest string, d *definition.Definition) (Check, error) {
+	c, port := p.CheckOf(guest, Drill), p.CheckOf(guest, Failover).Port
+	switch {
+	case !c.Empty(), c.Waived():
+	case d.Agent && !c.WithoutAgent():
+		c.Agent = true
+	case port != "" && !p.Drill.Connects(d):
+		c = Check{Port: port[strings.LastIndexByte(port, ':'):], Timeout: c.Timeout}
+	default:
+		return c, errors.New("nothing shows that it has booted: give it a guest agent, or a check under drill.guests in the plan")
+	}
+	return c, nil
+}
+
+// forecastDrill warns of what would fail only a drill.
+func (a *assessment) forecastDrill(ctx context.Context) {
+	s, remote := a.survey, false
+	hosts := slices.DeleteFunc(slices.Clone(s.hosts), func(h *host) bool { return h.err != nil })
+	for _, h := range hosts {
+		if u, err := hypervisor.ParseURI(h.uri); err == nil && u.Host != "" {
+			remote = true
+		}
+		if err := h.tryDrill(ctx, slices.Sorted(maps.Values(s.Plan.Drill.Networks))); err != nil {
+			a.Warnings.Add("", drillFails+err.Error(), "")
+		}
+	}
+	var copies []Demand // also of the guests that run here
+	for _, g := range s.members {
+		if g.err == nil {
+			a.Warnings.Add(g.name.String(), s.Plan.doubtOfCheck(g.name.String(), g.needs, remote), "")
+			demand, _ := g.demands(hosts)
+			copies = append(copies, demand)
+		}
+	}
+	if short := shortage(Place(copies, lists.Map(hosts, func(h *host) uint64 { return h.has.free }))); short > 0 && len(a.Problems) == 0 {
+		a.Warnings.Add("", drillFails+"the hypervisors lack "+quantity.Size(short)+" of memory for the copies", "")
+	}
+}
+
+// doubtOfCheck says why a guest that boots may not pass its check in a drill, or returns "". remote is set if its
+// hypervisor may be another machine.
+func (p *Plan) doubtOfCheck(guest string, d *definition.Definition, remote bool) string {
+	c, err := p.DrillCheck(guest, d)
+	switch isolatedPort := c.Port != "" && !p.Drill.Connects(d); {
+	case err != nil:
+		return drillFails + err.Error()
+	case c.Agent && !d.Agent:
+		return drillFails + ErrNoAgent.Error()
+	case isolatedPort && len(d.Interfaces) == 0:
+		return drillFails + "its check needs a port, and it has no network"
+	case isolatedPort && c.Port[0] != ':':
+		return drillFails + c.Port + " is outside the isolated network: write only the port under drill.guests"
+	case isolatedPort && remote:
+		return "a drill reaches its port only if the command runs on its hypervisor, and the guest uses DHCP"
+	case isolatedPort:
+		return "a drill reaches its port only if the guest uses DHCP"
+	case len(c.Command) > 0 && p.Drill.Checks[guest].implicit():
+		return fmt.Sprintf("a drill accepts the check %q only if that finds the guest by $TIDEMARK_DOMAIN, or is under drill.guests", c.Command[0])
+	}
+	return ""
+}

@@ -1,0 +1,187 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/device"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+)
+
+// closeTimeout is how long a site may take to learn that a stopped guest's disks are closed.
+const closeTimeout = 5 * time.Second
+
+// inspector examines one hypervisor, and changes nothing.
+type inspector interface {
+	look(ctx context.Context) (inventory, error)
+	// try finds what would keep a guest from starting.
+	try(ctx context.Context, g *member) (warnings []string, err error)
+	// tryDrill does the same for the networks of a drill. It gets the real ones that the drill uses.
+	tryDrill(ctx context.Context, networks []string) error
+}
+
+// driver is what a plan does at one hypervisor.
+type driver interface {
+	inspector
+	sync(ctx context.Context, at location, domain string) error
+	stop(ctx context.Context, at location, o guest.StopOptions) error
+	start(ctx context.Context, at location) (_ Machine, warnings []string, err error)
+	close()
+}
+
+// inventory is what a hypervisor has.
+type inventory struct {
+	free   uint64 // memory
+	guests []guest.Presence
+}
+
+// libvirtDriver connects at each look, because a resync can outlast a connection.
+type libvirtDriver struct {
+	uri      string
+	settings Site
+	host     guest.Host
+}
+
+func newLibvirtDriver(uri string, settings Site) driver {
+	return &libvirtDriver{uri: uri, settings: settings, host: guest.Host{Gateway: settings.Gateway}}
+}
+
+func (d *libvirtDriver) look(ctx context.Context) (has inventory, err error) {
+	d.close()
+	if d.host.Conn, err = hypervisor.Connect(ctx, d.uri); err != nil {
+		return has, err
+	}
+	if has.free, err = d.host.Conn.FreeMemory(ctx); err != nil {
+		return has, err
+	}
+	has.guests, err = d.host.Guests(ctx)
+	return has, err
+}
+
+func (d *libvirtDriver) close() {
+	if d.host.Conn != nil {
+		d.host.Conn.Close()
+	}
+}
+
+// options keep the guest's identity also in a pool of another name. A survey leaves clones out.
+func (d *libvirtDriver) options(dryRun bool) guest.StartOptions {
+	o := guest.StartOptions{KeepIdentity: true, DryRun: dryRun, Networks: map[string]definition.Network{}}
+	for from, to := range d.settings.Networks {
+		o.Networks[from] = definition.Network{Name: to}
+	}
+	return o
+}
+
+func (d *libvirtDriver) try(ctx context.Context, g *member) ([]string, error) {
+	at := g.source
+	if at.name != g.name { // this site's domains are labelled with this site's pool
+		at = g.here
+	}
+	started, err := guest.Start(ctx, at.site, d.host, at.name, d.options(true))
+	if err != nil {
+		return nil, err
+	}
+	socket := device.GatewayDefault
+	for _, i := range g.instances {
+		if i.host.driver == d {
+			socket = i.Gateway
+		}
+	}
+	if socket = cmp.Or(d.host.Gateway, socket); d.host.Conn.LacksSocket(ctx, socket) {
+		return nil, fmt.Errorf("the host %s has no gateway at %s: start one, or name its socket in the plan", started.Host, socket)
+	}
+	if err := d.checkCPU(ctx, g.needs); err != nil {
+		return nil, fmt.Errorf("the host %s cannot provide its CPU: %w", started.Host, err)
+	}
+	return warningsOf(started), nil
+}
+
+func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
+	conn := d.host.Conn
+	if _, err := conn.Filters(ctx); err != nil {
+		return fmt.Errorf("%s lacks libvirt's network filters: %w", conn.URI(), err)
+	}
+	virtual, err := conn.Networks(ctx)
+	if err != nil {
+		return err
+	}
+	bridges, unlisted := conn.Interfaces(ctx) // not every libvirt has that driver
+	for _, name := range networks {
+		i := slices.IndexFunc(virtual, func(n hypervisor.Network) bool { return n.Name == name })
+		if i >= 0 && !virtual[i].Active || i < 0 && unlisted == nil && !slices.Contains(bridges, name) {
+			return fmt.Errorf("%s has no started network %q, which drill.networks names", conn.URI(), name)
+		}
+	}
+	return nil
+}
+
+func (d *libvirtDriver) checkCPU(ctx context.Context, needs *definition.Definition) error {
+	cpu := needs.CPU
+	if cpu == nil || cpu.Model == nil || cpu.Model.Value == "" || cmp.Or(cpu.Mode, "custom") != "custom" {
+		return nil
+	}
+	platform := hypervisor.Platform{Type: needs.Type, Arch: needs.Arch, Machine: needs.Machine}
+	if cpu.Check != "none" {
+		text, err := cpu.Marshal()
+		if err != nil {
+			return err
+		}
+		return d.host.Conn.CompareCPU(ctx, platform, text)
+	}
+	// Such a guest starts without the features that the host lacks, if qemu knows the model.
+	caps, err := d.host.Conn.DomainCapabilities(ctx, platform)
+	if err != nil || caps.CPU == nil {
+		return err
+	}
+	for _, mode := range caps.CPU.Modes {
+		for _, model := range mode.Models {
+			if model.Name == cpu.Model.Value {
+				return nil
+			}
+		}
+	}
+	return fmt.Errorf("the model %q is unknown there", cpu.Model.Value)
+}
+
+func warningsOf(s guest.Started) []string {
+	if len(s.Omitted) == 0 {
+		return s.Warnings
+	}
+	return append(s.Warnings, "left out of its definition: "+strings.Join(s.Omitted, ", "))
+}
+
+func (d *libvirtDriver) sync(ctx context.Context, at location, domain string) error {
+	_, err := guest.SyncDomain(ctx, at.site, d.host, domain)
+	return err
+}
+
+func (d *libvirtDriver) stop(ctx context.Context, at location, o guest.StopOptions) error {
+	return guest.Stop(ctx, at.site, d.host, at.name, o)
+}
+
+func (d *libvirtDriver) start(ctx context.Context, at location) (Machine, []string, error) {
+	var started guest.Started
+	err := whileBusy(ctx, func() (err error) {
+		started, err = guest.Start(ctx, at.site, d.host, at.name, d.options(false))
+		return err
+	})
+	return Machine{Domain: started.Name, Hypervisor: d.host.Conn.URI(), Probe: ProbeOf(started.Domain)}, warningsOf(started), err
+}
+
+// whileBusy repeats, for up to closeTimeout, a request that needs a guest's disks to be closed.
+func whileBusy(ctx context.Context, request func() error) error {
+	for began := time.Now(); ; {
+		if err := request(); fault.CodeOf(err) != fault.Busy || time.Since(began) > closeTimeout || !wait.Sleep(ctx, checkInterval) {
+			return err
+		}
+	}
+}

@@ -1,0 +1,376 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/guest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
+	"tidemark/internal/status/hints"
+)
+
+// Config describes a move.
+type Config struct {
+	Plan *Plan
+	// Scope is that of the plan, or a part of it.
+	Scope admin.Scope
+	// Here is the site that takes over.
+	Here   guest.Site
+	Action Action
+	Force  bool
+	// IgnoreProblems lets a planned move stop guests that may not start here.
+	IgnoreProblems bool
+	// At is the moment from which the guests start, or zero for the newest.
+	At  api.PointInTime
+	Log *Log
+}
+
+func (c Config) moves() bool    { return c.Action != "" }
+func (c Config) goesBack() bool { return c.At != (api.PointInTime{}) }
+
+// Directories moves the directories of a scope, as a [failover.Move] does.
+type Directories interface {
+	WillStop(names []events.DirectoryName)
+	Check(ctx context.Context) (failover.Plan, error)
+	CatchUp(ctx context.Context) (failover.Report, error)
+	Leave(name events.DirectoryName, why string)
+	Run(ctx context.Context) (failover.Report, error)
+	Primary(name events.DirectoryName) (*admin.Client, events.DirectoryName)
+}
+
+// Report describes the directories and the guests of a move.
+type Report struct {
+	failover.Report
+	Plan   string   `json:"plan"`
+	Guests []Result `json:"guests"`
+	// PossiblyRunning are the guests that a forced move has not seen stopped at the other site.
+	PossiblyRunning []string `json:"possibly_running,omitempty"`
+	// RestoredTo has the moment of each guest that was put back.
+	RestoredTo map[string]api.ResolvedPoint `json:"restored_to,omitempty"`
+	Began      time.Time                    `json:"began"`
+	// OutageBegan is zero if an earlier command has moved some of the guests.
+	OutageBegan time.Time `json:"-"`
+	// RecoverySeconds is the time from the first stop until the last guest was up. It is zero unless both are known.
+	RecoverySeconds float64 `json:"recovery_seconds,omitempty"`
+	Timeline        []Step  `json:"timeline"`
+}
+
+// Move brings guests to a site with their directories. Call [Move.Check], then [Move.Run], and close it.
+type Move struct {
+	*survey
+	directories Directories
+	intended    failover.Plan
+	found       *assessment
+
+	mu    sync.Mutex
+	stops map[*member]error // the outcome for each guest that was told to stop
+	left  failover.Remarks
+}
+
+// NewMove returns a move. directories must have the same scope.
+func NewMove(cfg Config, directories Directories) *Move {
+	return &Move{survey: newSurvey(cfg), directories: directories, stops: map[*member]error{}, left: failover.Remarks{}}
+}
+
+// Check says what the move would do, and changes nothing. The plan's Err includes what the guests' problems forbid.
+func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err error) {
+	err = m.Log.Do("check the plan", "", func() error {
+		if err := m.lookAround(ctx); err != nil {
+			return err
+		}
+		m.directories.WillStop(m.activeDirectories())
+		if m.intended, err = m.directories.Check(ctx); err != nil {
+			return err
+		}
+		return m.reassess(ctx, m.Force)
+	})
+	if err != nil {
+		return failover.Plan{}, Readiness{}, err
+	}
+	p := m.intended
+	p.Left = m.withPlan(p.Left)
+	if err := m.obstacle(); err != nil {
+		p.Err, p.Urgent = cmp.Or(p.Err, err), false
+	}
+	if waits := func(g *member) bool { return g.arrived && g.isGuest() && len(g.active()) == 0 }; !m.Force && slices.ContainsFunc(m.members, waits) {
+		p.Urgent = true // no obstacle keeps down a guest whose directory is here already
+	}
+	m.intended.Err = p.Err
+	if running := m.names(m.mustStop); len(running) > 0 && (p.Err == nil || m.Force) {
+		text := "these guests are shut down, and start again here"
+		if m.Force {
+			text = "these guests still run, and their power is cut"
+		}
+		p.Dangers = append(p.Dangers, failover.Remark{Text: text, Names: running})
+	}
+	if m.goesBack() && !p.Refused() {
+		p.Dangers = append(p.Dangers, failover.Remark{Text: "the guests' disks go back to that moment, and a mark keeps their newer state"})
+	}
+	return p, m.found.Readiness, nil
+}
+
+func (m *Move) reassess(ctx context.Context, final bool) error {
+	var members []*member
+	for _, d := range m.intended.Directories {
+		name, err := admin.ParseDirectory(d.Directory)
+		if err != nil || d.Result == failover.Skipped {
+			continue
+		}
+		g := m.newMember(name)
+		if g.arrived = d.Result == failover.AlreadyPrimary; !m.Force {
+			g.source, g.atPrimary = m.primaryOf(g)
+		}
+		members = append(members, g)
+	}
+	err := m.lookAt(ctx, members)
+	m.found = m.assess(final)
+	m.Plan.checkPrograms(&m.found.Readiness, m.Action)
+	return err
+}
+
+func (m *Move) primaryOf(g *member) (_ location, reached bool) {
+	client, name := m.directories.Primary(g.name)
+	if client == nil {
+		return g.here, false
+	}
+	return location{guest.Site{Client: client, Timeout: m.Here.Timeout}, name}, true
+}
+
+// obstacle returns why the move must not go on. Once all guests are down and the switch has begun, a problem of one must
+// not keep the others down.
+func (m *Move) obstacle() error {
+	guests := lists.Map(m.names((*member).isGuest), m.member)
+	if m.Force && len(guests) > 0 && !slices.ContainsFunc(guests, func(g *member) bool { return g.momentErr == nil }) {
+		return guests[0].momentErr // a mistyped moment, with which no guest would start
+	}
+	if m.Force {
+		return nil
+	}
+	begun := m.intended.Urgent || slices.ContainsFunc(guests, func(g *member) bool { return g.arrived })
+	if m.IgnoreProblems || len(m.found.unsafe) > 0 || begun && len(m.names(m.mustStop)) == 0 {
+		return sumUp(m.found.unsafe)
+	}
+	if err := m.found.Err(); err != nil {
+		return fmt.Errorf("%w; --ignore-problems moves the guests all the same", err)
+	}
+	return nil
+}
+
+// Run carries the move out. It returns the state of each directory and guest, also with an error.
+func (m *Move) Run(ctx context.Context) (Report, error) {
+	r := Report{Report: m.unmoved(), Plan: m.Plan.Name, Began: m.Log.Steps()[0].Began}
+	var err error
+	if !m.Force {
+		err = m.prepare(ctx, &r.Report)
+	}
+	if running := m.names(m.mustStop); err == nil && (len(running) > 0 || m.Force) {
+		err = m.starter().BeforeStop(ctx, m.names((*member).isGuest))
+	}
+	if !slices.ContainsFunc(m.members, func(g *member) bool { return g.arrived && g.isGuest() }) {
+		r.OutageBegan = time.Now()
+	}
+	if err == nil || m.Force {
+		r.PossiblyRunning = m.stopAll(ctx)
+		err = cmp.Or(m.Log.Do("move the directories", "", func() (err error) {
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			r.Report, err = m.directories.Run(ctx)
+			return err
+		}), err)
+	} else {
+		err = fmt.Errorf("no guest was stopped: %w", err)
+	}
+	err = cmp.Or(err, m.startAll(ctx, &r))
+	if len(r.Guests) > 0 && len(failed(r.Guests)) == 0 && !r.OutageBegan.IsZero() {
+		took := slices.MaxFunc(r.Guests, func(a, b Result) int { return a.UpAt.Compare(b.UpAt) }).UpAt.Sub(r.OutageBegan)
+		r.RecoverySeconds = took.Seconds()
+		if target := m.Plan.Targets.RecoveryTime; target > 0 && took > target {
+			m.left.Add("", fmt.Sprintf("the guests took %s to come up, and the target is %s", quantity.Seconds(took.Seconds()), target), "")
+		}
+	}
+	r.Left, r.Timeline = append(m.left, m.withPlan(r.Left)...), m.Log.Steps()
+	return r, err
+}
+
+// withPlan adds the plan to the advice of further moves, which would otherwise leave the guests where they are.
+func (m *Move) withPlan(advice failover.Remarks) failover.Remarks {
+	advice = slices.Clone(advice)
+	for i, remark := range advice {
+		advice[i].Commands = lists.Map(remark.Commands, func(command string) string {
+			for _, verb := range []string{" failover ", " failback "} {
+				if before, after, found := strings.Cut(command, verb); found {
+					return before + verb + hints.Words("--plan", m.Plan.File) + " " + after
+				}
+			}
+			return command
+		})
+		if !slices.Equal(advice[i].Commands, remark.Commands) {
+			advice[i].Text += " (run it on a machine of the site that takes over)" // where the plan's local URIs and hooks belong
+		}
+	}
+	return advice
+}
+
+// unmoved is the report on the directories before any has moved.
+func (m *Move) unmoved() failover.Report {
+	r := m.intended.Report
+	r.Directories = lists.Map(r.Directories, func(d failover.Outcome) failover.Outcome {
+		if d.Result == failover.Planned {
+			d.Result, d.Lost = failover.NotMoved, nil
+		}
+		return d
+	})
+	return r
+}
+
+// prepare does all that can be done while the guests run. A resync may take hours, so it then looks again.
+func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
+	if m.intended.Err != nil && !m.intended.Urgent {
+		return m.intended.Err
+	}
+	if err := m.Log.Do("store the definitions", "", func() error { return m.syncAll(ctx) }); err != nil {
+		return err
+	}
+	err := m.Log.Do("catch up", "", func() error {
+		report, err := m.directories.CatchUp(ctx)
+		if err != nil {
+			*r = report
+		}
+		return cmp.Or(err, m.intended.Err)
+	})
+	if err != nil {
+		return err
+	}
+	return m.Log.Do("check the plan again", "", func() error {
+		if err := m.lookAround(ctx); err != nil {
+			return err
+		}
+		for _, name := range m.activeDirectories() {
+			if m.member(name.String()) == nil {
+				m.directories.Leave(name, "its guest was protected during the move: repeat the command")
+			}
+		}
+		if err := m.reassess(ctx, true); err != nil {
+			return err
+		}
+		return m.obstacle()
+	})
+}
+
+// syncAll needs the primary. Without it, the hook stores a guest when that stops.
+func (m *Move) syncAll(ctx context.Context) error {
+	for _, g := range m.members {
+		for _, i := range g.active() {
+			if !g.atPrimary || !m.mustStop(g) {
+				continue
+			}
+			err := i.host.sync(ctx, g.source, i.Domain)
+			if i.host.here { // a fail-back may be about to keep this site's history
+				err = fault.Ignore(fault.NotPrimary, err)
+			}
+			if err != nil {
+				return fmt.Errorf("%s on %s: %w", g.name, i.host.uri, err)
+			}
+		}
+	}
+	return nil
+}
+
+func (m *Move) starter() Starter {
+	return Starter{Plan: m.Plan, Action: m.Action, Site: m.site, Log: m.Log, Start: m.start}
+}
+
+// startAll starts here the guests whose directories have come, and meanwhile the others where they were.
+func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
+	comes := func(g *member) bool {
+		stopErr, told := m.stops[g]
+		return g.isGuest() && outcomeOf(r.Report, g).IsPrimary() && (m.Force || stopErr == nil && (told || !m.mustStop(g)))
+	}
+	var stayed []Result
+	var returning sync.WaitGroup
+	returning.Go(func() {
+		stayed = m.returnAll(ctx, m.names(func(g *member) bool { return g.isGuest() && !comes(g) }), r.Report)
+	})
+	r.Guests = []Result{}
+	if coming := m.names(comes); len(coming) > 0 {
+		r.Guests, err = m.starter().Run(ctx, coming)
+	}
+	if m.goesBack() {
+		m.reportMoments(r)
+	}
+	returning.Wait()
+	for _, result := range r.Guests {
+		g := m.member(result.Guest)
+		if _, ranOn := g.activeHere(); result.State != NotStarted && (!ranOn || g.arrived || m.mustStop(g)) {
+			r.GuestStarted(result.Guest)
+		}
+	}
+	r.Guests = append(r.Guests, stayed...)
+	r.Guests = append(r.Guests, m.missing()...)
+	if slices.ContainsFunc(r.Guests, func(g Result) bool { return g.State == NotStarted }) {
+		m.left.Add("", "remove the causes, and run the command again: it leaves running guests alone", hints.Command("plan", "check", m.Plan.File))
+	}
+	return cmp.Or(failureOf(r.Guests), err)
+}
+
+// missing returns a result for each guest that the plan names in vain.
+func (m *Move) missing() (results []Result) {
+	missing := m.Plan.Missing(m.names((*member).isGuest))
+	for _, group := range m.Plan.Order(m.Plan.Named()) {
+		for _, name := range group.Guests {
+			if parsed, err := admin.ParseDirectory(name); err == nil && m.Scope.Has(parsed) && missing[name] != nil {
+				results = append(results, Result{Guest: name, Group: group.Name, State: NotStarted, Detail: missing[name].Error()})
+			}
+		}
+	}
+	return results
+}
+
+func outcomeOf(r failover.Report, g *member) failover.Outcome {
+	o, _ := lists.Find(r.Directories, func(o failover.Outcome) bool { return o.Directory == g.name.String() })
+	return o
+}
+
+func (m *Move) start(ctx context.Context, name string) (Machine, error) {
+	g := m.member(name)
+	h := m.found.placed[g]
+	if h == nil || h.err != nil {
+		return Machine{}, errors.New("no hypervisor of this site answers")
+	}
+	m.closeDisks(ctx, g)
+	if m.goesBack() {
+		if err := m.putBack(ctx, g); err != nil {
+			return Machine{}, err
+		}
+	}
+	machine, warnings, err := h.start(ctx, g.here)
+	for _, warning := range warnings {
+		if !m.Force || !strings.Contains(warning, guest.NotSeenToStop) { // stopAll knows better
+			m.leave(g, warning, "")
+		}
+	}
+	if len(g.record.Unprotected()) > 0 && err == nil {
+		m.leave(g, "it has disks that were not protected, and have not come with it", "")
+	}
+	return machine, err
+}
+
+// leave notes something that the operator has to do.
+func (m *Move) leave(g *member, text, command string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.left.Add(g.name.String(), text, command)
+}

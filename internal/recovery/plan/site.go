@@ -1,0 +1,108 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+)
+
+// location is a directory at one site.
+type location struct {
+	site guest.Site
+	name events.DirectoryName
+}
+
+// storage is what a plan needs of Tidemark's sites, besides the move of the directories.
+type storage interface {
+	outline(ctx context.Context, scope admin.Scope) (outline, error)
+	read(ctx context.Context, at location) (record.Record, error)
+	users(ctx context.Context, at location, r record.Record) ([]string, error)
+	// clear ends the gateways' wait for a guest.
+	clear(ctx context.Context, name events.DirectoryName, r record.Record) error
+	find(ctx context.Context, d api.Directory, at api.PointInTime) (moment, error)
+	// restore returns the mark that keeps the newer state.
+	restore(ctx context.Context, d api.Directory, at api.PointInTime, evict bool) (mark string, err error)
+}
+
+// outline is what this site has of a scope.
+type outline struct {
+	site   string
+	peers  []api.Peer
+	copies map[events.DirectoryName]localCopy
+}
+
+// localCopy is this site's copy of a directory.
+type localCopy struct {
+	api.Directory
+	status api.Status // zero unless its host has answered
+	age    time.Duration
+}
+
+// primary reports whether the copy needs no move.
+func (c localCopy) primary() bool { return c.Role == events.Master && c.status.Replaced == nil }
+
+// isCalled reports whether a name that any of the sites has written means a directory of this one.
+func (o outline) isCalled(name events.DirectoryName, written string) bool {
+	return written == name.String() || slices.ContainsFunc(o.peers, func(p api.Peer) bool {
+		return written == events.DirectoryName{Pool: cmp.Or(p.RemotePool, name.Pool), Path: name.Path}.String()
+	})
+}
+
+// liveStorage sends requests to this site, or to that of a location.
+type liveStorage struct{ guest.Site }
+
+func (s liveStorage) outline(ctx context.Context, scope admin.Scope) (outline, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	site, err := api.SiteInfo.Call(ctx, s.Client, api.Nothing{})
+	if err != nil {
+		return outline{}, err
+	}
+	o := outline{site: site.Name, copies: map[events.DirectoryName]localCopy{}}
+	if o.peers, err = api.PeerList.Call(ctx, s.Client, api.Pool{Pool: scope.Pool}); err != nil {
+		return o, err
+	}
+	all, err := s.Client.ListDirectories(ctx, api.PoolFilter{Pool: scope.Pool})
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return !scope.Has(nameOf(d)) || d.DrillSince != 0 })
+	for _, d := range all {
+		o.copies[nameOf(d)] = localCopy{Directory: d}
+	}
+	for _, a := range admin.CallHosts(ctx, s.Client, all, api.DirectoryStatus) {
+		if a.Err == nil {
+			o.copies[nameOf(a.Directory)] = localCopy{a.Directory, a.Reply, admin.DataAge(a.Reply, time.Now())}
+		}
+	}
+	return o, err
+}
+
+func nameOf(d api.Directory) events.DirectoryName {
+	return events.DirectoryName{Pool: d.Pool, Path: d.Path}
+}
+
+func (liveStorage) read(ctx context.Context, at location) (record.Record, error) {
+	r, err := at.site.Read(ctx, at.name)
+	r.Firmware = record.Firmware{} // which can be large, and a survey holds all records
+	return r, err
+}
+
+func (liveStorage) users(ctx context.Context, at location, r record.Record) ([]string, error) {
+	return at.site.Users(ctx, at.name, r)
+}
+
+func (s liveStorage) clear(ctx context.Context, name events.DirectoryName, r record.Record) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	for _, disk := range r.Disks {
+		if disk.Image != "" {
+			err = cmp.Or(err, api.ClientClearImage.Do(ctx, s.Client.HostOf(name), api.ImageRequest{Image: disk.Image}))
+		}
+	}
+	return err
+}

@@ -1,0 +1,140 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"tidemark/internal/admin"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/guest"
+	"tidemark/internal/recovery/failover"
+)
+
+const (
+	// forcedStopTimeout limits the stop of one guest by force, at a host that still answers pings.
+	forcedStopTimeout = 2 * time.Minute
+	// stopsMax bounds the guests that shut down at once.
+	stopsMax = 32
+)
+
+// toStop returns the domains that a guest has to leave. One that is off still has a permit to give up.
+func (m *Move) toStop(g *member) []instance {
+	if !g.isGuest() || outcomeOf(m.intended.Report, g).Result == failover.Refused {
+		return nil
+	}
+	staysHere := g.arrived || m.Force && !m.goesBack()
+	return slices.DeleteFunc(slices.Clone(g.instances), func(i instance) bool { return i.host.here && (staysHere || !i.Active) })
+}
+
+func (m *Move) mustStop(g *member) bool {
+	return slices.ContainsFunc(m.toStop(g), func(i instance) bool { return i.Active })
+}
+
+// stopAll stops the last group first. A forced move cuts the power of all at once, and returns those that may still run.
+func (m *Move) stopAll(ctx context.Context) (possiblyRunning []string) {
+	guests := m.names(func(g *member) bool { return len(m.toStop(g)) > 0 })
+	groups := m.Plan.Order(guests)
+	if m.Force {
+		groups = []Group{{Guests: guests}}
+	}
+	for _, group := range slices.Backward(groups) {
+		if ctx.Err() == nil {
+			each(lists.Map(group.Guests, m.member), stopsMax, func(g *member) { m.stop(ctx, g) })
+		}
+	}
+	silent := slices.ContainsFunc(m.hosts, func(h *host) bool { return !h.here && h.err != nil })
+	for _, g := range m.members {
+		unseen := g.isGuest() && !m.mustStop(g) && (silent || !g.seenAway())
+		switch failed := m.stops[g] != nil; {
+		case m.Force && (failed || unseen):
+			possiblyRunning = append(possiblyRunning, g.name.String())
+			m.leave(g, "POSSIBLY RUNNING at the other site too: make sure that they are off there", "")
+		case failed:
+			m.directories.Leave(g.name, "its guest has not stopped")
+		}
+	}
+	return possiblyRunning
+}
+
+func (m *Move) stop(ctx context.Context, g *member) {
+	if m.Force {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, forcedStopTimeout)
+		defer cancel()
+	}
+	err := m.Log.Do("stop", g.name.String(), func() (err error) {
+		for _, i := range m.toStop(g) {
+			err = errors.Join(err, m.stopAt(ctx, g, i))
+		}
+		return err
+	})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.stops[g] = err
+}
+
+func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
+	name, err := admin.ParseDirectory(i.Directory)
+	if err != nil {
+		return err
+	}
+	// A domain that an earlier move has left has nothing to store.
+	at, o := location{g.source.site, name}, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || !i.Active && g.hasRunHere()}
+	if err = i.host.stop(ctx, at, o); !errors.Is(err, guest.ErrStillRunning) || !m.Plan.PowerOff {
+		return err
+	}
+	m.leave(g, "powered off, because a shutdown took longer than "+m.Plan.StopTimeout.String(), "")
+	return i.host.stop(ctx, at, guest.StopOptions{Destroy: true})
+}
+
+// closeDisks tells gateways that a guest whose power was cut will not reconnect. A qemu without its site has to be
+// killed, and its gateway would then keep the disks open for minutes, also at this site.
+func (m *Move) closeDisks(ctx context.Context, g *member) {
+	if err, told := m.stops[g]; m.Force && told && err == nil && m.mustStop(g) && !g.hasRunHere() {
+		// The start finds out whether a failure matters.
+		_ = m.Log.Do("close the disks", g.name.String(), func() error { return m.storage.clear(ctx, g.name, g.record) })
+	}
+}
+
+// returnAll starts the guests that have been stopped in vain where they ran, in the plan's order.
+func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report) (results []Result) {
+	for _, group := range m.Plan.Order(guests) {
+		for _, name := range group.Guests {
+			g := m.member(name)
+			result := Result{Guest: name, Group: group.Name, State: Stayed, Detail: cmp.Or(outcomeOf(r, g).Reason, "its directory has not moved")}
+			if err := m.stops[g]; err != nil {
+				result.Detail = err.Error()
+			}
+			if active := g.active(); len(active) == 0 {
+				result.State = Down
+			} else if err := m.restart(ctx, g, active[0].host); err != nil {
+				result.State, result.Detail = Down, result.Detail+"; not started again: "+err.Error()
+			} else {
+				result.Domain, result.Hypervisor = active[0].Domain, active[0].host.uri
+			}
+			if result.State == Down {
+				m.leave(g, "DOWN: repeat this command, or run it at the other site to start them there", "")
+			}
+			results = append(results, result)
+		}
+	}
+	return results
+}
+
+func (m *Move) restart(ctx context.Context, g *member, h *host) error {
+	stopErr, told := m.stops[g]
+	at, reached := m.primaryOf(g)
+	switch {
+	case !told, errors.Is(stopErr, guest.ErrStillRunning):
+		return nil
+	case !reached:
+		return errors.New("no context reaches its primary")
+	}
+	return m.Log.Do("start again where it ran", g.name.String(), func() error {
+		_, _, err := h.start(ctx, at)
+		return err
+	})
+}

@@ -1,0 +1,237 @@
+package plan
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+)
+
+// forcedLookTimeout is how long a forced move waits for a hypervisor of another site.
+const forcedLookTimeout = 5 * time.Second
+
+// ErrNoDefinition is the flaw of a directory that has images, but no guest.
+var ErrNoDefinition = errors.New("no stored definition: run `guest protect`, or list a directory without a guest under volumes in the plan")
+
+// host is a hypervisor of a plan.
+type host struct {
+	driver
+	uri  string // without a password
+	here bool   // it belongs to the site that takes over
+	has  inventory
+	err  error // of the last look
+}
+
+// instance is a guest's domain at one host.
+type instance struct {
+	guest.Presence
+	host *host
+}
+
+// trial is the result of [inspector.try].
+type trial struct {
+	warnings []string
+	err      error
+}
+
+// member is what a survey has seen of one directory and its guest.
+type member struct {
+	name events.DirectoryName
+	copy localCopy // zero if this site has none
+	// source is the primary if the move reaches that, and otherwise the same as here.
+	here, source location
+	atPrimary    bool
+	arrived      bool // it was primary here before the move
+
+	record record.Record
+	needs  *definition.Definition // nil after an error
+	err    error                  // of reading those; fault.NotFound if the directory has no guest
+
+	instances []instance
+	users     []string // of its disks, if no instance is active
+	trials    map[*host]trial
+	moment    moment
+	momentErr error
+}
+
+func (g *member) active() []instance {
+	return slices.DeleteFunc(slices.Clone(g.instances), func(i instance) bool { return !i.Active })
+}
+
+func (g *member) activeHere() (instance, bool) {
+	return lists.Find(g.active(), func(i instance) bool { return i.host.here })
+}
+
+func (g *member) isGuest() bool { return fault.CodeOf(g.err) != fault.NotFound || len(g.active()) > 0 }
+
+// hasRunHere relies on a start storing the record with the id of this site's copy. A restore can bring back such a
+// record too, but then the directory has been put back.
+func (g *member) hasRunHere() bool {
+	_, runs := g.activeHere()
+	return g.arrived && !g.moment.restoring() && (runs || g.record.DirectoryID == g.copy.ID)
+}
+
+// survey is what a command has seen. Looking changes nothing.
+type survey struct {
+	Config
+	outline
+	storage   storage
+	newDriver func(uri string, settings Site) driver
+
+	hosts   []*host
+	members []*member // by name
+}
+
+func newSurvey(cfg Config) *survey {
+	return &survey{Config: cfg, storage: liveStorage{cfg.Here}, newDriver: newLibvirtDriver}
+}
+
+// Close closes the connections to the hypervisors.
+func (s *survey) Close() { each(s.hosts, len(s.hosts), (*host).close) }
+
+// each calls f for all items, and for at most limit at once.
+func each[T any](items []T, limit int, f func(T)) {
+	var group errgroup.Group
+	group.SetLimit(limit)
+	for _, item := range items {
+		group.Go(func() error { f(item); return nil })
+	}
+	_ = group.Wait() // there are no errors
+}
+
+// lookAround looks at this site and its hypervisors, and for a move at those of the other sites too.
+func (s *survey) lookAround(ctx context.Context) (err error) {
+	if s.outline, err = s.storage.outline(ctx, s.Scope); err != nil {
+		return err
+	}
+	if s.hosts == nil {
+		s.listHosts()
+	}
+	each(s.hosts, len(s.hosts), func(h *host) {
+		ctx := ctx
+		if s.Force && !h.here {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeoutCause(ctx, forcedLookTimeout, fmt.Errorf("%s does not answer", h.uri))
+			defer cancel()
+		}
+		h.has, h.err = h.look(ctx)
+	})
+	return ctx.Err()
+}
+
+func (s *survey) listHosts() {
+	add := func(settings Site, here bool) {
+		for _, uri := range settings.Hypervisors {
+			known := slices.ContainsFunc(s.hosts, func(h *host) bool { return h.uri == redact.URL(uri) })
+			if !known && (here || !isThisMachine(uri)) {
+				s.hosts = append(s.hosts, &host{driver: s.newDriver(uri, settings), uri: redact.URL(uri), here: here})
+			}
+		}
+	}
+	add(s.Plan.At(s.site), true)
+	if s.moves() {
+		for _, site := range slices.Sorted(maps.Keys(s.Plan.Sites)) {
+			add(s.Plan.Sites[site], false)
+		}
+	}
+}
+
+// isThisMachine reports whether a URI means whichever machine runs the command, so that it cannot lead to another site.
+func isThisMachine(uri string) bool {
+	u, err := hypervisor.ParseURI(uri)
+	return err == nil && u.Host == "" && !u.Query().Has("socket")
+}
+
+// activeDirectories returns the directories whose guests run, by their names at this site.
+func (s *survey) activeDirectories() (names []events.DirectoryName) {
+	for _, h := range s.hosts {
+		for _, p := range h.has.guests {
+			name, err := admin.ParseDirectory(p.Directory)
+			name.Pool = s.Scope.Pool
+			if err == nil && p.Active && s.isCalled(name, p.Directory) {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+func (s *survey) newMember(name events.DirectoryName) *member {
+	here := location{s.Here, name}
+	g := &member{name: name, copy: s.copies[name], here: here, source: here, arrived: s.copies[name].primary(), trials: map[*host]trial{}}
+	for _, h := range s.hosts {
+		for _, p := range h.has.guests {
+			if s.isCalled(name, p.Directory) {
+				g.instances = append(g.instances, instance{p, h})
+			}
+		}
+	}
+	return g
+}
+
+func (s *survey) lookAt(ctx context.Context, members []*member) error {
+	slices.SortFunc(members, func(a, b *member) int { return strings.Compare(a.name.Path, b.name.Path) })
+	s.members = members
+	each(members, startsMax, func(g *member) {
+		g.err = s.read(ctx, g)
+		if s.goesBack() && g.isGuest() && g.copy.ID != "" {
+			g.moment, g.momentErr = s.storage.find(ctx, g.copy.Directory, s.At)
+		}
+		for _, h := range s.hosts {
+			if g.err == nil && h.here && h.err == nil {
+				warnings, err := h.try(ctx, g)
+				g.trials[h] = trial{warnings, err}
+			}
+		}
+	})
+	return ctx.Err()
+}
+
+func (s *survey) read(ctx context.Context, g *member) (err error) {
+	switch g.record, err = s.storage.read(ctx, g.source); {
+	case fault.CodeOf(err) == fault.NotFound:
+		return fault.New(fault.NotFound, "%w", ErrNoDefinition)
+	case err != nil:
+		return err
+	case g.record.Phase == record.Released:
+		return fault.New(fault.NotFound, "its guest was released")
+	case !s.isCalled(g.name, g.record.Directory):
+		return fault.New(fault.NotFound, "a clone that has never been started")
+	}
+	if g.atPrimary && len(g.active()) == 0 {
+		if g.users, err = s.storage.users(ctx, g.source, g.record); err != nil {
+			return err
+		}
+	}
+	g.needs, err = definition.Parse(g.record.Definition)
+	return err
+}
+
+func (s *survey) member(name string) *member {
+	g, _ := lists.Find(s.members, func(g *member) bool { return g.name.String() == name })
+	return g
+}
+
+func (s *survey) names(match func(*member) bool) (names []string) {
+	for _, g := range s.members {
+		if match(g) {
+			names = append(names, g.name.String())
+		}
+	}
+	return names
+}

@@ -1,0 +1,234 @@
+package plan
+
+import (
+	"context"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
+)
+
+const worldPlan = `scope = "vms"
+sites.east.hypervisors = "qemu:///?socket=/east"
+sites.west.hypervisors = ["qemu:///?socket=/west1", "qemu:///?socket=/west2"]
+groups = [{guests = "db"}, {guests = "app"}]
+`
+
+// world fakes two sites and their hypervisors, as west sees them. At first db, app and web run at east, and the
+// directory iso has no guest.
+type world struct {
+	t      *testing.T
+	plan   *Plan
+	memory uint64           // of each host; a guest needs 1 KiB
+	errors map[string]error // by call
+	// after is called after each effect.
+	after     func(effect string)
+	noContext bool
+
+	mu      sync.Mutex
+	dirs    map[string]*fakeDirectory
+	effects []string
+}
+
+type fakeDirectory struct {
+	record      *record.Record
+	moved, left bool
+	age         time.Duration
+	domains     map[string]bool // whether it runs, by host
+	restored    api.Job
+}
+
+func newWorld(t *testing.T, morePlan string) *world {
+	t.Helper()
+	w := &world{
+		t: t, plan: planOf(t, worldPlan+morePlan), memory: 2 << 10, errors: map[string]error{}, after: func(string) {},
+		dirs: map[string]*fakeDirectory{"iso": {}},
+	}
+	for _, name := range []string{"db", "app", "web"} {
+		w.dirs[name] = &fakeDirectory{domains: map[string]bool{"east": true}, record: &record.Record{
+			Directory: "vms/" + name, DirectoryID: "east", Phase: record.Protected, Permit: record.Permit{Token: "T"},
+			Definition: "<domain><memory>1</memory><os><type>hvm</type></os></domain>",
+		}}
+	}
+	return w
+}
+
+func (w *world) attach(s *survey) *survey {
+	s.Plan, s.Scope, s.Log, s.storage = w.plan, w.plan.Scope, new(Log), w
+	s.newDriver = func(uri string, _ Site) driver { return fakeHost{w, path.Base(uri)} }
+	return s
+}
+
+// move does what the command does.
+func (w *world) move(ctx context.Context, cfg Config) (Report, error) {
+	cfg.Action, w.effects = Failover, nil
+	m := NewMove(cfg, w)
+	defer w.attach(m.survey).Close()
+	intended, _, err := m.Check(ctx)
+	if err != nil || len(w.effects) > 0 {
+		w.t.Fatalf("the check has done %q: %v", w.effects, err)
+	}
+	if intended.Refused() {
+		return Report{}, intended.Err
+	}
+	return m.Run(ctx)
+}
+
+func (w *world) do(ctx context.Context, effect string, change func()) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if w.errors[effect] == nil {
+		change()
+		w.effects = append(w.effects, effect)
+		w.after(effect)
+	}
+	return w.errors[effect]
+}
+
+func (w *world) did(verbs ...string) string {
+	return strings.Join(slices.DeleteFunc(slices.Clone(w.effects), func(e string) bool { return !slices.Contains(verbs, strings.Fields(e)[0]) }), ", ")
+}
+
+func (w *world) dir(name events.DirectoryName) *fakeDirectory { return w.dirs[name.Path[1:]] }
+
+func (w *world) report(moved, unmoved failover.Result) (r failover.Report) {
+	for _, name := range slices.Sorted(maps.Keys(w.dirs)) {
+		r.Directories = append(r.Directories, failover.Outcome{Directory: "vms/" + name, Result: map[bool]failover.Result{true: moved, false: unmoved}[w.dirs[name].moved]})
+	}
+	return r
+}
+
+func (*world) WillStop([]events.DirectoryName) {}
+
+func (w *world) Check(context.Context) (failover.Plan, error) {
+	for _, d := range w.dirs {
+		d.left = false
+	}
+	return failover.Plan{Report: w.report(failover.AlreadyPrimary, failover.Planned), Err: w.errors["check"]}, nil
+}
+
+func (w *world) CatchUp(ctx context.Context) (failover.Report, error) {
+	return w.report(failover.AlreadyPrimary, failover.NotMoved), w.do(ctx, "catch up", func() {})
+}
+
+func (w *world) Leave(name events.DirectoryName, _ string) { w.dir(name).left = true }
+
+func (w *world) Run(ctx context.Context) (_ failover.Report, err error) {
+	for _, name := range slices.Sorted(maps.Keys(w.dirs)) {
+		if d := w.dirs[name]; err == nil && !d.left && !d.moved {
+			err = w.do(ctx, "move "+name, func() { d.moved = true })
+		}
+	}
+	return w.report(failover.Promoted, failover.NotMoved), err
+}
+
+func (w *world) Primary(name events.DirectoryName) (*admin.Client, events.DirectoryName) {
+	if w.noContext && !w.dir(name).moved {
+		return nil, name
+	}
+	return new(admin.Client), name
+}
+
+func (w *world) outline(context.Context, admin.Scope) (outline, error) {
+	o := outline{site: "west", peers: []api.Peer{{Site: "east"}}, copies: map[events.DirectoryName]localCopy{}}
+	for name, d := range w.dirs {
+		c := localCopy{api.Directory{ID: "west", Pool: "vms", Path: "/" + name}, api.Status{Role: events.Slave}, d.age}
+		o.copies[nameOf(c.Directory)] = c
+	}
+	return o, nil
+}
+
+func (w *world) read(_ context.Context, at location) (record.Record, error) {
+	if r := w.dir(at.name).record; r != nil {
+		return *r, nil
+	}
+	return record.Record{}, fault.New(fault.NotFound, "no record")
+}
+
+func (w *world) users(_ context.Context, at location, _ record.Record) (hosts []string, _ error) {
+	for host, runs := range w.dir(at.name).domains {
+		if runs {
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts, nil
+}
+
+func (w *world) clear(ctx context.Context, name events.DirectoryName, _ record.Record) error {
+	return w.do(ctx, "clear "+name.Path[1:], func() {})
+}
+
+func (w *world) find(_ context.Context, d api.Directory, at api.PointInTime) (moment, error) {
+	return moment{api.ResolvedPoint{Position: at.Position}, w.dir(nameOf(d)).restored}, w.errors["find"]
+}
+
+func (w *world) restore(ctx context.Context, of api.Directory, at api.PointInTime, _ bool) (string, error) {
+	return "mark", w.do(ctx, "restore "+of.Path[1:], func() {
+		d := w.dir(nameOf(of))
+		if d.record.DirectoryID == "west" && d.restored.ID != "" {
+			w.t.Errorf("%s is restored after it has run", of.Path)
+		}
+		d.restored = api.Job{ID: "1", Moment: at.Position, Ending: events.JobCompleted}
+	})
+}
+
+type fakeHost struct {
+	*world
+	name string
+}
+
+func (h fakeHost) look(context.Context) (inventory, error) {
+	if err := h.errors["look "+h.name]; err != nil {
+		return inventory{}, err
+	}
+	has := inventory{free: h.memory}
+	for name, d := range h.dirs {
+		if runs, defined := d.domains[h.name]; defined {
+			has.guests = append(has.guests, guest.Presence{Label: guest.Label{Directory: "vms/" + name}, Domain: name, Active: runs})
+		}
+	}
+	return has, nil
+}
+
+func (h fakeHost) call(verb string, at location) string {
+	return verb + " " + at.name.Path[1:] + "@" + h.name
+}
+
+func (h fakeHost) try(_ context.Context, g *member) ([]string, error) {
+	return nil, h.errors[h.call("start", g.here)]
+}
+
+func (h fakeHost) sync(ctx context.Context, at location, _ string) error {
+	return h.do(ctx, h.call("sync", at), func() {})
+}
+
+func (h fakeHost) stop(ctx context.Context, at location, o guest.StopOptions) error {
+	verb := map[bool]string{false: "stop", true: "destroy"}[o.Destroy || o.Abandon]
+	return h.do(ctx, h.call(verb, at), func() { h.dir(at.name).domains[h.name] = false })
+}
+
+func (h fakeHost) start(ctx context.Context, at location) (Machine, []string, error) {
+	return Machine{Probe: fakeProbe{}}, nil, h.do(ctx, h.call("start", at), func() {
+		d := h.dir(at.name)
+		d.domains[h.name], d.record.DirectoryID = true, events.DirectoryID(h.name[:4])
+		if hosts, _ := h.users(ctx, at, *d.record); len(hosts) > 1 || h.name != "east" && !d.moved {
+			h.t.Errorf("%s runs at %q, and its directory has moved: %t", at.name, hosts, d.moved)
+		}
+	})
+}
+
+func (fakeHost) close() {}

@@ -1,0 +1,208 @@
+package diskfile
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"syscall"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
+	"tidemark/internal/status/hints"
+)
+
+// layersMax bounds a chain of backing files.
+const layersMax = 1000
+
+// layer is the source of a conversion, or one of its backing files.
+type layer struct {
+	source *Source
+	format Format // empty for a backing file whose format qemu-img has yet to find
+	ids    contentIDs
+}
+
+// protocolName matches a name that qemu takes for an address or for options, such as nbd://host.
+var protocolName = regexp.MustCompile(`^[^/]*:`)
+
+// readChain finds the size of the disk and its backing files, and refuses a file that lacks some of its bytes.
+func (c *Conversion) readChain(ctx context.Context, l layer) error {
+	visible := uint64(math.MaxUint64) // how much of a layer can show through those above it
+	for l.source != nil {
+		if len(c.layers) == layersMax || slices.ContainsFunc(c.layers, func(above layer) bool { return above.source.isSameFile(l.source) }) {
+			return fault.New(fault.Usage, "the backing files of %s form a loop, or are more than %d", c.layers[0].source, layersMax)
+		}
+		d, err := c.describe(ctx, l)
+		l.format = cmp.Or(l.format, d.Format, l.source.head.format())
+		if why := l.source.head.unreadable(l.format); why != "" {
+			return fault.New(fault.Usage, "%s %s", l.source, why)
+		}
+		incomplete := c.checkLength(ctx, l, d, visible) // also if qemu-img has failed, which often names neither extent nor cause
+		if err != nil {
+			return l.explain(ctx, fault.Usage, cmp.Or(incomplete, err))
+		}
+		if incomplete != nil {
+			return incomplete
+		}
+		l.ids = d.Specific.Data.contentIDs
+		c.layers, c.size, visible = append(c.layers, l), cmp.Or(c.size, d.Size), min(visible, d.Size)
+		if d.Backing == "" {
+			break
+		}
+		if !protocolName.MatchString(d.Backing) {
+			d.Backing = l.source.pathOf(d.Backing)
+		}
+		backing, err := c.openOther(ctx, l.source, "backing file", d.Backing)
+		if err != nil {
+			return err
+		}
+		l = layer{source: backing, format: d.BackingFormat}
+		if l.format == "file" || l.format == "host_device" { // qemu's drivers for the bare bytes
+			l.format = Raw
+		}
+	}
+	return nil
+}
+
+// pathOf returns the path of a backing file or an extent that the source names.
+func (s *Source) pathOf(name string) string {
+	if filepath.IsAbs(name) {
+		return name
+	}
+	folder, _ := filepath.Split(s.path)
+	return folder + name // not cleaned, because ".." may follow a link
+}
+
+// openOther opens a file that another one names, until the conversion's source is closed. It returns nil for a name
+// that is not a file's.
+func (c *Conversion) openOther(ctx context.Context, by *Source, role, path string) (*Source, error) {
+	s := &Source{name: fmt.Sprintf("the %s %.500q", role, path), path: plainPath(path)}
+	if !c.allowOthers {
+		return nil, by.otherFileError(s.name)
+	}
+	if protocolName.MatchString(path) {
+		c.warn("the %s of %s is not named by a path, so the import cannot check that it is complete", role, by) // the name may hold a password
+		return nil, nil
+	}
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0) // a named pipe would wait for a writer
+	if err == nil {
+		c.source.opened = append(c.source.opened, f)
+		err = s.useFile(f)
+	}
+	if err == nil && s.file == nil {
+		err = errors.New("it is neither a file nor a block device")
+	}
+	if err == nil && s.size > 0 {
+		err = s.readHead(ctx)
+	}
+	if err != nil {
+		return nil, fault.New(fault.Usage, "%s names %s: %w", by, s, fileio.WithoutPath(err))
+	}
+	c.others = append(c.others, s)
+	return s, nil
+}
+
+// checkLength refuses a layer whose files end before something that it points to. d is empty if qemu-img cannot open it.
+func (c *Conversion) checkLength(ctx context.Context, l layer, d description, visible uint64) error {
+	check := newLengthCheck(ctx, l.source)
+	switch l.format {
+	case Raw:
+		return c.checkRawBacking(l.source, visible)
+	case QCOW2:
+		end := check.qcow2()
+		if !l.source.head.hasQCOW2Feature(qcow2DataFile) {
+			check.need("data", 0, end)
+		} else if name := d.Specific.Data.DataFile; check.err == nil && name != "" { // qemu looks in the working directory
+			return c.checkPart(ctx, l.source, "data file", extent{file: name, flat: true, size: end})
+		}
+	case VMDK:
+		if l.source.head.isOwnExtent() {
+			check.extent(extent{})
+		} else if descriptor := check.descriptor(); check.err == nil {
+			return c.checkExtents(ctx, l.source, descriptor, d)
+		}
+	case VHDX:
+		check.vhdx()
+	case VDI:
+		check.vdi()
+	case VPC:
+		check.vpc()
+	case QED:
+		check.qed()
+	default:
+		c.warn("%s has the format %.40q, so the import cannot check that it is complete", l.source, l.format)
+	}
+	return check.err
+}
+
+func (c *Conversion) checkPart(ctx context.Context, of *Source, role string, e extent) error {
+	s, err := c.openOther(ctx, of, role, e.file)
+	if s == nil {
+		return err
+	}
+	check := newLengthCheck(ctx, s)
+	check.extent(e)
+	return check.err
+}
+
+func (c *Conversion) checkExtents(ctx context.Context, s *Source, descriptor string, d description) error {
+	extents, err := parseExtents(descriptor)
+	if err != nil {
+		return fault.New(fault.Usage, "%s: %w", s, err)
+	}
+	found := d.Specific.Data.Extents
+	if len(found) > 0 && len(found) != len(extents) {
+		return fault.New(fault.Usage, "%s lists %d extents, but qemu-img would read %d: remove any empty line before an extent", s, len(extents), len(found))
+	}
+	for i, e := range extents {
+		e.file = s.pathOf(e.file)
+		if err := c.checkPart(ctx, s, "extent", e); err != nil {
+			return err
+		}
+		if len(found) > 0 && (found[i].Size < e.size || found[i].Size > e.size && i < len(found)-1) { // a longer last one moves nothing
+			return fault.New(fault.Corrupt, "the extent %q is for %d bytes, but %s lists it with %d: it may belong to another disk", e.file, found[i].Size, s, e.size)
+		}
+	}
+	if mayLackExtents(descriptor) {
+		c.warn("%s has no disk database after its extents: if it was cut short, the image lacks the end of the disk", s)
+	}
+	return nil
+}
+
+// checkRawBacking validates a raw backing file. No header records its length, and a disk may have grown beyond it.
+func (c *Conversion) checkRawBacking(s *Source, visible uint64) error {
+	if s.size >= visible {
+		return nil
+	}
+	if sign := signOfCut(s.size, s.head.partitionedBytes(), visible); sign != "" {
+		return fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes of the disk's %d, and %s; copy it again, or if it is whole, add the zeroes with `%s`",
+			s, s.size, visible, sign, hints.Words("truncate", "-s", fmt.Sprint(">", visible), s.path))
+	}
+	c.warn("%s has %d bytes of the disk's %d, and the rest counts as zeroes: that is right if the disk was enlarged, and wrong if the file was cut short", s, s.size, visible)
+	return nil
+}
+
+// signOfCut says what shows that a raw backing file, which is shorter than its disk, has lost its end, or returns "".
+func signOfCut(length, partitioned, disk uint64) string {
+	switch {
+	case length == 0:
+		return "so is empty"
+	case length < partitioned && partitioned <= disk:
+		return fmt.Sprintf("its partition table describes %d", partitioned)
+	case length%sectorBytes != 0 && disk-length >= sectorBytes: // qemu itself rounds a length up to a sector
+		return "ends within a sector"
+	}
+	return ""
+}
+
+func (c *Conversion) warn(format string, args ...any) {
+	c.warnings = append(c.warnings, fmt.Sprintf(format, args...))
+}
+
+// Warnings returns what the user should know about files that may be whole, but cannot be proven so.
+func (c *Conversion) Warnings() []string { return c.warnings }

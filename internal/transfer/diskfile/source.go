@@ -1,0 +1,270 @@
+package diskfile
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+	"golang.org/x/term"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/fileio"
+	"tidemark/internal/status/hints"
+)
+
+// stdinPath is how qemu-img finds a source without its name.
+const stdinPath = "/dev/stdin"
+
+// Source is a disk to read.
+type Source struct {
+	name   string // for messages
+	path   string // for other programs
+	head   header
+	tail   header      // the last sector that was read from stream
+	stream io.Reader   // all of the content; nil if there is a file
+	file   *os.File    // nil unless it can be read at any offset
+	stat   unix.Stat_t // of file, as it was opened
+	size   uint64      // of file
+	opened []*os.File
+}
+
+// Open opens a file, a block device or a pipe, and reads its header. The name "-" means stdin. The caller must close
+// the source.
+func Open(ctx context.Context, name string, stdin io.Reader) (*Source, error) {
+	s := &Source{name: "standard input", path: stdinPath, stream: stdin}
+	if name != "-" {
+		f, err := interruptible(ctx, func() (*os.File, error) { return os.Open(name) }) // a named pipe waits for its writer
+		if err != nil {
+			return nil, fault.New(fault.Usage, "%w", err)
+		}
+		s = &Source{name: name, path: plainPath(name), stream: f, opened: []*os.File{f}}
+	}
+	if err := s.readHead(ctx); err != nil {
+		s.Close()
+		return nil, fault.New(fault.Usage, "%s: %w", s.name, fileio.WithoutPath(err))
+	}
+	return s, nil
+}
+
+// plainPath returns a path that looks like neither an option nor one of qemu's protocols.
+func plainPath(name string) string {
+	if filepath.IsAbs(name) || strings.HasPrefix(name, "./") {
+		return name
+	}
+	return "./" + name
+}
+
+func (s *Source) readHead(ctx context.Context) error {
+	if f, ok := s.stream.(*os.File); ok {
+		if err := s.useFile(f); err != nil {
+			return err
+		}
+	}
+	from := s.stream
+	if s.file != nil {
+		from = io.NewSectionReader(s.file, 0, headBytes)
+	}
+	head, err := interruptible(ctx, func() ([]byte, error) { return io.ReadAll(io.LimitReader(from, headBytes)) })
+	if err == nil && len(head) == 0 {
+		return errors.New("it is empty")
+	}
+	if s.head = head; s.file == nil {
+		s.stream = io.MultiReader(bytes.NewReader(head), s.stream)
+	}
+	return err
+}
+
+// useFile makes f the source's file, unless it has to be read as a stream.
+func (s *Source) useFile(f *os.File) error {
+	info, err := f.Stat()
+	switch {
+	case err != nil:
+		return err
+	case !info.Mode().IsRegular() && !isBlockDevice(info):
+		if isTerminal(f) {
+			return errors.New("it is a terminal: name a file, or use a pipe")
+		}
+		return nil
+	}
+	if at, err := f.Seek(0, io.SeekCurrent); err != nil || at > 0 { // another program has read the start of stdin
+		return err
+	}
+	size, err := f.Seek(0, io.SeekEnd) // Stat has no size for a device
+	s.stream, s.file, s.size = nil, f, uint64(size)
+	return errors.Join(err, unix.Fstat(int(f.Fd()), &s.stat))
+}
+
+func (s *Source) isSameFile(other *Source) bool {
+	return s.stat.Dev == other.stat.Dev && s.stat.Ino == other.stat.Ino
+}
+
+func isBlockDevice(info fs.FileInfo) bool { return info.Mode().Type() == fs.ModeDevice }
+
+func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
+
+// Close closes the files that the source has opened.
+func (s *Source) Close() {
+	for _, f := range s.opened {
+		_ = f.Close() // only read, or temporary
+	}
+}
+
+// Size returns the length in bytes, or zero for a pipe.
+func (s *Source) Size() uint64 { return s.size }
+
+// String returns the source's name for messages.
+func (s *Source) String() string { return s.name }
+
+// shownFormat returns the format that the header shows. A vpc file of fixed size has only a footer.
+func (s *Source) shownFormat() Format {
+	f, footer := s.head.format(), s.tail
+	if s.size > sectorBytes {
+		footer = make(header, sectorBytes)
+		_, _ = s.file.ReadAt(footer, int64(s.size-sectorBytes)) // the copy reports the error
+	}
+	if f == Raw && footer.has(0, vpcMagic) {
+		return VPC
+	}
+	return f
+}
+
+// CheckRaw refuses a source that does not look like a raw disk. image is the name under which it is to be imported.
+// A pipe shows its footer only after [Source.Copy].
+func (s *Source) CheckRaw(image string) error {
+	const verbatim = "--format raw imports its bytes as they are"
+	if err := s.checkUnpacked(image); err != nil {
+		return fmt.Errorf("%w; %s", err, verbatim)
+	}
+	if f := s.shownFormat(); f != Raw {
+		return fault.New(fault.Usage, "%s looks like a %s file: add --format %[2]s to import the disk in it; %s", s, f, verbatim)
+	}
+	return nil
+}
+
+// checkUnpacked refuses a compressed file or an archive.
+func (s *Source) checkUnpacked(image string, flags ...string) error {
+	p, packed := s.head.packing()
+	switch {
+	case !packed:
+		return nil
+	case p.decompress == "":
+		return fault.New(fault.Usage, "%s is a %s archive: extract the disk from it first", s, p.name)
+	case s.path == stdinPath:
+		return fault.New(fault.Usage, "%s is compressed with %s: pass it through `%s` first", s, p.name, p.decompress)
+	}
+	command := strings.Join(append([]string{hints.Command("image", "import", "-", image)}, flags...), " ")
+	return fault.New(fault.Usage, "%s is compressed with %s: pipe `%s %s` into `%s`", s, p.name, p.decompress, hints.Words(s.path), command)
+}
+
+// Copy passes the source's bytes to write, in ascending order and without holes or blocks of zeroes, and returns the
+// source's length. write must not use p after it has returned. advanced is told how far the source is read.
+func (s *Source) Copy(ctx context.Context, write func(p []byte, off uint64) error, advanced func(uint64)) (uint64, error) {
+	buffer := make([]byte, chunkBytes)
+	for at := uint64(0); ; advanced(at) {
+		off, p, err := s.next(ctx, at, buffer)
+		if err != nil {
+			return 0, fmt.Errorf("read %s: %w", s, fileio.WithoutPath(err))
+		}
+		if len(p) == 0 {
+			return off, s.checkUnchanged()
+		}
+		for off, data := range dataRuns(p, off) {
+			if err := write(data, off); err != nil {
+				return 0, err
+			}
+		}
+		at = off + uint64(len(p))
+	}
+}
+
+// next reads the first bytes from at on that are not in a hole. At the end it returns the length, and no bytes.
+func (s *Source) next(ctx context.Context, at uint64, buffer []byte) (off uint64, p []byte, err error) {
+	if s.file == nil {
+		n, err := interruptible(ctx, func() (int, error) { return io.ReadFull(s.stream, buffer) })
+		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+			err = nil
+		}
+		s.tail = append(s.tail, buffer[max(0, n-sectorBytes):n]...)
+		s.tail = s.tail[max(0, len(s.tail)-sectorBytes):]
+		return at, buffer[:n], err
+	}
+	if err := ctx.Err(); err != nil {
+		return 0, nil, err
+	}
+	off, end := s.dataFrom(at)
+	p = buffer[:min(end-off, uint64(len(buffer)))]
+	if _, err = s.file.ReadAt(p, int64(off)); errors.Is(err, io.EOF) {
+		err = errors.New("it has become shorter")
+	}
+	return off, p, err
+}
+
+// dataFrom returns the first range from at on that is not a hole. A device, and some file systems, report no holes.
+func (s *Source) dataFrom(at uint64) (start, end uint64) {
+	data, err := s.file.Seek(int64(at), unix.SEEK_DATA)
+	switch {
+	case errors.Is(err, unix.ENXIO):
+		return s.size, s.size
+	case err != nil || uint64(data) < at:
+		return at, s.size
+	}
+	start = min(uint64(data), s.size)
+	if hole, err := s.file.Seek(data, unix.SEEK_HOLE); err == nil && hole > data {
+		return start, min(uint64(hole), s.size)
+	}
+	return start, s.size
+}
+
+// checkUnchanged refuses a regular file that was written to since it was opened. Its copy would mix several states.
+func (s *Source) checkUnchanged() error {
+	if s.file == nil || s.stat.Mode&unix.S_IFMT != unix.S_IFREG {
+		return nil
+	}
+	var now unix.Stat_t
+	err := unix.Fstat(int(s.file.Fd()), &now)
+	if err == nil && (now.Size != s.stat.Size || now.Ctim != s.stat.Ctim) { // a writer can set the modification time back
+		return fault.New(fault.Busy, "%s has changed while it was read: stop the guest or the download that writes to it", s)
+	}
+	return err
+}
+
+// checkUnwritten is [Source.checkUnchanged] for a file that other disks may share. It allows a new owner, label or link,
+// which a backing file gets when libvirt starts another guest.
+func (s *Source) checkUnwritten() error {
+	var now unix.Stat_t
+	if unix.Fstat(int(s.file.Fd()), &now) == nil && now.Size == s.stat.Size && now.Mtim == s.stat.Mtim {
+		return nil
+	}
+	return s.checkUnchanged()
+}
+
+// store copies a stream into a temporary file, which it reads from then on. The file has no name, so it cannot remain.
+func (s *Source) store(ctx context.Context, advanced func(uint64)) error {
+	f, err := os.CreateTemp("", "tidemark-disk-*")
+	if err != nil {
+		return err
+	}
+	s.opened = append(s.opened, f)
+	if err := os.Remove(f.Name()); err != nil {
+		return err
+	}
+	length, err := s.Copy(ctx, func(p []byte, off uint64) error {
+		_, err := f.WriteAt(p, int64(off))
+		return err
+	}, advanced)
+	if err == nil {
+		err = f.Truncate(int64(length))
+	}
+	if err != nil {
+		return err
+	}
+	s.path = stdinPath
+	return s.useFile(f)
+}
