@@ -1,13 +1,13 @@
 // Command tidemark runs a Tidemark site and administers it.
 //
-// The code is in the packages under internal. Start with these:
+// The packages under cmd/tidemark/internal parse flags, print, and assemble a process. Start with these:
 //
 //   - cli defines the commands and prints their results, with one file for each noun.
 //   - server runs one process of a site, or a gateway.
-//   - admin is the client with which commands reach a site.
-//   - journalio, demo, bench and compare do the work of the larger commands.
+//   - demo, bench and compare start sites, to show and to measure them.
 //
-// The others parse flags and configuration files, and format output.
+// Commands reach a site through tidemark/internal/admin. The work of the larger ones is beside that package, in
+// recovery, guest and transfer.
 package main
 
 import "tidemark/cmd/tidemark/internal/cli"

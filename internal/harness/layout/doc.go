@@ -10,7 +10,8 @@
 // reached only through internal/stream/bus and internal/stream/natsd, which runs the server.
 //
 // Inside internal, the table in layout_test.go lists the areas that each area imports. It has no cycle and no unused entry.
-// So the host imports no feature. Features do not import each other, except for fill.
+// So the host imports no feature. Features do not import each other, except for fill. No service imports the areas
+// that do the work of commands: recovery, guest, transfer and admin.
 //
 // # Budgets
 //

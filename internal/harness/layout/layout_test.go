@@ -96,6 +96,11 @@ func folderIn(parent, path string) string {
 
 // areas lists for each folder of internal the others that it imports, besides base.
 var areas = map[string][]string{
+	// The work of commands.
+	"recovery": {"guest", "admin", "device", "status", "proto"},
+	"guest":    {"transfer", "admin", "device", "gateway", "status", "proto", "nbd"},
+	"transfer": {"admin", "feature", "gateway", "store", "stream", "status", "proto", "nbd"},
+	"admin":    {"daemon", "gateway", "stream", "status", "auth", "proto"},
 	// A node.
 	"feature": {"host", "cluster", "job", "store", "stream", "status", "proto", "nbd"},
 	"host":    {"mirror", "cluster", "job", "store", "stream", "status", "proto", "nbd"},
@@ -148,6 +153,8 @@ func wrong(from, to string) string {
 		return "a feature gets what it needs of another in its config"
 	case areaOf(to) == "harness" && (serviceOf(from) != "" || from == module+"client"):
 		return "the harness is for tests and the demo"
+	case serviceOf(from) != "" && slices.Contains([]string{"recovery", "guest", "transfer", "admin"}, areaOf(to)):
+		return "that area does the work of commands, which reach a service through requests"
 	case from == module+"services/policy/internal/state" && !slices.Contains(stateImports, to):
 		return "policy's state and decisions do no I/O: add a package to stateImports only for its pure parts"
 	// The test harness reads the server's own timestamps, which nothing else needs.
@@ -253,6 +260,8 @@ func TestWrongIsNoticed(t *testing.T) {
 		{"tidemark/internal/host/repair", "tidemark/internal/feature/scrub", true},
 		{"tidemark/internal/feature/backup", "tidemark/internal/feature/scrub", true},
 		{"tidemark/internal/gateway", "tidemark/internal/host", true},
+		{"tidemark/internal/guest", "tidemark/internal/recovery/plan", true},
+		{"tidemark/services/policy", "tidemark/internal/admin", true},
 		{"tidemark/internal/store/applier", "tidemark/internal/stream/bus", false},
 		{"tidemark/internal/stream/bus", "tidemark/internal/store", true},
 		{"tidemark/internal/store/applier", "tidemark/internal/store", false},
