@@ -21,6 +21,7 @@ var (
 	firstRelease  = newRelease("0.1.0", "b62cf7b922def75c456e54ca77be64f1c43036fc")
 	secondRelease = newRelease("0.2.0", "f14a67bdc73a3c681f05a2c66848e43df8736c35")
 	thirdRelease  = newRelease("0.3.0", "cef1df13fbadc446e7711c88aa4b163de431ee02")
+	fourthRelease = newRelease("0.4.0", "50c68b26b8ff332b3eb8714e13dd1b000eec13ad")
 )
 
 // releasesVariable names a folder with the binaries tidemark-VERSION, which are then not built.
@@ -59,7 +60,7 @@ func withReleases(t *testing.T, test func(t *testing.T, old string), releases ..
 // eachRelease runs a test with the binary of each release.
 func eachRelease(t *testing.T, test func(t *testing.T, old string)) {
 	t.Helper()
-	withReleases(t, test, firstRelease, secondRelease, thirdRelease)
+	withReleases(t, test, firstRelease, secondRelease, thirdRelease, fourthRelease)
 }
 
 // eachEarlyRelease is eachRelease for those that have no checksums, and cannot read compacted control streams.
@@ -71,7 +72,7 @@ func eachEarlyRelease(t *testing.T, test func(t *testing.T, old string)) {
 // eachReleaseSinceSecond is eachRelease for those that have clusters and gateways.
 func eachReleaseSinceSecond(t *testing.T, test func(t *testing.T, old string)) {
 	t.Helper()
-	withReleases(t, test, secondRelease, thirdRelease)
+	withReleases(t, test, secondRelease, thirdRelease, fourthRelease)
 }
 
 // buildCommit builds the program from the repository's history.

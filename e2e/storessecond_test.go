@@ -80,6 +80,11 @@ func openStoredSites(t *testing.T, r release, scrub scrubCheck) {
 // storedCluster returns the nodes of the archive, which have not been started.
 func storedCluster(t *testing.T, r release) (*cluster, storeManifest) {
 	dir, want := r.unpack(t, "cluster")
+	return storedNodes(t, dir), want
+}
+
+// storedNodes returns the nodes of an unpacked archive, which have not been started.
+func storedNodes(t *testing.T, dir string) *cluster {
 	c := &cluster{t: t}
 	routes := []string{"127.83.18.11:16391", "127.83.18.12:16391", "127.83.18.13:16391"}
 	for i, route := range routes {
@@ -87,7 +92,7 @@ func storedCluster(t *testing.T, r release) (*cluster, storeManifest) {
 		n.nats = fmt.Sprintf("127.83.18.%d:14391", 11+i)
 		n.adopt(filepath.Join(dir, n.node()))
 	}
-	return c, want
+	return c
 }
 
 // proveByScrub checks that a directory of an earlier release has unproven data until it is scrubbed, and no damage.
@@ -166,6 +171,16 @@ type storeManifest struct {
 // unpack unpacks an archive of the second release or a later one.
 func (r release) unpack(t *testing.T, kind string) (dir string, want storeManifest) {
 	t.Helper()
+	dir = r.unpackWith(t, kind, &want)
+	if len(want.Sums) == 0 || len(want.Blocks)+want.Acknowledged == 0 {
+		t.Fatalf("expected.json: %+v", want)
+	}
+	return dir, want
+}
+
+// unpackWith is unpack for an expected.json of any form, which it decodes into want.
+func (r release) unpackWith(t *testing.T, kind string, want any) (dir string) {
+	t.Helper()
 	archives, err := filepath.Glob("testdata/stores/" + r.commit[:7] + "*-" + kind + ".tar.gz")
 	if err != nil || len(archives) != 1 {
 		t.Fatalf("the archive %q of %s: %v, %v", kind, r.version, archives, err)
@@ -173,12 +188,12 @@ func (r release) unpack(t *testing.T, kind string) (dir string, want storeManife
 	dir = unpackStore(t, archives[0], "tidemark-second.lock")
 	text, err := os.ReadFile(filepath.Join(dir, "expected.json"))
 	if err == nil {
-		err = json.Unmarshal(text, &want)
+		err = json.Unmarshal(text, want)
 	}
-	if err != nil || len(want.Sums) == 0 || len(want.Blocks)+want.Acknowledged == 0 {
-		t.Fatalf("expected.json: %+v, %v", want, err)
+	if err != nil {
+		t.Fatalf("expected.json: %v", err)
 	}
-	return dir, want
+	return dir
 }
 
 // awaitContents waits until each image has its content: replicas have to catch up, and a gateway has to deliver.

@@ -30,13 +30,20 @@ func (s *site) demandProven(directory string, copies int) {
 	s.scrubWithoutFindings(directory, copies)
 }
 
-func openStoredProtection(t *testing.T) {
-	const dir = "vms/db"
-	folder, want := thirdRelease.unpack(t, "protected")
+// storedRepository writes the file that describes the repository of an unpacked archive, and returns its path.
+func storedRepository(t *testing.T, folder string) string {
+	t.Helper()
 	config := filepath.Join(folder, "repo.yaml")
 	if err := os.WriteFile(config, []byte("url: file://"+filepath.Join(folder, "repo")+"\npassword: a toy\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	return config
+}
+
+func openStoredProtection(t *testing.T) {
+	const dir = "vms/db"
+	folder, want := thirdRelease.unpack(t, "protected")
+	config := storedRepository(t, folder)
 	east, west := storedPair(t, folder, "--backup-repo=attic="+config)
 	empty := newSite(t, "north", "--backup-repo=attic="+config)
 	east.spoilStored(filled(1, 2*storedBlock)) // only the stored checksums can tell
