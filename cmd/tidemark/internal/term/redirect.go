@@ -10,7 +10,7 @@ var (
 	// jsonLine splits a line of indented JSON into its start, the key in that, a string value, and its end.
 	jsonLine = regexp.MustCompile(`^( *(?:"((?:[^"\\]|\\.)*)": )?)("(?:[^"\\]|\\.)*")?(.*\n?)$`)
 	// adviceKey matches the keys of sentences and commands. Other strings are names and values, and never change.
-	adviceKey = regexp.MustCompile(`^(do|message|error|reason|resolve|description|needed|pending)$`)
+	adviceKey = regexp.MustCompile(`^(do|advice|commands?|message|error|reason|resolve|description|needed|pending)$`)
 )
 
 // redirectJSON applies redirect to the advice in indented JSON. Working on the text keeps the order of the keys.
