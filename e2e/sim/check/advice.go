@@ -1,0 +1,95 @@
+package check
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+
+	"tidemark/e2e/sim/script"
+	"tidemark/e2e/sim/world"
+	"tidemark/internal/status/hints"
+)
+
+const exitUsage = 2
+
+var (
+	onlyShows = regexp.MustCompile(`^tidemark (--\S+ \S+ )*(help|df|history \S+/|(\w+ ){0,2}(status|list|info|nodes|dirmap|daemons|available)\b)`)
+	hasBlank  = regexp.MustCompile(` [A-Z]{3,}( |$)`)
+)
+
+// followAdvice pastes the command for a site's first problem. If that only shows something, or refuses and offers others,
+// the operator chooses one of the commands on offer.
+func (c *Checker) followAdvice(st status) {
+	cause := st.Causes[0]
+	_, line := hints.FirstLine(cause.Command)
+	output, done := c.paste(st.site, line)
+	if done && slices.ContainsFunc(line, changesSomething) {
+		return
+	}
+	if done {
+		output = ""
+		for _, a := range st.Attention {
+			if a.Condition == cause.Condition {
+				output += a.Do + "\n"
+			}
+		}
+	}
+	if choices := offeredLines(output); len(choices) > 0 {
+		c.paste(st.site, choices[rand.N(len(choices))])
+	}
+}
+
+// offeredLines returns the command lines in a text that change something, and that can be pasted as they are. It leaves
+// out those that are only for a site that is gone for good, because none is.
+func offeredLines(text string) (lines [][]hints.Step) {
+	for rest := range strings.Lines(text) {
+		for {
+			before, line := hints.FirstLine(strings.TrimRight(rest, "\n"))
+			if line == nil {
+				break
+			}
+			rest = rest[len(before):]
+			for range line {
+				_, rest, _ = strings.Cut(rest, "tidemark ")
+			}
+			unfit := slices.ContainsFunc(line, func(s hints.Step) bool {
+				return hasBlank.MatchString(s.String()) || s.Is("mirror peer remove", "cluster remove") ||
+					strings.Contains(before, "gone") || strings.Contains(before, "for good")
+			})
+			if !unfit && slices.ContainsFunc(line, changesSomething) {
+				lines = append(lines, line)
+			}
+		}
+	}
+	return lines
+}
+
+func changesSomething(s hints.Step) bool {
+	return !onlyShows.MatchString(s.String()) && !slices.Contains(s, "--dry-run")
+}
+
+// paste runs commands that && joins, and returns the output of the last one that ran.
+func (c *Checker) paste(at *world.Site, line []hints.Step) (output string, done bool) {
+	for _, step := range line {
+		words, err := script.Split(step.String())
+		if err != nil {
+			c.fail(badAdvice, "`%s`: %v", step, err)
+			return "", false
+		}
+		site := at
+		if i := slices.Index(words, "--context"); i > 0 && i+1 < len(words) {
+			site = cmp.Or(c.world.Site(words[i+1]), at)
+			words = slices.Delete(words, i, i+2)
+		}
+		p := c.Start(site, words[1:])()
+		if p.Code == exitUsage {
+			c.fail(badAdvice, "%s advises a command that is not valid: %v", at.Name, p.Err())
+		}
+		if output = p.Stdout.String() + p.Stderr.String(); p.Code != 0 {
+			return output, false
+		}
+	}
+	return output, true
+}

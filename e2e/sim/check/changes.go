@@ -1,0 +1,188 @@
+package check
+
+import (
+	"cmp"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/e2e/sim/model"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+)
+
+// exitExists is the exit code for a name that is taken.
+const exitExists = 4
+
+// change says that a command leaves an image with one of some contents.
+type change struct {
+	*image
+	contents []model.Content
+}
+
+// changesOf returns what a command does to the content of images.
+func (c *Checker) changesOf(cmd *command) (changes []change) {
+	add := func(name string, contents ...model.Content) {
+		changes = append(changes, change{c.image(name), contents})
+	}
+	first, second := cmd.word(1), cmd.word(2)
+	switch {
+	case cmd.is("image create"):
+		add(second, model.Content{})
+	case cmd.is("image remove", "dir remove") && !cmd.has("--conflicts"):
+		for _, im := range c.imagesIn(second) {
+			add(im.name, model.Absent())
+		}
+	case cmd.is("image resize") && cmd.has("--allow-shrink"):
+		size, _ := quantity.ParseSize(cmd.flag("--size")) // the command fails too
+		im := c.image(second)
+		before := im.During(im.directory.widened(model.Span{From: cmd.began}))
+		add(second, lists.Map(before, func(old model.Content) model.Content { return old.Resized(size) })...)
+	case cmd.is("snap rollback"):
+		name, snapshot, _ := strings.Cut(second, "@")
+		add(name, c.contentsAt(c.image(name), snapshot)...)
+	case cmd.is("clone") && strings.Contains(first, "@"):
+		name, snapshot, _ := strings.Cut(first, "@")
+		if !strings.Contains(second, "/") {
+			second = path.Join(path.Dir(name), second)
+		}
+		add(second, c.contentsAt(c.image(name), snapshot)...)
+	case cmd.is("clone"):
+		for _, im := range c.imagesIn(first) {
+			add(path.Join(second, path.Base(im.name)), c.contentsAt(im, cmd.flag("--at"))...)
+		}
+	case cmd.is("restore"):
+		for _, im := range c.imagesIn(first) {
+			contents := c.contentsAt(im, cmd.flag("--at"))
+			if slices.Contains(contents, model.Absent()) { // a newer image stays if it has snapshots
+				contents = append(contents, im.Current()...)
+			}
+			add(im.name, contents...)
+		}
+	case cmd.is("backup restore") && cmd.has("--at"):
+		for _, im := range c.imagesIn(second) {
+			pool, rest, _ := strings.Cut(im.name, "/")
+			add(path.Join(cmp.Or(cmd.word(3), pool), rest), im.During(model.Span{To: c.spanOf(im, cmd.flag("--at")).To})...)
+		}
+	}
+	return changes
+}
+
+func (c *Checker) contentsAt(im *image, moment string) []model.Content {
+	return im.During(im.directory.widened(c.spanOf(im, moment)))
+}
+
+// spanOf returns when a snapshot or a mark was made, or the period around a time. It returns all times for other moments.
+func (c *Checker) spanOf(im *image, moment string) model.Span {
+	if at, err := time.Parse(time.RFC3339, moment); err == nil {
+		return c.around(at)
+	}
+	return cmp.Or(c.moments[im.name+"@"+moment], c.moments[im.directory.name+"@"+moment])
+}
+
+// around returns the period that a time by a node's clock stands for.
+func (c *Checker) around(at time.Time) model.Span {
+	if c.world.ClocksMoved() {
+		return model.Span{}
+	}
+	return model.Span{From: at.Add(-tolerance), To: at.Add(tolerance), OnlyFlushed: true}
+}
+
+// expectChanges updates the model. A command that fails may still have had its effect.
+func (c *Checker) expectChanges(cmd *command) func() {
+	if cmd.is("image remove", "dir remove", "mirror remove") {
+		c.readConflictImages(cmd.site)
+	}
+	changes := c.changesOf(cmd)
+	for _, ch := range changes {
+		c.noteSite(cmd, ch.directory)
+		ch.directory.changes++
+		ch.Offer(c.world.Now(), ch.contents...)
+	}
+	return func() {
+		// A guest may have written while the command waited.
+		for _, ch := range c.changesOf(cmd) {
+			ch.Offer(c.world.Now(), ch.contents...)
+			switch {
+			case ch.directory.contested:
+				ch.excused = c.stamp
+			case cmd.Code == 0 && len(c.running) == 1:
+				c.demandChanged(cmd, ch)
+			}
+		}
+		for _, ch := range changes {
+			ch.directory.changes--
+		}
+		if cmd.is("image resize", "image create") && cmd.Code == 0 && c.undisturbed(cmd) {
+			size, _ := quantity.ParseSize(cmd.flag("--size"))
+			if info, err := query[api.Image](cmd.site, "image", "info", cmd.word(2)); err == nil && info.Size != size {
+				c.fail(notDone, "after %s, the image has %d bytes", cmd, info.Size)
+			}
+		}
+	}
+}
+
+// noteSite notices that a command may create a namesake of another site's directory.
+func (c *Checker) noteSite(cmd *command, d *directory) {
+	if d.home != nil && d.home != cmd.site && cmd.is("image create", "clone", "backup restore") {
+		if is, _ := isPrimary(cmd.site, d.name); !is {
+			d.contested = true
+		}
+	}
+	d.home = cmp.Or(d.home, cmd.site)
+}
+
+// demandChanged checks the result of a command that has exited with 0.
+func (c *Checker) demandChanged(cmd *command, ch change) {
+	if cmd.is("image create") && !ch.Had(model.Absent(), model.Span{From: cmd.began}) {
+		c.fail(lostWrite, "%s succeeds, although the image was never removed", cmd)
+	}
+	if cmd.is("image resize") && ch.guest.running { // the image has not shrunk, and the guest writes on
+		return
+	}
+	now := c.world.Now()
+	ch.Confirm(now, ch.contents...)
+	ch.Flush(now)
+	content, err := readAt(cmd.site, ch.name)
+	if err == nil {
+		c.demandMoment(ch.image, content, model.Span{From: now.Add(1)}, notDone, "after "+cmd.String()+", "+ch.name)
+	} else if c.undisturbed(cmd) && !slices.Contains(ch.contents, model.Absent()) {
+		c.fail(notDone, "after %s, %s cannot be read: %v", cmd, ch.name, err)
+	}
+}
+
+// expectMoment records when a snapshot or a mark was made.
+func (c *Checker) expectMoment(cmd *command) func() {
+	var name string
+	switch {
+	case cmd.is("snap create"):
+		name = cmd.word(2)
+	case cmd.is("mark"):
+		name = cmd.word(1) + "@" + cmd.word(2)
+	default:
+		return nil
+	}
+	earlier := c.moments[name]
+	c.moments[name] = model.Span{From: cmp.Or(earlier.From, cmd.began)}
+	return func() {
+		if cmd.Code == exitExists {
+			c.moments[name] = earlier
+		}
+		if cmd.Code != 0 {
+			return
+		}
+		// A replica may still have an earlier one of that name.
+		c.moments[name] = model.Span{From: c.moments[name].From, To: c.world.Now()}
+		scope, snapshot, _ := strings.Cut(name, "@")
+		for _, im := range c.imagesIn(scope) {
+			export := im.name + "@" + snapshot
+			if content, err := readAt(cmd.site, export); err == nil {
+				c.demandMoment(im, content, c.moments[name], wrongMoment, export)
+			} else if scope == im.name && c.undisturbed(cmd) {
+				c.fail(notDone, "after %s, the snapshot cannot be read: %v", cmd, err)
+			}
+		}
+	}
+}

@@ -1,0 +1,184 @@
+// Package check runs guests and the operator's commands in a world, and holds Tidemark to four properties.
+//
+//   - Safe: every copy, snapshot and backup is a state that the image has had. No acknowledged write is gone, unless a
+//     forced promotion has stated its loss or a conflict image has it.
+//   - Honest: what status says of replicas and backups is true, and so are stated losses, dry runs and exit code 0.
+//   - Live: when the faults end, the advice of status leads every site to OK, with all replicas and schedules at work.
+//   - Flat: a site that does the same work for hours does not grow.
+//
+// The checks see only what a user sees: commands and NBD. They learn what to expect from the command lines, so they
+// apply to every scenario, also to one from which steps were left out.
+//
+// # Contested directories
+//
+// After a forced promotion, or when a name is used at a second site, a directory can have two histories. It is then
+// contested until [Checker.Recover] has seen all sites agree. Meanwhile a guest that opens an image may find any state
+// that the image has had, and the checker notes which writes it must find in a conflict image.
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/e2e/sim/model"
+	"tidemark/e2e/sim/world"
+	"tidemark/internal/base/lists"
+)
+
+// A finding begins with its property and its rule. Two findings that agree in both count as the same while a scenario is
+// shortened.
+const (
+	unknownState  = "safe/state"
+	lostWrite     = "safe/loss"
+	wrongMoment   = "safe/moment"
+	staleReplica  = "honest/replica"
+	staleBackup   = "honest/backup"
+	understated   = "honest/loss"
+	wrongDryRun   = "honest/dry-run"
+	notDone       = "honest/exit"
+	stuck         = "live/" // and the condition
+	badAdvice     = "live/advice"
+	stuckGuest    = "live/guest"
+	stuckReplica  = "live/replica"
+	stuckSchedule = "live/schedule"
+	growth        = "flat/growth"
+)
+
+// Checker is the operator and the guests of one world.
+type Checker struct {
+	world  *world.World
+	report func(finding string)
+
+	images      []*image
+	directories map[string]*directory
+	stamp       model.Stamp           // of the newest write
+	moments     map[string]model.Span // of snapshots and marks, as IMAGE@NAME or DIRECTORY@NAME
+	readBackups map[string]bool       // by ID
+	saved       map[model.Stamp]bool  // the writes that a conflict image has had
+	wishes      []wish
+	dryRun      *command // the last command, if it was a dry run that passed
+	running     []*command
+	samples     []sample
+	recovering  bool
+}
+
+// image is a name that an image has or had.
+type image struct {
+	*model.History
+	name      string
+	directory *directory
+	guest     guest
+	// missing are acknowledged writes that a guest has not found again.
+	missing []model.Stamp
+	// excused is the newest write that may be lost.
+	excused model.Stamp
+}
+
+type directory struct {
+	name string
+	// home is the site at which it was last created or promoted.
+	home      *world.Site
+	contested bool
+	// forced is when the last forced promotion ended, and agreed when the last contest did.
+	forced, agreed time.Time
+	// changes counts the running commands that change its images.
+	changes int
+}
+
+// New returns a checker that passes its findings to report.
+func New(w *world.World, report func(finding string)) *Checker {
+	return &Checker{
+		world: w, report: report, saved: map[model.Stamp]bool{},
+		directories: map[string]*directory{}, moments: map[string]model.Span{}, readBackups: map[string]bool{},
+	}
+}
+
+func (c *Checker) fail(rule, format string, args ...any) {
+	c.report(rule + ": " + fmt.Sprintf(format, args...))
+}
+
+func (c *Checker) directory(name string) *directory {
+	c.directories[name] = cmp.Or(c.directories[name], &directory{name: name})
+	return c.directories[name]
+}
+
+func (c *Checker) image(name string) *image {
+	im, found := lists.Find(c.images, func(im *image) bool { return im.name == name })
+	if !found {
+		im = &image{History: model.NewHistory(), name: name, directory: c.directory(path.Dir(name))}
+		c.images = append(c.images, im)
+	}
+	return im
+}
+
+// imagesIn returns the images of a directory, a tree or a pool, or the one image of that name.
+func (c *Checker) imagesIn(scope string) []*image {
+	return slices.DeleteFunc(slices.Clone(c.images), func(im *image) bool {
+		return im.name != scope && !inScope(im.directory.name, scope)
+	})
+}
+
+func inScope(directory, scope string) bool {
+	tree, isTree := strings.CutSuffix(scope, "/...")
+	return directory == tree || (isTree || !strings.Contains(scope, "/")) && strings.HasPrefix(directory, tree+"/")
+}
+
+// demandKnown checks that a copy is a state that the image has had.
+func (c *Checker) demandKnown(im *image, content model.Content, what string) {
+	if !im.Had(content, model.Span{}) {
+		c.world.Logf("checker", "the blocks have the writes %d", content[:])
+		c.fail(unknownState, "%s has %s, in a state that %s never had", what, content, im.name)
+	}
+}
+
+// demandMoment checks that a copy is a state that the image had in a period.
+func (c *Checker) demandMoment(im *image, content model.Content, span model.Span, rule, what string) {
+	c.demandKnown(im, content, what)
+	if span = im.directory.widened(span); !im.Had(content, span) {
+		c.fail(rule, "%s has %s, but must have %s", what, content, describe(im.During(span)))
+	}
+}
+
+// widened returns all times in place of a period in which the directory may have had another history than its guests.
+func (d *directory) widened(s model.Span) model.Span {
+	if d.contested || s.From.Before(d.agreed) {
+		return model.Span{}
+	}
+	return s
+}
+
+// observe records what a guest has found when it opened an image.
+func (c *Checker) observe(im *image, content model.Content) {
+	c.demandKnown(im, content, "the guest's disk")
+	if !slices.Contains(im.Current(), content) {
+		if !im.directory.contested {
+			c.fail(lostWrite, "the guest of %s finds %s, but must find %s", im.name, content, describe(im.Current()))
+		}
+		im.missing = append(im.missing, im.Lacking(content)...)
+	}
+	im.missing = slices.DeleteFunc(im.missing, func(s model.Stamp) bool { return slices.Contains(content[:], s) })
+	im.Confirm(c.world.Now(), content)
+}
+
+func describe(contents []model.Content) string {
+	texts := slices.Compact(lists.Map(contents, model.Content.String))
+	if len(texts) > 3 {
+		texts = []string{texts[0], "...", texts[len(texts)-1]}
+	}
+	return strings.Join(texts, " or ")
+}
+
+func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
+
+// Await polls until done returns nil, and returns its last error after a timeout.
+func Await(timeout time.Duration, done func() error) error {
+	for began := time.Now(); ; time.Sleep(max(50*time.Millisecond, time.Since(began)/8)) {
+		if err := done(); err == nil || time.Since(began) > timeout {
+			return err
+		}
+	}
+}

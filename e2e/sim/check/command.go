@@ -1,0 +1,124 @@
+package check
+
+import (
+	"encoding/json"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/e2e/sim/world"
+	"tidemark/internal/status/hints"
+)
+
+// settleTime is how long after a fault a site may still fail a request.
+const settleTime = time.Minute
+
+// command is a command line that the operator has typed.
+type command struct {
+	*world.Process
+	site  *world.Site
+	words []string
+	began time.Time
+}
+
+// is reports whether the command begins with the words of one of some verbs.
+func (cmd *command) is(verbs ...string) bool {
+	line := strings.Join(cmd.words, " ") + " "
+	return slices.ContainsFunc(verbs, func(verb string) bool { return strings.HasPrefix(line, verb+" ") })
+}
+
+func (cmd *command) has(flag string) bool { return slices.Contains(cmd.words, flag) }
+
+// flag returns the value of a flag, or "".
+func (cmd *command) flag(name string) string {
+	for i, word := range cmd.words {
+		if value, found := strings.CutPrefix(word, name+"="); found {
+			return value
+		}
+		if word == name && i+1 < len(cmd.words) {
+			return cmd.words[i+1]
+		}
+	}
+	return ""
+}
+
+// flagWithoutValue matches those flags of the modelled commands that the next word does not belong to.
+var flagWithoutValue = regexp.MustCompile(`=|^--(force|yes|wait|dry-run|all|allow-shrink|conflicts|replace|freeze)$`)
+
+// word returns a word that is neither a flag nor its value, counted from zero, or "".
+func (cmd *command) word(n int) string {
+	for i := 0; i < len(cmd.words); i++ {
+		switch word := cmd.words[i]; {
+		case !strings.HasPrefix(word, "-") && n == 0:
+			return word
+		case !strings.HasPrefix(word, "-"):
+			n--
+		case !flagWithoutValue.MatchString(word):
+			i++
+		}
+	}
+	return ""
+}
+
+func (cmd *command) String() string {
+	return "`" + cmd.site.Name + ": " + hints.Words(cmd.words...) + "`"
+}
+
+// Start starts a command of the operator at a site. The function that it returns waits for the command and its checks.
+func (c *Checker) Start(site *world.Site, words []string) (wait func() *world.Process) {
+	cmd := &command{site: site, words: words, began: c.world.Now()}
+	checks := []func(){c.expectDryRun(cmd)}
+	if !cmd.has("--dry-run") {
+		checks = append(checks, c.expectChanges(cmd), c.expectMoment(cmd), c.expectMove(cmd), c.expectWish(cmd))
+	}
+	cmd.Process = c.world.Operator.Start(append([]string{"--context", site.Name, "--no-progress"}, words...)...)
+	c.running = append(c.running, cmd)
+	checked := make(chan struct{})
+	go func() {
+		defer close(checked)
+		cmd.Wait()
+		stdout := cmd.Stdout.String()
+		if compact, err := json.Marshal(json.RawMessage(stdout)); err == nil {
+			stdout = string(compact) + "\n"
+		}
+		c.world.Logf("operator", "%s exits with %d\n%s%s", cmd, cmd.Code, stdout, &cmd.Stderr)
+		for _, check := range checks {
+			if check != nil {
+				check()
+			}
+		}
+		c.running = slices.DeleteFunc(c.running, func(other *command) bool { return other == cmd })
+	}()
+	return func() *world.Process { <-checked; return cmd.Process }
+}
+
+// Interrupt kills the commands that are running.
+func (c *Checker) Interrupt() {
+	for _, cmd := range c.running {
+		cmd.Kill()
+	}
+}
+
+// undisturbed reports whether neither a fault nor another command can have undone or hidden the work of a command.
+func (c *Checker) undisturbed(cmd *command) bool {
+	return c.world.HealthySince(cmd.began.Add(-settleTime)) && len(c.running) == 1
+}
+
+// expectDryRun demands that a command succeeds if its dry run has just passed. Like the other functions of its kind, it is
+// called before the command, and returns what to call after it, or nil.
+func (c *Checker) expectDryRun(cmd *command) func() {
+	dry, alone := c.dryRun, len(c.running) == 0
+	c.dryRun = nil
+	return func() {
+		if cmd.Code == 0 && cmd.has("--dry-run") && alone {
+			c.dryRun = cmd
+		}
+		if dry == nil || cmd.Code == 0 || cmd.Code == world.Killed || !c.world.UnchangedSince(dry.began) {
+			return
+		}
+		if strings.Replace(dry.String(), " --dry-run", "", 1) == cmd.String() {
+			c.fail(wrongDryRun, "the dry run has passed, but %v", cmd.Err())
+		}
+	}
+}

@@ -1,0 +1,113 @@
+package check
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"tidemark/e2e/sim/world"
+	"tidemark/internal/proto/api"
+)
+
+// outcome is what `failover -o json` says of one directory.
+type outcome struct {
+	Directory, Result string
+	Lost              struct {
+		Known  bool
+		AtRisk float64 `json:"seconds_at_risk"`
+	}
+}
+
+// expectMove follows a directory's primary, and checks what the command says about it.
+func (c *Checker) expectMove(cmd *command) func() {
+	var images []*image
+	switch {
+	case cmd.is("failover", "failback"):
+		images = c.imagesIn(cmd.word(1))
+	case cmd.is("mirror promote"):
+		images = c.imagesIn(cmd.word(2))
+	default:
+		return nil
+	}
+	forced := cmd.has("--force")
+	if forced {
+		c.dropUnmirroredSchedules(cmd.site)
+		for _, im := range images {
+			im.directory.contested = true
+		}
+	}
+	return func() {
+		var report struct{ Directories []outcome }
+		_ = json.Unmarshal([]byte(cmd.Stdout.String()), &report) // a table is for the scenario to check
+		for _, o := range report.Directories {
+			c.demandMoved(cmd, o)
+		}
+		for _, im := range images {
+			if cmd.Code == 0 {
+				im.directory.home = cmd.site
+			}
+			if forced {
+				im.directory.forced, im.excused = c.world.Now(), c.stamp
+			}
+		}
+	}
+}
+
+func (c *Checker) demandMoved(cmd *command, o outcome) {
+	if cmd.Code == 0 && o.Result != "skipped" {
+		if is, err := isPrimary(cmd.site, o.Directory); err == nil && !is && len(c.running) == 1 {
+			c.fail(notDone, "after %s, %s is not primary there", cmd, o.Directory)
+		}
+	}
+	if o.Result != "forced" || !o.Lost.Known {
+		return
+	}
+	for _, im := range c.imagesIn(o.Directory) {
+		content, err := readAt(cmd.site, im.name)
+		if err != nil {
+			continue
+		}
+		c.demandKnown(im, content, "the copy that "+cmd.site.Name+" has promoted")
+		stated, first := seconds(o.Lost.AtRisk), im.FirstMissed(content, im.directory.forced)
+		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+tolerance {
+			c.fail(understated, "%s states a loss of %s, but %s lacks the writes of %s",
+				cmd, stated.Round(time.Millisecond), im.name, lost.Round(time.Millisecond))
+		}
+	}
+}
+
+// readConflictImages notes the writes that a site's conflict images have saved.
+func (c *Checker) readConflictImages(s *world.Site) {
+	if !slices.ContainsFunc(c.images, func(im *image) bool { return im.directory.contested }) {
+		return
+	}
+	conflicts, _ := query[[]api.Image](s, "image", "list", "--conflicts") // a site that does not answer removes none
+	for _, conflict := range conflicts {
+		content, err := readAt(s, conflict.Name)
+		if err != nil {
+			c.world.Logf("checker", "%s at %s: %v", conflict.Name, s.Name, err)
+			continue
+		}
+		for _, stamp := range content {
+			c.saved[stamp] = true
+		}
+	}
+}
+
+// endContests demands that every write which a guest has missed was saved. The caller has seen all sites agree.
+func (c *Checker) endContests() {
+	for _, s := range c.world.Sites {
+		c.readConflictImages(s)
+	}
+	for _, im := range c.images {
+		for _, stamp := range im.missing {
+			if stamp > im.excused && !c.saved[stamp] {
+				c.fail(lostWrite, "write #%d to %s is gone: no conflict image had it, and no command stated its loss", stamp, im.name)
+			}
+		}
+		im.missing = nil
+		if d := im.directory; d.contested {
+			d.contested, d.agreed = false, c.world.Now()
+		}
+	}
+}

@@ -1,0 +1,120 @@
+package check
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/e2e/sim/model"
+	"tidemark/e2e/sim/world"
+	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// probeTimeout bounds the checker's own requests. It makes them at a site's hosts, so cut links do not hinder them.
+const probeTimeout = 20 * time.Second
+
+var errDown = errors.New("no node of the site runs")
+
+// query returns the result of a command that changes nothing.
+func query[T any](s *world.Site, args ...string) (result T, err error) {
+	node, found := lists.Find(s.Nodes, (*world.Host).Up)
+	if !found {
+		return result, errDown
+	}
+	p := node.Run(append([]string{"--context", s.Name, "-o", "json", "--timeout", probeTimeout.String()}, args...)...)
+	if err := p.Err(); err != nil {
+		return result, err
+	}
+	if err := json.Unmarshal([]byte(p.Stdout.String()), &result); err != nil {
+		panic(fmt.Sprintf("the output of %q: %v", args, err)) // otherwise checks would be skipped in silence
+	}
+	return result, nil
+}
+
+// status is what the checks need of the output of `status`.
+type status struct {
+	Attention   []overview.Attention
+	Causes      []overview.Cause // without notes
+	Directories []overview.Row
+	Protection  []overview.PoolProtection
+
+	site  *world.Site
+	asked time.Time
+}
+
+func (c *Checker) status(s *world.Site) (status, error) {
+	asked := c.world.Now()
+	st, err := query[status](s, "status")
+	st.site, st.asked = s, asked
+	st.Causes = slices.DeleteFunc(st.Causes, func(cause overview.Cause) bool { return cause.Severity == "info" })
+	return st, err
+}
+
+func (s status) row(directory string) (overview.Row, bool) {
+	return lists.Find(s.Directories, func(r overview.Row) bool { return r.Directory == directory })
+}
+
+func isPrimary(s *world.Site, directory string) (bool, error) {
+	all, err := query[[]api.Directory](s, "dir", "list")
+	return slices.ContainsFunc(all, func(d api.Directory) bool { return d.Name == directory && d.Role == events.Master }), err
+}
+
+// homeFirst returns all sites, beginning with the one that most likely is a directory's primary.
+func (c *Checker) homeFirst(d *directory) []*world.Site {
+	i := max(0, slices.Index(c.world.Sites, d.home))
+	return slices.Concat(c.world.Sites[i:], c.world.Sites[:i])
+}
+
+// Primary returns a site that says that it is a directory's primary, or else the one that last was.
+func (c *Checker) Primary(directory string) *world.Site {
+	sites := c.homeFirst(c.directory(directory))
+	for _, s := range sites {
+		if is, _ := isPrimary(s, directory); is {
+			return s
+		}
+	}
+	return sites[0]
+}
+
+// readAt reads an export at the first node of a site that serves it.
+func readAt(s *world.Site, export string) (content model.Content, err error) {
+	err = errDown
+	for _, node := range s.Nodes {
+		if node.Up() && err != nil {
+			content, err = read(node, world.NBD, export)
+		}
+	}
+	return content, err
+}
+
+func read(h *world.Host, address, export string) (model.Content, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	defer cancel()
+	disk, err := h.Dial(ctx, address, export)
+	if err != nil {
+		return model.Content{}, err
+	}
+	defer disconnect(disk)
+	return readContent(ctx, disk)
+}
+
+func readContent(ctx context.Context, disk *nbdclient.Conn) (model.Content, error) {
+	data := make([]byte, blocksOf(disk)*model.BlockBytes)
+	err := disk.ReadAt(ctx, data, 0)
+	return model.Decode(data), err
+}
+
+func blocksOf(disk *nbdclient.Conn) int { return int(min(disk.Size()/model.BlockBytes, model.Blocks)) }
+
+func disconnect(disk *nbdclient.Conn) {
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	defer cancel()
+	_ = disk.Close(ctx) // the connection ends either way
+}

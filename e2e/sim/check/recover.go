@@ -1,0 +1,123 @@
+package check
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"tidemark/e2e/sim/model"
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// The operator looks at every site once in a round, and follows one piece of advice.
+	roundsMax  = 30
+	roundPause = 15 * time.Second
+	// quietRounds pass first, in which the sites notice that the faults have ended.
+	quietRounds = 2
+)
+
+// Recover ends all faults, and follows the advice of status until every site says OK and all protection works.
+func (c *Checker) Recover() error {
+	if err := c.world.EndFaults(); err != nil {
+		return err
+	}
+	c.recovering = true
+	defer func() { c.recovering = false }()
+	var problem error
+	for round := range roundsMax {
+		time.Sleep(roundPause)
+		var sites []status
+		if sites, problem = c.survey(); problem == nil {
+			problem = c.exercise(sites)
+		}
+		if problem == nil {
+			c.endContests()
+			c.Audit()
+			return nil
+		}
+		c.world.Logf("checker", "%v", problem)
+		troubled := slices.DeleteFunc(sites, func(st status) bool { return len(st.Causes) == 0 })
+		if round >= quietRounds && len(troubled) > 0 {
+			c.followAdvice(troubled[rand.N(len(troubled))])
+		}
+	}
+	c.report(problem.Error())
+	return nil
+}
+
+// survey returns the status of the sites that answer, and an error unless all say OK.
+func (c *Checker) survey() (sites []status, problems error) {
+	for _, s := range c.world.Sites {
+		st, err := c.status(s)
+		if err != nil {
+			problems = errors.Join(problems, fmt.Errorf("%sstatus: %w", stuck, err))
+			continue
+		}
+		sites = append(sites, st)
+		for _, row := range st.Directories {
+			if row.Paused { // the operator ends this fault too
+				c.Start(s, []string{"mirror", "resume", row.Directory})()
+			}
+		}
+		for _, cause := range st.Causes {
+			problems = errors.Join(problems, fmt.Errorf("%s%s: %s says: %s: %s; it advises: %s %s",
+				stuck, cause.Condition, s.Name, cause.What, cause.Message, cause.Advice, cause.Command))
+		}
+	}
+	return sites, problems
+}
+
+// exercise lets a guest write to every image, and returns an error unless the writes arrive wherever they should.
+func (c *Checker) exercise(sites []status) error {
+	for _, im := range c.images {
+		primary, exists, err := locate(sites, im)
+		if err != nil {
+			return err
+		}
+		if !exists {
+			c.observe(im, model.Absent())
+			continue
+		}
+		if err := c.writeOnce(im); err != nil {
+			return fmt.Errorf("%s: every site says OK, but %w", stuckGuest, err)
+		}
+		written := c.world.Now()
+		if err := Await(tolerance, func() error { return c.unmetWish(im, primary, written) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// locate returns the primary's row of an image's directory, and whether that has the image.
+func locate(sites []status, im *image) (primary overview.Row, exists bool, err error) {
+	for _, st := range sites {
+		row, found := st.row(im.directory.name)
+		if !found || row.Role != events.Master {
+			continue
+		}
+		images, err := query[[]api.Image](st.site, "image", "list", row.Directory)
+		if err != nil {
+			return row, false, fmt.Errorf("%s: every site says OK, but %w", stuckGuest, err)
+		}
+		if slices.ContainsFunc(images, func(i api.Image) bool { return i.Name == im.name }) {
+			return row, true, nil
+		}
+	}
+	return primary, false, nil
+}
+
+func (c *Checker) writeOnce(im *image) error {
+	g := &im.guest
+	if !g.wanted {
+		defer c.StopGuest(im.name)
+	}
+	c.StartGuest(im.name, g.hosts, cmp.Or(g.pace, 10*time.Millisecond))
+	return c.AwaitWrites(im.name, roundPause+24*g.pace)
+}

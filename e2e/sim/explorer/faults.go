@@ -1,0 +1,65 @@
+package explorer
+
+import "fmt"
+
+func faults() []action {
+	return []action{
+		{60, onHosts("kill", "start")},
+		{50, (*generator).crash},
+		{30, onHosts("stop", "start")},
+		{40, onHosts("freeze", "thaw")},
+		{30, onHosts("cut", "heal")},
+		{50, onLink("cut", "")},
+		{30, onLink("slow", " 20ms", " 200ms", " 1s")},
+		{20, (*generator).fill},
+		{20, func(g *generator, _ *directory) { g.begin("unmount offsite", "mount offsite") }},
+		{15, (*generator).moveClock},
+	}
+}
+
+func (g *generator) fault(d *directory) { pick(g, g.faults...).write(g, d) }
+
+func (g *generator) begin(fault, undo string) {
+	g.add("%s", fault)
+	g.undo = append(g.undo, undo)
+}
+
+// victim returns a host or a whole site.
+func (g *generator) victim() string {
+	if g.chance(25) {
+		return pick(g, g.sites...)
+	}
+	return pick(g, g.hosts...)
+}
+
+func onHosts(fault, undo string) func(*generator, *directory) {
+	return func(g *generator, _ *directory) {
+		victim := g.victim()
+		g.begin(fault+" "+victim, undo+" "+victim)
+	}
+}
+
+func onLink(fault string, suffixes ...string) func(*generator, *directory) {
+	return func(g *generator, _ *directory) {
+		ends := pick(g, g.sites, g.hosts)
+		from := pick(g, ends...)
+		link := from + " " + g.other(ends, from)
+		g.begin(fault+" "+link+pick(g, suffixes...), "heal "+link)
+	}
+}
+
+func (g *generator) crash(*directory) {
+	victim := g.victim()
+	g.add("kill %s", victim)
+	g.add("start %s", victim)
+}
+
+func (g *generator) fill(*directory) {
+	victim := pick(g, g.victim(), g.victim(), "offsite")
+	g.begin("fill "+victim+pick(g, "", " 256KiB", " 64MiB"), "free "+victim)
+}
+
+func (g *generator) moveClock(*directory) {
+	host := pick(g, g.hosts...)
+	g.begin(fmt.Sprintf("clock %s %s", host, pick(g, "+30s", "-30s", "+10m", "-10m", "+1d", "-1d", "+365d")), "clock "+host+" 0s")
+}

@@ -1,0 +1,163 @@
+// Package explorer writes random scenarios, and shortens those that fail.
+//
+// It writes a whole scenario before that is played, so a scenario of the explorer is like any other. It only guesses what
+// the earlier steps will have done. Commands may therefore fail, and the checks go by what really happens.
+//
+// Each seed uses a random part of the faults and operations. That brings rare ones together more often than an even mix
+// does, and a defect in one feature does not end every run.
+package explorer
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+)
+
+const (
+	pool = "vms"
+	// A scenario has so many phases of so many actions. Each phase ends with a recovery.
+	phases          = 2
+	actionsPerPhase = 14
+)
+
+type generator struct {
+	random *rand.Rand
+	lines  []string
+
+	faults, operations []action // of this seed
+	sites, hosts       []string
+	directories        []*directory
+	primary            string   // the site to which the pool was last moved
+	undo               []string // the steps that end the present faults
+	names              int
+}
+
+// directory has one image, which one guest uses.
+type directory struct {
+	name, image string
+	via         string   // the guest's gateway, or "primary"
+	snapshots   []string // of the image
+	moments     []string // values for --at
+}
+
+// action is something that happens to a directory, or to the whole world.
+type action struct {
+	// percent is the share of the seeds that use it.
+	percent int
+	write   func(*generator, *directory)
+}
+
+// Generate returns the scenario of a seed.
+func Generate(seed uint64) string {
+	g := &generator{random: rand.New(rand.NewPCG(seed, 0))}
+	g.faults, g.operations = g.some(faults()), g.some(operations())
+	g.add("seed %d", seed)
+	g.setUp()
+	for range phases {
+		g.add("")
+		for range actionsPerPhase {
+			g.act()
+		}
+		g.recover()
+	}
+	return strings.Join(g.lines, "\n") + "\n"
+}
+
+func (g *generator) add(format string, args ...any) {
+	g.lines = append(g.lines, fmt.Sprintf(format, args...))
+}
+func (g *generator) chance(percent int) bool { return g.random.IntN(100) < percent }
+
+func pick[T any](g *generator, from ...T) T { return from[g.random.IntN(len(from))] }
+
+func (g *generator) other(from []string, than string) string {
+	return pick(g, slices.DeleteFunc(slices.Clone(from), func(s string) bool { return s == than })...)
+}
+
+func (g *generator) newName(prefix string) string {
+	g.names++
+	return fmt.Sprint(prefix, g.names)
+}
+
+func (g *generator) some(all []action) (chosen []action) {
+	for len(chosen) == 0 {
+		chosen = slices.DeleteFunc(slices.Clone(all), func(a action) bool { return !g.chance(a.percent) })
+	}
+	return chosen
+}
+
+func (g *generator) setUp() {
+	g.sites = []string{"east", "west", "north"}[:pick(g, 2, 2, 2, 3)]
+	g.primary = g.sites[0]
+	for _, site := range g.sites {
+		g.hosts = append(g.hosts, site+"1")
+		if g.chance(12) { // a cluster costs as much CPU time as five single nodes
+			g.add("cluster %s", site)
+			g.hosts = append(g.hosts, site+"2", site+"3")
+		} else {
+			g.add("site %s", site)
+		}
+	}
+	g.add("gateway hv%s", pick(g, "", "", " --cache writeback"))
+	g.hosts = append(g.hosts, "hv")
+	g.add("%s: pool create %s", g.primary, pool)
+	for i, site := range g.sites {
+		for _, peer := range g.sites[i+1:] {
+			g.add("pair %s %s %s", pool, site, peer)
+		}
+	}
+	for _, site := range g.sites {
+		g.add("%s: mirror add %s/...", site, pool)
+	}
+	for _, name := range []string{"db", "web", "mail"}[:pick(g, 1, 2, 2, 3)] {
+		d := &directory{name: pool + "/" + name, image: pool + "/" + name + "/disk", via: pick(g, "hv", "hv", "primary")}
+		g.directories = append(g.directories, d)
+		g.createAt(g.primary, d)
+	}
+	g.add("wait 10s")
+}
+
+func (g *generator) act() {
+	d := pick(g, g.directories...)
+	switch {
+	case g.chance(30 * len(g.undo)):
+		i := g.random.IntN(len(g.undo))
+		g.add("%s", g.undo[i])
+		g.undo = slices.Delete(g.undo, i, i+1)
+	case g.chance(30):
+		g.fault(d)
+	default:
+		pick(g, g.operations...).write(g, d)
+	}
+	g.pause()
+	if g.chance(25) {
+		g.add("audit")
+	}
+}
+
+func (g *generator) pause() {
+	g.add("wait %s", pick(g, "5ms", "100ms", "1s", "1s", "3s", "3s", "6s", "12s", "25s"))
+}
+
+func (g *generator) recover() {
+	g.add("recover")
+	g.undo = nil
+}
+
+// command adds a command. Now and then a fault strikes while it runs.
+func (g *generator) command(site, format string, args ...any) {
+	line := "try " + site + ": " + fmt.Sprintf(format, args...)
+	if !g.chance(15) {
+		g.add("%s", line)
+		return
+	}
+	g.add("%s &", line)
+	g.add("wait %dms", 3+g.random.IntN(pick(g, 10, 30, 300, 8000)))
+	if g.chance(25) {
+		g.add("interrupt")
+	} else {
+		g.fault(pick(g, g.directories...))
+	}
+	g.add("join")
+}

@@ -1,0 +1,235 @@
+package explorer
+
+import (
+	"fmt"
+	"slices"
+)
+
+func operations() []action {
+	return []action{
+		{50, (*generator).reboot},
+		{30, (*generator).shutDown},
+		{25, (*generator).replaceImage},
+		{12, (*generator).replaceDirectory},
+		{25, (*generator).createDirectory},
+		{35, (*generator).resize},
+		{40, (*generator).snapshot},
+		{30, (*generator).removeSnapshot},
+		{35, (*generator).rollBack},
+		{25, (*generator).cloneSnapshot},
+		{25, (*generator).cloneDirectory},
+		{35, (*generator).restore},
+		{40, (*generator).schedule},
+		{25, (*generator).backUp},
+		{25, (*generator).pauseReplica},
+		{25, (*generator).setMirror},
+		{45, (*generator).failOver},
+		{35, (*generator).loseSite},
+		{10, func(g *generator, _ *directory) { g.add("skip %s", pick(g, "1h", "2d", "40d")) }},
+		{20, func(g *generator, _ *directory) { g.add("wait %s", pick(g, "40s", "90s")) }},
+	}
+}
+
+func (g *generator) createAt(site string, d *directory) {
+	g.add("try %s: image create %s --size %s --object-size %s", site, d.image, pick(g, "128KiB", "256KiB"), pick(g, "16KiB", "64KiB", "4MiB"))
+	g.boot(d)
+}
+
+func (g *generator) boot(d *directory) {
+	g.add("guest %s %s %s", d.image, d.via, pick(g, "300ms", "1s", "2s"))
+}
+
+func (g *generator) shutDown(d *directory) { g.add("shutdown %s", d.image) }
+
+func (g *generator) reboot(d *directory) {
+	g.shutDown(d)
+	g.boot(d)
+}
+
+// offline adds a command that needs the guest shut down. Sometimes the operator forgets that.
+func (g *generator) offline(d *directory, format string, args ...any) {
+	if g.chance(90) {
+		g.shutDown(d)
+	}
+	g.command("primary", format, args...)
+	if g.chance(30) {
+		g.add("audit")
+	}
+	g.boot(d)
+}
+
+func (g *generator) removeImage(d *directory) {
+	g.shutDown(d)
+	for len(d.snapshots) > 0 {
+		g.removeSnapshot(d)
+	}
+	g.command("primary", "image remove %s", d.image)
+}
+
+func (g *generator) replaceImage(d *directory) {
+	g.removeImage(d)
+	g.pause()
+	g.createAt("primary", d)
+}
+
+func (g *generator) replaceDirectory(d *directory) {
+	g.removeImage(d)
+	g.command("primary", "dir remove %s", d.name)
+	d.moments = nil
+	g.pause()
+	if g.chance(75) {
+		g.createAt(pick(g, "primary", "primary", "replica"), d)
+	}
+}
+
+func (g *generator) createDirectory(like *directory) {
+	name := g.newName(pool + "/new")
+	d := &directory{name: name, image: name + "/disk", via: like.via}
+	g.directories = append(g.directories, d)
+	g.createAt(pick(g, g.primary, pick(g, g.sites...)), d)
+}
+
+func (g *generator) resize(d *directory) {
+	if g.chance(70) {
+		g.offline(d, "image resize %s --size %dKiB --allow-shrink", d.image, 4*(4+g.random.IntN(28)))
+		g.pause()
+	}
+	g.command("primary", "image resize %s --size 256KiB", d.image)
+}
+
+func (g *generator) snapshot(d *directory) {
+	name := g.newName("snap")
+	d.snapshots = append(d.snapshots, name)
+	g.command("primary", "snap create %s@%s", pick(g, d.image, d.image, d.name), name)
+}
+
+func (g *generator) someSnapshot(d *directory) string {
+	if len(d.snapshots) == 0 {
+		g.snapshot(d)
+		g.pause()
+	}
+	return pick(g, d.snapshots...)
+}
+
+func (g *generator) removeSnapshot(d *directory) {
+	name := g.someSnapshot(d)
+	d.snapshots = slices.DeleteFunc(d.snapshots, func(s string) bool { return s == name })
+	g.command("primary", "snap remove %s@%s", d.image, name)
+}
+
+func (g *generator) rollBack(d *directory) {
+	g.offline(d, "snap rollback %s@%s", d.image, g.someSnapshot(d))
+}
+
+func (g *generator) cloneSnapshot(d *directory) {
+	snapshot, clone := d.image+"@"+g.someSnapshot(d), g.newName(pick(g, d, pick(g, g.directories...)).name+"/clone")
+	g.add("try primary: snap protect %s", snapshot)
+	g.command("primary", "clone %s %s --wait", snapshot, clone)
+	if g.chance(50) {
+		g.command("primary", "flatten %s", clone)
+	}
+}
+
+func (g *generator) someMoment(d *directory) string {
+	if len(d.moments) == 0 {
+		g.add("try primary: history set %s --keep %s", d.name, pick(g, "1m", "5m", "1h"))
+		g.pause()
+	}
+	if len(d.moments) == 0 || g.chance(50) {
+		name := g.newName("moment")
+		if g.chance(50) {
+			g.command("primary", "mark %s %s", d.name, name)
+		} else {
+			g.add("now %s", name)
+			name = "${" + name + "}"
+		}
+		d.moments = append(d.moments, name)
+		g.pause()
+	}
+	return pick(g, d.moments...)
+}
+
+func (g *generator) cloneDirectory(d *directory) {
+	g.command(pick(g, "primary", "replica"), "clone %s --at %s %s", d.name, g.someMoment(d), g.newName(pool+"/copy"))
+}
+
+func (g *generator) restore(d *directory) {
+	g.offline(d, "restore %s --at %s%s", d.name, g.someMoment(d), pick(g, "", " --bandwidth 16KiB"))
+}
+
+func (g *generator) schedule(d *directory) {
+	if g.chance(15) {
+		g.command("primary", "schedule remove %s often", d.name)
+		return
+	}
+	const backup = " --backup offsite --backup-keep-last 2"
+	g.command(pick(g, "primary", "primary", "primary", "replica"), "schedule create %s often --replace --every %s --keep-last 2%s",
+		d.name, pick(g, "20s", "1m"), pick(g, "", backup, backup+" --continuous 5s --continuous-keep 2m"))
+}
+
+func (g *generator) backUp(d *directory) {
+	g.command(pick(g, "primary", "primary", "replica"), "backup create %s --repo offsite --wait", d.name)
+	if g.chance(40) {
+		g.rehearsed(pick(g, g.sites...), "backup restore %s %s --at latest --repo offsite --wait", d.name, g.newName("rescue"))
+	}
+}
+
+func (g *generator) pauseReplica(d *directory) {
+	site := g.other(g.sites, g.primary)
+	g.begin(fmt.Sprintf("try %s: mirror pause %s", site, d.name), fmt.Sprintf("try %s: mirror resume %s", site, d.name))
+}
+
+func (g *generator) setMirror(d *directory) {
+	if g.chance(50) {
+		g.command("primary", "mirror set %s %s", d.name, pick(g, "--synchronous", "--synchronous --when-away degrade", "--synchronous=false"))
+	} else {
+		g.command("replica", "mirror set %s %s", d.name, pick(g, "--retain 2m", "--keep-removed 1m", "--auto-resync", "--bandwidth 16KiB"))
+	}
+}
+
+// rehearsed adds a command, mostly after its dry run.
+func (g *generator) rehearsed(site, format string, args ...any) {
+	if g.chance(70) {
+		g.add("try "+site+": "+format+" --dry-run", args...)
+	}
+	g.command(site, format, args...)
+}
+
+func (g *generator) failOver(d *directory) {
+	if g.chance(25) {
+		g.rehearsed("replica", "failover %s -o json", d.name)
+		return
+	}
+	g.primary = g.other(g.sites, g.primary)
+	g.rehearsed(g.primary, "failover %s -o json", pool)
+}
+
+// loseSite fails over by force. Then the lost site stays away for now, or returns for a fail-back or for the advice.
+func (g *generator) loseSite(d *directory) {
+	lost := g.primary
+	g.primary = g.other(g.sites, lost)
+	link := lost + " " + g.primary
+	if g.chance(60) { // so that the replica lacks writes
+		g.begin("cut "+link, "heal "+link)
+		g.pause()
+	}
+	if g.chance(80) {
+		g.begin("kill "+lost, "start "+lost)
+	}
+	g.pause()
+	g.rehearsed(g.primary, "failover %s --force -o json", pool)
+	g.pause()
+	if g.chance(40) {
+		g.reboot(d)
+	}
+	switch {
+	case g.chance(40):
+		g.add("heal %s", link)
+		g.add("start %s", lost)
+		g.add("wait %s", pick(g, "3s", "20s"))
+		g.primary = lost
+		g.rehearsed(lost, "failback %s -o json", pool)
+	case g.chance(40):
+		g.recover()
+	}
+}

@@ -1,0 +1,127 @@
+package model
+
+import (
+	"slices"
+	"time"
+)
+
+// History has every content that a name of an image has had or may have had.
+//
+// Several contents are current while the outcome of a change is not known. The change first offers its result. Its
+// acknowledgement, or a later read, then confirms one.
+type History struct {
+	versions  []*version
+	current   []*version
+	unflushed []*version // replaced, but not outdated
+}
+
+// version is a content with its times. It is replaced when a later one is confirmed, and outdated when that is also
+// flushed. Until then only a gateway's cache may have the later one.
+type version struct {
+	content                     Content
+	offered, replaced, outdated time.Time
+}
+
+// NewHistory returns the history of a name that has never had an image.
+func NewHistory() *History {
+	h := new(History)
+	h.Offer(time.Time{}, Absent())
+	return h
+}
+
+// Offer adds contents that the image may have from now on.
+func (h *History) Offer(now time.Time, contents ...Content) {
+	for _, c := range contents {
+		if !slices.ContainsFunc(h.current, func(v *version) bool { return v.content == c }) {
+			v := &version{content: c, offered: now}
+			h.versions, h.current = append(h.versions, v), append(h.current, v)
+		}
+	}
+}
+
+// Confirm records that the image has one of these contents.
+func (h *History) Confirm(now time.Time, contents ...Content) {
+	h.Offer(now, contents...)
+	for _, v := range h.current {
+		if !slices.Contains(contents, v.content) {
+			v.replaced, h.unflushed = now, append(h.unflushed, v)
+		}
+	}
+	h.current = slices.DeleteFunc(h.current, func(v *version) bool { return !v.replaced.IsZero() })
+}
+
+// Flush records that the primary has all confirmed changes.
+func (h *History) Flush(now time.Time) {
+	for _, v := range h.unflushed {
+		v.outdated = now
+	}
+	h.unflushed = nil
+}
+
+// Current returns the contents that the image may have now.
+func (h *History) Current() (contents []Content) {
+	for _, v := range h.current {
+		contents = append(contents, v.content)
+	}
+	return contents
+}
+
+// Span is a period in which a copy was made. A zero time leaves that end open.
+type Span struct {
+	From, To time.Time
+	// OnlyFlushed is set if the copy may lack writes that were not flushed.
+	OnlyFlushed bool
+}
+
+func (s Span) has(v *version) bool {
+	end := v.replaced
+	if s.OnlyFlushed {
+		end = v.outdated
+	}
+	return (end.IsZero() || !end.Before(s.From)) && (s.To.IsZero() || !v.offered.After(s.To))
+}
+
+// During returns the contents that the image may have had in a period.
+func (h *History) During(s Span) (contents []Content) {
+	for _, v := range h.versions {
+		if s.has(v) {
+			contents = append(contents, v.content)
+		}
+	}
+	return contents
+}
+
+// Had reports whether the image may have had a content in a period.
+func (h *History) Had(c Content, s Span) bool {
+	return slices.ContainsFunc(h.versions, func(v *version) bool { return s.has(v) && v.content == c })
+}
+
+// FirstMissed returns when the first change was flushed that a copy with this content lacks. It ignores changes up to a
+// time. It returns zero if there is none.
+func (h *History) FirstMissed(c Content, after time.Time) (first time.Time) {
+	for _, v := range h.versions {
+		if v.content == c && v.outdated.IsZero() {
+			return time.Time{}
+		}
+		if v.content == c && v.outdated.After(after) {
+			after = v.outdated.Add(-1)
+		}
+	}
+	for _, v := range h.versions {
+		if v.outdated.After(after) && (first.IsZero() || v.outdated.Before(first)) {
+			first = v.outdated
+		}
+	}
+	return first
+}
+
+// Lacking returns the writes that the image has for certain, and that a content lacks.
+func (h *History) Lacking(c Content) (stamps []Stamp) {
+	for i, s := range h.current[0].content {
+		uncertain := slices.ContainsFunc(h.current, func(v *version) bool { return v.content[i] != s })
+		if s != 0 && s < noImage && s != c[i] && !uncertain {
+			stamps = append(stamps, s)
+		}
+	}
+	return stamps
+}

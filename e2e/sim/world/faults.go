@@ -1,0 +1,149 @@
+package world
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"tidemark/e2e/sim/network"
+)
+
+// faults are those in effect. Beginning one twice, or ending one that has not begun, does nothing. So any step can be
+// left out of a scenario.
+type faults struct {
+	active      map[string]func() error // what ends each
+	changed     time.Time
+	clocksMoved bool
+}
+
+func (w *World) begin(fault string, end func() error) {
+	w.faults.active[fault], w.faults.changed = end, w.Now()
+}
+
+func (w *World) end(fault string) error {
+	end := w.faults.active[fault]
+	if end == nil {
+		return nil
+	}
+	delete(w.faults.active, fault)
+	w.faults.changed = w.Now()
+	return end()
+}
+
+// EndFaults ends all faults.
+func (w *World) EndFaults() (err error) {
+	for _, fault := range slices.Sorted(maps.Keys(w.faults.active)) {
+		err = errors.Join(err, w.end(fault))
+	}
+	return err
+}
+
+// UnchangedSince reports whether no fault has begun or ended since a time.
+func (w *World) UnchangedSince(t time.Time) bool { return !w.faults.changed.After(t) }
+
+// HealthySince reports whether there has been no fault since a time.
+func (w *World) HealthySince(t time.Time) bool {
+	return len(w.faults.active) == 0 && w.UnchangedSince(t)
+}
+
+// ClocksMoved reports whether any clock has ever been wrong.
+func (w *World) ClocksMoved() bool { return w.faults.clocksMoved }
+
+// Kill ends a host's service with SIGKILL, until [World.Start].
+func (w *World) Kill(h *Host) error { return w.takeDown(h, (*Process).Kill) }
+
+// Stop ends a host's service with SIGTERM, until [World.Start].
+func (w *World) Stop(h *Host) error { return w.takeDown(h, (*Process).Stop) }
+
+func (w *World) takeDown(h *Host, end func(*Process)) error {
+	if p := h.service; p != nil {
+		h.service = nil
+		w.begin("down "+h.Name, func() error { h.start(); return nil })
+		end(p)
+	}
+	return w.Thaw(h)
+}
+
+// Start starts a host's service. It does not wait until that is ready, because that may need other hosts.
+func (w *World) Start(h *Host) error { return w.end("down " + h.Name) }
+
+// Freeze stops a host's service with SIGSTOP, until [World.Thaw].
+func (w *World) Freeze(h *Host) error {
+	if p := h.service; p != nil {
+		h.frozen = true
+		p.kernel.Freeze()
+		w.begin("frozen "+h.Name, func() error {
+			h.frozen = false
+			p.kernel.Thaw()
+			return nil
+		})
+	}
+	return nil
+}
+
+// Thaw continues a frozen service.
+func (w *World) Thaw(h *Host) error { return w.end("frozen " + h.Name) }
+
+// Fill leaves only so many bytes of a host's disk free, until [World.Free].
+func (w *World) Fill(h *Host, free uint64) error {
+	if err := w.Mount(h); err != nil {
+		return err
+	}
+	w.begin("full "+h.Name, h.Disk.Free)
+	return h.Disk.Fill(free)
+}
+
+// Free gives a full disk its space back.
+func (w *World) Free(h *Host) error { return w.end("full " + h.Name) }
+
+// Unmount takes a host's disk away, until [World.Mount].
+func (w *World) Unmount(h *Host) error {
+	if err := errors.Join(w.Mount(h), w.Free(h)); err != nil {
+		return err
+	}
+	w.begin("unmounted "+h.Name, h.Disk.Show)
+	return h.Disk.Hide()
+}
+
+// Mount brings a disk back.
+func (w *World) Mount(h *Host) error { return w.end("unmounted " + h.Name) }
+
+// SetLink changes the link between two hosts.
+func (w *World) SetLink(a, b *Host, to network.Link) error {
+	fault := "link " + min(a.Name, b.Name) + " " + max(a.Name, b.Name)
+	if to == (network.Link{}) {
+		return w.end(fault)
+	}
+	w.network.SetLink(a.address, b.address, to)
+	w.begin(fault, func() error { w.network.SetLink(a.address, b.address, network.Link{}); return nil })
+	return nil
+}
+
+// SetClock steps a host's wall clock to the true time plus an offset.
+func (w *World) SetClock(h *Host, offset time.Duration) error {
+	if err := w.end("clock " + h.Name); err != nil || offset == 0 {
+		return err
+	}
+	h.clock.Move(offset)
+	w.faults.clocksMoved = true
+	w.begin("clock "+h.Name, func() error { h.clock.Move(-offset); return nil })
+	return nil
+}
+
+// Skip stops all services, moves all clocks forward, and starts the services again.
+func (w *World) Skip(d time.Duration) (err error) {
+	running := slices.DeleteFunc(slices.Clone(w.Hosts), func(h *Host) bool { return h.service == nil })
+	for _, h := range slices.Backward(running) { // gateways first
+		err = errors.Join(err, w.Stop(h))
+	}
+	w.skipped += d
+	w.clock.Move(d)
+	for _, h := range w.Hosts {
+		h.clock.Move(d)
+	}
+	for _, h := range running {
+		err = errors.Join(err, w.Start(h))
+	}
+	return err
+}

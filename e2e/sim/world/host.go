@@ -1,0 +1,174 @@
+package world
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"tidemark/cmd/tidemark/inprocess"
+	"tidemark/e2e/sim/kernel"
+	"tidemark/e2e/sim/network"
+	"tidemark/internal/nbd/nbdclient"
+)
+
+const (
+	// Killed is the exit code of a process that was killed, as a shell reports it.
+	Killed = 137
+	// A host treats its service as systemd does.
+	restartDelay = 5 * time.Second
+	stopTimeout  = 90 * time.Second
+	// commandTimeout is how long the operator waits for a command before killing it.
+	commandTimeout = 10 * time.Minute
+)
+
+// Host is a machine with an address, a clock, a disk, and at most one service: a node or a gateway.
+type Host struct {
+	Name string
+	Disk kernel.Disk
+
+	address   netip.Addr
+	clock     kernel.Clock
+	trueClock *kernel.Clock
+	network   *network.Network
+	timeline  *Timeline
+
+	serviceArgs []string
+	service     *Process // nil while it is meant to be down
+	frozen      bool
+}
+
+func (h *Host) data() string { return filepath.Join(string(h.Disk), "data") }
+
+// Up reports whether the host's service runs, and is not frozen.
+func (h *Host) Up() bool { return h.service != nil && !h.service.Ended() && !h.frozen }
+
+// OpenFiles counts the files that the host's service has open.
+func (h *Host) OpenFiles() int {
+	if h.service == nil {
+		return 0
+	}
+	return h.service.kernel.OpenFiles()
+}
+
+// start starts the service, and starts it again whenever it ends by itself.
+func (h *Host) start() {
+	p := h.spawn(h.serviceArgs, serviceLog{h.timeline, h.Name})
+	h.service, h.frozen = p, false
+	go func() {
+		<-p.ended
+		h.timeline.Logf(h.Name, "exit code %d", p.Code)
+		time.Sleep(restartDelay)
+		if h.service == p {
+			h.start()
+		}
+	}()
+}
+
+// Dial opens an NBD export as a program on this host does.
+func (h *Host) Dial(ctx context.Context, address, export string) (*nbdclient.Conn, error) {
+	defer kernel.Current().Enter()
+	kernel.NewProcess(h.trueClock, h.network.SocketsAt(h.address)).Enter()
+	return nbdclient.Dial(ctx, "tcp", address, export)
+}
+
+// Run runs a command line of tidemark to its end.
+func (h *Host) Run(args ...string) *Process { return h.Start(args...).Wait() }
+
+// Start starts a command line of tidemark.
+func (h *Host) Start(args ...string) *Process { return h.spawn(args, nil) }
+
+// Process is one run of tidemark.
+type Process struct {
+	Args           []string
+	Stdout, Stderr strings.Builder
+	Code           int // once it has ended
+
+	kernel    *kernel.Process
+	terminate context.CancelFunc
+	ended     chan struct{}
+}
+
+func (h *Host) spawn(args []string, stderr io.Writer) *Process {
+	ctx, cancel := context.WithCancel(context.Background())
+	p := &Process{
+		Args: args, terminate: cancel, ended: make(chan struct{}),
+		kernel: kernel.NewProcess(&h.clock, h.network.SocketsAt(h.address)),
+	}
+	if stderr == nil {
+		stderr = &p.Stderr
+	}
+	go func() {
+		p.kernel.Enter()
+		time.Sleep(time.Microsecond) // the scheduler now notices if the process is dead already
+		code := inprocess.Run(ctx, args, strings.NewReader(""), &p.Stdout, stderr)
+		cancel()
+		time.Sleep(time.Microsecond) // goroutines that end by themselves free their memory
+		p.end(code)
+	}()
+	return p
+}
+
+func (p *Process) end(code int) {
+	if !p.Ended() {
+		p.Code = code
+		p.kernel.Kill()
+		close(p.ended)
+	}
+}
+
+// Ended reports whether the process has exited or was killed.
+func (p *Process) Ended() bool {
+	select {
+	case <-p.ended:
+		return true
+	default:
+		return false
+	}
+}
+
+// Kill sends SIGKILL.
+func (p *Process) Kill() { p.end(Killed) }
+
+// Stop sends SIGTERM, and SIGKILL if that does not end the process in time.
+func (p *Process) Stop() {
+	p.terminate()
+	p.kernel.Thaw()
+	p.killAfter(stopTimeout)
+}
+
+// Wait returns the process once it has ended.
+func (p *Process) Wait() *Process {
+	p.killAfter(commandTimeout)
+	return p
+}
+
+func (p *Process) killAfter(timeout time.Duration) {
+	select {
+	case <-p.ended:
+	case <-time.After(timeout):
+		p.Kill()
+	}
+}
+
+// AwaitReady waits until a server has said that it is ready.
+func (p *Process) AwaitReady() error {
+	for began := time.Now(); !strings.HasPrefix(p.Stdout.String(), "ready"); time.Sleep(20 * time.Millisecond) {
+		if p.Ended() || time.Since(began) > readyTimeout {
+			return fmt.Errorf("`%s` has not become ready: %s", strings.Join(p.Args, " "), &p.Stderr)
+		}
+	}
+	return nil
+}
+
+// Err returns an error unless the exit code is zero.
+func (p *Process) Err() error {
+	if p.Code == 0 {
+		return nil
+	}
+	lines := strings.Split(strings.TrimSpace(p.Stderr.String()), "\n")
+	return fmt.Errorf("`%s` exits with %d: %s", strings.Join(p.Args, " "), p.Code, lines[len(lines)-1])
+}
