@@ -136,6 +136,10 @@ func (l *link) sendRequests() {
 			l.cache.timer.Reset(noSpaceDelay)
 			return
 		default:
+			if l.sent > 0 && r.number() < l.requests[l.sent-1].number() {
+				l.logger.Error("broken invariant: a request is sent out of order", "directory", l.state.Directory.String(),
+					"request", r.number(), "after", l.requests[l.sent-1].number())
+			}
 			e := l.state.translate(r.entry)
 			e.Request.Answered = l.requests[0].number() - 1
 			if h := r.hold; e.Notice != nil && h != nil && h.handedOverAt != 0 {
@@ -219,6 +223,10 @@ func (l *link) advance() {
 		if l.storeEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
 			l.cache.timer.Reset(noSpaceDelay)
 			return
+		}
+		if l.cache.pending.count != 0 || l.inFlight.count != 0 {
+			l.logger.Error("broken invariant: a client leaves with undelivered requests", "directory", l.state.Directory.String(),
+				"cached", l.cache.pending.count, "sent", l.inFlight.count)
 		}
 		// Delete the log first. If a restart still found it, the owner would evict the forgotten client as cleared.
 		if err := l.log.remove(); err != nil {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 )
 
 // checkpoint is [Store.Checkpoint] without a context.
@@ -104,6 +105,9 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	if !st.needsCheckpoint() {
 		return nil, nil
 	}
+	if err := st.checkCommittable(); err != nil {
+		return nil, st.core.fail(err)
+	}
 	snap := st.layers.gather() // first, because it may set metaDirty
 	snap.parcels = st.catalogue.takeSpentParcels()
 	c := &snap.commit
@@ -123,6 +127,18 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	st.core.metaDirty = false
 	st.plan = plan{} // it is empty, but has kept the capacity for its largest step
 	return snap, nil
+}
+
+// checkCommittable refuses a checkpoint whose mark would not describe the files. applying is held.
+func (st *Store) checkCommittable() error {
+	applied, committed := st.progress.applied.Position, st.progress.committed.mark.Position
+	switch {
+	case len(st.plan.spans) > 0:
+		return fault.New(fault.Internal, "broken invariant: checkpoint %v lacks %d planned changes", applied, len(st.plan.spans))
+	case applied < committed && !st.core.metaDirty: // a rewind, a first sync and a fork set metaDirty
+		return fault.New(fault.Internal, "broken invariant: checkpoint %v precedes the last one, %v", applied, committed)
+	}
+	return nil
 }
 
 func (st *Store) stateRecord(objects uint64) state {

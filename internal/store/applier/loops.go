@@ -156,6 +156,10 @@ func (a *Applier) applicable() ([]item, error) {
 		enough = stepsBytesServing
 	}
 	n, err := nextSteps(a.queue, a.safeSeq, enough)
+	if n > 0 && (a.queue[n-1].seq > a.safeSeq || a.safeSeq > a.lastSeq) {
+		return nil, fault.New(fault.Internal, "broken invariant: message %d is to be applied, with %d safe and %d logged",
+			a.queue[n-1].seq, a.safeSeq, a.lastSeq)
+	}
 	return a.queue[:n:n], err
 }
 

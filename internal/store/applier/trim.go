@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/stream/bus"
 )
 
@@ -79,6 +80,9 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	cut, err := t.search(ctx, first, end, nearEnd, unneeded)
 	if err != nil || cut.previous.Bytes < t.bytes+step {
 		return err
+	}
+	if cut.previous.Position > limit {
+		return fault.New(fault.Internal, "broken invariant: a trim would reach %v, but the log is needed after %v", cut.previous.Position, limit)
 	}
 	return t.cut(ctx, cut.seq, cut.previous.Bytes)
 }

@@ -158,6 +158,18 @@ func (w *Writer) seal(b *openBatch) (err error) {
 	if b.sealed.batch, err = events.DecodeSealed(b.sealed.buffer); err != nil {
 		return fmt.Errorf("batch that was just sealed: %w", err)
 	}
+	return b.checkPositions(w.end.mark)
+}
+
+// checkPositions refuses a sealed batch that does not continue the log's end at the positions of its placed entries.
+// Later changes and clients already use those positions as versions.
+func (b *openBatch) checkPositions(end events.Mark) error {
+	switch first := b.sealed.batch.Position(0); {
+	case first != b.first:
+		return fault.New(fault.Internal, "broken invariant: the entry placed at %v would be logged at %v", b.first, first)
+	case !b.sealed.batch.Follows(end):
+		return fault.New(fault.Internal, "broken invariant: the batch at %v does not continue the log's end, %v", first, end.Position)
+	}
 	return nil
 }
 

@@ -218,7 +218,7 @@ func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
 		open = w.queue[n-1]
 	}
 	if open == nil || open.builder.Size()+size > messageBytesMax || open.builder.Size() >= w.settings.FlushBytes {
-		open = &openBatch{tag: w.tag, builder: events.NewBatchBuilder(w.buffers.get(batchOverhead + size))}
+		open = &openBatch{tag: w.tag, first: events.At(w.tag, w.next), builder: events.NewBatchBuilder(w.buffers.get(batchOverhead + size))}
 		if w.settings.FlushAge > 0 {
 			open.opened = w.now()
 		}

@@ -94,6 +94,7 @@ type objectKey struct {
 type openBatch struct {
 	tag         events.Tag
 	claim       events.TagReason // set for a claim, which has no entries
+	first       events.Position  // at which its first entry was placed
 	builder     *events.BatchBuilder
 	sealed      sealedBatch
 	completions []completion
