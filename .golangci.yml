@@ -63,7 +63,7 @@ linters:
             - pkg: github.com/nats-io/nats.go/jetstream
               desc: JetStream is reached through internal/stream/bus
         server:
-          files: ["$all", "!$test", "!**/internal/stream/natsd/**"]
+          files: ["$all", "!$test", "!**/internal/stream/natsd/**", "!**/e2e/sim/world/**"]
           deny:
             - pkg: github.com/nats-io/nats-server
               desc: the NATS server is run by internal/stream/natsd

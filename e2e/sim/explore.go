@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,6 +50,9 @@ func (s *simulator) search(ctx context.Context, p player, more func(tally) bool,
 				r, err = p.play(ctx, explorer.Generate(seed))
 				mu.Lock()
 				r.scenario = r.played()
+				if s.verbose {
+					fmt.Printf("seed %d (%.1f s) %s\n", seed, r.cpu.Seconds(), cmp.Or(s.knownAs(r), r.rule(), "ok"))
+				}
 				t.cpu += r.cpu
 				t.faults += len(faultStep.FindAllString(r.scenario, -1))
 				t.commands += len(commandStep.FindAllString(r.scenario, -1))

@@ -67,7 +67,7 @@ func main() {
 func (s *simulator) flags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("sim", pflag.ExitOnError)
 	f.Usage = func() { fmt.Fprint(os.Stderr, usage, f.FlagUsages()) }
-	f.BoolVarP(&s.verbose, "verbose", "v", false, "run: print each timeline")
+	f.BoolVarP(&s.verbose, "verbose", "v", false, "run: print each timeline; explore: list each seed")
 	f.DurationVar(&s.duration, "for", 10*time.Minute, "explore: for how long; bugs: the CPU time for each")
 	f.Uint64Var(&s.seed, "seed", 0, "explore, bugs: the first seed (default: a new one); run: replaces the files' seeds")
 	f.Uint64Var(&s.seeds, "seeds", 0, "explore: play this many seeds, however long that takes")

@@ -16,7 +16,7 @@ const exitUsage = 2
 
 var (
 	onlyShows = regexp.MustCompile(`^tidemark (--\S+ \S+ )*(help|df|history \S+/|(\w+ ){0,2}(status|list|info|nodes|dirmap|daemons|available)\b)`)
-	hasBlank  = regexp.MustCompile(` [A-Z]{3,}( |$)`)
+	hasBlank  = regexp.MustCompile(` [A-Z/]{3,}( |$)`)
 )
 
 // followAdvice pastes the command for a site's first problem. If that only shows something, or refuses and offers others,
@@ -46,7 +46,8 @@ func (c *Checker) followAdvice(st status) {
 func offeredLines(text string) (lines [][]hints.Step) {
 	for rest := range strings.Lines(text) {
 		for {
-			before, line := hints.FirstLine(strings.TrimRight(rest, "\n"))
+			rest = strings.TrimSpace(rest)
+			before, line := hints.FirstLine(rest)
 			if line == nil {
 				break
 			}

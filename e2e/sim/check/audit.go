@@ -67,7 +67,11 @@ func (c *Checker) auditCopies(s *world.Site, im *image) {
 	snapshots, _ := query[[]api.Snapshot](s, "snap", "list", im.name) // a later audit reads them
 	for _, snapshot := range snapshots {
 		if content, err := readAt(s, snapshot.Name); err == nil {
-			c.demandMoment(im, content, c.spanOf(im, snapshot.Snapshot), wrongMoment, snapshot.Name+" at "+s.Name)
+			of := im
+			if im.origin != nil && im.origin.Had(content, model.Span{}) {
+				of = im.origin
+			}
+			c.demandMoment(of, content, c.spanOf(of, snapshot.Snapshot), wrongMoment, snapshot.Name+" at "+s.Name)
 		}
 	}
 }

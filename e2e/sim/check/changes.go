@@ -51,7 +51,11 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 		add(second, c.contentsAt(c.image(name), snapshot)...)
 	case cmd.is("clone"):
 		for _, im := range c.imagesIn(first) {
-			add(path.Join(second, path.Base(im.name)), c.contentsAt(im, cmd.flag("--at"))...)
+			clone := c.image(path.Join(second, path.Base(im.name)))
+			if clone != im {
+				clone.origin = im
+			}
+			add(clone.name, c.contentsAt(im, cmd.flag("--at"))...)
 		}
 	case cmd.is("restore"):
 		for _, im := range c.imagesIn(first) {
@@ -99,6 +103,7 @@ func (c *Checker) expectChanges(cmd *command) func() {
 	for _, ch := range changes {
 		c.noteSite(cmd, ch.directory)
 		ch.directory.changes++
+		ch.guest.shrinking = ch.guest.shrinking || cmd.is("image resize")
 		ch.Offer(c.world.Now(), ch.contents...)
 	}
 	return func() {
@@ -139,7 +144,7 @@ func (c *Checker) demandChanged(cmd *command, ch change) {
 	if cmd.is("image create") && !ch.Had(model.Absent(), model.Span{From: cmd.began}) {
 		c.fail(lostWrite, "%s succeeds, although the image was never removed", cmd)
 	}
-	if cmd.is("image resize") && ch.guest.running { // the image has not shrunk, and the guest writes on
+	if cmd.is("image resize") && ch.guest.running { // a write may be on its way
 		return
 	}
 	now := c.world.Now()

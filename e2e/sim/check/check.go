@@ -72,6 +72,8 @@ type image struct {
 	name      string
 	directory *directory
 	guest     guest
+	// origin is set in a cloned directory, which has the earlier snapshots of that image.
+	origin *image
 	// missing are acknowledged writes that a guest has not found again.
 	missing []model.Stamp
 	// excused is the newest write that may be lost.
@@ -130,7 +132,7 @@ func inScope(directory, scope string) bool {
 // demandKnown checks that a copy is a state that the image has had.
 func (c *Checker) demandKnown(im *image, content model.Content, what string) {
 	if !im.Had(content, model.Span{}) {
-		c.world.Logf("checker", "the blocks have the writes %d", content[:])
+		c.world.Logf("checker", "found:  %s\ncurrent:%s", content.Runs(), im.Current()[0].Runs())
 		c.fail(unknownState, "%s has %s, in a state that %s never had", what, content, im.name)
 	}
 }

@@ -1,12 +1,15 @@
 package check
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"runtime"
 	"slices"
 	"strings"
 	"time"
+
+	"tidemark/e2e/sim/model"
 )
 
 const (
@@ -33,6 +36,9 @@ func (c *Checker) Measure() error {
 	runtime.GC() // empties the pools
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
+	for _, im := range c.images { // the model keeps all
+		memory.HeapAlloc -= uint64(im.Len() * binary.Size(model.Content{}))
+	}
 	s := sample{
 		{"goroutines", uint64(runtime.NumGoroutine()), 0},
 		{"bytes of memory", memory.HeapAlloc, 4 << 20},

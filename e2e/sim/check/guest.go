@@ -26,6 +26,8 @@ type guest struct {
 	pace  time.Duration // the mean pause between requests
 
 	wanted, running bool
+	// shrinking makes it reboot, because a node lets an image shrink under its own NBD clients.
+	shrinking bool
 	flushes         int   // how often it has flushed a write
 	ioError         error // the first since it was started
 	lastError       error // also of an attempt to open the image
@@ -100,6 +102,7 @@ func (c *Checker) boot(im *image) error {
 		return errors.New("it waits for the operator's command")
 	}
 	g := &im.guest
+	g.shrinking = false
 	content, err := readContent(context.Background(), disk)
 	if err == nil {
 		c.world.Logf("guest", "%s at %s: finds %s", im.name, host.Name, content)
@@ -142,6 +145,9 @@ func (c *Checker) work(ctx context.Context, im *image, disk *nbdclient.Conn, con
 			if g.wanted && rand.N(3) > 0 { // the others come in a burst
 				time.Sleep(rand.N(3 * g.pace))
 			}
+			if g.shrinking {
+				return nil
+			}
 			if content, err = c.write(ctx, im, disk, content); err != nil {
 				return err
 			}
@@ -151,8 +157,8 @@ func (c *Checker) work(ctx context.Context, im *image, disk *nbdclient.Conn, con
 			if err != nil {
 				return err
 			}
-			if got != content {
-				c.world.Logf("checker", "read:    %d\nwritten: %d", got[:], content[:])
+			if got != content && !g.shrinking {
+				c.world.Logf("checker", "read:    %s\nwritten: %s", got.Runs(), content.Runs())
 				c.fail(lostWrite, "the guest of %s reads %s without an error, which is not what it has written", im.name, got)
 			}
 		}
@@ -166,11 +172,14 @@ func (c *Checker) work(ctx context.Context, im *image, disk *nbdclient.Conn, con
 	return nil
 }
 
-// write writes or zeroes a few blocks, and returns the new content.
+// write writes or zeroes a few sectors, and returns the new content.
 func (c *Checker) write(ctx context.Context, im *image, disk *nbdclient.Conn, old model.Content) (_ model.Content, err error) {
-	first := rand.N(blocksOf(disk))
-	count := min(1<<rand.N(4), blocksOf(disk)-first)
-	offset, fua, zero := uint64(first)*model.BlockBytes, rand.N(8) == 0, rand.N(8) == 0
+	first := rand.N(sectorsOf(disk))
+	if rand.N(4) > 0 {
+		first &^= 7 // most writes begin at a page
+	}
+	count := min(1<<rand.N(8), sectorsOf(disk)-first)
+	offset, fua, zero := uint64(first)*model.SectorBytes, rand.N(8) == 0, rand.N(8) == 0
 	c.stamp++
 	stamp := c.stamp
 	next := old.With(first, count, stamp)
@@ -179,7 +188,7 @@ func (c *Checker) write(ctx context.Context, im *image, disk *nbdclient.Conn, ol
 	}
 	im.Offer(c.world.Now(), next)
 	if zero {
-		err = disk.Zero(ctx, offset, uint64(count)*model.BlockBytes, fua)
+		err = disk.Zero(ctx, offset, uint64(count)*model.SectorBytes, fua)
 	} else {
 		err = disk.WriteAt(ctx, next.Encode(first, count), offset, fua)
 	}

@@ -106,12 +106,14 @@ func read(h *world.Host, address, export string) (model.Content, error) {
 }
 
 func readContent(ctx context.Context, disk *nbdclient.Conn) (model.Content, error) {
-	data := make([]byte, blocksOf(disk)*model.BlockBytes)
+	data := make([]byte, sectorsOf(disk)*model.SectorBytes)
 	err := disk.ReadAt(ctx, data, 0)
 	return model.Decode(data), err
 }
 
-func blocksOf(disk *nbdclient.Conn) int { return int(min(disk.Size()/model.BlockBytes, model.Blocks)) }
+func sectorsOf(disk *nbdclient.Conn) int {
+	return int(min(disk.Size()/model.SectorBytes, model.Sectors))
+}
 
 func disconnect(disk *nbdclient.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"time"
 
 	"tidemark/e2e/sim/model"
+	"tidemark/e2e/sim/world"
 	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -16,11 +18,16 @@ import (
 
 const (
 	// The operator looks at every site once in a round, and follows one piece of advice.
-	roundsMax  = 30
+	roundsMax  = 60
 	roundPause = 15 * time.Second
+	// stallTimeout is how long a problem may stay the same. It exceeds the five minutes for which a gateway waits.
+	stallTimeout = 6 * time.Minute
 	// quietRounds pass first, in which the sites notice that the faults have ended.
 	quietRounds = 2
 )
+
+// gistOfProblem matches the rule, the site and the subject, but none of the figures that change.
+var gistOfProblem = regexp.MustCompile(`(?m)^\S+ (\S+ says: [^:]*)?`)
 
 // Recover ends all faults, and follows the advice of status until every site says OK and all protection works.
 func (c *Checker) Recover() error {
@@ -30,7 +37,8 @@ func (c *Checker) Recover() error {
 	c.recovering = true
 	defer func() { c.recovering = false }()
 	var problem error
-	for round := range roundsMax {
+	seen, progressed := map[string]bool{}, time.Now()
+	for round := 0; round < roundsMax && time.Since(progressed) < stallTimeout; round++ {
 		time.Sleep(roundPause)
 		var sites []status
 		if sites, problem = c.survey(); problem == nil {
@@ -42,6 +50,9 @@ func (c *Checker) Recover() error {
 			return nil
 		}
 		c.world.Logf("checker", "%v", problem)
+		if gist := fmt.Sprint(gistOfProblem.FindAllString(problem.Error(), -1)); !seen[gist] {
+			seen[gist], progressed = true, time.Now()
+		}
 		troubled := slices.DeleteFunc(sites, func(st status) bool { return len(st.Causes) == 0 })
 		if round >= quietRounds && len(troubled) > 0 {
 			c.followAdvice(troubled[rand.N(len(troubled))])
@@ -61,9 +72,7 @@ func (c *Checker) survey() (sites []status, problems error) {
 		}
 		sites = append(sites, st)
 		for _, row := range st.Directories {
-			if row.Paused { // the operator ends this fault too
-				c.Start(s, []string{"mirror", "resume", row.Directory})()
-			}
+			c.endOwnFaults(s, row)
 		}
 		for _, cause := range st.Causes {
 			problems = errors.Join(problems, fmt.Errorf("%s%s: %s says: %s: %s; it advises: %s %s",
@@ -71,6 +80,20 @@ func (c *Checker) survey() (sites []status, problems error) {
 		}
 	}
 	return sites, problems
+}
+
+// endOwnFaults ends what the operator has done to a directory that keeps a site from being OK.
+func (c *Checker) endOwnFaults(s *world.Site, row overview.Row) {
+	if row.Paused {
+		c.Start(s, []string{"mirror", "resume", row.Directory})()
+	}
+	// A replica's schedule backs up the snapshots that one of the primary takes.
+	takesSnapshots := slices.ContainsFunc(row.Schedules, func(s api.Schedule) bool { return !s.BackupOnly })
+	for _, schedule := range row.Schedules {
+		if !takesSnapshots {
+			c.Start(s, []string{"schedule", "remove", row.Directory, schedule.Name})()
+		}
+	}
 }
 
 // exercise lets a guest write to every image, and returns an error unless the writes arrive wherever they should.

@@ -56,6 +56,12 @@ func (c *Checker) dropUnmirroredSchedules(s *world.Site) {
 	})
 }
 
+// isDrill reports whether a directory is the clone of a replica, which no site follows.
+func (c *Checker) isDrill(directory string) bool {
+	all, _ := query[[]api.Directory](c.Primary(directory), "dir", "list") // the caller asks again
+	return slices.ContainsFunc(all, func(d api.Directory) bool { return d.Name == directory && d.DrillSince != 0 })
+}
+
 // unmetWish returns an error unless an image's replicas have the writes up to a time, and its schedules run.
 func (c *Checker) unmetWish(im *image, primary overview.Row, since time.Time) error {
 	for _, w := range c.wishes {
@@ -63,7 +69,7 @@ func (c *Checker) unmetWish(im *image, primary overview.Row, since time.Time) er
 			continue
 		}
 		if w.site != nil {
-			if err := c.hasCopy(w.site, im, since); err != nil {
+			if err := c.hasCopy(w.site, im, since); err != nil && !c.isDrill(primary.Directory) {
 				return fmt.Errorf("%s: every site says OK, but %w", stuckReplica, err)
 			}
 			continue

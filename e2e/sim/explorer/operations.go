@@ -48,7 +48,7 @@ func (g *generator) reboot(d *directory) {
 
 // offline adds a command that needs the guest shut down. Sometimes the operator forgets that.
 func (g *generator) offline(d *directory, format string, args ...any) {
-	if g.chance(90) {
+	if g.chance(80) {
 		g.shutDown(d)
 	}
 	g.command("primary", format, args...)
@@ -91,7 +91,7 @@ func (g *generator) createDirectory(like *directory) {
 
 func (g *generator) resize(d *directory) {
 	if g.chance(70) {
-		g.offline(d, "image resize %s --size %dKiB --allow-shrink", d.image, 4*(4+g.random.IntN(28)))
+		g.offline(d, "image resize %s --size %d --allow-shrink", d.image, 512*(32+g.random.IntN(224)))
 		g.pause()
 	}
 	g.command("primary", "image resize %s --size 256KiB", d.image)

@@ -66,12 +66,12 @@ func Run(seed uint64, main func() (exitCode int)) error {
 
 // collectGarbage replaces Go's concurrent collector, which would interrupt goroutines at points that real time chooses.
 func collectGarbage() {
-	const garbageBytesMin = 128 << 20
+	const garbageBytesMin = 192 << 20
 	heap := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/gc/heap/live:bytes"}}
 	for range time.Tick(250 * time.Millisecond) {
 		synctest.Wait()
 		metrics.Read(heap)
-		if used, live := heap[0].Value.Uint64(), heap[1].Value.Uint64(); used > live+max(live/2, garbageBytesMin) {
+		if used, live := heap[0].Value.Uint64(), heap[1].Value.Uint64(); used > live+max(live, garbageBytesMin) {
 			runtime.GC()
 		}
 	}

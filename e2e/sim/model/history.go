@@ -58,6 +58,9 @@ func (h *History) Flush(now time.Time) {
 	h.unflushed = nil
 }
 
+// Len counts the contents that the history holds.
+func (h *History) Len() int { return len(h.versions) }
+
 // Current returns the contents that the image may have now.
 func (h *History) Current() (contents []Content) {
 	for _, v := range h.current {

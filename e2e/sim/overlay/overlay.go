@@ -68,8 +68,11 @@ func (f Files) Apply(root string, patch []byte) error {
 		text := string(source)
 		for hunk := range strings.SplitSeq(strings.TrimRight(hunks, "\n"), "\n@@") {
 			before, after := sides(hunk)
-			if n := strings.Count(text, before); n != 1 {
-				return fmt.Errorf("%s has these lines %d times instead of once:%s", file.Name, n, before)
+			switch first := strings.Index(text, before); {
+			case first < 0:
+				return fmt.Errorf("%s lacks these lines:%s", file.Name, before)
+			case first != strings.LastIndex(text, before):
+				return fmt.Errorf("%s has these lines more than once:%s", file.Name, before)
 			}
 			text = strings.Replace(text, before, after, 1)
 		}

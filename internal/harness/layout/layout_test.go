@@ -161,6 +161,7 @@ func wrong(from, to string) string {
 	case to == jetStream && !slices.Contains([]string{module + "internal/stream/bus", module + "internal/stream/natsd", module + "internal/harness/sitetest"}, from):
 		return "JetStream is reached through internal/stream/bus"
 	case to == server+"v2/server/avl" && from == module+"internal/stream/natsd/jsfile": // an encoding in the server's files
+	case to == server+"v2/server/ats" && from == module+"e2e/sim/world": // a ticker that simulated servers share
 	case strings.HasPrefix(to, server) && from != module+"internal/stream/natsd":
 		return "the NATS server is run by internal/stream/natsd"
 	}
