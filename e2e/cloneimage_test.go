@@ -80,44 +80,6 @@ func (s *site) beginSlowClone(image string) (temporary string) {
 	return temporary
 }
 
-// Both kinds of clone are mirrored and fail over without their source. The snapshot of a replica serves too.
-func TestCloneElsewhereMirrorsAndFailsOver(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	east, west := pair(t)
-	want := east.makeTemplate()
-	images := []string{"vms/web/shared", "vms/web/copied"}
-	for _, image := range images {
-		east.must("clone", templateSnapshot, image, "--wait")
-	}
-	for _, dir := range []string{"vms/web", templateDirectory} {
-		west.must("mirror", "add", dir)
-		awaitLevel(t, east, west, dir)
-	}
-	west.demandDigest(want, images...)
-
-	west.refused(5, "not_primary", "clone", templateSnapshot, "vms/web/third")
-	for _, image := range []string{"vms/theirs/shared", "vms/theirs/copied"} {
-		west.must("clone", templateSnapshot, image, "--wait")
-		west.demandDigest(want, image)
-	}
-	if d := query[api.Directory](west, "dir", "info", "vms/theirs"); d.DrillSince != 0 {
-		t.Error("the clone of a replica's snapshot is a drill")
-	}
-
-	// The site that is promoted removes what a job has left.
-	east.beginSlowClone("vms/web/unfinished")
-	east.put(images[0], 4096, filled(4, 5000))
-	east.must("mirror", "demote", "vms/web")
-	west.promote("vms/web")
-	west.awaitImages("vms/web", "copied", "shared")
-	west.put(images[0], 2<<20, filled(5, 5000))
-	awaitLevel(t, west, east, "vms/web")
-	sameContent(t, east, west, images...)
-	east.must("mirror", "verify", "vms/web")
-	east.demandDigest(want, templateSnapshot)
-}
-
 func TestCloneElsewhereFailsCleanly(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

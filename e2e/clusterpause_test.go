@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"context"
 	"testing"
 
 	"tidemark/events"
@@ -64,30 +63,4 @@ func TestSessionsSurviveAPause(t *testing.T) {
 	l.demandComplete(owner)
 	owner.refused(exitRefused, "busy", "image", "remove", clusterImage)
 	sitetest.RequireSingleHost(t, owner.jetStream().Conn())
-}
-
-// TestSessionsEndAfterATakeOver pauses an owner while another master takes over and writes.
-func TestSessionsEndAfterATakeOver(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	c, _ := threeMasters(t)
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-	defer cancel()
-	first := c.owner(clusterImage, c.nodes...)
-	reader, writer := first.dial(clusterImage), first.dial(clusterImage)
-	first.pause()
-	conn, read := c.owner(clusterImage, c.but(first)...).dial(clusterImage), make([]byte, 3)
-	if err := conn.WriteAt(ctx, []byte("new"), 0, true); err != nil {
-		t.Fatal(err)
-	}
-	first.resume()
-	if err := reader.ReadAt(ctx, read, 0); err == nil || ctx.Err() != nil {
-		t.Errorf("a read at the former owner: %q, %v", read, err)
-	}
-	if err := writer.WriteAt(ctx, []byte("old"), 0, true); err == nil || ctx.Err() != nil {
-		t.Errorf("a write at the former owner: %v", err)
-	}
-	if err := conn.ReadAt(ctx, read, 0); err != nil || string(read) != "new" {
-		t.Errorf("the new owner has %q, %v", read, err)
-	}
 }

@@ -94,27 +94,6 @@ func TestNouns(t *testing.T) {
 	}
 }
 
-// TestImageInUse checks that an image with a client is not removed under it.
-func TestImageInUse(t *testing.T) {
-	t.Parallel()
-	s := startSite(t, "east")
-	s.createImage("vms/disk", "8MiB")
-	conn := s.dial("vms/disk")
-	s.refused(5, "busy", "image", "remove", "vms/disk")
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-	defer cancel()
-	if err := conn.WriteAt(ctx, make([]byte, 4096), 0, true); err != nil {
-		t.Errorf("the client lost its image: %v", err)
-	}
-	if err := conn.Close(ctx); err != nil {
-		t.Fatal(err)
-	}
-	await(t, waitTimeout, "the image can be removed", func() error {
-		r := s.run("image", "remove", "vms/disk")
-		return unless(r.code == 0, "%s", r)
-	})
-}
-
 // refusals is every way to be refused that a site without a peer offers.
 func refusals() []refusal {
 	long := strings.Repeat("x", 256)

@@ -7,25 +7,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestPromoteRefused checks that a directory is not taken from a reachable primary, unless by force. It fails without
-// the journal service's check of the last tag (checkClaim).
-func TestPromoteRefused(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	east, west := pair(t)
-	east.createImage("vms/prod/a", "8MiB")
-	west.must("mirror", "add", "vms/prod")
-	awaitLevel(t, east, west, "vms/prod")
-	west.refused(5, "busy", "mirror", "promote", "vms/prod")
-	l := newLoad(t, 8<<20, "vms/prod/a")
-	w := l.start(east)
-	w.awaitWrites(100)
-	w.end()
-	awaitLevel(t, east, west, "vms/prod")
-	l.demandComplete(west)
-	refuseWrites(t, west, "vms/prod/a")
-}
-
 // TestDisaster kills the primary's site under writers and promotes the other by force: both images
 // are a prefix of what was written, at one position. The old primary comes back with all that it
 // had acknowledged; its entries that the other never saw are a split brain, shown, and nothing is

@@ -2,12 +2,10 @@ package e2e_test
 
 import (
 	"math/rand/v2"
-	"strings"
 	"testing"
 	"time"
 
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/nbd/nbdclient"
 	"tidemark/services/journal"
 )
 
@@ -44,53 +42,6 @@ func followedPair(t *testing.T) (east, west *site) {
 	return east, west
 }
 
-// An idle primary notices a replica that is missing, dead or disconnected.
-func TestPrimaryTellsOfItsReplica(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	sitetest.ProductionTimeouts(t)
-	east, west := followedPair(t)
-	west.kill()
-	east.awaitCheck(2, "east: site west: has not been heard")
-	if r := east.run("status", "--check"); r.code != 5 || !contains(r.stdout, "TIDEMARK CRITICAL") {
-		t.Errorf("%v", r)
-	}
-	west.start()
-	east.awaitCheck(0, "TIDEMARK OK")
-	east.must("journal", "disconnect", "vms/a", "--client", "west.west-1")
-	east.awaitCheck(2, "disconnected from vms/a:")
-}
-
-// A primary that is frozen, and later dead, is one line whose command takes over.
-func TestReplicaTellsOfItsPrimary(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	sitetest.ProductionTimeouts(t)
-	east, west := followedPair(t)
-	demandStalled := func(cause string) {
-		west.awaitCheck(2, cause)
-		west.awaitCheck(2, "stalled here: vms/a, vms/b")
-		if m := west.mirror("vms/a"); m.State != "stalled" || m.Primary != "east" {
-			t.Errorf("%+v", m)
-		}
-	}
-	east.pause()
-	demandStalled("west: site east: has not been heard")
-	east.kill()
-	west.kill()
-	west.start()
-	demandStalled("(" + east.url() + ": connection refused)")
-	status := west.must("status")
-	_, command, _ := strings.Cut(status, "\n    tidemark ")
-	command, _, found := strings.Cut(command, " --dry-run\n")
-	if strings.Count(status, "ATTENTION") != 1 || !found {
-		t.Fatal(status)
-	}
-	west.must(strings.Fields(command)...)
-	west.put("vms/a/disk", 0, []byte("taken over"))
-	west.put("vms/b/disk", 0, []byte("taken over"))
-}
-
 // A replica that cannot keep up counts as lagging at its primary; one that is delayed on purpose does not.
 func TestPrimaryKnowsHowFarAReplicaMayLag(t *testing.T) {
 	sitetest.Long(t)
@@ -113,40 +64,6 @@ func incompressible(n int) []byte {
 	p := make([]byte, n)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(p) // never fails
 	return p
-}
-
-func TestIncompleteReplicaSaysSo(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	east, west, wire := linkedPair(t)
-	wire.setRate(64 << 10)
-	east.createImage("vms/a/disk", "16MiB")
-	east.put("vms/a/disk", 0, incompressible(8<<20))
-	west.must("mirror", "add", "vms/a")
-	west.awaitState("vms/a", "syncing")
-	east.awaitCheck(1, "still copying vms/a")
-	if _, err := nbdclient.Dial(t.Context(), "unix", west.socket, "vms/a/disk"); err == nil || !contains(err.Error(), "first sync has not ended") {
-		t.Errorf("an NBD client is told: %v", err)
-	}
-	if r := west.run("mirror", "promote", "--force", "vms/a"); r.code != 5 || !contains(r.stderr, "nothing complete to promote") || contains(r.stderr, "gives up") {
-		t.Errorf("%v", r)
-	}
-}
-
-func TestDemoteReportsAffectedClients(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	east, _ := pair(t)
-	east.createImage("vms/a/disk", "1MiB")
-	defer hangUp(east.dial("vms/a/disk"))
-	r := east.run("mirror", "demote", "vms/a")
-	_, back, found := strings.Cut(r.stderr, "`tidemark ")
-	if r.code != 0 || !found || !contains(r.stderr, "no replica follows") || !contains(r.stderr, "I/O errors: unix:"+east.socket+" on disk") {
-		t.Fatalf("%v", r)
-	}
-	back, _, _ = strings.Cut(back, "`")
-	east.must(strings.Fields(back)...)
-	east.put("vms/a/disk", 0, []byte("writable again"))
 }
 
 // The end of a chain keeps the primary's name, and does not advise to take over from one that may live.

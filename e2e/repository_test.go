@@ -66,6 +66,19 @@ func (s *site) backUpToVault(dir string) api.Backup {
 	return query[api.Backup](s, inVault("create", dir, "--wait")...)
 }
 
+// leapDay makes a schedule so rare that only commands run it.
+const leapDay = "--cron=0 0 29 2 *"
+
+// awaitBackupsOf waits until the vault has backups of exactly these snapshots, and returns them.
+func (s *site) awaitBackupsOf(t *testing.T, snapshots ...string) (all []api.Backup) {
+	t.Helper()
+	await(t, waitTimeout, "the backups are made and removed", func() (err error) {
+		all, err = try[[]api.Backup](s, inVault("list")...)
+		return unless(slices.EqualFunc(all, snapshots, func(b api.Backup, name string) bool { return b.Snapshot == name }), "%+v, %v; want %q", all, err, snapshots)
+	})
+	return all
+}
+
 // writeNoise writes data that cannot be compressed, and returns them.
 func (s *site) writeNoise(random *rand.Rand, image string, offset, length int) []byte {
 	s.t.Helper()
@@ -187,92 +200,6 @@ func TestEmptySiteRestoresABackup(t *testing.T) {
 	}
 	if owner := west.must("image", "meta", "get", "new/db/disk0", "owner"); owner != "Zoë & Co\n" || !slices.Equal(west.imageNames("new/one"), []string{"disk0"}) {
 		t.Errorf("%q, %v", owner, west.imageNames("new/one"))
-	}
-}
-
-func TestRestoreThatCannotNameAnImageDoesNotLookWhole(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	v := newVault(t)
-	s := startSite(t, "east", v.flag())
-	s.must(inVault("init")...)
-	s.createImage("vms/db/a", "1MiB")
-	s.createImage("vms/db/b", "1MiB")
-	s.writeNoise(seeded.Rand(t), "vms/db/a", 0, 4096)
-	s.must("image", "link", "vms/db/b", "boot")
-	s.must("image", "feature", "enable", "vms/db/b", "read-only")
-	b := s.backUpToVault("vms/db")
-
-	s.must(inVault("restore", b.ID, "vms/new", "--bandwidth", "1")...)
-	await(t, waitTimeout, "the restore has created its images", func() error {
-		names := s.imageNames("vms/new")
-		return unless(len(names) == 2, "%v", names)
-	})
-	s.must("image", "create", "vms/new/b", "--size", "1MiB")
-	s.run("job", "limit", "vms/new", "0") // it may report the failure already
-	if r := s.run("job", "wait", "vms/new"); r.code == 0 || !contains(r.stderr, "keep their temporary names") {
-		t.Errorf("%s", r)
-	}
-	if names := s.imageNames("vms/new"); !slices.Equal(names, []string{"a", "b", "b.restoring-" + b.ID[len(b.ID)-8:]}) {
-		t.Errorf("the images are %v", names)
-	}
-	if image := query[api.Image](s, "image", "info", "vms/new/boot"); !image.ReadOnly {
-		t.Errorf("an image has a name before its features: %+v", image)
-	}
-}
-
-func TestScheduleSparesTheSnapshotOfABackup(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	v := newVault(t)
-	s := startSite(t, "east", v.flag())
-	s.must(inVault("init")...)
-	s.createImage("vms/db/a", "1MiB")
-	s.writeNoise(seeded.Rand(t), "vms/db/a", 0, 4096)
-	s.must("schedule", "create", "vms/db", "s", "--cron", "0 0 29 2 *", "--keep-last", "1")
-	run := func() api.ScheduleResult { return query[api.ScheduleResult](s, "schedule", "run", "vms/db", "s") }
-
-	first := run().Snapshot
-	s.must(inVault("create", "vms/db@"+first, "--bandwidth", "1")...)
-	if r := run(); !slices.Equal(r.Held, []string{"vms/db/a@" + first}) {
-		t.Errorf("during the backup: %+v", r)
-	}
-	s.must("job", "limit", "vms/db", "0")
-	s.must("job", "wait", "vms/db")
-	last := run().Snapshot
-	if all := query[[]api.Snapshot](s, "snap", "list", "vms/db"); len(all) != 1 || all[0].Snapshot != last {
-		t.Errorf("after the backup: %+v", all)
-	}
-}
-
-func TestRestoreRemovesTheSnapshotsOfItsIncompleteImages(t *testing.T) {
-	sitetest.Medium(t)
-	t.Parallel()
-	v := newVault(t)
-	s := startSite(t, "east", v.flag())
-	s.must(inVault("init")...)
-	s.createImage("vms/db/a", "1MiB")
-	s.writeNoise(seeded.Rand(t), "vms/db/a", 0, 4096)
-	b := s.backUpToVault("vms/db")
-	begin := func() {
-		s.must(inVault("restore", b.ID, "vms/new", "--bandwidth", "1")...)
-		await(t, waitTimeout, "the restore has created its image", func() error {
-			names := s.imageNames("vms/new")
-			return unless(len(names) == 1, "%v", names)
-		})
-		s.must("snap", "create", "vms/new@half")
-	}
-
-	begin()
-	s.must("job", "cancel", "vms/new")
-	if names := s.imageNames("vms/new"); len(names) > 0 {
-		t.Fatalf("a cancelled restore leaves %v", names)
-	}
-	begin()
-	s.must("job", "limit", "vms/new", "0")
-	s.must("job", "wait", "vms/new")
-	if all := query[[]api.Snapshot](s, "snap", "list", "vms/new/a"); len(all) > 0 {
-		t.Errorf("the restored image has %+v", all)
 	}
 }
 

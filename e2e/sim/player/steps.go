@@ -32,6 +32,7 @@ func (p *player) kinds() []kind {
 		{"shutdown IMAGE", func(a []string) error { c.StopGuest(a[0]); return nil }},
 		{"write IMAGE HOSTS", p.write},
 		{"has SITE IMAGE", p.has},
+		{ioUsage, func(a []string) error { return p.command(append([]string{"io"}, a...), 0) }},
 
 		{"try COMMAND...", func(a []string) error { return p.command(a, anyExit) }},
 		{"exits CODE COMMAND...", p.exits},
