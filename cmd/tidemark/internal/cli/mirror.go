@@ -289,7 +289,7 @@ func newMirrorSet(c *cli) *cobra.Command {
 	}
 	flagvalue.DurationVar(cmd.Flags(), &delay, "delay", 0, "make the replica lag its primary by this much; 0s: no delay")
 	flagvalue.DurationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica lags by more than this; 0s: never")
-	cmd.Flags().Var(&limit, "limit", "bytes per second that a first sync or resync may fetch, like 10MiB; 0: no bound")
+	cmd.Flags().Var(&limit, "limit", "bytes per second that the replica may fetch, in a sync and from the journal, like 10MiB; 0: no bound")
 	cmd.Flags().BoolVar(&resync, "auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
 	flagvalue.DurationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
 	cmd.Flags().Var(&retain, "retain", "how long the replica keeps its own past, whatever the primary does, like 7d; 0 or off: discard it")
