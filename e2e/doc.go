@@ -1,7 +1,7 @@
 // Package e2e holds the tests that run Tidemark as its users do: real processes, killed
 // and stopped for real, and real clients on their sockets.
 //
-// Nothing but tests is in here. The files whose names begin with harness_ are the tools:
+// This folder has only tests, and sim has the simulator. The files whose names begin with harness_ are the tools:
 //
 //	harness_process  one child process: start, ready line, kill, stop, pause, reap
 //	harness_attributes   what makes a child end with the test

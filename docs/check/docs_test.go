@@ -337,7 +337,8 @@ func TestCommandsExist(t *testing.T) {
 		for _, m := range span.FindAllStringSubmatch(prose, -1) {
 			// Prose may leave out the program's name, except where it also quotes other programs.
 			first, _, _ := strings.Cut(m[1], " ")
-			if slices.Contains(line.at(t, nil).subs, first) && !strings.HasPrefix(name, "docs/guides/from/") {
+			quotesOthers := strings.HasPrefix(name, "docs/guides/from/") || name == "e2e/sim/README.md"
+			if slices.Contains(line.at(t, nil).subs, first) && !quotesOthers {
 				m[1] = "tidemark " + m[1]
 			}
 			lines = append(lines, m[1])

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 
 	"tidemark/internal/base/lists"
 )
@@ -15,6 +16,7 @@ var patternLine = regexp.MustCompile(`(?m)^# (finding|timeline): (.*?)\s*$`)
 // explorer recognises it: "# finding:" for the finding, and any number of "# timeline:" for what has led to it.
 type knownFault struct {
 	name     string
+	rare     bool // its scenario fails only in some orders of goroutines
 	finding  *regexp.Regexp
 	timeline []*regexp.Regexp
 }
@@ -31,6 +33,7 @@ func parseKnownFault(scenario string) (f knownFault, err error) {
 			f.timeline = append(f.timeline, pattern)
 		}
 	}
+	f.rare = strings.Contains(scenario, "\n# rare\n")
 	return f, nil
 }
 

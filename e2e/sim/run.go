@@ -77,6 +77,8 @@ func outcomeOf(r *result) string {
 		return "ok"
 	case fault.explains(*r):
 		r.finding = ""
+	case r.finding == "" && fault.rare:
+		return "rare"
 	case r.finding == "":
 		r.finding = "this known fault does not show; if it is fixed, move the file to scenarios and remove its patterns"
 	}

@@ -12,8 +12,6 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-const exitUsage = 2
-
 var (
 	onlyShows = regexp.MustCompile(`^tidemark (--\S+ \S+ )*(help|df|history \S+/|(\w+ ){0,2}(status|list|info|nodes|dirmap|daemons|available)\b)`)
 	hasBlank  = regexp.MustCompile(` [A-Z/]{3,}( |$)`)

@@ -1,14 +1,18 @@
 package check
 
 import (
+	"errors"
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/e2e/sim/model"
 	"tidemark/e2e/sim/world"
 	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -18,7 +22,7 @@ const (
 	tolerance = 2 * time.Second
 	// silenceTolerance is how long a site may take to notice that another is silent.
 	silenceTolerance = 8 * time.Second
-	// backupsPerAudit bounds the backups that one audit reads, the newest first.
+	// backupsPerAudit bounds the backups of a list that one audit reads, the newest first.
 	backupsPerAudit = 24
 	backupNBD       = "127.0.0.1:10810"
 )
@@ -27,7 +31,8 @@ const (
 func (c *Checker) Audit() {
 	server := c.world.Operator.Start("backup", "serve", world.RepositoryFile, "--nbd", backupNBD)
 	defer server.Stop()
-	hasBackups := server.AwaitReady() == nil
+	hasBackups := c.available(server.AwaitReady(), staleBackup, "the repository")
+	var answering *world.Site
 	for _, s := range c.world.Sites {
 		st, err := c.status(s)
 		if err != nil {
@@ -44,10 +49,19 @@ func (c *Checker) Audit() {
 				c.auditCopies(s, im)
 			}
 		}
-		if hasBackups {
-			c.auditBackups(s)
-		}
+		answering = s
 	}
+	if hasBackups && answering != nil {
+		c.auditRepository(answering)
+	}
+}
+
+// available reports whether err is nil. Only a fault excuses an error.
+func (c *Checker) available(err error, rule, what string) bool {
+	if err != nil && c.calmSince(c.world.Now()) {
+		c.fail(rule, "%s cannot be read: %v", what, err)
+	}
+	return err == nil
 }
 
 func (c *Checker) auditCopies(s *world.Site, im *image) {
@@ -66,7 +80,8 @@ func (c *Checker) auditCopies(s *world.Site, im *image) {
 	}
 	snapshots, _ := query[[]api.Snapshot](s, "snap", "list", im.name) // a later audit reads them
 	for _, snapshot := range snapshots {
-		if content, err := readAt(s, snapshot.Name); err == nil {
+		content, err := readAt(s, snapshot.Name)
+		if !errors.As(err, new(*nbdclient.RefusedError)) && c.available(err, unknownState, snapshot.Name) { // it may have expired
 			of := im
 			if im.origin != nil && im.origin.Had(content, model.Span{}) {
 				of = im.origin
@@ -88,12 +103,14 @@ func (st status) ageOf(im *image, content model.Content) time.Duration {
 func (c *Checker) auditReplicaAge(st status, row overview.Row, im *image) {
 	demand := func(at *world.Site, lag float64) {
 		content, err := readAt(at, im.name)
-		if err != nil {
+		if err != nil && len(at.Nodes) == 1 && strings.Contains(err.Error(), "no such export") && c.calmSince(st.asked) {
+			content = model.Absent()
+		} else if err != nil {
 			return
 		}
 		c.demandKnown(im, content, "the copy at "+at.Name)
 		// While there is a fault, a site may have no way to learn of another primary.
-		mayNotKnow := im.directory.contested && !c.world.HealthySince(st.asked.Add(-settleTime))
+		mayNotKnow := im.directory.contested && !c.calmSince(st.asked)
 		if age := st.ageOf(im, content); age > seconds(lag)+silenceTolerance && !mayNotKnow {
 			c.fail(staleReplica, "%s says OK and a lag of %.0fs, but %s at %s lacks the writes of %s",
 				st.site.Name, lag, im.name, at.Name, age)
@@ -113,7 +130,8 @@ func (c *Checker) auditReplicaAge(st status, row overview.Row, im *image) {
 func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 	demand := func(id string, stated float64) {
 		content, err := c.readBackup(im, id)
-		if err != nil || im.directory.contested { // auditBackups reports one that cannot be read
+		mayBeOfAnotherHistory := im.directory.widened(model.Span{From: st.asked.Add(-seconds(stated))}) == model.Span{}
+		if err != nil || mayBeOfAnotherHistory { // auditBackups reports one that cannot be read
 			return
 		}
 		if age := st.ageOf(im, content); age > seconds(stated)+silenceTolerance {
@@ -139,10 +157,25 @@ func (c *Checker) readBackup(im *image, id string) (model.Content, error) {
 	return content, err
 }
 
-func (c *Checker) auditBackups(s *world.Site) {
+// auditRepository reads new backups, and the new moments of each directory that has backups.
+func (c *Checker) auditRepository(s *world.Site) {
+	directories := lists.Map(c.listBackups(s), func(b api.Backup) string { return b.Directory })
+	slices.Sort(directories)
+	c.auditBackups(s)
+	for _, directory := range slices.Compact(directories) {
+		c.auditBackups(s, directory, "--moments")
+	}
+}
+
+func (c *Checker) listBackups(s *world.Site, args ...string) []api.Backup {
+	all, err := query[[]api.Backup](s, append([]string{"backup", "list", "--repo", world.Repository}, args...)...)
+	c.available(err, staleBackup, "the list of backups")
+	return slices.DeleteFunc(all, func(b api.Backup) bool { return b.State != "complete" })
+}
+
+func (c *Checker) auditBackups(s *world.Site, args ...string) {
 	list := func() []api.Backup {
-		all, _ := query[[]api.Backup](s, "backup", "list", "--moments", "--repo", world.Repository) // a later audit reads them
-		return slices.DeleteFunc(all, func(b api.Backup) bool { return b.State != "complete" || c.readBackups[b.ID] })
+		return slices.DeleteFunc(c.listBackups(s, args...), func(b api.Backup) bool { return c.readBackups[b.ID] })
 	}
 	backups := list()
 	for _, b := range backups[max(0, len(backups)-backupsPerAudit):] {

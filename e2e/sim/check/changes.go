@@ -13,9 +13,6 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// exitExists is the exit code for a name that is taken.
-const exitExists = 4
-
 // change says that a command leaves an image with one of some contents.
 type change struct {
 	*image
@@ -68,7 +65,11 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 	case cmd.is("backup restore") && cmd.has("--at"):
 		for _, im := range c.imagesIn(second) {
 			pool, rest, _ := strings.Cut(im.name, "/")
-			add(path.Join(cmp.Or(cmd.word(3), pool), rest), im.During(model.Span{To: c.spanOf(im, cmd.flag("--at")).To})...)
+			span := model.Span{To: c.spanOf(im, cmd.flag("--at")).To}
+			if cmd.flag("--at") == "latest" {
+				span.From = im.directory.backedUp
+			}
+			add(path.Join(cmp.Or(cmd.word(3), pool), rest), im.During(im.directory.widened(span))...)
 		}
 	}
 	return changes
@@ -100,20 +101,25 @@ func (c *Checker) expectChanges(cmd *command) func() {
 		c.readConflictImages(cmd.site)
 	}
 	changes := c.changesOf(cmd)
+	offered := map[*image][]model.Content{}
 	for _, ch := range changes {
 		c.noteSite(cmd, ch.directory)
 		ch.directory.changes++
 		ch.guest.shrinking = ch.guest.shrinking || cmd.is("image resize")
-		ch.Offer(c.world.Now(), ch.contents...)
+		offered[ch.image] = ch.Offer(c.world.Now(), ch.contents...)
 	}
 	return func() {
 		// A guest may have written while the command waited.
 		for _, ch := range c.changesOf(cmd) {
+			if c.refused(cmd) {
+				ch.Withdraw(c.world.Now(), offered[ch.image]...)
+				continue
+			}
 			ch.Offer(c.world.Now(), ch.contents...)
 			switch {
 			case ch.directory.contested:
 				ch.excused = c.stamp
-			case cmd.Code == 0 && len(c.running) == 1:
+			case cmd.Code == 0 && len(c.running) == 1 && !cmd.mayOnlyStartAJob():
 				c.demandChanged(cmd, ch)
 			}
 		}
@@ -127,6 +133,10 @@ func (c *Checker) expectChanges(cmd *command) func() {
 			}
 		}
 	}
+}
+
+func (cmd *command) mayOnlyStartAJob() bool {
+	return !cmd.has("--wait") && (cmd.is("backup restore") || cmd.is("clone") && !cmd.has("--at"))
 }
 
 // noteSite notices that a command may create a namesake of another site's directory.
@@ -155,6 +165,24 @@ func (c *Checker) demandChanged(cmd *command, ch change) {
 		c.demandMoment(ch.image, content, model.Span{From: now.Add(1)}, notDone, "after "+cmd.String()+", "+ch.name)
 	} else if c.undisturbed(cmd) && !slices.Contains(ch.contents, model.Absent()) {
 		c.fail(notDone, "after %s, %s cannot be read: %v", cmd, ch.name, err)
+	}
+}
+
+// expectBackup records how new a directory's latest backup must be.
+func (c *Checker) expectBackup(cmd *command) func() {
+	if cmd.is("backup remove") {
+		for _, d := range c.directories {
+			d.backedUp = time.Time{}
+		}
+	}
+	if !cmd.is("backup create") || !cmd.has("--wait") {
+		return nil
+	}
+	atPrimary, _ := isPrimary(cmd.site, cmd.word(2)) // a replica backs up an earlier snapshot
+	return func() {
+		if cmd.Code == 0 && atPrimary {
+			c.directory(cmd.word(2)).backedUp = cmd.began
+		}
 	}
 }
 

@@ -87,16 +87,24 @@ type directory struct {
 	contested bool
 	// forced is when the last forced promotion ended, and agreed when the last contest did.
 	forced, agreed time.Time
+	// backedUp is when the operator began its last successful backup.
+	backedUp time.Time
 	// changes counts the running commands that change its images.
 	changes int
 }
 
 // New returns a checker that passes its findings to report.
 func New(w *world.World, report func(finding string)) *Checker {
-	return &Checker{
+	c := &Checker{
 		world: w, report: report, saved: map[model.Stamp]bool{},
 		directories: map[string]*directory{}, moments: map[string]model.Span{}, readBackups: map[string]bool{},
 	}
+	w.OnExit = func(h *world.Host, code int) {
+		if c.calmSince(w.Now()) {
+			c.fail("crash", "%s exits with %d, without any fault; the timeline has its last words", h.Name, code)
+		}
+	}
+	return c
 }
 
 func (c *Checker) fail(rule, format string, args ...any) {
@@ -179,8 +187,12 @@ func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Se
 // Await polls until done returns nil, and returns its last error after a timeout.
 func Await(timeout time.Duration, done func() error) error {
 	for began := time.Now(); ; time.Sleep(max(50*time.Millisecond, time.Since(began)/8)) {
-		if err := done(); err == nil || time.Since(began) > timeout {
-			return err
+		err := done()
+		if err == nil {
+			return nil
+		}
+		if time.Since(began) > timeout {
+			return fmt.Errorf("%w, after %s", err, timeout)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"encoding/json"
 	"regexp"
 	"slices"
 	"strings"
@@ -11,8 +10,15 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// settleTime is how long after a fault a site may still fail a request.
-const settleTime = time.Minute
+// aftermath is how long after a fault a site may still fail a request.
+const aftermath = time.Minute
+
+// The exit codes from exitUsage to exitRefused say that a command was not carried out.
+const (
+	exitUsage   = 2
+	exitExists  = 4
+	exitRefused = 5
+)
 
 // command is a command line that the operator has typed.
 type command struct {
@@ -70,7 +76,7 @@ func (c *Checker) Start(site *world.Site, words []string) (wait func() *world.Pr
 	cmd := &command{site: site, words: words, began: c.world.Now()}
 	checks := []func(){c.expectDryRun(cmd)}
 	if !cmd.has("--dry-run") {
-		checks = append(checks, c.expectChanges(cmd), c.expectMoment(cmd), c.expectMove(cmd), c.expectWish(cmd))
+		checks = append(checks, c.expectChanges(cmd), c.expectMoment(cmd), c.expectBackup(cmd), c.expectMove(cmd), c.expectWish(cmd))
 	}
 	cmd.Process = c.world.Operator.Start(append([]string{"--context", site.Name, "--no-progress"}, words...)...)
 	c.running = append(c.running, cmd)
@@ -78,11 +84,7 @@ func (c *Checker) Start(site *world.Site, words []string) (wait func() *world.Pr
 	go func() {
 		defer close(checked)
 		cmd.Wait()
-		stdout := cmd.Stdout.String()
-		if compact, err := json.Marshal(json.RawMessage(stdout)); err == nil {
-			stdout = string(compact) + "\n"
-		}
-		c.world.Logf("operator", "%s exits with %d\n%s%s", cmd, cmd.Code, stdout, &cmd.Stderr)
+		c.world.Logf("operator", "%s exits with %d\n%s%s", cmd, cmd.Code, &cmd.Stdout, &cmd.Stderr)
 		for _, check := range checks {
 			if check != nil {
 				check()
@@ -100,9 +102,17 @@ func (c *Checker) Interrupt() {
 	}
 }
 
+// calmSince reports whether no fault can explain a failure after a time.
+func (c *Checker) calmSince(t time.Time) bool { return c.world.HealthySince(t.Add(-aftermath)) }
+
+// refused reports whether a command has certainly changed nothing.
+func (c *Checker) refused(cmd *command) bool {
+	return cmd.Code >= exitUsage && cmd.Code <= exitRefused && c.undisturbed(cmd)
+}
+
 // undisturbed reports whether neither a fault nor another command can have undone or hidden the work of a command.
 func (c *Checker) undisturbed(cmd *command) bool {
-	return c.world.HealthySince(cmd.began.Add(-settleTime)) && len(c.running) == 1
+	return c.calmSince(cmd.began) && len(c.running) == 1
 }
 
 // expectDryRun demands that a command succeeds if its dry run has just passed. Like the other functions of its kind, it is

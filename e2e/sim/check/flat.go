@@ -4,24 +4,28 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"runtime"
+	"runtime/pprof"
 	"slices"
 	"strings"
 	"time"
 
+	"tidemark/e2e/sim/kernel"
 	"tidemark/e2e/sim/model"
 )
 
 const (
 	// trafficPeriod is for how long a measurement counts the traffic.
 	trafficPeriod = 5 * time.Minute
-	// A figure may exceed its earlier peak by one part in noiseDivisor, and by its own allowance.
-	noiseDivisor = 10
 )
 
 // sample has the figures of one measurement, always in the same order.
 type sample []figure
 
+// figure is a quantity, which may exceed its earlier peak by an allowance.
 type figure struct {
 	name             string
 	value, allowance uint64
@@ -40,10 +44,10 @@ func (c *Checker) Measure() error {
 		memory.HeapAlloc -= uint64(im.Len() * binary.Size(model.Content{}))
 	}
 	s := sample{
-		{"goroutines", uint64(runtime.NumGoroutine()), 0},
+		{"goroutines", uint64(runtime.NumGoroutine()), 10},
 		{"bytes of memory", memory.HeapAlloc, 4 << 20},
 		{"log lines", c.world.ServiceLines, 10},
-		{"bytes of idle traffic", c.world.Traffic() - before, 0},
+		{"bytes of idle traffic", c.world.Traffic() - before, 64 << 10},
 	}
 	c.world.ServiceLines = 0
 	for _, h := range c.world.Hosts {
@@ -51,11 +55,28 @@ func (c *Checker) Measure() error {
 		if err != nil {
 			return err
 		}
-		s = append(s, figure{"files at " + h.Name, files, 10}, figure{"bytes at " + h.Name, bytes, 4 << 20},
-			figure{"open files at " + h.Name, uint64(h.OpenFiles()), 5})
+		journals, events := streamBytes(h.Disk, "JOURNAL_*"), streamBytes(h.Disk, "LIFECYCLE")
+		s = append(s,
+			figure{"files at " + h.Name, files, 20},
+			figure{"open files at " + h.Name, uint64(h.OpenFiles()), 5},
+			figure{"bytes of journals at " + h.Name, journals, 16 << 20}, // the step in which a journal is trimmed
+			figure{"bytes of events at " + h.Name, events, 64 << 20},     // what the stream keeps
+			figure{"other bytes at " + h.Name, bytes - journals - events, 4 << 20},
+		)
 	}
 	c.samples = append(c.samples, s)
 	return nil
+}
+
+// streamBytes returns the size of the NATS streams on a disk whose names match a constant pattern.
+func streamBytes(d kernel.Disk, pattern string) (bytes uint64) {
+	files, _ := filepath.Glob(filepath.Join(string(d), "data/nats/jetstream/*/streams", pattern, "msgs/*"))
+	for _, file := range files {
+		if info, err := os.Stat(file); err == nil {
+			bytes += uint64(info.Size())
+		}
+	}
+	return bytes
 }
 
 // DemandFlat checks that no figure stays higher in the last third of the samples than it ever was in the first third.
@@ -72,12 +93,27 @@ func (c *Checker) DemandFlat() error {
 		}
 		c.world.Logf("checker", "%s: %d", f.name, values)
 		early, late := slices.Max(values[:third]), slices.Min(values[len(values)-third:])
-		if late > early+early/noiseDivisor+f.allowance {
+		if late > early+f.allowance {
 			grown = append(grown, fmt.Sprintf("%s from %d to %d", f.name, early, late))
 		}
 	}
 	if len(grown) > 0 {
+		c.logUsage()
 		c.fail(growth, "%s", strings.Join(grown, ", "))
 	}
 	return nil
+}
+
+// logUsage adds all goroutines and large files to the timeline, as far as it can.
+func (c *Checker) logUsage() {
+	const largeBytes = 256 << 10
+	var stacks strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1)
+	c.world.Logf("stacks", "%s", &stacks)
+	_ = filepath.Walk(kernel.Root, func(name string, info fs.FileInfo, err error) error {
+		if err == nil && info.Size() > largeBytes {
+			c.world.Logf("files", "%10d %s", info.Size(), name)
+		}
+		return nil
+	})
 }

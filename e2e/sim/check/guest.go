@@ -28,9 +28,9 @@ type guest struct {
 	wanted, running bool
 	// shrinking makes it reboot, because a node lets an image shrink under its own NBD clients.
 	shrinking bool
-	flushes         int   // how often it has flushed a write
-	ioError         error // the first since it was started
-	lastError       error // also of an attempt to open the image
+	flushes   int   // how often it has flushed a write
+	ioError   error // the first since it was started
+	lastError error // also of an attempt to open the image
 }
 
 // StartGuest starts the guest of an image, at the first of some hosts that serves it for writing.

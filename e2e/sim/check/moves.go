@@ -34,11 +34,15 @@ func (c *Checker) expectMove(cmd *command) func() {
 		c.dropUnmirroredSchedules(cmd.site)
 		for _, im := range images {
 			im.directory.contested = true
+			im.directory.changes++ // a guest that rebooted now would hide the loss
 		}
 	}
 	return func() {
 		var report struct{ Directories []outcome }
-		_ = json.Unmarshal([]byte(cmd.Stdout.String()), &report) // a table is for the scenario to check
+		err := json.Unmarshal([]byte(cmd.Stdout.String()), &report) // a table is for the scenario to check
+		if cmd.Code == 0 && cmd.flag("-o") == "json" && !cmd.is("mirror") && len(report.Directories) == 0 {
+			c.fail(notDone, "%s reports no directory: %v", cmd, err)
+		}
 		for _, o := range report.Directories {
 			c.demandMoved(cmd, o)
 		}
@@ -46,7 +50,14 @@ func (c *Checker) expectMove(cmd *command) func() {
 			if cmd.Code == 0 {
 				im.directory.home = cmd.site
 			}
-			if forced {
+			if !forced {
+				continue
+			}
+			im.directory.changes--
+			spared := slices.ContainsFunc(report.Directories, func(o outcome) bool {
+				return o.Directory == im.directory.name && slices.Contains([]string{"already_primary", "skipped", "blocked"}, o.Result)
+			})
+			if !spared {
 				im.directory.forced, im.excused = c.world.Now(), c.stamp
 			}
 		}

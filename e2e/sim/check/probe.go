@@ -22,18 +22,22 @@ const probeTimeout = 20 * time.Second
 
 var errDown = errors.New("no node of the site runs")
 
-// query returns the result of a command that changes nothing.
+// query returns the result of a command that changes nothing. Callers skip a check if a fault makes it fail, so it
+// panics at a mistake of the checker itself.
 func query[T any](s *world.Site, args ...string) (result T, err error) {
 	node, found := lists.Find(s.Nodes, (*world.Host).Up)
 	if !found {
 		return result, errDown
 	}
 	p := node.Run(append([]string{"--context", s.Name, "-o", "json", "--timeout", probeTimeout.String()}, args...)...)
+	if p.Code == exitUsage {
+		panic(p.Err())
+	}
 	if err := p.Err(); err != nil {
 		return result, err
 	}
 	if err := json.Unmarshal([]byte(p.Stdout.String()), &result); err != nil {
-		panic(fmt.Sprintf("the output of %q: %v", args, err)) // otherwise checks would be skipped in silence
+		panic(fmt.Sprintf("the output of %q: %v", args, err))
 	}
 	return result, nil
 }

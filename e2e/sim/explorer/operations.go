@@ -25,6 +25,7 @@ func operations() []action {
 		{25, (*generator).setMirror},
 		{45, (*generator).failOver},
 		{35, (*generator).loseSite},
+		{15, (*generator).splitBrain},
 		{10, func(g *generator, _ *directory) { g.add("skip %s", pick(g, "1h", "2d", "40d")) }},
 		{20, func(g *generator, _ *directory) { g.add("wait %s", pick(g, "40s", "90s")) }},
 	}
@@ -183,7 +184,7 @@ func (g *generator) setMirror(d *directory) {
 	if g.chance(50) {
 		g.command("primary", "mirror set %s %s", d.name, pick(g, "--synchronous", "--synchronous --when-away degrade", "--synchronous=false"))
 	} else {
-		g.command("replica", "mirror set %s %s", d.name, pick(g, "--retain 2m", "--keep-removed 1m", "--auto-resync", "--bandwidth 16KiB"))
+		g.command("replica", "mirror set %s %s", d.name, pick(g, "--retain 2m", "--keep-removed 1m", "--auto-resync", "--bandwidth 256KiB"))
 	}
 }
 
@@ -204,6 +205,13 @@ func (g *generator) failOver(d *directory) {
 	g.rehearsed(g.primary, "failover %s -o json", pool)
 }
 
+// splitBrain promotes a replica while its primary goes on.
+func (g *generator) splitBrain(d *directory) {
+	g.command("replica", "mirror promote %s --force", d.name)
+	g.pause()
+	g.reboot(d)
+}
+
 // loseSite fails over by force. Then the lost site stays away for now, or returns for a fail-back or for the advice.
 func (g *generator) loseSite(d *directory) {
 	lost := g.primary
@@ -212,6 +220,12 @@ func (g *generator) loseSite(d *directory) {
 	if g.chance(60) { // so that the replica lacks writes
 		g.begin("cut "+link, "heal "+link)
 		g.pause()
+		if g.chance(40) { // and so that the gateway has forgotten them
+			g.shutDown(d)
+			g.pause()
+			g.boot(d)
+			g.pause()
+		}
 	}
 	if g.chance(80) {
 		g.begin("kill "+lost, "start "+lost)

@@ -29,13 +29,22 @@ func NewHistory() *History {
 	return h
 }
 
-// Offer adds contents that the image may have from now on.
-func (h *History) Offer(now time.Time, contents ...Content) {
+// Offer adds contents that the image may have from now on, and returns those that were not current yet.
+func (h *History) Offer(now time.Time, contents ...Content) (added []Content) {
 	for _, c := range contents {
 		if !slices.ContainsFunc(h.current, func(v *version) bool { return v.content == c }) {
 			v := &version{content: c, offered: now}
 			h.versions, h.current = append(h.versions, v), append(h.current, v)
+			added = append(added, c)
 		}
+	}
+	return added
+}
+
+// Withdraw takes back the offers of a change that was refused.
+func (h *History) Withdraw(now time.Time, contents ...Content) {
+	if rest := slices.DeleteFunc(h.Current(), func(c Content) bool { return slices.Contains(contents, c) }); len(rest) > 0 {
+		h.Confirm(now, rest...)
 	}
 }
 

@@ -101,10 +101,11 @@ func (n *Network) listenerAt(host netip.Addr, address net.Addr) *listener {
 type Sockets struct {
 	network *Network
 	host    netip.Addr
+	closed  bool
 }
 
 // SocketsAt returns the sockets of a new process at a host.
-func (n *Network) SocketsAt(host netip.Addr) *Sockets { return &Sockets{n, host} }
+func (n *Network) SocketsAt(host netip.Addr) *Sockets { return &Sockets{network: n, host: host} }
 
 // resolve returns an address and its host. No name but localhost resolves.
 func (s *Sockets) resolve(network, address string) (net.Addr, netip.Addr, error) {
@@ -175,7 +176,7 @@ func (s *Sockets) connect(host netip.Addr, to net.Addr) (net.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.listenerAt(host, to)
-	if l == nil {
+	if l == nil || s.closed {
 		return nil, opError("dial", to, os.NewSyscallError("connect", syscall.ECONNREFUSED))
 	}
 	if len(l.queue) == backlog {
@@ -200,6 +201,7 @@ func (s *Sockets) Close() {
 	n := s.network
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	s.closed = true
 	n.listeners = slices.DeleteFunc(n.listeners, func(l *listener) bool { return l.owner == s })
 	for _, c := range slices.Clone(n.conns) {
 		if c.owner == s {

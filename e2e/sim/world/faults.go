@@ -53,13 +53,19 @@ func (w *World) ClocksMoved() bool { return w.faults.clocksMoved }
 // Kill ends a host's service with SIGKILL, until [World.Start].
 func (w *World) Kill(h *Host) error { return w.takeDown(h, (*Process).Kill) }
 
-// Stop ends a host's service with SIGTERM, until [World.Start].
-func (w *World) Stop(h *Host) error { return w.takeDown(h, (*Process).Stop) }
+// Stop ends a host's service with SIGTERM, until [World.Start]. In a healthy world, the service must exit with 0.
+func (w *World) Stop(h *Host) error {
+	p, healthy := h.service, h.Up() && w.HealthySince(w.Now().Add(-stopTimeout))
+	if err := w.takeDown(h, (*Process).Stop); err != nil || !healthy {
+		return err
+	}
+	return p.Err()
+}
 
 func (w *World) takeDown(h *Host, end func(*Process)) error {
 	if p := h.service; p != nil {
 		h.service = nil
-		w.begin("down "+h.Name, func() error { h.start(); return nil })
+		w.begin("down "+h.Name, func() error { w.start(h); return nil })
 		end(p)
 	}
 	return w.Thaw(h)

@@ -21,6 +21,8 @@ const (
 	// A host treats its service as systemd does.
 	restartDelay = 5 * time.Second
 	stopTimeout  = 90 * time.Second
+	// exitDelay lets the last goroutines of a command end by themselves, without a network, which frees their memory.
+	exitDelay = time.Minute
 	// commandTimeout is how long the operator waits for a command before killing it.
 	commandTimeout = 10 * time.Minute
 )
@@ -34,7 +36,6 @@ type Host struct {
 	clock     kernel.Clock
 	trueClock *kernel.Clock
 	network   *network.Network
-	timeline  *Timeline
 
 	serviceArgs []string
 	service     *Process // nil while it is meant to be down
@@ -54,16 +55,19 @@ func (h *Host) OpenFiles() int {
 	return h.service.kernel.OpenFiles()
 }
 
-// start starts the service, and starts it again whenever it ends by itself.
-func (h *Host) start() {
-	p := h.spawn(h.serviceArgs, serviceLog{h.timeline, h.Name})
+// start starts a host's service, and starts it again whenever it ends by itself.
+func (w *World) start(h *Host) {
+	p := h.spawn(h.serviceArgs, serviceLog{w.Timeline, h.Name})
 	h.service, h.frozen = p, false
 	go func() {
 		<-p.ended
-		h.timeline.Logf(h.Name, "exit code %d", p.Code)
+		w.Logf(h.Name, "exit code %d", p.Code)
+		if h.service == p {
+			w.OnExit(h, p.Code)
+		}
 		time.Sleep(restartDelay)
 		if h.service == p {
-			h.start()
+			w.start(h)
 		}
 	}()
 }
@@ -94,11 +98,13 @@ type Process struct {
 
 func (h *Host) spawn(args []string, stderr io.Writer) *Process {
 	ctx, cancel := context.WithCancel(context.Background())
+	sockets := h.network.SocketsAt(h.address)
 	p := &Process{
 		Args: args, terminate: cancel, ended: make(chan struct{}),
-		kernel: kernel.NewProcess(&h.clock, h.network.SocketsAt(h.address)),
+		kernel: kernel.NewProcess(&h.clock, sockets),
 	}
-	if stderr == nil {
+	isCommand := stderr == nil
+	if isCommand {
 		stderr = &p.Stderr
 	}
 	go func() {
@@ -106,8 +112,12 @@ func (h *Host) spawn(args []string, stderr io.Writer) *Process {
 		time.Sleep(time.Microsecond) // the scheduler now notices if the process is dead already
 		code := inprocess.Run(ctx, args, strings.NewReader(""), &p.Stdout, stderr)
 		cancel()
-		time.Sleep(time.Microsecond) // goroutines that end by themselves free their memory
 		p.end(code)
+		if isCommand {
+			sockets.Close()
+			time.Sleep(exitDelay)
+		}
+		p.kernel.Kill()
 	}()
 	return p
 }
@@ -115,7 +125,6 @@ func (h *Host) spawn(args []string, stderr io.Writer) *Process {
 func (p *Process) end(code int) {
 	if !p.Ended() {
 		p.Code = code
-		p.kernel.Kill()
 		close(p.ended)
 	}
 }
@@ -131,7 +140,10 @@ func (p *Process) Ended() bool {
 }
 
 // Kill sends SIGKILL.
-func (p *Process) Kill() { p.end(Killed) }
+func (p *Process) Kill() {
+	p.kernel.Kill()
+	p.end(Killed)
+}
 
 // Stop sends SIGTERM, and SIGKILL if that does not end the process in time.
 func (p *Process) Stop() {

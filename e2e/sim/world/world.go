@@ -40,6 +40,8 @@ type World struct {
 	Operator *Host
 	Sites    []*Site
 	Hosts    []*Host
+	// OnExit is called when a service ends by itself.
+	OnExit func(h *Host, code int)
 
 	network network.Network
 	clock   kernel.Clock // the true time
@@ -91,7 +93,7 @@ func (w *World) addHost(name string) (*Host, error) {
 	disk, err := kernel.NewDisk(filepath.Join(kernel.Root, name))
 	h := &Host{
 		Name: name, Disk: disk, address: netip.AddrFrom4([4]byte{192, 0, 2, byte(len(w.Hosts) + 1)}),
-		clock: w.clock, trueClock: &w.clock, network: &w.network, timeline: w.Timeline,
+		clock: w.clock, trueClock: &w.clock, network: &w.network,
 	}
 	w.Hosts = append(w.Hosts, h)
 	return h, err
@@ -123,7 +125,7 @@ func (w *World) AddSite(name string, nodes int, flags []string) error {
 				"--cluster-secret-file", secret)
 		}
 		h.serviceArgs = append(args, flags...)
-		h.start()
+		w.start(h)
 	}
 	for _, h := range s.Nodes {
 		if err := h.service.AwaitReady(); err != nil {
@@ -147,7 +149,7 @@ func (w *World) AddGateway(name string, flags []string) error {
 		}
 		h.serviceArgs = append(h.serviceArgs, "--context", key)
 	}
-	h.start()
+	w.start(h)
 	return h.service.AwaitReady()
 }
 
