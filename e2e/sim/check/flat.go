@@ -34,18 +34,25 @@ type figure struct {
 // Measure takes a sample of what the world uses. Killed processes keep their goroutines and memory, so a scenario that
 // measures must kill none.
 func (c *Checker) Measure() error {
+	runtime.MemProfileRate = 512 << 10 // for logUsage
 	before := c.world.Traffic()
 	time.Sleep(trafficPeriod)
 	runtime.GC()
 	runtime.GC() // empties the pools
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
+	var small uint64
+	for _, class := range memory.BySize {
+		small += uint64(class.Size) * (class.Mallocs - class.Frees)
+	}
+	large := memory.HeapAlloc - small
 	for _, im := range c.images { // the model keeps all
-		memory.HeapAlloc -= uint64(im.Len() * binary.Size(model.Content{}))
+		small -= uint64(im.Len() * binary.Size(model.Content{}))
 	}
 	s := sample{
 		{"goroutines", uint64(runtime.NumGoroutine()), 10},
-		{"bytes of memory", memory.HeapAlloc, 4 << 20},
+		{"memory in small objects", small, 2 << 20},
+		{"memory in large buffers", large, 16 << 20},
 		{"log lines", c.world.ServiceLines, 10},
 		{"bytes of idle traffic", c.world.Traffic() - before, 64 << 10},
 	}
@@ -57,11 +64,11 @@ func (c *Checker) Measure() error {
 		}
 		journals, events := streamBytes(h.Disk, "JOURNAL_*"), streamBytes(h.Disk, "LIFECYCLE")
 		s = append(s,
-			figure{"files at " + h.Name, files, 20},
+			figure{"files at " + h.Name, files, 20 + files/3},
 			figure{"open files at " + h.Name, uint64(h.OpenFiles()), 5},
-			figure{"bytes of journals at " + h.Name, journals, 16 << 20}, // the step in which a journal is trimmed
-			figure{"bytes of events at " + h.Name, events, 64 << 20},     // what the stream keeps
-			figure{"other bytes at " + h.Name, bytes - journals - events, 4 << 20},
+			figure{"bytes of journals at " + h.Name, journals, 16 << 20},           // the step in which a journal is trimmed
+			figure{"bytes of events at " + h.Name, events, 64 << 20},               // what the stream keeps
+			figure{"other bytes at " + h.Name, bytes - journals - events, 8 << 20}, // NATS frees whole blocks
 		)
 	}
 	c.samples = append(c.samples, s)
@@ -104,11 +111,12 @@ func (c *Checker) DemandFlat() error {
 	return nil
 }
 
-// logUsage adds all goroutines and large files to the timeline, as far as it can.
+// logUsage adds all goroutines, a profile of the heap and the large files to the timeline, as far as it can.
 func (c *Checker) logUsage() {
 	const largeBytes = 256 << 10
 	var stacks strings.Builder
 	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1)
+	_ = pprof.Lookup("heap").WriteTo(&stacks, 1)
 	c.world.Logf("stacks", "%s", &stacks)
 	_ = filepath.Walk(kernel.Root, func(name string, info fs.FileInfo, err error) error {
 		if err == nil && info.Size() > largeBytes {

@@ -178,7 +178,7 @@ func (c *Checker) write(ctx context.Context, im *image, disk *nbdclient.Conn, ol
 	if rand.N(4) > 0 {
 		first &^= 7 // most writes begin at a page
 	}
-	count := min(1<<rand.N(8), sectorsOf(disk)-first)
+	count := min(1<<min(rand.N(8), rand.N(8)), sectorsOf(disk)-first)
 	offset, fua, zero := uint64(first)*model.SectorBytes, rand.N(8) == 0, rand.N(8) == 0
 	c.stamp++
 	stamp := c.stamp

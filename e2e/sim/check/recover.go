@@ -19,7 +19,7 @@ import (
 const (
 	// The operator looks at every site once in a round, and follows one piece of advice.
 	roundsMax  = 60
-	roundPause = 15 * time.Second
+	roundPause = 10 * time.Second
 	// stallTimeout is how long a problem may stay the same. It exceeds the five minutes for which a gateway waits.
 	stallTimeout = 6 * time.Minute
 	// quietRounds pass first, in which the sites notice that the faults have ended.
@@ -141,6 +141,8 @@ func (c *Checker) writeOnce(im *image) error {
 	if !g.wanted {
 		defer c.StopGuest(im.name)
 	}
-	c.StartGuest(im.name, g.hosts, cmp.Or(g.pace, 10*time.Millisecond))
-	return c.AwaitWrites(im.name, roundPause+24*g.pace)
+	usual := g.pace
+	defer func() { g.pace = cmp.Or(usual, g.pace) }()
+	c.StartGuest(im.name, g.hosts, 10*time.Millisecond)
+	return c.AwaitWrites(im.name, roundPause+3*usual)
 }

@@ -92,7 +92,7 @@ func (g *generator) setUp() {
 	g.primary = g.sites[0]
 	for _, site := range g.sites {
 		g.hosts = append(g.hosts, site+"1")
-		if g.chance(8) { // a cluster costs as much CPU time as five single nodes
+		if g.chance(6) { // a cluster costs as much CPU time as five single nodes
 			g.add("cluster %s", site)
 			g.hosts = append(g.hosts, site+"2", site+"3")
 		} else {

@@ -32,7 +32,7 @@ func operations() []action {
 }
 
 func (g *generator) createAt(site string, d *directory) {
-	g.add("try %s: image create %s --size %s --object-size %s", site, d.image, pick(g, "128KiB", "256KiB"), pick(g, "16KiB", "64KiB", "4MiB"))
+	g.add("try %s: image create %s --size %s --object-size %s", site, d.image, pick(g, "128KiB", "256KiB"), pick(g, "4KiB", "4KiB", "64KiB", "4MiB"))
 	g.boot(d)
 }
 

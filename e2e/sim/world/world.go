@@ -25,8 +25,9 @@ import (
 )
 
 const (
-	// Repository is the name of the backup repository, and of its host. RepositoryFile describes it.
-	Repository     = "offsite"
+	// Repository is the name of the backup repository, and of its host.
+	Repository = "offsite"
+	// RepositoryFile describes that repository.
 	RepositoryFile = kernel.Root + "/offsite.toml"
 	// NBD is where each node and gateway serves its own host.
 	NBD = "127.0.0.1:10809"
