@@ -51,7 +51,7 @@ func (c *Checker) Measure() error {
 	}
 	s := sample{
 		{"goroutines", uint64(runtime.NumGoroutine()), 10},
-		{"memory in small objects", small, 2 << 20},
+		{"memory in small objects", small, 12 << 20}, // each NATS server keeps its last 10,000 closed connections
 		{"memory in large buffers", large, 16 << 20},
 		{"log lines", c.world.ServiceLines, 10},
 		{"bytes of idle traffic", c.world.Traffic() - before, 64 << 10},

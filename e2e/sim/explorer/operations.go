@@ -47,8 +47,9 @@ func (g *generator) reboot(d *directory) {
 	g.boot(d)
 }
 
-// offline adds a command that needs the guest shut down. Sometimes the operator forgets that.
+// offline adds a command that needs the guest shut down. The operator first tries without, and sometimes again.
 func (g *generator) offline(d *directory, format string, args ...any) {
+	g.add("try primary: "+format, args...)
 	if g.chance(80) {
 		g.shutDown(d)
 	}
