@@ -70,3 +70,11 @@ func (t *TagClaimed) SetNote(n ClaimNote) {
 		t.Incarnation += "?" + v.Encode()
 	}
 }
+
+// Successor returns the site that has replaced the primary, or nil if the note names none.
+func (n ClaimNote) Successor() *Successor {
+	if n.ReplacedBy == "" {
+		return nil
+	}
+	return &Successor{Site: n.ReplacedBy, At: n.PromotedAt, Replaced: true}
+}

@@ -178,7 +178,7 @@ type DirectoryConfigured struct {
 	Delay time.Duration `json:"delay"` // nanoseconds
 	// TargetRPO is the lag above which an alarm is raised. Zero allows any lag.
 	TargetRPO time.Duration `json:"target_rpo"` // nanoseconds
-	// SyncRate limits the transfer of a first sync or a resync, in bytes per second. Zero is no limit.
+	// SyncRate limits the transfer of the journal and of syncs, in bytes per second. Zero is no limit.
 	SyncRate uint64 `json:"sync_rate"`
 	// Paused stops replication. The copy is retained.
 	Paused bool `json:"paused,omitempty"`

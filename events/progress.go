@@ -80,6 +80,16 @@ type HeadAdvanced struct {
 	At     Instant `json:"at"`
 	// Reads is the revision that the sender and all its followers can read. Releases up to 0.3.0 do not send it.
 	Reads Revision `json:"reads,omitempty"`
+	// Successor is set while the sender knows of one. Releases up to 0.4.0 do not send it.
+	Successor *Successor `json:"successor,omitempty"`
+}
+
+// Successor is a site that was promoted by force over the primary of a journal. That journal lacks its writes.
+type Successor struct {
+	Site string  `json:"site"`
+	At   Instant `json:"at"` // of the promotion, by that site's clock
+	// Replaced is set if the former primary takes no more writes.
+	Replaced bool `json:"replaced,omitempty"`
 }
 
 // Origin is the logged mark of a primary at the last contact with it.

@@ -125,6 +125,7 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 			l.route = at
 			return conn, reply, nil
 		}
+		candidates[at.site].err = why
 		switch permanent = permanent && isPermanent(why, hasLog); {
 		case err == nil:
 			err = why
@@ -133,6 +134,9 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		default:
 			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
 		}
+	}
+	if hasLog && l.isDiscarded(ctx, name, candidates) {
+		permanent, err = true, fault.New(fault.SplitBrain, "every site has given up the history that was served last: %w", err)
 	}
 	if permanent {
 		l.stop(err)

@@ -43,7 +43,7 @@
 //   - An unacknowledged request is only in memory. It is resent while its session lasts, and never afterwards.
 //   - Requests are sent in the order of their numbers. A request that the journal has is not resent.
 //   - A promotion is on disk before anything is acknowledged under it, and the primary that it replaced is never served
-//     again.
+//     again, unless all sites follow that one. The writes that it lacks are then losses.
 //   - An image that has lost an acknowledged write stays in error until it is reopened. At a gateway, package loss
 //     decides when that is possible.
 //   - A gateway reserves the right to write for a guest whose connection has broken, even across its own restart.

@@ -108,6 +108,8 @@ type candidate struct {
 	// lastCommon is the last position that both the site and the client have, or zero if the site has all that the client
 	// has seen.
 	lastCommon events.Position
+	// undisputed is set with err if the site lacks what the client has served, although all its peers follow it.
+	undisputed bool
 }
 
 // supersedes reports whether the candidate was promoted over the primary that other came from.
@@ -151,6 +153,29 @@ func elect(all []candidate, name events.DirectoryName) error {
 	return nil
 }
 
+// lonePrimary returns the site whose primary refuses the client's history, if each other site has answered that it is
+// not primary, and one of them has a copy. Otherwise it returns -1.
+func lonePrimary(all []candidate) int {
+	codes := lists.Map(all, func(c candidate) fault.Code { return fault.CodeOf(c.err) })
+	primary := slices.Index(codes, fault.SplitBrain)
+	for i, code := range codes {
+		if i != primary && code != fault.NotPrimary && code != fault.NotFound || !slices.Contains(codes, fault.NotPrimary) {
+			return -1
+		}
+	}
+	return primary
+}
+
+// isDiscarded reports whether the sites, which have all refused the link, have given up its history, as by a resync.
+func (l *link) isDiscarded(ctx context.Context, name events.DirectoryName, refusals []candidate) bool {
+	site := lonePrimary(refusals)
+	if site < 0 {
+		return false
+	}
+	_, reply, err := l.attach(ctx, &route{site: site}, name, api.AttachRequest{Probe: true})
+	return err == nil && reply.Undisputed
+}
+
 // choose returns a candidate for each site; a link that has not attached yet may use those whose err is nil. It skips
 // the probing if there is only one site, whose owner can do the validation.
 func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
@@ -173,6 +198,10 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 		}
 		return c
 	})
+	if i := lonePrimary(all); i >= 0 && all[i].undisputed {
+		l.logger.Warn("every site has given up the history that was served last", "directory", name.String(), "primary", all[i].url)
+		all[i].err = nil
+	}
 	l.warnOfNamesakes(name, all)
 	return all, elect(all, name)
 }
@@ -222,6 +251,7 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 	if err != nil || !ok {
 		return c
 	}
+	undisputed := reply.Undisputed
 	reply, err = query(last.AttachState)
 	if c.served = true; reply.Common < last.Seen {
 		c.lastCommon = reply.Common
@@ -232,6 +262,10 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 	case c.promotions == nil || !c.supersedes(last.AttachState):
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
+		if undisputed {
+			c.lastCommon, err = findLastCommon(last, query)
+			c.undisputed = err == nil
+		}
 	default:
 		c.lastCommon, c.err = findLastCommon(last, query)
 	}

@@ -405,7 +405,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	od.clientServer = attach.NewServer(attach.Config{
 		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Snapshots: od.snapshots, Sessions: od.res.sessions, Unclosed: od.res.unclosed,
 		Lease: od.res.lease, Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, AwaitConfirmation: od.awaitConfirmation,
-		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot,
+		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot, Undisputed: od.isUndisputed,
 		Boot: deps.Boot, NATS: deps.NATS, Durable: od.res.replicated() && deps.Durability != bus.Relaxed,
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
@@ -450,7 +450,7 @@ func (od *openDirectory) journalFollowers() []events.PositionCommitted {
 // amendHead adds to a head the disconnected followers, and whether the others should commit and confirm.
 func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
 	head.Disconnected, head.Pressed = od.Dir.Service.Followers.Disconnected(od.Dir.ID), od.takeCommitRequest(head, now)
-	head.Confirm = od.syncMirror.Enabled()
+	head.Confirm, head.Successor = od.syncMirror.Enabled(), od.res.successor()
 }
 
 func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }

@@ -240,7 +240,11 @@ func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b h
 	if promotion == nil || len(b.Theirs.Tags) == 0 {
 		return nil, nil
 	}
-	if b.Theirs.Tags[len(b.Theirs.Tags)-1].Note().ReplacedBy == "" {
+	last := b.Theirs.Tags[len(b.Theirs.Tags)-1]
+	if last.Site != at.Peer.Peer { // it has only followed the replaced primary
+		return nil, nil
+	}
+	if last.Note().ReplacedBy == "" {
 		status, err := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{})
 		if err != nil || !status.Replaceable || at.Peer.Direction != events.ReceiveAndSend {
 			return nil, err

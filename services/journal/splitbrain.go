@@ -320,6 +320,9 @@ func (p *peerCopies) setDifference(ctx context.Context, peer events.PeerAdded, s
 	was, seen := p.splits[peer.Peer]
 	p.splits[peer.Peer], p.replacements[peer.Peer] = split, replaced
 	p.mu.Unlock()
+	if was != split {
+		p.dir.Wakeup.Notify() // heads name the successor
+	}
 	switch {
 	case was == nil && split != nil:
 		p.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())

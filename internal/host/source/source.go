@@ -79,6 +79,8 @@ type Server struct {
 	Compaction *host.Compaction
 	// OnContact is called for each follower that registers or checks whether it may follow. It may be nil.
 	OnContact func(follower string)
+	// OnCompared is called for each site that asks for the history, with its UUID. It may be nil.
+	OnCompared func(site string)
 	// OnCopied is called when a follower has copied all layers. It may be nil.
 	OnCopied func()
 	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
@@ -115,7 +117,12 @@ func (s Server) Handlers() []rpc.Handler {
 	handlers := []rpc.Handler{
 		SyncBegin.Handle(s.ID, s.begin),
 		api.SyncCheck.Handle(s.ID, s.check),
-		api.HistoryRead.Handle(s.ID, s.history),
+		api.HistoryRead.Handle(s.ID, func(ctx context.Context, r api.HistoryRequest) (api.History, error) {
+			if s.OnCompared != nil {
+				s.OnCompared(r.Site)
+			}
+			return s.history(ctx, r)
+		}),
 		api.SyncEnd.Handle(s.ID, func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
 			if s.Compaction.Unpin(r.Hold); s.OnCopied != nil {
 				s.OnCopied()

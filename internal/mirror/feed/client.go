@@ -58,6 +58,10 @@ type sourceState struct {
 	ackedAt                 time.Time
 }
 
+// overdue reports whether this process has sent no pace message for so long that it must have been stopped. The frames
+// that have waited in its socket are old then, and the source may have given up sending.
+func (s *sourceState) overdue() bool { return time.Since(s.ackedAt) > paceTimeout/2 }
+
 // NewClient returns a client that shares a window with the other requests over the link.
 func NewClient(nc *nats.Conn, window *Window, log *slog.Logger) (*Client, error) {
 	unpack, err := newUnpacker()
@@ -153,8 +157,10 @@ func (c *Client) receive(msg *nats.Msg) {
 	}
 	c.mu.Lock()
 	src := c.ensureSource(msg.Reply)
-	lost := !src.lastSeen.IsZero() && int64(frame.At) != src.received
-	src.lastSeen, src.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
+	lost := !src.lastSeen.IsZero() && int64(frame.At) != src.received || src.overdue()
+	if !lost {
+		src.lastSeen, src.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
+	}
 	c.mu.Unlock()
 	if frame.Waited {
 		c.window.markFull()
@@ -302,7 +308,7 @@ func (c *Client) keepAlive() {
 			if time.Since(src.lastSeen) > 2*heartbeatInterval {
 				c.notifyQuiet(src)
 			}
-			if delivered.Sub(later(src.lastSeen, src.since)) > sourceTimeout {
+			if delivered.Sub(later(src.lastSeen, src.since)) > sourceTimeout || src.overdue() {
 				silent = append(silent, src.pace)
 			} else {
 				all = append(all, src)

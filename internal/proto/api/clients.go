@@ -81,6 +81,8 @@ type AttachReply struct {
 	Common events.Position `json:"common"`
 	// Promotions are the values that State.Promotion has had in this history, oldest first. Only a probe gets them.
 	Promotions []events.Tag `json:"promotions,omitempty"`
+	// Undisputed is set if other sites follow this primary now, and no peer has another history. Only a probe gets it.
+	Undisputed bool `json:"undisputed,omitempty"`
 }
 
 // ClientRequest names a client by its id or its name. An empty name selects all absent clients.

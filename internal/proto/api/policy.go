@@ -252,7 +252,7 @@ func (t UnixTime) MarshalJSON() ([]byte, error) {
 type Following struct {
 	Delay     float64 `json:"delay_seconds"`
 	TargetRPO float64 `json:"target_rpo_seconds"`
-	Limit     uint64  `json:"limit"` // bytes per second, of a first sync or resync
+	Limit     uint64  `json:"limit"` // bytes per second, of the journal and of syncs
 	// Paused stops following. AutoResync resyncs automatically when the source has trimmed entries that the copy needs.
 	Paused     bool `json:"paused"`
 	AutoResync bool `json:"auto_resync"`

@@ -224,6 +224,8 @@ type Status struct {
 	// Replaced is set at a replaced primary, and Replaces at the primary that sees one. Neither counts as a Split.
 	Replaced *Replacement `json:"replaced,omitempty"`
 	Replaces *Replacement `json:"replaces,omitempty"`
+	// Successor is set at a replica that has the history of a former primary.
+	Successor *events.Successor `json:"successor,omitempty"`
 	// Replaceable is set at a primary that has taken no write since its site started.
 	Replaceable bool `json:"replaceable,omitempty"`
 	// Failures and Recoveries count, at a follower, how often following failed permanently and how often it resumed, since

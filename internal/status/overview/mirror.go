@@ -49,6 +49,8 @@ type Mirror struct {
 	// Replaced and Replaces are as in [api.Status].
 	Replaced *api.Replacement `json:"replaced,omitempty"`
 	Replaces *api.Replacement `json:"replaces,omitempty"`
+	// Successor is as in [api.Status].
+	Successor *events.Successor `json:"successor,omitempty"`
 	// Ahead is, at a replica, what a forced promotion would lose as far as it is known.
 	Ahead *api.Ahead `json:"ahead,omitempty"`
 	// Demoted, Outage, Unpromotable and Broken are as in [api.Status].
@@ -177,7 +179,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Followers)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
-		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces, Broken: s.Broken,
+		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces, Broken: s.Broken, Successor: s.Successor,
 	}
 	if r := s.Replaces; r != nil && r.Sides == nil {
 		m.Replaces, m.lostSite = nil, r.Site

@@ -1,10 +1,12 @@
 package overview
 
 import (
+	"cmp"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 )
 
 // ShownLag returns a replica's own lag, or at a primary that of its worst replica. A primary sees only checkpoints, so
@@ -45,4 +47,14 @@ func (m Mirror) silenceOf(c sharedCause) string {
 		}
 	}
 	return ""
+}
+
+// successorWarning reports a replica that follows a former primary. Only that site can end this without a loss.
+func (row Row) successorWarning() Warning {
+	successor, former := row.Successor.Site, cmp.Or(row.Primary, "its former primary")
+	do := "both take writes: choose one, as the status at " + former + " offers"
+	if row.Successor.Replaced {
+		do = "fail back at " + former + Or + "let this site reach " + successor + " as a peer, and it turns there by itself"
+	}
+	return row.warning(condition.ReplicaStalled, do, "it follows %s, and lacks the writes at %s, which was promoted over that site", former, successor)
 }

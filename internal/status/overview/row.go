@@ -206,6 +206,8 @@ func (row Row) stateWarning() (Warning, bool) {
 		return row.warning(condition.ReplicaStalled, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", row.Error), true
 	case row.State == Resync:
 		return row.warning(condition.CopySyncing, "nothing: it goes on by itself", "resync: %s", ProgressText(row.Progress)), true
+	case row.Successor != nil:
+		return row.successorWarning(), true
 	case row.Error != "":
 		return row.warning(row.errorCondition(), cmp.Or(row.errorHint(), "remove the cause that it names: "+hints.Command("mirror", "status", row.Directory)), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:

@@ -3,6 +3,7 @@ package overview
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,7 +34,8 @@ func PeriodText(p api.Period) string {
 // FailbackHint returns the command that ends a split brain and also moves the directory back to this site. It is empty
 // unless the other site was promoted over this one, and is the side to keep.
 func FailbackHint(directory string, s *api.Split) string {
-	if s.Keep != s.Theirs.Site || !s.Theirs.Primary || s.Theirs.Promoted <= max(s.Ours.Promoted, s.Ours.Writes.Until) {
+	wasPrimary := s.Ours.Primary || slices.ContainsFunc(s.Ours.Tags, func(t api.SplitTag) bool { return t.Site == s.Ours.Site })
+	if !wasPrimary || s.Keep != s.Theirs.Site || !s.Theirs.Primary || s.Theirs.Promoted <= max(s.Ours.Promoted, s.Ours.Writes.Until) {
 		return ""
 	}
 	return hints.Command("failback", hints.Directory(directory)) + " # does the same as the first choice, and then makes " + s.Ours.Site + " the primary"

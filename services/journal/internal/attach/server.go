@@ -67,6 +67,8 @@ type Config struct {
 	Lease     *lease.Lease // of this node; nil if the site has no leases
 	// Claim returns the latest claim of this opening.
 	Claim func() *events.TagClaimed
+	// Undisputed returns that field of [api.AttachReply].
+	Undisputed func() bool
 	// BlockedByJob reports whether a job keeps writers from an image.
 	BlockedByJob func(events.ImageID) bool
 	// OpenImage and OpenSnapshot open a device as for an NBD client. release closes the image without a sync.
@@ -224,7 +226,9 @@ func mayBeReplaced(req api.AttachRequest, err error, leased bool) bool {
 
 func (srv *Server) probeOrAdmit(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
-		return srv.history().probe(req.State)
+		reply, err := srv.history().probe(req.State)
+		reply.Undisputed = srv.cfg.Undisputed()
+		return reply, err
 	}
 	if err := checkAttach(req); err != nil {
 		return api.AttachReply{}, err

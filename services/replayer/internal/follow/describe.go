@@ -98,8 +98,11 @@ func (st *Status) Describe() api.Status {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	h = st.Primary.snapshot()
-	s.Lag = st.catchUp.annotate(st.lag(&h, applied, time.Now()), time.Now())
+	s.Lag = st.catchUp.annotate(st.lag(&h, applied, tag, time.Now()), time.Now())
 	s.Ahead = new(st.sourceAhead(&h, own.received()))
+	if s.Successor = h.successor(tag); s.Successor != nil && st.blockage.split == nil { // a forced promotion loses all its writes
+		s.Ahead.Site, s.Ahead.LastSeen = s.Successor.Site, min(s.Ahead.LastSeen, s.Successor.At)
+	}
 	if s.Primary == "" {
 		s.LastPrimary = st.lastPrimary(&h, tag)
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
@@ -168,13 +171,16 @@ func (st *Status) sourceAhead(h *primaryState, received events.Mark) api.Ahead {
 // Lag returns the copy's lag relative to its primary. An incomplete copy counts as having applied nothing.
 func (st *Status) Lag(now time.Time) api.Lag {
 	var applied events.Mark
-	if own := st.Copy(); own == nil || own.Store.Complete() {
+	var tag *events.TagClaimed
+	if own := st.Copy(); own == nil {
 		applied = st.Marks().Applied
+	} else if own.Store.Complete() {
+		applied, tag = st.Marks().Applied, own.Store.Tag()
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	h := st.Primary.snapshot()
-	return st.lag(&h, applied, now)
+	return st.lag(&h, applied, tag, now)
 }
 
 // idle reports whether polling can stop: the copy has no lag, and a feed wakes the directory when that changes.
@@ -183,9 +189,11 @@ func (st *Status) idle() bool {
 	return h.keptCurrent() && st.Lag(time.Now()) == api.Lag{}
 }
 
-// lag computes the lag. A halted copy receives no heads, so the primary does not count as silent. The caller holds mu.
-func (st *Status) lag(h *primaryState, applied events.Mark, now time.Time) api.Lag {
+// lag computes the lag of a copy whose last claim is tag. A halted copy receives no heads, so the primary does not count
+// as silent. The caller holds mu.
+func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
+	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
 	if st.halted() {
 		l.SilentFor = 0
 	}

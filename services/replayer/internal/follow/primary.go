@@ -40,6 +40,9 @@ func (t *PrimaryTracker) SetSource(s *Source) {
 	defer t.mu.Unlock()
 	t.state.source = s
 	if s != nil {
+		if s.Site != t.state.lastSite {
+			t.state.found = nil
+		}
 		t.state.lastSite, t.state.sourceHead = s.Site, nil
 	}
 }
@@ -231,6 +234,8 @@ type primaryState struct {
 	namedPrimary string               // the last primary that a relay named; a relay that has lost contact names none
 	caughtUp     time.Time            // when this copy was last known to have caught up
 	began        time.Time            // when this process began to follow
+
+	found *events.Successor // see [PrimaryTracker.SetSuccessor]
 }
 
 // record processes a head that arrived at a time when the copy had applied up to applied.

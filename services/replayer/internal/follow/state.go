@@ -115,7 +115,7 @@ func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 // reports whether the state differs, in which case the caller emits an event. The caller also calls [Status.Enter].
 func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	if own := st.Copy(); own != nil && state == SplitBrain {
-		if tag := own.Store.Tag(); tag != nil && tag.Note().ReplacedBy != "" {
+		if tag := own.Store.Tag(); tag != nil && tag.Site == st.dir.Service.Node.Site.UUID && tag.Note().ReplacedBy != "" {
 			state = "" // no event: a fail-back passes through this between its demotion and its resync
 		}
 	}

@@ -65,7 +65,7 @@ func NewFollower(dir *follow.Directory, epoch uint64, c Config) *Follower {
 	parts.Slot.SetEpoch(epoch)
 	return &Follower{
 		Parts: parts, RateLimiter: limiter, Verifier: verify.New(dir, parts.Status), Backups: c.Repositories.NewRunner(dir.Directory),
-		Selector: &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background},
+		Selector: &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background, compared: make(chan struct{}, 1)},
 		vaults:   c.Vaults, journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
 	}
 }
@@ -219,7 +219,11 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	f.Status.SetOpened(own)
 	f.markOpened()
 	group, inner := errgroup.WithContext(ctx)
-	own.Maintain(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.Status.Primary.Origin(own, now) })
+	own.Maintain(inner, group, func(head *events.HeadAdvanced, now time.Time) {
+		if head.Origin = f.Status.Primary.Origin(own, now); head.Origin != nil {
+			head.Successor = f.Status.Primary.Successor(own)
+		}
+	})
 	group.Go(func() error { return own.AwaitReplay(inner) })
 	defer own.Features.Start(inner, group, host.Opened)()
 	stopRecovered := func() {}

@@ -156,6 +156,7 @@ type Binding struct {
 	filling bool   // false if the copy has data
 	empty   bool   // there is no complete copy that could be promoted
 	history string // empty means any, provided that all sites that reply have the same
+	owner   string // UUID of the site that owns the last tag of a copy with data, if any does
 }
 
 // excludes reports whether history belongs to a different directory than the one bound.
@@ -174,10 +175,13 @@ func (s *Selector) fillBinding(old *store.Store) Binding {
 
 // bindingOf returns the binding of an open copy.
 func (s *Selector) bindingOf(own *follow.Copy) Binding {
-	if !own.Unsynced() {
-		return Binding{}
+	if own.Unsynced() {
+		return s.fillBinding(own.Store)
 	}
-	return s.fillBinding(own.Store)
+	if tag := own.Store.Tag(); tag != nil && tag.Reason != events.TagDemoted {
+		return Binding{owner: tag.Site}
+	}
+	return Binding{}
 }
 
 // siteHistory is the history ID of the directory with the followed name at another site.

@@ -17,11 +17,16 @@ type Remote struct {
 	Peer       events.PeerAdded
 	candidate       // its state when it was chosen
 	registered bool // it accepted the registration during the query (see resume)
+	hasRivals  bool // the pool has other peers
 }
 
 // candidate holds the properties of a site that determine whether it is chosen as the source.
 type candidate struct {
 	primary bool
+	// replaced is set, instead of primary, for a primary that another site has replaced.
+	replaced bool
+	// owner is set if the site has claimed the copy's last tag.
+	owner bool
 	// inContact is set if the site is in contact with a primary and replicates from it. That is not so for sites that
 	// follow only each other, or whose primary was demoted.
 	inContact   bool
@@ -47,6 +52,8 @@ func (c candidate) beats(other candidate) bool {
 	switch {
 	case c.primary != other.primary:
 		return c.primary
+	case c.primary && c.owner != other.owner: // a copy does not leave a primary that takes writes
+		return c.owner
 	case c.inContact != other.inContact:
 		return c.inContact
 	}
@@ -62,13 +69,17 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 		return err
 	}
 	r.Directory, r.candidate = at.ID, candidate{primary: at.Role == events.Master}
-	if r.candidate.primary {
-		r.SetPrimary()
-		return nil
+	var status api.Status
+	if !r.primary || r.hasRivals {
+		// A site that does not reply counts as not replaced, and as having no contact with a primary.
+		status, _ = api.DirectoryStatus.Call(ctx, r.Source, api.Nothing{})
 	}
-	// A site that does not reply counts as having no contact with a primary.
-	status, err := api.DirectoryStatus.Call(ctx, r.Source, api.Nothing{})
-	if err == nil {
+	switch {
+	case status.Replaced != nil:
+		r.candidate = candidate{replaced: true, applied: status.Applied}
+	case r.primary:
+		r.SetPrimary()
+	default:
 		r.candidate.applied = status.Applied
 		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.SilentFor == 0, status.Primary
 	}
@@ -77,7 +88,7 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 
 // currentState requests the state of a source that is being followed, without changing r.
 func (r *Remote) currentState(ctx context.Context, name events.DirectoryName) (candidate, error) {
-	probe := &Remote{Source: r.OnSameLink(""), Peer: r.Peer}
+	probe := &Remote{Source: r.OnSameLink(""), Peer: r.Peer, hasRivals: true}
 	err := probe.refreshState(ctx, name)
 	return probe.candidate, err
 }

@@ -11,7 +11,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/link"
 	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/follow"
@@ -29,6 +28,7 @@ type Selector struct {
 
 	last     atomic.Pointer[Remote] // the source that was followed last
 	bookmark follow.Bookmark
+	compared chan struct{} // see onCompared
 }
 
 // Last returns the source that was followed last, or nil.
@@ -82,7 +82,7 @@ func (s *Selector) NewSession(own *follow.Copy, src *Remote) *follow.Session {
 		Parts: s.Parts, Bookmark: &s.bookmark, Copy: own, Source: src.Source,
 		Guards: follow.Guards{
 			WhileWanted: func(ctx context.Context) error { return s.watchPeer(ctx, src) },
-			WhileBest:   func(ctx context.Context) error { return s.watchForBetter(ctx, src) },
+			WhileBest:   func(ctx context.Context) error { return s.watchForBetter(ctx, own, src) },
 		},
 	}
 }
@@ -141,7 +141,7 @@ func (s *Selector) noPeerHint(b Binding) string {
 
 // queryAll queries all peers concurrently, so that an unreachable one delays nothing. It returns the first primary that
 // replies, otherwise the best other site that has the directory, otherwise the errors. If the binding does not identify
-// the directory yet, it also waits for the other peers after a primary has replied.
+// the directory yet, or names another owner, it also waits for the other peers after a primary has replied.
 func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Binding, peers []events.PeerAdded) (found *Remote, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	type answer struct {
@@ -167,6 +167,7 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 			late.source.Close()
 		}
 	}()
+	ownerAsked := slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == binding.owner })
 	var deadline <-chan time.Time
 	var histories []siteHistory
 	var errs []error
@@ -180,7 +181,7 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 			histories = append(histories, siteHistory{a.source.Site, a.source.history})
 			found, a.source = better(found, a.source)
 			a.source.Close()
-			if found.primary && (!binding.filling || binding.history != "") {
+			if found.primary && (found.owner || !ownerAsked) && (!binding.filling || binding.history != "") {
 				return found, nil
 			}
 			if deadline == nil {
@@ -221,6 +222,10 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 	}
 	pending.Wait()
 	src.CheckNode()
+	src.owner = src.SiteID == binding.owner
+	if src.replaced && !src.owner && binding.owner != "" {
+		err = fault.New(fault.NotPrimary, "another site has replaced it as the primary")
+	}
 	if err == nil && binding.filling {
 		src.history = src.fetchHistoryID(ctx, s.Dir.Log)
 		if binding.excludes(src.history) {
@@ -245,48 +250,5 @@ func (s *Selector) dial(ctx context.Context, peer events.PeerAdded) (*Remote, er
 		return nil, err
 	}
 	src.Follower, src.FollowerSite = s.Dir.Service.Followers.IdentityAt(peer)
-	return &Remote{Source: src, Peer: peer}, nil
-}
-
-// watchForBetter ends a session when another site is a better source. If the source becomes primary, the session
-// continues.
-func (s *Selector) watchForBetter(ctx context.Context, src *Remote) error {
-	for !src.IsPrimary() && wait.Sleep(ctx, wait.Until(s.Dir.Timeouts.SourceSearch)) {
-		current, err := src.currentState(ctx, s.Dir.Name)
-		if err != nil {
-			continue // the reader of heads detects a source that is down
-		}
-		if current.primary {
-			s.Dir.Log.Info("the site that is followed has become primary", "site", src.Site)
-			src.SetPrimary()
-			continue
-		}
-		if s.hasBetterPeer(ctx, src, current) {
-			return follow.ErrReconnect
-		}
-	}
-	return nil
-}
-
-// hasBetterPeer reports whether another peer is a better source than src. A longer history counts only if src is cut
-// off from the primary: sites that follow each other would wait forever for entries that a third site has.
-func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candidate) bool {
-	others := s.Dir.Peers()
-	for _, peer := range others {
-		if peer.Peer == src.SiteID {
-			continue
-		}
-		other, err := s.dial(ctx, peer)
-		if err != nil {
-			continue
-		}
-		err = other.refreshState(ctx, s.Dir.Name)
-		state := other.candidate
-		beats := err == nil && (state.primary || !current.inContact && state.beats(current)) && s.sameDirectory(ctx, other)
-		other.Close()
-		if beats {
-			return true
-		}
-	}
-	return false
+	return &Remote{Source: src, Peer: peer, hasRivals: len(s.Dir.Peers()) > 1}, nil
 }

@@ -27,7 +27,7 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	images.ReadOnly = true
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition}
 	server := source.New(own.Copy, own.Consistent)
-	server.FullDisk, server.OnCopied = f.Status.FullDisk, own.History.FollowerCopied
+	server.FullDisk, server.OnCopied, server.OnCompared = f.Status.FullDisk, own.History.FollowerCopied, f.Selector.onCompared
 	queries := api.Amend(api.JournalStatus, f.Dir.ID, images.Handlers(), f.addSilence(own, time.Now()))
 	return slices.Concat(queries, images.Refusals(), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),

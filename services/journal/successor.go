@@ -1,0 +1,32 @@
+package journal
+
+import (
+	"time"
+
+	"tidemark/events"
+)
+
+// successor returns the site that was promoted over this primary, or nil. Heads tell it to the replicas, which need not
+// be peers of that site.
+func (d *dirResources) successor() *events.Successor {
+	if note, _ := d.replacement.notes(); note.ReplacedBy != "" {
+		return note.Successor()
+	}
+	if s := d.peerCopies.split(); s != nil && s.Theirs.Primary && s.PromotedOver != nil {
+		return &events.Successor{Site: s.Peer, At: s.PromotedOver.At}
+	}
+	return nil
+}
+
+// isUndisputed reports whether the directory has a replica, and every peer that may have a copy follows this primary now.
+func (od *openDirectory) isUndisputed() (followed bool) {
+	d := od.res
+	for _, peer := range d.followers.Peers.Receivable(d.dir.Name.Pool) {
+		follows := od.Heads.Journal().FeedsSite(peer.Peer)
+		if !follows && !d.peerCopies.lacksCopy(peer.Peer, time.Now().Add(-2*watchInterval)) {
+			return false
+		}
+		followed = followed || follows
+	}
+	return followed && d.peerCopies.split() == nil
+}

@@ -1,0 +1,141 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// A copy that follows a primary asks the other peers for a successor at least and at most so often. The rare search is
+// for a peer that may not ask this site.
+const (
+	successorIntervalMax = time.Minute
+	successorIntervalMin = time.Second
+)
+
+// onCompared starts a search if a site other than the source asks for the copy's history. A primary does that every few
+// seconds at each peer that does not follow it.
+func (s *Selector) onCompared(site string) {
+	if last := s.Last(); last != nil && last.SiteID != site {
+		wait.Wake(s.compared)
+	}
+}
+
+// watchForBetter ends a session when another site is a better source. If the source becomes primary, the session
+// continues.
+func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Remote) error {
+	for !src.IsPrimary() {
+		if !wait.Sleep(ctx, wait.Until(s.Dir.Timeouts.SourceSearch)) {
+			return nil
+		}
+		switch current, err := src.currentState(ctx, s.Dir.Name); {
+		case err != nil: // the reader of heads detects a source that is down
+		case current.primary:
+			s.Dir.Log.Info("the site that is followed has become primary", "site", src.Site)
+			src.SetPrimary()
+		case s.hasBetterPeer(ctx, src, current):
+			return follow.ErrReconnect
+		case current.inContact: // its heads name any successor
+			s.Status.Primary.SetSuccessor(nil)
+		}
+	}
+	return s.watchPrimary(ctx, own, src)
+}
+
+// watchPrimary ends a session when its source takes no more writes, and there are other peers. Until then it only
+// records a successor: an operator decides between two primaries.
+func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remote) error {
+	for wait.Sleep(ctx, wait.Until(successorIntervalMin)) {
+		if len(s.Dir.Peers()) > 1 {
+			if current, err := src.currentState(ctx, s.Dir.Name); err == nil && !current.primary {
+				return follow.ErrReconnect
+			}
+		}
+		s.updateSuccessor(ctx, own, src)
+		interval := successorIntervalMax
+		if s.Status.Primary.Successor(own) != nil {
+			interval = s.Dir.Timeouts.SourceSearch
+		}
+		select {
+		case <-wait.Tick(interval):
+		case <-s.compared:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// updateSuccessor asks the other peers whether one was promoted over src. A known successor stays while it is silent.
+func (s *Selector) updateSuccessor(ctx context.Context, own *follow.Copy, src *Remote) {
+	known, silent := s.Status.Primary.Successor(own), false
+	for _, peer := range s.Dir.Peers() {
+		if peer.Peer == src.SiteID {
+			continue
+		}
+		found, err := s.successorAt(ctx, peer, own, src)
+		if found != nil {
+			s.Status.Primary.SetSuccessor(found)
+			return
+		}
+		silent = silent || err != nil && fault.CodeOf(err) != fault.NotFound && known != nil && known.Site == peer.Site
+	}
+	if !silent {
+		s.Status.Primary.SetSuccessor(nil)
+	}
+}
+
+// successorAt returns a peer's promotion over src, or nil. It compares with the history of src, because this copy may lag.
+func (s *Selector) successorAt(ctx context.Context, peer events.PeerAdded, own *follow.Copy, src *Remote) (*events.Successor, error) {
+	other, err := s.dial(ctx, peer)
+	if err != nil {
+		return nil, err
+	}
+	defer other.Close()
+	if err := other.refreshState(ctx, s.Dir.Name); err != nil || !other.primary {
+		return nil, err
+	}
+	theirs, err := other.fetchHistory(ctx, host.HistoryOf(own.Store))
+	if err != nil {
+		return nil, err
+	}
+	followed, err := src.fetchHistory(ctx, theirs)
+	if err != nil {
+		return nil, err
+	}
+	r := lineage.Compare(followed, theirs)
+	promotion, found := lists.Find(r.Theirs.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
+	if !found || r.Kind != lineage.Lagging && r.Kind != lineage.Diverged {
+		return nil, nil
+	}
+	return &events.Successor{Site: peer.Site, At: promotion.Mark.Time}, nil
+}
+
+// hasBetterPeer reports whether another peer is a better source than src. A longer history counts only if src is cut
+// off from the primary: sites that follow each other would wait forever for entries that a third site has.
+func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candidate) bool {
+	others := s.Dir.Peers()
+	for _, peer := range others {
+		if peer.Peer == src.SiteID {
+			continue
+		}
+		other, err := s.dial(ctx, peer)
+		if err != nil {
+			continue
+		}
+		err = other.refreshState(ctx, s.Dir.Name)
+		state := other.candidate
+		beats := err == nil && (state.primary || !current.inContact && state.beats(current)) && s.sameDirectory(ctx, other)
+		other.Close()
+		if beats {
+			return true
+		}
+	}
+	return false
+}
