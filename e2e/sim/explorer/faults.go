@@ -13,7 +13,7 @@ func faults() []action {
 		{30, onLink("slow", " 20ms", " 200ms", " 1s")},
 		{20, (*generator).fill},
 		{20, func(g *generator, _ *directory) { g.begin("unmount offsite", "mount offsite") }},
-		{15, (*generator).moveClock},
+		{30, (*generator).moveClock},
 	}
 }
 

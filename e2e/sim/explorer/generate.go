@@ -88,7 +88,7 @@ func (g *generator) some(all []action) (chosen []action) {
 }
 
 func (g *generator) setUp() {
-	g.sites = []string{"east", "west", "north"}[:pick(g, 2, 2, 2, 3)]
+	g.sites = []string{"east", "west", "north"}[:pick(g, 2, 2, 3)]
 	g.primary = g.sites[0]
 	for _, site := range g.sites {
 		g.hosts = append(g.hosts, site+"1")

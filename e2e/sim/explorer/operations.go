@@ -10,7 +10,7 @@ func operations() []action {
 		{50, (*generator).reboot},
 		{30, (*generator).shutDown},
 		{25, (*generator).replaceImage},
-		{12, (*generator).replaceDirectory},
+		{25, (*generator).replaceDirectory},
 		{25, (*generator).createDirectory},
 		{35, (*generator).resize},
 		{40, (*generator).snapshot},
@@ -231,9 +231,9 @@ func (g *generator) loseSite(d *directory) {
 	if g.chance(80) {
 		g.begin("kill "+lost, "start "+lost)
 	}
-	g.pause()
+	g.meanwhile(d)
 	g.rehearsed(g.primary, "failover %s --force -o json", pool)
-	g.pause()
+	g.meanwhile(d)
 	if g.chance(40) {
 		g.reboot(d)
 	}
@@ -242,9 +242,33 @@ func (g *generator) loseSite(d *directory) {
 		g.add("heal %s", link)
 		g.add("start %s", lost)
 		g.add("wait %s", pick(g, "3s", "20s"))
-		g.primary = lost
-		g.rehearsed(lost, "failback %s -o json", pool)
+		g.failBack(lost, d)
 	case g.chance(40):
 		g.recover()
 	}
+}
+
+// meanwhile lets time pass between two steps of an outage. Sometimes the operator reuses the directory's name then.
+func (g *generator) meanwhile(d *directory) {
+	if g.pause(); g.chance(10) {
+		g.replaceDirectory(d)
+	}
+}
+
+// failBack returns to a site that was lost. Sometimes the other site is lost in turn, before that or in the middle of it.
+func (g *generator) failBack(site string, d *directory) {
+	other := g.primary
+	g.primary = site
+	if g.meanwhile(d); g.chance(70) {
+		g.rehearsed(site, "failback %s -o json", pool)
+		return
+	}
+	if g.chance(60) {
+		g.add("try %s: failback %s -o json &", site, pool)
+		g.add("wait %dms", 3+g.random.IntN(pick(g, 100, 1000)))
+		g.add("interrupt")
+	}
+	g.begin("kill "+other, "start "+other)
+	g.pause()
+	g.rehearsed(site, "failover %s --force -o json", pool)
 }
