@@ -161,3 +161,16 @@ func TestRollingUpgradeFromRelease(t *testing.T) {
 		}
 	})
 }
+
+// An upgrade can be taken back node by node, under a writer, and then be made again.
+func TestRollingBackToRelease(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	withReleases(t, func(t *testing.T, old string) {
+		c, l := threeMasters(t)
+		for _, binary := range []string{old, tidemark} {
+			c.replaceNodeByNode(l, binary)
+			c.nodes[0].scrubFinds(clusterDirectory, 0)
+		}
+	}, thirdRelease, fourthRelease)
+}

@@ -6,17 +6,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// An upgrade from 0.3.0 can be taken back node by node, under a writer, and then be made again.
-func TestRollingBackToThirdRelease(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	c, l := threeMasters(t)
-	for _, binary := range []string{thirdRelease.program(t), tidemark} {
-		c.replaceNodeByNode(l, binary)
-		c.nodes[0].scrubFinds(clusterDirectory, 0)
-	}
-}
-
 // A gateway of 0.3.0 needs no upgrade to be cleared without a second conflict image.
 func TestClearedGatewayOfThirdReleaseFillsOneConflictImage(t *testing.T) {
 	sitetest.Long(t)
