@@ -121,7 +121,8 @@ func (c *Checker) expectDryRun(cmd *command) func() {
 	dry, alone := c.dryRun, len(c.running) == 0
 	c.dryRun = nil
 	return func() {
-		if cmd.Code == 0 && cmd.has("--dry-run") && alone {
+		needsOperator := strings.Contains(cmd.Stdout.String(), "you have to run a command there") // which no scenario does
+		if cmd.Code == 0 && cmd.has("--dry-run") && alone && !needsOperator {
 			c.dryRun = cmd
 		}
 		if dry == nil || cmd.Code == 0 || cmd.Code == world.Killed || !c.world.UnchangedSince(dry.began) {
