@@ -52,6 +52,7 @@ func (p *player) kinds() []kind {
 		{"free HOSTS", p.each(w.Free)},
 		{"unmount HOSTS", p.each(w.Unmount)},
 		{"mount HOSTS", p.each(w.Mount)},
+		{"lose FOLDER NUMBER", func(a []string) error { return w.LoseObject(a[0], a[1]) }},
 		{"cut HOSTS [HOSTS]", func(a []string) error { return p.setLinks(a, network.Link{Cut: true}) }},
 		{"heal HOSTS [HOSTS]", func(a []string) error { return p.setLinks(a, network.Link{}) }},
 		{"slow HOSTS [HOSTS] DELAY", timed(func(a []string, d time.Duration) error { return p.setLinks(a, network.Link{Delay: d}) })},
