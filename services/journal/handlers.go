@@ -73,6 +73,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.ImageCreate, od.images.Create, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onChange(od, api.ImageResize, od.images.Resize, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onChange(od, api.ImageRemove, od.images.Remove, noReply),
+		onChange(od, api.ImagePurge, od.images.Purge, noReply),
 		onChange(od, api.ImageRename, od.images.Rename, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
 		onChange(od, api.ImageLink, od.images.Link, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onChange(od, api.ImageClone, od.images.Clone, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),

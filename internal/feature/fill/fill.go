@@ -41,7 +41,7 @@ type Image struct {
 // Images are the operations on images that a [Filler] needs.
 type Images interface {
 	CreateAs(ctx context.Context, r api.ImageCreateRequest, name func(uuid string) string) error
-	Remove(context.Context, api.ImageRequest) error
+	Purge(context.Context, api.ImageRequest) error
 	Rename(context.Context, api.ImageNameRequest) error
 	Link(context.Context, api.ImageNameRequest) error
 	SetMetadata(context.Context, api.MetadataRequest) error
@@ -223,10 +223,7 @@ func (f *Filler) discard(ctx context.Context, drafts []draft) (first error) {
 
 // Remove removes an unfinished image with its snapshots, unless it is gone. image is its name or its UUID.
 func (f *Filler) Remove(ctx context.Context, image string) error {
-	if err := f.removeSnapshots(ctx, image); err != nil {
-		return fault.Ignore(fault.NotFound, err)
-	}
-	return fault.Ignore(fault.NotFound, operate(ctx, f.Free, f.Images.Remove, api.ImageRequest{Image: image}))
+	return fault.Ignore(fault.NotFound, operate(ctx, f.Free, f.Images.Purge, api.ImageRequest{Image: image}))
 }
 
 func operate[Request any](ctx context.Context, gate Gate, operation func(context.Context, Request) error, r Request) error {

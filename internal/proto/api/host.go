@@ -19,6 +19,8 @@ var (
 	ImageRename = OfHost[ImageNameRequest, Image]("image.rename", rpc.Plain, V01, PrimaryOnly|Driver)
 	ImageLink   = OfHost[ImageNameRequest, Image]("image.link", rpc.Plain, V01, PrimaryOnly)
 	ImageClone  = OfHost[ImageCloneRequest, Image]("image.clone", rpc.Plain, V01, PrimaryOnly)
+	// ImagePurge is ImageRemove, and first removes the image's snapshots. It removes nothing if one is protected or open.
+	ImagePurge = OfHost[ImageRequest, Nothing]("image.purge", rpc.Taken, V05, Repeatable|PrimaryOnly)
 	// ImageFlatten and ImageFeature may have to copy the image.
 	ImageFlatten  = OfHost[ImageRequest, Image]("image.flatten", rpc.Long, V01, PrimaryOnly)
 	ImageFeature  = OfHost[ImageFeatureRequest, Image]("image.feature", rpc.Long, V01, PrimaryOnly|Driver)

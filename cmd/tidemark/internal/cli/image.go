@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -134,19 +135,34 @@ func newImageResize(c *cli) *cobra.Command {
 	return cmd
 }
 
+// hasSnapshots matches the refusal to remove an image with snapshots, which has no code of its own.
+var hasSnapshots = regexp.MustCompile(`" has \S+ snapshots?$`)
+
 func newImageRemove(c *cli) *cobra.Command {
-	return &cobra.Command{
+	var withSnapshots bool
+	cmd := &cobra.Command{
 		Use: "remove POOL/DIR/IMAGE", Short: "Remove an image and its data, or one of several names", Args: takes(1, 1),
 		Long: `Removes a name of an image. With its last name the image and its data are gone: that is
 refused while it has snapshots, or a client has it open. The snapshots that 'backup create'
-has taken for itself go with it.`,
+has taken for itself go with it.
+
+With --with-snapshots all its snapshots go too, and no schedule can take another in
+between. If one of them is protected or open, nothing is removed.`,
 		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
-			if err := s.RemoveImage(ctx, name); err != nil {
+			err := s.RemoveImage(ctx, name) // first, because it also serves conflict images and earlier releases
+			if fault.CodeOf(err) == fault.Busy && withSnapshots {
+				err = api.ImagePurge.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
+			} else if err != nil && hasSnapshots.MatchString(err.Error()) {
+				err = fmt.Errorf("%w: --with-snapshots removes its snapshots too", err)
+			}
+			if err != nil {
 				return err
 			}
 			return c.ShowRemoved(name.String())
 		})),
 	}
+	cmd.Flags().BoolVar(&withSnapshots, "with-snapshots", false, "also remove the image's snapshots, unless one is protected")
+	return cmd
 }
 
 func imageRows(t *term.Table, images ...api.Image) {

@@ -11,10 +11,12 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/volumeimage"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 )
 
@@ -154,13 +156,51 @@ func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
 
 // Remove removes one name of an image. With its last name it removes the image, which no client may have open. A name
 // that the store lacks may be that of a conflict image kept by a resync, which is deleted directly.
-func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
+func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error { return o.remove(ctx, r, nil) }
+
+// Purge is [Images.Remove], and takes the image's snapshots along. It keeps the lock, so a schedule cannot add one meanwhile.
+func (o *Images) Purge(ctx context.Context, r api.ImageRequest) error {
+	return o.remove(ctx, r, func() error {
+		image, err := FindImage(o.store, r.Image)
+		if err != nil || len(image.Names()) > 1 {
+			return err
+		}
+		if err := o.checkPurge(image); err != nil {
+			return err
+		}
+		for _, s := range image.Snapshots() {
+			intend := func() (events.Event, error) { return events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID}, nil }
+			if _, err := o.runner.Execute(Operation{Isolation: Shared, Intend: intend}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// checkPurge checks all steps before the first, so that an image which must stay keeps its snapshots.
+func (o *Images) checkPurge(image *store.Image) error {
+	steps := []events.Event{events.ImageRemoved{Image: image.ID()}}
+	for _, s := range image.Snapshots() {
+		if s.Protected {
+			return fault.New(fault.Busy, "snapshot %q of image %q is protected, so nothing is removed: `%s` ends that", s.Name, image.Name(),
+				hints.Command("snap", "unprotect", o.runner.copy.Dir.Name.Join(image.Name())+"@"+s.Name))
+		}
+		steps = append(steps, events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID})
+	}
+	if allow := o.runner.hooks.Allow; allow != nil {
+		return cmp.Or(lists.Map(steps, allow)...)
+	}
+	return nil
+}
+
+func (o *Images) remove(ctx context.Context, r api.ImageRequest, first func() error) error {
 	if _, inStore := o.store.Lookup(r.Image); !inStore && o.conflicts.Has(r.Image) {
 		return o.conflicts.Remove(r.Image) // these images are not journaled
 	}
 	var bases []events.SnapshotRemoved
 	remove := func() error {
-		op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
+		op := Operation{Isolation: Exclusive, Destroys: true, Frees: true, first: first}
 		return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (_ events.Event, err error) {
 			if len(image.Names()) == 1 {
 				bases, err = o.basesInTheWay(image)

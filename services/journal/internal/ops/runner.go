@@ -58,6 +58,8 @@ type Operation struct {
 	Recalls func(events.ImageID) bool
 	// Client is the numbered request that caused the operation, or nil.
 	Client *events.Entry
+	// first, if not nil, executes other operations before this one, without releasing the lock in between.
+	first func() error
 	// Intend returns the intent: the event that describes the change. It is called under the lock, so it sees the effects
 	// of all earlier operations.
 	Intend func() (events.Event, error)
@@ -271,6 +273,11 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 	w := r.writer
 	if err := r.AwaitSettled(r.ctx); err != nil {
 		return Outcome{}, err
+	}
+	if op.first != nil {
+		if err := op.first(); err != nil {
+			return Outcome{}, err
+		}
 	}
 	if op.Destroys { // before the pause, because the sync can take long
 		if _, err := r.copy.Applier.Commit(r.ctx); err != nil {
