@@ -233,7 +233,11 @@ func imageLoss(ctx context.Context, in invocation) ([]string, error) {
 	case err != nil, len(image.Names) > 1:
 		return nil, err
 	}
-	return []string{fmt.Sprintf("%s: the image (%s, %s used) is deleted at every site", image.Name, quantity.Size(image.Size), quantity.Size(image.UsedBytes))}, nil
+	loss := fmt.Sprintf("%s: the image (%s, %s used) is deleted at every site", image.Name, quantity.Size(image.Size), quantity.Size(image.UsedBytes))
+	if in.has("with-snapshots") {
+		loss += ", with all its snapshots"
+	}
+	return []string{loss}, nil
 }
 
 func shrinkLoss(ctx context.Context, in invocation) ([]string, error) {
