@@ -33,6 +33,8 @@ type PointInTime struct {
 type ResolvedPoint struct {
 	Time     events.Instant  `json:"time"`
 	Position events.Position `json:"position"`
+	// ClocksDisagreed is set if it was chosen by a time, near which the stamps contradict the order of positions.
+	ClocksDisagreed bool `json:"clocks_disagreed,omitempty"`
 }
 
 // NamedPoint is a mark: a restore point with a name.
