@@ -61,8 +61,9 @@ type RestoreOptions struct {
 type Restore struct {
 	Directories []*DirectoryRestore `json:"directories"`
 	// Schedules are the commands that create the schedules which the directories had.
-	Schedules []string `json:"schedules"`
-	Warnings  []string `json:"warnings,omitempty"`
+	Schedules []string      `json:"schedules"`
+	Warnings  []string      `json:"warnings,omitempty"`
+	LeftOut   []api.LeftOut `json:"left_out,omitempty"`
 
 	site    *Client
 	options RestoreOptions
@@ -78,7 +79,7 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 	if err != nil {
 		return nil, err
 	}
-	r := &Restore{Schedules: []string{}, Warnings: chosen.Warnings, site: c, options: o}
+	r := &Restore{Schedules: []string{}, Warnings: chosen.Warnings, LeftOut: chosen.LeftOut, site: c, options: o}
 	for _, b := range chosen.Backups {
 		name, err := ParseDirectory(b.Directory)
 		if err != nil {
@@ -87,6 +88,7 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 		name.Pool = o.Pool
 		r.Directories = append(r.Directories, &DirectoryRestore{Directory: name.String(), Backup: b, State: RestorePlanned, name: name})
 	}
+	former := formerNames(chosen, o.Repo)
 	for _, s := range chosen.Schedules {
 		of, err := ParseScope(cmp.Or(s.Tree, s.Directory))
 		if err != nil {
@@ -97,9 +99,31 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 			of = restored
 		}
 		of.Pool = o.Pool
+		switch name := s.Backup.Repo; {
+		case name == "":
+		case len(former) == 0 || former[name]:
+			s.Backup.Repo = o.Repo
+		default:
+			r.Warnings = append(r.Warnings, fmt.Sprintf("schedule %s of %s names a repository %s, which may not be this one: add that here, or change --backup in its command", s.Name, of, name))
+		}
 		r.Schedules = append(r.Schedules, hints.Command(slices.Concat([]string{"schedule", "create", of.String(), s.Name}, schedule.Flags(s.ScheduleSettings))...))
 	}
 	return r, nil
+}
+
+// formerNames returns what the recorded schedules are known to call the repository that has their backups. Each site names
+// its repositories itself.
+func formerNames(chosen api.BackupsChosen, present string) map[string]bool {
+	names := map[string]bool{}
+	for _, s := range chosen.Schedules {
+		made := func(b api.ChosenBackup) bool {
+			return (s.Tree != "" || s.Directory == b.Directory) && (b.Schedule == s.Name || b.Base != "" && b.Label == s.Name)
+		}
+		if name := s.Backup.Repo; name == present || name != "" && slices.ContainsFunc(chosen.Backups, made) {
+			names[name] = true
+		}
+	}
+	return names
 }
 
 // Start creates what is missing of the pool and the directories, and starts or finds their jobs.
@@ -111,12 +135,53 @@ func (r *Restore) Start(ctx context.Context) error {
 			return err
 		}
 	}
-	r.each(ctx, RestorePlanned, r.start)
+	r.each(ctx, RestorePlanned, func(ctx context.Context, d *DirectoryRestore) error {
+		o, refusal := r.options, d.refusal(r.options)
+		o.DryRun = o.DryRun || refusal != nil // an earlier run may have been allowed to restore it
+		if err := r.start(ctx, d, o); err != nil || d.State != RestorePlanned {
+			return err
+		}
+		return refusal
+	})
 	return ctx.Err()
 }
 
-func (r *Restore) start(ctx context.Context, d *DirectoryRestore) error {
-	o, resolve := r.options, r.site.ResolveOrCreate
+// refusal returns why the chosen backup does not give what was asked for, or nil. A real run tries a damaged one, because
+// its objects may have been put back.
+func (d *DirectoryRestore) refusal(o RestoreOptions) error {
+	orSalvage := func(id string) string {
+		if id == "" {
+			return ""
+		}
+		return fmt.Sprintf(", or restore all that is readable with `%s`", hints.Command("backup", "restore", id, d.Directory, "--salvage", "--repo", o.Repo))
+	}
+	switch b := d.Backup; {
+	case b.Gap != "" && !o.SkipDamaged:
+		return fault.New(fault.Corrupt, "its continuous backup has a gap after %s: add --skip-damaged to do without all later writes%s",
+			b.Time.Time().Format(time.RFC3339), orSalvage(b.AfterGap))
+	case b.Damage != "" && o.DryRun:
+		return fault.New(fault.Corrupt, "its backup was found damaged: add --skip-damaged for the one before%s", orSalvage(b.ID))
+	}
+	return nil
+}
+
+// Err returns an error if a directory has failed, or is left out because of damage.
+func (r *Restore) Err() error {
+	if failed := r.In(RestoreFailed); len(failed) > 0 {
+		return fault.New(failed[0].Code, "not restored: %d of %d directories, such as %s; the same command tries only those again",
+			len(failed), len(r.Directories), failed[0].Directory)
+	}
+	for _, out := range r.LeftOut {
+		if out.Damaged != "" {
+			return fault.New(fault.Corrupt, "not restored: %s, whose backups are all damaged, such as %s: `%s` names the lost objects; put those back, restore that ID with --salvage, or remove it",
+				cmp.Or(out.Directory, "a directory of unknown name"), out.Damaged, hints.Command("backup", "verify", out.Damaged, "--repo", r.options.Repo))
+		}
+	}
+	return nil
+}
+
+func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptions) error {
+	resolve := r.site.ResolveOrCreate
 	if o.DryRun {
 		resolve = r.site.Resolve
 	}

@@ -89,7 +89,7 @@ func (s *shipper) resume(ctx context.Context, to destination) error {
 		return err
 	}
 	tip := ends[len(ends)-1]
-	b := &branch{tip: tip, to: to, sequence: sequence, current: tip.Time.Time()}
+	b := &branch{tip: tip, to: to, sequence: sequence, current: min(tip.Time, events.InstantOf(time.Now())).Time()} // a stamp in the future would never age
 	s.previous = base
 	s.reached(b, tip.Position)
 	why := tree.Gap()
@@ -158,7 +158,7 @@ func (s *shipper) startBase(ctx context.Context, now time.Time) {
 func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup) (repo.Backup, error) {
 	source, spool := cmp.Or(previous.Continuous.Source, s.source()), s.newSpool()
 	defer spool.close()
-	cut, err := b.tracker.Cut(spool)
+	cut, err := s.cut(b, spool)
 	if err != nil {
 		return repo.Backup{}, err
 	}
@@ -187,6 +187,9 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	b := made.value
 	s.basing = nil
 	s.update(func(p *progress) { p.makesBase = false })
+	if errors.Is(made.err, errRestoring) {
+		return false
+	}
 	if s.baseFailures > 0 || !errors.Is(made.err, store.ErrCutSpoiled) { // one such operation needs no operator
 		s.report(ctx, &s.progress.basing, made.err)
 	}

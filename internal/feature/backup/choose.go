@@ -41,9 +41,11 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 		return out, fmt.Errorf("%w; `%s` shows the backups", err, hints.Command("backup", "list", "--repo", r.name))
 	}
 	for _, b := range s.chosen {
-		out.Backups = append(out.Backups, api.ChosenBackup{Backup: *r.describe(b, repo.Complete), History: b.History})
+		one := api.ChosenBackup{Backup: *r.describe(b, repo.Complete), History: b.History, AfterGap: b.AfterGap}
+		one.Damage = s.damageOf(b)
+		out.Backups = append(out.Backups, one)
 	}
-	out.Schedules, out.Warnings = schedulesOf(s.chosen), s.warnings
+	out.Schedules, out.Warnings, out.LeftOut = schedulesOf(s.chosen), s.warnings, s.leftOut
 	return out, nil
 }
 
@@ -54,6 +56,7 @@ type selection struct {
 	damage map[string]string // by ID
 
 	chosen   []repo.Backup
+	leftOut  []api.LeftOut
 	warnings []string
 }
 
@@ -92,13 +95,13 @@ func (s *selection) decide() error {
 		case fault.CodeOf(err) == fault.Corrupt:
 			return fmt.Errorf("%w: --skip-damaged takes the one before", err)
 		default:
-			s.warnf("%s is left out: it has no usable backup%s", directory, q.Text())
+			s.leaveOut(directory, q)
 		}
 	}
 	scope := strings.TrimSuffix(s.Scope.String(), "/")
 	for _, l := range choice.Unnamed(usable, q) {
 		if s.Tree || repo.MayBeOf(l.ID, s.Scope.String()) {
-			return fault.New(fault.Corrupt, "the directory of backup %s, perhaps in %s, has no readable backup: %s: --skip-damaged leaves it out", l.ID, scope, l.WhyUnreadable())
+			return fault.New(fault.Corrupt, "the directory of backup %s, perhaps in %s, has no readable backup: %s: --skip-damaged restores the others", l.ID, scope, l.WhyUnreadable())
 		}
 	}
 	if len(s.chosen) == 0 {
@@ -106,6 +109,9 @@ func (s *selection) decide() error {
 	}
 	if unnamed := choice.Unnamed(s.all, q); s.Tree && len(unnamed) > 0 {
 		s.warnf("at least one directory is left out, that of backup %s: it has no readable backup, so its name and pool are unknown", unnamed[0].ID)
+		for _, l := range unnamed {
+			s.leftOut = append(s.leftOut, api.LeftOut{Damaged: l.ID, Reason: l.WhyUnreadable()})
+		}
 	}
 	for _, l := range s.all {
 		if l.IsLostBase() {
@@ -118,6 +124,18 @@ func (s *selection) decide() error {
 		s.review(b)
 	}
 	return nil
+}
+
+// leaveOut records a directory without a usable backup, and whether damage is the reason.
+func (s *selection) leaveOut(directory string, q choice.Query) {
+	out := api.LeftOut{Directory: directory, Reason: "it has no usable backup" + q.Text()}
+	for _, l := range s.all {
+		if _, err := choice.Latest([]repo.Listed{l}, directory, q); fault.CodeOf(err) != fault.NotFound { // so it was skipped
+			out.Damaged = l.ID
+		}
+	}
+	s.leftOut = append(s.leftOut, out)
+	s.warnf("%s is left out: %s", directory, out.Reason)
 }
 
 // review warns of what a user may not expect of a chosen backup.
@@ -141,7 +159,13 @@ func (s *selection) review(b repo.Backup) {
 		s.warnf("%s was last backed up on %s, days before others: it may have been removed since", b.Directory, b.Time.Time().Format(time.DateOnly))
 	}
 	if b.Gap != "" {
-		s.warnf("%s is restored only up to %s, position %s, because its continuous backup has a gap: %s", b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, b.Gap)
+		s.warnf("%s can be restored whole only up to %s, position %s, because its continuous backup has a gap: %s", b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, b.Gap)
+	}
+	if b.Disorder != "" {
+		s.warnf("the clocks disagreed while %s was backed up, so %s is chosen by the order of positions: %s", b.Directory, b.ID, b.Disorder)
+	}
+	if draft, ok := lists.Find(b.Images, choice.IsDraft); ok {
+		s.warnf("%s has an image that was still being filled, and so may lack data: %s", b.Directory, draft.Names[0])
 	}
 	if cause := s.damageOf(b); cause != "" {
 		s.warnf("backup %s of %s was found damaged: %s", b.ID, b.Directory, cause)
@@ -168,8 +192,8 @@ func schedulesOf(backups []repo.Backup) (all []api.Schedule) {
 	return slices.CompactFunc(all, func(a, b api.Schedule) bool { return order(a, b) == 0 })
 }
 
-// withAllMoments adds to some backups what a listing tells of their moments.
-func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.Listed) ([]repo.Listed, error) {
+// withAllMoments adds to some backups what a listing tells of their moments, and to damage those after a gap.
+func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.Listed, damage map[string]string) ([]repo.Listed, error) {
 	all := slices.Clone(whole)
 	for _, l := range whole {
 		if l.State != repo.Complete || !l.IsBase() {
@@ -179,7 +203,11 @@ func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.L
 		if err != nil {
 			return nil, err
 		}
-		for _, m := range tree.Moments() {
+		later, gap := tree.AfterGap(), tree.Gap()
+		for _, m := range later {
+			damage[m.ID] = "it is after a gap: " + gap.Error()
+		}
+		for _, m := range slices.Concat(tree.Moments(), later) {
 			b := repo.Backup{ID: m.ID, Directory: l.Directory, Label: l.Label, Position: m.Position, Time: m.Time, Continuous: l.Continuous}
 			all = append(all, repo.Listed{Backup: b, State: repo.Complete})
 		}

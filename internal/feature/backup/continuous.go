@@ -86,8 +86,15 @@ type progress struct {
 	covered events.Position
 	current time.Time
 
-	makesBase                        bool
+	makesBase, awaitsRestore         bool
 	loss, shipping, basing, removing error
+}
+
+// duringRestore keeps a moment current that has all up to the two entries which began a restore. No guest writes meanwhile.
+func (p *progress) duringRestore(job events.Position, now time.Time) {
+	if !p.current.IsZero() && p.covered+2 >= job {
+		p.current = now
+	}
 }
 
 // assess compares the newest moment with the copy and the clock. Failures only explain an age: a shipper that hangs has none.
@@ -109,6 +116,8 @@ func (p progress) assess(interval time.Duration, end events.Position, lost func(
 	slow := errors.New("the uploads do not keep up with the changes, or the repository does not answer")
 	if p.makesBase {
 		slow = errors.New("it is making a base, which is a whole backup")
+	} else if p.awaitsRestore {
+		slow = errRestoring
 	}
 	gone := fault.CodeOf(p.shipping) == fault.NotFound // the repository, and so also the moment of an idle directory
 	switch out.Late = min(age, now.Sub(p.began)) > 2*interval+uploadTimeout || gone; {

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 
@@ -12,6 +13,29 @@ import (
 	"tidemark/internal/host/repair"
 	"tidemark/internal/store"
 )
+
+// errRestoring means that a shipper waits. It is no failure.
+var errRestoring = errors.New("it waits for the end of a restore, because no guest has seen the states in between: `tidemark job list`")
+
+// restoreAround returns the restore that had begun, and not ended, at an applied position.
+func restoreAround(st *store.Store, at events.Position) (store.Job, bool) {
+	return st.Jobs().Find(func(j store.Job) bool {
+		return j.Intent.Type == events.JobRestore && j.ID() < at && (j.Open() || at < j.Concluded.Position)
+	})
+}
+
+// cut takes the changes of a branch, unless the copy is inside a restore. It asks afterwards, because one may begin at any time.
+func (s *shipper) cut(b *branch, spool *spool) (*store.Cut, error) {
+	cut, err := b.tracker.Cut(spool)
+	if err != nil {
+		return nil, err
+	}
+	if _, inside := restoreAround(s.opened.Store, cut.Mark.Position); inside {
+		cut.Close(false)
+		return nil, errRestoring
+	}
+	return cut, nil
+}
 
 // headOf describes a cut. A shipper is a writer of its own, or other backups would discard its unfinished base.
 func (s *shipper) headOf(cut *store.Cut) repo.Backup {

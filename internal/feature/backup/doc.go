@@ -25,7 +25,7 @@
 //	a branch       appends a segment each interval          has none if too much has changed, or its tip is lost
 //	               makes the next base beside that          changes to the branch of that base
 //
-// A failed segment changes nothing: the next has its blocks too.
+// A failed segment changes nothing: the next has its blocks too. While the copy is inside a restore, nothing is cut.
 //
 // # When a step fails
 //

@@ -225,7 +225,7 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 	_ = opened.ReadFindings(ctx) // what was known stays, and a restore must not depend on more
 	damage := r.causes()
 	if request.ID != "" {
-		b, err := opened.Get(ctx, request.ID)
+		b, err := get(ctx, opened, request.ID, request.Salvage)
 		return []api.Backup{r.describeWithImages(repo.Listed{Backup: b, State: repo.Complete}, damage)}, err
 	}
 	listed, err := opened.ListWithLost(ctx, request.Directory)
@@ -233,7 +233,7 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 		err = opened.Measure(ctx, listed)
 	}
 	if err == nil && request.Moments {
-		listed, err = withAllMoments(ctx, opened, listed)
+		listed, err = withAllMoments(ctx, opened, listed, damage)
 	}
 	all := []api.Backup{}
 	for _, l := range listed {
@@ -242,6 +242,13 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 		}
 	}
 	return all, err
+}
+
+func get(ctx context.Context, from *repo.Repository, id string, salvage bool) (repo.Backup, error) {
+	if salvage {
+		return from.GetToSalvage(ctx, id)
+	}
+	return from.Get(ctx, id)
 }
 
 // listSeries returns the complete backups of a series, in the order of their making.

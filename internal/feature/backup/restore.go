@@ -41,7 +41,7 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		if err != nil {
 			return j.repository.explain(err)
 		}
-		b, err := opened.Get(ctx, request.ID)
+		b, err := get(ctx, opened, request.ID, request.Salvage)
 		if err != nil {
 			return j.repository.explain(err)
 		}
@@ -50,7 +50,7 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		found.Resumable = resumable
 		j.setBackup(found)
 		work := restoration{Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.Meter, resumable: resumable}
-		work.salvage, work.lost.log = request.Salvage, r.cfg.Log.With("backup", b.ID)
+		work.salvage, work.lost = request.Salvage, losses{log: r.cfg.Log.With("backup", b.ID), skipped: b.Skipped}
 		if err := work.plan(ctx, b, request.Image); err != nil {
 			return err
 		}

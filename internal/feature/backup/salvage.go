@@ -15,11 +15,12 @@ import (
 
 // losses are what a salvage could not read. The job has room only for the first ranges, so the log gets all.
 type losses struct {
-	log    *slog.Logger
-	cause  error // of the first
-	bytes  uint64
-	ranges []api.LostRange
-	open   api.LostRange // the last, which may still grow
+	log     *slog.Logger
+	cause   error // of the first
+	skipped error // see [repo.Backup]
+	bytes   uint64
+	ranges  []api.LostRange
+	open    api.LostRange // the last, which may still grow
 }
 
 // add takes the ranges of an image in ascending order, and joins those that touch.
@@ -45,8 +46,13 @@ func (l *losses) flush() {
 
 // err returns the error of a salvage that has come to its end, or nil if nothing was lost.
 func (l *losses) err() error {
-	if l.cause == nil {
+	switch {
+	case l.cause == nil && l.skipped == nil:
 		return nil
+	case l.cause == nil:
+		return fault.New(fault.Corrupt, "the images are restored, but %w", l.skipped)
+	case l.skipped != nil:
+		return fault.New(fault.Corrupt, "the images are restored, but %d bytes read as zeroes (%w), and %w", l.bytes, l.cause, l.skipped)
 	}
 	return fault.New(fault.Corrupt, "the images are restored, but %d bytes are lost, and read as zeroes; the first cause: %w", l.bytes, l.cause)
 }
@@ -84,10 +90,8 @@ func (r *Runner) reportLoss(ctx context.Context, j *task, work *restoration, kno
 	switch {
 	case work.salvage:
 		return loss
-	case work.resumable && repo.LostSegment(loss.Error()) != "":
-		return fmt.Errorf("%w; run the command again: it then stops before that segment", loss)
 	case work.resumable:
-		return fmt.Errorf("%w; add --skip-damaged for the backup before, or restore all that is readable with `%s`", loss,
+		return fmt.Errorf("%w; add --skip-damaged for the last whole backup or moment, or restore all that is readable with `%s`", loss,
 			hints.Command("backup", "restore", work.id, r.cfg.Directory.String(), "--salvage", "--repo", name))
 	case errors.Is(loss, repo.ErrArchived):
 		return fmt.Errorf("%w; until then, --salvage restores the rest", loss)

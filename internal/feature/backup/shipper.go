@@ -170,6 +170,10 @@ func (s *shipper) round(ctx context.Context) {
 	if errors.Is(err, store.ErrCutSpoiled) {
 		err = s.advance(ctx)
 	}
+	waits := errors.Is(err, errRestoring)
+	if s.update(func(p *progress) { p.awaitsRestore = waits }); waits {
+		err = nil
+	}
 	s.failed = err != nil
 	s.report(ctx, &s.progress.shipping, err)
 }
@@ -185,7 +189,11 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	switch at, images := s.opened.Store.Applied(), s.opened.inventory(); {
+	at, images := s.opened.Store.Applied(), s.opened.inventory()
+	switch restore, inside := restoreAround(s.opened.Store, at.Position); {
+	case inside:
+		s.update(func(p *progress) { p.duringRestore(restore.ID(), now) })
+		return errRestoring
 	case len(images.included) > 0:
 	case images.needsBackup():
 		return errors.New("all of its images are quarantined")
@@ -249,7 +257,7 @@ func (s *shipper) connect(ctx context.Context) error {
 func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed bool, err error) {
 	spool := s.newSpool()
 	defer spool.close()
-	cut, err := b.tracker.Cut(spool)
+	cut, err := s.cut(b, spool)
 	if err != nil {
 		return false, err
 	}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"tidemark/internal/feature/backup/choice"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -115,6 +117,7 @@ func TestRequestsAndBytesOfShipping(t *testing.T) {
 	withBase(t, baseInterval, func(s *shippingSite) {
 		s.create("large", 200*store.BlockSize)
 		s.pass(testInterval)
+		s.shipBlock(0) // it repeats the head
 		for _, blocks := range []uint64{1, 10, 100} {
 			s.bucket.takeCounts()
 			for i := range blocks + 5 { // some twice
@@ -230,6 +233,7 @@ func TestRestoreStopsAtAGap(t *testing.T) {
 					s.Fatalf("%s, missing: %t: %+v, %v", name, missing, b, err)
 				}
 				s.demandMoment(b.ID)
+				s.demandSalvage(b.AfterGap, 1)
 				v, err := s.reader.verify(s.Context(), api.BackupVerifyRequest{}, nil)
 				if s.must(errors.Join(err, s.opened.Reconsider(s.Context()))); len(v.Damaged) != 1 || len(s.reader.Damage()) != 1 {
 					s.Errorf("%+v", v)
@@ -240,6 +244,22 @@ func TestRestoreStopsAtAGap(t *testing.T) {
 				s.demandCurrent()
 			})
 		}
+	}
+}
+
+// demandSalvage demands that the salvage of a moment reports a loss, and has the present content but for one block.
+func (s *shippingSite) demandSalvage(id string, block int) {
+	s.Helper()
+	b, err := s.opened.GetToSalvage(s.Context(), id)
+	s.must(err)
+	got, want := make([]byte, b.Images[0].Size), slices.Clone(s.now()["disk"])
+	clear(want[block*store.BlockSize:][:store.BlockSize])
+	err = s.opened.Salvage(s.Context(), id, b.Images[0], job.NewMeter(job.Rule{}, job.Fixed(0)), func(_ context.Context, p []byte, offset uint64) error {
+		copy(got[offset:], p)
+		return nil
+	}, func(uint64, uint64) {})
+	if err = errors.Join(err, b.Skipped); !repo.IsLost(err) || !slices.Equal(got, want) {
+		s.Errorf("the salvage of %s differs, or reports no loss: %v", id, err)
 	}
 }
 

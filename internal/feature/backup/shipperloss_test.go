@@ -158,7 +158,7 @@ func TestPoolIsNotRestoredWithoutAnUnreadableDirectory(t *testing.T) {
 			s.Errorf("the pool: %v", err)
 		}
 		pool.SkipDamaged = true
-		if out, err := s.reader.choose(s.Context(), pool); len(out.Backups) != 1 || !strings.Contains(fmt.Sprint(out.Warnings), "left out, that of backup "+id) {
+		if out, err := s.reader.choose(s.Context(), pool); len(out.Backups) != 1 || len(out.LeftOut) != 1 || out.LeftOut[0].Damaged != id || !strings.Contains(fmt.Sprint(out.Warnings), "left out, that of backup "+id) {
 			s.Errorf("skipped: %+v, %v", out, err)
 		}
 		if _, err := s.choose("", 0); err != nil {

@@ -164,13 +164,15 @@ type Repo struct {
 
 // BackupListRequest selects backups. An empty field selects all. With an ID, the backup must be complete.
 type BackupListRequest struct {
-	// Moments adds the moments of continuous backups, each with only its ID, base, directory, position and time.
+	// Moments adds the moments of continuous backups, each with only its ID, base, directory, position, time and damage.
 	Moments   bool   `json:"moments,omitempty"`
 	Directory string `json:"directory,omitempty"`
 	Label     string `json:"label,omitempty"`
 	ID        string `json:"id,omitempty"`
 	// Measure finds StoredBytes of unfinished backups, which takes a listing of all chunks. Release 0.3.0 refuses it.
 	Measure bool `json:"measure,omitempty"`
+	// Salvage also finds the ID of a moment after a lost index. Release 0.4.0 refuses it.
+	Salvage bool `json:"salvage,omitempty"`
 }
 
 // BackupVerifyRequest verifies some backups, or else all complete ones.

@@ -28,12 +28,23 @@ type BackupsChosen struct {
 	// Schedules are those that the directories had. One of a tree is listed once, without a directory.
 	Schedules []Schedule `json:"schedules,omitempty"`
 	Warnings  []string   `json:"warnings,omitempty"`
+	LeftOut   []LeftOut  `json:"left_out,omitempty"`
+}
+
+// LeftOut is a directory of a scope that has no backup to restore.
+type LeftOut struct {
+	Directory string `json:"directory"` // empty if its name is lost too
+	// Damaged is the ID of a backup that would count if it were whole. It is empty if the directory has none that counts.
+	Damaged string `json:"damaged,omitempty"`
+	Reason  string `json:"reason"`
 }
 
 // ChosenBackup is the backup to restore for a directory.
 type ChosenBackup struct {
 	Backup
 	History string `json:"history,omitempty"` // as in [Status]
+	// AfterGap is the ID of the last moment that was asked for, and that the Gap cuts off. It can be salvaged.
+	AfterGap string `json:"after_gap,omitempty"`
 }
 
 // BackupResumeRequest names a [ChosenBackup].

@@ -227,7 +227,8 @@ command again.
 
 A restore fails at data that are missing or damaged. With --salvage it leaves zeroes
 there, and keeps the images. The command then waits, lists the lost ranges, and exits
-with 1 if there are any.`,
+with 1 if there are any. It also passes over a lost segment of a continuous backup:
+'backup list --moments' shows the moments after that as damaged.`,
 	}, func(ctx context.Context, r repoClient, args []string) error {
 		if scope.at != "" {
 			return scope.run(ctx, r, request.Bandwidth, wait)
@@ -265,6 +266,13 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 		return fault.New(fault.NotFound, "there is no backup %.60q: `%s` shows the IDs", request.ID, hints.Command("backup", "list", "--repo", r.name))
 	}
 	found, err := api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID})
+	if fault.CodeOf(err) == fault.Corrupt && repo.LostSegment(err.Error()) != "" {
+		if !request.Salvage {
+			err = fmt.Errorf("%w; add --salvage to restore all that is readable", err)
+		} else if found, err = api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID, Salvage: true}); rpc.IsUnknownField(err) {
+			return fault.New(fault.Busy, "the nodes with repository %s run a release that cannot salvage past a lost index: upgrade them", r.name)
+		}
+	}
 	if fault.CodeOf(err) == fault.Corrupt { // its head is damaged, which a list does not record
 		_ = api.RepoVerify.At(r.name).Do(ctx, r.repo(), api.BackupVerifyRequest{IDs: []string{request.ID}}) // err says it all
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -23,7 +24,10 @@ With --at the arguments are SCOPE [NEWPOOL], where SCOPE is POOL, POOL/TREE/... 
 POOL/DIR. Each directory in it is restored from its latest backup up to that time, under
 its old name or in NEWPOOL. Run the command again after any interruption: it skips what
 it has restored, and never changes a directory that has other images. It ends with the
-commands that create the directories' schedules again.`
+commands that create the directories' schedules again.
+
+A directory fails if its backup is damaged or after a gap, unless --skip-damaged allows
+an older one. If it has no whole backup at all, the exit code is 1 even then.`
 
 // scopeRestore is `backup restore --at`.
 type scopeRestore struct {
@@ -35,7 +39,7 @@ func (s *scopeRestore) addTo(cmd *cobra.Command) {
 	f, byID := cmd.Flags(), cmd.Args
 	f.StringVar(&s.at, "at", "", "restore all directories of a scope as of this `moment`: latest, or a time")
 	f.StringVar(&s.From, "from", "", "with --at: use only the backups that this `site` has made")
-	f.BoolVar(&s.SkipDamaged, "skip-damaged", false, "with --at: pass over the backups that are known to be damaged")
+	f.BoolVar(&s.SkipDamaged, "skip-damaged", false, "with --at: accept older data in place of a damaged backup, or of the moments after a gap")
 	f.BoolVar(&s.DryRun, "dry-run", false, "with --at: show the backups that would be restored, and change nothing")
 	cmd.Long += scopeRestoreHelp
 	cmd.Args = func(cmd *cobra.Command, args []string) (err error) {
@@ -93,11 +97,7 @@ func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, 
 	if len(restore.In(admin.RestoreRunning)) > 0 {
 		c.Infof("the site goes on restoring: the same command with --wait follows that")
 	}
-	if failed := restore.In(admin.RestoreFailed); err == nil && len(failed) > 0 {
-		return fault.New(failed[0].Code, "not restored: %d of %d directories, such as %s; the same command tries only those again",
-			len(failed), len(restore.Directories), failed[0].Directory)
-	}
-	return err
+	return cmp.Or(err, restore.Err())
 }
 
 func restoreRows(t *term.Table, r *admin.Restore) {
@@ -105,6 +105,9 @@ func restoreRows(t *term.Table, r *admin.Restore) {
 	for _, d := range r.Directories {
 		b := d.Backup.Backup
 		t.Row(d.Directory, strings.ReplaceAll(string(d.State), "_", " "), b.ID, b.Time.Time().Format(time.RFC3339), quantity.Size(b.Bytes), b.Site, backupNotes(b))
+	}
+	for _, out := range r.LeftOut {
+		t.Row(cmp.Or(out.Directory, "(unknown)"), "left out", out.Damaged, "", "", "", out.Reason)
 	}
 	for _, d := range r.In(admin.RestoreFailed) {
 		t.Gap()

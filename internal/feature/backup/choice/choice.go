@@ -12,6 +12,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -115,11 +116,18 @@ func Unnamed(all []repo.Listed, q Query) []repo.Listed {
 	})
 }
 
-// OnlyDrafts reports whether a schedule has backed up nothing but the images of an unfinished restore or import.
+// copyPattern matches the temporary names of an image from the trash, and of a clone that is copied.
+var copyPattern = regexp.MustCompile(`\.(restoring|cloning-[0-9a-f]{8})$`)
+
+// IsDraft reports whether an image was backed up while a restore, an import or a clone was filling it.
+func IsDraft(image repo.Image) bool {
+	name := image.Names[0]
+	return repo.IsDraft(name) || strings.HasSuffix(name, api.ImportSuffix) || copyPattern.MatchString(name)
+}
+
+// OnlyDrafts reports whether a schedule has backed up nothing but such images.
 func OnlyDrafts(b repo.Backup) bool {
-	return !slices.ContainsFunc(b.Images, func(image repo.Image) bool {
-		return !repo.IsDraft(image.Names[0]) && !strings.HasSuffix(image.Names[0], api.ImportSuffix)
-	})
+	return !slices.ContainsFunc(b.Images, func(image repo.Image) bool { return !IsDraft(image) })
 }
 
 // backups are complete, and of one name.

@@ -45,6 +45,8 @@ func TestLatest(t *testing.T) {
 	drafts.Images[0].Names[0] = "disk.restoring-0123abcd"
 	importing := made("east", "new", "1.2")
 	importing.Images[0].Names[0] = "disk.importing"
+	cloning := made("east", "new", "1.2")
+	cloning.Images[0].Names[0] = "disk.cloning-0123abcd"
 	type all = []repo.Listed
 	east5, east9, west := made("east", "h", "1.5"), made("east", "h", "1.9"), made("west", "h", "1.7", "2.3")
 	for name, c := range map[string]struct {
@@ -69,6 +71,7 @@ func TestLatest(t *testing.T) {
 		"chosen by UUID":        {all{east5, east9, restored("east2", "#1")}, Query{From: "uuid-east"}, "#2"},
 		"half a restore":        {all: all{east5, drafts}, want: "#1"},
 		"half an import":        {all: all{east5, importing}, want: "#1"},
+		"half a clone":          {all: all{east5, cloning}, want: "#1"},
 		"a time from a list":    {all{east5, east9}, Query{Until: 101 * second}, "#1"},
 		"too early":             {all{east5}, Query{Until: 100 * second}, "has no backup up to"},
 		"0.3.0":                 {all: all{released("east", "1.5", 0), released("east", "2.1", 0)}, want: "#2"},

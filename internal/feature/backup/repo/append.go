@@ -78,8 +78,8 @@ func rangesOf(all iter.Seq2[uint64, uint64]) (out ranges) {
 func (r *Repository) Append(ctx context.Context, tip Tip, head Backup, changes []Change, meter Meter) (Tip, error) {
 	s := segment{run: tip.at.run, number: tip.at.number + 1, position: head.Position, time: head.Time, parent: tip.at.hash, token: randomHex(6)}
 	x := index{Chain: head.Continuous.Chain, HeadIn: tip.headIn, Ranges: tip.Ranges}
-	if !sameDescription(head, tip.Backup) {
-		x.Head, x.HeadIn = new(description(head)), s.number
+	if same := sameDescription(head, tip.Backup); !same || tip.newHead {
+		x.Head, x.HeadIn, x.HeadRepeated = new(description(head)), s.number, same
 	}
 	p := &packer{Repository: r, prefix: s.packPrefix(), meter: meter}
 	for i, c := range changes {

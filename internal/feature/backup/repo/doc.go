@@ -78,7 +78,7 @@
 //
 //	work      create.go reuse.go settle.go read.go reader.go verify.go prune.go measure.go
 //	damage    damage.go
-//	moments   moment.go append.go tree.go lostbase.go
+//	moments   moment.go gap.go disorder.go append.go tree.go lostbase.go
 //	lists     list.go segment.go overlay.go ancestry.go
 //	objects   repository.go key.go chunk.go damagetable.go
 package repo

@@ -41,6 +41,12 @@ type Backup struct {
 	Continuous Continuous `json:"continuous,omitzero"`
 	// Gap says why later moments cannot be restored; see [Repository.WithMoments].
 	Gap string `json:"-"`
+	// AfterGap is the ID of the last of those moments that counts, if one is listed.
+	AfterGap string `json:"-"`
+	// Disorder says how the times around a chosen backup contradict the order of positions.
+	Disorder string `json:"-"`
+	// Skipped says which changes a moment of [Repository.GetToSalvage] lacks. [IsLost] matches it.
+	Skipped error `json:"-"`
 	// Omitted names the images of the directory that did not have the snapshot.
 	Omitted []string `json:"omitted,omitempty"`
 	// OmittedWhy has the reason for each of them. Release 0.3.0 has recorded none.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
@@ -17,6 +18,16 @@ const indexesMax = 32
 
 // eachIndex calls each with the indexes of some segments, in order, up to the first error.
 func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(segment, index) error) error {
+	return r.tryIndexes(ctx, all, func(s segment, x index, err error) error {
+		if err != nil {
+			return err
+		}
+		return each(s, x)
+	})
+}
+
+// tryIndexes is eachIndex, but leaves it to each whether an unreadable index ends it.
+func (r *Repository) tryIndexes(ctx context.Context, all []segment, each func(segment, index, error) error) error {
 	for batch := range slices.Chunk(all, indexesMax) {
 		indexes, failures := make([]index, len(batch)), make([]error, len(batch))
 		var group sync.WaitGroup
@@ -25,10 +36,7 @@ func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(seg
 		}
 		group.Wait()
 		for i, s := range batch {
-			if failures[i] != nil {
-				return failures[i]
-			}
-			if err := each(s, indexes[i]); err != nil {
+			if err := each(s, indexes[i], failures[i]); err != nil {
 				return err
 			}
 		}
@@ -42,42 +50,68 @@ func (t *Tree) open(ctx context.Context, last segment) (Backup, error) {
 	if err != nil {
 		return Backup{}, err
 	}
-	head, stacks := description(t.base), map[string]*stack{} // by UUID
-	for _, image := range t.base.Images {
-		stacks[image.UUID] = &stack{base: image, size: image.Size}
-	}
-	var packs []string
-	err = t.r.eachIndex(ctx, path, func(s segment, x index) error {
-		head = newTip(t.base, s, x, *cmp.Or(x.Head, &head)).Backup
-		data, number := make([]Extents, len(x.Images)), len(packs)
-		for pieces := range x.pieces(t.r.ChunkBytes()) {
-			number++
-			for _, q := range pieces {
-				data[q.image] = append(data[q.image], Extent{q.offset, q.offset + q.length, uint32(number), uint32(q.at)})
-			}
-		}
-		packs = append(packs, lists.Map(x.Packs, func(end string) string { return s.packPrefix() + end })...)
-		if len(packs) != number || len(x.Images) != len(head.Images) {
-			return damaged(s.name(), "it does not match its images or its packs")
-		}
-		for i, image := range head.Images {
-			stacks[image.UUID] = cmp.Or(stacks[image.UUID], &stack{})
-			stacks[image.UUID].add(image.Size, x.Images[i])
-			stacks[image.UUID].push(data[i])
-		}
-		return nil
-	})
-	if err != nil {
+	a := t.newAssembly()
+	if err := t.r.eachIndex(ctx, path, a.add); err != nil {
 		return Backup{}, err
 	}
-	for i, image := range head.Images {
-		stacks[image.UUID].fill(&head.Images[i], t.base.ID, packs)
+	return a.finish(), nil
+}
+
+// assembly lays segments over a base.
+type assembly struct {
+	base, head Backup
+	chunkBytes uint64
+	stacks     map[string]*stack // by UUID
+	packs      []string
+}
+
+func (t *Tree) newAssembly() *assembly {
+	a := &assembly{base: t.base, head: description(t.base), chunkBytes: t.r.ChunkBytes(), stacks: map[string]*stack{}}
+	for _, image := range t.base.Images {
+		a.stacks[image.UUID] = &stack{base: image, size: image.Size}
 	}
-	return head, nil
+	return a
+}
+
+// add changes nothing if it fails.
+func (a *assembly) add(s segment, x index) error {
+	head := newTip(a.base, s, x, *cmp.Or(x.Head, &a.head)).Backup
+	data, number, fits := make([]Extents, len(x.Images)), len(a.packs), len(x.Images) == len(head.Images)
+	for pieces := range x.pieces(a.chunkBytes) {
+		number++
+		for _, q := range pieces {
+			fits = fits && q.offset+q.length <= head.Images[q.image].Size
+			data[q.image] = append(data[q.image], Extent{q.offset, q.offset + q.length, uint32(number), uint32(q.at)})
+		}
+	}
+	if !fits || len(a.packs)+len(x.Packs) != number {
+		return damaged(s.name(), "it does not match its images or its packs")
+	}
+	a.head, a.packs = head, append(a.packs, lists.Map(x.Packs, func(end string) string { return s.packPrefix() + end })...)
+	for i, image := range head.Images {
+		a.stacks[image.UUID] = cmp.Or(a.stacks[image.UUID], &stack{})
+		a.stacks[image.UUID].add(image.Size, x.Images[i])
+		a.stacks[image.UUID].push(data[i])
+	}
+	return nil
+}
+
+func (a *assembly) finish() Backup {
+	for i, image := range a.head.Images {
+		a.stacks[image.UUID].fill(&a.head.Images[i], a.base.ID, a.packs)
+	}
+	return a.head
 }
 
 // Get returns a complete backup, or a moment of a continuous backup. A moment may lack data, like a damaged backup.
 func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
+	return r.getWith(ctx, id, (*Tree).open)
+}
+
+// opener makes the moment of a segment readable.
+type opener func(*Tree, context.Context, segment) (Backup, error)
+
+func (r *Repository) getWith(ctx context.Context, id string, open opener) (Backup, error) {
 	b, err := r.getWhole(ctx, id)
 	if !errors.Is(err, errNoBackup) || !IsID(id) {
 		return b, err
@@ -100,12 +134,12 @@ func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
 	} else if !ok {
 		return r.withoutBase(ctx, id, found.run)
 	}
-	b, err = r.openMoment(ctx, base, found)
+	b, err = r.openMoment(ctx, base, found, open)
 	b.Continuous.Base = base // also with an error, for a verification
 	return b, err
 }
 
-func (r *Repository) openMoment(ctx context.Context, base string, s segment) (Backup, error) {
+func (r *Repository) openMoment(ctx context.Context, base string, s segment, open opener) (Backup, error) {
 	b, err := r.getHead(ctx, backupsFolder+base, base)
 	if err != nil {
 		return b, err
@@ -114,7 +148,7 @@ func (r *Repository) openMoment(ctx context.Context, base string, s segment) (Ba
 	if err != nil {
 		return Backup{}, err
 	}
-	return t.open(ctx, s)
+	return open(t, ctx, s)
 }
 
 // Chooser says what a caller of [Repository.WithMoments] is going to choose.
@@ -129,7 +163,7 @@ type Chooser struct {
 }
 
 // WithMoments adds to some backups those moments that may be the latest, and sorts all by time. Of the chosen ones it has
-// read all indexes, and sets [Backup].Gap.
+// read all indexes, and sets [Backup].Gap, AfterGap and Disorder.
 func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
 	byDirectory := map[string][]Listed{}
 	for _, l := range whole {
@@ -157,14 +191,15 @@ func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser)
 // dateByLastMoment gives an unreadable backup, which may be a base, the time of the last moment that is lost with it.
 func (r *Repository) dateByLastMoment(ctx context.Context, l *Listed, reaches func(events.Instant) bool) error {
 	return r.storage.List(ctx, segmentsFolder+runOf(l.ID), func(name string) {
-		if s, ok := parseSegment(name); ok && reaches(s.time) {
-			l.Time = max(l.Time, s.time)
+		if s, ok := parseSegment(name); ok && reaches(s.time) && (s.time > l.Time || !reaches(l.Time)) {
+			l.Time = s.time
 		}
 	})
 }
 
 func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
-	bases := slices.DeleteFunc(slices.Clone(whole), func(l Listed) bool { return l.State != Complete || !l.IsBase() || !c.Reaches(l.Time) })
+	// The time of a base says nothing about those of its segments: the clock may have been set back.
+	bases := slices.DeleteFunc(slices.Clone(whole), func(l Listed) bool { return l.State != Complete || !l.IsBase() })
 	trees := make([]*Tree, len(bases))
 	err := inParallel(ctx, bases, func(ctx context.Context, i int, base Listed) (err error) {
 		trees[i], err = r.ListTree(ctx, base.Backup)
@@ -211,20 +246,10 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]
 		}
 		all[i].Backup = opened
 	}
-	for _, t := range trees {
-		if t.hidesLater(all[i].Backup, c.Reaches) {
-			all[i].Gap = t.Gap().Error()
-		}
-	}
+	b := &all[i].Backup
+	b.Gap, b.AfterGap = gapAfter(*b, trees, c.Reaches)
+	b.Disorder = disorder(momentsAround(*b, whole, trees), b.Position, c.Reaches, events.InstantOf(time.Now()))
 	return all, nil
-}
-
-// hidesLater reports whether a gap may cut off a moment that counts, and is later than b. A missing one has no known time.
-func (t *Tree) hidesLater(b Backup, reaches func(events.Instant) bool) bool {
-	sound, cutOff := t.split()
-	return t.base.History == b.History && slices.ContainsFunc(cutOff, func(s segment) bool {
-		return s.position > b.Position && (reaches(s.time) || reaches(sound[len(sound)-1].time))
-	})
 }
 
 // RestorableIDs is [Repository.CommittedIDs] with the moments that may be of a directory. It reads no object.

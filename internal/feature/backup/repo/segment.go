@@ -106,9 +106,11 @@ type index struct {
 	Moved []string `json:"moved,omitempty"`
 
 	Chain events.Chain `json:"chain,omitempty"`
-	// Head describes the directory. It is stored only if that has changed: in the ancestor with the number HeadIn.
-	Head   *Backup `json:"head,omitempty"`
-	HeadIn uint64  `json:"head_in,omitempty"`
+	// Head describes the directory. It is stored only if that has changed, and once more in the next segment, so that a salvage
+	// survives the loss of either. The ancestor with the number HeadIn has it.
+	Head         *Backup `json:"head,omitempty"`
+	HeadIn       uint64  `json:"head_in,omitempty"`
+	HeadRepeated bool    `json:"head_repeated,omitempty"`
 	// Ranges counts those of this segment and its ancestors.
 	Ranges int `json:"ranges,omitempty"`
 	// Packs have the data of all images in a row. Each but the last is as large as a chunk.

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 )
 
 // Tip is a moment to which a segment can be appended. Its images cannot be read.
@@ -17,8 +18,9 @@ type Tip struct {
 	// Ranges bounds what a reader of the moment keeps in memory.
 	Ranges int
 
-	at     segment
-	headIn uint64
+	at      segment
+	headIn  uint64
+	newHead bool // only its own index has the head
 }
 
 // TipOf returns the tip that is a base itself.
@@ -27,7 +29,7 @@ func (r *Repository) TipOf(base Backup) Tip { return Tip{Backup: base, Base: bas
 func newTip(base Backup, s segment, x index, head Backup) Tip {
 	head.ID, head.Position, head.Time, head.Started, head.Continuous = s.id(), s.position, s.time, s.time, base.Continuous
 	head.Continuous.Chain = x.Chain
-	return Tip{Backup: head, Base: base, Ranges: x.Ranges, at: s, headIn: x.HeadIn}
+	return Tip{Backup: head, Base: base, Ranges: x.Ranges, at: s, headIn: x.HeadIn, newHead: x.Head != nil && !x.HeadRepeated}
 }
 
 // Segments returns how many lead from the base to the tip.
@@ -158,13 +160,18 @@ type Moment struct {
 }
 
 // Moments returns those that no known gap cuts off, without the base.
-func (t *Tree) Moments() (all []Moment) {
+func (t *Tree) Moments() []Moment {
 	sound, _ := t.split()
-	for _, s := range sound[1:] {
-		all = append(all, Moment{s.id(), s.position, s.time})
-	}
-	return all
+	return lists.Map(sound[1:], segment.moment)
 }
+
+// AfterGap returns the moments that a known gap cuts off.
+func (t *Tree) AfterGap() []Moment {
+	_, cutOff := t.split()
+	return lists.Map(cutOff, segment.moment)
+}
+
+func (s segment) moment() Moment { return Moment{s.id(), s.position, s.time} }
 
 // Ends returns the last admitted moment of each branch and of each tag, by position. One may be the base. Any other
 // admitted moment is continued by one of these, of the same site.

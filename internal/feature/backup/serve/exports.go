@@ -289,7 +289,9 @@ func (e *Exports) resolve(ctx context.Context, directory, selector string) (pin,
 		return p, fault.New(fault.Internal, "the segments of the chosen moment were not read: open it as @%s", b.ID)
 	}
 	if b := p.Backup; b.Gap != "" {
-		e.cfg.Log.Warn("a continuous backup has a gap, so an earlier moment is served", "directory", directory, "time", b.Time.Time(), "backup", b.ID, "gap", b.Gap)
+		return p, fault.New(fault.Corrupt, "the continuous backup of %s has a gap: open the last moment before it as @%s: %s", directory, b.ID, b.Gap)
+	} else if b.Disorder != "" {
+		e.cfg.Log.Warn("the clocks disagreed, so the order of positions has chosen a backup", "directory", directory, "backup", b.ID, "doubt", b.Disorder)
 	}
 	return p, err
 }

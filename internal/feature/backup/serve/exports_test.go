@@ -338,3 +338,14 @@ func TestRestartDoesNotAwaitAStalledRepository(t *testing.T) {
 		must(t, e.Close())
 	})
 }
+
+func TestMomentBeforeAGapIsServedOnlyByItsID(t *testing.T) {
+	f := &fake{}
+	b := f.add("ab")
+	f.backups[0].Gap = "a segment is missing"
+	f.serve(t, "", b.ID, func(e *Exports, _ *device) {
+		if _, err := e.openDevice(t.Context(), "vms/db/disk@latest"); !strings.Contains(fmt.Sprint(err), "@"+b.ID) {
+			t.Errorf("the latest: %v", err)
+		}
+	})
+}

@@ -1,0 +1,109 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+)
+
+// gapAfter returns the cause of a gap that may cut off a moment which counts and is later than b, and the last such moment
+// that is listed. A missing segment has no known time, so it may count if the one before it does.
+func gapAfter(b Backup, trees []*Tree, reaches func(events.Instant) bool) (cause, later string) {
+	var last events.Position
+	for _, t := range trees {
+		_, cutOff := t.split()
+		for _, s := range cutOff {
+			switch _, hasParent := t.parentOf(s); {
+			case t.base.History != b.History || s.position <= b.Position:
+			case reaches(s.time) && s.position >= last:
+				cause, later, last = t.Gap().Error(), s.id(), s.position
+			case cause == "" && !hasParent && reaches(t.before(s).time):
+				cause = t.Gap().Error()
+			}
+		}
+	}
+	return cause, later
+}
+
+// before returns the parent of a segment or, if that is missing, the nearest ancestor. Only the parent has named that, so
+// numbers and positions decide. Of two with one number, the later is a second try or the branch of a newer primary.
+func (t *Tree) before(s segment) segment {
+	if parent, ok := t.parentOf(s); ok {
+		return parent
+	}
+	nearest := t.segments[0]
+	for _, other := range t.segments {
+		if other.number+1 < s.number && other.position <= s.position && (other.number > nearest.number || other.position > nearest.position) {
+			nearest = other
+		}
+	}
+	return nearest
+}
+
+// GetToSalvage is [Repository.Get], but passes over the segments whose indexes are lost; see [Backup].Skipped.
+func (r *Repository) GetToSalvage(ctx context.Context, id string) (Backup, error) {
+	return r.getWith(ctx, id, (*Tree).openAcrossGaps)
+}
+
+func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error) {
+	var path []segment
+	for s := last; s.number > 0; s = t.before(s) {
+		path = append(path, s)
+	}
+	slices.Reverse(path)
+	a, lacks, headIn := t.newAssembly(), skipped{}, uint64(0)
+	err := t.r.tryIndexes(ctx, path, func(s segment, x index, err error) error {
+		if _, ok := t.parentOf(s); !ok {
+			lacks.add(t.before(s), s, missingParent(s))
+		}
+		if err == nil {
+			err = a.add(s, x)
+		}
+		switch {
+		case IsLost(err):
+			lacks.add(t.before(s), s, err)
+		case err != nil:
+			return err
+		case x.Head != nil:
+			headIn = s.number
+		case x.HeadIn != headIn:
+			lacks.head = true
+		}
+		return nil
+	})
+	if err != nil {
+		return Backup{}, err
+	}
+	b := a.finish()
+	b = newTip(t.base, last, index{Chain: b.Continuous.Chain}, b).Backup // its own index may be lost
+	b.Skipped = lacks.err()
+	return b, nil
+}
+
+// skipped spans the segments that a salvage has passed over.
+type skipped struct {
+	from, to events.Instant
+	cause    error // of the first
+	head     bool  // later segments were read with an outdated head
+}
+
+func (k *skipped) add(after, upTo segment, cause error) {
+	k.from, k.to, k.cause = cmp.Or(k.from, after.time), upTo.time, cmp.Or(k.cause, cause)
+}
+
+func (k *skipped) err() error {
+	if k.cause == nil {
+		return nil
+	}
+	text := fmt.Sprintf("writes between %s and %s are lost, and their blocks, which are unknown, may have older data", timeText(k.from), timeText(k.to))
+	if k.head {
+		text += "; if images were renamed or replaced then, later writes may be in the wrong image"
+	}
+	return fmt.Errorf("%s: %w", text, k.cause)
+}
+
+func timeText(at events.Instant) string { return at.Time().UTC().Format(time.RFC3339) }
