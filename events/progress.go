@@ -74,6 +74,9 @@ type HeadAdvanced struct {
 	Pressed bool `json:"pressed,omitempty"`
 	// Confirm is set if flushes wait until a follower at another site has reported how far its own journal is safe.
 	Confirm bool `json:"confirm,omitempty"`
+	// Confirmed is set if the only follower at another site has confirmed every answered flush, and all further ones wait
+	// for it. It is how far that follower has confirmed. Releases up to 0.4.0 do not send it.
+	Confirmed Position `json:"confirmed,omitempty"`
 	// Origin is the primary's head. A replica forwards it, whether it follows the primary directly or through other sites.
 	// It is nil at a primary, and if the history has no primary.
 	Origin *Origin `json:"origin,omitempty"`

@@ -433,8 +433,9 @@ const originTimeout = 2500 * time.Millisecond
 // headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
 // always counts as changed, because followers assume that nothing has changed unless they receive a head.
 func headChanged(last, head *events.HeadAdvanced) bool {
-	if last == nil || last.Pressed != head.Pressed || last.Reads != head.Reads || !reflect.DeepEqual(last.Successor, head.Successor) ||
-		!slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) {
+	if last == nil || last.Pressed != head.Pressed || last.Reads != head.Reads || (last.Confirmed == 0) != (head.Confirmed == 0) ||
+		!slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) ||
+		!reflect.DeepEqual(last.Successor, head.Successor) {
 		return true
 	}
 	if head.Origin == nil {

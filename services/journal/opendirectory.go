@@ -450,7 +450,7 @@ func (od *openDirectory) journalFollowers() []events.PositionCommitted {
 // amendHead adds to a head the disconnected followers, and whether the others should commit and confirm.
 func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
 	head.Disconnected, head.Pressed = od.Dir.Service.Followers.Disconnected(od.Dir.ID), od.takeCommitRequest(head, now)
-	head.Confirm, head.Successor = od.syncMirror.Enabled(), od.res.successor()
+	head.Confirm, head.Confirmed, head.Successor = od.syncMirror.Enabled(), od.syncMirror.Guaranteed(), od.res.successor()
 }
 
 func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }

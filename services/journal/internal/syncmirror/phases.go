@@ -91,6 +91,9 @@ func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now ti
 // waits reports whether flushes wait for a site that is away.
 func (s *syncState) waits() bool { return s.whenAway == events.AwayWait && !s.failedOver }
 
+// losesNoFlush reports whether another site has every answered flush, and will have whatever happens to the link.
+func (s *syncState) losesNoFlush() bool { return s.waits() && s.confirmed >= s.acknowledged }
+
 // failOver degrades a directory that has just been opened, until a replica has caught up.
 func (s *syncState) failOver(since, now time.Time) (due []pendingFlush) {
 	s.failedOver = s.failedOver || s.phase == starting

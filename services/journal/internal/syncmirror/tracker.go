@@ -124,8 +124,12 @@ func (t *Tracker) Run(ctx context.Context) error {
 	alarm := t.restoreAlarm(ctx)
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	for {
+	for announced := false; ; {
 		changed := t.LoadSetting()
+		if guaranteed := t.Guaranteed() != 0; guaranteed != announced { // an idle directory sends no head by itself
+			announced = guaranteed
+			t.cfg.Dir.Wakeup.Notify()
+		}
 		t.mu.Lock()
 		phase, next := t.state.phase, t.state.nextDeadline()
 		t.mu.Unlock()
@@ -266,6 +270,20 @@ func (t *Tracker) candidates() []events.PositionCommitted {
 		peer, ok := followers.Peers.Find(dir.Name.Pool, f.Site)
 		return !ok || peer.SameSite || f.Site == dir.Service.Node.Site.UUID || f.State == events.ClientRemoved
 	})
+}
+
+// Guaranteed returns [events.HeadAdvanced.Confirmed]. With several followers, none can tell what the others confirm.
+func (t *Tracker) Guaranteed() events.Position {
+	if !t.Enabled() {
+		return 0
+	}
+	all := t.candidates()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(all) != 1 || all[0].Client != t.confirmedBy || !t.state.losesNoFlush() {
+		return 0
+	}
+	return t.state.confirmed
 }
 
 // Needs reports whether flushes would wait forever if the journal disconnected a follower.
