@@ -64,10 +64,16 @@ func (c *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 		refused := peers.ClassifyDialError(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), c.timeouts.Request/2) // the requests need the rest
+	ctx, cancel := context.WithTimeout(context.Background(), c.timeouts.Request/2)
 	defer cancel()
 	detour.Settle(ctx, nc)
 	return nc, nil
+}
+
+// afterConnect bounds the few requests on a connection that was begun at a time. They take about as many round trips as
+// connecting did, so a slow link gets that much more time, and a dead site costs none.
+func (c *Client) afterConnect(ctx context.Context, began time.Time) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, c.timeouts.Request+min(time.Since(began), c.timeouts.Request))
 }
 
 // PeerCopies queries all addressable peers concurrently for their copies of a directory. openTimeout is how long to
@@ -76,8 +82,6 @@ func (c *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name eve
 	addressable := c.addressablePeers(name.Pool)
 	copies := make([]api.PeerCopy, len(addressable))
 	here, _ := c.HostStatus(ctx, c.bus.Conn(), id, 0) // on error the history ID is unknown, so any directory of this name matches
-	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
-	defer cancel()
 	var wg sync.WaitGroup
 	for i, peer := range addressable {
 		wg.Go(func() {
@@ -92,11 +96,14 @@ func (c *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name eve
 func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, openTimeout time.Duration) api.PeerCopy {
 	result := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
 	err := func() error {
+		began := time.Now()
 		nc, err := c.connect(peer, grants.ConnectionFor("tidemark promote", peer.There(name).String()))
 		if err != nil {
 			return err
 		}
 		defer nc.Close()
+		ctx, cancel := c.afterConnect(ctx, began)
+		defer cancel()
 		d, err := api.ResolveAt(ctx, nc, peer, name)
 		if fault.CodeOf(err) == fault.NotFound {
 			return nil
@@ -171,8 +178,6 @@ func (c *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, 
 // that have no such directory. Peers that fail are included, with Err set.
 func (c *Client) queryHistoryIDs(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.PeerDirectory {
 	found := make([]state.PeerDirectory, len(addressable))
-	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
-	defer cancel()
 	var wg sync.WaitGroup
 	for i, peer := range addressable {
 		wg.Go(func() {
@@ -186,11 +191,14 @@ func (c *Client) queryHistoryIDs(ctx context.Context, name events.DirectoryName,
 
 // identify returns the history ID of a peer's directory with the given name.
 func (c *Client) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
+	began := time.Now()
 	nc, err := c.connect(peer, "tidemark question")
 	if err != nil {
 		return "", err
 	}
 	defer nc.Close()
+	ctx, cancel := c.afterConnect(ctx, began)
+	defer cancel()
 	d, err := api.ResolveAt(ctx, nc, peer, name)
 	if err != nil {
 		return "", err

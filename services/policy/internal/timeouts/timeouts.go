@@ -28,7 +28,7 @@ type Timeouts struct {
 	Election time.Duration `expires:"normally"`
 	// CatchUp is how long a controller round waits for its streams before it logs a warning and retries.
 	CatchUp time.Duration `expires:"normally"`
-	// Request bounds the request to a site about its copy, the connection included.
+	// Request bounds the connection to a site, and then the requests about its copy.
 	Request time.Duration `expires:"normally"`
 	// Holder bounds the request to a directory's host before a removal, or for the clone of an image.
 	Holder time.Duration `expires:"normally"`
