@@ -27,7 +27,7 @@ func TestHostsServeOrRefuseEveryRequest(t *testing.T) {
 	east, west := newPair(t)
 	withTwoBlocks(east, west)
 	silent := map[*party][]api.Spec{
-		east: {scrub.SendOrder.Spec}, // only standbys get it
+		east: {scrub.SendOrder.Spec, api.MirrorEmpty.Spec}, // only standbys get the first, and replicas the second
 		// A caller that sends one of the others learns from the silence that this is no primary.
 		west: {scrub.SendOrder.Spec, api.ClientAttach.Spec, api.SessionList.Spec, api.SyncConfirm.Spec},
 	}

@@ -12,6 +12,15 @@ const StateReplaced = "replaced"
 // begins. The status shows its end.
 var MirrorOverrule = OfHost[Nothing, Nothing]("mirror.overrule", rpc.Taken, V04, PrimaryOnly)
 
+// MirrorEmpty empties a replica that needs a resync, so that a first sync fills it. It is for a disk without room for
+// two copies. The sender must have checked that the primary is whole. It is answered before the copy is empty.
+var MirrorEmpty = OfHost[EmptyRequest, Nothing]("mirror.empty", rpc.Taken, V05)
+
+// EmptyRequest names the copy to empty, so that a late request spares its successor.
+type EmptyRequest struct {
+	End events.Position `json:"end"`
+}
+
 // Replacement describes a primary that a forced fail-over has replaced. It refuses writes, and follows no site.
 type Replacement struct {
 	Site string `json:"site"` // of the replaced primary
@@ -22,6 +31,8 @@ type Replacement struct {
 	By  string         `json:"by"`
 	Tag events.Tag     `json:"tag"`
 	At  events.Instant `json:"at"`
+	// Silent is set at a replaced primary while the site By does not answer, or is no peer.
+	Silent bool `json:"silent,omitempty"`
 	// Sides compares the two histories. It is nil until the other site has answered this process.
 	Sides *Split `json:"sides,omitempty"`
 }

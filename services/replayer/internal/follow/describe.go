@@ -88,7 +88,7 @@ func (st *Status) Describe() api.Status {
 	s.Jobs = append(s.Jobs, host.Jobs{Catalog: own.Catalog()}.Open()...)
 	s.Tag = s.Applied.Position.Tag()
 	s.Unpromotable = !own.Store.Complete() || st.dir.followsOwnSite()
-	applied, tag := s.Applied, own.Store.Tag()
+	applied, tag, resyncDue := s.Applied, own.Store.Tag(), st.dir.ResyncDue(own.Store)
 	if !own.Store.Complete() { // an incomplete copy has no position
 		applied = events.Mark{}
 		if s.State == string(Replaying) {
@@ -99,10 +99,7 @@ func (st *Status) Describe() api.Status {
 	defer st.mu.Unlock()
 	h = st.Primary.snapshot()
 	s.Lag = st.catchUp.annotate(st.lag(&h, applied, tag, time.Now()), time.Now())
-	s.Ahead = new(st.sourceAhead(&h, own.received()))
-	if s.Successor = h.successor(tag); s.Successor != nil && st.blockage.split == nil { // a forced promotion loses all its writes
-		s.Ahead.Site, s.Ahead.LastSeen = s.Successor.Site, min(s.Ahead.LastSeen, s.Successor.At)
-	}
+	s.Ahead, s.Successor = new(sourceAhead(&h, &st.blockage, own.received(), tag, resyncDue)), h.successor(tag)
 	if s.Primary == "" {
 		s.LastPrimary = st.lastPrimary(&h, tag)
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
@@ -146,26 +143,6 @@ func (st *Status) describeHalt(s *api.Status) {
 		s.Place = st.queue.Ahead(st.dir.ID) + 1
 		s.State, s.Error = string(st.state), api.QueuedText(s.Place) // a retry that got this far has succeeded
 	}
-}
-
-// sourceAhead returns how far the source's last head is ahead of the received messages. A forced promotion would lose
-// that much. The caller holds mu.
-func (st *Status) sourceAhead(h *primaryState, received events.Mark) api.Ahead {
-	a := api.Ahead{}
-	switch {
-	case st.blockage.split != nil:
-		a.Entries, a.Bytes, a.Known = st.blockage.split.Theirs.Entries, st.blockage.split.Theirs.Bytes, true
-		a.Site, a.LastSeen = st.blockage.split.Peer, events.InstantOf(st.blockage.splitAt)
-	case h.head != nil:
-		head := h.head.Logged
-		a.Site, a.LastSeen, a.Known = cmp.Or(h.headOrigin(), h.headSite), events.InstantOf(h.lastSeen()), true
-		if head.Position > received.Position {
-			a.Entries = head.Entries - min(received.Entries, head.Entries)
-			a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
-			a.Seconds = max(0, head.Time.Sub(received.Time).Seconds())
-		}
-	}
-	return a
 }
 
 // Lag returns the copy's lag relative to its primary. An incomplete copy counts as having applied nothing.

@@ -117,6 +117,9 @@ func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
 		f.recordClose(err)
 		return host.StopReopening()
 	}
+	if errors.Is(err, errDiscarded) {
+		err = f.discard()
+	}
 	if errors.Is(err, errRewound) || errors.Is(err, errReplaced) {
 		return f.reopenNow()
 	}
@@ -211,6 +214,11 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	stopDiscards, err := f.Dir.Serve(context.WithoutCancel(ctx), f.discardHandler(own, cancel))
+	if err != nil {
+		return err
+	}
+	defer stopDiscards()
 	f.Status.Jobs.SetAbortResync(func() events.Position {
 		cancel(follow.ErrCancelled)
 		return own.Store.Applied().Position
@@ -245,6 +253,9 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	cancel(nil)
 	if errors.Is(context.Cause(ctx), follow.ErrCancelled) {
 		ended = errReplaced // reopen the same copy
+	}
+	if errors.Is(context.Cause(ctx), errDiscarded) && ended == nil {
+		ended = errDiscarded
 	}
 	err = group.Wait()
 	stopRecovered()

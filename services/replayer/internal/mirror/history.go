@@ -140,6 +140,9 @@ func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark)
 	if _, err := own.Applier.Commit(ctx); err != nil {
 		return err
 	}
+	if err := checkJournalReplaceable(ctx, s.Dir); err != nil {
+		return err
+	}
 	if err := own.Store.Rewind(to); err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
+	"tidemark/internal/stream/surplus"
 	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -26,6 +27,7 @@ type Resync struct {
 
 	selector *Selector
 	old      *follow.Donor
+	surplus  *surplus.Surplus // of the old copy over the present source; nil if that is not known
 }
 
 // run fills the staging copy from the directory's primary, and retries after failures. It returns errReplaced when the
@@ -74,6 +76,9 @@ func (r *Resync) run(ctx context.Context) error {
 
 // attempt continues the staging copy from one source, up to the swap or the first failure.
 func (r *Resync) attempt(ctx context.Context) error {
+	if err := checkJournalReplaceable(ctx, r.Dir); err != nil {
+		return err
+	}
 	var src *Remote
 	return follow.Rebuild{
 		Open: r.Dir.OpenStaging,
@@ -172,6 +177,9 @@ func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since tim
 // swap durably marks the staging copy as the replacement, ends the job, and returns errReplaced on success. The next
 // opening exchanges the folders.
 func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
+	if err := checkJournalReplaceable(ctx, r.Dir); err != nil {
+		return err
+	}
 	if err := r.Dir.Token.Check(ctx); err != nil { // another node may host the directory by now
 		return err
 	}
@@ -221,6 +229,9 @@ func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 		return "", nil
 	}
 	images := r.old.Store.ImagesChangedSince(relation.Common.Position)
+	if s := r.surplus; s != nil && s.Through <= staging.Applied().Position {
+		images = slices.DeleteFunc(images, func(id events.ImageID) bool { return !s.Concerns(id) })
+	}
 	if len(images) == 0 {
 		return "", nil
 	}
@@ -231,6 +242,35 @@ func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 		return "", err
 	}
 	return name, host.MarkRefused(r.Dir.Service.FS, r.Dir.Folder(), local.End.Position, images)
+}
+
+// surplusTimeout bounds the search for the writes that both sides have. Giving up only keeps needless conflict images.
+const surplusTimeout = 30 * time.Second
+
+// findSurplus returns what only the old copy has, or nil if that is not needed or not known.
+func (r *Resync) findSurplus(ctx context.Context, src *Remote) *surplus.Surplus {
+	own := r.Status.Copy()
+	if own == nil || !r.Dir.Resync.Keep || !r.old.VersionsReliable() {
+		return nil
+	}
+	ctx, cancel := src.RequestContext(ctx, surplusTimeout)
+	defer cancel()
+	local := host.HistoryOf(r.old.Store)
+	remote, err := src.fetchHistory(ctx, local)
+	relation := lineage.Compare(local, remote)
+	if err != nil || relation.Kind != lineage.Diverged || !relation.Exact {
+		return nil
+	}
+	theirs, err := src.Link.Bulk.ExistingLog(ctx, events.JournalStream(src.Peer.There(r.Dir.Name), src.Directory))
+	if err != nil {
+		return nil
+	}
+	return surplus.Find(ctx, own.Journal, theirs, relation.Common.Position, local.End.Position, relation.Ours.Bytes)
+}
+
+// checkJournalReplaceable comes before each step after which a copy can be opened only with a new journal.
+func checkJournalReplaceable(ctx context.Context, d *follow.Directory) error {
+	return d.Service.Bus.CheckReplaceable(ctx, d.Name, d.ID)
 }
 
 // keepOutdated is keepConflicts for a copy that no operator discarded. It is replaced because another node continued
@@ -273,6 +313,7 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 	r.selector.departures.cancel(r.Dir.ID, src.SiteID)
 	committed, _ := staging.Committed()
 	if err = r.Slot.Await(ctx, src.Source, staging); err == nil {
+		r.surplus = r.findSurplus(ctx, src) // once the staging copy is registered, the source trims its journal
 		err = src.Register(ctx, committed, follow.Unsynced(staging))
 	}
 	if err == nil { // the staging copy borrows it

@@ -1,0 +1,61 @@
+package bus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/events"
+)
+
+// A cluster places a new stream on a server that is down only if its leader has seen that server run. So two of three
+// nodes that have started without the third can delete a journal, but not create it again.
+
+// trialPrefix begins the name of an empty stream that exists for a moment, to see whether streams can be created.
+const trialPrefix = "TIDEMARK_TRIAL_"
+
+// otherServers returns the servers of a stream besides its leader.
+func (b *Bus) otherServers(ctx context.Context, stream string) ([]*jetstream.PeerInfo, error) {
+	s, err := b.js.Stream(ctx, stream)
+	if err != nil {
+		return nil, fmt.Errorf("look at stream %s: %w", stream, streamError(err))
+	}
+	if cluster := s.CachedInfo().Cluster; cluster != nil {
+		return cluster.Replicas, nil
+	}
+	return nil, nil
+}
+
+// LacksServer reports whether a site with so many running nodes is known to be unable to create streams. It only reads.
+func (b *Bus) LacksServer(ctx context.Context, running int) (bool, error) {
+	others, err := b.otherServers(ctx, events.StreamPools)
+	// For a server that it has never seen, NATS has a sentence in place of the name. No name has a space.
+	unseen := func(p *jetstream.PeerInfo) bool { return p.Offline && strings.Contains(p.Name, " ") }
+	return running <= len(others) && slices.ContainsFunc(others, unseen), err
+}
+
+// CheckReplaceable returns an error if a directory's journal could not be created again after its deletion.
+func (b *Bus) CheckReplaceable(ctx context.Context, name events.DirectoryName, id events.DirectoryID) error {
+	if b.Replicas() == 1 {
+		return nil
+	}
+	others, err := b.otherServers(ctx, events.JournalStream(name, id))
+	if errors.Is(err, ErrNotFound) { // there is nothing to lose
+		return nil
+	}
+	if err != nil || !slices.ContainsFunc(others, func(p *jetstream.PeerInfo) bool { return p.Offline }) {
+		return err
+	}
+	trial := events.Stream{Name: trialPrefix + string(id), MaxBytes: 1}
+	if err := b.RemoveLog(ctx, trial.Name); err != nil { // one that a crash has left proves nothing
+		return err
+	}
+	if err := b.EnsureStreams(ctx, []events.Stream{trial}); err != nil {
+		return fmt.Errorf("the old copy stays, because the cluster cannot create a new journal: %w", err)
+	}
+	return b.RemoveLog(ctx, trial.Name)
+}

@@ -1,0 +1,57 @@
+package follow
+
+import (
+	"cmp"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// sourceAhead returns an upper bound of what a forced promotion would lose. The copy ends at received, and its newest
+// claim may be nil. The difference from the source's last head is such a bound only if that head continues the copy.
+func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
+	switch successor := h.successor(claim); {
+	case b.split != nil:
+		seen := events.InstantOf(b.splitAt)
+		a := api.Ahead{Entries: b.split.Theirs.Entries, Bytes: b.split.Theirs.Bytes, Site: b.split.Peer, LastSeen: seen, Known: true}
+		if a.Entries > 0 {
+			a.Seconds = seen.Sub(divergedAt(b.split, seen)).Seconds()
+		}
+		return a
+	case claim != nil && claim.Note().ReplacedBy != "":
+		return api.Ahead{Site: claim.Note().ReplacedBy, ReplacedAt: claim.Note().PromotedAt}
+	case successor != nil:
+		return api.Ahead{Site: successor.Site, ReplacedAt: successor.At}
+	case h.head == nil:
+		return api.Ahead{}
+	}
+	head := h.head.Logged
+	a := api.Ahead{Site: cmp.Or(h.headOrigin(), h.headSite), LastSeen: events.InstantOf(h.lastSeen())}
+	if resyncDue && head.Position.Tag() != received.Position.Tag() { // the head was for the staging copy, which a promotion drops
+		return a
+	}
+	a.Known, a.Synchronous = true, !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
+	if head.Position > received.Position {
+		a.Entries = head.Entries - min(received.Entries, head.Entries)
+		a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
+		a.Seconds = max(0, head.Time.Sub(received.Time).Seconds())
+	}
+	return a
+}
+
+// divergedAt returns the earliest time that either site's clock gives for a split, and at most latest.
+func divergedAt(s *api.Split, latest events.Instant) events.Instant {
+	times := []events.Instant{s.CommonTime}
+	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
+		times = append(times, side.Writes.From)
+		for _, tag := range side.Tags {
+			times = append(times, tag.At)
+		}
+	}
+	for _, at := range times {
+		if at != 0 {
+			latest = min(latest, at)
+		}
+	}
+	return latest
+}
