@@ -56,7 +56,7 @@ type survey struct {
 	directories []*directory
 }
 
-// poll queries every peer once. A peer that does not reply changes nothing.
+// poll queries every peer once. What is known of a peer that does not reply stays.
 func (w *splitBrainWatch) poll(ctx context.Context) {
 	surveys := w.surveys(ctx)
 	w.closeConnsIf(func(at peers.Endpoint) bool {
@@ -123,6 +123,7 @@ func (w *splitBrainWatch) updateCurrent(ctx context.Context, directories []*dire
 		}
 		d.peerCopies.setHasCopy(peer, true)
 		d.peerCopies.setFullDisk(peer.Peer, "")
+		d.peerCopies.setSilent(peer.Peer, false)
 		d.peerCopies.setSplit(ctx, peer, nil)
 	}
 	return toQuery
@@ -172,6 +173,9 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 	defer cancel()
 	detour.Settle(round, conn)
 	list, err := sharedDirectories(round, conn, s.peer)
+	for _, d := range s.directories {
+		d.peerCopies.setSilent(s.peer.Peer, err != nil)
+	}
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}
@@ -294,6 +298,8 @@ type peerCopies struct {
 	namesakes map[string]string
 	// fullDisks has the full disk that each site has reported.
 	fullDisks map[string]string
+	// silent is set for the sites that did not answer their last check.
+	silent map[string]bool
 }
 
 func newPeerCopies(dir *host.Directory) *peerCopies {
@@ -305,6 +311,7 @@ func newPeerCopies(dir *host.Directory) *peerCopies {
 		noCopy:       map[string]time.Time{},
 		namesakes:    map[string]string{},
 		fullDisks:    map[string]string{},
+		silent:       map[string]bool{},
 	}
 }
 
@@ -445,4 +452,16 @@ func (p *peerCopies) fullDiskAt(site string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.fullDisks[site]
+}
+
+func (p *peerCopies) setSilent(site string, silent bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.silent[site] = silent
+}
+
+func (p *peerCopies) isSilent(site string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.silent[site]
 }

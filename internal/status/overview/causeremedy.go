@@ -87,6 +87,8 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaces != nil:
 		site, moved = first.Replaces.Site, only(func(r *Row) bool { return r.Replaces != nil && r.Replaces.Site == first.Replaces.Site })
 		advice = "give it what was written here, and move the work back there:"
+	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaced != nil && first.Replaced.Silent:
+		return g.silentSuccessorRemedy(first.Replaced, only(func(r *Row) bool { return r.Replaced != nil }))
 	case c.Condition == condition.ReplicaUnheard:
 		site = strings.TrimPrefix(c.Warnings[0].What, "site ")
 		advice, moved = whenBack, only(func(r *Row) bool { return r.lostSite == site })

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -24,8 +26,31 @@ func (row Row) replacementWarnings() []Warning {
 		at = hints.Place{Site: r.Site, URL: r.URL}
 	}
 	pool, path, _ := strings.Cut(row.Directory, "/")
-	return []Warning{row.warning(condition.PrimaryReplaced, at.Command("failback", cmp.Or(r.Pool, pool)+"/"+path),
+	do := at.Command("failback", cmp.Or(r.Pool, pool)+"/"+path)
+	if r.Silent {
+		do = awaitSuccessor(r) + " " + hints.Command("mirror", "peer", "list", pool) + Or + ifSuccessorLost(r) + " " + overrule(pool+"/"+path)
+	}
+	return []Warning{row.warning(condition.PrimaryReplaced, do,
 		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows no site", r.By, r.Site)}
+}
+
+func awaitSuccessor(r *api.Replacement) string {
+	return "start site " + r.By + " or repair the link, and then fail back; see why it is not reached:"
+}
+
+func ifSuccessorLost(r *api.Replacement) string {
+	return "if site " + r.By + " is lost for good, go on without all that was written there:"
+}
+
+func overrule(scope string) string { return hints.Command("mirror", "promote", "--force", scope) }
+
+// silentSuccessorRemedy names both choices for replaced primaries whose successor does not answer. Only a person knows
+// whether it will return, so the command to paste gives nothing up.
+func (g *grouping) silentSuccessorRemedy(r *api.Replacement, replaced []string) (advice, command string) {
+	scopes := g.exactly(replaced, func(d api.Directory) bool {
+		return d.Role == events.Master && (g.rows[d.Name] == nil || g.rows[d.Name].Replaced == nil)
+	})
+	return ifSuccessorLost(r) + " `" + inTurn(lists.Map(scopes, overrule)) + "`; otherwise " + awaitSuccessor(r), showCommand(condition.PeerUnreachable, replaced)
 }
 
 // hasReplaced reports whether this primary has replaced a site, whose copy is therefore no replica.
